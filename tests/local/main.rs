@@ -18,3 +18,4 @@ mod routers;
 mod syscalls;
 mod tracked;
 mod upgrade;
+mod users;

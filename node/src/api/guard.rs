@@ -15,12 +15,16 @@ use cookie::{Cookie, SameSite};
 use futures::StreamExt;
 use godwit_protocol::Time;
 use godwit_protocol::bounded::Text;
+use http_body_util::BodyExt;
+use tokio_util::task::AbortOnDropHandle;
 
 use super::auth::Token;
 use super::caller::{CALLER, Caller};
+use super::connections::{Connection, InProgress};
 use super::dashboard;
 use super::error::{ApiProblem, Kind};
 use super::permissions::Access;
+use super::shares::{Place, Shares};
 use super::users::{SESSION_LIFETIME, Users};
 use super::view::ActionView;
 use crate::clock::now;
@@ -42,6 +46,13 @@ const HEADERS: [(&str, &str); 5] = [
 
 /// Requests that change nothing, or are too frequent for the log of actions.
 const UNLOGGED: [&str; 3] = ["/v1/assignments", "/v1/auth/invitation", "/v1/proofs/check"];
+
+/// Reads that show the inside of a container, and are logged like changes. Backups and exec sessions are `POST`s.
+const LOGGED_READS: [&str; 3] =
+    ["/v1/containers/{container}/check", "/v1/containers/{container}/logs", "/v1/containers/{container}/spec"];
+
+/// How long a request may go on after its credential has ended, so that a sign-out gets its response.
+const LAST_RESPONSE: std::time::Duration = std::time::Duration::from_secs(2);
 
 /// The TCP listener. All requests know it, also those on the socket.
 #[derive(Clone)]
@@ -84,6 +95,11 @@ impl Visit {
     /// Names the user that an unauthenticated request has proved to be.
     pub fn identify(&self, user: &str) {
         drop(self.notes.user.set(user.to_owned()));
+    }
+
+    /// The key of the caller's session or token.
+    pub fn credential_key(&self) -> Option<String> {
+        self.credential.as_ref().map(|(key, _)| key.clone())
     }
 
     /// Cookies ignore ports, so two sites on one host need two names.
@@ -134,15 +150,18 @@ async fn serve(route: Option<&str>, mut request: Request, next: Next) -> Respons
         Err(problem) => return problem.into_response(),
     };
     let changes = !is_safe(request.method());
-    let is_logged = |route: &str| (changes && !UNLOGGED.contains(&route)) || route.ends_with("/logs");
+    let is_logged = |route: &str| (changes && !UNLOGGED.contains(&route)) || LOGGED_READS.contains(&route);
     let logged = users.as_ref().filter(|_| route.is_some_and(is_logged));
     let mut entry = logged.map(|users| Entry::begin(users, &request, &visit, caller.as_ref()));
     request.extensions_mut().insert(visit.clone());
     let response = match &caller {
-        Some(caller) => match access.map_or(Ok(()), |access| access.check(caller)) {
-            Ok(()) => {
+        Some(caller) => match access
+            .map_or(Ok(()), |access| access.check(caller))
+            .and_then(|()| Admitted::new(&request, route, caller, &visit))
+        {
+            Ok(admitted) => {
                 request.extensions_mut().insert(caller.clone());
-                CALLER.scope(caller.clone(), next.run(request)).await
+                admitted.until_sent(CALLER.scope(caller.clone(), next.run(request)).await)
             }
             Err(problem) => problem.into_response(),
         },
@@ -157,6 +176,43 @@ async fn serve(route: Option<&str>, mut request: Request, next: Next) -> Respons
             response.map(|body| Body::from_stream(body.into_data_stream().take_until(users.ended(key, caller))))
         }
         _ => response,
+    }
+}
+
+/// The resources of an authenticated request.
+struct Admitted {
+    _places: Option<Vec<Place>>,
+    _in_progress: Option<InProgress>,
+    /// Closes the connection when the credential ends. That also stops an upload, and an exec session whose output is not read.
+    _revocation: Option<AbortOnDropHandle<()>>,
+}
+
+impl Admitted {
+    /// The owner of the UNIX socket is always admitted.
+    fn new(request: &Request, route: Option<&str>, caller: &Caller, visit: &Visit) -> Result<Self, ApiProblem> {
+        let extensions = request.extensions();
+        let (connection, shares) = (extensions.get::<Connection>(), visit.from.and(extensions.get::<Shares>()));
+        let places =
+            shares.map(|shares| shares.take(caller, request.method(), route.unwrap_or_default())).transpose()?;
+        let credential = extensions.get::<Users>().cloned().zip(visit.credential_key());
+        let revocation = credential.zip(connection).map(|((users, key), connection)| {
+            let (ended, closing) = (users.ended(key, caller.clone()), connection.closing());
+            AbortOnDropHandle::new(tokio::spawn(async move {
+                ended.await;
+                tokio::time::sleep(godwit_deadline::scaled(LAST_RESPONSE)).await;
+                closing.cancel();
+            }))
+        });
+        Ok(Self { _places: places, _in_progress: connection.map(Connection::authenticated), _revocation: revocation })
+    }
+
+    /// Moves the resources into the response's body. Unlike a stream, `map_err` keeps the body's length.
+    fn until_sent(self, response: Response) -> Response {
+        let keep = move |error: axum::Error| {
+            let _held = &self;
+            error
+        };
+        response.map(|body| Body::new(body.map_err(keep)))
     }
 }
 

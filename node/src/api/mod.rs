@@ -5,7 +5,7 @@
 //!
 //! It listens on a UNIX socket that only its owner can open and, if configured, on TCP, where callers authenticate.
 //! Invariant: on an address that another machine can reach it speaks only TLS.
-//! Invariant: every body, wait and connection count is bounded.
+//! Invariant: every body and wait is bounded, and no caller on TCP can take all connections.
 
 pub mod application;
 pub mod auth;
@@ -22,11 +22,13 @@ pub mod users;
 pub mod view;
 
 pub(crate) mod body;
+pub(crate) mod connections;
 mod csv;
 mod guard;
 pub(crate) mod operation;
 pub(crate) mod permissions;
 pub(crate) mod resolve;
+pub(crate) mod shares;
 mod stream;
 
 pub use error::{ApiProblem, Kind};

@@ -9,6 +9,7 @@ mod clients;
 mod deploy;
 mod export;
 mod images;
+mod leftovers;
 mod lookup;
 mod membership;
 mod overview;

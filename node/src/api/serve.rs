@@ -5,7 +5,6 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
 
 use axum::serve::Listener;
@@ -17,7 +16,6 @@ use hyper_util::server::graceful::GracefulShutdown;
 use hyper_util::service::TowerToHyperService;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
-use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tokio_util::either::Either;
 use tokio_util::sync::CancellationToken;
@@ -25,13 +23,15 @@ use tower::ServiceExt;
 use tracing::debug;
 
 use super::auth::{BadToken, Token};
+use super::connections::Connections;
 use super::guard::{Peer, TcpEntrance};
 use super::routes::{Api, router};
+use super::shares::Shares;
 use super::tls::Identity;
 use super::users::Users;
 
-/// Connections at a time on each listener: an operator's shells, a dashboard, a scraper, with room.
-const CONNECTIONS_MAX: usize = 128;
+/// The buffer of one connection, which bounds a request's head.
+const BUFFER_BYTES: usize = 128 << 10;
 
 /// How long a client may take to send a request's head.
 const HEAD_WAIT: Duration = Duration::from_secs(10);
@@ -156,18 +156,25 @@ impl Listeners {
 
     /// Answers requests until `api.stopping` is cancelled.
     pub async fn serve(self, api: Api) {
-        let stopping = api.stopping.clone();
-        let mut routes = router(api);
+        let (stopping, site) = (api.stopping.clone(), api.site.clone());
+        let mut routes = router(api).layer(Extension(Shares::default()));
         if let Some(users) = self.users {
+            tokio::spawn(stopping.clone().run_until_cancelled_owned(users.clone().follow_site_invitations(site)));
             routes = routes.layer(Extension(users));
         }
         if let Some((_, entrance, _)) = &self.tcp {
             routes = routes.layer(Extension(entrance.clone()));
         }
         let tcp = self.tcp.map(|(listener, _, tls)| {
-            accept(listener, routes.clone(), stopping.clone(), move |stream, from| open_tcp(stream, from, tls.clone()))
+            accept(
+                listener,
+                routes.clone(),
+                stopping.clone(),
+                |from| Some(from.ip()),
+                move |stream| open_tcp(stream, tls.clone()),
+            )
         });
-        let socket = accept(self.socket, routes, stopping, |stream, _| ready(Ok((stream, None))));
+        let socket = accept(self.socket, routes, stopping, |_| None, |stream| ready(Ok(stream)));
         tokio::join!(socket, OptionFuture::from(tcp));
         drop(std::fs::remove_file(&self.path));
     }
@@ -189,14 +196,10 @@ async fn bind_tcp(tcp: Tcp<'_>) -> Result<(TcpListener, TcpEntrance, Option<Iden
 }
 
 /// Completes the TLS handshake, if the listener has an identity.
-async fn open_tcp(
-    mut stream: TcpStream,
-    from: SocketAddr,
-    tls: Option<Identity>,
-) -> io::Result<(impl AsyncRead + AsyncWrite + Unpin, Option<Peer>)> {
+async fn open_tcp(mut stream: TcpStream, tls: Option<Identity>) -> io::Result<impl AsyncRead + AsyncWrite + Unpin> {
     stream.set_nodelay(true)?;
-    let (peer, mut first) = (Some(Peer(from.ip())), [0]);
-    let Some(tls) = tls else { return Ok((Either::Left(stream), peer)) };
+    let mut first = [0];
+    let Some(tls) = tls else { return Ok(Either::Left(stream)) };
     if stream.peek(&mut first).await? == 1 && first[0] != TLS_HANDSHAKE {
         stream.write_all(USE_TLS.as_bytes()).await?;
         stream.shutdown().await?;
@@ -204,7 +207,7 @@ async fn open_tcp(
         tokio::io::copy(&mut stream.take(1 << 16), &mut tokio::io::sink()).await?;
         return Err(io::Error::other("the client does not speak TLS"));
     }
-    Ok((Either::Right(tls.acceptor.accept(stream).await?), peer))
+    Ok(Either::Right(tls.acceptor.accept(stream).await?))
 }
 
 /// Binds beside the final path and renames, so that nobody can connect before the mode is 0600 and a stale socket of a
@@ -230,48 +233,50 @@ async fn bind_socket(path: &Path) -> Result<UnixListener, ServeError> {
 }
 
 /// Serves what the listener accepts until told to stop, then lets open requests end. `begin` prepares each connection.
+/// `peer` gives a client's address, and none only for the owner of the UNIX socket.
 pub(crate) async fn accept<L, S, F>(
     mut listener: L,
     router: Router,
     stopping: CancellationToken,
-    begin: impl Fn(L::Io, L::Addr) -> F,
+    peer: fn(L::Addr) -> Option<IpAddr>,
+    begin: impl Fn(L::Io) -> F,
 ) where
     L: Listener,
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    F: Future<Output = io::Result<(S, Option<Peer>)>> + Send + 'static,
+    F: Future<Output = io::Result<S>> + Send + 'static,
 {
-    let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let connections = Connections::new();
     let open = GracefulShutdown::new();
     loop {
-        // A slot first: connections beyond the bound wait in the kernel's backlog.
-        let slot = tokio::select! {
-            () = stopping.cancelled() => break,
-            slot = slots.clone().acquire_owned() => slot,
-        };
         // Axum's listener logs what goes wrong and tries again.
         let (stream, from) = tokio::select! {
             () = stopping.cancelled() => break,
             accepted = listener.accept() => accepted,
         };
-        let (begun, router, watcher) =
-            (timeout(scaled(HEAD_WAIT), begin(stream, from)), router.clone(), open.watcher());
-        tokio::spawn(async move {
-            let _slot = slot;
-            let Ok(Ok((stream, peer))) = begun.await else { return };
+        let (begun, router, watcher) = (timeout(scaled(HEAD_WAIT), begin(stream)), router.clone(), open.watcher());
+        let peer = peer(from);
+        let handle = connections.add(peer);
+        tokio::spawn(handle.closing().run_until_cancelled_owned(async move {
+            let _closed = handle.closing().drop_guard();
+            let Ok(Ok(stream)) = begun.await else { return };
             let service = router.map_request(move |mut request: hyper::Request<hyper::body::Incoming>| {
                 if let Some(peer) = peer {
-                    request.extensions_mut().insert(peer);
+                    request.extensions_mut().insert(Peer(peer));
                 }
+                request.extensions_mut().insert(handle.clone());
                 request
             });
             let connection = hyper::server::conn::http1::Builder::new()
                 .timer(TokioTimer::new())
+                .max_buf_size(BUFFER_BYTES)
                 .header_read_timeout(scaled(HEAD_WAIT))
                 .serve_connection(TokioIo::new(stream), TowerToHyperService::new(service));
             if let Err(error) = watcher.watch(connection).await {
                 debug!(%error, "api.connection ended");
             }
-        });
+        }));
+        // Lets a displaced connection close, and a new one read its request, before a burst displaces more.
+        tokio::task::yield_now().await;
     }
     drop(timeout(DRAIN_WAIT, open.shutdown()).await);
 }

@@ -68,7 +68,9 @@ async fn login_for_token(users: Users, visit: Visit, Body(login): Body<TokenLogi
     let name = users.check_password(visit.from, Login { name, password }).await?;
     visit.identify(&name);
     let caller = Caller { name, role: UserRole::Viewer, tenant: None };
-    let token = users.create_token(&caller, CreateToken { label, user: None, ttl_ms: Some(LOGIN_LIFETIME) }).await?;
+    let token = users
+        .create_token(&caller, CreateToken { label, user: None, ttl_ms: Some(LOGIN_LIFETIME), password: None }, None)
+        .await?;
     Ok((StatusCode::CREATED, Json(token)))
 }
 
@@ -111,7 +113,7 @@ async fn redeem(users: Users, visit: Visit, Body(redeem): Body<Redeem>) -> Resul
     sign_in(&users, &visit, name).await
 }
 
-/// Change the caller's password, and end the caller's other sessions.
+/// Change the caller's password, and end the caller's other sessions and open links.
 #[utoipa::path(post, path = "/v1/auth/password", request_body = ChangePassword,
     responses((status = NO_CONTENT), (status = "default", body = ApiProblem)))]
 async fn change_password(
@@ -120,14 +122,18 @@ async fn change_password(
     visit: Visit,
     Body(change): Body<ChangePassword>,
 ) -> Result<StatusCode, ApiProblem> {
-    let checked = users.check_password(visit.from, Login { name: caller.name, password: change.current }).await;
+    confirm_password(&users, &caller, &visit, change.current).await?;
+    users.set_password(caller.name, change.new, visit.credential_key()).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+async fn confirm_password(users: &Users, caller: &Caller, visit: &Visit, password: String) -> Result<(), ApiProblem> {
+    let checked = users.check_password(visit.from, Login { name: caller.name.clone(), password }).await;
     // Status 401 would say that the session has ended.
-    let name = checked.map_err(|problem| match problem.kind {
+    checked.map(drop).map_err(|problem| match problem.kind {
         Kind::Unauthorized => ApiProblem::new(Kind::Invalid, "the current password is wrong"),
         _ => problem,
-    })?;
-    users.set_password(name, change.new, visit.credential.map(|(key, _)| key)).await?;
-    Ok(StatusCode::NO_CONTENT)
+    })
 }
 
 /// List the caller's API tokens; for an admin, those of all users.
@@ -139,12 +145,21 @@ async fn tokens(users: Users, caller: Caller) -> Answer<Vec<TokenView>> {
 /// Create an API token, which has its user's present role and tenant.
 #[utoipa::path(post, path = "/v1/tokens", request_body = CreateToken,
     responses((status = CREATED, body = NewToken), (status = "default", body = ApiProblem)))]
-async fn create_token(users: Users, caller: Caller, visit: Visit, Body(token): Body<CreateToken>) -> Created<NewToken> {
+async fn create_token(
+    users: Users,
+    caller: Caller,
+    visit: Visit,
+    Body(mut token): Body<CreateToken>,
+) -> Created<NewToken> {
     visit.describe(&format!("{} for {}", token.label, token.user.as_ref().unwrap_or(&caller.name)));
-    Ok((StatusCode::CREATED, Json(users.create_token(&caller, token).await?)))
+    let parent = match (visit.credential_key(), token.password.take()) {
+        (Some(_), Some(password)) => confirm_password(&users, &caller, &visit, password).await.map(|()| None)?,
+        (parent, _) => parent,
+    };
+    Ok((StatusCode::CREATED, Json(users.create_token(&caller, token, parent).await?)))
 }
 
-/// Revoke an API token. Its open streams end at once.
+/// Revoke an API token, with the tokens, links and invitations that it has made. Its open streams end at once.
 #[utoipa::path(delete, path = "/v1/tokens/{token}", params(("token" = String, Path, description = "The token's id.")),
     responses((status = NO_CONTENT), (status = "default", body = ApiProblem)))]
 async fn revoke_token(users: Users, caller: Caller, PathParam(id): PathParam) -> Result<StatusCode, ApiProblem> {

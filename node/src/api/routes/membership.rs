@@ -13,7 +13,9 @@ use crate::api::guard::Visit;
 use crate::api::query::MembershipRequest;
 use crate::api::request::{ApiRequest, Reply};
 use crate::api::resolve::{Candidate, one};
+use crate::api::users::Users;
 use crate::api::view::{InvitationView, Invite, Invited, ProposalView, Propose};
+use crate::clock::now;
 
 pub(super) fn described() -> OpenApiRouter<Api> {
     OpenApiRouter::new()
@@ -82,12 +84,23 @@ async fn invitations(State(api): State<Api>) -> Answer<Vec<InvitationView>> {
     api.membership(MembershipRequest::Invitations).await.map(Json)
 }
 
-/// Invite a site. The invitation works once.
+/// Invite a site. The invitation works once, and expires at the latest with the caller's session or token.
 #[utoipa::path(post, path = "/v1/invitations", request_body = Invite,
     responses((status = CREATED, body = Invited), (status = "default", body = ApiProblem)))]
-async fn invite(State(api): State<Api>, visit: Visit, Body(invite): Body<Invite>) -> Created<Invited> {
+async fn invite(
+    State(api): State<Api>,
+    users: Result<Users, ApiProblem>,
+    visit: Visit,
+    Body(mut invite): Body<Invite>,
+) -> Created<Invited> {
+    if let Some((_, Some(expires))) = visit.credential {
+        invite.expires_ms = Some(invite.expires_ms.unwrap_or(Invite::LIFETIME).min(expires.since(now())));
+    }
     let invited = api.membership(|reply| MembershipRequest::Invite(invite, reply)).await?;
     visit.describe(&invited.invitation.short());
+    if let Some(parent) = visit.credential_key() {
+        users?.bind_site_invitation(invited.invitation, invited.expires, parent).await?;
+    }
     Ok((StatusCode::CREATED, Json(invited)))
 }
 

@@ -20,7 +20,7 @@ use crate::api::query::Query;
 use crate::api::view::{ProofCheck, RecordFilter, RecordPage};
 
 /// Proofs in memory at a time: each may have 4 MiB.
-static CHECKING: Semaphore = Semaphore::const_new(2);
+static CHECKING: Semaphore = Semaphore::const_new(crate::api::shares::PROOFS.size);
 
 /// How long a proof may take to arrive, with the wait for its turn.
 const PROOF_WAIT: Duration = Duration::from_secs(30);

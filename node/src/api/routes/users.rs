@@ -13,7 +13,7 @@ use crate::api::body::{Body, Params, PathParam};
 use crate::api::caller::{Caller, UserRole};
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::guard::Visit;
-use crate::api::users::Users;
+use crate::api::users::{Leftovers, Users};
 use crate::api::view::{
     ActionView, AddTenant, AddUser, NewUserInvitation, Quota, Rights, TenantView, UserInvitationView, UserView,
 };
@@ -102,7 +102,7 @@ async fn reset_password(
     visit: Visit,
     PathParam(name): PathParam,
 ) -> Created<NewUserInvitation> {
-    Ok(with_link(users.reset(caller.name, &name).await?, visit))
+    Ok(with_link(users.reset(caller.name, visit.credential_key(), &name).await?, visit))
 }
 
 /// List the open invitations of users, and the open reset links.
@@ -122,7 +122,7 @@ async fn invite_user(
     Body(rights): Body<Rights>,
 ) -> Created<NewUserInvitation> {
     visit.describe(&rights_text(rights.role, rights.tenant.as_ref()));
-    Ok(with_link(users.invite(caller.name, rights).await?, visit))
+    Ok(with_link(users.invite(caller.name, visit.credential_key(), rights).await?, visit))
 }
 
 /// Revoke an open invitation or reset link.
@@ -140,18 +140,28 @@ async fn tenants(State(api): State<Api>, users: Users, caller: Caller) -> Answer
     Ok(Json(tenants))
 }
 
-/// Add a tenant.
-#[utoipa::path(post, path = "/v1/tenants", request_body = AddTenant,
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct Adopting {
+    /// Give the tenant the containers, volumes, images and profiles that its name has already.
+    #[serde(default)]
+    adopt: bool,
+}
+
+/// Add a tenant. A name that may have a removed tenant's data is refused.
+#[utoipa::path(post, path = "/v1/tenants", params(Adopting), request_body = AddTenant,
     responses((status = CREATED, body = TenantView), (status = "default", body = ApiProblem)))]
 async fn add_tenant(
     State(api): State<Api>,
     users: Users,
     visit: Visit,
+    Params(Adopting { adopt }): Params<Adopting>,
     Body(tenant): Body<AddTenant>,
 ) -> Created<TenantView> {
     let name = tenant.name.clone();
-    visit.describe(&name);
-    users.add_tenant(tenant).await?;
+    visit.describe(&if adopt { format!("{name}, with the data of that name") } else { name.clone() });
+    let leftovers = if adopt { Leftovers::default() } else { api.leftovers(&name).await? };
+    users.add_tenant(tenant, leftovers).await?;
     Ok((StatusCode::CREATED, Json(tenant_view(&api, &users, &name).await?)))
 }
 
@@ -175,7 +185,7 @@ async fn tenant_view(api: &Api, users: &Users, name: &str) -> Result<TenantView,
     found.ok_or_else(|| ApiProblem::new(Kind::NotFound, format!("the tenant `{name}` was removed meanwhile")))
 }
 
-/// Remove a tenant that has no users and no containers.
+/// Remove a tenant that has no users and no containers. Its volumes, images and profiles stay.
 #[utoipa::path(delete, path = "/v1/tenants/{tenant}", params(("tenant" = String, Path, description = "The tenant's name.")),
     responses((status = NO_CONTENT), (status = "default", body = ApiProblem)))]
 async fn remove_tenant(
@@ -196,7 +206,7 @@ struct Page {
     most: Option<usize>,
 }
 
-/// List the requests that changed something or read a container's log, newest first.
+/// List the requests that changed something or read a container's log, specification or state, newest first.
 #[utoipa::path(get, path = "/v1/actions", params(Page),
     responses((status = OK, body = Vec<ActionView>), (status = "default", body = ApiProblem)))]
 async fn actions(users: Users, Params(page): Params<Page>) -> Answer<Vec<ActionView>> {

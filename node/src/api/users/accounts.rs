@@ -177,7 +177,7 @@ impl Users {
             account(store, &name)?;
             check_other_admin(store, &name)?;
             let batch = store.deleting(Batch::default(), |_, credential: &Credential| credential.user == name)?;
-            let concerns = |_: &str, link: &Invitation| link.created_by == name || link.user.as_ref() == Some(&name);
+            let concerns = |_: &str, link: &Invitation| link.concerns(&name);
             store.write(store.deleting(batch, concerns)?.delete::<Account>(&name))
         })
         .await
@@ -206,7 +206,7 @@ impl Users {
         Ok(name)
     }
 
-    /// Sets a password, and ends the user's sessions but for the one with the key `kept`.
+    /// Sets a password, and ends the user's open links, and the sessions but for the one with the key `kept`.
     pub(in crate::api) async fn set_password(
         &self,
         name: String,
@@ -218,6 +218,7 @@ impl Users {
             let ends =
                 |key: &str, one: &Credential| one.user == name && one.is_session() && Some(key) != kept.as_deref();
             let batch = store.deleting(Batch::default(), ends)?;
+            let batch = store.deleting(batch, |_, link: &Invitation| link.is_open() && link.concerns(&name))?;
             store.write(batch.put(&name, &Account { password, ..account(store, &name)? }))
         })
         .await

@@ -1,10 +1,11 @@
 //! Limits failed sign-ins and registrations, by source address and by user name.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::IpAddr;
 
 use godwit_protocol::{Millis, Time};
 
+use crate::api::connections::host_of;
 use crate::api::error::{ApiProblem, Kind};
 
 const WINDOW: Millis = Millis(300_000);
@@ -27,11 +28,7 @@ enum Subject {
 pub struct Attempts(BTreeMap<Subject, (Time, u32)>);
 
 fn subjects(from: Option<IpAddr>, user: Option<&str>) -> impl Iterator<Item = (Subject, u32)> + Clone {
-    // One host has a whole /64.
-    let host = from.map(|from| match from.to_canonical() {
-        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() & !u128::from(u64::MAX)).into(),
-        address => address,
-    });
+    let host = from.map(host_of);
     let user = user.map(|name| (Subject::User(name.chars().take(64).collect()), OF_USER));
     host.map(|host| (Subject::Address(host), OF_ADDRESS)).into_iter().chain(user)
 }

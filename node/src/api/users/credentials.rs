@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::accounts::{Account, account, normal};
 use super::store::{Batch, Row};
-use super::{Users, id_of, key_of, new_secret};
+use super::{Users, id_of, key_of, lineage, new_secret};
 use crate::api::caller::{Caller, UserRole};
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::view::{CreateToken, NewToken, TokenView};
@@ -27,6 +27,9 @@ pub struct Credential {
     label: Option<String>,
     created: Time,
     pub expires: Option<Time>,
+    /// The key of the session or token that has made it, and with which it ends.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub parent: Option<String>,
 }
 
 impl Row for Credential {
@@ -38,7 +41,7 @@ impl Credential {
         self.label.is_none()
     }
 
-    fn has_expired(&self) -> bool {
+    pub fn has_expired(&self) -> bool {
         self.expires.is_some_and(|expires| expires <= now())
     }
 }
@@ -76,13 +79,17 @@ impl Users {
     /// Returns the session's secret.
     pub(in crate::api) async fn begin_session(&self, user: String) -> Result<String, ApiProblem> {
         let expires = Some(now().after(SESSION_LIFETIME));
-        self.issue(new_secret(), Credential { user, label: None, created: now(), expires }).await
+        Ok(self
+            .issue(new_secret(), Credential { user, label: None, created: now(), expires, parent: None })
+            .await?
+            .secret)
     }
 
     pub(in crate::api) async fn create_token(
         &self,
         caller: &Caller,
         token: CreateToken,
+        parent: Option<String>,
     ) -> Result<NewToken, ApiProblem> {
         let user = token.user.as_deref().map_or_else(|| caller.name.clone(), normal);
         if user != caller.name && caller.role != UserRole::Admin {
@@ -97,14 +104,15 @@ impl Users {
             return Err(ApiProblem::new(Kind::Invalid, "a token's label has 1 to 63 printable characters"));
         }
         let expires = token.ttl_ms.map(|ttl| now().after(ttl));
-        let credential = Credential { user, label: Some(label), created: now(), expires };
-        let secret = self.issue(format!("{TOKEN_PREFIX}{}", new_secret()), credential).await?;
-        Ok(NewToken { id: id_of(&key_of(&secret)), secret, expires_ms: expires })
+        let credential = Credential { user, label: Some(label), created: now(), expires, parent };
+        self.issue(format!("{TOKEN_PREFIX}{}", new_secret()), credential).await
     }
 
-    async fn issue(&self, secret: String, new: Credential) -> Result<String, ApiProblem> {
+    async fn issue(&self, secret: String, mut new: Credential) -> Result<NewToken, ApiProblem> {
         self.change(move |store| {
             account(store, &new.user)?;
+            let latest = lineage::parent(store, new.parent.as_deref())?.and_then(|parent| parent.expires);
+            new.expires = new.expires.into_iter().chain(latest).min();
             let mut batch = store.deleting(Batch::default(), |_, one: &Credential| one.has_expired())?;
             let mut alike = store.all::<Credential>()?;
             alike.retain(|(_, one)| one.user == new.user && one.is_session() == new.is_session() && !one.has_expired());
@@ -117,7 +125,7 @@ impl Users {
                 None => {}
             }
             store.write(batch.put(&key_of(&secret), &new))?;
-            Ok(secret)
+            Ok(NewToken { id: id_of(&key_of(&secret)), secret, expires_ms: new.expires })
         })
         .await
     }
@@ -127,7 +135,7 @@ impl Users {
         let mut all = self.0.store.all::<Credential>()?;
         all.retain(|(_, one)| !one.has_expired() && (caller.role == UserRole::Admin || one.user == caller.name));
         all.sort_by_key(|(_, one)| one.created);
-        let view = |(key, Credential { user, label, created, expires }): (String, Credential)| {
+        let view = |(key, Credential { user, label, created, expires, .. }): (String, Credential)| {
             let view = TokenView { id: id_of(&key), label: label?, user, created_ms: created, expires_ms: expires };
             Some((key, view))
         };

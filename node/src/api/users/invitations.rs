@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::accounts::{Account, account, check_new, check_rights, normal};
 use super::credentials::Credential;
 use super::store::{Batch, Row, Store};
-use super::{Users, id_of, key_of, lock, new_secret, passwords};
+use super::{Users, id_of, key_of, lineage, lock, new_secret, passwords};
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::view::{NewUserInvitation, Redeem, Rights, UserInvitationView};
 use crate::clock::now;
@@ -29,6 +29,9 @@ pub(super) struct Invitation {
     pub created_by: String,
     expires: Time,
     used: bool,
+    /// The key of the token that has made it, and with which it ends. A link survives the sign-out of a session.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub parent: Option<String>,
 }
 
 impl Row for Invitation {
@@ -36,7 +39,12 @@ impl Row for Invitation {
 }
 
 impl Invitation {
-    fn is_open(&self) -> bool {
+    /// Whether a user has made it, or it resets that user's password.
+    pub fn concerns(&self, user: &str) -> bool {
+        self.created_by == user || self.user.as_deref() == Some(user)
+    }
+
+    pub fn is_open(&self) -> bool {
         !self.used && now() < self.expires
     }
 
@@ -63,13 +71,24 @@ impl Users {
         Ok(all.filter(|(_, link)| link.is_open()).map(|(key, link)| link.view(&key)).collect())
     }
 
-    pub(in crate::api) async fn invite(&self, by: String, rights: Rights) -> Result<NewUserInvitation, ApiProblem> {
-        self.change(move |store| check_rights(store, &rights).and_then(|()| create(store, by, None, rights))).await
+    pub(in crate::api) async fn invite(
+        &self,
+        by: String,
+        parent: Option<String>,
+        rights: Rights,
+    ) -> Result<NewUserInvitation, ApiProblem> {
+        self.change(move |store| check_rights(store, &rights).and_then(|()| create(store, by, parent, None, rights)))
+            .await
     }
 
-    pub(in crate::api) async fn reset(&self, by: String, user: &str) -> Result<NewUserInvitation, ApiProblem> {
+    pub(in crate::api) async fn reset(
+        &self,
+        by: String,
+        parent: Option<String>,
+        user: &str,
+    ) -> Result<NewUserInvitation, ApiProblem> {
         let user = normal(user);
-        self.change(move |store| create(store, by, Some(user.clone()), account(store, &user)?.rights)).await
+        self.change(move |store| create(store, by, parent, Some(user.clone()), account(store, &user)?.rights)).await
     }
 
     pub(in crate::api) async fn revoke_invitation(&self, id: String) -> Result<(), ApiProblem> {
@@ -92,7 +111,7 @@ impl Users {
         Ok(link.view(&key))
     }
 
-    /// Uses a link. Returns the user's name. A reset also ends the user's sessions, tokens and other reset links.
+    /// Uses a link. Returns the user's name. A reset also ends the user's sessions, tokens and links.
     pub(in crate::api) async fn redeem(&self, from: Option<IpAddr>, redeem: Redeem) -> Result<String, ApiProblem> {
         self.invitation(from, &redeem.secret)?;
         let (key, password) = (key_of(&redeem.secret), Some(passwords::hash(redeem.password).await?));
@@ -107,8 +126,7 @@ impl Users {
                 account
             };
             let batch = store.deleting(Batch::default(), |_, credential: &Credential| credential.user == name)?;
-            let batch =
-                store.deleting(batch, |_, other: &Invitation| other.is_open() && other.user.as_ref() == Some(&name))?;
+            let batch = store.deleting(batch, |_, other: &Invitation| other.is_open() && other.concerns(&name))?;
             store.write(batch.put(&name, &account).put(&key, &Invitation { used: true, ..link }))?;
             Ok(name)
         })
@@ -116,14 +134,22 @@ impl Users {
     }
 }
 
-fn create(store: &Store, by: String, user: Option<String>, rights: Rights) -> Result<NewUserInvitation, ApiProblem> {
+fn create(
+    store: &Store,
+    by: String,
+    parent: Option<String>,
+    user: Option<String>,
+    rights: Rights,
+) -> Result<NewUserInvitation, ApiProblem> {
     if store.all::<Invitation>()?.iter().filter(|(_, link)| link.is_open()).count() >= OPEN_MAX {
         return Err(ApiProblem::new(Kind::Conflict, format!("{OPEN_MAX} links are open")).remedy("revoke some"));
     }
-    let (secret, expires) = (new_secret(), now().after(LIFETIME));
+    let maker = lineage::parent(store, parent.as_deref())?;
+    let expires = maker.iter().filter_map(|maker| maker.expires).fold(now().after(LIFETIME), Time::min);
+    let (secret, parent) = (new_secret(), parent.filter(|_| maker.is_some_and(|maker| !maker.is_session())));
     let key = key_of(&secret);
     let batch = store.deleting(Batch::default(), |_, link: &Invitation| now().since(link.expires) > REMEMBERED)?;
-    store.write(batch.put(&key, &Invitation { user, rights, created_by: by, expires, used: false }))?;
+    store.write(batch.put(&key, &Invitation { user, rights, created_by: by, expires, used: false, parent }))?;
     Ok(NewUserInvitation { id: id_of(&key), secret, link: None, fingerprint: None, expires_ms: expires })
 }
 
@@ -136,7 +162,8 @@ mod tests {
     fn an_expired_link_is_refused_as_expired() {
         let directory = tempfile::tempdir().unwrap();
         let store = Store::open(directory.path()).unwrap();
-        let made = create(&store, "ana".to_owned(), None, Rights { role: UserRole::Viewer, tenant: None }).unwrap();
+        let made =
+            create(&store, "ana".to_owned(), None, None, Rights { role: UserRole::Viewer, tenant: None }).unwrap();
         let key = key_of(&made.secret);
         let link = Invitation { expires: now(), ..open(&store, &key).unwrap() };
         store.write(Batch::default().put(&key, &link)).unwrap();

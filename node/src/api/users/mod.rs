@@ -8,6 +8,7 @@ mod actions;
 mod attempts;
 mod credentials;
 mod invitations;
+mod lineage;
 mod passwords;
 mod store;
 mod tenants;
@@ -24,7 +25,7 @@ use super::error::{ApiProblem, Kind};
 use super::view::Registration;
 pub(super) use credentials::SESSION_LIFETIME;
 use store::Store;
-pub(super) use tenants::Claim;
+pub(super) use tenants::{Claim, Leftovers};
 
 /// The user store. Clones share it.
 #[derive(Clone)]
@@ -55,6 +56,8 @@ impl Users {
     /// If the store cannot be opened, or is of a later release.
     pub fn open(directory: &Path, registration: Registration) -> Result<Self, ApiProblem> {
         let store = Store::open(directory)?;
+        // The site may have stopped in the middle of a change.
+        lineage::delete_orphans(&store)?;
         Ok(Self(Arc::new(Shared {
             actions: Mutex::new(actions::Tail::of(&store)?),
             store,
@@ -74,7 +77,7 @@ impl Users {
         let shared = Arc::clone(&self.0);
         let changed = tokio::task::spawn_blocking(move || {
             let _turn = lock(&shared.changing);
-            let result = change(&shared.store);
+            let result = change(&shared.store).and_then(|value| lineage::delete_orphans(&shared.store).map(|()| value));
             shared.revoked.send_replace(());
             result
         });

@@ -44,6 +44,10 @@ fn failed(error: impl std::fmt::Display) -> ApiProblem {
 }
 
 impl Batch {
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     pub fn put<T: Row>(mut self, key: &str, row: &T) -> Self {
         // Rows always serialize.
         self.0.put(full::<T>(key), serde_json::to_vec(row).unwrap_or_default());

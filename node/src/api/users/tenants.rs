@@ -13,6 +13,9 @@ use crate::api::view::{AddTenant, ContainerView, Deploy, Quota, QuotaUse, Tenant
 
 const TENANTS_MAX: usize = 1_024;
 
+/// The leftovers that a refusal names.
+const LISTED_MAX: usize = 10;
+
 /// A tenant, stored under its name.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Tenant {
@@ -21,6 +24,45 @@ pub(super) struct Tenant {
 
 impl Row for Tenant {
     const TABLE: &'static str = "tenant";
+}
+
+/// Marks the name of a tenant that this site has removed.
+#[derive(Serialize, Deserialize)]
+struct RemovedTenant {}
+
+impl Row for RemovedTenant {
+    const TABLE: &'static str = "removed-tenant";
+}
+
+/// The data under a tenant's name, each item as a phrase.
+#[derive(Default)]
+pub struct Leftovers {
+    pub has_containers: bool,
+    pub found: Vec<String>,
+    /// The places that could not be listed.
+    pub unknown: Vec<String>,
+}
+
+impl Leftovers {
+    /// Checks that a new tenant gets nothing of a removed one. A tenant with containers cannot be removed, so unless this
+    /// site remembers a removal, it is another site's tenant that is added here too.
+    fn check(&self, name: &str, was_removed: bool) -> Result<(), ApiProblem> {
+        let some = |all: &[String]| match all.split_at_checked(LISTED_MAX) {
+            Some((first, rest @ [_, ..])) => format!("{} and {} more", first.join(", "), rest.len()),
+            _ => all.join(", "),
+        };
+        let (error, remedy) = if !self.found.is_empty() && (was_removed || !self.has_containers) {
+            (format!("an earlier tenant `{name}`, or one at another site, has {}", some(&self.found)), "delete these")
+        } else if was_removed && !self.unknown.is_empty() {
+            let unknown = some(&self.unknown);
+            (format!("the removed tenant `{name}` may have left data: {unknown} cannot be listed"), "try again later")
+        } else {
+            return Ok(());
+        };
+        Err(ApiProblem::new(Kind::Conflict, error).remedy(format!(
+            "choose another name, or {remedy}; for the same tenant, run `godwit tenant add {name} --adopt`"
+        )))
+    }
 }
 
 /// The deployments in progress, which the ledger does not show yet.
@@ -108,7 +150,11 @@ impl Users {
         tenant(&self.0.store, name).map(drop)
     }
 
-    pub(in crate::api) async fn add_tenant(&self, AddTenant { name, quota }: AddTenant) -> Result<(), ApiProblem> {
+    pub(in crate::api) async fn add_tenant(
+        &self,
+        AddTenant { name, quota }: AddTenant,
+        leftovers: Leftovers,
+    ) -> Result<(), ApiProblem> {
         // The name is part of image references.
         let is_plain = name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'));
         if !is_plain || !(1..=63).contains(&name.len()) || name.starts_with('-') || name.ends_with('-') {
@@ -124,7 +170,8 @@ impl Users {
             if all.len() >= TENANTS_MAX {
                 return Err(ApiProblem::new(Kind::Conflict, format!("this site has {TENANTS_MAX} tenants")));
             }
-            store.write(Batch::default().put(&name, &Tenant { quota }))
+            leftovers.check(&name, store.get::<RemovedTenant>(&name)?.is_some())?;
+            store.write(Batch::default().delete::<RemovedTenant>(&name).put(&name, &Tenant { quota }))
         })
         .await
     }
@@ -152,7 +199,7 @@ impl Users {
             }
             let batch =
                 store.deleting(Batch::default(), |_, link: &Invitation| link.rights.tenant.as_ref() == Some(&name))?;
-            store.write(batch.delete::<Tenant>(&name))
+            store.write(batch.delete::<Tenant>(&name).put(&name, &RemovedTenant {}))
         })
         .await
     }
@@ -170,5 +217,25 @@ impl Users {
         let own = deploying.all.values().filter(|(tenant, _)| tenant == name);
         let claimed = own.map(|(_, claimed)| *claimed).fold(QuotaUse::default(), plus);
         Ok(Claim { users: self.clone(), number, tenant: name.to_owned(), quota, claimed })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_is_refused_if_it_may_have_a_removed_tenants_data() {
+        // The results are for a site that has not removed the tenant, and for one that has.
+        for (has_containers, found, unknown, expected) in [
+            (false, 0, 0, [true, true]),
+            (false, 0, 1, [true, false]),
+            (false, 11, 0, [false, false]),
+            (true, 1, 0, [true, false]),
+        ] {
+            let [found, unknown] = [found, unknown].map(|count| vec![String::new(); count]);
+            let leftovers = Leftovers { has_containers, found, unknown };
+            assert_eq!([false, true].map(|was_removed| leftovers.check("acme", was_removed).is_ok()), expected);
+        }
     }
 }

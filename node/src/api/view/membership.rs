@@ -95,6 +95,11 @@ pub struct Invite {
     pub commands: Option<bool>,
 }
 
+impl Invite {
+    /// The default of `expires_ms`.
+    pub(crate) const LIFETIME: Millis = Millis(3_600_000);
+}
+
 /// A new invitation. The site keeps only its public key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Invited {

@@ -170,7 +170,7 @@ pub struct NewUserInvitation {
 }
 
 /// A request for an API token.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CreateToken {
     /// The token's purpose, in up to 63 characters.
@@ -182,6 +182,15 @@ pub struct CreateToken {
     #[serde(default)]
     #[schema(value_type = Option<u64>)]
     pub ttl_ms: Option<Millis>,
+    /// The caller's password. Without it, the token ends at the latest with the session or token that creates it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub password: Option<String>,
+}
+
+impl std::fmt::Debug for CreateToken {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("CreateToken").field("label", &self.label).field("user", &self.user).finish_non_exhaustive()
+    }
 }
 
 /// An API token, without its secret.

@@ -19,7 +19,14 @@ pub enum TenantCommand {
     List,
     /// Add a tenant
     #[command(after_help = "Examples:\n  godwit tenant add acme --cpus 4 --memory 8g --containers 20")]
-    Add(TenantArgs),
+    Add {
+        /// The tenant.
+        #[command(flatten)]
+        args: TenantArgs,
+        /// Give it the volumes, images and profiles that its name has already
+        #[arg(long)]
+        adopt: bool,
+    },
     /// Replace a tenant's quota; a limit that is not given is lifted
     #[command(after_help = "Examples:\n  godwit tenant set acme --cpus 8 --memory 8g --gpu 1")]
     Set(TenantArgs),
@@ -65,10 +72,12 @@ pub async fn run(api: &ApiClient, command: TenantCommand, out: Out) -> Result<()
         }
         TenantCommand::Rm { name } => {
             api.act(Method::DELETE, &["v1", "tenants", &name], &[]).await?;
+            out.remark("its volumes, images and profiles stay, and so do its users at other sites");
             return out.done(&format!("removed the tenant {name}"));
         }
-        TenantCommand::Add(args) => {
-            api.post(&["v1", "tenants"], &AddTenant { quota: args.quota(), name: args.name }).await?
+        TenantCommand::Add { args, adopt } => {
+            let query = Vec::from_iter(adopt.then(|| ("adopt", "true".to_owned())));
+            api.post_with(&["v1", "tenants"], &query, &AddTenant { quota: args.quota(), name: args.name }).await?
         }
         TenantCommand::Set(args) => api.post(&["v1", "tenants", &args.name], &args.quota()).await?,
     };

@@ -112,6 +112,9 @@ pub enum TokenCommand {
         /// Its lifetime [default: until it is revoked]
         #[arg(long, value_name = "TIME", value_parser = input::span)]
         expires: Option<Millis>,
+        /// Ask for your password, so that the token does not end with your login
+        #[arg(long)]
+        password: bool,
     },
     /// Revoke an API token
     #[command(after_help = "Examples:\n  godwit token revoke 9c1f03aa77e2")]
@@ -210,9 +213,17 @@ pub async fn token(api: &ApiClient, command: TokenCommand, out: Out) -> Result<(
             let headings = ["ID", "USER", "LABEL", "CREATED (UTC)", "EXPIRES (UTC)"];
             out.show(&all, |all| table(&headings, &all.iter().map(row).collect::<Vec<_>>()))
         }
-        TokenCommand::Create { label, user, expires } => {
-            let new: NewToken = api.post(&["v1", "tokens"], &CreateToken { label, user, ttl_ms: expires }).await?;
+        TokenCommand::Create { label, user, expires, password } => {
+            let password = password.then(read_password).transpose()?;
+            let is_confirmed = password.is_some();
+            let new: NewToken =
+                api.post(&["v1", "tokens"], &CreateToken { label, user, ttl_ms: expires, password }).await?;
             out.remark(&format!("created the token {}; it is not shown again", new.id));
+            // The socket and the token file have names in parentheses, and never end.
+            let has_login = |me: crate::api::view::IdentityView| !me.name.starts_with('(');
+            if !is_confirmed && api.get(&["v1", "auth", "me"], &[]).await.is_ok_and(has_login) {
+                out.remark("it ends when your own login or token does; `--password` creates one that does not");
+            }
             out.show(&new, |new| format!("{}\n", new.secret))
         }
         TokenCommand::Revoke { id } => {

@@ -32,7 +32,7 @@ use crate::runtime::traits::ImageOps;
 use names::{checked_name, prefix};
 
 /// The most concurrent uploads.
-const UPLOADS_MAX: usize = 4;
+const UPLOADS_MAX: usize = crate::api::shares::UPLOADS.size;
 
 /// An upload that sends nothing for this long is ended.
 const STALL: Duration = Duration::from_secs(60);

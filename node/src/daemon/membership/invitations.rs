@@ -22,7 +22,7 @@ use crate::daemon::problem::unsaved;
 use crate::storage::layout::INVITATIONS;
 use crate::storage::{genesis, json};
 
-const LIFETIME: Millis = Millis(3_600_000);
+const LIFETIME: Millis = Invite::LIFETIME;
 const LONGEST: Millis = Millis(7 * 86_400_000);
 
 /// An invitation's holder can connect for this long after the expiry, to be told why it is refused.

@@ -39,8 +39,8 @@ use usage::UsageLog;
 const FROM_MEMORY_MAX: usize = 4;
 const FROM_STORE_MAX: usize = 2;
 
-/// Maximum number of open overview streams. Half of a listener's connections stay free for requests.
-const WATCHERS_MAX: usize = 64;
+/// Maximum number of open overview streams.
+const WATCHERS_MAX: usize = crate::api::shares::DASHBOARDS.size;
 
 /// The handles from which reads are answered. Clones share them.
 #[derive(Clone)]

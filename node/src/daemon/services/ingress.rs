@@ -11,7 +11,7 @@ use axum::extract::{Request, State};
 use axum::http::header::{CONNECTION, HeaderMap, HeaderName, HeaderValue, UPGRADE};
 use axum::response::Response;
 use axum::routing::get;
-use axum::{Json, Router};
+use axum::{Extension, Json, Router};
 use futures::future::ready;
 use godwit_deadline::scaled;
 use godwit_protocol::policy::facts::SiteClass;
@@ -25,6 +25,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::Services;
 use super::hosting::connect;
+use crate::api::connections::Connection;
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::serve::accept;
 use crate::api::view::{Assign, AssignmentView};
@@ -36,6 +37,9 @@ const HERE: &str = "godwit-here";
 
 /// How long past the request's deadline the ingress waits for the container's response headers.
 const GRACE: Duration = Duration::from_secs(60);
+
+/// For this long a request is not closed for a new connection of the same host, so that an overloaded ingress completes some.
+const PRECEDENCE: Duration = Duration::from_secs(10);
 
 /// The answer to `GET /.godwit/site`, by which a device chooses a site.
 #[derive(Serialize)]
@@ -49,8 +53,8 @@ struct SiteProbe {
 
 pub(super) async fn serve(services: Arc<Services>, listener: TcpListener, stopping: CancellationToken) {
     let router = Router::new().route("/.godwit/site", get(probe)).fallback(forward).with_state(services);
-    let begin = |stream: TcpStream, _| ready(stream.set_nodelay(true).map(|()| (stream, None)));
-    accept(listener, router, stopping, begin).await;
+    let begin = |stream: TcpStream| ready(stream.set_nodelay(true).map(|()| stream));
+    accept(listener, router, stopping, |from| Some(from.ip()), begin).await;
 }
 
 async fn probe(State(services): State<Arc<Services>>) -> Result<Json<SiteProbe>, ApiProblem> {
@@ -72,7 +76,11 @@ async fn probe(State(services): State<Arc<Services>>) -> Result<Json<SiteProbe>,
     }))
 }
 
-async fn forward(State(services): State<Arc<Services>>, mut request: Request) -> Result<Response, ApiProblem> {
+async fn forward(
+    State(services): State<Arc<Services>>,
+    Extension(connection): Extension<Connection>,
+    mut request: Request,
+) -> Result<Response, ApiProblem> {
     let assign = assignment_of(request.headers())?;
     let snapshot = services.snapshots.latest().await?;
     let unnamed = Assign { workload: None, deadline_ms: None, ..assign.clone() };
@@ -80,6 +88,7 @@ async fn forward(State(services): State<Arc<Services>>, mut request: Request) ->
         return Err(ApiProblem::new(Kind::NotFound, format!("no service `{}` is published", assign.service))
             .remedy("add the service with `godwit profile measure --save NAME --publish`"));
     }
+    let _in_progress = connection.anonymous(scaled(PRECEDENCE));
     let assigned = services.assign(&assign).await?;
     drop_hop_headers(request.headers_mut());
     let wait = Duration::from_millis(assigned.deadline_ms.0) + scaled(GRACE);

@@ -1,0 +1,84 @@
+//! No token, link or invitation outlives the credential that has made it.
+
+use super::*;
+
+impl Site {
+    fn admits(&self, token: &Value) -> Result<bool> {
+        Ok(self.status(&bearer(token), "GET /v1/status")? == 200)
+    }
+
+    fn is_open(&self, link: &Value) -> Result<bool> {
+        Ok(self.root().get("/v1/user-invitations")?.contains(text(&link["id"])))
+    }
+
+    fn session(&self, name: &str) -> Result<String> {
+        let login = self.request(NOBODY, "POST /v1/auth/login", &json!({ "name": name, "password": PASSWORD }))?;
+        let response = std::io::read_to_string(login)?;
+        let cookie = response.lines().find_map(|line| line.strip_prefix("set-")?.split(';').next());
+        Ok(cookie.context("no cookie")?.to_owned())
+    }
+}
+
+#[test]
+fn what_a_token_makes_expires_and_is_revoked_with_it() -> Result<()> {
+    let site = Site::up("users-tokens", &Settings::for_tests())?;
+    let (first, unrelated) = (site.user("ana", "admin", None)?, site.user("bo", "admin", None)?);
+    let child = site.post(&bearer(&first), "/v1/tokens", &json!({ "label": "child" }))?;
+    let make = |path, body| site.post(&bearer(&child), path, &body);
+    let grandchild = make("/v1/tokens", json!({ "label": "a", "user": "bo", "ttl_ms": 86_400_000 }))?;
+    let links = [make("/v1/user-invitations", json!({ "role": "admin" }))?, make("/v1/users/bo/reset", Value::Null)?];
+    for made in links.iter().chain([&child, &grandchild]) {
+        ensure!(made["expires_ms"] == first["expires_ms"], "it expires at {}", made["expires_ms"]);
+    }
+    let invited = make("/v1/invitations", json!({ "expires_ms": 86_400_000 }))?;
+    ensure!(invited["expires"].as_u64() < first["expires_ms"].as_u64().map(|ms| ms + 600_000));
+    ensure!(site.admits(&grandchild)? && site.is_open(&links[0])?);
+
+    site.root().say(&["token", "revoke", text(&first["id"])])?;
+    ensure!(!site.admits(&child)? && !site.admits(&grandchild)? && site.admits(&unrelated)?);
+    ensure!(!site.is_open(&links[0])? && !site.is_open(&links[1])?);
+    site.mesh.until("the site's invitation is revoked", LONG, |_| {
+        ensure!(site.root().get("/v1/invitations")?.contains("revoked"));
+        Ok(())
+    })?;
+
+    let borrowed = site.post(&bearer(&unrelated), "/v1/tokens", &json!({ "label": "a", "user": "ana" }))?;
+    site.root().say(&["user", "set", "bo", "--role", "viewer"])?;
+    ensure!(!site.admits(&borrowed)?, "a demoted admin keeps another admin's token");
+    Ok(())
+}
+
+#[test]
+fn a_new_password_ends_what_a_stolen_session_has_made() -> Result<()> {
+    let site = Site::up("users-sessions", &Settings::for_tests())?;
+    site.user("ana", "admin", None)?;
+    let (own, stolen) = (site.session("ana")?, site.session("ana")?);
+    let token = site.post(&stolen, "/v1/tokens", &json!({ "label": "a" }))?;
+    let link = site.post(&stolen, "/v1/users/ana/reset", &Value::Null)?;
+    ensure!(site.post(&stolen, "/v1/tokens", &json!({ "label": "a", "password": "a wrong guess" })).is_err());
+    site.post(&own, "/v1/auth/password", &json!({ "current": PASSWORD, "new": "another password" }))?;
+    ensure!(!site.admits(&token)? && !site.is_open(&link)?, "the thief keeps access");
+
+    let token = site.post(&own, "/v1/tokens", &json!({ "label": "a", "password": "another password" }))?;
+    let link = site.post(&own, "/v1/user-invitations", &json!({ "role": "viewer" }))?;
+    site.post(&own, "/v1/auth/logout", &Value::Null)?;
+    ensure!(token["expires_ms"].is_null() && site.admits(&token)? && site.is_open(&link)?);
+    Ok(())
+}
+
+#[test]
+fn requests_in_progress_end_with_their_token() -> Result<()> {
+    let site = Site::up("users-revoked", &Settings::for_tests())?;
+    let (token, body) = (site.user("ana", "deployer", None)?, r#"{"label":"late"}"#);
+    let begin = |request| send(0, site.api, &head(&bearer(&token), request, body.len()));
+    let (upload, mut late) = (begin("POST /v1/images/upload")?, begin("POST /v1/tokens")?);
+    site.mesh.until("both requests have begun", LONG, |_| {
+        ensure!(site.root().get("/v1/actions")?.matches(r#""user":"ana""#).count() == 2);
+        Ok(())
+    })?;
+    site.root().say(&["token", "revoke", text(&token["id"])])?;
+    drop(late.write_all(body.as_bytes()));
+    ensure!(status(&late).ok() != Some(201), "a revoked token has made another");
+    ensure!(std::io::read_to_string(upload)?.is_empty(), "the upload went on");
+    Ok(())
+}
