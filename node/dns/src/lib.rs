@@ -3,10 +3,11 @@
 //! `NAME` and `NAME.godwit` resolve to a container's IPv4 address, and its addresses back to `NAME.godwit`. Other queries go to
 //! the upstream servers unchanged. Without an answer from those the query is refused, so that the resolver asks its next server.
 
-use std::collections::HashMap;
+mod turns;
+
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use hickory_proto::op::{Message, MessageType, OpCode, ResponseCode};
@@ -25,11 +26,8 @@ const DOMAIN: &str = ".godwit";
 /// An address changes only when its container is deployed again.
 const TTL_S: u32 = 5;
 
-/// Queries and connections in progress. Further ones are dropped.
+/// Queries by UDP in progress, and as many connections. Further ones are dropped.
 const AT_ONCE: usize = 512;
-
-/// The share of one asker, so that it cannot keep the others from being answered.
-const AT_ONCE_EACH: usize = 128;
 
 /// The time that one upstream server gets. Resolvers wait 5 s for this one.
 const UPSTREAM: Duration = Duration::from_secs(2);
@@ -80,13 +78,13 @@ impl Server {
 
     /// Answers queries until it is dropped.
     pub async fn run(self, names: impl Names) {
-        let (names, mut turns) = (Arc::new(names), Turns::default());
-        let mut turn = |asker: SocketAddr| names.admits(asker.ip()).then(|| turns.take(asker.ip())).flatten();
+        let (names, queries, connections) = (Arc::new(names), turns::Turns::default(), turns::Turns::default());
+        let turn = |of: &turns::Turns, asker: SocketAddr| of.take(asker.ip()).filter(|_| names.admits(asker.ip()));
         let mut buffer = vec![0; DATAGRAM_MAX];
         loop {
             tokio::select! {
                 Ok((length, asker)) = self.udp.recv_from(&mut buffer) => {
-                    let Some(turn) = turn(asker) else { continue };
+                    let Some(turn) = turn(&queries, asker) else { continue };
                     let (names, udp, query) = (Arc::clone(&names), Arc::clone(&self.udp), buffer[..length].to_vec());
                     tokio::spawn(async move {
                         if let Some(response) = answer(&*names, asker.ip(), &query, false).await {
@@ -96,31 +94,12 @@ impl Server {
                     });
                 }
                 Ok((stream, asker)) = self.tcp.accept() => {
-                    let (Some(turn), names) = (turn(asker), Arc::clone(&names)) else { continue };
+                    let (Some(turn), names) = (turn(&connections, asker), Arc::clone(&names)) else { continue };
                     tokio::spawn(async move { drop((converse(&*names, asker.ip(), stream).await, turn)) });
                 }
                 else => tokio::time::sleep(Duration::from_millis(100)).await,
             }
         }
-    }
-}
-
-/// Counts each asker's queries and connections in progress, as the references to its entry.
-#[derive(Default)]
-struct Turns(HashMap<IpAddr, Weak<()>>);
-
-impl Turns {
-    fn take(&mut self, asker: IpAddr) -> Option<Arc<()>> {
-        self.0.retain(|_, taken| taken.strong_count() > 0);
-        let free = AT_ONCE.saturating_sub(self.0.values().map(Weak::strong_count).sum());
-        let taken = self.0.entry(asker).or_default();
-        // Nobody gets more than it leaves, so that several askers together leave some too.
-        if taken.strong_count() >= AT_ONCE_EACH.min(free) {
-            return None;
-        }
-        let turn = taken.upgrade().unwrap_or_default();
-        *taken = Arc::downgrade(&turn);
-        Some(turn)
     }
 }
 
@@ -239,15 +218,6 @@ mod tests {
         let address = server.udp.local_addr().unwrap();
         tokio::spawn(server.run(names));
         address
-    }
-
-    #[test]
-    fn askers_that_take_all_they_can_leave_turns_for_another() {
-        let (mut turns, asker) = (Turns::default(), |n: u8| IpAddr::from([10, 77, 0, n]));
-        let held: Vec<_> = (0..8).flat_map(|n| [n; AT_ONCE]).filter_map(|n| turns.take(asker(n))).collect();
-        assert!(turns.take(asker(0)).is_none() && turns.take(asker(9)).is_some());
-        drop(held);
-        assert!(turns.take(asker(0)).is_some());
     }
 
     #[tokio::test]
