@@ -8,10 +8,12 @@ mod amendment;
 mod attributes;
 mod bidding;
 mod clients;
+mod constraints;
 mod containers;
 mod evidence;
 mod handoff;
 mod membership;
+mod operators;
 mod profiles;
 mod standby;
 mod succession;
@@ -87,6 +89,7 @@ impl Work {
             Message::Failover(record) => self.failover(author, *id, record),
             Message::Client(record) => self.client(author, record),
             Message::Profile(record) => self.profile_record(record),
+            Message::Trust(record) => self.trust(author, &record.change),
             Message::Tagged(_) => unreachable!("attributes do not nest"),
         }
         self.author(author).mark(body.sequence);
@@ -120,6 +123,7 @@ impl Work {
             Message::Client(record) => self.check_client(&author, &record.change),
             Message::Failover(record) => self.check_failover(&author, &record.change),
             Message::Profile(record) => self.check_profile_record(&author, record),
+            Message::Trust(record) => self.check_trust(&author, &record.change),
             Message::Tagged(_) => unreachable!("attributes do not nest"),
         }
     }
@@ -157,7 +161,8 @@ impl Work {
         }
         self.move_track_record(&change);
         self.follow_membership(&change);
-        self.state.change(change);
+        self.state.change(change.clone());
+        self.follow_identities(&change);
     }
 
     fn check_lifetime(&self, expires: Time) -> Result<(), Refusal> {
@@ -223,7 +228,7 @@ impl Work {
         let award = auction.award.as_ref().expect("it has been awarded");
         let next = (auction.attempt.saturating_add(1)..)
             .map_while(|attempt| award.winner(attempt).map(|winner| (attempt, winner)))
-            .find(|(_, winner)| self.may_win(winner));
+            .find(|(_, winner)| self.may_have(&auction.body.container, winner));
         match next {
             Some((attempt, winner)) => {
                 let auction = self.change_auction(&offer);

@@ -20,9 +20,9 @@ use std::str::FromStr;
 use godwit_protocol::{Hash, MeshId, Time};
 use serde::Serialize;
 
-use crate::block::{BadCertificate, Committed, Height};
+use crate::block::{BadCertificate, Block, Committed, Height};
 use crate::genesis::{BadGenesis, Genesis, VersionedGenesis};
-use crate::rules::{BadBlock, validate};
+use crate::rules::{Applied, BadBlock, validate};
 use crate::state::State;
 use pipeline::{Judged, Pipeline};
 
@@ -199,9 +199,26 @@ impl Auditor {
     /// # Errors
     /// The first [`Finding`], with the height at which it lies.
     pub fn run<B, E>(
+        self,
+        blocks: impl IntoIterator<Item = Result<B, E>>,
+        progress: &mut dyn FnMut(Progress),
+    ) -> Result<Report, Finding>
+    where
+        B: Into<Stored>,
+        E: Into<Box<dyn Error + Send + Sync>>,
+    {
+        self.replay(blocks, progress, &mut |_, _| {})
+    }
+
+    /// As [`Self::run`], and passes each valid block with its effects to `observe`.
+    ///
+    /// # Errors
+    /// The first [`Finding`], with the height at which it lies.
+    pub fn replay<B, E>(
         mut self,
         blocks: impl IntoIterator<Item = Result<B, E>>,
         progress: &mut dyn FnMut(Progress),
+        observe: &mut dyn FnMut(&Block, &Applied),
     ) -> Result<Report, Finding>
     where
         B: Into<Stored>,
@@ -215,7 +232,7 @@ impl Auditor {
         pipeline.run(blocks, |batch| -> Result<(), Finding> {
             for judged in batch {
                 let height = self.state.height().next();
-                judged.and_then(|judged| self.take(&judged)).map_err(|fault| Finding { height, fault })?;
+                judged.and_then(|judged| self.take(&judged, observe)).map_err(|fault| Finding { height, fault })?;
             }
             progress(Progress { height: self.state.height(), signatures: self.signatures });
             Ok(())
@@ -234,7 +251,11 @@ impl Auditor {
     }
 
     /// The next block, whose signatures have been judged.
-    fn take(&mut self, Judged { committed, records, votes }: &Judged) -> Result<(), Fault> {
+    fn take(
+        &mut self,
+        Judged { committed, records, votes }: &Judged,
+        observe: &mut dyn FnMut(&Block, &Applied),
+    ) -> Result<(), Fault> {
         let Committed { block, certificate } = committed;
         let (state, header) = (&self.state, &block.header);
         if header.height != state.height().next() {
@@ -248,11 +269,13 @@ impl Auditor {
             certificate.check_by(header, state.validators(), holds).map_err(Fault::Certificate)?;
         }
         let records = records.as_ref().map_err(|bad| Fault::Block(bad.clone()))?;
-        let after = validate(state, block, records).map_err(Fault::Block)?.state;
+        let applied = validate(state, block, records).map_err(Fault::Block)?;
+        let after = &applied.state;
         if self.checkpoint.is_some_and(|trusted| trusted.height == header.height && trusted.hash != after.tip()) {
             return Err(Fault::Checkpoint(after.tip()));
         }
-        self.state = after;
+        observe(block, &applied);
+        self.state = applied.state;
         self.signatures += (records.len() + votes.len()) as u64;
         for record in records {
             *self.records.entry(record.body.message.name()).or_default() += 1;

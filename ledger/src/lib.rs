@@ -10,6 +10,7 @@
 pub mod audit;
 pub mod author;
 pub mod block;
+pub mod custody;
 pub mod failover;
 pub mod frames;
 pub mod genesis;

@@ -1,6 +1,7 @@
 //! The reasons for refusing a record. A refused record has no effect, and a block that holds one is invalid.
 
 use godwit_protocol::bounded::Text;
+use godwit_protocol::constraints::Exclusion;
 use godwit_protocol::container::Mode;
 use godwit_protocol::parameters::BadParameter;
 use godwit_protocol::profile::BadProfile;
@@ -268,6 +269,22 @@ pub enum Refusal {
     Recovering(ContainerId),
     #[error("it would leave {0} validators, and protected containers need 4: promote another site first")]
     TooFewForProtected(usize),
+
+    // Operators and constraints.
+    #[error("{0}")]
+    Excluded(Exclusion),
+    #[error("the constraints are malformed or too large: list fewer sites, or select them by a label")]
+    BadConstraints,
+    #[error(
+        "only the container's home, {0}, and the sites that give its operator's commands may change its constraints"
+    )]
+    ForeignContainer(SiteId),
+    #[error("a pinned container cannot have a standby: it needs `--on-site-loss wait`")]
+    PinnedAndProtected,
+    #[error("this site's mandate was revoked, or its operator key was replaced: see `godwit health`")]
+    MandateVoid,
+    #[error("its author has already revoked {0} mandates")]
+    TooManyRevocations(u16),
 }
 
 impl Refusal {

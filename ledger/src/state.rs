@@ -14,6 +14,7 @@ mod seat;
 mod snapshot;
 mod succession;
 mod table;
+mod trust;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -36,6 +37,7 @@ pub use seat::Seat;
 pub use snapshot::BadSnapshot;
 pub use succession::{Holder, MemoryLoss, OpenRecovery, Succession, Tried};
 pub(crate) use table::Table;
+pub(crate) use trust::{DeclaredSite, VoidMandates};
 
 /// The ledger's state after a block. A clone costs microseconds, because it shares unchanged data.
 #[derive(Clone, Debug)]

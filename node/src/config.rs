@@ -15,7 +15,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use godwit_net::ReachSettings;
-use godwit_protocol::bounded::Text;
+use godwit_protocol::bounded::{List, Text};
+use godwit_protocol::constraints::{Label, MAX_LABELS};
 use godwit_protocol::handoff::Timeouts;
 use godwit_protocol::policy::Limits;
 use godwit_protocol::policy::mobility::Mobility;
@@ -25,7 +26,7 @@ use godwit_protocol::site::PlacementConfig;
 use godwit_protocol::{Address, Dbm, Millis, OperatorId, PerMille};
 use libp2p::Multiaddr;
 
-use crate::api::view::Registration;
+use crate::api::view::{ConstraintsView, Registration};
 use crate::runtime::config::{EngineKind, KubernetesSettings};
 
 pub use access::Access;
@@ -60,6 +61,10 @@ pub struct Config {
     pub limits: Limits,
     /// The site's class, GPU thresholds and power draw.
     pub placement: PlacementConfig,
+    /// The site's labels.
+    pub labels: List<Label, MAX_LABELS>,
+    /// The constraints of the containers and services that are deployed here without their own.
+    pub default_constraints: ConstraintsView,
     /// The operator's programs for sleep and wake.
     pub hooks: Hooks,
     /// The address of the HTTP ingress for services.
@@ -187,13 +192,19 @@ impl Config {
         let deadline_scale = layers.get("deadline_scale", parse::integer(1, godwit_deadline::SCALE_MAX))?;
         let offer_window: u64 = layers.get("offer_window_ms", parse::integer(50, MAX_WINDOW.0))?;
         let net = Net::check(layers)?;
+        let mut guest_fields = layers.get("guest_pod_fields", parse::pod_fields)?;
+        guest_fields.extend(
+            layers
+                .get("prefix_guest_labels", parse::boolean)?
+                .then(|| crate::runtime::config::PREFIXED_LABELS.to_owned()),
+        );
         let kubernetes = KubernetesSettings {
             kubeconfig: layers.get("kubeconfig", parse::path)?,
             node: layers.get("kubernetes_node", parse::node_name)?,
             containerd: layers.get("containerd", parse::auto_or_path)?,
             address: net.address.0,
             guest_namespaces: layers.get("guest_namespaces", parse::namespaces)?,
-            guest_fields: layers.get("guest_pod_fields", parse::pod_fields)?,
+            guest_fields,
         };
         Ok(Self {
             data_dir: layers.get("data_dir", parse::path)?,
@@ -209,6 +220,13 @@ impl Config {
                 gpu_threshold: PerMille(layers.get("gpu_threshold", parse::integer(1, 1000))?),
                 gpu_memory_threshold: PerMille(layers.get("gpu_memory_threshold", parse::integer(1, 1000))?),
                 milliwatts_per_core: layers.get("milliwatts_per_core", parse::integer(0, 1_000_000))?,
+            },
+            labels: layers.get("labels", parse::labels)?,
+            default_constraints: ConstraintsView {
+                pin: None,
+                sites: layers.get("default_sites", parse::site_names)?,
+                operators: layers.get("default_operators", parse::operators_or_own)?,
+                require: layers.get("default_require", parse::requirements)?,
             },
             hooks: Hooks {
                 sleep: layers.get("sleep_hook", parse::optional_path)?,

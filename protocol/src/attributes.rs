@@ -15,6 +15,7 @@ use crate::availability::Witnessed;
 use crate::bounded::List;
 use crate::cluster::{ClusterNode, PodHome};
 use crate::codec::{decode, encode};
+use crate::constraints::Constraints;
 use crate::operator::Home;
 use crate::policy::facts::{ImageVariants, OfferFacts, Omissions, Quote, RoundTrips, SiteTraits};
 use crate::policy::reliable::Fallback;
@@ -66,6 +67,7 @@ impl Attribute {
             || self.read::<ImageVariants>().is_some()
             || self.read::<Coverage>().is_some()
             || self.read::<Home>().is_some()
+            || self.read::<Constraints>().is_some()
             || self.read::<Naming>().is_some()
             || self.read::<ClusterNode>().is_some()
             || self.read::<PodHome>().is_some()
@@ -112,14 +114,30 @@ impl Attributes {
     /// Adds a value, replacing any with the same tag.
     ///
     /// # Panics
-    /// If the list would be over a limit. The attribute types of this crate are bounded so that all of them fit.
+    /// If the list would be over a limit. The attribute types of this crate, except [`Constraints`], are bounded so that all
+    /// of them fit.
     #[must_use]
-    pub fn with<T: Tag>(mut self, value: &T) -> Self {
-        let value = encode(value).ok().and_then(|bytes| List::new(bytes).ok()).expect("attribute types are bounded");
+    pub fn with<T: Tag>(self, value: &T) -> Self {
+        self.try_with(value).expect("attribute types are bounded")
+    }
+
+    /// As [`Self::with`], for a value that may not fit.
+    ///
+    /// # Errors
+    /// [`BadAttributes::TooLarge`] if the list would be over a limit.
+    pub fn try_with<T: Tag>(self, value: &T) -> Result<Self, BadAttributes> {
+        let value = encode(value).ok().and_then(|bytes| List::new(bytes).ok()).ok_or(BadAttributes::TooLarge)?;
+        let mut list = self.without::<T>().0;
+        list.push(Attribute { tag: T::TAG, critical: T::CRITICAL, value });
+        list.sort_by_key(|attribute| attribute.tag);
+        Self::new(list)
+    }
+
+    /// Removes the value of a type.
+    #[must_use]
+    pub fn without<T: Tag>(mut self) -> Self {
         self.0.retain(|attribute| attribute.tag != T::TAG);
-        self.0.push(Attribute { tag: T::TAG, critical: T::CRITICAL, value });
-        self.0.sort_by_key(|attribute| attribute.tag);
-        Self::new(self.0).expect("attribute types are bounded")
+        self
     }
 
     /// Adds the attributes of another list whose tags are new, as far as they fit.

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::attributes::Attributes;
 use crate::auction::award::Award;
+use crate::constraints::{Exclusion, SiteIdentity};
 use crate::id::{ContainerId, OfferId, RecordId, SiteId};
 use crate::policy::Policy;
 use crate::policy::score::Scorecard;
@@ -152,7 +153,7 @@ pub enum Event {
         /// The change.
         change: MeshChange,
     },
-    /// The container of the following [`Event::Registered`] has attributes, or the key of a container's home was rotated.
+    /// The container of the following [`Event::Registered`] has attributes, or a container's home or constraints changed.
     ContainerTagged {
         /// The container.
         container: ContainerId,
@@ -256,6 +257,20 @@ pub enum Event {
         /// The cause.
         reason: Explanation,
     },
+    /// A site's operator or labels changed.
+    Identified {
+        /// The site.
+        site: SiteId,
+        /// Its present operator and labels.
+        identity: SiteIdentity,
+    },
+    /// The container of the preceding [`Event::Opened`] has constraints.
+    Excluded {
+        /// The offer.
+        offer: OfferId,
+        /// The first 32 members that may not bid, each with the constraint that excludes it.
+        sites: Vec<(SiteId, Exclusion)>,
+    },
 }
 
 /// The reason why an offer ended without a completed handoff.
@@ -290,10 +305,12 @@ impl Event {
             | Self::PassedOn { .. }
             | Self::Recovered { .. }
             | Self::MemoryLost { .. }
+            | Self::Identified { .. }
             | Self::ContainerTagged { .. } => None,
             Self::BidPlaced { bid, .. } => Some(bid.offer),
             Self::OfferTagged { offer, .. }
             | Self::Scored { offer, .. }
+            | Self::Excluded { offer, .. }
             | Self::Opened { offer, .. }
             | Self::Declined { offer, .. }
             | Self::Awarded { offer, .. }

@@ -26,6 +26,7 @@ pub mod application;
 pub mod availability;
 pub mod capacity;
 pub mod cluster;
+pub mod constraints;
 pub mod container;
 pub mod delay;
 pub mod operator;

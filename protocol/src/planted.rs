@@ -40,11 +40,13 @@ pub enum Bug {
     DropFormerStandby,
     /// A site ends a container that was taken from it before the new owner runs it.
     EvictEarly,
+    /// The ledger accepts the bids of sites that a container's constraints exclude.
+    IgnoreConstraints,
 }
 
 impl Bug {
     /// All of them.
-    pub const ALL: [Self; 17] = [
+    pub const ALL: [Self; 18] = [
         Self::SpeakBeforeSync,
         Self::ReceiptTwice,
         Self::QuorumOffByOne,
@@ -62,6 +64,7 @@ impl Bug {
         Self::TakeoverAfterAlive,
         Self::DropFormerStandby,
         Self::EvictEarly,
+        Self::IgnoreConstraints,
     ];
 }
 

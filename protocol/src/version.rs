@@ -22,6 +22,9 @@ pub const TAGGED_RULES: u16 = 2;
 /// The rules that keep a protected container's copies until their successors exist, and record its recoveries.
 pub const RECOVERY_RULES: u16 = 3;
 
+/// The rules that record sites' operators and labels, and enforce containers' constraints.
+pub const CONSTRAINT_RULES: u16 = 3;
+
 /// The newest rules that this release supports. A new mesh begins with them.
 pub const NEWEST_RULES: u16 = 3;
 

@@ -86,8 +86,16 @@ impl Checker {
                 let Some(known) = commit.state.offer(offer) else { return Ok(()) };
                 let is_scored = |event: &Event| matches!(event, Event::Scored { offer: scored, .. } if scored == offer);
                 let is_classic = before.strategy().policy == Policy::Classic && !commit.events.iter().any(is_scored);
-                // Who joins or leaves by the same block may be ranked or not.
-                let takes_part = |site: &SiteId| before.is_eligible(site) && commit.state.is_eligible(site);
+                // A site may be ranked or not if the same block changes its membership, or the container's constraints.
+                let id = &known.body.container;
+                let is_constrained =
+                    |event: &Event| matches!(event, Event::ContainerTagged { container, .. } if container == id);
+                let takes_part = |site: &SiteId| {
+                    before.is_eligible(site)
+                        && commit.state.is_eligible(site)
+                        && commit.state.allows(id, site)
+                        && !commit.events.iter().any(is_constrained)
+                };
                 return best_wins(&commit.committed.block.header, offer, known, award, is_classic, takes_part);
             }
             _ => return Ok(()),

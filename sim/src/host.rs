@@ -201,6 +201,7 @@ impl Host {
         let Some(Process { brain: site, replica, .. }) = &mut self.process else { return Vec::new() };
         let state = replica.state();
         site.recover_extensions(state.site_extensions());
+        site.recover_identities(state.identities());
         site.recover(clock, state.roles(), state.known(clock), state.open(), &binding)
     }
 

@@ -161,6 +161,12 @@ marks! {
     InstalledLate = "installed-after-upgrade",
     /// A mesh parameter changed.
     ParameterSet = "parameter-set",
+
+    // Constraints.
+    /// A lying site bid for a container that excludes it.
+    ExcludedBid = "excluded-site-bids",
+    /// A container with constraints was served to a winner, or copied to a standby.
+    ConfinedServed = "confined-container-served",
 }
 
 /// How often each was reached.

@@ -22,6 +22,7 @@ use crate::marks::{Mark, Marks};
 use crate::plan::{Dice, Faults, PATIENCE, Plan, Rollout};
 use crate::witness::Witness;
 
+mod constraints;
 mod engines;
 mod failover;
 mod fate;
@@ -304,6 +305,7 @@ impl World {
                 self.evict_warm(at)?;
                 self.tidy_stores(at)?;
                 self.tend_protected(at)?;
+                self.tend_constraints(at)?;
                 let load = self.hosts[at].load();
                 self.step_site(at, site::Input::Load(load))
             }

@@ -16,6 +16,7 @@ fn trace_of(behaviour: Behaviour) -> Option<Mark> {
         Behaviour::EquivocatingVoter => Some(Mark::Equivocation),
         Behaviour::Flooder => Some(Mark::MempoolFull),
         Behaviour::Replayer => Some(Mark::Forgery),
+        Behaviour::Trespasser => Some(Mark::ExcludedBid),
         _ => None,
     }
 }

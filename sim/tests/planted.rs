@@ -7,6 +7,7 @@ use std::sync::{Mutex, PoisonError};
 
 use godwit_protocol::Millis;
 use godwit_protocol::planted::{Bug, plant};
+use godwit_sim::byzantine::Behaviour;
 use godwit_sim::campaign::run;
 use godwit_sim::shrink::shrink;
 use godwit_sim::{Faults, Plan};
@@ -21,7 +22,7 @@ const MAX_SEEDS: usize = 2_000;
 /// there, and the test prints the seed to put here.
 const fn known_seed(bug: Bug) -> u64 {
     match bug {
-        Bug::ResumeWithoutAbort | Bug::ApproveWithoutWaiting | Bug::ForgetGrants => 1,
+        Bug::ResumeWithoutAbort | Bug::ApproveWithoutWaiting | Bug::ForgetGrants | Bug::IgnoreConstraints => 1,
         Bug::CrashThaws | Bug::ClockOfReproposals => 4,
         Bug::DoneBeforeFilled => 5,
         Bug::LeaseFromAnswer => 9,
@@ -54,6 +55,8 @@ fn every_planted_bug_is_caught() {
                 // Few other faults, which would delay a takeover until any lease has ended.
                 let faults = Faults { crash: 1, ..Faults::NONE };
                 Plan { protected, sites: 4, active: Millis(40_000), ..Plan::new(seed, faults) }
+            } else if bug == Bug::IgnoreConstraints {
+                Plan { liars: vec![(4, Behaviour::Trespasser)], ..Plan::new(seed, Faults::NONE) }
             } else {
                 Plan { faults: if seed % 2 == 0 { Faults::ALL } else { Faults::drawn(seed) }, ..Plan::drawn(seed) }
             };

@@ -70,6 +70,16 @@ fn promises_hold_whatever_goes_wrong() {
 }
 
 #[test]
+fn no_site_is_served_a_container_that_excludes_it() {
+    let total = all(0, 8, |n| {
+        // These seeds begin with the newest rules.
+        let (seed, liars) = (3 * n + 1, vec![(0, Behaviour::Trespasser), (4, Behaviour::Trespasser)]);
+        Plan { liars, protected: n % 4 == 0, active: Millis(60_000), ..Plan::new(seed, Faults::drawn(seed)) }
+    });
+    assert!([Mark::ExcludedBid, Mark::ConfinedServed].iter().all(|mark| total.marks.count(*mark) > 10), "{total:?}");
+}
+
+#[test]
 fn only_the_owner_of_a_protected_container_is_reachable_whatever_goes_wrong() {
     let mut total = all(0, 12, |seed| Plan { protected: true, ..Plan::drawn(seed) });
     // With few other faults the ledger goes on, and most outages end in a recovery.

@@ -72,7 +72,10 @@ fn redis_moves_by_auction_by_drain_and_by_a_vehicles_signals_without_a_failed_re
     arrives(home)?;
     mesh.until("the guest's object is gone", LONG, |_| refusal(second.object("mobilepod redis"), "NotFound"))?;
 
-    change(json!({ "clients": [car] }))?;
+    change(json!({ "constraints": { "sites": ["s1", "s3"] }, "moveTo": "s2" }))?;
+    mesh.shows(home, "redis", "message", "may not move to s2")?;
+
+    change(json!({ "clients": [car], "constraints": { "sites": ["any"] }, "moveTo": "s1" }))?;
     let heard = |(node, dbm): (&Node, i32)| Ok(format!("{}={dbm}", node.status()?.site));
     let signals = [(home, -110), (second, -90), (worker, -60)].into_iter().map(heard).collect::<Result<Vec<_>>>()?;
     mesh.until("it follows its vehicle", LONG, |_| {

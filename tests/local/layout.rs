@@ -51,7 +51,7 @@ const DAEMON: Layers = &[
     &["snapshot"],
     &["access", "failures", "power", "warm"],
     &["loop_core"],
-    &["handoff", "remote", "replica", "states", "images"],
+    &["constraints", "handoff", "remote", "replica", "states", "images"],
     &["context", "routing", "history", "clients"],
     &["disk"],
     &["admission", "problem", "spec", "gossip", "metrics", "checkpoint_space"],

@@ -10,6 +10,7 @@ mod layout;
 mod loopback;
 mod membership;
 mod messages;
+mod operators;
 mod profiles;
 mod reads;
 mod rebuild;

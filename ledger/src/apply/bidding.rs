@@ -31,6 +31,7 @@ impl Work {
             return Err(Refusal::OfferOpen(open));
         }
         self.state.check_not_recovering(&offer.container)?;
+        self.state.check_not_pinned(&offer.container)?;
         self.check_named(author, offer, &attributes.get().unwrap_or_default())?;
         self.check_window(offer.window)?;
         // Before a signature is verified: such an offer waits in all mempools, to be judged again after each block.
@@ -68,6 +69,7 @@ impl Work {
         self.author(author).open_offers += 1;
         Arc::make_mut(&mut self.state.closing).insert((closes, id));
         self.events.push(Event::Opened { offer: id, source: author, body: offer.clone(), closes });
+        self.report_exclusions(id, &offer.container, &author);
     }
 
     pub(super) fn check_bid(&self, author: &SiteId, bid: &Bid) -> Result<(), Refusal> {
@@ -76,6 +78,7 @@ impl Work {
             return Err(Refusal::OwnOffer);
         }
         check_may_answer(auction, author)?;
+        self.state.check_allowed(&auction.body.container, author)?;
         self.check_no_leftover(author, &auction.body.container)?;
         let named = |site: &SiteId| auction.body.named.contains(site);
         let unnamed = auction.bids.iter().filter(|(site, _)| !named(site)).count();
@@ -122,7 +125,7 @@ impl Work {
     pub(super) fn close(&mut self, offer: OfferId) {
         self.stop_bidding(&offer);
         let auction = self.state.auctions.get(&offer).expect("an offer that takes bids is in the state");
-        let eligible = |(site, _): &&(SiteId, Bid)| self.may_win(site);
+        let eligible = |(site, _): &&(SiteId, Bid)| self.may_have(&auction.body.container, site);
         let bids: Vec<(SiteId, Bid)> = auction.bids.iter().filter(eligible).copied().collect();
         if bids.is_empty() {
             return self.end(offer, EndReason::NoBids);
@@ -171,6 +174,7 @@ impl Work {
         }
         // No more than are needed are counted: a mesh has thousands of members.
         let others = self.state.members().filter(|m| m.site != *author && self.state.is_eligible(&m.site));
+        let others = others.filter(|member| self.state.allows(&offer.container, &member.site));
         let (got, least) = (offer.named.len(), omissions.least_named(others.map(|member| &member.site)));
         if got > 0 && got < least { Err(Refusal::TooFewNamed { got, least }) } else { Ok(()) }
     }

@@ -34,6 +34,7 @@ impl Work {
             return Err(Refusal::ClientTwice(client));
         }
         self.check_home(author, register, attributes)?;
+        self.check_first_site(author, attributes)?;
         if self.state.containers.len() >= MAX_CONTAINERS {
             return Err(Refusal::MeshFull(MAX_CONTAINERS));
         }
@@ -57,11 +58,7 @@ impl Work {
         if self.state.is_name_taken(&home, register.name.as_str()) {
             return Err(Refusal::NameTaken(register.name.clone()));
         }
-        match home.mandate {
-            Some(mandate) if mandate.body.site != *author => Err(Refusal::MandateOfOther(mandate.body.site)),
-            Some(mandate) => mandate.verify(&self.state.mesh()).map(drop).map_err(|_| Refusal::MandateForged),
-            None => Ok(()),
-        }
+        home.mandate.iter().try_for_each(|mandate| self.check_mandate(author, mandate))
     }
 
     /// Who owns so many containers registers no more, so that no member takes all that the mesh has room for: a quarter
@@ -116,6 +113,7 @@ impl Work {
         self.state.addresses.remove(&address);
         self.state.extensions.failover.takeovers.remove(&id);
         self.state.extensions.failover.successions.remove(&id);
+        self.state.extensions.trust.first_operators.remove(&id);
         self.end_protection(&id);
         self.forget_leftovers(|state, one| one.container == id && state.member(&one.site).is_none());
         self.let_go(author);

@@ -33,6 +33,7 @@ impl Work {
             }
             checked => checked?,
         };
+        self.state.check_allowed(&auction.body.container, author)?;
         let current = self.offered(auction).epoch;
         let yielded = &receipt.yielded;
         let checks = [

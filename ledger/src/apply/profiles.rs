@@ -1,9 +1,9 @@
 //! Applies `ProfileRecord`: the mesh's named profiles.
 
-use godwit_protocol::operator::{Home, Mandate};
+use godwit_protocol::SiteId;
+use godwit_protocol::operator::Home;
 use godwit_protocol::profile::{NamedProfile, profile_id};
 use godwit_protocol::record::profile::{ProfileChange, ProfileRecord};
-use godwit_protocol::{Signed, SiteId};
 
 use super::Work;
 use crate::refusal::Refusal;
@@ -19,9 +19,7 @@ const MAX_OF_TENANT: usize = 64;
 impl Work {
     pub(super) fn check_profile_record(&self, author: &SiteId, record: &ProfileRecord) -> Result<(), Refusal> {
         let home = &record.home;
-        let is_valid = |mandate: &Signed<Mandate>| mandate.clone().verify(&self.state.mesh()).is_ok();
-        if home.site != *author
-            || !home.mandate.as_ref().is_none_or(|given| given.body.site == *author && is_valid(given))
+        if home.site != *author || home.mandate.as_ref().is_some_and(|given| self.check_mandate(author, given).is_err())
         {
             return Err(Refusal::ProfileHome);
         }

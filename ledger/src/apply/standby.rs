@@ -77,6 +77,9 @@ impl Work {
         if self.state.records_recoveries() && self.turn.is_some() {
             return Err(Refusal::MembershipPending);
         }
+        if protection.is_some() {
+            self.state.check_not_pinned(id).map_err(|_| Refusal::PinnedAndProtected)?;
+        }
         let added = self.state.container_attributes(id).get().unwrap_or_default();
         protection.map_or(Ok(()), |wanted| self.state.check_protection(wanted, container.register.profile.kind, added))
     }
@@ -127,6 +130,7 @@ impl Work {
         if auction.bids.iter().any(|(bidder, _)| bidder == author) {
             return Err(Refusal::AlreadyBid);
         }
+        self.state.check_allowed(id, author)?;
         self.check_no_leftover(author, id)
     }
 
@@ -148,7 +152,8 @@ impl Work {
         let (parent, term) = (self.parent(), self.height());
         let bids = self.change_protected(&id).auction.take().expect("it was checked").bids;
         let tie = |site: &SiteId| Hash::of_parts("godwit/standby-tie", &[&parent.0, &id.0, &site.0]);
-        let best = bids.into_iter().filter(|(site, _)| self.may_win(site)).min_by_key(|(site, bid)| (*bid, tie(site)));
+        let best =
+            bids.into_iter().filter(|(site, _)| self.may_have(&id, site)).min_by_key(|(site, bid)| (*bid, tie(site)));
         if let Some((site, _)) = best {
             self.retire_standby(id);
             self.change_protected(&id).standby = Some(Standby { site, term, former_owners: Vec::new() });

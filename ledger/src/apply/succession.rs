@@ -110,6 +110,7 @@ impl Work {
         if let RecoveryOutcome::Restarted(reason) = outcome {
             self.note_restart(record, container, site, reason);
         }
+        self.enforce(container);
     }
 
     /// Records the loss of memory of a container that was to resume.

@@ -57,11 +57,13 @@ impl State {
         self.check_heir(site, id, 0)
     }
 
-    /// Checks that a site has no older copy to end, and that no former validator set can have a lease in the owner's fence.
+    /// Checks that a site is allowed and has no older copy to end, and that no former validator set can have a lease in the
+    /// owner's fence.
     fn check_heir(&self, site: &SiteId, id: &ContainerId, lease_membership: u64) -> Result<(), Refusal> {
         if self.records_recoveries() && self.has_leftover(*site, *id) && !self.keeps_own_copy(site, id) {
             return Err(Refusal::HasLeftover);
         }
+        self.check_allowed(id, site)?;
         let oldest = self.succession(id).map_or(0, |succession| succession.owned_since).max(lease_membership);
         let open = self.former_validators().iter().find(|set| set.membership >= oldest);
         open.map_or(Ok(()), |set| Err(Refusal::FormerLeases(set.membership)))
@@ -74,7 +76,7 @@ impl State {
         let is_received = |open| self.offer(&open).is_some_and(|auction| auction.phase == Phase::Received);
         let heir = |id: &ContainerId| {
             let is_able = |home: &SiteId| *home != site && self.is_eligible(home) && !self.has_leftover(*home, *id);
-            self.home(id).map(|home| home.site).filter(|home| restart && is_able(home))
+            self.home(id).map(|home| home.site).filter(|home| restart && is_able(home) && self.allows(id, home))
         };
         let owned = self.containers().filter(|(_, known)| known.owner == site && !known.open.is_some_and(is_received));
         owned.map(|(id, _)| (*id, heir(id))).filter(|(_, heir)| heir.is_some() == restart).collect()
@@ -164,6 +166,7 @@ impl Work {
         standing.refuted = recent;
         standing.refuted.extend(standing.suspicion.take().map(|(_, author)| (author, at)));
         self.events.push(Event::Suspicion { site, by: None });
+        self.enforce_all();
     }
 
     fn check_takeover(&self, author: &SiteId, takeover: &Takeover) -> Result<(), Refusal> {

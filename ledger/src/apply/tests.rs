@@ -7,6 +7,7 @@ mod approaching;
 mod bidding;
 mod clients;
 mod clusters;
+mod constraints;
 mod containers;
 mod every_record;
 mod evidence;

@@ -196,7 +196,9 @@ impl Owned {
         let (container, now) = (known.register.container, step.now.uptime);
         // Until `Done` the source's frozen copy is the newest beside the running one.
         let is_moving = step.site.is_frozen(&container) || step.state.frozen_source(&container).is_some();
-        let Some(standby) = protected.standby.as_ref().filter(|_| !is_moving) else {
+        let Some(standby) =
+            protected.standby.as_ref().filter(|its| !is_moving && step.state.allows(&container, &its.site))
+        else {
             self.last_copy = LastCopy::Unwanted;
             return;
         };

@@ -61,6 +61,7 @@ pub fn after(validators: &[SiteId], message: &Message) -> Vec<SiteId> {
         | Message::Tagged(_)
         | Message::Client(_)
         | Message::Failover(_)
+        | Message::Trust(_)
         | Message::Profile(_) => validators.to_vec(),
     }
 }

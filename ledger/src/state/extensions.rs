@@ -17,6 +17,7 @@ use godwit_protocol::{Address, ClientId, ContainerId, Hash, OfferId, PerMille, P
 use serde::{Deserialize, Serialize};
 
 use super::failover::FailoverTables;
+use super::trust::TrustTables;
 use super::{State, Table};
 
 #[derive(Clone, Debug)]
@@ -34,6 +35,7 @@ pub(crate) struct Extensions {
     pub names: Table<Hash, u32>,
     pub profiles: Table<ProfileId, StoredProfile>,
     pub failover: FailoverTables,
+    pub trust: TrustTables,
 }
 
 /// A named profile in the state.
@@ -82,6 +84,7 @@ impl Extensions {
             profiles: Table::new(),
             names: Table::new(),
             failover: FailoverTables::new(),
+            trust: TrustTables::new(),
         }
     }
 
@@ -113,7 +116,7 @@ impl Extensions {
                 &self.profiles.root().0,
             ],
         );
-        self.failover.seal(root)
+        self.trust.seal(self.failover.seal(root))
     }
 }
 

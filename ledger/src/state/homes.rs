@@ -3,8 +3,8 @@
 //! A name's scope is its tenant in the realm of its home. The default tenants of sites without an operator share one scope,
 //! which also holds the containers that have no home. Those may have equal names, so the index counts.
 
-use godwit_protocol::operator::{Home, Realm};
-use godwit_protocol::{ContainerId, Hash, SiteId};
+use godwit_protocol::operator::{Home, Realm, TenantName};
+use godwit_protocol::{ContainerId, Hash, OperatorId, SiteId};
 
 use super::State;
 
@@ -25,6 +25,21 @@ impl State {
     #[must_use]
     pub fn name_scope(home: Option<&Home>) -> Hash {
         name_key(home, "")
+    }
+
+    /// As [`Self::name_scope`], for a tenant of an operator.
+    #[must_use]
+    pub fn operator_scope(operator: OperatorId, tenant: Option<&TenantName>) -> Hash {
+        scoped_key(Some(Realm::Operator(operator)), tenant, "")
+    }
+
+    /// A container's name scope before any replacement of its operator's key. Its specification names this one.
+    #[must_use]
+    pub fn first_name_scope(&self, id: &ContainerId) -> Hash {
+        match (self.extensions.trust.first_operators.get(id), self.home(id)) {
+            (Some(operator), Some(home)) => Self::operator_scope(*operator, home.tenant.as_ref()),
+            (_, home) => Self::name_scope(home.as_ref()),
+        }
     }
 
     /// Adds a container to the index, once it and its attributes are in their tables.
@@ -64,8 +79,11 @@ impl State {
 }
 
 fn name_key(home: Option<&Home>, name: &str) -> Hash {
-    let tenant = home.and_then(|home| home.tenant.as_ref());
-    let (kind, realm) = match home.map(Home::realm) {
+    scoped_key(home.map(Home::realm), home.and_then(|home| home.tenant.as_ref()), name)
+}
+
+fn scoped_key(realm: Option<Realm>, tenant: Option<&TenantName>, name: &str) -> Hash {
+    let (kind, realm) = match realm {
         Some(Realm::Operator(operator)) => ("operator", operator.0),
         Some(Realm::Site(site)) if tenant.is_some() => ("site", site.0),
         _ => ("shared", [0; 32]),

@@ -11,11 +11,13 @@ use godwit_protocol::parameters::Parameters;
 use godwit_protocol::policy::track_record::TrackRecord;
 use godwit_protocol::record::membership::Member;
 use godwit_protocol::version::{NEWEST_RULES, supports};
-use godwit_protocol::{ClientId, ContainerId, Hash, Malformed, MeshId, OfferId, ProfileId, SiteId, decode, encode};
+use godwit_protocol::{
+    ClientId, ContainerId, Hash, Malformed, MeshId, OfferId, OperatorId, ProfileId, SiteId, decode, encode,
+};
 use serde::{Deserialize, Serialize};
 
 use super::{Auction, Author, Container, Enrollment, OfferAttributes, Phase, Seat, State, StoredProfile};
-use super::{FormerValidators, Leftover, Protected, Standing, Succession, TakenOver};
+use super::{DeclaredSite, FormerValidators, Leftover, Protected, Standing, Succession, TakenOver, VoidMandates};
 use crate::block::Header;
 use crate::genesis::{Genesis, VersionedGenesis};
 
@@ -49,6 +51,9 @@ enum Entry {
     Leftover(Leftover),
     FormerValidators(FormerValidators),
     Succession(ContainerId, Box<Succession>),
+    DeclaredSite(SiteId, Box<DeclaredSite>),
+    VoidMandates(VoidMandates),
+    FirstOperator(ContainerId, OperatorId),
 }
 
 /// The reason why bytes are not a valid snapshot.
@@ -194,7 +199,7 @@ impl State {
         let containers = self.extensions.containers.iter().map(|(id, of)| Entry::ContainerAttributes(*id, of.clone()));
         let offers = self.extensions.offers.iter().map(|(id, of)| Entry::OfferAttributes(*id, of.clone()));
         let clients = self.clients().map(|(id, client)| Entry::Client(*id, client.clone()));
-        let failover = &self.extensions.failover;
+        let (failover, trust) = (&self.extensions.failover, &self.extensions.trust);
         [Entry::Rules(self.rules(), self.parameters().clone())]
             .into_iter()
             .chain(containers)
@@ -208,6 +213,9 @@ impl State {
             .chain(self.leftovers().copied().map(Entry::Leftover))
             .chain(self.former_validators().iter().cloned().map(Entry::FormerValidators))
             .chain(self.successions().map(|(id, succession)| Entry::Succession(*id, Box::new(succession.clone()))))
+            .chain(trust.sites.iter().map(|(site, declared)| Entry::DeclaredSite(*site, Box::new(declared.clone()))))
+            .chain(trust.void.iter().map(|(_, void)| Entry::VoidMandates(*void)))
+            .chain(trust.first_operators.iter().map(|(id, operator)| Entry::FirstOperator(*id, *operator)))
     }
 
     fn put(&mut self, entry: Entry) {
@@ -231,6 +239,9 @@ impl State {
             Entry::Leftover(leftover) => self.extensions.failover.leftovers.insert(leftover.key(), leftover),
             Entry::FormerValidators(set) => Arc::make_mut(&mut self.extensions.failover.former_validators).push(set),
             Entry::Succession(id, succession) => self.extensions.failover.successions.insert(id, *succession),
+            Entry::DeclaredSite(site, declared) => self.extensions.trust.sites.insert(site, *declared),
+            Entry::VoidMandates(void) => self.extensions.trust.void.insert(void.key(), void),
+            Entry::FirstOperator(id, operator) => self.extensions.trust.first_operators.insert(id, operator),
         }
     }
 

@@ -172,14 +172,21 @@ impl State {
         }
         let (succession, owner) = (self.succession(id)?, self.container(id)?.owner);
         let former = succession.holders.iter().filter_map(|holder| Some((holder.site, holder.term?)));
-        standby.into_iter().chain(former).find(|(site, term)| Some(*term) == succession.confirmed && *site != owner)
+        standby
+            .into_iter()
+            .chain(former)
+            .filter(|(site, _)| self.allows(id, site))
+            .find(|(site, term)| Some(*term) == succession.confirmed && *site != owner)
     }
 
     /// Whether a holder could be given the container now. A site that has yet to end an older copy cannot.
     #[must_use]
     pub fn may_inherit(&self, id: &ContainerId, holder: &Holder) -> bool {
         let is_clear = !self.has_leftover(holder.site, *id) || self.keeps_own_copy(&holder.site, id);
-        self.is_eligible(&holder.site) && self.suspicion(&holder.site).is_none() && is_clear
+        self.is_eligible(&holder.site)
+            && self.suspicion(&holder.site).is_none()
+            && is_clear
+            && self.allows(id, &holder.site)
     }
 
     /// Whether a container's present epoch began with an operator's `abandon`, so that the lost site's copy may have no fence.

@@ -58,6 +58,8 @@ async function deploy(page: Page, name: string, args: string) {
   await page.getByLabel("Memory (MiB)").fill("64");
   await page.getByText("Ports, volumes, environment").click();
   await page.getByLabel("Arguments").fill(args);
+  await page.getByText("Constraints and network").click();
+  await page.getByLabel("Allowed operators").fill("own");
   await picture(page, "deploy");
   await page.getByRole("main").getByRole("button", { name: "Deploy", exact: true }).click();
   await expect(heading(page)).toHaveText(name);
@@ -131,6 +133,11 @@ test("a deployer uploads an image, migrates its container, and checks a proof of
   await page.goto(container);
   await expect(page.getByRole("main").getByRole("link", { name: "s2" }).first()).toBeVisible();
   await expect(page.getByLabel("Output")).not.toBeEmpty();
+  await expect(page.getByText("own", { exact: true })).toBeVisible();
+  await button(page, "Edit").click();
+  await page.getByLabel("Allowed sites").fill("s2");
+  await confirm(page, "Save");
+  await expect(page.getByText("no other site is allowed")).toBeVisible();
   await picture(page, "container");
 });
 

@@ -3,9 +3,6 @@
 
 use crate::Template;
 
-/// The entry of `guest_pod_fields` with which guests keep their labels.
-pub const PLAIN_LABELS: &str = "labels";
-
 pub(crate) const PREFIX: &str = "guest.godwit.io";
 
 /// The annotation of a guest's `MobilePod` whose Pods get the prefix. Guests that arrived under an earlier release lack it.

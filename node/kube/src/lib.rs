@@ -14,8 +14,7 @@ pub mod template;
 
 pub use cluster::{Cluster, Error};
 pub use credentials::{cluster_name, site_kubeconfig};
-pub use guest_labels::PLAIN_LABELS;
-pub use mobile_pod::{MobilePod, MobilePodSpec, MobilePodStatus, Step};
+pub use mobile_pod::{MobilePod, MobilePodSpec, MobilePodStatus, SharingSpec, Step};
 pub use node::{NodeState, Resources};
 pub use pod::{PodName, PodPlan, PodState};
 pub use template::Template;

@@ -29,6 +29,20 @@ pub struct MobilePod {
     /// What the ledger says.
     #[serde(default)]
     pub status: MobilePodStatus,
+    /// The fields of `spec` that concern other operators.
+    #[serde(skip)]
+    pub sharing: SharingSpec,
+}
+
+/// The constraints and the network in the `spec` of a [`MobilePod`].
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+#[non_exhaustive]
+pub struct SharingSpec {
+    /// The sites that may have it, in the form of a site's API.
+    pub constraints: serde_json::Map<String, Value>,
+    /// Whether it joins the network that all operators share.
+    pub shared_network: bool,
 }
 
 /// The `spec` of a [`MobilePod`].
@@ -159,7 +173,9 @@ impl MobilePod {
     }
 
     fn read(object: &DynamicObject) -> Result<Self, Error> {
-        let read = serde_json::to_value(object).and_then(serde_json::from_value);
+        let read = serde_json::to_value(object).and_then(|json| {
+            Ok(Self { sharing: SharingSpec::deserialize(&json["spec"])?, ..Self::deserialize(&json)? })
+        });
         read.map_err(|error| Error::Refused(format!("a MobilePod does not fit this version of Godwit: {error}")))
     }
 }

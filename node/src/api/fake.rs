@@ -111,7 +111,7 @@ async fn answer(SiteEnd { mut asks, notices }: SiteEnd) {
             ApiRequest::Query(asked) => query::answer(*asked),
             ApiRequest::DrainSite { reply, .. } => reply.send(Ok(Vec::new())),
             // Dropping it answers that the site is stopping.
-            ApiRequest::Application(_) => {}
+            ApiRequest::Application(_) | ApiRequest::Trust(_) => {}
             ApiRequest::Stats(id, reply) => {
                 let ContainerView { name, owner, owner_name, cpu_m, memory_bytes, usage, .. } = containers().remove(0);
                 reply.send(Ok(StatsView { container: id, name, owner, owner_name, cpu_m, memory_bytes, usage }));
@@ -251,6 +251,10 @@ pub fn sites() -> Vec<SiteView> {
         height: Some(TIP),
         capacity: Some(capacity),
         placement: None,
+        operator: None,
+        labels: Vec::new(),
+        gives_commands: false,
+        replaced_operators: Vec::new(),
         announced: Some(AnnouncedView {
             cluster: None,
             node: None,
@@ -277,6 +281,10 @@ pub fn sites() -> Vec<SiteView> {
         capacity: None,
         announced: None,
         placement: None,
+        operator: None,
+        labels: Vec::new(),
+        gives_commands: false,
+        replaced_operators: Vec::new(),
     };
     vec![porto, faro]
 }
@@ -301,6 +309,7 @@ pub fn containers() -> Vec<ContainerView> {
         profile: None,
         health: None,
         restarts: 0,
+        confinement: None,
         protection: None,
         takeover: None,
         stop_reason: None,

@@ -76,6 +76,7 @@ pub(super) struct Visit {
     pub entrance: Option<TcpEntrance>,
     /// The key and the expiry of the caller's session or token.
     pub credential: Option<(String, Option<Time>)>,
+    is_session: bool,
     notes: Arc<Notes>,
 }
 
@@ -100,6 +101,11 @@ impl Visit {
     /// The key of the caller's session or token.
     pub fn credential_key(&self) -> Option<String> {
         self.credential.as_ref().map(|(key, _)| key.clone())
+    }
+
+    /// The key of the caller's token, with which the tokens, links and invitations of this request end.
+    pub fn token_key(&self) -> Option<String> {
+        self.credential_key().filter(|_| !self.is_session)
     }
 
     /// Cookies ignore ports, so two sites on one host need two names.
@@ -251,7 +257,7 @@ fn identify(
         return Err(ApiProblem::new(Kind::Unauthorized, "the token or session is missing, wrong, expired or revoked")
             .remedy("sign in, run `godwit login URL`, or send the header `authorization: Bearer TOKEN`"));
     };
-    visit.credential = Some((key, credential.expires));
+    (visit.credential, visit.is_session) = (Some((key, credential.expires)), credential.is_session());
     Ok(Some(caller))
 }
 

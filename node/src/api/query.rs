@@ -5,7 +5,8 @@ use std::sync::Mutex;
 
 use axum::body::Body;
 use bytes::Bytes;
-use godwit_protocol::{ContainerId, Hash, OfferId, ProfileId, SiteId};
+use godwit_protocol::record::trust::Revocation;
+use godwit_protocol::{ContainerId, Hash, OfferId, ProfileId, RecordId, Signed, SiteId};
 use tokio::sync::mpsc;
 
 use super::caller::Caller;
@@ -67,6 +68,8 @@ pub enum MembershipRequest {
     Decide(Hash, bool, Reply<ProposalView>),
     /// Propose the promotions that give the mesh four validators.
     Promote(Reply<Vec<ProposalView>>),
+    /// The sites that [`Self::Promote`] would propose.
+    Candidates(Reply<Vec<super::view::SiteView>>),
     /// This site's invitations, newest first.
     Invitations(Reply<Vec<InvitationView>>),
     /// Invite a site.
@@ -86,6 +89,18 @@ pub enum ServiceRequest {
     RemoveProfile(ProfileId, Reply<()>),
     /// Find or start a container that meets a deadline.
     Assign(Assign, Reply<AssignmentView>),
+}
+
+/// A request about constraints and operator keys.
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum TrustRequest {
+    /// Replace the given fields of a container's constraints.
+    Constrain(ContainerId, super::view::ConstraintsView, Reply<()>),
+    /// Append the revocation of a mandate.
+    Revoke(Signed<Revocation>, Reply<RecordId>),
+    /// Read the operator's files again.
+    Reload(Reply<()>),
 }
 
 /// The reader of an overview.

@@ -21,7 +21,7 @@ use super::application::ApplicationRequest;
 use super::caller::Caller;
 use super::error::{ApiProblem, Kind};
 use super::operation::{Dispatcher, Operation, Target, compat, unexpected};
-use super::query::{MembershipRequest, Query, Reader, ServiceRequest};
+use super::query::{MembershipRequest, Query, Reader, ServiceRequest, TrustRequest};
 use super::view::{
     BlockView, ClientView, ContainerView, Deploy, Enroll, Enrolled, Exec, ExecInput, ExecOutput, HealthView, ImageView,
     LoadImage, LogItem, MembersView, MeshView, OfferView, SiteView, StatsView, StatusView, StepView, TimelineView,
@@ -196,6 +196,8 @@ pub enum ApiRequest {
     Membership(Box<MembershipRequest>),
     /// A request about profiles and their services.
     Service(Box<ServiceRequest>),
+    /// A request about constraints and operator keys.
+    Trust(Box<TrustRequest>),
 }
 
 /// The channel for a request's answer. Dropping it unused answers "unavailable".

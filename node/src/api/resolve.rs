@@ -47,7 +47,7 @@ pub fn one<I: Display + Copy>(what: &str, text: &str, candidates: &[Candidate<I>
 
 fn listing(what: &str) -> &'static str {
     match what {
-        "site" => "`godwit sites`",
+        "site" | "operator" => "`godwit sites`",
         "offer" => "`godwit offers`",
         "client" => "`godwit client list`",
         "proposal" => "`godwit member pending`",

@@ -12,6 +12,7 @@ mod images;
 mod leftovers;
 mod lookup;
 mod membership;
+mod operator;
 mod overview;
 mod placement;
 mod records;
@@ -128,6 +129,7 @@ fn described() -> OpenApiRouter<Api> {
         .merge(application::described())
         .merge(backup::described())
         .merge(clients::described())
+        .merge(operator::described())
         .merge(overview::described())
         .merge(records::described())
         .merge(export::described())

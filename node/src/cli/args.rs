@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use clap::{Parser, Subcommand};
 
 use super::commands::{
-    abandon, audit, check, client, config, containers, deploy, doctor, drain, exec, export, follow, genesis, host,
-    init, log, login, manage, member, mesh, migrate, placement, profile, proof, rebuild, reclaim, run, setup, status,
-    tenants, users,
+    abandon, audit, check, client, config, containers, custody, deploy, doctor, drain, exec, export, follow, genesis,
+    host, init, log, login, manage, member, mesh, migrate, operator, placement, profile, proof, rebuild, reclaim, run,
+    setup, status, tenants, users,
 };
 use super::endpoint::Endpoint;
 use super::help::{CommandGroup, GLOBAL, Grouped};
@@ -23,10 +23,10 @@ pub fn groups() -> Vec<CommandGroup> {
         ("Manage containers", manage.as_str()),
         ("Move and place containers", "check offers timeline explain availability profile client"),
         ("Operate a site", "status health doctor events drain leave teardown"),
-        ("Manage the mesh", "member mesh upgrade clusters"),
+        ("Manage the mesh", "member operator mesh upgrade clusters"),
         ("Recover from a failure", "reclaim abandon rebuild"),
         ("Control access", "login logout whoami user token tenant"),
-        ("Audit the ledger", "log audit prove verify export follow"),
+        ("Audit the ledger", "log audit custody prove verify export follow"),
         ("Set up by hand", "init genesis config run completions man"),
     ];
     groups.map(|(heading, names)| (heading, names.to_owned())).into()
@@ -167,6 +167,8 @@ pub enum Command {
     Events,
     /// Verify a ledger's hash chain, certificates and signatures, and replay its state
     Audit(audit::AuditArgs),
+    /// List every site that was ever given a container's memory or files
+    Custody(custody::CustodyArgs),
     /// Write a proof of one record that can be verified without the ledger
     Prove(proof::ProveArgs),
     /// Verify a proof of one record offline
@@ -180,6 +182,9 @@ pub enum Command {
     /// List the members, or change the membership with the validators' approval
     #[command(subcommand)]
     Member(member::MemberCommand),
+    /// Replace an operator key, and give or revoke mandates
+    #[command(subcommand)]
+    Operator(operator::OperatorCommand),
     /// Raise the mesh's rules to this release's version, with the validators' approval
     Upgrade(mesh::UpgradeArgs),
     /// Show or change the mesh's parameters, with the validators' approval

@@ -167,6 +167,17 @@ pub fn read_text(source: &str) -> Result<String, CliError> {
     read.map_err(CliError::file("read", source)).map(|_| text)
 }
 
+/// Asks for a typed "yes". Returns none without asking if standard input is not a terminal.
+pub fn confirm(question: &str) -> Result<Option<bool>, CliError> {
+    if !std::io::IsTerminal::is_terminal(&std::io::stdin()) {
+        return Ok(None);
+    }
+    eprint!("{question} Type yes: ");
+    let mut answer = String::new();
+    std::io::stdin().read_line(&mut answer).map_err(CliError::file("read from", "the terminal"))?;
+    Ok(Some(answer.trim() == "yes"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

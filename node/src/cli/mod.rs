@@ -11,6 +11,7 @@ pub(crate) mod args;
 mod client;
 pub(crate) mod commands;
 mod compose;
+mod constraints;
 mod endpoint;
 mod error;
 mod help;
@@ -157,6 +158,8 @@ pub async fn run(cli: Cli) -> Result<(), CliError> {
         Command::Log(args) => log::log(&api()?, &args, out).await,
         Command::Events => log::events(&api()?, out).await,
         Command::Audit(args) => audit::audit(args, config, api, out).await,
+        Command::Custody(args) => commands::custody::custody(args, config, api, out).await,
+        Command::Operator(command) => commands::operator::run(command, config, out).await,
         Command::Prove(args) => proof::prove(&args, config, api).await,
         Command::Verify(args) => proof::verify(&args, out),
         Command::Export(args) => export::export(args, api, out).await,

@@ -69,6 +69,19 @@ pub const KEYS: &[Key] = &[
         "Label of the network that this site is on, at most 64 bytes. Sites with the same label prefer each other \
          as targets.",
     ),
+    key(
+        "labels",
+        "[]",
+        "This site's labels, for example \"region=north\", at most 16. `godwit deploy --require` selects sites by them.",
+    ),
+    key(
+        "default_operators",
+        "[]",
+        "The operators whose sites may have the containers and services that are deployed here without `--operators`: \
+         \"own\" or public keys. An empty list allows all.",
+    ),
+    key("default_sites", "[]", "As `default_operators`, for `--sites`: names or ids of sites."),
+    key("default_require", "[]", "As `default_operators`, for `--require`: tests of labels."),
     key("gossip_ms", "5000", "Longest interval between this site's capacity announcements, in ms, 100 to 10000."),
     key(
         "access_listen",
@@ -249,8 +262,13 @@ pub const KEYS: &[Key] = &[
         r#"["annotations", "configMap"]"#,
         "What the templates of other clusters' MobilePods may use here: \"annotations\", \"configMap\", \"priorityClassName\", \
          \"secret\", \"serviceAccount\" and \"tolerations\". With \"secret\" or \"serviceAccount\", every member of the mesh can \
-         read the Secrets or use the accounts of `guest_namespaces`. With \"labels\", their labels get no prefix, so they can \
-         join any Service there.",
+         read the Secrets or use the accounts of `guest_namespaces`.",
+    ),
+    key(
+        "prefix_guest_labels",
+        "false",
+        "Whether the labels of other clusters' Pods get the prefix `guest.godwit.io`. Without it, every member of the mesh can \
+         join the Services of `guest_namespaces`.",
     ),
     key(
         "criu",

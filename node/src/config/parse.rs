@@ -12,7 +12,10 @@ use godwit_ledger::store::MIN_RETAINED;
 use godwit_protocol::OperatorId;
 use godwit_protocol::SiteId;
 use godwit_protocol::application::AddedCapabilities;
-use godwit_protocol::bounded::Text;
+use godwit_protocol::bounded::{List, Text};
+use godwit_protocol::constraints::{
+    BadLabel, Label, MAX_LABELS, MAX_OPERATORS, MAX_REQUIREMENTS, MAX_SITES, Requirement,
+};
 use godwit_protocol::policy::facts::SiteClass;
 use godwit_protocol::policy::mobility::Mobility;
 use libp2p::Multiaddr;
@@ -126,9 +129,8 @@ pub(super) fn namespaces(value: &Value) -> Result<BTreeSet<String>, String> {
 }
 
 pub(super) fn pod_fields(value: &Value) -> Result<BTreeSet<String>, String> {
-    let known = [&SENSITIVE[..], &[godwit_kube::PLAIN_LABELS]].concat();
-    let names = list::<String>(value).filter(|names| names.iter().all(|name| known.contains(&name.as_str())));
-    names.map(BTreeSet::from_iter).ok_or_else(|| format!("a list of some of {}", known.join(", ")))
+    let names = list::<String>(value).filter(|names| names.iter().all(|name| SENSITIVE.contains(&name.as_str())));
+    names.map(BTreeSet::from_iter).ok_or_else(|| format!("a list of some of {}", SENSITIVE.join(", ")))
 }
 
 pub(super) fn label(value: &Value) -> Result<Text<64>, String> {
@@ -250,6 +252,35 @@ pub(super) fn operators(value: &Value) -> Result<Vec<OperatorId>, String> {
     let keys: Option<Vec<OperatorId>> = list(value);
     keys.filter(|keys| keys.len() <= LIST_MAX)
         .ok_or_else(|| format!("a list of at most {LIST_MAX} operators' public keys, each of 64 hexadecimal digits"))
+}
+
+pub(super) fn labels(value: &Value) -> Result<List<Label, MAX_LABELS>, String> {
+    let labels = list(value).and_then(|labels| List::new(labels).ok());
+    labels.ok_or_else(|| format!("a list of at most {MAX_LABELS} labels: {BadLabel}"))
+}
+
+/// A list of at most `most` texts that each pass a test.
+fn texts(value: &Value, most: usize, is_valid: fn(&str) -> bool, what: &str) -> Result<Vec<String>, String> {
+    let texts = list::<String>(value).filter(|texts| texts.len() <= most && texts.iter().all(|text| is_valid(text)));
+    texts.ok_or_else(|| format!("a list of at most {most} {what}"))
+}
+
+pub(super) fn site_names(value: &Value) -> Result<Vec<String>, String> {
+    texts(value, MAX_SITES, |text| !text.is_empty(), "names or ids of sites")
+}
+
+pub(super) fn operators_or_own(value: &Value) -> Result<Vec<String>, String> {
+    let is_operator = |text: &str| text == "own" || text.parse::<OperatorId>().is_ok();
+    texts(value, MAX_OPERATORS, is_operator, "operators, each \"own\" or a public key of 64 hexadecimal digits")
+}
+
+pub(super) fn requirements(value: &Value) -> Result<Vec<String>, String> {
+    texts(
+        value,
+        MAX_REQUIREMENTS,
+        |text| text.parse::<Requirement>().is_ok(),
+        "tests of labels, each KEY=VALUE or KEY!=VALUE",
+    )
 }
 
 pub(super) fn mobility(value: &Value) -> Result<Mobility, String> {

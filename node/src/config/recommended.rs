@@ -21,4 +21,7 @@ pub const RECOMMENDED: &[Recommended] = &[
     better("guest_privileges", "[]", "a guest's resource limits have no ceiling"),
     better("guest_pids_limit", "4096", "a guest can use up this host's process ids"),
     better("guest_service_images", "[]", "any member can start this site's images by defining a service"),
+    better("guest_disk_mb", "10240", "a guest can fill this host's disk"),
+    better("ledger_reserve_mb", "256", "the ledger stops when containers fill its disk"),
+    better("prefix_guest_labels", "true", "a guest's Pod can join this cluster's Services"),
 ];

@@ -6,7 +6,8 @@ use ed25519_dalek::SigningKey;
 use godwit_ledger::state::State;
 use godwit_net::Endpoint;
 use godwit_protocol::handoff::direct::DirectMessage;
-use godwit_protocol::operator::{Home, Mandate, TenantName};
+use godwit_protocol::operator::{Home, Mandate, Realm, TenantName};
+use godwit_protocol::record::trust::KeyReplacement;
 use godwit_protocol::{OperatorId, Signed, SiteId, Time, Verified};
 use tokio::sync::{broadcast, watch};
 use tokio_util::sync::CancellationToken;
@@ -16,12 +17,14 @@ use super::admission::Admission;
 use super::disk::DiskKeeper;
 use super::gossip::send_direct;
 use super::metrics::Metrics;
+use crate::api::error::ApiProblem;
 use crate::api::request::Notice;
 use crate::config::Config;
 use crate::runtime::Range;
 use crate::runtime::admission::Gate;
+use crate::runtime::containers::merge_kept_volumes;
 use crate::runtime::traits::ContainerRuntime;
-use crate::storage::layout::{ENDED, RESTARTED, STOPPED, UNSETTLED};
+use crate::storage::layout::{ENDED, ENGINE, RESTARTED, STOPPED, UNSETTLED};
 use crate::storage::markers::Markers;
 use crate::storage::operator::Credentials;
 
@@ -66,6 +69,31 @@ impl SiteContext {
     /// This site as the home of a tenant's container or profile.
     pub fn home(&self, tenant: Option<TenantName>) -> Home {
         Home { site: self.me, mandate: self.mandate(), tenant }
+    }
+
+    /// Whether a home is of this site's operator, also while only one of the two sites has accepted a new operator key.
+    pub fn has_operator_of(&self, home: &Home) -> bool {
+        let (Some(own), Realm::Operator(its)) = (self.own_operator(), home.realm()) else {
+            return home.site == self.me;
+        };
+        let state = self.ledger.borrow();
+        let is_behind =
+            || state.operator_of(&home.site) == Some(its) && self.operator.former_keys(own).any(|key| key == its);
+        let is_ahead = || {
+            let declared = state.declaration(&home.site).filter(|_| state.is_replaced(own));
+            declared.is_some_and(|declared| KeyReplacement::follow(&declared.replaced, own) == its)
+        };
+        home.site == self.me || its == own || is_behind() || is_ahead()
+    }
+
+    /// Moves the volumes that are kept for a tenant under replaced operator keys to their successors' scopes.
+    pub fn carry_kept_volumes(&self, tenant: Option<&TenantName>) -> Result<(), ApiProblem> {
+        let (engine, replaced) = (self.config.data_dir.join(ENGINE), &self.operator.replaced);
+        replaced.iter().try_for_each(|one| {
+            let [from, to] =
+                [one.old, KeyReplacement::follow(replaced, one.old)].map(|key| State::operator_scope(key, tenant));
+            merge_kept_volumes(&engine, from, to).map_err(|error| ApiProblem::failed(&error))
+        })
     }
 
     /// This site's admission, by the last committed block.

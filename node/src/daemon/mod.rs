@@ -8,6 +8,7 @@ mod admission;
 pub(crate) mod checkpoint_space;
 mod clients;
 mod commands;
+mod constraints;
 mod context;
 mod disk;
 mod failover;

@@ -15,7 +15,7 @@ use crate::api::application::ApplicationRequest;
 use crate::api::caller::Caller;
 use crate::api::error::ApiProblem;
 use crate::api::operation::{Dispatcher, Operation, Target};
-use crate::api::query::Reader;
+use crate::api::query::{Reader, TrustRequest};
 use crate::api::request::{ASKS_MAX, ApiRequest, Reply, overloaded};
 
 /// The handles of the features that answer API requests.
@@ -74,6 +74,13 @@ impl Reader for Requests {
             ApiRequest::Submit(message, reply) => self.backlog.admit(reply, |_| validator.submit(*message)),
             ApiRequest::Membership(request) => drop(tokio::spawn(Arc::clone(&self.governance).serve(*request))),
             ApiRequest::Service(request) => drop(tokio::spawn(Arc::clone(&self.services).serve(*request))),
+            ApiRequest::Trust(request) => match *request {
+                TrustRequest::Constrain(id, wanted, reply) => {
+                    self.backlog.admit(reply, |_| commands.constrain(id, wanted))
+                }
+                TrustRequest::Revoke(revocation, reply) => self.backlog.admit(reply, |_| commands.revoke(revocation)),
+                TrustRequest::Reload(reply) => self.backlog.admit(reply, |_| commands.reload_operator()),
+            },
             ApiRequest::Application(request) => return self.answer_application(*request),
             // Only reads remain: routes send the other commands as an `Operation`.
             other => return self.reads.answer(other),

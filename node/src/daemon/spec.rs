@@ -11,7 +11,7 @@ use godwit_protocol::container::{Kind, Mode, Profile};
 use godwit_protocol::operator::TenantName;
 use godwit_protocol::{Address, ContainerId, Hash};
 
-use crate::api::view::{Deploy, OnSiteLoss, Port, Transport};
+use crate::api::view::{ConstraintsView, Deploy, OnSiteLoss, Port, Transport};
 use crate::runtime;
 use crate::runtime::network::zone::OperatorNetwork;
 
@@ -33,6 +33,7 @@ pub struct Registered {
     pub naming: Naming,
     tenant: Option<TenantName>,
     shared_network: bool,
+    constraints: ConstraintsView,
 }
 
 impl Registered {
@@ -45,6 +46,7 @@ impl Registered {
             naming: state.container_attributes(container).get().unwrap_or_default(),
             tenant: state.home(container).and_then(|home| home.tenant),
             shared_network: state.container_attributes(container).get().is_some_and(|it: OperatorNetwork| it.shared),
+            constraints: (&state.constraints(container).unwrap_or_default()).into(),
         })
     }
 }
@@ -69,6 +71,7 @@ pub fn split(request: Deploy, Assigned { container, name, address, scope }: Assi
         max_downtime_ms,
         max_dependency_ms,
         tenant,
+        constraints,
         hostname,
         options,
         shared_network,
@@ -104,13 +107,13 @@ pub fn split(request: Deploy, Assigned { container, name, address, scope }: Assi
     };
     let mode = mode.unwrap_or(if kind == Kind::Stateful { Mode::default() } else { Mode::Restart });
     let profile = Profile { cpu, memory, gpu, kind, mode, max_delay_ms, max_downtime_ms, max_dependency_ms };
-    (spec, Registered { name, image, profile, naming, tenant, shared_network })
+    (spec, Registered { name, image, profile, naming, tenant, shared_network, constraints })
 }
 
 /// The request that deploys a container again, as a backup stores it.
 pub fn request_of(
     spec: runtime::Deploy,
-    Registered { name, image, profile, naming, tenant, shared_network }: Registered,
+    Registered { name, image, profile, naming, tenant, shared_network, constraints }: Registered,
 ) -> Deploy {
     let hostname = Some(spec.hostname());
     let runtime::Deploy {
@@ -152,6 +155,7 @@ pub fn request_of(
         max_downtime_ms,
         max_dependency_ms,
         tenant,
+        constraints,
         hostname,
         options,
         project,

@@ -14,6 +14,7 @@ use godwit_ledger::genesis::VersionedGenesis;
 use godwit_ledger::replica;
 use godwit_net::{Endpoint, NetConfig, NetEvent, Protocol};
 use godwit_protocol::handoff::{JournalEntry, Timeouts};
+use godwit_protocol::record::trust::KeyReplacement;
 use godwit_protocol::site::{Admission, Config as SiteConfig, Load, Site};
 use godwit_protocol::version::Capabilities;
 use godwit_protocol::{Millis, SiteId};
@@ -78,12 +79,13 @@ const STALE_INTERVALS: u64 = 3;
 const USUAL_INTERVAL: Millis = Millis(5_000);
 
 /// Builds and recovers a site. Also returns the task that serves the API.
-pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources, JoinHandle<()>)> {
+pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, JoinHandle<()>)> {
     godwit_deadline::set_scale(config.deadline_scale);
     let founding = genesis::load(&config.genesis)?;
     prepare_directories(&config)?;
     let reserve = open_reserve(&config);
     let Files { mut ledger, key, operator, journal, journaled } = open_files(&config, &founding)?;
+    config.operators.iter_mut().for_each(|key| *key = KeyReplacement::follow(&operator.replaced, *key));
 
     // Set up the engine and the load monitor.
     let (tunnel, leaving) = Tunnel::new();
@@ -108,7 +110,7 @@ pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources, Join
         notices: notices.clone(),
         metrics: metrics.clone(),
         reserve,
-        home: Box::new(move || Some(context.upgrade()?.home(None))),
+        is_own: Box::new(move |home| context.upgrade().map(|context| context.has_operator_of(home))),
     };
     let context = Arc::new_cyclic(|context| SiteContext {
         disk: DiskKeeper::open(&config, disk_parts(context.clone())),
@@ -192,6 +194,7 @@ pub(super) async fn start(config: Config) -> anyhow::Result<(Host, Sources, Join
         binding: tokio::sync::Mutex::default(),
     });
     tokio::spawn(context.stopping.clone().run_until_cancelled_owned(Arc::clone(&commands).serve(executions)));
+    tokio::spawn(context.stopping.clone().run_until_cancelled_owned(Arc::clone(&commands).keep_declared()));
     let requests = Arc::new(Requests {
         backlog: Backlog::new(calls.core()),
         remote,

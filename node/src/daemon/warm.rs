@@ -32,5 +32,6 @@ pub(super) fn accepts_warm_pages(core: &LoopCore, source: &SiteId) -> bool {
 fn purpose(core: &LoopCore, id: &ContainerId) -> Purpose {
     let is_elsewhere = core.ledger.state().container(id).is_some_and(|known| known.owner != core.context.me);
     let is_bid = |entry: &JournalEntry| matches!(entry, JournalEntry::Bid { container, .. } if container == id);
-    Purpose::of(is_elsewhere, core.journaled.iter().any(is_bid))
+    let may_return = is_elsewhere && core.ledger.state().allows(id, &core.context.me);
+    Purpose::of(may_return, core.journaled.iter().any(is_bid))
 }

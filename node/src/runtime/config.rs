@@ -104,3 +104,6 @@ impl Config {
         deploy.ports.iter().copied().filter(|port| !withheld.contains(port)).collect()
     }
 }
+
+/// The entry of [`KubernetesSettings::guest_fields`] for the setting `prefix_guest_labels`. That struct is released, and cannot grow.
+pub(crate) const PREFIXED_LABELS: &str = "prefixedLabels";

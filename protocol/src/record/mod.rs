@@ -14,6 +14,7 @@ pub mod receipt;
 pub mod recovery;
 pub mod register;
 pub mod tagged;
+pub mod trust;
 
 use alloc::boxed::Box;
 
@@ -21,7 +22,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::attributes::Attributes;
 use crate::id::OfferId;
-use crate::version::{FIRST_RULES, TAGGED_RULES};
+use crate::version::{CONSTRAINT_RULES, FIRST_RULES, TAGGED_RULES};
 use abort::{Abort, Reclaim};
 use amendment::{Amendment, MeshChange};
 use bid::{Bid, Decline};
@@ -35,6 +36,7 @@ use profile::{ProfileChange, ProfileRecord};
 use receipt::{Ready, Receipt};
 use register::{Register, Retire};
 use tagged::Tagged;
+use trust::TrustRecord;
 
 /// The payload of a ledger record. The variants are in pipeline order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -58,6 +60,7 @@ pub enum Message {
     Client(ClientRecord),
     Profile(Box<ProfileRecord>),
     Failover(Box<FailoverRecord>),
+    Trust(Box<TrustRecord>),
 }
 
 impl Message {
@@ -83,6 +86,7 @@ impl Message {
                 MeshChange::Abandon { .. } => "abandon",
             },
             Self::Failover(record) => record.change.name(),
+            Self::Trust(record) => record.change.name(),
             Self::Tagged(tagged) => tagged.message.name(),
             Self::Client(record) => match record.change {
                 ClientChange::Enroll { .. } => "enroll",
@@ -103,6 +107,7 @@ impl Message {
         match self {
             Self::Amend(amendment) if matches!(amendment.proposal.change, MeshChange::Upgrade { .. }) => FIRST_RULES,
             Self::Failover(record) => record.change.since_rules(),
+            Self::Trust(_) => CONSTRAINT_RULES,
             Self::Amend(_) | Self::Tagged(_) | Self::Client(_) | Self::Profile(_) => TAGGED_RULES,
             Self::Offer(offer) if offer.approached().is_some() || offer.why.is_elective() => TAGGED_RULES,
             _ => FIRST_RULES,
@@ -127,6 +132,7 @@ impl Message {
             Self::Client(record) => &record.attributes,
             Self::Profile(record) => &record.attributes,
             Self::Failover(record) => &record.attributes,
+            Self::Trust(record) => &record.attributes,
             _ => Attributes::NONE,
         }
     }
@@ -140,6 +146,7 @@ impl Message {
             Self::Client(record) => Self::Client(ClientRecord { attributes, ..record }),
             Self::Profile(record) => Self::Profile(Box::new(ProfileRecord { attributes, ..*record })),
             Self::Failover(record) => Self::Failover(Box::new(FailoverRecord { attributes, ..*record })),
+            Self::Trust(record) => Self::Trust(Box::new(TrustRecord { attributes, ..*record })),
             _ if attributes.is_empty() => self,
             message => Self::Tagged(Box::new(Tagged { message, attributes })),
         }
@@ -165,7 +172,8 @@ impl Message {
             | Self::Amend(_)
             | Self::Client(_)
             | Self::Profile(_)
-            | Self::Failover(_) => None,
+            | Self::Failover(_)
+            | Self::Trust(_) => None,
         }
     }
 }

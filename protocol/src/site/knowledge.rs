@@ -150,6 +150,7 @@ impl Site {
         if self.load.as_ref().is_some_and(|load| load.engine_absent) {
             return Err(Reason::Failed(Text::clipped("it has no container engine, or the engine does not answer")));
         }
+        self.check_constraints(&open.source, &open.body.container)?;
         self.check_versions(open)?;
         self.fits(&open.body, &capacity)?;
         self.admit(now, open, &capacity)?;
@@ -312,8 +313,11 @@ impl Site {
                 self.clients.extend(known.clients());
             }
             Event::ClientChanged { .. } => {}
+            Event::Identified { site, identity } => drop(self.identities.insert(*site, identity.clone())),
+            // Other constraints may allow other bidders, so the backoff ends.
+            Event::ContainerTagged { container, .. } => self.known(*container, |known| known.tried = None),
             // `Versions::note` handles these events.
-            Event::Amended { .. } | Event::ContainerTagged { .. } | Event::OfferTagged { .. } => {}
+            Event::Amended { .. } | Event::OfferTagged { .. } => {}
             Event::Protected { container, protection: Some(_) } => {
                 self.known(*container, |known| known.register.profile = known.register.profile.protected());
             }
@@ -323,6 +327,7 @@ impl Site {
                 self.reindex(*container);
             }
             Event::Scored { .. }
+            | Event::Excluded { .. }
             | Event::Protected { .. }
             | Event::StandbyAppointed { .. }
             | Event::Recovered { .. }

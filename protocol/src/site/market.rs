@@ -79,18 +79,17 @@ impl Site {
         let mut effects = self.track_report(now, &report);
         let relay = |to| Effect::Say { to, word: DirectMessage::Report(report.clone().into_signed()) };
         effects.extend(self.followers(&client).into_iter().map(relay));
-        let leaves =
-            mobility::leaves(now, &self.config.me, &report.body, &self.config.limits, |site| self.is_eligible(site));
-        if leaves {
-            // Use the shortest backoff: earlier failed offers say nothing about the sites that the client has since reached.
-            let (dwell, retry) = (self.config.limits.dwell, self.config.limits.retry);
-            let goes = |known: &Known| self.may_go(now, known, dwell, |_| retry);
-            let moves =
-                |id: &ContainerId| self.containers.get(id).is_some_and(goes) && self.may_react(now, id, &client);
-            let ours: Vec<ContainerId> = theirs.into_iter().filter(moves).collect();
-            let why = OfferReason::Mobility { report: report.into_signed() };
-            effects.extend(ours.into_iter().filter_map(|id| self.offer(now, id, why.clone())));
-        }
+        let (me, limits) = (&self.config.me, &self.config.limits);
+        // Use the shortest backoff: earlier failed offers say nothing about the sites that the client has since reached.
+        let goes = |known: &Known| self.may_go(now, known, limits.dwell, |_| limits.retry);
+        let moves = |id: &ContainerId| {
+            self.containers.get(id).is_some_and(goes)
+                && mobility::leaves(now, me, &report.body, limits, self.may_have(id))
+                && self.may_react(now, id, &client)
+        };
+        let ours: Vec<ContainerId> = theirs.into_iter().filter(moves).collect();
+        let why = OfferReason::Mobility { report: report.into_signed() };
+        effects.extend(ours.into_iter().filter_map(|id| self.offer(now, id, why.clone())));
         effects.extend(self.steer_for(now, &client));
         effects
     }
@@ -310,9 +309,10 @@ impl Site {
     /// none if fewer than `least` have fresh gossip. The best scores come first: bidding ends when all named sites have
     /// answered, so the best site must be among them.
     pub(super) fn named(&self, now: Time, offer: &Offer, least: usize) -> List<SiteId, MAX_NAMED> {
+        let may_have = self.may_have(&offer.container);
         let mut heard: Vec<(bool, Reverse<i64>, SiteId)> = self
             .heard(now)
-            .filter(|(site, _)| self.is_eligible(site))
+            .filter(|(site, _)| may_have(site))
             .map(|(site, has)| {
                 let unable = self.fits(offer, has).is_err() || self.is_incompatible(now, site, &offer.container);
                 let load = has.memory.load_with(offer.memory).max(has.cpu.load_with(offer.cpu));
@@ -355,6 +355,7 @@ impl Site {
             && !is_asked(now, known)
             && !self.is_busy(&known.register.container)
             && self.moves(&known.register.profile)
+            && !self.must_stay(&known.register.container)
     }
 
     /// Whether a local container has an open or pending offer, or was handed over and still occupies memory here.

@@ -6,6 +6,7 @@
 
 mod admission;
 mod ahead;
+mod constraints;
 mod departures;
 mod early;
 mod knowledge;
@@ -47,6 +48,7 @@ pub use view::{Arrival, Prospect, Resident, View};
 use crate::attributes::Attributes;
 use crate::bounded::Text;
 use crate::capacity::{Capacity, Platform, Share};
+use crate::constraints::SiteIdentity;
 use crate::container::Profile;
 use crate::effect::Effect;
 use crate::event::Event;
@@ -73,6 +75,7 @@ pub use crate::compat::site::*;
 pub struct Site {
     config: Config,
     members: BTreeMap<SiteId, Role>,
+    identities: BTreeMap<SiteId, SiteIdentity>,
     containers: BTreeMap<ContainerId, Known>,
     /// Index: the containers that this site owns, so that no periodic work grows with the mesh's containers.
     owned: BTreeSet<ContainerId>,
@@ -267,6 +270,7 @@ impl Site {
         Self {
             config,
             members: BTreeMap::new(),
+            identities: BTreeMap::new(),
             containers: BTreeMap::new(),
             owned: BTreeSet::new(),
             standby_for: BTreeSet::new(),
@@ -521,7 +525,7 @@ impl Site {
     fn committed(&mut self, now: Time, time: Time, event: Event) -> Vec<Effect> {
         self.versions.note(&event);
         match event {
-            Event::OfferTagged { .. } | Event::Scored { .. } => return vec![],
+            Event::OfferTagged { .. } | Event::Scored { .. } | Event::Excluded { .. } => return vec![],
             Event::Amended { .. } => self.adopt_strategy(),
             _ => {}
         }

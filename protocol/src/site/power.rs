@@ -100,6 +100,7 @@ impl Site {
         let silent = self.peers.iter().filter(|(_, peer)| now.since(peer.seen) > self.config.stale);
         let sleepers = silent.filter_map(|(site, peer)| self.prospect(site, &peer.capacity)).filter(|peer| {
             peer.traits.asleep
+                && self.may_have(&offer.container)(&peer.site)
                 && wanted.is_none_or(|site| site == peer.site)
                 && peer.capacity.accepting
                 && self.check_platform(&offer.container, &offer.needs, &peer.capacity.platform).is_ok()

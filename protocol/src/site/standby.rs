@@ -60,6 +60,7 @@ impl Site {
             || self.targets.values().any(|target| target.container() == *container && !target.is_waiting());
         let is_able = self.takes_part()
             && !has_copy
+            && self.check_constraints(&source, container).is_ok()
             && self.moves(&known.register.profile)
             && needs.architecture == self.config.platform.architecture
             && self.check_admission(&open).and(self.check_versions(&open)).is_ok()

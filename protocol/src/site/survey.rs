@@ -74,24 +74,26 @@ impl Site {
         if !self.is_classic() {
             return self.ask(now, offer, None);
         }
-        let silent = if self.versions.ledger.rules < TAGGED_RULES { Omissions::default() } else { self.unheard(now) };
-        let named = self.named(now, &offer, silent.least_named(self.other_eligible()));
+        let silent = if self.versions.ledger.rules < TAGGED_RULES {
+            Omissions::default()
+        } else {
+            self.unheard(now, &container)
+        };
+        let named = self.named(now, &offer, silent.least_named(self.destinations(&container)));
         let attributes = if silent.0.is_empty() { Attributes::default() } else { Attributes::default().with(&silent) };
         Some(self.submit(now, Offer { named, ..offer }, &attributes))
     }
 
-    fn other_eligible(&self) -> impl Iterator<Item = &SiteId> {
-        self.members.keys().filter(|site| **site != self.config.me && self.is_eligible(site))
-    }
-
-    /// The eligible sites without fresh gossip.
-    fn unheard(&self, now: Time) -> Omissions {
+    /// The sites without fresh gossip, among those that may have a container.
+    fn unheard(&self, now: Time, container: &ContainerId) -> Omissions {
         let is_heard =
             |site: &SiteId| self.peers.get(site).is_some_and(|peer| now.since(peer.seen) <= self.config.stale);
-        Omissions(List::first(self.other_eligible().filter(|site| !is_heard(site)).take(MAX_OMISSIONS).map(|site| {
-            let is_asleep = self.traits(site).is_some_and(|traits| traits.asleep);
-            (SitePrefix::of(site), if is_asleep { Omission::Asleep } else { Omission::Silent })
-        })))
+        Omissions(List::first(self.destinations(container).filter(|site| !is_heard(site)).take(MAX_OMISSIONS).map(
+            |site| {
+                let is_asleep = self.traits(site).is_some_and(|traits| traits.asleep);
+                (SitePrefix::of(site), if is_asleep { Omission::Asleep } else { Omission::Silent })
+            },
+        )))
     }
 
     /// Names sites and submits the offer. An offer in a batch is made only if an edge site has room for it.
@@ -152,7 +154,8 @@ impl Site {
                 .for_each(|demand| peer.room.reserve(demand));
             self.estimate(now, offer, facts, &peer)
         };
-        let mut all: Vec<Estimate> = self.view(now).peers().map(estimate).collect();
+        let may_have = self.may_have(&body.container);
+        let mut all: Vec<Estimate> = self.view(now).peers().filter(|peer| may_have(&peer.site)).map(estimate).collect();
         all.sort_unstable_by_key(|one| (Reverse(one.score), one.site));
 
         let wanted = body.approached().or(body.preferred());
@@ -174,8 +177,8 @@ impl Site {
         let reserved = all.iter().filter(|one| one.is_merely_reserved && !one.is_cloud && Some(one.site) != wanted);
         named.extend(reserved.take(MIN_NAMED.min(width).saturating_sub(edges)).map(|one| one.site));
 
-        let unheard = self.unheard(now);
-        let least = unheard.least_named(self.other_eligible());
+        let unheard = self.unheard(now, &body.container);
+        let least = unheard.least_named(self.destinations(&body.container));
         let fillers: Vec<SiteId> =
             all.iter().map(|one| one.site).filter(|site| !named.contains(site)).take(MIN_NAMED).collect();
         named.extend(fillers.into_iter().take(least.saturating_sub(named.len())));

@@ -199,6 +199,7 @@ impl Site {
     /// Drops all that is known of a site that has left the mesh or changed its key.
     pub(super) fn forget_site(&mut self, site: &SiteId) {
         self.peers.remove(site);
+        self.identities.remove(site);
         self.versions.peers.remove(site);
         self.versions.positions.remove(site);
         self.placement.peers.remove(site);
@@ -249,11 +250,12 @@ impl Site {
         check_handoff(source, &self.handoff_attributes(), self.is_stateful(&open.body.container))
     }
 
-    /// Whether a peer's announcement rules it out as the target of a local container.
+    /// Whether a peer's announcement or the container's constraints rule it out as the target of a local container.
     pub(super) fn is_incompatible(&self, now: Time, site: &SiteId, container: &ContainerId) -> bool {
         let stateful = self.is_stateful(container);
         let is_pod = self.container_attributes(container).has::<PodHome>();
         !self.is_ready_for(now, site, self.versions.ledger.rules)
+            || !self.may_have(container)(site)
             || self.announced(now, site).is_some_and(|to| {
                 to.has::<ClusterNode>() != is_pod || check_handoff(&self.handoff_attributes(), &to, stateful).is_err()
             })

@@ -14,6 +14,7 @@ mod flooder;
 mod idle_bidder;
 mod receipt_forger;
 mod replayer;
+mod trespasser;
 mod vote_withholder;
 
 use std::fmt;
@@ -26,7 +27,7 @@ use godwit_ledger::replica::{LedgerMessage, Proposal, Proposed};
 use godwit_ledger::state::State;
 use godwit_protocol::bounded::List;
 use godwit_protocol::effect::Effect;
-use godwit_protocol::{Hash, MeshId, Message, Millis, Signed, SiteId, Time};
+use godwit_protocol::{Hash, MeshId, Message, Millis, OfferId, Signed, SiteId, Time};
 
 use crate::plan::Dice;
 
@@ -71,6 +72,11 @@ pub trait Byzantine: fmt::Debug + Send {
     /// What its replica hears.
     fn hear(&mut self, _: &LedgerMessage) {}
 
+    /// Its answer to an offer that arrives by gossip.
+    fn answer(&mut self, _: &mut Scene<'_>, _: OfferId) -> Vec<Deed> {
+        Vec::new()
+    }
+
     /// What it does once a second.
     fn act(&mut self, _: &mut Scene<'_>) -> Vec<Deed> {
         Vec::new()
@@ -98,6 +104,7 @@ pub enum Behaviour {
     ReceiptForger,
     Replayer,
     VoteWithholder,
+    Trespasser,
 }
 
 impl Behaviour {
@@ -115,6 +122,7 @@ impl Behaviour {
         Self::ReceiptForger,
         Self::Replayer,
         Self::VoteWithholder,
+        Self::Trespasser,
     ];
 
     /// As the command line knows it.
@@ -133,6 +141,7 @@ impl Behaviour {
             Self::ReceiptForger => "receipt-forger",
             Self::Replayer => "replayer",
             Self::VoteWithholder => "vote-withholder",
+            Self::Trespasser => "trespasser",
         }
     }
 
@@ -152,6 +161,7 @@ impl Behaviour {
             Self::ReceiptForger => Box::new(receipt_forger::ReceiptForger),
             Self::Replayer => Box::new(replayer::Replayer::default()),
             Self::VoteWithholder => Box::new(vote_withholder::VoteWithholder),
+            Self::Trespasser => Box::new(trespasser::Trespasser),
         }
     }
 }

@@ -137,6 +137,7 @@ impl World {
 
     fn take_checkpoint(&mut self, at: usize, order: CopyOrder, fails: bool) -> Result<(), Violation> {
         let CopyOrder { container, epoch, term, lease_membership, .. } = order;
+        self.check_served(at, &container, &order.standby)?;
         let (content, count) = match self.hosts[at].engine.copies.get(&container).filter(|_| !fails) {
             Some(copy @ Copy::Running { .. }) if order.recovery == Recovery::Resume => {
                 (Content::Memory, copy.count(self.now))

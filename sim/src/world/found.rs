@@ -210,7 +210,7 @@ fn register(container: ContainerId, kind: Kind, mode: Mode, address: Address, ma
     }
 }
 
-fn key(kind: &[u8], index: usize) -> SigningKey {
+pub(super) fn key(kind: &[u8], index: usize) -> SigningKey {
     let mut hasher = blake3::Hasher::new();
     hasher.update(kind).update(&(index as u64).to_le_bytes());
     SigningKey::from_bytes(hasher.finalize().as_bytes())

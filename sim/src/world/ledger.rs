@@ -33,7 +33,9 @@ impl World {
             // All containers have one name, so each gets a tenant of its own.
             let tenant = Some(Text::clipped(&register.container.to_string()));
             let home = Home { site: self.hosts[at].id, mandate: None, tenant };
-            message = message.with_attributes(Attributes::default().with(&home));
+            let constraints = self.confinement(&register.container);
+            message =
+                message.with_attributes(constraints.iter().fold(Attributes::default().with(&home), Attributes::with));
         }
         self.put(REGISTER_AGAIN, Happening::Register(at, register));
         self.write(at, message)
@@ -97,6 +99,7 @@ impl World {
             && process.replica.state().check(&record, clock).is_ok()
             && let Ok(id) = record_id(&self.mesh, &record)
         {
+            self.lie_about(at, id.into(), &body.container)?;
             let (source, expires) = (record.author, record.body.expires);
             let (offer, body, attributes) = (id.into(), body.clone(), record.body.message.attributes().clone());
             queue.push_back(Step::Site(site::Input::HeardTagged { offer, source, body, attributes, expires }));

@@ -2,11 +2,12 @@
 
 use godwit_ledger::replica::{self, LedgerMessage};
 use godwit_protocol::effect::Effect;
-use godwit_protocol::{Millis, SiteId};
+use godwit_protocol::{ContainerId, Millis, OfferId, SiteId};
 
 use super::{Happening, World};
 use crate::byzantine::{Byzantine, Deed, Scene};
 use crate::check::Violation;
+use crate::marks::Mark;
 
 impl World {
     /// What a site says to one other: what its replica wants said, unless it lies.
@@ -33,8 +34,22 @@ impl World {
         if !self.hosts[at].is_up() {
             return Ok(());
         }
+        let deeds = self.at_it(at, |liar, scene| liar.act(scene)).unwrap_or_default();
+        self.carry_out(at, deeds)
+    }
+
+    /// Lets a lying site answer an offer that it has heard.
+    pub(super) fn lie_about(&mut self, at: usize, offer: OfferId, container: &ContainerId) -> Result<(), Violation> {
+        let Some(deeds) = self.at_it(at, |liar, scene| liar.answer(scene, offer)) else { return Ok(()) };
+        if !deeds.is_empty() && self.confinement(container).is_some() {
+            self.mark(Mark::ExcludedBid);
+        }
+        self.carry_out(at, deeds)
+    }
+
+    fn carry_out(&mut self, at: usize, deeds: Vec<Deed>) -> Result<(), Violation> {
         let everybody: Vec<SiteId> = self.others(at).into_iter().map(|other| self.hosts[other].id).collect();
-        for deed in self.at_it(at, |liar, scene| liar.act(scene)).unwrap_or_default() {
+        for deed in deeds {
             match deed {
                 Deed::SayAll(message) => self.post_as_is(at, &everybody, &message)?,
                 Deed::Submit(record) => self.replica(at, replica::Input::Submit(*record))?,

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use godwit_ledger::replica;
 use godwit_protocol::capacity::Capacity;
 use godwit_protocol::effect::{Effect, What};
-use godwit_protocol::handoff::JournalEntry;
 use godwit_protocol::handoff::direct::DirectMessage;
+use godwit_protocol::handoff::{Action, JournalEntry};
 use godwit_protocol::{Message, Millis, Signed, site};
 
 use super::network::RECORD;
@@ -215,6 +215,9 @@ impl World {
             Effect::Say { to, word } => self.send(at, to, word),
             Effect::Do(task) => {
                 self.before_task(at, &task)?;
+                if let Action::Serve { target } = &task.action {
+                    self.check_served(at, &task.container, target)?;
+                }
                 let life = self.hosts[at].life;
                 if self.hosts[at].engine.ask(Asked { task: task.clone(), life }) {
                     self.begin(at, &task);

@@ -21,6 +21,7 @@ use godwit_ledger::wal;
 use godwit_protocol::attributes::Attributes;
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::capacity::{Capacity, Platform, Share};
+use godwit_protocol::constraints::Constraints;
 use godwit_protocol::handoff::direct::DirectMessage;
 use godwit_protocol::handoff::manifest::{File, Manifest};
 use godwit_protocol::handoff::yield_::Yield;
@@ -36,6 +37,7 @@ use godwit_protocol::record::membership::{Change, Member, Membership, Proposal, 
 use godwit_protocol::record::offer::{self as offers, OfferReason};
 use godwit_protocol::record::receipt::{Ready, Receipt};
 use godwit_protocol::record::register::Retire;
+use godwit_protocol::record::trust::{Declaration, TrustChange};
 use godwit_protocol::report::{Report, Signal};
 use godwit_protocol::vehicle::{Attachment, Coverage, Fix, Position};
 use godwit_protocol::version::{Announcement, RestoreHost};
@@ -196,6 +198,13 @@ fn all_messages() -> Vec<Message> {
         of_client(ClientChange::Unenroll { client }),
         of_client(ClientChange::Bind { container: ContainerId([1; 16]), clients: List::first([client]) }),
         profile(),
+        TrustChange::Declare(Declaration { labels: List::first("region=north".parse()), ..Declaration::default() })
+            .into(),
+        TrustChange::Constrain {
+            container: register(1).container,
+            constraints: Constraints { sites: List::first([site(1)]), ..Constraints::default() },
+        }
+        .into(),
     ]
 }
 

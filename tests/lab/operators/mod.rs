@@ -1,5 +1,7 @@
-//! Two operators and two tenants in one mesh. The scenarios share a lab, and each removes its containers.
+//! Two operators and two tenants in one mesh. The scenarios share a lab.
 
+mod constraints;
+mod key;
 mod names;
 mod networks;
 mod ports;
@@ -18,14 +20,14 @@ const TENANTS: [&str; 2] = ["acme", "other"];
 ///
 /// | site | operator | engine |
 /// | --- | --- | --- |
-/// | s1, s2 | the first, whose key is at s1 | Docker |
+/// | s1, s2 | the first, whose key is at s1; s2 has the label `region=north` | Docker |
 /// | s3 | the first | runc |
 /// | s4 | the second | Docker |
 fn two_operators() -> Result<Mesh> {
     let (lab, settings) = (Lab::up(4, &[])?, Settings::for_tests());
     let node = |number| Node::in_lab(&lab.site(number));
     let mut mesh = Mesh::up(node(1), &settings)?;
-    mesh.join(node(2), &[], &settings)?;
+    mesh.join(node(2), &["--set", r#"labels=["region=north"]"#], &settings)?;
     mesh.join(node(3), &[], &settings.clone().with("engine", "runc"))?;
     mesh.join(node(4), &["--independent"], &settings)?;
     for tenant in TENANTS {
@@ -42,7 +44,7 @@ fn operators_and_tenants_share_a_mesh_and_stay_apart() -> Result<()> {
     resolvers.run(names::equal_names_resolve_to_the_tenants_own_container)?;
     let failures = resolvers.failures();
     ensure!(failures.is_empty(), "{failures}");
-    Ok(())
+    constraints::a_constrained_container_never_reaches_the_other_operator(&mesh).map_err(|why| mesh.explained(why))
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! No token, link or invitation outlives the credential that has made it.
+//! No token, link or invitation outlives the token that has made it.
 
 use super::*;
 
@@ -49,20 +49,21 @@ fn what_a_token_makes_expires_and_is_revoked_with_it() -> Result<()> {
 }
 
 #[test]
-fn a_new_password_ends_what_a_stolen_session_has_made() -> Result<()> {
+fn a_token_lasts_on_its_own_if_a_session_or_the_password_has_made_it() -> Result<()> {
     let site = Site::up("users-sessions", &Settings::for_tests())?;
-    site.user("ana", "admin", None)?;
-    let (own, stolen) = (site.session("ana")?, site.session("ana")?);
-    let token = site.post(&stolen, "/v1/tokens", &json!({ "label": "a" }))?;
-    let link = site.post(&stolen, "/v1/users/ana/reset", &Value::Null)?;
-    ensure!(site.post(&stolen, "/v1/tokens", &json!({ "label": "a", "password": "a wrong guess" })).is_err());
-    site.post(&own, "/v1/auth/password", &json!({ "current": PASSWORD, "new": "another password" }))?;
-    ensure!(!site.admits(&token)? && !site.is_open(&link)?, "the thief keeps access");
-
-    let token = site.post(&own, "/v1/tokens", &json!({ "label": "a", "password": "another password" }))?;
-    let link = site.post(&own, "/v1/user-invitations", &json!({ "role": "viewer" }))?;
-    site.post(&own, "/v1/auth/logout", &Value::Null)?;
-    ensure!(token["expires_ms"].is_null() && site.admits(&token)? && site.is_open(&link)?);
+    let (first, session) = (site.user("ana", "admin", None)?, site.session("ana")?);
+    let confirm = |password| site.post(&bearer(&first), "/v1/tokens", &json!({ "label": "a", "password": password }));
+    ensure!(confirm("a wrong guess").is_err());
+    let tokens = [confirm(PASSWORD)?, site.post(&session, "/v1/tokens", &json!({ "label": "b" }))?];
+    let link = site.post(&session, "/v1/users/ana/reset", &Value::Null)?;
+    site.post(&session, "/v1/auth/logout", &Value::Null)?;
+    site.root().say(&["token", "revoke", text(&first["id"])])?;
+    for token in &tokens {
+        ensure!(token["expires_ms"].is_null() && site.admits(token)?);
+    }
+    ensure!(site.is_open(&link)?);
+    site.post(&site.session("ana")?, "/v1/auth/password", &json!({ "current": PASSWORD, "new": "another password" }))?;
+    ensure!(!site.is_open(&link)?, "a reset link outlives a change of password");
     Ok(())
 }
 

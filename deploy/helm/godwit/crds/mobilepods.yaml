@@ -50,6 +50,15 @@ spec:
                   description: What happens when its site is lost. The default is wait.
                 checkpointEverySeconds: { type: integer, minimum: 1, maximum: 86400, description: The time between two checkpoints. }
                 maxDowntimeMs: { type: integer, minimum: 0, description: A site that predicts a longer downtime declines. }
+                constraints:
+                  type: object
+                  description: The sites that may have it. A field that is removed stays in force, and the list [any] lifts it.
+                  properties:
+                    pin: { type: boolean, description: It stays at its site. }
+                    sites: { type: array, maxItems: 16, items: { type: string }, description: Names or ids of sites. }
+                    operators: { type: array, maxItems: 8, items: { type: string }, description: "Operator keys, or own." }
+                    require: { type: array, maxItems: 8, items: { type: string }, description: KEY=VALUE or KEY!=VALUE for a site's labels. }
+                sharedNetwork: { type: boolean, description: It also joins the network that all operators share. }
                 moveTo: { type: string, description: The name of a site. Each change asks for a move to it. }
                 # The site checks every field. These rules refuse the usual ones at once.
                 template:

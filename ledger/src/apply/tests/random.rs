@@ -184,6 +184,8 @@ impl Reader {
             Event::Amended { .. }
             | Event::ClientChanged { .. }
             | Event::ContainerTagged { .. }
+            | Event::Identified { .. }
+            | Event::Excluded { .. }
             | Event::Scored { .. }
             | Event::OfferTagged { .. } => {}
         }
@@ -283,6 +285,8 @@ fn kind(event: &Event) -> &'static str {
         Event::Amended { .. }
         | Event::ClientChanged { .. }
         | Event::ContainerTagged { .. }
+        | Event::Identified { .. }
+        | Event::Excluded { .. }
         | Event::Protected { .. }
         | Event::StandbyAppointed { .. }
         | Event::Suspicion { .. }

@@ -1,6 +1,6 @@
 // API tokens: a user's own, or for an admin those of all users.
 
-import { NativeSelect, PasswordInput, TextInput } from "@mantine/core";
+import { NativeSelect, TextInput } from "@mantine/core";
 import { KeyRound } from "lucide-react";
 import { api, bodyOf, http } from "../api/client";
 import { useHasRole } from "../api/session";
@@ -17,7 +17,7 @@ const LIFETIMES = [
 ];
 
 async function create(fields: Fields) {
-  const body = { label: fields.text("label"), ttl_ms: fields.number("days", DAY_MS), password: fields.raw("password") };
+  const body = { label: fields.text("label"), ttl_ms: fields.number("days", DAY_MS) };
   const { secret } = await bodyOf(http.POST("/v1/tokens", { body }));
   return (
     <Secret value={secret}>
@@ -33,7 +33,6 @@ export function Tokens() {
     <DialogButton label="Create token" title="Create an API token" submit="Create" action={create}>
       <TextInput name="label" label="Purpose" placeholder="deploy script" maxLength={63} required data-autofocus />
       <NativeSelect name="days" label="Valid for" data={LIFETIMES} />
-      <PasswordInput name="password" label="Your password" autoComplete="current-password" required />
     </DialogButton>
   );
   return (

@@ -99,3 +99,14 @@ export function MoveRoute({ move }: RouteProps) {
     </span>
   );
 }
+
+/** An operator's key, marked if it is that of this site's operator. */
+export function Operator({ id }: { id?: string | null }) {
+  const mesh = useMesh();
+  if (!id) return <span className="muted">unknown</span>;
+  return (
+    <span className="nowrap">
+      <Id id={id} /> {id === mesh.sites.get(mesh.site)?.operator && <span className="muted">own</span>}
+    </span>
+  );
+}

@@ -8,6 +8,7 @@ import { sortedSites, useMesh } from "../api/live";
 import { useHasRole } from "../api/session";
 import type { Container as OverviewContainer, Schemas } from "../api/types";
 import { ActionButton, DialogButton, type Fields } from "../components/actions";
+import { Constraints } from "../components/constraints";
 import { Loaded, Notice } from "../components/feedback";
 import { Card, Facts, Page } from "../components/layout";
 import { Log } from "../components/Log";
@@ -50,15 +51,16 @@ export default function Container({ id }: { id: string }) {
       lead={lead}
       actions={<Controls container={container} />}
     >
-      <Condition container={container} exitCode={details.data?.exit_code} />
+      <Condition container={container} view={details.data} />
       <Loaded query={details}>{(view) => <Details view={view} />}</Loaded>
       {details.data && <Protection view={details.data} />}
+      {details.data && <Constraints view={details.data} />}
       <History container={container} />
     </Page>
   );
 }
 
-function Condition({ container, exitCode }: { container: OverviewContainer; exitCode?: number | null }) {
+function Condition({ container, view }: { container: OverviewContainer; view?: Schemas["ContainerView"] }) {
   const handoffs = [...useMesh().handoffs.values()];
   const handoff = handoffs.find((open) => open.container === container.container && isOpen(open.state));
   if (handoff) {
@@ -77,8 +79,9 @@ function Condition({ container, exitCode }: { container: OverviewContainer; exit
         />
       );
     case "stopped":
-      return exitCode ? (
-        <Notice tone="warning" title={`It exited with code ${exitCode}`} remedy="Its log may say why." />
+      if (view?.stop_reason) return <Notice tone="warning" title="Its site has stopped it" remedy={view.stop_reason} />;
+      return view?.exit_code ? (
+        <Notice tone="warning" title={`It exited with code ${view.exit_code}`} remedy="Its log may say why." />
       ) : null;
     default:
       return null;

@@ -1,6 +1,6 @@
 // The form that deploys a container, from an image by name or from an uploaded archive.
 
-import { Button, NativeSelect, Progress, SegmentedControl, Textarea, TextInput } from "@mantine/core";
+import { Button, Checkbox, NativeSelect, Progress, SegmentedControl, Textarea, TextInput } from "@mantine/core";
 import { useEffect, useRef, useState } from "react";
 import { useLocation, useSearchParams } from "wouter";
 import { api, ApiError, bodyOf, http } from "../api/client";
@@ -9,6 +9,7 @@ import { useHasRole } from "../api/session";
 import { readEvents, uploadImage } from "../api/streams";
 import type { Schemas } from "../api/types";
 import { Form, type Fields } from "../components/actions";
+import { ConstraintInputs, constraintsOf } from "../components/constraints";
 import { Empty } from "../components/feedback";
 import { FileDrop } from "../components/FileDrop";
 import { Card, Page } from "../components/layout";
@@ -62,6 +63,8 @@ function requestOf(fields: Fields): Omit<Schemas["Deploy"], "image"> {
   return {
     ...resourcesOf(fields),
     ...protectionOf(fields),
+    constraints: constraintsOf(fields),
+    shared_network: fields.text("shared_network") !== "",
     name: optional("name"),
     site: optional("site"),
     tenant: optional("tenant"),
@@ -205,6 +208,13 @@ function DeployForm() {
               <NativeSelect name="mode" label="Migration mode" data={MODES} />
               <TextInput name="downtime" label="Downtime limit (ms)" type="number" min={0} placeholder="No limit" />
             </div>
+          </div>
+        </details>
+        <details className="card">
+          <summary>Constraints and network</summary>
+          <div className="form card-body">
+            <ConstraintInputs />
+            <Checkbox name="shared_network" label="Also join the network that all operators share" />
           </div>
         </details>
       </Form>

@@ -11,7 +11,7 @@ import { DataTable } from "../components/DataTable";
 import { Empty, Loaded, Notice, Prose } from "../components/feedback";
 import { Card, Figure, Page } from "../components/layout";
 import { toast } from "../components/Toasts";
-import { Id, SiteLink, SiteStatus, Status, When, type Tone } from "../components/values";
+import { Id, Operator, SiteLink, SiteStatus, Status, When, type Tone } from "../components/values";
 import { count, fromNow, HOUR_MS, NONE, plural } from "../format";
 
 /** Proposals and invitations change without a block. */
@@ -107,7 +107,8 @@ function Validators() {
                 button={{ size: "xs" }}
                 action={promote}
               >
-                <p>Connected members are promoted one after the other, until the mesh has four validators.</p>
+                <p>These members are promoted one after the other, until the mesh has four validators.</p>
+<Candidates />
               </DialogButton>
             )
           }
@@ -129,6 +130,24 @@ function Validators() {
         </Figure>
       </div>
     </>
+  );
+}
+
+function Candidates() {
+  const mesh = useMesh();
+  const own = mesh.sites.get(mesh.site)?.operator;
+  return (
+    <Loaded query={api.useQuery("get", "/v1/validators/candidates", {}, REFRESH)}>
+      {(sites) =>
+        sites.map(({ site, name, operator }) =>
+          own && operator === own ? (
+            <bdi key={site}>{name}</bdi>
+          ) : (
+            <Checkbox key={site} label={`Give ${name} a vote, although it is not known to be your site`} required />
+          ),
+        )
+      }
+    </Loaded>
   );
 }
 
@@ -230,6 +249,7 @@ function MemberList() {
         columns={[
           { title: "Name", cell: (site) => <SiteLink id={site.site} /> },
           { title: "Role", cell: (site) => site.role },
+          { title: "Operator", cell: (site) => <Operator id={site.operator} />, optional: true },
           {
             title: "State",
             cell: (site) =>

@@ -11,7 +11,7 @@ import { Empty, Loaded, Notice } from "../components/feedback";
 import { Card, Facts, Page } from "../components/layout";
 import { ContainersTable, MovesTable } from "../components/tables";
 import { Usage, USAGE_REFRESH } from "../components/Usage";
-import { Id, SiteStatus } from "../components/values";
+import { Id, Operator, SiteStatus } from "../components/values";
 import { compareNames, percent, plural, shortId } from "../format";
 
 const PARENT = { label: "Sites", href: "/sites" };
@@ -58,6 +58,7 @@ function Member({ site }: { site: OverviewSite }) {
           />
         )
       )}
+      {site.draining && <MustStay site={id} />}
       <Details site={site} />
       {runsContainers && (
         <>
@@ -94,6 +95,8 @@ function Details({ site }: { site: OverviewSite }) {
       <Facts
         facts={{
           Role: site.role,
+          Operator: <Operator id={site.operator} />,
+          Labels: site.labels?.length ? site.labels.join(", ") : null,
           Class: site.class,
           Network: view?.capacity?.network || null,
           Address: view?.capacity?.address,
@@ -126,6 +129,14 @@ function Drain({ site }: { site: OverviewSite }) {
         The site offers its {plural(site.containers, "container")} to the others, and takes none until you end the
         drain. A container for which no site bids keeps running here.
       </p>
+      <MustStay site={site.site} />
     </DialogButton>
   );
+}
+
+function MustStay({ site }: { site: string }) {
+  const containers = api.useQuery("get", "/v1/containers", {}, FOLLOW_LEDGER).data ?? [];
+  const names = containers.filter((one) => one.owner === site && one.confinement?.must_stay).map((one) => one.name);
+  if (names.length === 0) return null;
+  return <Notice tone="warning" title={`Must stay: ${names.join(", ")}`} remedy="Their constraints allow no other site." />;
 }

@@ -7,7 +7,7 @@ import { Clusters } from "../components/Clusters";
 import { DataTable } from "../components/DataTable";
 import { Empty } from "../components/feedback";
 import { Card, Page } from "../components/layout";
-import { ContainerLink, Id, Load, SiteLink, SiteStatus } from "../components/values";
+import { ContainerLink, Id, Load, Operator, SiteLink, SiteStatus } from "../components/values";
 import { compareNames, count, matches, NONE } from "../format";
 
 export default function Sites() {
@@ -16,7 +16,7 @@ export default function Sites() {
   const all = sortedSites(mesh.sites);
   const sites = all.filter(
     (site) =>
-      matches(search, site.name, site.state, site.role, site.class, site.cluster) || site.site.startsWith(search),
+      matches(search, site.name, site.state, site.role, site.class, site.cluster, ...(site.labels ?? [])) || site.site.startsWith(search),
   );
   const vehicles = [...mesh.vehicles.values()].filter((vehicle) => matches(search, vehicle.name)).sort(compareNames);
   return (
@@ -29,7 +29,7 @@ export default function Sites() {
         <DataTable
           rows={sites}
           rowKey={(site) => site.site}
-          empty={<Empty title="No site matches">Search by name, state, role, class or id.</Empty>}
+          empty={<Empty title="No site matches">Search by name, state, role, class, label or id.</Empty>}
           columns={[
             {
               title: "Name",
@@ -48,6 +48,8 @@ export default function Sites() {
               ),
             },
             { title: "Role", cell: (site) => site.role, optional: true },
+            all.some((site) => site.operator) && { title: "Operator", cell: (site) => <Operator id={site.operator} />, optional: true },
+            all.some((site) => site.labels?.length) && { title: "Labels", cell: (site) => site.labels?.join(", "), optional: true },
             all.some((site) => site.class === "cloud") && {
               title: "Class",
               cell: (site) => site.class ?? NONE,

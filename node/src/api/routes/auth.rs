@@ -152,7 +152,7 @@ async fn create_token(
     Body(mut token): Body<CreateToken>,
 ) -> Created<NewToken> {
     visit.describe(&format!("{} for {}", token.label, token.user.as_ref().unwrap_or(&caller.name)));
-    let parent = match (visit.credential_key(), token.password.take()) {
+    let parent = match (visit.token_key(), token.password.take()) {
         (Some(_), Some(password)) => confirm_password(&users, &caller, &visit, password).await.map(|()| None)?,
         (parent, _) => parent,
     };

@@ -45,6 +45,9 @@ struct Restoring {
     /// Start the container from its files, without the saved processes.
     #[serde(default)]
     files_only: bool,
+    /// Give the container this site's default constraints, in place of those in the backup.
+    #[serde(default)]
+    default_constraints: bool,
 }
 
 /// Take a backup of a running container of this site.
@@ -76,13 +79,16 @@ async fn restore(
     State(api): State<Api>,
     caller: Caller,
     users: Result<Users, ApiProblem>,
-    Params(Restoring { name, files_only }): Params<Restoring>,
+    Params(Restoring { name, files_only, default_constraints }): Params<Restoring>,
     body: Body,
 ) -> Created<ContainerView> {
     let mut staged =
         api.application(DEPLOY_WAIT, |reply| ApplicationRequest::StageBackup(Mutex::new(body), reply)).await?;
     if let Some(name) = name {
         separate(&mut staged.deploy, name);
+    }
+    if default_constraints {
+        staged.deploy.constraints = Default::default();
     }
     let _claim = api.admit(&caller, users, &mut staged.deploy).await?;
     let container =

@@ -13,6 +13,7 @@ use crate::api::body::{Body, PathParam};
 use crate::api::caller::Caller;
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::operation::{Operation, Target};
+use crate::api::query::TrustRequest;
 use crate::api::request::ApiRequest;
 use crate::api::resolve::{Candidate, one};
 use crate::api::view::{ClientView, Enroll, Enrolled, Update, Updated};
@@ -53,7 +54,7 @@ async fn unenroll(State(api): State<Api>, PathParam(name): PathParam) -> Result<
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Change a container's clients, or its protection against the loss of its site.
+/// Change a container's clients, its constraints, or its protection against the loss of its site.
 #[utoipa::path(post, path = "/v1/containers/{container}/update", params(("container" = String, Path, description = "Container name, id or unique id prefix.")), request_body = Update,
     responses((status = OK, body = Updated), (status = "default", body = ApiProblem)))]
 async fn update(
@@ -78,9 +79,23 @@ async fn update(
         return Err(ApiProblem::new(Kind::Invalid, format!("client {} is both added and removed", client.short())));
     }
     let container = api.container(&name).await?;
+    let constrain = || api.trust(|reply| TrustRequest::Constrain(container, update.constraints.clone(), reply));
+    // Constraints come before a new standby, and a pin after the end of the protection.
+    let pins_last = update.constraints.pin == Some(true) && update.on_site_loss.is_some_and(|new| new.is_wait());
+    if !update.constraints.is_empty() && !pins_last {
+        constrain().await?;
+    }
     if update.on_site_loss.is_some() || update.checkpoint_every_ms.is_some() {
         let protect = Operation::Protect { on_site_loss: update.on_site_loss, every: update.checkpoint_every_ms };
         api.site.command::<()>(super::STOP_WAIT, Target::Container(container), protect).await?;
+    }
+    if pins_last {
+        constrain().await?;
+    }
+    // Constraints must not depend on the consent of the container's owner.
+    if !update.constraints.is_empty() && !has_clients {
+        let clients = super::container_named(&container.to_string(), &api.containers().await?)?.clients;
+        return Ok(Json(Updated { container, clients }));
     }
     let bind = Operation::Bind { add: List::first(add), remove: List::first(remove) };
     api.site.command(ANSWER_WAIT, Target::Container(container), bind).await.map(Json)

@@ -14,7 +14,7 @@ use crate::api::query::MembershipRequest;
 use crate::api::request::{ApiRequest, Reply};
 use crate::api::resolve::{Candidate, one};
 use crate::api::users::Users;
-use crate::api::view::{InvitationView, Invite, Invited, ProposalView, Propose};
+use crate::api::view::{InvitationView, Invite, Invited, ProposalView, Propose, SiteView};
 use crate::clock::now;
 
 pub(super) fn described() -> OpenApiRouter<Api> {
@@ -23,6 +23,7 @@ pub(super) fn described() -> OpenApiRouter<Api> {
         .routes(routes!(approve_proposal))
         .routes(routes!(reject_proposal))
         .routes(routes!(promote))
+        .routes(routes!(validator_candidates))
         .routes(routes!(invitations, invite))
         .routes(routes!(revoke_invitation))
 }
@@ -71,6 +72,13 @@ async fn reject_proposal(State(api): State<Api>, visit: Visit, PathParam(name): 
     api.decide(&visit, &name, false).await
 }
 
+/// List the sites that `POST /v1/validators/promote` would propose, those of this site's operator first.
+#[utoipa::path(get, path = "/v1/validators/candidates",
+    responses((status = OK, body = Vec<SiteView>), (status = "default", body = ApiProblem)))]
+async fn validator_candidates(State(api): State<Api>) -> Answer<Vec<SiteView>> {
+    api.membership(MembershipRequest::Candidates).await.map(Json)
+}
+
 /// Propose the promotions that give the mesh four validators.
 #[utoipa::path(post, path = "/v1/validators/promote",
     responses((status = ACCEPTED, body = Vec<ProposalView>), (status = "default", body = ApiProblem)))]
@@ -84,7 +92,7 @@ async fn invitations(State(api): State<Api>) -> Answer<Vec<InvitationView>> {
     api.membership(MembershipRequest::Invitations).await.map(Json)
 }
 
-/// Invite a site. The invitation works once, and expires at the latest with the caller's session or token.
+/// Invite a site. The invitation works once, and expires at the latest with the caller's token.
 #[utoipa::path(post, path = "/v1/invitations", request_body = Invite,
     responses((status = CREATED, body = Invited), (status = "default", body = ApiProblem)))]
 async fn invite(
@@ -93,12 +101,14 @@ async fn invite(
     visit: Visit,
     Body(mut invite): Body<Invite>,
 ) -> Created<Invited> {
-    if let Some((_, Some(expires))) = visit.credential {
+    if let Some((_, Some(expires))) = visit.credential
+        && visit.token_key().is_some()
+    {
         invite.expires_ms = Some(invite.expires_ms.unwrap_or(Invite::LIFETIME).min(expires.since(now())));
     }
     let invited = api.membership(|reply| MembershipRequest::Invite(invite, reply)).await?;
     visit.describe(&invited.invitation.short());
-    if let Some(parent) = visit.credential_key() {
+    if let Some(parent) = visit.token_key() {
         users?.bind_site_invitation(invited.invitation, invited.expires, parent).await?;
     }
     Ok((StatusCode::CREATED, Json(invited)))

@@ -102,7 +102,7 @@ async fn reset_password(
     visit: Visit,
     PathParam(name): PathParam,
 ) -> Created<NewUserInvitation> {
-    Ok(with_link(users.reset(caller.name, visit.credential_key(), &name).await?, visit))
+    Ok(with_link(users.reset(caller.name, visit.token_key(), &name).await?, visit))
 }
 
 /// List the open invitations of users, and the open reset links.
@@ -122,7 +122,7 @@ async fn invite_user(
     Body(rights): Body<Rights>,
 ) -> Created<NewUserInvitation> {
     visit.describe(&rights_text(rights.role, rights.tenant.as_ref()));
-    Ok(with_link(users.invite(caller.name, visit.credential_key(), rights).await?, visit))
+    Ok(with_link(users.invite(caller.name, visit.token_key(), rights).await?, visit))
 }
 
 /// Revoke an open invitation or reset link.

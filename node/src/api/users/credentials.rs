@@ -27,7 +27,7 @@ pub struct Credential {
     label: Option<String>,
     created: Time,
     pub expires: Option<Time>,
-    /// The key of the session or token that has made it, and with which it ends.
+    /// The key of the token that has made it, and with which it ends.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parent: Option<String>,
 }

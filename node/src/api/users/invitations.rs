@@ -146,7 +146,7 @@ fn create(
     }
     let maker = lineage::parent(store, parent.as_deref())?;
     let expires = maker.iter().filter_map(|maker| maker.expires).fold(now().after(LIFETIME), Time::min);
-    let (secret, parent) = (new_secret(), parent.filter(|_| maker.is_some_and(|maker| !maker.is_session())));
+    let secret = new_secret();
     let key = key_of(&secret);
     let batch = store.deleting(Batch::default(), |_, link: &Invitation| now().since(link.expires) > REMEMBERED)?;
     store.write(batch.put(&key, &Invitation { user, rights, created_by: by, expires, used: false, parent }))?;

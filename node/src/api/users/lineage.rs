@@ -1,4 +1,4 @@
-//! Ends tokens, links and invitations of sites with the credential that has made them, their parent.
+//! Ends tokens, links and invitations of sites with the token that has made them, their parent.
 //!
 //! Invariant: nothing expires later than its parent, and a change that ends a parent is acknowledged after its tokens and
 //! links are deleted.
@@ -71,7 +71,7 @@ pub(super) fn delete_orphans(store: &Store) -> Result<(), ApiProblem> {
 }
 
 impl Users {
-    /// Records the credential that has invited a site, unless it is a session.
+    /// Records the token that has invited a site.
     pub(in crate::api) async fn bind_site_invitation(
         &self,
         id: SiteId,
@@ -79,9 +79,6 @@ impl Users {
         parent: String,
     ) -> Result<(), ApiProblem> {
         self.change(move |store| {
-            if store.get::<Credential>(&parent)?.is_some_and(|one| one.is_session()) {
-                return Ok(());
-            }
             store.write(Batch::default().put(&id.to_string(), &SiteInvitation { id, parent, expires }))
         })
         .await

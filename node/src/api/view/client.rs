@@ -67,6 +67,9 @@ pub struct Update {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<u64>)]
     pub checkpoint_every_ms: Option<godwit_protocol::Millis>,
+    /// The constraints to replace.
+    #[serde(default, skip_serializing_if = "super::ConstraintsView::is_empty")]
+    pub constraints: super::ConstraintsView,
 }
 
 /// A container after an update.

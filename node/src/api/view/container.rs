@@ -125,6 +125,9 @@ pub struct ContainerView {
     /// The Compose project that it belongs to.
     #[serde(default)]
     pub project: Option<String>,
+    /// Its constraints; null if any member may have it.
+    #[serde(default)]
+    pub confinement: Option<super::ConfinementView>,
     /// Its protection against the loss of its site; null if it waits for its site.
     #[serde(default)]
     pub protection: Option<super::ProtectionView>,

@@ -93,6 +93,9 @@ pub struct Deploy {
     /// The site that is to run the container, by name, id or unique id prefix; this site if absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub site: Option<String>,
+    /// The sites that may have the container. If they exclude this site and `site` is absent, it starts at an allowed one.
+    #[serde(default, skip_serializing_if = "super::ConstraintsView::is_empty")]
+    pub constraints: super::ConstraintsView,
     /// The name of a profile. The container gets its priority, and must stay within its quotas.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
@@ -151,6 +154,7 @@ impl Deploy {
             clients: List::default(),
             tenant: None,
             site: None,
+            constraints: super::ConstraintsView::default(),
             profile: None,
             hostname: None,
             options: RunOptions::default(),

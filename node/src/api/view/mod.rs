@@ -5,6 +5,7 @@
 
 mod application;
 mod client;
+mod constraints;
 mod container;
 mod deploy;
 mod handoff;
@@ -25,6 +26,7 @@ mod user;
 
 pub use application::*;
 pub use client::*;
+pub use constraints::*;
 pub use container::*;
 pub use deploy::*;
 pub use handoff::*;

@@ -179,6 +179,13 @@ pub struct OverviewSite {
     /// The Kubernetes cluster of which it is a node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster: Option<String>,
+    /// The public key of its operator; null if it has none, and before rules 3.
+    #[serde(default)]
+    #[schema(value_type = Option<String>)]
+    pub operator: Option<godwit_protocol::OperatorId>,
+    /// Its labels, as `KEY=VALUE`. They are its own claim.
+    #[serde(default)]
+    pub labels: Vec<String>,
     /// Number of the caller's containers that it owns.
     pub containers: u32,
     /// Its last gossiped resources; null while it is away.

@@ -39,6 +39,9 @@ pub struct ProfileView {
     pub deadline_ms: Millis,
     /// The number of containers that sites have started for its service.
     pub containers: u32,
+    /// The sites that may run its service.
+    #[serde(default, skip_serializing_if = "super::ConstraintsView::is_empty")]
+    pub constraints: super::ConstraintsView,
     /// Its service, if sites start containers for requests.
     pub service: Option<ServiceView>,
 }
@@ -76,6 +79,9 @@ pub struct AddProfile {
     /// Makes it a service. A tenant's profile cannot have one.
     #[serde(default)]
     pub service: Option<ServiceView>,
+    /// The sites that may run the service.
+    #[serde(default, skip_serializing_if = "super::ConstraintsView::is_empty")]
+    pub constraints: super::ConstraintsView,
     /// Replace the profile of this name, if there is one.
     #[serde(default)]
     pub replace: bool,

@@ -155,6 +155,20 @@ pub struct SiteView {
     /// Its inputs to placement; null if it has announced none.
     #[serde(default)]
     pub placement: Option<super::PlacementView>,
+    /// The public key of its operator; null if it has none, and before rules 3.
+    #[serde(default)]
+    #[schema(value_type = Option<String>)]
+    pub operator: Option<OperatorId>,
+    /// Its labels, as `KEY=VALUE`. They are its own claim.
+    #[serde(default)]
+    pub labels: Vec<String>,
+    /// Whether its mandate lets it give commands to its operator's other sites.
+    #[serde(default)]
+    pub gives_commands: bool,
+    /// The operator keys whose successors it has accepted.
+    #[serde(default)]
+    #[schema(value_type = Vec<String>)]
+    pub replaced_operators: Vec<OperatorId>,
 }
 
 /// The route of container traffic to another site: `direct` by the kernel, when both sites are on one network, or

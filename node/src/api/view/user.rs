@@ -182,7 +182,7 @@ pub struct CreateToken {
     #[serde(default)]
     #[schema(value_type = Option<u64>)]
     pub ttl_ms: Option<Millis>,
-    /// The caller's password. Without it, the token ends at the latest with the session or token that creates it.
+    /// The caller's password. Without it, a token that another token creates ends at the latest with that one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub password: Option<String>,
 }

@@ -44,6 +44,9 @@ pub async fn abandon(api: &ApiClient, args: AbandonArgs, out: Out) -> Result<(),
     let named: Vec<_> = named.into_iter().map(|(id, name)| Candidate { id, name }).collect();
     let site = one("site", &args.site, &named).map_err(ApiError::Refused)?;
     containers.retain(|one| one.owner == site);
+    if args.restart && containers.iter().any(|one| one.confinement.is_some()) {
+        out.remark("a container whose constraints exclude its home stays; `godwit update` changes them");
+    }
     let (taken, left): (Vec<_>, Vec<_>) =
         containers.iter().partition(|one| !args.restart || one.home.is_some_and(|home| home != site));
     let names = |all: &[&ContainerView]| all.iter().map(|one| one.name.as_str()).collect::<Vec<_>>().join(", ");

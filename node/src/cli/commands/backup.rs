@@ -76,6 +76,9 @@ pub struct RestoreArgs {
     /// Start the container from its files, without the saved processes
     #[arg(long)]
     pub files_only: bool,
+    /// Give it this site's default constraints, in place of those in the file
+    #[arg(long)]
+    pub default_constraints: bool,
     /// The source of the passphrase
     #[command(flatten)]
     pub passphrase: PassphraseArgs,
@@ -178,6 +181,7 @@ pub async fn restore(api: &ApiClient, args: &RestoreArgs, out: Out) -> Result<()
         }
     });
     let mut query = vec![("files_only", args.files_only.to_string())];
+    query.extend(args.default_constraints.then(|| ("default_constraints", true.to_string())));
     query.extend(args.name.clone().map(|name| ("name", name)));
     let body = reqwest::Body::wrap_stream(tokio_stream::wrappers::ReceiverStream::new(body));
     let restored = api.upload::<ContainerView>(&["v1", "checkpoints"], &query, size, body).await;

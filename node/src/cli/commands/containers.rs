@@ -37,6 +37,7 @@ pub async fn ps(api: &ApiClient, args: &PsArgs, out: Out) -> Result<(), CliError
         if let Some(problem) = container.protection.as_ref().and_then(|protection| protection.problem.as_ref()) {
             out.remark(&format!("{}: {}", container.name, problem.replace(char::is_control, " ")));
         }
+        warn_if_excluded(container, out);
         if let Some(TakeoverView { record, from_name, possible_second_copy, .. }) = &container.takeover {
             let risk = if *possible_second_copy { ", possible second copy" } else { "" };
             out.remark(&format!(
@@ -56,6 +57,13 @@ pub async fn ps(api: &ApiClient, args: &PsArgs, out: Out) -> Result<(), CliError
         }
     }
     Ok(())
+}
+
+/// Warns of a container at a site that its constraints exclude.
+pub(super) fn warn_if_excluded(ContainerView { name, owner_name, confinement, .. }: &ContainerView, out: Out) {
+    if let Some(violation) = confinement.as_ref().and_then(|its| its.violation.as_ref()) {
+        out.remark(&format!("{name} is at {owner_name}, although {violation}: `godwit migrate {name}`"));
+    }
 }
 
 pub(in crate::cli) fn containers_table(containers: &[ContainerView], layout: Layout) -> String {
@@ -88,6 +96,7 @@ pub(in crate::cli) fn containers_table(containers: &[ContainerView], layout: Lay
             or_dash(container.health.map(|health| format!("{health:?}").to_lowercase())),
             container.restarts.to_string(),
             or_dash(container.protection.as_ref().map(standby)),
+            or_dash(container.confinement.as_ref().map(|its| its.summary.clone())),
         ]
     };
     let headings = [
@@ -109,6 +118,7 @@ pub(in crate::cli) fn containers_table(containers: &[ContainerView], layout: Lay
         "HEALTH",
         ">RESTARTS",
         "STANDBY",
+        "CONSTRAINTS",
     ];
     let narrow = NarrowColumns {
         required: &["NAME", "CONTAINER", "SITE", "STATE", "ADDRESS"],

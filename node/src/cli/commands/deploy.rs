@@ -12,6 +12,7 @@ use godwit_protocol::{Bytes, ClientId, MilliCpu, Millis};
 use crate::api::request::Notice;
 use crate::api::view::{ContainerView, Deploy, OnSiteLoss, Port, ProfileView, SiteView};
 use crate::cli::client::ApiClient;
+use crate::cli::constraints::ConstraintArgs;
 use crate::cli::error::CliError;
 use crate::cli::input;
 use crate::cli::output::{Out, measure_bytes};
@@ -26,6 +27,7 @@ Examples:
   godwit deploy -d --restart always -v pgdata:/var/lib/postgresql/data --env-file db.env postgres:17
   godwit deploy --on-site-loss resume redis:7
   godwit deploy --site faro --tenant acme redis:7
+  godwit deploy --operators own --require region=north redis:7
   godwit deploy --profile camera registry.example/cam:2
   godwit deploy --stateless --memory 64m nginx:1.29
   godwit deploy --client 5f0c...e1 --max-delay 50ms driving-assistant:1")]
@@ -41,6 +43,9 @@ pub struct DeployArgs {
     /// The site that is to run it; an image that this site has is sent along [default: this site]
     #[arg(long, value_name = "SITE")]
     pub site: Option<String>,
+    /// The sites that may have it
+    #[command(flatten)]
+    pub constraints: ConstraintArgs,
     /// The container's tenant; it reaches only that tenant's containers [default: the user's tenant]
     #[arg(long)]
     pub tenant: Option<String>,
@@ -203,7 +208,7 @@ pub(super) async fn warn_if_too_large(api: &ApiClient, container: &ContainerView
     if !container.local {
         sites.iter_mut().for_each(|site| site.local = site.site == container.owner);
     }
-    if is_too_large(container.cpu_m, &sites) {
+    if is_too_large(container.cpu_m, &sites) && container.confinement.as_ref().is_none_or(|its| !its.must_stay) {
         out.remark(
             "warning: this container may not be able to migrate. It requests at least half of every other site's CPUs, \
              and a site declines a container that could take it above its `cpu_threshold` (half by default): deploy \
@@ -235,6 +240,7 @@ fn request(args: DeployArgs, profile: Option<&ProfileView>) -> Result<Deploy, Cl
     let mut deploy = Deploy {
         tenant: args.tenant.as_deref().map(|tenant| plain(tenant, "--tenant")).transpose()?,
         site: args.site,
+        constraints: args.constraints.into(),
         image: plain(&args.image, "IMAGE")?,
         name: args.name.as_deref().map(|name| plain(name, "--name")).transpose()?,
         profile: profile.map(|profile| Text::clipped(&profile.name)),

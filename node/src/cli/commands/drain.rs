@@ -22,6 +22,9 @@ use crate::cli::output::table::short;
 /// The interval at which a draining site is polled.
 pub(super) const POLL: Duration = Duration::from_secs(1);
 
+/// The remedy for containers that must stay.
+const STAY_REMEDY: &str = "`godwit update` changes their constraints, and `godwit stop` stops them";
+
 /// Arguments of `godwit drain`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
@@ -91,7 +94,7 @@ async fn follow(api: &ApiClient, args: &DrainArgs, draining: &mut Draining, out:
     let earlier: Vec<_> = remaining.failed().map(|offer| offer.offer).collect();
     let mut was_announced = false;
     while begun.elapsed() < Duration::from_millis(args.timeout.0) {
-        if !args.wait && remaining.is_settled(&earlier) {
+        if remaining.is_stuck() || !args.wait && remaining.is_settled(&earlier) {
             break;
         }
         // Checkpoints are read before containers, because a takeover turns the one into the other.
@@ -113,7 +116,7 @@ async fn follow(api: &ApiClient, args: &DrainArgs, draining: &mut Draining, out:
             announced => was_announced |= announced == Some(true),
         }
         // Only the answer to a request lists the containers that arrive or are in post-copy.
-        if remaining.is_done() {
+        if remaining.is_done() || remaining.is_stuck() {
             *draining = request(api, site, true).await?;
             remaining = Remaining::of(api, draining).await?;
         }
@@ -188,6 +191,23 @@ impl Remaining {
         })
     }
 
+    /// The pending containers whose constraints allow another site, or that are still in a handoff.
+    fn movable(&self) -> impl Iterator<Item = &ContainerView> {
+        self.pending().filter(|one| reason_to_stay(one).is_none())
+    }
+
+    /// Names the pending containers that must stay, with their constraints.
+    pub fn staying(&self) -> Option<String> {
+        let named: Vec<_> =
+            self.pending().filter_map(|one| Some(format!("{} ({})", one.name, reason_to_stay(one)?))).collect();
+        (!named.is_empty()).then(|| format!("must stay, because no other site is allowed: {}", named.join(", ")))
+    }
+
+    /// Whether only containers that must stay are left, so that waiting is futile.
+    pub fn is_stuck(&self) -> bool {
+        !self.is_done() && self.movable().next().is_none()
+    }
+
     fn failed(&self) -> impl Iterator<Item = &OfferView> {
         self.offers.iter().filter(|offer| offer.state == OfferState::Ended)
     }
@@ -196,9 +216,9 @@ impl Remaining {
         self.pending().next().is_none()
     }
 
-    /// Whether each pending container has a failed offer, not counting the `earlier` ones.
+    /// Whether each pending container must stay or has a failed offer, not counting the `earlier` ones.
     fn is_settled(&self, earlier: &[OfferId]) -> bool {
-        self.pending()
+        self.movable()
             .all(|one| self.failed().any(|offer| offer.container == one.container && !earlier.contains(&offer.offer)))
     }
 
@@ -210,9 +230,18 @@ impl Remaining {
         if self.is_done() {
             return format!("{DONE}; still here: {}\n", with_states(self.containers.iter()));
         }
-        let text = format!("draining: not done yet: {}\n", with_states(self.pending()));
+        let staying = self.staying().map(|staying| format!("{staying}\n{STAY_REMEDY}\n")).unwrap_or_default();
+        let text = format!("draining: not done yet: {}\n{staying}", with_states(self.pending()));
         if self.offers.is_empty() { text } else { format!("{text}\n{}", offers_table(&self.offers)) }
     }
+}
+
+fn reason_to_stay(container: &ContainerView) -> Option<&str> {
+    container
+        .confinement
+        .as_ref()
+        .filter(|its| its.must_stay && container.offer.is_none())
+        .map(|its| its.summary.as_str())
 }
 
 fn with_states<'a>(list: impl Iterator<Item = &'a ContainerView>) -> String {
@@ -240,8 +269,8 @@ impl DrainProgress {
 
     /// Reports the containers that have yet to move, and their failed offers.
     pub fn containers(&mut self, remaining: &Remaining) {
-        if !remaining.is_done() {
-            let names: Vec<_> = remaining.pending().map(|one| one.name.as_str()).collect();
+        let names: Vec<_> = remaining.movable().map(|one| one.name.as_str()).collect();
+        if !names.is_empty() {
             self.waits_for(&format!("{} to move", names.join(", ")));
         }
         let earlier = self.earlier.get_or_insert_with(|| remaining.failed().map(|offer| offer.offer).collect());

@@ -5,8 +5,9 @@ use godwit_protocol::ClientId;
 use godwit_protocol::bounded::{List, Text};
 use reqwest::Method;
 
-use crate::api::view::{ClientView, Enroll, Enrolled, OnSiteLoss, Update, Updated};
+use crate::api::view::{ClientView, ContainerView, Enroll, Enrolled, OnSiteLoss, Update, Updated};
 use crate::cli::client::ApiClient;
+use crate::cli::constraints::ConstraintArgs;
 use crate::cli::error::CliError;
 use crate::cli::output::Out;
 use crate::cli::output::table::{or_dash, short, table};
@@ -86,13 +87,15 @@ pub async fn unenroll(api: &ApiClient, UnenrollArgs { client }: &UnenrollArgs, o
 
 /// Arguments of `godwit update`.
 #[derive(Args, Debug)]
-#[command(group(ArgGroup::new("change").required(true).multiple(true)), after_help = "\
+#[command(group(ArgGroup::new("change").required(true).multiple(true).args(["sites", "operators", "require", "pin"])), after_help = "\
 Examples:
   godwit update profiler --client car-7
   godwit update profiler --client car-8 --remove-client car-7
   godwit update redis --on-site-loss resume --checkpoint-every 10s
+  godwit update redis --operators own --sites any
 
-A bound client can reach the container, and the container follows it. The container keeps running.")]
+A bound client can reach the container, and the container follows it. A constraint that is not given stays as it is.
+The container keeps running.")]
 pub struct UpdateArgs {
     /// Container name, id or unique id prefix
     pub container: String,
@@ -108,6 +111,9 @@ pub struct UpdateArgs {
     /// The time between two checkpoints of a protected container
     #[arg(long, value_name = "TIME", value_parser = crate::cli::input::duration, group = "change")]
     pub checkpoint_every: Option<godwit_protocol::Millis>,
+    /// The sites that may have it
+    #[command(flatten)]
+    pub constraints: ConstraintArgs,
 }
 
 /// `godwit update`.
@@ -124,8 +130,15 @@ pub async fn update(api: &ApiClient, args: UpdateArgs, out: Out) -> Result<(), C
         remove_clients: bounded("--remove-client", args.remove)?,
         on_site_loss: args.on_site_loss,
         checkpoint_every_ms: args.checkpoint_every,
+        constraints: args.constraints.into(),
     };
     let updated: Updated = api.post(&["v1", "containers", &args.container, "update"], &update).await?;
+    if !update.constraints.is_empty() {
+        let container: ContainerView = api.get(&["v1", "containers", &updated.container.to_string()], &[]).await?;
+        super::containers::warn_if_excluded(&container, out);
+        let summary = container.confinement.map_or_else(|| "none".to_owned(), |its| its.summary);
+        return out.show(&updated, |_| format!("{} updated; its constraints: {summary}\n", args.container));
+    }
     out.show(&updated, |updated| {
         if update.add_clients.is_empty() && update.remove_clients.is_empty() {
             return format!("{} updated; `godwit ps` shows its standby\n", args.container);

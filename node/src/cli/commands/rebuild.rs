@@ -1,6 +1,5 @@
 //! `godwit rebuild`: moves a damaged ledger aside, so that the site fetches it again at its next start.
 
-use std::io::{IsTerminal, Write};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
@@ -93,16 +92,9 @@ fn text(done: &RebuildSummary) -> String {
 
 /// Asks a person.
 fn confirmed(question: &str) -> Result<bool, CliError> {
-    if !std::io::stdin().is_terminal() {
-        return Err(CliError::Input {
-            what: "rebuild".to_owned(),
-            reason: "cannot ask for confirmation: standard input is not a terminal".to_owned(),
-            remedy: "pass --yes".to_owned(),
-        });
-    }
-    eprint!("{question} Type yes: ");
-    std::io::stderr().flush().map_err(CliError::file("write to", "the terminal"))?;
-    let mut answer = String::new();
-    std::io::stdin().read_line(&mut answer).map_err(CliError::file("read from", "the terminal"))?;
-    Ok(answer.trim() == "yes")
+    crate::cli::input::confirm(question)?.ok_or_else(|| CliError::Input {
+        what: "rebuild".to_owned(),
+        reason: "cannot ask for confirmation: standard input is not a terminal".to_owned(),
+        remedy: "pass --yes".to_owned(),
+    })
 }

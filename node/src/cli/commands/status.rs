@@ -137,6 +137,8 @@ pub(in crate::cli) fn sites_table(sites: &[SiteView], layout: Layout) -> String 
             or_dash(announced.and_then(|a| a.criu.clone())),
             or_dash(site.placement.map(|it| it.class.to_string())),
             or_dash(site.placement.and_then(|it| it.round_trip_us).map(|us| format!("{:.1} ms", f64::from(us) / 1e3))),
+            or_dash(site.operator.as_ref().map(short)),
+            or_dash(Some(site.labels.join(","))),
         ]
     };
     let headings = [
@@ -160,10 +162,20 @@ pub(in crate::cli) fn sites_table(sites: &[SiteView], layout: Layout) -> String 
         "CRIU",
         "CLASS",
         ">RTT",
+        "OPERATOR",
+        "LABELS",
     ];
-    let narrow = NarrowColumns {
-        required: &["NAME", "ROLE", "STATE", "ADDRESS", "CONTAINERS"],
-        optional: &["CPU", "MEMORY", "GPU", "VERSION", "RTT"],
+    let is_shared = sites.windows(2).any(|pair| pair[0].operator != pair[1].operator);
+    let narrow = if is_shared {
+        NarrowColumns {
+            required: &["NAME", "ROLE", "STATE", "CONTAINERS", "OPERATOR"],
+            optional: &["LABELS", "ADDRESS", "CPU", "MEMORY", "GPU", "VERSION", "RTT"],
+        }
+    } else {
+        NarrowColumns {
+            required: &["NAME", "ROLE", "STATE", "ADDRESS", "CONTAINERS"],
+            optional: &["LABELS", "CPU", "MEMORY", "GPU", "VERSION", "RTT"],
+        }
     };
     layout.table(&headings, &sites.into_iter().map(row).collect::<Vec<_>>(), &narrow)
 }

@@ -8,6 +8,7 @@
 mod document;
 mod keys;
 mod mounts;
+mod placement;
 mod service;
 #[cfg(test)]
 mod tests;

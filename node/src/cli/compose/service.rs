@@ -10,6 +10,7 @@ use serde_json::Value;
 
 use super::keys::Keys;
 use super::mounts::Declared;
+use super::placement;
 use crate::api::view::{Deploy, Port};
 use crate::cli::commands::deploy::{MoveMode, plain, set_process, texts};
 use crate::cli::input;
@@ -133,6 +134,7 @@ impl Service {
         let deploy = &mut self.deploy;
         deploy.site = own.text("site");
         deploy.shared_network = own.flag("shared_network") == Some(true);
+        deploy.constraints = placement::own_constraints(&mut own);
         deploy.profile = own.parse("profile", |name| plain(name, "it"));
         deploy.mode = own
             .parse("mode", |mode| {
@@ -162,6 +164,7 @@ impl Service {
             keys.parse(key, |count| (count == "1").then_some(()).ok_or("a service has one container"));
         }
         deployment.refuse("restart_policy", "use the service's `restart`");
+        self.deploy.constraints.require.extend(placement::required_labels(deployment.child("placement")));
         let mut resources = deployment.child("resources");
         let (mut limits, mut reserved) = (resources.child("limits"), resources.child("reservations"));
         self.cpus = limits.parse("cpus", input::cpus).or(keys.parse("cpus", input::cpus));

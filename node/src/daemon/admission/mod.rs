@@ -13,9 +13,9 @@ use godwit_ledger::state::State;
 use godwit_protocol::application::AddedCapabilities;
 use godwit_protocol::attributes::{Attributes, Tag};
 use godwit_protocol::bounded::Text;
-use godwit_protocol::operator::{Home, Realm};
+use godwit_protocol::operator::{Home, Mandate};
 use godwit_protocol::version::{RECOVERY_RULES, TAGGED_RULES};
-use godwit_protocol::{ContainerId, OperatorId, SiteId};
+use godwit_protocol::{ContainerId, OperatorId, Signed, SiteId};
 use serde::{Deserialize, Serialize};
 
 use crate::api::caller::{Caller, UserRole};
@@ -237,12 +237,17 @@ impl Admission {
 
     /// Whether a site with a verified mandate is this one, or has its operator.
     pub fn is_own(&self, home: &Home) -> bool {
-        home.site == self.me || Some(home.realm()) == self.operator.map(Realm::Operator)
+        home.site == self.me || self.mandate_of(home).is_some_and(|mandate| Some(mandate.author) == self.operator)
+    }
+
+    /// A home's mandate, unless it has become void since.
+    fn mandate_of<'a>(&self, home: &'a Home) -> Option<&'a Signed<Mandate>> {
+        home.mandate.as_ref().filter(|mandate| !self.state.is_void(mandate))
     }
 
     /// Whether a site with a verified mandate may deploy here.
     fn obeys(&self, home: &Home) -> bool {
-        let speaks_for = home.mandate.as_ref().filter(|mandate| mandate.body.commands).map(|mandate| mandate.author);
+        let speaks_for = self.mandate_of(home).filter(|mandate| mandate.body.commands).map(|mandate| mandate.author);
         home.site == self.me || speaks_for.is_some_and(|operator| self.is_own(home) || self.obeyed.contains(&operator))
     }
 }

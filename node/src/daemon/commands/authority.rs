@@ -2,6 +2,7 @@
 
 use godwit_ledger::state::State;
 use godwit_protocol::operator::{Home, Realm};
+use godwit_protocol::record::trust::KeyReplacement;
 use godwit_protocol::{ContainerId, OperatorId, SiteId, Verified};
 use tracing::{debug, info, warn};
 
@@ -26,8 +27,12 @@ pub(super) fn admit(
     }
     let container = known.flatten().map_or("", |known| known.register.name.as_str());
     let ((name, scope), user) = (operation.scope(), command.user.as_str());
-    let authority =
-        Authority { state: &state, operators: &context.config.operators, realm: context.operator.realm(me) };
+    let authority = Authority {
+        state: &state,
+        operators: &context.config.operators,
+        realm: context.operator.realm(me),
+        replaced: &context.operator.replaced,
+    };
     if let Err(why) = authority.check(sender, command, operation) {
         warn!(%from, user, command = name, container, %why, "refused a command");
         return Err(why);
@@ -48,6 +53,8 @@ struct Authority<'a> {
     operators: &'a [OperatorId],
     /// This site's realm. Commands of the realm's operator are accepted too.
     realm: Realm,
+    /// The keys whose mandates are void at this site, whatever the ledger says.
+    replaced: &'a [KeyReplacement],
 }
 
 /// The sender of a command, with what its mandate proves.
@@ -66,7 +73,10 @@ impl Authority<'_> {
             return Err(ApiProblem::new(Kind::Conflict, "the sending site is not a member, or is suspended"));
         }
         let mandate = command.mandate.clone().and_then(|mandate| mandate.verify(&self.state.mesh()).ok());
-        let mandate = mandate.filter(|mandate| mandate.body.site == site);
+        let mandate = mandate.filter(|mandate| {
+            let is_void = self.state.is_void(mandate) || self.replaced.iter().any(|one| one.old == mandate.author);
+            mandate.body.site == site && self.state.is_eligible(&site) && !is_void
+        });
         let sender = Sender {
             site,
             realm: mandate.as_ref().map_or(Realm::Site(site), |mandate| Realm::Operator(mandate.author)),
@@ -173,11 +183,11 @@ mod tests {
     }
 
     /// Container 1 has site 0 as its home and the tenant `acme`. Container 2 has no home.
-    struct Scene(Mesh);
+    struct Scene(Mesh, Vec<KeyReplacement>);
 
     impl Scene {
         fn new() -> Self {
-            let mut scene = Self(Mesh::founded_at(2));
+            let mut scene = Self(Mesh::founded_at(2), Vec::new());
             let home =
                 Home { site: site(0), mandate: scene.mandate(HOMES, 0, false), tenant: Some(Text::clipped("acme")) };
             scene.0.say(0, Message::Register(register(1)).with_attributes(Attributes::default().with(&home)));
@@ -205,7 +215,11 @@ mod tests {
                 operation: List::default(),
             };
             let (operators, realm) = (&[operator(LISTED)], Realm::Operator(operator(OWN)));
-            Authority { state: &self.0.state, operators, realm }.check(site(sender), &command, operation)
+            Authority { state: &self.0.state, operators, realm, replaced: &self.1 }.check(
+                site(sender),
+                &command,
+                operation,
+            )
         }
     }
 
@@ -232,6 +246,8 @@ mod tests {
             ((1, scene.mandate(STRANGER, 1, true)), [false; 3]),
             ((1, scene.mandate(OWN, 2, true)), [false; 3]),
             ((1, forged), [false; 3]),
+            // Site 5 is an observer, as a demoted member is.
+            ((5, scene.mandate(OWN, 5, true)), [false; 3]),
             ((9, scene.mandate(OWN, 9, true)), [false; 3]),
         ];
         let commands =
@@ -245,6 +261,13 @@ mod tests {
         }
         // A sender cannot gain the right to drain a site by naming its own container in the command.
         assert!(scene.check((0, None), None, (Some(1), &Operation::Drain { on: true })).is_err());
+    }
+
+    #[test]
+    fn a_mandate_of_a_replaced_key_gives_no_commands_for_that_keys_containers() {
+        let mut scene = Scene::new();
+        scene.1.push(KeyReplacement { old: operator(HOMES), new: operator(STRANGER) });
+        assert!(scene.check((1, scene.mandate(HOMES, 1, true)), None, (Some(1), &Operation::Stop)).is_err());
     }
 
     #[test]

@@ -8,6 +8,8 @@ use std::sync::Arc;
 
 use godwit_protocol::attributes::Attributes;
 use godwit_protocol::bounded::Text;
+use godwit_protocol::cluster::ClusterNode;
+use godwit_protocol::constraints::Constraints;
 use godwit_protocol::{ContainerId, Hash, ImageId, SiteId};
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::mpsc;
@@ -19,8 +21,10 @@ use crate::api::error::{ApiProblem, Kind};
 use crate::api::operation::{Operation, Target, unexpected};
 use crate::api::request::Notice;
 use crate::api::resolve::{Candidate, one};
-use crate::api::view::{ContainerView, Deploy, ImageView, LoadImage};
+use crate::api::view::{ConstraintsView, ContainerView, Deploy, ImageView, LoadImage};
+use crate::clock::now;
 use crate::daemon::admission::Way;
+use crate::daemon::constraints;
 use crate::daemon::disk::GuestDisk;
 use crate::daemon::failover::protection_for;
 use crate::daemon::lifecycle::Origin;
@@ -32,7 +36,7 @@ use crate::daemon::remote::wire::Frame;
 impl Commands {
     /// Sends a deployment to its site, serves the image if that site lacks it, and returns the new container.
     pub async fn deploy(self: Arc<Self>, mut deploy: Deploy, caller: Caller) -> Result<ContainerView, ApiProblem> {
-        let site = self.site_named(deploy.site.take().as_deref())?;
+        let site = self.first_site(&mut deploy).await?;
         let (subject, name) = (deploy.image.to_string(), self.context.name_of(&site));
         let own = if site == self.context.me { None } else { self.own_image(subject.clone()).await };
         let operation = Operation::Deploy { deploy: Box::new(deploy), image: own.map(|id| (id, Text::clipped(ARCH))) };
@@ -64,8 +68,8 @@ impl Commands {
 
     /// Checks a deployment without running it. An image that this site has is sent along, and the deployment's site
     /// pulls any other.
-    pub async fn vet(self: Arc<Self>, deploy: Deploy, caller: Caller) -> Result<(), ApiProblem> {
-        let (site, request) = (self.site_named(deploy.site.as_deref()), deploy.clone());
+    pub async fn vet(self: Arc<Self>, mut deploy: Deploy, caller: Caller) -> Result<(), ApiProblem> {
+        let (site, request) = (self.first_site(&mut deploy).await, deploy.clone());
         let check = move |core: &mut LoopCore| {
             let site = protection_for(core, &request).and(site)?;
             check_rules(core, &request).map(|()| site)
@@ -96,6 +100,8 @@ impl Commands {
         caller: Caller,
     ) -> Result<ContainerView, ApiProblem> {
         let deploy = staged.deploy.clone();
+        constraints::of_deployment(&self.context, &deploy, &self.context.me)
+            .map_err(|problem| problem.remedy("restore it at an allowed site, or with `--default-constraints`"))?;
         let origin = Origin::Backup(Box::new(self.protector.restoration(staged, files_only)));
         let container = self.lifecycle.deploy(deploy, Way::Backup(caller), origin, Attributes::default()).await?;
         self.reads.deployed(&container).await?.ok_or_else(|| unknown(&container))
@@ -109,9 +115,23 @@ impl Commands {
         Completion::spawn(load).wait().await
     }
 
-    /// The site that a deployment names, or else this one.
-    fn site_named(&self, name: Option<&str>) -> Result<SiteId, ApiProblem> {
-        let Some(name) = name else { return Ok(self.context.me) };
+    /// Takes the site from a deployment, and resolves its constraints. Nothing is sent to a site that they exclude.
+    async fn first_site(&self, deploy: &mut Deploy) -> Result<SiteId, ApiProblem> {
+        let wanted = constraints::with_defaults(&self.context, &deploy.constraints)?;
+        if !wanted.is_empty() {
+            self.await_declaration().await;
+        }
+        let site = match deploy.site.take() {
+            Some(name) => self.site_named(&name)?,
+            None if wanted.is_empty() || deploy.options.pod.is_some() => self.context.me,
+            None => self.event_loop.core(move |core| allowed_site(core, &wanted)).await?,
+        };
+        let resolved = constraints::of_deployment(&self.context, deploy, &site)?;
+        deploy.constraints = ConstraintsView::from(&resolved).or(deploy.constraints.clone());
+        Ok(site)
+    }
+
+    fn site_named(&self, name: &str) -> Result<SiteId, ApiProblem> {
         let state = self.context.ledger.borrow();
         let sites: Vec<_> =
             state.members().map(|member| Candidate { id: member.site, name: member.name.to_string() }).collect();
@@ -177,4 +197,17 @@ impl Commands {
             stopped = report => stopped,
         }
     }
+}
+
+/// This site, unless the constraints exclude it and allow another of its operator's: then the one with the most free memory.
+fn allowed_site(core: &LoopCore, constraints: &Constraints) -> SiteId {
+    let (state, me, now) = (core.ledger.state(), core.context.me, now());
+    let is_allowed = |site: &SiteId| constraints.check(site, site, Some(&state.identity(site))).is_ok();
+    let is_able = |site: &SiteId| {
+        core.site.is_accepting(now, site)
+            && state.operator_of(site).is_some_and(|its| Some(its) == core.context.own_operator())
+            && core.site.announced(now, site).is_none_or(|attributes| !attributes.has::<ClusterNode>())
+    };
+    let others = core.site.heard(now).filter(|(site, _)| !is_allowed(&me) && is_allowed(site) && is_able(site));
+    others.max_by_key(|(_, has)| has.memory.total.minus(has.memory.used)).map_or(me, |(site, _)| *site)
 }

@@ -78,7 +78,7 @@ impl Commands {
             Operation::Usage(container) => self.answer(Ok(self.reads.usage.container(&container))),
             Operation::Resolve(image) => self.answer(self.context.disk.pull_for_check(image.to_string()).await),
             Operation::Serve(serve) => self.answer(Arc::clone(&self.services).host_request(serve).await),
-            Operation::Volumes(of) => self.answer(runtime.kept_volumes(of.scope).await.map_err(engine)),
+            Operation::Volumes(of) => self.answer(self.kept_volumes(&of).await),
             Operation::RemoveVolume(of, name) => {
                 self.answer(runtime.remove_volume(of.scope, name).await.map_err(engine))
             }

@@ -15,6 +15,7 @@ mod execute;
 mod inspect;
 mod lines;
 mod logs;
+mod trust;
 mod volumes;
 
 use std::sync::Arc;
@@ -39,7 +40,7 @@ pub(super) struct Commands {
     pub services: Arc<Services>,
     pub reads: Reads,
     pub images: ImageTransfers,
-    /// Serialises client bindings. A `Bind` record replaces a container's whole list, so concurrent updates would undo
-    /// each other.
+    /// Serialises changes of clients and of constraints. Their records replace a container's whole list, so concurrent
+    /// updates would undo each other.
     pub binding: tokio::sync::Mutex<()>,
 }

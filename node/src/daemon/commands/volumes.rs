@@ -16,6 +16,7 @@ use crate::api::error::ApiProblem;
 use crate::api::operation::{Operation, Target, VolumeScope};
 use crate::api::view::{VolumeList, VolumeView};
 use crate::daemon::lifecycle::admission::volumes_in_use;
+use crate::daemon::problem::engine;
 
 /// The time that a site gets to list its volumes.
 const LISTING: Duration = Duration::from_secs(5);
@@ -57,9 +58,18 @@ impl Commands {
         Ok(list)
     }
 
+    /// The names of the volumes that this site keeps in a scope.
+    pub(super) async fn kept_volumes(&self, of: &VolumeScope) -> Result<Vec<String>, ApiProblem> {
+        self.context.carry_kept_volumes(of.tenant.as_ref())?;
+        self.context.runtime.kept_volumes(of.scope).await.map_err(engine)
+    }
+
     /// Whether a site has a mandate of this site's operator. One of an earlier release shows it only as a container's home.
     async fn is_operators(&self, site: SiteId, caller: &Caller) -> bool {
         let admission = self.context.admission();
+        if let Some(operator) = admission.state.operator_of(&site).filter(|_| site != self.context.me) {
+            return Some(operator) == admission.operator;
+        }
         let is_proof = |id| admission.state.home(id).is_some_and(|home| home.site == site && admission.is_own(&home));
         if site == self.context.me || admission.state.containers().any(|(id, _)| is_proof(id)) {
             return true;

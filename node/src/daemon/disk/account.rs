@@ -21,12 +21,10 @@ const STOPS_MAX: u32 = 3;
 pub struct Account(String);
 
 impl Account {
-    /// The account of a container's home; none for the operator's own containers. `own` is this site as a home.
-    pub fn of(home: &Home, own: &Home) -> Option<Self> {
+    /// The account of a container's home; none for the operator's own containers.
+    pub fn of(home: &Home, is_own: bool) -> Option<Self> {
         match home.realm() {
-            realm if home.site == own.site || realm == own.realm() => {
-                home.tenant.as_ref().map(|name| Self::tenant(name.as_str()))
-            }
+            _ if is_own => home.tenant.as_ref().map(|name| Self::tenant(name.as_str())),
             Realm::Operator(operator) => Some(Self(format!("operator {operator}"))),
             Realm::Site(site) => Some(Self(format!("site {site}"))),
         }
@@ -144,7 +142,7 @@ mod tests {
             mandate: None,
             tenant: tenant.map(Text::clipped),
         };
-        let of = |site, tenant| Account::of(&home(site, tenant), &home(1, None));
+        let of = |site, tenant| Account::of(&home(site, tenant), site == 1);
         assert_eq!((of(1, None), of(1, Some("acme"))), (None, Some(Account::tenant("acme"))));
         assert!(of(2, None).is_some() && of(2, None) == of(2, Some("acme")));
     }

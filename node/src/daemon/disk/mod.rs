@@ -39,6 +39,8 @@ const LIMIT_REMEDY: &str = "delete files in its containers, or use `godwit rm`, 
 
 const FULL_REMEDY: &str = "the site's operator must free space on the disk of its data directory";
 
+type OperatorTest = dyn Fn(&Home) -> Option<bool> + Send + Sync;
+
 /// The site's handles that the keeper needs.
 pub struct DiskParts {
     pub runtime: Arc<LazyRuntime>,
@@ -46,8 +48,8 @@ pub struct DiskParts {
     pub notices: broadcast::Sender<Notice>,
     pub metrics: Metrics,
     pub reserve: Reserve,
-    /// This site as a home; none while it starts or stops.
-    pub home: Box<dyn Fn() -> Option<Home> + Send + Sync>,
+    /// Whether a home is of this site's operator; none while the site starts or stops.
+    pub is_own: Box<OperatorTest>,
 }
 
 /// The keeper of the guests' limit and of the ledger's reserve.
@@ -150,7 +152,7 @@ impl DiskKeeper {
 
     /// The account of a home. With a limit, the volumes that its containers leave count for it from now on.
     fn account_at(&self, home: &Home) -> Option<Account> {
-        let account = Account::of(home, &(self.parts.home)()?)?;
+        let account = Account::of(home, (self.parts.is_own)(home)?)?;
         if self.limit > 0 {
             self.balance(&account, |balance| balance.scopes.insert(State::name_scope(Some(home))));
         }

@@ -11,9 +11,11 @@ use godwit_protocol::record::failover::{FailoverChange, Takeover};
 use godwit_protocol::record::membership::Change;
 use godwit_protocol::record::offer::OfferReason;
 use godwit_protocol::record::profile::ProfileChange;
+use godwit_protocol::record::trust::{Declaration, TrustChange};
 use godwit_protocol::{Message, OfferId};
 
 use super::History;
+use crate::api::view::ConstraintsView;
 
 /// A human-readable, one-line summary of a record's message.
 #[must_use]
@@ -64,9 +66,33 @@ pub fn summary(message: &Message, names: &History) -> String {
             ProfileChange::Remove(profile) => format!("profile {}", profile.short()),
         },
         Message::Failover(record) => failover(&record.change, names),
+        Message::Trust(record) => trust(&record.change, names),
         Message::Tagged(_) => summary(message.untagged(), names),
         Message::Evidence(evidence) => {
             format!("{} equivocated at height {}", names.site(&evidence.culprit()), evidence.height())
+        }
+    }
+}
+
+fn trust(change: &TrustChange, names: &History) -> String {
+    match change {
+        TrustChange::Declare(Declaration { mandate, labels, replaced }) => {
+            let mut parts = vec![
+                mandate.as_ref().map_or("no operator".to_owned(), |its| format!("operator {}", its.author.short())),
+            ];
+            parts.extend(labels.iter().map(ToString::to_string));
+            parts.extend(replaced.iter().map(|one| format!("{} replaces {}", one.new.short(), one.old.short())));
+            parts.join(", ")
+        }
+        TrustChange::Revoke(its) => {
+            format!("{} is no site of operator {}", names.site(&its.body.site), its.author.short())
+        }
+        TrustChange::Constrain { container, constraints } => {
+            format!(
+                "{}: {}",
+                names.container(container),
+                ConstraintsView::describe(constraints, |site| names.site(site))
+            )
         }
     }
 }

@@ -38,6 +38,9 @@ impl History {
             });
         }
         entry.declines.iter().for_each(|(site, reason)| add(plain(site, Verdict::Declined, say(reason))));
+        for (site, exclusion) in &entry.excluded {
+            add(plain(site, Verdict::NotAsked, format!("excluded: {exclusion}")));
+        }
         let asked = if entry.body.named.is_empty() { members } else { &entry.body.named[..] };
         let silence =
             if entry.state == OfferState::Bidding { "it has not answered yet" } else { "it did not answer in time" };

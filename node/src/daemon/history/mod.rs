@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use godwit_ledger::state::{Auction, Phase};
 use godwit_protocol::auction::award::Award;
+use godwit_protocol::constraints::Exclusion;
 use godwit_protocol::effect::What;
 use godwit_protocol::event::EndReason;
 use godwit_protocol::policy::Policy;
@@ -60,6 +61,8 @@ struct Entry {
     /// The policy that scored the bids, and each bidder's scorecard. `None` under the policy `classic`.
     scores: Option<(Policy, Vec<Scorecard>)>,
     omissions: Omissions,
+    /// The sites that the container's constraints excluded when the offer opened.
+    excluded: Vec<(SiteId, Exclusion)>,
     /// The winners that did not take the container.
     failures: Vec<(SiteId, Reason)>,
     attempt: u32,
@@ -143,6 +146,7 @@ impl History {
                     None => self.opening = omissions,
                 }
             }
+            Event::Excluded { offer, sites } => self.at(*offer, |entry| entry.excluded.clone_from(sites)),
             Event::Scored { offer, policy, cards } => {
                 self.at(*offer, |entry| entry.scores = Some((*policy, cards.clone())))
             }
@@ -210,6 +214,7 @@ impl History {
             | Event::Punished { .. }
             | Event::Amended { .. }
             | Event::ClientChanged { .. }
+            | Event::Identified { .. }
             | Event::ContainerTagged { .. } => {}
         }
     }
@@ -346,6 +351,7 @@ impl History {
             scores: None,
             omissions: std::mem::take(&mut self.opening),
             failures: Vec::new(),
+            excluded: Vec::new(),
             attempt: 0,
             state: OfferState::Bidding,
             ended: None,

@@ -122,6 +122,7 @@ impl Host {
                     self.observe();
                     drop(sender.send(offers.first().map(|offer| self.core.records.watch(RecordId(offer.0)))));
                 }
+                Step::Reexecute => self.restart_requested = true,
                 Step::Recovered(container) => self.resumed(container),
                 Step::Site(input) => {
                     let effects = self.core.site.step(now(), input);
@@ -149,6 +150,7 @@ impl Host {
         let (state, now) = (self.core.ledger.state(), now());
         let (roles, containers, open) = (state.roles(), state.known(now), state.open());
         self.core.site.recover_extensions(state.site_extensions());
+        self.core.site.recover_identities(state.identities());
         let effects = self.core.site.recover(now, roles, containers, open, &self.core.journaled);
         self.apply_effects(effects)?;
         if self.context.config.data_dir.join(crate::storage::layout::DRAINED).exists() {

@@ -72,8 +72,8 @@ pub(super) struct Host {
     pub verified: mpsc::UnboundedSender<Vec<VerifiedRecord>>,
     /// The latest time that the clock has shown.
     pub latest: Time,
-    /// The process must re-execute itself: its key was rotated, it fetched a ledger state, its clock was set back, or it learnt
-    /// late that a container is its own.
+    /// The process must re-execute itself: its key or its operator's was replaced, it fetched a ledger state, its clock was set
+    /// back, or it learnt late that a container is its own.
     pub restart_requested: bool,
 }
 

@@ -6,7 +6,7 @@ use godwit_protocol::container::{Kind, Mode};
 use godwit_protocol::{Bytes, MilliCpu, Millis};
 use serde::de::DeserializeOwned;
 
-use crate::api::view::{Deploy, OnSiteLoss, ProfileView};
+use crate::api::view::{ConstraintsView, Deploy, OnSiteLoss, ProfileView, SiteView};
 use crate::options::{PodOptions, Restart};
 
 /// Default limits, used where neither the Pod template nor a profile sets one.
@@ -33,6 +33,21 @@ pub(super) fn protection(object: &MobilePod) -> Result<(OnSiteLoss, Option<Milli
     Ok((word("onSiteLoss", object.spec.on_site_loss.as_ref())?.unwrap_or_default(), every))
 }
 
+pub(super) fn constraints(object: &MobilePod) -> Result<ConstraintsView, String> {
+    serde_json::from_value(object.sharing.constraints.clone().into())
+        .map_err(|error| format!("spec.constraints: {error}"))
+}
+
+/// Whether constraints name a site and fit its labels. This only picks the node that deploys; the ledger enforces them.
+pub(super) fn selects(wanted: &ConstraintsView, site: &SiteView) -> bool {
+    let is_named = |text: &String| text == "any" || *text == site.name || site.site.to_string().starts_with(text);
+    let holds = |test: &String| match test.split_once("!=") {
+        Some((key, value)) => !site.labels.contains(&format!("{key}={value}")),
+        None => test == "any" || site.labels.contains(test),
+    };
+    (wanted.sites.is_empty() || wanted.sites.iter().any(is_named)) && wanted.require.iter().all(holds)
+}
+
 pub(super) fn deployment(object: &MobilePod, profile: Option<&ProfileView>) -> Result<Deploy, String> {
     let json = object.spec.template.to_string();
     let (template, name) = (Template::parse(&json)?, container_name(object));
@@ -55,6 +70,7 @@ pub(super) fn deployment(object: &MobilePod, profile: Option<&ProfileView>) -> R
     deploy.kind = if is_stateless { Kind::Stateless } else { Kind::Stateful };
     deploy.max_downtime_ms = Millis(object.spec.max_downtime_ms.unwrap_or(0));
     (deploy.on_site_loss, deploy.checkpoint_every_ms) = protection(object)?;
+    (deploy.constraints, deploy.shared_network) = (constraints(object)?, object.sharing.shared_network);
 
     let (in_memory, on_disk): (Vec<_>, Vec<_>) = template.empty_dirs().into_iter().partition(|dir| dir.is_in_memory);
     let volumes = on_disk.iter().map(|dir| Text::clipped(&dir.path)).collect();

@@ -12,11 +12,11 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::debug;
 
 use super::binding::{Binding, Inspection};
-use super::deploy::{container_name, deployment, protection};
+use super::deploy::{constraints, container_name, deployment, protection, selects};
 use super::status::Shown;
 use super::{Controller, Failure};
 use crate::api::operation::{Operation, Target};
-use crate::api::query::ServiceRequest;
+use crate::api::query::{ServiceRequest, TrustRequest};
 use crate::api::view::{AnnouncedView, ContainerState, ContainerView, OnSiteLoss, SiteView};
 use crate::api::{ApiProblem, ApiRequest, Kind};
 
@@ -139,7 +139,11 @@ impl Controller {
     ) -> Result<(), Failure> {
         let (node, me) = (self.cluster.node(), mesh.sites.iter().find(|site| site.local));
         let is_accepting = me.and_then(|site| site.capacity.as_ref()).is_some_and(|capacity| capacity.accepting);
-        let is_wanted = object.spec.node.as_ref().map_or(is_accepting, |wanted| wanted == node);
+        let is_wanted = object
+            .spec
+            .node
+            .as_ref()
+            .map_or_else(|| is_accepting && !self.leaves_to_another_node(object, mesh), |wanted| wanted == node);
         match object.status.keeper.as_deref() {
             None if object.is_deleted() => return Ok(self.cluster.release(object).await?),
             None if is_wanted => self.cluster.claim(object).await?,
@@ -277,12 +281,19 @@ impl Controller {
                 self.command(Target::Container(container), bind).await?;
             }
             let (action, every) = protection(object).map_err(invalid)?;
+            // The constraints come before a standby is sought, and after the end of a protection, which a pin needs.
+            if action != OnSiteLoss::Wait {
+                self.constrain(object, view).await?;
+            }
             let present = view.protection.as_ref().map(|it| (it.on_site_loss, it.checkpoint_every_ms));
             if present.map_or(action != OnSiteLoss::Wait, |(its, interval)| {
                 its != action || every.is_some_and(|it| it != interval)
             }) {
                 let protect = Operation::Protect { on_site_loss: Some(action), every };
                 self.command(Target::Container(container), protect).await?;
+            }
+            if action == OnSiteLoss::Wait {
+                self.constrain(object, view).await?;
             }
             let move_to = object.spec.move_to.clone();
             if let Some(name) = move_to
@@ -304,6 +315,24 @@ impl Controller {
                 .into());
         }
         Ok(())
+    }
+
+    async fn constrain(&self, object: &MobilePod, view: &ContainerView) -> Result<(), ApiProblem> {
+        let wanted = constraints(object).map_err(invalid)?;
+        if wanted.is_empty() {
+            return Ok(());
+        }
+        self.ask(|reply| ApiRequest::Trust(Box::new(TrustRequest::Constrain(view.container, wanted, reply)))).await
+    }
+
+    /// Whether a new object's constraints exclude this node, and allow another of its cluster, which then claims it.
+    fn leaves_to_another_node(&self, object: &MobilePod, mesh: &Mesh) -> bool {
+        let Ok(wanted) = constraints(object) else { return false };
+        let is_node = |site: &&SiteView| {
+            site.announced.as_ref().is_some_and(|it| it.cluster.as_deref() == Some(self.name.cluster.as_str()))
+        };
+        let allowed: Vec<_> = mesh.sites.iter().filter(is_node).filter(|site| selects(&wanted, site)).collect();
+        !allowed.is_empty() && !allowed.iter().any(|site| site.local)
     }
 
     async fn publish(

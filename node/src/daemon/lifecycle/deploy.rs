@@ -23,7 +23,7 @@ use crate::daemon::loop_core::LoopCore;
 use crate::daemon::problem::{engine, stopping};
 use crate::daemon::routing::tenants::{self, Tenants};
 use crate::daemon::routing::zones;
-use crate::daemon::spec;
+use crate::daemon::{constraints, spec};
 use crate::runtime;
 use crate::runtime::admission::Admitted;
 
@@ -92,6 +92,8 @@ impl Lifecycle {
         let attributes = if added.0 == 0 { attributes } else { attributes.with(&added) };
         let attributes = admission::pod_home(core, &deploy).iter().fold(attributes, Attributes::with);
         let attributes = zones::with_network(core.ledger.state(), attributes, deploy.shared_network);
+        let allowed = constraints::of_deployment(&self.context, &deploy, &self.context.me)?;
+        let attributes = constraints::attach(attributes, &allowed)?;
         // A tenant's uploaded image has a site-local name, so the search finds no variants of it.
         let search = VariantSearch::new(core, &self.remote)
             .filter(|_| deploy.kind == ContainerKind::Stateless && home.is_some());
@@ -104,6 +106,7 @@ impl Lifecycle {
     async fn bring_up(&self, plan: Plan, origin: Origin, reply: &mut Reply) -> Result<(), ApiProblem> {
         let Plan { deploy, name, wanted, admitted, profile, protection, attributes, search, isolation } = plan;
         let (runtime, container, address) = (self.context.runtime.as_ref(), wanted.container, wanted.address);
+        self.context.carry_kept_volumes(deploy.tenant.as_ref())?;
         let guest = self.context.disk.guest_at(attributes.get().as_ref());
         let _charged = guest.as_ref().map(|guest| guest.deploying(container));
         if let Some(guest) = &guest {

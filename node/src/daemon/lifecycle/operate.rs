@@ -9,6 +9,7 @@ use tracing::warn;
 
 use super::Lifecycle;
 use crate::api::error::{ApiProblem, Kind};
+use crate::api::view::ConstraintsView;
 use crate::clock::now;
 use crate::daemon::loop_core::{Completion, LoopCore, Step, TICK};
 use crate::daemon::problem::{engine, stopping};
@@ -38,6 +39,7 @@ impl Lifecycle {
     /// Offers a container, and returns the offer once it is committed.
     pub async fn migrate(&self, container: ContainerId, prefer: Option<SiteId>) -> Result<OfferId, ApiProblem> {
         let offered = self.after_withdrawal(container, move |_, core| {
+            check_allowed_to_move(core, &container, prefer)?;
             check_movable(core, &container)?;
             Ok(core.enqueue_operator(OperatorCommand::Migrate { container, prefer }))
         });
@@ -190,6 +192,22 @@ impl Lifecycle {
         };
         unsettled.carry_out(container, taken).await
     }
+}
+
+fn check_allowed_to_move(core: &LoopCore, id: &ContainerId, prefer: Option<SiteId>) -> Result<(), ApiProblem> {
+    let state = core.ledger.state();
+    let excluded = prefer.and_then(|site| Some((core.history.site(&site), state.exclusion(id, &site)?)));
+    let error = match (excluded, state.constraints(id).filter(|_| state.must_stay(id))) {
+        (Some((site, exclusion)), _) => format!("the container may not move to {site}: {exclusion}"),
+        (None, Some(its)) => {
+            format!(
+                "the container's constraints allow no other site: {}",
+                ConstraintsView::describe(&its, |site| core.history.site(site))
+            )
+        }
+        (None, None) => return Ok(()),
+    };
+    Err(ApiProblem::new(Kind::Conflict, error).remedy("its home can change them: `godwit update --help`"))
 }
 
 fn check_movable(core: &LoopCore, container: &ContainerId) -> Result<(), ApiProblem> {

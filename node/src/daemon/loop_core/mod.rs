@@ -63,6 +63,8 @@ pub(super) enum Step {
     Operator(site::OperatorCommand, oneshot::Sender<Option<PendingRecord>>),
     /// A recovery has tried to bring a container up, so the last observation of that container is void.
     Recovered(ContainerId),
+    /// The operator's files have changed, so the process must re-execute itself.
+    Reexecute,
 }
 
 /// An error after which the site must stop.
@@ -121,7 +123,7 @@ impl LoopCore {
         known.image = self.site.image_of(container).map_or(known.image, |image| image.id);
         if arrives {
             known.capabilities = state.container_attributes(container).get().unwrap_or_default();
-            known.scope = godwit_ledger::state::State::name_scope(state.home(container).as_ref());
+            known.scope = state.first_name_scope(container);
             known.admission = Some(self.context.admission_at(state));
             known.isolation = self.isolation_of(container);
             known.disk = self.context.disk.guest_at(state.home(container).as_ref());

@@ -75,7 +75,8 @@ impl Governance {
     /// self-removal.
     fn is_endorsed(&self, state: &State, entry: &Entry, ask: &Ask) -> bool {
         let obeys = |operator: OperatorId| {
-            self.context.own_operator() == Some(operator) || self.context.config.operators.contains(&operator)
+            (self.context.own_operator() == Some(operator) || self.context.config.operators.contains(&operator))
+                && !state.is_replaced(operator)
         };
         let meant = Endorsement { proposal: entry.id, epoch: ask.epoch };
         let endorses = |one: &Signed<Endorsement>| {
@@ -85,6 +86,7 @@ impl Governance {
         let is_ours = |mandate: &Signed<Mandate>| {
             mandate.body.site == entry.proposer
                 && obeys(mandate.author)
+                && !state.is_void(mandate)
                 && mandate.clone().verify(&state.mesh()).is_ok()
         };
         let may_leave = !state.validators().contains(&entry.proposer) || ask.mandate.as_ref().is_some_and(is_ours);

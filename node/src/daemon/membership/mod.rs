@@ -94,6 +94,7 @@ impl Governance {
                 reply.send(self.propose(propose.action, propose.force, None).await)
             }
             MembershipRequest::Decide(id, approves, reply) => reply.send(self.decide(&id, approves).await),
+            MembershipRequest::Candidates(reply) => reply.send(self.validator_candidates().await),
             MembershipRequest::Promote(reply) => reply.send(self.promote().await),
             MembershipRequest::Invitations(reply) => reply.send(Ok(self.invitations())),
             MembershipRequest::Invite(invite, reply) => reply.send(self.invite(&invite)),

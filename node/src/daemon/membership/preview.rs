@@ -151,6 +151,10 @@ mod tests {
             capacity: None,
             announced: None,
             placement: None,
+            operator: None,
+            labels: Vec::new(),
+            gives_commands: false,
+            replaced_operators: Vec::new(),
         }
     }
 

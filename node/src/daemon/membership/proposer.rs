@@ -88,11 +88,11 @@ impl Governance {
         Ok(self.view(&state, &entry))
     }
 
-    /// Proposes connected members as validators until there would be four. They are promoted one after the other.
-    pub(super) async fn promote(&self) -> Result<Vec<ProposalView>, ApiProblem> {
+    /// The connected members whose promotion would give the mesh four validators.
+    pub(super) async fn validator_candidates(&self) -> Result<Vec<SiteView>, ApiProblem> {
         let (state, sites) = (self.state(), self.snapshots.latest().await?.sites(now()));
         let lacking = ENOUGH_VALIDATORS.saturating_sub(state.validators().len());
-        let chosen = candidates(&state, &sites, lacking);
+        let chosen = candidates(&state, &sites, self.context.own_operator(), lacking);
         if chosen.len() < lacking {
             let error = format!(
                 "four validators need {} more connected site(s); two or three validators are less \
@@ -103,8 +103,14 @@ impl Governance {
                 conflict(error).remedy("add sites with `godwit invite`; `godwit sites` shows which are connected")
             );
         }
-        let mut proposals = Vec::new();
-        for member in chosen {
+        Ok(chosen)
+    }
+
+    /// Proposes the candidates as validators. They are promoted one after the other.
+    pub(super) async fn promote(&self) -> Result<Vec<ProposalView>, ApiProblem> {
+        let (chosen, state, mut proposals) = (self.validator_candidates().await?, self.state(), Vec::new());
+        for site in chosen {
+            let Some(member) = state.member(&site.site).cloned() else { continue };
             let change = Change::Put(Member { role: Role::Validator, ..member });
             proposals.push(self.propose(ProposedChange::Membership(change), false, None).await?);
         }
@@ -232,9 +238,9 @@ impl Governance {
     }
 }
 
-/// Picks at most `count` connected members to promote. Prefers those without a relay, then clusters and networks
-/// without a validator.
-fn candidates(state: &State, sites: &[SiteView], count: usize) -> Vec<Member> {
+/// Picks at most `count` connected members to promote. Prefers those of the operator `own`, then those without a relay,
+/// then clusters and networks without a validator.
+fn candidates(state: &State, sites: &[SiteView], own: Option<OperatorId>, count: usize) -> Vec<SiteView> {
     let network = |site: &SiteView| site.capacity.as_ref().map(|capacity| capacity.network.clone());
     let mut networks: Vec<_> = sites.iter().filter(|site| site.role == Role::Validator).map(network).collect();
     let cluster = |site: &SiteView| site.announced.as_ref()?.cluster.clone();
@@ -247,13 +253,13 @@ fn candidates(state: &State, sites: &[SiteView], count: usize) -> Vec<Member> {
     while chosen.len() < count
         && let Some(next) = left.iter().copied().min_by_key(|site| {
             let has_vote = cluster(site).is_some_and(|name| clusters.contains(&name));
-            (site.relay.is_some(), has_vote, networks.contains(&network(site)), &site.name)
+            (site.operator != own, site.relay.is_some(), has_vote, networks.contains(&network(site)), &site.name)
         })
     {
         left.retain(|site| site.site != next.site);
         networks.push(network(next));
         clusters.extend(cluster(next));
-        chosen.extend(state.member(&next.site).cloned());
+        chosen.push(next.clone());
     }
     chosen
 }

@@ -94,6 +94,7 @@ impl Snapshot {
         let absent = names(|state| *state == State::Absent);
         problems.extend(common("the engine no longer has", &absent, "to deploy them again, first run: godwit rm"));
         problems.extend(self.too_old());
+        problems.extend(self.judge_constraints(parts.context.mandate().as_ref()));
         let (exited, supervised) = self.judge_containers(&parts.states.table(), states);
         let (unprotected, leftovers) = self.judge_protection(&parts.states.table());
         problems.extend(exited.into_iter().chain(unprotected));

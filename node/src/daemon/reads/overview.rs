@@ -204,6 +204,8 @@ fn site(snapshot: &Snapshot, member: &Member, census: &Census) -> OverviewSite {
         class: peer.traits.map(|traits| traits.class.to_string()),
         asleep: peer.traits.is_some_and(|traits| traits.asleep),
         cluster: attributes.and_then(|attributes| Some(attributes.get::<ClusterNode>()?.cluster.to_string())),
+        operator: snapshot.state.operator_of(&member.site),
+        labels: snapshot.state.identity(&member.site).labels.iter().map(ToString::to_string).collect(),
         containers: census.owned.get(&member.site).copied().unwrap_or(0),
         load: peer.resources.as_ref().map(|has| has.load()),
     }

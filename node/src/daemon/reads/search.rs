@@ -204,6 +204,7 @@ impl Search<'_> {
             Message::Retire(retire) => Some(retire.container),
             Message::Offer(offer) => Some(offer.container),
             Message::Failover(record) => record.change.container(),
+            Message::Trust(record) => record.change.container(),
             Message::Client(ClientRecord { change: ClientChange::Bind { container, .. }, .. }) => Some(*container),
             other => other.offer().map(|offer| self.offered(offer)).transpose()?.flatten(),
         })

@@ -95,7 +95,7 @@ impl Services {
         let instance = state.container_attributes(container).get::<Instance>();
         let known =
             state.container(container).filter(|_| instance.is_some_and(|instance| instance.profile == wanted.id));
-        known.map(|known| known.register.address).ok_or_else(|| {
+        known.filter(|known| wanted.allows(&state, &known.owner)).map(|known| known.register.address).ok_or_else(|| {
             let error = format!("this site's ledger does not show the container of {}", self.context.name_of(site));
             ApiProblem::new(Kind::Unavailable, error).remedy("ask again in a moment")
         })
@@ -111,7 +111,7 @@ pub(super) fn candidates(snapshot: &Snapshot, wanted: &Wanted, only_here: bool) 
         let round_trip = peer.round_trip_us.map_or(UNMEASURED, |micros| Millis(micros.div_ceil(1_000).into()));
         Some(instances.candidate(site, peer.resources.as_ref()?, peer.traits.as_ref()?, round_trip))
     };
-    sites.filter_map(candidate).collect()
+    sites.filter(|site| wanted.allows(&snapshot.state, site)).filter_map(candidate).collect()
 }
 
 const fn intent_of(plan: &Plan) -> Intent {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use godwit_ledger::state::State;
+use godwit_protocol::constraints::Constraints;
 use godwit_protocol::operator::Home;
 use godwit_protocol::policy::deadline::{Candidate, Request, Running};
 use godwit_protocol::policy::facts::{SiteClass, SiteTraits};
@@ -21,6 +22,8 @@ pub(super) struct Wanted {
     /// The site that defined the service.
     pub home: Home,
     pub request: Request,
+    /// The sites that may run the service.
+    pub constraints: Constraints,
 }
 
 impl Wanted {
@@ -48,7 +51,20 @@ impl Wanted {
             return Err(ApiProblem::new(Kind::Invalid, "the deadline must be 1 ms to 1 h"));
         }
         let NamedProfile { priority, cpu: most_cpu, memory, gpu, .. } = profile;
-        Ok(Self { id, profile, service, home, request: Request { model, deadline, priority, most_cpu, memory, gpu } })
+        let constraints = stored.attributes.get().unwrap_or_default();
+        Ok(Self {
+            id,
+            profile,
+            service,
+            home,
+            request: Request { model, deadline, priority, most_cpu, memory, gpu },
+            constraints,
+        })
+    }
+
+    /// Whether a site may run the service, and so be sent its requests.
+    pub fn allows(&self, state: &State, site: &SiteId) -> bool {
+        self.constraints.check(site, site, Some(&state.identity(site))).is_ok()
     }
 }
 
@@ -67,7 +83,8 @@ impl Instances {
             let Some(instance) = attributes.get::<Instance>() else { continue };
             let service = state.profile(&instance.profile).and_then(|stored| stored.profile.service.as_ref());
             let (limits, move_time) = (&known.register.profile, service.map(|service| service.move_time));
-            let serves = instance.profile == wanted.id && instance.revision == revision;
+            let serves =
+                instance.profile == wanted.id && instance.revision == revision && wanted.allows(state, &known.owner);
             count += usize::from(serves);
             by_site.entry(known.owner).or_default().push(Running {
                 container: *id,

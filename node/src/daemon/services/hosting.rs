@@ -244,7 +244,7 @@ impl Services {
         cpu: MilliCpu,
     ) -> Result<ContainerId, ApiProblem> {
         let (profile, service) = (&wanted.profile, &wanted.service);
-        let deploy = Deploy { name: Some(name), ..deployment(wanted, cpu) };
+        let deploy = Deploy { name: Some(name), constraints: (&wanted.constraints).into(), ..deployment(wanted, cpu) };
         let instance =
             Instance { profile: wanted.id, revision: profile.revision(), delay: wanted.request.model.delay(cpu) };
         let container =

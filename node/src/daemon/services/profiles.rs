@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use godwit_protocol::attributes::Attributes;
+use godwit_protocol::constraints::Constraints;
 use godwit_protocol::operator::{Home, TenantName};
 use godwit_protocol::profile::{Instance, profile_id};
 use godwit_protocol::record::profile::{ProfileChange, ProfileRecord};
@@ -12,6 +13,7 @@ use godwit_protocol::{Message, ProfileId};
 use super::Services;
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::view::{AddProfile, ProfileView, ServiceView};
+use crate::daemon::constraints;
 use crate::daemon::problem::unknown_profile;
 
 impl Services {
@@ -35,6 +37,7 @@ impl Services {
                 priority: profile.priority.0,
                 deadline_ms: profile.deadline,
                 containers: containers.get(id).copied().unwrap_or(0),
+                constraints: (&stored.attributes.get::<Constraints>().unwrap_or_default()).into(),
                 service: profile.service.as_ref().map(ServiceView::from),
             }
         });
@@ -55,12 +58,17 @@ impl Services {
                     .remedy("choose another name, or replace it with `--replace`"));
             }
         };
-        self.change(home, change).await?;
+        let allowed = match add.service {
+            Some(_) => constraints::with_defaults(&self.context, &add.constraints)?,
+            None if add.constraints.is_empty() => Constraints::default(),
+            None => return Err(ApiProblem::new(Kind::Invalid, "only a profile with a service has constraints")),
+        };
+        self.change(home, change, constraints::attach(Attributes::default(), &allowed)?).await?;
         self.profiles().await?.into_iter().find(|view| view.id == id).ok_or_else(|| unknown_profile(name))
     }
 
     pub(super) async fn remove_profile(&self, id: ProfileId) -> Result<(), ApiProblem> {
-        self.change(self.home(None)?, ProfileChange::Remove(id)).await
+        self.change(self.home(None)?, ProfileChange::Remove(id), Attributes::default()).await
     }
 
     fn home(&self, tenant: Option<TenantName>) -> Result<Home, ApiProblem> {
@@ -71,8 +79,8 @@ impl Services {
         Ok(self.context.home(tenant))
     }
 
-    async fn change(&self, home: Home, change: ProfileChange) -> Result<(), ApiProblem> {
-        let record = ProfileRecord { home, change, attributes: Attributes::default() };
+    async fn change(&self, home: Home, change: ProfileChange, attributes: Attributes) -> Result<(), ApiProblem> {
+        let record = ProfileRecord { home, change, attributes };
         self.event_loop.append(Message::Profile(Box::new(record))).await.map(drop)
     }
 }

@@ -1,5 +1,6 @@
 //! The immutable snapshot of a site's ledger state, history and gossip, from which API reads are answered.
 
+mod constraints;
 mod protection;
 mod publish;
 pub mod views;

@@ -54,6 +54,7 @@ impl Snapshot {
         let is_confirmed = confirmed.is_some();
         let lack = match (holder, copy.map(|copy| copy.content), unready) {
             _ if is_recovering => Some(format!("it is being brought up at {}", self.history.site(&known.owner))),
+            (None, ..) if self.state.must_stay(id) => Some("its constraints allow no site as its standby".to_owned()),
             (None, ..) => Some("it has no standby yet".to_owned()),
             (Some(_), None, _) if heard.is_none() => Some("its standby does not answer".to_owned()),
             (_, _, Some(why)) => Some(format!("its standby could not start it: {why}")),

@@ -40,7 +40,12 @@ impl Snapshot {
         let (local, unobserved) = (member.site == self.me, Peer::default());
         let peer = self.observed.sites.get(&member.site).unwrap_or(&unobserved);
         let attributes = peer.attributes.as_deref().filter(|_| peer.announces);
+        let declared = self.state.declaration(&member.site).cloned().unwrap_or_default();
         SiteView {
+            operator: self.state.operator_of(&member.site),
+            labels: declared.labels.iter().map(ToString::to_string).collect(),
+            gives_commands: declared.mandate.is_some_and(|mandate| mandate.body.commands),
+            replaced_operators: declared.replaced.iter().map(|one| one.old).collect(),
             site: member.site,
             name: member.name.to_string(),
             role: member.role,
@@ -140,6 +145,7 @@ impl Snapshot {
             stop_reason: exit_code.and(states.stop_reason(&known.owner, id)).map(str::to_owned),
             health: health.filter(|_| self.is_heard(&known.owner)),
             restarts,
+            confinement: self.confinement(id, &known.owner),
             protection: self.protection(id, known, states),
             takeover: self.takeover(id),
             memory_loss: self.memory_loss(id),

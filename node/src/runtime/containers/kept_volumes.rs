@@ -25,6 +25,24 @@ pub(crate) fn kept_volumes_dir(state: &Path, scope: Hash) -> PathBuf {
     state.join("volumes").join(scope.to_string())
 }
 
+/// Moves one scope's kept volumes into another's. A volume whose name is taken there gets the present time as a suffix.
+pub(crate) fn merge_kept_volumes(state: &Path, from: Hash, to: Hash) -> Result<(), ErrorKind> {
+    let (entries, to) = (fs::read_dir(kept_volumes_dir(state, from)), kept_volumes_dir(state, to));
+    // A name with `~` is a copy in progress.
+    for entry in
+        entries.into_iter().flatten().flatten().filter(|entry| !entry.file_name().to_string_lossy().ends_with('~'))
+    {
+        let kept = to.join(entry.file_name());
+        let kept = if kept.exists() { format!("{}.{}", kept.display(), now().0).into() } else { kept };
+        let created = DirBuilder::new().recursive(true).mode(0o700).create(&to);
+        match created.and_then(|()| fs::rename(entry.path(), kept)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            moved => moved.map_err(ErrorKind::io("move", &entry.path()))?,
+        }
+    }
+    Ok(())
+}
+
 impl<E: Engine> Containers<E> {
     fn kept_dir(&self, scope: Hash) -> PathBuf {
         kept_volumes_dir(&self.config.state, scope)

@@ -55,7 +55,7 @@ pub use super::config::Config;
 pub(crate) use disk_use::{ContainerFiles, DiskOps, ProcessTable, ProjectLookup};
 pub(crate) use evict::{EVICTED, set_aside_checkpoint};
 pub(crate) use freeze::SPACE as CHECKPOINT_SPACE;
-pub(crate) use kept_volumes::kept_volumes_dir;
+pub(crate) use kept_volumes::{kept_volumes_dir, merge_kept_volumes};
 pub(crate) use port_claims::{PortOwner, PortOwners};
 pub(crate) use ports::taken_ports;
 

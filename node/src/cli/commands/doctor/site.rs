@@ -45,7 +45,9 @@ pub async fn checks(config: &Config) -> Vec<CheckResult> {
     let held = held(&config.api.socket).await;
     checks.extend(config.net.listen.iter().map(|listen| port(listen, &held)));
     checks.push(clock().await);
-    checks.extend(config.recommended.iter().map(|better| CheckResult {
+    let runs_pods = matches!(config.engine, crate::runtime::config::EngineKind::Kubernetes(_));
+    let recommended = config.recommended.iter().filter(|better| runs_pods || better.key != "prefix_guest_labels");
+    checks.extend(recommended.map(|better| CheckResult {
         name: format!("setting {}", better.key),
         verdict: Verdict::Warn,
         found: format!("by default, {}", better.drawback),

@@ -110,6 +110,7 @@ impl RowExporter {
             let container = match &message {
                 Message::Register(register) => Some(register.container),
                 Message::Retire(retire) => Some(retire.container),
+                Message::Trust(record) => record.change.container(),
                 Message::Failover(record) => record.change.container(),
                 _ => offer.and_then(|offer| self.containers.get(&offer).copied()),
             };

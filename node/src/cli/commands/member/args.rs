@@ -106,9 +106,12 @@ pub struct PromoteArgs {
     /// Site name, id or unique id prefix
     #[arg(value_name = "SITE", required_unless_present = "auto")]
     pub site: Option<String>,
-    /// Promote connected members, one after the other, until the mesh has four validators
+    /// Promote connected members, this operator's first, until the mesh has four validators
     #[arg(long, conflicts_with_all = ["site", "force", "print"])]
     pub auto: bool,
+    /// With `--auto`, do not ask on a terminal before promoting another operator's site
+    #[arg(long, short, conflicts_with = "site")]
+    pub yes: bool,
     /// Proceed even if this site is not connected to a quorum of the resulting validators
     #[arg(long)]
     pub force: bool,

@@ -37,7 +37,7 @@ pub async fn run(
         MemberCommand::Promote(PromoteArgs { site: Some(site), force, delivery, .. }) => {
             change(&api()?, MemberAction::Promote, &ProposeArgs { site, force, delivery }, out).await
         }
-        MemberCommand::Promote(_) => proposals::promote(&api()?, out).await,
+        MemberCommand::Promote(args) => proposals::promote(&api()?, args.yes, out).await,
         MemberCommand::Demote(args) => change(&api()?, MemberAction::Demote, &args, out).await,
         MemberCommand::Remove(args) => change(&api()?, MemberAction::Remove, &args, out).await,
         MemberCommand::Readmit(args) => change(&api()?, MemberAction::Readmit, &args, out).await,

@@ -7,9 +7,11 @@ use godwit_deadline::scaled;
 use godwit_protocol::record::membership::Role;
 use tokio::time::{Instant, sleep};
 
-use crate::api::view::{ProposalState, ProposalView, Propose, ProposedChange, StatusView};
+use crate::api::error::Kind;
+use crate::api::view::{ProposalState, ProposalView, Propose, ProposedChange, SiteView, StatusView};
 use crate::cli::client::ApiClient;
-use crate::cli::error::CliError;
+use crate::cli::error::{ApiError, CliError};
+use crate::cli::input;
 use crate::cli::output::Out;
 use crate::cli::output::table::{or_dash, short, table};
 
@@ -127,7 +129,27 @@ pub async fn decide(api: &ApiClient, id: &str, approves: bool, out: Out) -> Resu
 }
 
 /// `godwit member promote --auto`.
-pub async fn promote(api: &ApiClient, out: Out) -> Result<(), CliError> {
+pub async fn promote(api: &ApiClient, yes: bool, out: Out) -> Result<(), CliError> {
+    let own = api.get::<StatusView>(&["v1", "status"], &[]).await?.operator;
+    let candidates: Vec<SiteView> = match api.get(&["v1", "validators", "candidates"], &[]).await {
+        // A site of an older release lacks the route.
+        Err(ApiError::Refused(problem)) if problem.kind == Kind::NotFound => Vec::new(),
+        candidates => candidates?,
+    };
+    for site in candidates.iter().filter(|site| site.operator != own) {
+        let whose =
+            site.operator.map_or("the ledger shows no operator".to_owned(), |key| format!("operator {}", short(&key)));
+        let fact = format!("{} is not known to be one of this operator's sites ({whose})", site.name);
+        let answer =
+            if yes || !out.is_terminal() { None } else { input::confirm(&format!("{fact}. Give it a vote?"))? };
+        match answer {
+            Some(false) => {
+                return Err(CliError::Verdict("no site was promoted; `godwit invite` adds one of your own".to_owned()));
+            }
+            Some(true) => {}
+            None => out.remark(&format!("warning: {fact}, and gets a vote")),
+        }
+    }
     let proposed: Vec<ProposalView> = api.post(&["v1", "validators", "promote"], &()).await?;
     let (mut outcomes, mut wait) = (Vec::new(), scaled(PROMOTION_WAIT));
     for proposal in proposed {

@@ -20,6 +20,7 @@ use super::{ProfileArgs, plot};
 use crate::api::view::{AddProfile, ContainerState, ContainerView, DelayPoint, Deploy, ProfileView, ServiceView};
 use crate::cli::client::ApiClient;
 use crate::cli::commands::deploy::{plain, too_long};
+use crate::cli::constraints::ConstraintArgs;
 use crate::cli::error::CliError;
 use crate::cli::input;
 use crate::cli::output::Out;
@@ -94,6 +95,9 @@ pub struct MeasureArgs {
     pub move_time: Option<Millis>,
     #[command(flatten)]
     pub common: ProfileArgs,
+    /// The sites that may have it
+    #[command(flatten)]
+    pub constraints: ConstraintArgs,
 }
 
 /// The request of one workload.
@@ -196,6 +200,7 @@ fn service(name: &str, args: &MeasureArgs, fits: &[Fits], start: Option<Millis>)
         workloads: List::first(models()),
     };
     Ok(AddProfile {
+        constraints: args.constraints.clone().into(),
         service: Some(service),
         ..args.common.request(name, most_cpu, args.deadline.unwrap_or(millis(twice)))?
     })
@@ -230,6 +235,7 @@ async fn run_all(api: &ApiClient, args: &MeasureArgs, out: Out) -> Result<(Sampl
             gpu: args.common.gpu,
             command: words(&args.command)?,
             kind: args.common.kind(),
+            constraints: args.constraints.clone().into(),
             // The least tolerant container is the last to leave an overloaded site.
             ..Deploy::new(image.clone(), cpu_m, args.common.memory, Millis(1))
         };

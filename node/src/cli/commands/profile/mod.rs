@@ -91,6 +91,7 @@ impl ProfileArgs {
             priority: Some(self.priority),
             deadline_ms,
             service: None,
+            constraints: Default::default(),
             replace: self.replace,
         })
     }

@@ -202,6 +202,9 @@ async fn drain(api: &ApiClient, wait: Duration, interrupt: &mut Interrupt, out: 
             break;
         }
         let remaining = Remaining::of(api, &draining).await?;
+        if let Some(staying) = remaining.staying().filter(|_| remaining.is_stuck()) {
+            return Err(stays(staying, "`godwit update` or `godwit rm` them, then run `godwit leave` again"));
+        }
         let left = &remaining.containers;
         let names = left.iter().map(|one| one.name.as_str()).collect::<Vec<_>>().join(", ");
         let is_stopped =

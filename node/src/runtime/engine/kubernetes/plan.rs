@@ -67,7 +67,7 @@ impl Kubernetes {
     /// The plan with the labels that its Pod gets in this cluster.
     pub(super) fn labelled(&self, plan: &PodPlan, is_guest: bool) -> PodPlan {
         let mut plan = plan.clone();
-        if is_guest && !self.settings.guest_fields.contains(godwit_kube::PLAIN_LABELS) {
+        if is_guest && self.settings.guest_fields.contains(crate::runtime::config::PREFIXED_LABELS) {
             plan.template.prefix_labels();
         }
         plan

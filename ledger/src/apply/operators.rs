@@ -1,0 +1,193 @@
+//! Applies `Declare` and `Revoke`: sites' operators and labels, and the replacement of an operator key.
+//!
+//! Invariant: a replacement changes only the containers and profiles of the site that declares it. So the thief of an operator
+//! key gains nothing by declaring a successor of their own.
+
+use godwit_protocol::attributes::Attributes;
+use godwit_protocol::bounded::List;
+use godwit_protocol::constraints::Constraints;
+use godwit_protocol::operator::{Home, Mandate};
+use godwit_protocol::profile::profile_id;
+use godwit_protocol::record::membership::Change;
+use godwit_protocol::record::trust::{Declaration, KeyReplacement, Revocation, TrustChange};
+use godwit_protocol::{Event, Signed, SiteId};
+
+use super::Work;
+use crate::refusal::Refusal;
+use crate::state::{DeclaredSite, StoredProfile, VoidMandates};
+
+/// The most entries that one member adds to the table of void mandates, which never shrinks.
+const MAX_VOIDED: u16 = 1_024;
+
+impl Work {
+    pub(super) fn check_trust(&self, author: &SiteId, change: &TrustChange) -> Result<(), Refusal> {
+        match change {
+            TrustChange::Declare(declaration) => self.check_declare(author, declaration),
+            TrustChange::Revoke(revocation) => self.check_revoke(author, revocation),
+            TrustChange::Constrain { container, constraints } => self.check_constrain(author, container, constraints),
+        }
+    }
+
+    pub(super) fn trust(&mut self, author: SiteId, change: &TrustChange) {
+        match change {
+            TrustChange::Declare(declaration) => self.declare(author, declaration),
+            TrustChange::Revoke(revocation) => self.revoke(author, revocation),
+            TrustChange::Constrain { container, constraints } => self.constrain(*container, constraints),
+        }
+    }
+
+    /// Checks that a mandate is the author's, and counts.
+    pub(super) fn check_mandate(&self, author: &SiteId, mandate: &Signed<Mandate>) -> Result<(), Refusal> {
+        if mandate.body.site != *author {
+            return Err(Refusal::MandateOfOther(mandate.body.site));
+        }
+        mandate.clone().verify(&self.state.mesh()).map_err(|_| Refusal::MandateForged)?;
+        if self.state.is_void(mandate) { Err(Refusal::MandateVoid) } else { Ok(()) }
+    }
+
+    fn check_declare(&self, author: &SiteId, declaration: &Declaration) -> Result<(), Refusal> {
+        if self.state.declaration(author).unwrap_or(&Declaration::default()) == declaration {
+            return Err(Refusal::NoChange);
+        }
+        declaration.mandate.iter().try_for_each(|mandate| self.check_mandate(author, mandate))
+    }
+
+    fn declare(&mut self, site: SiteId, declaration: &Declaration) {
+        let is_replaced = |key: &_| declaration.replaced.iter().any(|one| one.old == *key);
+        let former = self.state.commands_for(&site).filter(is_replaced);
+        if let Some(operator) = former.filter(|_| self.may_void(&site)) {
+            self.void(site, VoidMandates { operator, site: None });
+        }
+        let declared = self.declared(site);
+        declared.declaration = declaration.clone();
+        declared.former_operators.retain(|key| is_replaced(key) && Some(*key) != former);
+        declared.former_operators.extend(former);
+        self.announce_identity(site);
+        self.carry_over(site);
+        self.enforce_all();
+    }
+
+    fn check_revoke(&self, author: &SiteId, revocation: &Signed<Revocation>) -> Result<(), Refusal> {
+        let (operator, site) = (revocation.author, Some(revocation.body.site));
+        if self.state.commands_for(author) != Some(operator) || self.state.is_replaced(operator) {
+            return Err(Refusal::MandateVoid);
+        }
+        if self.state.extensions.trust.void.contains(&VoidMandates { operator, site }.key()) {
+            return Err(Refusal::NoChange);
+        }
+        if !self.may_void(author) {
+            return Err(Refusal::TooManyRevocations(MAX_VOIDED));
+        }
+        revocation.clone().verify(&self.state.mesh()).map(drop).map_err(|_| Refusal::MandateForged)
+    }
+
+    fn revoke(&mut self, author: SiteId, revocation: &Signed<Revocation>) {
+        let (operator, site) = (revocation.author, revocation.body.site);
+        self.void(author, VoidMandates { operator, site: Some(site) });
+        if self.state.operator_of(&site) == Some(operator) {
+            self.declared(site).declaration.mandate = None;
+            self.announce_identity(site);
+            self.enforce_all();
+        }
+    }
+
+    /// Runs after a change of the membership has taken effect.
+    pub(super) fn follow_identities(&mut self, change: &Change) {
+        let sites = &mut self.state.extensions.trust.sites;
+        match change {
+            Change::Rotate(rotation) => {
+                let (old, new) = (rotation.body.old, rotation.author);
+                if let Some(declared) = sites.get(&old).cloned() {
+                    sites.remove(&old);
+                    sites.insert(new, declared);
+                    self.announce_identity(new);
+                }
+                self.rotate_constraints(old, new);
+            }
+            Change::Remove(site) => {
+                sites.remove(site);
+                let heirs = sites.iter().filter(|(_, declared)| !declared.former_operators.is_empty());
+                for heir in heirs.map(|(site, _)| *site).collect::<Vec<_>>() {
+                    self.carry_over(heir);
+                }
+                self.enforce_all();
+            }
+            Change::Put(_) => {}
+        }
+    }
+
+    /// Applies a site's replacements to the containers and profiles whose home it is. It also becomes the home of its former
+    /// operator's containers that it runs, and whose home has left the mesh.
+    fn carry_over(&mut self, site: SiteId) {
+        let DeclaredSite { declaration, former_operators, .. } = self.declared(site).clone();
+        if declaration.replaced.is_empty() {
+            return;
+        }
+        let state = &self.state;
+        let is_orphan = |home: &Home| {
+            state.member(&home.site).is_none()
+                && home.mandate.as_ref().is_some_and(|mandate| former_operators.contains(&mandate.author))
+        };
+        let homes = state.containers().filter_map(|(id, known)| Some((*id, known.owner, state.home(id)?)));
+        let ours = homes.filter(|(_, owner, home)| home.site == site || (*owner == site && is_orphan(home)));
+        for (id, _, home) in ours.collect::<Vec<_>>() {
+            let new = carried_home(site, &declaration, &home);
+            let first = &mut self.state.extensions.trust.first_operators;
+            if let Some(old) = home.mandate.as_ref().filter(|_| new != home && !first.contains(&id)) {
+                first.insert(id, old.author);
+            }
+            self.retag(id, carried_constraints(&declaration, self.state.container_attributes(&id)).with(&new));
+        }
+        let ours = self.state.profiles().filter(|(_, stored)| stored.home.site == site);
+        for (old, stored) in ours.map(|(id, stored)| (*id, stored.clone())).collect::<Vec<_>>() {
+            let home = carried_home(site, &declaration, &stored.home);
+            let attributes = carried_constraints(&declaration, &stored.attributes);
+            let (profiles, new) =
+                (&mut self.state.extensions.profiles, profile_id(&home, stored.profile.name.as_str()));
+            profiles.remove(&old);
+            // A profile of that name may have been added under the new key meanwhile.
+            let id = if profiles.contains(&new) { old } else { new };
+            profiles.insert(id, StoredProfile { home, attributes, ..stored });
+        }
+    }
+
+    fn may_void(&self, author: &SiteId) -> bool {
+        self.state.extensions.trust.sites.get(author).is_some_and(|declared| declared.voided < MAX_VOIDED)
+    }
+
+    fn void(&mut self, author: SiteId, void: VoidMandates) {
+        self.state.extensions.trust.void.insert(void.key(), void);
+        self.declared(author).voided += 1;
+    }
+
+    fn announce_identity(&mut self, site: SiteId) {
+        self.events.push(Event::Identified { site, identity: self.state.identity(&site) });
+    }
+
+    fn declared(&mut self, site: SiteId) -> &mut DeclaredSite {
+        let sites = &mut self.state.extensions.trust.sites;
+        if !sites.contains(&site) {
+            sites.insert(site, DeclaredSite::default());
+        }
+        sites.modify(&site).expect("was just put there")
+    }
+}
+
+/// A home with the site's present mandate, if that is by the successor of the home's operator key. Its size stays the same.
+fn carried_home(site: SiteId, declaration: &Declaration, home: &Home) -> Home {
+    let succeeds = |(old, new): (&Signed<Mandate>, &Signed<Mandate>)| {
+        old.author != new.author && KeyReplacement::follow(&declaration.replaced, old.author) == new.author
+    };
+    if home.mandate.as_ref().zip(declaration.mandate.as_ref()).is_some_and(succeeds) {
+        Home { site, mandate: declaration.mandate.clone(), tenant: home.tenant.clone() }
+    } else {
+        home.clone()
+    }
+}
+
+fn carried_constraints(declaration: &Declaration, attributes: &Attributes) -> Attributes {
+    let Some(mut constraints) = attributes.get::<Constraints>() else { return attributes.clone() };
+    let successors = constraints.operators.iter().map(|key| KeyReplacement::follow(&declaration.replaced, *key));
+    constraints.operators = List::first(successors);
+    attributes.clone().with(&constraints)
+}

@@ -1,0 +1,137 @@
+//! The state of sites' operators and labels, of void mandates, and the test of a container's constraints. Rules 3.
+
+use std::collections::BTreeMap;
+
+use godwit_protocol::constraints::{Constraints, Exclusion, SiteIdentity};
+use godwit_protocol::operator::Mandate;
+use godwit_protocol::planted::{self, Bug};
+use godwit_protocol::record::trust::Declaration;
+use godwit_protocol::version::CONSTRAINT_RULES;
+use godwit_protocol::{ContainerId, Hash, OperatorId, Signed, SiteId};
+use serde::{Deserialize, Serialize};
+
+use super::{State, Table};
+
+#[derive(Clone, Debug)]
+pub(crate) struct TrustTables {
+    pub sites: Table<SiteId, DeclaredSite>,
+    /// By [`VoidMandates::key`].
+    pub void: Table<Hash, VoidMandates>,
+    /// The operator key under which a container was registered, if that key has been replaced.
+    pub first_operators: Table<ContainerId, OperatorId>,
+}
+
+/// The state's entry for a member that has declared itself.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct DeclaredSite {
+    pub declaration: Declaration,
+    /// The replaced keys for which the site had a mandate for commands.
+    pub former_operators: Vec<OperatorId>,
+    /// The number of [`VoidMandates`] that the site's records have added.
+    pub voided: u16,
+}
+
+/// An operator key's mandates for one site, or without a site, all those that are not declared yet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct VoidMandates {
+    pub operator: OperatorId,
+    pub site: Option<SiteId>,
+}
+
+impl VoidMandates {
+    pub fn key(&self) -> Hash {
+        Hash::of_parts("godwit/void-mandates", &[&self.operator.0, self.site.as_ref().map_or(&[], |site| &site.0)])
+    }
+}
+
+impl TrustTables {
+    pub fn new() -> Self {
+        Self { sites: Table::new(), void: Table::new(), first_operators: Table::new() }
+    }
+
+    /// The state root, given that of the other tables. It is theirs while these are empty.
+    pub fn seal(&mut self, others: Hash) -> Hash {
+        if self.sites.len() + self.void.len() + self.first_operators.len() == 0 {
+            return others;
+        }
+        self.sites.seal();
+        self.void.seal();
+        self.first_operators.seal();
+        let (sites, void, first) = (self.sites.root(), self.void.root(), self.first_operators.root());
+        Hash::of_parts("godwit/state-trust", &[&others.0, &sites.0, &void.0, &first.0])
+    }
+}
+
+impl State {
+    /// A member's last declaration, without a mandate that has been revoked since.
+    #[must_use]
+    pub fn declaration(&self, site: &SiteId) -> Option<&Declaration> {
+        Some(&self.extensions.trust.sites.get(site)?.declaration)
+    }
+
+    /// A member's operator.
+    #[must_use]
+    pub fn operator_of(&self, site: &SiteId) -> Option<OperatorId> {
+        Some(self.declaration(site)?.mandate.as_ref()?.author)
+    }
+
+    /// The operator for whom a member may give commands.
+    pub(crate) fn commands_for(&self, site: &SiteId) -> Option<OperatorId> {
+        Some(self.declaration(site)?.mandate.as_ref().filter(|mandate| mandate.body.commands)?.author)
+    }
+
+    /// A member's operator and labels.
+    #[must_use]
+    pub fn identity(&self, site: &SiteId) -> SiteIdentity {
+        let labels = self.declaration(site).map(|declared| declared.labels.clone()).unwrap_or_default();
+        SiteIdentity { operator: self.operator_of(site), labels }
+    }
+
+    /// The argument of [`godwit_protocol::site::Site::recover_identities`].
+    #[must_use]
+    pub fn identities(&self) -> BTreeMap<SiteId, SiteIdentity> {
+        self.extensions.trust.sites.iter().map(|(site, _)| (*site, self.identity(site))).collect()
+    }
+
+    /// Whether one of an operator's sites has accepted a successor of this key.
+    #[must_use]
+    pub fn is_replaced(&self, operator: OperatorId) -> bool {
+        self.extensions.trust.void.contains(&VoidMandates { operator, site: None }.key())
+    }
+
+    /// Whether a mandate is revoked, or is by a replaced key and gives its site more than that had declared before.
+    #[must_use]
+    pub fn is_void(&self, mandate: &Signed<Mandate>) -> bool {
+        let (operator, Mandate { site, commands }) = (mandate.author, mandate.body);
+        let declared = if commands { self.commands_for(&site) } else { self.operator_of(&site) };
+        self.extensions.trust.void.contains(&VoidMandates { operator, site: Some(site) }.key())
+            || (self.is_replaced(operator) && declared != Some(operator))
+    }
+
+    /// A live container's constraints, if it has any.
+    #[must_use]
+    pub fn constraints(&self, id: &ContainerId) -> Option<Constraints> {
+        self.container_attributes(id).get().filter(|_| self.rules() >= CONSTRAINT_RULES)
+    }
+
+    /// The constraint that keeps a live container from a site.
+    #[must_use]
+    pub fn exclusion(&self, id: &ContainerId, site: &SiteId) -> Option<Exclusion> {
+        let constraints = self.constraints(id).filter(|_| !planted::is(Bug::IgnoreConstraints))?;
+        constraints.check(&self.container(id)?.owner, site, Some(&self.identity(site))).err()
+    }
+
+    /// Whether a container's constraints allow a site.
+    #[must_use]
+    pub fn allows(&self, id: &ContainerId, site: &SiteId) -> bool {
+        self.exclusion(id, site).is_none()
+    }
+
+    /// Whether a container's constraints exclude every member but its owner.
+    #[must_use]
+    pub fn must_stay(&self, id: &ContainerId) -> bool {
+        let Some((constraints, known)) = self.constraints(id).zip(self.container(id)) else { return false };
+        let mut others = self.members().map(|member| &member.site).filter(|site| **site != known.owner);
+        constraints.pinned || !others.any(|site| self.is_eligible(site) && self.allows(id, site))
+    }
+}

@@ -1,0 +1,90 @@
+//! The constraints on the sites that may have a container.
+
+use std::fmt;
+
+use godwit_protocol::SiteId;
+use godwit_protocol::constraints::Constraints;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// The sites at which a container may run or have a standby. A site must meet all constraints.
+///
+/// In a request, an absent field keeps the site's default or the container's present value, and the list `["any"]` lifts it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct ConstraintsView {
+    /// Whether the container stays at its site.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pin: Option<bool>,
+    /// At most 16 sites. A request may give names and unique id prefixes in place of ids.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub sites: Vec<String>,
+    /// The public keys of at most 8 operators. A request may give `own`, and unique prefixes of at least 12 digits.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub operators: Vec<String>,
+    /// At most 8 tests of a site's labels: `KEY=VALUE` or `KEY!=VALUE`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub require: Vec<String>,
+}
+
+impl ConstraintsView {
+    /// Whether no field is given.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// Takes the absent fields from `other`.
+    pub(crate) fn or(self, other: Self) -> Self {
+        let or = |given: Vec<String>, other| if given.is_empty() { other } else { given };
+        Self {
+            pin: self.pin.or(other.pin),
+            sites: or(self.sites, other.sites),
+            operators: or(self.operators, other.operators),
+            require: or(self.require, other.require),
+        }
+    }
+
+    /// Constraints for people, with the sites' names and short keys.
+    pub(crate) fn describe(constraints: &Constraints, name: impl Fn(&SiteId) -> String) -> String {
+        let operators = constraints.operators.iter().map(|key| format!("{:.12}", key.to_string())).collect();
+        Self { sites: constraints.sites.iter().map(name).collect(), operators, ..Self::from(constraints) }.to_string()
+    }
+}
+
+impl From<&Constraints> for ConstraintsView {
+    fn from(Constraints { pinned, sites, operators, require }: &Constraints) -> Self {
+        Self {
+            pin: pinned.then_some(true),
+            sites: sites.iter().map(ToString::to_string).collect(),
+            operators: operators.iter().map(ToString::to_string).collect(),
+            require: require.iter().map(ToString::to_string).collect(),
+        }
+    }
+}
+
+/// As the flags of `godwit deploy`.
+impl fmt::Display for ConstraintsView {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let lists = [("--sites", &self.sites), ("--operators", &self.operators), ("--require", &self.require)];
+        let given = lists.into_iter().filter(|(_, list)| !list.is_empty());
+        let mut flags = Vec::from_iter((self.pin == Some(true)).then(|| "--pin".to_owned()));
+        flags.extend(given.map(|(flag, list)| format!("{flag} {}", list.join(","))));
+        if flags.is_empty() { f.write_str("any member") } else { f.write_str(&flags.join(" ")) }
+    }
+}
+
+/// A container's constraints, and their present effect.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct ConfinementView {
+    /// The constraints.
+    pub constraints: ConstraintsView,
+    /// The same as flags of `godwit deploy`, with the sites' names.
+    pub summary: String,
+    /// Whether they exclude every member but the owner, so that the container cannot move.
+    pub must_stay: bool,
+    /// The constraint that excludes the owner itself, after a change of the constraints or of that site.
+    pub violation: Option<String>,
+}

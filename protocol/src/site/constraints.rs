@@ -1,0 +1,48 @@
+//! Applies containers' constraints to a site's own decisions, so that it appends no offer or bid that the ledger would refuse.
+
+use alloc::collections::BTreeMap;
+use alloc::string::ToString;
+
+use super::Site;
+use crate::bounded::Text;
+use crate::constraints::{Constraints, SiteIdentity};
+use crate::id::{ContainerId, SiteId};
+use crate::record::bid::Reason;
+use crate::version::CONSTRAINT_RULES;
+
+impl Site {
+    /// Takes the sites' operators and labels from the state that [`Site::recover`] is about to be given.
+    pub fn recover_identities(&mut self, identities: BTreeMap<SiteId, SiteIdentity>) {
+        self.identities = identities;
+    }
+
+    fn constraints(&self, container: &ContainerId) -> Option<Constraints> {
+        self.container_attributes(container).get().filter(|_| self.versions.ledger.rules >= CONSTRAINT_RULES)
+    }
+
+    /// A test of whether a site is eligible, and allowed to have a local container.
+    pub(super) fn may_have<'a>(&'a self, container: &ContainerId) -> impl Fn(&SiteId) -> bool + use<'a> {
+        let constraints = self.constraints(container).unwrap_or_default();
+        move |site| {
+            self.is_eligible(site) && constraints.check(&self.config.me, site, self.identities.get(site)).is_ok()
+        }
+    }
+
+    /// The other members that may have a local container.
+    pub(super) fn destinations<'a>(&'a self, container: &ContainerId) -> impl Iterator<Item = &'a SiteId> + use<'a> {
+        let may_have = self.may_have(container);
+        self.members.keys().filter(move |site| **site != self.config.me && may_have(site))
+    }
+
+    /// Whether a local container's constraints exclude every other member.
+    pub(super) fn must_stay(&self, container: &ContainerId) -> bool {
+        self.constraints(container).is_some_and(|its| its.pinned || self.destinations(container).next().is_none())
+    }
+
+    /// Checks that this site may have a container of `owner`.
+    pub(super) fn check_constraints(&self, owner: &SiteId, container: &ContainerId) -> Result<(), Reason> {
+        let (constraints, me) = (self.constraints(container).unwrap_or_default(), &self.config.me);
+        let verdict = constraints.check(owner, me, self.identities.get(me));
+        verdict.map_err(|exclusion| Reason::Failed(Text::clipped(&exclusion.to_string())))
+    }
+}
