@@ -52,7 +52,12 @@ fn the_examples_in_the_help_can_be_typed() {
         {
             let typed = line.split(['|', '>', '<', ';', '\\']).next().unwrap_or_default().trim();
             // The founding example explains itself after two spaces, and ids are abridged.
-            let typed = typed.split("  ").next().unwrap_or_default().replace("5f0c...e1", &"5f".repeat(32));
+            let typed = typed
+                .split("  ")
+                .next()
+                .unwrap_or_default()
+                .replace("9a41...07", "5f0c...e1")
+                .replace("5f0c...e1", &"5f".repeat(32));
             let typed = typed.replace("0f3c...9a", &"0f".repeat(32));
             found.push(typed);
         }
@@ -207,17 +212,17 @@ fn completions_know_the_commands() {
 fn tables_are_aligned_and_readable() {
     console::set_colors_enabled(false);
     let expected = "\
-NAME   CONTAINER     IMAGE    SITE   STATE    MODE    ADDRESS     IPV6                 CPU             MEMORY  GPU  MAX DELAY  MOVES  EXIT  TENANT  HEALTH  RESTARTS  STANDBY
-cam    313131313131  cam:1    porto  running  hybrid  10.77.0.49  fd67::a4d:31  0.25 / 0.5  100 MiB / 256 MiB    0     100 ms      2     -  -       -              0  -
-cam2   414141414141  cam2:1   faro   moving   hybrid  10.77.0.65  fd67::a4d:41         0.5            256 MiB    0     100 ms      2     -  -       -              0  -
-redis  323232323232  redis:1  porto  running  hybrid  10.77.0.50  fd67::a4d:32  0.25 / 0.5  100 MiB / 256 MiB    0     100 ms      2     -  -       -              0  -
+NAME   CONTAINER     IMAGE    SITE   STATE    MODE    ADDRESS     IPV6                 CPU             MEMORY  GPU  MAX DELAY  MOVES  EXIT  TENANT  HEALTH  RESTARTS  STANDBY  CONSTRAINTS
+cam    313131313131  cam:1    porto  running  hybrid  10.77.0.49  fd67::a4d:31  0.25 / 0.5  100 MiB / 256 MiB    0     100 ms      2     -  -       -              0  -        -
+cam2   414141414141  cam2:1   faro   moving   hybrid  10.77.0.65  fd67::a4d:41         0.5            256 MiB    0     100 ms      2     -  -       -              0  -        -
+redis  323232323232  redis:1  porto  running  hybrid  10.77.0.50  fd67::a4d:32  0.25 / 0.5  100 MiB / 256 MiB    0     100 ms      2     -  -       -              0  -        -
 ";
     assert_eq!(containers::containers_table(&fake::containers(), Layout::Piped), expected);
 
     let expected = "\
-NAME   SITE          ROLE       STATE  ADDRESS    NETWORK  ROUTE       CPU         MEMORY   MEM %  GPU  CONTAINERS    HEARD  VERSION  RULES  CGROUP  PAGES  CRIU   CLASS  RTT
-faro   a2a2a2a2a2a2  validator  away   -          -        tunnel        -              -       -    -           1        -  -            -  -       -      -      -        -
-porto  a1a1a1a1a1a1  validator  here   192.0.2.7  quay     -       0.5 / 4  3 GiB / 8 GiB  50.0 %    0           2  1.200 s  0.2.0        2  v2      4k     4.1.1  -        -
+NAME   SITE          ROLE       STATE  ADDRESS    NETWORK  ROUTE       CPU         MEMORY   MEM %  GPU  CONTAINERS    HEARD  VERSION  RULES  CGROUP  PAGES  CRIU   CLASS  RTT  OPERATOR  LABELS
+faro   a2a2a2a2a2a2  validator  away   -          -        tunnel        -              -       -    -           1        -  -            -  -       -      -      -        -  -         -
+porto  a1a1a1a1a1a1  validator  here   192.0.2.7  quay     -       0.5 / 4  3 GiB / 8 GiB  50.0 %    0           2  1.200 s  0.2.0        2  v2      4k     4.1.1  -        -  -         -
 ";
     assert_eq!(status::sites_table(&fake::sites(), Layout::Piped), expected);
 

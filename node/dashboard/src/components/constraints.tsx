@@ -42,7 +42,12 @@ export function ConstraintInputs({ present }: { present?: View }) {
 /** The values of `ConstraintInputs`. An empty input gives `empty`. */
 export function constraintsOf(fields: Fields, empty: string[] = []): View {
   const list = (name: string) => fields.optional(name)?.split(/\s*,\s*/) ?? empty;
-  return { pin: fields.text("pin") !== "", sites: list("sites"), operators: list("operators"), require: list("require") };
+  return {
+    pin: fields.text("pin") !== "",
+    sites: list("sites"),
+    operators: list("operators"),
+    require: list("require"),
+  };
 }
 
 export function Constraints({ view: { container, name, confinement } }: { view: Schemas["ContainerView"] }) {
@@ -63,7 +68,11 @@ export function Constraints({ view: { container, name, confinement } }: { view: 
   return (
     <>
       {confinement?.violation && (
-        <Notice tone="warning" title="Its constraints exclude its present site" remedy={`Migrate it: ${confinement.violation}.`} />
+        <Notice
+          tone="warning"
+          title="Its constraints exclude its present site"
+          remedy={`Migrate it: ${confinement.violation}.`}
+        />
       )}
       <Card title="Constraints" actions={change}>
         <Facts

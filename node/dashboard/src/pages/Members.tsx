@@ -108,7 +108,7 @@ function Validators() {
                 action={promote}
               >
                 <p>These members are promoted one after the other, until the mesh has four validators.</p>
-<Candidates />
+                <Candidates />
               </DialogButton>
             )
           }

@@ -138,5 +138,7 @@ function MustStay({ site }: { site: string }) {
   const containers = api.useQuery("get", "/v1/containers", {}, FOLLOW_LEDGER).data ?? [];
   const names = containers.filter((one) => one.owner === site && one.confinement?.must_stay).map((one) => one.name);
   if (names.length === 0) return null;
-  return <Notice tone="warning" title={`Must stay: ${names.join(", ")}`} remedy="Their constraints allow no other site." />;
+  return (
+    <Notice tone="warning" title={`Must stay: ${names.join(", ")}`} remedy="Their constraints allow no other site." />
+  );
 }

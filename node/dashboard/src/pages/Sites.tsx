@@ -16,7 +16,8 @@ export default function Sites() {
   const all = sortedSites(mesh.sites);
   const sites = all.filter(
     (site) =>
-      matches(search, site.name, site.state, site.role, site.class, site.cluster, ...(site.labels ?? [])) || site.site.startsWith(search),
+      matches(search, site.name, site.state, site.role, site.class, site.cluster, ...(site.labels ?? [])) ||
+      site.site.startsWith(search),
   );
   const vehicles = [...mesh.vehicles.values()].filter((vehicle) => matches(search, vehicle.name)).sort(compareNames);
   return (
@@ -48,8 +49,16 @@ export default function Sites() {
               ),
             },
             { title: "Role", cell: (site) => site.role, optional: true },
-            all.some((site) => site.operator) && { title: "Operator", cell: (site) => <Operator id={site.operator} />, optional: true },
-            all.some((site) => site.labels?.length) && { title: "Labels", cell: (site) => site.labels?.join(", "), optional: true },
+            all.some((site) => site.operator) && {
+              title: "Operator",
+              cell: (site) => <Operator id={site.operator} />,
+              optional: true,
+            },
+            all.some((site) => site.labels?.length) && {
+              title: "Labels",
+              cell: (site) => site.labels?.join(", "),
+              optional: true,
+            },
             all.some((site) => site.class === "cloud") && {
               title: "Class",
               cell: (site) => site.class ?? NONE,

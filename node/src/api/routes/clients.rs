@@ -54,7 +54,7 @@ async fn unenroll(State(api): State<Api>, PathParam(name): PathParam) -> Result<
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Change a container's clients, its constraints, or its protection against the loss of its site.
+/// Change a container's clients, constraints or protection.
 #[utoipa::path(post, path = "/v1/containers/{container}/update", params(("container" = String, Path, description = "Container name, id or unique id prefix.")), request_body = Update,
     responses((status = OK, body = Updated), (status = "default", body = ApiProblem)))]
 async fn update(

@@ -16,7 +16,7 @@ pub enum ManageCommand {
     Start(StartArgs),
     /// Stop containers; they stay registered until `rm`
     Stop(StopArgs),
-    /// Change a container's clients, its constraints, or its protection against the loss of its site
+    /// Change a container's clients, constraints or protection
     Update(enroll::UpdateArgs),
     /// Print a container's command, environment and options as JSON
     Inspect(check::InspectArgs),
