@@ -285,6 +285,8 @@ pub enum Refusal {
     MandateVoid,
     #[error("its author has already revoked {0} mandates")]
     TooManyRevocations(u16),
+    #[error("its author has declared its operator and labels too often, and must wait some seconds")]
+    TooManyDeclarations,
 }
 
 impl Refusal {

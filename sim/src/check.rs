@@ -320,9 +320,9 @@ impl Checker {
             if let Some(Capacity { memory, .. }) = host.capacity(now).filter(|has| has.memory.reserved != room) {
                 return refuse(format!("site {at} still reserves {}", memory.reserved));
             }
-            let stuck = state
-                .containers()
-                .find(|(id, known)| known.owner == host.id && !is_lost(id) && !host.may_offer(now, id));
+            let stuck = state.containers().find(|(id, known)| {
+                known.owner == host.id && !is_lost(id) && !state.must_stay(id) && !host.may_offer(now, id)
+            });
             if let Some((id, _)) = stuck.filter(|_| state.is_eligible(&host.id)) {
                 return refuse(format!("site {at} owns {id:?} and cannot offer it"));
             }

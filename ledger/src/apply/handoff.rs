@@ -95,8 +95,11 @@ impl Work {
     pub(super) fn done(&mut self, done: &Done) {
         let auction = self.clear(&done.offer);
         let container = self.state.containers.modify(&auction.body.container);
-        container.expect("a container with an open offer stays").last_done = Some(done.offer);
+        let container = container.expect("a container with an open offer stays");
+        container.last_done = Some(done.offer);
+        let owner = container.owner;
         self.events.push(Event::Closed { offer: done.offer, done: *done });
+        self.adopt_arrival(owner, auction.body.container);
     }
 
     pub(super) fn check_reclaim(&self, author: &SiteId, reclaim: &Reclaim) -> Result<(), Refusal> {

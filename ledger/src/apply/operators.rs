@@ -10,7 +10,7 @@ use godwit_protocol::operator::{Home, Mandate};
 use godwit_protocol::profile::profile_id;
 use godwit_protocol::record::membership::Change;
 use godwit_protocol::record::trust::{Declaration, KeyReplacement, Revocation, TrustChange};
-use godwit_protocol::{Event, Signed, SiteId};
+use godwit_protocol::{ContainerId, Event, Signed, SiteId};
 
 use super::Work;
 use crate::refusal::Refusal;
@@ -18,6 +18,10 @@ use crate::state::{DeclaredSite, StoredProfile, VoidMandates};
 
 /// The most entries that one member adds to the table of void mandates, which never shrinks.
 const MAX_VOIDED: u16 = 1_024;
+
+/// A declaration may scan all containers. So a member has a few at once, and then one in each interval.
+const DECLARATION_INTERVAL_MS: u64 = 10_000;
+const DECLARATION_BURST: u64 = 8;
 
 impl Work {
     pub(super) fn check_trust(&self, author: &SiteId, change: &TrustChange) -> Result<(), Refusal> {
@@ -49,16 +53,26 @@ impl Work {
         if self.state.declaration(author).unwrap_or(&Declaration::default()) == declaration {
             return Err(Refusal::NoChange);
         }
+        let spent_until_ms = self.state.extensions.trust.sites.get(author).map_or(0, |its| its.spent_until_ms);
+        if spent_until_ms.saturating_sub(self.at.0) > DECLARATION_BURST * DECLARATION_INTERVAL_MS {
+            return Err(Refusal::TooManyDeclarations);
+        }
         declaration.mandate.iter().try_for_each(|mandate| self.check_mandate(author, mandate))
     }
 
     fn declare(&mut self, site: SiteId, declaration: &Declaration) {
         let is_replaced = |key: &_| declaration.replaced.iter().any(|one| one.old == *key);
-        let former = self.state.commands_for(&site).filter(is_replaced);
-        if let Some(operator) = former.filter(|_| self.may_void(&site)) {
-            self.void(site, VoidMandates { operator, site: None });
-        }
         let declared = self.declared(site);
+        // A site voids a key only by giving it up for its successor.
+        let given_up =
+            declared.declaration.mandate.clone().or(declared.revoked.clone()).filter(|old| succeeds(declaration, old));
+        if let Some(old) = given_up.as_ref().filter(|old| old.body.commands && self.may_void(&site)) {
+            self.void(site, VoidMandates { operator: old.author, site: None });
+        }
+        let (former, now) = (given_up.map(|old| old.author).filter(|key| self.state.is_replaced(*key)), self.at.0);
+        let declared = self.declared(site);
+        declared.spent_until_ms = declared.spent_until_ms.max(now).saturating_add(DECLARATION_INTERVAL_MS);
+        declared.revoked.take_if(|_| declaration.mandate.is_some());
         declared.declaration = declaration.clone();
         declared.former_operators.retain(|key| is_replaced(key) && Some(*key) != former);
         declared.former_operators.extend(former);
@@ -85,7 +99,8 @@ impl Work {
         let (operator, site) = (revocation.author, revocation.body.site);
         self.void(author, VoidMandates { operator, site: Some(site) });
         if self.state.operator_of(&site) == Some(operator) {
-            self.declared(site).declaration.mandate = None;
+            let declared = self.declared(site);
+            declared.revoked = declared.declaration.mandate.take();
             self.announce_identity(site);
             self.enforce_all();
         }
@@ -116,27 +131,43 @@ impl Work {
         }
     }
 
-    /// Applies a site's replacements to the containers and profiles whose home it is. It also becomes the home of its former
-    /// operator's containers that it runs, and whose home has left the mesh.
+    /// Runs after a handoff's `Done`.
+    pub(super) fn adopt_arrival(&mut self, owner: SiteId, id: ContainerId) {
+        if self.state.extensions.trust.sites.get(&owner).is_some_and(|its| !its.former_operators.is_empty()) {
+            self.carry_container(owner, id);
+            self.enforce(id);
+        }
+    }
+
+    /// Applies a site's replacements to a container whose home it is. It also becomes the home of its former operator's
+    /// container if it runs that, and the home has left the mesh.
+    fn carry_container(&mut self, site: SiteId, id: ContainerId) {
+        let state = &self.state;
+        let declared = state.extensions.trust.sites.get(&site).filter(|its| !its.declaration.replaced.is_empty());
+        let Some((declared, home)) = declared.and_then(|its| Some((its, state.home(&id)?))) else { return };
+        let is_heir = state.member(&home.site).is_none()
+            && state.container(&id).is_some_and(|known| known.owner == site)
+            && home.mandate.as_ref().is_some_and(|mandate| declared.former_operators.contains(&mandate.author));
+        if home.site != site && !is_heir {
+            return;
+        }
+        let new = carried_home(site, &declared.declaration, &home);
+        let attributes = carried_constraints(&declared.declaration, state.container_attributes(&id)).with(&new);
+        let first = &mut self.state.extensions.trust.first_operators;
+        if let Some(old) = home.mandate.as_ref().filter(|_| new != home && !first.contains(&id)) {
+            first.insert(id, old.author);
+        }
+        self.retag(id, attributes);
+    }
+
+    /// Applies a site's replacements to its containers and profiles.
     fn carry_over(&mut self, site: SiteId) {
-        let DeclaredSite { declaration, former_operators, .. } = self.declared(site).clone();
+        let declaration = self.declared(site).declaration.clone();
         if declaration.replaced.is_empty() {
             return;
         }
-        let state = &self.state;
-        let is_orphan = |home: &Home| {
-            state.member(&home.site).is_none()
-                && home.mandate.as_ref().is_some_and(|mandate| former_operators.contains(&mandate.author))
-        };
-        let homes = state.containers().filter_map(|(id, known)| Some((*id, known.owner, state.home(id)?)));
-        let ours = homes.filter(|(_, owner, home)| home.site == site || (*owner == site && is_orphan(home)));
-        for (id, _, home) in ours.collect::<Vec<_>>() {
-            let new = carried_home(site, &declaration, &home);
-            let first = &mut self.state.extensions.trust.first_operators;
-            if let Some(old) = home.mandate.as_ref().filter(|_| new != home && !first.contains(&id)) {
-                first.insert(id, old.author);
-            }
-            self.retag(id, carried_constraints(&declaration, self.state.container_attributes(&id)).with(&new));
+        for id in self.state.containers().map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.carry_container(site, id);
         }
         let ours = self.state.profiles().filter(|(_, stored)| stored.home.site == site);
         for (old, stored) in ours.map(|(id, stored)| (*id, stored.clone())).collect::<Vec<_>>() {
@@ -173,12 +204,15 @@ impl Work {
     }
 }
 
+/// Whether a declaration's mandate is by the successor of the key that has signed `old`.
+fn succeeds(declaration: &Declaration, old: &Signed<Mandate>) -> bool {
+    let successor = KeyReplacement::follow(&declaration.replaced, old.author);
+    successor != old.author && declaration.mandate.as_ref().is_some_and(|new| new.author == successor)
+}
+
 /// A home with the site's present mandate, if that is by the successor of the home's operator key. Its size stays the same.
 fn carried_home(site: SiteId, declaration: &Declaration, home: &Home) -> Home {
-    let succeeds = |(old, new): (&Signed<Mandate>, &Signed<Mandate>)| {
-        old.author != new.author && KeyReplacement::follow(&declaration.replaced, old.author) == new.author
-    };
-    if home.mandate.as_ref().zip(declaration.mandate.as_ref()).is_some_and(succeeds) {
+    if home.mandate.as_ref().is_some_and(|old| succeeds(declaration, old)) {
         Home { site, mandate: declaration.mandate.clone(), tenant: home.tenant.clone() }
     } else {
         home.clone()

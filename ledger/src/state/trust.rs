@@ -25,8 +25,12 @@ pub(crate) struct TrustTables {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct DeclaredSite {
     pub declaration: Declaration,
-    /// The replaced keys for which the site had a mandate for commands.
+    /// The replaced keys of which the site had a mandate.
     pub former_operators: Vec<OperatorId>,
+    /// Its last mandate, if that was revoked. The thief of a key may revoke all mandates, and must not prevent its replacement so.
+    pub revoked: Option<Signed<Mandate>>,
+    /// The block time, in ms, up to which its declarations have used its allowance.
+    pub spent_until_ms: u64,
     /// The number of [`VoidMandates`] that the site's records have added.
     pub voided: u16,
 }
@@ -67,6 +71,12 @@ impl State {
     #[must_use]
     pub fn declaration(&self, site: &SiteId) -> Option<&Declaration> {
         Some(&self.extensions.trust.sites.get(site)?.declaration)
+    }
+
+    /// The revoked mandate of a member that has declared no other since.
+    #[must_use]
+    pub fn revoked_mandate(&self, site: &SiteId) -> Option<&Signed<Mandate>> {
+        self.extensions.trust.sites.get(site)?.revoked.as_ref()
     }
 
     /// A member's operator.

@@ -254,6 +254,7 @@ pub fn sites() -> Vec<SiteView> {
         operator: None,
         labels: Vec::new(),
         gives_commands: false,
+        revoked_by: None,
         replaced_operators: Vec::new(),
         announced: Some(AnnouncedView {
             cluster: None,
@@ -284,6 +285,7 @@ pub fn sites() -> Vec<SiteView> {
         operator: None,
         labels: Vec::new(),
         gives_commands: false,
+        revoked_by: None,
         replaced_operators: Vec::new(),
     };
     vec![porto, faro]

@@ -76,7 +76,7 @@ impl Reader for Requests {
             ApiRequest::Service(request) => drop(tokio::spawn(Arc::clone(&self.services).serve(*request))),
             ApiRequest::Trust(request) => match *request {
                 TrustRequest::Constrain(id, wanted, reply) => {
-                    self.backlog.admit(reply, |_| commands.constrain(id, wanted))
+                    self.backlog.admit(reply, |caller| commands.constrain(id, wanted, caller))
                 }
                 TrustRequest::Revoke(revocation, reply) => self.backlog.admit(reply, |_| commands.revoke(revocation)),
                 TrustRequest::Reload(reply) => self.backlog.admit(reply, |_| commands.reload_operator()),

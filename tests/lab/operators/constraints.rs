@@ -4,8 +4,8 @@ use anyhow::{Context, Result, ensure};
 use godwit_tests::artifacts::run;
 use godwit_tests::mesh::Load;
 use godwit_tests::wait::LONG;
-use godwit_tests::{Mesh, Node};
-use serde_json::Value;
+use godwit_tests::{Mesh, Node, workload};
+use serde_json::{Value, json};
 
 pub fn refuses(node: &Node, arguments: &[&str], cause: &str) -> Result<()> {
     let refusal = format!("{:#}", node.show(arguments).err().with_context(|| format!("{arguments:?} has succeeded"))?);
@@ -77,4 +77,26 @@ pub fn a_constrained_container_never_reaches_the_other_operator(mesh: &Mesh) -> 
     }
     ensure!(custody(foreign, "free")?.iter().any(|one| one["site_name"] == "s4" && one["operator"] != operator));
     Ok(())
+}
+
+#[test]
+fn apply_keeps_constraints_and_deletes_nothing_that_another_operator_would_not_deploy() -> Result<()> {
+    let mesh = super::two_operators()?;
+    let (home, apply) = (mesh.node(1), ["apply", "-f", "/tmp/compose.yaml"]);
+    workload::load_image(home.site())?;
+    let write = |version: &str, own: Value| {
+        let service = json!({
+            "image": workload::IMAGE, "container_name": "app", "command": ["--memory-mb", "8"], "mem_limit": "64m",
+            "cpus": 0.1, "environment": { "VERSION": version }, "x-godwit": own,
+        });
+        home.put("/tmp/compose.yaml", json!({ "services": { "app": service } }).to_string().as_bytes())
+    };
+    write("1", json!({})).and_then(|()| home.say(&apply))?;
+    home.say(&["update", "app", "--sites", "s1,s4"])?;
+    write("2", json!({})).and_then(|()| home.say(&apply))?;
+    ensure!(home.line("app")?["confinement"]["summary"] == "--sites s1,s4");
+    mesh.moves_and_settles("app", "s1", "s4")?;
+    write("3", json!({ "site": "s4" }))?;
+    refuses(home, &apply, "own operators may deploy")?;
+    mesh.one_copy("app").map(drop)
 }

@@ -190,3 +190,27 @@ fn a_site_stays_allowed_under_its_new_key() {
     mesh.say(0, mesh.membership(0, mesh.rotation(2, 9), &[0, 1, 3]));
     assert_eq!([2, 9].map(|n| mesh.state.allows(&container(1), &site(n))), [false, true]);
 }
+
+#[test]
+fn a_key_is_voided_by_a_site_that_gives_it_up_even_if_the_thief_has_revoked_its_mandate() {
+    let mut mesh = confined();
+    let replaced = List::first([KeyReplacement { old: operator(OLD), new: operator(OTHER) }]);
+    let keeping = Declaration { mandate: mandate(&mesh, OLD, 1), labels: List::default(), replaced };
+    mesh.say(1, TrustChange::Declare(keeping).into());
+    assert!(!mesh.state.is_replaced(operator(OLD)));
+
+    let revocation = Signed::sign(&mesh.state.mesh(), &key(OLD), Revocation { site: site(0) }).unwrap().into_signed();
+    mesh.say(2, TrustChange::Revoke(revocation).into());
+    mesh.say(0, declare(&mesh, 0, NEW, Some(OLD)));
+    assert!(mesh.state.is_replaced(operator(OLD)));
+    assert_eq!(mesh.state.constraints(&container(1)), Some(of_operator(NEW)));
+}
+
+#[test]
+fn a_member_cannot_declare_without_end() {
+    let mut mesh = Mesh::founded_at(3);
+    for by in 30..39 {
+        mesh.say(0, declare(&mesh, 0, by, None));
+    }
+    assert_eq!(mesh.refusal(0, declare(&mesh, 0, OLD, None)), Refusal::TooManyDeclarations);
+}

@@ -162,7 +162,11 @@ pub struct SiteView {
     /// Its labels, as `KEY=VALUE`. They are its own claim.
     #[serde(default)]
     pub labels: Vec<String>,
-    /// Whether its mandate lets it give commands to its operator's other sites.
+    /// The operator key that has revoked its last mandate.
+    #[serde(default)]
+    #[schema(value_type = Option<String>)]
+    pub revoked_by: Option<OperatorId>,
+    /// Whether its last mandate is for commands to its operator's other sites.
     #[serde(default)]
     pub gives_commands: bool,
     /// The operator keys whose successors it has accepted.

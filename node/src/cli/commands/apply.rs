@@ -107,6 +107,7 @@ pub async fn apply(api: &ApiClient, args: &ApplyArgs, out: Out) -> Result<(), Cl
         };
         if let Some(old) = old.filter(|_| matches!(action, Action::Recreated) && !args.dry_run) {
             volumes::follow_owner(api, &mut wanted, old).await?;
+            inherit_constraints(&mut wanted, old);
         }
         wanted.site = old.map(|old| old.owner_name.clone()).or(wanted.site);
         if matches!(action, Action::Created | Action::Recreated) && !args.dry_run {
@@ -145,6 +146,16 @@ pub async fn apply(api: &ApiClient, args: &ApplyArgs, out: Out) -> Result<(), Cl
         changes.push(Change { container: service.container_name(), action, site });
     }
     out.show(&changes, |changes| changes_table(changes))
+}
+
+/// A successor has the same volumes, so it keeps the constraints that the file does not mention.
+fn inherit_constraints(wanted: &mut Deploy, old: &ContainerView) {
+    let Some(present) = &old.confinement else { return };
+    let merged = wanted.constraints.clone().or(present.constraints.clone());
+    if merged != wanted.constraints {
+        eprintln!("note: {} keeps the constraints that the file omits; `any` and `pin: false` lift them", old.name);
+    }
+    wanted.constraints = merged;
 }
 
 /// An image travels without its name. If the container has moved to a site that cannot pull that name, it keeps its image.

@@ -20,7 +20,7 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use crate::api::resolve::{Candidate, one};
-use crate::api::view::{Appended, InvitationState, InvitationView, SiteView, StatusView};
+use crate::api::view::{Appended, ContainerView, InvitationState, InvitationView, SiteView, StatusView};
 use crate::cli::client::ApiClient;
 use crate::cli::error::{ApiError, CliError};
 use crate::cli::input;
@@ -63,7 +63,8 @@ Run it as root at one of your sites that you trust. It does not need the old key
 Examples:
   godwit operator revoke faro
 
-The site stays a member and keeps its containers, so drain it first. It needs a new key for another mandate.")]
+The site stays a member, and keeps control of the containers that it runs or has deployed: `godwit member remove` ends
+that. It needs a new key for another mandate.")]
     Revoke {
         /// Site name, id or unique id prefix
         site: String,
@@ -162,13 +163,23 @@ impl LocalSite {
         self.credentials.key = Some(key);
         out.remark(&format!("created the operator key {}: keep it secret and back it up", path.display()));
 
+        if self.sites.iter().any(|site| site.local && !site.gives_commands) {
+            out.remark("warning: the old key stays valid until a site with a mandate for commands accepts the new one");
+        }
         let former: Vec<_> = self.credentials.former_keys(new).collect();
         let (mut text, mut commands) = (String::new(), Vec::new());
-        for site in
-            self.sites.iter().filter(|site| !site.local && site.operator.is_some_and(|its| former.contains(&its)))
+        for site in self
+            .sites
+            .iter()
+            .filter(|site| !site.local && site.operator.or(site.revoked_by).is_some_and(|its| former.contains(&its)))
         {
             let command = self.accept_command(Some(Mandate { site: site.site, commands: site.gives_commands }))?;
-            text.push_str(&format!("as root at {} ({}), if it is yours:\n  {command}\n", site.name, short(&site.site)));
+            let revoked = if site.revoked_by.is_some() { ", whose mandate is revoked" } else { "" };
+            text.push_str(&format!(
+                "as root at {} ({}){revoked}, if it is yours:\n  {command}\n",
+                site.name,
+                short(&site.site)
+            ));
             commands.push(json!({ "site": site.site, "name": site.name, "command": command }));
         }
         let others = self.accept_command(None)?;
@@ -215,6 +226,18 @@ impl LocalSite {
             return Err(refused(
                 "this site has the operator key itself",
                 "run `godwit operator replace` at another site",
+            ));
+        }
+        let containers: Vec<ContainerView> = self.api.get(&["v1", "containers"], &[]).await?;
+        let homed: Vec<_> = containers
+            .iter()
+            .filter(|one| one.home == Some(revocation.body.site))
+            .map(|one| one.name.as_str())
+            .collect();
+        if !homed.is_empty() {
+            out.remark(&format!(
+                "warning: as their home, {name} keeps control of {}; `godwit member remove` ends that",
+                homed.join(", ")
             ));
         }
         if !yes && input::confirm(&format!("Revoke the mandate of {name} for good?"))? == Some(false) {

@@ -125,7 +125,11 @@ impl Authority<'_> {
         if !self.obeys(sender) {
             return Err(self.refusal("only this site's own operators may deploy here or drain it", Vec::new()));
         }
-        let tenant = if let Operation::Deploy { deploy, .. } = operation { deploy.tenant.as_ref() } else { None };
+        let tenant = if let Operation::Deploy { deploy, .. } | Operation::Admit(deploy) = operation {
+            deploy.tenant.as_ref()
+        } else {
+            None
+        };
         if command.tenant.is_some() && command.tenant.as_ref() != tenant {
             return Err(ApiProblem::new(Kind::Conflict, "a tenant's user may only deploy for that tenant"));
         }

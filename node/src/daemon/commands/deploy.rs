@@ -31,7 +31,7 @@ use crate::daemon::lifecycle::Origin;
 use crate::daemon::lifecycle::admission::{admit_deploy, check_rules};
 use crate::daemon::loop_core::{Completion, LoopCore};
 use crate::daemon::problem::{engine, in_time, stopping, unknown};
-use crate::daemon::remote::wire::Frame;
+use crate::daemon::remote::wire::{Frame, UNKNOWN_COMMAND};
 
 impl Commands {
     /// Sends a deployment to its site, serves the image if that site lacks it, and returns the new container.
@@ -79,7 +79,7 @@ impl Commands {
         let caller = Caller { tenant: None, ..caller };
         let admit = Operation::Admit(Box::new(deploy.clone()));
         match self.remote.ask::<()>(Target::Site(site), &caller, admit).await {
-            Err(refusal) if refusal.kind == Kind::Forbidden => return Err(refusal),
+            Err(refusal) if !refusal.error.contains(UNKNOWN_COMMAND) => return Err(refusal),
             // A site of an earlier release does not know the question.
             _ => {}
         }
@@ -90,6 +90,17 @@ impl Commands {
             .ask::<serde_json::Value>(Target::Site(site), &caller, Operation::Resolve(deploy.image))
             .await
             .map(drop)
+    }
+
+    /// Checks a deployment against this site's admission, default constraints and disk limit.
+    pub(super) async fn admit_here(&self, deploy: &Deploy, way: Way) -> Result<(), ApiProblem> {
+        let context = &self.context;
+        context.admission().check_new(&way, deploy)?;
+        constraints::of_deployment(context, deploy, &context.me)?;
+        match context.disk.guest_at(Some(&context.home(deploy.tenant.clone()))) {
+            Some(guest) => guest.admit(0).await,
+            None => Ok(()),
+        }
     }
 
     /// Deploys a container at this site from a backup.

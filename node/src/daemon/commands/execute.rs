@@ -70,9 +70,7 @@ impl Commands {
             Operation::Deploy { deploy, image } => {
                 self.answer(self.deploy_here(*deploy, Way::Deploy(principal), image, sender, nonce, &out).await)
             }
-            Operation::Admit(deploy) => {
-                self.answer(self.context.admission().check_new(&Way::Check(principal), &deploy).map_err(Into::into))
-            }
+            Operation::Admit(deploy) => self.answer(self.admit_here(&deploy, Way::Check(principal)).await),
             Operation::Mandate => self.answer(Ok(self.context.mandate())),
             Operation::Drain { on } => self.answer(self.drain(on).await),
             Operation::Usage(container) => self.answer(Ok(self.reads.usage.container(&container))),

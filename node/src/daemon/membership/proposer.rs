@@ -125,8 +125,12 @@ impl Governance {
                 book.expire(now());
                 book.entries.iter().filter(|entry| entry.is_pending() && entry.proposer == self.me()).cloned().collect()
             };
-            for entry in &own {
-                let blocked = self.round(entry).await.err();
+            for (index, entry) in own.iter().enumerate() {
+                let blocked = if self.would_overtake(entry, &own[..index]) {
+                    Some("the promotion of one of this operator's sites comes first".to_owned())
+                } else {
+                    self.round(entry).await.err()
+                };
                 self.with_entry(&entry.id, |entry| entry.blocked = blocked);
             }
             match own.last().map(|newest| now().since(newest.created)) {
@@ -134,6 +138,20 @@ impl Governance {
                 None => self.proposed.notified().await,
             }
         }
+    }
+
+    /// Whether a proposal would give another operator a vote on the pending promotion of one of this operator's sites.
+    fn would_overtake(&self, entry: &Entry, earlier: &[Entry]) -> bool {
+        let (state, own) = (self.state(), self.context.own_operator());
+        let promotes_own = |entry: &Entry| match &entry.petition.action {
+            ProposedChange::Membership(Change::Put(member))
+                if member.role == Role::Validator && !state.validators().contains(&member.site) =>
+            {
+                Some(own.is_some() && state.operator_of(&member.site) == own)
+            }
+            _ => None,
+        };
+        promotes_own(entry) == Some(false) && earlier.iter().any(|one| promotes_own(one) == Some(true))
     }
 
     /// Asks all validators once, and appends the record if a quorum approves. The error says what blocks the proposal.

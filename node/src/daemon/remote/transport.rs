@@ -117,8 +117,7 @@ impl Remote {
         })?;
         let command = command.into_signed();
         let operation: Operation = serde_json::from_slice(&command.body.operation).map_err(|_| {
-            ApiProblem::new(Kind::Conflict, "this release does not know the command, or one of its options")
-                .remedy("upgrade godwit at that site")
+            ApiProblem::new(Kind::Conflict, wire::UNKNOWN_COMMAND).remedy("upgrade godwit at that site")
         })?;
         Ok(self.execute_here(command.body.container, operation, command.body.principal(sender), Some(command)))
     }

@@ -138,3 +138,6 @@ pub fn verify(
     }
     if command.body.nonce == nonce { Ok(command) } else { Err(BadCommand::Replayed) }
 }
+
+/// The refusal of a command that the addressee cannot decode. Every release has these words.
+pub const UNKNOWN_COMMAND: &str = "this release does not know the command, or one of its options";

@@ -40,7 +40,8 @@ impl Snapshot {
             ),
             Some(mandate) if self.state.is_void(mandate) => (
                 "the operator has revoked this site's mandate, so that it cannot deploy",
-                "remove mandate.json beside the site's key and restart godwit, to run this site without an operator",
+                "remove mandate.json beside the site's key and restart godwit, to run this site without an operator; if the \
+                 operator key may be stolen, run `godwit operator replace`",
             ),
             _ => return problems,
         };

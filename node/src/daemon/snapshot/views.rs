@@ -41,10 +41,12 @@ impl Snapshot {
         let peer = self.observed.sites.get(&member.site).unwrap_or(&unobserved);
         let attributes = peer.attributes.as_deref().filter(|_| peer.announces);
         let declared = self.state.declaration(&member.site).cloned().unwrap_or_default();
+        let revoked = self.state.revoked_mandate(&member.site);
         SiteView {
+            revoked_by: revoked.map(|mandate| mandate.author),
             operator: self.state.operator_of(&member.site),
             labels: declared.labels.iter().map(ToString::to_string).collect(),
-            gives_commands: declared.mandate.is_some_and(|mandate| mandate.body.commands),
+            gives_commands: declared.mandate.as_ref().or(revoked).is_some_and(|mandate| mandate.body.commands),
             replaced_operators: declared.replaced.iter().map(|one| one.old).collect(),
             site: member.site,
             name: member.name.to_string(),
