@@ -20,7 +20,10 @@ pub(super) fn with_defaults(context: &SiteContext, wanted: &ConstraintsView) -> 
     let state = context.ledger.borrow().clone();
     resolve(&state, &context.operator, wanted)?;
     resolve(&state, &context.operator, &wanted.clone().or(context.config.default_constraints.clone())).map_err(
-        |problem| ApiProblem { error: format!("this site's default constraints: {}", problem.error), ..problem },
+        |problem| ApiProblem {
+            error: format!("the setting `default_sites`, `default_operators` or `default_require`: {}", problem.error),
+            ..problem
+        },
     )
 }
 
@@ -30,9 +33,12 @@ pub(super) fn of_deployment(context: &SiteContext, deploy: &Deploy, site: &SiteI
     if constraints.pinned && deploy.on_site_loss != OnSiteLoss::Wait {
         return Err(ApiProblem::new(Kind::Invalid, Refusal::PinnedAndProtected.to_string()));
     }
-    let identity = context.ledger.borrow().identity(site);
+    let state = context.ledger.borrow().clone();
+    let is_allowed = |site: &SiteId| constraints.check(site, site, Some(&state.identity(site))).is_ok();
+    let none = if state.members().any(|member| is_allowed(&member.site)) { "" } else { " or any other site" };
+    let identity = state.identity(site);
     constraints.check(site, site, Some(&identity)).map_err(|exclusion| {
-        ApiProblem::new(Kind::Conflict, format!("the container may not run at {}: {exclusion}", context.name_of(site))).remedy(
+        ApiProblem::new(Kind::Conflict, format!("the container may not run at {}{none}: {exclusion}", context.name_of(site))).remedy(
             "choose an allowed site, or move an existing container to one first; `godwit sites` shows operators and labels",
         )
     })?;

@@ -50,7 +50,7 @@ pub fn a_constrained_container_never_reaches_the_other_operator(mesh: &Mesh) -> 
 
     mesh.node(2).say(&["drain", "--off"])?;
     refuses(home, &["drain", "--wait"], "fixed (--pin)")?;
-    ensure!(mesh.one_copy("secret")?.owner_name == "s2");
+    ensure!(home.container("secret")?.owner_name == "s2");
     let fixed = home.line("fixed")?["container"].take();
     ensure!(home.ask::<Vec<Value>>(&["offers"])?.iter().all(|offer| offer["container"] != fixed), "a futile offer");
 
@@ -95,6 +95,11 @@ fn apply_keeps_constraints_and_deletes_nothing_that_another_operator_would_not_d
     home.say(&["update", "app", "--sites", "s1,s4"])?;
     write("2", json!({})).and_then(|()| home.say(&apply))?;
     ensure!(home.line("app")?["confinement"]["summary"] == "--sites s1,s4");
+    let running = home.container("app")?.container;
+    write("2", json!({ "sites": ["s4"] }))?;
+    for action in ["constrained", "unchanged"] {
+        ensure!(home.ask::<Value>(&apply)?[0]["action"] == action && home.container("app")?.container == running);
+    }
     mesh.moves_and_settles("app", "s1", "s4")?;
     write("3", json!({ "site": "s4" }))?;
     refuses(home, &apply, "own operators may deploy")?;

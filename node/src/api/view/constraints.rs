@@ -3,7 +3,7 @@
 use std::fmt;
 
 use godwit_protocol::SiteId;
-use godwit_protocol::constraints::Constraints;
+use godwit_protocol::constraints::{Constraints, Requirement};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -44,6 +44,24 @@ impl ConstraintsView {
             operators: or(self.operators, other.operators),
             require: or(self.require, other.require),
         }
+    }
+
+    /// Whether the given fields of this request are in force already.
+    pub(crate) fn describes(&self, present: &Self, sites: &[super::SiteView]) -> bool {
+        let same = |given: &[String], present: &[String], names: &dyn Fn(&str, &str) -> bool| match given {
+            [] => true,
+            [only] if only == "any" => present.is_empty(),
+            _ => given.len() == present.len() && given.iter().zip(present).all(|(text, its)| names(text, its)),
+        };
+        let is_prefix = |text: &str, id: &str| text.len() >= crate::api::resolve::SHORT_ID_LEN && id.starts_with(text);
+        let is_name = |text: &str, id: &str| sites.iter().any(|site| site.name == text && site.site.to_string() == id);
+        let own = sites.iter().find(|site| site.local).and_then(|site| Some(site.operator?.to_string()));
+        self.pin.is_none_or(|pin| pin == (present.pin == Some(true)))
+            && same(&self.sites, &present.sites, &|text, id| is_prefix(text, id) || is_name(text, id))
+            && same(&self.operators, &present.operators, &|text, id| {
+                is_prefix(text, id) || text == "own" && own.as_deref() == Some(id)
+            })
+            && same(&self.require, &present.require, &|text, its| text.parse::<Requirement>().ok() == its.parse().ok())
     }
 
     /// Constraints for people, with the sites' names and short keys.

@@ -10,9 +10,10 @@ use godwit_protocol::ImageId;
 use godwit_protocol::bounded::Text;
 use reqwest::Method;
 use serde::Serialize;
+use serde_json::json;
 
 use super::{deploy, volumes};
-use crate::api::view::{ContainerState, ContainerView, Deploy, Health, ImageList, SpecView};
+use crate::api::view::{ConstraintsView, ContainerState, ContainerView, Deploy, Health, ImageList, SiteView, SpecView};
 use crate::cli::client::ApiClient;
 use crate::cli::compose::{Condition, ProjectArgs, Service};
 use crate::cli::error::{ApiError, CliError};
@@ -68,6 +69,8 @@ enum Action {
     Created,
     Recreated,
     Started,
+    /// Only its constraints have changed, and it runs on.
+    Constrained,
     Unchanged,
     Removed,
 }
@@ -103,6 +106,7 @@ pub async fn apply(api: &ApiClient, args: &ApplyArgs, out: Out) -> Result<(), Cl
             {
                 Action::Started
             }
+            Some(old) if changes_constraints(api, &wanted, old).await? => Action::Constrained,
             Some(_) => Action::Unchanged,
         };
         if let Some(old) = old.filter(|_| matches!(action, Action::Recreated) && !args.dry_run) {
@@ -148,6 +152,14 @@ pub async fn apply(api: &ApiClient, args: &ApplyArgs, out: Out) -> Result<(), Cl
     out.show(&changes, |changes| changes_table(changes))
 }
 
+async fn changes_constraints(api: &ApiClient, wanted: &Deploy, old: &ContainerView) -> Result<bool, ApiError> {
+    if wanted.constraints.is_empty() {
+        return Ok(false);
+    }
+    let present = old.confinement.as_ref().map(|its| its.constraints.clone()).unwrap_or_default();
+    Ok(!wanted.constraints.describes(&present, &api.get::<Vec<SiteView>>(&["v1", "sites"], &[]).await?))
+}
+
 /// A successor has the same volumes, so it keeps the constraints that the file does not mention.
 fn inherit_constraints(wanted: &mut Deploy, old: &ContainerView) {
     let Some(present) = &old.confinement else { return };
@@ -179,6 +191,16 @@ async fn carry_out(
 ) -> Result<Option<String>, CliError> {
     if let Some(old) = old {
         let id = old.container.to_string();
+        if action != Action::Recreated && changes_constraints(api, &wanted, old).await? {
+            api.post_empty(&["v1", "containers", &id, "update"], &json!({ "constraints": wanted.constraints })).await?;
+            let changed: ContainerView = api.get(&["v1", "containers", &id], &[]).await?;
+            if changed.confinement.is_some_and(|its| its.violation.is_some()) {
+                eprintln!("note: {0} is at an excluded site until `godwit migrate {0}`", old.name);
+            }
+        }
+        if action == Action::Constrained {
+            return Ok(None);
+        }
         if action == Action::Started {
             return Ok(api.act(Method::POST, &["v1", "containers", &id, "start"], &[]).await.map(|()| None)?);
         }
@@ -202,8 +224,10 @@ async fn request(api: &ApiClient, service: &Service, tenant: Option<&str>) -> Re
         wanted.cpu_m = service.cpus.unwrap_or(profile.cpu_m);
         wanted.memory_bytes = service.memory.unwrap_or(profile.memory_bytes);
     }
-    // The first site is no setting of the container.
-    let settings = serde_json::to_vec(&Deploy { site: None, ..wanted.clone() }).unwrap_or_default();
+    // The first site is no setting of the container, and its constraints change in place.
+    let settings =
+        serde_json::to_vec(&Deploy { site: None, constraints: ConstraintsView::default(), ..wanted.clone() })
+            .unwrap_or_default();
     wanted.options.labels.insert(DIGEST.to_owned(), blake3::hash(&settings).to_string());
     wanted.options.labels.insert(IMAGE.to_owned(), wanted.image.to_string());
     if service.wants_all_gpus {

@@ -111,6 +111,16 @@ pub async fn run(command: OperatorCommand, config: Option<&Path>, out: Out) -> R
         OperatorCommand::Accept(args) => here.accept(&args, out).await,
         OperatorCommand::Mandate { site, no_commands } => {
             let mandate = Mandate { site: here.site_named(&site)?, commands: !no_commands };
+            if here
+                .sites
+                .iter()
+                .any(|one| one.site == mandate.site && one.revoked_by.is_some() && one.revoked_by == here.operator())
+            {
+                return Err(refused(
+                    format!("the mandates of {site} are revoked"),
+                    "have it leave, and join with a new key",
+                ));
+            }
             let command = here.accept_command(Some(mandate))?;
             out.remark(&format!("run this as root at {site}:"));
             out.show(&json!({ "site": mandate.site, "command": command }), |_| format!("{command}\n"))
@@ -227,6 +237,13 @@ impl LocalSite {
                 "this site has the operator key itself",
                 "run `godwit operator replace` at another site",
             ));
+        }
+        if self
+            .sites
+            .iter()
+            .any(|one| one.site == revocation.body.site && one.operator.is_some_and(|its| its != revocation.author))
+        {
+            return Err(refused(format!("{name} has another operator"), "`godwit sites` shows each site's"));
         }
         let containers: Vec<ContainerView> = self.api.get(&["v1", "containers"], &[]).await?;
         let homed: Vec<_> = containers

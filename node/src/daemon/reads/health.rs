@@ -95,6 +95,8 @@ impl Snapshot {
         problems.extend(common("the engine no longer has", &absent, "to deploy them again, first run: godwit rm"));
         problems.extend(self.too_old());
         problems.extend(self.judge_constraints(parts.context.mandate().as_ref()));
+        let defaults = crate::daemon::constraints::with_defaults(&parts.context, &Default::default());
+        problems.extend(defaults.err().map(|bad| Problem { problem: bad.error, remedy: bad.remedy }));
         let (exited, supervised) = self.judge_containers(&parts.states.table(), states);
         let (unprotected, leftovers) = self.judge_protection(&parts.states.table());
         problems.extend(exited.into_iter().chain(unprotected));

@@ -45,7 +45,7 @@ impl Snapshot {
             ),
             _ => return problems,
         };
-        problems.push(Problem { problem: problem.to_owned(), remedy: Some(remedy.to_owned()) });
+        problems.insert(0, Problem { problem: problem.to_owned(), remedy: Some(remedy.to_owned()) });
         problems
     }
 }
