@@ -54,7 +54,7 @@ const TABLE: &[Row] = &[
     ("backup", "Backup", &["commands/deploy"], "ADG --- - --", |it| it.deploy(&Way::Backup(it.caller.clone()))),
     ("service", "Service", &["services/hosting"], "DD- DD- G G-", |it| it.deploy(&it.service("app:1", false))),
     ("exec", "Exec", &["commands/exec", "commands/execute"], "ADG LDG D GG", |it| it.enter(Way::Exec)),
-    ("update", "Update", &["commands/execute"], "ADG LDG D GG", |it| it.enter(Way::Update)),
+    ("update", "Update", &["commands/execute", "commands/trust"], "ADG LDG D GG", |it| it.enter(Way::Update)),
     ("handoff", "Handoff", &["handoff/target"], "ADG LDG D GG", |it| it.arrive(Way::Handoff)),
     ("standby's bid", "Standby", &["failover/readiness"], "ADG LDG D GG", |it| it.registered().judge().check(&Way::Standby(container(1)), &container(1))),
     ("standby's store", "Standby", &["failover/readiness"], "ADG LDG D GG", |it| it.arrive(Way::Standby)),
