@@ -18,11 +18,8 @@ die() {
 
 # shellcheck source=deploy/lib/debian.sh
 . deploy/lib/debian.sh
-
-# The upstream archive of Debian's source package. $GODWIT_CRIU_SOURCE names another place to get it from.
-CRIU_VERSION=4.2.1
-CRIU_ARCHIVE=criu_$CRIU_VERSION.orig.tar.xz
-CRIU_SHA256=29ec0ee09e296479fe7048c80980e8ef1d0684d0b0204c2b101dfea19f6725b9
+# shellcheck source=deploy/criu/lib.sh
+. deploy/criu/lib.sh
 
 # Debian 12's security archive has a current Rust, for every architecture, as rustc-web.
 TOOLS=(build-essential clang libclang-dev pkgconf rustc-web cargo-web protobuf-c-compiler protobuf-compiler libprotobuf-dev xz-utils)
@@ -58,7 +55,7 @@ main() {
   flock 9
   make_root
   install_toolchain
-  fetch_criu
+  criu_fetch "$cache/work"
   cargo fetch --locked --quiet
   # The build root has no network and no Node.js.
   npm --prefix node/dashboard ci --silent --prefer-offline
@@ -90,16 +87,6 @@ install_toolchain() {
   echo "${packages[*]}" >"$stamp"
 }
 
-fetch_criu() {
-  local file=$cache/work/$CRIU_ARCHIVE url=${GODWIT_CRIU_SOURCE:-$(root_mirror "$root")/pool/main/c/criu/$CRIU_ARCHIVE}
-  [[ ! -e $file ]] || return 0
-  mirror_proxy
-  curl -fsSL -o "$file.new" "$url" ||
-    die "cannot download $url; set GODWIT_CRIU_SOURCE to a URL of $CRIU_ARCHIVE (snapshot.debian.org keeps every version)"
-  sha256sum --check --status <<<"$CRIU_SHA256  $file.new" || die "$url does not have the SHA-256 $CRIU_SHA256"
-  mv "$file.new" "$file"
-}
-
 build() {
   local version committed
   version=$(sed -n 's/^version = "\(.*\)"$/\1/p' Cargo.toml)
@@ -114,7 +101,7 @@ build() {
     mount --bind "$2" "$0/cargo/registry"
     shift 2
     exec chroot "$0" env -i PATH=/usr/sbin:/usr/bin LC_ALL=C.UTF-8 CARGO_HOME=/cargo bash /src/deploy/package/build.sh "$@"' \
-    "$root" "$cache/work" "${CARGO_HOME:-$HOME/.cargo}/registry" "$arch" "$version" "$CRIU_VERSION" "$CRIU_SHA256"
+    "$root" "$cache/work" "${CARGO_HOME:-$HOME/.cargo}/registry" "$arch" "$version"
   printf '%s\n' target/package/{godwit,godwit-client}"_${version}_$arch".{deb,tar.gz}
 }
 

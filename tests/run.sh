@@ -104,6 +104,7 @@ prepare_services() {
 
 # Each of these does nothing when its result is there.
 prepare_lab() {
+  deploy/criu/build.sh >/dev/null
   deploy/lab/lab base
   deploy/lab/lab base --newest-docker
   tests/applications/images.sh "$target/e2e/applications" redis cases postgresql web mosquitto >/dev/null

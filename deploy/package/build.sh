@@ -2,18 +2,25 @@
 # The part of deploy/package.sh that runs in the build root, without a network: /src is the checkout, /work the cache and
 # /out the result.
 set -euo pipefail
-arch=$1 version=$2 criu_version=$3 criu_sha256=$4
+arch=$1 version=$2
 
 # Ubuntu 22.04 has the oldest C library of the supported systems.
 GLIBC_MAX=2.35
 
 say() { printf 'package: %s\n' "$*" >&2; }
+die() {
+  say "$*"
+  exit 1
+}
+
+# shellcheck source=deploy/criu/lib.sh
+. /src/deploy/criu/lib.sh
 
 machine=$(dpkg-architecture -A "$arch" -q DEB_TARGET_GNU_CPU)
 triple=$machine-unknown-linux-gnu
 tools=$machine-linux-gnu-
 programs=/work/target/$triple/release
-criu=/work/criu-$criu_version-$arch
+criu=/work/criu-$(criu_digest)-$arch
 
 main() {
   build_criu
@@ -30,18 +37,11 @@ main() {
   bash /src/deploy/package/client.sh "$arch" "$version" "$programs/godwit-client" /out
 }
 
-# Without GnuTLS, whose package has another name on each system; Godwit does not use CRIU's page server.
 build_criu() {
   [[ ! -e $criu/built ]] || return 0
-  say "building CRIU $criu_version for $arch"
-  rm -rf "$criu"
-  mkdir "$criu"
-  tar -C "$criu" --strip-components=1 -xf "/work/criu_$criu_version.orig.tar.xz"
-  if ! make -C "$criu" -j "$(nproc)" ARCH="${machine/x86_64/x86}" CROSS_COMPILE="$tools" NO_GNUTLS=1 \
-    PLUGINDIR=/usr/lib/godwit/criu-plugins criu cuda_plugin >"$criu/log" 2>&1; then
-    tail -n 20 "$criu/log" >&2
-    return 1
-  fi
+  say "building CRIU $CRIU_VERSION for $arch"
+  criu_unpack /work "$criu"
+  criu_make "$criu" ARCH="${machine/x86_64/x86}" CROSS_COMPILE="$tools" PLUGINDIR=/usr/lib/godwit/criu-plugins criu cuda_plugin
   touch "$criu/built"
 }
 
@@ -87,8 +87,9 @@ install_into() {
   install -d "$to/share/godwit"
   cp -r /src/deploy/helm/godwit "$to/share/godwit/helm"
   (cd /src && find docs -name '*.md' -exec install -D -m 644 {} "$docs/{}" \;)
+  install -D -m 644 -t "$docs/criu-patches" /src/deploy/criu/patches/*.patch
   install -m 644 "$criu/COPYING" "$docs/LICENSE.criu"
-  sed "s/@CRIU_VERSION@/$criu_version/g; s/@CRIU_SHA256@/$criu_sha256/" /src/deploy/package/copyright >"$docs/copyright"
+  sed "s/@CRIU_VERSION@/$CRIU_VERSION/g; s/@CRIU_SHA256@/$CRIU_SHA256/" /src/deploy/package/copyright >"$docs/copyright"
 }
 
 binaries() { printf '%s\n' "$1"/bin/* "$1"/lib/godwit/criu; }

@@ -16,16 +16,16 @@ const LAST_RELEASE: &str = "bf16ee0";
 
 const PROGRAMS: [&str; 2] = ["godwit", "godwit-runtime"];
 
-/// Keeps a release in the sites' `/opt/release`. They run it until they are upgraded or lose power.
+/// Keeps a release in the sites' `/srv/release`. They run it until they are upgraded or lose power.
 fn install_release(nodes: &[Node], commit: &str) -> Result<()> {
     let mut build = Command::new(artifacts::root().join("tests/release.sh"));
     let built = artifacts::run(build.arg(commit).env("CARGO_TARGET_DIR", artifacts::target()?))?;
     for program in PROGRAMS {
         let bytes = std::fs::read(Path::new(built.trim()).join(program));
         let bytes = bytes.with_context(|| format!("read {program} of {commit}"))?;
-        nodes.iter().try_for_each(|node| node.put(&format!("/opt/release/{program}"), &bytes))?;
+        nodes.iter().try_for_each(|node| node.put(&format!("/srv/release/{program}"), &bytes))?;
     }
-    let link = "chmod 755 /opt/release/*; ln -sf /opt/release/* /usr/local/bin/";
+    let link = "chmod 755 /srv/release/*; ln -sf /srv/release/* /usr/local/bin/";
     nodes.iter().try_for_each(|node| node.site().shell(link).map(drop))
 }
 
@@ -156,7 +156,7 @@ fn a_mesh_of_the_first_release_is_upgraded_site_by_site_under_a_connection() -> 
 
     // The first release refuses the upgraded store, and does not call it damaged.
     s4.stop()?;
-    let old = s4.site().shell("! timeout 20 /opt/release/godwit run 2>&1")?;
+    let old = s4.site().shell("! timeout 20 /srv/release/godwit run 2>&1")?;
     ensure!(old.contains("another version of godwit") && !old.contains("rebuild"), "{old}");
     s4.start()?;
     mesh.until("the site is back", LONG, |mesh| mesh.agree(&mesh.nodes)).map(drop)

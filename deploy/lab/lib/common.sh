@@ -114,3 +114,10 @@ install_limits() {
   command -v cc >/dev/null || die "missing command; install it: apt-get install gcc libc6-dev"
   cc -O2 -shared -fPIC -o "$RUN/bin/limits.so" "$LAB_HOME/limits.c" -ldl || die "limits.c does not compile"
 }
+
+# Godwit's CRIU, or the program in $GODWIT_LAB_CRIU. The `criu` in a site's PATH stays Debian's.
+install_criu() {
+  local criu
+  criu=${GODWIT_LAB_CRIU:-$("$LAB_HOME/../criu/build.sh" 9<&-)} || die "cannot build CRIU; tests/setup.sh installs what that needs"
+  cp --remove-destination -- "$criu" "$RUN/bin/criu"
+}

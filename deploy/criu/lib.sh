@@ -1,0 +1,45 @@
+# shellcheck shell=bash
+# Fetches, patches and compiles CRIU. The caller defines `die`, and has read deploy/lib/debian.sh if it fetches.
+
+# The upstream archive of Debian's source package. $GODWIT_CRIU_SOURCE names another place to get it from.
+CRIU_VERSION=4.2.1
+CRIU_ARCHIVE=criu_$CRIU_VERSION.orig.tar.xz
+CRIU_SHA256=29ec0ee09e296479fe7048c80980e8ef1d0684d0b0204c2b101dfea19f6725b9
+
+# Sites announce this level. Raise it, with `Terms::NEWEST`, when a release changes what the images may hold.
+CRIU_PATCH_LEVEL=1
+
+CRIU_HOME=$(realpath -- "$(dirname -- "${BASH_SOURCE[0]}")")
+
+# Identifies a build by its recipe and patches.
+criu_digest() { find "$CRIU_HOME" -name '*.patch' -print0 -o -name '*.sh' -print0 | LC_ALL=C sort -z | xargs -0 cat | sha256sum | cut -c1-12; }
+
+# criu_fetch DIR: downloads the archive into the directory, unless it is there.
+criu_fetch() {
+  local file=$1/$CRIU_ARCHIVE mirror url
+  [[ ! -e $file ]] || return 0
+  mirror=$(debian_mirror)
+  url=${GODWIT_CRIU_SOURCE:-${mirror:-https://deb.debian.org/debian}/pool/main/c/criu/$CRIU_ARCHIVE}
+  mirror_proxy
+  curl -fsSL -o "$file.new" "$url" ||
+    die "cannot download $url; set GODWIT_CRIU_SOURCE to a URL of $CRIU_ARCHIVE (snapshot.debian.org keeps every version)"
+  sha256sum --check --status <<<"$CRIU_SHA256  $file.new" || die "$url does not have the SHA-256 $CRIU_SHA256"
+  mv "$file.new" "$file"
+}
+
+# criu_unpack DIR TREE: makes TREE the patched source, from the archive in DIR.
+criu_unpack() {
+  local patch
+  rm -rf -- "$2"
+  mkdir -p "$2"
+  tar -C "$2" --strip-components=1 --no-same-owner -xf "$1/$CRIU_ARCHIVE"
+  for patch in "$CRIU_HOME"/patches/*.patch; do
+    patch --directory "$2" --strip 1 --fuzz 0 --quiet --no-backup-if-mismatch <"$patch" || die "$patch does not apply"
+  done
+}
+
+# criu_make TREE ARGUMENT...: without GnuTLS, whose package has another name on each system. Only CRIU's page server uses it.
+criu_make() {
+  make -C "$1" -j "$(nproc)" NO_GNUTLS=1 GITID="godwit-$CRIU_PATCH_LEVEL" "${@:2}" >"$1/log" 2>&1 ||
+    die "CRIU does not compile: $(tail -n 20 "$1/log")"
+}
