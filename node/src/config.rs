@@ -89,6 +89,8 @@ pub struct Config {
     pub engine: EngineKind,
     /// The CRIU program: a path, or a name to look up in `PATH`.
     pub criu: PathBuf,
+    /// Whether every move from this site is forced.
+    pub(crate) force_moves: bool,
     /// The factor for all deadlines. `patience` and `offer_window` already include it.
     pub deadline_scale: u32,
     /// Whether containers are started again after a reboot.
@@ -250,6 +252,7 @@ impl Config {
                 Engine::Runc => EngineKind::Runc,
                 Engine::Kubernetes => EngineKind::Kubernetes(Box::new(kubernetes)),
             },
+            force_moves: layers.get("force_moves", parse::boolean)?,
             criu: layers.get("criu", parse::auto_or_path)?.unwrap_or_else(default_criu),
             deadline_scale,
             revive: layers.get("revive", parse::boolean)?,

@@ -28,6 +28,9 @@ pub const CONSTRAINT_RULES: u16 = 3;
 /// The newest rules that this release supports. A new mesh begins with them.
 pub const NEWEST_RULES: u16 = 3;
 
+/// The beginning of a source's reason not to serve a winner that would damage the container. The runner-up gets the next attempt.
+pub const UNFIT_TARGET: &str = "unfit target: ";
+
 /// Whether this release supports a rules version.
 #[must_use]
 pub const fn supports(rules: u16) -> bool {

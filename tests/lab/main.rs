@@ -34,6 +34,7 @@ mod protection;
 mod reads;
 #[path = "../local/registrar.rs"]
 mod registrar;
+mod repairs;
 mod routers;
 mod runc;
 mod runtime;

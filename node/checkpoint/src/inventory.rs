@@ -8,11 +8,13 @@
 
 mod carried;
 mod descriptors;
+mod losses;
 mod multicast;
 mod obstacles;
 mod scheduling;
 mod sockets;
 mod sqlite;
+mod terms;
 mod timerfd;
 
 use std::collections::BTreeMap;
@@ -25,8 +27,10 @@ use crate::criu::{Tree, inner_pid};
 use crate::dirty::target::status_line;
 pub use carried::Carried;
 pub use descriptors::DescriptorState;
+pub use losses::{NEEDS_PATCHES, NEEDS_REPAIRS, losses};
 pub use obstacles::{Obstacle, obstacles};
 pub use sqlite::Databases;
+pub use terms::Terms;
 
 /// The lines of a thread's `status` that a move must keep. Only a target with another seccomp profile adds a filter.
 #[rustfmt::skip]

@@ -378,12 +378,21 @@ async fn logs(
     Ok(stream::log_lines(lines, api.stopping))
 }
 
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct Forcing {
+    /// Move the container although that changes state which it may rely on.
+    #[serde(default)]
+    force: bool,
+}
+
 /// Offer a container for migration.
-#[utoipa::path(post, path = "/v1/containers/{container}/migrate", params(("container" = String, Path, description = "Container name, id or unique id prefix.")), request_body = Migrate,
+#[utoipa::path(post, path = "/v1/containers/{container}/migrate", params(Forcing, ("container" = String, Path, description = "Container name, id or unique id prefix.")), request_body = Migrate,
     responses((status = ACCEPTED, body = Offered), (status = "default", body = ApiProblem)))]
 async fn migrate(
     State(api): State<Api>,
     PathParam(name): PathParam,
+    Params(Forcing { force }): Params<Forcing>,
     Body(Migrate { prefer }): Body<Migrate>,
 ) -> Result<(StatusCode, Json<Offered>), ApiProblem> {
     let container = api.container(&name).await?;
@@ -391,7 +400,8 @@ async fn migrate(
         Some(name) => Some(api.site_named(&name).await?),
         None => None,
     };
-    let offer = api.site.command(ANSWER_WAIT, Target::Container(container), Operation::Migrate { prefer }).await?;
+    let offer =
+        api.site.command(ANSWER_WAIT, Target::Container(container), Operation::Migrate { prefer, force }).await?;
     Ok((StatusCode::ACCEPTED, Json(Offered { offer })))
 }
 

@@ -271,6 +271,12 @@ pub const KEYS: &[Key] = &[
          join the Services of `guest_namespaces`.",
     ),
     key(
+        "force_moves",
+        "false",
+        "Whether every move from this site is as with `godwit migrate --force`: the container moves although that changes state \
+         which it may rely on, and the site logs a warning.",
+    ),
+    key(
         "criu",
         r#""auto""#,
         "Absolute path of CRIU 4.2 or newer. \"auto\" uses the one in Godwit's package, or else `criu` in PATH.",

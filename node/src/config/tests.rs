@@ -147,6 +147,7 @@ fn every_bad_value_is_refused_by_the_name_of_its_key() {
         ("again_ms", "0"),
         ("deadline_scale", "0"),
         ("deadline_scale", "101"),
+        ("force_moves", "3"),
         ("criu", "'bin/criu'"),
         ("ready_timeout_ms", "0"),
         ("yield_timeout_ms", "0"),

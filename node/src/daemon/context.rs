@@ -43,6 +43,8 @@ pub(super) struct SiteContext {
     pub ledger: watch::Receiver<State>,
     pub runtime: Arc<dyn ContainerRuntime>,
     pub gate: Gate,
+    /// The repairs and the patches of CRIU that this site has.
+    pub terms: godwit_checkpoint::inventory::Terms,
     pub notices: broadcast::Sender<Notice>,
     pub metrics: Metrics,
     pub disk: Arc<DiskKeeper>,

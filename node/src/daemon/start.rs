@@ -97,6 +97,7 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
         Arc::new(LazyRuntime::new(config.engine.clone(), engine).with_warm(warm.clone()).with_gate(gate.clone()));
     let measured = monitor::watch(monitor::Scope::Auto).await.context("start the load monitor")?;
     let me = SiteId::from(key.verifying_key());
+    let terms = monitor::platform::own_terms(&config.criu).await;
     let site_config = site_config(&config, &founding, me).await;
 
     // Start the network, and the parts that depend on it.
@@ -124,6 +125,7 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
         ledger: committed_state.subscribe(),
         runtime: runtime.clone(),
         gate,
+        terms,
         notices: notices.clone(),
         metrics: metrics.clone(),
         stopping: CancellationToken::new(),
@@ -165,6 +167,7 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
         queue: VecDeque::from([Step::Replica(replica::Input::Start)]),
         failover: machine,
         load: Load::default(),
+        forced: Default::default(),
         site,
         ledger,
         journaled,
@@ -309,7 +312,11 @@ fn start_endpoint(
 
 fn site_machine(context: &SiteContext, site_config: SiteConfig, node: Option<&kubernetes::Node>) -> Site {
     let (config, host) = (&context.config, monitor::restore_host(&site_config.platform));
-    let capabilities = Capabilities { software: software(), streams: Protocol::versions(), host };
+    let capabilities = Capabilities {
+        software: software(),
+        streams: super::handoff::terms::announce(Protocol::versions(), context.terms),
+        host,
+    };
     Site::new(site_config, first_sequence(&config.data_dir, context.started))
         .with_capabilities(capabilities)
         .with_placement(config.placement)

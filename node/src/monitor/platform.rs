@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use godwit_checkpoint::criu::{Criu, MIN_VERSION};
+use godwit_checkpoint::inventory::Terms;
 use godwit_checkpoint::pages::page_size;
 use godwit_deadline::program::{RunError, within};
 use godwit_deadline::scaled;
@@ -107,6 +108,13 @@ pub async fn said(program: &Path, arguments: &[&str], most: Duration) -> Result<
 /// The version that the program says of itself, as major * 10,000 + minor * 100 + patch.
 pub async fn criu_version(criu: &Path) -> Option<u32> {
     parse_criu(&said(criu, &["--version"], DEADLINE).await.ok()?)
+}
+
+/// The terms of a site with this CRIU. `deploy/criu/build.sh` puts the level of its patches into CRIU's git id.
+pub(crate) async fn own_terms(criu: &Path) -> Terms {
+    let version = said(criu, &["--version"], DEADLINE).await.unwrap_or_default();
+    let level = version.lines().find_map(|line| line.strip_prefix("GitID: godwit-")?.parse().ok());
+    Terms::new(Terms::NEWEST.repairs, level.unwrap_or(0)).common(Terms::NEWEST)
 }
 
 /// Where the program looks for its plugins.

@@ -236,7 +236,14 @@ impl Source {
             }
             (Phase::Serving | Phase::Waiting { .. }, Input::Outcome(Action::Serve { .. }, Outcome::Failed(reason))) => {
                 let mut effects = vec![self.failed(Action::Serve { target: self.peer() }, reason.clone())];
-                effects.extend(self.abort(now, Standing::Runs, Then::End, reason));
+                let is_targets =
+                    matches!(&reason, Reason::Failed(text) if text.as_str().starts_with(crate::version::UNFIT_TARGET));
+                effects.extend(self.abort(
+                    now,
+                    Standing::Runs,
+                    if is_targets { Then::Next } else { Then::End },
+                    reason,
+                ));
                 effects
             }
             (Phase::Serving, Input::Tick)

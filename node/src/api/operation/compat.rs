@@ -26,7 +26,7 @@ pub(in crate::api) async fn ask(
         (Container(container), Operation::Remove { force }) => {
             json(site.ask(wait, |reply| ApiRequest::Remove { container, force, reply }).await)
         }
-        (Container(container), Operation::Migrate { prefer }) => {
+        (Container(container), Operation::Migrate { prefer, .. }) => {
             json(site.ask(wait, |reply| ApiRequest::Migrate { container, prefer, reply }).await)
         }
         (Container(container), Operation::Bind { add, remove }) => {

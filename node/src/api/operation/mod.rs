@@ -48,6 +48,9 @@ pub enum Operation {
     Migrate {
         /// The preferred target.
         prefer: Option<SiteId>,
+        /// Whether it moves in spite of losses.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        force: bool,
     },
     /// Change the container's clients.
     Bind {

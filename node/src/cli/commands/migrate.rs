@@ -115,14 +115,19 @@ pub struct MigrateArgs {
     /// Wait for the handoff to end and print its timeline
     #[arg(long, short)]
     pub wait: bool,
+    /// Move it although that changes state which it may rely on; `godwit check` names that state
+    #[arg(long)]
+    pub force: bool,
 }
 
 /// `godwit migrate`.
 pub async fn migrate(api: &ApiClient, args: MigrateArgs, out: Out) -> Result<(), CliError> {
-    let MigrateArgs { container, prefer, wait } = args;
+    let MigrateArgs { container, prefer, wait, force } = args;
     // Listening first: the handoff may be over before the answer is read.
     let mut notices = api.notices().await?;
-    let offered: Offered = api.post(&["v1", "containers", &container, "migrate"], &Migrate { prefer }).await?;
+    let query = Vec::from_iter(force.then(|| ("force", true.to_string())));
+    let offered: Offered =
+        api.post_with(&["v1", "containers", &container, "migrate"], &query, &Migrate { prefer }).await?;
     if !wait {
         return out.show(&offered, |offered| {
             format!("offered as {}; `godwit timeline {}` shows the progress\n", offered.offer, short(&offered.offer))
@@ -158,7 +163,8 @@ async fn follow(
                     return Ok(Some("it was reclaimed after the receipt".to_owned()));
                 }
                 Event::Returned { .. } => {
-                    return Ok(Some("the target could not restore it; that site's log has the reason".to_owned()));
+                    let ended = api.get::<OfferView>(&["v1", "offers", &offer.to_string()], &[]).await?.ended;
+                    return Ok(Some(ended.unwrap_or_else(|| "the target could not restore it".to_owned())));
                 }
                 event => bar.set_message(stage(&event)),
             },

@@ -56,7 +56,7 @@ impl Commands {
             Operation::Start => self.answer(self.lifecycle.start(named?).await),
             Operation::Stop => self.answer(self.lifecycle.stop(named?).await),
             Operation::Remove { force } => self.answer(self.lifecycle.remove(named?, force).await),
-            Operation::Migrate { prefer } => self.answer(self.lifecycle.migrate(named?, prefer).await),
+            Operation::Migrate { prefer, force } => self.answer(self.lifecycle.migrate(named?, prefer, force).await),
             Operation::Bind { add, remove } => self.answer(self.bind(named?, add, remove).await),
             Operation::Protect { on_site_loss, every } => {
                 self.answer(self.protector.protect(named?, on_site_loss, every).await)

@@ -6,10 +6,12 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use godwit_checkpoint::inventory::{NEEDS_PATCHES, NEEDS_REPAIRS};
 use godwit_deadline::scaled;
 use godwit_net::Endpoint;
 use godwit_protocol::bounded::Text;
 use godwit_protocol::record::bid::Reason;
+use godwit_protocol::version::UNFIT_TARGET;
 use godwit_protocol::{Bytes, Hash, Millis, OfferId, SiteId};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -67,6 +69,8 @@ pub(super) enum Failure {
     Refused(#[from] runtime::admission::Refusal),
     #[error(transparent)]
     DiskLimit(#[from] crate::api::error::ApiProblem),
+    #[error("the source relies on repairs or patches of CRIU that this site no longer has")]
+    Terms,
     #[error("the {0} in the source's container spec differs from the ledger's")]
     Other(&'static str),
     #[error("sending the remaining memory would take {left}, more than the maximum downtime of {max_downtime}")]
@@ -85,6 +89,11 @@ impl From<Failure> for Reason {
                 if matches!(error.cause, ErrorKind::ImageAbsent(_) | ErrorKind::WrongImage { .. }) =>
             {
                 Self::Image(text)
+            }
+            // A reason has 200 bytes, which the obstacle and its remedy need.
+            Failure::Engine(runtime::Error { cause: ErrorKind::Obstacle(obstacle), .. }) => {
+                let is_targets = [NEEDS_PATCHES, NEEDS_REPAIRS].contains(&obstacle.remedy.as_str());
+                Self::Failed(Text::clipped(&format!("{}{obstacle}", if is_targets { UNFIT_TARGET } else { "" })))
             }
             _ => Self::Failed(text),
         }

@@ -17,11 +17,13 @@ mod layer_cache;
 mod source;
 mod streams;
 mod target;
+pub(super) mod terms;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use godwit_checkpoint::inventory::Terms;
 use godwit_ledger::state::Container;
 use godwit_net::Endpoint;
 use godwit_protocol::application::AddedCapabilities;
@@ -93,6 +95,8 @@ pub struct Known {
     pub(in crate::daemon) isolation: Option<Tenants>,
     /// This site's admission. Set only for a task that creates the container.
     pub(in crate::daemon) admission: Option<Admission>,
+    /// The terms with the target, for a task that serves; this site's own for any other.
+    pub(in crate::daemon) terms: Terms,
     /// The disk limit of a guest that arrives.
     pub(in crate::daemon) disk: Option<super::disk::GuestDisk>,
     /// The failover hook that runs before each task of a protected container.
@@ -141,6 +145,7 @@ impl Known {
             isolation: None,
             admission: None,
             disk: None,
+            terms: Terms::RELEASED,
             guard: None,
         }
     }
@@ -163,6 +168,7 @@ impl Known {
             isolation: None,
             admission: None,
             disk: None,
+            terms: Terms::RELEASED,
             guard: None,
         }
     }
@@ -356,7 +362,7 @@ impl Context {
             },
         };
         let result = match task.action {
-            Action::Serve { target } => self.serve(offer, container, known.profile.mode, target).await,
+            Action::Serve { target } => self.serve(offer, container, known.profile.mode, known.terms, target).await,
             Action::Prepare { source } => self.prepare(offer, container, known, source).await,
             Action::Freeze { target } => self.freeze(offer, container, known.profile, target).await,
             Action::Fetch { source, root } => self.fetch(offer, source, root).await,

@@ -2,12 +2,14 @@
 
 use std::time::{Duration, Instant};
 
+use godwit_checkpoint::inventory::Terms;
 use godwit_protocol::container::{Mode, Profile};
 use godwit_protocol::handoff::Outcome;
 use godwit_protocol::{ContainerId, Millis, OfferId, SiteId};
 
 use crate::chunks::{Part, PartKey};
-use crate::runtime::ErrorKind;
+use crate::runtime::containers::write_terms;
+use crate::runtime::{self, ErrorKind};
 
 use super::context::{Context, Failure, make, remove};
 
@@ -21,6 +23,7 @@ impl Context {
         offer: OfferId,
         container: ContainerId,
         mode: Mode,
+        terms: Terms,
         target: SiteId,
     ) -> Result<Outcome, Failure> {
         // Drop the cancelled token, so that this attempt's work gets a fresh one.
@@ -29,6 +32,11 @@ impl Context {
         make(&spec).await?;
         // Revoke the access of the previous attempt's winner.
         self.withdraw(offer);
+        write_terms(&spec, terms).map_err(|cause| runtime::Error {
+            operation: "describe",
+            container: Some(container),
+            cause,
+        })?;
         self.runtime.describe(container, spec.clone()).await?;
         self.leaving.insert(offer, container, mode);
         self.publish(offer, Part::Spec, spec, target).await?;

@@ -41,6 +41,9 @@ impl Context {
     ) -> Result<Outcome, Failure> {
         let dir = self.disk(offer, "spec");
         self.pull(self.part(offer, Part::Spec, source, &dir)).await?;
+        if runtime::containers::read_terms(&dir).is_ok_and(|terms| terms.common(known.terms) != terms) {
+            return Err(Failure::Terms);
+        }
         // The runtime reports a specification that cannot be read.
         let _admitted =
             Spec::peek(&dir, container).map(|spec| known.admit(&Way::Handoff(container), &spec)).transpose()?;

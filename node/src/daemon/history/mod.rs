@@ -68,6 +68,7 @@ struct Entry {
     attempt: u32,
     state: OfferState,
     ended: Option<String>,
+    last_abort: Option<Reason>,
     done: Option<Done>,
     steps: Vec<Moment>,
 }
@@ -123,6 +124,15 @@ impl History {
                 Phase::Received => OfferState::Received,
             };
         });
+    }
+
+    /// Keeps the reasons of a block's aborts, because the event `Returned` has none. Call it before the block's events.
+    pub fn note_aborts(&mut self, block: &godwit_ledger::block::Block) {
+        for record in block.records.iter() {
+            if let godwit_protocol::Message::Abort(abort) = record.body.message.untagged() {
+                self.at(abort.offer, |entry| entry.last_abort = Some(abort.reason.clone()));
+            }
+        }
     }
 
     /// Records an event of a committed block, whose block time is `time`.
@@ -195,7 +205,8 @@ impl History {
             }),
             Event::Returned { offer, possible_loss, .. } => self.at(*offer, |entry| {
                 let loss = if *possible_loss { "reclaimed, possible loss" } else { "the target never resumed it" };
-                entry.end(time, format!("back at its source: {loss}"));
+                let cause = entry.last_abort.as_ref().filter(|_| !possible_loss).map(|why| format!(": {}", say(why)));
+                entry.end(time, format!("back at its source: {loss}{}", cause.unwrap_or_default()));
             }),
             // Follow a key rotation, because routing must be able to reach the site that `source_of` returns.
             Event::MembershipChanged { change: Change::Rotate(rotation) } => {
@@ -355,6 +366,7 @@ impl History {
             attempt: 0,
             state: OfferState::Bidding,
             ended: None,
+            last_abort: None,
             done: None,
             steps: Vec::new(),
         };

@@ -24,6 +24,11 @@ impl Host {
             self.context.metrics.committed(event);
             self.failures.committed(time, event, &self.core.history);
             self.follow(event);
+            if let Change::Closed { offer, .. } | Change::Ended { offer, .. } | Change::Returned { offer, .. } = event
+                && let Some(container) = self.core.history.container_of(offer)
+            {
+                self.core.forced.remove(&container);
+            }
         }
         self.measure();
         // Publish the snapshot before acknowledging any record, so that a read after a write sees the block.

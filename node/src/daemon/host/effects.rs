@@ -7,6 +7,7 @@ use godwit_protocol::effect::{Effect, Notice as Told, What};
 use godwit_protocol::handoff::direct::DirectMessage;
 use godwit_protocol::handoff::{Action, JournalEntry};
 use godwit_protocol::record::evidence::Evidence;
+use godwit_protocol::record::offer::OfferReason;
 use godwit_protocol::{Message, OfferId, Signed};
 use tracing::{debug, warn};
 
@@ -15,6 +16,7 @@ use crate::api::request::Notice;
 use crate::clock::now;
 use crate::daemon::gossip::announce;
 use crate::daemon::handoff::image_transfer;
+use crate::daemon::handoff::terms;
 use crate::daemon::history::describe::say;
 use crate::daemon::loop_core::{Fatal, container_of};
 use crate::daemon::replica::Left;
@@ -33,6 +35,7 @@ impl Host {
                 let header = &commit.committed.block.header;
                 debug!(height = %header.height, records = commit.records.len(), "committed");
                 self.publisher.stored = commit.state;
+                self.core.history.note_aborts(&commit.committed.block);
                 self.committed(header.height.0, header.time, &commit.records, commit.events);
             }
             Some(Left::Adopted) => self.restart_requested = true,
@@ -86,7 +89,12 @@ impl Host {
                         known.members = image_transfer::members_with(known.image, source, state, &self.context.net);
                         known.accepts_warm_pages = accepts_warm_pages(&self.core, &source);
                     }
-                    if let Action::Serve { .. } = task.action {
+                    if let Action::Serve { target } = task.action {
+                        let theirs = terms::announced(&self.core.site.announced(now(), &target).unwrap_or_default());
+                        let is_manual = auction.is_some_and(|open| matches!(open.body.why, OfferReason::Manual { .. }));
+                        let is_forced =
+                            self.context.config.force_moves || is_manual && self.core.forced.contains(&task.container);
+                        known.terms = known.terms.common(theirs).forced(is_forced);
                         self.execs.end(&mut self.core, task.container);
                     }
                     if let Some(awake) = self.hooks.end() {

@@ -303,7 +303,7 @@ impl Controller {
                 let site = mesh.sites.iter().find(|site| site.name == *name);
                 let prefer =
                     Some(site.ok_or_else(|| invalid(format!("spec.moveTo: the mesh has no site `{name}`")))?.site);
-                self.command(Target::Container(container), Operation::Migrate { prefer }).await?;
+                self.command(Target::Container(container), Operation::Migrate { prefer, force: false }).await?;
             }
             let status = MobilePodStatus { observed_generation: object.generation(), move_to, ..object.status.clone() };
             self.cluster.set_status(object, status).await?;

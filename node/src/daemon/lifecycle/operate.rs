@@ -37,10 +37,17 @@ impl Lifecycle {
     }
 
     /// Offers a container, and returns the offer once it is committed.
-    pub async fn migrate(&self, container: ContainerId, prefer: Option<SiteId>) -> Result<OfferId, ApiProblem> {
+    pub async fn migrate(
+        &self,
+        container: ContainerId,
+        prefer: Option<SiteId>,
+        force: bool,
+    ) -> Result<OfferId, ApiProblem> {
         let offered = self.after_withdrawal(container, move |_, core| {
             check_allowed_to_move(core, &container, prefer)?;
             check_movable(core, &container)?;
+            core.forced.remove(&container);
+            core.forced.extend(force.then_some(container));
             Ok(core.enqueue_operator(OperatorCommand::Migrate { container, prefer }))
         });
         let offer = offered.await?.await.map_err(|_| stopping())?.ok_or_else(|| {

@@ -50,6 +50,8 @@ pub(super) struct LoopCore {
     pub history: History,
     /// The latest measurement of this site.
     pub load: Load,
+    /// The containers whose present offer was made by `migrate --force`.
+    pub forced: std::collections::BTreeSet<ContainerId>,
 }
 
 /// Work that the loop does before it takes the next event.
@@ -121,6 +123,7 @@ impl LoopCore {
         // A container that has left the mesh is only ever dropped, which needs no image.
         let mut known = state.container(container).map_or_else(Known::gone, |known| Known::of(known, &self.context.me));
         known.image = self.site.image_of(container).map_or(known.image, |image| image.id);
+        known.terms = self.context.terms;
         if arrives {
             known.capabilities = state.container_attributes(container).get().unwrap_or_default();
             known.scope = state.first_name_scope(container);

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use godwit_checkpoint::criu::{Dump, Tree, packed};
-use godwit_checkpoint::inventory::{Carried, Databases};
+use godwit_checkpoint::inventory::{Carried, Databases, Terms};
 use godwit_checkpoint::precopy;
 use godwit_oci::external::left_out;
 use godwit_protocol::container::Kind;
@@ -73,7 +73,8 @@ impl<E: Engine> Containers<E> {
     }
 
     async fn freeze_stateful(&self, found: Container, spec: &Spec, dir: PathBuf) -> Result<Frozen, ErrorKind> {
-        let freeze = Freeze { containers: self, found, deploy: &spec.deploy, dir };
+        let freeze =
+            Freeze { containers: self, found, deploy: &spec.deploy, terms: self.terms_of(spec.deploy.container), dir };
 
         // The container runs. After an error here the handoff is aborted, and the thaw cleans up.
         let (init, databases) = freeze.preflight().await?;
@@ -101,6 +102,7 @@ struct Freeze<'a, E> {
     containers: &'a Containers<E>,
     found: Container,
     deploy: &'a Deploy,
+    terms: Terms,
     /// The checkpoint directory.
     dir: PathBuf,
 }
@@ -138,10 +140,10 @@ impl<E: Engine> Freeze<'_, E> {
     /// Refuses a container that cannot migrate. Precedes the last round of file sync: what the container writes meanwhile
     /// would otherwise be sent during the downtime.
     async fn preflight(&self) -> Result<(Init, Databases), ErrorKind> {
-        let (pid, deploy) = (self.found.pid.ok_or(ErrorKind::NotRunning)?, self.deploy.clone());
+        let (pid, deploy, terms) = (self.found.pid.ok_or(ErrorKind::NotRunning)?, self.deploy.clone(), self.terms);
         on_thread(move || {
             let init = Init::of(pid)?;
-            Ok((init, preflight::refuse_obstacles(init, &deploy)?))
+            Ok((init, preflight::refuse_under(init, &deploy, terms)?))
         })
         .await
     }

@@ -105,10 +105,12 @@ impl<E: Engine> Containers<E> {
         }
         let pid = found.pid.filter(|_| found.state == State::Running).ok_or(ErrorKind::NotRunning)?;
         let (deploy, memory) = (found.spec()?.deploy, self.engine.memory_of(&found.id).await?);
+        let terms = crate::monitor::platform::own_terms(&self.config.criu).await;
         on_thread(move || {
             let mut movability = Movability::default();
             if deploy.kind == Kind::Stateful {
-                let (obstacles, _) = preflight::await_obstacles(Init::of(pid)?, &deploy)?;
+                let (mut obstacles, _) = preflight::await_obstacles(Init::of(pid)?, &deploy)?;
+                obstacles.extend(preflight::await_losses(Init::of(pid)?, terms)?);
                 movability =
                     Movability { obstacles, memory, processes: Tree::of(pid)?.pids().count(), inventory: None };
             }
@@ -238,18 +240,20 @@ impl<E: Engine> Containers<E> {
             return Err(ErrorKind::NotRunning);
         }
         let (spec, pid) = (found.spec()?, found.pid.ok_or(ErrorKind::NotRunning)?);
-        let mut has_databases = false;
+        let (terms, mut has_databases) = (spec_dir::read_terms(&dir)?, false);
+        self.agreed().insert(container, terms);
         if spec.deploy.kind == Kind::Stateful {
             // Else all of it would travel first, again and again.
             let deploy = spec.deploy.clone();
-            has_databases = !on_thread(move || preflight::refuse_obstacles(Init::of(pid)?, &deploy)).await?.is_empty();
+            has_databases =
+                !on_thread(move || preflight::refuse_under(Init::of(pid)?, &deploy, terms)).await?.is_empty();
         }
         let description = self.measure_sizes(&found).await?;
         let (written, engine, config) = (spec, self.engine.clone(), self.config.clone());
         on_thread(move || {
             std::fs::create_dir_all(&dir).map_err(ErrorKind::io("create", &dir))?;
             if written.deploy.kind == Kind::Stateful {
-                spec_dir::write_stdio(&dir, &Stdio::new(engine.stdio(&found)?, has_databases))?;
+                spec_dir::write_stdio(&dir, &Stdio::new(engine.stdio(&found)?, has_databases).under(terms))?;
             }
             config_files::send(&config, &written.deploy, &dir)?;
             written.write(&dir)

@@ -35,6 +35,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use godwit_checkpoint::criu::Criu;
+use godwit_checkpoint::inventory::Terms;
 use godwit_checkpoint::precopy;
 use godwit_deadline::scaled;
 use godwit_protocol::{Address, ContainerId, Millis};
@@ -58,6 +59,7 @@ pub(crate) use freeze::SPACE as CHECKPOINT_SPACE;
 pub(crate) use kept_volumes::{kept_volumes_dir, merge_kept_volumes};
 pub(crate) use port_claims::{PortOwner, PortOwners};
 pub(crate) use ports::taken_ports;
+pub(crate) use spec_dir::{read_terms, write_terms};
 
 /// The containers that an engine has.
 pub struct Containers<E> {
@@ -72,6 +74,8 @@ pub struct Containers<E> {
     early_precopies: Mutex<HashMap<ContainerId, precopy::Receiver>>,
     /// Files of containers that leave, kept up to date at their targets.
     outgoing: Mutex<HashMap<ContainerId, Outgoing>>,
+    /// The terms with the last target of each container that was described.
+    terms: Mutex<HashMap<ContainerId, Terms>>,
     /// Files of containers that arrive.
     incoming: Mutex<HashMap<ContainerId, Incoming>>,
     /// Processor time of each container at the last question.
@@ -135,6 +139,7 @@ impl<E: Engine> Containers<E> {
                 fences,
                 ports: ports::PortReservations::default(),
                 takeovers: Mutex::default(),
+                terms: Mutex::default(),
             };
             containers.complete_flags().await;
             containers.unpause_all().await;
@@ -145,6 +150,15 @@ impl<E: Engine> Containers<E> {
 
     pub(super) fn with_gate(self, gate: Option<Gate>) -> Self {
         Self { gate, ..self }
+    }
+
+    fn agreed(&self) -> MutexGuard<'_, HashMap<ContainerId, Terms>> {
+        self.terms.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The terms under which a container leaves.
+    fn terms_of(&self, container: ContainerId) -> Terms {
+        self.agreed().get(&container).copied().unwrap_or(Terms::RELEASED)
     }
 
     fn work_dir(&self, container: ContainerId) -> WorkDir {

@@ -173,6 +173,7 @@ impl<E: Engine> Containers<E> {
         }
         self.stop_precopy(container).await?;
         self.remove_found(container).await?;
+        self.agreed().remove(&container);
         if let Some(deploy) = &deploy {
             self.routes.prefer_local_listeners(deploy.address, &ports).await;
         }

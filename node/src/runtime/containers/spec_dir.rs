@@ -6,6 +6,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use crate::runtime::Error;
+use godwit_checkpoint::inventory::Terms;
 use godwit_protocol::ContainerId;
 use godwit_protocol::container::Image;
 use serde::{Deserialize, Serialize};
@@ -69,6 +70,10 @@ pub(super) enum Stdio {
     WithDatabases {
         streams: [String; 3],
     },
+    /// Neither release can read this form, so a target that has gone back to one since its announcement refuses the container.
+    WithRepairs {
+        repaired_streams: [String; 3],
+    },
 }
 
 impl Stdio {
@@ -76,8 +81,13 @@ impl Stdio {
         if has_databases { Self::WithDatabases { streams } } else { Self::Plain(streams) }
     }
 
+    pub fn under(self, terms: Terms) -> Self {
+        if terms.has_repairs() { Self::WithRepairs { repaired_streams: self.streams() } } else { self }
+    }
+
     pub fn streams(self) -> [String; 3] {
-        let (Self::Plain(streams) | Self::WithDatabases { streams }) = self;
+        let (Self::Plain(streams) | Self::WithDatabases { streams } | Self::WithRepairs { repaired_streams: streams }) =
+            self;
         streams
     }
 }
@@ -92,6 +102,22 @@ pub(super) fn read_stdio(dir: &Path) -> Result<[String; 3], ErrorKind> {
     let path = dir.join(STDIO);
     let stdio = read_at_most(&path, JSON_MAX).map_err(ErrorKind::io("read", &path))?;
     serde_json::from_slice(&stdio).map(Stdio::streams).map_err(|e| ErrorKind::io("read", &path)(e.into()))
+}
+
+const TERMS: &str = "terms.json";
+
+/// Writes the terms of a handoff, before its container is described.
+pub(crate) fn write_terms(dir: &Path, terms: Terms) -> Result<(), ErrorKind> {
+    write_json(&dir.join(TERMS), &terms)
+}
+
+/// The terms of a handoff. An earlier release writes none, and moves whatever CRIU can dump.
+pub(crate) fn read_terms(dir: &Path) -> Result<Terms, ErrorKind> {
+    let path = dir.join(TERMS);
+    match read_at_most(&path, JSON_MAX).and_then(|json| Ok(serde_json::from_slice(&json)?)) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Terms::RELEASED.forced(true)),
+        read => read.map_err(ErrorKind::io("read", &path)),
+    }
 }
 
 #[cfg(test)]

@@ -67,6 +67,7 @@ pub fn containers(directory: &Path, state: State) -> Containers<Idle> {
         projects: Default::default(),
         ports: Default::default(),
         takeovers: Mutex::default(),
+        terms: Mutex::default(),
         fences: super::fence::Fences::new(Path::new("/nonexistent")),
     }
 }

@@ -12,7 +12,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use godwit_checkpoint::criu::{self, Tree};
-use godwit_checkpoint::inventory::{self, Databases, Obstacle};
+use godwit_checkpoint::inventory::{self, Databases, Obstacle, Terms};
 use godwit_deadline::scaled;
 use godwit_oci::IPC;
 use godwit_oci::external::ContainerView;
@@ -57,6 +57,28 @@ pub fn await_obstacles(init: Init, deploy: &Deploy) -> Result<(Vec<Obstacle>, Da
 pub fn refuse_obstacles(init: Init, deploy: &Deploy) -> Result<Databases, ErrorKind> {
     let (found, databases) = await_obstacles(init, deploy)?;
     refuse(found).map(|()| databases)
+}
+
+/// As [`refuse_obstacles`], and also refuses a container that a move under these terms would damage.
+pub(crate) fn refuse_under(init: Init, deploy: &Deploy, terms: Terms) -> Result<Databases, ErrorKind> {
+    let databases = refuse_obstacles(init, deploy)?;
+    refuse_losses(await_losses(init, terms)?, terms).map(|()| databases)
+}
+
+/// The damage that a move would do, after a wait for the causes that may pass.
+pub(crate) fn await_losses(init: Init, terms: Terms) -> Result<Vec<Obstacle>, ErrorKind> {
+    patiently(|| Ok(inventory::losses(&Tree::of(init.pid)?, terms)))
+}
+
+/// Refuses a move with losses, or logs them if it is forced.
+pub(crate) fn refuse_losses(losses: Vec<Obstacle>, terms: Terms) -> Result<(), ErrorKind> {
+    if !terms.is_forced {
+        return refuse(losses);
+    }
+    for Obstacle { process, object, .. } in losses {
+        tracing::warn!("the move is forced, although {} {object}", process.as_deref().unwrap_or("the container"));
+    }
+    Ok(())
 }
 
 pub(crate) fn refuse(found: Vec<Obstacle>) -> Result<(), ErrorKind> {

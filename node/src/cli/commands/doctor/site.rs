@@ -45,6 +45,14 @@ pub async fn checks(config: &Config) -> Vec<CheckResult> {
     let held = held(&config.api.socket).await;
     checks.extend(config.net.listen.iter().map(|listen| port(listen, &held)));
     checks.push(clock().await);
+    if !crate::monitor::platform::own_terms(&config.criu).await.has_patches() {
+        checks.push(CheckResult {
+            name: "CRIU's patches".to_owned(),
+            verdict: Verdict::Warn,
+            found: format!("{} lacks them, so containers that it would damage do not move", config.criu.display()),
+            remedy: Some("install Godwit's package, or build CRIU with deploy/criu/build.sh".to_owned()),
+        });
+    }
     let runs_pods = matches!(config.engine, crate::runtime::config::EngineKind::Kubernetes(_));
     let recommended = config.recommended.iter().filter(|better| runs_pods || better.key != "prefix_guest_labels");
     checks.extend(recommended.map(|better| CheckResult {

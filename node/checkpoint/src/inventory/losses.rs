@@ -1,0 +1,20 @@
+//! Names the state that CRIU moves without an error, and damages. Unlike other obstacles, these yield to `migrate --force`.
+
+mod file_identity;
+
+use super::{Obstacle, Terms};
+use crate::criu::Tree;
+
+/// The remedy for a loss that Godwit's CRIU prevents.
+pub const NEEDS_PATCHES: &str = "both sites need Godwit's CRIU, or use `migrate --force`";
+
+/// The remedy for a loss that a repair prevents.
+pub const NEEDS_REPAIRS: &str = "upgrade the target, or use `migrate --force`";
+
+/// The damage that a move under these terms would do to a running container.
+#[must_use]
+pub fn losses(tree: &Tree, terms: Terms) -> Vec<Obstacle> {
+    let mut found = Vec::new();
+    found.extend(file_identity::losses(tree));
+    found
+}

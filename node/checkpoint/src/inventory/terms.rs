@@ -1,0 +1,57 @@
+//! The agreement of two sites on what a checkpoint may hold.
+
+use serde::{Deserialize, Serialize};
+
+/// The formats that both sites of a move support, and whether the move may damage the container.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Terms {
+    /// The version of the state that Godwit carries beside CRIU's images.
+    pub repairs: u16,
+    /// The level of Godwit's patches to CRIU; 0 for an unpatched one.
+    pub criu_patches: u16,
+    /// Whether the container moves in spite of its [losses](super::losses).
+    pub is_forced: bool,
+}
+
+impl Terms {
+    /// The terms of Godwit 0.1.0, which announces none.
+    pub const RELEASED: Self = Self::new(0, 0);
+
+    /// The terms of this release with its own CRIU.
+    pub const NEWEST: Self = Self::new(1, 1);
+
+    /// The terms of a site, for a move that is not forced.
+    #[must_use]
+    pub const fn new(repairs: u16, criu_patches: u16) -> Self {
+        Self { repairs, criu_patches, is_forced: false }
+    }
+
+    /// These terms, as far as another site supports them.
+    #[must_use]
+    pub fn common(self, other: Self) -> Self {
+        Self {
+            repairs: self.repairs.min(other.repairs),
+            criu_patches: self.criu_patches.min(other.criu_patches),
+            ..self
+        }
+    }
+
+    /// These terms for a move that is forced, or is not.
+    #[must_use]
+    pub const fn forced(self, is_forced: bool) -> Self {
+        Self { is_forced, ..self }
+    }
+
+    /// Whether both sites have the repairs of Godwit 0.2.0.
+    #[must_use]
+    pub const fn has_repairs(self) -> bool {
+        self.repairs >= 1
+    }
+
+    /// Whether both sites have Godwit's CRIU.
+    #[must_use]
+    pub const fn has_patches(self) -> bool {
+        self.criu_patches >= 1
+    }
+}
