@@ -1,5 +1,10 @@
 //! State that CRIU alone would damage moves whole, or is refused by name. The scenarios share a lab, and each removes its containers.
 
+mod connections;
+mod channels;
+mod files;
+mod terms;
+
 use anyhow::Result;
 use godwit_tests::Mesh;
 use godwit_tests::genesis::Settings;
@@ -11,6 +16,9 @@ type Scenario = fn(&Mesh) -> Result<()>;
 
 #[rustfmt::skip]
 const SCENARIOS: &[(&str, Scenario)] = &[
+    ("connections", connections::move_whole),
+    ("channels", channels::move_whole),
+    ("files", files::move_whole),
 ];
 
 /// s1 and s2 have Docker, and s3 and s4 runc.

@@ -1,6 +1,12 @@
 //! Names the state that CRIU moves without an error, and damages. Unlike other obstacles, these yield to `migrate --force`.
 
+mod fifos;
 mod file_identity;
+mod link_local;
+mod local_connections;
+mod tmpfs;
+mod unix_sockets;
+mod watches;
 
 use super::{Obstacle, Terms};
 use crate::criu::Tree;
@@ -16,5 +22,11 @@ pub const NEEDS_REPAIRS: &str = "upgrade the target, or use `migrate --force`";
 pub fn losses(tree: &Tree, terms: Terms) -> Vec<Obstacle> {
     let mut found = Vec::new();
     found.extend(file_identity::losses(tree));
+    found.extend(tmpfs::losses(tree, terms));
+    found.extend(unix_sockets::losses(tree, terms));
+    found.extend(fifos::losses(tree, terms));
+    found.extend(local_connections::losses(tree, terms));
+    found.extend(watches::losses(tree, terms));
+    found.extend(link_local::losses(tree, terms));
     found
 }
