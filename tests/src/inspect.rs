@@ -81,7 +81,7 @@ const NONE: &[(&str, &str)] = &[
     ("mounts of godwit", "awk '$2 ~ \"^/(var/lib|run)/godwit/\" && $2 !~ \"/rootfs$\" { print $2 }' /proc/mounts"),
     (
         "processes of handoffs",
-        "ps -eo pid=,args= | grep -E ' (/proc/self/exe (hold-dump|guard-pages)|[^ ]*criu |[^ ]*godwit-runtime |[^ =]*runc )' | grep -v -e grep -e ' conmon '",
+        "ps -eo pid=,args= | grep -E ' (/proc/self/exe (hold-dump|guard-pages|allocate-pages)|[^ ]*criu |[^ ]*godwit-runtime |[^ =]*runc )' | grep -v -e grep -e ' conmon '",
     ),
     (
         "folders of handoffs",

@@ -70,6 +70,15 @@ pub enum Form {
     Plain,
 }
 
+/// Allocates a file's space before a [`Receiver`] writes there, so that another process is charged for it.
+pub trait Allocate: Send + Sync {
+    /// Allocates a range, and changes neither content nor size.
+    ///
+    /// # Errors
+    /// If there is no room.
+    fn allocate(&self, file: &std::fs::File, extent: Extent) -> io::Result<()>;
+}
+
 /// How much a tree may be, and when a file counts as quiet.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {

@@ -11,7 +11,7 @@ use crate::path::LayerPath;
 use crate::stage::{MissingChunk, Stage};
 use crate::tree::{ChunkIndex, Entry, Tree, merge};
 use crate::wire::{FromSource, FromTarget, SessionError, SourceFrame, WANT_MAX, greet, greeted};
-use crate::{ChunkCache, Form, LayerError, Limits, files};
+use crate::{Allocate, ChunkCache, Form, LayerError, Limits, files};
 
 /// What one round may tell of a tree, in bytes as [`Entry::weight`] counts them: a million names are 300 MiB, 256 GiB of content
 /// 32 MiB.
@@ -67,6 +67,11 @@ impl Receiver {
     /// Takes the chunks of the next round from a cache where it has them, and requests only the others.
     pub fn reuse(&mut self, cache: Arc<ChunkCache>) {
         self.cache = Some(cache);
+    }
+
+    /// Leaves the allocation of all data to `allocator`, and frees removed files at once.
+    pub fn allocate_by(&mut self, allocator: Arc<dyn Allocate>) {
+        self.stage.allocator = Some(allocator);
     }
 
     /// The place is the upper directory of an overlay that is now mounted at `merged`: from here on all is done there. What shows

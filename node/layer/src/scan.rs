@@ -33,6 +33,8 @@ const XFS: i64 = 0x5846_5342;
 const BTRFS: i64 = 0x9123_683e;
 const F2FS: i64 = 0xf2f5_2010;
 
+const TMPFS: i64 = 0x0102_1994;
+
 /// Whether anything may write while a tree is scanned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Moment {
@@ -78,6 +80,8 @@ pub struct Scanner {
     limits: Limits,
     /// The file system on which equal times mean equal content.
     told: Option<u64>,
+    /// The files of a container's tmpfs have the SELinux label of its mount, which cannot be set.
+    is_tmpfs: bool,
     known: HashMap<Id, CachedEntry>,
 }
 
@@ -161,12 +165,19 @@ impl Scanner {
         let open = || -> Result<_, Errno> {
             let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
             let fd = rustix::fs::open(root, flags, rustix::fs::Mode::empty())?;
-            let tells = [EXT4, XFS, BTRFS, F2FS].contains(&rustix::fs::fstatfs(&fd)?.f_type);
+            let system = rustix::fs::fstatfs(&fd)?.f_type;
+            let tells = [EXT4, XFS, BTRFS, F2FS].contains(&system);
             let device = id(&files::stat_fd(&fd)?).0;
-            Ok((fd, tells.then_some(device)))
+            Ok((fd, tells.then_some(device), system == TMPFS))
         };
-        let (fd, told) = open().map_err(LayerError::io("open", root))?;
-        Ok(Self { root: fd, shown: root.to_owned(), form, limits, told, known: HashMap::new() })
+        let (fd, told, is_tmpfs) = open().map_err(LayerError::io("open", root))?;
+        Ok(Self { root: fd, shown: root.to_owned(), form, limits, told, is_tmpfs, known: HashMap::new() })
+    }
+
+    /// Gives the directory another path in error messages.
+    #[must_use]
+    pub fn shown_as(self, shown: &Path) -> Self {
+        Self { shown: shown.to_owned(), ..self }
     }
 
     /// The tree as it is.
@@ -349,7 +360,9 @@ impl Round<'_> {
                 }
                 continue;
             }
-            xattrs.extend(read(name)?);
+            if !(self.scanner.is_tmpfs && name == b"security.selinux") {
+                xattrs.extend(read(name)?);
+            }
         }
         let attributes = Attributes {
             mode: meta.stx_mode & 0o7777,

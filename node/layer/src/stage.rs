@@ -38,7 +38,7 @@ use crate::files;
 use crate::path::LayerPath;
 use crate::scan::scan;
 use crate::tree::{CHUNK, Content, Entry, Extent, Kind, Tree, merge};
-use crate::{Form, LayerError, Limits};
+use crate::{Allocate, Form, LayerError, Limits};
 
 /// A chunk whose content is not known: no content has this hash.
 const UNKNOWN: Hash = Hash::ZERO;
@@ -63,6 +63,7 @@ pub struct Stage {
     limits: Limits,
     tree: OwnedFd,
     is_mounted: bool,
+    pub allocator: Option<Arc<dyn Allocate>>,
     trash: Option<Trash>,
     /// Large files that left the tree, kept open: the disk's work of freeing them begins when this is emptied.
     left: Vec<OwnedFd>,
@@ -95,6 +96,7 @@ impl Stage {
             limits,
             tree: open_root(place)?,
             is_mounted: false,
+            allocator: None,
             trash: None,
             left: Vec::new(),
             have: BTreeMap::new(),
@@ -281,7 +283,7 @@ impl Stage {
         let mut remove = || -> io::Result<()> {
             for name in names(&trash.fd)? {
                 let is_large = files::stat_at(&trash.fd, &name)?.stx_size >= LARGE;
-                if is_large && self.left.len() < LEFT_MAX {
+                if is_large && self.left.len() < LEFT_MAX && self.allocator.is_none() {
                     self.left.push(files::open_beneath(&trash.fd, Path::new(&name), OFlags::PATH)?);
                 }
                 rustix::fs::unlinkat(&trash.fd, &*name, AtFlags::empty())?;
@@ -468,6 +470,9 @@ impl Stage {
         let Some(content) = self.content(&location.path) else { return Ok(()) };
         for part in content.parts(location.cell) {
             let (from, to) = files::within(location.cell, part, bytes.len());
+            if let Some(allocator) = &self.allocator {
+                allocator.allocate(&file, part).map_err(self.io("allocate", &location.path))?;
+            }
             file.write_all_at(&bytes[from..to], part.offset).map_err(self.io("write", &location.path))?;
         }
         if let Some(Kind::File(content)) = self.have.get_mut(&location.path).map(|have| &mut Arc::make_mut(have).kind) {

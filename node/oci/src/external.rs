@@ -178,7 +178,7 @@ impl ContainerView {
     }
 
     /// The mount point of a destination that may lead through symbolic links, as `/var/run` does.
-    fn resolve(&self, destination: &Path) -> String {
+    pub(crate) fn resolve(&self, destination: &Path) -> String {
         let resolve = || {
             let root = fs::File::open(format!("/proc/{}/root", self.pid)).ok()?;
             let flags = OFlags::PATH | OFlags::CLOEXEC;

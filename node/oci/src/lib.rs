@@ -47,6 +47,7 @@ pub mod quota;
 pub mod restore;
 pub mod settings;
 pub mod state;
+pub mod synced;
 
 use std::time::Duration;
 

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::stat::{Mode, SFlag, mknod};
 
-use crate::external::{Tmpfs, folder};
+use crate::external::{ContainerView, Tmpfs, folder};
 
 /// The limit on entries copied from one of the holder's tmpfs mounts; `/dev` has about twenty.
 const ENTRIES_MAX: usize = 4_096;
@@ -60,7 +60,9 @@ impl Mounts {
         let dir = folder(below, &tmpfs.mount_point);
         fs::create_dir_all(&dir)?;
         let flags = MsFlags::MS_NOSUID;
-        mount(Some("tmpfs"), &dir, Some("tmpfs"), flags, Some(tmpfs.data.as_str()))?;
+        let given = ContainerView::by(holder).map_err(io::Error::other)?.mounts;
+        let name = given.into_iter().rfind(|one| one.mount_point == tmpfs.mount_point).and_then(|one| one.mount_source);
+        mount(name.as_deref(), &dir, Some("tmpfs"), flags, Some(tmpfs.data.as_str()))?;
         self.0.push(dir.clone());
         let inside = tmpfs.mount_point.strip_prefix("/").unwrap_or(&tmpfs.mount_point);
         let from = Path::new("/proc").join(holder.to_string()).join("root").join(inside);

@@ -23,6 +23,7 @@ use crate::mounts::{self, Mounts};
 use crate::quota::Lifted;
 use crate::settings::Settings;
 use crate::state::{self, Adoption, PidFile};
+use crate::synced::PreparedTmpfs;
 use crate::{AWAY, CGROUP, COMING, LOCK, MOUNTS, NAMESPACES, SOCKET};
 
 /// Timeout of CRIU's restore. A large container without its memory takes well under a second, or several on a busy machine.
@@ -134,6 +135,7 @@ pub(crate) fn enter(
     let seen = ContainerView::by(holder.pid)?;
     let below = handoff.join(MOUNTS);
     let mounts = Mounts::make(&seen.tmpfs(spec), volumes(spec).as_deref(), &below, holder.pid)?;
+    let synced = PreparedTmpfs::announce(&seen, spec, handoff).map_err(|error| Error::Io("prepare a tmpfs", error))?;
     let stands = RuntimeStatus::Prepared { container: args.id.clone(), holder: holder.pid };
     let (stdio, work, lazy) = match site.ask(&stands, Some((scaled(AWAY), scaled(COMING))))? {
         SiteCommand::Expect { stdio, work, lazy } => (stdio, work, lazy),
@@ -154,6 +156,7 @@ pub(crate) fn enter(
         SiteCommand::Restore { images } => images,
         other => return Err(not_due(&other)),
     };
+    synced.iter().try_for_each(PreparedTmpfs::limit).map_err(|error| Error::Io("fit the files into a tmpfs", error))?;
     let held = begun.restore(&images, site.ear(), Instant::now() + scaled(RESTORING)).inspect_err(|_| {
         if let Engine::Anchor(decided, _) = engine {
             // The kill below includes the holder, whose exit must not end the anchor before it has reported the error.

@@ -99,6 +99,12 @@ pub enum Command {
     /// Hold a container's CRIU dump open; started by the site
     #[command(name = helpers::HOLD, hide = true)]
     HoldDump { socket: PathBuf },
+    /// Allocate tmpfs pages in an arriving container's memory cgroup; started by the site
+    #[command(name = helpers::ALLOCATE, hide = true)]
+    AllocatePages,
+    /// Read a frozen container's closed and unaccepted connections; started by the site
+    #[command(name = helpers::TAKE_CONNECTIONS, hide = true)]
+    TakeConnections { pid: u32, dir: PathBuf },
     /// Guard the missing pages of a restored container during post-copy; started by the site
     #[command(name = helpers::GUARD, hide = true)]
     GuardPages {

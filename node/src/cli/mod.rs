@@ -78,6 +78,14 @@ fn helper(command: &Command) -> Option<ExitCode> {
             crate::runtime::migration::helpers::take_name(c"godwit-holder");
             guard::harden().map_err(anyhow::Error::from).and_then(|()| Ok(holder::run(socket)?))
         }
+        Command::AllocatePages => {
+            crate::runtime::migration::helpers::take_name(c"godwit-allocate");
+            crate::runtime::migration::file_sync::serve_allocations().map_err(anyhow::Error::from)
+        }
+        Command::TakeConnections { pid, dir } => {
+            crate::runtime::migration::helpers::take_name(c"godwit-tcp");
+            crate::runtime::migration::connections::run_helper(*pid, dir).map_err(anyhow::Error::from)
+        }
         Command::GuardPages { control, lost, restore_s, timeout_s, criu } => {
             crate::runtime::migration::helpers::take_name(c"godwit-guard");
             let [restore, timeout] = [*restore_s, *timeout_s].map(Duration::from_secs);
@@ -138,7 +146,9 @@ pub async fn run(cli: Cli) -> Result<(), CliError> {
         Command::Man(args) => host::man(&args, Cli::command()),
         Command::Completions(args) => host::completions(&args, Cli::command(), out),
         // `main` runs these before it starts the async runtime.
-        Command::HoldDump { .. } | Command::GuardPages { .. } => Ok(()),
+        Command::HoldDump { .. } | Command::GuardPages { .. } | Command::AllocatePages | Command::TakeConnections { .. } => {
+            Ok(())
+        }
         Command::Status => status::status(&api()?, out).await,
         Command::Health => status::health(&api()?, out).await,
         Command::Clusters => commands::clusters::clusters(&api()?, out).await,

@@ -4,9 +4,12 @@
 //! images/        CRIU's images
 //! ahead          which pre-copied pages are still valid, if there was a pre-copy
 //! along          prefetched pages: those that are likely to be touched first
+//! connections    TCP connections without a descriptor, and pending errors
 //! carried.json   the kernel state that CRIU loses
 //! files-0        the last changes of the writable layer
 //! files-N        the last changes of the Nth volume
+//! tmpfs.json     the mount points of the tmpfs mounts that are not in the images
+//! tmpfs-N        the last changes of the Nth of them
 //! log            the log lines that the target does not have yet
 //! frozen.json    written last: marks the directory as complete
 //! ```

@@ -15,6 +15,7 @@ use super::{Containers, config_files, spec_dir};
 use crate::monitor::milli_cpu;
 use crate::runtime::blocking::on_thread;
 use crate::runtime::engine::Engine;
+use crate::runtime::migration::file_sync::tmpfs;
 use crate::runtime::migration::preflight;
 use crate::runtime::migration::process::Init;
 use crate::runtime::{
@@ -249,11 +250,13 @@ impl<E: Engine> Containers<E> {
                 !on_thread(move || preflight::refuse_under(Init::of(pid)?, &deploy, terms)).await?.is_empty();
         }
         let description = self.measure_sizes(&found).await?;
+        let mounts = self.synced_tmpfs(container, &found).await?;
         let (written, engine, config) = (spec, self.engine.clone(), self.config.clone());
         on_thread(move || {
             std::fs::create_dir_all(&dir).map_err(ErrorKind::io("create", &dir))?;
             if written.deploy.kind == Kind::Stateful {
                 spec_dir::write_stdio(&dir, &Stdio::new(engine.stdio(&found)?, has_databases).under(terms))?;
+                tmpfs::announce(&mounts, 1 + found.volumes.len(), &dir)?;
             }
             config_files::send(&config, &written.deploy, &dir)?;
             written.write(&dir)

@@ -25,6 +25,7 @@ mod takeover;
 mod target;
 #[cfg(test)]
 mod testing;
+mod tmpfs;
 mod warm;
 
 use std::collections::{HashMap, HashSet};

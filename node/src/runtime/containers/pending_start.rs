@@ -31,8 +31,10 @@ use crate::runtime::disk::{self, read_json, write_json};
 use crate::runtime::engine::{Container, Engine, Starting};
 use crate::runtime::logs::transfer::{self, LiveImport, Replay};
 use crate::runtime::migration::file_sync::Syncing;
+use crate::runtime::migration::file_sync::tmpfs::IncomingTmpfs;
 use crate::runtime::migration::restore::PendingRestore;
 use crate::runtime::migration::work_dir::WorkDir;
+use crate::runtime::network::link_local;
 
 /// An engine whose container's runtime has ended clears its network away: a second, on a busy machine many.
 const ENDING: Duration = Duration::from_secs(30);
@@ -89,6 +91,8 @@ pub(super) struct PendingStart {
     precopy: std::sync::Mutex<Option<precopy::Receiver>>,
     /// The import of its log, while it runs at the source.
     log: std::sync::Mutex<Option<LiveImport>>,
+    /// Its tmpfs mounts, until the restore.
+    tmpfs: std::sync::Mutex<Option<IncomingTmpfs>>,
     /// Its files, once they are all here.
     syncing: std::sync::Mutex<Option<Syncing>>,
     /// Bytes of memory, files and log that were received before the freeze.
@@ -99,8 +103,8 @@ pub(super) struct PendingStart {
 
 impl PendingStart {
     pub(super) fn new(restore: PendingRestore) -> Arc<Self> {
-        let (precopy, log, syncing) = Default::default();
-        Arc::new(Self { restore, precopy, log, syncing, precopy_bytes: AtomicU64::new(0), started: Mutex::default() })
+        let (precopy, log, tmpfs, syncing, precopy_bytes) = Default::default();
+        Arc::new(Self { restore, precopy, log, tmpfs, syncing, precopy_bytes, started: Mutex::default() })
     }
 
     pub(super) fn precopy(&self) -> std::sync::MutexGuard<'_, Option<precopy::Receiver>> {
@@ -109,6 +113,10 @@ impl PendingStart {
 
     pub(super) fn log(&self) -> std::sync::MutexGuard<'_, Option<LiveImport>> {
         self.log.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn tmpfs(&self) -> std::sync::MutexGuard<'_, Option<IncomingTmpfs>> {
+        self.tmpfs.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn syncing(&self) -> std::sync::MutexGuard<'_, Option<Syncing>> {
@@ -256,8 +264,10 @@ impl<E: Engine> Containers<E> {
         let Some(holder) = pending.restore.holder() else { return Ok(()) };
         let connected = async {
             self.fence_prepared(container, holder).await?;
-            self.routes.hold_outgoing(found.spec()?.deploy.address).await;
-            self.engine.connect(found, holder).await
+            let address = found.spec()?.deploy.address;
+            self.routes.hold_outgoing(address).await;
+            self.engine.connect(found, holder).await?;
+            link_local::settle(holder, address).await
         }
         .await;
         if connected.is_err() {
@@ -320,6 +330,8 @@ impl<E: Engine> Containers<E> {
         if let Err(cause) = on_thread(move || {
             // The engine waits until nobody can write to its container's output.
             drop(ends.log().take());
+            // The allocator would keep the container's cgroup from being removed.
+            drop(ends.tmpfs().take());
             ends.restore.cancel();
             Ok(())
         })

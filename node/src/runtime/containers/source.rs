@@ -88,7 +88,8 @@ impl<E: Engine> Containers<E> {
         if found.state != State::Running {
             return Err(ErrorKind::NotRunning);
         }
-        self.outgoing().entry(container).or_default().add(found.trees()?, found.log)
+        let mounts = self.synced_tmpfs(container, &found).await?;
+        self.outgoing().entry(container).or_default().add_with_tmpfs(found.trees()?, mounts, found.log)
     }
 
     /// Nothing of it is sent any more. That takes a while.

@@ -16,10 +16,12 @@ use godwit_protocol::{ContainerId, Millis};
 use super::checkpoint_dir::{self, CheckpointInfo, IMAGES};
 use super::pending_start::PendingStart;
 use super::{Containers, millis, spec_dir};
+use crate::error::chain;
 use crate::runtime::admission::SiteLimits;
 use crate::runtime::blocking::on_thread;
 use crate::runtime::engine::{Container, Engine};
 use crate::runtime::logs::transfer::{self, LiveImport, Replay};
+use crate::runtime::migration::file_sync::tmpfs::IncomingTmpfs;
 use crate::runtime::migration::file_sync::{Incoming, follow_log};
 use crate::runtime::migration::work_dir::WorkDir;
 use crate::runtime::{ErrorKind, Resumed, Spec, State};
@@ -51,12 +53,13 @@ impl<E: Engine> Containers<E> {
         // Before the start, if possible: it mounts the overlay, whose upper directory then belongs to the kernel.
         self.receive_files(container, files.clone()).await?;
         let pending = self.begin_start(container, &stdio).await?;
-        if let Err(cause) = self.receive_log(container, Arc::clone(&pending), files).await {
+        if let Err(cause) = self.receive_log(container, Arc::clone(&pending), files.clone()).await {
             // The engine has part of the log, and must start over.
             self.cancel_start(container, &pending).await;
             return Err(cause);
         }
         self.continue_file_sync(container).await?;
+        self.receive_tmpfs(container, pending, dir, files).await?;
         Ok(spec)
     }
 
@@ -175,7 +178,7 @@ impl<E: Engine> Containers<E> {
         let files = self.incoming().remove(&container);
         if let Err(cause) = on_thread(move || job.run(files, &pages)).await {
             self.cancel_start(container, &pending).await;
-            return Err(cause);
+            return Err(root_cause(&self.work_dir(container), cause));
         }
         Ok(pending)
     }
@@ -298,6 +301,21 @@ impl<E: Engine> Containers<E> {
     }
 }
 
+/// A restore that fails takes the tmpfs mounts with it, and may leave CRIU's files in the other trees. If the last changes then
+/// do not apply in the next one, the first failure is the cause.
+fn root_cause(work_dir: &WorkDir, cause: ErrorKind) -> ErrorKind {
+    let note = work_dir.root().join("restore-failure");
+    match (cause, fs::read_to_string(&note)) {
+        (ErrorKind::Session(_), Ok(reason)) => ErrorKind::Criu { reason },
+        (cause @ ErrorKind::Session(_), Err(_)) => cause,
+        (cause, _) => {
+            let reason = if let ErrorKind::Criu { reason } = &cause { reason.clone() } else { chain(&cause) };
+            let _ = fs::write(note, reason);
+            cause
+        }
+    }
+}
+
 /// The blocking part of a restore.
 struct RestoreJob<E> {
     engine: E,
@@ -316,7 +334,9 @@ impl<E: Engine> RestoreJob<E> {
         let images = self.dir.join(IMAGES);
         let (replay, laid, store) = std::thread::scope(|scope| {
             let unpacking = scope.spawn(|| packed::unpack(&images));
+            let filling = scope.spawn(|| self.apply_tmpfs());
             let loaded = (self.apply_files_and_log(files)?, began.elapsed(), self.load_local_pages()?);
+            filling.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
             let unpacked = unpacking.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
             unpacked.map_err(ErrorKind::io("unpack the images in", &images)).map(|()| loaded)
         })?;
@@ -324,6 +344,7 @@ impl<E: Engine> RestoreJob<E> {
         self.pending.restore.restore(&images, pages, store)?;
         self.pending.restore.confine(&self.limits)?;
         self.pending.restore.repair(|| checkpoint_dir::read_carried(&self.dir))?;
+        self.pending.restore.rebuild_connections(&self.dir)?;
         // Last, so that the engine writes the log while CRIU restores.
         replay.map_or(Ok(()), Replay::written)?;
         tracing::debug!(?laid, ?kept, restored = ?began.elapsed(), "containers.restored");
@@ -345,6 +366,15 @@ impl<E: Engine> RestoreJob<E> {
         Ok(replay)
     }
 
+    /// Applies the last changes of the tmpfs mounts, unless the container is restored already.
+    fn apply_tmpfs(&self) -> Result<(), ErrorKind> {
+        let followed = self.pending.tmpfs().take();
+        let Some(holder) = self.pending.restore.holder() else { return Ok(()) };
+        let mounts = followed.map_or_else(|| IncomingTmpfs::open(self.work_dir.root(), holder), Ok)?;
+        self.count(mounts.bytes());
+        mounts.apply(&self.dir)
+    }
+
     /// The pre-copied pages that are still valid, and the prefetched ones.
     fn load_local_pages(&self) -> Result<Box<dyn pages::Store>, ErrorKind> {
         let precopy = self.pending.precopy().take();
@@ -363,6 +393,17 @@ mod tests {
     use super::*;
     use crate::runtime::containers::testing::containers;
     use crate::runtime::spec::tests::spec;
+
+    #[test]
+    fn a_second_restore_that_lacks_its_files_reports_why_the_first_failed() {
+        let dir = tempfile::tempdir().unwrap();
+        let work_dir = WorkDir::of(dir.path(), spec().deploy.container);
+        work_dir.make().unwrap();
+        let damaged = || root_cause(&work_dir, godwit_layer::SessionError::Damaged.into());
+        assert!(matches!(damaged(), ErrorKind::Session(_)));
+        let first = root_cause(&work_dir, ErrorKind::Criu { reason: "cannot open a file".into() });
+        assert_eq!(damaged().to_string(), first.to_string());
+    }
 
     #[tokio::test]
     async fn a_container_that_runs_and_is_not_reached_is_no_failed_restore() {

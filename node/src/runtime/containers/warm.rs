@@ -3,6 +3,7 @@
 //! Both happen outside any downtime, and delay no other container's handoff. The site does not bid for this container until
 //! its release or discard has ended, so reading has deadlines. A failure costs a later arrival bytes, and is only logged.
 
+use std::fs::File;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -16,7 +17,8 @@ use super::source::Precopy;
 use crate::clock::now;
 use crate::runtime::blocking::on_thread;
 use crate::runtime::engine::{Container, Engine};
-use crate::runtime::migration::process::Init;
+use crate::runtime::migration::file_sync::tmpfs::IncomingTmpfs;
+use crate::runtime::migration::process::{Init, by_descriptor};
 use crate::runtime::migration::warm::WarmStore;
 use crate::runtime::{ErrorKind, State};
 
@@ -36,7 +38,8 @@ impl<E: Engine> Containers<E> {
     /// Keeps the memory and files of a frozen container that runs elsewhere. Precedes the end of its processes.
     pub(super) async fn keep_departed(&self, container: ContainerId, found: &Container, init: Init) {
         let precopy = self.precopies().remove(&container);
-        let (warm, dirs) = (self.warm.clone(), found.folders());
+        let (warm, mut dirs) = (self.warm.clone(), found.folders());
+        let mounts = self.synced_tmpfs(container, found).await.unwrap_or_default();
         let keep = move || {
             // Only a pre-copy reuses pages, and a container's migration mode stays the same.
             let uses_precopy = matches!(precopy, Some(Precopy::Finished(_)));
@@ -47,6 +50,8 @@ impl<E: Engine> Containers<E> {
                 room = room.saturating_sub(pages.bytes());
                 warm.keep_pages(now(), container, pages);
             }
+            let roots: Vec<File> = mounts.iter().filter_map(|mount| mount.open().ok()).map(File::from).collect();
+            dirs.extend(roots.iter().map(by_descriptor).map(PathBuf::from));
             keep_files(&warm, container, &dirs, room);
             Ok(())
         };
@@ -66,7 +71,8 @@ impl<E: Engine> Containers<E> {
                 room = room.saturating_sub(pages.bytes());
                 warm.keep_pages(now(), container, pages);
             }
-            keep_files(&warm, container, &found.folders(), room);
+            let mounts = pending.tmpfs().take().map(IncomingTmpfs::into_dirs).unwrap_or_default();
+            keep_files(&warm, container, &[found.folders(), mounts].concat(), room);
             Ok(())
         };
         report(container, on_thread(keep).await);

@@ -1,5 +1,5 @@
-//! Commands for the two helper processes that outlive the site's process: the holder of a dump, and the guard of missing pages. Each
-//! is a hidden subcommand of this program.
+//! Commands for the helper processes: the holder of a dump and the guard of missing pages, which outlive the site's process, and
+//! the allocator of tmpfs pages. Each is a hidden subcommand of this program.
 
 use std::ffi::CStr;
 use std::path::Path;
@@ -15,6 +15,24 @@ pub const HOLD: &str = "hold-dump";
 
 /// Guards one restore's missing pages: see [`godwit_checkpoint::pages::guard`].
 pub const GUARD: &str = "guard-pages";
+
+/// Allocates the pages of an arriving container's tmpfs files.
+pub(crate) const ALLOCATE: &str = "allocate-pages";
+
+/// A command that allocates pages, as requested on its standard input.
+pub(super) fn allocate() -> Command {
+    helper(ALLOCATE)
+}
+
+/// Reads a frozen container's connections that have no descriptor.
+pub(crate) const TAKE_CONNECTIONS: &str = "take-connections";
+
+/// A command that writes those connections to a checkpoint directory.
+pub(super) fn take_connections(pid: u32, dir: &Path) -> Command {
+    let mut command = helper(TAKE_CONNECTIONS);
+    command.arg(pid.to_string()).arg(dir);
+    command
+}
 
 /// A command that holds a dump, listening at `socket`.
 #[must_use]

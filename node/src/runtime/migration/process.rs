@@ -55,6 +55,6 @@ pub(super) fn find(descriptor: &DirEntry) -> Option<File> {
     File::options().read(true).custom_flags(libc::O_PATH).open(descriptor.path()).ok()
 }
 
-pub(super) fn by_descriptor(found: &File) -> String {
+pub(in crate::runtime) fn by_descriptor(found: &File) -> String {
     format!("/proc/self/fd/{}", found.as_raw_fd())
 }

@@ -58,6 +58,8 @@ pub(super) fn apply(body: &mut ContainerCreateBody, deploy: &Deploy, image: &Ima
         hard: Some(limit.hard),
     });
     host.ulimits = (!ulimits.is_empty()).then(|| limits.collect());
+    // With a shareable one, which a daemon may have as its default, /dev/shm is bound from the host and would stay behind.
+    host.ipc_mode = Some("private".into());
     host.tmpfs = Some(tmpfs.clone().into_iter().collect());
     host.shm_size = shm_size_bytes.and_then(|size| size.try_into().ok());
     host.readonly_rootfs = Some(*read_only);

@@ -9,19 +9,22 @@
 //! FinalSync::collect: files-N                     Incoming::stop, apply: files-N
 //! ```
 //!
-//! The first byte on a stream selects the tree: 0 is the layer, N the Nth volume. `LOG` selects the container's log instead; see
-//! [`transfer`](crate::runtime::logs::transfer).
+//! The first byte on a stream selects the tree: 0 is the layer, N the Nth volume, and the tmpfs mounts follow. `LOG` selects the
+//! container's log instead; see [`transfer`](crate::runtime::logs::transfer).
 //!
 //! All calls block.
 
+mod allocator;
 mod source;
 mod target;
+pub(in crate::runtime) mod tmpfs;
 
 use std::path::PathBuf;
 use std::time::Instant;
 
 use godwit_layer::Form;
 
+pub(crate) use allocator::serve_allocations;
 pub use source::{FinalSync, Outgoing};
 pub(super) use target::open;
 pub use target::{Incoming, Settling, Syncing, apply, follow_log};

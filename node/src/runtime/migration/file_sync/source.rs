@@ -1,5 +1,6 @@
 //! The source's side of file synchronisation: sends rounds of changes, then collects the last ones after the freeze.
 
+use std::collections::HashMap;
 use std::fs::File;
 use std::io::{BufWriter, Read};
 use std::net::Shutdown;
@@ -11,8 +12,9 @@ use std::time::{Duration, Instant};
 
 use godwit_deadline::scaled;
 use godwit_layer::{Base, Limits, Moment, Scanner, Sender, SessionError, changes};
+use godwit_oci::synced::SyncedTmpfs;
 
-use super::{LOG, SyncRoot, micros};
+use super::{LOG, SyncRoot, micros, tmpfs};
 use crate::error::chain;
 use crate::runtime::ErrorKind;
 use crate::runtime::logs::Follower;
@@ -47,8 +49,7 @@ struct Sending {
 enum Kept {
     Tree {
         index: usize,
-        scanner: Scanner,
-        base: Option<Base>,
+        tree: Box<FinalSync>,
     },
     /// All before the next line.
     Log(Follower),
@@ -56,7 +57,8 @@ enum Kept {
 
 /// A tree of which only the changes up to the freeze remain to be sent.
 pub struct FinalSync {
-    root: SyncRoot,
+    /// Its root; of a tmpfs the mount point in the container.
+    path: PathBuf,
     scanner: Scanner,
     base: Option<Base>,
 }
@@ -67,13 +69,23 @@ impl Outgoing {
     /// # Errors
     /// [`ErrorKind::Io`].
     pub fn add(&mut self, roots: Vec<SyncRoot>, log: PathBuf) -> Result<UnixStream, ErrorKind> {
+        self.add_with_tmpfs(roots, Vec::new(), log)
+    }
+
+    /// As [`Self::add`], with tmpfs mounts as further trees.
+    pub(in crate::runtime) fn add_with_tmpfs(
+        &mut self,
+        roots: Vec<SyncRoot>,
+        mounts: Vec<SyncedTmpfs>,
+        log: PathBuf,
+    ) -> Result<UnixStream, ErrorKind> {
         let make = || {
             let (ours, theirs) = UnixStream::pair()?;
             let (stop, stopped) = mpsc::channel();
             let (end, ended) = mpsc::channel();
             let stream = theirs.try_clone()?;
             let send = move || {
-                let ended = send(&theirs, &roots, log, &stopped);
+                let ended = send(&theirs, &roots, &mounts, log, &stopped);
                 // What is kept of it for its end would keep the target waiting.
                 let _ = theirs.shutdown(Shutdown::Both);
                 drop(end.send(ended));
@@ -93,7 +105,17 @@ impl Outgoing {
     /// # Errors
     /// [`ErrorKind::Files`] if that takes too long, or too much has not come ahead; [`ErrorKind::Layer`] says what cannot travel.
     pub fn stop(self, roots: Vec<SyncRoot>, log: PathBuf) -> Result<(Vec<FinalSync>, Follower), ErrorKind> {
-        let mut trees: Vec<Option<(Scanner, Option<Base>)>> = roots.iter().map(|_| None).collect();
+        self.stop_with_tmpfs(roots, &[], log).map(|(trees, _, log)| (trees, log))
+    }
+
+    /// As [`Self::stop`], and also returns the trees of these tmpfs mounts.
+    pub(in crate::runtime) fn stop_with_tmpfs(
+        self,
+        roots: Vec<SyncRoot>,
+        mounts: &[SyncedTmpfs],
+        log: PathBuf,
+    ) -> Result<(Vec<FinalSync>, Vec<FinalSync>, Follower), ErrorKind> {
+        let mut sent = HashMap::new();
         let mut log = Follower::new(log);
         for sending in &self.0 {
             // One that has ended by itself hears nothing.
@@ -103,18 +125,23 @@ impl Outgoing {
         for sending in &self.0 {
             match sending.ended.recv_timeout(until.saturating_duration_since(Instant::now())) {
                 // The last one counts: its target is the one that is still there.
-                Ok(Ok(Kept::Tree { index, scanner, base })) => trees[index] = Some((scanner, base)),
-                Ok(Ok(Kept::Log(sent))) => log = sent,
+                Ok(Ok(Kept::Tree { index, tree })) => drop(sent.insert(index, tree)),
+                Ok(Ok(Kept::Log(follower))) => log = follower,
                 Ok(Err(SessionError::Layer(error))) => return Err(error.into()),
                 Ok(Err(error)) => tracing::info!(error = chain(&error), "file sync failed before the freeze"),
                 Err(_) => return Err(ErrorKind::Files("the files change faster than they can be sent".into())),
             }
         }
-        let still = trees.into_iter().zip(roots).map(|(kept, root)| match kept {
-            Some((scanner, base)) => Ok(FinalSync { root, scanner, base }),
+        let mounts = mounts.iter().zip(roots.len()..).map(|(mount, index)| match sent.remove(&index) {
+            Some(tree) if tree.path == mount.mount_point() => Ok(*tree),
+            _ => Ok(FinalSync { path: mount.mount_point().to_owned(), scanner: tmpfs::scanner(mount)?, base: None }),
+        });
+        let mounts = mounts.collect::<Result<_, ErrorKind>>()?;
+        let trees = roots.into_iter().enumerate().map(|(index, root)| match sent.remove(&index) {
+            Some(tree) => Ok(*tree),
             None => FinalSync::unsent(root),
         });
-        Ok((still.collect::<Result<_, ErrorKind>>()?, log))
+        Ok((trees.collect::<Result<_, ErrorKind>>()?, mounts, log))
     }
 }
 
@@ -130,6 +157,7 @@ impl Drop for Outgoing {
 fn send(
     stream: &UnixStream,
     roots: &[SyncRoot],
+    mounts: &[SyncedTmpfs],
     log: PathBuf,
     stop: &mpsc::Receiver<()>,
 ) -> Result<Kept, SessionError> {
@@ -141,8 +169,12 @@ fn send(
         return transfer::send(stream, Follower::new(log), stop).map(Kept::Log);
     }
     let index = usize::from(which[0]);
-    let root = roots.get(index).ok_or(SessionError::Broken("the container has no such tree"))?;
-    let mut scanner = Scanner::open(&root.path, root.form, Limits::default())?;
+    let (path, mut scanner) = if let Some(root) = roots.get(index) {
+        (root.path.clone(), Scanner::open(&root.path, root.form, Limits::default())?)
+    } else {
+        let mount = mounts.get(index - roots.len()).ok_or(SessionError::Broken("the container has no such tree"))?;
+        (mount.mount_point().to_owned(), tmpfs::scanner(mount).map_err(std::io::Error::other)?)
+    };
     let mut sender = Sender::open(stream, stream, &[])?;
     let mut is_last = false;
     loop {
@@ -152,7 +184,7 @@ fn send(
         let sent = sender.round(&scanner, &tree)?;
         tracing::debug!(index, sent.changes, sent.bytes, sent.lacking, "files.round");
         if is_last {
-            return Ok(Kept::Tree { index, base: sender.base().cloned(), scanner });
+            return Ok(Kept::Tree { index, tree: Box::new(FinalSync { path, scanner, base: sender.base().cloned() }) });
         }
         is_last = match stop.recv_timeout(pause) {
             Err(RecvTimeoutError::Timeout) => false,
@@ -172,7 +204,11 @@ impl FinalSync {
                 "{data} bytes were not sent before the freeze, which would make the downtime too long"
             )));
         }
-        Ok(Self { root, scanner, base: None })
+        Ok(Self { path: root.path, scanner, base: None })
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        &self.path
     }
 
     /// Writes what its target lacks, now that the container is frozen, and says what that took.
@@ -185,7 +221,7 @@ impl FinalSync {
         let scan_us = micros(began);
         let file = File::create(into).map_err(ErrorKind::io("create", into))?;
         let sent = changes(self.base.as_ref(), &self.scanner, &scanned.tree, BufWriter::with_capacity(1 << 20, file))?;
-        let (path, read) = (self.root.path.display(), scanned.bytes_read);
+        let (path, read) = (self.path.display(), scanned.bytes_read);
         tracing::info!(%path, scan_us, all_us = micros(began), read, sent.changes, sent.bytes, "files.collected");
         Ok(())
     }

@@ -113,6 +113,13 @@ impl Incoming {
         coming.collect::<Result<_, _>>().map(Self)
     }
 
+    /// Follows one tree that waits for no overlay.
+    pub(super) fn of_plain(index: usize, root: SyncRoot, receiver: Receiver, source: &Path) -> Result<Self, ErrorKind> {
+        let receiving = Receiving::start(index, root, receiver, source)?;
+        let _ = receiving.go_on.send(None);
+        Ok(Self(vec![receiving]))
+    }
+
     /// To be waited for once.
     #[must_use]
     pub fn settling(&mut self) -> Settling {
