@@ -56,11 +56,12 @@ mod rpc;
 mod seccomp;
 mod shared;
 mod socket;
+mod stopped;
 mod tcp;
 #[cfg(feature = "harness")]
 pub(crate) mod testing;
 mod timers;
-mod timestamp;
+pub(crate) mod timestamp;
 mod tree;
 mod version;
 mod watches;

@@ -6,6 +6,7 @@ use std::time::Instant;
 use super::excluded_memory::{ExcludedMemory, Preload};
 use super::rpc::{Kind, Request};
 use super::socket::Answer;
+use super::stopped::was_stopped;
 use super::tree::Tree;
 use super::worker::{Directories, Worker};
 use super::{Criu, Error, aio, tcp, timers, watches};
@@ -55,6 +56,8 @@ pub struct Held {
     worker: Worker,
     _excluded: ExcludedMemory,
     tree: Tree,
+    /// The processes that a signal had stopped before the dump.
+    stopped: Vec<u32>,
     pinned: bool,
     outcome: Outcome,
 }
@@ -128,7 +131,15 @@ impl Ready {
     pub fn hold(mut self, deadline: Instant) -> Result<Held, Error> {
         match self.go_on(deadline) {
             Ok(tree) => {
-                Ok(Held { worker: self.worker, _excluded: self.excluded, tree, pinned: false, outcome: Outcome::Open })
+                let stopped = tree.pids().filter(|pid| was_stopped(&self.dump.images, *pid)).collect();
+                Ok(Held {
+                    worker: self.worker,
+                    _excluded: self.excluded,
+                    tree,
+                    stopped,
+                    pinned: false,
+                    outcome: Outcome::Open,
+                })
             }
             Err(error) => {
                 self.worker.end();
@@ -168,8 +179,7 @@ impl Held {
         &self.tree
     }
 
-    /// Sends SIGSTOP, so that the tasks stay frozen if CRIU dies, or releases them because this process has died. An abort then
-    /// also resumes a task that a signal had stopped before the dump.
+    /// Sends SIGSTOP, so that the tasks stay frozen if CRIU dies, or releases them because this process has died.
     pub fn pin(&mut self) {
         self.tree.stop();
         self.pinned = true;
@@ -245,7 +255,7 @@ impl Held {
         self.outcome = Outcome::Released;
         let repair_ended = if self.worker.was_killed() { tcp::end_repair(&self.tree) } else { Ok(()) };
         if std::mem::take(&mut self.pinned) {
-            self.tree.resume();
+            self.tree.resume_except(&self.stopped);
         }
         repair_ended
     }

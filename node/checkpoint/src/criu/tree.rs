@@ -127,12 +127,17 @@ impl Tree {
     /// Sends SIGSTOP, so that traced tasks run no instruction when their tracer detaches or dies: a task handles pending signals
     /// before it returns to user mode (`get_signal` in Linux' `kernel/signal.c`).
     pub fn stop(&self) {
-        self.signal(Signal::STOP);
+        self.signal(Signal::STOP, &[]);
     }
 
     /// Sends SIGCONT, which cancels a pending or delivered SIGSTOP. A program's SIGCONT handler runs.
     pub fn resume(&self) {
-        self.signal(Signal::CONT);
+        self.resume_except(&[]);
+    }
+
+    /// As [`resume`](Self::resume), but leaves these processes stopped.
+    pub(super) fn resume_except(&self, stopped: &[u32]) {
+        self.signal(Signal::CONT, stopped);
     }
 
     /// Whether all processes are stopped, or have ended.
@@ -143,7 +148,7 @@ impl Tree {
 
     /// Sends SIGKILL, to the root first: if the root is the init of a PID namespace, the kernel kills the rest with it.
     pub fn kill(&self) {
-        self.signal(Signal::KILL);
+        self.signal(Signal::KILL, &[]);
     }
 
     /// Whether a signal has killed the root. Reads `/proc`, because the pidfd reports no exit until the tracer has reaped all
@@ -164,8 +169,8 @@ impl Tree {
         if pids.is_empty() { Ok(()) } else { Err(Error::Alive { pids }) }
     }
 
-    fn signal(&self, signal: Signal) {
-        for task in &self.tasks {
+    fn signal(&self, signal: Signal, except: &[u32]) {
+        for task in self.tasks.iter().filter(|task| !except.contains(&task.pid)) {
             match pidfd_send_signal(&task.process, signal) {
                 // `ESRCH` means that the process has already exited.
                 Ok(()) | Err(Errno::SRCH) => {}
