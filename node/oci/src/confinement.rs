@@ -109,7 +109,8 @@ impl<'a> Fresh<'a> {
             let open = fs::File::open(&directory)?;
             for name in names {
                 let link = directory.join(&name);
-                if !self.may_hold(&link, &look(&open, name.as_ref())?, view)? {
+                let file = look(&open, name.as_ref())?;
+                if !self.may_hold(&link, &file, view)? && !is_own_namespace(&process, &file) {
                     return Ok(Some(format!(
                         "{} open, outside of its root and volumes",
                         fs::read_link(link)?.display()
@@ -175,6 +176,12 @@ impl View {
         let masked = mounts.iter().filter(|mount| root_is_masked || !is_root(mount));
         Self { mounts: mounts.iter().map(id).collect(), masked: masked.map(id).collect() }
     }
+}
+
+/// Whether a file is one of the process's namespaces, which it can open in `/proc/self/ns` at any time.
+fn is_own_namespace(process: &Path, file: &Statx) -> bool {
+    let mut namespaces = fs::read_dir(process.join("ns")).into_iter().flatten().flatten();
+    namespaces.any(|own| look(CWD, &own.path()).is_ok_and(|own| identity(&own) == identity(file)))
 }
 
 fn uninspectable(pid: u32, error: &io::Error) -> String {
