@@ -4,6 +4,7 @@ mod fifos;
 mod file_identity;
 mod link_local;
 mod local_connections;
+mod settings;
 mod tmpfs;
 mod unix_sockets;
 mod watches;
@@ -28,5 +29,6 @@ pub fn losses(tree: &Tree, terms: Terms) -> Vec<Obstacle> {
     found.extend(local_connections::losses(tree, terms));
     found.extend(watches::losses(tree, terms));
     found.extend(link_local::losses(tree, terms));
+    found.extend(settings::losses(tree, terms));
     found
 }

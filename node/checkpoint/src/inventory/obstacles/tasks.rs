@@ -1,0 +1,102 @@
+//! Names the threads that CRIU cannot dump, and the process trees that it cannot fork again.
+
+use std::collections::BTreeMap;
+use std::fs;
+
+use procfs::process::Process;
+
+use super::Obstacle;
+use crate::criu::Tree;
+use crate::dirty::target::status_line;
+use crate::inventory::threads;
+
+/// `KCMP_VM` of `linux/kcmp.h`.
+const KCMP_VM: libc::c_int = 1;
+
+#[derive(Clone, Copy)]
+struct Lineage {
+    parent: u32,
+    session: u32,
+}
+
+/// Each of these obstacles may pass, as when a program starts or exits.
+pub(super) fn obstacles(tree: &Tree) -> impl Iterator<Item = Obstacle> {
+    let (mut found, mut lineages) = (Vec::new(), BTreeMap::new());
+    for pid in tree.pids() {
+        let Ok(stat) = Process::new(pid.cast_signed()).and_then(|process| process.stat()) else { continue };
+        let parent = stat.ppid.unsigned_abs();
+        lineages.insert(pid, Lineage { parent, session: stat.session.unsigned_abs() });
+        if stat.state == 'Z' && stat.num_threads > 1 {
+            found.push(Obstacle::of(pid, "runs on without its main thread", "have that thread wait for the others"));
+        }
+        // A child that does not sleep is about to start its program, and the freeze waits for that.
+        if stat.state == 'S' && shares_memory(pid, parent) {
+            let object = "shares its address space with its parent, as after vfork(2)";
+            found.push(Obstacle::of(pid, object, "wait until it starts its program or exits"));
+        }
+        found.extend(threads(pid).find_map(|tid| in_thread(tree, pid, tid)));
+    }
+    found.extend(stray(tree.pids().next().unwrap_or(0), &lineages).map(|pid| {
+        let object = "is in a session that it cannot inherit from its present ancestors";
+        Obstacle::of(pid, object, "have it call setsid(2), or end it")
+    }));
+    found.into_iter().map(Obstacle::passing)
+}
+
+fn in_thread(tree: &Tree, pid: u32, tid: u32) -> Option<Obstacle> {
+    let status = fs::read(format!("/proc/{tid}/status")).ok()?;
+    let tracer: u32 = status_line(&status, "TracerPid:")?.parse().ok()?;
+    // A tracer outside the container may be Godwit, or CRIU during a checkpoint.
+    if tracer != 0 && tree.pids().flat_map(threads).any(|thread| thread == tracer) {
+        return Some(Obstacle::of(pid, "is traced by ptrace(2)", "detach the debugger"));
+    }
+    let signals = |key| u64::from_str_radix(&status_line(&status, key)?, 16).ok();
+    let held = (signals("SigPnd:")? | signals("ShdPnd:")?) & signals("SigBlk:")?;
+    (held & (1 << (libc::SIGTRAP - 1)) != 0)
+        .then(|| Obstacle::of(pid, "has a pending SIGTRAP", "have it unblock the signal"))
+}
+
+#[allow(unsafe_code)] // rustix has no kcmp(2).
+fn shares_memory(one: u32, other: u32) -> bool {
+    // SAFETY: with `KCMP_VM`, the call takes no pointers.
+    unsafe { libc::syscall(libc::SYS_kcmp, one, other, KCMP_VM, 0_usize, 0_usize) == 0 }
+}
+
+/// The first process whose session CRIU cannot restore (`prepare_pstree_ids` in `criu/pstree.c`).
+///
+/// CRIU restores any session of the root's children. Every other process leads its session or inherits it, possibly through
+/// ancestors that fork before their own setsid(2). Each of those can be born in only one session.
+fn stray(root: u32, lineages: &BTreeMap<u32, Lineage>) -> Option<u32> {
+    let mut born_in = BTreeMap::new();
+    let mut inherits = |Lineage { mut parent, session }| {
+        // Bounded, because processes that are read one after the other need not form a tree.
+        for _ in 0..lineages.len() {
+            let Some(ancestor) = lineages.get(&parent).filter(|ancestor| ancestor.session != session) else { break };
+            if parent == root || ancestor.session != parent || *born_in.entry(parent).or_insert(session) != session {
+                return false;
+            }
+            parent = ancestor.parent;
+        }
+        true
+    };
+    lineages.iter().find_map(|(&pid, &own)| (own.session != pid && own.parent != root && !inherits(own)).then_some(pid))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each process below the root is its pid, its parent and its session.
+    fn stray_among(processes: &[(u32, u32, u32)]) -> Option<u32> {
+        let all = processes.iter().chain(&[(1, 0, 1)]);
+        stray(1, &all.map(|&(pid, parent, session)| (pid, Lineage { parent, session })).collect())
+    }
+
+    #[test]
+    fn a_session_is_refused_only_if_no_order_of_forks_restores_it() {
+        assert_eq!(stray_among(&[(3, 1, 2), (4, 3, 2)]), None, "a daemon that has forked twice");
+        assert_eq!(stray_among(&[(2, 1, 2), (3, 2, 1), (4, 2, 2)]), None, "children from before and after setsid");
+        assert_eq!(stray_among(&[(2, 1, 1), (4, 2, 3)]), Some(4), "a daemon below a subreaper");
+        assert_eq!(stray_among(&[(2, 1, 2), (3, 2, 3), (4, 3, 2), (5, 3, 1)]), Some(5), "a parent born twice");
+    }
+}
