@@ -11,7 +11,7 @@ import termios
 import tty
 
 from lines import serve
-from unix_sockets import backlog, connections, names, same, senders
+from unix_sockets import addresses, backlog, connections, names, same, senders
 
 
 def events(end):
@@ -122,7 +122,7 @@ def check(_):
     for state in states:
         next(state, None)
     # States that fork come first, so that their children inherit few descriptors.
-    states[:] = [kind(home(sys.argv[1])) for kind in (connections, backlog, senders)]
+    states[:] = [kind(home(sys.argv[1])) for kind in (connections, backlog, senders, addresses)]
     states.extend(kind(home(parent)) for kind in (names, fifos) for parent in sys.argv[1:])
     states.extend([typed(), pasted(), full(7), full(1000), full(9000), stopped(), without_slave()])
     for state in states:

@@ -102,6 +102,10 @@ def connections(home):
         for closed in f"{home}/closed", f"\0{home}/closed":
             with listener(closed) as brief:
                 ends += connect(closed), brief.accept()[0]
+        ends.append(listener(gone := f"{home}/gone"))
+        with connect(gone):
+            ends.append(ends[-1].accept()[0])
+        os.unlink(gone)
         os.seteuid(500)
         ends += *socket.socketpair(), *socket.socketpair(type=socket.SOCK_DGRAM)
         os.seteuid(0)
@@ -133,3 +137,20 @@ def senders(home):
         for text, sender in (b"one", first), (b"two", second):
             data, ancillary, *_ = receiver.recvmsg(9, 99, socket.MSG_DONTWAIT)
             same((data, struct.unpack("3i", ancillary[0][2])), (text, sender[:3]))
+
+
+def addresses(home):
+    bound = [f"{home}/server", f"\0{home}", f"{home}/client", None, f"\0{home}/closed"]
+    server, *clients = ends = [unix(socket.SOCK_DGRAM) for _ in bound]
+    for end, name in zip(ends, bound, strict=True):
+        if name:
+            end.bind(name)
+    clients[0].connect(bound[0])
+    wanted = [(b"x" * length, client.getsockname() or None) for length, client in enumerate(clients, 1)]
+    for client, (data, _) in zip(clients, wanted, strict=True):
+        client.sendto(data, bound[0])
+    server.sendto(b"reply", bound[1])
+    clients[-1].close()
+    yield
+    same([server.recvfrom(9, socket.MSG_DONTWAIT) for _ in clients], wanted)
+    same(clients[0].recvfrom(9, socket.MSG_DONTWAIT), (b"reply", bound[0]))

@@ -1,4 +1,4 @@
-//! Names the UNIX sockets that would lose a path, a peer's credentials or a sender's address.
+//! Names the UNIX sockets that would lose a path, a peer's credentials, a sender's address or a pending error.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -17,7 +17,7 @@ use super::fifos::events;
 use crate::criu::Tree;
 use crate::dirty::target::status_line;
 use crate::inventory::descriptors::{self, Descriptor};
-use crate::inventory::{Obstacle, Terms, sockets};
+use crate::inventory::{Obstacle, Terms, sockets, unix_backlog};
 
 /// The ioctl that opens a socket's file with `O_PATH`.
 const SIOCUNIXFILE: libc::Ioctl = 0x89E0;
@@ -30,7 +30,7 @@ struct UnixSocket<'a> {
     kind: SockType,
     name: UnixAddr,
     peer: Option<UnixAddr>,
-    is_readable: bool,
+    events: PollFlags,
 }
 
 pub(super) fn losses(tree: &Tree, terms: Terms) -> Vec<Obstacle> {
@@ -43,10 +43,12 @@ pub(super) fn losses(tree: &Tree, terms: Terms) -> Vec<Obstacle> {
         if !terms.has_patches() {
             found.extend(socket.lost_path(first).or_else(|| socket.lost_credentials()));
         }
-        if socket.is_readable && socket.peer.is_none() {
+        if socket.events.contains(PollFlags::ERR) {
+            found.push(socket.loss("has an unread error on a UNIX socket", WAIT).passing());
+        } else if socket.events.contains(PollFlags::IN) && socket.peer.is_none() {
             let clients = all.iter().filter(|client| client.peer == Some(socket.name));
             found.extend(match socket.kind {
-                SockType::Datagram => socket.lost_sender(clients),
+                SockType::Datagram => socket.lost_sender(clients, terms),
                 _ => socket.lost_client(clients, terms),
             });
         }
@@ -62,8 +64,7 @@ impl<'a> UnixSocket<'a> {
             name: getsockname(socket.as_raw_fd()).ok()?,
             kind: getsockopt(&socket, sockopt::SockType).ok()?,
             peer: getpeername(socket.as_raw_fd()).ok(),
-            // A peek would clear a pending error.
-            is_readable: events(&socket) & (PollFlags::IN | PollFlags::ERR) == PollFlags::IN,
+            events: events(&socket),
         })
     }
 
@@ -107,7 +108,10 @@ impl<'a> UnixSocket<'a> {
     }
 
     /// The kernel hides a client's credentials until accept(2), so our CRIU infers them from the client's socket and process.
-    fn lost_client(&self, mut clients: impl Iterator<Item = &'a Self>, terms: Terms) -> Option<Obstacle> {
+    fn lost_client(&self, clients: impl Iterator<Item = &'a Self>, terms: Terms) -> Option<Obstacle> {
+        let waiting = unix_backlog::clients(&self.descriptor);
+        let waiting: BTreeSet<_> = waiting.iter().map(|inode| format!("socket:[{inode}]")).collect();
+        let mut clients = clients.filter(|client| waiting.contains(&client.descriptor.target));
         let remedy = clients.find_map(|client| match (client.descriptor.metadata().ok()?.uid(), client.user()?) {
             (creator, user) if creator != user => Some(WAIT),
             (_, user) => (!terms.has_patches() && user != 0 && user != self.user()?).then_some(NEEDS_PATCHES),
@@ -115,8 +119,14 @@ impl<'a> UnixSocket<'a> {
         Some(self.loss(format!("has a client waiting at {} whose user may change", self.name), remedy).passing())
     }
 
-    /// CRIU queues all datagrams again through one socket. Only the first datagram can be seen without side effects.
-    fn lost_sender(&self, clients: impl Iterator<Item = &'a Self>) -> Option<Obstacle> {
+    /// CRIU queues all datagrams again through one socket; ours does so only if they hold descriptors.
+    /// Only the first datagram can be seen without side effects.
+    fn lost_sender(&self, clients: impl Iterator<Item = &'a Self>, terms: Terms) -> Option<Obstacle> {
+        let remedy = match descriptors::field(&self.descriptor.info(), "scm_fds") {
+            Some("0") if terms.has_patches() => return None,
+            Some("0") => NEEDS_PATCHES,
+            _ => WAIT,
+        };
         let (socket, mut offset) = (self.descriptor.duplicate().ok()?, [0; 4]);
         sockets::get(socket.as_fd(), libc::SOL_SOCKET, libc::SO_PEEK_OFF, &mut offset).ok()?;
         // A peek would advance the program's peek offset, or hide an empty datagram from CRIU.
@@ -127,7 +137,7 @@ impl<'a> UnixSocket<'a> {
         let sender = sender.filter(|sender| sender.addr_len() as usize > size_of::<libc::sa_family_t>())?;
         let name = |client: &Self| rustix::net::getsockname(client.descriptor.duplicate().ok()?).ok();
         (!clients.map(name).eq([Some(sender)]))
-            .then(|| self.loss(format!("has a datagram at {} that would lose its sender", self.name), WAIT).passing())
+            .then(|| self.loss(format!("has a datagram at {} that would lose its sender", self.name), remedy).passing())
     }
 }
 
@@ -147,6 +157,17 @@ mod tests {
     use super::super::fifos::tests::counts;
 
     #[test]
+    fn a_waiting_client_is_an_obstacle_once_it_has_sent_or_closed() {
+        let waiting = "s = create_server('a', family=AF_UNIX); c = socket(AF_UNIX); c.connect('a')";
+        for (script, wanted) in
+            [("pass", 0), ("c.send(b'x')", 1), ("c.close()", 1), ("c.send(b'x'); a = s.accept()", 0)]
+        {
+            let found = counts(&format!("{waiting}; {script}"), |tree, _| crate::inventory::obstacles(tree, u64::MAX));
+            assert_eq!(found, [wanted; 2], "{script}");
+        }
+    }
+
+    #[test]
     fn only_sockets_that_would_be_damaged_are_named() {
         let server = "s = create_server(abspath('a'), family=AF_UNIX); chmod('a', 0o777)";
         let client = "seteuid(9); c = socket(AF_UNIX); c.connect('a'); seteuid(0)";
@@ -161,7 +182,8 @@ mod tests {
             (client, [1, 1]),
             (&format!("{datagrams}; c.sendto(b'x', 'r')"), [0, 0]),
             (&format!("{datagrams}; r.setsockopt(SOL_SOCKET, SO_PASSCRED, 1); c.sendto(b'x', 'r')"), [1, 0]),
-            (&format!("{datagrams}; c.bind('c'); c.sendto(b'x', 'r')"), [1, 1]),
+            (&format!("{datagrams}; c.bind('c'); c.sendto(b'x', 'r')"), [1, 0]),
+            ("a, b = socketpair(); a.send(b'x'); b.close()", [1, 1]),
             (&format!("{datagrams}; c.bind('c'); c.connect('r'); c.send(b'x')"), [0, 0]),
         ] {
             assert_eq!(counts(&format!("{server}; {script}"), super::losses), wanted, "{script}");
