@@ -4,7 +4,7 @@
 //! the owners of their pipes and sockets.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::Permissions;
+use std::fs::{self, Permissions};
 use std::io;
 use std::os::fd::AsFd;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
@@ -15,8 +15,10 @@ use super::descriptors::{self, Descriptor};
 use super::scheduling::Scheduling;
 use super::sqlite::{Databases, Key};
 use super::timerfd::Timer;
-use super::{Error, Obstacle, sockets, threads};
+use super::{Error, Obstacle, segments, sockets, threads};
 use crate::criu::{Tree, inner_pid};
+
+const DEFAULT_CORE_FILTER: u32 = 0x33;
 
 /// The kernel state that CRIU loses, for each process that has any, by its pid in the container.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,6 +28,12 @@ pub struct Carried(BTreeMap<u32, Process>);
 struct Process {
     descriptors: Vec<(i32, Repair)>,
     threads: BTreeMap<u32, Scheduling>,
+    /// `/proc/PID/coredump_filter`, unless it is the default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    core_filter: Option<u32>,
+    /// In the first process: the container's removed System V segments.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    removed_segments: Vec<i32>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -53,7 +61,10 @@ impl Carried {
             let unreadable =
                 |error: io::Error| Obstacle::of(pid, format!("cannot be read: {error}"), "try again").passing();
             let all: Vec<Descriptor<'_>> = descriptors::open_in(pid, process).collect();
-            let mut state = Process::default();
+            let mut state = Process { core_filter: core_filter(pid), ..Process::default() };
+            if tree.pids().next() == Some(pid) {
+                state.removed_segments = segments::removed(pid).map_err(unreadable)?;
+            }
             for one in all.iter().filter(|one| one.is_timer() || seen.insert(one.target.clone())) {
                 let repairs = Repair::all_of(one, &mut sockets).map_err(unreadable)?;
                 state.descriptors.extend(repairs.into_iter().map(|repair| (one.number, repair)));
@@ -103,15 +114,25 @@ impl Carried {
                 let repaired = Descriptor::find(pid, process, *number).and_then(|descriptor| repair.apply(&descriptor));
                 repaired.map_err(|cause| Error { what: format!("repair descriptor {number}"), pid: inner, cause })?;
             }
+            let failed = |what: &str, cause| Error { what: what.to_owned(), pid: inner, cause };
+            segments::remove(pid, &state.removed_segments).map_err(|cause| failed("remove the segments", cause))?;
+            if let Some(filter) = state.core_filter {
+                fs::write(format!("/proc/{pid}/coredump_filter"), filter.to_string())
+                    .map_err(|cause| failed("set the core dump filter", cause))?;
+            }
             for thread in threads(pid).filter(|_| !state.threads.is_empty()) {
                 if let Some(scheduling) = inner_pid(thread).ok().and_then(|inner| state.threads.get(&inner)) {
-                    let what = "repair the scheduling".to_owned();
-                    scheduling.repair(thread).map_err(|cause| Error { what, pid: inner, cause })?;
+                    scheduling.repair(thread).map_err(|cause| failed("repair the scheduling", cause))?;
                 }
             }
         }
         Ok(())
     }
+}
+
+fn core_filter(pid: u32) -> Option<u32> {
+    let text = fs::read_to_string(format!("/proc/{pid}/coredump_filter")).ok()?;
+    u32::from_str_radix(text.trim(), 16).ok().filter(|filter| *filter != DEFAULT_CORE_FILTER)
 }
 
 impl Repair {
@@ -136,7 +157,7 @@ impl Repair {
     fn apply(&self, descriptor: &Descriptor<'_>) -> io::Result<()> {
         match self {
             Self::Owner { user, group, mode } if descriptor.is_pipe() || descriptor.is_socket() => {
-                let file = std::fs::File::from(descriptor.duplicate()?);
+                let file = fs::File::from(descriptor.duplicate()?);
                 fchown(&file, Some(*user), Some(*group))?;
                 file.set_permissions(Permissions::from_mode(mode & 0o777))
             }

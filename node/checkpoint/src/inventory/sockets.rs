@@ -1,13 +1,12 @@
 //! Carries socket options and multicast memberships. CRIU restores only a few of the options, and no membership.
 //!
-//! Invariant: only options of [`OPTIONS`] are set, and none of them needs a capability.
+//! Invariant: only options of [`OPTIONS`], [`NEWER`] and [`TUNING`] are set, to values that need no capability.
 
-use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
 
-use libc::{IPPROTO_IP, IPPROTO_IPV6, IPPROTO_TCP, IPPROTO_UDP, SOL_NETLINK, SOL_SOCKET, c_int};
+use libc::{IPPROTO_IP, IPPROTO_IPV6, IPPROTO_TCP, IPPROTO_UDP, SOL_NETLINK, SOL_PACKET, SOL_SOCKET, c_int};
 use nix::errno::Errno;
 use nix::sys::socket::{SockaddrStorage, getsockname};
 use serde::{Deserialize, Serialize};
@@ -15,8 +14,10 @@ use serde::{Deserialize, Serialize};
 use super::multicast::{self, Group, Membership};
 
 /// The options of each level: name and number. The numbers are the same on x86-64 and arm64.
+type Table = &'static [(c_int, &'static [(&'static str, c_int)])];
+
 #[rustfmt::skip]
-const OPTIONS: [(c_int, &[(&str, c_int)]); 6] = [
+const OPTIONS: Table = &[
     (SOL_SOCKET, &[
         ("SO_BROADCAST", 6), ("SO_KEEPALIVE", 9), ("SO_OOBINLINE", 10), ("SO_LINGER", 13), ("SO_REUSEPORT", 15),
         ("SO_PASSCRED", 16), ("SO_RCVLOWAT", 18), ("SO_TIMESTAMP", 29), ("SO_TIMESTAMPNS", 35), ("SO_TIMESTAMPING", 37),
@@ -32,7 +33,7 @@ const OPTIONS: [(c_int, &[(&str, c_int)]); 6] = [
         ("IP_MULTICAST_ALL", 49), ("IP_LOCAL_PORT_RANGE", 51),
     ]),
     (IPPROTO_IPV6, &[
-        ("IPV6_FLOWINFO", 11), ("IPV6_UNICAST_HOPS", 16), (BY_INTERFACE, 17), ("IPV6_MULTICAST_HOPS", 18),
+        ("IPV6_FLOWINFO", 11), ("IPV6_UNICAST_HOPS", 16), ("IPV6_MULTICAST_IF", 17), ("IPV6_MULTICAST_HOPS", 18),
         ("IPV6_MULTICAST_LOOP", 19), ("IPV6_MTU_DISCOVER", 23), ("IPV6_RECVERR", 25), ("IPV6_MULTICAST_ALL", 29),
         ("IPV6_FLOWINFO_SEND", 33), ("IPV6_RECVPKTINFO", 49), ("IPV6_RECVHOPLIMIT", 51), ("IPV6_RECVHOPOPTS", 53),
         ("IPV6_RECVRTHDR", 56), ("IPV6_RECVDSTOPTS", 58), ("IPV6_RECVPATHMTU", 60), ("IPV6_DONTFRAG", 62),
@@ -41,7 +42,7 @@ const OPTIONS: [(c_int, &[(&str, c_int)]); 6] = [
     ]),
     (IPPROTO_TCP, &[
         ("TCP_NODELAY", 1), ("TCP_CORK", 3), ("TCP_KEEPIDLE", 4), ("TCP_KEEPINTVL", 5), ("TCP_KEEPCNT", 6),
-        ("TCP_SYNCNT", 7), ("TCP_LINGER2", 8), ("TCP_DEFER_ACCEPT", 9), (CONGESTION, 13),
+        ("TCP_SYNCNT", 7), ("TCP_LINGER2", 8), ("TCP_DEFER_ACCEPT", 9),
         ("TCP_THIN_LINEAR_TIMEOUTS", 16), ("TCP_USER_TIMEOUT", 18), ("TCP_FASTOPEN", 23), ("TCP_NOTSENT_LOWAT", 25),
         ("TCP_SAVE_SYN", 27), ("TCP_INQ", 36), ("TCP_TX_DELAY", 37),
     ]),
@@ -52,21 +53,46 @@ const OPTIONS: [(c_int, &[(&str, c_int)]); 6] = [
     ]),
 ];
 
-/// The option whose value is an interface index. It is carried as the interface's name, because indexes differ between hosts.
-const BY_INTERFACE: &str = "IPV6_MULTICAST_IF";
+/// The options that Godwit 0.1.0 ignores. Each is zero by default.
+#[rustfmt::skip]
+const NEWER: Table = &[
+    (SOL_SOCKET, &[
+        ("SO_WIFI_STATUS", 41), ("SO_NOFCS", 43), ("SO_LOCK_FILTER", 44), ("SO_TXTIME", 61), ("SO_TIMESTAMPING_NEW", 65),
+        ("SO_RCVMARK", 75), ("SO_RCVPRIORITY", 82),
+    ]),
+    (IPPROTO_IP, &[("IP_ROUTER_ALERT", 5), ("IP_PASSSEC", 18), ("IP_UNICAST_IF", 50)]),
+    (IPPROTO_IPV6, &[
+        ("IPV6_2292PKTINFO", 2), ("IPV6_2292HOPOPTS", 3), ("IPV6_2292DSTOPTS", 4), ("IPV6_2292RTHDR", 5),
+        ("IPV6_2292HOPLIMIT", 8), ("IPV6_ROUTER_ALERT_ISOLATE", 30), ("IPV6_RECVERR_RFC4884", 31), ("IPV6_UNICAST_IF", 76),
+    ]),
+    (SOL_PACKET, &[("PACKET_IGNORE_OUTGOING", 23)]),
+];
 
-/// The congestion control option. If the target lacks the algorithm, the connection continues with the target's default.
-const CONGESTION: &str = "TCP_CONGESTION";
+/// The options that only tune. If the target's kernel refuses one, the socket continues with the default.
+#[rustfmt::skip]
+const TUNING: Table = &[
+    (SOL_SOCKET, &[("SO_TXREHASH", 74)]),
+    (IPPROTO_TCP, &[
+        ("TCP_MAXSEG", 2), ("TCP_WINDOW_CLAMP", 10), ("TCP_CONGESTION", 13), ("TCP_FASTOPEN_CONNECT", 30),
+        ("TCP_FASTOPEN_NO_COOKIE", 34), ("TCP_RTO_MAX_MS", 44), ("TCP_RTO_MIN_US", 45), ("TCP_DELACK_MAX_US", 46),
+    ]),
+    (SOL_PACKET, &[("PACKET_QDISC_BYPASS", 20)]),
+];
 
 /// Bytes of the longest option value: the name of a congestion control algorithm.
 const VALUE_MAX: usize = 16;
 
-type Values = BTreeMap<String, Vec<u8>>;
+/// An option's level, name and number.
+#[derive(Clone, Copy)]
+struct SocketOption(c_int, &'static str, c_int);
+
+/// The options of a kind of socket, with their values in a new one.
+type Defaults = Vec<(SocketOption, Option<Vec<u8>>)>;
 
 /// The options of a socket that differ from a new one's, and its multicast groups.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Settings {
-    options: Values,
+    options: BTreeMap<String, Vec<u8>>,
     groups: Vec<Membership>,
 }
 
@@ -77,7 +103,7 @@ struct Kind([c_int; 3]);
 /// Reads the sockets of one container.
 #[derive(Default)]
 pub(super) struct Reader {
-    defaults: BTreeMap<Kind, Values>,
+    defaults: BTreeMap<Kind, Defaults>,
     /// The groups that any socket in the container's network has joined.
     groups: Option<BTreeSet<Group>>,
 }
@@ -85,15 +111,19 @@ pub(super) struct Reader {
 impl Reader {
     pub fn read(&mut self, pid: u32, socket: BorrowedFd<'_>) -> io::Result<Settings> {
         let kind = Kind::of(socket)?;
-        let defaults = match self.defaults.entry(kind) {
-            Entry::Occupied(known) => known.into_mut(),
-            Entry::Vacant(new) => new.insert(kind.open().map(|fresh| kind.values(fresh.as_fd())).unwrap_or_default()),
-        };
-        let mut options = kind.values(socket);
-        options.retain(|name, value| {
-            let is_set_by_criu = name == "SO_REUSEPORT" && kind.has_level(IPPROTO_TCP);
-            is_set_by_criu || defaults.get(name).map_or(value.iter().any(|byte| *byte != 0), |it| it != value)
-        });
+        let is_connected = rustix::net::getpeername(socket).is_ok();
+        let mut options = BTreeMap::new();
+        for (option, default) in self.defaults.entry(kind).or_insert_with(|| kind.defaults()) {
+            // In a connection these report the kernel's current estimates.
+            if is_connected && matches!(option.1, "TCP_MAXSEG" | "TCP_WINDOW_CLAMP") {
+                continue;
+            }
+            let Some(value) = option.read(socket) else { continue };
+            let is_set_by_criu = option.1 == "SO_REUSEPORT" && kind.has_level(IPPROTO_TCP);
+            if is_set_by_criu || default.as_ref().map_or_else(|| is_set(&value), |default| *default != value) {
+                options.insert(option.1.to_owned(), value);
+            }
+        }
         let mut groups = Vec::new();
         if kind.has_level(IPPROTO_IP) && !kind.is_stream() {
             let joined = self.groups.get_or_insert_with(|| multicast::groups(pid));
@@ -121,22 +151,68 @@ impl Reader {
 
 impl Settings {
     pub fn repair(&self, socket: BorrowedFd<'_>) -> io::Result<()> {
-        let current = Kind::of(socket)?.values(socket);
-        for (level, options) in OPTIONS {
-            for (name, number) in options {
-                let Some(value) = self.options.get(*name).filter(|value| current.get(*name) != Some(value)) else {
-                    continue;
-                };
-                let set = match *name {
-                    BY_INTERFACE => multicast::index_of(socket, &String::from_utf8_lossy(value))
-                        .and_then(|index| set(socket, level, *number, &index.to_ne_bytes())),
-                    CONGESTION => set(socket, level, *number, value).or(Ok(())),
-                    _ => set(socket, level, *number, value),
-                };
-                set.map_err(|errno| io::Error::other(format!("set {name}: {errno}")))?;
-            }
+        let mut priority = [0; size_of::<c_int>()];
+        get(socket, SOL_SOCKET, libc::SO_PRIORITY, &mut priority)?;
+        let repair = |option: SocketOption| match self.options.get(option.1) {
+            Some(value) if option.read(socket).as_ref() != Some(value) => option.write(socket, value),
+            _ => Ok(()),
+        };
+        for option in rows(OPTIONS).chain(rows(NEWER)) {
+            repair(option).map_err(|errno| io::Error::other(format!("set {}: {errno}", option.1)))?;
+        }
+        for option in rows(TUNING) {
+            let _ = repair(option);
+        }
+        // Setting `IP_TOS` overwrites the priority that CRIU has restored.
+        if self.options.contains_key("IP_TOS") {
+            set(socket, SOL_SOCKET, libc::SO_PRIORITY, &priority)?;
         }
         self.groups.iter().try_for_each(|membership| membership.join(socket))
+    }
+}
+
+/// The name of an option of the socket that a target with Godwit 0.1.0 would drop.
+pub(super) fn newer_option(socket: BorrowedFd<'_>) -> Option<&'static str> {
+    rows(NEWER).find(|option| option.read(socket).is_some_and(|value| is_set(&value))).map(|option| option.1)
+}
+
+fn rows(table: Table) -> impl Iterator<Item = SocketOption> {
+    table.iter().flat_map(|(level, options)| options.iter().map(|(name, number)| SocketOption(*level, name, *number)))
+}
+
+fn is_set(value: &[u8]) -> bool {
+    value.iter().any(|byte| *byte != 0)
+}
+
+impl SocketOption {
+    /// The option's value. An interface is given by its name, because indexes differ between hosts.
+    fn read(self, socket: BorrowedFd<'_>) -> Option<Vec<u8>> {
+        let (Self(level, name, number), mut buffer) = (self, [0; VALUE_MAX]);
+        // Read only the flags of `SO_TIMESTAMPING`: setting its longer form would bind a hardware clock.
+        let room = if name.starts_with("SO_TIMESTAMPING") { size_of::<c_int>() } else { VALUE_MAX };
+        let length = get(socket, level, number, &mut buffer[..room]).ok()?;
+        let index = match name {
+            "IPV6_MULTICAST_IF" => u32::from_ne_bytes(*buffer.first_chunk()?),
+            "IP_UNICAST_IF" | "IPV6_UNICAST_IF" => u32::from_be_bytes(*buffer.first_chunk()?),
+            _ => return buffer.get(..length).map(<[u8]>::to_vec),
+        };
+        (index != 0).then(|| multicast::name_of(socket, index).ok())?.map(String::into_bytes)
+    }
+
+    fn write(self, socket: BorrowedFd<'_>, value: &[u8]) -> Result<(), Errno> {
+        let Self(level, name, number) = self;
+        let index = || multicast::index_of(socket, &String::from_utf8_lossy(value));
+        match name {
+            "IPV6_MULTICAST_IF" => set(socket, level, number, &index()?.to_ne_bytes()),
+            "IP_UNICAST_IF" | "IPV6_UNICAST_IF" => match set(socket, level, number, &index()?.to_be_bytes()) {
+                // The socket was bound to a device later, which overrides the option.
+                Err(Errno::EINVAL) => Ok(()),
+                result => result,
+            },
+            // Other clocks need a capability.
+            "SO_TXTIME" if !value.starts_with(&libc::CLOCK_MONOTONIC.to_ne_bytes()) => Ok(()),
+            _ => set(socket, level, number, value),
+        }
     }
 }
 
@@ -171,30 +247,20 @@ impl Kind {
         match level {
             SOL_SOCKET => true,
             SOL_NETLINK => family == libc::AF_NETLINK,
+            SOL_PACKET => family == libc::AF_PACKET,
             IPPROTO_IP => is_ip,
             IPPROTO_IPV6 => family == libc::AF_INET6,
             _ => is_ip && kind != libc::SOCK_RAW && protocol == level,
         }
     }
 
-    /// The values of all options that this kernel has for the socket.
-    fn values(self, socket: BorrowedFd<'_>) -> Values {
-        let levels = OPTIONS.iter().filter(|(level, _)| self.has_level(*level));
-        let all = levels.flat_map(|(level, options)| options.iter().map(|(name, number)| (*level, *name, *number)));
+    fn defaults(self) -> Defaults {
+        // The host may forbid ping sockets. Their defaults are UDP's.
+        let fresh = self.open().or_else(|| Self([self.0[0], self.0[1], 0]).open());
+        let all = [OPTIONS, NEWER, TUNING].into_iter().flat_map(rows).filter(|option| self.has_level(option.0));
         // In an accepted connection the kernel uses the multicast fields for other things.
-        let settable = all.filter(|(_, name, _)| !(self.is_stream() && name.contains("MULTICAST")));
-        let read = |(level, name, number): (c_int, &str, c_int)| {
-            let mut buffer = [0; VALUE_MAX];
-            // Read only the flags of `SO_TIMESTAMPING`: setting its longer form would bind a hardware clock.
-            let room = if name == "SO_TIMESTAMPING" { size_of::<c_int>() } else { VALUE_MAX };
-            let length = get(socket, level, number, &mut buffer[..room]).ok()?;
-            let mut value = buffer.get(..length)?.to_vec();
-            if name == BY_INTERFACE {
-                value = multicast::name_of(socket, u32::from_ne_bytes(*value.first_chunk()?)).ok()?.into_bytes();
-            }
-            Some((name.to_owned(), value))
-        };
-        settable.filter_map(read).collect()
+        let settable = all.filter(|option| !(self.is_stream() && option.1.contains("MULTICAST")));
+        settable.map(|option| (option, fresh.as_ref().and_then(|fresh| option.read(fresh.as_fd())))).collect()
     }
 }
 

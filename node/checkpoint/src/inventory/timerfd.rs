@@ -9,6 +9,7 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::time::Duration;
 
 use nix::errno::Errno;
+use nix::time::ClockId;
 use rustix::time::{Itimerspec, TimerfdTimerFlags, Timespec, timerfd_gettime, timerfd_settime};
 use serde::{Deserialize, Serialize};
 
@@ -63,18 +64,29 @@ impl Timer {
     /// Applies the source's settings and unread expirations to a timerfd that CRIU restored disarmed.
     pub fn repair(&self, descriptor: &Descriptor<'_>) -> io::Result<()> {
         let restored = Self::of(descriptor)?;
-        if !restored.remaining.is_zero() {
+        let flags = flags(&descriptor.info());
+        let is_absolute = flags.contains(TimerfdTimerFlags::ABSTIME);
+        // CRIU restarts an absolute timer that was due, but not in its phase.
+        let is_out_of_phase = is_absolute && self.ticks > 0 && !self.interval.is_zero();
+        if !restored.remaining.is_zero() && !is_out_of_phase {
             return Ok(());
         }
         let timer = descriptor.duplicate()?;
         // A one-shot timer that has expired here must not expire again.
         if !self.remaining.is_zero() && (restored.ticks == 0 || !self.interval.is_zero()) {
             let time = |span: Duration| Timespec::try_from(span).map_err(io::Error::other);
-            let setting = Itimerspec { it_interval: time(self.interval)?, it_value: time(self.remaining)? };
-            timerfd_settime(&timer, TimerfdTimerFlags::empty(), &setting)?;
+            let start = if is_absolute { ClockId::from_raw(restored.clock).now()?.into() } else { Duration::ZERO };
+            let setting =
+                Itimerspec { it_interval: time(self.interval)?, it_value: time(start.saturating_add(self.remaining))? };
+            timerfd_settime(&timer, flags, &setting)?;
         }
         set_ticks(&timer, self.ticks.max(restored.ticks))
     }
+}
+
+/// The flags of the last `timerfd_settime`, from `fdinfo`.
+pub(super) fn flags(info: &str) -> TimerfdTimerFlags {
+    TimerfdTimerFlags::from_bits_truncate(field(info, "settime flags").and_then(|bits| bits.parse().ok()).unwrap_or(0))
 }
 
 fn set_ticks(timer: &OwnedFd, ticks: u64) -> io::Result<()> {
