@@ -7,15 +7,18 @@
 //! Invariant: reading changes nothing that a task can observe, and opens no file of a task but regular ones.
 
 mod carried;
+mod connections;
 mod descriptors;
 mod losses;
 mod multicast;
 mod obstacles;
 mod scheduling;
+mod segments;
 mod sockets;
 mod sqlite;
 mod terms;
 mod timerfd;
+mod unix_backlog;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -26,6 +29,7 @@ use serde::{Deserialize, Serialize};
 use crate::criu::{Tree, inner_pid};
 use crate::dirty::target::status_line;
 pub use carried::Carried;
+pub use connections::{ConnectionSurvey, Connections};
 pub use descriptors::DescriptorState;
 pub use losses::{NEEDS_PATCHES, NEEDS_REPAIRS, losses};
 pub use obstacles::{Obstacle, obstacles};

@@ -5,9 +5,10 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use godwit_checkpoint::criu::{Dump, Tree, packed};
-use godwit_checkpoint::inventory::{Carried, Databases, Terms};
+use godwit_checkpoint::inventory::{Carried, ConnectionSurvey, Databases, Terms};
 use godwit_checkpoint::precopy;
 use godwit_oci::external::left_out;
+use godwit_oci::synced::SyncedTmpfs;
 use godwit_protocol::container::Kind;
 use godwit_protocol::{ContainerId, Millis};
 use oci_spec::runtime::Spec as Bundle;
@@ -21,11 +22,12 @@ use crate::runtime::blocking::on_thread;
 use crate::runtime::disk::free_bytes;
 use crate::runtime::engine::{Container, Engine};
 use crate::runtime::logs::Follower;
+use crate::runtime::migration::connections;
 use crate::runtime::migration::dump::{self, PreparedDump};
-use crate::runtime::migration::file_sync::FinalSync;
+use crate::runtime::migration::file_sync::{FinalSync, tmpfs};
 use crate::runtime::migration::preflight::{self, GHOST_MAX};
 use crate::runtime::migration::process::Init;
-use crate::runtime::network::syn_hold;
+use crate::runtime::network::{mute, syn_hold};
 use crate::runtime::{Deploy, ErrorKind, Frozen, NextHop, Spec, State};
 
 /// How often a dump is tried that fails for a reason that may pass, and for how long the container runs in between.
@@ -73,8 +75,9 @@ impl<E: Engine> Containers<E> {
     }
 
     async fn freeze_stateful(&self, found: Container, spec: &Spec, dir: PathBuf) -> Result<Frozen, ErrorKind> {
-        let freeze =
-            Freeze { containers: self, found, deploy: &spec.deploy, terms: self.terms_of(spec.deploy.container), dir };
+        let container = spec.deploy.container;
+        let (terms, mounts) = (self.terms_of(container), self.synced_tmpfs(container, &found).await?);
+        let freeze = Freeze { containers: self, found, deploy: &spec.deploy, terms, mounts, dir };
 
         // The container runs. After an error here the handoff is aborted, and the thaw cleans up.
         let (init, databases) = freeze.preflight().await?;
@@ -86,7 +89,7 @@ impl<E: Engine> Containers<E> {
 
         let frozen = async {
             let captured = freeze.capture(job).await?;
-            let stdio = captured.stdio.clone();
+            let stdio = captured.stdio.clone().under(terms);
             let stop_ms = freeze.complete_images(captured, precopy).await?;
             freeze.complete_checkpoint(unsent, stdio, stop_ms).await
         };
@@ -103,6 +106,8 @@ struct Freeze<'a, E> {
     found: Container,
     deploy: &'a Deploy,
     terms: Terms,
+    /// The tmpfs mounts that move by file sync.
+    mounts: Vec<SyncedTmpfs>,
     /// The checkpoint directory.
     dir: PathBuf,
 }
@@ -110,6 +115,7 @@ struct Freeze<'a, E> {
 /// The trees and the log, from the point up to which the target has them.
 struct Unsent {
     trees: Vec<FinalSync>,
+    mounts: Vec<FinalSync>,
     log: Follower,
 }
 
@@ -119,7 +125,7 @@ struct DumpJob {
     init: Init,
     databases: Databases,
     bundle: Bundle,
-    /// The mounts that the dump leaves out.
+    /// The mounts that the dump leaves out, other than the synced tmpfs mounts.
     external: Vec<String>,
     stdio: [String; 3],
     /// The pipes of its standard output and standard error.
@@ -151,9 +157,9 @@ impl<E: Engine> Freeze<'_, E> {
     /// Sends one last round of file changes, and stops the streams.
     async fn finish_file_sync(&self) -> Result<Unsent, ErrorKind> {
         let outgoing = self.containers.outgoing().remove(&self.deploy.container).unwrap_or_default();
-        let (trees, log) = (self.found.trees()?, self.found.log.clone());
-        let (trees, log) = on_thread(move || outgoing.stop(trees, log)).await?;
-        Ok(Unsent { trees, log })
+        let (trees, mounts, log) = (self.found.trees()?, self.mounts.clone(), self.found.log.clone());
+        let (trees, mounts, log) = on_thread(move || outgoing.stop_with_tmpfs(trees, &mounts, log)).await?;
+        Ok(Unsent { trees, mounts, log })
     }
 
     /// Starts the holder and CRIU, and writes the [`FreezeRecord`].
@@ -161,6 +167,7 @@ impl<E: Engine> Freeze<'_, E> {
         let (criu, engine) = (self.containers.config.criu.clone(), self.containers.engine.clone());
         let work_dir = self.containers.work_dir(self.deploy.container);
         let (found, dir) = (self.found.clone(), self.dir.clone());
+        let synced: Vec<String> = self.mounts.iter().map(SyncedTmpfs::external).collect();
         on_thread(move || {
             checkpoint_dir::begin(&dir)?;
             check_space(&dir)?;
@@ -168,10 +175,13 @@ impl<E: Engine> Freeze<'_, E> {
             let stdio = engine.stdio(&found)?;
             let output = dump::output_pipes(init, &stdio)?;
             let bundle = Bundle::load(engine.bundle(&found)?).map_err(|error| ErrorKind::Unsupported(chain(&error)))?;
-            let dump = dump_of(&bundle, init, dir.join(IMAGES), work_dir.work())?;
+            let mut dump = dump_of(&bundle, init, dir.join(IMAGES), work_dir.work())?;
+            dump.external.retain(|mount| !synced.contains(mount));
+            let external = dump.external.clone();
+            dump.external.extend(synced);
             let prepared = PreparedDump::ready(&work_dir, &criu, &dump)?;
             FreezeRecord { init, started_at: found.started_at }.write(&work_dir)?;
-            Ok(DumpJob { prepared, init, databases, bundle, external: dump.external, stdio, output, dir })
+            Ok(DumpJob { prepared, init, databases, bundle, external, stdio, output, dir })
         })
         .await
     }
@@ -208,7 +218,7 @@ impl<E: Engine> Freeze<'_, E> {
             // The downtime begins.
             let started = Instant::now();
             self.containers.hold_packets(address).await?;
-            let cause = match on_thread(move || job.run(started)).await {
+            let cause = match self.dump(job, started).await {
                 Err(cause) if attempt < ATTEMPTS.0 && started.elapsed() < FAILED_SLOWLY && may_pass(&cause) => cause,
                 last => return last,
             };
@@ -219,6 +229,21 @@ impl<E: Engine> Freeze<'_, E> {
             tokio::time::sleep(ATTEMPTS.1).await;
             (job, attempt) = (self.prepare_dump(init, self.preflight().await?.1).await?, attempt + 1);
         }
+    }
+
+    /// Dumps the container, and adds the connections that CRIU does not see.
+    async fn dump(&self, job: DumpJob, started: Instant) -> Result<Captured, ErrorKind> {
+        let (captured, survey) = on_thread(move || job.run(started)).await?;
+        let losses = if survey.is_empty() {
+            Vec::new()
+        } else if self.terms.has_repairs() {
+            mute::mute(self.containers.config.range, self.deploy.address.0).await?;
+            connections::take(captured.init.pid, &self.dir).await?
+        } else {
+            tracing::warn!(container = %self.deploy.container, "the target is too old for connections that are opening or closing");
+            survey.losses()
+        };
+        preflight::refuse_losses(losses, self.terms).map(|()| captured)
     }
 
     /// Flushes the log and completes the images, side by side. Returns the downtime so far.
@@ -237,6 +262,7 @@ impl<E: Engine> Freeze<'_, E> {
         let volumes = self.found.volumes.iter().map(|(at, _)| at.clone()).collect();
         on_thread(move || {
             let began = Instant::now();
+            tmpfs::collect(unsent.mounts, &dir)?;
             checkpoint_dir::collect(unsent.trees, unsent.log, &dir)?;
             let frozen = Frozen { stop_ms, copy_ms: millis(began) };
             CheckpointInfo { container, volumes, stdio: Some(stdio), frozen }.write(&dir)?;
@@ -262,14 +288,16 @@ fn may_pass(cause: &ErrorKind) -> bool {
 
 impl DumpJob {
     /// Dumps the container, and takes the state that CRIU loses. Blocks.
-    fn run(self, started: Instant) -> Result<Captured, ErrorKind> {
+    fn run(self, started: Instant) -> Result<(Captured, ConnectionSurvey), ErrorKind> {
         let Self { prepared, init, mut databases, bundle, external, stdio, output, dir } = self;
         prepared.capture()?;
+        let surveying = std::thread::spawn(move || Ok::<_, ErrorKind>(ConnectionSurvey::of(&Tree::of(init.pid)?)?));
         // Since the preflight it may have created a file in a tmpfs, or opened a database.
         still_left_out(&bundle, init, &external)?;
         let carried = Carried::take(&Tree::of(init.pid)?, &mut databases)?;
         checkpoint_dir::write_carried(&dir, &carried)?;
-        Ok(Captured { init, stdio: Stdio::new(stdio, carried.has_databases()), output, started })
+        let survey = surveying.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+        Ok((Captured { init, stdio: Stdio::new(stdio, carried.has_databases()), output, started }, survey))
     }
 }
 

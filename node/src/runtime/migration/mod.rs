@@ -1,5 +1,6 @@
 //! Dump and restore with CRIU, file synchronisation, and warm copies. Knows no container engine.
 
+pub(crate) mod connections;
 pub mod dump;
 pub mod file_sync;
 pub(crate) mod footprint;

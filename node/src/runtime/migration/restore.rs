@@ -73,6 +73,7 @@ pub struct PendingRestore {
     process: Mutex<Option<u32>>,
     service: Mutex<Option<Service>>,
     is_repaired: AtomicBool,
+    has_connections: AtomicBool,
 }
 
 impl std::fmt::Debug for PendingRestore {
@@ -136,8 +137,8 @@ impl PendingRestore {
     /// For the post-copy of a container that runs already. It leaves the runtime's socket alone.
     pub(in crate::runtime) fn released(work_dir: WorkDir) -> Result<Self, ErrorKind> {
         work_dir.make()?;
-        let (link, process, service, is_repaired) = Default::default();
-        Ok(Self { work_dir, listener: None, link, process, service, is_repaired })
+        let (link, process, service, is_repaired, has_connections) = Default::default();
+        Ok(Self { work_dir, listener: None, link, process, service, is_repaired, has_connections })
     }
 
     /// Waits until the container is prepared as far as it can be without its images. `stdio` names the standard streams that
@@ -250,6 +251,17 @@ impl PendingRestore {
         if !self.is_repaired.load(Ordering::Relaxed) {
             carried()?.apply(&godwit_checkpoint::criu::Tree::of(*pid)?).map_err(ErrorKind::Repair)?;
             self.is_repaired.store(true, Ordering::Relaxed);
+        }
+        Ok(())
+    }
+
+    /// Gives the held container the connections of its checkpoint directory, unless that is done.
+    pub(in crate::runtime) fn rebuild_connections(&self, dir: &Path) -> Result<(), ErrorKind> {
+        let link = self.link();
+        let Some((_, RuntimeStatus::Held { pid })) = &*link else { return Err(unexpected_state(&link)) };
+        if !self.has_connections.load(Ordering::Relaxed) {
+            super::connections::rebuild(*pid, dir)?;
+            self.has_connections.store(true, Ordering::Relaxed);
         }
         Ok(())
     }

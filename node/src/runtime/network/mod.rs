@@ -26,6 +26,8 @@ pub(super) mod interface;
 pub(super) mod iptables;
 pub(super) mod ipv6;
 pub(crate) mod isolation;
+pub(super) mod link_local;
+pub(super) mod mute;
 pub(super) mod netlink;
 pub(super) mod nft;
 pub(super) mod outgoing;
@@ -194,10 +196,10 @@ impl Routes {
     }
 
     /// Holds SYNs for an address, until its next hop is set to anything but [`NextHop::Nowhere`]. Other packets pass. Without this,
-    /// connections that are being set up at the freeze are lost.
+    /// a busy server has open handshakes at the freeze.
     pub(super) async fn hold_syns(&self, address: Address) {
         let kept = async {
-            syn_hold::install(self.range).await?;
+            syn_hold::install(self.range, address.0).await?;
             let mut buffer = self.buffer.lock().await;
             let Some(hold) = buffer.open(&self.handle, self.range).await else { return Ok(()) };
             let device =

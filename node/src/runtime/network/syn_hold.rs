@@ -1,7 +1,7 @@
 //! Holds new SYNs for a container that is about to be frozen, and lets pending handshakes finish.
 //!
-//! A dump contains only accepted connections. A client whose connection is still being set up would consider it established, send,
-//! and get a reset; the longer the round trip, the more such clients there are. So shortly before the freeze [`hold`] diverts SYNs
+//! A dump contains only accepted connections. The others, and closed ones with data in flight, are carried at a cost in downtime,
+//! and only to a target of this release. So shortly before the freeze [`hold`] diverts SYNs
 //! into the packet buffer, and [`await_handshakes`] waits for the connections that have begun.
 //!
 //! A firewall rule looks each SYN up in a routing table of held addresses. To hold an address is therefore one netlink request:
@@ -12,8 +12,8 @@ use std::time::{Duration, Instant};
 use std::{io, thread};
 
 use netlink_packet_sock_diag::SockDiagMessage;
-use netlink_packet_sock_diag::constants::{AF_INET, AF_INET6, IPPROTO_TCP, TCP_LISTEN};
-use netlink_packet_sock_diag::inet::{ExtensionFlags, InetRequest, SocketId, StateFlags};
+use netlink_packet_sock_diag::constants::{AF_INET, AF_INET6, IPPROTO_TCP, TCP_LISTEN, TCP_SYN_RECV};
+use netlink_packet_sock_diag::inet::{ExtensionFlags, InetRequest, SocketId, StateFlags, Timer};
 use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::sys::protocols::NETLINK_SOCK_DIAG;
 use rtnetlink::sys::{Socket, SocketAddr};
@@ -21,7 +21,7 @@ use rtnetlink::{Handle, RouteMessageBuilder};
 
 use super::interface::BRIDGE;
 use super::netlink::{self, METRIC_DEVICE, add_mark_rule, default_route, remove, replace};
-use super::{Range, ipv6, nft, packet_buffer};
+use super::{Range, ipv6, mute, nft, packet_buffer};
 use crate::runtime::blocking::in_namespace;
 use crate::runtime::error::ErrorKind;
 
@@ -31,17 +31,17 @@ const MARK: u32 = 0x0200_0000;
 /// Marked packets have a route of their own, in a table of this number. If its device goes, they go as all others.
 const TABLE: u32 = 102;
 
-/// The way to a client and back, and the program's time to accept him. Whoever takes longer is lost.
+/// A round trip to a client, and the program's time to accept the connection.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(300);
 const LOOK: Duration = Duration::from_millis(1);
 
 /// Installs the firewall rules, which hold nothing yet. Precedes each [`hold`]: a reload of the host's firewall removes them.
-pub(super) async fn install(range: Range) -> Result<(), ErrorKind> {
+pub(super) async fn install(range: Range, address: Ipv4Addr) -> Result<(), ErrorKind> {
     let mut all = rules("ip", &format!("{}/{}", range.network, range.prefix));
     if ipv6::is_enabled() {
         all += &rules("ip6", &format!("{}/64", range.six));
     }
-    nft::apply(&all).await
+    nft::apply(&(all + &mute::rules(range, address))).await
 }
 
 /// Diverts the SYNs for an address into the device, until [`release`].
@@ -99,7 +99,7 @@ pub(in crate::runtime) fn await_handshakes(pid: u32) {
         Ok(())
     });
     if let Err(error) = waited {
-        tracing::info!(pid, %error, "connections that the container has not accepted yet will be lost");
+        tracing::debug!(pid, %error, "freezing a container with connections that are still opening or closing");
     }
 }
 
@@ -112,17 +112,23 @@ fn sockets_of(pid: u32) -> io::Result<Socket> {
     })
 }
 
-/// Whether a connection waits for the last word of its beginning, or for a program that has still to accept it.
+/// Whether a connection waits for the last word of its beginning, or for a program that has still to accept it, or is
+/// closed with data in flight.
 fn has_pending_handshakes(kernel: &Socket) -> io::Result<bool> {
     let mut has_pending_handshakes = false;
     for (family, any) in [(AF_INET, SocketId::new_v4()), (AF_INET6, SocketId::new_v6())] {
-        let states = StateFlags::LISTEN | StateFlags::SYN_RECV;
+        let states = StateFlags::LISTEN | StateFlags::SYN_RECV | StateFlags::FIN_WAIT1 | StateFlags::LAST_ACK;
         let extensions = ExtensionFlags::empty();
         let request = InetRequest { family, protocol: IPPROTO_TCP, extensions, states, socket_id: any };
         netlink::dump(kernel, SockDiagMessage::InetRequest(request), |answer| {
             if let SockDiagMessage::InetResponse(socket) = answer {
-                // Of a socket that listens, the queue is of those to be accepted.
-                has_pending_handshakes |= socket.header.state != TCP_LISTEN || socket.header.recv_queue > 0;
+                let socket = socket.header;
+                has_pending_handshakes |= match socket.state {
+                    // Of a socket that listens, the queue is of those to be accepted.
+                    TCP_LISTEN => socket.recv_queue > 0,
+                    TCP_SYN_RECV => true,
+                    _ => socket.inode == 0 && matches!(socket.timer, Some(Timer::Retransmit(_, 0))),
+                };
             }
         })?;
         if has_pending_handshakes {

@@ -1,0 +1,57 @@
+//! Moves a container's [`Connections`] through its checkpoint directory.
+//!
+//! A helper process reads them at the source. It takes connections apart for a moment, and finishes if the site's process dies.
+
+use std::io::{self, Write};
+use std::path::Path;
+use std::process::Stdio;
+use std::time::Duration;
+
+use godwit_checkpoint::criu::Tree;
+use godwit_checkpoint::inventory::{ConnectionSurvey, Connections, Obstacle};
+use godwit_deadline::scaled;
+use tokio::io::{AsyncBufReadExt, BufReader};
+
+use super::helpers;
+use crate::runtime::ErrorKind;
+use crate::runtime::disk::read_at_most;
+
+const FILE: &str = "connections";
+
+/// The helper takes milliseconds, or up to two seconds if it waits for a retransmission.
+const TAKING: Duration = Duration::from_secs(30);
+
+/// Writes the connections of a frozen container to its checkpoint directory, and returns the losses.
+pub(in crate::runtime) async fn take(pid: u32, dir: &Path) -> Result<Vec<Obstacle>, ErrorKind> {
+    let reported = async {
+        let mut command = tokio::process::Command::from(helpers::take_connections(pid, dir));
+        let mut helper = command.process_group(0).stdout(Stdio::piped()).spawn()?;
+        let (mut output, mut line) = (BufReader::new(helper.stdout.take().expect("it is piped")), String::new());
+        // Its exit would add milliseconds to the downtime.
+        tokio::spawn(async move { helper.wait().await });
+        match tokio::time::timeout(scaled(TAKING), output.read_line(&mut line)).await?? {
+            0 => Err(io::Error::other("the helper process failed")),
+            _ => Ok(serde_json::from_str(&line)?),
+        }
+    };
+    reported.await.map_err(ErrorKind::io("write the container's connections to", dir))
+}
+
+/// The helper process of [`take`].
+pub(crate) fn run_helper(pid: u32, dir: &Path) -> Result<(), ErrorKind> {
+    let ((connections, losses), path) = (ConnectionSurvey::of(&Tree::of(pid)?)?.take(), dir.join(FILE));
+    let written = std::fs::write(&path, connections.to_bytes());
+    written
+        .and_then(|()| writeln!(io::stdout(), "{}", serde_json::to_string(&losses)?))
+        .map_err(ErrorKind::io("write", &path))
+}
+
+/// Rebuilds the connections of a checkpoint directory, if it has any, in the restored container. Blocks.
+pub(in crate::runtime) fn rebuild(pid: u32, dir: &Path) -> Result<(), ErrorKind> {
+    let path = dir.join(FILE);
+    let encoded = match read_at_most(&path, Connections::BYTES_MAX) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        read => read.map_err(ErrorKind::io("read", &path))?,
+    };
+    Connections::apply(&encoded, &Tree::of(pid)?).map_err(ErrorKind::Repair)
+}

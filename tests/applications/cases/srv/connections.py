@@ -1,0 +1,304 @@
+"""Connections that are closed, not accepted yet or failed. Each case reaches its state, yields for a move, and checks the end.
+
+Without arguments this is the server, which runs the calls that it is sent. With the server's address it is a client, which
+answers `begin` and `end`. The server is also its own client, at each of its addresses.
+"""
+
+import array
+import contextlib
+import errno
+import hashlib
+import ipaddress
+import json
+import select
+import socket
+import socketserver
+import struct
+import sys
+import time
+import traceback
+
+DATA = hashlib.shake_128().hexdigest(75_000).encode()
+SO_ATTACH_FILTER = 26
+SO_DETACH_FILTER = 27
+IP_RECVERR = 11
+GLOBAL, LINK = "00", "20"
+kept = {}
+begun = []
+# Retransmission timers back off for as long as the moves take.
+socket.setdefaulttimeout(90)
+
+
+def same(found, expected):
+    assert found == expected, f"{found!r} instead of {expected!r}"
+
+
+def summary(data, end="EOF"):
+    return f"{len(data)} bytes, {hashlib.sha256(data).hexdigest()[:8]}, {end}"
+
+
+def rest(one):
+    data = b""
+    try:
+        while more := one.recv(65536):
+            data += more
+    except OSError as error:
+        return summary(data, errno.errorcode.get(error.errno))
+    return summary(data)
+
+
+def keep(one):
+    kept[one.fileno()] = one
+    return one.fileno()
+
+
+def own_address(wanted):
+    while True:
+        with open("/proc/net/if_inet6") as lines:
+            for digits, _, _, scope, flags, _ in map(str.split, lines):
+                if scope == wanted and not int(flags, 16) & 0x40:
+                    return socket.inet_ntop(socket.AF_INET6, bytes.fromhex(digits))
+        time.sleep(0.1)
+
+
+def await_error(one):
+    poll = select.poll()
+    poll.register(one, 0)
+    assert poll.poll(20_000)
+
+
+class Server:
+    def listen(self, defer_s=0):
+        one = socket.create_server(("", 0), family=socket.AF_INET6, dualstack_ipv6=True, backlog=3)
+        one.setsockopt(socket.IPPROTO_TCP, socket.TCP_DEFER_ACCEPT, defer_s)
+        return keep(one), one.getsockname()[1]
+
+    def accept(self, listener):
+        return keep(kept[listener].accept()[0])
+
+    def read(self, one):
+        return rest(kept[one])
+
+    def answer(self, one, size):
+        with kept.pop(one) as closing:
+            closing.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 200_000)
+            closing.sendall(DATA[:size])
+
+    def close(self, one):
+        kept.pop(one).close()
+
+    def block(self):
+        """A queued ICMP error is found only after the connections were read."""
+        one = kept["block"] = socket.socket(type=socket.SOCK_DGRAM)
+        one.setsockopt(socket.IPPROTO_IP, IP_RECVERR, 1)
+        one.sendto(b"?", ("127.0.0.1", 9))
+
+    def begin(self):
+        for host in "127.0.0.1", "::1", own_address(LINK) + "%eth0":
+            begin(self, host, *CASES, refused)
+        begin(self, str(ipaddress.ip_address(own_address(GLOBAL)) + (1 << 40)), unreachable)
+
+    def end(self):
+        end()
+
+
+class Remote:
+    def __init__(self, host):
+        self.lines = socket.create_connection((host, 7000), 100).makefile("rw")
+
+    def __getattr__(self, name):
+        def call(*arguments):
+            print(json.dumps([name, arguments]), file=self.lines, flush=True)
+            answer, error = json.loads(self.lines.readline())
+            assert not error, error
+            return answer
+
+        return call
+
+
+@contextlib.contextmanager
+def listening(server, host, defer_s=0):
+    listener, port = server.listen(defer_s)
+
+    def connect(size=0):
+        family, *_, address = socket.getaddrinfo(host, port)[0]
+        one = socket.socket(family)
+        one.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 8192)
+        one.connect(address)
+        one.sendall(DATA[:size])
+        return one
+
+    yield connect, lambda: server.accept(listener)
+    server.close(listener)
+
+
+def exchange(server, client, accepted, size):
+    client.shutdown(socket.SHUT_WR)
+    same(server.read(accepted), summary(DATA[:size]))
+    server.answer(accepted, len(DATA))
+    same(rest(client), summary(DATA))
+
+
+def abort(client):
+    client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+    client.close()
+
+
+def established(server, host):
+    with listening(server, host) as (connect, accept):
+        client, accepted = connect(5), accept()
+        yield
+        exchange(server, client, accepted, 5)
+
+
+def closed_with_data_unsent(server, host):
+    with listening(server, host) as (connect, accept):
+        clients = connect(), connect()
+        clients[1].shutdown(socket.SHUT_WR)
+        for _ in clients:
+            server.answer(accept(), len(DATA))
+        yield
+        same([rest(client) for client in clients], [summary(DATA)] * 2)
+
+
+def full_accept_queue(server, host):
+    with listening(server, host) as (connect, accept):
+        silent, long, finished = connect(), connect(60_000), connect(7)
+        finished.shutdown(socket.SHUT_WR)
+        connect(9).close()
+        yield
+        silent.sendall(DATA[:1])
+        for client, size in (silent, 1), (long, 60_000), (finished, 7):
+            exchange(server, client, accept(), size)
+        same(server.read(accepted := accept()), summary(DATA[:9]))
+        server.close(accepted)
+
+
+def deferred(server, host):
+    with listening(server, host, 600) as (connect, accept):
+        silent, early = connect(), connect(3)
+        yield
+        exchange(server, early, accept(), 3)
+        silent.sendall(DATA[:4])
+        exchange(server, silent, accept(), 4)
+
+
+def reset(server, host):
+    with listening(server, host) as (connect, accept):
+        clients = connect(), connect(5), connect(6)
+        accepted = [accept(), accept()]
+        for client in clients:
+            abort(client)
+        yield
+        for one, size in zip([*accepted, accept()], (0, 5, 6), strict=True):
+            same(server.read(one), summary(DATA[:size], "ECONNRESET"))
+            server.close(one)
+
+
+def refused(_, host):
+    family, *_, address = socket.getaddrinfo(host, 9)[0]
+    both = socket.socket(family), socket.socket(family, socket.SOCK_DGRAM)
+    for one in both:
+        one.setblocking(False)
+        one.connect_ex(address)
+    both[1].send(b"?")
+    for one in both:
+        await_error(one)
+    yield
+    for expected in errno.ECONNREFUSED, 0:
+        same([one.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR) for one in both], [expected] * 2)
+
+
+def unreachable(_, host):
+    """Nobody answers the neighbour solicitation."""
+    one = socket.socket(socket.AF_INET6)
+    one.setblocking(False)
+    one.connect_ex((host, 9))
+    await_error(one)
+    yield
+    same(one.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR), errno.EHOSTUNREACH)
+
+
+@contextlib.contextmanager
+def deaf(client):
+    """A filter of one instruction, `ret #0`, drops all that the client is sent."""
+    program = array.array("H", [6, 0, 0, 0])
+    client.setsockopt(socket.SOL_SOCKET, SO_ATTACH_FILTER, struct.pack("HP", 1, program.buffer_info()[0]))
+    yield
+    client.setsockopt(socket.SOL_SOCKET, SO_DETACH_FILTER, 0)
+
+
+def closed_with_data_lost(server, host):
+    with listening(server, host) as (connect, accept):
+        clients = {size: connect() for size in (0, 100, 50_000)}
+        with contextlib.ExitStack() as stack:
+            for size, client in clients.items():
+                stack.enter_context(deaf(client))
+                server.answer(accept(), size)
+            yield
+        for size, client in clients.items():
+            same(rest(client), summary(DATA[:size]))
+
+
+def half_open(server, host):
+    listener, port = server.listen()
+    client = socket.socket()
+    client.setblocking(False)
+    with deaf(client):
+        client.connect_ex((host, port))
+        yield
+    client.settimeout(socket.getdefaulttimeout())
+    client.sendall(DATA[:2])
+    exchange(server, client, server.accept(listener), 2)
+    server.close(listener)
+
+
+CASES = established, closed_with_data_unsent, full_accept_queue, deferred, reset
+
+
+def begin(server, host, *cases):
+    for case in cases:
+        next(steps := case(server, host))
+        begun.append((host, steps))
+
+
+def end():
+    failures = []
+    while begun:
+        host, steps = begun.pop()
+        try:
+            next(steps, None)
+        except (OSError, AssertionError) as error:
+            failures.append(f"{steps.__name__} at {host}, line {error.__traceback__.tb_next.tb_lineno}: {error!r}")
+    assert not failures, failures
+
+
+def outcome(call, *arguments):
+    try:
+        return call(*arguments), None
+    except Exception:  # noqa: BLE001
+        return None, traceback.format_exc(-2)
+
+
+class Handler(socketserver.StreamRequestHandler):
+    timeout = 1000
+
+    def handle(self):
+        for name, arguments in map(json.loads, self.rfile):
+            self.wfile.write(json.dumps(outcome(getattr(Server(), name), *arguments)).encode() + b"\n")
+
+
+def obey(server, host, command):
+    if command == "end":
+        end()
+    getattr(server, command)()
+    if command == "begin":
+        begin(server, host, *CASES, closed_with_data_lost, half_open)
+
+
+if __name__ == "__main__":
+    if len(sys.argv) == 1:
+        socketserver.TCPServer(("", 7000), Handler).serve_forever()
+    remote = Remote(sys.argv[1])
+    for line in sys.stdin:
+        print(repr(outcome(obey, remote, sys.argv[1], line.strip())[1]), flush=True)
