@@ -10,6 +10,7 @@
 #     lab        the remaining tests with real sites
 #     faults     every kill at every step of a handoff, and every fault
 #     kubernetes the remaining tests of Pods that move between real clusters; needs micromamba
+#     zdtm       CRIU's own suite: with Godwit's CRIU, and through handoffs
 #     quotas     project quotas of XFS and ext4, on Debian's kernel under QEMU
 #     install    cargo install from a git URL, then a move in the lab
 #     package    the .debs and the tarballs; package-arm64 cross-builds them
@@ -21,7 +22,7 @@ cd "$(dirname "$0")/.."
 # shellcheck source=deploy/lib/cargo.sh
 . deploy/lib/cargo.sh
 
-PARTS=(slow lab faults kubernetes quotas install package vm-debian13 vm-debian12 vm-kubernetes package-arm64 vm-arm64-16k)
+PARTS=(slow lab faults kubernetes zdtm quotas install package vm-debian13 vm-debian12 vm-kubernetes package-arm64 vm-arm64-16k)
 LAB='(binary(/^lab/) or (binary(released) and test(/^lab::/)))'
 FAULTS='(package(godwit-tests) and test(/^(kill|faults)::/))'
 KUBERNETES='(package(godwit-tests) and test(/^kubernetes::/))'
@@ -64,8 +65,8 @@ lint_sources() {
     xargs -0 shellcheck --external-sources
   step "Python"
   local python=$target/python-linters/bin/python example=deploy/examples/recognition
-  "$python" -m ruff check --quiet --no-cache "$example" tests/applications
-  "$python" -m ruff format --quiet --no-cache --diff "$example" tests/applications
+  "$python" -m ruff check --quiet --no-cache "$example" tests/{applications,zdtm}
+  "$python" -m ruff format --quiet --no-cache --diff "$example" tests/{applications,zdtm}
   "$python" -m mypy --config-file "$example/pyproject.toml" --cache-dir "$target/mypy" "$example"
   step "TypeScript"
   npm --prefix node/dashboard run --silent check
@@ -203,6 +204,7 @@ part() {
     lab) build; prepare_lab; prepare_applications; prepare_services; tests/release.sh "$FIRST_RELEASE"; other_tests "$LAB and not ($FAULTS or $KUBERNETES)" ;;
     faults) build; prepare_lab; other_tests "$LAB and $FAULTS" ;;
     kubernetes) build; prepare_lab; prepare_kubernetes; other_tests "$LAB and $KUBERNETES" ;;
+    zdtm) build; tests/zdtm.sh handoffs; tests/zdtm.sh plain ;;
     quotas) build; tests/vm.sh --quotas ;;
     install) build; tests/install.sh "${SELECTION[@]}" ;;
     package) deploy/package.sh ;;
@@ -218,7 +220,7 @@ for argument in "$@"; do
     --no-lab) lab=no ;;
     --full) full=yes ;;
     -h | --help)
-      sed -n '2,18s/^# \{0,1\}//p' "$0"
+      sed -n '2,19s/^# \{0,1\}//p' "$0"
       exit 0
       ;;
     *)
