@@ -38,7 +38,7 @@ const OPTIONS: Table = &[
         ("IPV6_FLOWINFO_SEND", 33), ("IPV6_RECVPKTINFO", 49), ("IPV6_RECVHOPLIMIT", 51), ("IPV6_RECVHOPOPTS", 53),
         ("IPV6_RECVRTHDR", 56), ("IPV6_RECVDSTOPTS", 58), ("IPV6_RECVPATHMTU", 60), ("IPV6_DONTFRAG", 62),
         ("IPV6_RECVTCLASS", 66), ("IPV6_TCLASS", 67), ("IPV6_AUTOFLOWLABEL", 70), ("IPV6_ADDR_PREFERENCES", 72),
-        ("IPV6_MINHOPCOUNT", 73), ("IPV6_RECVORIGDSTADDR", 74), ("IPV6_RECVFRAGSIZE", 77),
+        ("IPV6_MINHOPCOUNT", 73), ("IPV6_RECVORIGDSTADDR", 74), ("IPV6_RECVFRAGSIZE", 77), ("IPV6_CHECKSUM", 7),
     ]),
     (IPPROTO_TCP, &[
         ("TCP_NODELAY", 1), ("TCP_CORK", 3), ("TCP_KEEPIDLE", 4), ("TCP_KEEPINTVL", 5), ("TCP_KEEPCNT", 6),
@@ -65,7 +65,7 @@ const NEWER: Table = &[
         ("IPV6_2292PKTINFO", 2), ("IPV6_2292HOPOPTS", 3), ("IPV6_2292DSTOPTS", 4), ("IPV6_2292RTHDR", 5),
         ("IPV6_2292HOPLIMIT", 8), ("IPV6_ROUTER_ALERT_ISOLATE", 30), ("IPV6_RECVERR_RFC4884", 31), ("IPV6_UNICAST_IF", 76),
     ]),
-    (SOL_PACKET, &[("PACKET_IGNORE_OUTGOING", 23)]),
+    (SOL_PACKET, &[("PACKET_TX_HAS_OFF", 19), ("PACKET_IGNORE_OUTGOING", 23)]),
 ];
 
 /// The options that only tune. If the target's kernel refuses one, the socket continues with the default.
@@ -202,13 +202,15 @@ impl SocketOption {
     fn write(self, socket: BorrowedFd<'_>, value: &[u8]) -> Result<(), Errno> {
         let Self(level, name, number) = self;
         let index = || multicast::index_of(socket, &String::from_utf8_lossy(value));
+        let set_interface = |interface: &[u8]| match set(socket, level, number, interface) {
+            // The socket was bound to a device later, which overrides the option.
+            Err(Errno::EINVAL) => Ok(()),
+            result => result,
+        };
         match name {
-            "IPV6_MULTICAST_IF" => set(socket, level, number, &index()?.to_ne_bytes()),
-            "IP_UNICAST_IF" | "IPV6_UNICAST_IF" => match set(socket, level, number, &index()?.to_be_bytes()) {
-                // The socket was bound to a device later, which overrides the option.
-                Err(Errno::EINVAL) => Ok(()),
-                result => result,
-            },
+            "IP_MULTICAST_IF" => set_interface(value),
+            "IPV6_MULTICAST_IF" => set_interface(&index()?.to_ne_bytes()),
+            "IP_UNICAST_IF" | "IPV6_UNICAST_IF" => set_interface(&index()?.to_be_bytes()),
             // Other clocks need a capability.
             "SO_TXTIME" if !value.starts_with(&libc::CLOCK_MONOTONIC.to_ne_bytes()) => Ok(()),
             _ => set(socket, level, number, value),
