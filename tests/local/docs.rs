@@ -230,6 +230,15 @@ fn every_page_has_a_row_of_tests_and_the_default_suite_selects_those_of_the_lab(
 }
 
 #[test]
+fn the_list_of_what_a_move_changes_is_the_differential_tests() {
+    let table = "tests/applications/cases/srv/differential/changes.py";
+    let mut print = std::process::Command::new("python3");
+    let list = godwit_tests::artifacts::run(print.arg(godwit_tests::artifacts::root().join(table))).unwrap();
+    let listed = section("docs/applications.md", "What a move changes");
+    assert_eq!(listed.trim(), list.trim(), "run python3 {table} docs/applications.md");
+}
+
+#[test]
 fn each_kind_of_mistake_is_reported() {
     let readme = "# Top\n\
         [good](docs/a.md#run-godwit-init-1), [self](#top), [web](https://example.org/x), `[code](nowhere.md)`\n\
