@@ -130,6 +130,10 @@ pub(super) fn field<'a>(info: &'a str, name: &str) -> Option<&'a str> {
     info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).map(str::trim)
 }
 
+pub(super) fn has_write_lease(info: &str) -> bool {
+    info.lines().any(|line| line.starts_with("lock:") && line.contains(" LEASE ") && line.contains(" WRITE "))
+}
+
 /// The flags of open(2) in `fdinfo`.
 pub(super) fn flags(info: &str) -> Option<i32> {
     i32::from_str_radix(field(info, "flags")?, 8).ok()

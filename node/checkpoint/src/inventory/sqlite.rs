@@ -122,6 +122,10 @@ impl Databases {
             if self.others.contains(&identity) || (found.len() > 0 && found.blocks() == 0) {
                 continue;
             }
+            // Opening the file would break the lease, and SIGIO kills a holder that has no handler.
+            if descriptors::has_write_lease(&descriptor.info()) {
+                continue;
+            }
             let flags = descriptors::flags(&descriptor.info()).unwrap_or(0);
             let is_at_risk = match (found.len() > 0).then(|| header(&file)) {
                 // An empty file may be a new database if it was opened with `O_NOFOLLOW`, as SQLite does.

@@ -56,7 +56,7 @@ fn in_process(pid: u32, terms: Terms) -> Option<Obstacle> {
 
 fn in_file(file: &Descriptor<'_>, terms: Terms) -> Option<Obstacle> {
     let (info, loss) = (file.info(), |object: &str, remedy| Some(Obstacle::of(file.pid, object, remedy)));
-    if info.lines().any(|line| line.starts_with("lock:") && line.contains(" LEASE ") && line.contains(" WRITE ")) {
+    if descriptors::has_write_lease(&info) {
         return loss(&format!("has a write lease on {}, which copying would break", file.target), TURN_OFF);
     }
     if file.target.starts_with("/memfd:") {
