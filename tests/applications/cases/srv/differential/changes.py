@@ -125,6 +125,11 @@ REFUSED = [
     ("IP_RECVERR", "udp", {"host": "127.0.0.1", "state": "refused", "error-queue": True}),
     ("connected raw", "raw", {"family": "raw", "connected": True}),
     ("has sent or closed", "unix", {"type": "SOCK_STREAM", "state": "unaccepted", "early-data": True}),
+    (
+        "lose its sender",
+        "unix",
+        {"type": "SOCK_DGRAM", "state": "connected", "named-client": True, "rights": True, "closed": True},
+    ),
     ("packet mode", "pipe", {"packets": True}),
     ("write lease", "lock", {"type": "write-lease"}),
     ("memfd with xattrs", "memfd", {"xattr": True}),

@@ -248,7 +248,9 @@ def exchange(case, sender, receiver):
     shut_down(case, sender)
     pending_error(case, case.keep("receiver", receiver))
     case.use("queue", messages, receiver)
-    if case.maybe("closed", 4):
+    # A queue with descriptors is refused if the named sender of its datagrams has closed.
+    must_stay = sender.type == SOCK_DGRAM and case.traits["rights"] and sender.getsockname()
+    if case.pick("closed", not must_stay, False, False, False):
         sender.close()
     else:
         case.use("send", case.keep("sender", scramble(case, sender)).send, b"more")
