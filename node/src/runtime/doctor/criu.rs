@@ -17,7 +17,7 @@ use crate::monitor::platform::{MIN_CRIU, criu_version, fills_memory, running_ker
 const TYPICAL: Bytes = Bytes(256 << 20);
 
 /// Where users get CRIU.
-const INSTALL: &str = "install Godwit's package, which brings CRIU 4.2, or build CRIU 4.2 or newer (https://criu.org/Installation) \
+const INSTALL: &str = "install Godwit's package, which brings CRIU 4.2, or build that with deploy/criu/build.sh \
     and put it in the PATH or name it in the setting `criu`; stateless containers migrate without it";
 
 pub(super) async fn checks(criu: &Path) -> Vec<Check> {
