@@ -2,6 +2,7 @@
 
 mod connections;
 mod channels;
+mod differential;
 mod files;
 mod terms;
 
@@ -18,6 +19,7 @@ type Scenario = fn(&Mesh) -> Result<()>;
 const SCENARIOS: &[(&str, Scenario)] = &[
     ("connections", connections::move_whole),
     ("channels", channels::move_whole),
+    ("differential", differential::a_few_seeds_hold),
     ("files", files::move_whole),
 ];
 

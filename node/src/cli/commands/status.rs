@@ -139,6 +139,11 @@ pub(in crate::cli) fn sites_table(sites: &[SiteView], layout: Layout) -> String 
             or_dash(site.placement.and_then(|it| it.round_trip_us).map(|us| format!("{:.1} ms", f64::from(us) / 1e3))),
             or_dash(site.operator.as_ref().map(short)),
             or_dash(Some(site.labels.join(","))),
+            or_dash(
+                announced
+                    .and_then(|a| a.streams.get("criu-patches")?.last())
+                    .map(|level| if *level == 0 { "unpatched".to_owned() } else { level.to_string() }),
+            ),
         ]
     };
     let headings = [
@@ -164,6 +169,7 @@ pub(in crate::cli) fn sites_table(sites: &[SiteView], layout: Layout) -> String 
         ">RTT",
         "OPERATOR",
         "LABELS",
+        "PATCHES",
     ];
     let is_shared = sites.windows(2).any(|pair| pair[0].operator != pair[1].operator);
     let narrow = if is_shared {
