@@ -150,6 +150,14 @@ fn a_fenced_copy_may_return_by_a_second_change_of_owner_but_not_alternate() {
 }
 
 #[test]
+fn a_copy_that_answers_again_after_a_restart_elsewhere_needs_a_second_change_of_owner_too() {
+    let restarted = || resumed().container(|it| it.on_site_loss = OnSiteLoss::Restart).restarted(60);
+    let first_copy = |write: &mut Write| (write.instance, write.copy) = (1, 10);
+    restarted().moved(63, "s2").writes(63..END, first_copy).moved(150, "s4").finds(&[]);
+    restarted().writes(63..END, first_copy).finds(&[Kind::TwoCopies]);
+}
+
+#[test]
 fn only_a_takeover_loses_writes_and_none_from_before_the_reported_copy() {
     unprotected().losing(9..10).finds(&[Kind::LostWrites]);
     unprotected().fault(2, Action::KillHost, 50..60).restarted(60).losing(49..50).finds(&[Kind::LostWrites]);

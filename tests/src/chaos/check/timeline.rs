@@ -46,7 +46,7 @@ impl<'a> Timeline<'a> {
             owners.extend((report.line.epoch > newest).then_some(report));
             reports.extend((report.line.epoch >= newest).then_some(report));
         }
-        let (restarts, takeovers) = (restarts(&copies), takeovers(&reports));
+        let (restarts, takeovers) = (restarts(&writes, &copies), takeovers(&reports));
         Self { history, container, writes, copies, restarts, reports, owners, takeovers }
     }
 
@@ -109,12 +109,16 @@ impl<'a> Timeline<'a> {
     }
 }
 
-fn restarts(copies: &BTreeMap<u64, Vec<Write>>) -> Vec<Span> {
-    let restart = |(old, new): (&Vec<Write>, &Vec<Write>)| {
-        let (last, first) = (old.last()?, new.iter().min_by_key(|write| write.span.to_ms)?);
-        (last.instance != first.instance).then(|| Span::new(last.span.from_ms, first.span.to_ms))
+/// A fenced copy may return, so a copy's predecessor is the one that answered last, which need not be the newest.
+fn restarts(writes: &[Write], copies: &BTreeMap<u64, Vec<Write>>) -> Vec<Span> {
+    let restart = |new: &Vec<Write>| {
+        let first = new.iter().min_by_key(|write| write.span.to_ms)?;
+        let earlier =
+            || writes.iter().filter(|write| write.copy < first.copy && write.span.from_ms <= first.span.to_ms);
+        let last = earlier().next_back()?;
+        earlier().all(|write| write.instance != first.instance).then(|| Span::new(last.span.from_ms, first.span.to_ms))
     };
-    copies.values().zip(copies.values().skip(1)).filter_map(restart).collect()
+    copies.values().filter_map(restart).collect()
 }
 
 fn takeovers(reports: &[&Report]) -> Vec<SeenTakeover> {
