@@ -579,9 +579,21 @@ fn a_dump_at_its_deadline_runs_on() {
     assert!(late > 0);
 }
 
-/// Kills CRIU at every point of the dump before it writes the `core-` images. Right after those it removes its parasite, and a
-/// kill in these last milliseconds leaves a task inside an injected system call, which is fatal. Also checks for leftovers: a
-/// probe process that CRIU has forked may be stopped, and would outlive it.
+/// A dump that hangs when CRIU opens this image, because it is a FIFO.
+fn hanging_at(container: &Container, image: &str) -> Dump {
+    let dump = container.dump(true);
+    nix::unistd::mkfifo(&dump.images.join(image), nix::sys::stat::Mode::S_IRWXU).unwrap();
+    dump
+}
+
+fn await_hang(criu: u32) {
+    let channel = || std::fs::read_to_string(format!("/proc/{criu}/wchan")).unwrap();
+    until("CRIU opens the FIFO", || ["wait_for_partner", "fifo_open"].contains(&channel().as_str()).then_some(()));
+}
+
+/// Kills CRIU at every point before its first image, and once with its parasite in place. A kill during an injected system call,
+/// or with connections in repair mode, can be fatal (docs/limits.md). Also checks for leftovers: a probe process that CRIU has
+/// forked may be stopped, and would outlive it.
 fn a_dump_whose_criu_is_killed_runs_on() {
     let mut container = Container::start(32);
     let (mut killed, mut moment, mut sweeps) = (0, 0, 0);
@@ -593,12 +605,11 @@ fn a_dump_whose_criu_is_killed_runs_on() {
         let (dump, process) = (container.dump(true), pid(dumper.pid()));
         let kills = std::thread::spawn(move || {
             std::thread::sleep(Duration::from_micros(500 * moment));
-            // Stop CRIU first, so that it cannot reach its last steps between the check and the kill.
+            // Stop CRIU first, so that it cannot go on between the check and the kill.
             kill(process, Signal::SIGSTOP).unwrap();
             let stat = || std::fs::read_to_string(format!("/proc/{process}/stat")).unwrap();
             until("CRIU is stopped", || stat().contains(") T ").then_some(()));
-            let mut images = std::fs::read_dir("/tmp/images").unwrap().map(|entry| entry.unwrap().file_name());
-            let late = images.any(|name| name.to_string_lossy().starts_with("core-"));
+            let late = std::fs::read_dir("/tmp/images").unwrap().next().is_some();
             kill(process, if late { Signal::SIGCONT } else { Signal::SIGKILL }).unwrap();
             late
         });
@@ -616,6 +627,15 @@ fn a_dump_whose_criu_is_killed_runs_on() {
             (moment, sweeps) = (0, sweeps + 1);
         }
     }
+    let dumper = criu().dumper().unwrap();
+    let process = dumper.pid();
+    let kills = std::thread::spawn(move || {
+        await_hang(process);
+        kill(pid(process), Signal::SIGKILL).unwrap();
+    });
+    assert!(matches!(dumper.dump(&hanging_at(&container, "ids-1.img"), soon()), Err(Error::Gone { .. })));
+    kills.join().unwrap();
+    assert_eq!(container.report().wrong, 0);
 }
 
 fn a_refused_dump_says_why_and_runs_on() {
@@ -628,15 +648,12 @@ fn a_refused_dump_says_why_and_runs_on() {
     assert_eq!(container.report(), Report { served: 2, wrong: 0 });
 }
 
-/// Stops CRIU at several points of the dump: before any change, with parasites injected, and with connections in repair mode.
+/// CRIU hangs at several points of the dump: before any change, with parasites injected, and with connections in repair mode.
 fn a_criu_that_hangs_is_ended() {
     let mut container = Container::start(32);
-    for milliseconds in [4, 8, 12, 16] {
-        let dumper = criu().dumper().unwrap();
-        let hangs = stop_after(dumper.pid(), Duration::from_millis(milliseconds));
-        let held = dumper.dump(&container.dump(true), Instant::now() + Duration::from_millis(200));
-        hangs.join().unwrap();
-        let late = held.and_then(|held| held.abort(Instant::now() + Duration::from_millis(200))).unwrap_err();
+    for image in ["seccomp.img", "ids-1.img", "pagemap-1.img"] {
+        let ready = criu().dumper().unwrap().ready(hanging_at(&container, image), soon()).unwrap();
+        let late = ready.hold(Instant::now() + Duration::from_millis(500)).unwrap_err();
         assert!(matches!(late, Error::Late { .. }), "{late}");
         assert!(runs());
         assert_eq!(container.report().wrong, 0);

@@ -142,10 +142,13 @@ impl Ready {
                 })
             }
             Err(error) => {
-                self.worker.end();
+                // A task that ran with its connections in repair mode would get `EPERM` from them.
+                let mut pinned = None;
+                self.worker.end_with(|| pinned = Tree::of(self.dump.pid).inspect(Tree::stop).ok());
                 if self.worker.was_killed() {
                     end_repair(self.dump.pid);
                 }
+                pinned.iter().for_each(Tree::resume);
                 Err(error)
             }
         }
@@ -230,7 +233,7 @@ impl Held {
     pub fn resume(mut self, deadline: Instant) -> Result<(), Error> {
         let undone = self.undo(deadline);
         if undone.is_err() {
-            self.worker.end();
+            self.end_criu();
         }
         let repair_ended = self.let_go();
         undone.and(repair_ended)
@@ -250,6 +253,14 @@ impl Held {
         }
     }
 
+    /// Ends CRIU. If that takes a kill, pins the tasks first, so that none runs with its connections in repair mode.
+    fn end_criu(&mut self) {
+        self.worker.end_with(|| {
+            self.tree.stop();
+            self.pinned = true;
+        });
+    }
+
     /// Releases the tasks after CRIU has exited. Ends repair mode on their connections if CRIU was killed before it could.
     fn let_go(&mut self) -> Result<(), Error> {
         self.outcome = Outcome::Released;
@@ -264,7 +275,7 @@ impl Held {
 impl Drop for Held {
     fn drop(&mut self) {
         if self.outcome == Outcome::Open {
-            self.worker.end();
+            self.end_criu();
             if let Err(error) = self.let_go() {
                 tracing::error!(%error, "cannot fully recover the source after dropping a dump");
             }
@@ -272,7 +283,7 @@ impl Drop for Held {
     }
 }
 
-/// Ends repair mode after CRIU was killed during a dump. The tasks already run, but their connections stall until then.
+/// Ends repair mode after CRIU was killed during a dump.
 fn end_repair(pid: u32) {
     match Tree::of(pid).and_then(|tree| tcp::end_repair(&tree)) {
         Ok(()) => tracing::warn!(pid, "killed CRIU during a dump; took its connections out of repair mode"),

@@ -269,11 +269,19 @@ impl Worker {
 
     /// Closes the RPC socket, so that CRIU rolls back and exits. Kills it and its helpers after `GRACE`, unless it is spared.
     pub(super) fn end(&mut self) {
+        self.end_with(|| {});
+    }
+
+    /// As [`end`](Self::end), and calls `before_kill` if CRIU has to be killed.
+    pub(super) fn end_with(&mut self, before_kill: impl FnOnce()) {
         self.hang_up();
         match self.wait(Instant::now() + scaled(GRACE)) {
             true => {}
             false if self.spared => tracing::error!(criu.pid = self.child.id(), "CRIU did not exit after a restore"),
-            false => self.kill(),
+            false => {
+                before_kill();
+                self.kill();
+            }
         }
     }
 
