@@ -2,6 +2,7 @@
 
 use godwit_kube::{MobilePod, Template};
 use godwit_protocol::bounded::{List, Text};
+use godwit_protocol::constraints::Requirement;
 use godwit_protocol::container::{Kind, Mode};
 use godwit_protocol::{Bytes, MilliCpu, Millis};
 use serde::de::DeserializeOwned;
@@ -41,11 +42,13 @@ pub(super) fn constraints(object: &MobilePod) -> Result<ConstraintsView, String>
 /// Whether constraints name a site and fit its labels. This only picks the node that deploys; the ledger enforces them.
 pub(super) fn selects(wanted: &ConstraintsView, site: &SiteView) -> bool {
     let is_named = |text: &String| text == "any" || *text == site.name || site.site.to_string().starts_with(text);
-    let holds = |test: &String| match test.split_once("!=") {
-        Some((key, value)) => !site.labels.contains(&format!("{key}={value}")),
-        None => test == "any" || site.labels.contains(test),
-    };
-    (wanted.sites.is_empty() || wanted.sites.iter().any(is_named)) && wanted.require.iter().all(holds)
+    (wanted.sites.is_empty() || wanted.sites.iter().any(is_named)) && meets(&site.labels, &wanted.require)
+}
+
+/// Skips `any`, and a malformed requirement, which the deployment then reports.
+fn meets(labels: &[String], requirements: &[String]) -> bool {
+    let mut tests = requirements.iter().filter_map(|text| text.parse::<Requirement>().ok());
+    tests.all(|test| labels.contains(&test.label.to_string()) != test.negated)
 }
 
 pub(super) fn deployment(object: &MobilePod, profile: Option<&ProfileView>) -> Result<Deploy, String> {
@@ -88,4 +91,14 @@ pub(super) fn deployment(object: &MobilePod, profile: Option<&ProfileView>) -> R
     let (namespace, name, uid) = (object.namespace().to_owned(), object.name().to_owned(), object.uid().to_owned());
     options.pod = Some(PodOptions { namespace, name, uid, template: json });
     Ok(deploy)
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_node_is_selected_by_each_spelling_of_a_requirement() {
+        let meets = |text: &str| super::meets(&["zone=a".to_owned()], &[text.to_owned()]);
+        assert_eq!(["zone=a", "zone == a", "zone!=b", "any"].map(meets), [true; 4]);
+        assert_eq!(["zone=b", "zone==b", "zone != a"].map(meets), [false; 3]);
+    }
 }
