@@ -79,7 +79,7 @@ impl Tag for Streams {
 pub struct StreamVersions {
     /// The protocol's name on the wire, without mesh and version.
     pub name: Text<16>,
-    /// The oldest version.
+    /// The oldest version. 0 marks an optional part of a handoff, which offers and bids carry too.
     pub oldest: u16,
     /// The newest version.
     pub newest: u16,
@@ -97,7 +97,7 @@ impl Streams {
     }
 
     fn for_handoff(&self) -> Self {
-        Self(List::first(self.0.iter().filter(|stream| stream.handoff).cloned()))
+        Self(List::first(self.0.iter().filter(|stream| stream.handoff || stream.oldest == 0).cloned()))
     }
 }
 

@@ -57,7 +57,7 @@ mod seccomp;
 mod shared;
 mod socket;
 mod stopped;
-mod tcp;
+pub(crate) mod tcp;
 #[cfg(feature = "harness")]
 pub(crate) mod testing;
 mod timers;

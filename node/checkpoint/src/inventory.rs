@@ -9,6 +9,7 @@
 mod carried;
 mod connections;
 mod descriptors;
+mod failures;
 mod losses;
 mod multicast;
 mod obstacles;
@@ -31,6 +32,7 @@ use crate::dirty::target::status_line;
 pub use carried::Carried;
 pub use connections::{ConnectionSurvey, Connections};
 pub use descriptors::DescriptorState;
+pub use failures::failures;
 pub use losses::{NEEDS_PATCHES, NEEDS_REPAIRS, losses};
 pub use obstacles::{Obstacle, obstacles};
 pub use sqlite::Databases;

@@ -146,9 +146,10 @@ pub async fn run(cli: Cli) -> Result<(), CliError> {
         Command::Man(args) => host::man(&args, Cli::command()),
         Command::Completions(args) => host::completions(&args, Cli::command(), out),
         // `main` runs these before it starts the async runtime.
-        Command::HoldDump { .. } | Command::GuardPages { .. } | Command::AllocatePages | Command::TakeConnections { .. } => {
-            Ok(())
-        }
+        Command::HoldDump { .. }
+        | Command::GuardPages { .. }
+        | Command::AllocatePages
+        | Command::TakeConnections { .. } => Ok(()),
         Command::Status => status::status(&api()?, out).await,
         Command::Health => status::health(&api()?, out).await,
         Command::Clusters => commands::clusters::clusters(&api()?, out).await,

@@ -4,8 +4,6 @@ use anyhow::{Context, Result, ensure};
 use godwit_tests::Mesh;
 use godwit_tests::application::{Application, Client, cases, import};
 
-use super::MOVES;
-
 const NAME: &str = "connections";
 const SCRIPT: &str = "/srv/connections.py";
 
@@ -34,14 +32,11 @@ pub fn move_whole(mesh: &Mesh) -> Result<()> {
         Ok(())
     };
 
-    // The second move of each pair carries what the first has rebuilt.
-    for pair in MOVES.chunks(2) {
-        tell("begin")?;
-        for (from, to) in pair {
-            mesh.moves_and_settles(NAME, from, to)?;
-        }
-        tell("end").with_context(|| format!("after {pair:?}"))?;
-    }
+    // The second move carries what the first has rebuilt.
+    tell("begin")?;
+    mesh.moves_and_settles(NAME, "s1", "s3")?;
+    mesh.moves_and_settles(NAME, "s3", "s1")?;
+    tell("end").context("after two moves")?;
 
     tell("begin")?;
     tell("block")?;

@@ -1,7 +1,7 @@
 //! State that CRIU alone would damage moves whole, or is refused by name. The scenarios share a lab, and each removes its containers.
 
-mod connections;
 mod channels;
+mod connections;
 mod differential;
 mod files;
 mod terms;
@@ -25,7 +25,10 @@ const SCENARIOS: &[(&str, Scenario)] = &[
 
 /// s1 and s2 have Docker, and s3 and s4 runc.
 fn both_engines() -> Result<Mesh> {
-    Mesh::joined_in_lab(&[], &["docker", "docker", "runc", "runc"].map(|engine| Settings::for_tests().with("engine", engine)))
+    Mesh::joined_in_lab(
+        &[],
+        &["docker", "docker", "runc", "runc"].map(|engine| Settings::for_tests().with("engine", engine)),
+    )
 }
 
 /// `GODWIT_SCENARIO` selects one scenario.

@@ -32,6 +32,18 @@ sockopt_impl!(
     u32
 );
 
+sockopt_impl!(
+    /// Removes a socket's filter.
+    DetachFilter,
+    SetOnly,
+    libc::SOL_SOCKET,
+    libc::SO_DETACH_FILTER,
+    u32
+);
+
+/// `SOCCR_MARK`: the mark of the packets that pass CRIU's filter on a dumped connection.
+pub(crate) const SHIELD_MARK: u32 = 0xC114;
+
 /// The TCP connections of tasks restored from an old checkpoint, whose state is behind that of their peers.
 #[derive(Debug)]
 pub struct StaleConnections(Vec<OwnedFd>);
@@ -82,9 +94,21 @@ impl Tree {
 /// Takes all connections of the tasks, which are frozen, out of repair mode.
 pub(super) fn end_repair(tree: &Tree) -> Result<(), Error> {
     for_each(tree, "take a connection out of repair mode", |socket, is_in_repair| match is_in_repair {
-        true => setsockopt(socket, sockopt::TcpRepair, &REPAIR_OFF),
+        true => unshield(socket).and(setsockopt(socket, sockopt::TcpRepair, &REPAIR_OFF)),
         false => Ok(()),
     })
+}
+
+/// Detaches the filter by which Godwit's CRIU keeps a connection within the container as it was dumped.
+fn unshield(socket: &OwnedFd) -> Result<(), Errno> {
+    let (mut program, mut length) = ([libc::sock_filter { code: 0, jt: 0, jf: 0, k: 0 }; 4], 4);
+    // SAFETY: the length of this option counts instructions, and the kernel writes no more than that.
+    let answer = unsafe {
+        let buffer = program.as_mut_ptr().cast();
+        libc::getsockopt(socket.as_raw_fd(), libc::SOL_SOCKET, libc::SO_GET_FILTER, buffer, &raw mut length)
+    };
+    let shield = [(libc::SKF_AD_OFF + libc::SKF_AD_MARK).cast_unsigned(), SHIELD_MARK, u32::MAX, 0];
+    if answer == 0 && program.map(|one| one.k) == shield { setsockopt(socket, DetachFilter, &0) } else { Ok(()) }
 }
 
 /// Advances the TCP timestamp clocks of the frozen tasks by the same hour as in their images.

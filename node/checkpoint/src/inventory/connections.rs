@@ -34,7 +34,21 @@ const CONNECTIONS_MAX: usize = 8192;
 /// Bytes of queued data. They travel during the downtime.
 const DATA_MAX: u64 = 64 << 20;
 
-const LATER: &str = "try again, or use `migrate --force`";
+/// The connections and errors that cannot move.
+#[derive(Default)]
+struct Losses(Vec<Obstacle>);
+
+impl Losses {
+    /// Names state that is untouched, and may be gone by the next attempt.
+    fn left(&mut self, what: String) {
+        self.0.push(Obstacle::of_container(what, "try again, or use `migrate --force`").passing());
+    }
+
+    /// Names state that reading may have destroyed. This ends the attempt, because the next dump would hide the loss.
+    fn damaged(&mut self, what: String) {
+        self.0.push(Obstacle::of_container(what, "that may be lost at the source too; migrate it again"));
+    }
+}
 
 /// A container's TCP connections without a descriptor, and its sockets' pending errors.
 #[derive(Clone, PartialEq, Message)]
@@ -133,22 +147,22 @@ impl ConnectionSurvey {
     /// and connections are lost if this process is killed.
     #[must_use]
     pub fn take(self) -> (Connections, Vec<Obstacle>) {
-        let (mut taken, mut losses) = (Connections::default(), Vec::new());
+        let (mut taken, mut losses) = (Connections::default(), Losses::default());
         let all = || self.orphans.iter().chain(&self.unaccepted);
         let (count, bytes) = (all().count(), all().map(Listed::bytes).sum::<u64>());
         let read = || {
             let wire = Wire::open()?;
             taken.errors = errors::take(&wire, &self.failed, &mut losses);
-            taken.orphans = orphans::take(&wire, &self.orphans, &mut losses)?;
-            taken.unaccepted = accept_queue::take(&wire, &self.listeners, &self.unaccepted, &mut losses)?;
-            Ok(())
+            let closed = orphans::take(&wire, &self.orphans, &mut losses).map(|orphans| taken.orphans = orphans);
+            taken.unaccepted = accept_queue::take(&wire, self.listeners, &self.unaccepted, &mut losses)?;
+            closed
         };
         if count > CONNECTIONS_MAX || bytes > DATA_MAX {
-            losses.push(format!("has {count} closed or unaccepted connections with {bytes} bytes"));
+            losses.left(format!("has {count} closed or unaccepted connections with {bytes} bytes"));
         } else if let Err(error) = inside(self.pid, read) {
-            losses.push(format!("has closed or unaccepted connections that cannot be read: {error}"));
+            losses.damaged(format!("has closed or unaccepted connections that cannot be read: {error}"));
         }
-        (taken, losses.into_iter().map(|what| Obstacle::of_container(what, LATER).passing()).collect())
+        (taken, losses.0)
     }
 }
 
@@ -178,8 +192,9 @@ impl Connections {
             }
             errors::rebuild(&wire, &failed, &errors)?;
             orphans.iter().try_for_each(|orphan| orphans::rebuild(&wire, orphan))?;
-            accept_queue::rebuild(&wire, &listeners, &unaccepted)?;
-            accept_queue::verify(&expected)
+            unaccepted.iter().try_for_each(|one| accept_queue::rebuild(&wire, &listeners, one))?;
+            let refused = |flow: Flow| Err(io::Error::other(format!("the listener did not take {} back", flow.peer)));
+            accept_queue::missing(&expected)?.pop_first().map_or(Ok(()), refused)
         });
         rebuilt.map_err(|cause| Error { what: "rebuild the connections".to_owned(), pid: 1, cause })
     }

@@ -1,7 +1,5 @@
 //! Names the kernel state that neither CRIU nor a repair can move.
 
-mod tasks;
-
 use std::fmt;
 use std::fs;
 use std::os::fd::AsFd;
@@ -84,7 +82,6 @@ pub fn obstacles(tree: &Tree, ghost_limit: u64) -> Vec<Obstacle> {
             descriptors::open_in(pid, process).filter_map(|descriptor| in_descriptor(&descriptor, ghost_limit)),
         );
     }
-    found.extend(tasks::obstacles(tree));
     let has_own_queues = namespace(first, first, "ipc") != "host";
     for queue in fs::read_dir(format!("/proc/{first}/root/dev/mqueue")).into_iter().flatten().flatten() {
         let name = format!("/{}", queue.file_name().display());
@@ -111,19 +108,12 @@ fn in_descriptor(descriptor: &Descriptor<'_>, ghost_limit: u64) -> Option<Obstac
             "[eventfd]" if field(&descriptor.info(), "eventfd-semaphore") == Some("1") => {
                 Some(has("has an eventfd in semaphore mode", "deploy it with --stateless"))
             }
-            // `PIDFD_THREAD` has the value of `O_EXCL`.
-            "[pidfd]" if descriptors::flags(&descriptor.info())? & libc::O_EXCL != 0 => {
-                Some(has("has a pidfd of a single thread", "have it close the descriptor").passing())
-            }
             _ if ANONYMOUS.contains(&kind) => None,
             "[io_uring]" => Some(has("uses io_uring", "have it use epoll or threads")),
             // Possibly transient: dirty page tracking briefly creates a userfaultfd in the process.
             "[userfaultfd]" => Some(has("has a userfaultfd", "turn that feature off").passing()),
             _ => Some(has(&format!("has a descriptor of {kind}"), "turn that feature off")),
         };
-    }
-    if descriptor.is_pipe() && descriptors::flags(&descriptor.info())? & libc::O_DIRECT != 0 {
-        return Some(has("has a pipe in packet mode", "have it use a SOCK_SEQPACKET pair"));
     }
     if is_projected(&descriptor.target) {
         let object = format!("holds {} open, a file of a ConfigMap or Secret", descriptor.target);
@@ -140,13 +130,6 @@ fn in_descriptor(descriptor: &Descriptor<'_>, ghost_limit: u64) -> Option<Obstac
                     sockets::get(descriptor.duplicate().ok()?.as_fd(), libc::IPPROTO_TCP, libc::TCP_ULP, &mut name);
                 (length.ok()? > 0).then(|| has("uses kernel TLS", "have it encrypt by itself"))
             }
-            "UDP" | "UDP-Lite" | "UDPLITE" => {
-                let mut cork = [0; 4];
-                sockets::get(descriptor.duplicate().ok()?.as_fd(), libc::IPPROTO_UDP, libc::UDP_CORK, &mut cork)
-                    .ok()?;
-                (cork != [0; 4]).then(|| has("has a corked UDP socket", "have it clear UDP_CORK").passing())
-            }
-            "UNIX" | "UNIX-STREAM" => super::unix_backlog::obstacle(descriptor),
             protocol if PROTOCOLS.contains(&protocol) => None,
             protocol => Some(has(&format!("has a socket of {protocol}"), "have it use TCP, UDP or UNIX sockets")),
         };

@@ -29,7 +29,7 @@ pub(super) fn obstacle(listener: &Descriptor<'_>) -> Option<Obstacle> {
     let has_sent = |client| attribute(listener.pid, client, QUEUES).is_ok_and(|queues| queues.get(1) > Some(&0));
     clients(listener).into_iter().any(|client| client == 0 || has_sent(client)).then(|| {
         let object = format!("has not accepted a client at {name} that has sent or closed");
-        Obstacle::of(listener.pid, object, "try again when it has").passing()
+        Obstacle::of(listener.pid, object, "try again when it has")
     })
 }
 

@@ -15,7 +15,7 @@ pub fn announce(streams: Streams, own: Terms) -> Streams {
     Streams(List::first(streams.0.into_inner().into_iter().chain(added)))
 }
 
-/// The terms in a site's announcement.
+/// The terms in a site's announcement or bid.
 pub fn announced(attributes: &Attributes) -> Terms {
     let Streams(streams) = attributes.get().unwrap_or_default();
     let newest = |name| streams.iter().find(|one| one.name.as_str() == name).map_or(0, |one| one.newest);

@@ -1,14 +1,15 @@
 //! Performs the effects of the site state machine and of the replica, in order.
 
+use godwit_checkpoint::inventory::Terms;
 use godwit_ledger::replica::Effect as ReplicaEffect;
 use godwit_protocol::bounded::List;
 use godwit_protocol::capacity::Capacity;
 use godwit_protocol::effect::{Effect, Notice as Told, What};
 use godwit_protocol::handoff::direct::DirectMessage;
-use godwit_protocol::handoff::{Action, JournalEntry};
+use godwit_protocol::handoff::{Action, JournalEntry, Task};
 use godwit_protocol::record::evidence::Evidence;
 use godwit_protocol::record::offer::OfferReason;
-use godwit_protocol::{Message, OfferId, Signed};
+use godwit_protocol::{Message, OfferId, Signed, SiteId};
 use tracing::{debug, warn};
 
 use super::Host;
@@ -60,6 +61,17 @@ impl Host {
         Ok(())
     }
 
+    /// The terms of an attempt, by the winner's bid. Under rules 1 a bid has no attributes, and its announcement counts.
+    fn terms_with(&self, target: &SiteId, task: &Task) -> Terms {
+        let state = self.core.ledger.state();
+        let mut bids = state.offer_attributes(&task.offer).into_iter().flat_map(|tagged| &tagged.bids);
+        let bid = bids.find(|(site, _)| site == target).map(|(_, attributes)| attributes.clone());
+        let theirs = terms::announced(&bid.or_else(|| self.core.site.announced(now(), target)).unwrap_or_default());
+        let is_manual = state.offer(&task.offer).is_some_and(|it| matches!(it.body.why, OfferReason::Manual { .. }));
+        let is_forced = self.context.config.force_moves || is_manual && self.core.forced.contains(&task.container);
+        self.context.terms.common(theirs).forced(is_forced)
+    }
+
     /// Performs the site state machine's effects in order. Returns the ids of the offers that they appended.
     pub(super) fn apply_effects(&mut self, effects: Vec<Effect>) -> Result<Vec<OfferId>, Fatal> {
         let mut offers = Vec::new();
@@ -90,11 +102,7 @@ impl Host {
                         known.accepts_warm_pages = accepts_warm_pages(&self.core, &source);
                     }
                     if let Action::Serve { target } = task.action {
-                        let theirs = terms::announced(&self.core.site.announced(now(), &target).unwrap_or_default());
-                        let is_manual = auction.is_some_and(|open| matches!(open.body.why, OfferReason::Manual { .. }));
-                        let is_forced =
-                            self.context.config.force_moves || is_manual && self.core.forced.contains(&task.container);
-                        known.terms = known.terms.common(theirs).forced(is_forced);
+                        known.terms = self.terms_with(&target, &task);
                         self.execs.end(&mut self.core, task.container);
                     }
                     if let Some(awake) = self.hooks.end() {

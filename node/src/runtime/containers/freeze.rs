@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use godwit_checkpoint::criu::{Dump, Tree, packed};
-use godwit_checkpoint::inventory::{Carried, ConnectionSurvey, Databases, Terms};
+use godwit_checkpoint::inventory::{Carried, ConnectionSurvey, Databases, Obstacle, Terms};
 use godwit_checkpoint::precopy;
 use godwit_oci::external::left_out;
 use godwit_oci::synced::SyncedTmpfs;
@@ -237,13 +237,22 @@ impl<E: Engine> Freeze<'_, E> {
         let losses = if survey.is_empty() {
             Vec::new()
         } else if self.terms.has_repairs() {
-            mute::mute(self.containers.config.range, self.deploy.address.0).await?;
-            connections::take(captured.init.pid, &self.dir).await?
+            self.take_connections(captured.init).await?
         } else {
             tracing::warn!(container = %self.deploy.container, "the target is too old for connections that are opening or closing");
             survey.losses()
         };
         preflight::refuse_losses(losses, self.terms).map(|()| captured)
+    }
+
+    /// Adds the connections without a descriptor to the checkpoint, and returns the losses.
+    async fn take_connections(&self, init: Init) -> Result<Vec<Obstacle>, ErrorKind> {
+        if let Err(error) = mute::mute(self.containers.config.range, self.deploy.address.0).await {
+            tracing::warn!(container = %self.deploy.container, %error, "cannot mute the frozen container");
+            let object = "has connections that are opening or closing, and nftables failed";
+            return Ok(vec![Obstacle::of_container(object, "run `godwit doctor`, or use `migrate --force`").passing()]);
+        }
+        connections::take(init.pid, &self.containers.work_dir(self.deploy.container), &self.dir).await
     }
 
     /// Flushes the log and completes the images, side by side. Returns the downtime so far.

@@ -8,7 +8,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use godwit_checkpoint::inventory::{Carried, Databases};
+use godwit_checkpoint::criu::Tree;
+use godwit_checkpoint::inventory::{Carried, Databases, failures};
 use godwit_checkpoint::saved::FrozenMemory;
 use godwit_layer::Moment;
 use godwit_pack::{Id, write_directory};
@@ -114,7 +115,10 @@ impl<E: Engine> SaveJob<E> {
 
     fn capture_all(&self, saver: &mut SaverState) -> Result<Captured, ErrorKind> {
         let (init, deploy, mut databases) = (self.init, &self.spec.deploy, Databases::default());
-        preflight::refuse(preflight::patiently(|| preflight::own_obstacles(init, deploy.memory, &mut databases))?)?;
+        preflight::refuse(preflight::patiently(|| {
+            Ok([preflight::own_obstacles(init, deploy.memory, &mut databases)?, failures(&Tree::of(init.pid)?)]
+                .concat())
+        })?)?;
         check_space(&self.dir)?;
         let (images, work) = (self.dir.join(IMAGES), self.dir.join("work"));
         fs::create_dir(&work).map_err(ErrorKind::io("create", &work))?;

@@ -1,11 +1,13 @@
 //! Moves a container's [`Connections`] through its checkpoint directory.
 //!
 //! A helper process reads them at the source. It takes connections apart for a moment, and finishes if the site's process dies.
+//! Its standard input holds a lock until then, for which a thaw waits.
 
+use std::fs::File;
 use std::io::{self, Write};
 use std::path::Path;
 use std::process::Stdio;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use godwit_checkpoint::criu::Tree;
 use godwit_checkpoint::inventory::{ConnectionSurvey, Connections, Obstacle};
@@ -13,6 +15,7 @@ use godwit_deadline::scaled;
 use tokio::io::{AsyncBufReadExt, BufReader};
 
 use super::helpers;
+use super::work_dir::WorkDir;
 use crate::runtime::ErrorKind;
 use crate::runtime::disk::read_at_most;
 
@@ -22,10 +25,13 @@ const FILE: &str = "connections";
 const TAKING: Duration = Duration::from_secs(30);
 
 /// Writes the connections of a frozen container to its checkpoint directory, and returns the losses.
-pub(in crate::runtime) async fn take(pid: u32, dir: &Path) -> Result<Vec<Obstacle>, ErrorKind> {
+pub(in crate::runtime) async fn take(pid: u32, work_dir: &WorkDir, dir: &Path) -> Result<Vec<Obstacle>, ErrorKind> {
     let reported = async {
         let mut command = tokio::process::Command::from(helpers::take_connections(pid, dir));
-        let mut helper = command.process_group(0).stdout(Stdio::piped()).spawn()?;
+        let lock = File::open(work_dir.work())?;
+        lock.try_lock()?;
+        let mut helper = command.process_group(0).stdin(lock).stdout(Stdio::piped()).spawn()?;
+        drop(command);
         let (mut output, mut line) = (BufReader::new(helper.stdout.take().expect("it is piped")), String::new());
         // Its exit would add milliseconds to the downtime.
         tokio::spawn(async move { helper.wait().await });
@@ -35,6 +41,17 @@ pub(in crate::runtime) async fn take(pid: u32, dir: &Path) -> Result<Vec<Obstacl
         }
     };
     reported.await.map_err(ErrorKind::io("write the container's connections to", dir))
+}
+
+/// Waits for a helper that still reads the container's connections, as after a restart of the site's process. Blocks.
+pub(super) fn await_helper(work_dir: &WorkDir) {
+    let (Ok(lock), until) = (File::open(work_dir.work()), Instant::now() + scaled(TAKING)) else { return };
+    while lock.try_lock_shared().is_err() {
+        if Instant::now() > until {
+            return tracing::error!("resuming a container while its unaccepted and closed connections are being read");
+        }
+        std::thread::sleep(Duration::from_millis(2));
+    }
 }
 
 /// The helper process of [`take`].

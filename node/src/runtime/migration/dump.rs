@@ -22,6 +22,7 @@ use godwit_protocol::container::Mode;
 use nix::libc;
 use nix::unistd::Pid;
 
+use super::connections::await_helper;
 use super::helpers;
 use super::preflight::has_sysv_objects;
 use super::process::{Init, by_descriptor, descriptors, find};
@@ -141,6 +142,7 @@ pub fn is_held(work_dir: &WorkDir) -> bool {
 /// # Errors
 /// [`ErrorKind::StateLost`] if its processes are gone.
 pub fn resume(work_dir: &WorkDir, init: Init) -> Result<(), ErrorKind> {
+    await_helper(work_dir);
     if let Ok(mut holder) = Holder::connect(&work_dir.holder()) {
         // A holder that is still capturing answers when it has.
         match holder.status(soon(CAPTURING + SETTLING))? {
@@ -172,6 +174,7 @@ fn abort(holder: &mut Holder) {
 /// # Errors
 /// [`ErrorKind::Checkpoint`] if it does not answer.
 pub fn dismiss(work_dir: &WorkDir) -> Result<bool, ErrorKind> {
+    await_helper(work_dir);
     let Ok(mut holder) = Holder::connect(&work_dir.holder()) else { return Ok(false) };
     // One that is still capturing answers when it has.
     if let Status::Held { .. } = holder.status(soon(CAPTURING + SETTLING))? {

@@ -65,9 +65,12 @@ pub(crate) fn refuse_under(init: Init, deploy: &Deploy, terms: Terms) -> Result<
     refuse_losses(await_losses(init, terms)?, terms).map(|()| databases)
 }
 
-/// The damage that a move would do, after a wait for the causes that may pass.
+/// The obstacles that a forced move ignores, after a wait for those that may pass: predicted failures, and damage.
 pub(crate) fn await_losses(init: Init, terms: Terms) -> Result<Vec<Obstacle>, ErrorKind> {
-    patiently(|| Ok(inventory::losses(&Tree::of(init.pid)?, terms)))
+    patiently(|| {
+        let tree = Tree::of(init.pid)?;
+        Ok([inventory::failures(&tree), inventory::losses(&tree, terms)].concat())
+    })
 }
 
 /// Refuses a move with losses, or logs them if it is forced.

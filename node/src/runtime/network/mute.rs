@@ -26,10 +26,13 @@ pub(super) fn rules(range: Range, address: Ipv4Addr) -> String {
 
 /// Drops what a frozen container sends from now on.
 pub(in crate::runtime) async fn mute(range: Range, address: Ipv4Addr) -> Result<(), ErrorKind> {
-    nft::apply(&each_family(range, address, |ip, _, address| {
-        format!("add element {ip} {BRIDGE} muted {{ {address} }}\n")
-    }))
-    .await
+    let add =
+        each_family(range, address, |ip, _, address| format!("add element {ip} {BRIDGE} muted {{ {address} }}\n"));
+    match nft::apply(&add).await {
+        // The rules were not installed, or a reload of the host's firewall has removed them.
+        Err(_) => nft::apply(&(rules(range, address) + &add)).await,
+        muted => muted,
+    }
 }
 
 /// Joins the commands for each family's name in nft, its type of addresses, and the container's address.

@@ -15,12 +15,14 @@ import socket
 import socketserver
 import struct
 import sys
+import threading
 import time
 import traceback
 
 DATA = hashlib.shake_128().hexdigest(75_000).encode()
 SO_ATTACH_FILTER = 26
 SO_DETACH_FILTER = 27
+SO_MAX_PACING_RATE = 47
 IP_RECVERR = 11
 GLOBAL, LINK = "00", "20"
 kept = {}
@@ -38,7 +40,7 @@ def summary(data, end="EOF"):
 
 
 def rest(one):
-    data = b""
+    data = bytearray()
     try:
         while more := one.recv(65536):
             data += more
@@ -96,6 +98,7 @@ class Server:
     def begin(self):
         for host in "127.0.0.1", "::1", own_address(LINK) + "%eth0":
             begin(self, host, *CASES, refused)
+        begin(self, "127.0.0.1", flowing)
         begin(self, str(ipaddress.ip_address(own_address(GLOBAL)) + (1 << 40)), unreachable)
 
     def end(self):
@@ -193,6 +196,36 @@ def reset(server, host):
         for one, size in zip([*accepted, accept()], (0, 5, 6), strict=True):
             same(server.read(one), summary(DATA[:size], "ECONNRESET"))
             server.close(one)
+
+
+def flowing(_, host):
+    """The pacing timer sends during the dump. CRIU dumps the receiver, many other sockets, and then the sender."""
+    with socket.create_server((host, 0)) as listener:
+        listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, 536)
+        listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_CONGESTION, b"reno")
+        receiver = socket.socket()
+        receiver.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 200_000)
+        receiver.connect(listener.getsockname())
+        between = [socket.socket() for _ in range(500)]
+        sender = listener.accept()[0]
+    sender.setsockopt(socket.SOL_SOCKET, SO_MAX_PACING_RATE, 300_000)
+    sender.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    sender.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 200_000)
+    sent, received = [], []
+
+    def send():
+        with sender:
+            while between:
+                sent.append(DATA[len(sent) % 1000 :][:500])
+                # The flag keeps the kernel from sending in bursts.
+                sender.sendall(sent[-1], socket.MSG_EOR)
+
+    threading.Thread(target=send).start()
+    (reader := threading.Thread(target=lambda: received.append(rest(receiver)))).start()
+    yield
+    between.clear()
+    reader.join()
+    same(received, [summary(b"".join(sent))])
 
 
 def refused(_, host):

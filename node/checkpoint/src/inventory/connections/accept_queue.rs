@@ -6,6 +6,7 @@
 //!
 //! The offset of the timestamp clock cannot be chosen, so a rebuilt connection sends no timestamps.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 use std::{fs, io};
@@ -16,7 +17,7 @@ use rustix::net::{Shutdown, SocketFlags, acceptfrom_with, listen, shutdown};
 use super::diag::{self, CLOSE, CLOSE_WAIT, Listed, SYN_RECV, TcpInfo};
 use super::repair::{self, Queue, number, set_number};
 use super::wire::{ACK, FIN, Flow, Position, SYN, Segment, Wire, span};
-use super::{Connection, orphans};
+use super::{Connection, Losses, orphans};
 
 /// The kernel's distance from `SND.NXT` in TIME-WAIT to the next initial sequence number.
 const REOPENING: u32 = 65_535 + 2;
@@ -76,29 +77,41 @@ impl Listener {
 /// Reads and rebuilds the accept queues and the open handshakes.
 pub fn take(
     wire: &Wire,
-    listeners: &[Listener],
+    mut listeners: Vec<Listener>,
     listed: &[Listed],
-    losses: &mut Vec<String>,
+    losses: &mut Losses,
 ) -> io::Result<Vec<Connection>> {
     // A wrong acknowledgement would make the listener reset an open handshake.
     let positions = wire.probe(listed.iter().map(|one| (one.flow, if one.state == SYN_RECV { 0 } else { ACK })))?;
     // A socket that ignores forged packets, as with TCP-MD5, could not be rebuilt.
-    if let Some(silent) = listed.iter().find(|one| one.state != SYN_RECV && !positions.contains_key(&one.flow)) {
-        losses
-            .push(format!("has not accepted a connection to port {}, which filters packets", silent.flow.local.port()));
-        return Ok(Vec::new());
+    let silent = listed.iter().filter(|one| one.state != SYN_RECV && !positions.contains_key(&one.flow));
+    let filtered: BTreeSet<u16> = silent.map(|one| one.flow.local.port()).collect();
+    for port in &filtered {
+        losses.left(format!("has not accepted a connection to port {port}, which filters packets"));
     }
+    listeners.retain(|listener| !filtered.contains(&listener.port()));
     let mut taken = Vec::new();
-    let read = pop_all(listeners, &mut taken).map(|()| {
-        for Listed { flow, .. } in listed.iter().filter(|one| one.state == SYN_RECV) {
-            let position = positions.get(flow).ok_or(io::Error::other("it does not answer"));
-            if let Err(error) = position.and_then(|at| take_request(wire, listeners, *flow, *at, &mut taken)) {
-                losses.push(format!("has an open handshake with {} ({error})", flow.peer));
-            }
+    if let Err(error) = pop_all(&listeners, &mut taken) {
+        losses.damaged(format!("has unaccepted connections that cannot be read ({error})"));
+    }
+    for Listed { flow, .. } in
+        listed.iter().filter(|one| one.state == SYN_RECV && !filtered.contains(&one.flow.local.port()))
+    {
+        let opening = format!("has an open handshake with {}", flow.peer);
+        match positions.get(flow).map(|at| take_request(wire, &listeners, *flow, *at, &mut taken)) {
+            None => losses.left(format!("{opening} (it does not answer)")),
+            Some(Err(error)) => losses.damaged(format!("{opening} ({error})")),
+            Some(Ok(())) => {}
         }
-    });
-    rebuild(wire, listeners, &taken).and(read)?;
-    verify(&taken).map(|()| taken)
+    }
+    let count = taken.len();
+    taken.retain(|one| rebuild(wire, &listeners, one).is_ok());
+    let missing = missing(&taken)?;
+    taken.retain(|one| one.flow().is_ok_and(|flow| !missing.contains(&flow)));
+    if taken.len() < count {
+        losses.damaged(format!("has {} unaccepted connections that cannot be rebuilt", count - taken.len()));
+    }
+    Ok(taken)
 }
 
 fn pop_all(listeners: &[Listener], taken: &mut Vec<Connection>) -> io::Result<()> {
@@ -131,48 +144,45 @@ fn take_request(
     })
 }
 
-/// Replays the handshakes. Continues after errors; returns the first.
-pub fn rebuild(wire: &Wire, listeners: &[Listener], connections: &[Connection]) -> io::Result<()> {
-    let each = connections.iter().map(|connection| {
-        let flow = connection.flow()?;
-        let mut room = Room::default();
-        room.scale_windows(connection.parameters.own_scale);
-        let serving = || listeners.iter().filter(|listener| listener.serves(flow));
-        serving().try_for_each(|listener| room.admit(listener))?;
-        // The buffer grows after the SYN, where it may determine the window scale. But a client inside the container completes
-        // the handshake at once.
-        let is_inside = wire.is_own(flow.peer);
-        if !is_inside {
-            open(wire, flow, connection)?;
-        }
-        // A segment must fit the window of the smallest receive buffer.
-        let mut bytes = 7000;
-        for listener in serving() {
-            bytes = bytes.min(room.hold(listener, span(&connection.data))? as usize / 8);
-        }
-        if is_inside {
-            open(wire, flow, connection)?;
-        }
-        if connection.is_request { Ok(()) } else { complete(wire, flow, connection, bytes.max(256)) }
-    });
-    each.reduce(Result::and).unwrap_or(Ok(()))
+/// Replays a connection's handshake, and what followed it.
+pub fn rebuild(wire: &Wire, listeners: &[Listener], connection: &Connection) -> io::Result<()> {
+    let flow = connection.flow()?;
+    let mut room = Room::default();
+    room.scale_windows(connection.parameters.own_scale);
+    let serving = || listeners.iter().filter(|listener| listener.serves(flow));
+    serving().try_for_each(|listener| room.admit(listener))?;
+    // The buffer grows after the SYN, where it may determine the window scale. But a client inside the container completes
+    // the handshake at once.
+    let is_inside = wire.is_own(flow.peer);
+    if !is_inside {
+        open(wire, flow, connection)?;
+    }
+    // A segment must fit the window of the smallest receive buffer.
+    let mut bytes = 7000;
+    for listener in serving() {
+        bytes = bytes.min(room.hold(listener, span(&connection.data))? as usize / 8);
+    }
+    if is_inside {
+        open(wire, flow, connection)?;
+    }
+    if connection.is_request { Ok(()) } else { complete(wire, flow, connection, bytes.max(256)) }
 }
 
-/// Checks that the kernel has each connection with all its data.
-pub fn verify(connections: &[Connection]) -> io::Result<()> {
+/// The rebuilt connections that the kernel does not have with all their data.
+pub fn missing(connections: &[Connection]) -> io::Result<BTreeSet<Flow>> {
+    let mut missing = BTreeSet::new();
     if connections.is_empty() {
-        return Ok(());
+        return Ok(missing);
     }
-    let mut missing = None;
-    let verified = repair::until(|| {
+    let waited = repair::until(|| {
         let present = diag::by_flow()?;
         let unread = |one: &Connection| Some(present.get(&one.flow().ok()?)?.unread);
-        let mut live = connections.iter().filter(|one| !one.is_reset);
-        missing = live.find(|one| unread(one) < Some(span(&one.data) + u32::from(one.has_peer_fin)));
-        Ok(missing.is_none())
+        let is_short = |one: &&Connection| unread(one) < Some(span(&one.data) + u32::from(one.has_peer_fin));
+        let live = connections.iter().filter(|one| !one.is_reset);
+        missing = live.filter(is_short).map(Connection::flow).collect::<io::Result<_>>()?;
+        Ok(missing.is_empty())
     });
-    missing
-        .map_or(verified, |one| Err(io::Error::other(format!("the listener did not take {} back", one.flow()?.peer))))
+    if missing.is_empty() { waited.map(|()| missing) } else { Ok(missing) }
 }
 
 /// Makes the listener answer the connection's SYN as it did before.

@@ -10,10 +10,10 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use rustix::fs::{OFlags, fcntl_getfl, fcntl_setfl};
 use rustix::io::Errno;
 
-use super::TaskSocket;
 use super::diag::{CLOSE, TcpInfo};
 use super::repair::{self, Queue, number, set_number};
 use super::wire::{ACK, FIN, Flow, Segment, TCP, TTL, UDP, Wire, field, scoped, span};
+use super::{Losses, TaskSocket};
 use crate::inventory::sockets;
 
 /// Each error's code of "destination unreachable" in ICMP and in ICMPv6.
@@ -56,21 +56,24 @@ pub fn is_pending(socket: &OwnedFd) -> bool {
 }
 
 /// Reads the errors, and raises them again.
-pub fn take(wire: &Wire, failed: &[TaskSocket], losses: &mut Vec<String>) -> Vec<PendingError> {
-    let take_one = |TaskSocket { place: (pid, descriptor), socket }: &TaskSocket| {
-        let is_set = |level, option| number(socket, level, option).is_ok_and(|value| value != 0);
-        if !is_tcp(socket) && (is_set(IPPROTO_IP, libc::IP_RECVERR) || is_set(IPPROTO_IPV6, libc::IPV6_RECVERR)) {
-            return Err(io::Error::other("in the queue of IP_RECVERR"));
-        }
-        match number(socket, SOL_SOCKET, libc::SO_ERROR)?.cast_signed() {
-            0 => Ok(None),
-            errno => {
-                raise(wire, socket, errno).map(|()| Some(PendingError { pid: *pid, descriptor: *descriptor, errno }))
-            }
-        }
+pub fn take(wire: &Wire, failed: &[TaskSocket], losses: &mut Losses) -> Vec<PendingError> {
+    let take_one = |TaskSocket { place: (pid, descriptor), socket }: &TaskSocket| match number(
+        socket,
+        SOL_SOCKET,
+        libc::SO_ERROR,
+    )?
+    .cast_signed()
+    {
+        0 => Ok(None),
+        errno => raise(wire, socket, errno).map(|()| Some(PendingError { pid: *pid, descriptor: *descriptor, errno })),
     };
     let each = failed.iter().filter_map(|one| {
-        take_one(one).inspect_err(|error| losses.push(format!("{} ({error})", one.describe_error()))).ok()?
+        let is_set = |level, option| number(&one.socket, level, option).is_ok_and(|value| value != 0);
+        if !is_tcp(&one.socket) && (is_set(IPPROTO_IP, libc::IP_RECVERR) || is_set(IPPROTO_IPV6, libc::IPV6_RECVERR)) {
+            losses.left(format!("{} (in the queue of IP_RECVERR)", one.describe_error()));
+            return None;
+        }
+        take_one(one).inspect_err(|error| losses.damaged(format!("{} ({error})", one.describe_error()))).ok()?
     });
     each.collect()
 }
@@ -91,7 +94,10 @@ fn raise(wire: &Wire, socket: &OwnedFd, errno: i32) -> io::Result<()> {
     let flow = Flow::new(local, peer);
     let code = CODES.iter().find(|row| row.0 == errno).and_then(|row| if flow.local.is_ipv4() { row.1 } else { row.2 });
     if !is_tcp(socket) {
-        wire.unreachable(flow, UDP, 0, code.ok_or(io::Error::from_raw_os_error(errno))?)?;
+        match errno {
+            libc::EMSGSIZE => wire.too_big(flow)?,
+            _ => wire.unreachable(flow, UDP, 0, code.ok_or(io::Error::from_raw_os_error(errno))?)?,
+        }
         return repair::until(|| Ok(is_pending(socket)));
     }
     let was_in_repair = number(socket, IPPROTO_TCP, libc::TCP_REPAIR)? != 0;

@@ -11,7 +11,7 @@ use rustix::net::{Shutdown, shutdown};
 
 use super::diag::{self, FIN_WAIT1, Listed};
 use super::wire::{ACK, FIN, Flow, Position, Progress, Segment, TCP, Wire, span};
-use super::{Connection, repair};
+use super::{Connection, Losses, repair};
 use crate::criu::timestamp::an_hour_later;
 
 /// Data in flight comes again only with the retransmission timer, which is 200 ms more than a round trip.
@@ -34,12 +34,10 @@ struct Drain {
 }
 
 /// Reads and rebuilds the orphans.
-pub fn take(wire: &Wire, orphans: &[Listed], losses: &mut Vec<String>) -> io::Result<Vec<Connection>> {
-    let mut lose = |flow: Flow, why: &dyn std::fmt::Display| {
-        losses.push(format!("has closed a connection to {} with data unsent ({why})", flow.peer));
-    };
+pub fn take(wire: &Wire, orphans: &[Listed], losses: &mut Losses) -> io::Result<Vec<Connection>> {
+    let closed = |flow: Flow, why: &str| format!("has closed a connection to {} with data unsent ({why})", flow.peer);
     let (drains, silent) = locate(wire, orphans.to_vec())?;
-    silent.iter().for_each(|one| lose(one.flow, &"it does not answer"));
+    silent.iter().for_each(|one| losses.left(closed(one.flow, "it does not answer")));
     let (mut open, complete): (BTreeMap<_, _>, _) = drains.into_iter().partition(|(_, drain)| !drain.is_complete());
     let mut taken: Vec<Connection> = complete.into_values().map(Drain::into_connection).collect();
     if open.is_empty() {
@@ -56,16 +54,19 @@ pub fn take(wire: &Wire, orphans: &[Listed], losses: &mut Vec<String>) -> io::Re
         {
             match drain.replace(&aside) {
                 Ok(orphan) => taken.push(orphan),
-                Err(error) => lose(flow, &error),
+                Err(error) => losses.damaged(closed(flow, &error.to_string())),
             }
         }
         Ok(if open.is_empty() { Progress::Done } else { progress })
     };
     wire.capture(RETRANSMISSION, |flow, segment| receive(&mut open, flow, segment))?;
-    if open.values().any(|drain| !drain.data.is_empty() || !drain.ahead.is_empty()) {
+    if open.values().any(Drain::has_begun) {
         wire.capture(LAST_RETRANSMISSION, |flow, segment| receive(&mut open, flow, segment))?;
     }
-    open.into_keys().for_each(|flow| lose(flow, &"it does not retransmit"));
+    for (flow, drain) in open {
+        let lose = if drain.has_begun() { Losses::damaged } else { Losses::left };
+        lose(losses, closed(flow, "it does not retransmit"));
+    }
     Ok(taken)
 }
 
@@ -96,6 +97,10 @@ impl Drain {
         let has_shrunk = in_flight.saturating_sub(parameters.snd_wnd) >= 1 << parameters.own_scale;
         let snd_una = position.seq.wrapping_sub(if has_shrunk { parameters.snd_wnd } else { in_flight });
         Self { listed, position, snd_una, data: Vec::new(), ahead: BTreeMap::new() }
+    }
+
+    fn has_begun(&self) -> bool {
+        !self.data.is_empty() || !self.ahead.is_empty()
     }
 
     /// Whether only the FIN is left.

@@ -11,9 +11,10 @@ use godwit_deadline::scaled;
 use nix::errno::Errno;
 use nix::sys::socket::{ControlMessage, LinkAddr, MsgFlags, SockaddrIn6, recvfrom, sendmsg};
 use rustix::net::sockopt::{Timeout, set_socket_timeout};
-use rustix::net::{AddressFamily, SendFlags, SocketFlags, SocketType, eth, ipproto, sendto, socket_with};
+use rustix::net::{AddressFamily, Protocol, SendFlags, SocketFlags, SocketType, eth, ipproto, sendto, socket_with};
 
 use super::repair::set_number;
+use crate::criu::tcp::SHIELD_MARK;
 
 pub const FIN: u8 = 1;
 pub const SYN: u8 = 2;
@@ -126,9 +127,18 @@ impl Wire {
 
     /// Reports by ICMP that the flow's packet with this sequence number could not reach its destination.
     pub fn unreachable(&self, flow: Flow, protocol: u8, seq: u32, code: u8) -> io::Result<()> {
+        self.report(flow, protocol, seq, [if flow.local.is_ipv4() { 3 } else { 1 }, code, 0, 0, 0, 0, 0, 0])
+    }
+
+    /// Reports by ICMP that a datagram was too big. It names an MTU that lowers no path's.
+    pub fn too_big(&self, flow: Flow) -> io::Result<()> {
+        let (kind, code) = if flow.local.is_ipv4() { (3, 4) } else { (2, 0) };
+        self.report(flow, UDP, 0, [kind, code, 0, 0, 0, 0, 255, 255])
+    }
+
+    fn report(&self, flow: Flow, protocol: u8, seq: u32, header: [u8; 8]) -> io::Result<()> {
         let quoted = packet(flow, protocol, &[&ports(flow)[..], &seq.to_be_bytes(), &[0; 12]].concat());
-        let (icmp, kind) = if flow.local.is_ipv4() { (ICMP, 3) } else { (ICMPV6, 1) };
-        self.deliver(flow, icmp, [&[kind, code, 0, 0, 0, 0, 0, 0], &quoted[..]].concat(), 2)
+        self.deliver(flow, if flow.local.is_ipv4() { ICMP } else { ICMPV6 }, [&header, &quoted[..]].concat(), 2)
     }
 
     fn deliver(&self, flow: Flow, protocol: u8, mut payload: Vec<u8>, checksum_at: usize) -> io::Result<()> {
@@ -141,7 +151,7 @@ impl Wire {
         if let (SocketAddr::V6(from), SocketAddr::V6(to)) = (scoped(flow.peer)?, scoped(flow.local)?) {
             return send_ipv6(from, to, protocol, &payload);
         }
-        let raw = socket_with(flow.family(), SocketType::RAW, SocketFlags::CLOEXEC, Some(ipproto::RAW))?;
+        let raw = raw_socket(flow.family(), ipproto::RAW)?;
         let to = SocketAddr::new(flow.local.ip(), 0);
         Ok(sendto(raw, &packet(flow.reversed(), protocol, &payload), SendFlags::empty(), &to).map(drop)?)
     }
@@ -224,11 +234,16 @@ pub enum Progress {
     Done,
 }
 
+fn raw_socket(family: AddressFamily, protocol: Protocol) -> io::Result<OwnedFd> {
+    let raw = socket_with(family, SocketType::RAW, SocketFlags::CLOEXEC, Some(protocol))?;
+    set_number(&raw, libc::SOL_SOCKET, libc::SO_MARK, SHIELD_MARK).map(|()| raw)
+}
+
 /// Leaves the header to the kernel. After a packet with `IPV6_HDRINCL` the receiving socket keeps a reference to the interface,
 /// which then cannot be deleted for as long as an orphan lives.
 fn send_ipv6(from: SocketAddrV6, to: SocketAddrV6, protocol: u8, payload: &[u8]) -> io::Result<()> {
     let protocol = if protocol == TCP { ipproto::TCP } else { ipproto::ICMPV6 };
-    let raw = socket_with(AddressFamily::INET6, SocketType::RAW, SocketFlags::CLOEXEC, Some(protocol))?;
+    let raw = raw_socket(AddressFamily::INET6, protocol)?;
     set_number(&raw, libc::IPPROTO_IPV6, libc::IPV6_FREEBIND, 1)?;
     set_number(&raw, libc::IPPROTO_IPV6, libc::IPV6_UNICAST_HOPS, TTL.into())?;
     let source =

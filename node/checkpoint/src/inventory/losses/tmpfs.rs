@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use procfs::process::{MountInfo, Process};
 
-use super::NEEDS_REPAIRS;
+use super::{NEEDS_PATCHES, NEEDS_REPAIRS};
 use crate::criu::Tree;
 use crate::inventory::{Obstacle, Terms, namespace};
 
@@ -21,8 +21,15 @@ pub(super) fn losses(tree: &Tree, terms: Terms) -> Vec<Obstacle> {
             let object = format!("has the file {}, and /dev does not move", file.display());
             return Some(Obstacle::of_container(object, "keep it in /dev/shm, or use `migrate --force`"));
         }
-        let file = (!terms.has_repairs()).then(|| find(pid, &mount.mount_point, |path, _| has_xattrs(path)))??;
-        Some(Obstacle::of_container(format!("would lose the xattrs or ACL of {}", file.display()), NEEDS_REPAIRS))
+        // A mount that shares its mount point is not synced, and moves by tar.
+        let is_stacked = mounts.0.iter().filter(|other| other.mount_point == mount.mount_point).count() > 1;
+        let remedy = match terms.has_repairs() {
+            false => NEEDS_REPAIRS,
+            true if is_stacked && !terms.has_patches() => NEEDS_PATCHES,
+            true => return None,
+        };
+        let file = find(pid, &mount.mount_point, |path, _| has_xattrs(path))?;
+        Some(Obstacle::of_container(format!("would lose the xattrs or ACL of {}", file.display()), remedy))
     };
     mounts.0.iter().filter(is_own).filter_map(loss).collect()
 }

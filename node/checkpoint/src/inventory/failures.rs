@@ -1,14 +1,15 @@
-//! Names the threads that CRIU cannot dump, and the process trees that it cannot fork again.
+//! Predicts the failures of CRIU: threads and descriptors that it cannot dump, and trees that it cannot fork again.
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::os::fd::AsFd;
 
 use procfs::process::Process;
 
-use super::Obstacle;
+use super::descriptors::{self, Descriptor};
+use super::{Obstacle, sockets, threads, unix_backlog};
 use crate::criu::Tree;
 use crate::dirty::target::status_line;
-use crate::inventory::threads;
 
 /// `KCMP_VM` of `linux/kcmp.h`.
 const KCMP_VM: libc::c_int = 1;
@@ -19,8 +20,31 @@ struct Lineage {
     session: u32,
 }
 
-/// Each of these obstacles may pass, as when a program starts or exits.
-pub(super) fn obstacles(tree: &Tree) -> impl Iterator<Item = Obstacle> {
+/// The state on which a dump or restore would fail. Each may pass, as when a program starts or exits.
+#[must_use]
+pub fn failures(tree: &Tree) -> Vec<Obstacle> {
+    let open = tree.processes().flat_map(|(pid, process)| descriptors::open_in(pid, process));
+    open.filter_map(|descriptor| in_descriptor(&descriptor)).chain(in_processes(tree)).map(Obstacle::passing).collect()
+}
+
+fn in_descriptor(descriptor: &Descriptor<'_>) -> Option<Obstacle> {
+    let has_flag = |flag| descriptors::flags(&descriptor.info()).is_some_and(|flags| flags & flag != 0);
+    let has = |object, remedy| Obstacle::of(descriptor.pid, object, remedy);
+    if descriptor.is_pipe() {
+        return has_flag(libc::O_DIRECT).then(|| has("has a pipe in packet mode", "have it use a SOCK_SEQPACKET pair"));
+    }
+    if descriptor.target == "anon_inode:[pidfd]" {
+        // `PIDFD_THREAD` has the value of `O_EXCL`.
+        return has_flag(libc::O_EXCL).then(|| has("has a pidfd of a single thread", "have it close the descriptor"));
+    }
+    let (socket, mut cork) = (descriptor.is_socket().then(|| descriptor.duplicate())?.ok()?, [0; 4]);
+    if sockets::get(socket.as_fd(), libc::IPPROTO_UDP, libc::UDP_CORK, &mut cork).is_ok() && cork != [0; 4] {
+        return Some(has("has a corked UDP socket", "have it clear UDP_CORK"));
+    }
+    unix_backlog::obstacle(descriptor)
+}
+
+fn in_processes(tree: &Tree) -> Vec<Obstacle> {
     let (mut found, mut lineages) = (Vec::new(), BTreeMap::new());
     for pid in tree.pids() {
         let Ok(stat) = Process::new(pid.cast_signed()).and_then(|process| process.stat()) else { continue };
@@ -40,7 +64,7 @@ pub(super) fn obstacles(tree: &Tree) -> impl Iterator<Item = Obstacle> {
         let object = "is in a session that it cannot inherit from its present ancestors";
         Obstacle::of(pid, object, "have it call setsid(2), or end it")
     }));
-    found.into_iter().map(Obstacle::passing)
+    found
 }
 
 fn in_thread(tree: &Tree, pid: u32, tid: u32) -> Option<Obstacle> {
