@@ -11,6 +11,9 @@ use rtnetlink::sys::{Socket, SocketAddr};
 use super::netlink;
 use crate::runtime::Protocol;
 
+/// The default of `nf_conntrack_tcp_timeout_time_wait`.
+const TIME_WAIT_S: u32 = 120;
+
 /// A TCP or UDP connection over IPv4.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::runtime) struct Connection {
@@ -20,6 +23,8 @@ pub(in crate::runtime) struct Connection {
     pub dialled: SocketAddrV4,
     /// The address that answers; it differs from `dialled` after DNAT.
     pub server: SocketAddrV4,
+    /// Whether its entry outlives that of a connection in TIME-WAIT.
+    pub lasts: bool,
 }
 
 /// The connections of this thread's network namespace whose destination was translated. Blocks.
@@ -39,16 +44,17 @@ pub(in crate::runtime) fn translated() -> io::Result<Vec<Connection>> {
 }
 
 fn connection(attributes: &[ConntrackAttribute]) -> Option<Connection> {
-    let (mut original, mut reply) = (None, None);
+    let (mut original, mut reply, mut lasts) = (None, None, false);
     for attribute in attributes {
         match attribute {
             ConntrackAttribute::CtaTupleOrig(tuple) => original = endpoints(tuple),
             ConntrackAttribute::CtaTupleReply(tuple) => reply = endpoints(tuple),
+            ConntrackAttribute::CtaTimeout(seconds) => lasts = *seconds > TIME_WAIT_S,
             _ => {}
         }
     }
     let ((protocol, client, dialled), (_, server, _)) = (original?, reply?);
-    Some(Connection { protocol, client, dialled, server })
+    Some(Connection { protocol, client, dialled, server, lasts })
 }
 
 /// Protocol, source and destination of one direction.
@@ -94,7 +100,7 @@ mod tests {
             let _listener = TcpListener::bind(server).unwrap();
             let (through, _direct) = (TcpStream::connect(dialled).unwrap(), TcpStream::connect(server).unwrap());
             let client = through.local_addr().unwrap().to_string().parse().unwrap();
-            assert_eq!(translated().unwrap(), [Connection { protocol: Protocol::Tcp, client, dialled, server }]);
+            assert_eq!(translated().unwrap(), [Connection { protocol: Protocol::Tcp, client, dialled, server, lasts: true }]);
         })
         .join()
         .unwrap();

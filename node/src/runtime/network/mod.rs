@@ -21,6 +21,7 @@
 mod arp;
 pub(crate) mod bridge_ports;
 pub(super) mod conntrack;
+mod dialled;
 pub(super) mod fin_rst_filter;
 pub(super) mod interface;
 pub(super) mod iptables;
@@ -177,6 +178,7 @@ impl Routes {
     pub(super) async fn forward_ports(&self, address: Address, ports: &[Port]) {
         // Without a tunnel replies would not find the way back.
         if self.tunnel.is_some() {
+            warn_if_failed(address, dialled::install(self.range).await);
             warn_if_failed(address, self.forwards.open(address, ports).await);
         }
     }

@@ -17,7 +17,7 @@ use godwit_protocol::Address;
 use tokio::sync::Mutex;
 
 use super::conntrack::{self, Connection};
-use super::nft;
+use super::{dialled, nft};
 use crate::runtime::error::ErrorKind;
 use crate::runtime::{Port, Protocol};
 
@@ -67,6 +67,10 @@ impl PortForwards {
         let rules = ports.iter().map(|port| rules(address, port, &through(&connections, address, port)));
         nft::apply(&(table() + &rules.collect::<String>())).await?;
         forwards.extend(ports.iter().map(|port| PortForward::of(address, port)));
+        let open: Vec<_> = ports.iter().flat_map(|port| through(&connections, address, port)).collect();
+        if let Err(error) = dialled::remember(open.into_iter()).await {
+            tracing::warn!(%address, %error, "cannot record its connections: after a return they resume when the client sends");
+        }
         Ok(())
     }
 
@@ -232,7 +236,7 @@ mod tests {
     fn connections_through_the_port_are_told_from_all_others() {
         let connection = |protocol, server: &str| {
             let [client, dialled, server] = ["192.0.2.9:37632", "192.0.2.1:8080", server].map(|it| it.parse().unwrap());
-            Connection { protocol, client, dialled, server }
+            Connection { protocol, client, dialled, server, lasts: true }
         };
         let ours = connection(Protocol::Tcp, "10.50.0.3:80");
         let all = [

@@ -25,7 +25,7 @@ use super::{ipv6, nft, outgoing, packet_buffer, tunnel};
 use crate::runtime::error::ErrorKind;
 
 /// The bit of a packet's and a connection's mark. Others that mark packets (Docker, Kubernetes, Tailscale) use lower ones.
-const MARK: u32 = 0x0100_0000;
+pub(super) const MARK: u32 = 0x0100_0000;
 
 /// Marked packets have routes of their own, in a table of this number; so has the rule that says so.
 const TABLE: u32 = 103;
