@@ -4,7 +4,7 @@
 //! loses: the source takes it from the frozen tasks, and the target applies it before their first instruction.
 //! [`obstacles`] names the state that neither can move.
 //!
-//! Invariant: reading changes nothing that a task can observe, and opens no file of a task but regular ones.
+//! Invariant: reading changes nothing that a task can observe, and opens no file of a task but regular ones and directories.
 
 mod carried;
 mod connections;
@@ -33,10 +33,11 @@ pub use carried::Carried;
 pub use connections::{ConnectionSurvey, Connections};
 pub use descriptors::DescriptorState;
 pub use failures::failures;
-pub use losses::{NEEDS_PATCHES, NEEDS_REPAIRS, losses};
+pub use losses::{NEEDS_PATCHES, NEEDS_REPAIRS, losses, open_listing};
 pub use obstacles::{Obstacle, obstacles};
 pub use sqlite::Databases;
 pub use terms::Terms;
+pub use unix_backlog::UnixBacklogs;
 
 /// The lines of a thread's `status` that a move must keep. Only a target with another seccomp profile adds a filter.
 #[rustfmt::skip]

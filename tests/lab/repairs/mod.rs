@@ -4,6 +4,7 @@ mod channels;
 mod connections;
 mod differential;
 mod files;
+mod proxied;
 mod terms;
 
 use anyhow::Result;
@@ -21,6 +22,7 @@ const SCENARIOS: &[(&str, Scenario)] = &[
     ("channels", channels::move_whole),
     ("differential", differential::a_few_seeds_hold),
     ("files", files::move_whole),
+    ("proxied", proxied::no_request_fails),
 ];
 
 /// s1 and s2 have Docker, and s3 and s4 runc.

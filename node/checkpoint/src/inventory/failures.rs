@@ -1,6 +1,6 @@
 //! Predicts the failures of CRIU: threads and descriptors that it cannot dump, and trees that it cannot fork again.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::os::fd::AsFd;
 
@@ -10,6 +10,9 @@ use super::descriptors::{self, Descriptor};
 use super::{Obstacle, sockets, threads, unix_backlog};
 use crate::criu::Tree;
 use crate::dirty::target::status_line;
+
+/// No more are named, because each backlog that stands still costs a wait.
+const DESCRIPTORS_MAX: usize = 4;
 
 /// `KCMP_VM` of `linux/kcmp.h`.
 const KCMP_VM: libc::c_int = 1;
@@ -23,8 +26,11 @@ struct Lineage {
 /// The state on which a dump or restore would fail. Each may pass, as when a program starts or exits.
 #[must_use]
 pub fn failures(tree: &Tree) -> Vec<Obstacle> {
+    let mut seen = BTreeSet::new();
     let open = tree.processes().flat_map(|(pid, process)| descriptors::open_in(pid, process));
-    open.filter_map(|descriptor| in_descriptor(&descriptor)).chain(in_processes(tree)).map(Obstacle::passing).collect()
+    let distinct = open.filter(|one| !one.is_socket() || seen.insert(one.target.clone()));
+    let found = distinct.filter_map(|descriptor| in_descriptor(&descriptor)).take(DESCRIPTORS_MAX);
+    found.chain(in_processes(tree)).map(Obstacle::passing).collect()
 }
 
 fn in_descriptor(descriptor: &Descriptor<'_>) -> Option<Obstacle> {

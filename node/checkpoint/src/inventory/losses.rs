@@ -1,5 +1,6 @@
 //! Names the state that CRIU moves without an error, and damages. Unlike other obstacles, these yield to `migrate --force`.
 
+mod directories;
 mod fifos;
 mod file_identity;
 mod link_local;
@@ -11,6 +12,7 @@ mod watches;
 
 use super::{Obstacle, Terms};
 use crate::criu::Tree;
+pub use directories::open_listing;
 
 /// The remedy for a loss that Godwit's CRIU prevents.
 pub const NEEDS_PATCHES: &str = "both sites need Godwit's CRIU, or use `migrate --force`";
@@ -23,6 +25,7 @@ pub const NEEDS_REPAIRS: &str = "upgrade the target, or use `migrate --force`";
 pub fn losses(tree: &Tree, terms: Terms) -> Vec<Obstacle> {
     let mut found = Vec::new();
     found.extend(file_identity::losses(tree));
+    found.extend(open_listing(tree));
     found.extend(tmpfs::losses(tree, terms));
     found.extend(unix_sockets::losses(tree, terms));
     found.extend(fifos::losses(tree, terms));

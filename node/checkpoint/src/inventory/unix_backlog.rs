@@ -1,14 +1,18 @@
 //! Lists the connections that a UNIX listener has not accepted, by sock_diag(7), and names those that CRIU cannot dump.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
+use std::time::{Duration, Instant};
 
+use godwit_deadline::scaled;
 use nix::sys::socket::{UnixAddr, getsockname, getsockopt, sockopt};
 use rustix::net::{AddressFamily, SocketFlags, SocketType, netlink, socket_with};
 
-use super::descriptors::Descriptor;
+use super::descriptors::{self, Descriptor};
 use super::{Obstacle, connections};
+use crate::criu::Tree;
 
 /// `UNIX_DIAG_ICONS`: the inodes of a listener's waiting clients.
 const CLIENTS: u16 = 3;
@@ -16,21 +20,68 @@ const CLIENTS: u16 = 3;
 /// `UNIX_DIAG_RQLEN`: the lengths of the receive and send queues.
 const QUEUES: u16 = 4;
 
-/// The inodes of the clients that wait at a listener; 0 for one that has closed.
-pub(super) fn clients(listener: &Descriptor<'_>) -> Vec<u32> {
-    let inode = listener.metadata().ok().and_then(|socket| socket.ino().try_into().ok());
-    inode.and_then(|inode| attribute(listener.pid, inode, CLIENTS).ok()).unwrap_or_default()
+/// How long a backlog may take to advance, or to drain once no request arrives.
+const ACCEPTING: Duration = Duration::from_secs(1);
+
+/// The listening UNIX sockets of a container, by inode, each with the pid of a process that has it.
+#[derive(Debug)]
+pub struct UnixBacklogs(BTreeMap<u32, u32>);
+
+impl UnixBacklogs {
+    /// Finds the listeners of a running container.
+    #[must_use]
+    pub fn of(tree: &Tree) -> Self {
+        let open = tree.processes().flat_map(|(pid, process)| descriptors::open_in(pid, process));
+        Self(open.filter(|one| name(one).is_some()).filter_map(|one| Some((inode(&one)?, one.pid))).collect())
+    }
+
+    /// Waits up to a second until CRIU can dump all backlogs. Those of a busy server drain only while its packets are held.
+    pub fn drain(&self) {
+        soon(|| !self.0.iter().any(|(inode, pid)| has_data(*pid, *inode)));
+    }
 }
 
-/// The data of a waiting client cannot be read without accepting it, which could not be undone after an abort.
+/// The inodes of the clients that wait at a listener; 0 for one that has closed.
+pub(super) fn clients(listener: &Descriptor<'_>) -> Vec<u32> {
+    inode(listener).and_then(|inode| attribute(listener.pid, inode, CLIENTS).ok()).unwrap_or_default()
+}
+
+/// Names a backlog that has data and stands still. That data cannot be read without an accept, which an abort could not undo.
 pub(super) fn obstacle(listener: &Descriptor<'_>) -> Option<Obstacle> {
-    let socket = listener.duplicate().ok().filter(|socket| getsockopt(socket, sockopt::AcceptConn) == Ok(true))?;
-    let name: UnixAddr = getsockname(socket.as_raw_fd()).ok()?;
-    let has_sent = |client| attribute(listener.pid, client, QUEUES).is_ok_and(|queues| queues.get(1) > Some(&0));
-    clients(listener).into_iter().any(|client| client == 0 || has_sent(client)).then(|| {
-        let object = format!("has not accepted a client at {name} that has sent or closed");
-        Obstacle::of(listener.pid, object, "try again when it has")
-    })
+    let (name, waiting) = (name(listener)?, clients(listener));
+    let is_stuck = !waiting.is_empty()
+        && has_data(listener.pid, inode(listener)?)
+        && !soon(|| !clients(listener).starts_with(&waiting));
+    let object = format!("has not accepted a client at {name} that has sent or closed");
+    is_stuck.then(|| Obstacle::of(listener.pid, object, "try again once it is accepted"))
+}
+
+/// The name of a descriptor that is a listening UNIX socket.
+fn name(descriptor: &Descriptor<'_>) -> Option<UnixAddr> {
+    let socket = descriptor.is_socket().then(|| descriptor.duplicate())?.ok()?;
+    getsockname(socket.as_raw_fd()).ok().filter(|_| getsockopt(&socket, sockopt::AcceptConn) == Ok(true))
+}
+
+fn inode(socket: &Descriptor<'_>) -> Option<u32> {
+    socket.metadata().ok()?.ino().try_into().ok()
+}
+
+/// Whether a client that waits at this listener has sent or closed.
+fn has_data(pid: u32, listener: u32) -> bool {
+    let has_sent = |client| attribute(pid, client, QUEUES).is_ok_and(|queues| queues.get(1) > Some(&0));
+    attribute(pid, listener, CLIENTS).unwrap_or_default().into_iter().any(|client| client == 0 || has_sent(client))
+}
+
+/// Whether a condition comes to hold within [`ACCEPTING`].
+fn soon(holds: impl Fn() -> bool) -> bool {
+    let until = Instant::now() + scaled(ACCEPTING);
+    while !holds() {
+        if Instant::now() > until {
+            return false;
+        }
+        std::thread::sleep(Duration::from_millis(2));
+    }
+    true
 }
 
 /// The numbers in one attribute of a socket in the network namespace of a process.

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use godwit_checkpoint::criu::{Dump, Tree, packed};
-use godwit_checkpoint::inventory::{Carried, ConnectionSurvey, Databases, Obstacle, Terms};
+use godwit_checkpoint::inventory::{Carried, ConnectionSurvey, Databases, Obstacle, Terms, UnixBacklogs, open_listing};
 use godwit_checkpoint::precopy;
 use godwit_oci::external::left_out;
 use godwit_oci::synced::SyncedTmpfs;
@@ -124,6 +124,7 @@ struct DumpJob {
     prepared: PreparedDump,
     init: Init,
     databases: Databases,
+    backlogs: UnixBacklogs,
     bundle: Bundle,
     /// The mounts that the dump leaves out, other than the synced tmpfs mounts.
     external: Vec<String>,
@@ -179,9 +180,10 @@ impl<E: Engine> Freeze<'_, E> {
             dump.external.retain(|mount| !synced.contains(mount));
             let external = dump.external.clone();
             dump.external.extend(synced);
+            let backlogs = UnixBacklogs::of(&Tree::of(init.pid)?);
             let prepared = PreparedDump::ready(&work_dir, &criu, &dump)?;
             FreezeRecord { init, started_at: found.started_at }.write(&work_dir)?;
-            Ok(DumpJob { prepared, init, databases, bundle, external, stdio, output, dir })
+            Ok(DumpJob { prepared, init, databases, backlogs, bundle, external, stdio, output, dir })
         })
         .await
     }
@@ -233,7 +235,8 @@ impl<E: Engine> Freeze<'_, E> {
 
     /// Dumps the container, and adds the connections that CRIU does not see.
     async fn dump(&self, job: DumpJob, started: Instant) -> Result<Captured, ErrorKind> {
-        let (captured, survey) = on_thread(move || job.run(started)).await?;
+        let terms = self.terms;
+        let (captured, survey) = on_thread(move || job.run(started, terms)).await?;
         let losses = if survey.is_empty() {
             Vec::new()
         } else if self.terms.has_repairs() {
@@ -297,10 +300,15 @@ fn may_pass(cause: &ErrorKind) -> bool {
 
 impl DumpJob {
     /// Dumps the container, and takes the state that CRIU loses. Blocks.
-    fn run(self, started: Instant) -> Result<(Captured, ConnectionSurvey), ErrorKind> {
-        let Self { prepared, init, mut databases, bundle, external, stdio, output, dir } = self;
+    fn run(self, started: Instant, terms: Terms) -> Result<(Captured, ConnectionSurvey), ErrorKind> {
+        let Self { prepared, init, mut databases, backlogs, bundle, external, stdio, output, dir } = self;
+        backlogs.drain();
         prepared.capture()?;
-        let surveying = std::thread::spawn(move || Ok::<_, ErrorKind>(ConnectionSurvey::of(&Tree::of(init.pid)?)?));
+        let surveying = std::thread::spawn(move || {
+            let tree = Tree::of(init.pid)?;
+            preflight::refuse_losses(Vec::from_iter(open_listing(&tree)), terms)?;
+            Ok::<_, ErrorKind>(ConnectionSurvey::of(&tree)?)
+        });
         // Since the preflight it may have created a file in a tmpfs, or opened a database.
         still_left_out(&bundle, init, &external)?;
         let carried = Carried::take(&Tree::of(init.pid)?, &mut databases)?;

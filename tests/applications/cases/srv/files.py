@@ -62,7 +62,12 @@ def facts(file):
     found += [(name, os.getxattr(file, name, **options)) for name in sorted(os.listxattr(file, **options))]
     if stat.S_ISREG(about.st_mode):
         with open(f"/proc/self/fd/{file}" if isinstance(file, int) else file, "rb") as opened:
-            found += [about.st_nlink, about.st_size, about.st_blocks >> 14, hashlib.sha256(opened.read(1 << 16)).hexdigest()]
+            found += [
+                about.st_nlink,
+                about.st_size,
+                about.st_blocks >> 14,
+                hashlib.sha256(opened.read(1 << 16)).hexdigest(),
+            ]
     return found
 
 
@@ -70,7 +75,9 @@ def describe():
     files = [*held, *PLACES, *(path for place in PLACES for path in (place / "files").rglob("*"))]
     # runc derives the option `mode` from the mount point, if that exists. The mode itself is among the facts.
     mounts = [re.sub(r",mode=\d+", "", line).split() for line in Path("/proc/mounts").read_text().splitlines()]
-    return {file: facts(file) for file in files} | {mount[1]: mount for mount in mounts if mount[2] == "tmpfs" and Path(mount[1]) in PLACES}
+    return {file: facts(file) for file in files} | {
+        mount[1]: mount for mount in mounts if mount[2] == "tmpfs" and Path(mount[1]) in PLACES
+    }
 
 
 def count():
@@ -83,14 +90,18 @@ def count():
 
 
 def charged():
-    path = next(path for path in map(Path, ["/sys/fs/cgroup/memory/memory.stat", "/sys/fs/cgroup/memory.stat"]) if path.exists())
+    path = next(
+        path for path in map(Path, ["/sys/fs/cgroup/memory/memory.stat", "/sys/fs/cgroup/memory.stat"]) if path.exists()
+    )
     return int(dict(line.split() for line in path.read_text().splitlines())["shmem"])
 
 
 def check(number):
     global known
     now = describe()
-    assert now == known, [(key, known.get(key), now.get(key)) for key in known | now if known.get(key) != now.get(key)][:9]
+    assert now == known, [(key, known.get(key), now.get(key)) for key in known | now if known.get(key) != now.get(key)][
+        :9
+    ]
     for descriptor, path in linked.items():
         assert os.path.samefile(descriptor, path), path
     with lock:

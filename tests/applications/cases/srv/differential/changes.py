@@ -14,6 +14,7 @@ CHANGES = [
         "new numbers. A program that compares them with earlier ones takes each file for a replaced one",
         r"/(stat|special)/(ino|dev):|/fdinfo/(ino|mnt_id):",
     ),
+    ("directories", "they list their names in another order, and an offset from `telldir` is void"),
     (
         "file times",
         "a new ctime, atime and birth time. Pipes, sockets, devices and memfds also get a new mtime",
