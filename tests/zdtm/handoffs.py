@@ -22,8 +22,13 @@ LEFT_OUT = {"the machine's devices": "console rtc vt", "waits for a hook of zdtm
 # The tests that compare inode or device numbers, each with the message of that comparison.
 COMPARE_NUMBERS = {"file_locks01": "FLOCK .* Failed on fd", "unlink_fstat03": "files differ after restore"}
 
-# Godwit lists a watched directory to find a watched file in it. The refused test sees that, as it would any reader.
-SEES_THE_CHECK = {"inotify_system_nodel": r"unexpected event UNKNOWN \(40000020 mask"}
+# The refused tests that may fail at their source, undamaged.
+FAIL_UNMOVED = {
+    # Godwit lists a watched directory to find a watched file in it. The test sees that, as it would any reader.
+    "inotify_system_nodel": r"unexpected event UNKNOWN \(40000020 mask",
+    # One signal wakes both threads, so the second may have exited when the first signals it.
+    "pidfd_of_thread": r"pidfd_send_signal\(\) failed \(errno = 3 ",
+}
 
 # The refusals of Godwit 0.1.0.
 OLD_REASONS = re.compile(
@@ -94,7 +99,7 @@ def attempt(tests):
             return {}
         site = "s1" if move.returncode else "s2"
         failed = failures(tests, in_site(site, "godwit", "exec", name, "container.sh", "stop", *tests).stdout)
-    if move.returncode and all(is_in(SEES_THE_CHECK, *failure) for failure in failed.items()):
+    if move.returncode and all(is_in(FAIL_UNMOVED, *failure) for failure in failed.items()):
         is_old = any(OLD_REASONS.search(problem) for problem in problems)
         return {tests[0]: ("refused as before" if is_old else "newly refused", problems[0])}
     return {test: judge(test, failed.get(test)) for test in tests}
