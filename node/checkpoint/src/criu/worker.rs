@@ -279,6 +279,8 @@ impl Worker {
             true => {}
             false if self.spared => tracing::error!(criu.pid = self.child.id(), "CRIU did not exit after a restore"),
             false => {
+                // CRIU would otherwise swallow a signal that its tasks are sent, and exit.
+                let _ = rustix::process::pidfd_send_signal(&self.process, Signal::STOP);
                 before_kill();
                 self.kill();
             }
