@@ -7,7 +7,7 @@
 //!
 //! For the same reason, packets that a site translates for a container that has left use the tunnel even to a next hop. If a migrated
 //! container sends first on an existing connection, only its previous site knows the route, so the packets go there until the peer
-//! has sent one to this site.
+//! has sent one to this site. If one of them comes back, the container has returned to the site that knows the route.
 //!
 //! Invariant: the tunnel admits new connections only to containers.
 
@@ -86,6 +86,7 @@ fn rules(ip: &str, range: &str) -> String {
          iifname {tunnel} {ip} saddr != {range} ct mark set ct mark | {MARK}\n\
          iifname != {{ {tunnel}, {hold}, {out}, {BRIDGE} }} {ip} daddr {range} ct mark & {MARK} != 0 ct mark set ct mark ^ {MARK}\n\
          iifname {{ {BRIDGE}, {out} }} {ip} daddr != {range} ct state new tcp flags & (syn | rst) == 0 ct mark set ct mark | {MARK}\n\
+         iifname {tunnel} {ip} daddr != {range} ct state new ct mark & {MARK} != 0 fib saddr oifname {BRIDGE} ct mark set ct mark ^ {MARK}\n\
          {ip} daddr != {range} ct mark & {MARK} != 0 {mark}\n\
          {ip} daddr {range} ct status dnat {mark}\n\
          {ip} daddr {range} ct status snat {mark}\n\

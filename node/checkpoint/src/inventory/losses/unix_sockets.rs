@@ -162,7 +162,7 @@ mod tests {
         for (script, wanted) in
             [("pass", 0), ("c.send(b'x')", 1), ("c.close()", 1), ("c.send(b'x'); a = s.accept()", 0)]
         {
-            let found = counts(&format!("{waiting}; {script}"), |tree, _| crate::inventory::obstacles(tree, u64::MAX));
+            let found = counts(&format!("{waiting}; {script}"), |tree, _| crate::inventory::failures(tree));
             assert_eq!(found, [wanted; 2], "{script}");
         }
     }
