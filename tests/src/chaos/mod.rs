@@ -5,9 +5,11 @@
 
 mod check;
 mod client;
+mod excerpt;
 mod history;
 mod inject;
 mod leftovers;
+mod load;
 mod run;
 mod schedule;
 mod services;
@@ -78,7 +80,8 @@ pub fn check_file(file: &Path) -> Result<()> {
 fn judge(history: &History, logs: &Path) -> Result<()> {
     let (violations, seed) = (check::check(history), history.seed);
     print!("{}", check::summary(history));
-    let described: String = violations.iter().map(|violation| violation.describe(history)).collect();
+    let described: String =
+        violations.iter().map(|it| it.describe(history) + &excerpt::of(it, history, logs)).collect();
     let count = violations.len();
     ensure!(count == 0, "\n{described}chaos: FAILED, seed {seed}, {count} violations; logs in {}", logs.display());
     println!("chaos: OK, seed {seed}, {} steps", history.steps.len());

@@ -1,7 +1,6 @@
 //! Sets up the lab, runs the schedule beside the clients, and collects the history.
 
 use std::net::Ipv4Addr;
-use std::num::NonZero;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::thread::{self, Scope, ScopedJoinHandle};
@@ -15,7 +14,7 @@ use super::history::{ClientHistory, ContainerHistory, History, Line, Performed, 
 use super::schedule::Step;
 use super::services::{Kind, SERVICES};
 use super::site::{ChaosSite, POLL};
-use super::{Plan, SITES, inject, leftovers, lock};
+use super::{Plan, SITES, inject, leftovers, load, lock};
 use crate::genesis::Settings;
 use crate::protection::now_ms;
 use crate::vehicle::Vehicle;
@@ -100,9 +99,8 @@ impl Stage {
             let stopping = StopOnDrop(&stop);
             let writers: Vec<_> = clients.iter().map(|client| scope.spawn(|| client.run(&stop))).collect();
             until("all containers are protected and answer", LONG, || self.is_settled(&clients, 0))?;
-            let processors = thread::available_parallelism().map_or(1, NonZero::get);
-            for _ in 0..if plan.load { processors } else { 0 } {
-                scope.spawn(|| while !std::hint::black_box(&stop).load(Relaxed) {});
+            if plan.load {
+                load::start(scope, self.lab(), &stop)?;
             }
             history.began_ms = now_ms();
             history.steps = self.run_schedule(plan, history.began_ms)?;
