@@ -103,7 +103,7 @@ main() {
   dashboard_port=$(free_port 4180)
   found_mesh
   if [[ $with_vehicle == yes ]]; then
-    start_sites --set memory_threshold=1000
+    start_sites --set memory_threshold=800
     enrol_vehicle
     deploy_services
     start_vehicle

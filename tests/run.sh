@@ -108,7 +108,16 @@ prepare_lab() {
   deploy/criu/build.sh >/dev/null
   deploy/lab/lab base
   deploy/lab/lab base --newest-docker
-  tests/applications/images.sh "$target/e2e/applications" redis cases postgresql web mosquitto >/dev/null
+  tests/applications/images.sh "$target/e2e/applications" redis cases postgresql web mosquitto php >/dev/null
+}
+
+has_compose() { [[ -x ${GODWIT_COMPOSE:-$target/compose/bin/docker-compose} ]]; }
+
+# tests/local/compose compares Godwit's reading of Compose files with this program's.
+prepare_compose() {
+  has_compose || ! command -v micromamba >/dev/null ||
+    micromamba create --yes --quiet --prefix "$(realpath -m "$target/compose")" --override-channels --channel conda-forge \
+      docker-compose=5.5.1 >/dev/null
 }
 
 has_kubernetes() { [[ -n ${GODWIT_LAB_KUBERNETES:-} ]] || command -v micromamba >/dev/null; }
@@ -166,15 +175,17 @@ tests() {
 other_tests() { tests "not default() and ($1)" --ignore-default-filter; }
 
 default_suite() {
+  local filter='all()' has_history=yes
+  prepare_compose
+  has_compose || filter+=" and not (binary(local) and test(/^compose::/))"
   if [[ $lab == no ]]; then
     lint_sources
     lint_crates
     build
     step "tests, LEAVING OUT those with real sites"
-    tests "not $LAB"
+    tests "$filter and not $LAB"
     return
   fi
-  local filter='all()' has_history=yes
   tests/release.sh --check "$LAST_RELEASE" || has_history=no
   # Downloads and the lab's own test mostly wait, so they run beside the compiler. Nothing that runs Godwit does.
   in_background lab prepare_and_test_lab
@@ -238,6 +249,7 @@ tests/setup.sh
 npm --prefix node/dashboard ci --silent --prefer-offline
 if ((${#parts[@]} == 0)); then
   default_suite
+  has_compose || step "Compose files were NOT COMPARED with Compose: install micromamba, or set GODWIT_COMPOSE to docker-compose"
   [[ $full == no ]] || parts=("${PARTS[@]}")
 fi
 for name in "${parts[@]}"; do part "$name"; done

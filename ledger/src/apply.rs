@@ -11,6 +11,7 @@ mod clients;
 mod constraints;
 mod containers;
 mod evidence;
+mod groups;
 mod handoff;
 mod membership;
 mod operators;
@@ -260,8 +261,7 @@ impl Work {
         }
         self.state.auctions.remove(offer);
         self.state.extensions.offers.remove(offer);
-        let container = self.state.containers.modify(&auction.body.container);
-        container.expect("a container with an open offer stays").open = None;
+        self.set_open(&auction.body.container, None);
         let author = self.author(auction.source);
         author.open_offers = author.open_offers.saturating_sub(1);
         auction

@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use godwit_protocol::group::GroupMember;
 use godwit_protocol::operator::Home;
 use godwit_protocol::record::register::Register;
 use godwit_protocol::version::CONSTRAINT_RULES;
@@ -29,6 +30,9 @@ pub struct Custody {
     /// Its offers that were open at some time in the last block.
     #[serde(skip)]
     offers: Vec<OfferId>,
+    /// Its group's leader, or itself.
+    #[serde(skip)]
+    leader: ContainerId,
 }
 
 /// The time for which a site had one role under one operator.
@@ -132,6 +136,7 @@ impl<F: Fn(&Register) -> bool> CustodyTracker<F> {
                     tenant,
                     periods: Vec::new(),
                     offers: Vec::new(),
+                    leader: register.container,
                 });
             }
         }
@@ -168,7 +173,8 @@ impl Custody {
         describe: &mut impl FnMut(SiteId) -> (String, Option<OperatorId>),
     ) {
         // A role may begin and end within one block, so the events count beside the state.
-        let begun: Vec<_> = applied.events.iter().filter_map(|event| self.role_from(event)).collect();
+        let begun: Vec<_> =
+            applied.events.iter().filter_map(|event| self.role_from(event, block.header.rules)).collect();
         let lasting = roles(&applied.state, self.container);
         for (role, site) in begun.into_iter().chain(lasting.iter().copied()) {
             let (site_name, operator) = describe(site);
@@ -191,10 +197,18 @@ impl Custody {
         self.offers.retain(|offer| applied.state.offer(offer).is_some());
     }
 
-    /// The role that an event gives to a site. Also notes the container's new offers.
-    fn role_from(&mut self, event: &Event) -> Option<(CustodyRole, SiteId)> {
+    /// The role that an event gives to a site. Also notes the container's leader and new offers.
+    fn role_from(&mut self, event: &Event, rules: u16) -> Option<(CustodyRole, SiteId)> {
         match event {
-            Event::Opened { offer, body, .. } if body.container == self.container => {
+            Event::ContainerTagged { container, attributes } if *container == self.container => {
+                self.leader = GroupMember::of(attributes, rules).map_or(*container, |group| group.leader);
+                None
+            }
+            Event::Retired { container, .. } if *container == self.container => {
+                self.leader = *container;
+                None
+            }
+            Event::Opened { offer, body, .. } if body.container == self.leader => {
                 self.offers.push(*offer);
                 None
             }
@@ -206,11 +220,12 @@ impl Custody {
             | Event::Received { container, owner, .. }
             | Event::TakenOver { container, owner, .. }
             | Event::PassedOn { container, owner, .. }
+            | Event::Followed { container, owner, .. }
                 if *container == self.container =>
             {
                 Some((CustodyRole::Owner, *owner))
             }
-            Event::StandbyAppointed { container, standby } if *container == self.container => {
+            Event::StandbyAppointed { container, standby } if *container == self.leader => {
                 Some((CustodyRole::Standby, *standby))
             }
             _ => None,
@@ -227,7 +242,9 @@ impl Custody {
         let mut records = cite(&|author, message| match message {
             Message::Register(register) => register.container == self.container,
             Message::Retire(retire) => retire.container == self.container,
-            Message::Failover(record) => record.change.container() == Some(self.container),
+            Message::Failover(record) => {
+                record.change.container().is_some_and(|id| id == self.container || id == self.leader)
+            }
             Message::Trust(record) => record.change.container() == Some(self.container),
             Message::Bid(_) | Message::Decline(_) if author != site => false,
             other => other.offer().is_some_and(|offer| self.offers.contains(&offer)),
@@ -244,7 +261,7 @@ impl Custody {
 fn roles(state: &State, id: ContainerId) -> BTreeSet<(CustodyRole, SiteId)> {
     let known = state.container(&id);
     let auction = known.and_then(|known| state.offer(&known.open?)).filter(|auction| auction.phase != Phase::Received);
-    let standbys = state.holders(&id).into_iter().filter(|holder| holder.term.is_some());
+    let standbys = state.holders(&state.leader(&id)).into_iter().filter(|holder| holder.term.is_some());
     let lost = state.leftovers().filter(|leftover| leftover.container == id).map(|leftover| leftover.site);
     let mut roles = BTreeSet::from_iter(known.map(|known| (CustodyRole::Owner, known.owner)));
     roles.extend(auction.and_then(|auction| Some((CustodyRole::Winner, auction.winner()?))));

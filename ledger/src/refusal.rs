@@ -3,6 +3,7 @@
 use godwit_protocol::bounded::Text;
 use godwit_protocol::constraints::Exclusion;
 use godwit_protocol::container::Mode;
+use godwit_protocol::group::MAX_GROUP_MEMBERS;
 use godwit_protocol::parameters::BadParameter;
 use godwit_protocol::profile::BadProfile;
 use godwit_protocol::record::membership::MAX_VALIDATORS;
@@ -287,6 +288,26 @@ pub enum Refusal {
     TooManyRevocations(u16),
     #[error("its author has declared its operator and labels too often, and must wait some seconds")]
     TooManyDeclarations,
+    #[error("the container uses its host, and so stays pinned: deploy it again without that access")]
+    HostBound,
+
+    // Groups.
+    #[error("its group is malformed, or has no member with the network that it is to share")]
+    BadGroup,
+    #[error("the group `{0}` has been founded or dissolved, or has another leader by now: try again")]
+    GroupChanged(Text<63>),
+    #[error("its group moves in the mode `{0}`, and all members need the same mode")]
+    GroupMode(Mode),
+    #[error("its group is migrating: try again when it has arrived")]
+    GroupMoving,
+    #[error("a protected group keeps its members: end the protection first")]
+    GroupProtected,
+    #[error("a group has at most {MAX_GROUP_MEMBERS} members")]
+    GroupFull,
+    #[error("the container follows its group's leader, {0}")]
+    NotTheLeader(ContainerId),
+    #[error("the container `{0}` shares its network: remove that one first")]
+    NetworkInUse(Text<63>),
 }
 
 impl Refusal {

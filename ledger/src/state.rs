@@ -7,6 +7,7 @@ mod auction;
 mod author;
 mod extensions;
 mod failover;
+mod groups;
 mod homes;
 mod recovery;
 mod roll;
@@ -194,7 +195,7 @@ impl State {
         self.containers.get(id)
     }
 
-    /// The live container that has an address.
+    /// The live container that has an address, and not the members that share it.
     #[must_use]
     pub fn container_at(&self, address: &Address) -> Option<ContainerId> {
         self.addresses.get(address).copied()

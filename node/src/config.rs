@@ -103,6 +103,8 @@ pub struct Config {
     pub guest_capabilities: godwit_protocol::application::AddedCapabilities,
     /// The grants and limits for deployers and guests.
     pub admission: crate::runtime::admission::Policy,
+    /// Whether a container that names no limits gets fixed ones.
+    pub has_default_limits: bool,
     /// The recommended settings that this configuration leaves at their defaults.
     pub recommended: Vec<&'static recommended::Recommended>,
     /// Logging.
@@ -260,6 +262,7 @@ impl Config {
             restore_from: layers.get("restore_from", parse::sites_or_all)?,
             guest_capabilities: layers.get("guest_capabilities", parse::capabilities)?,
             admission: admission::policy(layers)?,
+            has_default_limits: layers.get("default_limits", admission::has_default_limits)?,
             recommended: RECOMMENDED.iter().filter(|better| layers.is_default(better.key)).collect(),
             log: Log {
                 format: layers.get("log_format", parse::log_format)?,

@@ -16,6 +16,7 @@ pub mod runtime;
 pub mod storage;
 
 mod compat;
+mod copy;
 #[cfg(test)]
 mod reference;
 mod volume;

@@ -1,16 +1,28 @@
 //! The options of `docker run` that travel with a container, and the rules that both the API and the runtime enforce for them.
 
+mod host;
+mod network;
+mod surroundings;
+pub(crate) mod sysctl;
+mod volumes;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
 use data_encoding::BASE64;
 use godwit_protocol::Millis;
-use godwit_protocol::application::{AddedCapabilities, MAX_NAMED_VOLUMES};
+use godwit_protocol::application::AddedCapabilities;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::volume::is_volume;
+pub(crate) use host::{DeviceRule, PROPAGATIONS};
+pub use host::{HostAccess, HostBind, HostDevice, HostNamespace, SecurityLayer};
+pub use network::{AnyPort, NetworkOptions};
+pub(crate) use network::{HOST_GATEWAY, port_key};
+pub use volumes::VolumeMount;
+pub(crate) use volumes::{PATH_MARK, VOLUMES_MAX, is_path_volume, is_volume_name};
 
 /// The most bytes of all of a container's configuration files and secrets.
 pub const FILES_MAX: usize = 512 * 1024;
@@ -83,9 +95,51 @@ pub struct RunOptions {
     pub named_volumes: BTreeMap<String, String>,
     /// If set, the volumes without a name outlive it too, under names that begin with this.
     pub volume_prefix: Option<String>,
+    /// Mounts of named volumes. A volume that is listed here is mounted only as listed, and the image fills it from its path in
+    /// `named_volumes`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub volume_mounts: Vec<VolumeMount>,
     /// The Pod in which it runs, if it was applied as a `MobilePod`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pod: Option<PodOptions>,
+    /// Its access to its host, which pins it.
+    #[serde(skip_serializing_if = "HostAccess::is_empty")]
+    pub host: HostAccess,
+    /// Its addresses, and those of its ports and of other hosts.
+    #[serde(skip_serializing_if = "NetworkOptions::is_empty")]
+    pub network: NetworkOptions,
+    /// Kernel parameters of its own namespaces, such as `net.core.somaxconn`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub sysctls: BTreeMap<String, String>,
+    /// Further groups of its user, by name or number.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub group_add: Vec<String>,
+    /// The group with which it moves.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub group: Option<GroupOptions>,
+}
+
+/// A container's place in a group: containers that run at one site, move together, and share the volumes that they name alike.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct GroupOptions {
+    /// The group's name, which is unique within its tenant.
+    pub name: String,
+    /// The name of the member whose network namespace and address it shares.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub network: Option<String>,
+    /// Whether other members may join its network namespace.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub provides_network: bool,
+}
+
+impl GroupOptions {
+    /// The options of a member of the group `name`.
+    #[must_use]
+    pub const fn new(name: String, network: Option<String>) -> Self {
+        Self { name, network, provides_network: false }
+    }
 }
 
 /// The `MobilePod` of a container.
@@ -354,16 +408,18 @@ impl RunOptions {
         refuse(self.shm_size_bytes.is_some_and(|size| size == 0 || size >> 62 != 0), &|| {
             "the size of /dev/shm is out of range".to_owned()
         })?;
+        self.check_surroundings()?;
         self.check_mounts(volumes)
     }
 
     fn check_mounts<'a>(&'a self, volumes: impl Iterator<Item = &'a str>) -> Result<(), String> {
-        if self.named_volumes.len() > MAX_NAMED_VOLUMES || self.files.len().max(self.tmpfs.len()) > MOUNTS_MAX {
+        if self.named_volumes.len() > VOLUMES_MAX || self.files.len().max(self.tmpfs.len()) > MOUNTS_MAX {
             return Err(format!(
-                "a container has at most {MAX_NAMED_VOLUMES} named volumes, {MOUNTS_MAX} files and {MOUNTS_MAX} tmpfs mounts"
+                "a container has at most {VOLUMES_MAX} named volumes, {MOUNTS_MAX} files and {MOUNTS_MAX} tmpfs mounts"
             ));
         }
-        if let Some(name) = self.named_volumes.keys().chain(&self.volume_prefix).find(|name| !is_name(name)) {
+        let wrong = self.named_volumes.keys().find(|name| !is_volume_name(name));
+        if let Some(name) = wrong.or(self.volume_prefix.as_ref().filter(|name| !is_name(name))) {
             return Err(format!(
                 "volume name `{name}`: 1 to 63 letters, digits, `_`, `.` and `-`, of which the first is a letter or digit"
             ));
@@ -376,7 +432,9 @@ impl RunOptions {
             return Err(format!("`{option}` is no option of a tmpfs; these are: {}", TMPFS_OPTIONS.join(", ")));
         }
         let mut taken: Vec<&str> = volumes.collect();
-        for path in self.named_volumes.values().chain(self.tmpfs.keys()).chain(self.files.iter().map(|file| &file.path))
+        self.check_volume_mounts(&taken)?;
+        let named = self.mounted_volumes().map(|(path, _)| path);
+        for path in named.chain(self.tmpfs.keys()).chain(self.files.iter().map(|file| &file.path))
         {
             let is_kernels = ["/proc", "/sys", "/dev"].iter().any(|root| std::path::Path::new(path).starts_with(root));
             if !is_volume(path) || is_kernels || path.contains([':', ']', '\n']) {
@@ -389,6 +447,7 @@ impl RunOptions {
             }
             taken.push(path);
         }
+        self.host.check(taken)?;
         let mut total = 0;
         for file in &self.files {
             total += BASE64

@@ -15,10 +15,12 @@ use crate::availability::Witnessed;
 use crate::bounded::List;
 use crate::cluster::{ClusterNode, PodHome};
 use crate::codec::{decode, encode};
-use crate::constraints::Constraints;
+use crate::constraints::{Constraints, HostBound};
+use crate::group::GroupMember;
 use crate::operator::Home;
 use crate::policy::facts::{ImageVariants, OfferFacts, Omissions, Quote, RoundTrips, SiteTraits};
 use crate::policy::reliable::Fallback;
+use crate::policy::reservation::Reservation;
 use crate::profile::{Instance, Urgency};
 use crate::vehicle::Coverage;
 use crate::version::{RestoreHost, SiteStatus, Software, Streams};
@@ -58,6 +60,7 @@ impl Attribute {
             || self.read::<Urgency>().is_some()
             || self.read::<Instance>().is_some()
             || self.read::<Fallback>().is_some()
+            || self.read::<Reservation>().is_some()
             || self.read::<Witnessed>().is_some()
             || self.read::<SiteTraits>().is_some()
             || self.read::<RoundTrips>().is_some()
@@ -68,7 +71,9 @@ impl Attribute {
             || self.read::<Coverage>().is_some()
             || self.read::<Home>().is_some()
             || self.read::<Constraints>().is_some()
+            || self.read::<HostBound>().is_some()
             || self.read::<Naming>().is_some()
+            || self.read::<GroupMember>().is_some()
             || self.read::<ClusterNode>().is_some()
             || self.read::<PodHome>().is_some()
             || self.read::<AddedCapabilities>().is_some()

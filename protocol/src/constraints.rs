@@ -41,6 +41,15 @@ impl Tag for Constraints {
     const CRITICAL: bool = true;
 }
 
+/// Marks a container that uses its host's paths, devices, namespaces or addresses. Its pin cannot be lifted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HostBound;
+
+impl Tag for HostBound {
+    const TAG: u16 = 46;
+    const CRITICAL: bool = false;
+}
+
 /// A label of a site, written `KEY=VALUE`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Label {

@@ -77,9 +77,9 @@ impl core::fmt::Display for Mode {
 /// A container's resource demands and migration limits, fixed when it is registered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Profile {
-    /// Processor time it may use.
+    /// Processor time it may use; 0 for no limit.
     pub cpu: MilliCpu,
-    /// Memory it may use.
+    /// Memory it may use; 0 for no limit.
     pub memory: Bytes,
     /// GPUs it needs.
     pub gpu: u16,

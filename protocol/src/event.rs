@@ -153,7 +153,7 @@ pub enum Event {
         /// The change.
         change: MeshChange,
     },
-    /// The container of the following [`Event::Registered`] has attributes, or a container's home or constraints changed.
+    /// The container of the following [`Event::Registered`] has attributes, or a container's home, constraints or leader changed.
     ContainerTagged {
         /// The container.
         container: ContainerId,
@@ -271,6 +271,17 @@ pub enum Event {
         /// The first 32 members that may not bid, each with the constraint that excludes it.
         sites: Vec<(SiteId, Exclusion)>,
     },
+    /// A member of a group got the owner that the preceding event gave to its leader.
+    Followed {
+        /// The member.
+        container: ContainerId,
+        /// The group's leader.
+        leader: ContainerId,
+        /// The group's new owner.
+        owner: SiteId,
+        /// The member's new epoch.
+        epoch: Epoch,
+    },
 }
 
 /// The reason why an offer ended without a completed handoff.
@@ -306,6 +317,7 @@ impl Event {
             | Self::Recovered { .. }
             | Self::MemoryLost { .. }
             | Self::Identified { .. }
+            | Self::Followed { .. }
             | Self::ContainerTagged { .. } => None,
             Self::BidPlaced { bid, .. } => Some(bid.offer),
             Self::OfferTagged { offer, .. }

@@ -29,6 +29,7 @@ pub mod cluster;
 pub mod constraints;
 pub mod container;
 pub mod delay;
+pub mod group;
 pub mod operator;
 pub mod parameters;
 pub mod profile;

@@ -25,6 +25,9 @@ pub const RECOVERY_RULES: u16 = 3;
 /// The rules that record sites' operators and labels, and enforce containers' constraints.
 pub const CONSTRAINT_RULES: u16 = 3;
 
+/// The first rules with groups of containers.
+pub const GROUP_RULES: u16 = 3;
+
 /// The newest rules that this release supports. A new mesh begins with them.
 pub const NEWEST_RULES: u16 = 3;
 

@@ -17,7 +17,7 @@ use godwit_protocol::record::membership::Change;
 use godwit_protocol::{Bytes, ContainerId, Epoch, Event, Hash, MilliCpu, OfferId, SiteId, Time, auction};
 
 use crate::engine::Copy;
-use crate::host::{CONTAINER_CPU, CONTAINER_MEMORY, Host};
+use crate::host::{CONTAINER_CPU, CONTAINER_MEMORY, FOLLOWER_MEMORY, Host};
 use crate::witness::Witness;
 
 /// A broken promise.
@@ -70,9 +70,9 @@ impl Checker {
                 }
                 (*container, *owner, *epoch)
             }
-            Event::TakenOver { container, owner, epoch, .. } | Event::PassedOn { container, owner, epoch, .. } => {
-                (*container, *owner, *epoch)
-            }
+            Event::TakenOver { container, owner, epoch, .. }
+            | Event::PassedOn { container, owner, epoch, .. }
+            | Event::Followed { container, owner, epoch, .. } => (*container, *owner, *epoch),
             Event::Retired { container, .. } => {
                 if let Some(done) = self.probes.get_mut(container) {
                     *done = true;
@@ -256,7 +256,10 @@ impl Checker {
         let running = host.load().containers;
         let needed = arriving.fold((CONTAINER_MEMORY, CONTAINER_CPU), |(memory, cpu), (_, auction)| {
             let used = running.get(&auction.body.container).copied().unwrap_or_default();
-            (memory.plus(CONTAINER_MEMORY.minus(used.memory)), cpu.plus(CONTAINER_CPU.minus(used.cpu)))
+            (
+                memory.plus(group_memory(state, &auction.body.container).minus(used.memory)),
+                cpu.plus(CONTAINER_CPU.minus(used.cpu)),
+            )
         });
         if memory.reserved < needed.0 || cpu.reserved < needed.1 {
             return refuse(format!("{:?} bids and keeps only {} and {} free", host.id, memory.reserved, cpu.reserved));
@@ -293,7 +296,7 @@ impl Checker {
                 && state.holders(id).iter().any(|holder| !sound(&holder.site))
                 && !hosts.iter().any(has_copy)
         };
-        for (id, known) in state.containers().filter(|(id, _)| !is_lost(id)) {
+        for (id, known) in state.containers().filter(|(id, _)| !is_lost(id) && state.leader(id) == **id) {
             let is_with_liar = hosts.iter().any(|host| host.id == known.owner && host.lies);
             for (at, host) in hosts.iter().enumerate().filter(|(_, host)| host.is_sound()) {
                 match (host.engine.copies.get(id), host.id == known.owner) {
@@ -316,12 +319,16 @@ impl Checker {
             let standing_by = state
                 .all_protected()
                 .filter(|(id, known, _)| known.owner != host.id && state.keeps_checkpoint(&host.id, id));
-            let room = Bytes(CONTAINER_MEMORY.0 * standing_by.count() as u64);
+            let room = standing_by.fold(Bytes(0), |sum, (id, ..)| sum.plus(group_memory(state, &id)));
             if let Some(Capacity { memory, .. }) = host.capacity(now).filter(|has| has.memory.reserved != room) {
                 return refuse(format!("site {at} still reserves {}", memory.reserved));
             }
             let stuck = state.containers().find(|(id, known)| {
-                known.owner == host.id && !is_lost(id) && !state.must_stay(id) && !host.may_offer(now, id)
+                known.owner == host.id
+                    && state.leader(id) == **id
+                    && !is_lost(id)
+                    && !state.must_stay(id)
+                    && !host.may_offer(now, id)
             });
             if let Some((id, _)) = stuck.filter(|_| state.is_eligible(&host.id)) {
                 return refuse(format!("site {at} owns {id:?} and cannot offer it"));
@@ -332,6 +339,11 @@ impl Checker {
             None => Ok(()),
         }
     }
+}
+
+/// The memory of a container with its followers.
+fn group_memory(state: &State, leader: &ContainerId) -> Bytes {
+    state.group_members(leader).iter().skip(1).fold(CONTAINER_MEMORY, |sum, _| sum.plus(FOLLOWER_MEMORY))
 }
 
 /// Whatever an event did, no container runs twice without a fence.

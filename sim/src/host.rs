@@ -34,6 +34,8 @@ pub const CPU: MilliCpu = MilliCpu(8_000);
 pub const CONTAINER_MEMORY: Bytes = Bytes(400 << 20);
 /// What a simulated container takes.
 pub const CONTAINER_CPU: MilliCpu = MilliCpu(500);
+/// The memory limit of a group's follower.
+pub(crate) const FOLLOWER_MEMORY: Bytes = Bytes(20 << 20);
 
 /// Blocks that a site keeps which is no archive: fewer than are made while one is away for long.
 pub const RETAINED: u64 = 16;

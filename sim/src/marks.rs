@@ -167,6 +167,12 @@ marks! {
     ExcludedBid = "excluded-site-bids",
     /// A container with constraints was served to a winner, or copied to a standby.
     ConfinedServed = "confined-container-served",
+
+    // Groups.
+    /// A follower changed its owner in its leader's handoff.
+    GroupMoved = "group-moved",
+    /// A follower changed its owner in its leader's recovery.
+    GroupTakenOver = "group-taken-over",
 }
 
 /// How often each was reached.

@@ -27,6 +27,7 @@ mod engines;
 mod failover;
 mod fate;
 mod found;
+mod groups;
 mod ledger;
 mod liars;
 mod marking;
@@ -214,6 +215,7 @@ pub struct World {
     awarded: Vec<u64>,
     witness: Witness,
     checker: Checker,
+    groups: groups::Groups,
     promises: promises::Promises,
     last_outage: Time,
     entrusted: warm::Entrusted,
@@ -306,6 +308,7 @@ impl World {
                 self.tidy_stores(at)?;
                 self.tend_protected(at)?;
                 self.tend_constraints(at)?;
+                self.tend_groups(at)?;
                 let load = self.hosts[at].load();
                 self.step_site(at, site::Input::Load(load))
             }

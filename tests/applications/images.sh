@@ -17,6 +17,7 @@ declare -A PACKAGES=(
   [python]="python3-minimal libpython3-stdlib"
   [cases]="python3-minimal libpython3-stdlib"
   [web]="python3-psycopg2 python3-paho-mqtt"
+  [php]="nginx-light php-fpm php-pgsql php-redis php-curl cron"
   [mosquitto]="mosquitto mosquitto-clients"
   [mariadb]="mariadb-server"
   [jvm]="default-jre-headless"

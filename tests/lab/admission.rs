@@ -25,7 +25,7 @@ print('unbounded after', children, flush=True)
 time.sleep(3600)";
 
 fn settings() -> Settings {
-    Settings::for_tests().with("api_listen", "127.0.0.1:4180")
+    Settings::usual().with("api_listen", "127.0.0.1:4180")
 }
 
 fn words(line: &str) -> Vec<&str> {

@@ -1,4 +1,4 @@
-//! A Compose project of a web service, PostgreSQL and Mosquitto.
+//! A Compose project of a web service, PostgreSQL and Mosquitto, and the checks of `apply`.
 
 use anyhow::{Context, Result, ensure};
 use godwit_tests::application::cases::{MOSQUITTO, WEB};
@@ -6,7 +6,7 @@ use godwit_tests::application::known::POSTGRESQL;
 use godwit_tests::application::{Application, at_work, import};
 use godwit_tests::genesis::Settings;
 use godwit_tests::wait::LONG;
-use godwit_tests::{Mesh, Node};
+use godwit_tests::{Mesh, Node, workload};
 use serde_json::Value;
 
 const FILE: &str = "/tmp/compose.yaml";
@@ -21,7 +21,7 @@ fn changes(node: &Node, arguments: &[&str]) -> Result<Vec<String>> {
 
 #[test]
 fn each_service_moves_under_load_finds_the_others_by_name_and_restarts_when_killed() -> Result<()> {
-    let mesh = Mesh::joined_in_lab(&[], &[(); 3].map(|()| Settings::for_tests()))?;
+    let mesh = Mesh::joined_in_lab(&[], &[(); 3].map(|()| Settings::usual()))?;
     let admin = mesh.node(1);
     import(admin, &WEB)?;
     import(admin, &MOSQUITTO)?;
@@ -67,3 +67,56 @@ fn each_service_moves_under_load_finds_the_others_by_name_and_restarts_when_kill
     ensure!(volumes["volumes"].as_array().is_some_and(Vec::is_empty), "{volumes}");
     Ok(())
 }
+
+#[test]
+fn a_dry_run_refuses_what_the_real_run_does_and_neither_changes_a_container() -> Result<()> {
+    let mesh = Mesh::joined_in_lab(&[], &[Settings::default()])?;
+    let node = mesh.node(1);
+    workload::load_image(node.site())?;
+    let app = format!("image: '{}'", workload::IMAGE);
+    let write = |first: &str, second: &str| {
+        let services = format!("services: {{ a: {{ build: ./app, {first} }}, b: {{ {second} }} }}");
+        node.put(FILE, format!("name: shop\n{services}\nvolumes: {{ held: {{ name: held }}, own: }}").as_bytes())
+    };
+    node.site()
+        .shell(&format!("mkdir /tmp/app; printf 'FROM {}\\nENV A=1\\n' >/tmp/app/Dockerfile", workload::IMAGE))?;
+    node.say(&["deploy", "--name", "stranger", "-v", "held:/held", "-p", "7000:8080", workload::IMAGE])?;
+    let (port, volume) = ("ports: ['7001:8080']", "volumes: ['own:/own']");
+    write("", &format!("{app}, {port}, {volume}"))?;
+    ensure!(changes(node, &["apply"])? == ["shop-a created", "shop-b created"]);
+    let running = || node.site().shell("docker ps -q");
+    let before = running()?;
+
+    let refused = [
+        (format!("{app}, cpus: 4096"), "cores"),
+        (format!("{app}, mem_limit: 1m"), "memory"),
+        (format!("{app}, container_name: new, x-godwit: {{ site: nowhere }}"), "nowhere"),
+        (format!("{app}, container_name: stranger"), "its name"),
+        (format!("{app}, container_name: new, {port}"), "shop-b has it"),
+        (format!("{app}, volumes: ['held:/held']"), "`held`"),
+        (format!("{app}, ports: ['7000:1']"), "7000"),
+        (format!("{app}, depends_on: {{ a: {{ condition: service_healthy }} }}"), "no health check"),
+        ("image: '127.0.0.1:1/absent'".to_owned(), "absent"),
+        ("build: ./absent".to_owned(), "does not exist"),
+        ("build: { context: ./app, dockerfile_inline: NONSENSE }".to_owned(), "Docker failed"),
+    ];
+    for (second, reason) in refused {
+        write("healthcheck: { disable: true }", &second)?;
+        for arguments in [&["apply", "--dry-run"][..], &["apply"]] {
+            let error = changes(node, arguments).err().with_context(|| format!("{arguments:?} accepts {second}"))?;
+            ensure!(format!("{error:#}").contains(reason), "{second}: {error:#}");
+        }
+        ensure!(running()? == before, "{second} has changed a container");
+    }
+
+    // A port and a volume pass to a service that starts before their holder is replaced.
+    write(&format!("{port}, {volume}, hostname: a.shop.example"), &app)?;
+    ensure!(changes(node, &["apply"])? == ["shop-a recreated", "shop-b recreated"]);
+    node.site().shell("echo ENV A=2 >>/tmp/app/Dockerfile")?;
+    ensure!(changes(node, &["apply", "--build", "--dry-run"])? == ["shop-a recreated", "shop-b unchanged"]);
+    ensure!(changes(node, &["apply"])? == ["shop-a unchanged", "shop-b unchanged"]);
+    ensure!(changes(node, &["apply", "--build"])? == ["shop-a recreated", "shop-b unchanged"]);
+    Ok(())
+}
+#[path = "../local/compose/mod.rs"]
+mod oracle;

@@ -9,7 +9,7 @@ use godwit_tests::wait::LONG;
 
 #[test]
 fn a_site_without_an_engine_takes_nothing_and_the_others_do() -> Result<()> {
-    let mesh = Mesh::in_lab(4, &[], &Settings::for_tests())?;
+    let mesh = Mesh::in_lab(4, &[], &Settings::usual())?;
     let (source, broken, gateway) = (mesh.node(1), mesh.node(2), mesh.node(4));
     let (_, workload) = mesh.deploy(source, gateway, &Load::new("careful", 8))?;
     let before = workload.remember()?;
@@ -26,7 +26,7 @@ fn a_site_without_an_engine_takes_nothing_and_the_others_do() -> Result<()> {
 
 #[test]
 fn a_container_that_criu_refuses_stays_where_it_is_and_runs() -> Result<()> {
-    let mesh = Mesh::in_lab(4, &[], &Settings::for_tests())?;
+    let mesh = Mesh::in_lab(4, &[], &Settings::usual())?;
     let (source, gateway) = (mesh.node(1), mesh.node(4));
     let (_, workload) = mesh.deploy(source, gateway, &Load::new("watched", 8))?;
     workload.acknowledge(5)?;
@@ -57,7 +57,7 @@ fn a_container_that_criu_refuses_stays_where_it_is_and_runs() -> Result<()> {
 
 #[test]
 fn a_target_whose_disk_is_full_passes_the_container_on() -> Result<()> {
-    let mesh = Mesh::in_lab(4, &[], &Settings::for_tests())?;
+    let mesh = Mesh::in_lab(4, &[], &Settings::usual())?;
     let (source, full, gateway) = (mesh.node(1), mesh.node(2), mesh.node(4));
     let (_, workload) = mesh.deploy(source, gateway, &Load::new("heavy", 64))?;
     let before = workload.remember()?;
@@ -77,7 +77,7 @@ fn a_target_whose_disk_is_full_passes_the_container_on() -> Result<()> {
 #[test]
 fn a_connection_goes_on_at_the_source_after_a_copy_that_never_ran() -> Result<()> {
     // All of its memory crosses a thin link while the copy stands.
-    let mesh = Mesh::in_lab(4, &["--rate", "100mbit"], &Settings::for_tests())?;
+    let mesh = Mesh::in_lab(4, &["--rate", "100mbit"], &Settings::usual())?;
     let (source, target) = (mesh.node(1), mesh.node(2));
     let (_, workload) = mesh.deploy(source, mesh.node(4), &Load::new("staying", 64).with("--mode", "stop-and-copy"))?;
     // Some of them have a line on its way when it stops.
@@ -98,7 +98,7 @@ fn a_connection_goes_on_at_the_source_after_a_copy_that_never_ran() -> Result<()
 /// An engine that was killed while it started a container mounts its root once more at the next start, and unmounts it once.
 #[test]
 fn a_root_that_its_engine_has_forgotten_goes_when_the_container_leaves() -> Result<()> {
-    let mesh = Mesh::in_lab(3, &["--newest-docker", "1"], &Settings::for_tests())?;
+    let mesh = Mesh::in_lab(3, &["--newest-docker", "1"], &Settings::usual())?;
     mesh.deploy(mesh.node(1), mesh.node(3), &Load::new("leaving", 8))?;
     mesh.node(1).site().shell("root=$(ls -d /var/lib/docker/rootfs/overlayfs/*); mount --bind $root $root")?;
     mesh.moves("leaving", "s1", "s2")?;

@@ -74,7 +74,7 @@ fn layers_of_containerds_store_travel_as_what_they_are() -> Result<()> {
 }
 
 fn only_what_lacks_travels(lab: &[&str], source: usize, target: usize, options: &[&str]) -> Result<Mesh> {
-    let mesh = Mesh::in_lab(4, lab, &Settings::for_tests())?;
+    let mesh = Mesh::in_lab(4, lab, &Settings::usual())?;
     let (source, target) = (mesh.node(source), mesh.node(target));
     make_images(source, 32)?;
     copy("base", source.site(), target.site())?;
@@ -90,7 +90,7 @@ fn only_what_lacks_travels(lab: &[&str], source: usize, target: usize, options: 
 #[test]
 fn an_image_comes_from_two_sites_and_one_of_them_dies_meanwhile() -> Result<()> {
     // Slow until the second has sent: its engine takes a while to write the image, and the source could be done first.
-    let mesh = Mesh::in_lab(4, &["--rate", "10mbit"], &Settings::for_tests())?;
+    let mesh = Mesh::in_lab(4, &["--rate", "10mbit"], &Settings::usual())?;
     let (source, target, helper) = (mesh.node(1), mesh.node(2), mesh.node(3));
     make_images(source, 256)?;
     copy("top", source.site(), helper.site())?;
@@ -111,7 +111,7 @@ fn an_image_comes_from_two_sites_and_one_of_them_dies_meanwhile() -> Result<()> 
 
 #[test]
 fn a_target_that_is_restarted_goes_on_with_what_has_come() -> Result<()> {
-    let mesh = Mesh::in_lab(4, &["--rate", "200mbit"], &Settings::for_tests())?;
+    let mesh = Mesh::in_lab(4, &["--rate", "200mbit"], &Settings::usual())?;
     let (source, target) = (mesh.node(1), mesh.node(2));
     make_images(source, 256)?;
     deploy(&mesh, source, &["--stateless"])?;
@@ -141,7 +141,7 @@ fn more_than(bytes: u64, so_far: u64) -> Result<u64> {
 
 #[test]
 fn a_site_without_room_for_the_image_declines_by_name_and_keeps_nothing() -> Result<()> {
-    let mesh = Mesh::in_lab(4, &[], &Settings::for_tests())?;
+    let mesh = Mesh::in_lab(4, &[], &Settings::usual())?;
     let (source, full) = (mesh.node(1), mesh.node(2));
     make_images(source, 32)?;
     deploy(&mesh, source, &["--stateless"])?;

@@ -10,9 +10,6 @@ use godwit_tests::workload::{self, IMAGE, Workload};
 use godwit_tests::{Mesh, Node, setup};
 use serde_json::Value;
 
-/// A move of the test workload needs these on a busy machine.
-const OPTIONS: &str = "--set cpu_threshold=1000 --set memory_threshold=1000";
-
 fn refused<T>(result: Result<T>, cause: &str) -> Result<()> {
     let refusal = format!("{:#}", result.err().with_context(|| format!("it is not refused with `{cause}`"))?);
     ensure!(refusal.contains(cause), "{refusal}");
@@ -24,18 +21,17 @@ fn four_empty_sites_become_four_validators_and_move_a_container_without_a_file_c
     let lab = Lab::up(4, &[])?;
     let sites: Vec<Site> = (1..=4).map(|number| lab.site(number)).collect();
     let first = Node::in_lab(&sites[0]);
-    let started: Value = serde_json::from_str(
-        &sites[0].shell(&format!("godwit --json up --address {} {OPTIONS}", sites[0].address()))?,
-    )?;
+    let started: Value =
+        serde_json::from_str(&sites[0].shell(&format!("godwit --json up --address {}", sites[0].address()))?)?;
     for site in &sites[1..] {
         let line = sites[0].shell("godwit invite")?;
-        site.shell(&format!("{} --address {} {OPTIONS}", line.trim(), site.address()))?;
+        site.shell(&format!("{} --address {}", line.trim(), site.address()))?;
     }
     sites[0].shell("godwit member promote --auto")?;
     ensure!(first.status()?.validators == 4, "{}", first.show(&["member", "pending", "--all"])?);
 
     workload::load_image(&sites[0])?;
-    sites[0].shell(&format!("godwit deploy --name cam --cpus 0.1 --memory 64m {IMAGE} -- --memory-mb 8"))?;
+    sites[0].shell(&format!("godwit deploy --name cam {IMAGE} -- --memory-mb 8"))?;
     let before = first.container("cam")?;
     let workload = Workload::at(&sites[3], &before.address)?;
     let memory = until("the workload to answer", LONG, || workload.remember())?;
@@ -67,7 +63,7 @@ fn four_empty_sites_become_four_validators_and_move_a_container_without_a_file_c
 
 #[test]
 fn an_independent_operator_must_approve_and_reads_no_log_of_a_container_that_never_came_to_it() -> Result<()> {
-    let (lab, settings) = (Lab::up(3, &[])?, Settings::for_tests());
+    let (lab, settings) = (Lab::up(3, &[])?, Settings::usual());
     let mut mesh = Mesh::up(Node::in_lab(&lab.site(1)), &settings)?;
     mesh.join(Node::in_lab(&lab.site(2)), &["--independent"], &settings)?;
     let (ours, theirs) = (mesh.node(1).clone(), mesh.node(2).clone());
@@ -101,7 +97,7 @@ fn an_independent_operator_must_approve_and_reads_no_log_of_a_container_that_nev
 
 #[test]
 fn commands_reach_other_sites_and_a_tenant_reaches_only_its_own_containers() -> Result<()> {
-    let mesh = Mesh::joined_in_lab(&[], &[Settings::for_tests(), Settings::for_tests(), Settings::for_tests()])?;
+    let mesh = Mesh::joined_in_lab(&[], &[Settings::usual(), Settings::usual(), Settings::usual()])?;
     let admin = mesh.node(1);
     workload::load_image(admin.site())?;
     let deploy = |name: &str, site: &str, tenant: &str, megabytes: &str| {
@@ -170,7 +166,7 @@ fn commands_reach_other_sites_and_a_tenant_reaches_only_its_own_containers() -> 
 
 #[test]
 fn a_blocked_leave_says_why_and_ends_when_its_drain_is_turned_off() -> Result<()> {
-    let mesh = Mesh::in_lab(2, &["--no-engine"], &Settings::for_tests().with("engine", "runc"))?;
+    let mesh = Mesh::in_lab(2, &["--no-engine"], &Settings::usual().with("engine", "runc"))?;
     let site = mesh.node(2);
     mesh.deploy(site, site, &Load::new("stuck", 4))?;
     mesh.node(1).say(&["drain"])?;

@@ -8,13 +8,13 @@ use godwit_tests::wait::LONG;
 use godwit_tests::{Mesh, Node};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Side {
+pub enum Side {
     Source,
     Target,
 }
 
 /// The steps of a handoff: by which side's notices they are seen, and by which one.
-const STEPS: [(&str, Side, Moment); 8] = [
+pub const STEPS: [(&str, Side, Moment); 8] = [
     ("H2 bids", Side::Source, Moment::Committed("opened")),
     ("H3 award", Side::Source, Moment::Committed("awarded")),
     ("H4 prepared", Side::Target, Moment::Step("prepared")),
@@ -26,7 +26,7 @@ const STEPS: [(&str, Side, Moment); 8] = [
 ];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Victim {
+pub enum Victim {
     Source,
     Target,
     Third,
@@ -148,7 +148,7 @@ fn survives(kills: impl IntoIterator<Item = (Victim, (&'static str, Side, Moment
     Ok(())
 }
 
-fn kill_at(mesh: &Mesh, victim: Victim, (_, side, moment): (&str, Side, Moment)) -> Result<()> {
+pub fn kill_at(mesh: &Mesh, victim: Victim, (_, side, moment): (&str, Side, Moment)) -> Result<()> {
     let observer = mesh.node(4);
     let source = mesh.named(&observer.container("survivor")?.owner_name)?;
     let mut others = mesh.nodes.iter().filter(|node| node.name != source.name && node.name != observer.name);

@@ -12,7 +12,7 @@ use godwit_tests::{Mesh, Workload, inspect};
 
 #[test]
 fn what_is_done_behind_godwits_back_is_seen_and_costs_no_container() -> Result<()> {
-    let mesh = Mesh::in_lab(3, &[], &Settings::for_tests())?;
+    let mesh = Mesh::in_lab(3, &[], &Settings::usual())?;
     let (container, workload) = mesh.deploy(mesh.node(1), mesh.node(3), &Load::new("open", 16))?;
     what_docker_exec_has_begun_holds_it_back(&mesh, &workload)?;
     a_signal_without_a_name_does_not_end_it(&mesh, &workload)?;
@@ -83,7 +83,7 @@ fn what_the_engine_was_told_to_remove_has_failed(mesh: &Mesh) -> Result<()> {
 #[test]
 fn what_an_operator_has_decided_holds_for_a_container_that_is_about_to_move() -> Result<()> {
     // Thin links: a site that has won a container is not ready for it at once.
-    let mesh = Mesh::in_lab(4, &["--rate", "200mbit"], &Settings::for_tests())?;
+    let mesh = Mesh::in_lab(4, &["--rate", "200mbit"], &Settings::usual())?;
     what_is_being_stopped_does_not_go_on_elsewhere(&mesh)?;
     // The last one: the mesh has a site less then.
     a_winner_that_was_removed_does_not_get_it(&mesh)

@@ -37,7 +37,7 @@ pub fn a_container_moves_there_and_back_in_every_mode(mesh: &Mesh) -> Result<()>
 
 #[test]
 fn a_container_that_left_nothing_behind_goes_on_when_its_source_is_lost_with_the_switch() -> Result<()> {
-    let mesh = Mesh::in_lab(4, &[], &Settings::for_tests())?;
+    let mesh = Mesh::in_lab(4, &[], &Settings::usual())?;
     let (source, target, gateway) = (mesh.node(1), mesh.node(2), mesh.node(4));
     let load = Load { dirty_mb_s: 5, ..Load::new("free", 64) }.with("--mode", "pre-copy");
     let (_, workload) = mesh.deploy(source, gateway, &load)?;

@@ -13,7 +13,7 @@ use godwit_tests::{Mesh, Workload, inspect, workload};
 
 #[test]
 fn a_container_moves_to_a_site_on_another_network_and_its_clients_stay_connected() -> Result<()> {
-    let mesh = Mesh::in_lab(4, &["--routed"], &Settings::for_tests())?;
+    let mesh = Mesh::in_lab(4, &["--routed"], &Settings::usual())?;
     mesh.routes("tunnel")?;
     // Its clients go on coming through the site where it was first.
     let source = mesh.node(1);
@@ -37,7 +37,7 @@ fn a_container_moves_to_a_site_on_another_network_and_its_clients_stay_connected
 #[test]
 #[ignore = "a measurement, to be run by hand with --no-capture"]
 fn measure_the_tunnel() -> Result<()> {
-    let mesh = Mesh::in_lab(4, &["--routed"], &Settings::for_tests())?;
+    let mesh = Mesh::in_lab(4, &["--routed"], &Settings::usual())?;
     let (at, client) = (mesh.node(1), mesh.node(4).site());
     at.site().lab().add(&["iperf3"])?;
     let (container, _) = mesh.deploy(at, mesh.node(4), &Load::new("measured", 16))?;
@@ -52,7 +52,7 @@ fn measure_the_tunnel() -> Result<()> {
 
 #[test]
 fn a_published_port_is_served_by_the_site_that_its_container_has_left() -> Result<()> {
-    let mesh = Mesh::in_lab(4, &[], &Settings::for_tests())?;
+    let mesh = Mesh::in_lab(4, &[], &Settings::usual())?;
     let (source, gateway) = (mesh.node(1), mesh.node(4));
     let load = Load::new("shop", 16).with("--publish", "8080:8080").with("--publish", "8081:8081");
     let (_, workload) = mesh.deploy(source, gateway, &load)?;
@@ -91,7 +91,7 @@ fn a_published_port_is_served_by_the_site_that_its_container_has_left() -> Resul
 
 #[test]
 fn a_connection_that_a_container_has_opened_itself_lives_on_when_it_moves() -> Result<()> {
-    let mesh = Mesh::in_lab(3, &[], &Settings::for_tests())?;
+    let mesh = Mesh::in_lab(3, &[], &Settings::usual())?;
     let lab = mesh.node(1).site().lab();
     // The same program, the other way round: somebody outside serves, and a container keeps a connection to it.
     let (_, program) = workload::build()?;

@@ -13,7 +13,7 @@ fn mixed_mesh() -> Result<Mesh> {
     let lab = Lab::up(3, &[])?;
     let nodes: Vec<Node> = (1..=3).map(|number| Node::in_lab(&lab.site(number))).collect();
     nodes[1].run_with(vec!["--set".to_owned(), "engine=runc".to_owned()]);
-    Mesh::found(nodes, &Settings::for_tests())
+    Mesh::found(nodes, &Settings::usual())
 }
 
 const OPTIONS: &str = "-d --name all --memory 64m --user 1000:2000 --workdir /srv --entrypoint /bin/sh --hostname box \

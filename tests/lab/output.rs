@@ -40,7 +40,7 @@ fn counts_on(script: &str) -> Result<()> {
     let lab = Lab::up(4, &["--newest-docker", "3"])?;
     let nodes: Vec<Node> = (1..=4).map(|number| Node::in_lab(&lab.site(number))).collect();
     nodes[1].run_with(vec!["--set".to_owned(), "engine=runc".to_owned()]);
-    let mesh = Mesh::found(nodes, &Settings::for_tests())?;
+    let mesh = Mesh::found(nodes, &Settings::usual())?;
     let first = mesh.node(1);
     first.site().put(script.as_bytes(), "/tmp/run.sh")?;
     first.site().shell(IMAGE)?;

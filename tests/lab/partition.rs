@@ -22,7 +22,7 @@ fn a_target_cut_off_after_the_yield_loses_the_container_to_the_runner_up() -> Re
 /// Half a state serves nobody, and a page that is missing is never taken for zeros.
 #[test]
 fn a_container_stands_while_the_source_is_silent_that_has_part_of_its_memory() -> Result<()> {
-    let mesh = Mesh::in_lab(4, &["--rate", "200mbit"], &Settings::for_tests())?;
+    let mesh = Mesh::in_lab(4, &["--rate", "200mbit"], &Settings::usual())?;
     let (source, target) = (mesh.node(1), mesh.node(2));
     let load = Load::new("halved", 256).with("--mode", "post-copy");
     let (_, workload) = mesh.deploy(source, mesh.node(4), &load)?;
@@ -56,7 +56,7 @@ fn a_container_stands_while_the_source_is_silent_that_has_part_of_its_memory() -
 /// The profile that chose the mode says so. What is left of it is nobody's but its operator's.
 #[test]
 fn what_only_a_lost_source_had_is_lost_and_the_container_can_be_removed() -> Result<()> {
-    let mesh = Mesh::in_lab(4, &["--rate", "200mbit"], &Settings::for_tests())?;
+    let mesh = Mesh::in_lab(4, &["--rate", "200mbit"], &Settings::usual())?;
     let (source, target) = (mesh.node(1), mesh.node(2));
     let load = Load::new("halved", 256).with("--mode", "post-copy");
     mesh.deploy(source, mesh.node(4), &load)?;

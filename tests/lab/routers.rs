@@ -23,7 +23,7 @@ fn a_container_moves_between_two_sites_that_only_a_relay_connects() -> Result<()
         lab.site(number).shell(HIDE)?;
     }
     let nodes = (1..=4).map(|number| Node::in_lab(&lab.site(number))).collect();
-    let mesh = Mesh::found(nodes, &Settings::for_tests())?;
+    let mesh = Mesh::found(nodes, &Settings::usual())?;
     let (source, target) = (mesh.node(3), mesh.node(4));
     let relayed = || -> Result<()> {
         let sites = source.sites()?;

@@ -12,7 +12,7 @@ use godwit_tests::{Lab, Mesh, Node, inspect, workload};
 const ALONE: [&str; 1] = ["--no-engine"];
 
 fn settings() -> Settings {
-    Settings::for_tests().with("engine", "runc")
+    Settings::usual().with("engine", "runc")
 }
 
 /// What a container has said, without what it says for each request.
@@ -71,7 +71,7 @@ fn a_container_moves_between_a_site_with_docker_and_one_without() -> Result<()> 
     let lab = Lab::up(4, &[])?;
     let nodes: Vec<Node> = (1..=4).map(|number| Node::in_lab(&lab.site(number))).collect();
     nodes[1].run_with(vec!["--set".to_owned(), "engine=runc".to_owned()]);
-    let mesh = Mesh::found(nodes, &Settings::for_tests())?;
+    let mesh = Mesh::found(nodes, &Settings::usual())?;
     let gateway = mesh.node(4);
     // The last one is at a site that has never seen its image.
     for (name, sites) in [("from-docker", ["s1", "s2", "s1"]), ("from-runc", ["s2", "s3", "s2"])] {

@@ -66,7 +66,7 @@ fn doctor(node: &Node, name: &str) -> Result<serde_json::Value> {
 fn a_container_moves_on_hosts_with_a_small_run_no_raw_table_and_their_own_criu() -> Result<()> {
     let lab = Lab::up(2, &[])?;
     (1..=2).try_for_each(|number| lab.site(number).shell(ODD_HOST).map(drop))?;
-    let mesh = found(&lab, &Settings::for_tests().with("criu", "/srv/own/checkpointer").with("deadline_scale", 2))?;
+    let mesh = found(&lab, &Settings::usual().with("criu", "/srv/own/checkpointer").with("deadline_scale", 2))?;
     let (_, workload) = mesh.deploy(mesh.node(1), mesh.node(2), &Load::new("guest", 16))?;
     let (probe, before) = (workload.probe()?, workload.remember()?);
     for (from, to) in [("s1", "s2"), ("s2", "s1")] {
@@ -85,7 +85,7 @@ fn a_container_moves_on_hosts_with_a_small_run_no_raw_table_and_their_own_criu()
 #[test]
 fn containers_stay_reachable_when_docker_is_upgraded_to_28_or_newer() -> Result<()> {
     let lab = Lab::up(2, &[])?;
-    let mesh = found(&lab, &Settings::for_tests())?;
+    let mesh = found(&lab, &Settings::usual())?;
     let host = mesh.node(2);
     let (_, workload) = mesh.deploy(host, mesh.node(1), &Load::new("old", 8))?;
     lab.adjust(2, &["--newest-docker", "2"])?;
@@ -111,7 +111,7 @@ fn a_container_arrives_at_a_docker_without_forwarding_with_another_containerd_ro
     target.shell(OTHER_DOCKER)?;
     lab.power_on(&target)?;
     target.shell(FOREIGN_IMAGE)?;
-    let mesh = found(&lab, &Settings::for_tests())?;
+    let mesh = found(&lab, &Settings::usual())?;
     let (_, workload) = mesh.deploy(mesh.node(1), mesh.node(1), &Load::new("guest", 8))?;
     let before = workload.remember()?;
     mesh.moves("guest", "s1", "s2")?;

@@ -98,7 +98,7 @@ fn twenty_takeovers_in_a_row_resume_with_memory() -> Result<()> {
 /// Other tests run beside this one, so its sites ignore the machine's load.
 #[test]
 fn a_sample_of_takeovers_resumes_with_memory() -> Result<()> {
-    take_over_in_a_row(4, &Settings::for_tests())
+    take_over_in_a_row(4, &Settings::usual())
 }
 
 /// Delays each start by Docker for longer than the 2 s between two renewals of a lease. A load does that only now and then.
@@ -107,7 +107,7 @@ const SLOW_START: &str = r#"shim=containerd-shim-runc-v2; mkdir /opt/real; mv /u
 
 #[test]
 fn a_container_resumes_although_its_lease_is_renewed_during_its_start() -> Result<()> {
-    let mesh = Mesh::in_lab(4, &[], &Settings::for_tests())?;
+    let mesh = Mesh::in_lab(4, &[], &Settings::usual())?;
     let owner = mesh.node(1);
     let (container, workload) = mesh.deploy(owner, owner, &protected())?;
     let before = workload.remember()?;
@@ -119,7 +119,7 @@ fn a_container_resumes_although_its_lease_is_renewed_during_its_start() -> Resul
 
 #[test]
 fn a_container_resumes_at_a_standby_whose_images_were_pruned() -> Result<()> {
-    let mesh = Mesh::in_lab(4, &[], &Settings::for_tests())?;
+    let mesh = Mesh::in_lab(4, &[], &Settings::usual())?;
     let owner = mesh.node(1);
     let (container, workload) = mesh.deploy(owner, owner, &protected())?;
     let before = workload.remember()?;
@@ -158,7 +158,7 @@ fn take_port(mesh: &Mesh, node: &Node) -> Result<bool> {
 
 #[test]
 fn a_standby_reserves_a_published_port_also_after_its_restart() -> Result<()> {
-    let mesh = Mesh::in_lab(4, &[], &Settings::for_tests())?;
+    let mesh = Mesh::in_lab(4, &[], &Settings::usual())?;
     let owner = mesh.node(1);
     let (container, workload) = mesh.deploy(owner, owner, &protected().with("--publish", "8080:8080"))?;
     let before = workload.remember()?;
@@ -186,7 +186,7 @@ fn a_standby_reserves_a_published_port_also_after_its_restart() -> Result<()> {
 
 #[test]
 fn a_container_whose_port_is_taken_resumes_at_its_address_and_gets_the_port_later() -> Result<()> {
-    let mesh = Mesh::in_lab(4, &[], &Settings::for_tests())?;
+    let mesh = Mesh::in_lab(4, &[], &Settings::usual())?;
     let owner = mesh.node(1);
     let (container, workload) = mesh.deploy(owner, owner, &protected().with("--publish", "8080:8080"))?;
     let before = workload.remember()?;

@@ -19,6 +19,7 @@ const NODE: Layers = &[
     &["daemon"],
     &["config"],
     &["api", "chunks", "runtime", "storage"],
+    &["copy"],
     &["monitor", "options"],
     &["clock", "error", "volume"],
 ];

@@ -4,6 +4,7 @@
 mod audit;
 mod campaign;
 mod clients;
+mod compose;
 mod docs;
 mod joining;
 mod layout;

@@ -19,17 +19,26 @@ const PORT: u16 = 4101;
 pub struct Settings(Vec<(String, String)>);
 
 impl Settings {
-    /// What else runs on the machine says nothing about a site: nothing moves but by the test's wish, and that at once.
+    /// The thresholds that `up` and `join` write, with quick gossip and retries, and a detailed log.
+    #[must_use]
+    pub fn usual() -> Self {
+        Self::default()
+            .with("cpu_threshold", 800)
+            .with("memory_threshold", 800)
+            .with("retry_ms", 2000)
+            .with("gossip_ms", 1000)
+            .with("log", "info,arc_malachitebft_core_consensus=warn,godwit=debug")
+    }
+
+    /// For tests that saturate a site, measure the whole machine, or have a policy or an earlier release bid: no load makes a
+    /// site shed or decline a container, and policies act at once.
     #[must_use]
     pub fn for_tests() -> Self {
-        Self::default()
+        Self::usual()
             .with("cpu_threshold", 1000)
             .with("memory_threshold", 1000)
             .with("overload_ms", 500)
             .with("dwell_ms", 1000)
-            .with("retry_ms", 2000)
-            .with("gossip_ms", 1000)
-            .with("log", "info,arc_malachitebft_core_consensus=warn,godwit=debug")
     }
 
     /// Settings with timeouts of a few seconds, for tests of what happens when a timeout expires.

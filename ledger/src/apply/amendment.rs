@@ -49,11 +49,14 @@ impl Work {
 
     /// Puts a change into force, at the end of its block.
     pub(super) fn amend(&mut self, record: RecordId, change: MeshChange) {
-        let extensions = &mut self.state.extensions;
         match &change {
-            MeshChange::Upgrade { rules } => extensions.rules = *rules,
+            MeshChange::Upgrade { rules } => {
+                self.drop_unchecked_groups();
+                self.state.extensions.rules = *rules;
+            }
             MeshChange::Abandon { site, restart } => self.abandon(record, *site, *restart),
             MeshChange::Parameters(settings) => {
+                let extensions = &mut self.state.extensions;
                 extensions.parameters = Arc::new(extensions.parameters.changed(settings).expect("it was checked"));
             }
         }

@@ -24,6 +24,7 @@ pub const MAX_UNNAMED_BIDS: usize = 256;
 impl Work {
     pub(super) fn check_offer(&self, author: &SiteId, offer: &Offer, attributes: &Attributes) -> Result<(), Refusal> {
         let container = self.owned(author, &offer.container)?;
+        self.state.check_leads(&offer.container)?;
         if offer.epoch != container.epoch {
             return Err(Refusal::WrongEpoch { current: container.epoch, got: offer.epoch });
         }
@@ -65,7 +66,7 @@ impl Work {
             phase: Phase::Bidding,
         };
         self.state.auctions.insert(id, opened);
-        self.state.containers.modify(&offer.container).expect("its owner was checked").open = Some(id);
+        self.set_open(&offer.container, Some(id));
         self.author(author).open_offers += 1;
         Arc::make_mut(&mut self.state.closing).insert((closes, id));
         self.events.push(Event::Opened { offer: id, source: author, body: offer.clone(), closes });
@@ -189,7 +190,9 @@ impl Work {
 
     fn check_report(&self, container: &Container, report: &Signed<Report>) -> Result<(), Refusal> {
         let (made, at) = (report.body.at, self.at);
-        if !container.register.clients.contains(&report.author) {
+        let members = self.state.group_members(&container.register.container);
+        let mut members = members.iter().filter_map(|id| self.state.container(id));
+        if !members.any(|member| member.register.clients.contains(&report.author)) {
             return Err(Refusal::NotItsClient(report.author));
         }
         if made > at.after(Millis(self.state.founding().clock_bound_ms)) {

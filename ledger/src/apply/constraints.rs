@@ -5,7 +5,7 @@
 
 use godwit_protocol::attributes::Attributes;
 use godwit_protocol::bounded::{List, Text};
-use godwit_protocol::constraints::{Constraints, Exclusion};
+use godwit_protocol::constraints::{Constraints, Exclusion, HostBound};
 use godwit_protocol::operator::Realm;
 use godwit_protocol::policy::facts::MAX_OMISSIONS;
 use godwit_protocol::record::bid::Reason;
@@ -22,7 +22,7 @@ impl State {
     }
 
     pub(super) fn check_not_pinned(&self, id: &ContainerId) -> Result<(), Refusal> {
-        if self.constraints(id).is_some_and(|its| its.pinned) {
+        if self.group_constraints(id).iter().any(|its| its.pinned) {
             Err(Refusal::Excluded(Exclusion::Pinned))
         } else {
             Ok(())
@@ -47,7 +47,10 @@ impl Work {
         if home != *author && self.state.commands_for(author).map(Realm::Operator) != Some(realm) {
             return Err(Refusal::ForeignContainer(home));
         }
-        if new.pinned && self.state.protected(id).is_some() {
+        if !new.pinned && self.state.container_attributes(id).has::<HostBound>() {
+            return Err(Refusal::HostBound);
+        }
+        if new.pinned && self.state.protected(&self.state.leader(id)).is_some() {
             return Err(Refusal::PinnedAndProtected);
         }
         self.state.container_attributes(id).clone().try_with(new).map(drop).map_err(|_| Refusal::BadConstraints)
@@ -77,7 +80,7 @@ impl Work {
     /// Reports the members that a new offer's container excludes.
     pub(super) fn report_exclusions(&mut self, offer: OfferId, id: &ContainerId, source: &SiteId) {
         let state = &self.state;
-        if state.constraints(id).is_some() {
+        if !state.group_constraints(id).is_empty() {
             let others =
                 state.members().map(|member| member.site).filter(|site| site != source && state.is_eligible(site));
             let excluded = others.filter_map(|site| Some((site, state.exclusion(id, &site)?)));
@@ -95,7 +98,8 @@ impl Work {
 
     /// Ends the attempt of an excluded winner, and the roles of excluded standbys.
     pub(super) fn enforce(&mut self, id: ContainerId) {
-        let Some(known) = self.state.constraints(&id).and(self.state.container(&id)) else { return };
+        let (id, is_free) = (self.state.leader(&id), self.state.group_constraints(&id).is_empty());
+        let Some(known) = self.state.container(&id).filter(|_| !is_free) else { return };
         let (owner, open) = (known.owner, known.open);
         let auction = open.and_then(|offer| self.state.offer(&offer)).filter(|its| its.phase != Phase::Received);
         let exclusion = auction.and_then(|auction| self.state.exclusion(&id, &auction.winner()?));

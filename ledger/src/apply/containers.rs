@@ -24,11 +24,11 @@ impl Work {
         register: &Register,
         attributes: &Attributes,
     ) -> Result<(), Refusal> {
-        let (id, address) = (register.container, register.address);
+        let id = register.container;
         if self.state.containers.contains(&id) {
             return Err(Refusal::ContainerKnown(id));
         }
-        self.check_address(address)?;
+        self.check_place(author, register, attributes)?;
         check_profile(&register.profile)?;
         if let Some(client) = twice(&register.clients) {
             return Err(Refusal::ClientTwice(client));
@@ -91,7 +91,10 @@ impl Work {
         let container =
             Container { owner: author, epoch: Epoch(1), register: register.clone(), open: None, last_done: None };
         self.state.containers.insert(id, container);
-        self.state.addresses.insert(address, id);
+        if self.state.network_provider(&id).is_none() {
+            self.state.addresses.insert(address, id);
+        }
+        self.state.index_group(&id);
         self.state.index_name(&id);
         self.author(author).containers += 1;
         self.events.push(Event::Registered { owner: author, register: register.clone() });
@@ -100,17 +103,20 @@ impl Work {
     pub(super) fn check_retire(&self, author: &SiteId, retire: &Retire) -> Result<(), Refusal> {
         match self.owned(author, &retire.container)?.open {
             Some(offer) => Err(Refusal::OfferOpen(offer)),
-            None => Ok(()),
+            None => self.state.check_may_leave(&retire.container),
         }
     }
 
     pub(super) fn retire(&mut self, author: SiteId, retire: &Retire) {
         let id = retire.container;
         let address = self.state.container(&id).expect("its owner was checked").register.address;
+        self.leave_group(id);
         self.state.unindex_name(&id);
         self.state.containers.remove(&id);
         self.state.extensions.containers.remove(&id);
-        self.state.addresses.remove(&address);
+        if self.state.container_at(&address) == Some(id) {
+            self.state.addresses.remove(&address);
+        }
         self.state.extensions.failover.takeovers.remove(&id);
         self.state.extensions.failover.successions.remove(&id);
         self.state.extensions.trust.first_operators.remove(&id);

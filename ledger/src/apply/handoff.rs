@@ -56,6 +56,7 @@ impl Work {
         let container = auction.body.container;
         let epoch = self.give(&container, author);
         self.events.push(Event::Received { offer, attempt, container, owner: author, epoch });
+        self.bring_followers(container, author);
     }
 
     pub(super) fn check_abort(&self, author: &SiteId, abort: &Abort) -> Result<(), Refusal> {
@@ -99,7 +100,9 @@ impl Work {
         container.last_done = Some(done.offer);
         let owner = container.owner;
         self.events.push(Event::Closed { offer: done.offer, done: *done });
-        self.adopt_arrival(owner, auction.body.container);
+        for member in self.state.group_members(&auction.body.container) {
+            self.adopt_arrival(owner, member);
+        }
     }
 
     pub(super) fn check_reclaim(&self, author: &SiteId, reclaim: &Reclaim) -> Result<(), Refusal> {
@@ -144,6 +147,7 @@ impl Work {
         let (container, owner) = (auction.body.container, auction.source);
         let epoch = self.give(&container, owner);
         self.events.push(Event::Returned { offer: *offer, container, owner, epoch, possible_loss });
+        self.bring_followers(container, owner);
     }
 
     /// Makes a site the owner; gives the new epoch.

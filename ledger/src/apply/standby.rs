@@ -69,6 +69,7 @@ impl Work {
         protection: Option<&Protection>,
     ) -> Result<(), Refusal> {
         let container = self.owned(author, id)?;
+        self.state.check_leads(id)?;
         if let Some(offer) = container.open {
             return Err(Refusal::OfferOpen(offer));
         }
@@ -80,7 +81,9 @@ impl Work {
         if protection.is_some() {
             self.state.check_not_pinned(id).map_err(|_| Refusal::PinnedAndProtected)?;
         }
-        let added = self.state.container_attributes(id).get().unwrap_or_default();
+        let added = |member| self.state.container_attributes(&member).get::<AddedCapabilities>();
+        let added = self.state.group_members(id).into_iter().filter_map(added);
+        let added = AddedCapabilities(added.fold(0, |bits, one| bits | one.0));
         protection.map_or(Ok(()), |wanted| self.state.check_protection(wanted, container.register.profile.kind, added))
     }
 

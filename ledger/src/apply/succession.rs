@@ -150,11 +150,14 @@ impl Work {
         let recovery = OpenRecovery { term, is_stopped, since, passed: self.at };
 
         let keepers = holders.iter().filter(|holder| holder.term.is_none()).map(|holder| holder.site);
-        let tables = &mut self.state.extensions.failover;
-        for leftover in keepers.chain(reason.is_none().then_some(from)).map(|site| Leftover { site, container }) {
-            tables.leftovers.insert(leftover.key(), leftover);
+        let keepers: Vec<SiteId> = keepers.chain(reason.is_none().then_some(from)).collect();
+        let (members, tables) = (self.state.group_members(&container), &mut self.state.extensions.failover);
+        for container in members {
+            for leftover in keepers.iter().map(|site| Leftover { site: *site, container }) {
+                tables.leftovers.insert(leftover.key(), leftover);
+            }
+            tables.leftovers.remove(&Leftover { site: owner, container }.key());
         }
-        tables.leftovers.remove(&Leftover { site: owner, container }.key());
         tables.protected.modify(&container).expect("it has holders").standby = None;
         self.succession(container).holders = holders;
 
@@ -169,6 +172,7 @@ impl Work {
             Some(_) => Event::TakenOver { record, container, from, owner, epoch, checkpoint },
             None => Event::PassedOn { record, container, from, owner, epoch, is_own_copy: term.is_none(), reason },
         });
+        self.bring_followers(container, owner);
         if let Some(offer) = open {
             self.end(offer, EndReason::OwnerLost);
         }

@@ -60,7 +60,7 @@ impl State {
     /// Checks that a site is allowed and has no older copy to end, and that no former validator set can have a lease in the
     /// owner's fence.
     fn check_heir(&self, site: &SiteId, id: &ContainerId, lease_membership: u64) -> Result<(), Refusal> {
-        if self.records_recoveries() && self.has_leftover(*site, *id) && !self.keeps_own_copy(site, id) {
+        if self.records_recoveries() && self.has_group_leftover(*site, id) && !self.keeps_own_copy(site, id) {
             return Err(Refusal::HasLeftover);
         }
         self.check_allowed(id, site)?;
@@ -74,12 +74,17 @@ impl State {
     pub fn abandoned(&self, site: SiteId, restart: bool) -> Vec<(ContainerId, Option<SiteId>)> {
         // The source of a handoff has the container's state, and reclaims it.
         let is_received = |open| self.offer(&open).is_some_and(|auction| auction.phase == Phase::Received);
+        let home_of = |id: &ContainerId| self.home(id).map(|home| home.site);
         let heir = |id: &ContainerId| {
-            let is_able = |home: &SiteId| *home != site && self.is_eligible(home) && !self.has_leftover(*home, *id);
-            self.home(id).map(|home| home.site).filter(|home| restart && is_able(home) && self.allows(id, home))
+            let is_able =
+                |home: &SiteId| *home != site && self.is_eligible(home) && !self.has_group_leftover(*home, id);
+            // Only its home has a container's specification, so a group needs the same home for all members.
+            let is_common = |home: &SiteId| self.group_members(id).iter().all(|member| home_of(member) == Some(*home));
+            home_of(id).filter(|home| restart && is_able(home) && is_common(home) && self.allows(id, home))
         };
         let owned = self.containers().filter(|(_, known)| known.owner == site && !known.open.is_some_and(is_received));
-        owned.map(|(id, _)| (*id, heir(id))).filter(|(_, heir)| heir.is_some() == restart).collect()
+        let members = owned.filter(|(id, _)| self.leader(id) == **id).flat_map(|(id, _)| self.group_members(id));
+        members.map(|id| (id, heir(&id))).filter(|(_, heir)| heir.is_some() == restart).collect()
     }
 }
 
@@ -243,7 +248,7 @@ impl Work {
 
     /// A site takes no new copy of a container before it has ended its old one.
     pub(super) fn check_no_leftover(&self, site: &SiteId, container: &ContainerId) -> Result<(), Refusal> {
-        if self.state.has_leftover(*site, *container) { Err(Refusal::HasLeftover) } else { Ok(()) }
+        if self.state.has_group_leftover(*site, container) { Err(Refusal::HasLeftover) } else { Ok(()) }
     }
 
     fn leases_ended(&mut self, author: SiteId, membership: u64) {

@@ -11,6 +11,7 @@ mod constraints;
 mod containers;
 mod every_record;
 mod evidence;
+mod groups;
 mod handoffs;
 mod homes;
 mod membership;

@@ -173,7 +173,7 @@ impl Owned {
             standby.is_none_or(|standby| standby.site != *site)
                 && step.state.is_eligible(site)
                 && step.state.suspicion(site).is_none()
-                && !step.state.has_leftover(*site, container)
+                && !step.state.has_group_leftover(*site, &container)
         });
         // After an auction in vain the next one names more sites.
         able.truncate(if self.auctions.wait > FIRST_WAIT { usize::MAX } else { NAMED });

@@ -70,7 +70,7 @@ impl Standbys {
         self.answers.retain(|id, (round, _)| open(id).is_some_and(|auction| auction.round == *round));
         let mut has_bid = false;
         for (container, auction) in state.all_protected().filter_map(|(id, ..)| Some((id, open(&id)?))) {
-            if auction.bids.iter().any(|(bidder, _)| *bidder == me) || state.has_leftover(me, container) {
+            if auction.bids.iter().any(|(bidder, _)| *bidder == me) || state.has_group_leftover(me, &container) {
                 continue;
             }
             let round = auction.round;

@@ -16,7 +16,7 @@ pub struct Container {
     pub epoch: Epoch,
     /// What it is and needs.
     pub register: Register,
-    /// The offer that has not ended, if there is one.
+    /// Its own or its group's offer that has not ended, if there is one.
     pub open: Option<OfferId>,
     /// The last handoff that was completed by a `Done`.
     pub last_done: Option<OfferId>,

@@ -33,6 +33,8 @@ pub(crate) struct Extensions {
     pub client_addresses: Table<Address, ClientId>,
     /// Index: how many live containers have a name in a scope. It is kept under rules 1 too, for the upgrade.
     pub names: Table<Hash, u32>,
+    /// Index: the members of each group, by its leader.
+    pub groups: Table<ContainerId, BTreeSet<ContainerId>>,
     pub profiles: Table<ProfileId, StoredProfile>,
     pub failover: FailoverTables,
     pub trust: TrustTables,
@@ -83,6 +85,7 @@ impl Extensions {
             client_addresses: Table::new(),
             profiles: Table::new(),
             names: Table::new(),
+            groups: Table::new(),
             failover: FailoverTables::new(),
             trust: TrustTables::new(),
         }

@@ -17,7 +17,7 @@ impl State {
                 register: container.register.clone(),
                 owner: container.owner,
                 epoch: container.epoch,
-                open: container.open,
+                open: container.open.filter(|_| self.leader(id) == *id),
                 since,
                 asked: None,
                 tried: None,

@@ -247,11 +247,12 @@ impl State {
 
     /// Derives the indexes. Last, from the tables: an entry that occurs twice must not leave its first form behind.
     fn index(&mut self) {
-        for (id, container) in self.containers.iter() {
-            self.addresses.insert(container.register.address, *id);
-        }
-        for id in self.containers.iter().map(|(id, _)| *id).collect::<Vec<_>>() {
+        for (id, address) in self.containers.iter().map(|(id, its)| (*id, its.register.address)).collect::<Vec<_>>() {
+            if self.network_provider(&id).is_none() {
+                self.addresses.insert(address, id);
+            }
             self.index_name(&id);
+            self.index_group(&id);
         }
         for (id, client) in self.extensions.clients.iter() {
             self.extensions.client_addresses.insert(client.address, *id);

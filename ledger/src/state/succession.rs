@@ -160,7 +160,7 @@ impl State {
     /// Whether a site must keep the container itself, for an open recovery.
     #[must_use]
     pub fn keeps_own_copy(&self, site: &SiteId, id: &ContainerId) -> bool {
-        self.succession(id).is_some_and(|succession| succession.holders.iter().any(|holder| holder.is_own(site)))
+        self.succession(&self.leader(id)).is_some_and(|its| its.holders.iter().any(|holder| holder.is_own(site)))
     }
 
     /// The site whose checkpoint protects a container, with that checkpoint's term. Under rules 2 it is the standby.
@@ -182,7 +182,7 @@ impl State {
     /// Whether a holder could be given the container now. A site that has yet to end an older copy cannot.
     #[must_use]
     pub fn may_inherit(&self, id: &ContainerId, holder: &Holder) -> bool {
-        let is_clear = !self.has_leftover(holder.site, *id) || self.keeps_own_copy(&holder.site, id);
+        let is_clear = !self.has_group_leftover(holder.site, id) || self.keeps_own_copy(&holder.site, id);
         self.is_eligible(&holder.site)
             && self.suspicion(&holder.site).is_none()
             && is_clear

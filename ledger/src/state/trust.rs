@@ -124,11 +124,16 @@ impl State {
         self.container_attributes(id).get().filter(|_| self.rules() >= CONSTRAINT_RULES)
     }
 
-    /// The constraint that keeps a live container from a site.
+    /// The constraints that bind a live container: those of every member of its group.
+    pub(crate) fn group_constraints(&self, id: &ContainerId) -> Vec<Constraints> {
+        self.group_members(id).iter().filter_map(|member| self.constraints(member)).collect()
+    }
+
+    /// The constraint that keeps a live container, or a member of its group, from a site.
     #[must_use]
     pub fn exclusion(&self, id: &ContainerId, site: &SiteId) -> Option<Exclusion> {
-        let constraints = self.constraints(id).filter(|_| !planted::is(Bug::IgnoreConstraints))?;
-        constraints.check(&self.container(id)?.owner, site, Some(&self.identity(site))).err()
+        let owner = self.container(id).filter(|_| !planted::is(Bug::IgnoreConstraints))?.owner;
+        self.group_constraints(id).iter().find_map(|its| its.check(&owner, site, Some(&self.identity(site))).err())
     }
 
     /// Whether a container's constraints allow a site.
@@ -140,8 +145,9 @@ impl State {
     /// Whether a container's constraints exclude every member but its owner.
     #[must_use]
     pub fn must_stay(&self, id: &ContainerId) -> bool {
-        let Some((constraints, known)) = self.constraints(id).zip(self.container(id)) else { return false };
+        let constraints = self.group_constraints(id);
+        let Some(known) = self.container(id).filter(|_| !constraints.is_empty()) else { return false };
         let mut others = self.members().map(|member| &member.site).filter(|site| **site != known.owner);
-        constraints.pinned || !others.any(|site| self.is_eligible(site) && self.allows(id, site))
+        constraints.iter().any(|its| its.pinned) || !others.any(|site| self.is_eligible(site) && self.allows(id, site))
     }
 }

@@ -217,6 +217,12 @@ impl Template {
         Resources::of(&resources.requests.into_iter().chain(resources.limits).flatten().collect())
     }
 
+    /// Its requests; 0 where it has none.
+    #[must_use]
+    pub fn requests(&self) -> Resources {
+        Resources::of(&self.container().resources.clone().and_then(|it| it.requests).unwrap_or_default())
+    }
+
     /// The capabilities that it adds, and those that it drops.
     #[must_use]
     pub fn capabilities(&self) -> (Vec<String>, Vec<String>) {

@@ -12,7 +12,7 @@ use oci_spec::runtime::Spec;
 
 use crate::arguments::{Call, CreateArgs};
 use crate::restore::{Error, restore};
-use crate::{ANNOTATION, AWAITED, HANDOFF_LINK, anchor, cni, fence, pod};
+use crate::{ANNOTATION, AWAITED, HANDOFF_LINK, anchor, cni, fence, pod, remount};
 
 /// Runs the program with this process's arguments.
 #[must_use]
@@ -65,6 +65,9 @@ pub fn main() -> ExitCode {
 fn ours(call: Call) -> Option<Result<u8, Error>> {
     match call {
         Call::Restore(args) => {
+            if let Some(error) = complete_bundle(&args, true) {
+                return Some(Err(error));
+            }
             let (spec, handoff) = handoff(&args)?;
             Some(restore(&args, &spec, &handoff).map(|()| 0))
         }
@@ -75,7 +78,12 @@ fn ours(call: Call) -> Option<Result<u8, Error>> {
                 return Some(anchor::stay(&args, &spec, &handoff, holder));
             }
             match pod::admit(Path::new(pod::TICKETS), &args) {
-                Ok(pod::Subject::Ours | pod::Subject::NoPod) => {}
+                Ok(pod::Subject::Ours) => {}
+                Ok(pod::Subject::NoPod) => {
+                    if let Some(error) = complete_bundle(&args, false) {
+                        return Some(Err(error));
+                    }
+                }
                 Ok(pod::Subject::Other) => return None,
                 Err(error) => return Some(Err(Error::Io("create a Pod's container", error))),
             }
@@ -93,6 +101,16 @@ fn ours(call: Call) -> Option<Result<u8, Error>> {
             Err(error) => Some(Err(Error::Io("start a Pod's container", error))),
         },
     }
+}
+
+/// Rewrites the volume mounts and the network namespace of a container that a site manages.
+fn complete_bundle(args: &CreateArgs, is_restore: bool) -> Option<Error> {
+    let (_, handoff) = handoff(args)?;
+    if let Err(error) = crate::member::apply(&args.bundle, &handoff) {
+        return Some(Error::Io("join the container's group", error));
+    }
+    let is_arriving = handoff.join(AWAITED).exists() || is_restore;
+    remount::apply(&args.bundle, is_arriving).err().map(|error| Error::Io("mount the volumes", error))
 }
 
 /// The container's OCI specification and its handoff directory, in which the site listens.

@@ -261,7 +261,8 @@ pub fn folder(below: &Path, mount_point: &Path) -> PathBuf {
 /// later mounts inside it propagate into the container.
 #[must_use]
 pub fn volumes(spec: &Spec) -> Option<PathBuf> {
-    let dirs = sources(spec, follows).map(|(_, from)| from.clone());
+    let dirs =
+        sources(spec, follows).map(|(_, from)| from.parent().filter(|_| from.is_file()).unwrap_or(from).to_owned());
     dirs.reduce(|all, one| all.components().zip(one.components()).take_while(|(a, b)| a == b).map(|(a, _)| a).collect())
 }
 

@@ -41,9 +41,13 @@ pub mod foreign;
 pub mod holder;
 pub mod link;
 pub mod masked;
+#[doc(hidden)]
+pub mod member;
 pub mod mounts;
 pub mod pod;
 pub mod quota;
+#[doc(hidden)]
+pub mod remount;
 pub mod restore;
 pub mod settings;
 pub mod state;

@@ -6,9 +6,12 @@ use std::sync::Mutex;
 use axum::body::Body;
 use godwit_protocol::operator::TenantName;
 use godwit_protocol::{ContainerId, Millis, SiteId};
+use tokio::sync::mpsc;
 
 use super::request::Reply;
-use super::view::{CheckView, ContainerView, Deploy, OnSiteLoss, SpecView, VolumeList};
+use super::view::{
+    CheckView, ContainerView, Deploy, ExecInput, ExecOutput, FileAction, OnSiteLoss, SpecView, VolumeList,
+};
 
 /// A backup that a site has received and checked.
 #[derive(Debug)]
@@ -19,6 +22,23 @@ pub struct StagedBackup {
     pub directory: tempfile::TempDir,
 }
 
+/// The container or volume whose files are copied.
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum CopyTarget {
+    /// A container.
+    Container(ContainerId),
+    /// A named volume.
+    Volume {
+        /// Its name.
+        name: String,
+        /// Its tenant.
+        tenant: Option<TenantName>,
+        /// The site that keeps it while no container uses it; this one if absent.
+        site: Option<SiteId>,
+    },
+}
+
 /// One such request.
 #[derive(Debug)]
 pub enum ApplicationRequest {
@@ -26,7 +46,7 @@ pub enum ApplicationRequest {
     Check(ContainerId, bool, Reply<CheckView>),
     /// How a container is run.
     Inspect(ContainerId, Reply<SpecView>),
-    /// Whether a deployment's site has its image, or can pull it.
+    /// Whether a deployment's site admits it, and has its image or can pull it. An empty image is not looked for.
     Vet(Box<Deploy>, Reply<()>),
     /// Change what happens to a container when its site is lost, or the time between its checkpoints.
     Protect(ContainerId, Option<OnSiteLoss>, Option<Millis>, Reply<()>),
@@ -40,4 +60,8 @@ pub enum ApplicationRequest {
     Volumes(Option<TenantName>, Reply<VolumeList>),
     /// Delete a tenant's volume that a site keeps.
     RemoveVolume(Option<TenantName>, SiteId, String, Reply<()>),
+    /// Copy files, with the streams of an exec session.
+    Copy(CopyTarget, FileAction, mpsc::Receiver<ExecInput>, Reply<mpsc::Receiver<ExecOutput>>),
+    /// The site at which a deployment would start.
+    FirstSite(Box<Deploy>, Reply<SiteId>),
 }

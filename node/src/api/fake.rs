@@ -166,6 +166,11 @@ fn done(offer: OfferId) -> godwit_protocol::record::done::Done {
 
 pub fn status() -> StatusView {
     StatusView {
+        default_limits: super::view::DefaultLimitsView {
+            none: false,
+            guest_cpu_m: MilliCpu(1000),
+            guest_memory_bytes: Bytes(1 << 30),
+        },
         site: SiteId([0xa1; 32]),
         name: "porto".to_owned(),
         role: Some(Role::Validator),
@@ -315,6 +320,7 @@ pub fn containers() -> Vec<ContainerView> {
         protection: None,
         takeover: None,
         stop_reason: None,
+        reservation: super::view::ReservationView::default(),
         memory_loss: None,
         project: None,
         container: ContainerId([n; 16]),
@@ -339,6 +345,7 @@ pub fn containers() -> Vec<ContainerView> {
         usage: local.then_some(UsageView { cpu_m: MilliCpu(250), memory_bytes: Bytes(100 << 20) }),
         clients: vec![],
         offer: None,
+        group: None,
     };
     vec![container(0x31, "cam", true), container(0x32, "redis", true), container(0x41, "cam2", false)]
 }

@@ -8,6 +8,7 @@ mod backup;
 mod clients;
 mod deploy;
 mod export;
+mod files;
 mod images;
 mod leftovers;
 mod lookup;
@@ -133,6 +134,7 @@ fn described() -> OpenApiRouter<Api> {
         .merge(overview::described())
         .merge(records::described())
         .merge(export::described())
+        .merge(files::described())
         .merge(images::described())
         .merge(remote::described())
         .merge(auth::described())

@@ -146,7 +146,17 @@ impl ApiClient {
 
     /// Posts a body and expects an empty answer.
     pub async fn post_empty<B: Serialize>(&self, path: &[&str], body: &B) -> Result<(), ApiError> {
-        self.send(Method::POST, path, &[], Some(body)).await.map(drop)
+        self.post_empty_with(path, &[], body).await
+    }
+
+    /// The same with query parameters.
+    pub async fn post_empty_with<B: Serialize>(
+        &self,
+        path: &[&str],
+        query: &[(&str, String)],
+        body: &B,
+    ) -> Result<(), ApiError> {
+        self.send(Method::POST, path, query, Some(body)).await.map(drop)
     }
 
     /// A request whose answer is empty.
@@ -182,10 +192,12 @@ impl ApiClient {
     pub async fn exchange_lines<T: DeserializeOwned>(
         &self,
         path: &[&str],
+        query: &[(&str, String)],
         body: reqwest::Body,
         what: &'static str,
     ) -> Result<impl Stream<Item = Result<T, ApiError>> + Unpin + use<T>, ApiError> {
-        let request = self.http.post(self.url(path)).header("content-type", "application/x-ndjson").body(body);
+        let request =
+            self.http.post(self.url(path)).query(query).header("content-type", "application/x-ndjson").body(body);
         let response = Self::accepted(self.execute(request).await?, path).await?;
         Ok(Box::pin(lines(response, what).map(move |line| parse_line(what, &line?))))
     }

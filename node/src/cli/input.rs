@@ -8,7 +8,6 @@ use godwit_protocol::record::membership::Role;
 use godwit_protocol::{Bytes, Dbm, MilliCpu, Millis};
 
 use super::error::CliError;
-use crate::api::view::{Port, Transport};
 
 /// The largest input file. It fits the member lines of the most founders a genesis takes, each with 8 addresses.
 const TEXT_MAX: u64 = 2 * 1024 * 1024;
@@ -16,6 +15,7 @@ const TEXT_MAX: u64 = 2 * 1024 * 1024;
 /// A decimal number as so many thousandths: `1.5` is 1500. No floating point, so that `0.1` is 100.
 fn thousandths(text: &str) -> Option<u64> {
     let (whole, part) = text.split_once('.').unwrap_or((text, "0"));
+    let whole = if text.starts_with('.') { "0" } else { whole };
     let digits = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     if !digits(whole) || !digits(part) || part.len() > 3 {
         return None;
@@ -72,24 +72,6 @@ pub fn duration(text: &str) -> Result<Millis, String> {
         (total, rest) = (total.plus(span(part)?), after);
     }
     if text.is_empty() { span(text) } else { Ok(total) }
-}
-
-pub fn port(text: &str) -> Result<Port, String> {
-    let expected = || "expected HOST:CONTAINER[/tcp|/udp], such as 8080:80".to_owned();
-    let (ports, protocol) = match text.split_once('/') {
-        None | Some((_, "tcp")) => (text.trim_end_matches("/tcp"), Transport::Tcp),
-        Some((ports, "udp")) => (ports, Transport::Udp),
-        Some(_) => return Err(expected()),
-    };
-    let number = |text: &str| text.parse::<u16>().ok().filter(|&port| port > 0).ok_or_else(expected);
-    match ports.split(':').collect::<Vec<_>>().as_slice() {
-        [both] => Ok(Port { host: number(both)?, container: number(both)?, protocol }),
-        [host, container] => Ok(Port { host: number(host)?, container: number(container)?, protocol }),
-        [_, _, _] => {
-            Err("no address is allowed, since each site has its own; expected HOST:CONTAINER[/tcp|/udp]".to_owned())
-        }
-        _ => Err(expected()),
-    }
 }
 
 pub fn variable(text: &str) -> Result<String, String> {
@@ -196,15 +178,6 @@ mod tests {
     }
 
     #[test]
-    fn ports_are_read_as_docker_reads_them() {
-        let port_of = |host, container, protocol| Ok(Port { host, container, protocol });
-        assert_eq!(port("8080:80"), port_of(8080, 80, Transport::Tcp));
-        assert_eq!(port("53:53/udp"), port_of(53, 53, Transport::Udp));
-        assert_eq!(port("80/tcp"), port_of(80, 80, Transport::Tcp));
-        assert!(port("127.0.0.1:8080:80").unwrap_err().contains("no address"));
-    }
-
-    #[test]
     fn what_is_no_quantity_is_refused_with_an_example() {
         for text in ["", "0", "-1", "1.2345", "x", "1e3", "5000000"] {
             assert!(cpus(text).is_err(), "cpus {text}");
@@ -214,9 +187,6 @@ mod tests {
         }
         for text in ["", "100", "5y", "-1s"] {
             assert!(span(text).is_err(), "span {text}");
-        }
-        for text in ["", "0:80", "80:0", "70000:80", "80:80/sctp", "a:80:80", "1:2:3:4"] {
-            assert!(port(text).is_err(), "port {text}");
         }
         for text in ["porto", "=-7", "porto=5", "porto=-300", "porto=x"] {
             assert!(signal(text).is_err(), "signal {text}");

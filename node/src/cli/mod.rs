@@ -15,11 +15,15 @@ mod constraints;
 mod endpoint;
 mod error;
 mod help;
+mod host_options;
 mod input;
 pub(crate) mod ledger_source;
+mod limits;
 mod logging;
 mod login;
+mod mounts;
 mod output;
+mod ports;
 mod run_options;
 mod settings;
 
@@ -158,6 +162,9 @@ pub async fn run(cli: Cli) -> Result<(), CliError> {
         Command::Abandon(args) => commands::abandon::abandon(&api()?, args, out).await,
         Command::Check(args) => commands::check::check(&api()?, &args, out).await,
         Command::Ps(args) => containers::ps(&api()?, &args, out).await,
+        Command::Manage(commands::manage::ManageCommand::Apply(args)) if args.print => {
+            commands::apply::print(&args, out)
+        }
         Command::Manage(command) => commands::manage::run(&api()?, command, out).await,
         Command::Rm(args) => containers::remove(&api()?, &args, out).await,
         Command::Logs(args) => containers::logs(&api()?, &args, out).await,

@@ -11,18 +11,9 @@ use data_encoding::BASE64;
 use godwit_protocol::{Bytes, Millis};
 
 use super::error::CliError;
+use super::host_options::HostArgs;
 use super::input;
 use crate::options::{ConfigFile, FILES_MAX, HealthCheck, Restart, RunOptions, Ulimit};
-
-/// Why devices are refused.
-pub const NO_DEVICES: &str = "a device stays on its host, so the container could not move";
-
-/// Why `--privileged` is refused.
-pub const NO_PRIVILEGES: &str =
-    "a privileged container has its host's devices and kernel, so it could not move; add single capabilities";
-
-/// Why other networks are refused.
-pub const ONE_NETWORK: &str = "every container is on the mesh's network, where it keeps its address";
 
 /// The arguments.
 #[derive(Args, Debug)]
@@ -49,9 +40,6 @@ pub struct RunArgs {
     /// Drop a capability, or ALL; repeatable
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     cap_drop: Vec<String>,
-    /// Only no-new-privileges
-    #[arg(long, value_name = "OPTION", value_parser = security_option)]
-    security_opt: Option<bool>,
     /// Set a resource limit; repeatable
     #[arg(long = "ulimit", value_name = "NAME=SOFT[:HARD]", value_parser = ulimit)]
     ulimits: Vec<(String, Ulimit)>,
@@ -94,29 +82,13 @@ pub struct RunArgs {
     /// Has no effect: a container always runs in the background
     #[arg(long, short)]
     detach: bool,
-    #[arg(long, hide = true)]
-    privileged: bool,
-    #[arg(long, hide = true)]
-    device: Vec<String>,
-    #[arg(long, alias = "net", hide = true)]
-    network: Option<String>,
+    #[command(flatten)]
+    host: HostArgs,
 }
 
 impl RunArgs {
     /// The options, without the mounts of `--volume`.
     pub fn options(self) -> Result<RunOptions, CliError> {
-        let refusals = [
-            ("--privileged", self.privileged, NO_PRIVILEGES),
-            ("--device", !self.device.is_empty(), NO_DEVICES),
-            ("--network", self.network.is_some(), ONE_NETWORK),
-        ];
-        if let Some((flag, _, reason)) = refusals.into_iter().find(|(_, is_given, _)| *is_given) {
-            return Err(CliError::Input {
-                what: flag.into(),
-                reason: reason.into(),
-                remedy: "leave the option out".into(),
-            });
-        }
         let secret = |(name, file): &(String, String)| {
             let secret = read_file(Path::new(file), format!("/run/secrets/{name}")).map(readable);
             secret.map_err(|reason| CliError::Input {
@@ -127,7 +99,7 @@ impl RunArgs {
         };
         let command = self.health_cmd.and_then(|script| HealthCheck::command_of(&["CMD-SHELL".to_owned(), script]));
         let times = [self.health_interval, self.health_timeout, self.health_start_period];
-        Ok(RunOptions {
+        self.host.added_to(RunOptions {
             user: self.user,
             workdir: self.workdir,
             entrypoint: self
@@ -136,7 +108,6 @@ impl RunArgs {
             labels: self.labels.iter().map(|label| split(label, '=')).collect(),
             cap_add: self.cap_add,
             cap_drop: self.cap_drop,
-            no_new_privileges: self.security_opt.unwrap_or(false),
             ulimits: self.ulimits.into_iter().collect(),
             tmpfs: self.tmpfs.iter().map(|mount| split(mount, ':')).collect(),
             shm_size_bytes: self.shm_size.map(|size| size.0),
@@ -148,7 +119,15 @@ impl RunArgs {
             files: self.secrets.iter().map(secret).collect::<Result<_, _>>()?,
             named_volumes: BTreeMap::new(),
             volume_prefix: None,
+            volume_mounts: Vec::new(),
             pod: None,
+            // `added_to` fills these in.
+            group: None,
+            no_new_privileges: false,
+            host: Default::default(),
+            network: Default::default(),
+            sysctls: BTreeMap::new(),
+            group_add: Vec::new(),
         })
     }
 }
@@ -177,18 +156,6 @@ pub fn split(text: &str, separator: char) -> (String, String) {
     (first.to_owned(), second.to_owned())
 }
 
-/// Whether `no-new-privileges` is set.
-pub fn security_option(text: &str) -> Result<bool, String> {
-    match text.strip_prefix("no-new-privileges") {
-        Some("" | ":true" | "=true") => Ok(true),
-        Some(":false" | "=false") => Ok(false),
-        _ => {
-            Err("each site applies its own seccomp and AppArmor profiles; only no-new-privileges is supported"
-                .to_owned())
-        }
-    }
-}
-
 fn ulimit(text: &str) -> Result<(String, Ulimit), String> {
     let limit = text.split_once('=').and_then(|(name, values)| {
         let (soft, hard) = values.split_once(':').unwrap_or((values, values));
@@ -215,69 +182,6 @@ pub enum Gpus {
     All,
     /// So many.
     Count(u16),
-}
-
-/// One mount of `--volume`, or of a service's `volumes`.
-#[derive(Debug, PartialEq, Eq)]
-pub enum Mount {
-    /// A volume that ends with the container.
-    Anonymous(String),
-    /// A volume's name, and its path in the container.
-    Named(String, String),
-    /// A read-only file of this machine.
-    File(ConfigFile),
-}
-
-impl Mount {
-    /// Parses `[SOURCE:]PATH[:OPTIONS]`. A relative source is below `base`.
-    pub fn parse(text: &str, base: &Path) -> Result<Self, String> {
-        match text.split(':').collect::<Vec<_>>()[..] {
-            [target] => Ok(Self::Anonymous(trimmed(target))),
-            [source, target] => Self::of(source, target, false, base),
-            [source, target, options] => {
-                let is_known =
-                    |option: &&str| ["ro", "rw", "z", "Z", "cached", "delegated", "consistent"].contains(option);
-                match options.split(',').find(|option| !is_known(option)) {
-                    Some(option) => Err(format!("the mount option `{option}` is not supported")),
-                    None => Self::of(source, target, options.split(',').any(|option| option == "ro"), base),
-                }
-            }
-            _ => Err("expected [NAME:]PATH or FILE:PATH:ro".to_owned()),
-        }
-    }
-
-    /// A source that begins like a path is a file of this machine, and any other is a volume's name.
-    pub fn of(source: &str, target: &str, read_only: bool, base: &Path) -> Result<Self, String> {
-        if !source.starts_with(['/', '.', '~']) {
-            let refusal = || "a volume belongs to one container, so a read-only one would stay empty".to_owned();
-            return if read_only { Err(refusal()) } else { Ok(Self::Named(source.to_owned(), trimmed(target))) };
-        }
-        let path = local_path(source, base);
-        if path.is_dir() || (!read_only && !path.exists()) {
-            return Err(format!(
-                "host directories cannot be migrated; use a named volume (NAME:{target}), or mount single files with `:ro`"
-            ));
-        }
-        let file = read_file(&path, trimmed(target))?;
-        if read_only { Ok(Self::File(file)) } else { Err("a file travels as a read-only copy: add `:ro`".to_owned()) }
-    }
-
-    /// Adds it to a container's volumes without a name, or to its options.
-    pub fn add_to(self, volumes: &mut Vec<String>, options: &mut RunOptions) -> Result<(), String> {
-        match self {
-            Self::Anonymous(path) => volumes.push(path),
-            Self::Named(name, _) if options.named_volumes.contains_key(&name) => {
-                return Err(format!("the volume `{name}` is mounted twice"));
-            }
-            Self::Named(name, path) => drop(options.named_volumes.insert(name, path)),
-            Self::File(file) => options.files.push(file),
-        }
-        Ok(())
-    }
-}
-
-fn trimmed(path: &str) -> String {
-    if path.len() > 1 { path.trim_end_matches('/') } else { path }.to_owned()
 }
 
 /// A path of this machine, which may begin with `~/`.

@@ -318,7 +318,7 @@ async fn a_refusal_comes_with_its_remedy_and_a_handoff_that_fails_is_a_failure()
     assert_eq!(refused.text(true), r#"{"error":"cam2 is at faro","remedy":"stop it at faro"}"#);
     let stayed = typed(&site, "migrate cam --prefer faro --wait").await.unwrap_err();
     assert!(stayed.text(false).contains("no site bid"), "{}", stayed.text(false));
-    assert!(stayed.text(false).contains("`memory_threshold`"), "as a site said: {}", stayed.text(false));
+    assert!(stayed.text(false).contains("`--memory-reservation`"), "as a site said: {}", stayed.text(false));
 }
 
 #[tokio::test]
@@ -406,8 +406,8 @@ fn a_container_that_no_other_site_would_take_is_known_by_its_processors() {
     let mut sites = fake::sites();
     assert!(!deploy::is_too_large(MilliCpu(9000), &sites), "no other site is heard");
     sites[1].capacity = sites[0].capacity.clone();
-    assert!(deploy::is_too_large(MilliCpu(2000), &sites), "of 4");
-    assert!(!deploy::is_too_large(MilliCpu(1900), &sites), "of 4");
+    assert!(deploy::is_too_large(MilliCpu(4000), &sites), "of 4");
+    assert!(!deploy::is_too_large(MilliCpu(3900), &sites), "of 4");
 }
 
 #[tokio::test]

@@ -85,13 +85,8 @@ fn position(value: &Value) -> Result<Option<Position>, String> {
 }
 
 fn cells(value: &Value) -> Result<List<Text<32>, 16>, String> {
-    let texts: Option<Vec<&str>> = match value {
-        Value::Array(items) => items.iter().map(Value::as_str).collect(),
-        Value::String(text) => Some(text.split(',').map(str::trim).filter(|text| !text.is_empty()).collect()),
-        _ => None,
-    };
-    let cell = |text: &str| Text::new(&text.to_lowercase()).ok().filter(|_| !text.is_empty());
-    texts
+    let cell = |text: String| Text::new(&text.to_lowercase()).ok().filter(|_| !text.is_empty());
+    super::parse::list::<String>(value)
         .and_then(|texts| List::new(texts.into_iter().map(cell).collect::<Option<_>>()?).ok())
         .ok_or_else(|| "a list of at most 16 cell ids or BSSIDs, each a string of 1 to 32 bytes".to_owned())
 }

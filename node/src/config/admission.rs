@@ -2,10 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use godwit_protocol::version::RECOVERY_RULES;
+use godwit_protocol::{Bytes, MilliCpu};
 use toml::Value;
 
 use super::layers::Layers;
-use super::{BadConfig, parse};
+use super::{BadConfig, Config, parse};
+use crate::api::view::DefaultLimitsView;
 use crate::runtime::admission::{Grants, Policy, Privilege, Privileges, has_ceiling};
 
 /// The kernel's highest process id.
@@ -22,8 +25,28 @@ pub(super) fn policy(layers: &Layers) -> Result<Policy, BadConfig> {
         admins_from: layers.get("admins_from", parse::sites_or_all)?,
         ulimit_ceilings: layers.get("ulimit_ceilings", ceilings)?,
         guest_pids: Some(layers.get("guest_pids_limit", parse::integer(0, PIDS_MAX))?).filter(|most| *most > 0),
+        guest_ceiling: (
+            MilliCpu(layers.get("guest_cpu_m", parse::integer(10, 1_000_000))?).min(crate::monitor::machine_cpu()),
+            Bytes(layers.get("guest_memory_mb", parse::integer(6_u64, 1 << 30))? << 20),
+        ),
         guest_service_images: layers.get("guest_service_images", image_patterns)?,
     })
+}
+
+impl Config {
+    /// The settings for containers that name no limits, as they apply under these rules.
+    pub(crate) fn default_limits(&self, rules: u16) -> DefaultLimitsView {
+        let (guest_cpu_m, guest_memory_bytes) = self.admission.guest_ceiling;
+        DefaultLimitsView { none: !self.has_default_limits && rules >= RECOVERY_RULES, guest_cpu_m, guest_memory_bytes }
+    }
+}
+
+pub(super) fn has_default_limits(value: &Value) -> Result<bool, String> {
+    match value.as_str() {
+        Some("fixed") => Ok(true),
+        Some("none") => Ok(false),
+        _ => Err("fixed or none".to_owned()),
+    }
 }
 
 fn privileges(value: &Value) -> Result<Privileges, String> {

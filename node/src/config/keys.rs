@@ -104,13 +104,13 @@ pub const KEYS: &[Key] = &[
         "cpu_threshold",
         "500",
         "CPU use above which the site offers containers, in thousandths, 1 to 1000. The site also declines a \
-         container that could take it above this.",
+         container that could take it above this, except in a drain, for `godwit migrate` and as a standby.",
     ),
     key(
         "memory_threshold",
         "500",
         "Memory use above which the site offers containers, in thousandths, 1 to 1000. The site also declines a \
-         container that could take it above this.",
+         container that could take it above this, except in a drain, for `godwit migrate` and as a standby.",
     ),
     key(
         "gpu_threshold",
@@ -301,9 +301,22 @@ pub const KEYS: &[Key] = &[
     key(
         "guest_privileges",
         r#"["ulimits"]"#,
-        "The privileges that such a guest may have: \"realtime\" for the ulimits rtprio and nice, and \"ulimits\" for limits \
-         above `ulimit_ceilings`.",
+        "The privileges that such a guest may have: \"realtime\" for the ulimits rtprio and nice, \"ulimits\" for limits \
+         above `ulimit_ceilings`, and \"sysctls\" for those that can affect the host. \"host-paths\", \"devices\", \"privileged\", \
+         \"host-network\", \"host-namespaces\" and \"unconfined\" open the host itself.",
     ),
+    key(
+        "default_limits",
+        r#""fixed""#,
+        "The limits of a container that is deployed through this site and names none: `none`, as with Docker, which needs \
+         rules 3; or `fixed`: 1 core and 256 MiB, and 0.5 cores and 512 MiB in a Compose file.",
+    ),
+    key(
+        "guest_cpu_m",
+        "1000",
+        "The CPU limit of a guest's container that has none, in thousandths of a core, from 10.",
+    ),
+    key("guest_memory_mb", "1024", "The memory limit of a guest's container that has none, in MiB, from 6."),
     key("guest_pids_limit", "0", "The most processes and threads in each guest's container; 0 for no limit."),
     key(
         "guest_service_images",

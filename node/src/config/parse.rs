@@ -190,16 +190,12 @@ fn multiaddresses(value: &Value) -> Result<Vec<Multiaddr>, String> {
     let expected = || {
         "a list of multiaddresses such as \"/ip4/192.0.2.7/udp/4101/quic-v1\" or \"/ip4/192.0.2.7/tcp/4101\"".to_owned()
     };
-    let texts: Vec<&str> = match value {
-        Value::Array(items) => items.iter().map(|item| item.as_str().ok_or_else(expected)).collect::<Result<_, _>>()?,
-        Value::String(text) => text.split(',').map(str::trim).filter(|text| !text.is_empty()).collect(),
-        _ => return Err(expected()),
-    };
+    let texts: Vec<String> = list(value).ok_or_else(expected)?;
     if texts.len() > LIST_MAX {
         return Err(format!("at most {LIST_MAX} multiaddresses"));
     }
     let parse =
-        |text: &&str| text.parse().ok().filter(reachable).ok_or_else(|| format!("{}; `{text}` is not one", expected()));
+        |text: &String| text.parse().ok().filter(reachable).ok_or_else(|| format!("{}; `{text}` is not one", expected()));
     texts.iter().map(parse).collect()
 }
 
@@ -222,9 +218,10 @@ pub(super) fn list<T: std::str::FromStr>(value: &Value) -> Option<Vec<T>> {
         Value::Array(items) => items.iter().map(|item| text(item)?.parse().ok()).collect(),
         Value::String(text) => {
             // A flag or a variable may spell the list as the file does.
+            let text = text.trim();
             let items = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(text).split(',');
             items
-                .map(|key| key.trim().trim_matches('"'))
+                .map(|key| key.trim().trim_matches(['"', '\'']))
                 .filter(|key| !key.is_empty())
                 .map(|key| key.parse().ok())
                 .collect()

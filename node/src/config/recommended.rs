@@ -16,6 +16,9 @@ const fn better(key: &'static str, value: &'static str, drawback: &'static str) 
 }
 
 pub const RECOMMENDED: &[Recommended] = &[
+    better("default_limits", r#""none""#, "a container without `--memory` is killed at 256 MiB"),
+    better("cpu_threshold", "800", "this site sheds containers with half of its CPUs idle"),
+    better("memory_threshold", "800", "this site sheds containers with half of its memory free"),
     better("deployer_capabilities", "[]", "a deployer can become root on this host by `--cap-add`"),
     better("deployer_privileges", "[]", "a deployer can starve this host by `--ulimit`"),
     better("guest_privileges", "[]", "a guest's resource limits have no ceiling"),

@@ -62,6 +62,12 @@ fn the_defaults_are_the_documented_ones() {
 }
 
 #[test]
+fn a_text_may_spell_a_list_as_the_file_does() {
+    let config = load("cells = '[\"a1\", \"b2\"]'\npeers = \"['/ip4/192.0.2.7/tcp/1']\"", &[], &[]).unwrap();
+    assert_eq!((config.access.coverage.cells[1].as_str(), config.net.peers.len()), ("b2", 1));
+}
+
+#[test]
 fn vehicles_connect_at_the_port_after_the_sites_own() {
     let access = |file: &str| load(file, &[], &[]).unwrap().access;
     let usual = access("position = '44.4949, -11.3426'\ncells = ['AA:bb']");
@@ -178,6 +184,9 @@ fn every_bad_value_is_refused_by_the_name_of_its_key() {
         ("restore_from", "['porto']"),
         ("guest_capabilities", "['FLY']"),
         ("guest_privileges", "['fly']"),
+        ("default_limits", "'some'"),
+        ("guest_cpu_m", "0"),
+        ("guest_memory_mb", "5"),
         ("guest_pids_limit", "-1"),
         ("guest_service_images", "['*/app']"),
         ("deployer_capabilities", "['FLY']"),

@@ -29,7 +29,14 @@ pub(super) fn with_defaults(context: &SiteContext, wanted: &ConstraintsView) -> 
 
 /// A deployment's constraints, if they allow it to begin at `site`.
 pub(super) fn of_deployment(context: &SiteContext, deploy: &Deploy, site: &SiteId) -> Result<Constraints, ApiProblem> {
-    let constraints = with_defaults(context, &deploy.constraints)?;
+    let mut constraints = with_defaults(context, &deploy.constraints)?;
+    if let Some(reason) = deploy.options.pinned_because() {
+        if deploy.constraints.pin == Some(false) || deploy.on_site_loss != OnSiteLoss::Wait {
+            let error = format!("the container can neither move nor have a standby, because {reason}");
+            return Err(ApiProblem::new(Kind::Invalid, error).remedy("leave `pin` and `on-site-loss` out"));
+        }
+        constraints.pinned = true;
+    }
     if constraints.pinned && deploy.on_site_loss != OnSiteLoss::Wait {
         return Err(ApiProblem::new(Kind::Invalid, Refusal::PinnedAndProtected.to_string()));
     }

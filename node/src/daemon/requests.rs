@@ -100,6 +100,12 @@ impl Requests {
             ApplicationRequest::RemoveVolume(tenant, site, name, reply) => {
                 self.backlog.admit(reply, |caller| commands.remove_volume(tenant, site, name, caller));
             }
+            ApplicationRequest::Copy(target, action, input, reply) => {
+                self.backlog.admit(reply, |caller| commands.copy(target, caller, action, input));
+            }
+            ApplicationRequest::FirstSite(mut deploy, reply) => {
+                self.backlog.admit(reply, |_| async move { commands.first_site(&mut deploy).await });
+            }
             ApplicationRequest::BackUp(container, files_only, reply) => {
                 self.backlog.admit(reply, |_| async move { protector.back_up(container, files_only).await });
             }

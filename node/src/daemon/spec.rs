@@ -9,6 +9,7 @@ use godwit_protocol::application::Naming;
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::container::{Kind, Mode, Profile};
 use godwit_protocol::operator::TenantName;
+use godwit_protocol::policy::reservation::Reservation;
 use godwit_protocol::{Address, ContainerId, Hash};
 
 use crate::api::view::{ConstraintsView, Deploy, OnSiteLoss, Port, Transport};
@@ -31,6 +32,7 @@ pub struct Registered {
     image: Text<255>,
     pub profile: Profile,
     pub naming: Naming,
+    pub reservation: Reservation,
     tenant: Option<TenantName>,
     shared_network: bool,
     constraints: ConstraintsView,
@@ -43,6 +45,7 @@ impl Registered {
             name: register.name.clone(),
             image: register.image.reference.clone(),
             profile: register.profile,
+            reservation: state.container_attributes(container).get().unwrap_or_default(),
             naming: state.container_attributes(container).get().unwrap_or_default(),
             tenant: state.home(container).and_then(|home| home.tenant),
             shared_network: state.container_attributes(container).get().is_some_and(|it: OperatorNetwork| it.shared),
@@ -58,6 +61,7 @@ pub fn split(request: Deploy, Assigned { container, name, address, scope }: Assi
         image,
         cpu_m: cpu,
         memory_bytes: memory,
+        reservation,
         gpu,
         ports,
         volumes,
@@ -87,7 +91,7 @@ pub fn split(request: Deploy, Assigned { container, name, address, scope }: Assi
         checkpoint_every_ms: _,
     } = request;
     let strings = |texts: &[Text<4096>]| texts.iter().map(ToString::to_string).collect::<Vec<_>>();
-    let keeps_volumes = !options.named_volumes.is_empty() || options.volume_prefix.is_some();
+    let keeps_volumes = !options.named_volumes.is_empty() || options.volume_prefix.is_some() || options.group.is_some();
     let spec = runtime::Deploy {
         container,
         name: name.to_string(),
@@ -107,13 +111,14 @@ pub fn split(request: Deploy, Assigned { container, name, address, scope }: Assi
     };
     let mode = mode.unwrap_or(if kind == Kind::Stateful { Mode::default() } else { Mode::Restart });
     let profile = Profile { cpu, memory, gpu, kind, mode, max_delay_ms, max_downtime_ms, max_dependency_ms };
-    (spec, Registered { name, image, profile, naming, tenant, shared_network, constraints })
+    let reservation = reservation.into();
+    (spec, Registered { name, image, profile, reservation, naming, tenant, shared_network, constraints })
 }
 
 /// The request that deploys a container again, as a backup stores it.
 pub fn request_of(
     spec: runtime::Deploy,
-    Registered { name, image, profile, naming, tenant, shared_network, constraints }: Registered,
+    Registered { name, image, profile, reservation, naming, tenant, shared_network, constraints }: Registered,
 ) -> Deploy {
     let hostname = Some(spec.hostname());
     let runtime::Deploy {
@@ -142,6 +147,7 @@ pub fn request_of(
         name: Some(name),
         cpu_m: cpu,
         memory_bytes: memory,
+        reservation: reservation.into(),
         gpu,
         ports: List::first(ports.into_iter().map(request_port)),
         volumes: List::first(volumes.iter().map(|volume| Text::clipped(volume))),
@@ -177,7 +183,7 @@ pub fn naming(deploy: &Deploy) -> Naming {
     Naming { project: deploy.project.clone(), aliases: deploy.aliases.clone(), volumes }
 }
 
-const fn engine_port(Port { host, container, protocol }: Port) -> runtime::Port {
+pub const fn engine_port(Port { host, container, protocol }: Port) -> runtime::Port {
     let protocol = match protocol {
         Transport::Tcp => runtime::Protocol::Tcp,
         Transport::Udp => runtime::Protocol::Udp,
@@ -185,7 +191,7 @@ const fn engine_port(Port { host, container, protocol }: Port) -> runtime::Port 
     runtime::Port { site: host, container, protocol }
 }
 
-const fn request_port(runtime::Port { site, container, protocol }: runtime::Port) -> Port {
+pub const fn request_port(runtime::Port { site, container, protocol }: runtime::Port) -> Port {
     let protocol = match protocol {
         runtime::Protocol::Tcp => Transport::Tcp,
         runtime::Protocol::Udp => Transport::Udp,
@@ -203,6 +209,7 @@ mod tests {
             "image": "redis:7", "name": "cache", "cpu_m": 1, "memory_bytes": 2, "gpu": 3, "mode": "pre-copy",
             "max_delay_ms": 4, "max_downtime_ms": 5, "max_dependency_ms": 6, "tenant": "acme", "hostname": "host",
             "ports": [{ "host": 7, "container": 8, "protocol": "udp" }], "volumes": ["/data"],
+            "reservation": { "cpu_m": 1 },
             "multiline_env": ["A=1\n2"], "multiline_command": ["serve"], "project": "shop", "aliases": ["db"],
             "options": { "user": "redis", "named_volumes": { "logs": "/logs" } }, "shared_network": true,
         }))

@@ -321,6 +321,7 @@ fn site_machine(context: &SiteContext, site_config: SiteConfig, node: Option<&ku
         .with_capabilities(capabilities)
         .with_placement(config.placement)
         .with_mobility(config.mobility)
+        .with_guest_memory(config.admission.guest_ceiling.1)
         .with_admission(Admission {
             sources: config.restore_from.clone(),
             guest_capabilities: config.guest_capabilities,
@@ -343,9 +344,9 @@ fn admit_members(context: &SiteContext, ledger: &mut Ledger) -> anyhow::Result<H
 fn recover_routes(context: &SiteContext, packets: Packets, history: &History) -> Routes {
     let (me, state) = (context.me, context.ledger.borrow());
     let mut routes = Routes::new(me, context.runtime.clone(), packets, context.config.data_dir.join(ORIGINS));
-    for (id, known) in state.containers() {
+    for (id, known) in state.containers().filter(|(id, _)| state.network_provider(id).is_none()) {
         // The origins file may lack the latest arrival, so take the container's source from the history.
-        let origin = history.source_of(id).filter(|_| known.owner == me);
+        let origin = history.source_of(&state.leader(id)).filter(|_| known.owner == me);
         routes.found(*id, known.register.address, known.owner, origin);
     }
     for (client, enrollment) in state.clients() {

@@ -98,6 +98,18 @@ struct Reading {
     memory_used: Bytes,
 }
 
+/// All memory of the machine, or of the cgroup that the site is confined to. Without bound if it cannot be read.
+pub(crate) fn site_memory() -> Bytes {
+    let host = host::read().ok();
+    let confined = host.zip(cgroup::Cgroup::of_namespace().ok().flatten()).and_then(|(host, it)| it.read(&host).ok());
+    confined.or(host).map_or(Bytes(u64::MAX), |reading| reading.memory_total)
+}
+
+/// All CPUs of the machine. Without bound if they cannot be read.
+pub(crate) fn machine_cpu() -> MilliCpu {
+    host::read().map_or(MilliCpu(u32::MAX), |reading| reading.cpu_total)
+}
+
 /// Measures the site's load; each sample is about the time since the one before.
 #[derive(Debug)]
 pub struct Sampler {

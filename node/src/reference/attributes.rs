@@ -61,8 +61,8 @@ fn row(file: &str, source: &str, implementation: &str) -> Option<(u16, [String; 
     let critical = if is_critical { "yes" } else { "no" };
 
     let lines: Vec<&str> = source.lines().collect();
-    let (named, tuple) = (format!("struct {name} {{"), format!("struct {name}("));
-    let at = lines.iter().position(|line| line.ends_with(&named) || line.contains(&tuple))?;
+    let [named, tuple, unit] = [" {", "(", ";"].map(|end| format!("struct {name}{end}"));
+    let at = lines.iter().position(|line| line.ends_with(&named) || line.contains(&tuple) || line.ends_with(&unit))?;
     let fields = if lines[at].ends_with('{') { field_names(&lines[at + 1..]) } else { String::new() };
     let link = format!("[`{name}`](../../{file})");
     Some((tag, [tag.to_string(), link, critical.to_owned(), doc_comment(&lines[..at])?, fields]))

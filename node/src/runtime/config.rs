@@ -81,7 +81,13 @@ impl Config {
         let directory = self.files_dir(deploy.container);
         let files = deploy.options.files.iter().enumerate();
         let files = files.map(|(number, file)| (directory.join(number.to_string()), file.path.clone()));
+        let remounts = (self.remounts_file(deploy.container), godwit_oci::remount::LIST.to_owned());
+        let files = files.chain((!deploy.options.volume_mounts.is_empty()).then_some(remounts));
         files.chain(deploy.options.init.then(|| (directory.join("init"), INIT.to_owned()))).collect()
+    }
+
+    pub(super) fn remounts_file(&self, container: ContainerId) -> PathBuf {
+        self.files_dir(container).join("remounts.json")
     }
 
     pub(super) fn limits_file(&self, container: ContainerId) -> PathBuf {

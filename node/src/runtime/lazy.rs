@@ -22,7 +22,9 @@ use super::engine::runc::Runc;
 use super::exec::{ExecSession, ExecSpec};
 use super::migration::saved::{Saved, Saver, Unpacked};
 use super::migration::warm::WarmStore;
-use super::traits::{ContainerRuntime, ImageOps, LifecycleOps, MigrationOps, NetworkOps, ProtectionOps, StateOps};
+use super::traits::{
+    ContainerRuntime, GroupStep, ImageOps, LifecycleOps, MemberPaths, MigrationOps, NetworkOps, ProtectionOps, StateOps,
+};
 use super::{
     Answer, Check, Deploy, Deployed, Description, Error, ErrorKind, Filled, Frozen, Layered, ListedContainer,
     LogStream, Logs, Movability, NamedImage, NextHop, Port, Resumed, Spec, State, Usage, doctor,
@@ -137,6 +139,7 @@ impl LifecycleOps for LazyRuntime {
         deploy(deploy: Deploy) -> Deployed;
         deploy_image(deploy: Deploy, image: ImageId) -> Deployed;
         image_named(reference: String) -> Option<ImageId>;
+        was_oom_killed(container: ContainerId) -> bool;
         exec(container: ContainerId, spec: ExecSpec) -> ExecSession;
         list() -> Vec<ListedContainer>;
         start(container: ContainerId) -> ();
@@ -185,6 +188,7 @@ impl MigrationOps for LazyRuntime {
         thaw(container: ContainerId) -> Resumed;
         discard(container: ContainerId, elsewhere: bool) -> ();
         release(container: ContainerId) -> ();
+        group_step(step: GroupStep, members: Vec<MemberPaths>) -> Option<Frozen>;
     }
 }
 
@@ -211,6 +215,7 @@ impl ProtectionOps for LazyRuntime {
 impl DiskOps for LazyRuntime {
     delegate! {
         container_files() -> Vec<ContainerFiles>;
+        file_root(container: ContainerId, volume: Option<String>, path: PathBuf) -> (crate::copy::FileRoot, PathBuf);
         image_disk_size(image: ImageId) -> u64;
         remove_image(image: ImageId, name: Option<String>) -> ();
     }

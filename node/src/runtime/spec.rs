@@ -1,10 +1,12 @@
 //! A container's specification: everything that it is created from, at its first site and at every later one.
 
+use std::net::IpAddr;
+
 use godwit_protocol::container::{Image, Kind};
 use godwit_protocol::{Address, Bytes, ContainerId, Hash, MilliCpu};
 use serde::{Deserialize, Serialize};
 
-use crate::options::RunOptions;
+use crate::options::{HostNamespace, NetworkOptions, RunOptions, is_path_volume, port_key};
 pub use crate::volume::is_volume;
 
 /// The init process of a container with the option `init`. No image has a file below `/dev`.
@@ -18,6 +20,9 @@ const MAX_PORTS: usize = 64;
 
 /// The least memory that engines accept as a limit.
 const MIN_MEMORY: u64 = 6 * 1024 * 1024;
+
+/// On a full site the kernel kills the processes of containers without a memory limit first, as Kubernetes has it do.
+const UNLIMITED_OOM_SCORE: i32 = 1000;
 
 /// What an operator asks for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,9 +43,9 @@ pub struct Deploy {
     /// Directories that are volumes, beside those that the image declares.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<String>,
-    /// The most processor time it may take.
+    /// The most processor time it may take; 0 for no limit.
     pub cpu: MilliCpu,
-    /// The most memory it may take.
+    /// The most memory it may take; 0 for no limit.
     pub memory: Bytes,
     /// GPUs it is given.
     pub gpu: u16,
@@ -67,6 +72,17 @@ pub struct Port {
     pub container: u16,
     /// Of the packets.
     pub protocol: Protocol,
+}
+
+impl Port {
+    fn key(&self) -> String {
+        port_key(self.site, self.protocol == Protocol::Udp)
+    }
+
+    /// Each address at which it is published. `None` stands for all of the site's.
+    pub(crate) fn addresses(&self, network: &NetworkOptions) -> Vec<Option<IpAddr>> {
+        network.port_addresses.get(&self.key()).map_or(vec![None], |only| only.iter().copied().map(Some).collect())
+    }
 }
 
 /// A transport protocol.
@@ -106,7 +122,7 @@ pub enum BadSpec {
     #[error("name `{0}`: 1 to 63 letters, digits, `_`, `.` and `-`, of which the first is a letter or digit")]
     Name(String),
     /// The host name is not one.
-    #[error("host name `{0}`: 1 to 63 letters, digits and `-`, neither first nor last a `-`")]
+    #[error("host name `{0}`: 1 to 63 letters, digits, `_`, `.` and `-`, neither first nor last a `-`")]
     Hostname(String),
     /// Not an assignment.
     #[error("environment entry {0}: not NAME=value without NUL") /* its content may be a secret */]
@@ -120,8 +136,8 @@ pub enum BadSpec {
     /// Not a directory in the container.
     #[error("volume `{0}`: not an absolute path below /, without `.`, `..` and `//`")]
     Volume(String),
-    /// Without a limit a container could take the whole site, and its size would be unknown.
-    #[error("limits: memory at least {MIN_MEMORY} bytes and CPU at least 1 mCPU")]
+    /// No engine accepts the memory limit.
+    #[error("the memory limit must be at least {} MiB, and below 8 EiB", MIN_MEMORY >> 20)]
     Limits,
     /// An option is wrong.
     #[error("{0}")]
@@ -150,6 +166,28 @@ impl Deploy {
         self.hostname.clone().unwrap_or_else(fallback)
     }
 
+    /// Whether its host name is its site's.
+    pub(crate) fn has_hosts_name(&self) -> bool {
+        let host = &self.options.host;
+        host.shares(HostNamespace::Uts) || host.shares(HostNamespace::Network) && self.hostname.is_none()
+    }
+
+    /// The identity of its group at a site, for the names of files and volumes.
+    pub(crate) fn group_key(&self) -> Option<String> {
+        let (group, scope) = (self.options.group.as_ref()?, self.volume_scope.unwrap_or(Hash::ZERO));
+        Some(format!("{:.32}", Hash::of_parts("godwit/group", &[&scope.0, group.name.as_bytes()]).to_string()))
+    }
+
+    /// Whether it provides or joins a network namespace of its group. The site makes that, and not the engine.
+    pub(crate) fn shares_network(&self) -> bool {
+        self.options.group.as_ref().is_some_and(|group| group.provides_network || group.network.is_some())
+    }
+
+    /// The name of the volume at a mount point, if it has one.
+    pub(crate) fn volume_named_at(&self, at: &str) -> Option<&String> {
+        self.options.named_volumes.iter().find(|(_, path)| *path == at).map(|(name, _)| name)
+    }
+
     /// The paths of all volumes, except those that the image declares.
     pub fn volume_paths(&self) -> impl Iterator<Item = &String> {
         self.volumes.iter().chain(self.options.named_volumes.values())
@@ -164,13 +202,30 @@ impl Deploy {
         if self.options.init && !all.is_empty() { [vec![INIT.to_owned(), "--".to_owned()], all].concat() } else { all }
     }
 
+    /// The most memory that it can have here: its limit, or else all of the site's.
+    pub(crate) fn memory_bound(&self) -> Bytes {
+        if self.memory.0 == 0 { crate::monitor::site_memory() } else { self.memory }
+    }
+
+    /// The `oom_score_adj` of its processes, unless that is the usual one.
+    pub(crate) fn oom_score(&self) -> Option<i32> {
+        (self.memory.0 == 0).then_some(UNLIMITED_OOM_SCORE)
+    }
+
+    pub(crate) fn check_memory(limit: Bytes) -> Result<(), BadSpec> {
+        if (1..MIN_MEMORY).contains(&limit.0) || i64::try_from(limit.0).is_err() {
+            Err(BadSpec::Limits)
+        } else {
+            Ok(())
+        }
+    }
+
     /// Whether an engine can be asked for it.
     ///
     /// # Errors
     /// [`BadSpec`] names the first field that is wrong.
     pub fn check(&self) -> Result<(), BadSpec> {
         let word = |c: char| c.is_ascii_alphanumeric() || "_.-".contains(c);
-        let label = |c: char| c.is_ascii_alphanumeric() || c == '-';
         if !(1..=63).contains(&self.name.len())
             || !self.name.chars().all(word)
             || !self.name.starts_with(|c: char| c.is_ascii_alphanumeric())
@@ -179,7 +234,7 @@ impl Deploy {
         }
         let hostname = self.hostname();
         if !(1..=63).contains(&hostname.len())
-            || !hostname.chars().all(label)
+            || !hostname.chars().all(word)
             || hostname.starts_with('-')
             || hostname.ends_with('-')
         {
@@ -202,8 +257,12 @@ impl Deploy {
         if let Some(volume) = self.volumes.iter().find(|volume| !is_volume(volume)) {
             return Err(BadSpec::Volume(volume.chars().take(80).collect()));
         }
-        if self.memory.0 < MIN_MEMORY || self.cpu.0 == 0 || i64::try_from(self.memory.0).is_err() {
-            return Err(BadSpec::Limits);
+        Self::check_memory(self.memory)?;
+        self.options.check_ports(&self.ports.iter().map(Port::key).collect::<Vec<_>>()).map_err(BadSpec::Options)?;
+        if self.kind == Kind::Stateless && self.options.named_volumes.keys().any(|name| is_path_volume(name)) {
+            let reason = "a stateless container moves without its volumes, and would lose its bound paths: \
+                          make it stateful, or bind single files with `:ro`";
+            return Err(BadSpec::Options(reason.to_owned()));
         }
         self.options.check(self.volumes.iter().map(String::as_str)).map_err(BadSpec::Options)
     }
@@ -275,7 +334,6 @@ pub(super) mod tests {
         }
         assert!(matches!(refused(|d| d.volumes.push("../etc".into())), BadSpec::Volume(_)));
         assert!(matches!(refused(|d| d.memory = Bytes(1)), BadSpec::Limits));
-        assert!(matches!(refused(|d| d.cpu = MilliCpu(0)), BadSpec::Limits));
         assert!(matches!(Spec::from_json("{}"), Err(BadSpec::Json(_))));
     }
 

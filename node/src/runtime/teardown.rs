@@ -20,6 +20,11 @@ pub(crate) async fn stop_containers(runtime: &dyn LifecycleOps) -> Result<usize,
     stopped.into_iter().collect::<Result<(), Error>>().map(|()| count)
 }
 
+/// Removes the network namespaces of groups.
+pub(crate) fn clear_namespaces(run: &std::path::Path) {
+    super::network::shared_namespace::SharedNamespace::all(run).for_each(|namespace| namespace.remove());
+}
+
 /// Removes the site's firewall rules, routes and policy rules; without Docker its bridge, cgroups and AppArmor profile too.
 /// Docker's network stays for as long as stopped containers belong to it.
 pub(crate) async fn clear_kernel(engine: &EngineKind, range: Range) -> Result<(), ErrorKind> {

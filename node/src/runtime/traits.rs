@@ -64,6 +64,11 @@ pub trait LifecycleOps: StateOps {
     /// Starts a process in a running container. The container cannot migrate until the session has ended.
     fn exec(&self, container: ContainerId, spec: ExecSpec) -> Answer<'_, ExecSession>;
 
+    /// Whether the kernel has killed one of the container's processes for lack of memory, since its last start.
+    fn was_oom_killed(&self, _container: ContainerId) -> Answer<'_, bool> {
+        Box::pin(async { Ok(false) })
+    }
+
     /// CPU and memory use of the running containers.
     fn usage(&self) -> Answer<'_, Vec<Usage>>;
 
@@ -177,6 +182,37 @@ pub trait MigrationOps: StateOps + ImageOps {
     /// Source, once the container runs elsewhere: removes the local copy, even if it was restarted through the engine, and
     /// keeps a warm copy. Fails if it runs here and was never frozen.
     fn release(&self, container: ContainerId) -> Answer<'_, ()>;
+
+    /// Performs a step of a group's handoff for all members, and returns its times if it is the freeze. The other steps are those of
+    /// single containers, called for each member.
+    #[doc(hidden)]
+    fn group_step(&self, _step: GroupStep, _members: Vec<MemberPaths>) -> Answer<'_, Option<Frozen>> {
+        let cause = ErrorKind::Unsupported("this runtime cannot move groups".into());
+        Box::pin(std::future::ready(Err(Error { operation: "move a group", container: None, cause })))
+    }
+}
+
+/// The steps of a handoff in which the members of a group wait for each other.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum GroupStep {
+    Describe,
+    Prepare,
+    Freeze,
+    Restore,
+    /// After an error that is not [unclear](ErrorKind::is_unclear), no member has run.
+    Resume,
+}
+
+/// A member with the directory and the socket that the same step of a single container takes.
+#[doc(hidden)]
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct MemberPaths {
+    pub container: ContainerId,
+    pub dir: PathBuf,
+    pub socket: PathBuf,
 }
 
 /// Protects containers against the loss of a site, and backs them up.

@@ -18,6 +18,7 @@ pub mod mdp;
 pub mod mobility;
 pub mod overload;
 pub mod placement;
+pub mod reservation;
 pub mod room;
 pub mod score;
 pub mod track_record;

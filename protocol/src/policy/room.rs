@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::capacity::{Capacity, Share};
 use crate::container::Profile;
 use crate::record::bid::Reason;
+use crate::record::offer::Offer;
 use crate::units::{Bytes, MilliCpu, PerMille};
 
 /// The use of all GPUs of a site. The totals are zero where it is not measured.
@@ -49,6 +50,11 @@ impl Demand {
     #[must_use]
     pub const fn as_registered(self, profile: &Profile) -> Self {
         Self { cpu: profile.cpu, memory: profile.memory, gpus: profile.gpu, ..self }
+    }
+
+    /// This demand with the CPU, memory and number of GPUs of an offer.
+    pub(crate) const fn as_offered(self, offer: &Offer) -> Self {
+        Self { cpu: offer.cpu, memory: offer.memory, gpus: offer.gpu, ..self }
     }
 
     /// This demand, raised to what a container was registered with.

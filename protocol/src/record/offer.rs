@@ -98,6 +98,12 @@ impl OfferReason {
         matches!(self, Self::Consolidate { .. } | Self::Return | Self::Displaced | Self::Unreliable)
     }
 
+    /// Whether an operator has asked for the migration.
+    #[must_use]
+    pub const fn is_requested(&self) -> bool {
+        matches!(self, Self::Drain | Self::Manual { .. })
+    }
+
     /// Whether the container follows a client.
     #[must_use]
     pub const fn follows_client(&self) -> bool {

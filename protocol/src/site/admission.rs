@@ -8,7 +8,7 @@ use super::{Open, Site};
 use crate::application::AddedCapabilities;
 use crate::bounded::Text;
 use crate::cluster::{ClusterNode, PodHome};
-use crate::id::{OperatorId, SiteId};
+use crate::id::{ContainerId, OperatorId, SiteId};
 use crate::operator::{Home, Realm};
 use crate::record::bid::Reason;
 
@@ -48,9 +48,12 @@ impl Admission {
     /// The added capabilities that the site `me` does not grant. A guest is a tenant's container, or another operator's.
     #[must_use]
     pub fn refused(&self, me: SiteId, home: Option<&Home>, added: AddedCapabilities) -> AddedCapabilities {
+        AddedCapabilities(if self.is_guest(me, home) { added.0 & !self.guest_capabilities.0 } else { 0 })
+    }
+
+    pub(super) fn is_guest(&self, me: SiteId, home: Option<&Home>) -> bool {
         let is_ours = |home: &Home| home.site == me || Some(home.realm()) == self.operator.map(Realm::Operator);
-        let is_guest = home.is_none_or(|home| home.tenant.is_some() || !is_ours(home));
-        AddedCapabilities(if is_guest { added.0 & !self.guest_capabilities.0 } else { 0 })
+        home.is_none_or(|home| home.tenant.is_some() || !is_ours(home))
     }
 }
 
@@ -69,7 +72,11 @@ impl Site {
     }
 
     pub(super) fn check_admission(&self, open: &Open) -> Result<(), Reason> {
-        let (admission, attributes) = (self.admission(), self.container_attributes(&open.body.container));
+        self.group_members(&open.body.container).try_for_each(|member| self.admit_member(open, &member))
+    }
+
+    fn admit_member(&self, open: &Open, member: &ContainerId) -> Result<(), Reason> {
+        let (admission, attributes) = (self.admission(), self.container_attributes(member));
         let is_trusted = admission.sources.as_ref().is_none_or(|sources| sources.contains(&open.source));
         if !is_trusted && self.is_stateful(&open.body.container) {
             return Err(Reason::Failed(Text::clipped("its setting `restore_from` does not list the source")));

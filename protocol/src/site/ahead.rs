@@ -110,8 +110,9 @@ impl Site {
         self.prune_tracks(now);
         let coming = self.offers.values().filter(|open| open.body.approached() == Some(self.config.me));
         let is_tracked = |known: &Known| known.register.clients.iter().any(|client| self.tracks.contains_key(client));
-        let concerned = self.owned.iter().copied().chain(coming.map(|open| open.body.container));
-        let tracked = concerned.filter(|container| self.containers.get(container).is_some_and(is_tracked));
+        let concerned =
+            self.owned.iter().copied().chain(coming.flat_map(|open| self.group_members(&open.body.container)));
+        let tracked = concerned.filter(|id| self.containers.get(id).is_some_and(is_tracked)).map(|id| self.leader(&id));
         let waiting = self.sources.values().filter(|source| source.is_ahead()).map(Source::container);
         let containers: BTreeSet<ContainerId> = tracked.chain(waiting).collect();
         containers.iter().flat_map(|container| self.steer(now, container)).collect()

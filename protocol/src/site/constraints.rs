@@ -2,6 +2,7 @@
 
 use alloc::collections::BTreeMap;
 use alloc::string::ToString;
+use alloc::vec::Vec;
 
 use super::Site;
 use crate::bounded::Text;
@@ -16,15 +17,18 @@ impl Site {
         self.identities = identities;
     }
 
-    fn constraints(&self, container: &ContainerId) -> Option<Constraints> {
-        self.container_attributes(container).get().filter(|_| self.versions.ledger.rules >= CONSTRAINT_RULES)
+    /// The constraints of a container and of its followers.
+    fn constraints(&self, container: &ContainerId) -> Vec<Constraints> {
+        let members = self.group_members(container).filter(|_| self.versions.ledger.rules >= CONSTRAINT_RULES);
+        members.filter_map(|id| self.container_attributes(&id).get()).collect()
     }
 
     /// A test of whether a site is eligible, and allowed to have a local container.
     pub(super) fn may_have<'a>(&'a self, container: &ContainerId) -> impl Fn(&SiteId) -> bool + use<'a> {
-        let constraints = self.constraints(container).unwrap_or_default();
+        let constraints = self.constraints(container);
         move |site| {
-            self.is_eligible(site) && constraints.check(&self.config.me, site, self.identities.get(site)).is_ok()
+            self.is_eligible(site)
+                && constraints.iter().all(|its| its.check(&self.config.me, site, self.identities.get(site)).is_ok())
         }
     }
 
@@ -36,13 +40,13 @@ impl Site {
 
     /// Whether a local container's constraints exclude every other member.
     pub(super) fn must_stay(&self, container: &ContainerId) -> bool {
-        self.constraints(container).is_some_and(|its| its.pinned || self.destinations(container).next().is_none())
+        self.constraints(container).iter().any(|its| its.pinned || self.destinations(container).next().is_none())
     }
 
     /// Checks that this site may have a container of `owner`.
     pub(super) fn check_constraints(&self, owner: &SiteId, container: &ContainerId) -> Result<(), Reason> {
-        let (constraints, me) = (self.constraints(container).unwrap_or_default(), &self.config.me);
-        let verdict = constraints.check(owner, me, self.identities.get(me));
+        let (constraints, me) = (self.constraints(container), &self.config.me);
+        let verdict = constraints.iter().try_for_each(|its| its.check(owner, me, self.identities.get(me)));
         verdict.map_err(|exclusion| Reason::Failed(Text::clipped(&exclusion.to_string())))
     }
 }

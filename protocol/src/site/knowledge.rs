@@ -11,7 +11,7 @@ use crate::effect::Effect;
 use crate::event::{EndReason, Event};
 use crate::handoff::{Open, Stage};
 use crate::id::{ClientId, ContainerId, OfferId, SiteId};
-use crate::policy::{fits, mobility};
+use crate::policy::mobility;
 use crate::profile::Instance;
 use crate::record::bid::Reason;
 use crate::record::client::ClientChange;
@@ -85,17 +85,15 @@ impl Site {
     /// Shortens the backoff of containers that got no bids, if a peer has gained room for them. A peer that already had
     /// the room has other reasons not to bid.
     fn reconsider(&mut self, before: Option<&Peer>, has: &Capacity) {
-        let limits = &self.config.limits;
-        for id in self.load.iter().flat_map(|load| load.containers.keys()) {
-            let Some(known) = self.containers.get_mut(id) else { continue };
-            let Profile { cpu, memory, gpu, .. } = known.register.profile;
-            let takes = |site: &Capacity| fits::has_room(site, cpu, memory, gpu, limits).is_ok();
-            if let Some(tried) = known.tried.as_mut().filter(|tried| tried.no_bids)
-                && takes(has)
-                && !before.is_some_and(|peer| takes(&peer.capacity))
-            {
-                tried.rest = limits.retry;
-            }
+        let has_gained = |id: &ContainerId| {
+            let takes = |site: &Capacity| self.has_room_for(id, &self.counted(id), self.draining, site).is_ok();
+            takes(has) && !before.is_some_and(|peer| takes(&peer.capacity))
+        };
+        let unsold = self.own_containers().filter(|(_, known)| known.tried.is_some_and(|tried| tried.no_bids));
+        let hopeful: Vec<ContainerId> = unsold.map(|(id, _)| *id).filter(has_gained).collect();
+        let rest = self.config.limits.retry;
+        for id in hopeful {
+            self.known(id, |known| known.tried = known.tried.map(|tried| Tried { rest, ..tried }));
         }
     }
 
@@ -128,8 +126,9 @@ impl Site {
             capacity.gpu.reserved = capacity.gpu.reserved.saturating_add(body.gpu);
         }
         self.reserve_for_standbys(&mut capacity, offer);
+        self.keep_reservations(&mut capacity);
         // A container's GPUs count as used even while idle. Those of an incoming container count as reserved.
-        let arrives = |id: &ContainerId| self.targets.values().any(|target| target.container() == *id);
+        let arrives = |id: &ContainerId| self.targets.values().any(|target| target.container() == self.leader(id));
         let ours = self.own_containers().filter(|(id, known)| known.register.profile.gpu > 0 && !arrives(id));
         let given = ours.fold(0, |sum: u16, (_, known)| sum.saturating_add(known.register.profile.gpu));
         capacity.gpu.used = capacity.gpu.used.max(given);
@@ -153,6 +152,7 @@ impl Site {
         self.check_constraints(&open.source, &open.body.container)?;
         self.check_versions(open)?;
         self.fits(&open.body, &capacity)?;
+        self.check_guest_memory(&open.body.container, open.body.memory)?;
         self.admit(now, open, &capacity)?;
         // Without the signal margin, the container would bounce between two similar sites while the best one is full.
         if let OfferReason::Mobility { report } = &open.body.why
@@ -170,10 +170,10 @@ impl Site {
         self.pace.allows(now, &profile, &open.body)
     }
 
-    /// As [`fits()`], for a container that may have images for several architectures.
+    /// As [`crate::policy::fits()`], for a container that may have images for several architectures.
     pub(super) fn fits(&self, offer: &Offer, site: &Capacity) -> Result<(), Reason> {
         self.check_platform(&offer.container, &offer.needs, &site.platform)?;
-        fits::has_room(site, offer.cpu, offer.memory, offer.gpu, &self.config.limits)
+        self.has_room(offer, site)
     }
 
     /// The containers that this site owns, sorted by id.
@@ -184,12 +184,6 @@ impl Site {
     pub(super) fn index_owned(&mut self) {
         let ours = self.containers.iter().filter(|(_, known)| known.owner == self.config.me);
         self.owned = ours.map(|(id, _)| *id).collect();
-    }
-
-    /// Replaces an offer's resource claims with the container's registered profile, by which a site checks capacity and reserves.
-    pub(super) fn as_registered(&self, offer: Offer) -> Offer {
-        let Some(Profile { cpu, memory, gpu, .. }) = self.profile(&offer.container) else { return offer };
-        Offer { cpu, memory, gpu, ..offer }
     }
 
     /// Whether this machine can migrate a container with this profile.
@@ -321,7 +315,9 @@ impl Site {
             Event::Protected { container, protection: Some(_) } => {
                 self.known(*container, |known| known.register.profile = known.register.profile.protected());
             }
-            Event::TakenOver { container, owner, epoch, .. } | Event::PassedOn { container, owner, epoch, .. } => {
+            Event::TakenOver { container, owner, epoch, .. }
+            | Event::PassedOn { container, owner, epoch, .. }
+            | Event::Followed { container, owner, epoch, .. } => {
                 self.known(*container, |known| (known.owner, known.epoch, known.since) = (*owner, *epoch, now));
                 self.known(*container, |known| known.asked = None);
                 self.reindex(*container);

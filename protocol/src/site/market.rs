@@ -42,7 +42,7 @@ impl Site {
         // Subtract the usage of containers that are already leaving.
         let (mut cpu, mut memory) = (cpu, memory);
         for (id, usage) in self.load.iter().flat_map(|load| &load.containers) {
-            if self.is_leaving(now, id) {
+            if self.is_leaving(now, &self.leader(id)) {
                 cpu.used = cpu.used.minus(usage.cpu);
                 memory.used = memory.used.minus(usage.memory);
             }
@@ -191,7 +191,7 @@ impl Site {
         let Some(capacity) = self.capacity(now) else { return vec![] };
         let near = self.peers.get(&open.source).is_some_and(|peer| peer.capacity.network == self.config.network);
         let Some(profile) = self.profile(&open.body.container) else { return vec![] };
-        let (load, attributes) = self.appraise(open, &profile, &capacity);
+        let (load, attributes) = self.appraise(open, &capacity);
         let Forecast { downtime_ms, total_ms } = self.pace.forecast_offer(now, profile.mode, &open.body);
         let bid = Bid { offer: open.id, same_network: near, load, downtime_ms, total_ms };
         self.targets.insert(open.id, Target::bid(now, self.config.me, open, &profile, self.config.patience));
@@ -262,21 +262,22 @@ impl Site {
     /// Whether this site is the source or a bidder in an unfinished handoff of the container.
     #[must_use]
     pub fn is_busy(&self, container: &ContainerId) -> bool {
-        self.sources.values().any(|source| source.container() == *container)
-            || self.targets.values().any(|target| target.container() == *container)
+        self.sources.values().any(|source| self.may_concern(&source.container(), container))
+            || self.targets.values().any(|target| self.may_concern(&target.container(), container))
     }
 
     /// An offer for a local container that names no site yet.
     pub(super) fn draft(&self, container: ContainerId, why: OfferReason) -> Option<Offer> {
         let (profile, usage) = (self.profile(&container)?, self.usage(&container).unwrap_or_default());
+        let counted = self.counted(&container);
         Some(Offer {
             container,
             epoch: self.epoch_of(&container)?,
             source_address: self.config.address,
             size: if profile.kind == Kind::Stateful { usage.memory.plus(usage.layer) } else { Bytes(0) },
-            cpu: profile.cpu,
-            gpu: profile.gpu,
-            memory: profile.memory,
+            cpu: counted.cpu,
+            gpu: counted.gpus,
+            memory: counted.memory,
             why,
             needs: self.needs(&container)?,
             named: List::default(),
@@ -342,9 +343,9 @@ impl Site {
         is_rested(now, known, dwell, rest) && self.runs(&known.register.container) && self.is_free(now, known)
     }
 
-    /// Whether a local container runs. One that has stopped is not measured.
+    /// Whether a local container, or one of its followers, runs. One that has stopped is not measured.
     pub(super) fn runs(&self, container: &ContainerId) -> bool {
-        self.load.as_ref().is_none_or(|load| load.containers.contains_key(container))
+        self.load.is_none() || self.usage(container).is_some()
     }
 
     /// Whether this site may make offers, owns the container, can migrate it, and has no offer or handoff of it in progress.
@@ -354,7 +355,8 @@ impl Site {
             && known.open.is_none()
             && !is_asked(now, known)
             && !self.is_busy(&known.register.container)
-            && self.moves(&known.register.profile)
+            && !self.is_follower(&known.register.container)
+            && self.is_movable(&known.register.container)
             && !self.must_stay(&known.register.container)
     }
 
@@ -365,16 +367,12 @@ impl Site {
     }
 
     pub(super) fn candidate(&self, container: &ContainerId) -> Option<overload::Candidate> {
-        let known = self.containers.get(container)?;
-        let usage = self.load.as_ref()?.containers.get(container)?;
+        let (profile, usage) = (self.profile(container)?, self.usage(container)?);
         Some(overload::Candidate {
             container: *container,
             cpu: usage.cpu,
             memory: usage.memory,
-            max_delay: self
-                .policy()
-                .placement()
-                .tolerance(&known.register.profile, self.container_attributes(container)),
+            max_delay: self.policy().placement().tolerance(&profile, self.container_attributes(container)),
             size: usage.memory.plus(usage.layer),
         })
     }

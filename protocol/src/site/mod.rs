@@ -9,11 +9,13 @@ mod ahead;
 mod constraints;
 mod departures;
 mod early;
+mod groups;
 mod knowledge;
 mod market;
 mod placement;
 mod power;
 mod predict;
+mod resources;
 mod round_trips;
 mod sightings;
 mod standby;
@@ -49,7 +51,6 @@ use crate::attributes::Attributes;
 use crate::bounded::Text;
 use crate::capacity::{Capacity, Platform, Share};
 use crate::constraints::SiteIdentity;
-use crate::container::Profile;
 use crate::effect::Effect;
 use crate::event::Event;
 use crate::handoff::yield_::Yield;
@@ -79,6 +80,8 @@ pub struct Site {
     containers: BTreeMap<ContainerId, Known>,
     /// Index: the containers that this site owns, so that no periodic work grows with the mesh's containers.
     owned: BTreeSet<ContainerId>,
+    /// Index: each group's leader with each of its followers.
+    followers: BTreeSet<(ContainerId, ContainerId)>,
     /// The containers for which this site keeps room as their standby.
     standby_for: BTreeSet<ContainerId>,
     /// Index: the containers of a client, which may report every second.
@@ -100,6 +103,8 @@ pub struct Site {
     pace: Pace,
     gauge: Gauge,
     draining: bool,
+    /// The memory limit of a guest's container that has none.
+    guest_memory: Option<Bytes>,
     gossip: Gossip,
     versions: Versions,
     placement: PlacementState,
@@ -273,7 +278,9 @@ impl Site {
             identities: BTreeMap::new(),
             containers: BTreeMap::new(),
             owned: BTreeSet::new(),
+            followers: BTreeSet::new(),
             standby_for: BTreeSet::new(),
+            guest_memory: None,
             clients: BTreeSet::new(),
             offers: BTreeMap::new(),
             peers: BTreeMap::new(),
@@ -310,6 +317,7 @@ impl Site {
     ) -> Vec<Effect> {
         (self.members, self.containers, self.awake) = (members, containers, true);
         self.index_owned();
+        self.index_followers();
         self.clients = self.containers.values().flat_map(Known::clients).collect();
         self.offers = offers.into_iter().map(|open| (open.id, open)).collect();
         // Clean up after ended handoffs first, before another handoff of the same container starts here.
@@ -474,12 +482,15 @@ impl Site {
     /// Whether a container of this site is frozen in a handoff.
     #[must_use]
     pub fn is_frozen(&self, container: &ContainerId) -> bool {
-        self.sources.values().any(|source| source.container() == *container && source.is_frozen())
+        self.sources.values().any(|source| source.container() == self.leader(container) && source.is_frozen())
     }
 
     /// The containers of this site that are frozen in a handoff.
     pub fn frozen(&self) -> impl Iterator<Item = ContainerId> {
-        self.sources.values().filter(|source| source.is_frozen()).map(Source::container)
+        self.sources
+            .values()
+            .filter(|source| source.is_frozen())
+            .flat_map(|source| self.group_members(&source.container()))
     }
 
     fn tick(&mut self, now: Time) -> Vec<Effect> {
@@ -517,12 +528,16 @@ impl Site {
             self.sources.remove(&offer);
             self.targets.remove(&offer);
             // This handoff is cleaned up. Take up any bid for the same container that was committed meanwhile.
-            effects.extend(self.stand_by(now, &container));
+            let offered = self.offers.values().map(|open| open.body.container);
+            for waiting in offered.filter(|id| self.may_concern(&container, id)).collect::<Vec<_>>() {
+                effects.extend(self.stand_by(now, &waiting));
+            }
         }
         effects
     }
 
     fn committed(&mut self, now: Time, time: Time, event: Event) -> Vec<Effect> {
+        self.note_group(&event);
         self.versions.note(&event);
         match event {
             Event::OfferTagged { .. } | Event::Scored { .. } | Event::Excluded { .. } => return vec![],
@@ -561,14 +576,10 @@ impl Site {
         effects
     }
 
-    fn profile(&self, container: &ContainerId) -> Option<Profile> {
-        self.containers.get(container).map(|known| known.register.profile)
-    }
-
     /// How much of a container's memory its next owner pulls before the receipt.
     fn memory_before(&self, container: &ContainerId) -> Bytes {
         let first = self.profile(container).filter(|profile| profile.mode.completes_before_resume());
-        first.map_or(Bytes(0), |profile| profile.memory)
+        first.map_or(Bytes(0), |_| self.counted(container).memory)
     }
 
     fn epoch_of(&self, container: &ContainerId) -> Option<Epoch> {

@@ -5,12 +5,12 @@ use alloc::collections::BTreeMap;
 use super::departures::Stay;
 use super::power::PowerState;
 use super::round_trips::Samples;
-use super::{Known, Prospect, Site, Use};
+use super::{Known, Prospect, Site};
 use crate::attributes::Attributes;
 use crate::availability::Outlook;
 use crate::bounded::Text;
 use crate::capacity::{Capacity, Platform};
-use crate::container::{Image, Kind, Needs, Profile};
+use crate::container::{Image, Kind, Needs};
 use crate::handoff::Open;
 use crate::id::{ContainerId, OfferId, SiteId};
 use crate::parameters::Parameters;
@@ -245,19 +245,24 @@ impl Site {
     }
 
     fn variant(&self, container: &ContainerId, platform: &Platform) -> Option<Image> {
-        self.profile(container).filter(|profile| profile.kind == Kind::Stateless)?;
+        self.profile(container).filter(|profile| profile.kind == Kind::Stateless && self.group(container).is_none())?;
         self.container_attributes(container).get::<ImageVariants>()?.of(platform.architecture.as_str()).cloned()
     }
 
     /// Checks that a site has room for an offered container, under any policy but `classic`.
     pub(super) fn check_room(&self, offer: &Offer, facts: &OfferFacts, site: &Prospect<'_>) -> Result<(), Reason> {
-        let Some(profile) = self.profile(&offer.container) else { return Ok(()) };
-        site.room.check(&facts.demand.as_registered(&profile), PerMille(0))?;
+        if offer.why.is_requested() {
+            let Room { cpu, memory, gpus: gpu, .. } = site.room;
+            return self.has_room(offer, &Capacity { cpu, memory, gpu, ..site.capacity.clone() });
+        }
+        let demand = facts.demand.as_offered(offer);
+        site.room.check(&demand, PerMille(0))?;
         // An optional migration must leave the target below its thresholds by the hysteresis, or it would soon overload it.
         if matches!(offer.why, OfferReason::Consolidate { .. } | OfferReason::Return) {
-            site.room.check(&facts.demand.at_least(&profile), self.config.limits.hysteresis)?;
+            let (cpu, memory) = (demand.cpu.max(facts.demand.cpu), demand.memory.max(facts.demand.memory));
+            site.room.check(&Demand { cpu, memory, ..demand }, self.config.limits.hysteresis)?;
         }
-        if site.traits.red && !offer.why.follows_client() && offer.preferred() != Some(site.site) {
+        if site.traits.red && !offer.why.follows_client() {
             return Err(Reason::Failed(Text::clipped("it is overloaded itself")));
         }
         Ok(())
@@ -289,10 +294,10 @@ impl Site {
     }
 
     /// The load and the attributes of this site's bid.
-    pub(super) fn appraise(&self, open: &Open, profile: &Profile, has: &Capacity) -> (PerMille, Attributes) {
+    pub(super) fn appraise(&self, open: &Open, has: &Capacity) -> (PerMille, Attributes) {
         let (offer, me) = (self.context(open), self.own_prospect(&open.id, has));
         let facts: OfferFacts = offer.attributes.get().unwrap_or_default();
-        let mut demand = facts.demand.as_registered(profile);
+        let mut demand = facts.demand.as_offered(&open.body);
         if self.is_classic() {
             demand.gpus = 0;
         }
@@ -315,10 +320,6 @@ impl Site {
         }
     }
 
-    pub(super) fn usage(&self, container: &ContainerId) -> Option<Use> {
-        self.load.as_ref()?.containers.get(container).copied()
-    }
-
     /// The GPUs of the containers that run here.
     pub(super) fn gpus_given(&self) -> u64 {
         self.own_containers().filter(|(id, _)| self.runs(id)).map(|(_, it)| u64::from(it.register.profile.gpu)).sum()
@@ -326,11 +327,13 @@ impl Site {
 
     /// A local container's demand. GPU use is measured for the whole site, and is divided by the number of GPUs.
     pub(super) fn demand(&self, known: &Known, gpus_given: u64) -> Demand {
-        let (profile, gpu) = (&known.register.profile, &self.placement.gpu);
+        let (profile, gpu) =
+            (&self.profile(&known.register.container).unwrap_or(known.register.profile), &self.placement.gpu);
         let usage = self.usage(&known.register.container).unwrap_or_default();
         let share = |used: u64| used.saturating_mul(profile.gpu.into()) / gpus_given.max(profile.gpu.into()).max(1);
         let gpu_compute = MilliCpu(u32::try_from(share(gpu.compute.used.0.into())).unwrap_or(u32::MAX));
         let gpu_memory = Bytes(share(gpu.memory.used.0));
-        Demand { cpu: usage.cpu, memory: usage.memory, gpus: profile.gpu, gpu_compute, gpu_memory }.at_least(profile)
+        let Demand { cpu, memory, gpus, .. } = self.counted(&known.register.container);
+        Demand { cpu: cpu.max(usage.cpu), memory: memory.max(usage.memory), gpus, gpu_compute, gpu_memory }
     }
 }

@@ -10,7 +10,7 @@ use crate::handoff::{Open, Stage};
 use crate::id::{ContainerId, OfferId, SiteId};
 use crate::record::failover::StandbyBid;
 use crate::record::offer::{Offer, OfferReason};
-use crate::units::Time;
+use crate::units::{Bytes, Time};
 
 impl Site {
     /// Sets the containers for which this site keeps room as their standby, or as a bidder for that role.
@@ -25,10 +25,10 @@ impl Site {
         let arrives = |id: &ContainerId| self.targets.values().any(|one| one.container() == *id && one.is_reserving());
         let waiting =
             self.standby_for.iter().filter(|id| Some(**id) != judged && !arrives(id) && self.usage(id).is_none());
-        for profile in waiting.filter_map(|id| self.profile(id)) {
-            capacity.cpu.reserved = capacity.cpu.reserved.plus(profile.cpu);
-            capacity.memory.reserved = capacity.memory.reserved.plus(profile.memory);
-            capacity.gpu.reserved = capacity.gpu.reserved.saturating_add(profile.gpu);
+        for demand in waiting.map(|id| self.reserved(id)) {
+            capacity.cpu.reserved = capacity.cpu.reserved.plus(demand.cpu);
+            capacity.memory.reserved = capacity.memory.reserved.plus(demand.memory);
+            capacity.gpu.reserved = capacity.gpu.reserved.saturating_add(demand.gpus);
         }
     }
 
@@ -60,8 +60,10 @@ impl Site {
             || self.targets.values().any(|target| target.container() == *container && !target.is_waiting());
         let is_able = self.takes_part()
             && !has_copy
+            // A container without a limit may grow to any size before its takeover.
+            && self.check_guest_memory(container, Bytes(u64::MAX)).is_ok()
             && self.check_constraints(&source, container).is_ok()
-            && self.moves(&known.register.profile)
+            && self.is_movable(container)
             && needs.architecture == self.config.platform.architecture
             && self.check_admission(&open).and(self.check_versions(&open)).is_ok()
             && (self.standby_for.contains(container) && capacity.accepting || self.fits(&open.body, &capacity).is_ok());

@@ -1,8 +1,10 @@
 //! Tests of the site state machine: offers, bids and reservations.
 
 mod ahead;
+mod groups;
 mod mesh;
 mod placement;
+mod resources;
 mod versions;
 
 use alloc::vec;
@@ -109,7 +111,7 @@ fn foreign(n: u8, memory: u64, named: &[u8]) -> Offer {
         cpu: MilliCpu(100),
         gpu: 0,
         memory: Bytes(memory * GIB),
-        why: OfferReason::Drain,
+        why: OfferReason::Overload { cpu: PerMille(0), memory: PerMille(600) },
         needs: Needs {
             architecture: Text::clipped("x86_64"),
             cpu_features: List::default(),
@@ -370,7 +372,7 @@ fn an_offer_names_at_least_three_sites_or_all_there_are_or_none() {
         let effects = bench.on(drain.clone());
         offers(&effects)[0].named.to_vec()
     };
-    assert_eq!(named(6, &[(1, 3), (2, 1), (3, 9), (4, 9)]).len(), 3, "two are able, one more fills up");
+    assert_eq!(named(6, &[(1, 3), (2, 1), (3, 10), (4, 10)]).len(), 3, "two are able, one more fills up");
     assert_eq!(named(6, &[(1, 3), (2, 1), (3, 2), (4, 0)]), [site(4), site(2), site(3), site(1)], "least loaded first");
     assert_eq!(named(3, &[(1, 3), (2, 1)]), [site(2), site(1)], "all there are");
     assert_eq!(named(6, &[(1, 3), (2, 1)]), [], "too few for the ledger");
@@ -538,8 +540,8 @@ fn what_nobody_had_room_for_is_offered_again_when_a_site_gains_room_for_it() {
         effects = bench.later(rest * 1_000 + 1).on(Input::Tick);
     }
     bench.keeps(11, offers(&effects)[0], EndReason::NoBids);
-    bench.later(60_000).hears(1, 5);
-    assert!(offered(&bench.on(Input::Tick)).is_empty(), "it would pass its limit");
+    bench.later(60_000).hears(1, 10);
+    assert!(offered(&bench.on(Input::Tick)).is_empty(), "it does not fit");
     bench.later(1_000).hears(1, 4);
     effects = bench.on(Input::Tick);
     assert_eq!(offered(&effects), [id(1)]);
@@ -559,8 +561,8 @@ fn a_drain_fills_all_other_sites_side_by_side_and_goes_on_as_soon_as_one_has_roo
     for bench in &mut mesh {
         bench.loaded(1, &all);
         for n in &all {
-            // The threshold is five of ten cores, so a site has room for one container at a time.
-            let profile = Profile { cpu: MilliCpu(3_000), ..register(*n).profile };
+            // A site has ten cores, and so room for one container at a time.
+            let profile = Profile { cpu: MilliCpu(6_000), ..register(*n).profile };
             bench.sees(Event::Registered { owner: site(ME), register: Register { profile, ..register(*n) } });
         }
     }

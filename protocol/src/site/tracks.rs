@@ -162,8 +162,10 @@ impl Site {
         sites.filter(|site| *site != me).collect()
     }
 
+    /// A client's containers, with each group's leader in place of its members.
     pub(super) fn containers_of(&self, client: &ClientId) -> impl Iterator<Item = ContainerId> + use<'_> {
-        self.clients.range((*client, ContainerId([0; 16]))..=(*client, ContainerId([0xff; 16]))).map(|(_, id)| *id)
+        let bound = self.clients.range((*client, ContainerId([0; 16]))..=(*client, ContainerId([0xff; 16])));
+        bound.map(|(_, id)| self.leader(id)).collect::<BTreeSet<_>>().into_iter()
     }
 
     /// Whether a client is attached to this site, and has attached or reported lately.
@@ -188,7 +190,8 @@ impl Site {
     /// The whereabouts of a container's clients that report. If none does, of those that have attached.
     pub(super) fn whereabouts(&self, now: Time, container: &ContainerId) -> Vec<Whereabouts> {
         let Some(known) = self.containers.get(container) else { return vec![] };
-        let tracks = || known.register.clients.iter().filter_map(|client| Some((client, self.tracks.get(client)?)));
+        let clients = self.clients_of(container);
+        let tracks = || clients.iter().filter_map(|client| Some((client, self.tracks.get(client)?)));
         let reports = |track: &Track| now.since(track.reported) <= FRESH;
         let all_silent = !tracks().any(|(_, track)| reports(track));
         let counted = tracks().filter(|(_, track)| reports(track) || (all_silent && track.attached.is_some()));

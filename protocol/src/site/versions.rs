@@ -239,7 +239,8 @@ impl Site {
     pub(super) fn check_versions(&self, open: &Open) -> Result<(), Reason> {
         let Extensions { containers, offers, .. } = &self.versions.ledger;
         let offered = offers.get(&open.id);
-        let tagged = offered.into_iter().chain(containers.get(&open.body.container));
+        let tagged =
+            offered.into_iter().chain(self.group_members(&open.body.container).filter_map(|id| containers.get(&id)));
         if let Some(tag) = tagged.filter_map(Attributes::unknown_critical).next() {
             let text = format!("it does not know the critical attribute {tag}: upgrade godwit");
             return Err(Reason::Failed(Text::clipped(&text)));

@@ -162,7 +162,7 @@ impl<'a> View<'a> {
         self.site.owned.iter().any(|id| self.site.origin(id) != self.me())
     }
 
-    /// The containers that this site owns.
+    /// The containers that this site owns. A leader stands for its group.
     #[must_use]
     pub fn residents(&self) -> Vec<Resident<'a>> {
         let (site, now) = (self.site, self.now);
@@ -172,7 +172,7 @@ impl<'a> View<'a> {
             let is_rested = site.may_go(now, known, site.config.limits.dwell, |tried| tried.rest);
             Some(Resident {
                 container: *id,
-                profile: known.register.profile,
+                profile: site.profile(id)?,
                 attributes: site.container_attributes(id),
                 usage: site.usage(id),
                 demand: site.demand(known, given),
@@ -183,7 +183,7 @@ impl<'a> View<'a> {
                 has_clients: site.mobility != Mobility::Off && !site.whereabouts(now, id).is_empty(),
             })
         };
-        site.owned.iter().filter_map(resident).collect()
+        site.owned.iter().filter(|id| !site.is_follower(id)).filter_map(resident).collect()
     }
 
     /// The profile of any container in the mesh.

@@ -222,6 +222,7 @@ impl World {
                 exited.push(*id);
             }
         }
+        unprotected.retain(|(id, _)| !self.awaits_follower(id));
         for container in rebooted {
             self.failover(at, Input::Rebooted { container, are_copies_stale: false })?;
         }

@@ -87,6 +87,7 @@ impl World {
             awarded: Vec::new(),
             witness: Witness::founded(&genesis),
             checker: Checker::default(),
+            groups: super::groups::Groups::default(),
             promises: super::promises::Promises::default(),
             last_outage: FOUNDED,
             entrusted: super::warm::Entrusted::default(),

@@ -28,14 +28,16 @@ impl World {
         if self.witness.state().container(&register.container).is_some() {
             return Ok(());
         }
-        let mut message = Message::Register((*register).clone());
+        let group = self.led_group(&register.container);
+        let name = group.as_ref().map_or(&register.name, |group| &group.name).clone();
+        let mut message = Message::Register(Register { name, ..(*register).clone() });
         if self.witness.state().rules() >= TAGGED_RULES {
-            // All containers have one name, so each gets a tenant of its own.
-            let tenant = Some(Text::clipped(&register.container.to_string()));
+            // All containers have one name, so each gets a tenant of its own. A group's scope must be the same at all sites.
+            let tenant = group.is_none().then(|| Text::clipped(&register.container.to_string()));
             let home = Home { site: self.hosts[at].id, mandate: None, tenant };
             let constraints = self.confinement(&register.container);
-            message =
-                message.with_attributes(constraints.iter().fold(Attributes::default().with(&home), Attributes::with));
+            let attributes = group.iter().fold(Attributes::default().with(&home), Attributes::with);
+            message = message.with_attributes(constraints.iter().fold(attributes, Attributes::with));
         }
         self.put(REGISTER_AGAIN, Happening::Register(at, register));
         self.write(at, message)
@@ -250,6 +252,7 @@ impl World {
         if self.witness.commit(self.hosts[at].id, &commit)? {
             self.mark_commit(&commit);
             self.check_takeovers(&commit)?;
+            self.check_groups(&commit)?;
             self.report_protection();
             self.checker.committed(self.witness.state_at(Height(height.0 - 1)), &self.hosts, &commit)?;
             for event in &commit.events {

@@ -271,7 +271,7 @@ impl World {
         };
         let left = state
             .leftovers()
-            .filter(|leftover| !awaits_liar(&leftover.container))
+            .filter(|leftover| !awaits_liar(&state.leader(&leftover.container)))
             .find(|leftover| sound(leftover.site).is_some() && state.is_eligible(&leftover.site));
         left.map_or(Ok(()), |leftover| Err(Violation(format!("{leftover:?} was never ended"))))
     }

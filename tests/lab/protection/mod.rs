@@ -86,7 +86,7 @@ fn small() -> Load {
 }
 
 fn runc_settings() -> Settings {
-    Settings::for_tests().with("engine", "runc")
+    Settings::usual().with("engine", "runc")
 }
 
 /// Bidding lasts until the preferred target has answered, also over a thin or an indirect link.
@@ -99,5 +99,5 @@ fn runc_mesh(sites: usize) -> Result<Mesh> {
 }
 
 fn docker_mesh() -> Result<Mesh> {
-    Mesh::in_lab(4, &[], &Settings::for_tests())
+    Mesh::in_lab(4, &[], &Settings::usual())
 }

@@ -44,7 +44,7 @@ fn a_rebooted_owner_passes_its_container_to_the_standby_and_keeps_its_newer_file
 /// With containerd's image store only a start shows where the layer is, and a taken port fails that start.
 #[test]
 fn a_rebooted_owner_removes_no_container_whose_files_it_cannot_reach_yet() -> Result<()> {
-    let mesh = Mesh::in_lab(4, &["--newest-docker", "1"], &Settings::for_tests())?;
+    let mesh = Mesh::in_lab(4, &["--newest-docker", "1"], &Settings::usual())?;
     let scene = Scene::new(&mesh, &small().with("--publish", "8080:8080"), RARELY)?;
     scene.write()?;
     reboot(&scene, scene.fourth(), &rival())?;
@@ -59,7 +59,7 @@ fn a_rebooted_owner_removes_no_container_whose_files_it_cannot_reach_yet() -> Re
 
 #[test]
 fn an_unprotected_container_starts_after_a_reboot_once_its_port_is_free() -> Result<()> {
-    let mesh = Mesh::in_lab(1, &[], &Settings::for_tests())?;
+    let mesh = Mesh::in_lab(1, &[], &Settings::usual())?;
     let (owner, host) = (mesh.node(1), mesh.node(1).site());
     let (_, workload) = mesh.deploy(owner, owner, &small().with("--publish", "8080:8080"))?;
     owner.power_off()?;
@@ -76,7 +76,7 @@ fn an_unprotected_container_starts_after_a_reboot_once_its_port_is_free() -> Res
 
 #[test]
 fn a_container_that_exited_while_docker_was_down_has_one_veth_after_its_next_start() -> Result<()> {
-    let mesh = Mesh::in_lab(1, &[], &Settings::for_tests())?;
+    let mesh = Mesh::in_lab(1, &[], &Settings::usual())?;
     let (owner, host) = (mesh.node(1), mesh.node(1).site());
     owner.enable_live_restore()?;
     let (_, workload) = mesh.deploy(owner, owner, &small())?;
@@ -95,7 +95,7 @@ fn a_container_that_exited_while_docker_was_down_has_one_veth_after_its_next_sta
 
 #[test]
 fn docker_starts_again_after_it_was_killed_while_criu_hung_in_a_restore() -> Result<()> {
-    let mesh = Mesh::in_lab(2, &[], &Settings::for_tests())?;
+    let mesh = Mesh::in_lab(2, &[], &Settings::usual())?;
     let (source, target) = (mesh.node(1), mesh.node(2));
     target.enable_live_restore()?;
     mesh.deploy(source, source, &Load::new(NAME, 64))?;
@@ -132,7 +132,7 @@ fn a_container_runs_is_copied_and_moves_after_docker_was_killed_while_pausing_it
 
 #[test]
 fn docker_saves_later_that_a_container_runs_if_it_could_not_at_the_start() -> Result<()> {
-    let mesh = Mesh::in_lab(1, &[], &Settings::for_tests())?;
+    let mesh = Mesh::in_lab(1, &[], &Settings::usual())?;
     let (owner, host) = (mesh.node(1), mesh.node(1).site());
     mesh.deploy(owner, owner, &small())?;
     owner.say(&["stop", NAME])?;

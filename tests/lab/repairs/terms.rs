@@ -24,7 +24,7 @@ fn stays(node: &Node, name: &str, causes: &[&str]) -> Result<()> {
 
 #[test]
 fn a_move_that_would_do_damage_goes_elsewhere_or_is_refused_unless_it_is_forced() -> Result<()> {
-    let usual = Settings::for_tests();
+    let usual = Settings::usual();
     let mut mesh = Mesh::joined_in_lab(&[], &[usual.clone(), usual.clone(), usual.with("force_moves", true)])?;
     let unpatched = mesh.nodes.remove(1);
     unpatched.stop()?;

@@ -77,7 +77,9 @@ impl Stage {
         for (index, service) in SERVICES.iter().enumerate() {
             let (home, router) = (&mesh.nodes[index % SITES], &mesh.nodes[(index + 2) % SITES]);
             service.deploy(home, &vehicle.id).map_err(|why| mesh.explained(why))?;
-            let address = mesh.until("the container is in the ledger", LONG, |_| home.container(service.name))?.address;
+            // The next home must know the container, in order to join its group.
+            let next = &mesh.nodes[(index + 1) % SITES];
+            let address = mesh.until("the container is in the ledger", LONG, |_| next.container(service.name))?.address;
             // This routes the backbone's packets for the address.
             Workload::at(router.site(), &address)?;
             addresses.push(address.parse()?);

@@ -36,7 +36,7 @@ pub enum Kind {
 }
 
 /// They are deployed at the sites in turn. The follower is first, because the vehicle starts at `s1`.
-pub const SERVICES: [Service; 12] = [
+pub const SERVICES: [Service; 14] = [
     Service::new("follower", Resume, Kind::Follower, &[]),
     Service::new("resume-db", Resume, Kind::Database, &[]),
     Service::new("resume-port", Resume, Kind::Plain, &["--publish", "18080:8080"]),
@@ -49,6 +49,8 @@ pub const SERVICES: [Service; 12] = [
     Service::new("stop-and-copy", Wait, Kind::Plain, &["--mode", "stop-and-copy"]),
     Service::new("stateless", Wait, Kind::Stateless, &[]),
     Service::new("stateless-restart", Restart, Kind::Stateless, &[]),
+    Service::new("group-a", Wait, Kind::Plain, &["--group", "pair", "--volume", "a:/data", "--volume", "b:/other"]),
+    Service::new("group-b", Wait, Kind::Plain, &["--group", "pair", "--volume", "b:/data", "--volume", "a:/other"]),
 ];
 
 impl Service {

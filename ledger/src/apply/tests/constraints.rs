@@ -2,7 +2,7 @@
 
 use godwit_protocol::attributes::Attributes;
 use godwit_protocol::bounded::List;
-use godwit_protocol::constraints::{Constraints, Exclusion};
+use godwit_protocol::constraints::{Constraints, Exclusion, HostBound};
 use godwit_protocol::operator::{Home, Mandate, Realm};
 use godwit_protocol::record::failover::FailoverChange::{Alive, Suspect};
 use godwit_protocol::record::membership::Change;
@@ -213,4 +213,13 @@ fn a_member_cannot_declare_without_end() {
         mesh.say(0, declare(&mesh, 0, by, None));
     }
     assert_eq!(mesh.refusal(0, declare(&mesh, 0, OLD, None)), Refusal::TooManyDeclarations);
+}
+
+#[test]
+fn a_container_that_uses_its_host_is_never_unpinned() {
+    let (mut mesh, pinned) = (Mesh::founded_at(3), Constraints { pinned: true, ..Constraints::default() });
+    let attributes = Attributes::default().with(&pinned).with(&HostBound);
+    mesh.say(0, Message::Register(register(1)).with_attributes(attributes));
+    mesh.say(0, constrain(Constraints { pinned: true, ..at_sites(&[0]) }));
+    assert_eq!(mesh.refusal(0, constrain(Constraints::default())), Refusal::HostBound);
 }

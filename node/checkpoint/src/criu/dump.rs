@@ -48,6 +48,7 @@ pub struct Ready {
     dump: Dump,
     /// Whether any task uses native AIO (`io_submit`).
     submits: bool,
+    is_frozen: bool,
 }
 
 /// A dump whose images are complete and whose tasks are frozen, their memory readable from outside. Dropping it aborts.
@@ -118,7 +119,7 @@ impl Dumper {
             }
         }
         let submits = aio::is_used_in(dump.pid);
-        Ok(Ready { worker: self.worker, excluded: self.excluded, dump, submits })
+        Ok(Ready { worker: self.worker, excluded: self.excluded, dump, submits, is_frozen: false })
     }
 }
 
@@ -154,13 +155,26 @@ impl Ready {
         }
     }
 
-    fn go_on(&mut self, deadline: Instant) -> Result<Tree, Error> {
+    /// Freezes the tasks ahead of [`Self::hold`], so that several trees can be dumped as of one instant. Idempotent.
+    ///
+    /// # Errors
+    /// As [`Self::hold`]. Dropping this resumes the tasks.
+    pub fn freeze(&mut self, deadline: Instant) -> Result<(), Error> {
+        if self.is_frozen {
+            return Ok(());
+        }
         self.worker.acknowledge(ACTION, true)?;
         // CRIU sends this notification after it has frozen the tasks, and before it dumps them.
         self.worker.run_to(Some("query-ext-files"), None, ACTION, deadline)?;
         if self.submits {
             aio::settle();
         }
+        self.is_frozen = true;
+        Ok(())
+    }
+
+    fn go_on(&mut self, deadline: Instant) -> Result<Tree, Error> {
+        self.freeze(deadline)?;
         self.worker.acknowledge(ACTION, true)?;
         self.worker.run_to(Some("post-dump"), None, ACTION, deadline)?;
         let tree = Tree::of(self.dump.pid)?;

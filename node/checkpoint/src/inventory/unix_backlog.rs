@@ -24,7 +24,7 @@ const QUEUES: u16 = 4;
 const ACCEPTING: Duration = Duration::from_secs(1);
 
 /// The listening UNIX sockets of a container, by inode, each with the pid of a process that has it.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct UnixBacklogs(BTreeMap<u32, u32>);
 
 impl UnixBacklogs {
@@ -33,6 +33,12 @@ impl UnixBacklogs {
     pub fn of(tree: &Tree) -> Self {
         let open = tree.processes().flat_map(|(pid, process)| descriptors::open_in(pid, process));
         Self(open.filter(|one| name(one).is_some()).filter_map(|one| Some((inode(&one)?, one.pid))).collect())
+    }
+
+    /// Whether the container has no listener.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
     }
 
     /// Waits up to a second until CRIU can dump all backlogs. Those of a busy server drain only while its packets are held.
@@ -44,6 +50,12 @@ impl UnixBacklogs {
 /// The inodes of the clients that wait at a listener; 0 for one that has closed.
 pub(super) fn clients(listener: &Descriptor<'_>) -> Vec<u32> {
     inode(listener).and_then(|inode| attribute(listener.pid, inode, CLIENTS).ok()).unwrap_or_default()
+}
+
+/// The inode of the socket to which a UNIX socket is connected.
+pub(super) fn peer(socket: &Descriptor<'_>) -> Option<u32> {
+    const UNIX_DIAG_PEER: u16 = 2;
+    attribute(socket.pid, inode(socket)?, UNIX_DIAG_PEER).ok()?.first().copied()
 }
 
 /// Names a backlog that has data and stands still. That data cannot be read without an accept, which an abort could not undo.

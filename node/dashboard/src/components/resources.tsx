@@ -15,10 +15,26 @@ const KINDS = [
   { value: "stateless", label: "Stateless: restarts at the target" },
 ];
 
+interface Props {
+  profile?: Schemas["ProfileView"];
+  delayLabel: string;
+  /** Whether the limits start empty, which means none. */
+  isUnlimited?: boolean;
+}
+
+/** The inputs of a deployment, which follow the site's setting `default_limits`. */
+export function DeploymentResources({ profile }: Pick<Props, "profile">) {
+  const { data, isPending } = api.useQuery("get", "/v1/status");
+  if (isPending) return null;
+  const isUnlimited = !profile && data?.default_limits?.none;
+  return <ResourceInputs key={profile?.id} profile={profile} delayLabel="Tolerated delay" isUnlimited={isUnlimited} />;
+}
+
 /** With a profile the inputs start at its values. */
-export function ResourceInputs({ profile, delayLabel }: { profile?: Schemas["ProfileView"]; delayLabel: string }) {
+export function ResourceInputs({ profile, delayLabel, isUnlimited }: Props) {
   const start = profile ?? DEFAULTS;
   const number = { type: "number", required: true, withAsterisk: false };
+  const limit = (defaultValue: number) => (isUnlimited ? { required: false, placeholder: "No limit" } : { defaultValue });
   return (
     <>
       <div className="fields">
@@ -28,7 +44,7 @@ export function ResourceInputs({ profile, delayLabel }: { profile?: Schemas["Pro
           {...number}
           min={0.001}
           step={0.001}
-          defaultValue={start.cpu_m / 1000}
+          {...limit(start.cpu_m / 1000)}
         />
         <TextInput
           name="memory"
@@ -36,7 +52,7 @@ export function ResourceInputs({ profile, delayLabel }: { profile?: Schemas["Pro
           {...number}
           min={1}
           step="any"
-          defaultValue={start.memory_bytes / MIB}
+          {...limit(start.memory_bytes / MIB)}
         />
         <TextInput name="gpu" label="GPUs" {...number} min={0} max={65_535} defaultValue={start.gpu} />
         <TextInput name="delay" label={`${delayLabel} (ms)`} {...number} min={0} defaultValue={start.deadline_ms} />

@@ -94,7 +94,7 @@ function Details({ view }: { view: Schemas["ContainerView"] }) {
       <Facts
         facts={{
           Address: view.address,
-          Limits: `${cores(view.cpu_m)}, ${bytes(view.memory_bytes)}`,
+          Limits: [view.cpu_m && cores(view.cpu_m), view.memory_bytes && bytes(view.memory_bytes)].filter(Boolean).join(", ") || "None",
           GPUs: view.gpu > 0 && view.gpu,
           Migration: `${view.kind}, ${view.mode}`,
           "Tolerated delay": duration(view.max_delay_ms),

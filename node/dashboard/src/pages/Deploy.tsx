@@ -14,7 +14,7 @@ import { Empty } from "../components/feedback";
 import { FileDrop } from "../components/FileDrop";
 import { Card, Page } from "../components/layout";
 import { ProtectionInputs, protectionOf } from "../components/protection";
-import { ResourceInputs, resourcesOf, TenantInput } from "../components/resources";
+import { DeploymentResources, resourcesOf, TenantInput } from "../components/resources";
 import { toast, toastError } from "../components/Toasts";
 import { bytes, capitalize, linesOf } from "../format";
 
@@ -280,7 +280,7 @@ function ContainerInputs() {
         <TenantInput key={profile?.id} initial={profile?.tenant} />
       </div>
       <input type="hidden" name="profile" value={profile?.name ?? ""} />
-      <ResourceInputs key={profile?.id} profile={profile} delayLabel="Tolerated delay" />
+      <DeploymentResources profile={profile} />
       <ProtectionInputs />
     </div>
   );

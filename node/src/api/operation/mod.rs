@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::error::{ApiProblem, Kind};
 use super::request::Reply;
-use super::view::{Deploy, Exec, OnSiteLoss};
+use super::view::{Deploy, Exec, FileAction, OnSiteLoss};
 pub use cursor::Cursor;
 
 /// The site that executes an operation.
@@ -115,6 +115,10 @@ pub enum Operation {
     Admit(Box<Deploy>),
     /// Send the site's mandate, if it has one.
     Mandate,
+    /// Copy files into or out of the container, or this named volume of it.
+    Copy(Option<String>, FileAction),
+    /// Copy files into or out of a volume that no container uses.
+    CopyKept(VolumeScope, String, FileAction),
 }
 
 /// The volumes of one tenant of the sender's realm.
@@ -158,6 +162,8 @@ impl Operation {
             Self::Resolve(_) => ("pull", Scope::Site),
             Self::Serve(_) => ("serve", Scope::Member),
             Self::Check { .. } => ("check", Scope::Container),
+            Self::Copy(..) => ("cp", Scope::Container),
+            Self::CopyKept(.., action) => ("cp", if action.is_read() { Scope::Member } else { Scope::Site }),
             Self::Inspect => ("inspect", Scope::Container),
             Self::Volumes(_) => ("volume list", Scope::Member),
             Self::RemoveVolume(..) => ("volume rm", Scope::Member),

@@ -34,6 +34,14 @@ struct WithInventory {
 }
 
 #[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct CheckScope {
+    /// Neither look for the image nor pull it.
+    #[serde(default)]
+    skip_image: bool,
+}
+
+#[derive(Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 struct OfTenant {
@@ -78,15 +86,19 @@ async fn inspect(State(api): State<Api>, PathParam(name): PathParam) -> Answer<S
     api.site.command(STOP_WAIT, Target::Container(container), Operation::Inspect).await.map(Json)
 }
 
-/// Check a deployment's fields and pull its image, without running it. Its name, ports and quota are not checked.
-#[utoipa::path(post, path = "/v1/deployments/check", request_body = Deploy,
+/// Check a deployment's fields and pull its image, without running it. Its name, volumes and quota are not checked.
+#[utoipa::path(post, path = "/v1/deployments/check", request_body = Deploy, params(CheckScope),
     responses((status = NO_CONTENT), (status = "default", body = ApiProblem)))]
 async fn check_deployment(
     State(api): State<Api>,
     caller: Caller,
+    Params(scope): Params<CheckScope>,
     LargeBody(mut deploy): LargeBody<Deploy>,
 ) -> Result<StatusCode, ApiProblem> {
     api.confine(&caller, &mut deploy).await?;
+    if scope.skip_image {
+        deploy.image = Text::default();
+    }
     api.application(DEPLOY_WAIT, |reply| ApplicationRequest::Vet(Box::new(deploy), reply)).await?;
     Ok(StatusCode::NO_CONTENT)
 }

@@ -98,8 +98,9 @@ async fn restore(
 
 /// Removes all from a deployment that only one container can have.
 fn separate(deploy: &mut Deploy, name: Text<63>) {
-    let named = std::mem::take(&mut deploy.options.named_volumes).into_values().map(|path| Text::clipped(&path));
+    let named = deploy.options.separate_volumes(name.as_str()).into_iter().map(|path| Text::clipped(&path));
     deploy.volumes = List::first(deploy.volumes.iter().cloned().chain(named));
     (deploy.name, deploy.project, deploy.options.volume_prefix) = (Some(name), None, None);
     (deploy.ports, deploy.aliases) = Default::default();
+    (deploy.options.network.port_addresses, deploy.options.network.address) = Default::default();
 }

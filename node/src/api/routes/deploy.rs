@@ -37,7 +37,24 @@ impl Api {
             check_for_tenant(deploy)?;
         }
         deploy.tenant = Some(Text::clipped(&tenant));
+        self.limit_as_guest(deploy).await?;
         self.confine_image(caller, deploy).await
+    }
+
+    /// Gives a tenant's container the limits that it lacks, which its quota then counts. Sites still count its measured use.
+    async fn limit_as_guest(&self, deploy: &mut Deploy) -> Result<(), ApiProblem> {
+        if deploy.cpu_m.0 > 0 && deploy.memory_bytes.0 > 0 {
+            return Ok(());
+        }
+        let defaults = self.site.ask(super::ANSWER_WAIT, super::ApiRequest::Status).await?.default_limits;
+        let reserved = &mut deploy.reservation;
+        if deploy.cpu_m.0 == 0 {
+            deploy.cpu_m = defaults.guest_cpu_m.max(*reserved.cpu_m.get_or_insert_default());
+        }
+        if deploy.memory_bytes.0 == 0 {
+            deploy.memory_bytes = defaults.guest_memory_bytes.max(*reserved.memory_bytes.get_or_insert_default());
+        }
+        Ok(())
     }
 }
 
@@ -50,9 +67,15 @@ fn check_for_tenant(deploy: &Deploy) -> Result<(), ApiProblem> {
         )
         .remedy("deploy without clients, and ask an admin to run `godwit update --client`"));
     }
-    match deploy.ports.iter().find(|port| port.host < FIRST_TENANT_PORT || GODWIT_PORTS.contains(&port.host)) {
+    let ranges = deploy.options.network.any_ports.iter().filter_map(|port| port.among);
+    let mut ranges = ranges.chain(deploy.ports.iter().map(|port| [port.host; 2]));
+    let barred = |[first, last]: [u16; 2]| {
+        let godwits = GODWIT_PORTS.into_iter().find(|port| (first..=last).contains(port));
+        (first < FIRST_TENANT_PORT).then_some(first).or(godwits)
+    };
+    match ranges.find_map(barred) {
         Some(port) => {
-            Err(ApiProblem::new(Kind::Forbidden, format!("a tenant's user cannot publish port {}", port.host))
+            Err(ApiProblem::new(Kind::Forbidden, format!("a tenant's user cannot publish port {port}"))
                 .remedy(format!("publish a port from {FIRST_TENANT_PORT} on that Godwit does not use")))
         }
         None => Ok(()),
@@ -65,10 +88,11 @@ fn check(deploy: &Deploy) -> Result<(), ApiProblem> {
     if deploy.image.as_str().trim().is_empty() {
         return refuse("`image` is empty".to_owned());
     }
-    if deploy.cpu_m.0 == 0 || deploy.memory_bytes.0 == 0 {
-        return refuse(
-            "`cpu_m` and `memory_bytes` must be greater than zero: sites admit containers by them".to_owned(),
-        );
+    if deploy.cpu_m.0 > 0 && deploy.reservation.cpu_m > Some(deploy.cpu_m) {
+        return refuse(format!("the CPU reservation is above the limit of {}: raise that", deploy.cpu_m));
+    }
+    if deploy.memory_bytes.0 > 0 && deploy.reservation.memory_bytes > Some(deploy.memory_bytes) {
+        return refuse(format!("the memory reservation is above the limit of {}: raise that", deploy.memory_bytes));
     }
     if let Some(port) = deploy.ports.iter().find(|port| port.host == 0 || port.container == 0) {
         return refuse(format!("port {}:{}: ports are 1 to 65535", port.host, port.container));
@@ -84,6 +108,7 @@ fn check(deploy: &Deploy) -> Result<(), ApiProblem> {
             "volume `{volume}`: expected an absolute path in the container, such as /var/lib/redis"
         ));
     }
+    deploy.options.check_ports(&deploy.ports.iter().map(|port| port.key()).collect::<Vec<_>>()).or_else(refuse)?;
     deploy.options.check(deploy.volumes.iter().map(Text::as_str)).or_else(refuse)?;
     if let Some(name) = deploy.aliases.iter().chain(&deploy.project).find(|name| !is_name(name.as_str())) {
         return refuse(format!(

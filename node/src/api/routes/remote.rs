@@ -29,7 +29,7 @@ use crate::api::body::{BODY_MAX, Body, PathParam};
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::guard::Visit;
 use crate::api::operation::{Operation, Target};
-use crate::api::request::ApiRequest;
+use crate::api::request::{ApiRequest, Reply};
 use crate::api::view::{Drain, Draining, Exec, ExecInput, ExecOutput, StatsView};
 
 /// Lines of an exec session that wait in each direction.
@@ -87,16 +87,30 @@ async fn exec(
     PathParam(name): PathParam,
     request: Request,
 ) -> Result<Response, ApiProblem> {
-    let reader = StreamReader::new(request.into_body().into_data_stream().map_err(io::Error::other));
-    let mut lines: Lines = FramedRead::new(reader, LinesCodec::new_with_max_length(BODY_MAX)).boxed();
-    let first = timeout(scaled(ANSWER_WAIT), lines.next()).await.ok().flatten();
-    let exec: Box<Exec> = parse(first.ok_or_else(|| invalid("the request has no first line".to_owned()))?)?;
+    let (exec, lines) = first_line::<Box<Exec>>(request).await?;
     exec.check()?;
     // Arguments may hold secrets.
     visit.describe(exec.command.first().map_or("", String::as_str));
     let container = api.container(&name).await?;
+    session(api, lines, |input, reply| ApiRequest::Exec { container, exec, input, reply }).await
+}
+
+/// The first line of a session's request, and the further ones.
+pub(super) async fn first_line<T: DeserializeOwned>(request: Request) -> Result<(T, Lines), ApiProblem> {
+    let reader = StreamReader::new(request.into_body().into_data_stream().map_err(io::Error::other));
+    let mut lines: Lines = FramedRead::new(reader, LinesCodec::new_with_max_length(BODY_MAX)).boxed();
+    let first = timeout(scaled(ANSWER_WAIT), lines.next()).await.ok().flatten();
+    Ok((parse(first.ok_or_else(|| invalid("the request has no first line".to_owned()))?)?, lines))
+}
+
+/// Starts a session with these lines as its input, and streams its output.
+pub(super) async fn session(
+    api: Api,
+    lines: Lines,
+    start: impl FnOnce(mpsc::Receiver<ExecInput>, Reply<mpsc::Receiver<ExecOutput>>) -> ApiRequest,
+) -> Result<Response, ApiProblem> {
     let (sender, input) = mpsc::channel(LINES_MAX);
-    let output = api.site.ask(STOP_WAIT, |reply| ApiRequest::Exec { container, exec, input, reply }).await?;
+    let output = api.site.ask(STOP_WAIT, |reply| start(input, reply)).await?;
     let (response, items) = mpsc::channel(LINES_MAX);
     tokio::spawn(relay(lines, sender, output, response, api.stopping));
     // These values always serialize.

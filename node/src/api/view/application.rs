@@ -49,6 +49,9 @@ pub struct SpecView {
     /// Whether it is on the network that all operators share; null if its site runs an earlier release.
     #[serde(default)]
     pub shared_network: Option<bool>,
+    /// Its published ports; `options.network.port_addresses` limits them to addresses.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ports: Vec<super::Port>,
     /// The arguments that replace the image's `CMD`.
     pub command: Vec<String>,
     /// The environment variables given at deployment.

@@ -72,12 +72,15 @@ pub struct ContainerView {
     /// The migration mode: `hybrid`, `pre-copy`, `post-copy`, `stop-and-copy` or `restart`.
     #[schema(value_type = String)]
     pub mode: Mode,
-    /// CPU limit, in thousandths of a core.
+    /// CPU limit, in thousandths of a core; 0 for none.
     #[schema(value_type = u32)]
     pub cpu_m: MilliCpu,
-    /// Memory limit.
+    /// Memory limit; 0 for none.
     #[schema(value_type = u64)]
     pub memory_bytes: Bytes,
+    /// The resources that sites count in place of the limits.
+    #[serde(default, skip_serializing_if = "super::ReservationView::is_empty")]
+    pub reservation: super::ReservationView,
     /// Number of GPUs that the container needs.
     pub gpu: u16,
     /// The delay that the container's users tolerate.
@@ -113,7 +116,7 @@ pub struct ContainerView {
     /// The exit code of a stopped container: 128 + N after signal N.
     #[serde(default)]
     pub exit_code: Option<i64>,
-    /// The reason why its site has stopped it, with the remedy.
+    /// The reason why its site or the kernel has stopped it, with the remedy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stop_reason: Option<String>,
     /// The result of its health check; null if it has none, or does not run.
@@ -125,6 +128,9 @@ pub struct ContainerView {
     /// The Compose project that it belongs to.
     #[serde(default)]
     pub project: Option<String>,
+    /// The group with which it moves.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub group: Option<GroupView>,
     /// Its constraints; null if any member may have it.
     #[serde(default)]
     pub confinement: Option<super::ConfinementView>,
@@ -137,6 +143,35 @@ pub struct ContainerView {
     /// Its last restart without memory, although it was to resume.
     #[serde(default)]
     pub memory_loss: Option<super::MemoryLossView>,
+}
+
+impl ContainerView {
+    /// The container that its offers name: its group's leader, or itself.
+    pub(crate) fn leader(&self) -> ContainerId {
+        self.group.as_ref().map_or(self.container, |group| group.leader)
+    }
+
+    /// The constraints that allow it no other site: its group's, or its own.
+    pub(crate) fn reason_to_stay(&self) -> Option<&str> {
+        let own = self.confinement.as_ref().filter(|its| its.must_stay).map(|its| its.summary.as_str());
+        self.group.as_ref().and_then(|group| group.must_stay.as_deref()).or(own).filter(|_| self.offer.is_none())
+    }
+}
+
+/// A container's place in a group, whose members run at one site and move together.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct GroupView {
+    /// The group's name.
+    pub name: String,
+    /// Id of the member that the group's offers name.
+    #[schema(value_type = String)]
+    pub leader: ContainerId,
+    /// Id of the member whose network and address this one shares.
+    #[schema(value_type = Option<String>)]
+    pub network: Option<ContainerId>,
+    /// The members' constraints, if together they allow no other site.
+    pub must_stay: Option<String>,
 }
 
 /// The result of a container's health check.

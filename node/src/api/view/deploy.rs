@@ -37,12 +37,15 @@ pub struct Deploy {
     #[serde(default)]
     #[schema(value_type = Option<String>)]
     pub name: Option<Text<63>>,
-    /// CPU limit, in thousandths of a core.
+    /// CPU limit, in thousandths of a core; 0 for none, which needs rules 3.
     #[schema(value_type = u32, example = 500)]
     pub cpu_m: MilliCpu,
-    /// Memory limit.
+    /// Memory limit; 0 for none, which needs rules 3.
     #[schema(value_type = u64, example = 268_435_456)]
     pub memory_bytes: Bytes,
+    /// The resources that sites count in place of the limits.
+    #[serde(default, skip_serializing_if = "super::ReservationView::is_empty")]
+    pub reservation: super::ReservationView,
     /// Number of GPUs that the container needs.
     #[serde(default)]
     pub gpu: u16,
@@ -141,6 +144,7 @@ impl Deploy {
             name: None,
             cpu_m,
             memory_bytes,
+            reservation: super::ReservationView::default(),
             gpu: 0,
             ports: List::default(),
             volumes: List::default(),
@@ -177,13 +181,20 @@ fn stateful() -> Kind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Port {
-    /// The port on all addresses of the site. No address can be given, since each site has its own.
+    /// The port on all addresses of the site, or on those in `options.network.port_addresses`.
     pub host: u16,
     /// The port in the container.
     pub container: u16,
     /// The transport protocol; `tcp` by default.
     #[serde(default)]
     pub protocol: Transport,
+}
+
+impl Port {
+    /// Its host port and protocol, such as `8080/tcp`.
+    pub(crate) fn key(&self) -> String {
+        crate::options::port_key(self.host, self.protocol == Transport::Udp)
+    }
 }
 
 /// The transport protocol of a port.

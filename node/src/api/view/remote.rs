@@ -22,10 +22,10 @@ pub struct StatsView {
     pub owner: SiteId,
     /// The owner's name.
     pub owner_name: String,
-    /// CPU limit, in thousandths of a core.
+    /// CPU limit, in thousandths of a core; 0 for none.
     #[schema(value_type = u32)]
     pub cpu_m: MilliCpu,
-    /// Memory limit.
+    /// Memory limit; 0 for none.
     #[schema(value_type = u64)]
     pub memory_bytes: Bytes,
     /// Use during the last second; null if the container does not run.

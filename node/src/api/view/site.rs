@@ -62,6 +62,9 @@ pub struct StatusView {
     /// Memory that the warm copies may take.
     #[serde(default)]
     pub warm_budget_bytes: u64,
+    /// The settings for containers that name no limits.
+    #[serde(default)]
+    pub default_limits: super::DefaultLimitsView,
     /// Whether the site is draining.
     pub draining: bool,
     /// Whether the site is a validator that does not vote because it may have lost the record of its votes.

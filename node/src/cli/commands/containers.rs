@@ -1,5 +1,7 @@
 //! `godwit ps`, `rm` and `logs`: list and remove containers, and read their logs.
 
+use std::collections::BTreeMap;
+
 use clap::Args;
 use futures::StreamExt;
 use reqwest::Method;
@@ -7,6 +9,7 @@ use reqwest::Method;
 use crate::api::view::{ContainerState, ContainerView, LogItem, MemoryLossView, ProtectionView, Stream, TakeoverView};
 use crate::cli::client::ApiClient;
 use crate::cli::error::{ApiError, CliError};
+use crate::cli::limits::shown;
 use crate::cli::output::Out;
 use crate::cli::output::layout::{Layout, NarrowColumns};
 use crate::cli::output::table::{bytes, cores, or_dash, short, span};
@@ -27,6 +30,9 @@ pub struct PsArgs {
 pub async fn ps(api: &ApiClient, args: &PsArgs, out: Out) -> Result<(), CliError> {
     let containers: Vec<ContainerView> = api.get(&["v1", "containers"], &[("local", args.local.to_string())]).await?;
     out.show(&containers, |containers| containers_table(containers, out.layout(args.wide)))?;
+    if !out.json {
+        group_lines(&containers).iter().for_each(|summary| out.remark(summary));
+    }
     for container in containers.iter().filter(|_| !out.json) {
         if let ContainerView { name, exit_code: Some(code), restarts: restarts @ 1.., .. } = container {
             out.remark(&format!("{name} exited with code {code} after {restarts} restart(s): `godwit logs {name}`"));
@@ -59,6 +65,16 @@ pub async fn ps(api: &ApiClient, args: &PsArgs, out: Out) -> Result<(), CliError
     Ok(())
 }
 
+/// A line for each group, with its members.
+fn group_lines(containers: &[ContainerView]) -> Vec<String> {
+    let mut groups = BTreeMap::<_, Vec<&str>>::new();
+    for (one, group) in containers.iter().filter_map(|one| Some((one, one.group.as_ref()?))) {
+        groups.entry((&group.name, group.leader)).or_default().push(&one.name);
+    }
+    groups.values_mut().for_each(|members| members.sort_unstable());
+    groups.iter().map(|((name, _), members)| format!("group {name}: {}", members.join(", "))).collect()
+}
+
 /// Warns of a container at a site that its constraints exclude.
 pub(super) fn warn_if_excluded(ContainerView { name, owner_name, confinement, .. }: &ContainerView, out: Out) {
     if let Some(violation) = confinement.as_ref().and_then(|its| its.violation.as_ref()) {
@@ -81,12 +97,12 @@ pub(in crate::cli) fn containers_table(containers: &[ContainerView], layout: Lay
             container.address.to_string(),
             or_dash(container.address_v6.map(|address| address.to_string())),
             match usage {
-                Some(usage) => format!("{} / {}", cores(usage.cpu_m), cores(container.cpu_m)),
-                None => cores(container.cpu_m),
+                Some(usage) => format!("{} / {}", cores(usage.cpu_m), shown(container.cpu_m, cores)),
+                None => shown(container.cpu_m, cores),
             },
             match usage {
-                Some(usage) => format!("{} / {}", bytes(usage.memory_bytes), bytes(container.memory_bytes)),
-                None => bytes(container.memory_bytes),
+                Some(usage) => format!("{} / {}", bytes(usage.memory_bytes), shown(container.memory_bytes, bytes)),
+                None => shown(container.memory_bytes, bytes),
             },
             container.gpu.to_string(),
             span(container.max_delay_ms),

@@ -10,13 +10,16 @@ use godwit_protocol::container::{Kind, Mode};
 use godwit_protocol::{Bytes, ClientId, MilliCpu, Millis};
 
 use crate::api::request::Notice;
-use crate::api::view::{ContainerView, Deploy, OnSiteLoss, Port, ProfileView, SiteView};
+use crate::api::view::{ContainerView, Deploy, OnSiteLoss, ProfileView, ReservationView, SiteView};
 use crate::cli::client::ApiClient;
 use crate::cli::constraints::ConstraintArgs;
 use crate::cli::error::CliError;
 use crate::cli::input;
+use crate::cli::limits::{self, Limit, LimitParser, SiteDefaults};
+use crate::cli::mounts::{self, Mount, MountList, PathUser, ProjectPaths};
 use crate::cli::output::{Out, measure_bytes};
-use crate::cli::run_options::{self, Gpus, Mount, RunArgs};
+use crate::cli::ports::PortMapping;
+use crate::cli::run_options::{self, Gpus, RunArgs};
 
 /// Arguments of `godwit deploy`.
 #[derive(Args, Debug)]
@@ -52,22 +55,28 @@ pub struct DeployArgs {
     /// Take the limits, the kind, the priority and the tolerated delay from this profile
     #[arg(long, value_name = "NAME")]
     pub profile: Option<String>,
-    /// CPU limit in cores, in steps of 0.001; a site bids only if it would stay below its `cpu_threshold`
-    #[arg(long, default_value = "1", default_value_if("profile", IsPresent, None), value_name = "CORES", value_parser = input::cpus)]
-    pub cpus: Option<MilliCpu>,
-    /// Memory limit, such as 256m, 1g or 1.5g
-    #[arg(long, short, default_value = "256m", default_value_if("profile", IsPresent, None), value_name = "SIZE", value_parser = input::bytes)]
-    pub memory: Option<Bytes>,
+    /// CPU limit in cores, in steps of 0.001; 0 for none, which is the default at a site with `default_limits = "none"`
+    #[arg(long, default_value = "1", default_value_if("profile", IsPresent, None), value_name = "CORES", value_parser = LimitParser(limits::cpus))]
+    pub cpus: Option<Limit<MilliCpu>>,
+    /// Memory limit, such as 256m, 1g or 1.5g; 0 for none, which is the default at a site with `default_limits = "none"`
+    #[arg(long, short, default_value = "256m", default_value_if("profile", IsPresent, None), value_name = "SIZE", value_parser = LimitParser(limits::memory))]
+    pub memory: Option<Limit<Bytes>>,
+    /// The cores that a site must have free to take the container [default: the limit, or else the measured use]
+    #[arg(long, value_name = "CORES", value_parser = limits::cpus)]
+    pub cpu_reservation: Option<MilliCpu>,
+    /// The memory that a site must have free to take the container [default: the limit, or else the measured use]
+    #[arg(long, value_name = "SIZE", value_parser = limits::memory)]
+    pub memory_reservation: Option<Bytes>,
     /// Number of GPUs that the container needs
     #[arg(long, default_value = "0", default_value_if("profile", IsPresent, None), value_name = "N")]
     pub gpu: Option<u16>,
     /// The same, as for `docker run`; `all` means as many as its first site has
     #[arg(long, value_name = "N|all", value_parser = run_options::gpus, conflicts_with = "gpu")]
     pub gpus: Option<Gpus>,
-    /// Publish a port on all addresses of the site that runs the container: HOST:CONTAINER[/tcp|/udp]
-    #[arg(long = "publish", short = 'p', value_name = "PORT", value_parser = input::port)]
-    pub ports: Vec<Port>,
-    /// Add a volume (PATH), one that outlives the container (NAME:PATH), or a copy of a file of this machine (FILE:PATH:ro)
+    /// Publish a port or range at the site that runs it, such as 8080:80, 127.0.0.1:53:53/udp, or :80 for any free host port
+    #[arg(long = "publish", short = 'p', value_name = "PORT", value_parser = PortMapping::parse)]
+    pub ports: Vec<PortMapping>,
+    /// Add a volume (PATH), one that outlives the container (NAME:PATH), or a copy of a path in this directory (./DIR:PATH); `:ro` makes it read-only. Any other host path pins the container, except a small file with `:ro`
     #[arg(long = "volume", short = 'v', value_name = "MOUNT")]
     pub volumes: Vec<String>,
     /// Set an environment variable; KEY alone takes the value from this environment
@@ -154,17 +163,46 @@ pub async fn deploy(api: &ApiClient, args: DeployArgs, out: Out) -> Result<(), C
         None => None,
     };
     let wants_all_gpus = args.gpus == Some(Gpus::All);
-    let mut deploy = request(args, profile.as_ref())?;
+    let volumes = args.volumes.clone();
+    let mut deploy = request(args, profile.as_ref(), &SiteDefaults::of(api).await?)?;
+    let paths = add_mounts(&volumes, &mut deploy, out)?;
     super::volumes::follow_volumes(api, &mut deploy, out).await?;
     if wants_all_gpus {
         deploy.gpu = all_gpus(api, deploy.site.as_deref()).await?;
     }
+    if !paths.volumes.is_empty() {
+        let fill = super::fill::check(api, &paths, &deploy, None, out).await?;
+        api.post_empty(&["v1", "deployments", "check"], &deploy).await?;
+        fill.copy(api, &mut deploy, out).await?;
+    }
     let container = submit(api, &deploy, out).await?;
+    if let Some(reason) = deploy.options.pinned_because() {
+        out.remark(&format!("note: pinned to its site, because {reason}"));
+    }
     out.show(&container, |container| {
         format!("{}  {}  at {}\n", container.container, container.name, container.address)
     })?;
     warn_if_too_large(api, &container, out).await;
     Ok(())
+}
+
+/// Adds the mounts of `--volume`. The working directory counts as the project.
+fn add_mounts(volumes: &[String], deploy: &mut Deploy, out: Out) -> Result<ProjectPaths, CliError> {
+    let base = std::env::current_dir().unwrap_or_else(|_| "/".into());
+    let mut list = MountList::new(&base, deploy.constraints.pin == Some(true), &deploy.options.files);
+    for text in volumes {
+        let added = Mount::parse(text, &base).and_then(|mount| list.add(mount, &mut deploy.options));
+        added.map_err(|reason| CliError::Input {
+            what: format!("--volume {text}"),
+            reason,
+            remedy: "`godwit deploy --help` shows the forms".to_owned(),
+        })?;
+    }
+    deploy.volumes = texts(&list.anonymous, "--volume")?;
+    let name = deploy.name.as_ref().map_or_else(|| format!("{:08x}", rand::random::<u32>()), ToString::to_string);
+    let notes = mounts::share(&base.to_string_lossy(), &mut [PathUser { name: &name, paths: &mut list.paths, deploy }]);
+    list.notes.iter().chain(&notes).for_each(|note| out.remark(&format!("note: {note}")));
+    Ok(list.paths)
 }
 
 /// The number of GPUs of a site, or of this one.
@@ -208,34 +246,27 @@ pub(super) async fn warn_if_too_large(api: &ApiClient, container: &ContainerView
     if !container.local {
         sites.iter_mut().for_each(|site| site.local = site.site == container.owner);
     }
-    if is_too_large(container.cpu_m, &sites) && container.confinement.as_ref().is_none_or(|its| !its.must_stay) {
+    let reserved = container.reservation.cpu_m.unwrap_or(container.cpu_m);
+    if is_too_large(reserved, &sites) && container.confinement.as_ref().is_none_or(|its| !its.must_stay) {
         out.remark(
-            "warning: this container may not be able to migrate. It requests at least half of every other site's CPUs, \
-             and a site declines a container that could take it above its `cpu_threshold` (half by default): deploy \
-             with fewer `--cpus`, or raise that setting at the other sites",
+            "warning: this container may not be able to migrate. It reserves all CPUs of every other site: deploy it \
+             with fewer `--cpus`, or with a `--cpu-reservation`",
         );
     }
 }
 
-/// Whether every other site with known capacity would decline this CPU limit at the default threshold.
+/// Whether every other site with known capacity would decline this CPU reservation.
 pub(in crate::cli) fn is_too_large(cpu: MilliCpu, sites: &[SiteView]) -> bool {
     let mut others = sites.iter().filter(|site| !site.local).filter_map(|site| site.capacity.as_ref()).peekable();
-    // Exactly half is too much: every site has some load of its own.
-    others.peek().is_some() && others.all(|has| u64::from(cpu.0) * 2 >= has.cpu_m.total)
+    // All of a site is too much: every site has some load of its own.
+    others.peek().is_some() && others.all(|has| u64::from(cpu.0) >= has.cpu_m.total)
 }
 
-fn request(args: DeployArgs, profile: Option<&ProfileView>) -> Result<Deploy, CliError> {
+fn request(args: DeployArgs, profile: Option<&ProfileView>, defaults: &SiteDefaults) -> Result<Deploy, CliError> {
     let stateless = args.stateless || profile.is_some_and(|profile| profile.kind == Kind::Stateless);
-    let (mut options, mut volumes) = (args.run.options()?, Vec::new());
-    for mount in &args.volumes {
-        Mount::parse(mount, Path::new(".")).and_then(|mount| mount.add_to(&mut volumes, &mut options)).map_err(
-            |reason| CliError::Input {
-                what: format!("--volume {mount}"),
-                reason,
-                remedy: "`godwit deploy --help` shows the forms".to_owned(),
-            },
-        )?;
-    }
+    let options = args.run.options()?;
+    let cpu = args.cpus.map(|limit| defaults.resolve(limit, args.cpu_reservation));
+    let memory = args.memory.map(|limit| defaults.resolve(limit, args.memory_reservation));
     let from_files = args.env_files.iter().map(|file| run_options::env_file(file)).collect::<Result<Vec<_>, _>>()?;
     let mut deploy = Deploy {
         tenant: args.tenant.as_deref().map(|tenant| plain(tenant, "--tenant")).transpose()?,
@@ -244,16 +275,17 @@ fn request(args: DeployArgs, profile: Option<&ProfileView>) -> Result<Deploy, Cl
         image: plain(&args.image, "IMAGE")?,
         name: args.name.as_deref().map(|name| plain(name, "--name")).transpose()?,
         profile: profile.map(|profile| Text::clipped(&profile.name)),
-        cpu_m: args.cpus.or(profile.map(|profile| profile.cpu_m)).unwrap_or_default(),
-        memory_bytes: args.memory.or(profile.map(|profile| profile.memory_bytes)).unwrap_or_default(),
+        reservation: ReservationView { cpu_m: args.cpu_reservation, memory_bytes: args.memory_reservation },
+        cpu_m: cpu.or(profile.map(|profile| profile.cpu_m)).unwrap_or_default(),
+        memory_bytes: memory.or(profile.map(|profile| profile.memory_bytes)).unwrap_or_default(),
         gpu: args
             .gpus
             .and_then(|gpus| if let Gpus::Count(count) = gpus { Some(count) } else { None })
             .or(args.gpu)
             .or(profile.map(|profile| profile.gpu))
             .unwrap_or(0),
-        ports: List::new(args.ports).map_err(|long| too_long("--publish", long))?,
-        volumes: texts(&volumes, "--volume")?,
+        ports: List::default(),
+        volumes: List::default(),
         env: List::default(),
         command: List::default(),
         kind: if stateless { Kind::Stateless } else { Kind::Stateful },
@@ -272,6 +304,11 @@ fn request(args: DeployArgs, profile: Option<&ProfileView>) -> Result<Deploy, Cl
         on_site_loss: args.on_site_loss,
         checkpoint_every_ms: args.checkpoint_every,
     };
+    args.ports.iter().try_for_each(|port| port.add_to(&mut deploy)).map_err(|reason| CliError::Input {
+        what: "--publish".to_owned(),
+        reason,
+        remedy: "`godwit deploy --help` shows the forms".to_owned(),
+    })?;
     set_process(&mut deploy, args.command, [from_files.concat(), args.env].concat())?;
     Ok(deploy)
 }

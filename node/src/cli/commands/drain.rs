@@ -187,19 +187,19 @@ impl Remaining {
                 || self
                     .offers
                     .iter()
-                    .any(|offer| offer.container == one.container && offer.state == OfferState::Received)
+                    .any(|offer| offer.container == one.leader() && offer.state == OfferState::Received)
         })
     }
 
     /// The pending containers whose constraints allow another site, or that are still in a handoff.
     fn movable(&self) -> impl Iterator<Item = &ContainerView> {
-        self.pending().filter(|one| reason_to_stay(one).is_none())
+        self.pending().filter(|one| one.reason_to_stay().is_none())
     }
 
     /// Names the pending containers that must stay, with their constraints.
     pub fn staying(&self) -> Option<String> {
         let named: Vec<_> =
-            self.pending().filter_map(|one| Some(format!("{} ({})", one.name, reason_to_stay(one)?))).collect();
+            self.pending().filter_map(|one| Some(format!("{} ({})", one.name, one.reason_to_stay()?))).collect();
         (!named.is_empty()).then(|| format!("must stay, because no other site is allowed: {}", named.join(", ")))
     }
 
@@ -219,7 +219,7 @@ impl Remaining {
     /// Whether each pending container must stay or has a failed offer, not counting the `earlier` ones.
     fn is_settled(&self, earlier: &[OfferId]) -> bool {
         self.movable()
-            .all(|one| self.failed().any(|offer| offer.container == one.container && !earlier.contains(&offer.offer)))
+            .all(|one| self.failed().any(|offer| offer.container == one.leader() && !earlier.contains(&offer.offer)))
     }
 
     fn text(&self) -> String {
@@ -234,14 +234,6 @@ impl Remaining {
         let text = format!("draining: not done yet: {}\n{staying}", with_states(self.pending()));
         if self.offers.is_empty() { text } else { format!("{text}\n{}", offers_table(&self.offers)) }
     }
-}
-
-fn reason_to_stay(container: &ContainerView) -> Option<&str> {
-    container
-        .confinement
-        .as_ref()
-        .filter(|its| its.must_stay && container.offer.is_none())
-        .map(|its| its.summary.as_str())
 }
 
 fn with_states<'a>(list: impl Iterator<Item = &'a ContainerView>) -> String {
@@ -350,7 +342,7 @@ mod tests {
             progress.containers(&left);
         }
         let [old, why, remedy, wait] = <[String; 4]>::try_from(Vec::from_iter(progress.printed)).unwrap();
-        assert!(why.starts_with("cam has not moved") && remedy.contains("`memory_threshold`"), "{why} {remedy}");
+        assert!(why.starts_with("cam has not moved") && remedy.contains("`--memory-reservation`"), "{why} {remedy}");
         assert!(old.starts_with("cam did not move earlier"), "{old}");
         assert_eq!(wait, "waiting for cam to move");
     }

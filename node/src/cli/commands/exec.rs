@@ -20,10 +20,10 @@ use crate::cli::input;
 use crate::cli::output::Out;
 
 /// Bytes of the standard input in one line of the request.
-const CHUNK: usize = 32 * 1024;
+pub(super) const CHUNK: usize = 32 * 1024;
 
 /// Lines that wait for the connection.
-const LINES_MAX: usize = 4;
+pub(super) const LINES_MAX: usize = 4;
 
 /// Arguments of `godwit exec`.
 #[derive(Args, Debug)]
@@ -71,7 +71,7 @@ pub async fn exec(api: &ApiClient, args: ExecArgs, out: Out) -> Result<(), CliEr
     drop(lines.try_send(line(&exec)));
     let body = reqwest::Body::wrap_stream(ReceiverStream::new(request).map(Ok::<_, Infallible>));
     let path = ["v1", "containers", &args.container, "exec"];
-    let mut output = api.exchange_lines::<ExecOutput>(&path, body, "output of the command").await?;
+    let mut output = api.exchange_lines::<ExecOutput>(&path, &[], body, "output of the command").await?;
     let _raw_mode = if args.tty && args.interactive && !out.json { RawMode::enter() } else { None };
     if args.tty {
         tokio::spawn(send_sizes(lines.clone()));
@@ -98,7 +98,7 @@ pub async fn exec(api: &ApiClient, args: ExecArgs, out: Out) -> Result<(), CliEr
     Err(CliError::Verdict("the site ended the session before the command exited".to_owned()))
 }
 
-fn line(value: &impl Serialize) -> String {
+pub(super) fn line(value: &impl Serialize) -> String {
     // These values always serialize.
     serde_json::to_string(value).unwrap_or_default() + "\n"
 }

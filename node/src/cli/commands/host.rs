@@ -98,8 +98,9 @@ pub async fn teardown(config: Option<&Path>, settings: &SettingArgs, out: Out) -
 /// How many containers it stopped.
 async fn clear_site(config: &Config) -> Result<usize, CliError> {
     let engine = crate::daemon::engine_config(config, &genesis::load(&config.genesis)?, Tunnel::new().0);
-    let range = engine.range;
+    let (range, run) = (engine.range, engine.run.clone());
     let stopped = teardown::stop_containers(&LazyRuntime::new(config.engine.clone(), engine)).await;
+    teardown::clear_namespaces(&run);
     teardown::clear_kernel(&config.engine, range).await.map_err(failed("remove the site's network settings"))?;
     stopped.map_err(failed("stop the site's containers"))
 }

@@ -52,6 +52,17 @@ pub async fn rmi(api: &ApiClient, args: &RmiArgs, out: Out) -> Result<(), CliErr
 pub async fn load(api: &ApiClient, args: &LoadArgs, out: Out) -> Result<(), CliError> {
     let archive = args.archive.canonicalize().map_err(CliError::file("find", &args.archive))?;
     let name = args.name.as_deref().map(|name| plain(name, "--name")).transpose()?;
+    let image = send(api, archive, name, out).await?;
+    out.show(&image, |image| format!("{}  {}\n", image.image, image.names.join(" ")))
+}
+
+/// Gives the site the archive at an absolute path.
+pub(super) async fn send(
+    api: &ApiClient,
+    archive: PathBuf,
+    name: Option<Text<255>>,
+    out: Out,
+) -> Result<ImageView, CliError> {
     let request = LoadImage { archive, name };
     let by_path = || api.post::<_, ImageView>(&["v1", "images"], &request);
     let image = if api.is_url() {
@@ -67,7 +78,7 @@ pub async fn load(api: &ApiClient, args: &LoadArgs, out: Out) -> Result<(), CliE
     } else {
         by_path().await?
     };
-    out.show(&image, |image| format!("{}  {}\n", image.image, image.names.join(" ")))
+    Ok(image)
 }
 
 async fn upload(api: &ApiClient, archive: &Path, name: Option<&Text<255>>, out: Out) -> Result<ImageView, CliError> {

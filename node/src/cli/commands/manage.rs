@@ -4,7 +4,7 @@ use clap::{Args, Subcommand};
 use reqwest::Method;
 
 use super::containers::done;
-use super::{apply, backup, check, enroll, load, stats, volumes};
+use super::{apply, backup, check, cp, down, enroll, load, stats, volumes};
 use crate::cli::client::ApiClient;
 use crate::cli::error::CliError;
 use crate::cli::output::Out;
@@ -22,10 +22,12 @@ pub enum ManageCommand {
     Inspect(check::InspectArgs),
     /// Show the CPU and memory use of containers
     Stats(stats::StatsArgs),
+    /// Copy files into or out of a container or a volume
+    Cp(cp::CpArgs),
     /// Run the services of a Compose file, and change those that differ from it
     Apply(apply::ApplyArgs),
     /// Remove the containers of a Compose file
-    Down(apply::DownArgs),
+    Down(down::DownArgs),
     /// Load an image from a `docker save` archive or an OCI layout in a tar file
     Load(load::LoadArgs),
     /// Remove an image from this site
@@ -47,8 +49,9 @@ pub async fn run(api: &ApiClient, command: ManageCommand, out: Out) -> Result<()
         ManageCommand::Update(args) => enroll::update(api, args, out).await,
         ManageCommand::Inspect(args) => check::inspect(api, &args, out).await,
         ManageCommand::Stats(args) => stats::stats(api, &args, out).await,
+        ManageCommand::Cp(args) => cp::cp(api, &args, out).await,
         ManageCommand::Apply(args) => apply::apply(api, &args, out).await,
-        ManageCommand::Down(args) => apply::down(api, &args, out).await,
+        ManageCommand::Down(args) => down::down(api, &args, out).await,
         ManageCommand::Load(args) => load::load(api, &args, out).await,
         ManageCommand::Rmi(args) => load::rmi(api, &args, out).await,
         ManageCommand::Volume(command) => volumes::run(api, command, out).await,

@@ -9,6 +9,8 @@ use godwit_protocol::record::bid::Reason;
 use godwit_protocol::{Event, Millis, OfferId};
 use indicatif::ProgressBar;
 
+use super::migrate_project;
+use crate::api::error::Kind;
 use crate::api::request::Notice;
 use crate::api::view::{Migrate, OfferState, OfferView, Offered, TimelineView};
 use crate::cli::client::ApiClient;
@@ -53,12 +55,11 @@ fn remedies(offer: &OfferView) -> Option<String> {
 fn remedy(reason: &Reason) -> Option<&'static str> {
     Some(match reason {
         Reason::Cpu => {
-            "a site declines a container that could take it above its `cpu_threshold` (half of its CPUs by default): \
-             deploy the container with fewer `--cpus`, or raise that setting at the other sites"
+            "`godwit sites` shows each site's load: make room there, or deploy the container with a lower `--cpu-reservation`"
         }
         Reason::Memory => {
-            "a site declines a container that could take it above its `memory_threshold` (half by default): \
-             deploy the container with less `--memory`, or raise that setting at the other sites"
+            "`godwit sites` shows each site's load: make room there, or deploy the container with a lower \
+             `--memory-reservation`"
         }
         Reason::Draining => "a draining site declines all containers: run `godwit drain --off` there",
         Reason::Criu | Reason::GpuState => "`godwit doctor` at the other sites shows what they lack",
@@ -105,9 +106,10 @@ Examples:
   godwit migrate cam
   godwit migrate cam --prefer faro --wait
 
-The bids decide the target. `--prefer` raises a site's score, but weighs less than a moving client's signal.")]
+The bids decide the target. `--prefer` raises a site's score, but weighs less than a moving client's signal.
+A member moves with its whole group. A project moves part by part, and on a terminal the command waits for that.")]
 pub struct MigrateArgs {
-    /// Container name, id or unique id prefix
+    /// Container name, id or unique id prefix; or else the name of a Compose project
     pub container: String,
     /// The preferred target: site name, id or unique id prefix
     #[arg(long, value_name = "SITE")]
@@ -122,13 +124,20 @@ pub struct MigrateArgs {
 
 /// `godwit migrate`.
 pub async fn migrate(api: &ApiClient, args: MigrateArgs, out: Out) -> Result<(), CliError> {
-    let MigrateArgs { container, prefer, wait, force } = args;
     // Listening first: the handoff may be over before the answer is read.
     let mut notices = api.notices().await?;
-    let query = Vec::from_iter(force.then(|| ("force", true.to_string())));
-    let offered: Offered =
-        api.post_with(&["v1", "containers", &container, "migrate"], &query, &Migrate { prefer }).await?;
-    if !wait {
+    let offered = match offer(api, &args.container, args.prefer.clone(), args.force).await {
+        Err(ApiError::Refused(problem)) if problem.kind == Kind::NotFound => {
+            let project = migrate_project::containers(api, &args.container).await?;
+            if project.is_empty() {
+                return Err(ApiError::Refused(problem).into());
+            }
+            drop(notices);
+            return migrate_project::migrate(api, &project, &args, out).await;
+        }
+        offered => offered?,
+    };
+    if !args.wait {
         return out.show(&offered, |offered| {
             format!("offered as {}; `godwit timeline {}` shows the progress\n", offered.offer, short(&offered.offer))
         });
@@ -147,8 +156,18 @@ pub async fn migrate(api: &ApiClient, args: MigrateArgs, out: Out) -> Result<(),
     }
 }
 
+pub(super) async fn offer(
+    api: &ApiClient,
+    container: &str,
+    prefer: Option<String>,
+    force: bool,
+) -> Result<Offered, ApiError> {
+    let query = Vec::from_iter(force.then(|| ("force", true.to_string())));
+    api.post_with(&["v1", "containers", container, "migrate"], &query, &Migrate { prefer }).await
+}
+
 /// Waits for the end of a handoff; why the container stayed, if it did.
-async fn follow(
+pub(super) async fn follow(
     api: &ApiClient,
     notices: &mut (impl Stream<Item = Result<Notice, ApiError>> + Unpin),
     offer: OfferId,

@@ -10,6 +10,7 @@ use godwit_protocol::PerMille;
 use crate::api::view::{ContainerState, ContainerView, StatsView};
 use crate::cli::client::ApiClient;
 use crate::cli::error::{ApiError, CliError};
+use crate::cli::limits::shown;
 use crate::cli::output::Out;
 use crate::cli::output::table::{bytes, cores, or_dash, percent, short, table};
 
@@ -83,8 +84,8 @@ async fn measure(api: &ApiClient, named: &[String]) -> Result<(Vec<StatsView>, V
 
 fn stats_table(rows: &[StatsView]) -> String {
     let share = |used: u64, limit: u64| {
-        let per_mille = used.saturating_mul(1000).checked_div(limit).unwrap_or(0);
-        percent(PerMille(u16::try_from(per_mille).unwrap_or(u16::MAX)))
+        let per_mille = used.saturating_mul(1000).checked_div(limit)?;
+        Some(percent(PerMille(u16::try_from(per_mille).unwrap_or(u16::MAX))))
     };
     let row = |stats: &StatsView| {
         let (cpu, memory) = (stats.usage.map(|usage| usage.cpu_m), stats.usage.map(|usage| usage.memory_bytes));
@@ -92,10 +93,10 @@ fn stats_table(rows: &[StatsView]) -> String {
             stats.name.clone(),
             short(&stats.container),
             stats.owner_name.clone(),
-            format!("{} / {}", or_dash(cpu.map(cores)), cores(stats.cpu_m)),
-            or_dash(cpu.map(|cpu| share(cpu.0.into(), stats.cpu_m.0.into()))),
-            format!("{} / {}", or_dash(memory.map(bytes)), bytes(stats.memory_bytes)),
-            or_dash(memory.map(|memory| share(memory.0, stats.memory_bytes.0))),
+            format!("{} / {}", or_dash(cpu.map(cores)), shown(stats.cpu_m, cores)),
+            or_dash(cpu.and_then(|cpu| share(cpu.0.into(), stats.cpu_m.0.into()))),
+            format!("{} / {}", or_dash(memory.map(bytes)), shown(stats.memory_bytes, bytes)),
+            or_dash(memory.and_then(|memory| share(memory.0, stats.memory_bytes.0))),
         ]
     };
     let headings = ["NAME", "CONTAINER", "SITE", ">CPU", ">OF LIMIT", ">MEMORY", ">OF LIMIT"];

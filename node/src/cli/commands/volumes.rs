@@ -56,7 +56,12 @@ pub async fn run(api: &ApiClient, command: VolumeCommand, out: Out) -> Result<()
     }
 }
 
-fn query(tenant: Option<&str>) -> Vec<(&'static str, String)> {
+/// Whether a volume is at the site with this name or id prefix.
+pub(super) fn is_at(volume: &VolumeView, site: &str) -> bool {
+    volume.site_name == site || volume.site.to_string().starts_with(site)
+}
+
+pub(super) fn query(tenant: Option<&str>) -> Vec<(&'static str, String)> {
     Vec::from_iter(tenant.map(|tenant| ("tenant", tenant.to_owned())))
 }
 
@@ -108,8 +113,7 @@ pub(super) async fn follow_volumes(api: &ApiClient, deploy: &mut Deploy, out: Ou
         });
     }
     let Some(site) = deploy.site.clone().or_else(|| Some(kept.first()?.site_name.clone())) else { return Ok(()) };
-    let is_there = |volume: &VolumeView| volume.site_name == site || volume.site.to_string().starts_with(&site);
-    let has_copy = |name: &str| kept.iter().any(|volume| volume.name == name && is_there(volume));
+    let has_copy = |name: &str| kept.iter().any(|volume| volume.name == name && is_at(volume, &site));
     if let Some(elsewhere) = kept.iter().find(|volume| !has_copy(&volume.name)) {
         return Err(CliError::Input {
             what: format!("the volume `{}`", elsewhere.name),

@@ -6,11 +6,14 @@ use std::fmt::Display;
 
 use serde_json::{Map, Value};
 
-/// The notes and errors of a project, each once.
+use super::budget::ExpansionBudget;
+
+/// The notes and errors of a project, each once, and its size.
 #[derive(Debug, Default)]
-pub(super) struct Findings {
+pub struct Findings {
     notes: RefCell<BTreeSet<String>>,
     errors: RefCell<BTreeSet<String>>,
+    pub budget: ExpansionBudget,
 }
 
 impl Findings {
@@ -25,6 +28,14 @@ impl Findings {
     /// The notes, and the errors.
     pub fn finish(self) -> (Vec<String>, Vec<String>) {
         (Vec::from_iter(self.notes.take()), Vec::from_iter(self.errors.take()))
+    }
+}
+
+pub(super) fn boolean(text: &str) -> Result<bool, &'static str> {
+    match text.to_lowercase().as_str() {
+        "true" | "yes" | "on" | "y" => Ok(true),
+        "false" | "no" | "off" | "n" => Ok(false),
+        _ => Err("expected true or false"),
     }
 }
 
@@ -77,6 +88,11 @@ impl<'a> Keys<'a> {
         self.entries.remove(key).filter(|value| !value.is_null())
     }
 
+    /// The text at a key, which is not taken.
+    pub fn peek(&self, key: &str) -> Option<&str> {
+        self.entries.get(key)?.as_str()
+    }
+
     /// Notes that a key has no effect.
     pub fn ignore(&mut self, key: &str, why: &str) {
         if self.take(key).is_some() {
@@ -105,11 +121,7 @@ impl<'a> Keys<'a> {
     }
 
     pub fn flag(&mut self, key: &str) -> Option<bool> {
-        self.parse(key, |text| match text.to_lowercase().as_str() {
-            "true" | "yes" | "on" | "y" => Ok(true),
-            "false" | "no" | "off" | "n" => Ok(false),
-            _ => Err("expected true or false"),
-        })
+        self.parse(key, boolean)
     }
 
     /// The items of a list, or one value alone.

@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use data_encoding::BASE64;
-use serde_json::Value;
 
-use super::keys::Keys;
+use super::Service;
+use super::keys::{Findings, Keys};
 use super::variables::Variables;
 use crate::cli::input;
-use crate::cli::run_options::{Mount, local_path, read_file, readable, split};
+use crate::cli::mounts::{self, Mount, MountList, MountSource, PathUser, ProjectPaths};
+use crate::cli::run_options::{local_path, read_file, readable, split};
 use crate::options::{ConfigFile, RunOptions};
 
 /// What the top level of a project declares for its services.
@@ -18,8 +19,8 @@ pub(super) struct Declared<'a> {
     /// The directory of the first file.
     pub base: &'a Path,
     pub variables: &'a Variables,
-    /// Each volume's name in the mesh, and whether it is external.
-    volumes: BTreeMap<String, (String, bool)>,
+    /// Each volume's name in the mesh or the path that it binds, and whether it is external.
+    volumes: BTreeMap<String, (MountSource, bool)>,
     /// By section and name. Each is read only if a service uses it.
     files: BTreeMap<(&'static str, String), Result<ConfigFile, String>>,
 }
@@ -37,7 +38,8 @@ impl<'a> Declared<'a> {
             let name = volume
                 .text("name")
                 .unwrap_or_else(|| if is_external { key.clone() } else { format!("{project}_{key}") });
-            declared.volumes.insert(key, (name, is_external));
+            let source = bound_by(volume.child("driver_opts"), base).unwrap_or(MountSource::Named(name));
+            declared.volumes.insert(key, (source, is_external));
         }
         let inline = |content: &str| ConfigFile {
             path: String::new(),
@@ -68,61 +70,67 @@ impl<'a> Declared<'a> {
 
     /// The names of the volumes that are not external.
     pub fn own_volumes(&self) -> Vec<String> {
-        self.volumes.values().filter(|(_, is_external)| !is_external).map(|(name, _)| name.clone()).collect()
+        let own = |volume: &(MountSource, bool)| match volume {
+            (MountSource::Named(name), false) => Some(name.clone()),
+            _ => None,
+        };
+        self.volumes.values().filter_map(own).collect()
     }
 
-    /// Reads a service's `volumes`, `tmpfs`, `configs` and `secrets`. Returns its volumes without a name.
-    pub fn mounts(&self, service: &mut Keys<'_>, options: &mut RunOptions) -> Vec<String> {
-        let mut anonymous = Vec::new();
+    /// Reads a service's `volumes`, `tmpfs`, `configs` and `secrets`. Returns its volumes without a name, and its project paths.
+    pub fn mounts(
+        &self,
+        service: &mut Keys<'_>,
+        options: &mut RunOptions,
+        is_pinned: bool,
+    ) -> (Vec<String>, ProjectPaths) {
         options.tmpfs.extend(service.texts("tmpfs").iter().map(|mount| split(mount, ':')));
-        for item in service.items("volumes") {
-            let mount = match item {
-                Value::String(short) => {
-                    Mount::parse(&short, self.base).map(Some).map_err(|reason| format!("`{short}`: {reason}"))
-                }
-                long => self.long_volume(service.nested("volumes", long), options),
-            };
-            let added = mount
-                .and_then(|mount| mount.map_or(Ok(()), |mount| self.in_mesh(mount)?.add_to(&mut anonymous, options)));
-            service.ok("volumes", added);
-        }
+        let mut files = Vec::new();
         for (section, directory) in [("configs", ""), ("secrets", "/run/secrets")] {
             for item in service.items(section) {
-                let long = if item.is_string() { serde_json::json!({ "source": item }) } else { item };
-                options.files.extend(self.file(section, directory, service.nested(section, long)));
+                files.extend(self.file(section, directory, service.nested(section, item)));
             }
         }
-        anonymous
+        let mut list = MountList::new(self.base, is_pinned, &files);
+        for item in service.items("volumes") {
+            let mount = self.mount(service.nested("volumes", item), options);
+            service.ok("volumes", mount.and_then(|mount| mount.map_or(Ok(()), |mount| list.add(mount, options))));
+        }
+        options.files.extend(files);
+        list.notes.iter().for_each(|note| service.note("volumes", note));
+        (list.anonymous, list.paths)
     }
 
     /// None for a tmpfs, which is added to the options.
-    fn long_volume(&self, mut volume: Keys<'_>, options: &mut RunOptions) -> Result<Option<Mount>, String> {
-        let (kind, source, target) = (volume.text("type"), volume.text("source"), volume.text("target"));
-        let (read_only, mut tmpfs) = (volume.flag("read_only").unwrap_or(false), volume.child("tmpfs"));
-        volume.ignore("bind", "a file travels as a copy");
-        volume.ignore("consistency", "a volume is a local directory");
-        let target = target.ok_or("`target` is missing")?;
-        match (kind.as_deref().unwrap_or("volume"), source) {
+    fn mount(&self, mut keys: Keys<'_>, options: &mut RunOptions) -> Result<Option<Mount>, String> {
+        let (kind, source, target) = (keys.text("type"), keys.text("source"), keys.text("target"));
+        let [mut bind, mut volume, mut tmpfs] = ["bind", "volume", "tmpfs"].map(|key| keys.child(key));
+        // The engine labels volumes itself, and the other key has no effect on Linux.
+        drop((bind.take("selinux"), keys.take("consistency")));
+        volume.refuse("subpath", "a volume is mounted whole; give that directory a volume of its own");
+        let mount = Mount {
+            source: MountSource::Anonymous,
+            read_only: keys.flag("read_only") == Some(true),
+            no_copy: volume.flag("nocopy") == Some(true),
+            propagation: bind.text("propagation"),
+            must_exist: bind.flag("create_host_path") != Some(true),
+            target: target.ok_or("`target` is missing")?,
+        };
+        let source = match (kind.as_deref().unwrap_or("volume"), source.filter(|source| !source.is_empty())) {
             ("tmpfs", None) => {
                 let size = tmpfs.parse("size", input::bytes).map(|size| format!("size={}", size.0));
                 let mode = tmpfs.parse("mode", mode).map(|mode| format!("mode={mode:o}"));
-                options.tmpfs.insert(target, size.into_iter().chain(mode).collect::<Vec<_>>().join(","));
-                Ok(None)
+                options.tmpfs.insert(mount.target, size.into_iter().chain(mode).collect::<Vec<_>>().join(","));
+                return Ok(None);
             }
-            ("volume", None) => Ok(Some(Mount::Anonymous(target))),
-            ("volume", Some(source)) => Mount::of(&source, &target, read_only, self.base).map(Some),
-            ("bind", Some(source)) => {
-                Mount::of(&local_path(&source, self.base).to_string_lossy(), &target, read_only, self.base).map(Some)
+            ("volume", None) => MountSource::Anonymous,
+            ("volume", Some(key)) => {
+                self.volumes.get(&key).ok_or_else(|| format!("`{key}` is not among the top-level `volumes`"))?.0.clone()
             }
-            (kind, _) => Err(format!("a mount of the type `{kind}` with these keys is not supported")),
-        }
-    }
-
-    fn in_mesh(&self, mount: Mount) -> Result<Mount, String> {
-        let Mount::Named(key, path) = mount else { return Ok(mount) };
-        let (name, _) =
-            self.volumes.get(&key).ok_or_else(|| format!("`{key}` is not among the top-level `volumes`"))?;
-        Ok(Mount::Named(name.clone(), path))
+            ("bind", Some(source)) => MountSource::Path(local_path(&source, self.base)),
+            (kind, _) => return Err(format!("a mount of the type `{kind}` with these keys is not supported")),
+        };
+        Ok(Some(Mount { source, ..mount }))
     }
 
     fn file(&self, section: &'static str, directory: &str, mut usage: Keys<'_>) -> Option<ConfigFile> {
@@ -136,6 +144,26 @@ impl<'a> Declared<'a> {
         let path = if target.starts_with('/') { target } else { format!("{directory}/{target}") };
         Some(ConfigFile { path, mode, uid, gid, ..file })
     }
+}
+
+/// The path that a volume's `driver_opts` bind.
+fn bound_by(mut options: Keys<'_>, base: &Path) -> Option<MountSource> {
+    let [kind, flags, device] = ["type", "o", "device"].map(|key| options.text(key));
+    let is_bind = flags.is_some_and(|flags| flags.split(',').any(|flag| ["bind", "rbind"].contains(&flag)));
+    match (kind.as_deref(), device) {
+        (_, Some(device)) if is_bind => return Some(MountSource::Path(local_path(&device, base))),
+        (Some("tmpfs"), _) => options.note("", "the volume is on disk, and keeps its files when its containers stop"),
+        (None, None) => {}
+        _ => options
+            .fail("", "a volume is a directory that moves; mount that file system on the host, and bind its path"),
+    }
+    None
+}
+
+/// Gives the services the volumes for their project paths. Those of inactive profiles count too, so that no name depends on them.
+pub(super) fn share_paths(project: &str, services: &mut [Service], findings: &Findings) {
+    let users = services.iter_mut().map(|Service { name, paths, deploy, .. }| PathUser { name, paths, deploy });
+    mounts::share(project, &mut users.collect::<Vec<_>>()).into_iter().for_each(|note| findings.note(note));
 }
 
 /// YAML has turned `0o440` into a decimal number, and has left `0440` as it is.

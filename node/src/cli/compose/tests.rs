@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::*;
 
-fn load(files: &[(&str, &[u8])]) -> Result<Project, String> {
+pub(super) fn load(files: &[(&str, &[u8])]) -> Result<Project, String> {
     let directory = tempfile::tempdir().unwrap();
     files.iter().for_each(|(name, content)| std::fs::write(directory.path().join(name), content).unwrap());
     let files = files.iter().filter(|(name, _)| name.ends_with(".yaml")).map(|(name, _)| directory.path().join(name));
@@ -117,29 +117,24 @@ fn a_second_file_overrides_the_first() {
 
 #[test]
 fn every_key_that_is_not_supported_is_named() {
-    let cases: [(&str, &[&str]); 10] = [
+    let cases: [(&str, &[&str]); 11] = [
+        ("a: { image: a, imgae: b, healthcheck: { tset: x } }", &["a.imgae:", "a.healthcheck.tset:"]),
         (
-            "a: { image: a, sysctls: {}, imgae: b, healthcheck: { tset: x } }",
-            &["a.sysctls:", "a.imgae:", "a.healthcheck.tset:"],
+            "a: { image: a, volumes: ['nowhere:/x'], x-godwit: { moed: x } }",
+            &["`nowhere` is not among", "x-godwit.moed"],
         ),
         (
-            "a: { image: a, privileged: true, devices: [/dev/sda], network_mode: host }",
-            &["a.privileged:", "a.devices:", "a.network_mode:"],
+            "a: { runtime: wasm, deploy: { replicas: 3 } }",
+            &["a.image: it is missing", "a.runtime", "a.deploy.replicas"],
         ),
-        (
-            "a: { image: a, volumes: [.:/app, 'nowhere:/x'], x-godwit: { moed: x } }",
-            &["host directories", "`nowhere` is not among", "x-godwit.moed"],
-        ),
-        ("a: { build: . }", &["a.image: it is missing"]),
-        (
-            "a: { image: a, ports: ['127.0.0.1:1:1'], deploy: { replicas: 3 } }",
-            &["no address is allowed", "a.deploy.replicas"],
-        ),
+        ("a: { extends: b }", &["no service `b`"]),
+        ("a: { extends: b }, b: { extends: a }", &["cycle"]),
+        ("a: { image: a, image: b }", &["`image` is there twice"]),
         (
             "a: { image: a, depends_on: [b, c] }, b: { image: b, depends_on: [a] }",
             &["`c` is no service", "wait for each other: a, b"],
         ),
-        ("a: { image: a, volumes: ['v:/v'] }, b: { image: b, volumes: ['v:/v'] }", &["a has the volume `shop_v` too"]),
+        ("a: { image: a, links: ['b:a'] }, b: { image: b }", &["`a` means a"]),
         ("a: { image: '${NO_SUCH_TAG:?set a tag}' }", &["NO_SUCH_TAG is required: set a tag"]),
         ("a: { image: 'a:${TAG' }", &["is not closed"]),
         ("a: { image: a", &["not valid YAML"]),
@@ -148,5 +143,63 @@ fn every_key_that_is_not_supported_is_named() {
         let error =
             load(&[("compose.yaml", format!("services: {{ {services} }}\nvolumes: {{ v: }}").as_bytes())]).unwrap_err();
         assert!(expected.iter().all(|part| error.contains(part)), "{error}");
+    }
+}
+
+fn of_services(services: &str) -> Result<Project, String> {
+    load(&[("compose.yaml", format!("services: {{ {services} }}").as_bytes())])
+}
+
+#[test]
+fn links_order_the_services_and_name_them_as_host_names_do() {
+    let project = of_services("a: { image: a, links: ['z:database'] }, z: { image: z, hostname: z.example }").unwrap();
+    assert_eq!(deployments(&project)[0]["aliases"], json!(["z", "database", "z.example"]));
+}
+
+#[test]
+fn a_service_of_another_profile_is_not_judged() {
+    let project = of_services("a: { image: a }, b: { profiles: [debug], env_file: absent, scale: 3 }").unwrap();
+    assert_eq!((project.services.len(), project.container_names.len()), (1, 2));
+}
+
+#[test]
+fn keys_that_ask_for_nothing_new_are_accepted() {
+    let deploy = "{ mode: replicated, restart_policy: { condition: on-failure, max_attempts: 3, delay: 5s } }";
+    let services =
+        format!("a: {{ image: a, cpus: '.5', attach: false, deploy: {deploy} }}, b: {{ image: b, scale: 0 }}");
+    let [service] = <[Service; 1]>::try_from(of_services(&services).unwrap().services).unwrap();
+    assert_eq!((service.deploy.cpu_m.0, service.deploy.options.restart), (500, "on-failure:3".parse().unwrap()));
+}
+
+#[test]
+fn a_build_becomes_the_options_of_docker() {
+    let project = of_services("Web: { build: { context: /absent, target: last, args: [A=1] } }").unwrap();
+    let build = project.services[0].build.as_ref().unwrap();
+    assert_eq!(build.options, ["--target=last", "--build-arg=A=1", "--file=/absent/Dockerfile"]);
+    assert_eq!((project.services[0].deploy.image.as_str(), build.may_pull), ("shop-web", false));
+}
+
+#[test]
+fn a_project_that_grows_too_large_is_refused_with_the_limit() {
+    let lines = |count: usize, line: fn(usize, usize) -> String| {
+        (0..count).map(|at| line(at, at + 1) + "\n").collect::<String>()
+    };
+    let cases = [
+        (format!("x-0: &a0 x\n{}", lines(25, |a, b| format!("x-{b}: &a{b} [*a{a}, *a{a}]"))), "limit of 16 MiB"),
+        (format!("x-0: [{}]", "$LARGE,".repeat(500)), "limit of 16 MiB"),
+        ("services: { a: { ports: [1-65535] } }".to_owned(), "limit of 16 MiB"),
+        (format!("x-0: {}", "[".repeat(100_000)), "limit of 32 levels"),
+        (format!("x-0: &a0 x\n{}", lines(99, |a, b| format!("x-{b}: &a{b} [*a{a}]"))), "limit of 32 levels"),
+        (format!("services:\n{}", lines(99, |a, b| format!(" s{a}: {{ extends: s{b} }}"))), "limit of 32 levels"),
+        (format!("services:\n{}", lines(257, |a, _| format!(" s{a}: {{ image: a }}"))), "limit is 256"),
+        (format!("include: [{}]", "empty.yml,".repeat(257)), "limit is 256"),
+        ("include: [compose.yaml]".to_owned(), "cycle"),
+        ("x-0: &a [*a]".to_owned(), "contains itself"),
+    ];
+    let env = format!("LARGE={}", "x".repeat(100_000));
+    for (text, limit) in cases {
+        let error =
+            load(&[("compose.yaml", text.as_bytes()), (".env", env.as_bytes()), ("empty.yml", b"")]).unwrap_err();
+        assert!(error.contains(limit), "{text:.60}: {error}");
     }
 }

@@ -2,23 +2,79 @@
 
 use std::collections::BTreeMap;
 
-use super::keys::Findings;
+use super::budget::{DEPTH_MAX, VALUE_BYTES};
+use super::keys::{Findings, boolean};
 
-/// The most bytes of a value, and the deepest nesting of defaults. Variables that repeat each other grow exponentially.
+/// The most bytes of a value. Variables that repeat each other grow exponentially.
 const VALUE_MAX: usize = 1 << 20;
-const DEPTH_MAX: usize = 32;
 
-/// Variables by name.
+/// Values by name.
+pub(super) type Definitions = BTreeMap<String, String>;
+
+/// A project's variables.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Variables(pub BTreeMap<String, String>);
+pub struct Variables(pub Definitions);
+
+impl Variables {
+    pub fn of_process() -> Self {
+        let all = std::env::vars_os();
+        Self(all.filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?))).collect())
+    }
+
+    /// A variable that is set and not empty.
+    pub fn get(&self, name: &str) -> Option<&str> {
+        self.0.get(name).map(String::as_str).filter(|value| !value.is_empty())
+    }
+
+    pub fn is_on(&self, name: &str) -> bool {
+        self.get(name).is_some_and(|value| value == "1" || boolean(value) == Ok(true))
+    }
+
+    pub fn list<T: for<'a> From<&'a str>>(&self, name: &str, separator: &str) -> Vec<T> {
+        self.get(name).unwrap_or_default().split(separator).filter(|item| !item.is_empty()).map(T::from).collect()
+    }
+
+    pub fn substitute(&self, text: &str, findings: &Findings) -> Result<String, String> {
+        Scopes(&[&self.0]).substitute(text, findings)
+    }
+}
+
+/// Adds the variables of a file to the defined ones. A value may use the known variables, and after them those defined before.
+pub(super) fn read_env_file(
+    text: &str,
+    known: &[&Definitions],
+    defined: &mut Definitions,
+    findings: &Findings,
+) -> Result<(), String> {
+    findings.budget.spend(text.len())?;
+    let mut rest = text.trim_start();
+    while !rest.is_empty() {
+        let line = || text[..text.len() - rest.len()].matches('\n').count() + 1;
+        let read = Scopes(&[known, &[&*defined]].concat()).definition(rest, findings);
+        let (name, value, after) = read.map_err(|reason| format!("line {}: {reason}", line()))?;
+        if let Some(value) = value {
+            findings.budget.spend(VALUE_BYTES + value.len())?;
+            defined.insert(name.to_owned(), value);
+        }
+        rest = after.trim_start();
+    }
+    Ok(())
+}
 
 fn name_length(text: &str) -> usize {
     let length = text.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(text.len());
     if text.starts_with(|c: char| c.is_ascii_digit()) { 0 } else { length }
 }
 
-impl Variables {
-    pub fn substitute(&self, mut text: &str, findings: &Findings) -> Result<String, String> {
+/// The first scope that has a variable gives its value.
+struct Scopes<'a>(&'a [&'a Definitions]);
+
+impl Scopes<'_> {
+    fn get(&self, name: &str) -> Option<&String> {
+        self.0.iter().find_map(|scope| scope.get(name))
+    }
+
+    fn substitute(&self, mut text: &str, findings: &Findings) -> Result<String, String> {
         let mut result = String::new();
         while let Some((before, after)) = text.split_once('$') {
             result += before;
@@ -32,10 +88,11 @@ impl Variables {
                 _ if name_length(after) == 0 => ("$".to_owned(), 0),
                 _ => (self.expand(&after[..name_length(after)], findings)?, name_length(after)),
             };
+            findings.budget.spend(value.len())?;
             result += &value;
             text = &after[length..];
             if result.len() > VALUE_MAX {
-                return Err("a value is larger than 1 MiB".to_owned());
+                return Err("a value is larger than the limit of 1 MiB".to_owned());
             }
         }
         Ok(result + text)
@@ -45,7 +102,7 @@ impl Variables {
     fn expand(&self, expression: &str, findings: &Findings) -> Result<String, String> {
         let (name, rest) = expression.split_at(name_length(expression));
         let operation = rest.strip_prefix(':').unwrap_or(rest);
-        let value = self.0.get(name).filter(|value| operation == rest || !value.is_empty());
+        let value = self.get(name).filter(|value| operation == rest || !value.is_empty());
         let word = || self.substitute(&operation[1..], findings);
         match (operation.chars().next(), value) {
             _ if name.is_empty() || rest == ":" => {
@@ -65,37 +122,22 @@ impl Variables {
         }
     }
 
-    /// The variables that a file defines. A value may use these variables, and those of the lines before.
-    pub fn read_env_file(&self, text: &str, findings: &Findings) -> Result<BTreeMap<String, String>, String> {
-        let (mut known, mut defined, mut rest) = (self.clone(), BTreeMap::new(), text.trim_start());
-        while !rest.is_empty() {
-            let at_line = |rest: &str, reason: &str| {
-                format!("line {}: {reason}", text[..text.len() - rest.len()].matches('\n').count() + 1)
-            };
-            let (line, after) = rest.split_once('\n').unwrap_or((rest, ""));
-            let (name, has_value) = line.split_once(['=', ':']).map_or((line, false), |(name, _)| (name, true));
-            let (start, name) = (name.len() + 1, name.strip_prefix("export ").unwrap_or(name).trim());
-            if line.starts_with('#') {
-                rest = after.trim_start();
-                continue;
-            }
-            if name.is_empty() || !name.chars().all(|c| c.is_alphanumeric() || "_.-[]".contains(c)) {
-                return Err(at_line(rest, "expected KEY=VALUE"));
-            }
-            let (value, after) = match has_value {
-                true => known
-                    .value(&rest[start..], findings)
-                    .map(|(value, after)| (Some(value), after))
-                    .map_err(|reason| at_line(rest, &reason))?,
-                false => (self.0.get(name).cloned(), after),
-            };
-            if let Some(value) = value {
-                known.0.insert(name.to_owned(), self.0.get(name).unwrap_or(&value).clone());
-                defined.insert(name.to_owned(), value);
-            }
-            rest = after.trim_start();
+    /// The name and value at the beginning of an `.env` file's text, and the text after them.
+    fn definition<'a>(&self, text: &'a str, findings: &Findings) -> Result<(&'a str, Option<String>, &'a str), String> {
+        let (line, after) = text.split_once('\n').unwrap_or((text, ""));
+        if line.starts_with('#') {
+            return Ok(("", None, after));
         }
-        Ok(defined)
+        let separator = line.find(['=', ':']);
+        let name = &line[..separator.unwrap_or(line.len())];
+        let name = name.strip_prefix("export ").unwrap_or(name).trim();
+        if name.is_empty() || !name.chars().all(|c| c.is_alphanumeric() || "_.-[]".contains(c)) {
+            return Err("expected KEY=VALUE".to_owned());
+        }
+        match separator {
+            Some(at) => self.value(&text[at + 1..], findings).map(|(value, after)| (name, Some(value), after)),
+            None => Ok((name, self.get(name).cloned(), after)),
+        }
     }
 
     /// The value at the beginning of a text, and the text after it.

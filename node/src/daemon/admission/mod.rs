@@ -158,21 +158,25 @@ impl Admission {
 
     fn request_for_new(&self, way: &Way, deploy: &Deploy) -> Result<Request, Refusal> {
         let request = self.request(way)?;
+        let counting_as = |asker: Asker| Request { is_command: request.is_command, ..asker.into() };
         Ok(match request.asker {
             // The tenant's users can enter the container, whoever deploys it.
-            Asker::Admin | Asker::Deployer if deploy.tenant.is_some() => Asker::Tenant.into(),
+            Asker::Admin | Asker::Deployer if deploy.tenant.is_some() => counting_as(Asker::Tenant),
             // The controller deploys a Pod as the site itself, for anyone who may create a `MobilePod`.
-            Asker::Admin | Asker::Deployer if deploy.options.pod.is_some() => Asker::Deployer.into(),
+            Asker::Admin | Asker::Deployer if deploy.options.pod.is_some() => counting_as(Asker::Deployer),
             _ => request,
         })
     }
 
     fn request(&self, way: &Way) -> Result<Request, Refusal> {
         Ok(match way {
-            Way::Deploy(by) | Way::Check(by) | Way::Exec(by) | Way::Update(by) => match by {
-                Principal::Local(caller) => user(caller).into(),
-                Principal::Remote(sender, user) => self.sender(sender, user.as_str().starts_with(ADMIN_MARK)),
-            },
+            Way::Deploy(by) | Way::Check(by) | Way::Exec(by) | Way::Update(by) => {
+                let request = match by {
+                    Principal::Local(caller) => user(caller).into(),
+                    Principal::Remote(sender, user) => self.sender(sender, user.as_str().starts_with(ADMIN_MARK)),
+                };
+                Request { is_command: true, ..request }
+            }
             Way::Backup(caller) => user(caller).into(),
             Way::Service(home, image) => Request { service_image: Some(image.clone()), ..self.definer(home)?.into() },
             Way::Handoff(id) | Way::Standby(id) | Way::Takeover(id) | Way::Restart(id) => self.arrival(id),

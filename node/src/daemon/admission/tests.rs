@@ -65,12 +65,22 @@ const TABLE: &[Row] = &[
 /// Options that need a grant, each with the end of the setting's name and the value that grants it.
 fn privileged_options() -> Vec<(Value, &'static str, &'static str)> {
     let ulimit = |name: &str, hard: i64| json!({ "ulimits": { name: { "soft": 0, "hard": hard } } });
+    let host = |key: &str, value: Value| json!({ "host": { key: value } });
+    let bind = |read_only| host("binds", json!([{ "source": "/a", "target": "/a", "read_only": read_only }]));
+    let device = json!([{ "source": "/dev/a", "target": "/dev/a", "permissions": "r" }]);
     let privileges = Privilege::ALL.into_iter().flat_map(|privilege| {
         let options = match privilege {
-            Privilege::Realtime => [ulimit("rtprio", 99), ulimit("nice", 21)],
-            Privilege::Ulimits => [ulimit("memlock", -1), ulimit("msgqueue", 819_201)],
+            Privilege::Realtime => vec![ulimit("rtprio", 99), ulimit("nice", 21)],
+            Privilege::Ulimits => vec![ulimit("memlock", -1), ulimit("msgqueue", 819_201)],
+            Privilege::HostPaths => vec![bind(true)],
+            Privilege::Devices => vec![host("devices", device.clone()), host("device_rules", json!(["c 1:1 r"]))],
+            Privilege::Privileged => vec![host("privileged", json!(true))],
+            Privilege::HostNetwork => vec![host("namespaces", json!(["network"]))],
+            Privilege::HostNamespaces => vec![host("namespaces", json!(["pid"]))],
+            Privilege::Unconfined => vec![host("unconfined", json!(["seccomp"]))],
+            Privilege::Sysctls => vec![json!({ "sysctls": { "net.netfilter.nf_conntrack_max": "1" } })],
         };
-        options.map(|options| (options, "privileges", privilege.name()))
+        options.into_iter().map(move |options| (options, "privileges", privilege.name()))
     });
     ["ALL", "SYS_ADMIN"]
         .map(|name| (json!({ "cap_add": [name] }), "capabilities", name))
@@ -201,16 +211,25 @@ impl Case {
 fn every_way_gives_every_asker_exactly_what_the_settings_grant() {
     let plain = (json!({ "cap_add": ["CHOWN"], "ulimits": { "nofile": { "soft": 1, "hard": 9 } } }), "privileges", "");
     for (options, setting, value) in privileged_options().into_iter().chain([plain]) {
+        let pins = value.parse().is_ok_and(Privilege::pins);
+        let by_default = match value {
+            "ulimits" => "ALDG",
+            _ if pins || value == "sysctls" => "A",
+            _ => "ALD",
+        };
         // Each configuration with the cells that it admits.
         let configurations = [
-            (gate(&[]), if value == "ulimits" { "ALDG" } else { "ALD" }),
+            (gate(&[]), by_default),
             (strict("admins_from", &site(FOREIGN).to_string()), "A"),
             (strict("admins_from", "all"), "AL"),
             (strict(&format!("deployer_{setting}"), value), "ALD"),
             (strict(&format!("guest_{setting}"), value), "ALDG"),
         ];
-        for (name, _, _, cells, take) in TABLE {
-            let cells = cells.replace(' ', "");
+        for (name, way, _, cells, take) in TABLE {
+            let mut cells = cells.replace(' ', "");
+            if pins && ["Backup", "Service", "Handoff", "Standby", "Takeover", "Restart"].contains(way) {
+                cells = cells.replace(char::is_alphabetic, "X");
+            }
             assert_eq!(cells.len(), ASKERS.len(), "{name}");
             for (asker, cell) in ASKERS.into_iter().zip(cells.chars()).filter(|(_, cell)| *cell != '-') {
                 let mut case = Case::new(asker, &options);

@@ -82,7 +82,9 @@ impl Authority<'_> {
             realm: mandate.as_ref().map_or(Realm::Site(site), |mandate| Realm::Operator(mandate.author)),
             speaks_for: mandate.as_ref().filter(|mandate| mandate.body.commands).map(|mandate| mandate.author),
         };
-        if let Operation::Volumes(wanted) | Operation::RemoveVolume(wanted, _) = operation {
+        if let Operation::Volumes(wanted) | Operation::RemoveVolume(wanted, _) | Operation::CopyKept(wanted, ..) =
+            operation
+        {
             let home = Home { site, mandate: mandate.map(Verified::into_signed), tenant: wanted.tenant.clone() };
             let is_senders = wanted.scope == State::name_scope(Some(&home))
                 && (command.tenant.is_none() || command.tenant == wanted.tenant);
@@ -125,10 +127,10 @@ impl Authority<'_> {
         if !self.obeys(sender) {
             return Err(self.refusal("only this site's own operators may deploy here or drain it", Vec::new()));
         }
-        let tenant = if let Operation::Deploy { deploy, .. } | Operation::Admit(deploy) = operation {
-            deploy.tenant.as_ref()
-        } else {
-            None
+        let tenant = match operation {
+            Operation::Deploy { deploy, .. } | Operation::Admit(deploy) => deploy.tenant.as_ref(),
+            Operation::CopyKept(of, ..) => of.tenant.as_ref(),
+            _ => None,
         };
         if command.tenant.is_some() && command.tenant.as_ref() != tenant {
             return Err(ApiProblem::new(Kind::Conflict, "a tenant's user may only deploy for that tenant"));

@@ -27,8 +27,8 @@ use crate::daemon::admission::Way;
 use crate::daemon::constraints;
 use crate::daemon::disk::GuestDisk;
 use crate::daemon::failover::protection_for;
-use crate::daemon::lifecycle::Origin;
-use crate::daemon::lifecycle::admission::{admit_deploy, check_rules};
+use crate::daemon::lifecycle::admission::{admit_deploy, check_rules, check_site, check_spec};
+use crate::daemon::lifecycle::{Origin, group};
 use crate::daemon::loop_core::{Completion, LoopCore};
 use crate::daemon::problem::{engine, in_time, stopping, unknown};
 use crate::daemon::remote::wire::{Frame, UNKNOWN_COMMAND};
@@ -83,7 +83,8 @@ impl Commands {
             // A site of an earlier release does not know the question.
             _ => {}
         }
-        if matches!(self.context.runtime.image_named(deploy.image.to_string()).await, Ok(Some(_))) {
+        let image = deploy.image.to_string();
+        if image.is_empty() || matches!(self.context.runtime.image_named(image).await, Ok(Some(_))) {
             return Ok(());
         }
         self.remote
@@ -96,7 +97,11 @@ impl Commands {
     pub(super) async fn admit_here(&self, deploy: &Deploy, way: Way) -> Result<(), ApiProblem> {
         let context = &self.context;
         context.admission().check_new(&way, deploy)?;
+        let request = deploy.clone();
+        self.event_loop.core(move |core| check_site(core, &request).and_then(|()| check_spec(request))).await??;
+        crate::daemon::lifecycle::resources::check_cpu(&context.config.engine, deploy)?;
         constraints::of_deployment(context, deploy, &context.me)?;
+        self.check_host(deploy).await?;
         match context.disk.guest_at(Some(&context.home(deploy.tenant.clone()))) {
             Some(guest) => guest.admit(0).await,
             None => Ok(()),
@@ -127,13 +132,14 @@ impl Commands {
     }
 
     /// Takes the site from a deployment, and resolves its constraints. Nothing is sent to a site that they exclude.
-    async fn first_site(&self, deploy: &mut Deploy) -> Result<SiteId, ApiProblem> {
+    pub async fn first_site(&self, deploy: &mut Deploy) -> Result<SiteId, ApiProblem> {
         let wanted = constraints::with_defaults(&self.context, &deploy.constraints)?;
         if !wanted.is_empty() {
             self.await_declaration().await;
         }
-        let site = match deploy.site.take() {
-            Some(name) => self.site_named(&name)?,
+        let named = deploy.site.take().map(|name| self.site_named(&name)).transpose()?;
+        let site = match named.or(group::site_of(&self.context, deploy)?) {
+            Some(site) => site,
             None if wanted.is_empty() || deploy.options.pod.is_some() => self.context.me,
             None => self.event_loop.core(move |core| allowed_site(core, &wanted)).await?,
         };
@@ -170,6 +176,8 @@ impl Commands {
         out: &mpsc::Sender<Frame>,
     ) -> Result<ContainerId, ApiProblem> {
         let image = image.filter(|(_, architecture)| architecture.as_str() == ARCH).map(|(id, _)| id);
+        self.context.admission().check_new(&way, &deploy)?;
+        let deploy = self.fit_to_host(deploy).await?;
         if let Some(image) = image {
             let (request, way) = (deploy.clone(), way.clone());
             self.event_loop.core(move |core| admit_deploy(core, &request, &way)).await??;

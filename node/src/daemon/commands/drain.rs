@@ -49,7 +49,8 @@ fn still_at(site: &SiteId, ledger: &godwit_ledger::state::State) -> Vec<Containe
     let owned = ledger.containers().filter(|(_, known)| known.owner == *site).map(|(id, _)| *id);
     let may_win = |auction: &Auction| auction.award.is_none() && auction.bids.iter().any(|(bidder, _)| bidder == site);
     let moving = ledger.offers().filter(|(_, auction)| auction.is_party(site) || may_win(auction));
-    let left: BTreeSet<ContainerId> = owned.chain(moving.map(|(_, auction)| auction.body.container)).collect();
+    let left: BTreeSet<ContainerId> =
+        owned.chain(moving.flat_map(|(_, auction)| ledger.group_members(&auction.body.container))).collect();
     left.into_iter().collect()
 }
 

@@ -36,7 +36,7 @@ const SESSIONS_MAX: u32 = 16;
 const ENDING: Duration = Duration::from_secs(10);
 
 /// The maximum bytes of output in one frame.
-const CHUNK: usize = 32 * 1024;
+pub(super) const CHUNK: usize = 32 * 1024;
 
 /// Ctrl-D, with which a terminal signals the end of the input.
 const END_OF_FILE: u8 = 4;
@@ -46,9 +46,9 @@ const END_OF_FILE: u8 = 4;
 pub(in crate::daemon) struct ExecSessions(BTreeMap<ContainerId, (Arc<Semaphore>, CancellationToken)>);
 
 /// An exec session's slot and cancellation token, held until the session's processes are gone.
-struct Ticket {
+pub(super) struct Ticket {
     _permit: OwnedSemaphorePermit,
-    handoff: CancellationToken,
+    pub handoff: CancellationToken,
 }
 
 impl ExecSessions {
@@ -69,7 +69,7 @@ impl ExecSessions {
     pub fn end(&mut self, core: &mut LoopCore, container: ContainerId) {
         let Some((permits, handoff)) = self.0.remove(&container) else { return };
         handoff.cancel();
-        core.tasks.start_other(container, async move {
+        core.queue_for(container, async move {
             drop(tokio::time::timeout(scaled(ENDING), permits.acquire_many(SESSIONS_MAX)).await);
         });
     }
@@ -84,12 +84,25 @@ impl Commands {
         exec: Box<Exec>,
         input: mpsc::Receiver<ExecInput>,
     ) -> Result<mpsc::Receiver<ExecOutput>, ApiProblem> {
+        self.session(Target::Container(container), caller, Operation::Exec(exec), input).await
+    }
+
+    /// Starts an operation that has the frames of an exec session.
+    pub(super) async fn session(
+        &self,
+        target: Target,
+        caller: Caller,
+        operation: Operation,
+        input: mpsc::Receiver<ExecInput>,
+    ) -> Result<mpsc::Receiver<ExecOutput>, ApiProblem> {
         // The owner may grant more than this site does, and the container could bring the session's changes here.
         let admission = self.context.admission();
-        if admission.is_admins(&container) {
+        if let Target::Container(container) = target
+            && admission.is_admins(&container)
+        {
             admission.check(&Way::Exec(Principal::Local(caller.clone())), &container).map_err(privileged)?;
         }
-        let (session, first) = self.remote.start(Target::Container(container), &caller, Operation::Exec(exec)).await?;
+        let (session, first) = self.remote.start(target, &caller, operation).await?;
         if first != Frame::Started {
             return Err(unexpected());
         }
@@ -102,6 +115,10 @@ impl Commands {
             }
         });
         Ok(receiver)
+    }
+
+    pub(super) async fn ticket(&self, container: ContainerId) -> Result<Ticket, ApiProblem> {
+        self.event_loop.ask(move |sessions, core| sessions.admit(core, container)).await?
     }
 
     /// The owner's side: runs a session, and returns its last frame.
@@ -121,7 +138,7 @@ impl Commands {
             stdin: exec.stdin,
             terminal: exec.terminal.map(|size| (size.rows, size.columns)),
         };
-        let ticket = self.event_loop.ask(move |sessions, core| sessions.admit(core, container)).await??;
+        let ticket = self.ticket(container).await?;
         // Spawn a task, because a session that is cancelled while it starts must still find and kill its process.
         let session = run(Arc::clone(&self.context.runtime), container, spec, ticket, inputs, out.clone());
         tokio::spawn(session).await.map_err(|_| stopping())?.map(Frame::Exec)

@@ -67,6 +67,8 @@ impl Commands {
             Operation::Logs { tail } => self.send_log(named?, tail, &out).await,
             Operation::Follow { tail, after } => self.send_followed_log(named?, tail, after, &out).await,
             Operation::Exec(exec) => self.run_exec(named?, *exec, inputs, &out).await,
+            Operation::Copy(volume, action) => self.copy_here(named?, (volume, action), inputs, &out).await,
+            Operation::CopyKept(of, name, action) => self.copy_kept(of, (name, action), inputs, &out).await,
             Operation::Deploy { deploy, image } => {
                 self.answer(self.deploy_here(*deploy, Way::Deploy(principal), image, sender, nonce, &out).await)
             }
@@ -97,7 +99,7 @@ impl Commands {
 fn way_into(operation: &Operation, by: &Principal) -> Option<Way> {
     // No wildcard: a new operation does not compile until it is judged here.
     match operation {
-        Operation::Exec(_) => Some(Way::Exec(by.clone())),
+        Operation::Exec(_) | Operation::Copy(..) => Some(Way::Exec(by.clone())),
         Operation::Bind { .. } | Operation::Protect { .. } => Some(Way::Update(by.clone())),
         Operation::Start
         | Operation::Stop
@@ -116,6 +118,7 @@ fn way_into(operation: &Operation, by: &Principal) -> Option<Way> {
         | Operation::Resolve(_)
         | Operation::Serve(_)
         | Operation::Volumes(_)
+        | Operation::CopyKept(..)
         | Operation::RemoveVolume(..) => None,
     }
 }

@@ -80,6 +80,7 @@ impl Commands {
         Ok(SpecView {
             shared_network: Some(zone(&state, state.container_attributes(&container)).reaches(Zone::UNKNOWN)),
             hostname: deploy.hostname(),
+            ports: deploy.ports.into_iter().map(crate::daemon::spec::request_port).collect(),
             command: deploy.command,
             env: deploy.env,
             volumes: deploy.volumes,

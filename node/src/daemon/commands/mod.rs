@@ -8,10 +8,12 @@
 
 mod authority;
 mod clients;
+mod copy;
 mod deploy;
 mod drain;
 mod exec;
 mod execute;
+mod host;
 mod inspect;
 mod lines;
 mod logs;

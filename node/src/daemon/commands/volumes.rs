@@ -92,7 +92,7 @@ impl Commands {
         self.remote.ask(Target::Site(site), &caller, Operation::RemoveVolume(self.volume_scope(tenant), name)).await
     }
 
-    fn volume_scope(&self, tenant: Option<TenantName>) -> VolumeScope {
+    pub(super) fn volume_scope(&self, tenant: Option<TenantName>) -> VolumeScope {
         VolumeScope { scope: State::name_scope(Some(&self.context.home(tenant.clone()))), tenant }
     }
 }

@@ -50,6 +50,13 @@ impl Protector {
                     problem
                 }
             })?;
+            if core.ledger.state().group(&container).is_some() {
+                return Err(ApiProblem::new(
+                    Kind::Conflict,
+                    "a member of a group cannot be backed up: the others would change its volumes meanwhile",
+                )
+                .remedy("copy the volumes out with `godwit cp`"));
+            }
             let registered =
                 spec::Registered::of(core.ledger.state(), &container).ok_or_else(|| unknown(&container))?;
             Ok::<_, ApiProblem>(
@@ -92,6 +99,13 @@ impl Protector {
         files_only: bool,
     ) -> Result<File, ApiProblem> {
         let spec = self.context.runtime.inspect(container).await.map_err(engine)?.deploy;
+        if let Some(reason) = spec.options.pinned_because() {
+            return Err(ApiProblem::new(
+                Kind::Conflict,
+                format!("no site would restore the container, because {reason}"),
+            )
+            .remedy("save its files with `godwit cp`"));
+        }
         let deploy = spec::request_of(spec, registered);
         let mut file = tempfile::tempfile_in(self.context.config.data_dir.join(UPLOADS)).map_err(disk)?;
         let sender = file.try_clone().and_then(|file| Sender::new(Box::new(BufWriter::new(file)), None));

@@ -108,6 +108,11 @@ impl Protector {
         HeldImage { store: self.path(STANDBY, container), image }
     }
 
+    /// Whether no container, standby or program at this site has a port.
+    pub async fn is_port_free(&self, port: Port) -> bool {
+        self.runtime.check_ports(ContainerId(rand::random()), vec![port]).await.is_ok()
+    }
+
     fn is_owner(&self, container: &ContainerId) -> bool {
         self.context.ledger.borrow().container(container).is_some_and(|known| known.owner == self.context.me)
     }

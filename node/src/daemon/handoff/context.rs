@@ -50,6 +50,8 @@ pub(super) struct Context {
     pub(super) coming: Mutex<BTreeMap<OfferId, Coming>>,
     /// Bytes pulled so far for each handoff.
     pub(super) travelled: Mutex<BTreeMap<OfferId, u64>>,
+    /// The members of moving groups, by their transfer ids.
+    pub(super) transfers: Mutex<BTreeMap<OfferId, super::group::MemberTransfer>>,
 }
 
 type Coming = AbortOnDropHandle<Result<Pulled, Failure>>;
@@ -106,7 +108,10 @@ impl Context {
         lock(&self.coming).remove(&offer);
         lock(&self.travelled).remove(&offer);
         self.withdraw(offer);
-        lock(&self.bridges).remove(&offer);
+        for id in self.ids_of(offer) {
+            lock(&self.bridges).remove(&id);
+            lock(&self.transfers).remove(&id);
+        }
         for dir in [&self.dirs.disk, &self.dirs.memory] {
             if let Err(failure) = remove(&dir.join(offer.to_string())).await {
                 warn!(offer = %offer.short(), failure = chain(&failure), "cannot remove the handoff's directory");
@@ -114,10 +119,27 @@ impl Context {
         }
     }
 
+    /// The offer for which an id stands: that of a member's transfer, or else the id itself.
+    pub(super) fn offer_of(&self, id: OfferId) -> OfferId {
+        lock(&self.transfers).get(&id).map_or(id, |member| member.offer)
+    }
+
+    /// An offer, and the transfer ids of its members.
+    fn ids_of(&self, offer: OfferId) -> Vec<OfferId> {
+        lock(&self.transfers)
+            .iter()
+            .filter(|(_, member)| member.offer == offer)
+            .map(|(id, _)| *id)
+            .chain([offer])
+            .collect()
+    }
+
     pub(super) fn withdraw(&self, offer: OfferId) {
-        self.leaving.remove(offer);
-        for part in [Part::Spec, Part::Image, Part::Checkpoint] {
-            self.server.withdraw(&PartKey { offer, part });
+        for offer in self.ids_of(offer) {
+            self.leaving.remove(offer);
+            for part in [Part::Spec, Part::Image, Part::Checkpoint] {
+                self.server.withdraw(&PartKey { offer, part });
+            }
         }
     }
 
@@ -135,6 +157,7 @@ impl Context {
     }
 
     pub(super) fn end(&self, offer: OfferId) -> CancellationToken {
+        let offer = self.offer_of(offer);
         self.ends().entry(offer).or_default().clone()
     }
 
@@ -172,7 +195,7 @@ impl Context {
     /// Pulls a part from the source. Fails if the attempt ends first.
     pub(super) async fn pull(&self, pull: Pull) -> Result<Pulled, Failure> {
         let key = pull.key();
-        let offer = key.offer;
+        let offer = self.offer_of(key.offer);
         // Create only the parents: the pull creates its destination directory when it completes.
         for dir in [&self.dirs.disk, &self.dirs.memory] {
             make(&dir.join(offer.to_string())).await?;
@@ -184,7 +207,7 @@ impl Context {
 
     /// Returns a callback that reports a pull's progress to the event loop.
     pub(super) fn advance(&self, PartKey { offer, part }: PartKey) -> impl Fn(Progress) + Send + Sync + use<> {
-        let advances = self.advances.clone();
+        let (advances, offer) = (self.advances.clone(), self.offer_of(offer));
         move |progress| drop(advances.send(Advance { offer, part, progress }))
     }
 
@@ -194,7 +217,9 @@ impl Context {
     }
 
     pub(super) fn disk(&self, offer: OfferId, name: &str) -> PathBuf {
-        self.dirs.disk.join(offer.to_string()).join(name)
+        let handoff = self.offer_of(offer);
+        let dir = self.dirs.disk.join(handoff.to_string());
+        if handoff == offer { dir.join(name) } else { dir.join(format!("{name}-{offer}")) }
     }
 
     /// The tmpfs directory of the handoff's checkpoint.

@@ -11,6 +11,7 @@ mod context;
 mod deployment;
 mod dirs;
 mod freeze_turns;
+mod group;
 pub(in crate::daemon) mod image_store;
 pub(super) mod image_transfer;
 mod layer_cache;
@@ -29,6 +30,7 @@ use godwit_net::Endpoint;
 use godwit_protocol::application::AddedCapabilities;
 use godwit_protocol::bounded::Text;
 use godwit_protocol::container::{Image, Kind, Mode, Profile};
+use godwit_protocol::group::GroupMember;
 use godwit_protocol::handoff::{Action, Outcome, Task};
 use godwit_protocol::record::bid::Reason;
 use godwit_protocol::{Address, Bytes, ContainerId, Hash, ImageId, MilliCpu, Millis, OfferId, SiteId};
@@ -101,6 +103,10 @@ pub struct Known {
     pub(in crate::daemon) disk: Option<super::disk::GuestDisk>,
     /// The failover hook that runs before each task of a protected container.
     pub(in crate::daemon) guard: Option<Arc<dyn Guard>>,
+    /// The container's place in its group.
+    pub(in crate::daemon) group: Option<GroupMember>,
+    /// The other members, if the container leads a group.
+    pub(in crate::daemon) followers: Vec<(ContainerId, Known)>,
 }
 
 /// Runs before each task of a handoff, and may refuse the task.
@@ -147,6 +153,8 @@ impl Known {
             disk: None,
             terms: Terms::RELEASED,
             guard: None,
+            group: None,
+            followers: Vec::new(),
         }
     }
 
@@ -170,6 +178,8 @@ impl Known {
             disk: None,
             terms: Terms::RELEASED,
             guard: None,
+            group: None,
+            followers: Vec::new(),
         }
     }
 
@@ -188,7 +198,15 @@ impl Known {
     #[must_use]
     pub fn mismatch(&self, spec: &Spec) -> Option<&'static str> {
         let (deploy, profile) = (&spec.deploy, &self.profile);
+        let group = deploy
+            .options
+            .group
+            .as_ref()
+            .map(|group| (group.name.as_str(), group.network.is_some(), deploy.volume_scope));
+        let registered =
+            self.group.as_ref().map(|group| (group.name.as_str(), group.network.is_some(), Some(self.scope)));
         let same = [
+            ("group", group == registered),
             ("image", spec.image.id == self.image),
             ("address", deploy.address == self.address),
             ("CPU share", deploy.cpu == profile.cpu),
@@ -263,6 +281,7 @@ impl Tasks {
             ends,
             coming,
             travelled,
+            transfers: Default::default(),
         };
         Self { context: Arc::new(context), workers: BTreeMap::new() }
     }
@@ -291,9 +310,17 @@ impl Tasks {
         self.queue(container, Job::Image { offer, image, target });
     }
 
+    /// Lets a group's target pull the image of the member with this transfer id. Ignores other ids and sites.
+    pub fn serve_member_image(&mut self, transfer: OfferId, target: SiteId) {
+        let Some(member) = context::lock(&self.context.transfers).get(&transfer).copied() else { return };
+        if self.context.server.offers(&chunks::PartKey { offer: member.offer, part: Part::Spec }, target) {
+            self.serve_image(member.leader, transfer, member.image, target);
+        }
+    }
+
     /// The offers whose target has pulled data since the last call.
     pub fn taken(&self) -> BTreeSet<OfferId> {
-        self.context.server.taken()
+        self.context.server.taken().into_iter().map(|id| self.context.offer_of(id)).collect()
     }
 
     /// Cancels a handoff's transfers, and removes its directories after its last task.
@@ -361,6 +388,11 @@ impl Context {
                 Err(error) => return Outcome::Failed(Failure::from(error).into()),
             },
         };
+        if !(task.action == Action::Resume && known.elsewhere)
+            && let Some(group) = group::GroupTask::of(self, task, &known)
+        {
+            return group.perform(task.action).await.unwrap_or_else(|failure| Outcome::Failed(failure.into()));
+        }
         let result = match task.action {
             Action::Serve { target } => self.serve(offer, container, known.profile.mode, known.terms, target).await,
             Action::Prepare { source } => self.prepare(offer, container, known, source).await,
@@ -375,8 +407,8 @@ impl Context {
                 )));
             }
             Action::Resume => return self.resume(offer, container).await,
-            Action::Discard => self.discard(offer, container, known.elsewhere).await,
-            Action::Thaw => self.thaw(offer, container).await,
+            Action::Discard => self.discard(offer, &[container], known.elsewhere).await,
+            Action::Thaw => self.thaw(offer, &[container]).await,
             Action::Release => self.release(offer, container).await,
         };
         result.unwrap_or_else(|failure| Outcome::Failed(failure.into()))

@@ -1,7 +1,9 @@
 //! The source's tasks in a handoff: serve, freeze, then thaw or release.
 
+use std::path::Path;
 use std::time::{Duration, Instant};
 
+use futures::future::join_all;
 use godwit_checkpoint::inventory::Terms;
 use godwit_protocol::container::{Mode, Profile};
 use godwit_protocol::handoff::Outcome;
@@ -14,7 +16,7 @@ use crate::runtime::{self, ErrorKind};
 use super::context::{Context, Failure, make, remove};
 
 /// The approximate time to send, commit and restore a checkpoint, as a multiple of the time to dump it.
-const RESTORE_IN_DUMPS: u32 = 3;
+pub(super) const RESTORE_IN_DUMPS: u32 = 3;
 
 impl Context {
     // H4, source: publishes the specification, and lets the target stream memory and files.
@@ -26,21 +28,33 @@ impl Context {
         terms: Terms,
         target: SiteId,
     ) -> Result<Outcome, Failure> {
-        // Drop the cancelled token, so that this attempt's work gets a fresh one.
-        self.ends().remove(&offer);
         let spec = self.disk(offer, "spec");
-        make(&spec).await?;
-        // Revoke the access of the previous attempt's winner.
-        self.withdraw(offer);
-        write_terms(&spec, terms).map_err(|cause| runtime::Error {
-            operation: "describe",
-            container: Some(container),
-            cause,
-        })?;
+        self.begin_attempt(offer, container, &spec, terms).await?;
         self.runtime.describe(container, spec.clone()).await?;
         self.leaving.insert(offer, container, mode);
         self.publish(offer, Part::Spec, spec, target).await?;
         Ok(Outcome::Serving)
+    }
+
+    /// Ends the previous attempt, and writes the terms of the next into the directory of a specification.
+    pub(super) async fn begin_attempt(
+        &self,
+        offer: OfferId,
+        container: ContainerId,
+        spec: &Path,
+        terms: Terms,
+    ) -> Result<(), Failure> {
+        // Drop the cancelled token, so that this attempt's work gets a fresh one.
+        self.ends().remove(&offer);
+        make(spec).await?;
+        // Revoke the access of the previous attempt's winner.
+        self.withdraw(offer);
+        write_terms(spec, terms).map_err(|cause| runtime::Error {
+            operation: "describe",
+            container: Some(container),
+            cause,
+        })?;
+        Ok(())
     }
 
     // H5: freezes and dumps the container, and publishes the checkpoint.
@@ -68,22 +82,34 @@ impl Context {
             turn.end_after(Duration::from_millis(frozen.stop_ms.0) * RESTORE_IN_DUMPS);
             (frozen.stop_ms, frozen.copy_ms)
         };
-        let hashing = Instant::now();
         self.leaving.insert(offer, container, mode);
+        self.publish_checkpoint(offer, target, freeze, copy).await
+    }
+
+    pub(super) async fn publish_checkpoint(
+        &self,
+        offer: OfferId,
+        target: SiteId,
+        freeze: Millis,
+        copy: Millis,
+    ) -> Result<Outcome, Failure> {
+        let (hashing, dir) = (Instant::now(), self.memory(offer));
         let (root, bytes) = self.publish(offer, Part::Checkpoint, dir, target).await?;
         let collect = copy.plus(Millis(hashing.elapsed().as_millis().try_into().unwrap_or(u64::MAX)));
         Ok(Outcome::Frozen { root, bytes, freeze, collect })
     }
 
-    pub(super) async fn thaw(&self, offer: OfferId, container: ContainerId) -> Result<Outcome, Failure> {
+    pub(super) async fn thaw(&self, offer: OfferId, containers: &[ContainerId]) -> Result<Outcome, Failure> {
         self.leaving.remove(offer);
         self.server.withdraw(&PartKey { offer, part: Part::Checkpoint });
         let dir = self.memory(offer);
-        match self.runtime.thaw(container).await {
-            Ok(_) => {}
-            // The container has already resumed or is gone, so there is nothing to thaw.
-            Err(error) if matches!(error.cause, ErrorKind::AlreadyRan { .. } | ErrorKind::Absent) => {}
-            Err(error) => return Err(error.into()),
+        for thawed in join_all(containers.iter().map(|container| self.runtime.thaw(*container))).await {
+            match thawed {
+                Ok(_) => {}
+                // The container has already resumed or is gone, so there is nothing to thaw.
+                Err(error) if matches!(error.cause, ErrorKind::AlreadyRan { .. } | ErrorKind::Absent) => {}
+                Err(error) => return Err(error.into()),
+            }
         }
         // The checkpoint is stale as soon as the container runs again.
         remove(&dir).await?;

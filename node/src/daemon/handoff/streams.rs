@@ -74,6 +74,7 @@ pub struct Leaving(Arc<Mutex<BTreeMap<OfferId, Departure>>>);
 
 #[derive(Clone)]
 struct Departure {
+    offer: OfferId,
     container: ContainerId,
     mode: Mode,
     /// Cancels the open streams to the handoff's target.
@@ -83,8 +84,13 @@ struct Departure {
 impl Leaving {
     /// Lets the offer's target stream the container's memory and files. A repeated call leaves open streams running.
     pub fn insert(&self, offer: OfferId, container: ContainerId, mode: Mode) {
-        let departure = || Departure { container, mode, end: CancellationToken::new() };
-        lock(&self.0).entry(offer).or_insert_with(departure);
+        self.insert_as(offer, offer, container, mode);
+    }
+
+    /// As [`Self::insert`], for streams that name `id` in place of the offer.
+    pub fn insert_as(&self, id: OfferId, offer: OfferId, container: ContainerId, mode: Mode) {
+        let departure = || Departure { offer, container, mode, end: CancellationToken::new() };
+        lock(&self.0).entry(id).or_insert_with(departure);
     }
 
     /// Revokes the target's access to the container, and ends its open streams.
@@ -137,8 +143,8 @@ async fn serve_one(
         return Ok(());
     };
     // Get the token before checking access, so that a winner that is replaced in between holds its own attempt's token.
-    let departure = leaving.get(offer).filter(|_| parts.offers(&PartKey { offer, part }, site));
-    let Some(Departure { container, mode, end }) = departure else {
+    let departure = leaving.get(offer).filter(|it| parts.offers(&PartKey { offer: it.offer, part }, site));
+    let Some(Departure { offer, container, mode, end }) = departure else {
         refusals.refuse(site, Refusal::NotOffered);
         return Ok(());
     };

@@ -5,6 +5,7 @@ use godwit_protocol::container::Image;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use futures::future::join_all;
 use godwit_protocol::bounded::Text;
 use godwit_protocol::handoff::Outcome;
 use godwit_protocol::record::bid::Reason;
@@ -18,6 +19,7 @@ use crate::chunks::Part;
 use crate::daemon::admission::Way;
 use crate::daemon::disk::GuestDisk;
 use crate::error::chain;
+use crate::runtime::admission::Admitted;
 use crate::runtime::{self, ErrorKind, State};
 
 use super::Known;
@@ -28,7 +30,7 @@ use streams::Which;
 const COMING: Duration = Duration::from_secs(1);
 
 /// The number of tries at a resume whose outcome is unknown, before it is left to an operator.
-const RESUME_TRIES: u32 = 10;
+pub(super) const RESUME_TRIES: u32 = 10;
 
 impl Context {
     // H4, target: pulls specification, image, files and memory, and creates the container.
@@ -41,35 +43,8 @@ impl Context {
     ) -> Result<Outcome, Failure> {
         let dir = self.disk(offer, "spec");
         self.pull(self.part(offer, Part::Spec, source, &dir)).await?;
-        if runtime::containers::read_terms(&dir).is_ok_and(|terms| terms.common(known.terms) != terms) {
-            return Err(Failure::Terms);
-        }
-        // The runtime reports a specification that cannot be read.
-        let _admitted =
-            Spec::peek(&dir, container).map(|spec| known.admit(&Way::Handoff(container), &spec)).transpose()?;
-        match &known.variant {
-            Some(variant) => {
-                if let Some(guest) = &known.disk
-                    && !self.runtime.image_present(variant.id).await?
-                {
-                    self.unless_ended(offer, guest.pull(variant.reference.to_string())).await??;
-                }
-                self.substitute_image(offer, container, variant, &dir).await?;
-            }
-            None => {
-                let transfer = self.obtain_image(offer, known.image, source, known.members.clone());
-                GuestDisk::receive(known.disk.as_ref(), known.image, transfer).await?;
-            }
-        }
-        // Check the specification before the engine sees it. The one that the engine was given is checked again below.
-        Spec::peek(&dir, container).map_or(Ok(()), |spec| known.check(&spec))?;
-        let precopy = known.profile.mode.uses_precopy().then(|| self.open(offer, source, Which::Ahead)).transpose()?;
-        if let Some((socket, _)) = &precopy
-            && let Err(error) =
-                self.runtime.begin_precopy(container, dir.clone(), socket.clone(), known.accepts_warm_pages).await
-        {
-            info!(offer = %offer.short(), error = chain(&error), "cannot start the pre-copy before the container is created");
-        }
+        let _admitted = self.admit(offer, container, &known, source, &dir).await?;
+        let precopy = self.begin_precopy(offer, container, &known, source, &dir).await?;
         let (files, bridge) = self.open(offer, source, Which::Files)?;
         let spec = self.runtime.prepare(container, dir, files).await?;
         // Dropping the bridge closes only its listener: an open file stream continues.
@@ -92,6 +67,59 @@ impl Context {
         Ok(Outcome::Prepared)
     }
 
+    /// Admits the specification in `dir`, checks it against the ledger, and obtains its image.
+    pub(super) async fn admit(
+        &self,
+        offer: OfferId,
+        container: ContainerId,
+        known: &Known,
+        source: SiteId,
+        dir: &Path,
+    ) -> Result<Option<Admitted>, Failure> {
+        if runtime::containers::read_terms(dir).is_ok_and(|terms| terms.common(known.terms) != terms) {
+            return Err(Failure::Terms);
+        }
+        // The runtime reports a specification that cannot be read.
+        let admitted =
+            Spec::peek(dir, container).map(|spec| known.admit(&Way::Handoff(container), &spec)).transpose()?;
+        match &known.variant {
+            Some(variant) => {
+                if let Some(guest) = &known.disk
+                    && !self.runtime.image_present(variant.id).await?
+                {
+                    self.unless_ended(offer, guest.pull(variant.reference.to_string())).await??;
+                }
+                self.substitute_image(offer, container, variant, dir).await?;
+            }
+            None => {
+                let transfer = self.obtain_image(offer, known.image, source, known.members.clone());
+                GuestDisk::receive(known.disk.as_ref(), known.image, transfer).await?;
+            }
+        }
+        // Check the specification before the engine sees it. The one that the engine was given is checked again later.
+        Spec::peek(dir, container).map_or(Ok(()), |spec| known.check(&spec))?;
+        Ok(admitted)
+    }
+
+    /// Opens the socket of the pre-copy, if the mode has one, and starts to receive memory.
+    pub(super) async fn begin_precopy(
+        &self,
+        offer: OfferId,
+        container: ContainerId,
+        known: &Known,
+        source: SiteId,
+        dir: &Path,
+    ) -> Result<Option<(PathBuf, streams::Bridge)>, Failure> {
+        let precopy = known.profile.mode.uses_precopy().then(|| self.open(offer, source, Which::Ahead)).transpose()?;
+        if let Some((socket, _)) = &precopy
+            && let Err(error) =
+                self.runtime.begin_precopy(container, dir.to_owned(), socket.clone(), known.accepts_warm_pages).await
+        {
+            info!(offer = %offer.short(), error = chain(&error), "cannot start the pre-copy before the container is created");
+        }
+        Ok(precopy)
+    }
+
     /// Puts this architecture's image into the specification. The source cannot send that image, so the engine pulls it.
     async fn substitute_image(
         &self,
@@ -110,7 +138,7 @@ impl Context {
     }
 
     /// Requests the checkpoint before the source freezes, so that the request's round trip adds no downtime.
-    fn expect_checkpoint(&self, offer: OfferId, source: SiteId) {
+    pub(super) fn expect_checkpoint(&self, offer: OfferId, source: SiteId) {
         let pull = self.part(offer, Part::Checkpoint, source, &self.memory(offer)).publication(Duration::ZERO).coming();
         let (dir, end) = (self.dirs.memory.join(offer.to_string()), self.end(offer));
         let advance = self.advance(pull.key());
@@ -122,7 +150,7 @@ impl Context {
     }
 
     /// Receives the pre-copy while the container runs at the source. A failure is not fatal: missing pages follow the freeze.
-    async fn receive_ahead(
+    pub(super) async fn receive_ahead(
         &self,
         offer: OfferId,
         container: ContainerId,
@@ -231,14 +259,15 @@ impl Context {
     pub(super) async fn discard(
         &self,
         offer: OfferId,
-        container: ContainerId,
+        containers: &[ContainerId],
         elsewhere: bool,
     ) -> Result<Outcome, Failure> {
         // Drop this attempt's token and transfers, so that a later attempt starts afresh.
         self.ends().remove(&offer);
         lock(&self.coming).remove(&offer);
         lock(&self.bridges).remove(&offer);
-        self.runtime.discard(container, elsewhere).await?;
+        let discarded = join_all(containers.iter().map(|container| self.runtime.discard(*container, elsewhere))).await;
+        discarded.into_iter().collect::<Result<(), _>>()?;
         remove(&self.memory(offer)).await?;
         Ok(Outcome::Settled)
     }

@@ -145,8 +145,8 @@ pub fn why(why: &OfferReason) -> &'static str {
 #[must_use]
 pub fn say(reason: &Reason) -> String {
     match reason {
-        Reason::Cpu => "it would exceed its CPU threshold".to_owned(),
-        Reason::Memory => "it would exceed its memory threshold".to_owned(),
+        Reason::Cpu => "it has too little free CPU time".to_owned(),
+        Reason::Memory => "it has too little free memory".to_owned(),
         Reason::Gpu => "not enough GPUs".to_owned(),
         Reason::Draining => "it is being drained".to_owned(),
         Reason::Architecture => "its CPU architecture differs".to_owned(),

@@ -148,7 +148,7 @@ const fn omitted(omission: Omission) -> &'static str {
         Omission::Asleep => "it sleeps, and was not needed",
         Omission::NotAccepting => "it is drained, or has no container engine",
         Omission::Platform => "its architecture, kernel, CRIU or version does not fit",
-        Omission::Full => "the container would take it over a threshold",
+        Omission::Full => "it has too little room for the container",
         Omission::Policy => "the policy rules it out",
         Omission::Outranked => "the gossip of other sites promised better scores",
         Omission::Silent => "the source has no recent gossip from it",

@@ -4,6 +4,7 @@
 
 pub(crate) mod describe;
 mod explain;
+mod groups;
 mod moves;
 mod shared_map;
 mod takeovers;
@@ -226,6 +227,7 @@ impl History {
             | Event::Amended { .. }
             | Event::ClientChanged { .. }
             | Event::Identified { .. }
+            | Event::Followed { .. }
             | Event::ContainerTagged { .. } => {}
         }
     }

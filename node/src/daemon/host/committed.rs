@@ -94,17 +94,27 @@ impl Host {
         }
         match event {
             Change::Registered { owner, register } => {
-                self.core.routes.container_at(register.container, register.address, *owner);
+                if self.core.ledger.state().network_provider(&register.container).is_none() {
+                    self.core.routes.container_at(register.container, register.address, *owner);
+                }
                 self.core.ledger.container_came(&self.context.net, register);
             }
             Change::Received { container, owner, .. } | Change::Returned { container, owner, .. } => {
                 self.core.routes.moved(*container, *owner);
                 // An event that is replayed during catch-up is old: an operator may have stopped the container since.
-                if self.core.site.is_awake() {
+                // A group's markers come with its offer.
+                if self.core.site.is_awake() && self.core.ledger.state().group(container).is_none() {
                     self.context.stopped().clear(container);
                 }
             }
-            Change::TakenOver { container, owner, .. } | Change::PassedOn { container, owner, .. } => {
+            Change::Followed { container, leader, owner, .. }
+                if self.core.ledger.state().takeover(leader).is_none() =>
+            {
+                self.core.routes.moved(*container, *owner);
+            }
+            Change::TakenOver { container, owner, .. }
+            | Change::PassedOn { container, owner, .. }
+            | Change::Followed { container, owner, .. } => {
                 self.core.routes.taken_over(*container, *owner);
                 if self.core.site.is_awake() {
                     self.context.stopped().clear(container);

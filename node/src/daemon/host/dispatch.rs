@@ -30,10 +30,12 @@ impl Host {
             Event::Net(event) => self.handle_net_event(event),
             Event::Vehicle(input) => self.core.enqueue_site_input(*input),
             Event::Finished(Finished { task, outcome }) => {
+                let members = self.core.ledger.state().group_members(&task.container);
                 if task.action == Action::Discard {
-                    self.core.routes.not_coming(task.container);
+                    members.iter().for_each(|member| self.core.routes.not_coming(*member));
                 }
-                if outcome == godwit_protocol::handoff::Outcome::Resumed {
+                // A member of a group may have exited before the move.
+                if outcome == godwit_protocol::handoff::Outcome::Resumed && members.len() == 1 {
                     self.lifecycle.supervisor.arrived(task.container, task.offer);
                 }
                 self.core.enqueue_site_input(site::Input::Outcome { offer: task.offer, action: task.action, outcome });
@@ -89,7 +91,9 @@ impl Host {
     }
 
     fn resumed(&mut self, container: ContainerId) {
-        self.lifecycle.resumed(container);
+        for member in self.core.ledger.state().group_members(&container) {
+            self.lifecycle.resumed(member);
+        }
         self.report();
     }
 

@@ -80,6 +80,7 @@ impl Host {
                 Effect::Journal(entry) => self.write_journal(entry)?,
                 Effect::Append(message) => {
                     let is_offer = matches!(message.untagged(), Message::Offer(_));
+                    let message = self.with_stopped_members(message);
                     let id = self.core.append(message)?;
                     if is_offer {
                         offers.push(id.into());
@@ -100,10 +101,21 @@ impl Host {
                     if let Action::Prepare { source } = task.action {
                         known.members = image_transfer::members_with(known.image, source, state, &self.context.net);
                         known.accepts_warm_pages = accepts_warm_pages(&self.core, &source);
+                        for (_, follower) in &mut known.followers {
+                            follower.members =
+                                image_transfer::members_with(follower.image, source, state, &self.context.net);
+                        }
+                        self.mark_stopped_members(&task);
                     }
                     if let Action::Serve { target } = task.action {
                         known.terms = self.terms_with(&target, &task);
-                        self.execs.end(&mut self.core, task.container);
+                        for member in state.group_members(&task.container) {
+                            self.execs.end(&mut self.core, member);
+                        }
+                    }
+                    for (_, follower) in &mut known.followers {
+                        (follower.source, follower.terms) = (known.source, known.terms);
+                        follower.accepts_warm_pages = known.accepts_warm_pages;
                     }
                     if let Some(awake) = self.hooks.end() {
                         self.core.tasks.start_other(task.container, awake.cancelled_owned());

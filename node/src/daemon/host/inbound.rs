@@ -133,7 +133,7 @@ impl Host {
             }
             DirectMessage::ImageWanted { offer } => {
                 let state = self.core.ledger.state();
-                let Some(auction) = state.offer(&offer) else { return };
+                let Some(auction) = state.offer(&offer) else { return self.core.tasks.serve_member_image(offer, from) };
                 let image = self.core.site.image_of(&auction.body.container).map(|image| image.id);
                 match image {
                     Some(image) if auction.source == self.context.me && auction.winner() == Some(from) => {

@@ -12,6 +12,7 @@ mod committed;
 mod dispatch;
 mod effects;
 mod inbound;
+mod stopped_members;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -65,6 +65,11 @@ pub(super) fn deployment(object: &MobilePod, profile: Option<&ProfileView>) -> R
     );
     deploy.name = Some(Text::new(&name).map_err(|_| format!("its name in the mesh, {name}, is longer than 63 bytes"))?);
     deploy.hostname = Some(template.hostname().map_or_else(|| object.name().replace('.', "-"), str::to_owned));
+    let requests = template.requests();
+    deploy.reservation.cpu_m =
+        u32::try_from(requests.cpu_m).ok().filter(|cpu| (1..deploy.cpu_m.0).contains(cpu)).map(MilliCpu);
+    deploy.reservation.memory_bytes =
+        (1..deploy.memory_bytes.0).contains(&requests.memory_bytes).then_some(Bytes(requests.memory_bytes));
     deploy.gpu = limits.gpus.try_into().unwrap_or(u16::MAX);
     deploy.profile = profile.map(|profile| Text::clipped(&profile.name));
     deploy.mode = word("mode", object.spec.mode.as_ref())?;

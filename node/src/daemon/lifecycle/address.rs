@@ -2,9 +2,41 @@
 
 use godwit_ledger::genesis::Genesis;
 use godwit_ledger::state::State;
-use godwit_protocol::{Address, Hash};
+use godwit_protocol::{Address, ContainerId, Hash};
 
 use crate::api::error::{ApiProblem, Kind};
+use crate::api::view::Deploy;
+
+/// The address of a new container: the one that it asks for if it can have that, and else a free one.
+pub fn choose(state: &State, deploy: &Deploy, id: &[u8]) -> Result<Address, ApiProblem> {
+    fixed(state, deploy, |_| false)?.map_or_else(|| free(state, id), Ok)
+}
+
+/// The address that a deployment asks for, unless it cannot have it and does not need it. `is_leaving` says whether a
+/// container will have been removed by then.
+pub fn fixed(
+    state: &State,
+    deploy: &Deploy,
+    is_leaving: impl Fn(&ContainerId) -> bool,
+) -> Result<Option<Address>, ApiProblem> {
+    let (network, genesis) = (&deploy.options.network, state.founding());
+    let Some(address) = network.address.map(Address) else { return Ok(None) };
+    let obstacle = if deploy.tenant.is_some() {
+        // It could take a removed container's address, and so its clients.
+        "a tenant's container cannot choose its address".to_owned()
+    } else if !genesis.admits(address) {
+        format!("sites route only the container addresses of {}/{}", genesis.network, genesis.prefix)
+    } else if state.client_at(&address).is_some() || state.container_at(&address).is_some_and(|it| !is_leaving(&it)) {
+        return Err(ApiProblem::new(Kind::Conflict, format!("the address {address} is taken"))
+            .remedy("choose another; `godwit ps` shows the containers' addresses"));
+    } else {
+        return Ok(Some(address));
+    };
+    network.address_needed_by.as_ref().map_or(Ok(None), |user| {
+        Err(ApiProblem::new(Kind::Invalid, format!("`{user}` needs the address {address}, but {obstacle}"))
+            .remedy("use the container's name there, or an address that it can have"))
+    })
+}
 
 /// An address of the mesh's range that no live container and no enrolled client has. Two sites that choose at the same
 /// moment rarely choose the same, because they begin at different places; if they do, the ledger refuses one of them.

@@ -1,13 +1,14 @@
 //! Decides whether this site takes a deployment, and chooses the new container's home, name and priority.
 
 use godwit_ledger::state::State;
+use godwit_protocol::Address;
 use godwit_protocol::application::Naming;
 use godwit_protocol::bounded::Text;
 use godwit_protocol::cluster::PodHome;
 use godwit_protocol::operator::Home;
 use godwit_protocol::profile::{Urgency, profile_id};
 use godwit_protocol::record::membership::Role;
-use godwit_protocol::version::TAGGED_RULES;
+use godwit_protocol::version::{CONSTRAINT_RULES, TAGGED_RULES};
 use godwit_protocol::{ContainerId, Hash};
 
 use crate::api::error::{ApiProblem, Kind};
@@ -16,7 +17,7 @@ use crate::daemon::admission::Way;
 use crate::daemon::failover::protection_for;
 use crate::daemon::loop_core::LoopCore;
 use crate::daemon::problem::unknown_profile;
-use crate::daemon::spec::naming;
+use crate::daemon::spec::{Assigned, naming, split};
 
 /// The maximum length of a container's name, in bytes.
 const NAME_MAX: usize = 63;
@@ -27,6 +28,19 @@ pub(in crate::daemon) fn admit_deploy(
     deploy: &Deploy,
     way: &Way,
 ) -> Result<(Text<63>, Option<Home>), ApiProblem> {
+    check_site(core, deploy)?;
+    let home = home_for(core, deploy)?;
+    let name = name_for(core, deploy, home.as_ref())?;
+    check_rules(core, deploy)?;
+    core.context.admission_at(core.ledger.state()).check_new(way, deploy)?;
+    super::group::check_join(core, deploy, way)?;
+    check_volumes(core, deploy, home.as_ref())?;
+    protection_for(core, deploy)?;
+    Ok((name, home))
+}
+
+/// Checks that this site takes new containers of this kind now.
+pub(in crate::daemon) fn check_site(core: &LoopCore, deploy: &Deploy) -> Result<(), ApiProblem> {
     core.is_aware()?;
     if core.ledger.state().member(&core.context.me).is_none_or(|member| member.role == Role::Observer) {
         return Err(ApiProblem::new(Kind::Conflict, "this site is an observer: it runs no containers"));
@@ -38,14 +52,15 @@ pub(in crate::daemon) fn admit_deploy(
     core.site.admission().check_pod(pod_home(core, deploy).as_ref()).map_err(|why| {
         ApiProblem::new(Kind::Conflict, format!("this site cannot run the container: {why}"))
             .remedy("apply a MobilePod with kubectl in a cluster, and deploy other containers at other sites")
-    })?;
-    let home = home_for(core, deploy)?;
-    let name = name_for(core, deploy, home.as_ref())?;
-    check_rules(core, deploy)?;
-    core.context.admission_at(core.ledger.state()).check_new(way, deploy)?;
-    check_volumes(core, deploy, home.as_ref())?;
-    protection_for(core, deploy)?;
-    Ok((name, home))
+    })
+}
+
+/// Makes the engine's own check of a deployment, with placeholders for the values that the site assigns.
+pub(in crate::daemon) fn check_spec(deploy: Deploy) -> Result<(), ApiProblem> {
+    let name = deploy.name.clone().unwrap_or_else(|| Text::clipped("unnamed"));
+    let (container, address) = (ContainerId(Default::default()), Address([0; 4].into()));
+    let (wanted, _) = split(deploy, Assigned { container, name, address, scope: State::name_scope(None) });
+    wanted.check().map_err(|bad| ApiProblem::new(Kind::Invalid, bad.to_string()))
 }
 
 pub(super) fn pod_home(core: &LoopCore, deploy: &Deploy) -> Option<PodHome> {
@@ -77,7 +92,8 @@ pub(super) fn urgency(core: &LoopCore, deploy: &Deploy, home: Option<&Home>) -> 
     let homes = home.into_iter().flat_map(|home| [home.clone(), Home { tenant: None, ..home.clone() }]);
     let mut found = homes.filter_map(|home| core.ledger.state().profile(&profile_id(&home, name.as_str())));
     let profile = &found.next().ok_or_else(|| unknown_profile(name.as_str()))?.profile;
-    if deploy.cpu_m > profile.cpu || deploy.memory_bytes > profile.memory || deploy.gpu > profile.gpu {
+    let is_unlimited = deploy.cpu_m.0 == 0 || deploy.memory_bytes.0 == 0;
+    if is_unlimited || deploy.cpu_m > profile.cpu || deploy.memory_bytes > profile.memory || deploy.gpu > profile.gpu {
         let quotas = format!("{} of CPU, {} of memory and {} GPUs", profile.cpu, profile.memory, profile.gpu);
         return Err(ApiProblem::new(Kind::Conflict, format!("the profile `{name}` allows at most {quotas}"))
             .remedy("lower the container's limits, or choose another profile: `godwit profile list`"));
@@ -87,6 +103,17 @@ pub(super) fn urgency(core: &LoopCore, deploy: &Deploy, home: Option<&Home>) -> 
 
 /// Checks that the mesh's rules allow a deployment's options.
 pub(in crate::daemon) fn check_rules(core: &LoopCore, deploy: &Deploy) -> Result<(), ApiProblem> {
+    let has_domain = deploy.hostname.as_ref().is_some_and(|name| name.contains(['.', '_']));
+    if (has_domain || deploy.options.shapes_surroundings()) && core.ledger.state().rules() < CONSTRAINT_RULES {
+        let error = format!(
+            "host access, sysctls, added groups, and options for ports and names need rules {CONSTRAINT_RULES}"
+        );
+        return Err(ApiProblem::new(Kind::Conflict, error).remedy("run `godwit upgrade` first"));
+    }
+    super::resources::check(core.ledger.state(), deploy)?;
+    urgency(core, deploy, home_for(core, deploy)?.as_ref())?;
+    super::volume_names::check(core.ledger.state(), &deploy.options)?;
+    super::group::check_options(core.ledger.state(), deploy)?;
     let (home, added) = (home_for(core, deploy)?, deploy.options.added_capabilities());
     let names = naming(deploy) != Naming::default() || deploy.options.volume_prefix.is_some();
     if home.is_none() && (added.0 != 0 || names) {
@@ -96,14 +123,16 @@ pub(in crate::daemon) fn check_rules(core: &LoopCore, deploy: &Deploy) -> Result
     Ok(())
 }
 
-/// Refuses a named volume that another container uses: a volume moves with its container, so it cannot be shared.
+/// Refuses a named volume that a container outside the deployment's group uses, and would take along to another site.
 fn check_volumes(core: &LoopCore, deploy: &Deploy, home: Option<&Home>) -> Result<(), ApiProblem> {
     let (state, wanted) = (core.ledger.state(), &deploy.options.named_volumes);
     let mut used = (!wanted.is_empty()).then(|| volumes_in_use(state, State::name_scope(home))).into_iter().flatten();
-    match used.find(|(name, _)| wanted.contains_key(name)) {
+    let leader = super::group::leader(&core.context, state, deploy);
+    match used.find(|(name, user)| wanted.contains_key(name) && Some(state.leader(user)) != leader) {
         Some((name, user)) => {
             let error = format!("the container {} uses the volume `{name}`", core.history.container(&user));
-            Err(ApiProblem::new(Kind::Conflict, error).remedy("a volume moves with one container: give each its own"))
+            Err(ApiProblem::new(Kind::Conflict, error)
+                .remedy("give each its own, or deploy both with the same `--group`, so that they move together"))
         }
         None => Ok(()),
     }
@@ -124,11 +153,11 @@ fn name_for(core: &LoopCore, deploy: &Deploy, home: Option<&Home>) -> Result<Tex
 /// Each named volume that a container of the scope uses, with that container.
 pub(in crate::daemon) fn volumes_in_use(state: &State, scope: Hash) -> impl Iterator<Item = (String, ContainerId)> {
     state.containers().flat_map(move |(id, _)| {
-        let naming = state
-            .container_attributes(id)
-            .get::<Naming>()
-            .filter(|_| State::name_scope(state.home(id).as_ref()) == scope);
-        naming.unwrap_or_default().volumes.into_inner().into_iter().map(|name| (name.to_string(), *id))
+        let mut names = super::volume_names::of(state.container_attributes(id));
+        if !names.is_empty() && State::name_scope(state.home(id).as_ref()) != scope {
+            names.clear();
+        }
+        names.into_iter().map(|name| (name, *id))
     })
 }
 

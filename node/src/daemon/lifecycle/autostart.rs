@@ -127,7 +127,7 @@ impl Lifecycle {
         }
         let (starting, name) = (self.starting(core, container), core.history.container(&container));
         let (passes_on, event_loop) = (may_pass_on(core.ledger.state(), &container), self.event_loop.clone());
-        core.tasks.start_other(container, async move {
+        core.queue_for(container, async move {
             let is_settled = match starting.await {
                 Ok(()) => {
                     info!(%container, %name, "started a container after the reboot");

@@ -5,6 +5,7 @@ use godwit_ledger::state::State;
 use godwit_protocol::application::Naming;
 use godwit_protocol::attributes::Attributes;
 use godwit_protocol::bounded::Text;
+use godwit_protocol::constraints::HostBound;
 use godwit_protocol::container::{Kind as ContainerKind, Profile};
 use godwit_protocol::operator::Home;
 use godwit_protocol::protection::Protection;
@@ -75,28 +76,37 @@ impl Lifecycle {
         answer.await.map_err(|_| stopping())?
     }
 
-    fn plan(&self, core: &LoopCore, deploy: Deploy, way: &Way, further: Attributes) -> Result<Plan, ApiProblem> {
+    fn plan(&self, core: &LoopCore, mut deploy: Deploy, way: &Way, further: Attributes) -> Result<Plan, ApiProblem> {
         let (name, home) = admission::admit_deploy(core, &deploy, way)?;
         let urgency = admission::urgency(core, &deploy, home.as_ref())?;
         let container = ContainerId(rand::random());
-        let address = address::free(core.ledger.state(), &container.0)?;
+        let group = super::group::place(core, &mut deploy, container)?;
+        let provider = group.as_ref().and_then(|group| core.ledger.state().container(&group.network?));
+        let address = match provider {
+            Some(provider) => provider.register.address,
+            None => address::choose(core.ledger.state(), &deploy, &container.0)?,
+        };
         let assigned =
             spec::Assigned { container, name: name.clone(), address, scope: State::name_scope(home.as_ref()) };
-        let (wanted, spec::Registered { profile, naming, .. }) = spec::split(deploy.clone(), assigned);
+        let (wanted, spec::Registered { profile, naming, reservation, .. }) = spec::split(deploy.clone(), assigned);
         let (admitted, recorded) = core.context.admission_at(core.ledger.state()).admit_new(way, &deploy, &wanted)?;
         let further = further.merged(&recorded);
+        let further = super::resources::with_reservation(core.ledger.state(), further, reservation);
 
         let added = deploy.options.added_capabilities();
         let attributes = home.iter().fold(urgency.iter().fold(further, Attributes::with), Attributes::with);
         let attributes = if naming == Naming::default() { attributes } else { attributes.with(&naming) };
         let attributes = if added.0 == 0 { attributes } else { attributes.with(&added) };
         let attributes = admission::pod_home(core, &deploy).iter().fold(attributes, Attributes::with);
+        let attributes = group.iter().fold(attributes, Attributes::with);
         let attributes = zones::with_network(core.ledger.state(), attributes, deploy.shared_network);
+        let attributes = if deploy.options.pin_reasons().is_empty() { attributes } else { attributes.with(&HostBound) };
         let allowed = constraints::of_deployment(&self.context, &deploy, &self.context.me)?;
+        let attributes = super::volume_names::attach(attributes, &deploy.options)?;
         let attributes = constraints::attach(attributes, &allowed)?;
         // A tenant's uploaded image has a site-local name, so the search finds no variants of it.
         let search = VariantSearch::new(core, &self.remote)
-            .filter(|_| deploy.kind == ContainerKind::Stateless && home.is_some());
+            .filter(|_| deploy.kind == ContainerKind::Stateless && home.is_some() && group.is_none());
         let isolation = home.map(|_| (tenants::note(core.ledger.state(), address, &attributes), core.tenants.clone()));
         let protection = protection_for(core, &deploy)?;
         Ok(Plan { deploy, name, wanted, admitted, profile, protection, attributes, search, isolation })
@@ -119,6 +129,8 @@ impl Lifecycle {
             self.context.unsettled().annotate(&container, &note).map_err(|error| ApiProblem::failed(&error))?;
             tenants.enforce().await.map_err(engine)?;
         }
+        let hold = attributes.get().map(|group| self.hold_group(group, container));
+        let _hold = OptionFuture::from(hold).await.transpose()?;
         // A restore from a backup is not cancellable: the engine's start of the container would be left waiting.
         let (kept, is_cancellable) = (wanted.clone(), !matches!(origin, Origin::Backup(_)));
         let deploying = async {

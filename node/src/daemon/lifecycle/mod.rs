@@ -4,12 +4,15 @@ pub mod address;
 pub mod admission;
 pub mod autostart;
 mod deploy;
+pub mod group;
 mod health_check;
 mod observe;
 mod operate;
 mod reconcile;
+pub(super) mod resources;
 mod supervisor;
 mod variants;
+mod volume_names;
 
 use std::sync::Arc;
 

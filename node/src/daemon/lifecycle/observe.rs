@@ -43,6 +43,8 @@ struct Observation {
     state: Option<State>,
     /// Whether the container was certainly this site's, and had no open offer, when the engine was asked.
     was_at_rest: bool,
+    /// Whether it has failed after the kernel killed one of its processes for lack of memory.
+    was_oom_killed: bool,
     asked: Instant,
 }
 
@@ -73,8 +75,13 @@ impl Lifecycle {
         let (runtime, event_loop) = (Arc::clone(&core.context.runtime), self.event_loop.clone());
         async move {
             let asked = Instant::now();
-            let state = in_time(async move { runtime.state(container).await }).await.and_then(Result::ok);
-            let observation = Observation { epoch, state, was_at_rest, asked };
+            let inspect = async move {
+                let state = runtime.state(container).await.ok();
+                let has_failed = matches!(state, Some(State::Ended { code: 1.. }));
+                (state, has_failed && runtime.was_oom_killed(container).await.unwrap_or(false))
+            };
+            let (state, was_oom_killed) = in_time(inspect).await.unwrap_or_default();
+            let observation = Observation { epoch, state, was_at_rest, was_oom_killed, asked };
             drop(event_loop.ask(move |host, core| host.record(core, container, observation)).await);
         }
     }
@@ -114,7 +121,10 @@ impl LifecycleHost {
         if known.is_none_or(|known| known.asked <= observation.asked)
             && known.replace(observation).is_some_and(|before| before.state != observation.state)
         {
-            core.enqueue_failover(godwit_ledger::failover::Input::Outdated(container));
+            core.enqueue_failover(godwit_ledger::failover::Input::Outdated(core.ledger.state().leader(&container)));
+            if observation.was_oom_killed {
+                tracing::warn!(%container, "the kernel has killed a container for lack of memory");
+            }
         }
         // At the start all containers are inspected at once, and the next tick publishes them together.
         if observation.state != Some(State::Running) || !self.observed.inspecting.contains(&container) {
@@ -146,7 +156,11 @@ impl LifecycleHost {
         let early_exits = List::first(self.supervisor.early_exits.iter().copied());
         let ProtectionReport { copies, faults } = self.protection.clone();
         let stops = core.context.disk.stop_reasons().into_iter().filter(|(container, _)| core.owns(container));
-        let stops = stops.map(|(container, why)| Fault { container, why: Text::clipped(&why) });
+        let killed = self.observed.owned.iter().filter(|(_, seen)| seen.is_some_and(|seen| seen.was_oom_killed));
+        let killed = killed.filter_map(|(id, _)| {
+            Some((*id, super::resources::out_of_memory(core.ledger.state().container(id)?.register.profile.memory)))
+        });
+        let stops = stops.chain(killed).map(|(container, why)| Fault { container, why: Text::clipped(&why) });
         let faults = List::first(faults.iter().cloned().chain(stops));
         core.states.set_own(
             core.context.me,

@@ -36,7 +36,7 @@ impl Lifecycle {
             .await
     }
 
-    /// Offers a container, and returns the offer once it is committed.
+    /// Offers a container with its group, and returns the offer once it is committed.
     pub async fn migrate(
         &self,
         container: ContainerId,
@@ -44,6 +44,7 @@ impl Lifecycle {
         force: bool,
     ) -> Result<OfferId, ApiProblem> {
         let offered = self.after_withdrawal(container, move |_, core| {
+            let container = core.ledger.state().leader(&container);
             check_allowed_to_move(core, &container, prefer)?;
             check_movable(core, &container)?;
             core.forced.remove(&container);
@@ -69,6 +70,7 @@ impl Lifecycle {
         let attempts = async move {
             loop {
                 let attempt = event_loop.ask(move |host, core| {
+                    let container = core.ledger.state().leader(&container);
                     if is_first {
                         let effects = core.site.make_way(now(), &container);
                         core.queue.push_back(Step::Effects(effects));
@@ -169,6 +171,7 @@ impl Lifecycle {
             core.is_ours_and_at_rest(&container)?;
         }
         let state = core.ledger.state();
+        state.check_may_leave(&container).map_err(|refusal| super::group::refused(&refusal))?;
         let attributes = state.container_attributes(&container);
         let note = state.container(&container).map(|known| tenants::note(state, known.register.address, attributes));
         Ok(Completion::spawn(self.clone().take_down(container, note, force)))
@@ -205,6 +208,9 @@ fn check_allowed_to_move(core: &LoopCore, id: &ContainerId, prefer: Option<SiteI
     let state = core.ledger.state();
     let excluded = prefer.and_then(|site| Some((core.history.site(&site), state.exclusion(id, &site)?)));
     let error = match (excluded, state.constraints(id).filter(|_| state.must_stay(id))) {
+        _ if state.group(id).is_some() && state.must_stay(id) => {
+            format!("the constraints of its group allow no other site: {}", core.history.group_constraints(state, id))
+        }
         (Some((site, exclusion)), _) => format!("the container may not move to {site}: {exclusion}"),
         (None, Some(its)) => {
             format!(

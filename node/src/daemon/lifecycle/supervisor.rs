@@ -185,7 +185,7 @@ impl LifecycleHost {
         self.supervisor.watched.entry(container).and_modify(|watch| watch.phase = Phase::Restarting);
         let (starting, event_loop, name) =
             (self.handle.starting(core, container), self.handle.event_loop.clone(), core.history.container(&container));
-        core.tasks.start_other(container, async move {
+        core.queue_for(container, async move {
             let started = starting.await;
             match &started {
                 Ok(()) => info!(%container, %name, code, "restarted a container that had exited"),

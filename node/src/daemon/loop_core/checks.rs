@@ -70,7 +70,8 @@ impl LoopCore {
 
     /// Whether this site has yet to bring a container up after a takeover, or has passed it on to the next holder.
     pub fn is_activating(&self, container: &ContainerId) -> bool {
-        self.failover.is_activating(self.ledger.state(), container)
+        let state = self.ledger.state();
+        self.failover.is_activating(state, container) || self.failover.is_activating(state, &state.leader(container))
     }
 
     /// Whether the ledger has a container; `None` while the journal has an open handoff of it, or blocks may be missing.

@@ -112,8 +112,13 @@ impl LoopCore {
         work: impl Future<Output = Result<T, ApiProblem>> + Send + 'static,
     ) -> Completion<T> {
         let (work, completion) = Completion::of(work);
-        self.tasks.start_other(container, work);
+        self.queue_for(container, work);
         completion
+    }
+
+    /// As [`Self::in_turn`], for work without a result. The members of a group share their leader's queue.
+    pub fn queue_for(&mut self, container: ContainerId, work: impl Future<Output = ()> + Send + 'static) {
+        self.tasks.start_other(self.ledger.state().leader(&container), work);
     }
 
     /// Collects the ledger's data on a container for a handoff task. If the container `arrives` here, this includes its
@@ -124,12 +129,17 @@ impl LoopCore {
         let mut known = state.container(container).map_or_else(Known::gone, |known| Known::of(known, &self.context.me));
         known.image = self.site.image_of(container).map_or(known.image, |image| image.id);
         known.terms = self.context.terms;
+        known.group = state.group(container);
         if arrives {
             known.capabilities = state.container_attributes(container).get().unwrap_or_default();
             known.scope = state.first_name_scope(container);
             known.admission = Some(self.context.admission_at(state));
             known.isolation = self.isolation_of(container);
             known.disk = self.context.disk.guest_at(state.home(container).as_ref());
+        }
+        if state.leader(container) == *container {
+            let followers = state.group_members(container).into_iter().skip(1);
+            known.followers = followers.map(|id| (id, self.known(&id, arrives))).collect();
         }
         known
     }

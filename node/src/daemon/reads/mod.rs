@@ -126,7 +126,9 @@ impl Reads {
             Query::SiteUsage(site, reply) => self.view(reply, move |snapshot, _| Ok(reads.site_usage(snapshot, site))),
             Query::ContainerUsage(id, reply) => reply.with(async move { reads.container_usage(id).await }),
             Query::Moves(caller, only, reply) => self.view(reply, move |snapshot, _| {
-                Ok(snapshot.history.moves(|id| only.is_none_or(|only| only == *id) && snapshot.shows(&caller, id)))
+                Ok(snapshot.history.moves(|id| {
+                    only.is_none_or(|only| snapshot.state.leader(&only) == *id) && snapshot.shows(&caller, id)
+                }))
             }),
             Query::Handoff(offer, reply) => self.stored(reply, move |ledger| {
                 let (history, states) = (&ledger.snapshot.history, reads.parts.states.table());
@@ -214,6 +216,7 @@ impl Parts {
             uptime_ms: now().since(self.context.started),
             mesh: state.mesh(),
             mesh_name: state.founding().name.to_string(),
+            default_limits: self.context.config.default_limits(state.rules()),
             rules: state.rules(),
             height: state.height().0,
             tip: state.tip(),

@@ -175,8 +175,8 @@ impl Reads {
         let profile = known.register.profile;
         Ok(UsageSeries {
             step_ms: STEP,
-            cpu_limit_m: Some(profile.cpu.0.into()),
-            memory_limit_bytes: Some(profile.memory.0),
+            cpu_limit_m: (profile.cpu.0 > 0).then(|| profile.cpu.0.into()),
+            memory_limit_bytes: (profile.memory.0 > 0).then_some(profile.memory.0),
             gpu_limit: Some(profile.gpu.into()),
             points: points.into_values().collect(),
             note: (!notes.is_empty()).then(|| notes.join("; ")),
@@ -194,7 +194,7 @@ impl Reads {
 /// The sites that ran a container in the last hour, the present one first.
 pub(super) fn hosts(snapshot: &Snapshot, id: &ContainerId, owner: SiteId, now: Time) -> Vec<SiteId> {
     let mut sites = vec![owner];
-    for handoff in snapshot.history.moves(|container| container == id) {
+    for handoff in snapshot.history.moves(|container| *container == snapshot.state.leader(id)) {
         let left = handoff.opened_ms.after(handoff.total_ms.unwrap_or_default());
         let is_recent = step_of(left).saturating_add(STEPS) > step_of(now);
         let has_left = handoff.state == OfferState::Received || (handoff.state == OfferState::Done && is_recent);

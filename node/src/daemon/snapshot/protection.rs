@@ -151,7 +151,7 @@ impl Snapshot {
             let view = (known.owner == self.me).then(|| self.protection(id, known, states)).flatten();
             let Some(ProtectionView { problem: Some(problem), protected, standby, .. }) = view else { continue };
             let remedy = match standby {
-                None => "a site of the same architecture must have room for it below its thresholds, its ports and \
+                None => "a site of the same architecture must have room for it, its ports and \
                          disk space: godwit sites"
                     .to_owned(),
                 Some(_) => format!("see `godwit check {name}`, and the health of its standby and the validators"),

@@ -8,6 +8,7 @@ use godwit_protocol::attributes::Attributes;
 use godwit_protocol::availability::Outlook;
 use godwit_protocol::capacity::Share;
 use godwit_protocol::cluster::ClusterNode;
+use godwit_protocol::policy::reservation::Reservation;
 use godwit_protocol::profile::Urgency;
 use godwit_protocol::record::membership::Member;
 use godwit_protocol::version::{RestoreHost, SiteStatus, Software, Streams};
@@ -17,8 +18,8 @@ use super::Peer;
 use super::{Resources, Snapshot, quorum};
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::view::{
-    AnnouncedView, AvailabilityView, CapacityView, ClientView, ContainerView, FailureView, MembersView, OverviewLoad,
-    PlacementView, ShareView, SiteView, TimelineView, UsageView,
+    AnnouncedView, AvailabilityView, CapacityView, ClientView, ContainerView, FailureView, GroupView, MembersView,
+    OverviewLoad, PlacementView, ShareView, SiteView, TimelineView, UsageView,
 };
 use crate::daemon::problem::check_client_rules;
 use crate::daemon::states::StateTable;
@@ -120,6 +121,7 @@ impl Snapshot {
         let (state, exit_code) = states.state(id, known, self.is_heard(&known.owner));
         let (health, restarts) = states.supervision(id, known);
         let usage = self.observed.usage.get(id).filter(|_| local);
+        let leader = self.state.leader(id);
         ContainerView {
             container: *id,
             name: register.name.to_string(),
@@ -136,6 +138,7 @@ impl Snapshot {
             mode: register.profile.mode,
             cpu_m: register.profile.cpu,
             memory_bytes: register.profile.memory,
+            reservation: self.state.container_attributes(id).get::<Reservation>().unwrap_or_default().into(),
             gpu: register.profile.gpu,
             max_delay_ms: register.profile.max_delay_ms,
             max_downtime_ms: register.profile.max_downtime_ms,
@@ -148,9 +151,10 @@ impl Snapshot {
             health: health.filter(|_| self.is_heard(&known.owner)),
             restarts,
             confinement: self.confinement(id, &known.owner),
-            protection: self.protection(id, known, states),
-            takeover: self.takeover(id),
-            memory_loss: self.memory_loss(id),
+            group: self.group(id),
+            protection: self.protection(&leader, self.state.container(&leader).unwrap_or(known), states),
+            takeover: self.takeover(&leader),
+            memory_loss: self.memory_loss(&leader),
             project: self
                 .state
                 .container_attributes(id)
@@ -162,6 +166,12 @@ impl Snapshot {
             foreign: home.as_ref().is_some_and(|home| self.is_foreign(home)),
             tenant: home.and_then(|home| home.tenant).map(|tenant| tenant.to_string()),
         }
+    }
+
+    fn group(&self, id: &ContainerId) -> Option<GroupView> {
+        let group = self.state.group(id)?;
+        let must_stay = self.state.must_stay(id).then(|| self.history.group_constraints(&self.state, id));
+        Some(GroupView { name: group.name.to_string(), leader: group.leader, network: group.network, must_stay })
     }
 
     pub fn members(&self) -> MembersView {

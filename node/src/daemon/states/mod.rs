@@ -18,6 +18,9 @@ use crate::api::view::{ContainerState, Health, StepView, TimelineView};
 pub(super) use exchange::Subscriptions;
 use report::{Condition, CopyEntry, EarlyExit, Report};
 
+/// The beginning of the stop reason of a container that has run out of memory.
+pub(super) const OUT_OF_MEMORY: &str = "killed for lack of memory";
+
 /// The container state reports of all sites. Clones share them.
 #[derive(Clone, Default)]
 pub(super) struct States {
@@ -81,14 +84,15 @@ impl StateTable {
         self.reported(owner, id, false)
     }
 
-    /// The reason why a container's owner has stopped it for disk space.
+    /// The reason why a container was stopped for disk space or killed for memory.
     pub fn stop_reason(&self, owner: &SiteId, id: &ContainerId) -> Option<&str> {
         self.reported(owner, id, true)
     }
 
     fn reported(&self, owner: &SiteId, id: &ContainerId, is_stop: bool) -> Option<&str> {
         let faults = self.0.get(owner)?.faults.iter().filter(|fault| fault.container == *id);
-        faults.map(|fault| fault.why.as_str()).find(|why| why.starts_with(super::disk::STOP_PREFIX) == is_stop)
+        let stops = |why: &str| why.starts_with(super::disk::STOP_PREFIX) || why.starts_with(OUT_OF_MEMORY);
+        faults.map(|fault| fault.why.as_str()).find(|why| stops(why) == is_stop)
     }
 
     /// The containers that have exited at a site right after arriving.

@@ -8,10 +8,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
 
-use godwit_protocol::SiteId;
+use godwit_protocol::{Bytes, MilliCpu, SiteId};
 use serde::{Deserialize, Serialize};
 
-use crate::options::{RunOptions, capability_bits, capability_names};
+use crate::options::{HostAccess, HostNamespace, RunOptions, capability_bits, capability_names, sysctl};
 
 /// The highest limits that allow neither real-time scheduling nor a negative nice value.
 const UNPRIORITISED: [(&str, u64); 2] = [("nice", 20), ("rtprio", 0)];
@@ -32,16 +32,50 @@ pub enum Privilege {
     Realtime = 0,
     /// Resource limits above the site's ceilings.
     Ulimits = 1,
+    /// Binds of the host's directories, files and sockets.
+    HostPaths = 2,
+    /// Devices, and rules of the device cgroup.
+    Devices = 3,
+    Privileged = 4,
+    HostNetwork = 5,
+    /// The host's PID, IPC, UTS or cgroup namespace.
+    HostNamespaces = 6,
+    /// Running without seccomp, AppArmor, an SELinux label or masked paths.
+    Unconfined = 7,
+    /// Kernel parameters of the container's network that can affect the host.
+    Sysctls = 8,
 }
 
 impl Privilege {
-    pub const ALL: [Self; 2] = [Self::Realtime, Self::Ulimits];
+    pub const ALL: [Self; 9] = [
+        Self::Realtime,
+        Self::Ulimits,
+        Self::HostPaths,
+        Self::Devices,
+        Self::Privileged,
+        Self::HostNetwork,
+        Self::HostNamespaces,
+        Self::Unconfined,
+        Self::Sysctls,
+    ];
+
+    /// Whether only a deployment at this site can get it, whatever the settings grant.
+    pub const fn pins(self) -> bool {
+        !matches!(self, Self::Realtime | Self::Ulimits | Self::Sysctls)
+    }
 
     /// Its name in the settings.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Realtime => "realtime",
             Self::Ulimits => "ulimits",
+            Self::HostPaths => "host-paths",
+            Self::Devices => "devices",
+            Self::Privileged => "privileged",
+            Self::HostNetwork => "host-network",
+            Self::HostNamespaces => "host-namespaces",
+            Self::Unconfined => "unconfined",
+            Self::Sysctls => "sysctls",
         }
     }
 }
@@ -99,6 +133,8 @@ pub struct Request {
     pub asker: Asker,
     /// Whether an admin of another site asks, who counts as a deployer only because of the setting `admins_from`.
     pub is_unlisted_admin: bool,
+    /// Whether a user asks by a command. Otherwise the specification comes from another site, a backup or a profile.
+    pub is_command: bool,
     /// The privileges with which an arriving container was registered. A site on its way cannot add any.
     pub registered: Option<Privileges>,
     /// Whether one of this operator's sites deployed it with a release without admission. It keeps the limits that it had.
@@ -114,6 +150,7 @@ impl From<Asker> for Request {
         Self {
             asker,
             is_unlisted_admin: false,
+            is_command: false,
             registered: None,
             keeps_limits: false,
             service_image: None,
@@ -136,6 +173,8 @@ pub struct ServiceImage {
 pub struct SiteLimits {
     /// The most processes and threads.
     pub pids: Option<u32>,
+    /// The CPU and memory limits that stand in for those which it lacks.
+    pub ceiling: Option<(MilliCpu, Bytes)>,
     /// The highest hard value of resource limits, by name.
     pub ulimits: BTreeMap<String, u64>,
     /// Whether restored threads may have neither a real-time policy nor a negative nice value.
@@ -167,6 +206,8 @@ pub struct Policy {
     pub(crate) admins_from: Option<BTreeSet<SiteId>>,
     pub(crate) ulimit_ceilings: BTreeMap<String, u64>,
     pub(crate) guest_pids: Option<u32>,
+    /// The CPU and memory limits of a guest's container that has none.
+    pub(crate) guest_ceiling: (MilliCpu, Bytes),
     pub(crate) guest_service_images: Vec<String>,
 }
 
@@ -177,11 +218,16 @@ impl Policy {
         let RunOptions {
             ulimits,
             pod,
+            host: HostAccess { binds, devices, device_rules, privileged, namespaces, unconfined },
+            sysctls,
             // `added_capabilities` reads these.
             cap_add: _,
             cap_drop: _,
+            // The site's port claims and its allocation of addresses judge this.
+            network: _,
             // The following options have no effect outside the container.
             user: _,
+            group_add: _,
             workdir: _,
             entrypoint: _,
             labels: _,
@@ -196,11 +242,19 @@ impl Policy {
             files: _,
             named_volumes: _,
             volume_prefix: _,
+            volume_mounts: _,
         } = options;
         let exceeds = |name: &str, most: u64| ulimits.get(name).is_some_and(|limit| limit.hard.cast_unsigned() > most);
         let is_needed = |privilege: &Privilege| match privilege {
             Privilege::Realtime => UNPRIORITISED.iter().any(|(name, most)| exceeds(name, *most)),
             Privilege::Ulimits => self.ulimit_ceilings.iter().any(|(name, most)| exceeds(name, *most)),
+            Privilege::HostPaths => !binds.is_empty(),
+            Privilege::Devices => !devices.is_empty() || !device_rules.is_empty(),
+            Privilege::Privileged => *privileged,
+            Privilege::HostNetwork => namespaces.contains(&HostNamespace::Network),
+            Privilege::HostNamespaces => namespaces.iter().any(|kind| *kind != HostNamespace::Network),
+            Privilege::Unconfined => !unconfined.is_empty(),
+            Privilege::Sysctls => sysctls.keys().any(|name| sysctl::affects_host(name)),
         };
         Demands {
             capabilities: options.added_capabilities().0,
@@ -211,6 +265,7 @@ impl Policy {
 
     /// The admission function. Returns the limits under which the container may run.
     pub(crate) fn admit(&self, request: &Request, demands: Demands) -> Result<SiteLimits, Refusal> {
+        check_pinned(request, demands)?;
         check_registered(request, demands)?;
         let (guest, deployer) = (self.guest, self.deployer);
         let (whom, prefix, mut grants) = match request.asker {
@@ -257,6 +312,7 @@ impl Policy {
         }
         SiteLimits {
             pids: self.guest_pids,
+            ceiling: Some(self.guest_ceiling),
             ulimits,
             is_unprioritised: lacks(Privilege::Realtime) && !has("SYS_NICE"),
             ..SiteLimits::default()
@@ -276,6 +332,16 @@ impl Policy {
             Some(prefix) => is_shared && reference.starts_with(prefix),
             None => reference == pattern,
         })
+    }
+}
+
+fn check_pinned(request: &Request, demands: Demands) -> Result<(), Refusal> {
+    match Privilege::ALL.into_iter().find(|one| one.pins() && demands.privileges.has(*one) && !request.is_command) {
+        Some(privilege) => Err(Refusal::new(
+            format!("no move, takeover, backup or service gets `{}`", privilege.name()),
+            "deploy the container at this site",
+        )),
+        None => Ok(()),
     }
 }
 

@@ -45,6 +45,10 @@ impl SiteLimits {
     /// value is this process's own, if that is lower: a ceiling never raises a limit.
     pub fn applied_to(&self, deploy: &Deploy) -> Deploy {
         let mut deploy = deploy.clone();
+        if let Some((cpu, memory)) = self.ceiling {
+            deploy.cpu = if deploy.cpu.0 == 0 { cpu } else { deploy.cpu };
+            deploy.memory = if deploy.memory.0 == 0 { memory } else { deploy.memory };
+        }
         for (name, resource, most) in self.ceilings() {
             let [soft, hard] = lowered(getrlimit(resource), most).map(u64::cast_signed);
             deploy.options.ulimits.entry(name.clone()).or_insert(Ulimit { soft, hard });

@@ -51,6 +51,9 @@ pub(super) fn write(config: &Config, deploy: &Deploy, spec_dir: Option<&Path>) -
             .and_then(|content| put(path, &content, (file.mode, file.uid, file.gid)))
             .map_err(ErrorKind::io("write", path))?;
     }
+    if !deploy.options.volume_mounts.is_empty() {
+        write_json_synced(&config.remounts_file(deploy.container), &deploy.options.remounts())?;
+    }
     if deploy.options.init {
         let from = spec_dir.map_or_else(host_init, |directory| Ok(directory.join(INIT)))?;
         let program = read_at_most(&from, INIT_MAX).map_err(ErrorKind::io("read", &from))?;

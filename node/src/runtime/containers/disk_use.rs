@@ -10,15 +10,24 @@ use godwit_disk::{DiskUsage, Project, measure_deleted, measure_tree};
 use godwit_protocol::{ContainerId, ImageId};
 
 use super::Containers;
+use crate::copy::FileRoot;
 use crate::runtime::blocking::{QUICK, SLOW, on_thread, within};
 use crate::runtime::engine::Engine;
 use crate::runtime::migration::process::Init;
 use crate::runtime::{Answer, ErrorKind, State};
 
-/// The operations behind disk limits.
+/// The operations behind disk limits and copies of files.
 pub(crate) trait DiskOps {
     /// The files of all containers, running or not.
     fn container_files(&self) -> Answer<'_, Vec<ContainerFiles>>;
+
+    /// The root directory for a path of a container or of one of its named volumes, and the path from there.
+    fn file_root(
+        &self,
+        container: ContainerId,
+        volume: Option<String>,
+        path: PathBuf,
+    ) -> Answer<'_, (FileRoot, PathBuf)>;
 
     /// The disk space of an image in bytes, with the layers that it shares.
     fn image_disk_size(&self, image: ImageId) -> Answer<'_, u64>;
@@ -102,6 +111,15 @@ fn pid_namespace(pid: u32) -> Option<PathBuf> {
 }
 
 impl<E: Engine> DiskOps for Containers<E> {
+    fn file_root(
+        &self,
+        container: ContainerId,
+        volume: Option<String>,
+        path: PathBuf,
+    ) -> Answer<'_, (FileRoot, PathBuf)> {
+        Box::pin(within("copy files of", Some(container), QUICK, self.open_file_root(container, volume, path)))
+    }
+
     fn container_files(&self) -> Answer<'_, Vec<ContainerFiles>> {
         Box::pin(within("list containers", None, QUICK, self.locate_files()))
     }
@@ -125,7 +143,7 @@ impl<E: Engine> Containers<E> {
         for (container, id) in self.engine.ids(None).await? {
             let found = match self.inspect_or_note(container, &id).await {
                 Err(ErrorKind::Absent) => continue,
-                found => found?,
+                found => self.carried(container, found?)?,
             };
             let Ok(spec) = found.spec() else { continue };
             all.push(ContainerFiles {

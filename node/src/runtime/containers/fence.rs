@@ -156,6 +156,11 @@ impl<E: Engine> Containers<E> {
 
     /// Starts a container from its beginning. A renewal during the start may have missed its new namespace.
     pub(super) async fn start_fenced(&self, container: ContainerId, found: &Container) -> Result<(), ErrorKind> {
+        self.ready_member(container, found).await?;
+        if let Ok(spec) = found.spec() {
+            // The members may have died while they were frozen.
+            self.hold_loopback(&[&spec.deploy], false).await?;
+        }
         self.engine.start(found).await?;
         if self.fences.marker(container).exists()
             && let Err(cause) = self.apply_fence(container).await

@@ -31,10 +31,10 @@ use crate::runtime::network::{mute, syn_hold};
 use crate::runtime::{Deploy, ErrorKind, Frozen, NextHop, Spec, State};
 
 /// How often a dump is tried that fails for a reason that may pass, and for how long the container runs in between.
-const ATTEMPTS: (u32, Duration) = (3, Duration::from_millis(200));
+pub(super) const ATTEMPTS: (u32, Duration) = (3, Duration::from_millis(200));
 
 /// A dump that has failed after longer than this is not tried again.
-const FAILED_SLOWLY: Duration = Duration::from_secs(2);
+pub(super) const FAILED_SLOWLY: Duration = Duration::from_secs(2);
 
 /// Free space that a checkpoint directory needs for images, log and last file changes.
 pub(crate) const SPACE: u64 = 128 << 20;
@@ -63,7 +63,7 @@ impl<E: Engine> Containers<E> {
         self.mark_frozen(&spec.deploy)?;
         self.hold_packets(spec.deploy.address).await?;
         // The engine forgets them with its last process.
-        self.routes.forward_ports(spec.deploy.address, &self.served_ports(&spec.deploy)).await;
+        self.routes.forward_ports(spec.deploy.address, &self.forwarded_ports(&spec.deploy)).await;
         self.engine.stop(found).await?;
         let frozen = Frozen { stop_ms: millis(started), copy_ms: Millis(0) };
         on_thread(move || {
@@ -101,30 +101,30 @@ impl<E: Engine> Containers<E> {
 }
 
 /// One freeze of a stateful container. Its methods are the phases, in their order.
-struct Freeze<'a, E> {
-    containers: &'a Containers<E>,
-    found: Container,
-    deploy: &'a Deploy,
-    terms: Terms,
+pub(super) struct Freeze<'a, E> {
+    pub containers: &'a Containers<E>,
+    pub found: Container,
+    pub deploy: &'a Deploy,
+    pub terms: Terms,
     /// The tmpfs mounts that move by file sync.
-    mounts: Vec<SyncedTmpfs>,
+    pub mounts: Vec<SyncedTmpfs>,
     /// The checkpoint directory.
-    dir: PathBuf,
+    pub dir: PathBuf,
 }
 
 /// The trees and the log, from the point up to which the target has them.
-struct Unsent {
+pub(super) struct Unsent {
     trees: Vec<FinalSync>,
     mounts: Vec<FinalSync>,
     log: Follower,
 }
 
 /// A dump that is ready to run, with what is needed to check the container again once it is frozen.
-struct DumpJob {
+pub(super) struct DumpJob {
     prepared: PreparedDump,
-    init: Init,
+    pub init: Init,
     databases: Databases,
-    backlogs: UnixBacklogs,
+    pub backlogs: UnixBacklogs,
     bundle: Bundle,
     /// The mounts that the dump leaves out, other than the synced tmpfs mounts.
     external: Vec<String>,
@@ -135,9 +135,9 @@ struct DumpJob {
 }
 
 /// A container that is dumped and frozen.
-struct Captured {
+pub(super) struct Captured {
     init: Init,
-    stdio: Stdio,
+    pub stdio: Stdio,
     output: Vec<File>,
     /// The beginning of the downtime.
     started: Instant,
@@ -146,7 +146,7 @@ struct Captured {
 impl<E: Engine> Freeze<'_, E> {
     /// Refuses a container that cannot migrate. Precedes the last round of file sync: what the container writes meanwhile
     /// would otherwise be sent during the downtime.
-    async fn preflight(&self) -> Result<(Init, Databases), ErrorKind> {
+    pub(super) async fn preflight(&self) -> Result<(Init, Databases), ErrorKind> {
         let (pid, deploy, terms) = (self.found.pid.ok_or(ErrorKind::NotRunning)?, self.deploy.clone(), self.terms);
         on_thread(move || {
             let init = Init::of(pid)?;
@@ -156,7 +156,7 @@ impl<E: Engine> Freeze<'_, E> {
     }
 
     /// Sends one last round of file changes, and stops the streams.
-    async fn finish_file_sync(&self) -> Result<Unsent, ErrorKind> {
+    pub(super) async fn finish_file_sync(&self) -> Result<Unsent, ErrorKind> {
         let outgoing = self.containers.outgoing().remove(&self.deploy.container).unwrap_or_default();
         let (trees, mounts, log) = (self.found.trees()?, self.mounts.clone(), self.found.log.clone());
         let (trees, mounts, log) = on_thread(move || outgoing.stop_with_tmpfs(trees, &mounts, log)).await?;
@@ -164,7 +164,7 @@ impl<E: Engine> Freeze<'_, E> {
     }
 
     /// Starts the holder and CRIU, and writes the [`FreezeRecord`].
-    async fn prepare_dump(&self, init: Init, databases: Databases) -> Result<DumpJob, ErrorKind> {
+    pub(super) async fn prepare_dump(&self, init: Init, databases: Databases) -> Result<DumpJob, ErrorKind> {
         let (criu, engine) = (self.containers.config.criu.clone(), self.containers.engine.clone());
         let work_dir = self.containers.work_dir(self.deploy.container);
         let (found, dir) = (self.found.clone(), self.dir.clone());
@@ -189,7 +189,7 @@ impl<E: Engine> Freeze<'_, E> {
     }
 
     /// Pauses the pre-copy, if one is running.
-    async fn pause_precopy(&self) -> Result<Option<precopy::Sender>, ErrorKind> {
+    pub(super) async fn pause_precopy(&self) -> Result<Option<precopy::Sender>, ErrorKind> {
         let precopy = self.containers.precopies().remove(&self.deploy.container);
         on_thread(move || match precopy {
             Some(Precopy::Running(sender)) => {
@@ -202,7 +202,7 @@ impl<E: Engine> Freeze<'_, E> {
     }
 
     /// Holds new SYNs, and waits until the connections that are being set up are accepted.
-    async fn finish_handshakes(&self, init: Init) -> Result<(), ErrorKind> {
+    pub(super) async fn finish_handshakes(&self, init: Init) -> Result<(), ErrorKind> {
         self.containers.routes.hold_syns(self.deploy.address).await;
         on_thread(move || {
             syn_hold::await_handshakes(init.pid);
@@ -237,6 +237,14 @@ impl<E: Engine> Freeze<'_, E> {
     async fn dump(&self, job: DumpJob, started: Instant) -> Result<Captured, ErrorKind> {
         let terms = self.terms;
         let (captured, survey) = on_thread(move || job.run(started, terms)).await?;
+        self.add_connections(captured, survey).await
+    }
+
+    pub(super) async fn add_connections(
+        &self,
+        captured: Captured,
+        survey: ConnectionSurvey,
+    ) -> Result<Captured, ErrorKind> {
         let losses = if survey.is_empty() {
             Vec::new()
         } else if self.terms.has_repairs() {
@@ -259,7 +267,11 @@ impl<E: Engine> Freeze<'_, E> {
     }
 
     /// Flushes the log and completes the images, side by side. Returns the downtime so far.
-    async fn complete_images(&self, captured: Captured, precopy: Option<precopy::Sender>) -> Result<Millis, ErrorKind> {
+    pub(super) async fn complete_images(
+        &self,
+        captured: Captured,
+        precopy: Option<precopy::Sender>,
+    ) -> Result<Millis, ErrorKind> {
         let (container, started, log, dir) =
             (self.deploy.container, captured.started, self.found.log.clone(), self.dir.clone());
         let tail = on_thread(move || captured.complete::<E>(container, precopy, &log, &dir)).await?;
@@ -269,7 +281,12 @@ impl<E: Engine> Freeze<'_, E> {
     }
 
     /// Writes the last file changes, the rest of the log, and finally the file that marks the checkpoint as complete.
-    async fn complete_checkpoint(&self, unsent: Unsent, stdio: Stdio, stop_ms: Millis) -> Result<Frozen, ErrorKind> {
+    pub(super) async fn complete_checkpoint(
+        &self,
+        unsent: Unsent,
+        stdio: Stdio,
+        stop_ms: Millis,
+    ) -> Result<Frozen, ErrorKind> {
         let (container, dir) = (self.deploy.container, self.dir.clone());
         let volumes = self.found.volumes.iter().map(|(at, _)| at.clone()).collect();
         on_thread(move || {
@@ -294,13 +311,19 @@ impl<E: Engine> Freeze<'_, E> {
     }
 }
 
-fn may_pass(cause: &ErrorKind) -> bool {
+pub(super) fn may_pass(cause: &ErrorKind) -> bool {
     matches!(cause, ErrorKind::Criu { .. }) || matches!(cause, ErrorKind::Obstacle(obstacle) if obstacle.may_pass)
 }
 
 impl DumpJob {
+    /// Freezes the container ahead of its dump. Blocks.
+    pub(super) fn freeze(mut self) -> Result<Self, ErrorKind> {
+        std::mem::take(&mut self.backlogs).drain();
+        self.prepared.freeze().map(|()| self)
+    }
+
     /// Dumps the container, and takes the state that CRIU loses. Blocks.
-    fn run(self, started: Instant, terms: Terms) -> Result<(Captured, ConnectionSurvey), ErrorKind> {
+    pub(super) fn run(self, started: Instant, terms: Terms) -> Result<(Captured, ConnectionSurvey), ErrorKind> {
         let Self { prepared, init, mut databases, backlogs, bundle, external, stdio, output, dir } = self;
         backlogs.drain();
         prepared.capture()?;

@@ -78,7 +78,7 @@ impl<E: Engine> Containers<E> {
         let enters = |container| {
             let entering = Container::read_awaited(&self.work_dir(container)).ok().flatten();
             let spec = entering.and_then(|found| found.spec().ok());
-            spec.is_some_and(|spec| spec.deploy.address == address)
+            spec.is_some_and(|spec| spec.deploy.address == address) && !self.work_dir(container).exited().exists()
         };
         let stands = || {
             named_in(&self.frozen()).into_iter().any(|container| self.marked(container) == Some(address))

@@ -51,7 +51,7 @@ impl<E: Engine> Containers<E> {
     /// Each volume that outlives a container: its directory in the engine, and the one in which it is kept.
     fn lasting(&self, found: &Container, deploy: &Deploy) -> Vec<(PathBuf, PathBuf)> {
         let kept = |(at, directory): &(String, PathBuf)| {
-            let named = deploy.options.named_volumes.iter().find(|(_, path)| *path == at).map(|(name, _)| name.clone());
+            let named = deploy.volume_named_at(at).cloned();
             let derived = || {
                 Some(format!(
                     "{}.{}",
@@ -61,7 +61,8 @@ impl<E: Engine> Containers<E> {
             };
             Some((directory.clone(), self.kept_dir(deploy.volume_scope?).join(named.or_else(derived)?)))
         };
-        found.volumes.iter().filter_map(kept).collect()
+        // The first member that names a volume adopts it, and the last keeps it.
+        found.volumes.iter().filter(|(at, _)| !self.is_shared_volume(deploy, at)).filter_map(kept).collect()
     }
 
     /// Puts kept volumes in the place of those of a container that has not started.

@@ -56,6 +56,10 @@ impl<E: Engine> Containers<E> {
         if spec.deploy.options.pod.is_some() && !self.engine.has_pods() {
             return Err(ErrorKind::Unsupported("a MobilePod needs the engine `kubernetes`".into()));
         }
+        if !spec.deploy.options.volume_mounts.is_empty() || spec.deploy.shares_network() {
+            // Our OCI runtime makes these mounts, and joins the namespace.
+            self.engine.can_enter().await?;
+        }
         let admitted = self.gate.as_ref().map(|gate| gate.proof_of(&spec.deploy)).transpose()?;
         self.clear_stopped_flag(spec.deploy.container);
         let (config, deploy) = (self.config.clone(), spec.deploy.clone());
@@ -71,6 +75,7 @@ impl<E: Engine> Containers<E> {
             let _creating = self.ports.hand_over(spec.deploy.container).await;
             self.withhold_taken_ports(&spec.deploy).await?;
             self.check_claims(&spec.deploy).await?;
+            self.record_member(&spec.deploy)?;
             let id = self.engine.create(spec).await?;
             self.enclose_or_remove(spec.deploy.container, id).await
         }
@@ -78,6 +83,7 @@ impl<E: Engine> Containers<E> {
         if created.as_ref().is_err_and(|cause| !cause.is_unclear()) {
             config_files::remove(&self.config, spec.deploy.container)?;
             self.forget_withheld(spec.deploy.container).await?;
+            self.forget_member(spec.deploy.container).await?;
         }
         created
     }
@@ -187,6 +193,7 @@ impl<E: Engine> Containers<E> {
         config_files::remove(&self.config, container)?;
         self.clear_stopped_flag(container);
         self.forget_withheld(container).await?;
+        self.forget_member(container).await?;
         self.set_frozen(container, false)?;
         // Nobody waits for its packets any more.
         match found.and_then(|found| found.spec().ok()).map(|spec| spec.deploy.address) {
@@ -236,7 +243,7 @@ impl<E: Engine> Containers<E> {
     pub(super) async fn describe_into(&self, container: ContainerId, dir: PathBuf) -> Result<Description, ErrorKind> {
         // What an earlier target was sent.
         self.stop_precopy(container).await?;
-        let found = self.expect(container).await?;
+        let found = self.expect_carried(container).await?;
         if found.state != State::Running {
             return Err(ErrorKind::NotRunning);
         }

@@ -21,7 +21,9 @@ use crate::runtime::{
 
 use super::Containers;
 use crate::runtime::blocking::{MOVE, QUICK, SLOW, TRANSFER, within};
-use crate::runtime::traits::{ImageOps, LifecycleOps, MigrationOps, NetworkOps, ProtectionOps, StateOps};
+use crate::runtime::traits::{
+    GroupStep, ImageOps, LifecycleOps, MemberPaths, MigrationOps, NetworkOps, ProtectionOps, StateOps,
+};
 
 impl<E: Engine> StateOps for Containers<E> {
     fn state(&self, container: ContainerId) -> Answer<'_, State> {
@@ -76,6 +78,11 @@ impl<E: Engine> LifecycleOps for Containers<E> {
 
     fn logs(&self, container: ContainerId, logs: Logs) -> Answer<'_, LogStream> {
         Box::pin(within("read the logs of", Some(container), QUICK, self.log_stream(container, logs)))
+    }
+
+    fn was_oom_killed(&self, container: ContainerId) -> Answer<'_, bool> {
+        let inspect = async move { Ok(self.find(container).await?.is_some_and(|found| found.was_oom_killed)) };
+        Box::pin(within("inspect", Some(container), QUICK, inspect))
     }
 
     fn usage(&self) -> Answer<'_, Vec<Usage>> {
@@ -200,6 +207,17 @@ impl<E: Engine> MigrationOps for Containers<E> {
 
     fn release(&self, container: ContainerId) -> Answer<'_, ()> {
         Box::pin(within("release", Some(container), SLOW, self.release_ended(container)))
+    }
+
+    fn group_step(&self, step: GroupStep, members: Vec<MemberPaths>) -> Answer<'_, Option<Frozen>> {
+        let (operation, deadline) = match step {
+            GroupStep::Describe => ("describe the group", SLOW),
+            GroupStep::Prepare => ("prepare the group", TRANSFER),
+            GroupStep::Freeze => ("freeze the group", MOVE),
+            GroupStep::Restore => ("restore the group", MOVE),
+            GroupStep::Resume => ("resume the group", MOVE),
+        };
+        Box::pin(within(operation, None, deadline, self.perform_for_group(step, members)))
     }
 }
 

@@ -126,13 +126,21 @@ impl PendingStart {
     /// Lets the processes run, once the data that they consider synced is on disk.
     pub(super) fn release(&self, found: &Container) -> Result<(), ErrorKind> {
         let began = Instant::now();
-        match self.syncing().take() {
+        self.await_files(found)?;
+        tracing::debug!(synced = ?began.elapsed(), "containers.released");
+        self.restore.release()
+    }
+
+    /// Waits until its files are on disk. Later calls return at once.
+    pub(super) fn await_files(&self, found: &Container) -> Result<(), ErrorKind> {
+        let mut state = self.syncing();
+        match state.take() {
             Some(syncing) => syncing.wait()?,
             // The previous process has laid them out.
             None => disk::sync(&found.folders())?,
         }
-        tracing::debug!(synced = ?began.elapsed(), "containers.released");
-        self.restore.release()
+        *state = Some(Syncing::default());
+        Ok(())
     }
 
     /// For what it has written elsewhere; none once it is restored.
@@ -180,6 +188,7 @@ impl<E: Engine> Containers<E> {
             return Ok(pending);
         }
         let found = self.expect(container).await?;
+        self.ready_member(container, &found).await?;
         let pending = self.register_start(container, &found, turn).await?;
         match self.enter(container, &found, &pending, stdio.clone()).await {
             Ok(Ok(())) => self.connect(container, &found, &pending).await.map(|()| pending),

@@ -78,6 +78,12 @@ impl<E: Engine> Containers<E> {
         deploy.ports.iter().copied().filter(|port| !taken.contains(port)).collect()
     }
 
+    /// The ports that this site forwards once the container has left. A forward answers at all of the site's addresses.
+    pub(super) fn forwarded_ports(&self, deploy: &Deploy) -> Vec<Port> {
+        let is_public = |port: &Port| port.addresses(&deploy.options.network) == [None];
+        self.served_ports(deploy).into_iter().filter(is_public).collect()
+    }
+
     /// Binds a port, unless another container publishes it: one that is stopped, or that runc runs, has no socket on it.
     fn bind_port(
         &self,
@@ -153,7 +159,8 @@ impl<E: Engine> Containers<E> {
             if freed.is_empty() && taken == withheld.taken {
                 continue;
             }
-            publish(&table(container), own.spec.deploy.address, &published).await?;
+            let (deploy, gateway) = (&own.spec.deploy, self.config.range.gateway());
+            publish(&table(container), deploy.address, &published, &deploy.options.network, gateway).await?;
             late.entry(container).or_default().extend(freed);
             write_json_synced(&self.config.withheld_file(container), &WithheldPorts { taken, ..withheld })?;
         }

@@ -29,6 +29,9 @@ impl<E: Engine> Containers<E> {
         dir: PathBuf,
         pages: PathBuf,
     ) -> Result<Filled, ErrorKind> {
+        if self.target_work_dir(container).exited().exists() {
+            return self.settle_exited(container).await.map(|()| Filled::default());
+        }
         let Some(found) = self.find(container).await? else {
             // Somebody has removed it, as `docker rm --force` does. It needs no page any more, unless it was for one that will
             // never come.

@@ -86,7 +86,7 @@ fn connect(deploy: &Deploy, source: &Path, warm: Option<&WarmStore>) -> Result<R
     let connection = Connection::unix(stream).map_err(ErrorKind::io("share", source))?;
     let pages = warm.and_then(|warm| warm.take_pages(container));
     tracing::debug!(%container, bytes = pages.as_ref().map_or(0, WarmPages::bytes), "warm.offered");
-    Ok(Receiver::start_warm(connection, Limits { bytes: deploy.memory.0, patience: LAST_PAGES }, pages)?)
+    Ok(Receiver::start_warm(connection, Limits { bytes: deploy.memory_bound().0, patience: LAST_PAGES }, pages)?)
 }
 
 fn keep_warm(warm: &WarmStore, container: ContainerId, receiver: Receiver) {

@@ -18,7 +18,7 @@ use crate::runtime::network::netlink;
 use crate::runtime::{ErrorKind, State};
 
 /// The standard streams of a start that only mounts a container's layer.
-const NO_STDIO: [&str; 3] = ["/dev/null", "pipe:[1]", "pipe:[2]"];
+pub(super) const NO_STDIO: [&str; 3] = ["/dev/null", "pipe:[1]", "pipe:[2]"];
 
 impl<E: Engine> Containers<E> {
     pub(super) async fn recover_from(

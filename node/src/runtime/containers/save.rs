@@ -116,7 +116,7 @@ impl<E: Engine> SaveJob<E> {
     fn capture_all(&self, saver: &mut SaverState) -> Result<Captured, ErrorKind> {
         let (init, deploy, mut databases) = (self.init, &self.spec.deploy, Databases::default());
         preflight::refuse(preflight::patiently(|| {
-            Ok([preflight::own_obstacles(init, deploy.memory, &mut databases)?, failures(&Tree::of(init.pid)?)]
+            Ok([preflight::own_obstacles(init, deploy.memory_bound(), &mut databases)?, failures(&Tree::of(init.pid)?)]
                 .concat())
         })?)?;
         check_space(&self.dir)?;

@@ -81,11 +81,13 @@ impl<E: Engine> Containers<E> {
 
     /// A stream on which one of the trees of a running container is sent, and kept up to date.
     pub(super) async fn serve_files(&self, container: ContainerId) -> Result<UnixStream, ErrorKind> {
-        let found = self.expect(container).await?;
+        let found = self.expect_carried(container).await?;
         if self.is_frozen(container) {
             return Err(ErrorKind::Frozen);
         }
-        if found.state != State::Running {
+        let is_exited_member =
+            matches!(found.state, State::Ended { .. }) && found.spec()?.deploy.options.group.is_some();
+        if found.state != State::Running && !is_exited_member {
             return Err(ErrorKind::NotRunning);
         }
         let mounts = self.synced_tmpfs(container, &found).await?;
@@ -142,9 +144,15 @@ impl<E: Engine> Containers<E> {
             (State::Ended { code }, _) => {
                 // As after a reboot. It may be started from its beginning.
                 self.set_frozen(container, false)?;
+                if spec.deploy.options.group.is_some() {
+                    // Its flag may have held the packets of the members that share its address.
+                    let address = spec.deploy.address;
+                    self.routes.set_by(address, || self.next_hop(address, NextHop::Here)).await?;
+                }
                 return Err(ErrorKind::AlreadyRan { code });
             }
         }
+        self.hold_loopback(&[&spec.deploy], false).await?;
         self.mark_running(&spec).await?;
         work_dir.clear();
         Ok(Resumed { copy_ms: Millis(0), start_ms: millis(started) })
@@ -160,7 +168,7 @@ impl<E: Engine> Containers<E> {
             return Err(ErrorKind::StillRunning);
         }
         let deploy = found.as_ref().and_then(|found| found.spec().ok()).map(|spec| spec.deploy);
-        let ports = deploy.as_ref().map(|deploy| self.served_ports(deploy)).unwrap_or_default();
+        let ports = deploy.as_ref().map(|deploy| self.forwarded_ports(deploy)).unwrap_or_default();
         if let Some(deploy) = &deploy {
             self.keep_ports(deploy);
             self.routes.forward_ports(deploy.address, &ports).await;

@@ -20,7 +20,7 @@ use crate::runtime::migration::saved::{Saved, SavedInfo, Saver, Unpacked};
 use crate::runtime::{ErrorKind, State};
 
 impl<E: Engine> Containers<E> {
-    fn stopped_flag(&self, container: ContainerId) -> PathBuf {
+    pub(super) fn stopped_flag(&self, container: ContainerId) -> PathBuf {
         self.config.state.join("stopped").join(container.to_string())
     }
 
@@ -72,7 +72,11 @@ impl<E: Engine> Containers<E> {
         self.lay_out_unstarted(&checkpoint).await?;
         self.work_dir(container).clear();
         self.takeovers().remove(&container);
-        let (flag, code) = (self.stopped_flag(container), checkpoint.info.exit_code.unwrap_or(0));
+        self.set_stopped_flag(container, checkpoint.info.exit_code.unwrap_or(0))
+    }
+
+    pub(super) fn set_stopped_flag(&self, container: ContainerId, code: i64) -> Result<(), ErrorKind> {
+        let flag = self.stopped_flag(container);
         let written = flag.parent().map_or(Ok(()), fs::create_dir_all);
         let written = written.and_then(|()| godwit_file::write(&flag, code.to_string(), WriteOptions::DURABLE));
         written.map_err(ErrorKind::io("write", &flag))

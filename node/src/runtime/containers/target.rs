@@ -27,7 +27,7 @@ use crate::runtime::migration::work_dir::WorkDir;
 use crate::runtime::{ErrorKind, Resumed, Spec, State};
 
 /// The exit code of a container that was removed while it ran: 128 + SIGKILL.
-const KILLED: i64 = 137;
+pub(super) const KILLED: i64 = 137;
 
 impl<E: Engine> Containers<E> {
     pub(super) fn target_work_dir(&self, container: ContainerId) -> WorkDir {
@@ -53,18 +53,28 @@ impl<E: Engine> Containers<E> {
         // Before the start, if possible: it mounts the overlay, whose upper directory then belongs to the kernel.
         self.receive_files(container, files.clone()).await?;
         let pending = self.begin_start(container, &stdio).await?;
+        self.follow_source(container, pending, dir, files).await.map(|()| spec)
+    }
+
+    /// Receives the log and the tmpfs mounts of a container whose start has begun, and continues its file sync.
+    pub(super) async fn follow_source(
+        &self,
+        container: ContainerId,
+        pending: Arc<PendingStart>,
+        dir: PathBuf,
+        files: PathBuf,
+    ) -> Result<(), ErrorKind> {
         if let Err(cause) = self.receive_log(container, Arc::clone(&pending), files.clone()).await {
             // The engine has part of the log, and must start over.
             self.cancel_start(container, &pending).await;
             return Err(cause);
         }
         self.continue_file_sync(container).await?;
-        self.receive_tmpfs(container, pending, dir, files).await?;
-        Ok(spec)
+        self.receive_tmpfs(container, pending, dir, files).await
     }
 
     /// Creates the container unless an earlier call has. Refuses if it has run here, or has another specification.
-    async fn create_if_absent(&self, spec: &Spec, dir: &Path) -> Result<(), ErrorKind> {
+    pub(super) async fn create_if_absent(&self, spec: &Spec, dir: &Path) -> Result<(), ErrorKind> {
         let is_new = match self.find(spec.deploy.container).await? {
             None => true,
             Some(Container { state: State::Running, .. }) => return Err(ErrorKind::StillRunning),
@@ -84,7 +94,7 @@ impl<E: Engine> Containers<E> {
     }
 
     /// Begins the start early if only the mounted overlay shows where the writable layer is, as with containerd's store.
-    async fn locate_layer(&self, container: ContainerId, stdio: &[String; 3]) -> Result<(), ErrorKind> {
+    pub(super) async fn locate_layer(&self, container: ContainerId, stdio: &[String; 3]) -> Result<(), ErrorKind> {
         let found = self.expect(container).await?;
         if found.merged.is_some() && found.upper().is_none() {
             self.begin_start(container, stdio).await?;
@@ -93,9 +103,9 @@ impl<E: Engine> Containers<E> {
     }
 
     /// Receives the container's files until little changes at the source, and keeps them in sync afterwards.
-    async fn receive_files(&self, container: ContainerId, source: PathBuf) -> Result<(), ErrorKind> {
+    pub(super) async fn receive_files(&self, container: ContainerId, source: PathBuf) -> Result<(), ErrorKind> {
         let is_mounted = self.pending_start(container).await?.is_some();
-        let (found, earlier) = (self.expect(container).await?, self.incoming().remove(&container));
+        let (found, earlier) = (self.expect_carried(container).await?, self.incoming().remove(&container));
         let warm = self.warm.files(container);
         let mut files = on_thread(move || {
             drop(earlier);
@@ -169,18 +179,28 @@ impl<E: Engine> Containers<E> {
         dir: PathBuf,
         pages: PathBuf,
     ) -> Result<Arc<PendingStart>, ErrorKind> {
-        let info = CheckpointInfo::read(&dir, container)?;
-        let stdio = info.stdio.clone().ok_or_else(|| ErrorKind::Incomplete(dir.clone()))?.streams();
-        let limits = self.config.site_limits(container)?;
-        let pending = self.begin_start(container, &stdio).await?;
-        let (engine, found, work_dir) = (self.engine.clone(), found.clone(), self.work_dir(container));
-        let job = RestoreJob { engine, found, work_dir, pending: Arc::clone(&pending), info, limits, dir };
+        let job = self.restore_job(found, container, dir).await?;
+        let pending = Arc::clone(&job.pending);
         let files = self.incoming().remove(&container);
         if let Err(cause) = on_thread(move || job.run(files, &pages)).await {
             self.cancel_start(container, &pending).await;
             return Err(root_cause(&self.work_dir(container), cause));
         }
         Ok(pending)
+    }
+
+    pub(super) async fn restore_job(
+        &self,
+        found: &Container,
+        container: ContainerId,
+        dir: PathBuf,
+    ) -> Result<RestoreJob<E>, ErrorKind> {
+        let info = CheckpointInfo::read(&dir, container)?;
+        let stdio = info.stdio.clone().ok_or_else(|| ErrorKind::Incomplete(dir.clone()))?.streams();
+        let limits = self.config.site_limits(container)?;
+        let pending = self.begin_start(container, &stdio).await?;
+        let (engine, found, work_dir) = (self.engine.clone(), found.clone(), self.work_dir(container));
+        Ok(RestoreJob { engine, found, work_dir, pending, info, limits, dir })
     }
 
     /// Lets the container run, unless it runs or has run.
@@ -303,7 +323,7 @@ impl<E: Engine> Containers<E> {
 
 /// A restore that fails takes the tmpfs mounts with it, and may leave CRIU's files in the other trees. If the last changes then
 /// do not apply in the next one, the first failure is the cause.
-fn root_cause(work_dir: &WorkDir, cause: ErrorKind) -> ErrorKind {
+pub(super) fn root_cause(work_dir: &WorkDir, cause: ErrorKind) -> ErrorKind {
     let note = work_dir.root().join("restore-failure");
     match (cause, fs::read_to_string(&note)) {
         (ErrorKind::Session(_), Ok(reason)) => ErrorKind::Criu { reason },
@@ -317,7 +337,7 @@ fn root_cause(work_dir: &WorkDir, cause: ErrorKind) -> ErrorKind {
 }
 
 /// The blocking part of a restore.
-struct RestoreJob<E> {
+pub(super) struct RestoreJob<E> {
     engine: E,
     found: Container,
     work_dir: WorkDir,
@@ -331,28 +351,41 @@ struct RestoreJob<E> {
 impl<E: Engine> RestoreJob<E> {
     fn run(self, files: Option<Incoming>, pages: &Path) -> Result<(), ErrorKind> {
         let began = Instant::now();
-        let images = self.dir.join(IMAGES);
-        let (replay, laid, store) = std::thread::scope(|scope| {
-            let unpacking = scope.spawn(|| packed::unpack(&images));
-            let filling = scope.spawn(|| self.apply_tmpfs());
-            let loaded = (self.apply_files_and_log(files)?, began.elapsed(), self.load_local_pages()?);
-            filling.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
-            let unpacked = unpacking.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
-            unpacked.map_err(ErrorKind::io("unpack the images in", &images)).map(|()| loaded)
-        })?;
+        let (replay, store) = self.load(files)?;
         let kept = began.elapsed();
-        self.pending.restore.restore(&images, pages, store)?;
-        self.pending.restore.confine(&self.limits)?;
-        self.pending.restore.repair(|| checkpoint_dir::read_carried(&self.dir))?;
-        self.pending.restore.rebuild_connections(&self.dir)?;
+        self.restore(pages, store)?;
+        self.rebuild_connections()?;
         // Last, so that the engine writes the log while CRIU restores.
         replay.map_or(Ok(()), Replay::written)?;
-        tracing::debug!(?laid, ?kept, restored = ?began.elapsed(), "containers.restored");
+        tracing::debug!(?kept, restored = ?began.elapsed(), "containers.restored");
         Ok(())
     }
 
+    /// Puts files and images in place. Returns the import of the log, and the pages that are here.
+    pub(super) fn load(&self, files: Option<Incoming>) -> Result<(Option<Replay>, Box<dyn pages::Store>), ErrorKind> {
+        let images = self.dir.join(IMAGES);
+        std::thread::scope(|scope| {
+            let unpacking = scope.spawn(|| packed::unpack(&images));
+            let filling = scope.spawn(|| self.apply_tmpfs());
+            let loaded = (self.apply_files_and_log(files)?, self.load_local_pages()?);
+            filling.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+            let unpacked = unpacking.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+            unpacked.map_err(ErrorKind::io("unpack the images in", &images)).map(|()| loaded)
+        })
+    }
+
+    pub(super) fn restore(&self, pages: &Path, store: Box<dyn pages::Store>) -> Result<(), ErrorKind> {
+        self.pending.restore.restore(&self.dir.join(IMAGES), pages, store)?;
+        self.pending.restore.confine(&self.limits)?;
+        self.pending.restore.repair(|| checkpoint_dir::read_carried(&self.dir))
+    }
+
+    pub(super) fn rebuild_connections(&self) -> Result<(), ErrorKind> {
+        self.pending.restore.rebuild_connections(&self.dir)
+    }
+
     /// Applies the last file changes and the rest of the log. Returns none if the container is restored already.
-    fn apply_files_and_log(&self, files: Option<Incoming>) -> Result<Option<Replay>, ErrorKind> {
+    pub(super) fn apply_files_and_log(&self, files: Option<Incoming>) -> Result<Option<Replay>, ErrorKind> {
         self.count(files.as_ref().map_or(0, Incoming::bytes));
         let import = self.pending.log().take();
         let mut replay = match import.map(LiveImport::stop).transpose()? {

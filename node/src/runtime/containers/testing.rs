@@ -33,6 +33,7 @@ pub struct Idle {
 pub fn containers(directory: &Path, state: State) -> Containers<Idle> {
     let range = Range { network: Ipv4Addr::new(192, 0, 2, 0), prefix: 24, six: Ipv6Addr::UNSPECIFIED };
     let found = Container {
+        was_oom_killed: false,
         id: "here".into(),
         state,
         pid: None,

@@ -11,11 +11,11 @@ use oci_spec::runtime::Spec as Bundle;
 use super::Containers;
 use super::pending_start::PendingStart;
 use crate::error::chain;
-use crate::runtime::ErrorKind;
 use crate::runtime::blocking::on_thread;
 use crate::runtime::engine::{Container, Engine};
 use crate::runtime::migration::file_sync::Settling;
 use crate::runtime::migration::file_sync::tmpfs::IncomingTmpfs;
+use crate::runtime::{ErrorKind, State};
 
 impl<E: Engine> Containers<E> {
     /// None if the target expects them in CRIU's images.
@@ -24,7 +24,7 @@ impl<E: Engine> Containers<E> {
         container: ContainerId,
         found: &Container,
     ) -> Result<Vec<SyncedTmpfs>, ErrorKind> {
-        if !self.terms_of(container).has_repairs() {
+        if !self.terms_of(container).has_repairs() || matches!(found.state, State::Ended { .. }) {
             return Ok(Vec::new());
         }
         let (engine, found) = (self.engine.clone(), found.clone());

@@ -23,7 +23,7 @@ use super::logs::output::Output;
 use super::migration::file_sync::SyncRoot;
 use super::{ErrorKind, Layered, LogLine, Logs, NamedImage, Port, Protocol, Spec, State};
 use crate::error::chain;
-use crate::options::HealthCheck;
+use crate::options::{HealthCheck, NetworkOptions};
 
 #[doc(hidden)]
 pub use crate::compat::engine::*;
@@ -227,6 +227,9 @@ pub struct Container {
     pub log: PathBuf,
     /// What it was created from, as JSON.
     pub spec: Option<String>,
+    /// Whether the kernel has killed one of its processes for lack of memory, since its last start.
+    #[serde(skip)]
+    pub was_oom_killed: bool,
 }
 
 impl Container {
@@ -286,15 +289,21 @@ fn not_overlay() -> ErrorKind {
 
 impl Port {
     /// Whether nothing listens there on this site.
-    fn check_free(&self) -> Result<(), ErrorKind> {
-        let any = (Ipv4Addr::UNSPECIFIED, self.site);
-        let free = match self.protocol {
-            Protocol::Tcp => TcpListener::bind(any).map(drop),
-            Protocol::Udp => UdpSocket::bind(any).map(drop),
-        };
-        match free {
-            Err(error) if error.kind() == io::ErrorKind::AddrInUse => Err(ErrorKind::PortTaken(self.site)),
-            _ => Ok(()),
-        }
+    pub(crate) fn check_free(&self, network: &NetworkOptions) -> Result<(), ErrorKind> {
+        self.addresses(network).into_iter().try_for_each(|address| {
+            let address = address.unwrap_or(Ipv4Addr::UNSPECIFIED.into());
+            let free = match self.protocol {
+                Protocol::Tcp => TcpListener::bind((address, self.site)).map(drop),
+                Protocol::Udp => UdpSocket::bind((address, self.site)).map(drop),
+            };
+            match free.map_err(|error| error.kind()) {
+                Err(io::ErrorKind::AddrInUse) => Err(ErrorKind::PortTaken(self.site)),
+                Err(io::ErrorKind::AddrNotAvailable) => Err(ErrorKind::Unsupported(format!(
+                    "the site has no address {address} for port {}; name one of its own, or none",
+                    self.site
+                ))),
+                _ => Ok(()),
+            }
+        })
     }
 }

@@ -20,7 +20,7 @@ const BETWEEN_ROUNDS: Duration = Duration::from_millis(10);
 #[derive(Clone, Debug)]
 pub(super) struct Processes {
     leader: i32,
-    /// The container's PID namespace.
+    /// The namespace that identifies the container.
     namespace: PathBuf,
 }
 
@@ -75,9 +75,10 @@ impl Processes {
     }
 }
 
-/// The name of a process's PID namespace.
+/// The name of a process's PID namespace, or of its mount namespace if it shares the host's processes.
 pub(super) fn namespace_of(pid: i32) -> io::Result<PathBuf> {
-    fs::read_link(format!("/proc/{pid}/ns/pid"))
+    let its = fs::read_link(format!("/proc/{pid}/ns/pid"))?;
+    if its == fs::read_link("/proc/self/ns/pid")? { fs::read_link(format!("/proc/{pid}/ns/mnt")) } else { Ok(its) }
 }
 
 /// A process whose main thread has exited looks like a zombie while its other threads run.

@@ -66,6 +66,14 @@ impl PreparedDump {
         Ok(Self { holder, without_sysv_objects })
     }
 
+    /// Freezes the container ahead of [`Self::capture`]. [`resume`] undoes that.
+    pub(in crate::runtime) fn freeze(&mut self) -> Result<(), ErrorKind> {
+        self.holder.freeze(soon(CAPTURING)).map_err(|error| match error {
+            Error::Holder { reason } => ErrorKind::Criu { reason },
+            error => error.into(),
+        })
+    }
+
     /// Dumps the container and keeps it frozen. Its images are then complete, except for the memory pages.
     ///
     /// # Errors

@@ -23,6 +23,7 @@ use procfs::process::Process;
 use super::process::Init;
 use crate::options::capability_names;
 use crate::runtime::blocking::in_namespace;
+use crate::runtime::network::shared_namespace;
 use crate::runtime::{Deploy, ErrorKind};
 
 /// CRIU's ghost limit: deleted files that are still open are included in the images up to this size.
@@ -41,7 +42,7 @@ const LOOK: Duration = Duration::from_millis(10);
 pub fn await_obstacles(init: Init, deploy: &Deploy) -> Result<(Vec<Obstacle>, Databases), ErrorKind> {
     let mut databases = Databases::default();
     let found = patiently(|| {
-        let mut found = general_obstacles(init, deploy.memory, &mut databases)?;
+        let mut found = general_obstacles(init, deploy.memory_bound(), &mut databases)?;
         if capability_names(deploy.options.capabilities()).contains(&"NET_ADMIN") {
             found.extend(changed_network(init, deploy.address.0)?);
         }
@@ -178,7 +179,13 @@ fn changed_network(init: Init, address: Ipv4Addr) -> Result<Option<Obstacle>, Er
         let is_own = |line: &str| {
             line.contains("policy drop") || !(line.is_empty() || is_structure(line) || line.contains("127.0.0.11"))
         };
-        Ok(rules.lines().map(str::trim).any(is_own).then(|| "has firewall rules of its own".to_owned()))
+        let hold = format!("iifgroup {} ", shared_namespace::HELD);
+        Ok(rules
+            .lines()
+            .map(str::trim)
+            .filter(|line| !line.starts_with(&hold))
+            .any(is_own)
+            .then(|| "has firewall rules of its own".to_owned()))
     };
     let changed =
         in_namespace(init.pid, "net", look).map_err(ErrorKind::io("inspect the network of", Path::new("/proc")))?;

@@ -217,7 +217,7 @@ impl Unpacked {
     pub(in crate::runtime) fn processes(&self, directory: PathBuf) -> Result<(PathBuf, SavedMemory), ErrorKind> {
         let unpack = || {
             let [images, memory] = self.processes.ok_or_else(|| corrupt("it has no processes"))?;
-            let limit = self.spec.deploy.memory.0;
+            let limit = self.spec.deploy.memory_bound().0;
             godwit_pack::read_directory(&self.store, &images, &directory, limit.saturating_add(IMAGES_MAX))?;
             Ok((directory, SavedMemory::open(Arc::clone(&self.store), &memory, limit.saturating_mul(2))?))
         };

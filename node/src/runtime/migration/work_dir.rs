@@ -108,6 +108,11 @@ impl WorkDir {
         self.root.join("ran")
     }
 
+    /// There once a member of a group that has exited has all its files here. Its start only keeps its layer mounted.
+    pub(in crate::runtime) fn exited(&self) -> PathBuf {
+        self.root.join("exited")
+    }
+
     /// Where CRIU hands over what lacks pages; it knows the name by itself.
     #[must_use]
     pub fn lazy_pages(&self) -> PathBuf {

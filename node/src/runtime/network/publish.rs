@@ -1,33 +1,71 @@
 //! Publishes the ports of a local container by DNAT, in an nftables table that is replaced and removed as a whole.
 
-use std::fmt::Write as _;
+use std::net::{IpAddr, Ipv4Addr};
 
 use godwit_protocol::Address;
 
 use super::nft;
+use crate::options::NetworkOptions;
 use crate::runtime::{ErrorKind, Port};
 
 /// Makes the table lead these ports to the address, and no others. DNAT does not keep a server of the host from binding
 /// such a port later, and that server then gets the clients from other machines.
-pub(in crate::runtime) async fn publish(table: &str, address: Address, ports: &[Port]) -> Result<(), ErrorKind> {
-    let mut to = String::new();
-    for port in ports {
-        let Port { site, container, protocol } = port;
-        // Writing to a string does not fail.
-        let _ = writeln!(to, "fib daddr type local {protocol} dport {site} dnat to {address}:{container}");
+pub(in crate::runtime) async fn publish(
+    table: &str,
+    address: Address,
+    ports: &[Port],
+    network: &NetworkOptions,
+    gateway: Ipv4Addr,
+) -> Result<(), ErrorKind> {
+    let [mut to, mut own, mut requests, mut replies] = [const { String::new() }; 4];
+    for port @ Port { site, container, protocol } in ports {
+        let translation = format!("{protocol} dport {site} dnat to {address}:{container}");
+        for at in port.addresses(network) {
+            let only = match at {
+                None => String::new(),
+                Some(IpAddr::V6(_)) => continue,
+                // A packet with a loopback source may not leave, so its source is replaced before conntrack and put back
+                // after it. The alternative, `route_localnet`, would open the host's loopback to containers.
+                Some(at) if at.is_loopback() => {
+                    requests += &format!("ip daddr {at} {protocol} dport {site} ip saddr set {gateway}\n");
+                    own += &format!("ip daddr {at} {translation}\n");
+                    replies +=
+                        &format!("ip saddr {at} ip daddr {gateway} {protocol} sport {site} ip daddr set 127.0.0.1\n");
+                    continue;
+                }
+                Some(at) => format!("ip daddr {at} "),
+            };
+            to += &format!("{only}fib daddr type local {translation}\n");
+            own += &format!("ip daddr != 127.0.0.0/8 {only}fib daddr type local {translation}\n");
+        }
     }
-    let own = to.lines().map(|rule| format!("ip daddr != 127.0.0.0/8 {rule}\n")).collect::<String>();
+    let loopback =
+        [("requests", "output priority raw", requests), ("replies", "input priority 200", replies)]
+            .map(|(name, hook, rules)| {
+                if rules.is_empty() { rules } else { format!("chain {name} {{\ntype filter hook {hook};\n{rules}}}\n") }
+            })
+            .concat();
     let rules = |first: &str| {
         format!(
             "table ip {table}\ndelete table ip {table}\ntable ip {table} {{\n\
          chain others {{\ntype nat hook prerouting priority dstnat; policy accept;\n{first}{to}}}\n\
-         chain own {{\ntype nat hook output priority -100; policy accept;\n{own}}}\n}}\n"
+         chain own {{\ntype nat hook output priority -100; policy accept;\n{own}}}\n{loopback}}}\n"
         )
     };
     match nft::apply(&rules("fib daddr type local socket wildcard { 0, 1 } accept\n")).await {
         // Not every kernel looks up sockets for its firewall (NFT_SOCKET).
         Err(_) => nft::apply(&rules("")).await,
         done => done,
+    }
+}
+
+/// Refuses a port that [`publish`] would leave out.
+pub(in crate::runtime) fn check_publishable(network: &NetworkOptions) -> Result<(), ErrorKind> {
+    match network.port_addresses.iter().find(|(_, addresses)| addresses.iter().all(IpAddr::is_ipv6)) {
+        Some((port, _)) => {
+            Err(ErrorKind::Unsupported(format!("port {port} needs an IPv4 address, or the engine `docker`")))
+        }
+        None => Ok(()),
     }
 }
 

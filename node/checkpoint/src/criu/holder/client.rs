@@ -143,6 +143,14 @@ impl Holder {
         self.call(Operation::Ready(DumpCall::try_from(dump)?), deadline).map(drop)
     }
 
+    /// Freezes the tasks ahead of [`hold`](Self::hold). Until then the status is [`Status::Idle`], and quitting resumes them.
+    ///
+    /// # Errors
+    /// As [`Self::hold`].
+    pub fn freeze(&mut self, deadline: Instant) -> Result<(), Error> {
+        self.call(Operation::Freeze(()), deadline).map(drop)
+    }
+
     /// Freezes and dumps the tasks, and holds the dump. Returns their pids, the root first.
     ///
     /// # Errors

@@ -129,6 +129,7 @@ fn answer(operation: Operation, state: &mut State, deadline: Instant) -> Result<
             *state = State::Ready(dumper.ready(Dump::from(call), deadline)?);
             Ok(())
         }
+        (Operation::Freeze(()), State::Ready(ready)) => ready.freeze(deadline),
         (Operation::Hold(()), State::Ready(_)) => {
             let State::Ready(ready) = std::mem::replace(state, State::Idle(None)) else { return Ok(()) };
             let mut held = ready.hold(deadline)?;
@@ -143,7 +144,7 @@ fn answer(operation: Operation, state: &mut State, deadline: Instant) -> Result<
         }
         (Operation::Abort(()), State::Held(held)) if !held.killed() => abort(state, deadline),
         (Operation::Prepare(_) | Operation::Ready(_), _) => Err(refused("dump: this holder has already been used")),
-        (Operation::Hold(()), _) => Err(refused("hold: no dump is ready")),
+        (Operation::Freeze(()) | Operation::Hold(()), _) => Err(refused("hold: no dump is ready")),
         (Operation::Commit(()), _) => Err(refused("commit: nothing is held")),
         (Operation::Abort(()), _) => Err(refused("abort: no live tasks are held")),
         (Operation::Quit(()), State::Held(_)) => Err(refused("quit: a dump is held")),

@@ -10,7 +10,7 @@ pub(super) struct Call {
     /// The request's timeout, in milliseconds.
     #[prost(uint64, tag = "1")]
     pub within_ms: u64,
-    #[prost(oneof = "Operation", tags = "2, 3, 4, 5, 6, 7, 8")]
+    #[prost(oneof = "Operation", tags = "2, 3, 4, 5, 6, 7, 8, 9")]
     pub operation: Option<Operation>,
 }
 
@@ -34,6 +34,9 @@ pub(super) enum Operation {
     /// Freeze and dump the tasks, and hold the dump.
     #[prost(message, tag = "8")]
     Hold(()),
+    /// Freeze the tasks ahead of `Hold`.
+    #[prost(message, tag = "9")]
+    Freeze(()),
 }
 
 /// The wire form of [`Criu`].

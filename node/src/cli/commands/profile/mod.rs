@@ -125,7 +125,7 @@ async fn list(api: &ApiClient) -> Result<Vec<ProfileView>, CliError> {
 }
 
 /// The profile that a deployment names: its tenant's own, or else the one without a tenant.
-pub(super) async fn named(api: &ApiClient, name: &str, tenant: Option<&str>) -> Result<ProfileView, CliError> {
+pub(in crate::cli) async fn named(api: &ApiClient, name: &str, tenant: Option<&str>) -> Result<ProfileView, CliError> {
     let me: crate::api::view::IdentityView = api.get(&["v1", "auth", "me"], &[]).await?;
     let tenant = tenant.or(me.tenant.as_deref());
     let fits = |one: &ProfileView| {

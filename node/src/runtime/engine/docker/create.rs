@@ -158,7 +158,9 @@ impl DockerRuntime {
         let limits = self.config.site_limits(deploy.container)?;
         super::options::apply(&mut body, &limits.applied_to(deploy), &image.config, &self.config);
         self.bind_resolv_conf(&mut body, deploy);
-        body.host_config.get_or_insert_default().pids_limit = limits.pids.map(i64::from);
+        super::host::apply(&mut body, deploy, self.config.range.gateway());
+        set_limits(body.host_config.get_or_insert_default(), &limits.applied_to(deploy), limits.pids);
+        self.join_group(&mut body, deploy)?;
         if limits.has_released_form {
             body.labels.get_or_insert_default().insert(LABEL_SPEC.to_owned(), spec.to_json()?);
         }
@@ -187,8 +189,11 @@ impl DockerRuntime {
         let port = |port: &Port| format!("{}/{}", port.container, port.protocol);
         let mut bindings: HashMap<String, Option<Vec<PortBinding>>> = HashMap::new();
         for published in &self.config.published_ports(deploy) {
-            let binding = PortBinding { host_ip: None, host_port: Some(published.site.to_string()) };
-            bindings.entry(port(published)).or_default().get_or_insert_default().push(binding);
+            for address in published.addresses(&deploy.options.network) {
+                let host_ip = address.map(|address| address.to_string());
+                let binding = PortBinding { host_ip, host_port: Some(published.site.to_string()) };
+                bindings.entry(port(published)).or_default().get_or_insert_default().push(binding);
+            }
         }
         let gpus = DeviceRequest {
             count: Some(deploy.gpu.into()),
@@ -201,10 +206,6 @@ impl DockerRuntime {
         let logs = [("max-size", LOG_SIZE), ("max-file", LOG_FILES), ("compress", "false")];
         let logs = logs.map(|(key, value)| (key.into(), value.into()));
         let host_config = HostConfig {
-            nano_cpus: Some(i64::from(deploy.cpu.0) * 1_000_000),
-            memory: i64::try_from(deploy.memory.0).ok(),
-            // Memory that was swapped out would be read back by every capture.
-            memory_swap: i64::try_from(deploy.memory.0).ok(),
             device_requests: (deploy.gpu > 0).then(|| vec![gpus]),
             runtime: knows_runtime.then(|| RUNTIME.to_owned()),
             annotations: is_annotated.then(|| HashMap::from([(godwit_oci::ANNOTATION.to_owned(), work_dir)])),
@@ -272,7 +273,7 @@ impl DockerRuntime {
                 return Err(ErrorKind::AddressTaken(Address(deploy.address.0)));
             }
         }
-        self.config.published_ports(deploy).iter().try_for_each(Port::check_free)
+        self.config.published_ports(deploy).iter().try_for_each(|port| port.check_free(&deploy.options.network))
     }
 }
 
@@ -296,6 +297,16 @@ fn has_range(found: &NetworkInspect, range: Range) -> bool {
     let (four, six) = (Some((range.network.into(), range.prefix)), Some((range.six.into(), 64)));
     let subnets: Vec<Option<(IpAddr, u8)>> = subnets(found).map(parse).collect();
     subnets.contains(&four) && subnets.iter().all(|subnet| [four, six].contains(subnet))
+}
+
+/// Sets the limits of the container's cgroup. To Docker too, 0 means none.
+fn set_limits(host: &mut HostConfig, deploy: &Deploy, pids: Option<u32>) {
+    host.nano_cpus = Some(i64::from(deploy.cpu.0) * 1_000_000);
+    host.memory = i64::try_from(deploy.memory.0).ok();
+    // Memory that was swapped out would be read back by every capture.
+    host.memory_swap = host.memory;
+    host.oom_score_adj = deploy.oom_score().map(i64::from);
+    host.pids_limit = pids.map(i64::from);
 }
 
 #[cfg(test)]

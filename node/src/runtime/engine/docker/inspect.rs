@@ -14,9 +14,12 @@ use crate::runtime::{ErrorKind, State};
 impl DockerRuntime {
     pub(super) async fn inspect_id(&self, id: &str) -> Result<Container, ErrorKind> {
         let said = self.docker.inspect_container(id, None::<InspectContainerOptions>).await?;
+        let has_hosts_pids = said.host_config.as_ref().and_then(|host| host.pid_mode.as_deref()) == Some("host");
         let mut found = container(&self.root, self.store, id, said);
         // Of one that came from another site, the engine knows a process that stands for it.
-        found.pid = found.pid.and_then(anchor::first_of);
+        if !has_hosts_pids {
+            found.pid = found.pid.and_then(anchor::first_of);
+        }
         Ok(found)
     }
 }
@@ -25,6 +28,7 @@ impl DockerRuntime {
 fn container(root: &Path, store: Store, id: &str, said: ContainerInspectResponse) -> Container {
     let state = said.state.unwrap_or_default();
     let pid = state.pid.and_then(|pid| u32::try_from(pid).ok()).filter(|pid| *pid > 0);
+    let was_oom_killed = state.oom_killed == Some(true);
     let started_at = state.started_at.unwrap_or_default();
     // The engine's zero time. A failed start leaves it.
     let ran = !started_at.is_empty() && !started_at.starts_with("0001-");
@@ -60,6 +64,7 @@ fn container(root: &Path, store: Store, id: &str, said: ContainerInspectResponse
         state,
         pid,
         started_at,
+        was_oom_killed,
         upper,
         merged,
         volumes,

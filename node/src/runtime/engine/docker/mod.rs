@@ -9,6 +9,8 @@
 
 mod create;
 pub mod daemon_config;
+mod group;
+mod host;
 mod image;
 mod inspect;
 mod load;
@@ -160,6 +162,9 @@ impl Engine for DockerRuntime {
     }
 
     async fn clear(&self, found: &Container) -> Result<(), ErrorKind> {
+        if let Ok(spec) = found.spec() {
+            self.remove_group_volumes(&spec.deploy).await;
+        }
         let found = found.clone();
         on_thread(move || {
             wait::end_shim(&found.id)?;

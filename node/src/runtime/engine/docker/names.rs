@@ -25,7 +25,10 @@ impl DockerRuntime {
 
     /// Binds the file as Docker binds its own, so that a container has the same mounts at sites of every release.
     pub(super) fn bind_resolv_conf(&self, body: &mut ContainerCreateBody, deploy: &Deploy) {
-        if deploy.options.files.iter().all(|file| file.path != RESOLV_CONF) {
+        if deploy.options.has_mesh_network()
+            && !deploy.options.host.binds_at(RESOLV_CONF)
+            && deploy.options.files.iter().all(|file| file.path != RESOLV_CONF)
+        {
             let access = if deploy.options.read_only { "ro" } else { "rw" };
             let bind = format!("{}:{RESOLV_CONF}:{access},z", self.resolv_conf(deploy.container).display());
             body.host_config.get_or_insert_default().binds.get_or_insert_default().push(bind);
@@ -33,9 +36,10 @@ impl DockerRuntime {
     }
 
     /// Writes a container's file. One that is up to date stays, so that a start needs no room on the disk.
-    async fn write_resolv_conf(&self, container: ContainerId) -> Result<(), ErrorKind> {
-        let (path, text) =
-            (self.resolv_conf(container), resolver::resolv_conf(&resolver::set_up(self.config.range).await));
+    async fn write_resolv_conf(&self, deploy: &Deploy) -> Result<(), ErrorKind> {
+        let (container, name_servers) = (deploy.container, resolver::set_up(self.config.range).await);
+        let path = self.resolv_conf(container);
+        let text = resolver::resolv_conf(&name_servers) + &deploy.options.network.resolver_lines();
         // The container can write to the file, which may so have any size.
         let has_size = path.metadata().is_ok_and(|file| file.len() == text.len() as u64);
         if has_size && fs::read(&path).is_ok_and(|found| found == text.as_bytes()) {
@@ -51,8 +55,8 @@ impl DockerRuntime {
 
     /// Writes the file before a start. A container that an earlier release has created starts without it.
     pub(super) async fn renew_resolv_conf(&self, found: &Container) -> Result<(), ErrorKind> {
-        let container = found.spec()?.deploy.container;
-        let Err(cause) = self.write_resolv_conf(container).await else { return Ok(()) };
+        let deploy @ Deploy { container, .. } = found.spec()?.deploy;
+        let Err(cause) = self.write_resolv_conf(&deploy).await else { return Ok(()) };
         let mounts = self.docker.inspect_container(&found.id, None::<InspectContainerOptions>).await?.mounts;
         let mut sources = mounts.into_iter().flatten().filter_map(|mount| mount.source.map(PathBuf::from));
         if sources.any(|source| source == self.resolv_conf(container)) { Err(cause) } else { Ok(()) }
@@ -60,6 +64,10 @@ impl DockerRuntime {
 
     /// Installs the rules by a process of the container. A failure is logged: the container may have exited already.
     pub(super) async fn redirect_embedded_dns(&self, found: &Container, pid: u32) {
+        // On the network `host` the rules would be the host's own.
+        if found.spec().is_ok_and(|spec| !spec.deploy.options.has_mesh_network()) {
+            return;
+        }
         let redirected =
             async { resolver::redirect_embedded(self.config.range, found.spec()?.deploy.address.0, pid).await };
         if let Err(cause) = redirected.await {

@@ -26,11 +26,18 @@ pub(super) fn apply(body: &mut ContainerCreateBody, deploy: &Deploy, image: &Ima
         cap_add: _,
         cap_drop: _,
         files: _,
+        // `host::apply` reads these.
+        host: _,
+        network: _,
+        sysctls: _,
+        group_add: _,
         // The site handles these for all engines.
         restart: _,
         named_volumes: _,
         volume_prefix: _,
+        volume_mounts: _,
         pod: _,
+        group: _,
     } = &deploy.options;
     if entrypoint.is_some() || *init {
         let [entrypoint, command] = [&image.entrypoint, &image.cmd].map(|words| words.as_deref().unwrap_or_default());

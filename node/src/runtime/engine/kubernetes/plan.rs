@@ -26,6 +26,9 @@ impl Kubernetes {
     /// A Pod with a new name. The template may come from any site, so it is checked here.
     pub(super) fn plan(&self, spec: &Spec) -> Result<PodPlan, ErrorKind> {
         let (deploy, pod) = (&spec.deploy, options(spec)?);
+        if deploy.cpu.0 == 0 || deploy.memory.0 == 0 {
+            return Err(refused("a Pod needs a CPU limit and a memory limit".into()));
+        }
         let name = format!("{}-{:05x}", pod.name, rand::random::<u32>() >> 12);
         Ok(PodPlan {
             name: PodName { namespace: pod.namespace.clone(), name },

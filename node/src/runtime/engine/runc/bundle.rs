@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Read};
+use std::net::Ipv4Addr;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
@@ -21,7 +22,7 @@ use super::images::Run;
 use crate::options::{RunOptions, Ulimit, capability_names};
 use crate::runtime::disk::write_json;
 use crate::runtime::engine::without_mptcp;
-use crate::runtime::network::resolver::resolv_conf;
+use crate::runtime::network::etc;
 use crate::runtime::{Deploy, ErrorKind};
 
 const DEFAULTS: &str = include_str!("defaults.json");
@@ -52,6 +53,8 @@ pub struct Bundle<'a> {
     pub files: &'a [(PathBuf, String)],
     /// Those of its `resolv.conf`.
     pub name_servers: &'a [String],
+    /// The site's address on the mesh's network.
+    pub gateway: Ipv4Addr,
     /// Below the root of all cgroups.
     pub cgroup: String,
     /// Where our OCI runtime finds the site.
@@ -66,11 +69,7 @@ impl Bundle<'_> {
     /// # Errors
     /// [`ErrorKind::Io`]; [`ErrorKind::Unsupported`] if the image says too little, or names a user that it lacks.
     pub fn write(&self) -> Result<(), ErrorKind> {
-        let (hostname, address) = (self.deploy.hostname(), self.deploy.address);
-        let hosts = format!("127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n{address}\t{hostname}\n");
-        for (name, text) in
-            [("hosts", hosts), ("hostname", format!("{hostname}\n")), ("resolv.conf", resolv_conf(self.name_servers))]
-        {
+        for (name, text) in etc::files(self.deploy, self.name_servers, self.gateway) {
             let path = self.directory.join(name);
             fs::write(&path, text).map_err(ErrorKind::io("write", &path))?;
         }
@@ -82,10 +81,14 @@ impl Bundle<'_> {
         let mut root = Root::default();
         root.set_path(self.root.to_owned()).set_readonly(self.deploy.options.read_only.then_some(true));
         let handoff = (godwit_oci::ANNOTATION.to_owned(), self.handoff.to_string_lossy().into_owned());
-        config.set_root(Some(root)).set_hostname(Some(self.deploy.hostname())).set_annotations(Some([handoff].into()));
+        config
+            .set_root(Some(root))
+            .set_hostname(Some(etc::hostname(self.deploy)))
+            .set_annotations(Some([handoff].into()));
         self.set_mounts(config.mounts_mut().get_or_insert_default());
         self.set_process(config.process_mut().as_mut().expect(IN_DEFAULTS))?;
         self.set_linux(config.linux_mut().as_mut().expect(IN_DEFAULTS));
+        super::host::grant(&mut config, &self.deploy.options.host, self.directory)?;
         Ok(config)
     }
 
@@ -93,6 +96,7 @@ impl Bundle<'_> {
         // No `..`: a new option does not compile until this engine handles it.
         let options @ RunOptions {
             user: account,
+            group_add,
             workdir,
             ulimits,
             no_new_privileges,
@@ -106,13 +110,19 @@ impl Bundle<'_> {
             read_only: _,
             files: _,
             stop_signal: _,
+            // `host::grant`, `etc::files` and `set_linux` read these.
+            host: _,
+            network: _,
+            sysctls: _,
             // runc has no labels, and the site handles the others for all engines.
             labels: _,
             restart: _,
             health: _,
             named_volumes: _,
             volume_prefix: _,
+            volume_mounts: _,
             pod: _,
+            group: _,
         } = &self.deploy.options;
         let working_dir = workdir.as_ref().or(self.image.working_dir.as_ref());
         let working_dir = working_dir.map(String::as_str).filter(|dir| !dir.is_empty()).unwrap_or("/");
@@ -120,6 +130,9 @@ impl Bundle<'_> {
             capability_names(options.capabilities()).iter().map(|name| format!("CAP_{name}")).collect();
         let limits = rlimits(ulimits);
         let invalid = |error: serde_json::Error| ErrorKind::Unsupported(error.to_string());
+        // The container must not inherit the daemon's protection from the OOM killer.
+        let is_protected = fs::read_to_string("/proc/self/oom_score_adj").is_ok_and(|score| score.starts_with('-'));
+        process.set_oom_score_adj(self.deploy.oom_score().or(is_protected.then_some(0)));
         process
             .set_capabilities(
                 from_value(json!({ "bounding": set, "effective": set, "permitted": set })).map_err(invalid)?,
@@ -131,6 +144,10 @@ impl Bundle<'_> {
             .set_env(Some(self.environment()))
             .set_cwd(working_dir.into())
             .set_apparmor_profile(self.apparmor.map(str::to_owned));
+        for group in group_add {
+            let gid = user(self.root, &format!("0:{group}"))?.gid();
+            process.user_mut().additional_gids_mut().get_or_insert_default().push(gid);
+        }
         Ok(())
     }
 
@@ -157,6 +174,7 @@ impl Bundle<'_> {
         if let Some((name, value)) = without_mptcp() {
             linux.sysctl_mut().get_or_insert_default().insert(name.to_owned(), value.to_owned());
         }
+        linux.sysctl_mut().get_or_insert_default().extend(self.deploy.options.sysctls.clone());
         linux.set_cgroups_path(Some(self.cgroup.clone().into()));
         linux.seccomp_mut().as_mut().expect(IN_DEFAULTS).set_architectures(Some(architectures()));
         self.set_limits(linux.resources_mut().get_or_insert_default());
@@ -175,7 +193,7 @@ impl Bundle<'_> {
         let mut cpu = LinuxCpu::default();
         cpu.set_quota(Some(i64::from(self.deploy.cpu.0) * i64::from(PERIOD_US) / 1000))
             .set_period(Some(PERIOD_US.into()));
-        resources.set_memory(Some(memory)).set_cpu(Some(cpu));
+        resources.set_memory((limit > 0).then_some(memory)).set_cpu((self.deploy.cpu.0 > 0).then_some(cpu));
         if let Some(most) = self.pids_limit {
             let mut pids = LinuxPids::default();
             pids.set_limit(most.into());
@@ -195,7 +213,7 @@ impl Bundle<'_> {
 
     /// The operator's word counts more than the image's, and that more than ours.
     fn environment(&self) -> Vec<String> {
-        let ours = [PATH.to_owned(), format!("HOSTNAME={}", self.deploy.hostname())];
+        let ours = [PATH.to_owned(), format!("HOSTNAME={}", etc::hostname(self.deploy))];
         let mut order = Vec::new();
         let mut values = BTreeMap::new();
         for entry in ours.iter().chain(self.image.env.iter().flatten()).chain(&self.deploy.env) {
@@ -342,6 +360,7 @@ mod tests {
             volumes: &volumes,
             files: &[],
             name_servers: &[],
+            gateway: Ipv4Addr::new(10, 50, 0, 1),
             cgroup,
             handoff: Path::new("/run/h"),
             apparmor: None,

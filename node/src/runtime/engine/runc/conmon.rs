@@ -26,6 +26,8 @@ const ANSWER_MAX: u64 = 64 << 10;
 pub const PID: &str = "pid";
 /// How it ended.
 pub const EXIT: &str = "exit";
+/// Exists if the kernel has killed one of its processes for lack of memory.
+pub const OOM: &str = "oom";
 /// What it has written.
 pub const LOG: &str = "log";
 /// Conmon itself.
@@ -70,6 +72,8 @@ impl Conmon {
         if waits {
             command.arg("--restore").arg(directory);
         }
+        // Conmon also creates `OOM` in its working directory.
+        command.current_dir(directory);
         command.env("_OCI_SYNCPIPE", "3").stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let process = command.spawn().map_err(|error| missing("conmon", error.to_string()))?;
         Ok(Self { process, own_pid: directory.join(OWN_PID) })

@@ -9,7 +9,7 @@ use godwit_deadline::scaled;
 use procfs::process::Process;
 use serde::Deserialize;
 
-use super::{Runc, conmon, mount};
+use super::{Runc, conmon, group_volumes, mount};
 use crate::runtime::disk::{list_dir, write_json_synced};
 use crate::runtime::engine::Container;
 use crate::runtime::{ErrorKind, Spec, State};
@@ -88,6 +88,7 @@ impl Runc {
             std::thread::sleep(LOOK);
         }
         found.state = State::Ended { code: code(conmon::EXIT).unwrap_or(UNSEEN) };
+        found.was_oom_killed = directory.join(conmon::OOM).exists();
         Ok(found)
     }
 
@@ -104,12 +105,16 @@ impl Runc {
         let named: BTreeSet<&String> = declared.chain(spec.deploy.volume_paths()).collect();
         if !named.is_empty() {
             mount::mount(&directory, &self.images.layer_dirs(&image))?;
-            let fill = |(number, at): (usize, &&String)| mount::fill(&directory, at, &volume(&directory, number));
+            let fill = |(number, at): (usize, &&String)| {
+                let is_empty = group_volumes::link(&directory, &volume(&directory, number), &spec.deploy, at)?;
+                if is_empty { mount::fill(&directory, at, &volume(&directory, number)) } else { Ok(()) }
+            };
             let filled = named.iter().enumerate().try_for_each(fill);
             mount::unmount(&directory)?;
             filled?;
         }
         let container = Container {
+            was_oom_killed: false,
             id: id.to_owned(),
             state: State::Prepared,
             pid: None,
@@ -139,10 +144,12 @@ pub(super) fn tidy(containers: &Path) -> Result<(), ErrorKind> {
 pub(super) fn clear(directory: &Path) -> Result<(), ErrorKind> {
     let _ = fs::remove_file(directory.join(CONTAINER));
     mount::unmount(directory)?;
+    group_volumes::unlink(directory)?;
     mount::remove(directory)
 }
 
-/// Where a volume is in its container's directory.
+/// The directory of a container's volume.
 fn volume(directory: &Path, number: usize) -> PathBuf {
-    directory.join("volumes").join(number.to_string())
+    let own = directory.join("volumes").join(number.to_string());
+    group_volumes::target(&own).unwrap_or(own)
 }

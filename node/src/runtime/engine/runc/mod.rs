@@ -17,6 +17,8 @@ pub(in crate::runtime) mod apparmor;
 pub(super) mod bundle;
 pub(in crate::runtime) mod conmon;
 pub(super) mod container_dir;
+mod group_volumes;
+mod host;
 mod images;
 mod layer;
 mod logs;
@@ -129,7 +131,8 @@ impl Runc {
         }
         let ports = self.config.published_ports(deploy);
         for other in self.all().await?.iter().filter_map(|other| other.spec().ok()) {
-            if other.deploy.address == deploy.address {
+            let is_shared = deploy.shares_network() && other.deploy.group_key() == deploy.group_key();
+            if other.deploy.address == deploy.address && !is_shared {
                 return Err(ErrorKind::AddressTaken(Address(deploy.address.0)));
             }
             let site = |port: &crate::runtime::Port| (port.site, port.protocol);
@@ -138,7 +141,8 @@ impl Runc {
                 return Err(ErrorKind::PortTaken(port.site));
             }
         }
-        ports.iter().try_for_each(crate::runtime::Port::check_free)
+        crate::runtime::network::publish::check_publishable(&deploy.options.network)?;
+        ports.iter().try_for_each(|port| port.check_free(&deploy.options.network))
     }
 
     /// All that a start takes but the container's processes.
@@ -162,6 +166,7 @@ impl Runc {
                 volumes: &found.volumes,
                 files: &engine.config.bound_files(&spec.deploy),
                 name_servers: &name_servers,
+                gateway: engine.config.range.gateway(),
                 cgroup: cgroup(&found.id),
                 handoff: work_dir.root(),
                 apparmor: apparmor::is_loaded().then_some(apparmor::PROFILE),
@@ -192,7 +197,7 @@ impl Runc {
             });
         }
         network::unplug(number(id)?).await?;
-        for name in [conmon::PID, conmon::EXIT] {
+        for name in [conmon::PID, conmon::EXIT, conmon::OOM] {
             match fs::remove_file(directory.join(name)) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
                     return Err(ErrorKind::io("remove", &directory.join(name))(error));
@@ -289,6 +294,10 @@ impl Engine for Runc {
             // Nobody may have heard it.
             let grace = if asked.is_ok() { GRACE } else { Duration::ZERO };
             if self.has_ended(&found.id, grace).await? {
+                if spec.deploy.options.host.shares(crate::options::HostNamespace::Pid) {
+                    // Without a PID namespace the other processes outlive the first. This fails if there are none.
+                    drop(self.runc(&["kill", "--all"], &found.id, Some("KILL")).await);
+                }
                 return Ok(());
             }
         }
@@ -399,14 +408,11 @@ impl Engine for Runc {
 
     async fn connect(&self, found: &Container, holder: u32) -> Result<(), ErrorKind> {
         let deploy = found.spec()?.deploy;
-        network::plug(
-            deploy.container,
-            deploy.address,
-            &self.config.published_ports(&deploy),
-            self.config.range,
-            holder,
-        )
-        .await
+        if !deploy.options.has_mesh_network() || deploy.shares_network() {
+            return Ok(());
+        }
+        let (ports, range) = (self.config.published_ports(&deploy), self.config.range);
+        network::plug_with(deploy.container, deploy.address, &ports, &deploy.options.network, range, holder).await
     }
 
     fn replay_to(&self, found: &Container, _: [File; 2]) -> Result<Output, ErrorKind> {
@@ -523,6 +529,7 @@ mod tests {
     pub fn made(directory: &Path, spec: &Spec) {
         fs::create_dir_all(directory).unwrap();
         let container = Container {
+            was_oom_killed: false,
             id: spec.deploy.container.to_string(),
             state: State::Prepared,
             pid: None,

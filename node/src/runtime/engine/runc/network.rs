@@ -10,6 +10,7 @@ use rtnetlink::packet_route::link::{InfoData, InfoVeth};
 use rtnetlink::packet_route::route::{RouteMessage, RouteProtocol};
 use rtnetlink::{Handle, LinkBridge, LinkUnspec, LinkVeth, RouteMessageBuilder};
 
+use crate::options::NetworkOptions;
 use crate::runtime::network::interface::mac_bytes;
 use crate::runtime::network::netlink::{self, failed, index_of};
 use crate::runtime::network::publish::{publish, unpublish};
@@ -37,6 +38,18 @@ pub async fn plug(
     range: Range,
     pid: u32,
 ) -> Result<(), ErrorKind> {
+    plug_with(container, address, ports, &NetworkOptions::default(), range, pid).await
+}
+
+/// As [`plug`], and limits the ports to their addresses.
+pub(in crate::runtime) async fn plug_with(
+    container: ContainerId,
+    address: Address,
+    ports: &[Port],
+    network: &NetworkOptions,
+    range: Range,
+    pid: u32,
+) -> Result<(), ErrorKind> {
     let veth = veth(container);
     if interface(&veth).join("master").exists() {
         return Ok(());
@@ -46,7 +59,7 @@ pub async fn plug(
     netlink::session(None, async move |handle| add_veth(&handle, &name, address, pid).await).await?;
     netlink::session(Some(pid), async move |handle| set_up_peer(&handle, address, range).await).await?;
     if !ports.is_empty() {
-        publish(&table(container), address, ports).await?;
+        publish(&table(container), address, ports, network, range.gateway()).await?;
     }
     // Last, because it marks the container as connected.
     netlink::session(None, async move |handle| attach_to_bridge(&handle, &veth).await).await

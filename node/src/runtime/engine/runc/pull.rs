@@ -26,13 +26,20 @@ pub async fn pull(reference: &str, beside: &Path, archive: &Path) -> Result<(), 
     // skopeo finds Docker's stored logins below HOME, which a system service lacks.
     command.envs(std::env::home_dir().map(|home| ("HOME", home)));
     command.arg("--tmpdir").arg(beside).args(["copy", "--quiet", "--retry-times", RETRIES]);
-    command.arg(format!("docker://{reference}")).arg(format!("docker-archive:{}", archive.display()));
+    command.arg(format!("docker://{}", without_tag(reference))).arg(format!("docker-archive:{}", archive.display()));
     let output =
         command.stdin(Stdio::null()).kill_on_drop(true).output().await.map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => ErrorKind::Program { program: "skopeo", reason: MISSING.into() },
             _ => refused(format!("skopeo: {error}")),
         })?;
     if output.status.success() { Ok(()) } else { Err(refused(why(&String::from_utf8_lossy(&output.stderr)))) }
+}
+
+/// Drops the tag beside a digest. Docker ignores it, and skopeo refuses it.
+fn without_tag(reference: &str) -> String {
+    let Some((tagged, digest)) = reference.split_once('@') else { return reference.to_owned() };
+    let name = tagged.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).map_or(tagged, |(name, _)| name);
+    format!("{name}@{digest}")
 }
 
 /// The last thing that skopeo says, without time and level.
@@ -44,6 +51,12 @@ fn why(said: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_digest_replaces_the_tag() {
+        assert_eq!(without_tag("host:5000/db:17@sha256:00"), "host:5000/db@sha256:00");
+        ["host:5000/db@sha256:00", "db:17"].iter().for_each(|kept| assert_eq!(without_tag(kept), *kept));
+    }
 
     #[test]
     fn a_reason_is_told_without_what_surrounds_it() {

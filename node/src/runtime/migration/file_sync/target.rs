@@ -248,7 +248,7 @@ fn follow(
 }
 
 /// What was laid out is on its way to the disk.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Syncing(Vec<mpsc::Receiver<Result<(), LayerError>>>);
 
 impl Syncing {

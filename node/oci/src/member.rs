@@ -1,0 +1,47 @@
+//! Completes the bundle of a member of a group, as its site asks in `RUN/members/ID`.
+
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use godwit_file::WriteOptions;
+use procfs::process::Process;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+/// The directory of the [`MemberStart`]s, in the site's run directory.
+pub const STARTS: &str = "members";
+
+/// The site's instructions for a member's next start.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct MemberStart {
+    /// The network namespace to join. Docker can name only that of a running container.
+    pub network: Option<PathBuf>,
+    /// A file for the path of the writable layer, which containerd's store shows only while it is mounted.
+    pub layer_note: Option<PathBuf>,
+}
+
+/// Follows the instructions for the container with this handoff directory, `RUN/containers/ID`, if it has any.
+pub(crate) fn apply(bundle: &Path, handoff: &Path) -> io::Result<()> {
+    let Some((all, id)) = handoff.parent().zip(handoff.file_name()) else { return Ok(()) };
+    let start: MemberStart = match fs::read(all.with_file_name(STARTS).join(id)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        json => serde_json::from_slice(&json?)?,
+    };
+    let path = bundle.join("config.json");
+    let mut config: Value = serde_json::from_slice(&fs::read(&path)?)?;
+    if let Some(note) = start.layer_note.filter(|note| !note.exists())
+        && let Some(upper) = config["root"]["path"].as_str().and_then(|root| upper_of(&bundle.join(root)))
+    {
+        godwit_file::write(&note, upper, WriteOptions::DURABLE)?;
+    }
+    let Some(network) = start.network else { return Ok(()) };
+    let namespaces = &mut config["linux"]["namespaces"];
+    let others = namespaces.as_array().into_iter().flatten().filter(|one| one["type"] != "network");
+    *namespaces = others.cloned().chain([json!({ "type": "network", "path": network })]).collect();
+    fs::write(path, config.to_string())
+}
+
+fn upper_of(root: &Path) -> Option<String> {
+    let mounts = Process::myself().and_then(|me| me.mountinfo()).ok()?;
+    mounts.into_iter().rfind(|mount| mount.mount_point == root)?.super_options.remove("upperdir")?
+}

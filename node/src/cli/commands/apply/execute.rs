@@ -1,0 +1,141 @@
+//! Carries out a checked plan, in the order of the services' dependencies.
+
+use std::time::{Duration, Instant};
+
+use reqwest::Method;
+use serde_json::json;
+
+use super::conflicts::joins;
+use super::plan::{Plan, Step, changes_constraints};
+use super::{Action, ApplyArgs, containers_of, joiners_first, of_service, remove, spec_of};
+use crate::api::view::{ContainerView, Health};
+use crate::cli::client::ApiClient;
+use crate::cli::commands::{deploy, volumes};
+use crate::cli::compose::Condition;
+use crate::cli::error::CliError;
+use crate::cli::output::Out;
+
+const POLL: Duration = Duration::from_millis(250);
+
+pub(super) async fn execute(
+    api: &ApiClient,
+    project: &str,
+    plan: &mut Plan<'_>,
+    args: &ApplyArgs,
+    out: Out,
+) -> Result<(), CliError> {
+    joiners_first(api, &mut plan.orphans).await;
+    for orphan in &plan.orphans {
+        remove_joiners(api, &orphan.name, &mut plan.steps).await?;
+        remove(api, orphan).await?;
+    }
+    for index in 0..plan.steps.len() {
+        let Step { service, action, .. } = plan.steps[index];
+        for (container, condition) in service.depends_on.iter().filter(|_| action != Action::Unchanged) {
+            await_condition(api, project, container, *condition, args, out).await?;
+        }
+        carry_out(api, &mut plan.steps[index..], out).await.map_err(|error| of_service(service, error))?;
+    }
+    Ok(())
+}
+
+/// Carries out the first step. The containers that later steps replace go now if they are in its way.
+async fn carry_out(api: &ApiClient, steps: &mut [Step<'_>], out: Out) -> Result<(), CliError> {
+    let step = &mut steps[0];
+    step.fill.copy(api, &mut step.wanted, out).await?;
+    if !step.action.deploys() {
+        return change_in_place(api, step).await;
+    }
+    let filled_at = step.wanted.site.clone();
+    for index in (0..steps.len()).rev() {
+        let old = steps[index].old.as_ref().filter(|_| steps[index].action.deploys());
+        if old.is_some_and(|old| index == 0 || old.obstructs(&steps[0].wanted).is_some()) {
+            remove_joiners(api, &steps[index].service.container_name(), steps).await?;
+            remove_old(api, &mut steps[index]).await?;
+        }
+    }
+    // The old container may have moved away from the new volumes.
+    if let Some(step) = steps.first_mut().filter(|step| step.wanted.site != filled_at) {
+        step.fill.copy(api, &mut step.wanted, out).await?;
+    }
+    let container = deploy::submit(api, &steps[0].wanted, out).await?;
+    deploy::warn_if_too_large(api, &container, out).await;
+    steps[0].wanted.site = Some(container.owner_name);
+    Ok(())
+}
+
+async fn change_in_place(api: &ApiClient, Step { wanted, old, action, .. }: &Step<'_>) -> Result<(), CliError> {
+    let Some(old) = old.as_ref().map(|old| &old.view).filter(|_| *action != Action::Unchanged) else { return Ok(()) };
+    let id = old.container.to_string();
+    if changes_constraints(api, wanted, old).await? {
+        api.post_empty(&["v1", "containers", &id, "update"], &json!({ "constraints": wanted.constraints })).await?;
+        let changed: ContainerView = api.get(&["v1", "containers", &id], &[]).await?;
+        if changed.confinement.is_some_and(|its| its.violation.is_some()) {
+            eprintln!("note: {0} is at an excluded site until `godwit migrate {0}`", old.name);
+        }
+    }
+    if *action == Action::Started {
+        api.act(Method::POST, &["v1", "containers", &id, "start"], &[]).await?;
+    }
+    Ok(())
+}
+
+async fn remove_joiners(api: &ApiClient, provider: &str, steps: &mut [Step<'_>]) -> Result<(), CliError> {
+    for step in steps {
+        if step.action.deploys() && step.old.as_ref().is_some_and(|old| joins(&old.spec.options, provider)) {
+            remove_old(api, step).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn remove_old(api: &ApiClient, step: &mut Step<'_>) -> Result<(), CliError> {
+    let Some(id) = step.old.take().map(|old| old.view.container.to_string()) else { return Ok(()) };
+    // A stopped container moves no more, so its volumes stay at this site.
+    api.act(Method::POST, &["v1", "containers", &id, "stop"], &[]).await?;
+    let stopped: ContainerView = api.get(&["v1", "containers", &id], &[]).await?;
+    volumes::follow_owner(api, &mut step.wanted, &stopped).await?;
+    Ok(api.act(Method::DELETE, &["v1", "containers", &id], &[("force", true.to_string())]).await?)
+}
+
+async fn await_condition(
+    api: &ApiClient,
+    project: &str,
+    name: &str,
+    condition: Condition,
+    args: &ApplyArgs,
+    out: Out,
+) -> Result<(), CliError> {
+    let (until, bar) =
+        (Instant::now() + Duration::from_millis(args.timeout.0), out.progress(&format!("wait for {name}")));
+    let failure = loop {
+        let all = containers_of(api, project, args.project.tenant.as_deref()).await?;
+        let Some(found) = all.into_iter().find(|one| one.name == name) else {
+            break Some("is not deployed".to_owned());
+        };
+        match (condition, found.health, found.exit_code) {
+            (Condition::Started, ..)
+            | (Condition::Healthy, Some(Health::Healthy), _)
+            | (Condition::Completed, _, Some(0)) => break None,
+            (Condition::Healthy, Some(Health::Unhealthy), _) => break Some("is unhealthy".to_owned()),
+            (_, _, Some(code)) => break Some(format!("has exited with code {code}")),
+            (Condition::Healthy, None, _) => {
+                let spec = spec_of(api, &found).await?;
+                if spec.options.health.and_then(|check| check.command).is_none_or(|command| command.is_empty()) {
+                    break Some("has no health check".to_owned());
+                }
+            }
+            _ => {}
+        }
+        if Instant::now() > until {
+            break Some("is not ready after `--timeout`".to_owned());
+        }
+        tokio::time::sleep(POLL).await;
+    };
+    bar.finish_and_clear();
+    failure.map_or(Ok(()), |failure| {
+        Err(CliError::Verdict(format!(
+            "another service depends on {name}, which {failure}; see `godwit logs {name}`, and apply again"
+        )))
+    })
+}

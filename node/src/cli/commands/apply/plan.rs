@@ -1,0 +1,235 @@
+//! Decides what becomes of each container of a project, and has the sites check that.
+
+use godwit_protocol::ImageId;
+
+use super::conflicts::{group_of, joins};
+use super::{Action, ApplyArgs, Change, images, of_service, spec_of, tenants_containers};
+use crate::api::view::{ConstraintsView, ContainerState, ContainerView, Deploy, SiteView, SpecView};
+use crate::cli::client::ApiClient;
+use crate::cli::commands::fill::{self, Fill};
+use crate::cli::commands::{deploy, volumes};
+use crate::cli::compose::{Project, Service};
+use crate::cli::error::{ApiError, CliError};
+use crate::cli::limits::SiteDefaults;
+use crate::cli::output::Out;
+
+/// The label with a hash of the service's settings. It is in the container's specification, and not in the ledger.
+const DIGEST: &str = "godwit.compose.digest";
+
+/// The label with the image's name in the file.
+const IMAGE: &str = "godwit.compose.image";
+
+pub(super) const CHECK: &[&str] = &["v1", "deployments", "check"];
+
+/// A container that the project has now.
+pub(super) struct Deployed {
+    pub view: ContainerView,
+    pub spec: SpecView,
+}
+
+/// The plan for one service.
+pub(super) struct Step<'a> {
+    pub service: &'a Service,
+    pub wanted: Deploy,
+    pub old: Option<Deployed>,
+    pub action: Action,
+    /// The image that the command's site has under the service's name for it.
+    pub image: Option<ImageId>,
+    pub fill: Fill,
+}
+
+#[derive(Default)]
+pub(super) struct Plan<'a> {
+    pub tenant: Option<String>,
+    pub steps: Vec<Step<'a>>,
+    /// The containers to remove.
+    pub orphans: Vec<ContainerView>,
+    /// The project's containers that belong to no step, and stay.
+    pub spared: Vec<Deployed>,
+    /// The tenant's containers outside the project.
+    pub strangers: Vec<ContainerView>,
+}
+
+impl<'a> Plan<'a> {
+    /// Images come last, because they take longest.
+    pub async fn checked(api: &ApiClient, project: &'a Project, args: &ApplyArgs, out: Out) -> Result<Self, CliError> {
+        let mut plan = Self::survey(api, project, args).await?;
+        plan.add_deployments(api, out).await?;
+        for step in &mut plan.steps {
+            let placed = Deploy { site: step.site(), ..step.wanted.clone() };
+            let fill =
+                fill::check(api, &step.service.paths, &placed, step.old.as_ref().map(|old| &old.view), out).await;
+            step.fill = fill.map_err(|error| of_service(step.service, error))?;
+        }
+        images::build_all(api, &mut plan.steps, args, out).await?;
+        plan.add_deployments(api, out).await?;
+        for step in plan.steps.iter_mut().filter(|step| step.action.deploys() && !args.skip_images) {
+            let kept_image = step.old.as_ref().filter(|_| step.keeps(IMAGE)).map(|old| old.view.image_id);
+            let bar = out.progress(&format!("check the image of {}", step.service.name));
+            let pulled = images::pull(api, &mut step.wanted, kept_image).await;
+            bar.finish_and_clear();
+            if pulled.is_err() && args.dry_run {
+                eprintln!("note: all but the images has passed; `--skip-images` leaves them out");
+            }
+            pulled.map_err(|error| of_service(step.service, error.into()))?;
+        }
+        Ok(plan)
+    }
+
+    /// Matches the services with the present containers. No step deploys yet.
+    async fn survey(api: &ApiClient, project: &'a Project, args: &ApplyArgs) -> Result<Self, CliError> {
+        let (tenant, all) = tenants_containers(api, args.project.tenant.as_deref()).await?;
+        let (mut own, strangers): (Vec<_>, _) =
+            all.into_iter().partition(|one| one.project.as_ref() == Some(&project.name));
+        let (images, limits) = (images::list(api).await, SiteDefaults::of(api).await?);
+        let mut plan = Self { tenant, strangers, ..Self::default() };
+        for service in &project.services {
+            let wanted = request(api, service, args.project.tenant.as_deref(), &limits).await?;
+            let old = match own.iter().position(|one| one.name == service.container_name()).map(|at| own.remove(at)) {
+                Some(view) => Some(Deployed { spec: spec_of(api, &view).await?, view }),
+                None => None,
+            };
+            let is_done = |old: &ContainerView| old.exit_code == Some(0) && project.is_job(service);
+            let action = match old.as_ref().map(|old| &old.view) {
+                Some(old) if old.state == ContainerState::Stopped && !is_done(old) => Action::Started,
+                Some(old) if changes_constraints(api, &wanted, old).await? => Action::Constrained,
+                _ => Action::Unchanged,
+            };
+            let image = images::find(images.as_ref(), &wanted);
+            plan.steps.push(Step { service, wanted, old, action, image, fill: Fill::default() });
+        }
+        for view in own {
+            let is_orphan = !project.container_names.contains(&view.name);
+            if is_orphan && (args.remove_orphans || project.removes_orphans) {
+                plan.orphans.push(view);
+                continue;
+            }
+            if is_orphan && !project.ignores_orphans {
+                eprintln!("note: {} is no longer in the file; `--remove-orphans` removes it", view.name);
+            }
+            // Its site may be away, which does not concern the services.
+            plan.spared.extend(spec_of(api, &view).await.ok().map(|spec| Deployed { view, spec }));
+        }
+        Ok(plan)
+    }
+
+    /// Finds the further services that need a new container, chooses their sites, and checks all but their images.
+    async fn add_deployments(&mut self, api: &ApiClient, out: Out) -> Result<(), CliError> {
+        let mut added = Vec::new();
+        for index in 0..self.steps.len() {
+            let options = &self.steps[index].wanted.options;
+            let loses_network =
+                self.steps.iter().any(|one| one.action.deploys() && joins(options, &one.service.container_name()));
+            let step = &mut self.steps[index];
+            if !step.action.deploys() && (loses_network || !step.is_current()) {
+                step.place(api, out).await.map_err(|error| of_service(step.service, error))?;
+                added.push(index);
+            }
+        }
+        for &index in &added {
+            let service = self.steps[index].service;
+            self.check(api, index).await.map_err(|error| of_service(service, error))?;
+        }
+        if added.is_empty() { Ok(()) } else { self.check_conflicts(api, out).await }
+    }
+
+    async fn check(&mut self, api: &ApiClient, index: usize) -> Result<(), CliError> {
+        if let Some(group) = group_of(&self.steps[index].wanted.options) {
+            self.steps[index].wanted.site = self.site_of_group(api, group, &self.steps[index]).await?;
+        }
+        Ok(api.post_empty_with(CHECK, &[("skip_image", true.to_string())], &self.steps[index].wanted).await?)
+    }
+
+    /// The site to which a member's container, volume or setting ties the whole group.
+    async fn site_of_group(&self, api: &ApiClient, group: &str, step: &Step<'_>) -> Result<Option<String>, CliError> {
+        let members = self.steps.iter().filter(|member| group_of(&member.wanted.options) == Some(group));
+        let tied: Vec<_> = members.filter_map(|member| Some((member, member.site()?))).collect();
+        let Some((first, site)) = tied.first() else { return Ok(None) };
+        if let Some((other, its)) = tied.iter().find(|(_, its)| its != site) {
+            return Err(CliError::Input {
+                what: format!("the group {group}"),
+                reason: format!("{} would run at {site}, and {} at {its}", first.service.name, other.service.name),
+                remedy: "migrate its containers to one site, and name no other in `x-godwit.site`".to_owned(),
+            });
+        }
+        if let Some(old) = tied.iter().find_map(|(member, _)| member.old.as_ref()) {
+            // Refuses another operator's site that the service does not name.
+            volumes::follow_owner(api, &mut step.wanted.clone(), &old.view).await?;
+        }
+        Ok(Some(site.clone()))
+    }
+}
+
+impl Step<'_> {
+    pub fn change(&self) -> Change {
+        let action =
+            if self.action == Action::Unchanged && self.fill.changes() { Action::Updated } else { self.action };
+        Change { container: self.service.container_name(), action, site: self.site() }
+    }
+
+    fn site(&self) -> Option<String> {
+        self.old.as_ref().map(|old| old.view.owner_name.clone()).or(self.wanted.site.clone())
+    }
+
+    fn keeps(&self, label: &str) -> bool {
+        self.old.as_ref().is_some_and(|old| old.spec.options.labels.get(label) == self.wanted.options.labels.get(label))
+    }
+
+    fn is_current(&self) -> bool {
+        self.keeps(DIGEST) && self.image.zip(self.old.as_ref()).is_none_or(|(image, old)| image == old.view.image_id)
+    }
+
+    /// Makes this step a deployment, at the site of its container or its volumes.
+    async fn place(&mut self, api: &ApiClient, out: Out) -> Result<(), CliError> {
+        self.action = if self.old.is_some() { Action::Recreated } else { Action::Created };
+        if let Some(old) = &self.old {
+            volumes::follow_owner(api, &mut self.wanted, &old.view).await?;
+            inherit_constraints(&mut self.wanted, &old.view);
+        }
+        volumes::follow_volumes(api, &mut self.wanted, out).await
+    }
+}
+
+pub(super) async fn changes_constraints(
+    api: &ApiClient,
+    wanted: &Deploy,
+    old: &ContainerView,
+) -> Result<bool, ApiError> {
+    if wanted.constraints.is_empty() {
+        return Ok(false);
+    }
+    let present = old.confinement.as_ref().map(|its| its.constraints.clone()).unwrap_or_default();
+    Ok(!wanted.constraints.describes(&present, &api.get::<Vec<SiteView>>(&["v1", "sites"], &[]).await?))
+}
+
+/// A successor has the same volumes, so it keeps the constraints that the file does not mention.
+fn inherit_constraints(wanted: &mut Deploy, old: &ContainerView) {
+    let Some(present) = &old.confinement else { return };
+    let merged = wanted.constraints.clone().or(present.constraints.clone());
+    if merged != wanted.constraints {
+        eprintln!("note: {} keeps the constraints that the file omits; `any` and `pin: false` lift them", old.name);
+    }
+    wanted.constraints = merged;
+}
+
+/// A service's deployment, with the label by which a later `apply` recognises it.
+async fn request(
+    api: &ApiClient,
+    service: &Service,
+    tenant: Option<&str>,
+    limits: &SiteDefaults,
+) -> Result<Deploy, CliError> {
+    let mut wanted =
+        Deploy { tenant: tenant.map(|name| deploy::plain(name, "--tenant")).transpose()?, ..service.deploy.clone() };
+    limits.complete(api, service, &mut wanted).await?;
+    // The first site is no setting of the container, and its constraints change in place.
+    let settings =
+        serde_json::to_vec(&Deploy { site: None, constraints: ConstraintsView::default(), ..wanted.clone() })
+            .unwrap_or_default();
+    wanted.options.labels.insert(DIGEST.to_owned(), blake3::hash(&settings).to_string());
+    wanted.options.labels.insert(IMAGE.to_owned(), wanted.image.to_string());
+    if service.wants_all_gpus {
+        wanted.gpu = deploy::all_gpus(api, wanted.site.as_deref()).await?;
+    }
+    Ok(wanted)
+}

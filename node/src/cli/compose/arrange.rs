@@ -1,0 +1,100 @@
+//! Relates a project's active services to each other: their names, their order and their groups.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use godwit_protocol::application::MAX_ALIASES;
+use godwit_protocol::bounded::{List, Text};
+
+use super::keys::Findings;
+use super::{Service, groups, host, ports};
+use crate::options::is_name;
+
+/// Orders the services by their dependencies, which then name containers.
+pub(super) fn arrange(mut services: Vec<Service>, findings: &Findings) -> Vec<Service> {
+    add_links(&mut services, findings);
+    add_hostnames(&mut services, findings);
+    name_containers(&mut services, findings);
+    let mut services = ordered(services, findings);
+    ports::check_conflicts(&services, findings);
+    host::link_addresses(&mut services, findings);
+    groups::form(&mut services, findings);
+    for Service { name, deploy, .. } in &services {
+        if let Err(reason) = deploy.options.check(deploy.volumes.iter().map(Text::as_str)) {
+            findings.error(&format!("services.{name}"), &reason);
+        }
+    }
+    services
+}
+
+impl Service {
+    fn is_called(&self, name: &str) -> bool {
+        self.deploy.aliases.iter().chain(&self.deploy.name).any(|its| its.as_str() == name)
+    }
+
+    /// Makes a name resolve to this service, within the project.
+    pub(super) fn add_alias(&mut self, alias: &str) -> Result<(), String> {
+        if !is_name(alias) {
+            return Err(format!("`{alias}` is no name: at most 63 letters, digits, `_`, `.` and `-`"));
+        }
+        if self.deploy.aliases.iter().all(|its| its.as_str() != alias) {
+            let all = self.deploy.aliases.iter().cloned().chain([Text::clipped(alias)]).collect();
+            let full =
+                |_| format!("`{alias}` cannot resolve, because {} has its {MAX_ALIASES} names already", self.name);
+            self.deploy.aliases = List::new(all).map_err(full)?;
+        }
+        Ok(())
+    }
+}
+
+/// A link's alias resolves in the whole project, so it must mean one service.
+fn add_links(services: &mut [Service], findings: &Findings) {
+    for index in 0..services.len() {
+        let (path, links) = (format!("services.{}.links", services[index].name), services[index].links.clone());
+        for (target, alias) in links.iter().filter_map(|link| link.split_once(':')) {
+            let added = match services.iter().find(|other| other.name != target && other.is_called(alias)) {
+                Some(other) => Err(format!("`{alias}` means {} in this project; choose another alias", other.name)),
+                None => services.iter_mut().filter(|one| one.name == target).try_for_each(|one| one.add_alias(alias)),
+            };
+            added.unwrap_or_else(|reason| findings.error(&path, &reason));
+        }
+    }
+}
+
+/// Docker's name server answers for host names too.
+fn add_hostnames(services: &mut [Service], findings: &Findings) {
+    for index in 0..services.len() {
+        let Some(hostname) = services[index].deploy.hostname.clone() else { continue };
+        if services[index].deploy.options.has_mesh_network()
+            && !services.iter().any(|service| service.is_called(&hostname))
+            && let Err(reason) = services[index].add_alias(&hostname)
+        {
+            findings.note(format!("services.{}.hostname: {reason}", services[index].name));
+        }
+    }
+}
+
+fn name_containers(services: &mut [Service], findings: &Findings) {
+    let containers: BTreeMap<_, _> = services.iter().map(|one| (one.name.clone(), one.container_name())).collect();
+    let mut users = BTreeMap::new();
+    for service in services {
+        service.depends_on.retain_mut(|(name, _)| containers.get(name).map(|its| name.clone_from(its)).is_some());
+        if let Some(other) = users.insert(service.container_name(), service.name.clone()) {
+            let reason = format!("{other} has the container name `{}` too", service.container_name());
+            findings.error(&format!("services.{}", service.name), &reason);
+        }
+    }
+}
+
+fn ordered(mut waiting: Vec<Service>, findings: &Findings) -> Vec<Service> {
+    let (mut ordered, mut started) = (Vec::new(), BTreeSet::new());
+    while let Some(next) = waiting.iter().position(|one| one.depends_on.iter().all(|(name, _)| started.contains(name)))
+    {
+        started.insert(waiting[next].container_name());
+        ordered.push(waiting.remove(next));
+    }
+    if !waiting.is_empty() {
+        let names: Vec<&str> = waiting.iter().map(|service| service.name.as_str()).collect();
+        findings.error("depends_on", &format!("these services wait for each other: {}", names.join(", ")));
+    }
+    ordered
+}

@@ -1,0 +1,151 @@
+//! Forms groups of the services that share a volume or a network namespace.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use godwit_protocol::container::Kind;
+use godwit_protocol::group::MAX_GROUP_MEMBERS;
+
+use super::Service;
+use super::keys::{Findings, Keys};
+use crate::api::view::{ConstraintsView, Deploy};
+use crate::options::{GroupOptions, is_name};
+
+/// Reads `network_mode: service:NAME` and `container:NAME`. Until [`form`], the options hold that text.
+pub(super) fn read(service: &mut Service, keys: &mut Keys<'_>) {
+    keys.refuse("volumes_from", "an image's own volumes have no name to share: give both services a named volume");
+    if keys.peek("network_mode").is_some_and(|mode| mode.starts_with("service:") || mode.starts_with("container:")) {
+        service.deploy.options.group = Some(GroupOptions::new(String::new(), keys.text("network_mode")));
+    }
+}
+
+/// The services are in the order of their start.
+pub(super) fn form(services: &mut [Service], findings: &Findings) {
+    let providers: Vec<_> = (0..services.len()).map(|index| provider(services, index, findings)).collect();
+    // The users of each volume, and then of each network. A group is named after the first of these that it shares.
+    let mut shared = BTreeMap::<(bool, String), BTreeSet<usize>>::new();
+    for (index, service) in services.iter().enumerate() {
+        for volume in service.deploy.options.named_volumes.keys() {
+            shared.entry((false, volume.clone())).or_default().insert(index);
+        }
+        if let Some(provider) = providers[index] {
+            shared.entry((true, services[provider].container_name())).or_default().extend([provider, index]);
+        }
+    }
+    shared.retain(|_, users| users.len() > 1);
+    while let Some(((_, first), mut members)) = shared.pop_first() {
+        while let Some(next) = shared.iter().find(|(_, users)| !users.is_disjoint(&members)).map(|(key, _)| key.clone())
+        {
+            members.extend(shared.remove(&next).unwrap_or_default());
+        }
+        let name = group_name(&first);
+        for index in &members {
+            let mut group = GroupOptions::new(name.clone(), providers[*index].map(|at| services[at].container_name()));
+            group.provides_network = providers.contains(&Some(*index));
+            services[*index].deploy.shared_network =
+                services[providers[*index].unwrap_or(*index)].deploy.shared_network;
+            services[*index].deploy.options.group = Some(group);
+        }
+        let members = services.iter_mut().enumerate().filter(|(index, _)| members.contains(index));
+        unify(&name, &mut members.map(|(_, service)| service).collect::<Vec<_>>(), findings);
+    }
+}
+
+/// The service that owns the network which another joins, directly or through a third.
+fn provider(services: &[Service], index: usize, findings: &Findings) -> Option<usize> {
+    let mode = services[index].deploy.options.group.as_ref()?.network.as_ref()?;
+    let is_named = |other: &Service| {
+        *mode == format!("service:{}", other.name) || *mode == format!("container:{}", other.container_name())
+    };
+    let Some(found) = services[..index].iter().position(is_named) else {
+        let path = format!("services.{}.network_mode", services[index].name);
+        findings
+            .error(&path, &format!("`{mode}` is no service of this project that starts earlier: write `service:NAME`"));
+        return None;
+    };
+    provider(services, found, findings).or(Some(found))
+}
+
+/// The name of a volume or container as a group's name. The hash keeps apart those that differ only in what is replaced.
+fn group_name(shared: &str) -> String {
+    if is_name(shared) {
+        return shared.to_owned();
+    }
+    let plain: String = shared.chars().take(56).map(|c| if c.is_ascii_alphanumeric() { c } else { '-' }).collect();
+    format!("{plain}-{}", &blake3::hash(shared.as_bytes()).to_hex()[..6])
+}
+
+/// Gives all members the settings that hold for a whole group, and notes the group.
+fn unify(name: &str, members: &mut [&mut Service], findings: &Findings) {
+    let names = members.iter().map(|member| member.name.as_str()).collect::<Vec<_>>().join(", ");
+    let fail = |reason: &str| findings.error("services", &format!("{names} share volumes or a network, and {reason}"));
+    if members.len() > MAX_GROUP_MEMBERS {
+        fail(&format!("a group has at most {MAX_GROUP_MEMBERS} members"));
+    }
+    let is_stateless = |member: &&mut Service| member.deploy.kind == Kind::Stateless;
+    let agreements = [
+        ("stateless", members.iter().all(is_stateless) == members.iter().any(is_stateless)),
+        ("site", spread(members, |deploy| &mut deploy.site)),
+        ("mode", spread(members, |deploy| &mut deploy.mode)),
+    ];
+    for (key, _) in agreements.iter().filter(|(_, agrees)| !agrees) {
+        fail(&format!("so need the same `x-godwit.{key}`"));
+    }
+    // The first member chooses the site, which the constraints of the others must allow.
+    let all = members.iter().fold(ConstraintsView::default(), |all, member| all.or(member.deploy.constraints.clone()));
+    for Deploy { constraints, .. } in members.iter_mut().map(|member| &mut member.deploy) {
+        *constraints = constraints.clone().or(ConstraintsView { pin: None, ..all.clone() });
+    }
+    let is_pinned = |deploy: &Deploy| deploy.constraints.pin == Some(true) || !deploy.options.pin_reasons().is_empty();
+    let fate = match members.iter().find(|member| is_pinned(&member.deploy)) {
+        Some(pinned) => format!("stays at its site, because {} is pinned", pinned.name),
+        None => "moves as one".to_owned(),
+    };
+    findings.note(format!("{names} share volumes or a network: the group `{name}` {fate}"));
+}
+
+/// Copies a setting to the members that lack it. Returns whether all then have the same.
+fn spread<T: Clone + PartialEq>(members: &mut [&mut Service], setting: fn(&mut Deploy) -> &mut Option<T>) -> bool {
+    let Some(first) = members.iter_mut().find_map(|member| setting(&mut member.deploy).clone()) else { return true };
+    members.iter_mut().all(|member| *setting(&mut member.deploy).get_or_insert_with(|| first.clone()) == first)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::super::tests::load;
+
+    const FILE: &str = "name: shop
+services:
+  a: { image: i, volumes: ['one:/1'] }
+  b: { image: i, volumes: ['one:/1', 'two:/2'], x-godwit: { site: porto } }
+  c: { image: i, volumes: ['two:/2'] }
+  d: { image: i, network_mode: 'service:c' }
+  e: { image: i, network_mode: 'service:d' }
+  f: { image: i, volumes: ['own:/1'] }
+volumes: { one: {}, two: {}, own: {} }
+";
+
+    #[test]
+    fn services_that_are_linked_by_volumes_and_networks_form_one_group() {
+        let project = load(&[("compose.yaml", FILE.as_bytes())]).unwrap();
+        let of = |name: &str| &project.services.iter().find(|service| service.name == name).unwrap().deploy;
+        assert_eq!(json!(of("a").options.group), json!({ "name": "shop_one" }));
+        assert_eq!(json!(of("c").options.group), json!({ "name": "shop_one", "provides_network": true }));
+        assert_eq!(json!(of("e").options.group), json!({ "name": "shop_one", "network": "shop-c" }));
+        assert_eq!((of("a").site.as_deref(), &of("f").site, &of("f").options.group), (Some("porto"), &None, &None));
+    }
+
+    #[test]
+    fn members_that_cannot_be_together_are_refused() {
+        for (key, expected) in [
+            ("x-godwit: { site: faro }", "the same `x-godwit.site`"),
+            ("x-godwit: { stateless: true }", "the same `x-godwit.stateless`"),
+            ("network_mode: 'container:other'", "`container:other` is no service"),
+        ] {
+            let file = FILE.replace("a: { ", &format!("a: {{ {key}, "));
+            let error = load(&[("compose.yaml", file.as_bytes())]).map(drop).unwrap_err();
+            assert!(error.contains(expected), "{error}");
+        }
+    }
+}

@@ -1,0 +1,125 @@
+//! Copies between temporary directories.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use super::fill::{self, FillPlan, Manifest};
+use super::*;
+
+/// A directory with the host's path `h`, the volume `v`, and `outside`.
+struct Scene(tempfile::TempDir);
+
+impl Scene {
+    fn new(script: &str) -> Self {
+        let scene = Self(tempfile::tempdir().unwrap());
+        scene.run(&format!("mkdir v outside; ln -s v/content c; {script}"));
+        scene
+    }
+
+    fn run(&self, script: &str) -> String {
+        let output = Command::new("sh").args(["-ec", script]).current_dir(self.0.path()).output().unwrap();
+        assert!(output.status.success(), "{script}: {}", String::from_utf8_lossy(&output.stderr));
+        String::from_utf8_lossy(&output.stdout).split_whitespace().collect::<Vec<_>>().join(" ")
+    }
+
+    fn volume(&self) -> FileRoot {
+        FileRoot::open(&self.0.path().join("v"), true).unwrap()
+    }
+
+    /// Fills the volume with an input that lacks its last `cut` bytes.
+    fn try_fill(&self, nested: &[PathBuf], cut: usize) -> io::Result<FillPlan> {
+        let (source, mut line, mut input) = (self.0.path().join("h"), Vec::new(), Vec::new());
+        let (manifest, _) = Manifest::scan(&source, nested)?;
+        fill::write_line(&manifest, &mut line)?;
+        let plan = fill::compare(&self.volume(), &mut &line[..], 1 << 20, UNLIMITED)?;
+        manifest.send(&source, &plan.needed, &mut input)?;
+        fill::fill(&self.volume(), &mut &input[..input.len() - cut], 1 << 20, UNLIMITED)
+    }
+
+    /// Runs a script, fills the volume, and returns the conflicts.
+    fn fill_after(&self, script: &str) -> String {
+        self.run(script);
+        self.try_fill(&[], 0).unwrap().conflicts.into_iter().map(String::from).collect::<Vec<_>>().join(" ")
+    }
+}
+
+#[test]
+fn a_fill_copies_the_hosts_changes_and_keeps_the_containers() {
+    // The changes, the conflicts, a command, and its output.
+    let cases = [
+        ("echo 2 >h/a; echo 3 >c/d/b", "", "cat c/a c/d/b", "2 3"),
+        ("echo 2 | tee h/a h/d/b; echo 3 >c/d/b", "d/b", "cat c/a c/d/b", "1 3"),
+        ("echo 2 | tee h/a c/a", "", "cat c/a", "2"),
+        ("echo 2 >h/n; echo 3 >c/n", "n", "cat c/n", "3"),
+        ("echo 2 >h/a; rm c/a", "a", "ls c/", "d"),
+        ("rm h/a; echo 3 >c/a", "a", "cat c/a", "3"),
+        ("rm -r h/d; echo 3 >c/d/own", "", "ls c/d", "own"),
+        ("rm -r h", "", "cat c/a c/d/b", "1 1"),
+        ("rm -r h/d h/a; echo 2 >h/d; mkdir h/a; echo 3 >h/a/x", "", "cat c/d c/a/x", "2 3"),
+        ("echo 2 >h/a; chmod 600 c/a; chmod 750 h/d/b", "", "stat -c %a c/a c/d/b", "600 750"),
+        ("ln -s ../outside h/l; mkfifo h/p", "", "readlink c/l; ls c/", "../outside a d l"),
+        ("echo 2 >h/$(printf '\\377')", "", "cat c/$(printf '\\377')", "2"),
+        ("echo 2 >h/d/n; rm -r c/d; ln -s $PWD/outside c/d", "d/n", "ls outside", ""),
+    ];
+    for (changes, conflicts, command, output) in cases {
+        let scene = Scene::new("mkdir -p h/d");
+        assert_eq!(scene.fill_after("echo 1 | tee h/a h/d/b"), "");
+        assert_eq!((scene.fill_after(changes), scene.run(command)), (conflicts.into(), output.into()), "{changes}");
+        assert_eq!(scene.try_fill(&[], 0).unwrap().is_current, conflicts.is_empty(), "{changes}");
+    }
+}
+
+#[test]
+fn a_missing_path_can_become_a_file_which_then_keeps_its_inode() {
+    let scene = Scene::new("");
+    assert_eq!(
+        ["", "test -d c; echo long >h", "ln v/content bound; echo 2 >h"].map(|it| scene.fill_after(it)),
+        [""; 3]
+    );
+    assert_eq!(scene.run("cat bound; ls -A v"), "2 applied.json content");
+}
+
+#[test]
+fn an_interrupted_fill_is_completed_and_a_new_nested_volume_hides_nothing() {
+    let scene = Scene::new("mkdir -p h/d; echo 1 | tee h/a h/d/b");
+    scene.try_fill(&[], 1).unwrap_err();
+    assert_eq!(scene.run("ls -A c/d"), "");
+    assert_eq!((scene.fill_after(""), scene.run("echo 2 >c/d/own; cat c/a c/d/b")), (String::new(), "1 1".into()));
+    assert_eq!(scene.try_fill(&["d".into()], 0).unwrap().hidden, [fill::RawPath("d/own".into())]);
+}
+
+#[test]
+fn an_archive_stays_inside_its_volume_and_makes_no_devices() {
+    let scene = Scene::new("mkdir v/content; ln -s $PWD/outside c/absolute; ln -s ../../outside c/relative");
+    let unpack = |path: &str, name: &str, kind| {
+        let (mut builder, mut header) = (tar::Builder::new(Vec::new()), tar::Header::new_gnu());
+        header.set_metadata(&scene.0.path().metadata()?);
+        header.as_old_mut().name[..name.len()].copy_from_slice(name.as_bytes());
+        header.set_entry_type(kind);
+        header.set_cksum();
+        builder.append(&header, io::empty())?;
+        let tree = scene.volume().tree(Path::new(path), None, UNLIMITED)?;
+        archive::unpack(&mut &builder.into_inner()?[..], &tree, true)
+    };
+    for way in ["absolute/x", "relative/x", "../../outside/x"] {
+        unpack("/", &format!("top/{way}"), tar::EntryType::Regular).unwrap_err();
+        unpack(way, "top", tar::EntryType::Regular).unwrap_err();
+    }
+    for kind in [tar::EntryType::Char, tar::EntryType::Block, tar::EntryType::Link] {
+        unpack("/", "top/x", kind).unwrap_err();
+    }
+    unpack("/", "top/file", tar::EntryType::Regular).unwrap();
+    assert_eq!(scene.run("ls -A outside; ls -A c/"), "absolute file relative");
+}
+
+#[test]
+fn a_packed_tree_unpacks_to_an_equal_one_unless_its_end_is_missing() {
+    let scene = Scene::new("mkdir -p h/d; seq 99999 >h/d/$(seq -s x 70); truncate -s 1M h/hole; ln -s ./d/../no h/l");
+    let [from, to] = ["h", "copy"].map(|name| FileTree::local(&scene.0.path().join(name), None).unwrap());
+    let mut bytes = Vec::new();
+    archive::pack(&from, &mut bytes).unwrap();
+    archive::unpack(&mut &bytes[..], &to, false).unwrap();
+    scene.run("diff -r --no-dereference h copy");
+    archive::unpack(&mut &bytes[..bytes.len() - 1024], &to, false).unwrap_err();
+}

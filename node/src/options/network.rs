@@ -1,0 +1,118 @@
+//! The options of a container's network: addresses of its ports, entries of `/etc/hosts`, and its own address.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr};
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// The address in `extra_hosts` that stands for the host on which the container runs.
+pub(crate) const HOST_GATEWAY: &str = "host-gateway";
+
+/// The most entries of each list. Ports take firewall rules, and the others a line in a file.
+const ENTRIES_MAX: usize = 256;
+
+/// The options of a container's network.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields, default)]
+#[non_exhaustive]
+pub struct NetworkOptions {
+    /// The site's only addresses at which a published port answers, by host port, such as `8080/tcp`.
+    #[schema(value_type = BTreeMap<String, Vec<String>>)]
+    pub port_addresses: BTreeMap<String, BTreeSet<IpAddr>>,
+    /// Ports for which the first site chooses a free host port. The container keeps that at every site.
+    pub any_ports: Vec<AnyPort>,
+    /// Further entries of `/etc/hosts`: `NAME=ADDRESS` or `NAME=host-gateway`.
+    pub extra_hosts: Vec<String>,
+    /// Search domains, in place of the host's.
+    pub dns_search: Vec<String>,
+    /// Further options of `/etc/resolv.conf`.
+    pub dns_options: Vec<String>,
+    /// The address that it gets if that is in the mesh's range.
+    #[schema(value_type = Option<String>)]
+    pub address: Option<Ipv4Addr>,
+    /// The setting that depends on `address`. With one, an address that it cannot get is refused.
+    pub address_needed_by: Option<String>,
+    /// Whether it has only a loopback interface.
+    pub disabled: bool,
+}
+
+/// A port to publish at any free host port.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct AnyPort {
+    /// The port in the container.
+    pub container: u16,
+    /// Whether its protocol is UDP, and not TCP.
+    #[serde(default)]
+    pub udp: bool,
+    /// The first and the last host port to choose from.
+    #[serde(default)]
+    #[schema(value_type = Option<Vec<u16>>)]
+    pub among: Option<[u16; 2]>,
+    /// The site's only address at which it answers.
+    #[serde(default)]
+    #[schema(value_type = Option<String>)]
+    pub address: Option<IpAddr>,
+}
+
+/// The key of a host port in [`NetworkOptions::port_addresses`].
+pub(crate) fn port_key(port: u16, is_udp: bool) -> String {
+    format!("{port}/{}", if is_udp { "udp" } else { "tcp" })
+}
+
+impl NetworkOptions {
+    /// Whether no option is set.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// The addresses that any port is limited to.
+    pub(crate) fn bound_addresses(&self) -> BTreeSet<IpAddr> {
+        let chosen = self.any_ports.iter().filter_map(|port| port.address);
+        self.port_addresses.values().flatten().copied().chain(chosen).collect()
+    }
+
+    /// Each further name in `/etc/hosts`, with its address.
+    pub(crate) fn hosts(&self, gateway: Ipv4Addr) -> impl Iterator<Item = (&str, IpAddr)> {
+        let entries = self.extra_hosts.iter().filter_map(|entry| entry.split_once('='));
+        entries.map(move |(name, address)| (name, address.parse().unwrap_or(gateway.into())))
+    }
+
+    /// The lines to append to `/etc/resolv.conf`, in which the last `search` counts.
+    pub(crate) fn resolver_lines(&self) -> String {
+        let lines = [("search", &self.dns_search), ("options", &self.dns_options)];
+        let given = lines.into_iter().filter(|(_, words)| !words.is_empty());
+        given.map(|(key, words)| [key, " ", &words.join(" "), "\n"].concat()).collect()
+    }
+
+    pub(super) fn check(&self) -> Result<(), String> {
+        let (addresses, words) = (self.bound_addresses(), self.dns_search.iter().chain(&self.dns_options));
+        let lengths = [addresses.len(), self.any_ports.len(), self.extra_hosts.len(), words.clone().count()];
+        if lengths.into_iter().any(|length| length > ENTRIES_MAX) {
+            return Err(format!("a list of ports, addresses or names has more than {ENTRIES_MAX} entries"));
+        }
+        if self.port_addresses.values().any(BTreeSet::is_empty)
+            || addresses.iter().any(|address| address.is_unspecified() || address.is_multicast())
+        {
+            return Err("the address of a port must be one of its site's, such as 127.0.0.1".to_owned());
+        }
+        let is_range = |[first, last]: [u16; 2]| 0 < first && first <= last;
+        if !self.any_ports.iter().all(|port| port.container > 0 && port.among.is_none_or(is_range)) {
+            return Err("ports are 1 to 65535, and a range begins with its lowest".to_owned());
+        }
+        let is_word = |word: &str| (1..=253).contains(&word.len()) && word.bytes().all(|byte| byte.is_ascii_graphic());
+        let is_host = |(name, address): (&str, &str)| {
+            is_word(name) && !name.contains(':') && (address == HOST_GATEWAY || address.parse::<IpAddr>().is_ok())
+        };
+        if let Some(entry) = self.extra_hosts.iter().find(|entry| !entry.split_once('=').is_some_and(is_host)) {
+            return Err(format!("the extra host `{entry}`: expected NAME=ADDRESS or NAME={HOST_GATEWAY}"));
+        }
+        match words.into_iter().find(|word| !is_word(word)) {
+            Some(word) => Err(format!("`{word}` is no search domain or resolver option")),
+            None => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! Groups: containers that share volumes or a network namespace, and move as one.
+//!
+//! A group's step runs the phases of a single container's for all members side by side, and waits for all after each phase.
+//!
+//! Invariant: all members are frozen before the first is dumped, and dumped before their files are read.
+//! Invariant: all files are in place before the first member is restored, and none is written once a member has run.
+
+mod members;
+mod network;
+mod source;
+mod target;
+
+use futures::FutureExt;
+use futures::future::{BoxFuture, join_all};
+
+use super::Containers;
+use crate::runtime::engine::{Container, Engine};
+use crate::runtime::traits::{GroupStep, MemberPaths};
+use crate::runtime::{ErrorKind, Frozen, Spec};
+
+/// The file with the exit code, in the checkpoint directory of a member that has exited.
+const EXITED: &str = "exited.json";
+
+/// A member during one step.
+struct Member<'a> {
+    paths: &'a MemberPaths,
+    /// The container, with only the volumes that it carries.
+    found: Container,
+    spec: Spec,
+}
+
+/// Runs a phase side by side. A failure cancels nothing, so that no work is under way when it is returned.
+fn all<'a, T: Send + 'a>(
+    phases: impl IntoIterator<Item = impl Future<Output = Result<T, ErrorKind>> + Send + 'a>,
+) -> BoxFuture<'a, Result<Vec<T>, ErrorKind>> {
+    join_all(phases).map(|results| results.into_iter().collect()).boxed()
+}
+
+impl Member<'_> {
+    /// Adds the member's name to an obstacle or a failure of CRIU.
+    fn blame(&self, cause: ErrorKind) -> ErrorKind {
+        let name = &self.spec.deploy.name;
+        match cause {
+            ErrorKind::Obstacle(mut obstacle) => {
+                obstacle.process = Some(
+                    obstacle.process.take().map_or_else(|| name.clone(), |process| format!("{process} of {name}")),
+                );
+                ErrorKind::Obstacle(obstacle)
+            }
+            ErrorKind::Criu { reason } => ErrorKind::Criu { reason: format!("{name}: {reason}") },
+            other => other,
+        }
+    }
+}
+
+impl<E: Engine> Containers<E> {
+    pub(super) async fn perform_for_group(
+        &self,
+        step: GroupStep,
+        members: Vec<MemberPaths>,
+    ) -> Result<Option<Frozen>, ErrorKind> {
+        match step {
+            GroupStep::Describe => self.describe_group(&members).await?,
+            GroupStep::Prepare => self.prepare_group(&members).await?,
+            GroupStep::Freeze => return self.freeze_group(&members).await.map(Some),
+            GroupStep::Restore => self.restore_group(&members).await?,
+            GroupStep::Resume => self.resume_group(&members).await?,
+        }
+        Ok(None)
+    }
+
+    async fn member<'a>(&self, paths: &'a MemberPaths) -> Result<Member<'a>, ErrorKind> {
+        // First, because this may end a start of the previous process.
+        self.pending_start(paths.container).await?;
+        let found = self.expect_carried(paths.container).await?;
+        Ok(Member { paths, spec: found.spec()?, found })
+    }
+}

@@ -1,0 +1,124 @@
+//! A project's paths become volumes that move, and `godwit cp` reaches them. The site s1 has Docker, and s2 has runc.
+
+use anyhow::{Context, Result, ensure};
+use godwit_tests::application::{cases, import};
+use godwit_tests::genesis::Settings;
+use godwit_tests::{Lab, Mesh, Node};
+
+const FILES: &str = "mkdir -p data/in conf; echo seed >data/seed; chown -R 70:71 data; echo one >conf/a; echo 0 >state; \
+    ln -s seed data/link";
+
+/// `app` keeps bound files open.
+const PROJECT: &str = r#"
+x-base: &base { image: cases, init: true }
+services:
+  app:
+    <<: *base
+    entrypoint: [sh, -c, "exec sleep infinity 3>>/etc/state 4</data/seed"]
+    volumes: [./data:/data, ./data/in:/in:ro, ./state:/etc/state, ./conf:/conf:ro, ./none:/conf/none, v:/v, v:/w:ro]
+  reader:
+    <<: *base
+    entrypoint: [sleep, infinity]
+    volumes: [./conf:/conf:ro]
+volumes: { v: }
+"#;
+
+/// The directory `shop` at s1.
+struct Project(Mesh);
+
+impl Project {
+    fn new(settings: &Settings, compose: &str) -> Result<Self> {
+        let lab = Lab::up(2, &[])?;
+        let nodes: Vec<Node> = (1..=2).map(|number| Node::in_lab(&lab.site(number))).collect();
+        nodes[1].run_with(vec!["--set".to_owned(), "engine=runc".to_owned()]);
+        let mesh = Mesh::found(nodes, settings)?;
+        import(mesh.node(1), &cases::SHELL)?;
+        mesh.node(1).site().shell(&format!("mkdir /tmp/shop; cd /tmp/shop; {FILES}"))?;
+        mesh.node(1).put("/tmp/shop/compose.yaml", compose.as_bytes())?;
+        Ok(Self(mesh))
+    }
+
+    /// Runs a script whose output must contain the text. `app SCRIPT` runs one in the container.
+    fn says(&self, script: &str, expected: &str) -> Result<()> {
+        let prelude = "set -e; cd /tmp/shop; exec 2>&1; app() { godwit exec shop-app -- sh -ec \"$1\"; }";
+        let said = self.0.node(1).site().shell(&format!("{prelude}; {script}"));
+        let said = said.map_err(|why| self.0.explained(why)).with_context(|| script.to_owned())?;
+        ensure!(said.split_whitespace().collect::<Vec<_>>().join(" ").contains(expected), "`{script}` printed {said}");
+        Ok(())
+    }
+}
+
+#[test]
+fn bound_paths_are_filled_move_and_take_the_hosts_changes_up_to_a_conflict() -> Result<()> {
+    let project = Project::new(&Settings::default(), PROJECT)?;
+    project.says("godwit apply", "`godwit cp --volume shop+data:/ ./data`")?;
+    project
+        .says("app 'stat -c %u:%g /data /data/seed; ls -A /data; cat /data/link'", "70:71 70:71 in link seed seed")?;
+    for (from, to) in [("s1", "s2"), ("s2", "s1")] {
+        project.says(&format!("app 'echo {from} | tee /data/in/x /v/x /conf/none/x'"), from)?;
+        project.0.moves_and_settles("shop-app", from, to)?;
+        project.says("app 'cat /in/x /w/x /conf/none/x'", &[from; 3].join(" "))?;
+        project.says("app 'touch /in/y /w/y /conf/y 2>&1 | grep -c Read-only'", "3")?;
+        project.says(&format!("echo {to} | tee conf/a state; godwit apply"), "shop-app updated")?;
+        project.says("app 'cat /conf/a /etc/state'; godwit exec shop-reader cat /conf/a", &[to; 3].join(" "))?;
+    }
+    project.says(
+        "app 'echo theirs >/data/seed'; echo ours | tee data/seed conf/a; ! godwit apply",
+        "changed ./data/seed",
+    )?;
+    project.says("app 'cat /data/seed /conf/a'", "theirs s1")?;
+    project.says("godwit cp shop-app:/data/seed data; godwit apply; app 'cat /data/seed /conf/a'", "theirs ours")?;
+    project.says("godwit apply", "shop-app unchanged")?;
+    project.says("godwit down --volumes", "godwit volume rm shop+data ")?;
+    project.says("godwit apply; app 'cat /data/seed /in/x'", "theirs s2")
+}
+
+#[test]
+fn services_share_a_path_that_one_of_them_writes() -> Result<()> {
+    let compose = PROJECT.replace("[./conf:/conf:ro]", "['.:/all:ro']");
+    let project = Project::new(&Settings::default(), &compose)?;
+    project.says("godwit apply", "shop-reader created")?;
+    for (from, to) in [("s1", "s2"), ("s2", "s1")] {
+        project.0.moves_and_settles("shop-app", from, to)?;
+        project.says(&format!("app 'echo {to} | tee /data/in/x /etc/state'"), to)?;
+        project.says("godwit exec shop-reader cat /all/data/in/x /all/state /all/conf/a", &format!("{to} {to} one"))?;
+    }
+    Ok(())
+}
+
+#[test]
+fn cp_reaches_containers_and_volumes_at_another_site_within_a_tenants_limits() -> Result<()> {
+    let settings = Settings::default().with("guest_disk_mb", 16).with("api_listen", "127.0.0.1:4180");
+    let project = Project::new(&settings, "")?;
+    let deploy = "godwit deploy --site s2 --init --entrypoint sleep";
+    project.says(&format!("{deploy} --name shop-app -v ./state:/etc/state -v v:/v cases infinity"), "godwit cp")?;
+    project
+        .says("head -c 5M /dev/urandom >data/big; godwit cp data shop-app:/srv; godwit cp -a data/. shop-app:/v", "")?;
+    project.says(
+        "godwit cp conf/a shop-app:/etc/state; app 'stat -c %u /srv/data/big /v/big; cat /etc/state'",
+        "0 70 one",
+    )?;
+    project.says("godwit cp shop-app:/srv/data back; diff -r --no-dereference data back", "")?;
+    project.says("! godwit cp shop-app:/no/such .", "No such file")?;
+    project.says("! godwit cp shop-app:/proc/1/comm .", "are not copied")?;
+
+    project.0.moves_and_settles("shop-app", "s2", "s1")?;
+    project.says("app 'ln -s /tmp/shop/conf /v/out'; ! godwit cp state shop-app:/v/out/x", "No such file")?;
+    project.says("! godwit cp --volume v:/out/a .", "No such file")?;
+    project.0.moves_and_settles("shop-app", "s1", "s2")?;
+    project.says("godwit stop shop-app; godwit cp shop-app:/etc/state got; cat got", "got one")?;
+    project.says(
+        "godwit rm shop-app; godwit cp --volume got v:/new; godwit cp --volume v:/ v; cat v/new v/seed",
+        "one seed",
+    )?;
+
+    let admin = project.0.node(1);
+    admin.post("/v1/tenants", r#"{"name": "acme"}"#)?;
+    admin.post("/v1/users", r#"{"name": "ana", "role": "deployer", "tenant": "acme"}"#)?;
+    let token = admin.post("/v1/tokens", r#"{"label": "test", "user": "ana"}"#)?;
+    let cp = format!("GODWIT_API_TOKEN={} godwit --api http://127.0.0.1:4180 cp", token["secret"]);
+    project.says(&format!("{deploy} --name theirs --tenant acme -v ./conf:/conf cases infinity"), "")?;
+    project.says(&format!("{cp} state theirs:/conf; ! {cp} --volume v:/seed ."), "no site that answers has it")?;
+    project.says(&format!("head -c 20M /dev/urandom >large; ! {cp} large theirs:/conf"), "may use 16")?;
+    project.says("godwit exec theirs -- ls -Am /conf | sed 's/.*/[&]/'", "[a, state]")
+}

@@ -1,0 +1,78 @@
+//! Limits, reservations and measured use, at a Docker site and a runc site with the settings of `up` and `join`.
+
+use anyhow::{Context, Result, ensure};
+use godwit_tests::genesis::Settings;
+use godwit_tests::wait::LONG;
+use godwit_tests::workload::{self, IMAGE, Workload};
+use godwit_tests::{Mesh, Node};
+use serde_json::Value;
+
+#[test]
+fn containers_without_limits_are_drained_by_their_use_and_the_daemon_outlives_their_hunger() -> Result<()> {
+    let settings = [Settings::default(), Settings::default().with("engine", "runc")];
+    let mesh = Mesh::joined_in_lab(&["--memory", "2g"], &settings)?;
+    workload::load_image(mesh.node(1).site())?;
+    a_kill_for_memory_is_explained(&mesh)?;
+    a_tenant_gets_the_ceiling(mesh.node(1))?;
+    a_reservation_counts_in_place_of_the_limit(&mesh)?;
+    eight_containers_are_drained_to_one_site(&mesh)
+}
+
+fn a_kill_for_memory_is_explained(mesh: &Mesh) -> Result<()> {
+    let admin = mesh.node(1);
+    for node in &mesh.nodes {
+        for (limit, reason) in [("32m", "with a limit of 32 MiB"), ("0", "lack of memory, of its site")] {
+            deploy(admin, "hungry", &["--site", &node.name, "--memory", limit], 3000)?;
+            mesh.until("the kill is explained", LONG, |_| {
+                let found = view(admin, "hungry")?;
+                ensure!(found["stop_reason"].as_str().is_some_and(|why| why.contains(reason)), "{found}");
+                Ok(())
+            })?;
+            node.is_alive()?;
+            admin.say(&["rm", "--force", "hungry"])?;
+        }
+    }
+    Ok(())
+}
+
+fn a_tenant_gets_the_ceiling(admin: &Node) -> Result<()> {
+    admin.say(&["tenant", "add", "acme", "--memory", "1.5g"])?;
+    deploy(admin, "guest", &["--tenant", "acme"], 2)?;
+    let found = view(admin, "guest")?;
+    ensure!(found["cpu_m"] == 1000 && found["memory_bytes"] == 1 << 30, "{found}");
+    let refusal = deploy(admin, "second", &["--tenant", "acme"], 2).err().context("the quota does not count it")?;
+    ensure!(format!("{refusal:#}").contains("quota"), "{refusal:#}");
+    Ok(())
+}
+
+fn a_reservation_counts_in_place_of_the_limit(mesh: &Mesh) -> Result<()> {
+    let admin = mesh.node(1);
+    deploy(admin, "large", &["--memory", "8g"], 2)?;
+    let refusal = admin.say(&["migrate", "large", "--wait"]).err().context("8 GiB fit a site of 2")?;
+    ensure!(format!("{refusal:#}").contains("--memory-reservation"), "{refusal:#}");
+    admin.say(&["rm", "--force", "large"])?;
+    let options = ["--memory", "8g", "--memory-reservation", "32m", "--cpus", "2", "--cpu-reservation", "0.05"];
+    deploy(admin, "modest", &options, 2)
+}
+
+fn eight_containers_are_drained_to_one_site(mesh: &Mesh) -> Result<()> {
+    let (source, target) = (mesh.node(1), mesh.node(2));
+    (1..=5).try_for_each(|number| deploy(source, &format!("idle{number}"), &[], 2))?;
+    deploy(source, "big", &[], 400)?;
+    let big = Workload::at(target.site(), &source.container("big")?.address)?;
+    let before = mesh.until("the workload answers", LONG, |_| big.remember())?;
+    source.say(&["drain", "--wait", "--timeout", "4m"]).map_err(|why| mesh.explained(why))?;
+    big.check(&before)?;
+    let scores = target.site().shell("for pid in $(pgrep -x workload); do cat /proc/$pid/oom_score_adj; done")?;
+    ensure!(scores.lines().count() == 8 && scores.matches("1000").count() == 6, "the OOM scores are {scores}");
+    Ok(())
+}
+
+fn deploy(node: &Node, name: &str, options: &[&str], memory_mb: u64) -> Result<()> {
+    node.say(&[&["deploy", "--name", name], options, &[IMAGE, "--", "--memory-mb", &memory_mb.to_string()]].concat())
+        .map(drop)
+}
+
+fn view(node: &Node, name: &str) -> Result<Value> {
+    node.ask::<Vec<Value>>(&["ps"])?.into_iter().find(|one| one["name"] == name).context("it is not listed")
+}
