@@ -80,13 +80,6 @@ fn no_site_is_served_a_container_that_excludes_it() {
 }
 
 #[test]
-fn a_group_stays_whole_whatever_goes_wrong() {
-    // These seeds begin with the newest rules, and have groups.
-    let total = all(0, 12, |n| Plan { protected: n % 2 == 0, ..Plan::drawn(100 + 3 * n) });
-    assert!([Mark::GroupMoved, Mark::GroupTakenOver].iter().all(|mark| total.marks.count(*mark) > 0), "{total:?}");
-}
-
-#[test]
 fn only_the_owner_of_a_protected_container_is_reachable_whatever_goes_wrong() {
     let mut total = all(0, 12, |seed| Plan { protected: true, ..Plan::drawn(seed) });
     // With few other faults the ledger goes on, and most outages end in a recovery.

@@ -115,3 +115,22 @@ impl World {
         apart.map_or(Ok(()), |(follower, leader)| Err(Violation(format!("{follower:?} is apart from {leader:?}"))))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::marks::Marks;
+    use crate::plan::Plan;
+
+    #[test]
+    fn a_group_stays_whole_whatever_goes_wrong() {
+        let mut marks = Marks::default();
+        // These seeds begin with the newest rules, and have groups.
+        for seed in (100..136).step_by(3) {
+            let mut world = World::new(Plan { protected: seed % 2 == 0, ..Plan::drawn(seed) }, false);
+            assert_eq!(world.go(), Ok(()), "seed {seed}");
+            marks.add(&world.summary.marks);
+        }
+        assert!(marks.count(Mark::GroupMoved) > 0 && marks.count(Mark::GroupTakenOver) > 0, "{marks:?}");
+    }
+}
