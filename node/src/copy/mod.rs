@@ -9,4 +9,4 @@ pub mod fill;
 mod tests;
 mod tree;
 
-pub use tree::{Budget, FileRoot, FileTree, UNLIMITED};
+pub use tree::{Budget, FileRoot, FileTree};

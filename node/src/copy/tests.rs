@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use super::fill::{self, FillPlan, Manifest};
+use super::tree::UNLIMITED;
 use super::*;
 
 /// A directory with the host's path `h`, the volume `v`, and `outside`.

@@ -18,7 +18,6 @@ pub(super) struct Declared<'a> {
     pub project: String,
     /// The directory of the first file.
     pub base: &'a Path,
-    pub variables: &'a Variables,
     /// Each volume's name in the mesh or the path that it binds, and whether it is external.
     volumes: BTreeMap<String, (MountSource, bool)>,
     /// By section and name. Each is read only if a service uses it.
@@ -26,9 +25,8 @@ pub(super) struct Declared<'a> {
 }
 
 impl<'a> Declared<'a> {
-    pub fn read(top: &mut Keys<'_>, project: &str, base: &'a Path, variables: &'a Variables) -> Self {
-        let mut declared =
-            Self { project: project.to_owned(), base, variables, volumes: BTreeMap::new(), files: BTreeMap::new() };
+    pub fn read(top: &mut Keys<'_>, project: &str, base: &'a Path, variables: &Variables) -> Self {
+        let mut declared = Self { project: project.to_owned(), base, volumes: BTreeMap::new(), files: BTreeMap::new() };
         for (key, mut volume) in top.children("volumes") {
             let is_external = volume.flag("external").unwrap_or(false);
             volume.parse("driver", |driver| {

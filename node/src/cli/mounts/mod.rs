@@ -164,7 +164,7 @@ impl MountList {
 /// A path without `.`, `..` and surplus slashes.
 fn cleaned(path: &Path) -> PathBuf {
     let mut clean = PathBuf::new();
-    path.iter().for_each(|part| if part == ".." { drop(clean.pop()) } else { clean.push(part) });
+    path.iter().for_each(|part| if part == ".." { _ = clean.pop() } else { clean.push(part) });
     clean
 }
 

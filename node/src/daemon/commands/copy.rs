@@ -104,7 +104,7 @@ impl Commands {
         check_fill(&action, volume.as_deref())?;
         // An `apply` that changes nothing does not fail for a handoff.
         let ticket = if action == FileAction::Compare { None } else { Some(self.ticket(container).await?) };
-        let opened = self.context.runtime.file_root(container, volume, path_of(&action)).await;
+        let opened = self.context.disk.runtime().file_root(container, volume, path_of(&action)).await;
         let (root, path) = opened.map_err(|error| match error.cause {
             ErrorKind::NotRunning => {
                 engine(error).remedy("only its volumes can be reached now; `godwit start` starts it")

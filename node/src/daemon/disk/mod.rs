@@ -118,6 +118,11 @@ impl DiskKeeper {
         keeper
     }
 
+    /// The runtime, with its operations on containers' files.
+    pub fn runtime(&self) -> &LazyRuntime {
+        &self.parts.runtime
+    }
+
     /// Measures and enforces until the future is dropped.
     pub async fn watch(self: Arc<Self>) {
         tokio::join!(self.watch_guests(), self.watch_reserve());
