@@ -7,6 +7,7 @@
 #   tests/bench.sh drive [--only PART]... [--handovers N] [--gaps FILE] [--json FILE]
 #   tests/bench.sh dashboard [--only page|idle] [--runs N] [--quick] [--serve]
 #   tests/bench.sh failover [--runs N]
+#   tests/bench.sh group [--runs N]
 #
 # handoff: downtime, stalls, throughput, total time and bytes: a base (256 MB, idle, 1 Gbit/s; a hundred times) and one
 #          factor at a time around it; beside it docker checkpoint + scp, runc + rsync, docker + post-copy, podman, and CRIU

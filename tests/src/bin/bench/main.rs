@@ -7,6 +7,7 @@ mod award;
 mod dashboard;
 mod drive;
 mod failover;
+mod group;
 mod handoff;
 mod idle;
 mod journal;
@@ -59,6 +60,8 @@ enum Separate {
     Dashboard(dashboard::DashboardArgs),
     /// Measure a protected container's checkpoints, and its takeover after a loss of power
     Failover(failover::FailoverArgs),
+    /// Measure the downtime of a group of three, and of each member alone
+    Group(group::GroupArgs),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -79,6 +82,7 @@ fn main() -> Result<()> {
         Some(Separate::Drive(args)) => return drive::run(args),
         Some(Separate::Dashboard(args)) => return dashboard::run(args),
         Some(Separate::Failover(args)) => return failover::run(args),
+        Some(Separate::Group(args)) => return group::run(args),
         None => {}
     }
     let mut journal = Journal::open(plan.json.as_deref(), plan.fresh)?;
