@@ -34,18 +34,12 @@ export function DeploymentResources({ profile }: Pick<Props, "profile">) {
 export function ResourceInputs({ profile, delayLabel, isUnlimited }: Props) {
   const start = profile ?? DEFAULTS;
   const number = { type: "number", required: true, withAsterisk: false };
-  const limit = (defaultValue: number) => (isUnlimited ? { required: false, placeholder: "No limit" } : { defaultValue });
+  const limit = (defaultValue: number) =>
+    isUnlimited ? { required: false, placeholder: "No limit" } : { defaultValue };
   return (
     <>
       <div className="fields">
-        <TextInput
-          name="cpu"
-          label="CPU (cores)"
-          {...number}
-          min={0.001}
-          step={0.001}
-          {...limit(start.cpu_m / 1000)}
-        />
+        <TextInput name="cpu" label="CPU (cores)" {...number} min={0.001} step={0.001} {...limit(start.cpu_m / 1000)} />
         <TextInput
           name="memory"
           label="Memory (MiB)"

@@ -94,7 +94,10 @@ function Details({ view }: { view: Schemas["ContainerView"] }) {
       <Facts
         facts={{
           Address: view.address,
-          Limits: [view.cpu_m && cores(view.cpu_m), view.memory_bytes && bytes(view.memory_bytes)].filter(Boolean).join(", ") || "None",
+          Limits:
+            [view.cpu_m && cores(view.cpu_m), view.memory_bytes && bytes(view.memory_bytes)]
+              .filter(Boolean)
+              .join(", ") || "None",
           GPUs: view.gpu > 0 && view.gpu,
           Migration: `${view.kind}, ${view.mode}`,
           "Tolerated delay": duration(view.max_delay_ms),
