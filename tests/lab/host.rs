@@ -11,7 +11,7 @@ use serde_json::Value;
 
 const PINNED: &str = r#"
 name: SITE
-x-idle: &idle { image: cases, entrypoint: [sleep, infinity], stop_signal: KILL }
+x-idle: &idle { image: cases, user: root, entrypoint: [sleep, infinity], stop_signal: KILL }
 services:
   paths:
     <<: *idle
@@ -70,6 +70,7 @@ fn host_access_pins_and_network_options_move_with_both_engines() -> Result<()> {
     let (docker, runc) = (mesh.node(1), mesh.node(2));
     import(docker, &cases::SHELL)?;
     import(runc, &cases::SHELL)?;
+    runc.site().shell("docker save -o /root/cases.tar cases; godwit load /root/cases.tar")?;
     let outcomes = [pinned(&mesh, docker, runc), pinned(&mesh, runc, docker), mobile(&mesh)];
     let failures: Vec<_> = outcomes.into_iter().filter_map(Result::err).map(|why| format!("{why:#}")).collect();
     ensure!(failures.is_empty(), "{}", failures.join("\n"));
