@@ -15,13 +15,13 @@ const SERVER: &str = "survivor";
 
 fn deploy(node: &Node, name: &str, options: &[&str], role: &[&str]) -> Result<()> {
     let common = ["deploy", "-d", "--name", name, "--group", "team", "-v", "data:/data", "--stop-signal", "SIGKILL"];
-    let program = ["--entrypoint", "python3", cases::TIMERS.name, "--", "-c", PROGRAM];
+    let program = ["--user", "0", "--entrypoint", "python3", cases::TIMERS.name, "--", "-c", PROGRAM];
     node.say(&[&common, options, &program, role].concat()).map(drop)
 }
 
 fn logs(mesh: &Mesh, name: &str, expected: &str) -> Result<()> {
     mesh.until(expected, LONG, |mesh| {
-        let logged = mesh.node(1).say(&["logs", name])?;
+        let logged = mesh.node(1).show(&["logs", name])?;
         ensure!(logged.trim() == expected, "{name}: {logged}");
         Ok(())
     })
@@ -43,7 +43,7 @@ fn deploy_group(mesh: &Mesh, options: &[&str]) -> Result<()> {
 
 /// Checks that the members go on from where they were.
 fn is_whole(mesh: &Mesh, asked: &Node) -> Result<()> {
-    asked.say(&["exec", SERVER, "python3", "-c", PROGRAM, "check"]).map(drop).map_err(|why| {
+    asked.show(&["exec", SERVER, "python3", "-c", PROGRAM, "check"]).map(drop).map_err(|why| {
         let said = [SERVER, "joiner", "neighbour"].map(|name| asked.show(&["logs", name]).unwrap_or_default());
         mesh.explained(why.context(said.concat()))
     })
