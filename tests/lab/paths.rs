@@ -3,14 +3,14 @@
 use anyhow::{Context, Result, ensure};
 use godwit_tests::application::{cases, import};
 use godwit_tests::genesis::Settings;
-use godwit_tests::{Lab, Mesh, Node};
+use godwit_tests::Mesh;
 
 const FILES: &str = "mkdir -p data/in conf; echo seed >data/seed; chown -R 70:71 data; echo one >conf/a; echo 0 >state; \
     ln -s seed data/link";
 
 /// `app` keeps bound files open.
 const PROJECT: &str = r#"
-x-base: &base { image: cases, init: true }
+x-base: &base { image: cases, init: true, user: root }
 services:
   app:
     <<: *base
@@ -28,10 +28,7 @@ struct Project(Mesh);
 
 impl Project {
     fn new(settings: &Settings, compose: &str) -> Result<Self> {
-        let lab = Lab::up(2, &[])?;
-        let nodes: Vec<Node> = (1..=2).map(|number| Node::in_lab(&lab.site(number))).collect();
-        nodes[1].run_with(vec!["--set".to_owned(), "engine=runc".to_owned()]);
-        let mesh = Mesh::found(nodes, settings)?;
+        let mesh = Mesh::joined_in_lab(&[], &[settings.clone(), settings.clone().with("engine", "runc")])?;
         import(mesh.node(1), &cases::SHELL)?;
         mesh.node(1).site().shell(&format!("mkdir /tmp/shop; cd /tmp/shop; {FILES}"))?;
         mesh.node(1).put("/tmp/shop/compose.yaml", compose.as_bytes())?;
@@ -90,7 +87,7 @@ fn services_share_a_path_that_one_of_them_writes() -> Result<()> {
 fn cp_reaches_containers_and_volumes_at_another_site_within_a_tenants_limits() -> Result<()> {
     let settings = Settings::default().with("guest_disk_mb", 16).with("api_listen", "127.0.0.1:4180");
     let project = Project::new(&settings, "")?;
-    let deploy = "godwit deploy --site s2 --init --entrypoint sleep";
+    let deploy = "godwit deploy --site s2 --init --user root --entrypoint sleep";
     project.says(&format!("{deploy} --name shop-app -v ./state:/etc/state -v v:/v cases infinity"), "godwit cp")?;
     project
         .says("head -c 5M /dev/urandom >data/big; godwit cp data shop-app:/srv; godwit cp -a data/. shop-app:/v", "")?;

@@ -16,7 +16,9 @@ impl DockerRuntime {
     fn group_volumes(&self, deploy: &Deploy) -> Vec<(String, String)> {
         let Some(group) = deploy.group_key() else { return Vec::new() };
         let (mesh, named) = (self.config.mesh.short(), deploy.options.named_volumes.iter());
-        named.map(|(name, at)| (format!("godwit-{mesh}-{group}-{name}"), at.clone())).collect()
+        // Docker refuses the `+` of a path volume's name.
+        let hashed = |name: &str| blake3::hash(name.as_bytes()).to_hex();
+        named.map(|(name, at)| (format!("godwit-{mesh}-{group}-{:.32}", hashed(name)), at.clone())).collect()
     }
 
     pub(super) fn join_group(&self, body: &mut ContainerCreateBody, deploy: &Deploy) -> Result<(), ErrorKind> {
