@@ -47,7 +47,10 @@ pub fn main() -> ExitCode {
         Some(Ok(code)) => code.into(),
         Some(Err(error)) => {
             let why = format!("godwit: {}", error.chain());
-            eprintln!("{why}");
+            // An anchor's standard error is the container's log, which a stopped container keeps after its start is cancelled.
+            if !matches!(error, Error::Cancelled) || std::env::var_os(anchor::HOLDER).is_none() {
+                eprintln!("{why}");
+            }
             if let Some(log) = &log {
                 report(log, &why);
             }
