@@ -9,7 +9,7 @@ import time
 import traceback
 
 SIZE = 8
-ROUTES = ["loopback", "bridge"]
+FILES = ["loopback", "bridge", "flood", "loopback-requests", "bridge-requests"]
 
 
 def record(number):
@@ -41,6 +41,23 @@ def sip(peer):
         time.sleep(0.002)
 
 
+def answer(listener):
+    """Accepts slowly and closes first, so that a freeze finds unaccepted and closed connections."""
+    while True:
+        with listener.accept()[0] as peer:
+            peer.sendall(peer.recv(SIZE, socket.MSG_WAITALL) * 4096)
+        time.sleep(0.002)
+
+
+def ask(host, route):
+    file = os.open(f"/data/{route}-requests", os.O_WRONLY | os.O_CREAT)
+    for number in itertools.count():
+        with socket.create_connection((host, 7003)) if number else connect(host, 7003) as peer:
+            peer.sendall(record(number))
+            assert peer.makefile("rb").read() == record(number) * 4096
+        os.write(file, record(number))
+
+
 def beside(work):
     threading.excepthook = lambda failure: (traceback.print_exception(failure.exc_value), os._exit(1))
     threading.Thread(target=work, daemon=True).start()
@@ -64,7 +81,7 @@ def connect(host, port):
 
 def check():
     """Waits until each file has grown by more than the queues hold, and checks all of it."""
-    paths, until = [f"/data/{name}" for name in [*ROUTES, "flood"]], time.time() + 60
+    paths, until = [f"/data/{name}" for name in FILES], time.time() + 60
     for path, size in [(path, os.path.getsize(path)) for path in paths]:
         while os.path.getsize(path) < size + 200 * SIZE:
             assert time.time() < until, f"{path} does not grow"
@@ -75,13 +92,16 @@ def check():
 
 match sys.argv[1:]:
     case ["server"]:
+        beside(lambda: answer(socket.create_server(("", 7003))))
         beside(lambda: sip(accept(7002)))
         beside(lambda: take_turns(accept(7001), "bridge", 1))
         take_turns(accept(7000), "loopback", 1)
     case ["joiner"]:
+        beside(lambda: ask("127.0.0.1", "loopback"))
         beside(lambda: flood(connect("localhost", 7002)))
         take_turns(connect("localhost", 7000), "loopback", 0)
     case ["neighbour", address]:
+        beside(lambda: ask(address, "bridge"))
         take_turns(connect(address, 7001), "bridge", 0)
     case ["job"]:
         with open("/runs", "a") as runs:
