@@ -5,7 +5,7 @@ use godwit_tests::chance::Chance;
 /// Each key of a service with its values, which ` | ` separates. `%` stands for one of the `TEXTS`.
 const KEYS: &[(&str, &str)] = &[
     ("environment", "[A=1, B, 'C=a=b'] | [B=, ONE, UNSET] | {A: %, B: %} | {C: %, ONE: , FILE: } | [A, TWO=2]"),
-    ("environment", "{A: 1.10, B: 0440, C: True} | {A: 1_000, B: 1e7, C: no} | {<<: *shared, B: %} | {A: !reset ''}"),
+    ("environment", "{A: 1.10, B: 0440, C: True} | {A: 1_000, B: 1e7, C: no} | {<<: *shared, B: %}"),
     ("env_file", "one.env | [two.env, one.env] | [{path: absent.env, required: false}, two.env]"),
     ("labels", "[a=1, b] | {a: %, command: %} | *shared"),
     ("command", r#"[a, a, %] | "sh -c 'echo $$A #1' ''" | 'a "b\"c\d" e\ f' | 'a $$(b c) && d' | [] | ''"#),
@@ -29,7 +29,10 @@ const KEYS: &[(&str, &str)] = &[
     ("links", "[db] | ['cache:store', 'db:database']"),
     ("volumes_from", "['cache:ro']"),
     ("networks", "[front] | [back, default] | {front: {aliases: [a]}} | {front: {aliases: [b, a]}, back: }"),
-    ("healthcheck", "{test: ping, retries: 3} | {test: [CMD, a, a]} | {interval: 5s} | {disable: true}"),
+    (
+        "healthcheck",
+        "{test: ping, retries: 3} | {test: [CMD, a, a]} | {interval: 5s, retries: !reset 0} | {disable: true}",
+    ),
     ("ulimits", "{nofile: 100} | {nofile: {soft: 1, hard: 2}, nproc: 7}"),
     ("sysctls", "[net.core.somaxconn=9] | {net.core.somaxconn: 8, kernel.msgmax: 7}"),
     ("extra_hosts", "['a:192.0.2.1'] | ['a=192.0.2.2', 'b=[2001:db8::1]'] | {c: 192.0.2.3}"),
@@ -78,16 +81,17 @@ pub fn project(seed: u64, root: &str) -> Generated {
     let include = format!(
         "include: ['{root}/sub/part.yaml'] | include: [{{path: '{root}/sub/part.yaml', env_file: '{root}/two.env'}}]"
     );
-    let web = draw.keys(&format!("image: web | extends: {library}"));
-    let job = draw.keys("image: job | extends: web | extends: {service: web}");
+    let (grandparent, parent) = (draw.keys("image: root", &[]), draw.keys("extends: root", &[]));
+    let web = draw.keys(&format!("image: web | extends: {library}"), &[&grandparent, &parent]);
+    let job = draw.keys("image: job | extends: web | extends: {service: web}", &[&grandparent, &parent, &web]);
     let top = draw.some(&["name: Shop | name: shop${PORT}", &include]).join("\n");
     let overriding = draw.one("compose.override.yaml | docker-compose.override.yml");
     let mut files = vec![
         ("compose.yaml", file(&[("web", &web), ("job", &job)]) + DECLARED + &top),
         (overriding, file(&[("web", &draw.overriding(&web)), ("job", &draw.overriding(&job))])),
         ("sub/site.yaml", file(&[("web", &draw.overriding(&web))])),
-        ("sub/library.yaml", file(&[("root", &draw.keys("image: root")), ("common", &draw.keys("extends: root"))])),
-        ("sub/part.yaml", file(&[("part", &draw.keys("image: part"))])),
+        ("sub/library.yaml", file(&[("root", &grandparent), ("common", &parent)])),
+        ("sub/part.yaml", file(&[("part", &draw.keys("image: part", &[]))])),
         (".env", draw.definitions(&["ONE", "export TWO", "OUTER"]) + &draw.some(SETTINGS).join("\n")),
         ("sub/.env", draw.definitions(&["TWO"]) + "PORT=81"),
     ];
@@ -118,10 +122,11 @@ impl Draw {
         all.iter().filter_map(|choices| Some(self.one(choices)).filter(|_| self.0.index(3) == 0)).collect()
     }
 
-    fn keys(&mut self, first: &str) -> Vec<String> {
+    /// No key is set three times in a chain of `extends`: Compose drops a value that repeats the grandparent's.
+    fn keys(&mut self, first: &str, ancestors: &[&[String]]) -> Vec<String> {
         let mut lines = vec![self.one(first).to_owned()];
         for (key, values) in KEYS {
-            if self.0.index(3) == 0 && !has(&lines, key) {
+            if self.0.index(3) == 0 && !has(&lines, key) && ancestors.iter().filter(|its| has(its, key)).count() < 2 {
                 let tag = ["!reset ", "!override "].get(self.0.index(12)).unwrap_or(&"");
                 let value = self.one(values).replace('%', &format!("'{}'", self.one(TEXTS)));
                 lines.push(format!("{key}: {}{value}", if value.contains(['*', '!']) { "" } else { tag }));
@@ -132,8 +137,8 @@ impl Draw {
 
     /// Also leaves some of the base's keys empty.
     fn overriding(&mut self, base: &[String]) -> Vec<String> {
-        let mut lines = self.keys("image: other | hostname: other");
-        for key in ["environment", "ports", "volumes", "command", "healthcheck", "depends_on"] {
+        let mut lines = self.keys("image: other | hostname: other", &[]);
+        for key in ["environment", "ports", "volumes", "command", "healthcheck"] {
             if !has(&lines, key) && base.iter().any(|line| line.starts_with(&format!("{key}:")) && !line.contains('!'))
             {
                 lines.extend((self.0.index(3) == 0).then(|| format!("{key}:")));

@@ -63,7 +63,7 @@ fn values(printed: &[u8]) -> Result<BTreeMap<String, String>> {
             ([.., "networks", "default"] | [.., "create_host_path"], _) => {}
             ([.., "read_only" | "user"], _) if ["false", ""].contains(&text.as_str()) => {}
             ([.., "command" | "entrypoint"], Value::Array(_)) => drop(found.insert(path, text)),
-            ([.., "labels" | "networks", _], Value::Null) => drop(found.insert(path, String::new())),
+            ([.., "networks", _], Value::Null) => drop(found.insert(path, String::new())),
             ([.., "extra_hosts"], Value::Array(hosts)) => {
                 found.extend(hosts.iter().map(|host| (format!("{path}/{host}"), String::new())));
             }

@@ -44,7 +44,7 @@ pub(super) fn read(service: &mut Keys<'_>, secrets: &Value, variables: &Variable
     build.options.extend(service.text("platform").map(|platform| format!("--platform={platform}")));
     if let Some(name) = keys.text("dockerfile") {
         let is_local = build.context.starts_with('/');
-        let file = Path::new(if is_local { &build.context } else { "" }).join(name);
+        let file = Path::new(if is_local { build.context.as_str() } else { "" }).join(name);
         let lower = file.with_file_name("dockerfile");
         let file =
             if is_local && file.ends_with("Dockerfile") && !file.exists() && lower.exists() { lower } else { file };

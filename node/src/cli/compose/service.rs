@@ -18,7 +18,7 @@ use crate::cli::mounts::ProjectPaths;
 use crate::cli::run_options;
 use crate::options::{HealthCheck, RunOptions, Ulimit, is_name};
 
-const IGNORED: &[(&str, &str)] = [
+const IGNORED: &[(&str, &str)] = &[
     ("annotations", "the sites' runtimes read none"),
     ("attach", "`godwit logs` shows the output"),
     ("develop", "`godwit apply` watches no files"),
@@ -127,7 +127,7 @@ impl Service {
     }
 
     fn read_names(&mut self, keys: &mut Keys<'_>, project: &str) {
-        let container = keys.text("container_name").unwrap_or_else(|| format!("{project}-{}", self.name));
+        let container = keys.text("container_name").unwrap_or_else(|| shortened(format!("{project}-{}", self.name)));
         let mut aliases = vec![self.name.clone()];
         for (_, mut network) in keys.children("networks") {
             keys.note(
@@ -208,7 +208,8 @@ impl Service {
 
     fn read_dependencies(&mut self, keys: &mut Keys<'_>) {
         for (name, mut dependency) in keys.children("depends_on") {
-            if dependency.flag("restart") == Some(true) {
+            let is_joined = keys.peek("network_mode") == Some(format!("service:{name}").as_str());
+            if dependency.flag("restart") == Some(true) && !is_joined {
                 keys.note("depends_on", "a service is not restarted with those that it depends on");
             }
             dependency.flag("required");
@@ -221,6 +222,11 @@ impl Service {
             self.depends_on.push((name, condition.unwrap_or(Condition::Started)));
         }
     }
+}
+
+/// A name of at most 63 bytes. A hash replaces the end of a longer one.
+fn shortened(name: String) -> String {
+    if name.len() <= 63 { name } else { format!("{name:.54}-{:.8}", blake3::hash(name.as_bytes()).to_hex().as_str()) }
 }
 
 pub(super) fn ulimits(keys: &mut Keys<'_>) -> BTreeMap<String, Ulimit> {

@@ -157,6 +157,12 @@ fn links_order_the_services_and_name_them_as_host_names_do() {
 }
 
 #[test]
+fn long_container_names_are_shortened_and_stay_distinct() {
+    let project = of_services(&format!("{0}a: {{ image: a }}, {0}b: {{ image: b }}", "x".repeat(60))).unwrap();
+    assert!(project.container_names.iter().all(|name| name.len() == 63));
+}
+
+#[test]
 fn a_service_of_another_profile_is_not_judged() {
     let project = of_services("a: { image: a }, b: { profiles: [debug], env_file: absent, scale: 3 }").unwrap();
     assert_eq!((project.services.len(), project.container_names.len()), (1, 2));

@@ -42,6 +42,7 @@ pub fn active(name: &str, service: &mut Value, variables: &Variables, findings: 
         }
         add_missing(&mut service[key], defined.into_iter().map(|(name, value)| (name, value.into())));
     }
+    entries_at(service, "labels").filter(|(_, value)| value.is_null()).for_each(|(_, value)| *value = "".into());
     if entries_at(service, "environment").count() > ENVIRONMENT_MAX {
         service["environment"].take();
         return Err(format!("environment: the limit is {ENVIRONMENT_MAX} variables"));

@@ -50,7 +50,9 @@ fn service_key(key: &str, mut value: Value, directory: &Path, findings: &Finding
         "configs" => each(value, &|config| wrapped(config, "source")),
         "secrets" => each(value, &secret),
         "devices" => each(value, &|device| device.as_str().and_then(short_syntax::device).unwrap_or(device)),
-        "volumes" => items(value).into_iter().map(|item| volume(item, directory)).collect::<Result<_, _>>()?,
+        "volumes" => {
+            items(value).into_iter().map(|item| volume(item, directory, findings)).collect::<Result<_, _>>()?
+        }
         "ports" => ports(value, findings)?,
         "healthcheck" if value["test"].is_string() => {
             value["test"] = json!(["CMD-SHELL", value["test"]]);
@@ -134,9 +136,11 @@ fn secret(item: Value) -> Value {
     secret
 }
 
-fn volume(item: Value, directory: &Path) -> Result<Value, String> {
+fn volume(item: Value, directory: &Path, findings: &Findings) -> Result<Value, String> {
     let mut volume = match item {
-        Value::String(short) => short_syntax::volume(&short).map_err(|reason| format!("`{short}`: {reason}"))?,
+        Value::String(short) => {
+            short_syntax::volume(&short, findings).map_err(|reason| format!("`{short}`: {reason}"))?
+        }
         long => long,
     };
     if volume["type"] == "bind" {

@@ -6,6 +6,7 @@ use std::ops::RangeInclusive;
 use serde_json::{Value, json};
 
 use crate::cli::compose::budget::{ExpansionBudget, VALUE_BYTES};
+use crate::cli::compose::keys::Findings;
 
 /// `[[ADDRESS:]HOST:]CONTAINER[/PROTOCOL]`, with one result for each of the container's ports. Absent parts are empty.
 pub fn ports(short: &str, budget: &ExpansionBudget) -> Result<Vec<Value>, String> {
@@ -41,7 +42,7 @@ fn range(text: &str) -> Result<RangeInclusive<u16>, &'static str> {
 }
 
 /// `[SOURCE:]TARGET[:OPTIONS]`.
-pub fn volume(short: &str) -> Result<Value, String> {
+pub fn volume(short: &str, findings: &Findings) -> Result<Value, String> {
     let parts: Vec<&str> = short.split(':').collect();
     let (source, target, options) = match parts[..] {
         _ if parts.contains(&"") => return Err("a part is empty; is a variable not set?".to_owned()),
@@ -64,7 +65,7 @@ pub fn volume(short: &str) -> Result<Value, String> {
                 volume["bind"]["propagation"] = option.into();
             }
             "rw" | "cached" | "delegated" | "consistent" => {}
-            _ => return Err(format!("`{option}` is no option of a volume")),
+            _ => findings.note(format!("`{short}`: the unknown option `{option}` is ignored, as in Compose")),
         }
     }
     Ok(volume)
