@@ -9,7 +9,7 @@ use godwit_tests::{Mesh, Node};
 use serde_json::Value;
 
 const FILE: &str = "name: shop
-x-idle: &idle { image: IMAGE, entrypoint: [sleep, '9999'], stop_signal: SIGKILL, restart: always }
+x-idle: &idle { image: IMAGE, user: '0', entrypoint: [sleep, '9999'], stop_signal: SIGKILL, restart: always }
 services:
   a: { <<: *idle, volumes: ['data:/data'], environment: [ROUND=1] }
   b: { <<: *idle, network_mode: 'service:a' }
