@@ -92,7 +92,7 @@ fn cp_reaches_containers_and_volumes_at_another_site_within_a_tenants_limits() -
     project
         .says("head -c 5M /dev/urandom >data/big; godwit cp data shop-app:/srv; godwit cp -a data/. shop-app:/v", "")?;
     project.says(
-        "godwit cp conf/a shop-app:/etc/state; app 'stat -c %u /srv/data/big /v/big; cat /etc/state'",
+        "godwit cp conf/a shop-app:/etc/state; app 'stat -c %u /srv/data/in /v/in; cat /etc/state'",
         "0 70 one",
     )?;
     project.says("godwit cp shop-app:/srv/data back; diff -r --no-dereference data back", "")?;
