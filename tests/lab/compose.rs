@@ -118,5 +118,3 @@ fn a_dry_run_refuses_what_the_real_run_does_and_neither_changes_a_container() ->
     ensure!(changes(node, &["apply", "--build"])? == ["shop-a recreated", "shop-b unchanged"]);
     Ok(())
 }
-#[path = "../local/compose/mod.rs"]
-mod oracle;
