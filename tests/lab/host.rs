@@ -107,7 +107,7 @@ fn pinned(mesh: &Mesh, node: &Node, other: &Node) -> Result<()> {
     mesh.until("the port answers at its address", LONG, |_| fetch(other, &address, 8070))?;
     refused(fetch(node, "10.77.0.1", 8070), "refused")?;
 
-    refused(node.say(&["migrate", &paths]), "pinned")?;
+    refused(node.say(&["migrate", &paths]), "--pin")?;
     refused(node.say(&["update", &paths, "--pin=false"]), "stays pinned")?;
     for command in ["stop", "start"] {
         node.say(&[command, &monitor])?;
