@@ -87,6 +87,7 @@ const NONE: &[(&str, &str)] = &[
         "folders of handoffs",
         "find /run/godwit /var/lib/godwit/handoffs /var/lib/godwit/*/frozen -mindepth 1 \
         ! -name api.sock ! -path '/run/godwit/runc*' ! -path /run/godwit/containers ! -path /run/godwit/handoffs \
+        ! -path /run/godwit/members ! -path /run/godwit/networks \
         ! -path /run/godwit/exec ! -path /run/godwit/fences ! -path /run/godwit/recovering 2>/dev/null | head -n 5",
     ),
     (
