@@ -79,7 +79,7 @@ pub fn project(seed: u64, root: &str) -> Generated {
     let mut draw = Draw(Chance::new(seed));
     let library = format!("{{file: '{root}/sub/library.yaml', service: common}}");
     let include = format!(
-        "include: ['{root}/sub/part.yaml'] | include: [{{path: '{root}/sub/part.yaml', env_file: '{root}/two.env'}}]"
+        "include: ['{root}/sub/part.yaml'] | include: [{{path: '{root}/sub/part.yaml', env_file: '{root}/part.env'}}]"
     );
     let (grandparent, parent) = (draw.keys("image: root", &[]), draw.keys("extends: root", &[]));
     let web = draw.keys(&format!("image: web | extends: {library}"), &[&grandparent, &parent]);
@@ -93,6 +93,8 @@ pub fn project(seed: u64, root: &str) -> Generated {
         ("sub/library.yaml", file(&[("root", &grandparent), ("common", &parent)])),
         ("sub/part.yaml", file(&[("part", &draw.keys("image: part", &[]))])),
         (".env", draw.definitions(&["ONE", "export TWO", "OUTER"]) + &draw.some(SETTINGS).join("\n")),
+        // Only variables that no key inherits: in an included project, Compose passes them to lists alone.
+        ("part.env", "TWO=part\nPORT=82".to_owned()),
         ("sub/.env", draw.definitions(&["TWO"]) + "PORT=81"),
     ];
     for name in ["one.env", "two.env", "sub/one.env", "sub/two.env"] {
