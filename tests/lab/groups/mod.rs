@@ -112,7 +112,7 @@ fn a_group_runs_once_and_whole_if_either_site_dies_at_any_step() -> Result<()> {
             eprintln!("{what}");
             kill_at(&mesh, victim, step)
                 .and_then(|()| is_only_at_its_owner(&mesh))
-                .and_then(|()| is_whole(&mesh, mesh.node(4)))
+                .and_then(|()| is_whole(&mesh, mesh.node(1)))
                 .context(what)?;
         }
     }
