@@ -14,7 +14,7 @@ use godwit_protocol::container::Kind;
 use godwit_protocol::handoff::{Action, JournalEntry, Task};
 use godwit_protocol::policy::Policy;
 use godwit_protocol::record::membership::Change;
-use godwit_protocol::{Bytes, ContainerId, Epoch, Event, Hash, MilliCpu, OfferId, SiteId, Time, auction};
+use godwit_protocol::{Bytes, ContainerId, Epoch, Event, Hash, MilliCpu, OfferId, PerMille, SiteId, Time, auction};
 
 use crate::engine::Copy;
 use crate::host::{CONTAINER_CPU, CONTAINER_MEMORY, FOLLOWER_MEMORY, Host};
@@ -250,6 +250,11 @@ impl Checker {
     /// # Errors
     /// What it lacks.
     pub fn bid(now: Time, host: &Host, state: &State) -> Check {
+        Self::bid_for(now, host, state, false)
+    }
+
+    /// As [`Self::bid`]. For a drain or an operator's migration, a site may fill itself completely.
+    pub(crate) fn bid_for(now: Time, host: &Host, state: &State, is_requested: bool) -> Check {
         let Some(Capacity { memory, cpu, .. }) = host.capacity(now).filter(|_| host.is_sound()) else { return Ok(()) };
         let arriving = state.offers().filter(|(_, auction)| auction.receiver() == Some(host.id));
         // The measured use of an arriving container is part of the site's load, and need not be reserved too.
@@ -265,7 +270,8 @@ impl Checker {
             return refuse(format!("{:?} bids and keeps only {} and {} free", host.id, memory.reserved, cpu.reserved));
         }
         let limits = &host.config().limits;
-        if memory.load_with(Bytes(0)) > limits.memory || cpu.load_with(MilliCpu(0)) > limits.cpu {
+        let [most_memory, most_cpu] = if is_requested { [PerMille(1_000); 2] } else { [limits.memory, limits.cpu] };
+        if memory.load_with(Bytes(0)) > most_memory || cpu.load_with(MilliCpu(0)) > most_cpu {
             return refuse(format!("{:?} bids beyond its limits: {memory:?}, {cpu:?}", host.id));
         }
         Ok(())

@@ -211,6 +211,8 @@ pub struct World {
     approved: Vec<(u64, Change)>,
     /// When open offers were made.
     offered: BTreeMap<OfferId, Time>,
+    /// The offers for a drain or an operator's migration.
+    requested: std::collections::BTreeSet<OfferId>,
     /// How long it took until their sources saw them awarded, in ms.
     awarded: Vec<u64>,
     witness: Witness,

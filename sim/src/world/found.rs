@@ -84,6 +84,7 @@ impl World {
             hosts,
             approved: Vec::new(),
             offered: std::collections::BTreeMap::new(),
+            requested: std::collections::BTreeSet::new(),
             awarded: Vec::new(),
             witness: Witness::founded(&genesis),
             checker: Checker::default(),

@@ -101,6 +101,7 @@ impl World {
             && process.replica.state().check(&record, clock).is_ok()
             && let Ok(id) = record_id(&self.mesh, &record)
         {
+            self.requested.extend(body.why.is_requested().then(|| godwit_protocol::OfferId::from(id)));
             self.lie_about(at, id.into(), &body.container)?;
             let (source, expires) = (record.author, record.body.expires);
             let (offer, body, attributes) = (id.into(), body.clone(), record.body.message.attributes().clone());
@@ -259,6 +260,9 @@ impl World {
                 self.say(|| format!("         block {height}: {event:?}"));
                 self.count(event);
                 self.entrust(event);
+                if let Event::Opened { offer, body, .. } = event {
+                    self.requested.extend(body.why.is_requested().then_some(*offer));
+                }
             }
         }
         let host = &mut self.hosts[at];

@@ -203,8 +203,9 @@ impl World {
                 self.hosts[at].disk.journal.push(promise);
             }
             Effect::Append(message) => {
-                if matches!(message.untagged(), Message::Bid(_)) {
-                    Checker::bid(self.now, &self.hosts[at], self.witness.state())?;
+                if let Message::Bid(bid) = message.untagged() {
+                    let is_requested = self.requested.contains(&bid.offer);
+                    Checker::bid_for(self.now, &self.hosts[at], self.witness.state(), is_requested)?;
                 }
                 self.append(at, message, queue)?;
             }
