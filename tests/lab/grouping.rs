@@ -72,7 +72,7 @@ fn a_project_moves_with_its_group_whose_members_come_and_go() -> Result<()> {
     applies(admin, &file, "unchanged unchanged unchanged recreated")?;
     admin.say(&["migrate", "shop-b", "--wait"]).map_err(|why| mesh.explained(why))?;
     shows(&mesh, "owner_name", "s1 s1 s1 s1")?;
-    ensure!(admin.say(&["exec", "shop-d", "cat", "/data/file"])?.trim() == "kept", "the volume has changed");
+    admin.say(&["exec", "shop-d", "sh", "-c", "grep -qx kept /data/file"])?;
 
     admin.say(&["update", "shop-d", "--pin"])?;
     refuses(admin, &["migrate", "shop-a"], "shop-d has --pin")?;
