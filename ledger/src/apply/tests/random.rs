@@ -175,9 +175,9 @@ impl Reader {
                     self.owns(container, rotation.author, epoch);
                 }
             }
-            Event::TakenOver { container, owner, epoch, .. } | Event::PassedOn { container, owner, epoch, .. } => {
-                self.owns(*container, *owner, *epoch)
-            }
+            Event::Followed { container, owner, epoch, .. }
+            | Event::TakenOver { container, owner, epoch, .. }
+            | Event::PassedOn { container, owner, epoch, .. } => self.owns(*container, *owner, *epoch),
             Event::Recovered { .. } | Event::MemoryLost { .. } => {}
             Event::Protected { .. } | Event::StandbyAppointed { .. } | Event::Suspicion { .. } => {}
             Event::MembershipChanged { .. } | Event::Punished { .. } => {}
@@ -290,6 +290,7 @@ fn kind(event: &Event) -> &'static str {
         | Event::Protected { .. }
         | Event::StandbyAppointed { .. }
         | Event::Suspicion { .. }
+        | Event::Followed { .. }
         | Event::TakenOver { .. }
         | Event::PassedOn { .. }
         | Event::Recovered { .. }
