@@ -192,7 +192,7 @@ fn a_project_that_grows_too_large_is_refused_with_the_limit() {
     };
     let cases = [
         (format!("x-0: &a0 x\n{}", lines(25, |a, b| format!("x-{b}: &a{b} [*a{a}, *a{a}]"))), "limit of 16 MiB"),
-        (format!("x-0: [{}]", "$LARGE,".repeat(500)), "limit of 16 MiB"),
+        (format!("x-0: [{}]", "$LARGE,".repeat(2000)), "limit of 16 MiB"),
         ("services: { a: { ports: [1-65535] } }".to_owned(), "limit of 16 MiB"),
         (format!("x-0: {}", "[".repeat(100_000)), "limit of 32 levels"),
         (format!("x-0: &a0 x\n{}", lines(99, |a, b| format!("x-{b}: &a{b} [*a{a}]"))), "limit of 32 levels"),
@@ -202,7 +202,7 @@ fn a_project_that_grows_too_large_is_refused_with_the_limit() {
         ("include: [compose.yaml]".to_owned(), "cycle"),
         ("x-0: &a [*a]".to_owned(), "contains itself"),
     ];
-    let env = format!("LARGE={}", "x".repeat(100_000));
+    let env = format!("LARGE={}", "x".repeat(10_000));
     for (text, limit) in cases {
         let error =
             load(&[("compose.yaml", text.as_bytes()), (".env", env.as_bytes()), ("empty.yml", b"")]).unwrap_err();
