@@ -109,7 +109,7 @@ fn what_makes_no_sense_is_refused() {
         ("godwit", ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand),
         ("godwit fly", ErrorKind::InvalidSubcommand),
         ("godwit deploy", ErrorKind::MissingRequiredArgument),
-        ("godwit deploy --cpus 0 a", ErrorKind::ValueValidation),
+        ("godwit deploy --cpus many a", ErrorKind::ValueValidation),
         ("godwit deploy --memory lots a", ErrorKind::ValueValidation),
         ("godwit deploy -p 80:x a", ErrorKind::ValueValidation),
         ("godwit deploy --client abc a", ErrorKind::ValueValidation),
@@ -345,7 +345,7 @@ fn what_would_let_a_container_go_is_told_unless_it_went_later() {
         offer("old", 5, OfferState::Ended, &[Reason::Kernel]),
     ];
     let told = migrate::stayed(&offers);
-    assert!(told[0].starts_with("cam, db stayed: ") && told[0].contains("fewer `--cpus`"), "{told:?}");
+    assert!(told[0].starts_with("cam, db stayed: ") && told[0].contains("`--cpu-reservation`"), "{told:?}");
     assert!(told[1].starts_with("web stayed: no other site answered") && told.len() == 2, "{told:?}");
 }
 
