@@ -225,6 +225,8 @@ impl Policy {
             cap_drop: _,
             // The site's port claims and its allocation of addresses judge this.
             network: _,
+            // Joining a group needs the privileges of its members.
+            group: _,
             // The following options have no effect outside the container.
             user: _,
             group_add: _,
