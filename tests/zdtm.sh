@@ -84,6 +84,7 @@ start_mesh() {
   "$lab" exec s1 godwit genesis create --name zdtm "${members[@]}" >"$work/genesis.toml" 2>>"$results/init.log"
   for site in s1 s2; do
     "$lab" exec $site sh -c 'cat >/etc/godwit/genesis.toml; echo nameserver 10.99.0.254 >/etc/resolv.conf' <"$work/genesis.toml"
+    # Some cases spin on both cores, and with `dwell_ms=0` their site would shed them at once.
     setsid --fork "$lab" exec $site godwit run --set "engine=$engine" --set cpu_threshold=1000 --set memory_threshold=800 \
       --set dwell_ms=0 </dev/null >"$results/$site.log" 2>&1
   done

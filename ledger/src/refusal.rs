@@ -296,12 +296,14 @@ pub enum Refusal {
     BadGroup,
     #[error("the group `{0}` has been founded or dissolved, or has another leader by now: try again")]
     GroupChanged(Text<63>),
+    #[error("the group of that name is another operator's")]
+    ForeignGroup,
     #[error("its group moves in the mode `{0}`, and all members need the same mode")]
     GroupMode(Mode),
     #[error("its group is migrating: try again when it has arrived")]
     GroupMoving,
-    #[error("a protected group keeps its members: end the protection first")]
-    GroupProtected,
+    #[error("its group is being brought up after the loss of its site: no member joins, and its leader is removed last")]
+    GroupRecovering,
     #[error("a group has at most {MAX_GROUP_MEMBERS} members")]
     GroupFull,
     #[error("the container follows its group's leader, {0}")]

@@ -132,13 +132,23 @@ pub struct GroupOptions {
     /// Whether other members may join its network namespace.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub provides_network: bool,
+    /// The name of the member whose IPC namespace and `/dev/shm` it shares.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ipc: Option<String>,
+    /// Whether other members may join its IPC namespace.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub provides_ipc: bool,
 }
 
 impl GroupOptions {
     /// The options of a member of the group `name`.
     #[must_use]
     pub const fn new(name: String, network: Option<String>) -> Self {
-        Self { name, network, provides_network: false }
+        Self { name, network, provides_network: false, ipc: None, provides_ipc: false }
+    }
+
+    pub(crate) const fn shares_ipc(&self) -> bool {
+        self.provides_ipc || self.ipc.is_some()
     }
 }
 
@@ -434,8 +444,7 @@ impl RunOptions {
         let mut taken: Vec<&str> = volumes.collect();
         self.check_volume_mounts(&taken)?;
         let named = self.mounted_volumes().map(|(path, _)| path);
-        for path in named.chain(self.tmpfs.keys()).chain(self.files.iter().map(|file| &file.path))
-        {
+        for path in named.chain(self.tmpfs.keys()).chain(self.files.iter().map(|file| &file.path)) {
             let is_kernels = ["/proc", "/sys", "/dev"].iter().any(|root| std::path::Path::new(path).starts_with(root));
             if !is_volume(path) || is_kernels || path.contains([':', ']', '\n']) {
                 return Err(format!(

@@ -14,7 +14,7 @@ use godwit_protocol::container::Kind;
 use godwit_protocol::handoff::{Action, JournalEntry, Task};
 use godwit_protocol::policy::Policy;
 use godwit_protocol::record::membership::Change;
-use godwit_protocol::{Bytes, ContainerId, Epoch, Event, Hash, MilliCpu, OfferId, PerMille, SiteId, Time, auction};
+use godwit_protocol::{Bytes, ContainerId, Epoch, Event, Hash, MilliCpu, OfferId, SiteId, Time, auction};
 
 use crate::engine::Copy;
 use crate::host::{CONTAINER_CPU, CONTAINER_MEMORY, FOLLOWER_MEMORY, Host};
@@ -253,7 +253,7 @@ impl Checker {
         Self::bid_for(now, host, state, false)
     }
 
-    /// As [`Self::bid`]. For a drain or an operator's migration, a site may fill itself completely.
+    /// As [`Self::bid`]. For a drain or an operator's migration, a site may pass its thresholds, and not its size.
     pub(crate) fn bid_for(now: Time, host: &Host, state: &State, is_requested: bool) -> Check {
         let Some(Capacity { memory, cpu, .. }) = host.capacity(now).filter(|_| host.is_sound()) else { return Ok(()) };
         let arriving = state.offers().filter(|(_, auction)| auction.receiver() == Some(host.id));
@@ -269,9 +269,11 @@ impl Checker {
         if memory.reserved < needed.0 || cpu.reserved < needed.1 {
             return refuse(format!("{:?} bids and keeps only {} and {} free", host.id, memory.reserved, cpu.reserved));
         }
+        if memory.used.plus(memory.reserved) > memory.total || cpu.used.plus(cpu.reserved) > cpu.total {
+            return refuse(format!("{:?} bids on more than fits: {memory:?}, {cpu:?}", host.id));
+        }
         let limits = &host.config().limits;
-        let [most_memory, most_cpu] = if is_requested { [PerMille(1_000); 2] } else { [limits.memory, limits.cpu] };
-        if memory.load_with(Bytes(0)) > most_memory || cpu.load_with(MilliCpu(0)) > most_cpu {
+        if !is_requested && (memory.load_with(Bytes(0)) > limits.memory || cpu.load_with(MilliCpu(0)) > limits.cpu) {
             return refuse(format!("{:?} bids beyond its limits: {memory:?}, {cpu:?}", host.id));
         }
         Ok(())

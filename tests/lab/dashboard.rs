@@ -40,7 +40,7 @@ fn register_script(mesh: &Mesh) -> Result<()> {
 #[test]
 fn the_dashboard_works_in_a_browser() -> Result<()> {
     let settings =
-        ["44.5052,11.3441", "44.4941,11.3568", "44.4843,11.3302"].map(|at| Settings::for_tests().with("position", at));
+        ["44.5052,11.3441", "44.4941,11.3568", "44.4843,11.3302"].map(|at| Settings::usual().with("position", at));
     let mesh = Mesh::joined_in_lab(&["--cpus", "1", "--memory", "2g"], &settings)?;
     let site = mesh.node(1);
     site.put("/tmp/delays.csv", b"workload,cpu_percent,delay_s\nhd,10,1.2\nhd,25,0.46\nhd,50,0.3\nhd,100,0.2\n")?;

@@ -15,9 +15,16 @@ fn a_container_that_has_never_moved_resumes_with_its_memory_after_a_loss_of_powe
         ensure!(mesh.agree(&mesh.nodes)?.validators == 4, "there are fewer validators");
         Ok(())
     })?;
-    let (_, workload) = mesh.deploy(owner, gateway, &Load::new("counter", 16).with("--on-site-loss", "resume"))?;
+    let load = Load::new("counter", 16).with("--on-site-loss", "resume").with("--memory-reservation", "1m");
+    let (_, workload) = mesh.deploy(owner, gateway, &load)?;
     workload.acknowledge(7)?;
     let (before, standby) = (workload.remember()?, mesh.fresh_standby(gateway, "counter")?);
+    mesh.until("the standby keeps room for the container's use", LONG, |_| {
+        let sites: Vec<serde_json::Value> = standby.ask(&["sites"])?;
+        let most = sites.iter().filter_map(|site| site["capacity"]["memory_bytes"]["reserved"].as_u64()).max();
+        ensure!(most >= Some(36 << 20), "it keeps {most:?}");
+        Ok(())
+    })?;
 
     owner.power_off()?;
     mesh.taken_over(&standby, "counter")?;

@@ -32,7 +32,7 @@ fn mesh_with(settings: Settings) -> Result<Mesh> {
 }
 
 fn limited_mesh() -> Result<Mesh> {
-    mesh_with(Settings::for_tests().with("guest_disk_mb", 64).with("ledger_reserve_mb", 128))
+    mesh_with(Settings::usual().with("guest_disk_mb", 64).with("ledger_reserve_mb", 128))
 }
 
 /// A deployer at one site.
@@ -233,7 +233,7 @@ fn pulls_count_and_an_unused_one_makes_way() -> Result<()> {
 
 #[test]
 fn a_very_deep_volume_is_removed() -> Result<()> {
-    let mesh = mesh_with(Settings::for_tests())?;
+    let mesh = mesh_with(Settings::usual())?;
     let node = mesh.node(2);
     let acme = User::of(Some("acme"), &mesh, node)?;
     acme.deploy("deep", "tools")?;

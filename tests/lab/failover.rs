@@ -42,7 +42,7 @@ fn run_id(redis: &Application) -> Result<String> {
 
 #[test]
 fn redis_resumes_and_a_stateless_service_restarts_when_their_machine_dies() -> Result<()> {
-    let mesh = Mesh::in_lab(4, &[], &Settings::for_tests())?;
+    let mesh = Mesh::in_lab(4, &[], &Settings::usual())?;
     let (owner, gateway) = (mesh.node(1), mesh.node(4));
     let redis = Application::deploy_with(&mesh, owner, gateway, &REDIS, &RESUME)?;
     let mut web = Load::new("web", 1).with("--on-site-loss", "restart");
@@ -127,7 +127,7 @@ fn clients_on_both_sides_of_a_cut_never_reach_two_copies() -> Result<()> {
 
 #[test]
 fn the_kernel_fences_a_container_whose_godwit_is_killed_and_a_restart_loses_nothing() -> Result<()> {
-    let mesh = Mesh::in_lab(4, &[], &Settings::for_tests())?;
+    let mesh = Mesh::in_lab(4, &[], &Settings::usual())?;
     let (owner, gateway) = (mesh.node(1), mesh.node(4));
     let redis = Application::deploy_with(&mesh, owner, gateway, &REDIS, &RESUME)?;
     let ping = format!("printf 'PING\\r\\n' | curl -s -m 1 telnet://{}:6379 | grep PONG", redis.address());
@@ -214,7 +214,7 @@ fn protection_follows_a_move_and_holds_when_the_owner_dies_during_one() -> Resul
 
 #[test]
 fn an_operator_starts_a_lost_sites_container_at_its_home_and_the_site_that_returns_ends_its_copy() -> Result<()> {
-    let settings = Settings::for_tests().with("engine", "runc");
+    let settings = Settings::usual().with("engine", "runc");
     let mesh = Mesh::joined_in_lab(&["--no-engine"], &[settings.clone(), settings])?;
     let (home, lost) = (mesh.node(1), mesh.node(2));
     let refused = mesh.deploy(home, home, &protected(1)).map(drop).expect_err("there is one validator");

@@ -89,7 +89,7 @@ fn merged(node: &Node) -> Result<PathBuf> {
 
 #[test]
 fn all_that_a_container_writes_goes_with_it_there_and_back_twice() -> Result<()> {
-    let mesh = Mesh::in_lab(4, &[], &Settings::for_tests())?;
+    let mesh = Mesh::in_lab(4, &[], &Settings::usual())?;
     let source = mesh.node(1);
     source.site().put(RUN.as_bytes(), "/tmp/run.sh")?;
     source.site().shell(IMAGE)?;

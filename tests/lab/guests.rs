@@ -19,7 +19,7 @@ fn a_site_declines_unlisted_sources_and_capabilities_that_it_does_not_grant() ->
     let set = |node: &Node, setting: &str| node.run_with(vec!["--set".to_owned(), setting.to_owned()]);
     set(&nodes[2], r#"guest_capabilities=["SYS_NICE"]"#);
     set(&nodes[2], "restore_from=[]");
-    let mesh = Mesh::found(nodes, &Settings::for_tests())?;
+    let mesh = Mesh::found(nodes, &Settings::usual())?;
     let source = mesh.node(1);
     import(source, &cases::SHELL)?;
 
@@ -61,7 +61,7 @@ own.recv(64)";
 
 #[test]
 fn a_container_reaches_udp_servers_under_its_own_address_only() -> Result<()> {
-    let mesh = Mesh::in_lab(2, &[], &Settings::for_tests())?;
+    let mesh = Mesh::in_lab(2, &[], &Settings::usual())?;
     let (near, far) = (mesh.node(1), mesh.node(2));
     for (node, name) in [(near, "near"), (far, "far")] {
         import(node, &cases::SHELL)?;

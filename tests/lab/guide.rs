@@ -121,7 +121,7 @@ fn getting_started(reader: &mut Reader<'_>) -> Result<()> {
             let script = format!("{} --no-start", block.script.replace("TOKEN", &token));
             reader.run(&[], &Block { source: block.source.clone(), place: block.place.clone(), script })?;
             let node = mesh.named(&block.place)?;
-            node.run_with(Settings::for_tests().flags());
+            node.run_with(Settings::usual().flags());
             running.add(node.clone())?;
         } else {
             reader.run(&blocks[..index], block)?;

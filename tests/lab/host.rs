@@ -38,6 +38,9 @@ services:
     networks: { fixed: { ipv4_address: 10.77.7.7 } }
 "#;
 
+/// A program of the site that wants the mobile service's loopback port.
+const BIND: &str = r#"perl -MIO::Socket::INET -e 'IO::Socket::INET->new(LocalAddr => "127.0.0.1:8080", Listen => 1, ReuseAddr => 1) or die $!'"#;
+
 /// Applies a project, and returns the notes.
 fn apply(node: &Node, project: &str, flags: &str) -> Result<String> {
     node.site().shell("mkdir -p /root/project")?;
@@ -107,7 +110,7 @@ fn pinned(mesh: &Mesh, node: &Node, other: &Node) -> Result<()> {
     mesh.until("the port answers at its address", LONG, |_| fetch(other, &address, 8070))?;
     refused(fetch(node, "10.77.0.1", 8070), "refused")?;
 
-    refused(node.say(&["migrate", &paths]), "--pin")?;
+    refused(node.say(&["migrate", &paths]), "deploy it again without that access")?;
     refused(node.say(&["update", &paths, "--pin=false"]), "stays pinned")?;
     for command in ["stop", "start"] {
         node.say(&[command, &monitor])?;
@@ -120,6 +123,7 @@ fn mobile(mesh: &Mesh) -> Result<()> {
     let (docker, runc) = (mesh.node(1), mesh.node(2));
     let outside = MOBILE.replace("10.77.7.7", "192.0.2.7") + "    environment: [SELF=192.0.2.7]";
     refused(apply(docker, &outside, "--dry-run"), "`services.web` needs the address 192.0.2.7")?;
+    refused(apply(runc, &MOBILE.replace("127.0.0.1:8080", "[::1]:"), "--dry-run"), "needs an IPv4 address")?;
     apply(docker, MOBILE, "")?;
     refused(apply(docker, &MOBILE.replace("mobile", "rival").replace(".7.7", ".7.8"), "--dry-run"), "port 8080")?;
     let spec: Value = docker.ask(&["inspect", "mobile-web"])?;
@@ -129,6 +133,7 @@ fn mobile(mesh: &Mesh) -> Result<()> {
             mesh.moves_and_settles("mobile-web", &other.name, &owner.name)?;
         }
         mesh.until("the port answers on loopback", LONG, |_| fetch(owner, "127.0.0.1", 8080))?;
+        refused(owner.site().shell(BIND), "already in use")?;
         refused(fetch(other, owner.site().address(), 8080), "refused")?;
         refused(fetch(owner, other.site().address(), 8080), "refused")?;
         ensure!(!other.site().shell("nft list ruleset")?.contains("dport 8080"), "the former site forwards the port");

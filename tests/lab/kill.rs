@@ -58,7 +58,7 @@ fn another_validator_may_die_at_any_step() -> Result<()> {
 #[test]
 fn what_a_lost_site_has_taken_over_is_reclaimed_by_the_validators() -> Result<()> {
     // Thin links: the first has not arrived when the second is taken over.
-    let mesh = Mesh::in_lab(4, &["--rate", "200mbit"], &Settings::for_tests())?;
+    let mesh = Mesh::in_lab(4, &["--rate", "200mbit"], &Settings::usual())?;
     let [source, lost] = [mesh.node(1), mesh.node(2)];
     let load = |name| Load::new(name, 256).with("--mode", "post-copy");
     let (_, workload) = mesh.deploy(source, mesh.node(4), &load("stranded"))?;
@@ -108,7 +108,7 @@ fn reclaim(mesh: &Mesh, source: &Node, lost: &Node, name: &str) -> Result<()> {
 /// As when all that a site runs is killed for lack of memory: nobody waits for it then, and nobody may wait on.
 #[test]
 fn a_target_that_dies_with_the_runtime_of_its_container_leaves_nothing() -> Result<()> {
-    let mesh = Mesh::in_lab(4, &[], &Settings::for_tests().with("ready_timeout_ms", 4000))?;
+    let mesh = Mesh::in_lab(4, &[], &Settings::usual().with("ready_timeout_ms", 4000))?;
     let (source, target) = (mesh.node(1), mesh.node(2));
     mesh.deploy(source, mesh.node(4), &Load::new("survivor", 16))?;
     let events = mesh.events(target)?;

@@ -1,9 +1,9 @@
 //! A project's paths become volumes that move, and `godwit cp` reaches them. The site s1 has Docker, and s2 has runc.
 
 use anyhow::{Context, Result, ensure};
+use godwit_tests::Mesh;
 use godwit_tests::application::{cases, import};
 use godwit_tests::genesis::Settings;
-use godwit_tests::Mesh;
 
 const FILES: &str = "mkdir -p data/in conf; echo seed >data/seed; chown -R 70:71 data; echo one >conf/a; echo 0 >state; \
     ln -s seed data/link";
@@ -48,7 +48,7 @@ impl Project {
 #[test]
 fn bound_paths_are_filled_move_and_take_the_hosts_changes_up_to_a_conflict() -> Result<()> {
     let project = Project::new(&Settings::default(), PROJECT)?;
-    project.says("godwit apply", "`godwit cp --volume shop+data:/ ./data`")?;
+    project.says("godwit apply", "`godwit cp --volume shop+data:/ COPY`")?;
     project
         .says("app 'stat -c %u:%g /data /data/seed; ls -A /data; cat /data/link'", "70:71 70:71 in link seed seed")?;
     for (from, to) in [("s1", "s2"), ("s2", "s1")] {
@@ -66,6 +66,7 @@ fn bound_paths_are_filled_move_and_take_the_hosts_changes_up_to_a_conflict() -> 
     project.says("app 'cat /data/seed /conf/a'", "theirs s1")?;
     project.says("godwit cp shop-app:/data/seed data; godwit apply; app 'cat /data/seed /conf/a'", "theirs ours")?;
     project.says("godwit apply", "shop-app unchanged")?;
+    project.says("rm conf/a; godwit apply; ! app 'cat /conf/a'", "No such file")?;
     project.says("godwit down --volumes", "godwit volume rm shop+data ")?;
     project.says("godwit apply; app 'cat /data/seed /in/x'", "theirs s2")
 }
@@ -118,4 +119,32 @@ fn cp_reaches_containers_and_volumes_at_another_site_within_a_tenants_limits() -
     project.says(&format!("{cp} state theirs:/conf; ! {cp} --volume v:/seed ."), "no site that answers has it")?;
     project.says(&format!("head -c 20M /dev/urandom >large; ! {cp} large theirs:/conf"), "may use 16")?;
     project.says("godwit exec theirs -- ls -Am /conf | sed 's/.*/[&]/'", "[a, state]")
+}
+
+const CHANGING: &str = "
+x-base: &base { image: cases, user: root, entrypoint: [sleep, infinity], stop_signal: SIGKILL }
+services:
+  app: { <<: *base, volumes: [/data] }
+  old: { <<: *base, volumes: [v:/v, lent:/lent] }
+  tool: { <<: *base, volumes: [v:/v], profiles: [tools] }
+volumes: { v: { name: shop-app.files }, lent: { name: shop_lent, external: true } }
+";
+
+#[test]
+fn data_at_another_site_outlives_a_failed_start_a_rename_a_profile_and_down() -> Result<()> {
+    let project = Project::new(&Settings::default(), CHANGING)?;
+    project.says("godwit apply; app 'echo kept >/data/x'; godwit exec shop-old touch /v/x /lent/x", "")?;
+    ["shop-app", "shop-old"].iter().try_for_each(|name| project.0.moves_and_settles(name, "s1", "s2").map(drop))?;
+    let edited = |script: &str| format!("sed '{script}' compose.yaml | godwit apply -f -");
+    project.says(&format!("! {}", edited("s/sleep/absent/")), "the former shop-app is removed")?;
+    project.says("godwit apply; app 'cat /data/x'", "kept")?;
+    project
+        .says("sed -i s/old:/new:/ compose.yaml; godwit apply --remove-orphans; godwit exec shop-new ls /v/x", "")?;
+    project.says("godwit apply --profile tools >/dev/null; godwit apply", "shop-new unchanged")?;
+    project.says("godwit down; godwit volume list", "CONTAINER shop-app.files s2 - shop_lent s2")?;
+    project.says("godwit apply; godwit down --volumes; godwit volume list", "CONTAINER shop_lent s2")?;
+
+    // The limits that the site gives a tenant's services count before the first is created.
+    project.0.node(1).post("/v1/tenants", r#"{"name": "acme", "quota": {"cpu_m": 100}}"#)?;
+    project.says("! godwit apply --tenant acme --dry-run", "its quota is 100")
 }

@@ -98,10 +98,10 @@ fn upload_deploy_and_move(options: &[&str], settings: Settings) -> Result<()> {
 
 #[test]
 fn a_tenants_upload_runs_with_docker_and_its_history_follows_a_move() -> Result<()> {
-    upload_deploy_and_move(&[], Settings::for_tests())
+    upload_deploy_and_move(&[], Settings::usual())
 }
 
 #[test]
 fn a_tenants_upload_runs_with_runc_and_its_history_follows_a_move() -> Result<()> {
-    upload_deploy_and_move(&["--no-engine"], Settings::for_tests().with("engine", "runc"))
+    upload_deploy_and_move(&["--no-engine"], Settings::usual().with("engine", "runc"))
 }

@@ -18,6 +18,25 @@ fn containers_without_limits_are_drained_by_their_use_and_the_daemon_outlives_th
     eight_containers_are_drained_to_one_site(&mesh)
 }
 
+#[test]
+fn a_target_that_fills_up_during_the_pre_copy_declines_and_its_daemon_lives() -> Result<()> {
+    let mesh = Mesh::joined_in_lab(&["--memory", "1g", "--rate", "50mbit"], &[Settings::usual(), Settings::usual()])?;
+    let (source, target) = (mesh.node(1), mesh.node(2));
+    mesh.nodes.iter().try_for_each(|node| workload::load_image(node.site()).map(drop))?;
+    deploy(source, "big", &[], 450)?;
+    let big = Workload::at(target.site(), &source.container("big")?.address)?;
+    let before = mesh.until("the workload answers", LONG, |_| big.remember())?;
+    let offer = mesh.offer(source, "big", None)?;
+    mesh.until("the target has created the container", LONG, |_| target.site().shell("docker ps -aq | grep ."))?;
+    target.site().shell("mkdir /ballast; mount -t tmpfs none /ballast; fallocate -l 650M /ballast/file")?;
+    mesh.ended(source, &offer.id)?;
+    let timeline = source.show(&["timeline", &offer.id])?;
+    ensure!(timeline.contains("too little free memory"), "{timeline}");
+    target.is_alive()?;
+    big.check(&before)?;
+    mesh.one_copy("big").map(drop)
+}
+
 fn a_kill_for_memory_is_explained(mesh: &Mesh) -> Result<()> {
     let admin = mesh.node(1);
     for node in &mesh.nodes {

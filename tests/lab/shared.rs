@@ -20,7 +20,7 @@ const SCENARIOS: [Scenario; 4] = [
 
 #[test]
 fn containers_move_for_each_reason_and_in_each_mode() -> Result<()> {
-    let mesh = Mesh::in_lab(4, &[], &Settings::for_tests())?;
+    let mesh = Mesh::in_lab(4, &[], &Settings::usual())?;
     for (name, scenario) in SCENARIOS {
         eprintln!("scenario {name}");
         scenario(&mesh).and_then(|()| remove_containers(&mesh)).with_context(|| format!("scenario {name}"))?;

@@ -8,7 +8,7 @@ use godwit_tests::genesis::{self, Settings};
 use godwit_tests::mesh::Load;
 use godwit_tests::upgrade::{amend, parameter, refusal};
 use godwit_tests::wait::LONG;
-use godwit_tests::{Lab, Mesh, Node, artifacts};
+use godwit_tests::{Lab, Mesh, Node, artifacts, workload};
 use serde_json::Value;
 
 const FIRST_RELEASE: &str = "539b261";
@@ -160,4 +160,43 @@ fn a_mesh_of_the_first_release_is_upgraded_site_by_site_under_a_connection() -> 
     ensure!(old.contains("another version of godwit") && !old.contains("rebuild"), "{old}");
     s4.start()?;
     mesh.until("the site is back", LONG, |mesh| mesh.agree(&mesh.nodes)).map(drop)
+}
+
+const PROJECT: &str = "name: shop
+services:
+  a:
+    image: IMAGE
+    hostname: other
+    networks: { default: { aliases: [a] } }
+    ports: ['8080', '81:81']
+    mem_reservation: 16m
+    environment: { UMASK: 022, VERSION: 8.0 }
+    volumes: [v:/v/, /unnamed, '/etc/passwd:/users:ro']
+volumes: { v: }
+";
+
+#[test]
+fn apply_recreates_no_unchanged_service_of_the_last_release() -> Result<()> {
+    let lab = Lab::up(1, &[])?;
+    let mesh = Mesh { nodes: vec![Node::in_lab(&lab.site(1))] };
+    let node = mesh.node(1);
+    install_release(&mesh.nodes, LAST_RELEASE)?;
+    genesis::found_with(&mesh.nodes, &[], &[], &Settings::for_tests())?;
+    node.start()?;
+    await_return(&mesh, node)?;
+    workload::load_image(node.site())?;
+    node.put("/tmp/compose.yaml", PROJECT.replace("IMAGE", workload::IMAGE).as_bytes())?;
+    let applies = |flags: &[&str], action: &str| {
+        let changes: Value = node.ask(&[&["apply", "-f", "/tmp/compose.yaml"], flags].concat())?;
+        ensure!(changes[0]["action"] == action, "expected {action}: {changes}");
+        node.site().shell("docker port $(docker ps -q) 8080").map(|hosts| hosts.contains(":8080"))
+    };
+    applies(&[], "created")?;
+    install_this_release(&mesh, node)?;
+    applies(&[], "unchanged")?;
+    ensure!(applies(&["--force-recreate"], "recreated")?, "rules 2 have changed its host port");
+    upgrade_rules(&mesh)?;
+    applies(&[], "unchanged")?;
+    ensure!(!applies(&["--force-recreate"], "recreated")?, "it still has the fixed host port");
+    applies(&[], "unchanged").map(drop)
 }

@@ -14,7 +14,7 @@ const LAYER_MB: u64 = 32;
 #[test]
 fn a_return_reuses_the_warm_copy_until_a_restart_or_the_retirement_drops_it() -> Result<()> {
     // A site keeps only what it can read before a deadline.
-    let mesh = Mesh::in_lab(4, &[], &Settings::for_tests().with("deadline_scale", 5))?;
+    let mesh = Mesh::in_lab(4, &[], &Settings::usual().with("deadline_scale", 5))?;
     let [s1, s2, s3] = [1, 2, 3].map(|number| mesh.node(number));
     let load = Load { layer_mb: LAYER_MB, ..Load::new("commuter", MEMORY_MB) };
     let (_, workload) = mesh.deploy(s1, mesh.node(4), &load)?;

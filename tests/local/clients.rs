@@ -23,7 +23,7 @@ fn clients_are_enrolled_once_after_the_upgrade_and_unenrolled_by_name() -> Resul
     let dir = artifacts::scratch("clients")?;
     let nodes = (1..=2).map(|n| Node::here(&format!("n{n}"), &dir.join(n.to_string()))).collect::<Result<_>>()?;
     let mesh = Mesh { nodes };
-    genesis::found_with(&mesh.nodes, &[], &["--rules", "1"], &Settings::for_tests())?;
+    genesis::found_with(&mesh.nodes, &[], &["--rules", "1"], &Settings::usual())?;
     mesh.nodes.iter().try_for_each(Node::start)?;
     mesh.until("the sites agree", LONG, |mesh| mesh.agree(&mesh.nodes))?;
     let (first, second) = (mesh.node(1), mesh.node(2));

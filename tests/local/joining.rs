@@ -18,9 +18,9 @@ fn node(dir: &Path, name: &str) -> Result<Node> {
 }
 
 fn joined(dir: &Path, sites: usize) -> Result<Mesh> {
-    let mut mesh = Mesh::up(node(dir, "n1")?, &Settings::for_tests())?;
+    let mut mesh = Mesh::up(node(dir, "n1")?, &Settings::usual())?;
     for number in 2..=sites {
-        mesh.join(node(dir, &format!("n{number}"))?, &[], &Settings::for_tests())?;
+        mesh.join(node(dir, &format!("n{number}"))?, &[], &Settings::usual())?;
     }
     Ok(mesh)
 }
@@ -33,7 +33,7 @@ fn pending(mesh: &Mesh, at: &Node) -> Result<String> {
 
 #[test]
 fn a_used_expired_revoked_or_altered_invitation_is_refused_by_name() -> Result<()> {
-    let (dir, settings) = (artifacts::scratch("invitations")?, Settings::for_tests());
+    let (dir, settings) = (artifacts::scratch("invitations")?, Settings::usual());
     let mesh = joined(&dir, 1)?;
     let join = |name: &str, token: &str| run(&mut command(&node(&dir, name)?, &["join", token], &settings)?);
     let refuses = |token: &str, cause: &str| {
@@ -65,7 +65,7 @@ fn a_used_expired_revoked_or_altered_invitation_is_refused_by_name() -> Result<(
 
 #[test]
 fn one_operator_changes_the_mesh_with_one_command_and_sites_join_after_the_founder_has_left() -> Result<()> {
-    let (dir, settings) = (artifacts::scratch("promotion")?, Settings::for_tests());
+    let (dir, settings) = (artifacts::scratch("promotion")?, Settings::usual());
     let mut mesh = joined(&dir, 5)?;
     let founder = mesh.node(1).clone();
     ensure!(
@@ -115,7 +115,7 @@ fn one_operator_changes_the_mesh_with_one_command_and_sites_join_after_the_found
 fn health_reports_a_validator_that_is_down_and_peers_log_its_crash_but_not_a_planned_stop() -> Result<()> {
     let dir = artifacts::scratch("margin")?;
     let nodes = (1..=5).map(|n| node(&dir, &format!("n{n}"))).collect::<Result<_>>()?;
-    let mesh = Mesh::found(nodes, &Settings::for_tests())?;
+    let mesh = Mesh::found(nodes, &Settings::usual())?;
     let failures = |at: &Node, name: &str| -> Result<Value> {
         let all: Vec<Value> = at.ask(&["availability"])?;
         Ok(all.into_iter().find(|site| site["name"] == name).context("it is not listed")?["failures"].take())
@@ -148,7 +148,7 @@ fn join_does_not_warn_that_the_site_is_no_founder() -> Result<()> {
     let dir = artifacts::scratch("no-founder")?;
     let mesh = joined(&dir, 1)?;
     let (second, token) = (node(&dir, "n2")?, invite(mesh.node(1), &[])?);
-    let output = artifacts::output(&mut command(&second, &["join", &token], &Settings::for_tests())?)?;
+    let output = artifacts::output(&mut command(&second, &["join", &token], &Settings::usual())?)?;
     let remarks = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success() && !remarks.contains("among the founders"), "{remarks}");
     Ok(())

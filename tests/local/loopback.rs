@@ -15,7 +15,7 @@ use nix::unistd::Pid;
 fn mesh(dir: &Path, validators: usize) -> Result<Mesh> {
     let nodes =
         (1..=validators).map(|n| Node::here(&format!("n{n}"), &dir.join(n.to_string()))).collect::<Result<_>>()?;
-    Mesh::found(nodes, &Settings::for_tests())
+    Mesh::found(nodes, &Settings::usual())
 }
 
 #[test]
@@ -53,7 +53,7 @@ fn a_site_leaves_no_zombie_of_a_child_that_its_process_had_before() -> Result<()
     let (mut node, noted) = (Node::here("n1", &dir)?, dir.join("child"));
     let script = r#"sleep 600 </dev/null & echo $! >"$0"; exec "$@""#;
     node.wrapper = ["sh", "-c", script, &noted.display().to_string()].map(str::to_owned).to_vec();
-    let mesh = Mesh::found(vec![node], &Settings::for_tests())?;
+    let mesh = Mesh::found(vec![node], &Settings::usual())?;
     let child = Pid::from_raw(std::fs::read_to_string(&noted)?.trim().parse()?);
     kill(child, Signal::SIGKILL)?;
     mesh.until("the child is gone", LONG, |_| {

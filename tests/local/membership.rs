@@ -129,7 +129,7 @@ async fn write(
 /// A site's process that is no member yet.
 fn newcomer(mesh: &Mesh, dir: &Path, n: usize) -> Result<(Node, String)> {
     let node = Node::here(&format!("n{n}"), &dir.join(n.to_string()))?;
-    let line = genesis::join(mesh, &node, "member", &Settings::for_tests())?;
+    let line = genesis::join(mesh, &node, "member", &Settings::usual())?;
     Ok((node, line))
 }
 
@@ -147,7 +147,7 @@ fn validators(mesh: &Mesh, nodes: &[Node], count: u32) -> Result<()> {
 fn the_set_changes_from_four_to_seven_to_five_while_every_record_is_committed() -> Result<()> {
     let dir = artifacts::scratch("membership")?;
     let nodes = (1..=4).map(|n| Node::here(&format!("n{n}"), &dir.join(n.to_string()))).collect::<Result<_>>()?;
-    let mut mesh = Mesh::found(nodes, &Settings::for_tests())?;
+    let mut mesh = Mesh::found(nodes, &Settings::usual())?;
     let (writer, line) = newcomer(&mesh, &dir, 9)?;
     Change::of(&["admit", &line]).commit(&mesh, &mesh.nodes)?;
     let key = godwit::storage::key::read(Path::new(&writer.path("site.key")))?;

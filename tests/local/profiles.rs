@@ -18,7 +18,7 @@ fn fits(file: &str, plot: &str) -> Result<Vec<Value>> {
 #[test]
 fn a_service_is_fitted_saved_replaced_and_removed_and_an_impossible_deadline_is_named() -> Result<()> {
     let dir = artifacts::scratch("profiles")?;
-    let mesh = Mesh::up(Node::here("n1", &dir)?, &Settings::for_tests())?;
+    let mesh = Mesh::up(Node::here("n1", &dir)?, &Settings::usual())?;
     let (site, [file, plot]) = (mesh.node(1), ["delays.csv", "delays.svg"].map(|name| mesh.node(1).path(name)));
     site.put(&file, b"workload,cpu_percent,delay_s\nhd,10,1.1\nhd,25,0.5\nhd,100,0.2\n")?;
     ensure!(fits(&file, &plot)?[0]["kept"]["form"] == "inverse");

@@ -47,7 +47,7 @@ fn enroll(node: &Node, name: &str) -> Result<String> {
 
 #[test]
 fn reads_are_answered_while_the_event_loop_is_blocked() -> Result<()> {
-    let mesh = site("reads-blocked", &Settings::for_tests())?;
+    let mesh = site("reads-blocked", &Settings::usual())?;
     let node = mesh.node(1);
     enroll(node, "car-7")?;
     // A drain creates this file on the loop. As a FIFO it blocks there like a disk that hangs, until it is opened.
@@ -85,7 +85,7 @@ fn reads_are_answered_while_the_event_loop_is_blocked() -> Result<()> {
 
 #[test]
 fn a_read_after_a_write_sees_it() -> Result<()> {
-    let mesh = site("reads-own", &Settings::for_tests())?;
+    let mesh = site("reads-own", &Settings::usual())?;
     let node = mesh.node(1);
     for round in 1..=10 {
         enroll(node, &format!("car-{round}"))?;
@@ -100,7 +100,7 @@ fn a_read_after_a_write_sees_it() -> Result<()> {
 
 #[test]
 fn a_change_is_streamed_found_proved_and_exported_as_text() -> Result<()> {
-    let mesh = site("reads-routes", &Settings::for_tests().with("position", "44.5,11.25"))?;
+    let mesh = site("reads-routes", &Settings::usual().with("position", "44.5,11.25"))?;
     let node = mesh.node(1);
     let lines = BufReader::new(begin(node, "GET /v1/overview/events", 0)?).lines().map_while(Result::ok);
     let mut events = lines.filter_map(|line| serde_json::from_str::<Value>(line.strip_prefix("data:")?).ok());
@@ -134,7 +134,7 @@ fn a_change_is_streamed_found_proved_and_exported_as_text() -> Result<()> {
 
 #[test]
 fn an_upload_is_refused_by_its_declared_length_and_leaves_nothing_when_its_sender_goes() -> Result<()> {
-    let mesh = site("reads-upload", &Settings::for_tests().with("upload_limit_mb", 1))?;
+    let mesh = site("reads-upload", &Settings::usual().with("upload_limit_mb", 1))?;
     let node = mesh.node(1);
     let (head, body) = response(begin(node, "POST /v1/images/upload", (1 << 20) + 1)?)?;
     ensure!(head.contains(" 413 ") && String::from_utf8(body)?.contains("upload_limit_mb"), "{head}");

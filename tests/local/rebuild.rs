@@ -14,7 +14,7 @@ type Damage = fn(&Path) -> Result<()>;
 
 fn mesh(dir: &Path) -> Result<Mesh> {
     let nodes = (1..=4).map(|n| Node::here(&format!("n{n}"), &dir.join(n.to_string()))).collect::<Result<_>>()?;
-    Mesh::found(nodes, &Settings::for_tests())
+    Mesh::found(nodes, &Settings::usual())
 }
 
 /// What `godwit rebuild` says, and whether it did it.

@@ -32,7 +32,7 @@ fn relay(from: &Node, to: &Node) -> Result<Option<String>> {
 fn sites_behind_routers_that_keep_ports_come_to_a_direct_connection() -> Result<()> {
     let dir = artifacts::scratch("routers-kept")?;
     // Both must know each other's port of one transport, and know only those over which they are connected to their relays.
-    let settings = Settings::for_tests().with("listen", "/ip4/0.0.0.0/udp/4101/quic-v1");
+    let settings = Settings::usual().with("listen", "/ip4/0.0.0.0/udp/4101/quic-v1");
     let mesh = mesh(&dir, Ports::Kept, &settings)?;
     let (a, b) = (mesh.node(3), mesh.node(4));
     mesh.until("the two are connected directly", LONG, |_| {
@@ -46,7 +46,7 @@ fn sites_behind_routers_that_keep_ports_come_to_a_direct_connection() -> Result<
 #[test]
 fn sites_behind_routers_that_hide_ports_are_relayed_and_go_on_when_their_relay_dies() -> Result<()> {
     let dir = artifacts::scratch("routers-shuffled")?;
-    let mesh = mesh(&dir, Ports::Shuffled, &Settings::for_tests())?;
+    let mesh = mesh(&dir, Ports::Shuffled, &Settings::usual())?;
     let (a, b) = (mesh.node(3), mesh.node(4));
     Change::admit(&dir, "before")?.commit(&mesh, &mesh.nodes)?;
     let first = relay(a, b)?.context("it is direct")?;

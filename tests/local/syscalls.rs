@@ -25,7 +25,7 @@ fn nothing_is_published_before_the_write_ahead_log_is_on_disk() -> Result<()> {
     // As a grandchild: the daemon stays our child, and signals reach it.
     let strace = ["strace", "-D", "-f", "-y", "-s", "600", "-e", calls, "-o", &trace.display().to_string()];
     nodes[0].wrapper = strace.map(str::to_owned).to_vec();
-    genesis::found(&nodes, &Settings::for_tests())?;
+    genesis::found(&nodes, &Settings::usual())?;
     let mesh = Mesh { nodes };
     mesh.nodes.iter().try_for_each(Node::start)?;
     mesh.until("all sites see each other and agree", LONG, |mesh| mesh.agree(&mesh.nodes))?;

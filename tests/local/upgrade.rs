@@ -12,7 +12,7 @@ fn a_mesh_of_rules_1_is_upgraded_by_force_past_an_absent_validator_and_then_take
     let dir = artifacts::scratch("upgrade")?;
     let nodes = (1..=4).map(|n| Node::here(&format!("n{n}"), &dir.join(n.to_string()))).collect::<Result<_>>()?;
     let mesh = Mesh { nodes };
-    genesis::found_with(&mesh.nodes, &[], &["--rules", "1"], &Settings::for_tests())?;
+    genesis::found_with(&mesh.nodes, &[], &["--rules", "1"], &Settings::usual())?;
     let (present, absent, first) = (&mesh.nodes[..3], mesh.node(4), mesh.node(1));
     present.iter().try_for_each(Node::start)?;
     mesh.until("only the absent site is named", LONG, |_| {

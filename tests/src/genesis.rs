@@ -19,19 +19,24 @@ const PORT: u16 = 4101;
 pub struct Settings(Vec<(String, String)>);
 
 impl Settings {
-    /// The thresholds that `up` and `join` write, with quick gossip and retries, and a detailed log.
+    /// The thresholds that `up` and `join` write, with quick gossip and retries, and a detailed log. A drain, `migrate` and a
+    /// standby need no higher ones.
+    ///
+    /// An overload must last an hour. A lab site measures its own cgroup of two cores, which a test's builds and clients fill for
+    /// as long as the machine makes them take, and it would shed the container under test. Tests of `Settings::default()` shed.
     #[must_use]
     pub fn usual() -> Self {
         Self::default()
             .with("cpu_threshold", 800)
             .with("memory_threshold", 800)
+            .with("overload_ms", 3_600_000)
             .with("retry_ms", 2000)
             .with("gossip_ms", 1000)
             .with("log", "info,arc_malachitebft_core_consensus=warn,godwit=debug")
     }
 
-    /// For tests that saturate a site, measure the whole machine, or have a policy or an earlier release bid: no load makes a
-    /// site shed or decline a container, and policies act at once.
+    /// Thresholds of 100 %, and policies that act at once. Only for tests in which thresholds decide a bid: one for a client's
+    /// movement, a policy or a service, or any bid of an earlier release. A busy site would decline those by chance.
     #[must_use]
     pub fn for_tests() -> Self {
         Self::usual()
@@ -44,14 +49,15 @@ impl Settings {
     /// Settings with timeouts of a few seconds, for tests of what happens when a timeout expires.
     #[must_use]
     pub fn impatient() -> Self {
-        Self::for_tests()
+        Self::usual()
             .with("ready_timeout_ms", 4000)
             .with("receipt_timeout_ms", 4000)
             .with("yield_timeout_ms", 8000)
             .with("again_ms", 1000)
     }
 
-    /// As delivered, but for the limits: what moves is moved by hand, and may move on at once.
+    /// The defaults, but a container may move on at once. The thresholds are 100 %, because a benchmark fills its sites on
+    /// purpose: they must not shed its container, nor drop its warm copy.
     #[must_use]
     pub fn for_bench() -> Self {
         Self::default()

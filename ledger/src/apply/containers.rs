@@ -94,7 +94,7 @@ impl Work {
         if self.state.network_provider(&id).is_none() {
             self.state.addresses.insert(address, id);
         }
-        self.state.index_group(&id);
+        self.join_group(&id);
         self.state.index_name(&id);
         self.author(author).containers += 1;
         self.events.push(Event::Registered { owner: author, register: register.clone() });

@@ -2,8 +2,10 @@
 //!
 //! Invariant: after each record a group's leader is live, and all members have its owner and its open offer.
 //! Invariant: no member joins or leaves while an offer is open, so both parties to a handoff see the same members.
+//! Invariant: a checkpoint that counts has all present members of its group.
 
 use godwit_protocol::attributes::Attributes;
+use godwit_protocol::constraints::Constraints;
 use godwit_protocol::group::{GroupMember, MAX_GROUP_MEMBERS};
 use godwit_protocol::operator::Home;
 use godwit_protocol::record::register::Register;
@@ -22,13 +24,23 @@ impl State {
     pub fn check_may_join(&self, leader: &ContainerId) -> Result<(), Refusal> {
         if self.container(leader).is_some_and(|known| known.open.is_some()) {
             Err(Refusal::GroupMoving)
-        } else if self.protected(leader).is_some() {
-            Err(Refusal::GroupProtected)
+        } else if self.recovery(leader).is_some() {
+            Err(Refusal::GroupRecovering)
         } else if self.group_members(leader).len() >= MAX_GROUP_MEMBERS {
             Err(Refusal::GroupFull)
         } else {
             Ok(())
         }
+    }
+
+    /// Checks that a new member has its group's operator. Names without a tenant are shared by all operators, and a site that
+    /// hosts another's group could otherwise pin it, or send a container of its own along with its volumes.
+    ///
+    /// # Errors
+    /// [`Refusal::ForeignGroup`].
+    pub fn check_group_operator(&self, leader: &ContainerId, new: &Home) -> Result<(), Refusal> {
+        let is_same = self.home(leader).is_some_and(|its| its.site == new.site || its.realm() == new.realm());
+        if is_same { Ok(()) } else { Err(Refusal::ForeignGroup) }
     }
 
     /// Checks that the other members of a container's group can do without it.
@@ -41,7 +53,7 @@ impl State {
         if let Some(joiner) = joiner.and_then(|joiner| self.container(joiner)) {
             return Err(Refusal::NetworkInUse(joiner.register.name.clone()));
         }
-        if members.len() > 1 && self.protected(&members[0]).is_some() { Err(Refusal::GroupProtected) } else { Ok(()) }
+        if members.len() > 1 && self.recovery(id).is_some() { Err(Refusal::GroupRecovering) } else { Ok(()) }
     }
 
     pub(super) fn check_leads(&self, id: &ContainerId) -> Result<(), Refusal> {
@@ -67,10 +79,17 @@ impl Work {
             None if group.leader == new.container => {}
             Some(leader) if leader == group.leader => {
                 let leading = self.owned(author, &leader)?.register.profile;
+                state.check_group_operator(&leader, &home)?;
                 if (leading.kind, leading.mode) != (new.profile.kind, new.profile.mode) {
                     return Err(Refusal::GroupMode(leading.mode));
                 }
                 state.check_may_join(&leader)?;
+                if let Some(protected) = state.protected(&leader) {
+                    state.check_protection(&protected.protection, leading.kind, attributes.get().unwrap_or_default())?;
+                    if attributes.get().is_some_and(|its: Constraints| its.pinned) {
+                        return Err(Refusal::PinnedAndProtected);
+                    }
+                }
             }
             _ => return Err(Refusal::GroupChanged(group.name)),
         }
@@ -79,7 +98,17 @@ impl Work {
         if is_provided { Ok(()) } else { Err(Refusal::BadGroup) }
     }
 
-    /// Takes a container out of its group, before it is retired. The next member succeeds a leader.
+    /// Adds a new container to its group. The group's checkpoints lack it, so a protected group needs a standby anew.
+    pub(super) fn join_group(&mut self, id: &ContainerId) {
+        self.state.index_group(id);
+        let leader = self.state.leader(id);
+        if let Some(protected) = self.state.extensions.failover.protected.modify(&leader) {
+            protected.standby = None;
+            self.release_holders(&leader);
+        }
+    }
+
+    /// Takes a container out of its group, before it is retired. The next member succeeds a leader, and gets its protection.
     pub(super) fn leave_group(&mut self, id: ContainerId) {
         let Some(GroupMember { leader, .. }) = self.state.group(&id) else { return };
         let rest: Vec<_> = self.state.group_members(&id).into_iter().filter(|member| *member != id).collect();
@@ -88,6 +117,9 @@ impl Work {
             let group = GroupMember { leader: rest[0], ..self.state.group(member).expect("it is a member") };
             self.retag(*member, self.state.container_attributes(member).clone().with(&group));
             self.state.index_group(member);
+        }
+        if let Some((next, protection)) = rest.first().zip(self.state.protected(&id).map(|its| its.protection)) {
+            self.protect(*next, Some(protection));
         }
     }
 

@@ -90,8 +90,10 @@ impl Work {
     pub(super) fn protect(&mut self, id: ContainerId, protection: Option<Protection>) {
         self.events.push(Event::Protected { container: id, protection });
         let Some(protection) = protection else { return self.end_protection(&id) };
-        let profile = &mut self.state.containers.modify(&id).expect("its owner was checked").register.profile;
-        *profile = profile.protected();
+        for member in self.state.group_members(&id) {
+            let profile = &mut self.state.containers.modify(&member).expect("members are live").register.profile;
+            *profile = profile.protected();
+        }
         let (standby, auction) = (self.state.standby(&id).cloned(), None);
         self.state.extensions.failover.protected.insert(id, Protected { protection, standby, auction });
     }

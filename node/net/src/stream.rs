@@ -151,8 +151,8 @@ impl Protocol {
             Self::Join => 2,
             // Each protected container holds one.
             Self::Standby => 192,
-            // Of a handoff one for memory and one for each tree of files, and as many more while broken ones are not given up yet.
-            Self::Pages => 32,
+            // A container takes two for memory, one for its log and one for each tree of files. A group has up to 64 members.
+            Self::Pages => 384,
         }
     }
 }

@@ -24,6 +24,8 @@ const IDLE_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 const QUIC_IDLE_MAX_MS: u32 = 6_000;
 /// Three signs of life fit into that.
 const QUIC_KEEP_ALIVE: Duration = Duration::from_secs(2);
+/// The streams that a peer may have open on one connection, as with yamux.
+const QUIC_STREAMS_MAX: u32 = 512;
 /// To say farewell over a TCP connection. Its other end may be gone without a word, and the system tries for a quarter of an hour.
 const FAREWELL_MAX: Duration = Duration::from_secs(1);
 /// For all of a connection's handshakes.
@@ -79,6 +81,7 @@ fn numeric(keys: &Keypair) -> Result<Proved, BuildError> {
         .map(|(peer, connection), _| (peer, StreamMuxerBox::new(Brief { connection, farewell: None })));
     let mut config = quic::Config::new(keys);
     config.max_idle_timeout = QUIC_IDLE_MAX_MS * godwit_deadline::scale();
+    config.max_concurrent_stream_limit = QUIC_STREAMS_MAX;
     config.keep_alive_interval = QUIC_KEEP_ALIVE;
     let quic = quic::tokio::Transport::new(config).map(|(peer, connection), _| (peer, StreamMuxerBox::new(connection)));
     Ok(tcp.or_transport(quic).map(|either, _| either.into_inner()).boxed())

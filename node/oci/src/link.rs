@@ -79,6 +79,8 @@ pub enum SiteCommand {
     Release,
     /// Discard the prepared or restored container.
     Cancel,
+    /// Perform the steps of `Release` that can fail, and keep the tasks frozen.
+    Finish,
 }
 
 impl SiteCommand {
@@ -90,6 +92,7 @@ impl SiteCommand {
             Self::Restore { .. } => "restore",
             Self::Release => "release",
             Self::Cancel => "cancel",
+            Self::Finish => "finish",
         }
     }
 }

@@ -11,11 +11,22 @@ use serde_json::{Value, json};
 /// The directory of the [`MemberStart`]s, in the site's run directory.
 pub const STARTS: &str = "members";
 
+/// The mount of the namespace in [`MemberStart::ipc`].
+pub const IPC_NAMESPACE: &str = "namespace";
+
+/// The tmpfs in [`MemberStart::ipc`].
+pub const IPC_SHM: &str = "shm";
+
+/// The mount point of that tmpfs in a container.
+pub const SHM: &str = "/dev/shm";
+
 /// The site's instructions for a member's next start.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct MemberStart {
     /// The network namespace to join. Docker can name only that of a running container.
     pub network: Option<PathBuf>,
+    /// The directory with the IPC namespace to join, and its `/dev/shm`.
+    pub ipc: Option<PathBuf>,
     /// A file for the path of the writable layer, which containerd's store shows only while it is mounted.
     pub layer_note: Option<PathBuf>,
 }
@@ -34,11 +45,23 @@ pub(crate) fn apply(bundle: &Path, handoff: &Path) -> io::Result<()> {
     {
         godwit_file::write(&note, upper, WriteOptions::DURABLE)?;
     }
-    let Some(network) = start.network else { return Ok(()) };
-    let namespaces = &mut config["linux"]["namespaces"];
-    let others = namespaces.as_array().into_iter().flatten().filter(|one| one["type"] != "network");
-    *namespaces = others.cloned().chain([json!({ "type": "network", "path": network })]).collect();
+    if let Some(network) = start.network {
+        replace(&mut config["linux"]["namespaces"], "type", json!({ "type": "network", "path": network }));
+    }
+    if let Some(ipc) = start.ipc {
+        replace(&mut config["linux"]["namespaces"], "type", json!({ "type": "ipc", "path": ipc.join(IPC_NAMESPACE) }));
+        let bind = json!({ "destination": SHM, "type": "bind", "source": ipc.join(IPC_SHM), "options": ["rbind", "rprivate"] });
+        replace(&mut config["mounts"], "destination", bind);
+    }
     fs::write(path, config.to_string())
+}
+
+/// Puts an entry in the place of those with the same `key`, or else at the end.
+fn replace(list: &mut Value, key: &str, entry: Value) {
+    let Some(list) = list.as_array_mut() else { return };
+    let place = list.iter().position(|other| other[key] == entry[key]).unwrap_or(list.len());
+    list.retain(|other| other[key] != entry[key]);
+    list.insert(place, entry);
 }
 
 fn upper_of(root: &Path) -> Option<String> {

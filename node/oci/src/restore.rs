@@ -173,20 +173,7 @@ pub(crate) fn enter(
             return Err(error);
         }
     };
-    let pid = match site.ask(&RuntimeStatus::Held { pid: root }, None)? {
-        SiteCommand::Release => {
-            if let Engine::Anchor(decided, _) = engine
-                && decided.swap(true, Ordering::SeqCst)
-            {
-                return Err(Error::Cancelled); // this process is ending
-            }
-            release(held, &fresh, more_pids)?
-        }
-        other => {
-            held.cancel(Instant::now() + scaled(RELEASING))?;
-            return Err(not_due(&other));
-        }
-    };
+    let pid = await_release(site, held, engine, &fresh, more_pids)?;
     // Report first, because the site buffers packets until then. The container runs even if the site is gone.
     let _ = site.tell(&RuntimeStatus::Running { pid });
     drop(unlimited);
@@ -266,10 +253,34 @@ fn begin(worker: Worker, restore: Restore) -> Result<Awaiting, Error> {
     }
 }
 
-fn release(held: HeldRestore, fresh: &Fresh<'_>, more_pids: Option<Lifted>) -> Result<i32, Error> {
+/// Follows the site's commands until the held tasks run, and returns their root's pid.
+fn await_release(
+    site: &mut Site,
+    mut held: HeldRestore,
+    engine: &Engine,
+    fresh: &Fresh<'_>,
+    mut more_pids: Option<Lifted>,
+) -> Result<i32, Error> {
     // The limit on processes holds again before the first instruction.
-    let check = |tasks: &Tree| fresh.check(tasks.pids()).map(|()| drop(more_pids));
-    let pid = held.release_if(check, Instant::now() + scaled(RELEASING))?;
+    let mut check = |tasks: &Tree| fresh.check(tasks.pids()).map(|()| drop(more_pids.take()));
+    let status = RuntimeStatus::Held { pid: held.tree().pids().next().unwrap_or(0) };
+    let soon = || Instant::now() + scaled(RELEASING);
+    loop {
+        match site.ask(&status, None)? {
+            SiteCommand::Finish => held = held.finish_if(&mut check, soon())?,
+            SiteCommand::Release => break,
+            other => {
+                held.cancel(soon())?;
+                return Err(not_due(&other));
+            }
+        }
+    }
+    if let Engine::Anchor(decided, _) = engine
+        && decided.swap(true, Ordering::SeqCst)
+    {
+        return Err(Error::Cancelled); // this process is ending
+    }
+    let pid = held.release_if(check, soon())?;
     i32::try_from(pid).map_err(|_| Error::Io("convert a process id", io::ErrorKind::InvalidData.into()))
 }
 

@@ -50,7 +50,7 @@ pub struct HostArgs {
     /// With `host`, share the site's processes; pins it
     #[arg(long, value_name = "MODE")]
     pid: Option<String>,
-    /// With `host`, share the site's IPC namespace; pins it
+    /// host, which pins it; in a group shareable, or container:NAME of the member that has that [default: private]
     #[arg(long, value_name = "MODE")]
     ipc: Option<String>,
     /// With `host`, share the site's host name; pins it
@@ -82,11 +82,18 @@ impl HostArgs {
                 "only the members of a group share a network: add `--group NAME`".to_owned(),
             ));
         }
-        options.group = self.group.clone().map(|name| GroupOptions { name, network: self.joined(), provides_network });
+        let ipc = self.ipc.as_ref().and_then(|mode| mode.strip_prefix("container:")).filter(|_| self.group.is_some());
+        options.group = self.group.clone().map(|name| GroupOptions {
+            name,
+            network: self.joined(),
+            provides_network,
+            ipc: ipc.map(str::to_owned),
+            provides_ipc: self.ipc.as_deref() == Some("shareable"),
+        });
         for (flag, namespace, mode) in [
             ("--network", HostNamespace::Network, self.network.as_ref().filter(|_| !is_shared)),
             ("--pid", HostNamespace::Pid, self.pid.as_ref()),
-            ("--ipc", HostNamespace::Ipc, self.ipc.as_ref()),
+            ("--ipc", HostNamespace::Ipc, self.ipc.as_ref().filter(|_| ipc.is_none())),
             ("--uts", HostNamespace::Uts, self.uts.as_ref()),
             ("--cgroupns", HostNamespace::Cgroup, self.cgroupns.as_ref()),
         ] {
@@ -117,6 +124,12 @@ pub fn set_namespace(options: &mut RunOptions, namespace: HostNamespace, mode: &
             return Err("expected host, none or bridge: the mesh has one network for all containers".to_owned());
         }
         (_, "" | "private") | (HostNamespace::Ipc, "shareable") => {}
+        (HostNamespace::Ipc, _) => {
+            return Err("expected host, private, shareable, or another member of its group".to_owned());
+        }
+        (HostNamespace::Pid, _) => {
+            return Err("expected host or private: CRIU cannot move containers that share a PID namespace".to_owned());
+        }
         _ => return Err("expected host or private: CRIU cannot move containers that share this namespace".to_owned()),
     }
     Ok(())

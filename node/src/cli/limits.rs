@@ -17,7 +17,7 @@ use super::input;
 use crate::api::view::{Deploy, ReservationView, StatusView};
 
 /// The fixed limits of a Compose service.
-const SERVICE_LIMITS: (MilliCpu, Bytes) = (MilliCpu(500), Bytes(512 << 20));
+pub const SERVICE_LIMITS: (MilliCpu, Bytes) = (MilliCpu(500), Bytes(512 << 20));
 
 /// The value of a limit's flag.
 #[derive(Clone, Copy, Debug)]
@@ -72,7 +72,7 @@ pub fn shown<T: Default + PartialEq>(limit: T, format: fn(T) -> String) -> Strin
 /// The defaults of the site that the command talks to.
 pub struct SiteDefaults {
     has_fixed_limits: bool,
-    has_reservations: bool,
+    pub has_rules_3: bool,
     limits_note: Once,
     reservations_note: Once,
 }
@@ -82,7 +82,7 @@ impl SiteDefaults {
         let status: StatusView = api.get(&["v1", "status"], &[]).await?;
         Ok(Self {
             has_fixed_limits: !status.default_limits.none,
-            has_reservations: status.rules >= RECOVERY_RULES,
+            has_rules_3: status.rules >= RECOVERY_RULES,
             limits_note: Once::new(),
             reservations_note: Once::new(),
         })
@@ -97,16 +97,9 @@ impl SiteDefaults {
         }
     }
 
-    /// Sets the limits of a service's deployment: the file's, or else its profile's, or else the site's default.
-    pub async fn complete(&self, api: &ApiClient, service: &Service, wanted: &mut Deploy) -> Result<(), CliError> {
-        let (mut cpu, mut memory) = (service.cpus, service.memory);
-        if let Some(name) = &wanted.profile {
-            let tenant = wanted.tenant.as_ref().map(ToString::to_string);
-            let profile = profile::named(api, name.as_str(), tenant.as_deref()).await?;
-            (cpu, memory) = (cpu.or(Some(profile.cpu_m)), memory.or(Some(profile.memory_bytes)));
-        }
-        if !self.has_reservations && !wanted.reservation.is_empty() {
-            wanted.reservation = ReservationView::default();
+    /// Sets the limits of a service's deployment: these, or else the site's default.
+    pub fn complete(&self, (cpu, memory): (Option<MilliCpu>, Option<Bytes>), wanted: &mut Deploy) {
+        if !self.has_rules_3 && !wanted.reservation.is_empty() {
             self.reservations_note.call_once(|| eprintln!("note: reservations have no effect until `godwit upgrade`"));
         }
         if self.has_fixed_limits && (cpu.is_none() || memory.is_none()) {
@@ -120,6 +113,17 @@ impl SiteDefaults {
         let ReservationView { cpu_m, memory_bytes } = wanted.reservation;
         wanted.cpu_m = self.resolve(cpu.map_or(Limit::Fixed(SERVICE_LIMITS.0), Limit::Given), cpu_m);
         wanted.memory_bytes = self.resolve(memory.map_or(Limit::Fixed(SERVICE_LIMITS.1), Limit::Given), memory_bytes);
-        Ok(())
     }
+}
+
+/// The limits that a service's file gives, or else its profile.
+pub async fn of_service(
+    api: &ApiClient,
+    service: &Service,
+    wanted: &Deploy,
+) -> Result<(Option<MilliCpu>, Option<Bytes>), CliError> {
+    let Some(name) = &wanted.profile else { return Ok((service.cpus, service.memory)) };
+    let tenant = wanted.tenant.as_ref().map(ToString::to_string);
+    let profile = profile::named(api, name.as_str(), tenant.as_deref()).await?;
+    Ok((service.cpus.or(Some(profile.cpu_m)), service.memory.or(Some(profile.memory_bytes))))
 }

@@ -302,7 +302,8 @@ pub const KEYS: &[Key] = &[
         "guest_privileges",
         r#"["ulimits"]"#,
         "The privileges that such a guest may have: \"realtime\" for the ulimits rtprio and nice, \"ulimits\" for limits \
-         above `ulimit_ceilings`, and \"sysctls\" for those that can affect the host. \"host-paths\", \"devices\", \"privileged\", \
+         above `ulimit_ceilings`, \"shared-ipc\" for an IPC namespace of a group, \
+         and \"sysctls\" for those that can affect the host. \"host-paths\", \"devices\", \"privileged\", \
          \"host-network\", \"host-namespaces\" and \"unconfined\" open the host itself.",
     ),
     key(

@@ -100,6 +100,7 @@ fn put(
             return Ok(tree.put_directory(path, FileAttributes { mode: 0o700, ..attributes })?.then_some(attributes));
         }
         EntryType::Directory => drop(tree.put_directory(path, attributes)?),
+        _ if tree.must_be_directory && path.as_os_str().is_empty() => return Err(rustix::io::Errno::NOTDIR.into()),
         EntryType::Symlink => tree.put_link(path, &entry.link_name()?.unwrap_or_default(), attributes)?,
         EntryType::Regular => tree.put_file(path, (entry, size), attributes, |_| Ok(()))?,
         _ => return Err(io::Error::other("only directories, regular files and symbolic links are copied")),

@@ -66,6 +66,8 @@ pub struct Manifest {
     entries: BTreeMap<RawPath, (FileContent, FileAttributes)>,
     /// The paths in it over which other volumes are mounted.
     nested: Vec<RawPath>,
+    /// Whether no container can write the volume, which then follows every deletion within the path.
+    pub is_read_only: bool,
 }
 
 /// The outcome of a comparison.
@@ -129,7 +131,7 @@ pub fn read_line<T: DeserializeOwned>(input: &mut dyn BufRead, bytes_max: u64) -
 impl Manifest {
     /// Reads a path of this machine without the `nested` paths in it. Also returns the first few entries that cannot be copied.
     pub fn scan(source: &Path, nested: &[PathBuf]) -> io::Result<(Self, Vec<PathBuf>)> {
-        let mut manifest = Self { entries: BTreeMap::new(), nested: nested.iter().cloned().map(RawPath).collect() };
+        let mut manifest = Self { nested: nested.iter().cloned().map(RawPath).collect(), ..Self::default() };
         if !source.try_exists()? {
             return Ok((manifest, Vec::new()));
         }
@@ -207,6 +209,7 @@ impl FillSteps {
         if host.nested.len() > crate::options::VOLUMES_MAX {
             return Err(io::Error::other("too many other bound paths lie in it"));
         }
+        let may_spare = !host.is_read_only || host.entries.is_empty();
         if host.entries.is_empty() {
             let empty = (FileContent::Directory, FileAttributes { mode: 0o755, owner: (0, 0), modified: 0 });
             let entry = last.entries.get(&top).cloned().unwrap_or(empty);
@@ -223,7 +226,7 @@ impl FillSteps {
             }
         }
         let mut gone: Vec<_> = last.entries.keys().filter(|path| !host.entries.contains_key(path)).collect();
-        if gone.len() * 2 > last.entries.len() && gone.len() > FEW || host.entries.len() == 1 {
+        if may_spare && (gone.len() * 2 > last.entries.len() && gone.len() > FEW || host.entries.len() == 1) {
             steps.plan.spared = std::mem::take(&mut gone).len();
         }
         for path in host.entries.keys().chain(gone) {

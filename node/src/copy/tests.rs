@@ -110,6 +110,7 @@ fn an_archive_stays_inside_its_volume_and_makes_no_devices() {
     for kind in [tar::EntryType::Char, tar::EntryType::Block, tar::EntryType::Link] {
         unpack("/", "top/x", kind).unwrap_err();
     }
+    unpack("/missing/", "top", tar::EntryType::Regular).unwrap_err();
     unpack("/", "top/file", tar::EntryType::Regular).unwrap();
     assert_eq!(scene.run("ls -A outside; ls -A c/"), "absolute file relative");
 }

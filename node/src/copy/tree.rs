@@ -59,6 +59,8 @@ pub struct FileTree<'a> {
     top: OsString,
     /// Whether containers have bound the top, so that it must keep its inode.
     is_bound: bool,
+    /// Whether the path of the top ends with a slash.
+    pub(super) must_be_directory: bool,
     budget: Budget<'a>,
 }
 
@@ -102,16 +104,23 @@ impl FileRoot {
             let attempt = |_| openat2(&root, Path::new("/").join(path), flags, Mode::empty(), how).map(File::from);
             (0..ATTEMPTS_MAX).map(attempt).find(|it| !matches!(it, Err(Errno::AGAIN))).unwrap_or(Err(Errno::AGAIN))
         };
-        let (parent, top) = match (resolve(path), path.parent().zip(path.file_name())) {
-            (Err(Errno::NOENT | Errno::NOTDIR), Some((above, last))) => (resolve(above), last),
-            (found, _) => (found, name.unwrap_or(OsStr::new("."))),
+        let has_slash = path.as_os_str().as_encoded_bytes().ends_with(b"/");
+        let (parent, top, must_be_directory) = match (resolve(path), path.parent().zip(path.file_name())) {
+            (Err(Errno::NOENT | Errno::NOTDIR), Some((above, last))) => (resolve(above), last, has_slash),
+            (found, _) => (found, name.unwrap_or(OsStr::new(".")), false),
         };
-        Ok(FileTree { parent: parent?, top: top.to_owned(), is_bound: false, budget })
+        Ok(FileTree { parent: parent?, top: top.to_owned(), is_bound: false, must_be_directory, budget })
     }
 
     /// The tree at an entry of the root directory itself.
     pub(super) fn entry<'a>(&self, name: &str, budget: Budget<'a>) -> io::Result<FileTree<'a>> {
-        Ok(FileTree { parent: self.directory.try_clone()?, top: name.into(), is_bound: name == CONTENT, budget })
+        Ok(FileTree {
+            parent: self.directory.try_clone()?,
+            top: name.into(),
+            is_bound: name == CONTENT,
+            must_be_directory: false,
+            budget,
+        })
     }
 }
 

@@ -93,6 +93,15 @@ impl Cgroup {
         Ok(Bytes(usage.saturating_sub(entry(&stat, cache)?)))
     }
 
+    /// The page cache that [`Self::memory_used`] counts, and that the kernel drops before it kills.
+    pub(super) fn active_cache(&self) -> Result<Bytes, Error> {
+        let (dir, cache) = match self {
+            Self::V1 { memory, .. } => (memory, "total_active_file"),
+            Self::V2(dir) => (dir, "active_file"),
+        };
+        entry(&dir.join("memory.stat"), cache).map(Bytes)
+    }
+
     fn cpu_limit(&self) -> Result<Option<MilliCpu>, Error> {
         let (quota, period) = match self {
             Self::V1 { cpu, .. } => (read(&cpu.join("cpu.cfs_quota_us"))?, read(&cpu.join("cpu.cfs_period_us"))?),

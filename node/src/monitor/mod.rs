@@ -26,6 +26,9 @@ pub use platform::{platform, restore_host};
 /// How often the site's load is sampled: often enough to see an overload within the second, seldom enough to cost nothing.
 pub const INTERVAL: Duration = Duration::from_secs(1);
 
+/// The memory that the daemon's buffers leave free: enough for a restore, and for what parallel pre-copies take between two checks.
+const SPARE_MEMORY: Bytes = Bytes(128 << 20);
+
 /// What the site has and uses; `reserved` is zero, reservations are the site's own knowledge.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SiteLoad {
@@ -103,6 +106,15 @@ pub(crate) fn site_memory() -> Bytes {
     let host = host::read().ok();
     let confined = host.zip(cgroup::Cgroup::of_namespace().ok().flatten()).and_then(|(host, it)| it.read(&host).ok());
     confined.or(host).map_or(Bytes(u64::MAX), |reading| reading.memory_total)
+}
+
+/// Whether the machine, and the cgroup that the site is confined to, have [`SPARE_MEMORY`] left. True if that cannot be read.
+pub(crate) fn has_spare_memory() -> bool {
+    let Ok(host) = host::read() else { return true };
+    let free = |reading: Reading| reading.memory_total.minus(reading.memory_used);
+    let confined = cgroup::Cgroup::of_namespace().ok().flatten();
+    let within = confined.and_then(|it| Some(free(it.read(&host).ok()?).plus(it.active_cache().ok()?)));
+    within.into_iter().chain([free(host)]).all(|free| free >= SPARE_MEMORY)
 }
 
 /// All CPUs of the machine. Without bound if they cannot be read.

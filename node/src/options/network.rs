@@ -75,6 +75,12 @@ impl NetworkOptions {
         self.port_addresses.values().flatten().copied().chain(chosen).collect()
     }
 
+    /// A note for whoever deploys a port with an IPv6 address.
+    pub(crate) fn ipv6_note(&self) -> Option<&'static str> {
+        (self.bound_addresses().iter().any(IpAddr::is_ipv6))
+            .then_some("a port answers at an IPv6 address only with Docker, and outside a shared network")
+    }
+
     /// Each further name in `/etc/hosts`, with its address.
     pub(crate) fn hosts(&self, gateway: Ipv4Addr) -> impl Iterator<Item = (&str, IpAddr)> {
         let entries = self.extra_hosts.iter().filter_map(|entry| entry.split_once('='));

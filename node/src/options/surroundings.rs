@@ -48,7 +48,19 @@ impl RunOptions {
             self.host.shares(HostNamespace::Network),
             self.group.as_ref().is_some_and(|group| group.network.is_some()),
         );
+        let sharing_ipc = self.group.as_ref().filter(|group| group.shares_ipc());
+        let has_other_shm = self.host.shares(HostNamespace::Ipc)
+            || self.host.binds_at("/dev/shm")
+            || self.tmpfs.keys().chain(self.mounted_volumes().map(|(at, _)| at)).any(|at| at == "/dev/shm");
         let conflicts = [
+            (
+                sharing_ipc.and_then(|group| group.ipc.as_ref()).is_some_and(|name| !is_name(name)),
+                "it joins an IPC namespace, and needs the name of the member that has it",
+            ),
+            (
+                sharing_ipc.is_some() && has_other_shm,
+                "it shares /dev/shm with other members, so mount nothing else there",
+            ),
             (!self.group_add.iter().all(|group| is_name(group)), "an added group needs a name or a number"),
             (
                 self.pod.is_some() && self.shapes_surroundings(),
@@ -79,6 +91,8 @@ mod tests {
     fn an_option_that_would_reach_further_than_it_says_is_refused() {
         let bind = |source: &str, target: &str| json!({ "binds": [{ "source": source, "target": target }] });
         for (options, reason) in [
+            (json!({ "group": { "name": "g", "ipc": "a/../../b" } }), "name of the member"),
+            (json!({ "group": { "name": "g", "ipc": "a" }, "tmpfs": { "/dev/shm": "" } }), "nothing else"),
             (json!({ "sysctls": { "vm.max_map_count": "1" } }), "on each host"),
             (json!({ "sysctls": { "net.ipv4/../../vm": "1" } }), "NAME=VALUE"),
             (json!({ "sysctls": { "net.ipv4.ip_forward": "1" }, "host": { "namespaces": ["network"] } }), "shares"),

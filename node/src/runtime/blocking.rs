@@ -42,6 +42,20 @@ pub(super) async fn on_thread<T: Send + 'static>(
     tokio::task::spawn_blocking(work).await?
 }
 
+/// Runs blocking work for all items at once, and waits for all. A single item needs no thread.
+pub(super) fn side_by_side<I: Send, T: Send>(
+    items: Vec<I>,
+    work: impl Fn(I) -> Result<T, ErrorKind> + Sync,
+) -> Result<Vec<T>, ErrorKind> {
+    let (mut items, work) = (items.into_iter(), &work);
+    let first = items.next();
+    thread::scope(|scope| {
+        let others: Vec<_> = items.map(|item| scope.spawn(move || work(item))).collect();
+        let others = others.into_iter().map(|one| one.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
+        first.map(work).into_iter().chain(others).collect()
+    })
+}
+
 /// Runs `does` in one of a process's namespaces, named as in `/proc/PID/ns`.
 ///
 /// # Errors

@@ -17,7 +17,7 @@ use super::spec::{Deploy, INIT, Port};
 /// The directory of the [`WithheldPorts`], in the state directory.
 pub(super) const WITHHELD: &str = "withheld";
 
-/// The ports that were taken when a container was taken over, and that its engine therefore does not publish.
+/// The ports that a container's engine does not publish: those that were taken at its takeover, and those that the daemon binds.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct WithheldPorts {
     pub ports: Vec<Port>,
@@ -34,6 +34,13 @@ pub enum EngineKind {
     Runc,
     /// The kubelet and containerd of a cluster's node.
     Kubernetes(Box<KubernetesSettings>),
+}
+
+impl EngineKind {
+    /// Whether a container with these options has its ports published by DNAT alone, so that no socket marks them as taken.
+    pub(crate) fn publishes_by_dnat(&self, options: &crate::options::RunOptions) -> bool {
+        *self == Self::Runc || options.group.as_ref().is_some_and(|group| group.provides_network)
+    }
 }
 
 /// Settings of the Kubernetes engine.

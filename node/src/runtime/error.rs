@@ -127,6 +127,11 @@ impl ErrorKind {
         }
     }
 
+    /// Whether the site lacked memory for the operation.
+    pub(crate) fn is_out_of_memory(&self) -> bool {
+        matches!(self, Self::Io { source, .. } if source.kind() == std::io::ErrorKind::OutOfMemory)
+    }
+
     /// What an operator can do about it, where there is something.
     #[must_use]
     pub fn remedy(&self) -> Option<&'static str> {

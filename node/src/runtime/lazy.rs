@@ -23,7 +23,8 @@ use super::exec::{ExecSession, ExecSpec};
 use super::migration::saved::{Saved, Saver, Unpacked};
 use super::migration::warm::WarmStore;
 use super::traits::{
-    ContainerRuntime, GroupStep, ImageOps, LifecycleOps, MemberPaths, MigrationOps, NetworkOps, ProtectionOps, StateOps,
+    ContainerRuntime, ExitOrigin, GroupStep, ImageOps, LifecycleOps, MemberPaths, MigrationOps, NetworkOps,
+    ProtectionOps, StateOps,
 };
 use super::{
     Answer, Check, Deploy, Deployed, Description, Error, ErrorKind, Filled, Frozen, Layered, ListedContainer,
@@ -139,6 +140,7 @@ impl LifecycleOps for LazyRuntime {
         deploy(deploy: Deploy) -> Deployed;
         deploy_image(deploy: Deploy, image: ImageId) -> Deployed;
         image_named(reference: String) -> Option<ImageId>;
+        exit_origin(container: ContainerId) -> ExitOrigin;
         was_oom_killed(container: ContainerId) -> bool;
         exec(container: ContainerId, spec: ExecSpec) -> ExecSession;
         list() -> Vec<ListedContainer>;

@@ -183,6 +183,12 @@ impl Deploy {
         self.options.group.as_ref().is_some_and(|group| group.provides_network || group.network.is_some())
     }
 
+    /// The name of the IPC namespace that it shares within its group: that of its provider.
+    pub(crate) fn shared_ipc(&self) -> Option<&String> {
+        let group = self.options.group.as_ref()?;
+        group.ipc.as_ref().or(group.provides_ipc.then_some(&self.name))
+    }
+
     /// The name of the volume at a mount point, if it has one.
     pub(crate) fn volume_named_at(&self, at: &str) -> Option<&String> {
         self.options.named_volumes.iter().find(|(_, path)| *path == at).map(|(name, _)| name)

@@ -69,6 +69,12 @@ pub trait LifecycleOps: StateOps {
         Box::pin(async { Ok(false) })
     }
 
+    /// The place at which a container that has exited did so.
+    #[doc(hidden)]
+    fn exit_origin(&self, _container: ContainerId) -> Answer<'_, ExitOrigin> {
+        Box::pin(async { Ok(ExitOrigin::Here) })
+    }
+
     /// CPU and memory use of the running containers.
     fn usage(&self) -> Answer<'_, Vec<Usage>>;
 
@@ -190,6 +196,19 @@ pub trait MigrationOps: StateOps + ImageOps {
         let cause = ErrorKind::Unsupported("this runtime cannot move groups".into());
         Box::pin(std::future::ready(Err(Error { operation: "move a group", container: None, cause })))
     }
+}
+
+/// The place at which a container has exited.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ExitOrigin {
+    #[default]
+    Here,
+    /// It has arrived stopped.
+    Elsewhere,
+    /// It could not be resumed here when its group had run already.
+    LostInMove,
 }
 
 /// The steps of a handoff in which the members of a group wait for each other.

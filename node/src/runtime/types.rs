@@ -70,6 +70,13 @@ pub enum State {
     },
 }
 
+impl State {
+    /// Whether a member of a group runs, and each of the others runs or has exited.
+    pub(crate) fn are_up(members: &[Self]) -> bool {
+        members.contains(&Self::Running) && members.iter().all(|one| matches!(one, Self::Running | Self::Ended { .. }))
+    }
+}
+
 /// Which part of a container's output.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Logs {

@@ -38,8 +38,12 @@ impl Reservation {
 
     /// The memory that counts. Use above the reservation counts too, because it cannot be throttled.
     pub(crate) fn counted_memory(self, limits: &Profile, used: Bytes) -> Bytes {
-        let measured = used.plus(Bytes(used.0 / u64::from(MARGIN_DIVISOR))).plus(MEMORY_MARGIN);
-        let counted = self.memory.unwrap_or(limits.memory).max(measured);
+        let counted = self.memory.unwrap_or(limits.memory).max(with_margin(used));
         if limits.memory.0 == 0 { counted } else { counted.min(limits.memory) }
     }
+}
+
+/// The memory that counts for a measured use.
+pub(crate) fn with_margin(used: Bytes) -> Bytes {
+    used.plus(Bytes(used.0 / u64::from(MARGIN_DIVISOR))).plus(MEMORY_MARGIN)
 }

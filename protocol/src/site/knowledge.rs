@@ -313,7 +313,9 @@ impl Site {
             // `Versions::note` handles these events.
             Event::Amended { .. } | Event::OfferTagged { .. } => {}
             Event::Protected { container, protection: Some(_) } => {
-                self.known(*container, |known| known.register.profile = known.register.profile.protected());
+                for member in self.group_members(container).collect::<Vec<_>>() {
+                    self.known(member, |known| known.register.profile = known.register.profile.protected());
+                }
             }
             Event::TakenOver { container, owner, epoch, .. }
             | Event::PassedOn { container, owner, epoch, .. }

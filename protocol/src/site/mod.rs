@@ -84,6 +84,8 @@ pub struct Site {
     followers: BTreeSet<(ContainerId, ContainerId)>,
     /// The containers for which this site keeps room as their standby.
     standby_for: BTreeSet<ContainerId>,
+    /// The memory that other sites' protected containers were last known to use.
+    standby_memory: BTreeMap<ContainerId, Bytes>,
     /// Index: the containers of a client, which may report every second.
     clients: BTreeSet<(ClientId, ContainerId)>,
     offers: BTreeMap<OfferId, Open>,
@@ -280,6 +282,7 @@ impl Site {
             owned: BTreeSet::new(),
             followers: BTreeSet::new(),
             standby_for: BTreeSet::new(),
+            standby_memory: BTreeMap::new(),
             guest_memory: None,
             clients: BTreeSet::new(),
             offers: BTreeMap::new(),
@@ -319,7 +322,8 @@ impl Site {
         self.index_owned();
         self.index_followers();
         self.clients = self.containers.values().flat_map(Known::clients).collect();
-        self.offers = offers.into_iter().map(|open| (open.id, open)).collect();
+        let bounded = |open: Open| (open.id, Open { body: self.as_registered(open.body), ..open });
+        self.offers = offers.into_iter().map(bounded).collect();
         // Clean up after ended handoffs first, before another handoff of the same container starts here.
         let mut effects = self.settle(now, promises);
         for open in self.offers.values() {

@@ -7,7 +7,7 @@ use crate::bounded::Text;
 use crate::capacity::Capacity;
 use crate::container::{Kind, Profile};
 use crate::id::ContainerId;
-use crate::policy::reservation::Reservation;
+use crate::policy::reservation::{Reservation, with_margin};
 use crate::policy::room::Demand;
 use crate::policy::{Limits, fits};
 use crate::record::bid::Reason;
@@ -33,8 +33,16 @@ impl Site {
     }
 
     /// The resources that count for a container and its group however idle they are.
-    pub(super) fn reserved(&self, container: &ContainerId) -> Demand {
+    fn reserved(&self, container: &ContainerId) -> Demand {
         self.counted_at(container, |_| Use::default())
+    }
+
+    /// The resources that a standby keeps free. The owner reports the use, so a guest's counts only up to the ceiling.
+    pub(super) fn standby_demand(&self, container: &ContainerId) -> Demand {
+        let (least, most) = (self.reserved(container), self.counted_at(container, |_| UTMOST).memory);
+        let used = with_margin(self.standby_memory.get(container).copied().unwrap_or_default());
+        let most = self.guest_ceiling(container).map_or(most, |ceiling| ceiling.min(most));
+        Demand { memory: used.min(most).max(least.memory), ..least }
     }
 
     /// Bounds an offer's claims by the registered reservations and limits. A site checks its room and reserves by the result.
@@ -67,18 +75,24 @@ impl Site {
         let cpu = self.reserved(container).cpu;
         let most_cpu = if cpu.0 == 0 { PerMille(u16::MAX) } else { WHOLE };
         let limits = Limits { cpu: most_cpu, memory: WHOLE, ..self.config.limits.clone() };
-        fits::has_room(site, cpu, demand.memory, demand.gpus, &limits)
+        fits::has_room(site, cpu, demand.memory, demand.gpus, &limits)?;
+        // Loads are rounded down, and memory must fit to the byte.
+        let needed = site.memory.used.plus(site.memory.reserved).plus(demand.memory);
+        if needed > site.memory.total { Err(Reason::Memory) } else { Ok(()) }
     }
 
     /// Keeps the unused part of the explicit reservations of this site's containers.
     pub(super) fn keep_reservations(&self, capacity: &mut Capacity) {
         let arriving = || self.targets.values().filter(|target| target.is_reserving());
-        let arrives = |id: &ContainerId| arriving().any(|it| self.limits_of(it.container()).any(|(one, _)| one == *id));
-        for (id, _) in self.own_containers().filter(|(id, _)| self.runs(id)) {
-            let reservation = self.container_attributes(id).get::<Reservation>().filter(|_| !arrives(id));
-            let (Reservation { cpu, memory }, used) = (reservation.unwrap_or_default(), self.own_use(id));
-            capacity.cpu.reserved = capacity.cpu.reserved.plus(cpu.unwrap_or_default().minus(used.cpu));
-            capacity.memory.reserved = capacity.memory.reserved.plus(memory.unwrap_or_default().minus(used.memory));
+        let arrives = |id: &ContainerId| arriving().any(|it| it.container() == self.leader(id));
+        for (id, known) in self.own_containers().filter(|(id, _)| self.runs(id)) {
+            let Some(wanted) = self.container_attributes(id).get::<Reservation>().filter(|_| !arrives(id)) else { continue };
+            // The ledger does not check a reservation, and the bid has counted no more than the limit.
+            let (limits, used) = (&known.register.profile, self.own_use(id));
+            let cpu = wanted.cpu.unwrap_or_default().min(wanted.counted_cpu(limits, used.cpu));
+            let memory = wanted.memory.unwrap_or_default().min(wanted.counted_memory(limits, used.memory));
+            capacity.cpu.reserved = capacity.cpu.reserved.plus(cpu.minus(used.cpu));
+            capacity.memory.reserved = capacity.memory.reserved.plus(memory.minus(used.memory));
         }
     }
 
@@ -86,14 +100,16 @@ impl Site {
     pub(super) fn check_guest_memory(&self, container: &ContainerId, memory: Bytes) -> Result<(), Reason> {
         // An offer has only a group's sum, all of which one member may use.
         let is_capped = |(_, limits): (_, &Profile)| limits.memory.0 == 0 && limits.kind == Kind::Stateful;
-        if self.guest_memory.is_some_and(|most| memory > most)
-            && self.limits_of(*container).any(is_capped)
-            && self.admission().is_guest(self.config.me, self.container_attributes(container).get().as_ref())
-        {
+        if self.guest_ceiling(container).is_some_and(|most| memory > most) && self.limits_of(*container).any(is_capped) {
             let why = "the container has no memory limit, and needs more than its setting `guest_memory_mb`";
             return Err(Reason::Failed(Text::clipped(why)));
         }
         Ok(())
+    }
+
+    fn guest_ceiling(&self, container: &ContainerId) -> Option<Bytes> {
+        let home = self.container_attributes(container).get();
+        self.guest_memory.filter(|_| self.admission().is_guest(self.config.me, home.as_ref()))
     }
 
     fn counted_at(&self, container: &ContainerId, use_of: impl Fn(&ContainerId) -> Use) -> Demand {

@@ -18,6 +18,12 @@ impl Site {
         self.standby_for = containers;
     }
 
+    /// Notes the memory that another site's protected container or group uses. It counts in a bid and in the standby's room.
+    pub fn note_standby_memory(&mut self, container: ContainerId, used: Bytes) {
+        self.standby_memory.retain(|id, _| self.containers.contains_key(id));
+        self.standby_memory.insert(container, used);
+    }
+
     /// Reserves room for the containers whose standby this site is. One that arrives by a handoff, or runs here, is
     /// already counted.
     pub(super) fn reserve_for_standbys(&self, capacity: &mut Capacity, judged: Option<&OfferId>) {
@@ -25,7 +31,7 @@ impl Site {
         let arrives = |id: &ContainerId| self.targets.values().any(|one| one.container() == *id && one.is_reserving());
         let waiting =
             self.standby_for.iter().filter(|id| Some(**id) != judged && !arrives(id) && self.usage(id).is_none());
-        for demand in waiting.map(|id| self.reserved(id)) {
+        for demand in waiting.map(|id| self.standby_demand(id)) {
             capacity.cpu.reserved = capacity.cpu.reserved.plus(demand.cpu);
             capacity.memory.reserved = capacity.memory.reserved.plus(demand.memory);
             capacity.gpu.reserved = capacity.gpu.reserved.saturating_add(demand.gpus);
@@ -52,7 +58,8 @@ impl Site {
     #[must_use]
     pub fn bid_as_standby(&self, now: Time, container: &ContainerId, needs: &Needs) -> Option<StandbyBid> {
         let (known, capacity) = (self.containers.get(container)?, self.capacity(now)?);
-        let body = Offer { needs: needs.clone(), ..self.draft(*container, OfferReason::Drain)? };
+        let memory = self.standby_demand(container).memory;
+        let body = Offer { needs: needs.clone(), memory, ..self.draft(*container, OfferReason::Drain)? };
         let (id, source, bidders) = (OfferId([0; 32]), known.owner, Vec::new());
         let open = Open { id, source, body, award: None, bidders, attempt: 0, stage: Stage::Bidding };
         // A runner-up of an open offer may bid: it has no copy that a checkpoint could be confused with.

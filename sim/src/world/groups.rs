@@ -8,10 +8,11 @@ use godwit_ledger::replica::Commit;
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::container::Profile;
 use godwit_protocol::group::GroupMember;
-use godwit_protocol::operator::Home;
+use godwit_protocol::operator::{Home, Mandate};
 use godwit_protocol::record::register::{Register, Retire};
-use godwit_protocol::{Address, ContainerId, Event, Message, MilliCpu, OfferId, SiteId};
+use godwit_protocol::{Address, ContainerId, Event, Message, MilliCpu, OfferId, Signed, SiteId, Verified};
 
+use super::found::key;
 use super::{World, container};
 use crate::check::Violation;
 use crate::host::FOLLOWER_MEMORY;
@@ -37,7 +38,13 @@ impl World {
         leads.then(|| GroupMember { name: Text::clipped(&id.to_string()), leader: *id, network: None })
     }
 
-    /// Whether a leader has no follower yet. Its owner waits with the protection, which would keep followers out.
+    /// The home of a member. One operator has all groups, so that followers can join at any site. Its sites give no commands.
+    pub(super) fn group_home(&self, site: SiteId) -> Home {
+        let mandate = Signed::sign(&self.mesh, &key(b"groups", 0), Mandate { site, commands: false });
+        Home { site, mandate: mandate.ok().map(Verified::into_signed), tenant: None }
+    }
+
+    /// Whether a leader has no follower yet. Its owner waits with the protection, after which it adds none.
     pub(super) fn awaits_follower(&self, id: &ContainerId) -> bool {
         self.led_group(id).is_some() && self.now < self.until && self.witness.state().group_members(id).len() == 1
     }
@@ -51,6 +58,8 @@ impl World {
             let message = match members.len() {
                 2.. if !self.dice.chance(2_000) => None,
                 4.. => Some(Message::Retire(Retire { container: *self.dice.pick(&members[1..]) })),
+                // The checkers expect a confirmed checkpoint to stay, and a new member voids it.
+                _ if self.witness.state().protected(&group.leader).is_some() => None,
                 _ => self.follower(site, group),
             };
             message.map_or(Ok(()), |message| self.write(at, message))?;
@@ -78,7 +87,7 @@ impl World {
             image: leading.image,
         };
         let attributes = state.container_attributes(&group.leader).clone();
-        let attributes = attributes.with(&Home { site, mandate: None, tenant: None });
+        let attributes = attributes.with(&self.group_home(site));
         Some(Message::Register(register).with_attributes(attributes.with(&GroupMember { network, ..group })))
     }
 

@@ -33,8 +33,8 @@ impl World {
         let mut message = Message::Register(Register { name, ..(*register).clone() });
         if self.witness.state().rules() >= TAGGED_RULES {
             // All containers have one name, so each gets a tenant of its own. A group's scope must be the same at all sites.
-            let tenant = group.is_none().then(|| Text::clipped(&register.container.to_string()));
-            let home = Home { site: self.hosts[at].id, mandate: None, tenant };
+            let (site, tenant) = (self.hosts[at].id, Some(Text::clipped(&register.container.to_string())));
+            let home = if group.is_some() { self.group_home(site) } else { Home { site, mandate: None, tenant } };
             let constraints = self.confinement(&register.container);
             let attributes = group.iter().fold(Attributes::default().with(&home), Attributes::with);
             message = message.with_attributes(constraints.iter().fold(attributes, Attributes::with));
@@ -402,6 +402,28 @@ mod tests {
         // It keeps room for one container, which is too little for a bid while that one arrives.
         let bid = Checker::bid(world.now, &world.hosts[target], world.witness.state());
         assert!(bid.is_err_and(|Violation(why)| why.contains("keeps only")));
+    }
+
+    #[test]
+    fn a_requested_bid_may_pass_the_thresholds_and_must_fit_the_site() {
+        use godwit_protocol::site::Input;
+
+        use crate::host::{CONTAINER_MEMORY, MEMORY};
+
+        let mut world = World::new(Plan::new(7, Faults::NONE), false);
+        assert_eq!(world.go(), Ok(()));
+        let (now, state) = (world.now, world.witness.state());
+        let host = world.hosts.iter_mut().find(|host| !host.engine.copies.contains_key(&container(0))).expect("a site");
+        for (lacking, fits) in [(0, true), (1, false)] {
+            let (clock, mut load) = (host.clock(now), host.load());
+            load.memory.used.0 = MEMORY.0 - CONTAINER_MEMORY.0 + lacking;
+            let brain = &mut host.process.as_mut().expect("it is up").brain;
+            // The same room as for a bid.
+            brain.keep_room_for([container(0)].into());
+            drop(brain.step(clock, Input::Load(load)));
+            assert!(Checker::bid(now, host, state).is_err());
+            assert_eq!(Checker::bid_for(now, host, state, true).is_ok(), fits);
+        }
     }
 
     #[test]

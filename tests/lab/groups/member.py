@@ -1,6 +1,9 @@
 """The members of a group count in turns, over TCP and in one file. A lost or repeated byte ends the member that notices it."""
 
+import contextlib
+import _multiprocessing
 import itertools
+import mmap
 import os
 import socket
 import sys
@@ -9,7 +12,10 @@ import time
 import traceback
 
 SIZE = 8
-FILES = ["loopback", "bridge", "flood", "loopback-requests", "bridge-requests"]
+FILES = ["loopback", "bridge", "flood", "mapped", "loopback-requests", "bridge-requests"]
+
+# A takeover resets the connections that were unaccepted or closed at its checkpoint.
+resets = contextlib.suppress(ConnectionError if "RESETS" in os.environ else ())
 
 
 def record(number):
@@ -25,6 +31,29 @@ def take_turns(peer, route, first):
         os.write(file, record(number))
         peer.sendall(record(number))
         time.sleep(0.002)
+
+
+def count_in_memory(first):
+    """Takes turns by two POSIX semaphores, and counts in a shared mapping of /dev/shm and in one of the volume."""
+    pages, file = [], os.open("/data/mapped", os.O_WRONLY | os.O_CREAT | os.O_APPEND)
+    for path in ["/dev/shm/page", "/data/page"]:
+        with open(path, "a+b") as page:
+            page.truncate(4096)
+            pages.append(mmap.mmap(page.fileno(), 4096))
+    if first == 0:
+        turns = [_multiprocessing.SemLock(1, 1 - turn, 1, f"/turn{turn}", False) for turn in (0, 1)]
+    else:
+        while not os.path.exists("/dev/shm/sem.turn1"):
+            time.sleep(0.05)
+        turns = [_multiprocessing.SemLock._rebuild(0, 1, 1, f"/turn{turn}") for turn in (0, 1)]
+    for number in itertools.count(first, 2):
+        turns[first].acquire()
+        for page in pages:
+            assert number == 0 or page[:SIZE] == record(number - 1)
+            page[:SIZE] = record(number)
+        os.write(file, record(number))
+        time.sleep(0.002)
+        turns[1 - first].release()
 
 
 def flood(peer):
@@ -44,7 +73,7 @@ def sip(peer):
 def answer(listener):
     """Accepts slowly and closes first, so that a freeze finds unaccepted and closed connections."""
     while True:
-        with listener.accept()[0] as peer:
+        with resets, listener.accept()[0] as peer:
             peer.sendall(peer.recv(SIZE, socket.MSG_WAITALL) * 4096)
         time.sleep(0.002)
 
@@ -52,9 +81,11 @@ def answer(listener):
 def ask(host, route):
     file = os.open(f"/data/{route}-requests", os.O_WRONLY | os.O_CREAT)
     for number in itertools.count():
-        with socket.create_connection((host, 7003)) if number else connect(host, 7003) as peer:
-            peer.sendall(record(number))
-            assert peer.makefile("rb").read() == record(number) * 4096
+        while True:
+            with resets, socket.create_connection((host, 7003)) if number else connect(host, 7003) as peer:
+                peer.sendall(record(number))
+                assert peer.makefile("rb").read() == record(number) * 4096
+                break
         os.write(file, record(number))
 
 
@@ -92,6 +123,7 @@ def check():
 
 match sys.argv[1:]:
     case ["server"]:
+        beside(lambda: count_in_memory(0))
         beside(lambda: answer(socket.create_server(("", 7003))))
         beside(lambda: sip(accept(7002)))
         beside(lambda: take_turns(accept(7001), "bridge", 1))
@@ -101,6 +133,7 @@ match sys.argv[1:]:
         beside(lambda: flood(connect("localhost", 7002)))
         take_turns(connect("localhost", 7000), "loopback", 0)
     case ["neighbour", address]:
+        beside(lambda: count_in_memory(1))
         beside(lambda: ask(address, "bridge"))
         take_turns(connect(address, 7001), "bridge", 0)
     case ["job"]:

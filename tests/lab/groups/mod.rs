@@ -1,4 +1,7 @@
-//! A group whose members talk over loopback and the bridge, and write the same files, moves without losing a byte.
+//! A group whose members talk over loopback and the bridge, and share files and memory, moves without losing a byte.
+
+mod protection;
+mod sharing;
 
 use anyhow::{Context, Result, ensure};
 use godwit_tests::application::{cases, import};
@@ -32,11 +35,16 @@ fn deploy_group(mesh: &Mesh, options: &[&str]) -> Result<()> {
     let node = mesh.node(1);
     import(node, &cases::TIMERS)?;
     deploy(node, "job", options, &["job"])?;
-    deploy(node, SERVER, &[options, &["--network", "shared"]].concat(), &["server"])?;
+    deploy(node, SERVER, &[options, &["--network", "shared", "--ipc", "shareable"]].concat(), &["server"])?;
     deploy(node, "joiner", &[options, &["--network", "container:survivor"]].concat(), &["joiner"])?;
-    deploy(node, "neighbour", options, &["neighbour", &node.container(SERVER)?.address])?;
+    deploy(
+        node,
+        "neighbour",
+        &[options, &["--ipc", "container:survivor"]].concat(),
+        &["neighbour", &node.container(SERVER)?.address],
+    )?;
     mesh.until("all have begun", LONG, |_| {
-        node.say(&["exec", SERVER, "ls", "/data/bridge", "/data/loopback", "/data/flood"])
+        node.say(&["exec", SERVER, "ls", "/data/bridge", "/data/loopback", "/data/flood", "/data/mapped"])
     })?;
     logs(mesh, "job", "run 0")
 }
@@ -91,6 +99,8 @@ fn a_group_moves_between_both_engines_unless_its_members_share_a_unix_connection
     logs(&mesh, "dialler", "connected")?;
     let refusal = format!("{:#}", node.say(&["migrate", SERVER, "--wait"]).err().context("it has moved")?);
     ensure!(refusal.contains("shares a connection to the UNIX socket /data/socket"), "{refusal}");
+    let checked = node.godwit()?.args(["--api", &node.socket(), "check", "job"]).output()?;
+    ensure!(String::from_utf8_lossy(&checked.stdout).contains("UNIX socket /data/socket"), "{checked:?}");
     is_whole(&mesh, node)?;
     remove(&mesh, &["dialler", "listener", "neighbour", "joiner", SERVER, "job"])?;
     mesh.until("nothing is left", LONG, |mesh| inspect::quiet(&mesh.nodes, "nobody"))

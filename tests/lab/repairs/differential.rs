@@ -66,7 +66,7 @@ fn it_fails_without_the_repair_of_timers() -> Result<()> {
     let lab = Lab::up(2, &[])?;
     let mut nodes: Vec<Node> = (1..=2).map(|number| Node::in_lab(&lab.site(number))).collect();
     nodes[1].wrapper = vec!["env".to_owned(), "TEST_WITHOUT_TIMER_REPAIR=1".to_owned()];
-    let mesh = Mesh::found(nodes, &Settings::for_tests())?;
+    let mesh = Mesh::found(nodes, &Settings::usual())?;
     let (mut generator, seeds) = (Generator::deploy(&mesh)?, format!("0 {BATCH}"));
     let found = generator.differences(&mesh, &seeds, &[("s1", "s2")])?;
     ensure!(!found.is_empty() && found.iter().all(|line| line.contains(": timerfd/")), "{found:#?}");
@@ -77,7 +77,7 @@ fn it_fails_without_the_repair_of_timers() -> Result<()> {
 
 #[test]
 fn the_states_that_seeds_omit_are_refused_and_stay_whole() -> Result<()> {
-    let mesh = Mesh::in_lab(2, &[], &Settings::for_tests())?;
+    let mesh = Mesh::in_lab(2, &[], &Settings::usual())?;
     let mut generator = Generator::deploy(&mesh)?;
     for row in generator.ask("refused")? {
         let (cause, seeds) = row.split_once('\t').context("a row without seeds")?;

@@ -39,7 +39,7 @@ pub fn move_whole(mesh: &Mesh) -> Result<()> {
 /// The container is whole, whether the handoff goes on or is aborted.
 #[test]
 fn tmpfs_files_survive_a_restart_of_either_site() -> Result<()> {
-    let mesh = Mesh::in_lab(4, &[], &Settings::for_tests())?;
+    let mesh = Mesh::in_lab(4, &[], &Settings::usual())?;
     let (files, mut owner) = (deploy(&mesh)?, "s1".to_owned());
     check(&files, 0)?;
     let faults = [("prepared", false), ("fetched", false), ("restored", false), ("prepared", true)];

@@ -29,7 +29,7 @@ const SCENARIOS: &[(&str, Scenario)] = &[
 fn both_engines() -> Result<Mesh> {
     Mesh::joined_in_lab(
         &[],
-        &["docker", "docker", "runc", "runc"].map(|engine| Settings::for_tests().with("engine", engine)),
+        &["docker", "docker", "runc", "runc"].map(|engine| Settings::usual().with("engine", engine)),
     )
 }
 

@@ -5,10 +5,10 @@ use godwit_tests::chance::Chance;
 /// Each key of a service with its values, which ` | ` separates. `%` stands for one of the `TEXTS`.
 const KEYS: &[(&str, &str)] = &[
     ("environment", "[A=1, B, 'C=a=b'] | [B=, ONE, UNSET] | {A: %, B: %} | {C: %, ONE: , FILE: } | [A, TWO=2]"),
-    ("environment", "{A: 1.10, B: 0440, C: True} | {A: 1_000, B: 1e7, C: no} | {<<: *shared, B: %}"),
+    ("environment", "{A: 1.10, B: 0x1f, C: True} | {A: +1, B: 1e7, C: no} | {<<: *shared, B: %}"),
     ("env_file", "one.env | [two.env, one.env] | [{path: absent.env, required: false}, two.env]"),
     ("labels", "[a=1, b] | {a: %, command: %} | *shared"),
-    ("command", r#"[a, a, %] | "sh -c 'echo $$A #1' ''" | 'a "b\"c\d" e\ f' | 'a $$(b c) && d' | [] | ''"#),
+    ("command", r#"[a, a, %] | "sh -c 'echo $$A #1' ''" | 'a "b\"c\ d" e\ f' | 'a $$(b c) && d' | [] | ''"#),
     ("entrypoint", "/init | [/bin/sh, -c] | []"),
     ("ports", "['80'] | ['8080:80', 443] | ['53-54:53-54/udp', '53:53/udp'] | ['127.0.0.1:8080:80', '[::1]::81']"),
     (

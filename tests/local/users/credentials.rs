@@ -21,7 +21,7 @@ impl Site {
 
 #[test]
 fn what_a_token_makes_expires_and_is_revoked_with_it() -> Result<()> {
-    let site = Site::up("users-tokens", &Settings::for_tests())?;
+    let site = Site::up("users-tokens", &Settings::usual())?;
     let (first, unrelated) = (site.user("ana", "admin", None)?, site.user("bo", "admin", None)?);
     let child = site.post(&bearer(&first), "/v1/tokens", &json!({ "label": "child" }))?;
     let make = |path, body| site.post(&bearer(&child), path, &body);
@@ -50,7 +50,7 @@ fn what_a_token_makes_expires_and_is_revoked_with_it() -> Result<()> {
 
 #[test]
 fn a_token_lasts_on_its_own_if_a_session_or_the_password_has_made_it() -> Result<()> {
-    let site = Site::up("users-sessions", &Settings::for_tests())?;
+    let site = Site::up("users-sessions", &Settings::usual())?;
     let (first, session) = (site.user("ana", "admin", None)?, site.session("ana")?);
     let confirm = |password| site.post(&bearer(&first), "/v1/tokens", &json!({ "label": "a", "password": password }));
     ensure!(confirm("a wrong guess").is_err());
@@ -69,7 +69,7 @@ fn a_token_lasts_on_its_own_if_a_session_or_the_password_has_made_it() -> Result
 
 #[test]
 fn requests_in_progress_end_with_their_token() -> Result<()> {
-    let site = Site::up("users-revoked", &Settings::for_tests())?;
+    let site = Site::up("users-revoked", &Settings::usual())?;
     let (token, body) = (site.user("ana", "deployer", None)?, r#"{"label":"late"}"#);
     let begin = |request| send(0, site.api, &head(&bearer(&token), request, body.len()));
     let (upload, mut late) = (begin("POST /v1/images/upload")?, begin("POST /v1/tokens")?);

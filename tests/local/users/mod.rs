@@ -94,7 +94,7 @@ impl Site {
 
 #[test]
 fn every_request_for_a_containers_secrets_is_logged() -> Result<()> {
-    let site = Site::up("users-log", &Settings::for_tests())?;
+    let site = Site::up("users-log", &Settings::usual())?;
     let ana = bearer(&site.user("ana", "deployer", None)?);
     for (method, what) in [("GET", "logs"), ("POST", "exec"), ("POST", "checkpoint"), ("GET", "spec"), ("GET", "check")]
     {
@@ -108,8 +108,8 @@ fn every_request_for_a_containers_secrets_is_logged() -> Result<()> {
 
 #[test]
 fn a_removed_tenants_data_stays_and_no_site_gives_it_to_a_new_one_unasked() -> Result<()> {
-    let mut site = Site::up("users-tenants", &Settings::for_tests())?;
-    site.mesh.join(Node::here("n2", &artifacts::scratch("users-tenants-2")?)?, &[], &Settings::for_tests())?;
+    let mut site = Site::up("users-tenants", &Settings::usual())?;
+    site.mesh.join(Node::here("n2", &artifacts::scratch("users-tenants-2")?)?, &[], &Settings::usual())?;
     site.root().say(&["tenant", "add", "acme"])?;
     site.root().say(&["profile", "add", "private", "--tenant", "acme", "--cpus", "1", "--memory", "64m"])?;
     site.root().say(&["tenant", "rm", "acme"])?;

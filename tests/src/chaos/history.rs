@@ -81,6 +81,7 @@ pub struct ContainerHistory {
     pub stateless: bool,
     /// Whether it depends on its source for a while after a move.
     pub post_copy: bool,
+    pub group: Option<String>,
     pub clients: Vec<ClientHistory>,
     /// Its lines of `godwit ps` at all sites, oldest first.
     pub reports: Vec<Report>,

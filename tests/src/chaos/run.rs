@@ -187,6 +187,7 @@ impl Stage {
             on_site_loss: service.on_site_loss,
             stateless: service.kind == Kind::Stateless,
             post_copy: service.has_post_copy(),
+            group: service.group().map(str::to_owned),
             clients: Vec::new(),
             reports,
             list: self.sites.iter().find_map(|site| Side::Site(site).list(self.addresses[index]).ok()),

@@ -36,7 +36,7 @@ pub enum Kind {
 }
 
 /// They are deployed at the sites in turn. The follower is first, because the vehicle starts at `s1`.
-pub const SERVICES: [Service; 14] = [
+pub const SERVICES: [Service; 16] = [
     Service::new("follower", Resume, Kind::Follower, &[]),
     Service::new("resume-db", Resume, Kind::Database, &[]),
     Service::new("resume-port", Resume, Kind::Plain, &["--publish", "18080:8080"]),
@@ -51,6 +51,8 @@ pub const SERVICES: [Service; 14] = [
     Service::new("stateless-restart", Restart, Kind::Stateless, &[]),
     Service::new("group-a", Wait, Kind::Plain, &["--group", "pair", "--volume", "a:/data", "--volume", "b:/other"]),
     Service::new("group-b", Wait, Kind::Plain, &["--group", "pair", "--volume", "b:/data", "--volume", "a:/other"]),
+    Service::new("group-c", Resume, Kind::Plain, &["--group", "kept", "--volume", "c:/data", "--volume", "d:/other"]),
+    Service::new("group-d", Resume, Kind::Plain, &["--group", "kept", "--volume", "d:/data", "--volume", "c:/other"]),
 ];
 
 impl Service {
@@ -61,6 +63,10 @@ impl Service {
     /// Whether it has the default mode of an unprotected container, `hybrid`.
     pub fn has_post_copy(&self) -> bool {
         self.on_site_loss == Wait && self.kind != Kind::Stateless && !self.options.contains(&"--mode")
+    }
+
+    pub fn group(&self) -> Option<&'static str> {
+        self.options.strip_prefix(&["--group"])?.first().copied()
     }
 
     pub fn pause(&self) -> Duration {

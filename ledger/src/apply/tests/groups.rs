@@ -1,20 +1,21 @@
 //! Rules 3: groups.
 
 use std::convert::Infallible;
+use std::sync::LazyLock;
 
 use godwit_protocol::attributes::Attributes;
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::constraints::{Constraints, Exclusion};
 use godwit_protocol::container::{Mode, Profile};
 use godwit_protocol::group::GroupMember;
-use godwit_protocol::operator::Home;
+use godwit_protocol::operator::{Home, Mandate};
 use godwit_protocol::protection::{Protection, Recovery};
 use godwit_protocol::record::abort::Then;
 use godwit_protocol::record::amendment::MeshChange;
 use godwit_protocol::record::failover::FailoverChange::{Evicted, Protect, Suspect};
 use godwit_protocol::record::register::{Register, Retire};
 use godwit_protocol::record::trust::TrustChange;
-use godwit_protocol::{Message, Millis, OfferId};
+use godwit_protocol::{MeshId, Message, Millis, OfferId, Signed};
 
 use super::refuses;
 use crate::audit::Auditor;
@@ -22,7 +23,7 @@ use crate::custody::CustodyTracker;
 use crate::genesis::VersionedGenesis;
 use crate::refusal::Refusal;
 use crate::testing::failover::{checkpoint, seek, standby_bid, takeover};
-use crate::testing::{Mesh, abort, bid, container, done, offer, register, site};
+use crate::testing::{Mesh, abort, bid, container, done, key, offer, register, site};
 
 fn joining(register: Register, home: &Home, leader: u8, network: Option<u8>) -> Message {
     let group = GroupMember { name: Text::clipped("web"), leader: container(leader), network: network.map(container) };
@@ -31,7 +32,13 @@ fn joining(register: Register, home: &Home, leader: u8, network: Option<u8>) -> 
 }
 
 fn home(at: u8) -> Home {
-    Home { site: site(at), mandate: None, tenant: None }
+    home_of(20, at)
+}
+
+fn home_of(operator: u8, at: u8) -> Home {
+    static MESH: LazyLock<MeshId> = LazyLock::new(|| Mesh::founded_at(3).state.mesh());
+    let mandate = Signed::sign(&MESH, &key(operator), Mandate { site: site(at), commands: true }).unwrap();
+    Home { site: site(at), mandate: Some(mandate.into_signed()), tenant: None }
 }
 
 fn member(n: u8, leader: u8, network: Option<u8>) -> Message {
@@ -114,6 +121,15 @@ fn a_container_joins_only_its_tenants_group_at_its_site_while_that_rests() {
 }
 
 #[test]
+fn a_site_adds_no_member_to_another_operators_group_that_it_runs() {
+    let (mut mesh, id) = received();
+    mesh.say(1, done(id));
+    let strangers = [home_of(21, 1), Home { mandate: None, ..home(1) }];
+    refuses(&mut mesh, strangers.map(|it| (1, joining(register(4), &it, 1, None), Refusal::ForeignGroup)).into());
+    mesh.say(1, joining(register(4), &home(1), 1, None));
+}
+
+#[test]
 fn a_group_outlives_its_leader_and_an_address_its_joiners() {
     let mut mesh = grouped();
     mesh.say(0, retire(1));
@@ -146,12 +162,7 @@ fn a_standby_takes_over_all_members_and_the_lost_site_keeps_them_until_the_recov
     let protection = Some(Protection { recovery: Recovery::Resume, every: Millis(5_000) });
     let protect = |n| Message::from(Protect { container: container(n), protection });
     mesh.say(0, protect(1));
-    let cases = vec![
-        (0, protect(3), Refusal::NotTheLeader(container(1))),
-        (0, member(4, 1, None), Refusal::GroupProtected),
-        (0, retire(2), Refusal::GroupProtected),
-    ];
-    refuses(&mut mesh, cases);
+    refuses(&mut mesh, vec![(0, protect(3), Refusal::NotTheLeader(container(1)))]);
     mesh.say(0, seek(&[1]));
     mesh.say(1, standby_bid(mesh.state.height(), false, 0));
     let copy = checkpoint(&mesh, 0);
@@ -160,6 +171,27 @@ fn a_standby_takes_over_all_members_and_the_lost_site_keeps_them_until_the_recov
     assert_all(&mesh, 1, 2, None);
     assert_eq!(mesh.state.leftovers().count(), 3);
     refuses(&mut mesh, vec![(0, Evicted { container: container(2) }.into(), Refusal::NoChange)]);
+    mesh.say(1, retire(2));
+    refuses(&mut mesh, vec![(1, retire(1), Refusal::GroupRecovering)]);
+}
+
+#[test]
+fn a_group_keeps_its_protection_when_its_members_change_and_its_standby_unless_one_joins() {
+    let mut mesh = grouped();
+    let protection = Some(Protection { recovery: Recovery::Resume, every: Millis(5_000) });
+    mesh.say(0, Protect { container: container(1), protection }.into());
+    mesh.say(0, seek(&[1]));
+    mesh.say(1, standby_bid(mesh.state.height(), false, 0));
+    mesh.say(0, retire(2));
+    assert!(mesh.state.keeps_checkpoint(&site(1), &container(1)));
+
+    let new = joining(Register { profile: register(4).profile.protected(), ..register(4) }, &home(0), 1, None);
+    let pinned = new.attributes().clone().with(&Constraints { pinned: true, ..Constraints::default() });
+    refuses(&mut mesh, vec![(0, new.clone().with_attributes(pinned), Refusal::PinnedAndProtected)]);
+    mesh.say(0, new);
+    assert!(mesh.state.holders(&container(1)).is_empty());
+    mesh.say(0, retire(1));
+    assert_eq!(mesh.state.protected(&container(3)).map(|its| its.protection), protection);
 }
 
 #[test]
@@ -185,7 +217,7 @@ fn operators_restart_or_give_up_a_group_as_a_whole() {
 #[test]
 fn an_attribute_from_rules_2_forms_no_group() {
     let mut mesh = Mesh::founded_at(2);
-    mesh.say(0, member(1, 7, None));
+    mesh.say(0, joining(register(1), &Home { mandate: None, ..home(0) }, 7, None));
     assert_eq!(mesh.state.group(&container(1)), None);
     mesh.say(0, mesh.amendment(MeshChange::Upgrade { rules: 3 }, &[0, 1, 2]));
     assert_eq!(mesh.state.group(&container(1)), None);

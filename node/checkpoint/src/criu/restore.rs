@@ -71,6 +71,8 @@ pub struct HeldRestore {
     tree: Tree,
     root: u32,
     rights: Rights,
+    /// Whether CRIU waits at [`LAST`].
+    is_finished: bool,
     released: bool,
 }
 
@@ -135,7 +137,7 @@ impl Worker {
         let root = root.and_then(|pid| u32::try_from(pid).ok());
         let Some(root) = root else { return Err(Error::Garbled { what: "post-restore without a pid".into() }) };
         let tree = Tree::of(root)?;
-        Ok(HeldRestore { worker: self, tree, root, rights: Rights::ALL, released: false })
+        Ok(HeldRestore { worker: self, tree, root, rights: Rights::ALL, is_finished: false, released: false })
     }
 }
 
@@ -203,6 +205,8 @@ fn give(
     Ok(())
 }
 
+const RESUME: &str = "resume the restored tasks";
+
 impl HeldRestore {
     /// The restored tasks, which are frozen.
     #[must_use]
@@ -231,22 +235,10 @@ impl HeldRestore {
         check: impl FnOnce(&Tree) -> Result<(), String>,
         deadline: Instant,
     ) -> Result<u32, Error> {
-        const ACTION: &str = "resume the restored tasks";
-        let checked = self.go_on_to(Some(LAST), ACTION, deadline).and_then(|()| {
-            // List the tree again: CRIU's helper processes have exited at this point.
-            let tasks = Tree::of(self.root)?;
-            self.rights.check(&tasks)?;
-            check(&tasks).map_err(|reason| Error::Unconfined { reason })
-        });
-        if let Err(error) = checked {
-            // Kill the tasks first: CRIU traces them, so they would run as soon as it died.
-            self.tree.kill();
-            self.worker.kill();
-            return Err(error);
-        }
+        self = self.finish_if(check, deadline)?;
         self.worker.spare();
         self.released = true;
-        match self.go_on_to(None, ACTION, deadline) {
+        match self.go_on_to(None, RESUME, deadline) {
             Ok(()) => {}
             Err(refused @ Error::Refused { .. }) => return Err(refused),
             Err(error) => {
@@ -259,6 +251,26 @@ impl HeldRestore {
         }
         self.worker.wait(deadline);
         Ok(self.root)
+    }
+
+    /// Performs the steps of [`Self::release_if`] that can fail, once. The tasks stay frozen for as long as CRIU lives, and their
+    /// sockets become active.
+    ///
+    /// # Errors
+    /// As [`Self::release_if`].
+    pub fn finish_if(
+        mut self,
+        check: impl FnOnce(&Tree) -> Result<(), String>,
+        deadline: Instant,
+    ) -> Result<Self, Error> {
+        if !std::mem::replace(&mut self.is_finished, true) {
+            self.go_on_to(Some(LAST), RESUME, deadline)?;
+            // List the tree again: CRIU's helper processes have exited at this point.
+            let tasks = Tree::of(self.root)?;
+            self.rights.check(&tasks)?;
+            check(&tasks).map_err(|reason| Error::Unconfined { reason })?;
+        }
+        Ok(self)
     }
 
     /// Lets CRIU continue to the notification `point`, or to its end for `None`. Gives up early if the tasks were killed, because
@@ -283,6 +295,11 @@ impl HeldRestore {
     }
 
     fn undo(&mut self) {
+        if self.is_finished {
+            // Kill the tasks first: CRIU traces them, so they would run as soon as it died.
+            self.tree.kill();
+            self.worker.kill();
+        }
         self.worker.end();
         self.tree.kill();
         self.released = true;

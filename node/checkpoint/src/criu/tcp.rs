@@ -56,14 +56,44 @@ impl StaleConnections {
     pub fn of(tree: &Tree, own: &[IpAddr]) -> Result<Self, Error> {
         let mut stale = Vec::new();
         for_each(tree, "find the connections of a restored task", |socket, _| {
-            let peer = rustix::net::getpeername(socket).ok().flatten().and_then(|peer| SocketAddr::try_from(peer).ok());
-            let peer = peer.map(|peer| peer.ip().to_canonical());
-            if peer.is_some_and(|peer| !peer.is_loopback() && !own.contains(&peer)) {
+            if ends(socket).is_some_and(|[_, (peer, _)]| !peer.is_loopback() && !own.contains(&peer)) {
                 stale.push(socket.try_clone().map_err(|_| Errno::EMFILE)?);
             }
             Ok(())
         })?;
         Ok(Self(stale))
+    }
+
+    /// Collects the connections of each held tree of a group, except those whose other end is in one of the trees, or has sent
+    /// everything. A checkpoint lacks an end that was closed, or not accepted yet.
+    ///
+    /// # Errors
+    /// If a socket cannot be duplicated.
+    pub fn of_group(trees: &[Tree], own: &[IpAddr]) -> Result<Vec<Self>, Error> {
+        const ACTION: &str = "find the connections of a restored task";
+        const CLOSE_WAIT: u8 = 8;
+        let mut present = BTreeSet::new();
+        for tree in trees {
+            for_each(tree, ACTION, |socket, _| {
+                present.extend(ends(socket));
+                Ok(())
+            })?;
+        }
+        let of_member = |tree| {
+            let Self(mut stale) = Self::of(tree, own)?;
+            for_each(tree, ACTION, |socket, _| {
+                if let Some([local, peer]) = ends(socket)
+                    && (peer.0.is_loopback() || own.contains(&peer.0))
+                    && !present.contains(&[peer, local])
+                    && info(socket)?[0] != CLOSE_WAIT
+                {
+                    stale.push(socket.try_clone().map_err(|_| Errno::EMFILE)?);
+                }
+                Ok(())
+            })?;
+            Ok(Self(stale))
+        };
+        trees.iter().map(of_member).collect()
     }
 
     /// Resets the connections, so that their programs get `ECONNRESET`. Call it after CRIU has taken them out of repair mode.
@@ -74,6 +104,13 @@ impl StaleConnections {
                 .or_else(|_| rustix::net::shutdown(&socket, rustix::net::Shutdown::Both));
         }
     }
+}
+
+/// The local and the remote end of a connected socket.
+fn ends(socket: &OwnedFd) -> Option<[(IpAddr, u16); 2]> {
+    let both = [rustix::net::getsockname(socket).ok()?, rustix::net::getpeername(socket).ok()??];
+    let [local, peer] = both.map(|end| SocketAddr::try_from(end).ok().map(|end| (end.ip().to_canonical(), end.port())));
+    Some([local?, peer?])
 }
 
 impl Tree {

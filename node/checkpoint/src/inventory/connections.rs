@@ -129,14 +129,24 @@ impl ConnectionSurvey {
     /// Whether there is nothing to carry.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.orphans.is_empty() && self.unaccepted.is_empty() && self.losses().is_empty()
+        self.orphans.is_empty() && self.has_only_closed()
+    }
+
+    /// Whether there is nothing to carry but closed connections, which belong to the network namespace and not to the tasks.
+    #[must_use]
+    pub fn has_only_closed(&self) -> bool {
+        self.unaccepted.is_empty() && self.failed.is_empty() && self.waiting().next().is_none()
+    }
+
+    fn waiting(&self) -> impl Iterator<Item = &Listener> {
+        self.listeners.iter().filter(|listener| listener.queue().is_ok_and(|(length, _)| length > 0))
     }
 
     /// The losses of a move that carries nothing. Open handshakes do not count, or a port scanner could prevent it.
     #[must_use]
     pub fn losses(&self) -> Vec<Obstacle> {
-        let waiting = self.listeners.iter().filter(|listener| listener.queue().is_ok_and(|(length, _)| length > 0));
-        let waiting = waiting.map(|listener| format!("has not accepted a connection to port {}", listener.port()));
+        let waiting =
+            self.waiting().map(|listener| format!("has not accepted a connection to port {}", listener.port()));
         let closed = self.orphans.iter().filter(|one| one.unacknowledged > 1);
         let closed = closed.map(|one| format!("has closed a connection to {} with data unsent", one.flow.peer));
         let failed = self.failed.iter().map(TaskSocket::describe_error);

@@ -2,7 +2,7 @@
 
 use std::io::{BufReader, Write};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -18,6 +18,9 @@ use crate::pages::{Close, Connection, WireError, page_bytes, page_size};
 
 /// The read buffer's size: a full frame takes about four reads.
 const BUFFER: usize = 64 << 10;
+
+/// The receiver asks for room each time that its pages have grown by so many bytes.
+const ROOM_STEP: u64 = 4 << 20;
 
 /// The target's limits on the memory and time that a pre-copy may take.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,6 +45,7 @@ pub struct Receiver {
 struct Counts {
     wire_bytes: AtomicU64,
     held: AtomicU64,
+    lacks_room: AtomicBool,
 }
 
 /// The result of the receiving thread.
@@ -66,6 +70,19 @@ impl Receiver {
     /// # Errors
     /// As [`Receiver::start`].
     pub fn start_warm(connection: Connection, limits: Limits, warm: Option<WarmPages>) -> Result<Self, Error> {
+        Self::start_guarded(connection, limits, warm, || true)
+    }
+
+    /// As [`Receiver::start_warm`], and asks `has_room` as its pages grow. Without room it frees them all, and ends the stream.
+    ///
+    /// # Errors
+    /// As [`Receiver::start`].
+    pub fn start_guarded(
+        connection: Connection,
+        limits: Limits,
+        warm: Option<WarmPages>,
+        has_room: fn() -> bool,
+    ) -> Result<Self, Error> {
         let (tell, ended) = mpsc::sync_channel(1);
         let (settle, settled) = mpsc::sync_channel(1);
         let (close, counts) = (Arc::new(connection.close), Arc::new(Counts::default()));
@@ -74,7 +91,7 @@ impl Receiver {
         let work = move || {
             let mut pages = warm.map_or_else(Arena::default, |warm| warm.0);
             let read = BufReader::with_capacity(BUFFER, read);
-            let transcript = receive(read, &mut write, &mut pages, limits.bytes, &count, settle);
+            let transcript = receive(read, &mut write, &mut pages, limits.bytes, has_room, &count, settle);
             // Closing the connection tells the source of a failure. After a success, the source closes it.
             if transcript.is_err() {
                 shut();
@@ -90,6 +107,12 @@ impl Receiver {
     #[must_use]
     pub fn progress(&self) -> (u64, u64) {
         (self.counts.wire_bytes.load(Ordering::Relaxed), self.counts.held.load(Ordering::Relaxed))
+    }
+
+    /// Whether it has ended the stream for lack of room.
+    #[must_use]
+    pub fn lacks_room(&self) -> bool {
+        self.counts.lacks_room.load(Ordering::Acquire)
     }
 
     /// Waits for at most `limit` until the source reports that its rounds have converged. Returns whether it has.
@@ -145,6 +168,7 @@ fn receive(
     write: &mut impl Write,
     pages: &mut Arena,
     most: u64,
+    has_room: fn() -> bool,
     counts: &Counts,
     settle: mpsc::SyncSender<()>,
 ) -> Result<blake3::Hash, WireError> {
@@ -154,10 +178,20 @@ fn receive(
     let listed = warm.bytes();
     drop(warm);
     greeted(&mut read)?;
+    let mut granted = 0;
     while !reader.ended {
         let was_settled = reader.settled;
         reader.read(&mut read)?;
         reader.entries.iter().for_each(|entry| apply(entry, reader.body(), pages));
+        if pages.held() > granted {
+            if !has_room() {
+                *pages = Arena::default();
+                counts.lacks_room.store(true, Ordering::Release);
+                return Err(WireError::Lost(std::io::ErrorKind::OutOfMemory.into()));
+            }
+            granted = pages.held() + ROOM_STEP;
+        }
+        granted = granted.min(pages.held() + ROOM_STEP);
         if reader.settled && !was_settled {
             let _ = settle.try_send(());
             pages.release_warm(most);

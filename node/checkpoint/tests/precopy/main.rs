@@ -351,6 +351,15 @@ fn a_target_does_not_wait_for_a_source_that_panicked() {
 }
 
 #[test]
+fn a_receiver_without_room_frees_its_pages_and_ends_the_stream() {
+    let (process, (source, target)) = (Process::start("churn"), connections());
+    let receiver = Receiver::start_guarded(target, LIMITS, None, || false).unwrap();
+    let _sender = Sender::start(process.pid(), source, options()).unwrap();
+    assert!(matches!(receiver.wait(LONG), Err(Error::Ended)) && receiver.lacks_room());
+    assert_eq!(receiver.into_warm().unwrap().bytes(), 0);
+}
+
+#[test]
 fn a_tree_that_ends_ends_it() {
     let mut process = Process::start("trio");
     let (sender, receiver) = begin(&process, LIMITS);

@@ -47,13 +47,7 @@ impl Api {
             return Ok(());
         }
         let defaults = self.site.ask(super::ANSWER_WAIT, super::ApiRequest::Status).await?.default_limits;
-        let reserved = &mut deploy.reservation;
-        if deploy.cpu_m.0 == 0 {
-            deploy.cpu_m = defaults.guest_cpu_m.max(*reserved.cpu_m.get_or_insert_default());
-        }
-        if deploy.memory_bytes.0 == 0 {
-            deploy.memory_bytes = defaults.guest_memory_bytes.max(*reserved.memory_bytes.get_or_insert_default());
-        }
+        defaults.limit_as_guest(deploy);
         Ok(())
     }
 }
@@ -74,10 +68,8 @@ fn check_for_tenant(deploy: &Deploy) -> Result<(), ApiProblem> {
         (first < FIRST_TENANT_PORT).then_some(first).or(godwits)
     };
     match ranges.find_map(barred) {
-        Some(port) => {
-            Err(ApiProblem::new(Kind::Forbidden, format!("a tenant's user cannot publish port {port}"))
-                .remedy(format!("publish a port from {FIRST_TENANT_PORT} on that Godwit does not use")))
-        }
+        Some(port) => Err(ApiProblem::new(Kind::Forbidden, format!("a tenant's user cannot publish port {port}"))
+            .remedy(format!("publish a port from {FIRST_TENANT_PORT} on that Godwit does not use"))),
         None => Ok(()),
     }
 }

@@ -49,3 +49,16 @@ pub struct DefaultLimitsView {
     #[schema(value_type = u64)]
     pub guest_memory_bytes: Bytes,
 }
+
+impl DefaultLimitsView {
+    /// Gives a deployment the limits that it lacks.
+    pub(crate) fn limit_as_guest(&self, deploy: &mut super::Deploy) {
+        let reserved = &mut deploy.reservation;
+        if deploy.cpu_m.0 == 0 {
+            deploy.cpu_m = self.guest_cpu_m.max(*reserved.cpu_m.get_or_insert_default());
+        }
+        if deploy.memory_bytes.0 == 0 {
+            deploy.memory_bytes = self.guest_memory_bytes.max(*reserved.memory_bytes.get_or_insert_default());
+        }
+    }
+}

@@ -26,7 +26,7 @@ use crate::copy::{FileTree, archive};
 Examples:
   godwit cp db:/var/log/postgresql ./logs
   godwit cp ./site/. web:/usr/share/nginx/html
-  godwit cp --volume --archive shop+data:/ ./data
+  godwit cp --volume --archive shop+data:/ ./backup
 
 If DESTINATION is a directory, SOURCE is copied into it; SOURCE/. copies only its content. Symbolic links are copied as
 links. Devices, sockets and FIFOs are left out. Of a stopped container only the volumes can be reached.")]

@@ -166,16 +166,19 @@ pub async fn deploy(api: &ApiClient, args: DeployArgs, out: Out) -> Result<(), C
     let volumes = args.volumes.clone();
     let mut deploy = request(args, profile.as_ref(), &SiteDefaults::of(api).await?)?;
     let paths = add_mounts(&volumes, &mut deploy, out)?;
-    super::volumes::follow_volumes(api, &mut deploy, out).await?;
+    super::volumes::follow_volumes(api, &mut deploy, |_| false, out).await?;
     if wants_all_gpus {
         deploy.gpu = all_gpus(api, deploy.site.as_deref()).await?;
     }
     if !paths.volumes.is_empty() {
-        let fill = super::fill::check(api, &paths, &deploy, None, out).await?;
+        let fill = super::fill::check(api, &paths, &deploy, out).await?;
         api.post_empty(&["v1", "deployments", "check"], &deploy).await?;
         fill.copy(api, &mut deploy, out).await?;
     }
     let container = submit(api, &deploy, out).await?;
+    if let Some(note) = deploy.options.network.ipv6_note() {
+        out.remark(&format!("note: {note}"));
+    }
     if let Some(reason) = deploy.options.pinned_because() {
         out.remark(&format!("note: pinned to its site, because {reason}"));
     }

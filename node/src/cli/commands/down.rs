@@ -32,7 +32,7 @@ pub async fn down(api: &ApiClient, args: &DownArgs, out: Out) -> Result<(), CliE
     let (mut changes, mut prefixes, mut named) = (Vec::new(), Vec::new(), project.volumes);
     for container in &existing {
         if let Ok(SpecView { options, .. }) = spec_of(api, container).await {
-            prefixes.extend(options.volume_prefix.map(|prefix| format!("{prefix}.")));
+            prefixes.extend(options.volume_prefix);
             named.extend(
                 options.named_volumes.into_keys().filter(|name| name.starts_with(&format!("{}_", project.name))),
             );
@@ -40,8 +40,10 @@ pub async fn down(api: &ApiClient, args: &DownArgs, out: Out) -> Result<(), CliE
         remove(api, container).await?;
         changes.push(Change::removed(container));
     }
-    let is_due =
-        |name: &String| prefixes.iter().any(|prefix| name.starts_with(prefix)) || args.volumes && named.contains(name);
+    named.retain(|name| !project.external_volumes.contains(name));
+    let is_due = |name: &String| {
+        prefixes.iter().any(|prefix| volumes::is_unnamed_of(prefix, name)) || args.volumes && named.contains(name)
+    };
     let mut kept: Vec<String> = volumes::list(api, tenant, out)
         .await?
         .volumes

@@ -8,10 +8,10 @@ use godwit_protocol::bounded::Text;
 
 use super::cp::{RemoteFiles, note_skipped};
 use super::volumes;
-use crate::api::view::{ContainerView, Deploy, FileAction, VolumeList, VolumeView};
+use crate::api::view::{Deploy, FileAction, VolumeList, VolumeView};
 use crate::cli::client::ApiClient;
 use crate::cli::error::CliError;
-use crate::cli::mounts::{PathVolume, ProjectPaths, is_private_copy, is_written_by};
+use crate::cli::mounts::{PathVolume, ProjectPaths, is_private_copy, is_read_only_copy, is_written_by};
 use crate::cli::output::Out;
 use crate::copy::fill::{FillPlan, Manifest, RawPath, first_plan, read_line, write_line};
 
@@ -35,19 +35,12 @@ struct ScannedPath {
 }
 
 /// Reads the host's paths, and refuses conflicts. Changes nothing.
-pub(super) async fn check(
-    api: &ApiClient,
-    paths: &ProjectPaths,
-    wanted: &Deploy,
-    old: Option<&ContainerView>,
-    out: Out,
-) -> Result<Fill, CliError> {
+pub(super) async fn check(api: &ApiClient, paths: &ProjectPaths, wanted: &Deploy, out: Out) -> Result<Fill, CliError> {
     let mut fill = Fill { named_site: paths.named_site.clone(), ..Fill::default() };
-    if paths.volumes.is_empty() && wanted.options.host.binds.is_empty() {
+    if paths.volumes.is_empty() {
         return Ok(fill);
     }
     let list = volumes::list(api, tenant_of(wanted), out).await?;
-    old.inspect(|old| note_unmounted(&list, old, wanted));
     for volume in &paths.volumes {
         let (path, found) = (ScannedPath::of(volume)?, find(&list, volume, wanted.site.as_deref()));
         let is_alone = wanted.project.is_none() && wanted.options.group.is_none();
@@ -72,18 +65,6 @@ fn tenant_of(deploy: &Deploy) -> Option<&str> {
 fn find<'a>(list: &'a VolumeList, volume: &PathVolume, site: Option<&str>) -> Option<&'a VolumeView> {
     let counts = |one: &&VolumeView| one.container.is_some() || site.is_some_and(|site| volumes::is_at(one, site));
     list.volumes.iter().filter(|one| one.name == volume.name).filter(counts).max_by_key(|one| one.container.is_some())
-}
-
-fn note_unmounted(list: &VolumeList, old: &ContainerView, wanted: &Deploy) {
-    let project = old.project.as_deref().unwrap_or_default();
-    for VolumeView { name, .. } in list.volumes.iter().filter(|one| one.container.as_ref() == Some(&old.name)) {
-        if is_written_by(project, name) && !wanted.options.named_volumes.contains_key(name) {
-            eprintln!(
-                "note: {} will no longer see its writes in the volume {name}; `godwit cp --volume` fetches them",
-                old.name
-            );
-        }
-    }
 }
 
 impl Fill {
@@ -142,11 +123,13 @@ impl Fill {
 
 impl ScannedPath {
     fn of(volume: &PathVolume) -> Result<Self, CliError> {
-        let (manifest, skipped) = Manifest::scan(&volume.source, &volume.nested).map_err(|error| CliError::Input {
-            what: format!("read {}", volume.shown),
-            reason: error.to_string(),
-            remedy: "run the command as a user who can read all of it".to_owned(),
-        })?;
+        let (mut manifest, skipped) =
+            Manifest::scan(&volume.source, &volume.nested).map_err(|error| CliError::Input {
+                what: format!("read {}", volume.shown),
+                reason: error.to_string(),
+                remedy: "run the command as a user who can read all of it".to_owned(),
+            })?;
+        manifest.is_read_only = is_read_only_copy(&volume.name);
         let path = Self { volume: volume.clone(), manifest: Arc::new(manifest) };
         skipped.into_iter().for_each(|one| note_skipped(&path.listed(&[RawPath(one)])));
         Ok(path)

@@ -1,11 +1,14 @@
 //! `godwit volume`: lists and deletes named volumes. A deployment goes to the site that keeps its volumes.
 
+use std::sync::Once;
+
 use clap::{Args, Subcommand};
 use reqwest::Method;
 
 use crate::api::view::{ContainerView, Deploy, VolumeList, VolumeView};
 use crate::cli::client::ApiClient;
 use crate::cli::error::CliError;
+use crate::cli::mounts::is_read_only_copy;
 use crate::cli::output::Out;
 use crate::cli::output::table::{or_dash, table};
 
@@ -66,9 +69,12 @@ pub(super) fn query(tenant: Option<&str>) -> Vec<(&'static str, String)> {
 }
 
 pub(super) async fn list(api: &ApiClient, tenant: Option<&str>, out: Out) -> Result<VolumeList, CliError> {
+    static WARNING: Once = Once::new();
     let found: VolumeList = api.get(&["v1", "volumes"], &query(tenant)).await?;
     if !found.silent.is_empty() {
-        out.remark(&format!("warning: these sites did not answer, and may keep volumes: {}", found.silent.join(", ")));
+        let sites = found.silent.join(", ");
+        WARNING
+            .call_once(|| out.remark(&format!("warning: these sites did not answer, and may keep volumes: {sites}")));
     }
     Ok(found)
 }
@@ -92,15 +98,34 @@ pub(super) async fn follow_owner(api: &ApiClient, deploy: &mut Deploy, old: &Con
     })
 }
 
-/// Sends a deployment to the site that keeps its named volumes, so that it does not begin with empty ones. Any member can claim
-/// to keep a volume, so another operator's site gets the deployment only if it is named.
-pub(super) async fn follow_volumes(api: &ApiClient, deploy: &mut Deploy, out: Out) -> Result<(), CliError> {
-    if deploy.options.named_volumes.is_empty() {
+/// Whether a container with this `volume_prefix` has left a volume, for which it had no name.
+pub(super) fn is_unnamed_of(prefix: &str, volume: &str) -> bool {
+    let hash = volume.strip_prefix(prefix).and_then(|rest| rest.strip_prefix('.')?.split('.').next());
+    hash.is_some_and(|hash| hash.len() == 8 && hash.bytes().all(|byte| byte.is_ascii_hexdigit()))
+}
+
+/// Sends a deployment to the site that keeps its volumes, so that it does not begin with empty ones. Any member can claim
+/// to keep a volume, so another operator's site gets the deployment only if it is named. `passes_on` says whether a container
+/// will share its volumes with the deployment, or leave them to it.
+pub(super) async fn follow_volumes(
+    api: &ApiClient,
+    deploy: &mut Deploy,
+    passes_on: impl Fn(&str) -> bool,
+    out: Out,
+) -> Result<(), CliError> {
+    let (named, prefix) = (&deploy.options.named_volumes, deploy.options.volume_prefix.as_deref());
+    if named.is_empty() && prefix.is_none() {
         return Ok(());
     }
-    let VolumeList { volumes: mut kept, foreign, .. } =
+    let VolumeList { volumes, foreign, .. } =
         list(api, deploy.tenant.as_ref().map(|tenant| tenant.as_str()), out).await?;
-    kept.retain(|volume| volume.container.is_none() && deploy.options.named_volumes.contains_key(&volume.name));
+    let counts = |volume: &&VolumeView| match &volume.container {
+        Some(user) => passes_on(user),
+        None => volumes.iter().all(|other| other.name != volume.name || other.container.is_none()),
+    };
+    let has_data = |volume: &&VolumeView| named.contains_key(&volume.name) && !is_read_only_copy(&volume.name);
+    let mut kept: Vec<_> = volumes.iter().filter(has_data).filter(counts).collect();
+    let unnamed = volumes.iter().filter(|volume| prefix.is_some_and(|prefix| is_unnamed_of(prefix, &volume.name)));
     kept.sort_by_key(|volume| foreign.contains(&volume.site));
     if let Some(claimed) = kept.first().filter(|volume| deploy.site.is_none() && foreign.contains(&volume.site)) {
         return Err(CliError::Input {
@@ -112,16 +137,24 @@ pub(super) async fn follow_volumes(api: &ApiClient, deploy: &mut Deploy, out: Ou
             ),
         });
     }
-    let Some(site) = deploy.site.clone().or_else(|| Some(kept.first()?.site_name.clone())) else { return Ok(()) };
+    let first = kept.iter().copied().chain(unnamed.clone()).find(|volume| !foreign.contains(&volume.site));
+    let site = deploy.site.clone().or_else(|| Some(first?.site_name.clone()));
+    for VolumeView { name, site_name, .. } in unnamed.filter(|one| site.as_ref().is_none_or(|site| !is_at(one, site))) {
+        eprintln!("note: an earlier container's volume {name} stays at {site_name}, and the new one will not see it");
+    }
+    let Some(site) = site else { return Ok(()) };
     let has_copy = |name: &str| kept.iter().any(|volume| volume.name == name && is_at(volume, &site));
     if let Some(elsewhere) = kept.iter().find(|volume| !has_copy(&volume.name)) {
         return Err(CliError::Input {
             what: format!("the volume `{}`", elsewhere.name),
             reason: format!("it is kept at {}, and the container would run at {site}", elsewhere.site_name),
-            remedy: format!(
-                "deploy it at {} and migrate it, or delete the data: `godwit volume rm {}`",
-                elsewhere.site_name, elsewhere.name
-            ),
+            remedy: match &elsewhere.container {
+                Some(user) => format!("bring it there first: `godwit migrate {user} --prefer {site}`"),
+                None => format!(
+                    "deploy it at {} and migrate it, or delete the data: `godwit volume rm {}`",
+                    elsewhere.site_name, elsewhere.name
+                ),
+            },
         });
     }
     deploy.site = Some(site);

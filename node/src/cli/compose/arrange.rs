@@ -15,7 +15,7 @@ pub(super) fn arrange(mut services: Vec<Service>, findings: &Findings) -> Vec<Se
     add_hostnames(&mut services, findings);
     name_containers(&mut services, findings);
     let mut services = ordered(services, findings);
-    ports::check_conflicts(&services, findings);
+    ports::check_conflicts(&mut services, findings);
     host::link_addresses(&mut services, findings);
     groups::form(&mut services, findings);
     for Service { name, deploy, .. } in &services {
@@ -53,7 +53,12 @@ fn add_links(services: &mut [Service], findings: &Findings) {
         for (target, alias) in links.iter().filter_map(|link| link.split_once(':')) {
             let added = match services.iter().find(|other| other.name != target && other.is_called(alias)) {
                 Some(other) => Err(format!("`{alias}` means {} in this project; choose another alias", other.name)),
-                None => services.iter_mut().filter(|one| one.name == target).try_for_each(|one| one.add_alias(alias)),
+                None => {
+                    services.iter_mut().filter(|one| one.name == target && !one.is_called(alias)).try_for_each(|one| {
+                        one.written_aliases.push(alias.to_owned());
+                        one.add_alias(alias)
+                    })
+                }
             };
             added.unwrap_or_else(|reason| findings.error(&path, &reason));
         }

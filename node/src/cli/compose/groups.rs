@@ -1,4 +1,4 @@
-//! Forms groups of the services that share a volume or a network namespace.
+//! Forms groups of the services that share a volume, or a network or IPC namespace.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,27 +7,42 @@ use godwit_protocol::group::MAX_GROUP_MEMBERS;
 
 use super::Service;
 use super::keys::{Findings, Keys};
-use crate::api::view::{ConstraintsView, Deploy};
+use crate::api::view::{ConstraintsView, Deploy, OnSiteLoss};
 use crate::options::{GroupOptions, is_name};
 
-/// Reads `network_mode: service:NAME` and `container:NAME`. Until [`form`], the options hold that text.
+/// A namespace that services can share: its key, and its field in the options.
+type Namespace = (&'static str, fn(&GroupOptions) -> Option<&String>);
+
+const NAMESPACES: [Namespace; 2] =
+    [("network_mode", |group| group.network.as_ref()), ("ipc", |group| group.ipc.as_ref())];
+
+/// Reads the modes `service:NAME` and `container:NAME`. Until [`form`], the options hold that text.
 pub(super) fn read(service: &mut Service, keys: &mut Keys<'_>) {
-    keys.refuse("volumes_from", "an image's own volumes have no name to share: give both services a named volume");
-    if keys.peek("network_mode").is_some_and(|mode| mode.starts_with("service:") || mode.starts_with("container:")) {
-        service.deploy.options.group = Some(GroupOptions::new(String::new(), keys.text("network_mode")));
+    let joins = |mode: &str| mode.starts_with("service:") || mode.starts_with("container:");
+    let [network, ipc] =
+        NAMESPACES.map(|(key, _)| if keys.peek(key).is_some_and(joins) { keys.text(key) } else { None });
+    if ipc.is_some() {
+        keys.note(
+            "ipc",
+            "the shared /dev/shm moves; the group cannot move while it has System V objects or message queues",
+        );
+    }
+    if network.is_some() || ipc.is_some() {
+        service.deploy.options.group = Some(GroupOptions { ipc, ..GroupOptions::new(String::new(), network) });
     }
 }
 
 /// The services are in the order of their start.
 pub(super) fn form(services: &mut [Service], findings: &Findings) {
-    let providers: Vec<_> = (0..services.len()).map(|index| provider(services, index, findings)).collect();
-    // The users of each volume, and then of each network. A group is named after the first of these that it shares.
+    let [providers, ipc_providers]: [Vec<_>; 2] =
+        NAMESPACES.map(|kind| (0..services.len()).map(|index| provider(services, index, kind, findings)).collect());
+    // The users of each volume, and then of each namespace. A group is named after the first of these that it shares.
     let mut shared = BTreeMap::<(bool, String), BTreeSet<usize>>::new();
     for (index, service) in services.iter().enumerate() {
         for volume in service.deploy.options.named_volumes.keys() {
             shared.entry((false, volume.clone())).or_default().insert(index);
         }
-        if let Some(provider) = providers[index] {
+        for provider in providers[index].into_iter().chain(ipc_providers[index]) {
             shared.entry((true, services[provider].container_name())).or_default().extend([provider, index]);
         }
     }
@@ -41,6 +56,8 @@ pub(super) fn form(services: &mut [Service], findings: &Findings) {
         for index in &members {
             let mut group = GroupOptions::new(name.clone(), providers[*index].map(|at| services[at].container_name()));
             group.provides_network = providers.contains(&Some(*index));
+            group.ipc = ipc_providers[*index].map(|at| services[at].container_name());
+            group.provides_ipc = ipc_providers.contains(&Some(*index));
             services[*index].deploy.shared_network =
                 services[providers[*index].unwrap_or(*index)].deploy.shared_network;
             services[*index].deploy.options.group = Some(group);
@@ -50,19 +67,19 @@ pub(super) fn form(services: &mut [Service], findings: &Findings) {
     }
 }
 
-/// The service that owns the network which another joins, directly or through a third.
-fn provider(services: &[Service], index: usize, findings: &Findings) -> Option<usize> {
-    let mode = services[index].deploy.options.group.as_ref()?.network.as_ref()?;
+/// The service that owns the namespace which another joins, directly or through a third.
+fn provider(services: &[Service], index: usize, (key, joined): Namespace, findings: &Findings) -> Option<usize> {
+    let mode = joined(services[index].deploy.options.group.as_ref()?)?;
     let is_named = |other: &Service| {
         *mode == format!("service:{}", other.name) || *mode == format!("container:{}", other.container_name())
     };
     let Some(found) = services[..index].iter().position(is_named) else {
-        let path = format!("services.{}.network_mode", services[index].name);
+        let path = format!("services.{}.{key}", services[index].name);
         findings
             .error(&path, &format!("`{mode}` is no service of this project that starts earlier: write `service:NAME`"));
         return None;
     };
-    provider(services, found, findings).or(Some(found))
+    provider(services, found, (key, joined), findings).or(Some(found))
 }
 
 /// The name of a volume or container as a group's name. The hash keeps apart those that differ only in what is replaced.
@@ -77,12 +94,18 @@ fn group_name(shared: &str) -> String {
 /// Gives all members the settings that hold for a whole group, and notes the group.
 fn unify(name: &str, members: &mut [&mut Service], findings: &Findings) {
     let names = members.iter().map(|member| member.name.as_str()).collect::<Vec<_>>().join(", ");
-    let fail = |reason: &str| findings.error("services", &format!("{names} share volumes or a network, and {reason}"));
+    let fail = |reason: &str| findings.error("services", &format!("{names} share volumes or namespaces, and {reason}"));
     if members.len() > MAX_GROUP_MEMBERS {
         fail(&format!("a group has at most {MAX_GROUP_MEMBERS} members"));
     }
     let is_stateless = |member: &&mut Service| member.deploy.kind == Kind::Stateless;
+    let protection = members.iter().map(|member| member.deploy.on_site_loss).find(|its| *its != OnSiteLoss::Wait);
+    for member in members.iter_mut().filter(|member| member.deploy.on_site_loss == OnSiteLoss::Wait) {
+        member.deploy.on_site_loss = protection.unwrap_or_default();
+    }
     let agreements = [
+        ("on_site_loss", members.iter().all(|member| member.deploy.on_site_loss == protection.unwrap_or_default())),
+        ("checkpoint_every", spread(members, |deploy| &mut deploy.checkpoint_every_ms)),
         ("stateless", members.iter().all(is_stateless) == members.iter().any(is_stateless)),
         ("site", spread(members, |deploy| &mut deploy.site)),
         ("mode", spread(members, |deploy| &mut deploy.mode)),
@@ -100,7 +123,7 @@ fn unify(name: &str, members: &mut [&mut Service], findings: &Findings) {
         Some(pinned) => format!("stays at its site, because {} is pinned", pinned.name),
         None => "moves as one".to_owned(),
     };
-    findings.note(format!("{names} share volumes or a network: the group `{name}` {fate}"));
+    findings.note(format!("{names} share volumes or namespaces: the group `{name}` {fate}"));
 }
 
 /// Copies a setting to the members that lack it. Returns whether all then have the same.
@@ -123,6 +146,7 @@ services:
   d: { image: i, network_mode: 'service:c' }
   e: { image: i, network_mode: 'service:d' }
   f: { image: i, volumes: ['own:/1'] }
+  g: { image: i, ipc: 'service:d' }
 volumes: { one: {}, two: {}, own: {} }
 ";
 
@@ -133,6 +157,11 @@ volumes: { one: {}, two: {}, own: {} }
         assert_eq!(json!(of("a").options.group), json!({ "name": "shop_one" }));
         assert_eq!(json!(of("c").options.group), json!({ "name": "shop_one", "provides_network": true }));
         assert_eq!(json!(of("e").options.group), json!({ "name": "shop_one", "network": "shop-c" }));
+        assert_eq!(
+            json!(of("d").options.group),
+            json!({ "name": "shop_one", "network": "shop-c", "provides_ipc": true })
+        );
+        assert_eq!(json!(of("g").options.group), json!({ "name": "shop_one", "ipc": "shop-d" }));
         assert_eq!((of("a").site.as_deref(), &of("f").site, &of("f").options.group), (Some("porto"), &None, &None));
     }
 
@@ -141,6 +170,7 @@ volumes: { one: {}, two: {}, own: {} }
         for (key, expected) in [
             ("x-godwit: { site: faro }", "the same `x-godwit.site`"),
             ("x-godwit: { stateless: true }", "the same `x-godwit.stateless`"),
+            ("pid: 'service:f'", "share a PID namespace"),
             ("network_mode: 'container:other'", "`container:other` is no service"),
         ] {
             let file = FILE.replace("a: { ", &format!("a: {{ {key}, "));

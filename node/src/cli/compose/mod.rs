@@ -20,6 +20,7 @@ mod service;
 #[cfg(test)]
 mod tests;
 mod variables;
+mod volumes_from;
 
 use std::path::PathBuf;
 
@@ -65,6 +66,8 @@ pub struct Project {
     pub container_names: Vec<String>,
     /// Its own named volumes.
     pub volumes: Vec<String>,
+    /// The named volumes that it only uses.
+    pub external_volumes: Vec<String>,
     /// The keys that have no effect, and the variables that are not set.
     pub notes: Vec<String>,
     /// `COMPOSE_REMOVE_ORPHANS`.
@@ -80,7 +83,8 @@ impl Project {
         self.services.iter().any(|other| other.depends_on.contains(&job))
     }
 
-    fn read(ResolvedProject { name, files, tree, inactive }: ResolvedProject, findings: &Findings) -> Self {
+    fn read(ResolvedProject { name, files, mut tree, inactive }: ResolvedProject, findings: &Findings) -> Self {
+        volumes_from::expand(&mut tree, findings);
         let (secrets, variables) = (tree["secrets"].clone(), &files.variables);
         let unreported = Findings::default();
         let mut top = Keys::new(String::new(), tree, findings);
@@ -101,7 +105,8 @@ impl Project {
         let services = arrange::arrange(active, findings);
         Self {
             container_names: all.iter().chain(&services).map(Service::container_name).collect(),
-            volumes: declared.own_volumes(),
+            volumes: declared.volume_names(false),
+            external_volumes: declared.volume_names(true),
             removes_orphans: variables.is_on("COMPOSE_REMOVE_ORPHANS"),
             ignores_orphans: variables.is_on("COMPOSE_IGNORE_ORPHANS"),
             notes: Vec::new(),

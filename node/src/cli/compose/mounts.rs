@@ -66,13 +66,13 @@ impl<'a> Declared<'a> {
         declared
     }
 
-    /// The names of the volumes that are not external.
-    pub fn own_volumes(&self) -> Vec<String> {
-        let own = |volume: &(MountSource, bool)| match volume {
-            (MountSource::Named(name), false) => Some(name.clone()),
+    /// The names of the volumes that are external, or of the others.
+    pub fn volume_names(&self, external: bool) -> Vec<String> {
+        let name = |volume: &(MountSource, bool)| match volume {
+            (MountSource::Named(name), is_external) if *is_external == external => Some(name.clone()),
             _ => None,
         };
-        self.volumes.values().filter_map(own).collect()
+        self.volumes.values().filter_map(name).collect()
     }
 
     /// Reads a service's `volumes`, `tmpfs`, `configs` and `secrets`. Returns its volumes without a name, and its project paths.

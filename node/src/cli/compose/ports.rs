@@ -11,16 +11,24 @@ pub(super) fn read(service: &mut Service, keys: &mut Keys<'_>) {
     if matches!(keys.peek("network_mode"), Some("host" | "none")) {
         return keys.ignore("ports", "the service has no network of its own");
     }
+    let mut fixed = Some(service.deploy.clone());
     for item in keys.items("ports") {
-        let added = mapping(keys.nested("ports", item)).and_then(|mapping| mapping.add_to(&mut service.deploy));
+        let added = mappings(keys.nested("ports", item)).and_then(|(mapping, as_fixed)| {
+            fixed.take_if(|deploy| as_fixed.add_to(deploy).is_err());
+            mapping.add_to(&mut service.deploy)
+        });
         if keys.ok("ports", added).is_none() {
             return;
         }
     }
+    service.fixed_ports = fixed.filter(|deploy| deploy.options.network.is_empty()).map(|deploy| deploy.ports);
     let options = &service.deploy.options;
     for port in &options.network.any_ports {
         let (port, name) = (port.container, service.container_name());
         keys.note("ports", &format!("{port} gets a free host port, which `godwit inspect {name}` shows"));
+    }
+    if let Some(note) = options.network.ipv6_note() {
+        keys.note("ports", note);
     }
     if options.network.bound_addresses().iter().any(IpAddr::is_loopback) {
         keys.findings.note(
@@ -31,25 +39,31 @@ pub(super) fn read(service: &mut Service, keys: &mut Keys<'_>) {
     }
 }
 
-fn mapping(mut port: Keys<'_>) -> Result<PortMapping, String> {
+/// The port, and the same with its own number for an absent host part.
+fn mappings(mut port: Keys<'_>) -> Result<(PortMapping, PortMapping), String> {
     // These have no effect outside Swarm.
     ["app_protocol", "mode", "name"].iter().for_each(|key| drop(port.take(key)));
     let [address, host, container] = ["host_ip", "published", "target"].map(|key| port.text(key).unwrap_or_default());
-    PortMapping::of(&address, &host, &container, port.text("protocol").as_deref().unwrap_or("tcp"))
+    let protocol = port.text("protocol");
+    let at = |host: &str| PortMapping::of(&address, host, &container, protocol.as_deref().unwrap_or("tcp"));
+    Ok((at(&host)?, at(if host.is_empty() { &container } else { &host })?))
 }
 
 /// Refuses a host port that two services publish.
-pub(super) fn check_conflicts(services: &[Service], findings: &Findings) {
+pub(super) fn check_conflicts(services: &mut [Service], findings: &Findings) {
     let mut users = BTreeMap::new();
-    for service in services {
+    for service in &*services {
         for port in service.deploy.ports.iter() {
-            if let Some(other) = users.insert(port.key(), &service.name) {
+            if let Some(other) = users.insert(port.key(), service.name.clone()) {
                 findings.error(
                     &format!("services.{}", service.name),
                     &format!("{other} has the host port {} too, and only one container can", port.key()),
                 );
             }
         }
+    }
+    for Service { name, fixed_ports, .. } in services {
+        fixed_ports.take_if(|ports| ports.iter().any(|port| users.entry(port.key()).or_insert(name.clone()) != name));
     }
 }
 
@@ -62,6 +76,7 @@ mod tests {
         let file = b"name: p\nservices: { a: { image: a, ports: ['80'] }, b: { image: a, ports: [80] } }";
         for service in load(&[("compose.yaml", file)]).unwrap().services {
             assert!(service.deploy.ports.is_empty());
+            assert_eq!(service.fixed_ports.map(|ports| ports[0].host), (service.name == "a").then_some(80));
             assert_eq!(service.deploy.options.network.any_ports[0].container, 80);
         }
     }

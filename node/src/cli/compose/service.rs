@@ -11,7 +11,7 @@ use super::build::ImageBuild;
 use super::keys::Keys;
 use super::mounts::Declared;
 use super::{groups, host, placement, ports, resources};
-use crate::api::view::Deploy;
+use crate::api::view::{Deploy, MAX_PORTS, Port};
 use crate::cli::commands::deploy::{MoveMode, plain, set_process, texts};
 use crate::cli::input;
 use crate::cli::mounts::ProjectPaths;
@@ -63,6 +63,10 @@ pub struct Service {
     pub paths: ProjectPaths,
     /// How its image is built.
     pub build: Option<ImageBuild>,
+    /// Its ports under rules 2, where one without a host part has its own number there; none if that cannot work.
+    pub fixed_ports: Option<List<Port, MAX_PORTS>>,
+    /// Its aliases as the file has them: with repetitions, and without its host name.
+    pub written_aliases: Vec<String>,
     /// Its links, as `SERVICE[:ALIAS]`.
     pub(super) links: Vec<String>,
     /// Whether it has no replicas.
@@ -103,6 +107,8 @@ impl Service {
             depends_on,
             paths: ProjectPaths::default(),
             build,
+            fixed_ports: None,
+            written_aliases: Vec::new(),
             links,
             is_scaled_to_zero: false,
         };
@@ -142,6 +148,7 @@ impl Service {
         }
         (self.deploy.name, self.deploy.project) = (Some(Text::clipped(&container)), Some(Text::clipped(project)));
         keys.ok("", aliases.iter().try_for_each(|alias| self.add_alias(alias)));
+        self.written_aliases = aliases;
         self.deploy.hostname = keys.text("hostname").filter(|name| !name.is_empty()).and_then(|name| {
             let is_valid = is_name(&name) && !name.ends_with('-');
             keys.ok("hostname", is_valid.then_some(name).ok_or("expected at most 63 letters, digits, `_`, `.` and `-`"))

@@ -209,3 +209,53 @@ fn a_project_that_grows_too_large_is_refused_with_the_limit() {
         assert!(error.contains(limit), "{text:.60}: {error}");
     }
 }
+
+/// Reads the project that a directory with these files has by default.
+fn discovered(files: &[(&str, &str)], profiles: &[String]) -> Project {
+    let directory = tempfile::tempdir().unwrap();
+    let content = |text: &str| text.replace("DIR", &directory.path().to_string_lossy());
+    files.iter().for_each(|(name, text)| std::fs::write(directory.path().join(name), content(text)).unwrap());
+    ProjectArgs { project_directory: Some(directory.path().into()), ..ProjectArgs::default() }.load(profiles).unwrap()
+}
+
+#[test]
+fn an_override_of_either_name_adds_to_short_forms_and_its_empty_keys_remove_nothing() {
+    let base = "name: p\nservices: { y: { image: i }, z: { image: i }, a: { image: i, ports: ['1:2'], env_file: b, \
+        environment: { A: $COMPOSE_PROJECT_NAME }, depends_on: [z] } }";
+    let added = "services: { a: { ports: , environment: , env_file: c, depends_on: { y: { required: true } } } }";
+    let files = [("compose.yaml", base), ("docker-compose.override.yml", added), ("b", "B=1"), ("c", "C=2")];
+    let last = &deployments(&discovered(&files, &[]))[2];
+    assert_eq!((&last["env"], &last["ports"][0]["host"]), (&json!(["A=p", "B=1", "C=2"]), &json!(1)));
+}
+
+#[test]
+fn the_env_file_chooses_files_and_profiles_and_a_star_activates_all() {
+    let files = [
+        (".env", "COMPOSE_FILE=DIR/one:DIR/two\nCOMPOSE_PROFILES=on"),
+        ("one", "services: { a: { image: i, profiles: [off] } }"),
+        ("two", "services: { b: { image: i, profiles: [on] } }"),
+    ];
+    assert_eq!([vec![], vec!["*".to_owned()]].map(|profiles| discovered(&files, &profiles).services.len()), [1, 2]);
+}
+
+#[test]
+fn a_missing_path_is_noted_and_a_quoted_mode_is_octal() {
+    let file = "services: { a: { image: i, configs: [{ source: c, mode: '440' }], \
+        volumes: ['./none:/a', { type: volume, target: /b, volume: {} }] } }\nconfigs: { c: { content: x } }";
+    let project = discovered(&[("compose.yaml", file)], &[]);
+    assert!(project.notes.iter().any(|note| note.starts_with("./none does not exist")));
+    assert_eq!(project.services[0].deploy.options.files[0].mode, 0o440);
+}
+
+#[test]
+fn files_and_spellings_that_worked_with_the_release_keep_their_meaning() {
+    let files = [
+        ("docker-compose.yaml", r#"services: { a: { image: i, command: 'get /?a&b "c\n" 2>&1' } }"#),
+        ("docker-compose.override.yaml", "services: { a: { environment: { A: 022, B: 8.0, C: 1_2 } } }"),
+        ("docker-compose.yml", "stale"),
+        ("compose.override.yaml", "stale"),
+    ];
+    let only = &deployments(&discovered(&files, &[]))[0];
+    assert_eq!(only["command"], json!(["get", "/?a&b", "c\\n"]));
+    assert_eq!(only["env"], json!(["A=022", "B=8.0", "C=1_2"]));
+}

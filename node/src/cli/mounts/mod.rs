@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use super::run_options::{local_path, read_file};
 use crate::options::{ConfigFile, FILES_MAX, HostBind, PROPAGATIONS, RunOptions, VolumeMount};
-pub use sharing::{PathUser, PathVolume, is_private_copy, is_written_by, share};
+pub use sharing::{PathUser, PathVolume, is_private_copy, is_read_only_copy, is_written_by, share};
 
 /// These are copied even without `:ro`.
 const TIME_ZONE: [&str; 2] = ["/etc/localtime", "/etc/timezone"];

@@ -52,7 +52,7 @@ pub fn share(project: &str, users: &mut [PathUser<'_>]) -> BTreeSet<String> {
             if is_written {
                 notes.insert(format!(
                     "{shown} is copied into a volume, and the host's copy will not see the container's writes; \
-                     `godwit cp --volume {name}:/ {shown}` fetches them"
+                     `godwit cp --volume {name}:/ COPY` fetches them"
                 ));
             }
             let mount = VolumeMount { file, ..VolumeMount::new(&name, &bind.target, bind.read_only) };
@@ -135,4 +135,9 @@ pub fn is_written_by(project: &str, volume: &str) -> bool {
 /// Whether a volume is a service's read-only copy of a project's path.
 pub fn is_private_copy(project: &str, volume: &str) -> bool {
     volume.starts_with(&format!("{}.", prefix(project))) && volume.contains(PATH_MARK)
+}
+
+/// The same for any project. Such a volume can be made again at any site.
+pub fn is_read_only_copy(volume: &str) -> bool {
+    volume.split_once(PATH_MARK).is_some_and(|(owner, _)| owner.contains('.'))
 }

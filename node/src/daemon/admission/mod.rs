@@ -136,16 +136,28 @@ impl Admission {
     }
 
     /// Judges a registered container by the capabilities and privileges that the ledger records.
+    ///
+    /// Whoever enters or changes a member of a group reaches the others' files and loopback, and so needs theirs too.
     pub fn check(&self, way: &Way, container: &ContainerId) -> Result<(), Refusal> {
+        match way {
+            Way::Exec(_) | Way::Update(_) => {
+                self.state.group_members(container).iter().try_for_each(|member| self.check_one(way, member))
+            }
+            _ => self.check_one(way, container),
+        }
+    }
+
+    fn check_one(&self, way: &Way, container: &ContainerId) -> Result<(), Refusal> {
         let added: AddedCapabilities = self.state.container_attributes(container).get().unwrap_or_default();
         let privileges = self.admitted_as(container).map(|recorded| recorded.privileges).unwrap_or_default();
         let demands = Demands { capabilities: added.0, privileges, is_pod: false };
         self.gate.policy().admit(&self.request(way)?, demands).map(drop)
     }
 
-    /// Whether an admin has deployed a container.
+    /// Whether an admin has deployed a container, or a member of its group.
     pub fn is_admins(&self, container: &ContainerId) -> bool {
-        self.admitted_as(container).is_some_and(|recorded| recorded.asker == Asker::Admin)
+        let members = self.state.group_members(container);
+        members.iter().filter_map(|member| self.admitted_as(member)).any(|recorded| recorded.asker == Asker::Admin)
     }
 
     fn pass(&self, request: Request, deploy: &runtime::Deploy) -> Result<Admitted, Refusal> {

@@ -78,6 +78,7 @@ fn privileged_options() -> Vec<(Value, &'static str, &'static str)> {
             Privilege::HostNetwork => vec![host("namespaces", json!(["network"]))],
             Privilege::HostNamespaces => vec![host("namespaces", json!(["pid"]))],
             Privilege::Unconfined => vec![host("unconfined", json!(["seccomp"]))],
+            Privilege::SharedIpc => vec![json!({ "group": { "name": "team", "provides_ipc": true } })],
             Privilege::Sysctls => vec![json!({ "sysctls": { "net.netfilter.nf_conntrack_max": "1" } })],
         };
         options.into_iter().map(move |options| (options, "privileges", privilege.name()))
@@ -214,7 +215,7 @@ fn every_way_gives_every_asker_exactly_what_the_settings_grant() {
         let pins = value.parse().is_ok_and(Privilege::pins);
         let by_default = match value {
             "ulimits" => "ALDG",
-            _ if pins || value == "sysctls" => "A",
+            _ if pins || value == "sysctls" || value == "shared-ipc" => "A",
             _ => "ALD",
         };
         // Each configuration with the cells that it admits.
@@ -315,4 +316,20 @@ fn another_operators_service_gets_only_the_images_that_the_site_lends_and_an_obs
         assert!(!runs(FOREIGN, "*,x/*", private, false), "{private}");
     }
     assert!(runs(SISTER, "", "r.example/app", true) && !runs(OBSERVER, "*", "app:1", false));
+}
+
+#[test]
+fn entering_a_member_needs_the_privileges_of_its_whole_group() {
+    let mut mesh = Mesh::founded_at(godwit_protocol::version::GROUP_RULES);
+    let mut case = Case { state: mesh.state.clone(), ..Case::new((HERE, UserRole::Deployer, None), &json!({})) };
+    let group = godwit_protocol::group::GroupMember { name: Text::clipped("web"), leader: container(1), network: None };
+    for (n, asker, privilege) in [(1, Asker::Deployer, None), (2, Asker::Admin, Some(Privilege::Privileged))] {
+        let (mut member, recorded) = (register(n), AdmittedAs { asker, privileges: privilege.into_iter().collect() });
+        member.name = Text::clipped(&n.to_string());
+        let attributes = Attributes::default().with(&case.home(HERE)).with(&group).with(&recorded);
+        mesh.say(HERE, Message::Register(member).with_attributes(attributes));
+        case.state = mesh.state.clone();
+        let is_refused = case.judge().check(&Way::Exec(case.principal()), &container(1)).is_err();
+        assert_eq!([is_refused, case.judge().is_admins(&container(1))], [privilege.is_some(); 2]);
+    }
 }

@@ -99,7 +99,6 @@ impl Commands {
         context.admission().check_new(&way, deploy)?;
         let request = deploy.clone();
         self.event_loop.core(move |core| check_site(core, &request).and_then(|()| check_spec(request))).await??;
-        crate::daemon::lifecycle::resources::check_cpu(&context.config.engine, deploy)?;
         constraints::of_deployment(context, deploy, &context.me)?;
         self.check_host(deploy).await?;
         match context.disk.guest_at(Some(&context.home(deploy.tenant.clone()))) {

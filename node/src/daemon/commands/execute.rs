@@ -124,5 +124,5 @@ fn way_into(operation: &Operation, by: &Principal) -> Option<Way> {
 }
 
 pub(super) fn privileged(refusal: Refusal) -> ApiProblem {
-    Refusal { problem: format!("{}, which the container has", refusal.problem), ..refusal }.into()
+    Refusal { problem: format!("{}, which the container or its group has", refusal.problem), ..refusal }.into()
 }

@@ -14,10 +14,10 @@ use godwit_protocol::{ContainerId, Hash};
 use super::Commands;
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::view::{Deploy, Port, Transport};
-use crate::daemon::lifecycle::address;
+use crate::daemon::lifecycle::{address, group, resources};
 use crate::daemon::problem::engine;
 use crate::daemon::spec::engine_port;
-use crate::options::{AnyPort, HostAccess, HostNamespace};
+use crate::options::{AnyPort, HostAccess, HostNamespace, RunOptions};
 use crate::runtime::{self, ErrorKind};
 
 /// The host ports for a port that names none: below Kubernetes' node ports and the kernel's ephemeral ones.
@@ -29,22 +29,28 @@ const TRIES_MAX: usize = 128;
 impl Commands {
     /// Refuses a deployment that needs something which this host lacks, or has given to another project or program.
     pub(super) async fn check_host(&self, deploy: &Deploy) -> Result<(), ApiProblem> {
-        check_paths(&deploy.options.host)?;
+        self.check_machine(deploy)?;
         let state = self.context.ledger.borrow().clone();
         address::fixed(&state, deploy, |holder| self.is_replaced_by(holder, deploy))?;
-        if deploy.ports.is_empty() {
+        group::check_kinship(&self.context, &state, deploy)?;
+        if deploy.ports.is_empty() && deploy.options.network.any_ports.is_empty() {
             return Ok(());
         }
         let mut here = self.context.runtime.list().await.map_err(engine)?;
-        here.retain(|listed| listed.state == runtime::State::Running);
+        let is_dnat = |options: &RunOptions| self.context.config.engine.publishes_by_dnat(options);
+        // Only Docker lends the ports of a stopped container to another.
+        here.retain(|it| it.state == runtime::State::Running || is_dnat(&it.spec.deploy.options) || is_dnat(&deploy.options));
         let (own, others): (Vec<_>, Vec<_>) =
             here.iter().map(|listed| &listed.spec.deploy).partition(|it| self.is_replaced_by(&it.container, deploy));
+        let leaving: Vec<_> = own.iter().flat_map(|it| it.ports.iter().copied()).collect();
+        let deploy = &self.choose_ports(deploy.clone(), &leaving).await?;
         for port in deploy.ports.iter().copied().map(engine_port) {
             let publishes = |it: &&runtime::Deploy| {
                 it.ports.iter().any(|its| (its.site, its.protocol) == (port.site, port.protocol))
             };
             let may_be_own = own.iter().any(|it| publishes(it) || it.options.host.shares(HostNamespace::Network));
-            let cause = match port.check_free(&deploy.options.network) {
+            let supported = if is_dnat(&deploy.options) { port.check_dnat(&deploy.options.network) } else { Ok(()) };
+            let cause = match supported.and_then(|()| port.check_free(&deploy.options.network)) {
                 _ if others.iter().any(publishes) => ErrorKind::PortTaken(port.site),
                 Ok(()) => continue,
                 Err(ErrorKind::PortTaken(_)) if may_be_own => continue,
@@ -65,11 +71,20 @@ impl Commands {
             && (is_namesake || project.is_some() && project == deploy.project)
     }
 
-    /// Checks a deployment's host paths, and gives each of its `any_ports` a free host port.
-    pub(super) async fn fit_to_host(&self, mut deploy: Deploy) -> Result<Deploy, ApiProblem> {
-        check_paths(&deploy.options.host)?;
+    /// Checks a deployment's host paths and CPU limit, and chooses the host ports that it leaves open.
+    pub(super) async fn fit_to_host(&self, deploy: Deploy) -> Result<Deploy, ApiProblem> {
+        self.check_machine(&deploy)?;
+        self.choose_ports(deploy, &[]).await
+    }
+
+    fn check_machine(&self, deploy: &Deploy) -> Result<(), ApiProblem> {
+        resources::check_cpu(&self.context.config.engine, deploy).and_then(|()| check_paths(&deploy.options.host))
+    }
+
+    /// Gives each of a deployment's `any_ports` a host port that is free, or is among those `leaving`.
+    async fn choose_ports(&self, mut deploy: Deploy, leaving: &[runtime::Port]) -> Result<Deploy, ApiProblem> {
         for wanted in std::mem::take(&mut deploy.options.network.any_ports) {
-            let port = self.free_port(&deploy, wanted).await?;
+            let port = self.free_port(&deploy, wanted, leaving).await?;
             deploy.options.network.port_addresses.extend(wanted.address.map(|address| (port.key(), [address].into())));
             deploy.ports = List::new(deploy.ports.iter().copied().chain([port]).collect())
                 .map_err(|long| ApiProblem::new(Kind::Invalid, format!("the list of ports: {long}")))?;
@@ -77,12 +92,12 @@ impl Commands {
         Ok(deploy)
     }
 
-    async fn free_port(&self, deploy: &Deploy, wanted: AnyPort) -> Result<Port, ApiProblem> {
+    async fn free_port(&self, deploy: &Deploy, wanted: AnyPort, leaving: &[runtime::Port]) -> Result<Port, ApiProblem> {
         let protocol = if wanted.udp { Transport::Udp } else { Transport::Tcp };
         for host in candidates(deploy, wanted) {
             let port = Port { host, container: wanted.container, protocol };
             if deploy.ports.iter().all(|its| its.key() != port.key())
-                && self.protector.is_port_free(engine_port(port)).await
+                && (leaving.iter().any(|its| its.site == host) || self.protector.is_port_free(engine_port(port)).await)
             {
                 return Ok(port);
             }

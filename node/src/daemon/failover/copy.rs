@@ -1,9 +1,9 @@
-//! The owner's side of a `standby` stream, which carries the checkpoints of one container.
+//! The owner's side of a `standby` stream, which carries the checkpoints of one container or group.
 //!
 //! ```text
 //! owner                                              standby
 //!   |-- container (16), term (u64), nonce (32) -------->|  checks its ledger
-//!   |<- IMAGE_WANTED, if it lacks the image ------------|  pulls it, as for a deployment
+//!   |<- IMAGE_WANTED + n, if it lacks member n's image -|  pulls it, as for a deployment
 //!   |<- READY, the last sequence number (u64) ----------|
 //!   |== a session of godwit_pack, whose statements =====|
 //!   |   are signed checkpoints                          |
@@ -33,7 +33,7 @@ use crate::clock::now;
 use crate::daemon::loop_core::LoopCore;
 use crate::error::chain;
 use crate::runtime::migration::saved::{Saved, Saver};
-use crate::runtime::{self, ErrorKind};
+use crate::runtime::{self, ErrorKind, State};
 use crate::storage::layout::HANDOFFS;
 
 pub(super) const READY: u8 = 0;
@@ -51,6 +51,8 @@ const BUFFER: usize = 256 << 10;
 /// An open stream to a standby.
 pub(super) struct Session {
     order: CopyOrder,
+    /// The container and its followers.
+    members: Vec<ContainerId>,
     /// Whether the container had an open offer when the session began. If so, dirty page tracking is left to the pre-copy.
     is_offered: bool,
     saver: Saver,
@@ -78,6 +80,12 @@ pub(super) fn bridge(
         debug!(?ended, "standby.stream_ended");
     };
     Ok((blocking, AbortOnDropHandle::new(tokio::spawn(join))))
+}
+
+/// The nonce of the image transfer that a standby requests with this byte.
+pub(super) fn image_nonce(mut session: Hash, request: u8) -> Hash {
+    session.0[0] ^= request - IMAGE_WANTED;
+    session
 }
 
 /// Drops a session on the blocking pool, because ending its dirty page tracking is slow.
@@ -160,17 +168,24 @@ impl Protector {
     ) -> io::Result<(Copied, Option<String>)> {
         let key = |order: &CopyOrder| (order.epoch, order.standby, order.term, order.recovery);
         let is_offered = self.context.ledger.borrow().container(&order.container).is_some_and(|its| its.open.is_some());
-        if slot.as_ref().is_some_and(|session| (key(&session.order), session.is_offered) != (key(&order), is_offered)) {
+        let members = self.members(&order.container);
+        // A copy allows a takeover, so it waits until a new member has its fence.
+        if !members[1..].iter().all(|follower| self.leases.borrow().contains_key(follower)) {
+            return Ok((Copied::Failed, None));
+        }
+        let terms = (key(&order), is_offered, &members);
+        if slot.as_ref().is_some_and(|session| (key(&session.order), session.is_offered, &session.members) != terms) {
             close(slot).await;
         }
         let session = match slot {
             Some(session) => session,
             none => {
-                let opening = self.open_session(order, is_offered, interrupted.clone());
+                let opening = self.open_session(order, members.clone(), is_offered, interrupted.clone());
                 let opened = interrupted.run_until_cancelled(opening).await;
                 none.insert(opened.ok_or(io::ErrorKind::Interrupted)??)
             }
         };
+        session.saver.set_stopped(members.iter().copied().filter(|id| self.context.stopped().has(id)).collect());
         let dir = self.context.config.run_dir.join(HANDOFFS).join(format!("saving-{}", order.container));
         let save = |with_memory| self.runtime.save(order.container, session.saver.clone(), dir.clone(), with_memory);
         let with_memory = order.recovery == Recovery::Resume;
@@ -186,14 +201,14 @@ impl Protector {
         let fault = Some(error.cause.to_string());
         match error.cause {
             ErrorKind::AlreadyRan { code } => {
-                if (self.stays_stopped)(order.container, code).await {
+                if (self.stays_stopped)(order.container, code).await && self.stay_stopped(&members[1..]).await {
                     self.copy_stopped(session, order, dir).await
                 } else {
                     Ok((Copied::Failed, None))
                 }
             }
-            // A handoff's freeze or an expired lease prevented the dump. Neither counts towards `FAILURES_MAX`.
-            ErrorKind::Frozen | ErrorKind::NoLease => Ok((Copied::Failed, None)),
+            // A handoff's freeze, an expired lease or a member's start prevented the dump. None counts towards `FAILURES_MAX`.
+            ErrorKind::Frozen | ErrorKind::NoLease | ErrorKind::StillRunning => Ok((Copied::Failed, None)),
             // An engine that does not answer does not count towards `FAILURES_MAX`.
             ref cause if is_engine_silent(cause) => Ok((Copied::Failed, fault)),
             _ if with_memory && session.failures + 1 >= FAILURES_MAX => match save(false).await {
@@ -208,6 +223,17 @@ impl Protector {
                 Ok((Copied::Failed, fault))
             }
         }
+    }
+
+    /// Whether all these containers have exited, and this site will start none of them.
+    async fn stay_stopped(&self, containers: &[ContainerId]) -> bool {
+        for container in containers {
+            let Ok(State::Ended { code }) = self.context.runtime.state(*container).await else { return false };
+            if !(self.stays_stopped)(*container, code).await {
+                return false;
+            }
+        }
+        true
     }
 
     /// Tells the standby that a container is stopped. Includes its files if the ledger's rules allow a stopped
@@ -250,6 +276,7 @@ impl Protector {
     async fn open_session(
         &self,
         order: CopyOrder,
+        members: Vec<ContainerId>,
         is_offered: bool,
         interrupted: CancellationToken,
     ) -> io::Result<Session> {
@@ -257,18 +284,22 @@ impl Protector {
         let mut stream = self.context.net.open(order.standby, Protocol::Standby).await.map_err(io::Error::other)?;
         stream.write_all(&[&order.container.0[..], &order.term.0.to_be_bytes(), &nonce.0].concat()).await?;
         let refused = |_| closed();
-        let transfer = self.images.transfer(nonce);
-        if stream.read_u8().await.map_err(refused)? == IMAGE_WANTED {
-            let image = self.event_loop.core(move |core| core.site.image_of(&order.container)).await.ok().flatten();
+        let mut answer = stream.read_u8().await.map_err(refused)?;
+        while answer != READY {
+            let member = *members.get(usize::from(answer - IMAGE_WANTED)).ok_or(io::ErrorKind::InvalidData)?;
+            let image = self.event_loop.core(move |core| core.site.image_of(&member)).await.ok().flatten();
+            let transfer = self.images.transfer(image_nonce(nonce, answer));
             transfer.send(image.ok_or(io::ErrorKind::NotFound)?.id, order.standby).await.map_err(io::Error::other)?;
-            stream.read_u8().await.map_err(refused)?;
+            let next = stream.read_u8().await.map_err(refused)?;
+            answer = Some(next).filter(|next| *next == READY || *next > answer).ok_or(io::ErrorKind::InvalidData)?;
         }
         let sequence = stream.read_u64().await?;
         let (socket, _bridge) = bridge(stream, interrupted)?;
         socket.set_read_timeout(Some(scaled(SILENCE))).and(socket.set_write_timeout(Some(scaled(SILENCE))))?;
         let sender = godwit_pack::Sender::new(Box::new(socket.try_clone()?), Some(Box::new(socket)))?;
-        let saver = if is_offered { Saver::new(sender).without_tracking() } else { Saver::new(sender) };
-        Ok(Session { order, is_offered, saver, _bridge, sequence, sent: 0, failures: 0 })
+        let saver = Saver::new(sender).with_followers(&members[1..]);
+        let saver = if is_offered { saver.without_tracking() } else { saver };
+        Ok(Session { order, members, is_offered, saver, _bridge, sequence, sent: 0, failures: 0 })
     }
 
     async fn commit(

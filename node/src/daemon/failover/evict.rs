@@ -18,7 +18,7 @@ use crate::storage::layout::{ENGINE, STANDBY};
 impl FailoverHost {
     pub(super) fn evict(&self, core: &mut LoopCore, container: ContainerId) {
         let protector = Arc::clone(&self.protector);
-        core.tasks.start_other(container, async move {
+        core.queue_for(container, async move {
             let evicted = protector.evict(container).await;
             let is_gone =
                 evicted.inspect_err(|error| warn!(%container, %error, "cannot end a container's old copy")).is_ok();
@@ -32,7 +32,7 @@ impl FailoverHost {
 
 impl Protector {
     pub(super) async fn evict(&self, container: ContainerId) -> Result<(), Error> {
-        let _slot = self.end_session(container).await;
+        let _slot = self.end_session(self.members(&container)[0]).await;
         if let Some(kept) = self.runtime.evict(container).await? {
             self.event_loop.tell(move |_, core| {
                 let problem = format!("{} continues from another copy", core.history.container(&container));

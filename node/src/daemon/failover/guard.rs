@@ -24,7 +24,9 @@ const LEFT_MIN: Millis = Millis(1_000);
 struct Guard {
     protector: Arc<Protector>,
     is_protected: bool,
-    was_taken: bool,
+    /// The container and its followers, and those of them that were taken from this site.
+    members: Vec<ContainerId>,
+    taken: Vec<ContainerId>,
     /// Whether a recovery may still need the copy that this site has run.
     keeps_copy: bool,
 }
@@ -38,14 +40,15 @@ impl std::fmt::Debug for Guard {
 impl FailoverHost {
     pub(in crate::daemon) fn guard_of(&mut self, core: &LoopCore, task: &Task) -> Arc<dyn handoff::Guard> {
         let (state, container) = (core.ledger.state(), task.container);
-        let is_protected = state.protected(&container).is_some();
+        let (is_protected, members) = (state.protected(&container).is_some(), state.group_members(&container));
         if is_protected && matches!(task.action, Action::Prepare { .. }) {
-            self.fenced.insert(container);
+            self.fenced.extend(&members);
         }
         Arc::new(Guard {
             protector: Arc::clone(&self.protector),
             is_protected,
-            was_taken: state.has_leftover(core.context.me, container),
+            taken: members.iter().copied().filter(|member| state.has_leftover(core.context.me, *member)).collect(),
+            members,
             keeps_copy: state.keeps_own_copy(&core.context.me, &container),
         })
     }
@@ -67,21 +70,35 @@ impl Guard {
         let mut permit = Permit { is_granted: true, _lock: None };
         match task.action {
             Action::Prepare { .. } if self.is_protected => {
-                protector.runtime.fence(container, Deadline::default()).await?;
+                for member in &self.members {
+                    protector.runtime.fence(*member, Deadline::default()).await?;
+                }
             }
-            Action::Prepare { .. } => drop(protector.runtime.unfence(container, true).await?),
+            Action::Prepare { .. } => {
+                for member in &self.members {
+                    protector.runtime.unfence(*member, true).await?;
+                }
+            }
             Action::Release | Action::Discard if self.keeps_copy => {
-                let state = protector.context.runtime.state(container).await?;
-                permit.is_granted = matches!(state, State::Prepared | State::Absent);
+                let states = protector.states(&self.members).await?;
+                permit.is_granted = states.iter().all(|state| matches!(state, State::Prepared | State::Absent));
             }
-            _ if self.was_taken && !self.keeps_copy => protector.evict(container).await?,
+            _ if !self.taken.is_empty() && !self.keeps_copy => {
+                for member in self.taken.iter().rev() {
+                    protector.evict(*member).await?;
+                }
+            }
             // End the session with the standby: the pre-copy tracks dirty pages of the same processes.
             Action::Serve { .. } => drop(protector.end_session(container).await),
             // The permit holds the session's lock, so no checkpoint is taken during the freeze task.
             Action::Freeze { .. } if self.is_protected => {
                 permit._lock = Some(Box::new(protector.end_session(container).await));
             }
-            Action::Resume if self.is_protected => protector.await_lease(container, "resume").await?,
+            Action::Resume if self.is_protected => {
+                for member in &self.members {
+                    protector.await_lease(*member, "resume").await?;
+                }
+            }
             _ => {}
         }
         Ok(permit)
@@ -107,8 +124,9 @@ impl Protector {
         loop {
             let epoch = {
                 let state = ledger.borrow_and_update();
-                match state.container(&container).filter(|known| known.owner == self.context.me) {
-                    Some(_) if state.protected(&container).is_none() => return Ok(()),
+                let leader = state.leader(&container);
+                match state.container(&leader).filter(|known| known.owner == self.context.me) {
+                    Some(_) if state.protected(&leader).is_none() => return Ok(()),
                     Some(known) => known.epoch,
                     None => return Err(no_lease(container, operation)),
                 }

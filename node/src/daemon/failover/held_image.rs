@@ -1,4 +1,5 @@
-//! Keeps a container's image in `standby/ID/image`, where no prune of the engine reaches it.
+//! Keeps a container's image in `standby/ID/image`, and a follower's in `image-MEMBER` beside it, where no prune of the engine
+//! reaches them.
 //!
 //! The directory has the [format of an image transfer](crate::runtime::image). Checkpoint stores share its files as
 //! hard links, so a layer takes disk space once, and is freed with the last store that has it.
@@ -10,7 +11,7 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-use godwit_protocol::ImageId;
+use godwit_protocol::{ContainerId, ImageId};
 use tempfile::TempDir;
 
 use crate::storage::layout::HELD_IMAGE;
@@ -18,20 +19,33 @@ use crate::storage::layout::HELD_IMAGE;
 /// Name prefix of a staging directory.
 const STAGING: &str = "staging-";
 
-/// The container image that one checkpoint store keeps. Its methods do blocking IO.
+/// A container image that one checkpoint store keeps. Its methods do blocking IO.
 #[derive(Clone, Debug)]
 pub(super) struct HeldImage {
     pub store: PathBuf,
     pub image: ImageId,
+    /// None for the image of the store's own container.
+    pub follower: Option<ContainerId>,
 }
 
 fn entries(directory: &Path) -> impl Iterator<Item = fs::DirEntry> + use<> {
     fs::read_dir(directory).into_iter().flatten().flatten()
 }
 
+fn images_in(store: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    entries(store).filter(|entry| entry.file_name().to_string_lossy().starts_with(HELD_IMAGE)).map(|entry| entry.path())
+}
+
+/// Removes a store's images of former members. One that stays is removed with the store.
+pub(super) fn keep_only(store: &Path, images: &[HeldImage]) {
+    for former in images_in(store).filter(|path| images.iter().all(|held| held.directory() != *path)) {
+        let _ = godwit_disk::remove_tree(former);
+    }
+}
+
 impl HeldImage {
     pub fn directory(&self) -> PathBuf {
-        self.store.join(HELD_IMAGE)
+        self.store.join(self.follower.map_or(HELD_IMAGE.to_owned(), |member| format!("{HELD_IMAGE}-{member}")))
     }
 
     fn is_in(&self, directory: &Path) -> bool {
@@ -44,7 +58,7 @@ impl HeldImage {
 
     /// The image directories of all stores.
     fn all(&self) -> Vec<PathBuf> {
-        self.store.parent().into_iter().flat_map(entries).map(|store| store.path().join(HELD_IMAGE)).collect()
+        self.store.parent().into_iter().flat_map(entries).flat_map(|store| images_in(&store.path())).collect()
     }
 
     /// Whether this store or another has the image.
@@ -107,7 +121,7 @@ mod tests {
     /// Stores a one-layer image as if the engine had exported it. All images made here have the same layer.
     fn export(store: PathBuf, author: &str) -> HeldImage {
         let configuration = format!(r#"{{"author":"{author}","rootfs":{{"diff_ids":["sha256:{}"]}}}}"#, layer());
-        let held = HeldImage { store, image: ImageId(Sha256::digest(&configuration).into()) };
+        let held = HeldImage { store, follower: None, image: ImageId(Sha256::digest(&configuration).into()) };
         let staged = held.stage().unwrap();
         assert!(!held.link_into(staged.path()).unwrap());
         fs::write(staged.path().join(held.image.to_string()), configuration).unwrap();
@@ -125,7 +139,11 @@ mod tests {
     fn stores_share_images_and_layers_and_each_outlives_the_others() {
         let standby = tempfile::tempdir().unwrap();
         let [first, related] = ["first", "related"].map(|name| export(standby.path().join(name), name));
-        let second = HeldImage { store: standby.path().join("second"), image: first.image };
+        let second = HeldImage {
+            store: standby.path().join("second"),
+            image: first.image,
+            follower: Some(ContainerId([1; 16])),
+        };
         assert!(second.is_at_site() && !second.is_held());
         let staged = second.stage().unwrap();
         assert!(second.link_into(staged.path()).unwrap());

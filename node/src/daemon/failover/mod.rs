@@ -1,6 +1,8 @@
 //! Hosts the [failover state machine](godwit_ledger::failover): performs its effects on fences, stores and containers.
 //!
 //! Invariant: a protected container is started or resumed only after its fence has a lease of its present epoch.
+//!
+//! The state machine knows a group by its leader. Each member has its own fence, with the leader's lease and epoch.
 
 mod backup;
 mod copy;
@@ -165,6 +167,22 @@ impl Protector {
         self.context.config.data_dir.join(directory).join(container.to_string())
     }
 
+    /// The members of a container's group, the leader first; or the container alone.
+    fn members(&self, container: &ContainerId) -> Vec<ContainerId> {
+        self.context.ledger.borrow().group_members(container)
+    }
+
+    /// Notes the lease in a container's fence, and tells the state machine once all members of its group have it.
+    fn note_lease(&self, container: ContainerId, epoch: Epoch, lease: Lease) {
+        let members = self.members(&container);
+        self.leases.send_modify(|leases| {
+            leases.insert(container, (epoch, lease));
+            if members.iter().all(|member| leases.get(member) == Some(&(epoch, lease))) {
+                self.event_loop.tell(move |_, core| core.enqueue_failover(Input::Fenced(members[0], epoch, lease)));
+            }
+        });
+    }
+
     /// Applies jobs to one container's fence, in order.
     async fn keep_fence(self: Arc<Self>, container: ContainerId, mut jobs: mpsc::Receiver<FenceJob>) {
         while let Some(job) = jobs.recv().await {
@@ -172,11 +190,7 @@ impl Protector {
             let done = match job {
                 FenceJob::Renew(epoch, lease) => {
                     let until = Deadline { wall_ms: lease.until.wall.0, uptime_ms: lease.until.uptime.0 };
-                    self.runtime.fence(container, until).await.map(|()| {
-                        self.leases.send_modify(|leases| _ = leases.insert(container, (epoch, lease)));
-                        self.event_loop
-                            .tell(move |_, core| core.enqueue_failover(Input::Fenced(container, epoch, lease)));
-                    })
+                    self.runtime.fence(container, until).await.map(|()| self.note_lease(container, epoch, lease))
                 }
                 FenceJob::Suspend => self.runtime.suspend(container).await,
                 FenceJob::Remove(present) => self.runtime.unfence(container, present).await.map(|is_gone| {
@@ -186,6 +200,7 @@ impl Protector {
             if let Err(error) = done {
                 warn!(%container, %error, "cannot change a fence");
                 self.event_loop.tell(move |failover, core| {
+                    let container = core.ledger.state().leader(&container);
                     failover.note_fault(container, Some(chain(&error)));
                     if is_renewal {
                         core.enqueue_failover(Input::Unfenced(container));
@@ -224,10 +239,16 @@ impl FailoverHost {
                 Effect::Recover(order) => self.recover(core, order),
                 Effect::Append(change) => drop(core.append(change.into())?),
                 Effect::Fence(container, epoch, lease) => {
-                    self.fenced.insert(container);
-                    self.change_fence(container, FenceJob::Renew(epoch, lease));
+                    for member in core.ledger.state().group_members(&container) {
+                        self.fenced.insert(member);
+                        self.change_fence(member, FenceJob::Renew(epoch, lease));
+                    }
                 }
-                Effect::Suspend(container) => self.change_fence(container, FenceJob::Suspend),
+                Effect::Suspend(container) => {
+                    for member in core.ledger.state().group_members(&container) {
+                        self.change_fence(member, FenceJob::Suspend);
+                    }
+                }
                 Effect::Copy(order) => drop(tokio::spawn(Arc::clone(&self.protector).copy(order))),
                 Effect::Activate(container, record) => self.activate(core, container, record),
                 Effect::Evict(container) => self.evict(core, container),
@@ -300,7 +321,7 @@ impl FailoverHost {
         }
         let (state, me) = (core.ledger.state(), core.context.me);
         let is_ours = |id: &ContainerId| state.container(id).is_some_and(|known| known.owner == me);
-        let is_protected = |id: &ContainerId| is_ours(id) && state.protected(id).is_some();
+        let is_protected = |id: &ContainerId| is_ours(id) && state.protected(&state.leader(id)).is_some();
         let is_activating = |id: &ContainerId| core.failover.is_activating(state, id);
         self.faults.retain(|id, _| is_protected(id) || is_activating(id));
         self.protector.leases.send_if_modified(|leases| {
@@ -332,7 +353,8 @@ impl FailoverHost {
     /// The containers that this site has yet to bring up after a takeover, or has passed on to another holder.
     pub(super) fn activating(&self, core: &LoopCore) -> Vec<ContainerId> {
         let taken = core.ledger.state().takeovers().map(|(id, _)| id);
-        taken.chain(&self.verdicts).copied().filter(|id| core.is_activating(id)).collect()
+        let members = taken.chain(&self.verdicts).flat_map(|id| core.ledger.state().group_members(id));
+        members.filter(|id| core.is_activating(id)).collect()
     }
 }
 

@@ -1,4 +1,4 @@
-//! Sets a container's protection: at its deployment, and by `godwit update`.
+//! Sets the protection of a container, or of its group: at its deployment, and by `godwit update`.
 
 use godwit_ledger::refusal::Refusal;
 use godwit_protocol::application::AddedCapabilities;
@@ -16,20 +16,11 @@ use crate::daemon::loop_core::LoopCore;
 /// The protection that a deployment asks for, if the mesh can give it.
 pub(in crate::daemon) fn protection_for(core: &LoopCore, deploy: &Deploy) -> Result<Option<Protection>, ApiProblem> {
     let protection = deploy.on_site_loss.protection(deploy.checkpoint_every_ms)?;
-    check_no_group(protection, deploy.options.group.is_some())?;
     if protection.is_some() && matches!(deploy.mode, Some(Mode::Hybrid | Mode::PostCopy)) {
         return Err(ApiProblem::new(Kind::Invalid, "a protected container must never depend on two sites")
             .remedy("choose the mode pre-copy or stop-and-copy"));
     }
     check_protection(core, protection, deploy.kind, deploy.options.added_capabilities()).map(|()| protection)
-}
-
-fn check_no_group(wanted: Option<Protection>, is_member: bool) -> Result<(), ApiProblem> {
-    if wanted.is_some() && is_member {
-        return Err(ApiProblem::new(Kind::Conflict, "a group cannot be protected: a checkpoint holds one container")
-            .remedy("choose `--on-site-loss wait`, or deploy the container outside a group"));
-    }
-    Ok(())
 }
 
 fn check_protection(
@@ -71,9 +62,10 @@ fn plan_protection(
     let wanted = on_site_loss.unwrap_or(OnSiteLoss::of(present));
     let kept = present.map(|present| present.every).filter(|_| wanted != OnSiteLoss::Wait);
     let protection = wanted.protection(every.or(kept))?;
-    check_no_group(protection, state.group(&container).is_some())?;
     let kind = state.container(&container).map_or(ContainerKind::Stateful, |known| known.register.profile.kind);
-    check_protection(core, protection, kind, state.container_attributes(&container).get().unwrap_or_default())?;
+    for member in state.group_members(&container) {
+        check_protection(core, protection, kind, state.container_attributes(&member).get().unwrap_or_default())?;
+    }
     Ok((protection != present).then_some(FailoverChange::Protect { container, protection }))
 }
 

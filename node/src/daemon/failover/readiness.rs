@@ -1,16 +1,17 @@
 //! Checks that a standby could start a container now: it holds the image, has reserved the published ports, and has room for the
-//! files.
+//! files. A group's ports and room are reserved under its leader, which is the first member to be created.
 //!
 //! A recovery writes the files a second time, so their room is counted beside the store's. The pack keeps them as deduplicated
 //! pieces at unaligned offsets, which no file system can share with whole files, and it must stay intact until the container runs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use futures::future::try_join_all;
 use godwit_pack::{Head, Store};
 use godwit_protocol::attributes::{Attributes, Tag};
 use godwit_protocol::bounded::List;
@@ -28,7 +29,7 @@ use crate::runtime::containers::taken_ports;
 use crate::runtime::disk::free_bytes;
 use crate::runtime::migration::footprint::Footprint;
 use crate::runtime::migration::saved::Unpacked;
-use crate::runtime::{self, Port};
+use crate::runtime::{self, Port, Spec};
 use crate::storage::layout::{ENGINE, STANDBY};
 use crate::storage::markers::Markers;
 
@@ -37,6 +38,8 @@ const AGAIN: Duration = Duration::from_secs(2);
 
 /// Bytes of disk that must stay free after a recovery: a store refuses checkpoints on a fuller disk.
 const MARGIN: u64 = 256 << 20;
+
+pub(super) const LACKS_MEMBER: &str = "its checkpoint lacks a member of its group";
 
 /// Maximum number of published ports of a container.
 const PORTS_MAX: usize = 64;
@@ -104,8 +107,8 @@ fn check_room(wanted: &[(&Path, u64)]) -> Result<(), String> {
 }
 
 impl Protector {
-    pub(super) fn held_image(&self, container: ContainerId, image: ImageId) -> HeldImage {
-        HeldImage { store: self.path(STANDBY, container), image }
+    pub(super) fn held_image(&self, leader: ContainerId, member: ContainerId, image: ImageId) -> HeldImage {
+        HeldImage { store: self.path(STANDBY, leader), image, follower: (member != leader).then_some(member) }
     }
 
     /// Whether no container, standby or program at this site has a port.
@@ -119,13 +122,16 @@ impl Protector {
 
     /// The attributes of a standby auction for a local container; none if the engine does not answer.
     pub(super) async fn needs_of(&self, container: ContainerId) -> Attributes {
-        match self.runtime.measure(container).await {
-            Ok(found) => Attributes::default().with(&StandbyNeeds {
-                ports: List::first(found.spec.deploy.ports),
-                image: found.image,
-                files: found.layer,
-                memory: found.memory,
-            }),
+        match try_join_all(self.members(&container).into_iter().map(|member| self.runtime.measure(member))).await {
+            Ok(found) => {
+                let images: BTreeMap<_, _> = found.iter().map(|one| (one.spec.image.id, one.image)).collect();
+                Attributes::default().with(&StandbyNeeds {
+                    ports: List::first(found.iter().flat_map(|one| one.spec.deploy.ports.iter().copied())),
+                    image: images.into_values().fold(Bytes(0), Bytes::plus),
+                    files: found.iter().map(|one| one.layer).fold(Bytes(0), Bytes::plus),
+                    memory: found.iter().map(|one| one.memory).fold(Bytes(0), Bytes::plus),
+                })
+            }
             Err(error) => {
                 warn!(%container, %error, "cannot measure a container for its standby");
                 Attributes::default()
@@ -136,14 +142,27 @@ impl Protector {
     /// Checks that this site has the ports and disk space to bid as a container's standby, without reserving them.
     pub(super) async fn vet(&self, container: ContainerId, needs: &Attributes) -> Result<(), String> {
         let StandbyNeeds { ports, image, files, memory } = needs.get().unwrap_or_default();
-        self.context.admission().check(&Way::Standby(container), &container).map_err(|why| why.to_string())?;
+        self.note_memory(container, 0);
+        let (mut has_image, mut is_held) = (true, true);
+        for member in self.members(&container) {
+            self.context.admission().check(&Way::Standby(member), &member).map_err(|why| why.to_string())?;
+            let id = self.context.ledger.borrow().container(&member).map(|known| known.register.image.id);
+            let id = id.ok_or("the ledger does not have the container")?;
+            has_image &= self.context.runtime.image_present(id).await.map_err(cause)?;
+            is_held &= self.held_image(container, member, id).is_at_site();
+        }
         self.runtime.check_ports(container, ports.into_inner()).await.map_err(cause)?;
-        let id = self.context.ledger.borrow().container(&container).map(|known| known.register.image.id);
-        let id = id.ok_or("the ledger does not have the container")?;
-        let has_image = self.context.runtime.image_present(id).await.map_err(cause)?;
-        let to_hold = if self.held_image(container, id).is_at_site() { 0 } else { image.0 };
+        let to_hold = if is_held { 0 } else { image.0 };
         let store = files.0.saturating_add(memory.0).saturating_add(to_hold);
         self.check_disks(container, layout_bytes(files.0, image.0, has_image), store).await
+    }
+
+    /// Has the site count the memory of a container's checkpoint, or that of its last auction if that is more.
+    fn note_memory(&self, container: ContainerId, saved_bytes: u64) {
+        self.event_loop.tell(move |_, core| {
+            let needs = core.ledger.state().succession(&container).and_then(|its| its.standby_needs.get::<StandbyNeeds>());
+            core.site.note_standby_memory(container, needs.unwrap_or_default().memory.max(Bytes(saved_bytes)));
+        });
     }
 
     /// Checks for `layout` free bytes on the engine's disks beyond other containers' reservations, and `store` in the
@@ -184,12 +203,12 @@ impl Protector {
     pub(super) async fn check_store(
         &self,
         container: ContainerId,
-        image: Option<ImageId>,
+        images: &[HeldImage],
         footprint: Result<Option<Footprint>, String>,
     ) -> bool {
         let unready = match footprint {
             _ if self.is_owner(&container) => None,
-            Ok(footprint) => self.secure(container, image, footprint).await.err(),
+            Ok(footprint) => self.secure(container, images, footprint).await.err(),
             Err(why) => Some(why),
         };
         let is_ready = unready.is_none();
@@ -197,23 +216,47 @@ impl Protector {
         is_ready
     }
 
-    /// Keeps a container's image, and reserves its ports and disk space. A store without a checkpoint needs only the image.
+    /// Keeps the members' images, and reserves their ports and disk space. A store without a checkpoint needs only the images.
+    /// `images` are those of the present session, if there is one.
     async fn secure(
         &self,
         container: ContainerId,
-        image: Option<ImageId>,
+        images: &[HeldImage],
         footprint: Option<Footprint>,
     ) -> Result<(), String> {
-        let Some(image) = image.or(footprint.as_ref().map(|it| it.spec.image.id)) else { return Ok(()) };
-        let held = self.held_image(container, image);
-        let Some(Footprint { spec, files_bytes, images_bytes }) = footprint else {
-            return self.hold_image(&held).await;
+        self.note_memory(container, footprint.as_ref().map_or(0, |its| its.memory_bytes));
+        let Some(Footprint { mut specs, files_bytes, images_bytes, .. }) = footprint else {
+            for held in images {
+                self.hold_image(held).await?;
+            }
+            return Ok(());
         };
-        drop(self.context.admission().admit(&Way::Standby(container), &spec.deploy).map_err(|why| why.to_string())?);
-        let reserved = self.runtime.reserve_ports(container, spec.deploy.ports).await.map_err(cause);
-        self.hold_image(&held).await?;
-        let has_image = self.context.runtime.image_present(image).await.map_err(cause)?;
-        let layout = layout_bytes(files_bytes, held.bytes(), has_image);
+        let (members, mut images, mut ports) = (self.members(&container), images.to_vec(), Vec::new());
+        specs.retain(|spec| members.contains(&spec.deploy.container));
+        if specs.len() < members.len() {
+            return Err(LACKS_MEMBER.to_owned());
+        }
+        if images.is_empty() {
+            images.extend(specs.iter().map(|spec| self.held_image(container, spec.deploy.container, spec.image.id)));
+        }
+        for Spec { deploy, .. } in specs {
+            drop(
+                self.context
+                    .admission()
+                    .admit(&Way::Standby(deploy.container), &deploy)
+                    .map_err(|why| why.to_string())?,
+            );
+            ports.extend(deploy.ports);
+        }
+        let reserved = self.runtime.reserve_ports(container, ports).await.map_err(cause);
+        let (mut layout, mut counted) = (files_bytes, BTreeSet::new());
+        for held in &images {
+            self.hold_image(held).await?;
+            if counted.insert(held.image) {
+                let has_image = self.context.runtime.image_present(held.image).await.map_err(cause)?;
+                layout = layout_bytes(layout, held.bytes(), has_image);
+            }
+        }
         let room = self.check_disks(container, layout, 0).await;
         self.readiness.room().insert(container, if room.is_ok() { layout } else { 0 });
         reserved.and(room).and_then(|()| check_room(&[(self.context.config.run_dir.as_path(), images_bytes)]))
@@ -224,13 +267,16 @@ impl Protector {
         self.readiness.room().remove(&container);
         self.event_loop.tell(move |failover, _| failover.note_unready(container, None));
         // The error is ignored: without an engine nothing was reserved.
-        drop(self.runtime.release_standby(container).await);
+        for member in self.members(&container) {
+            drop(self.runtime.release_standby(member).await);
+        }
     }
 
     /// Ensures that a takeover has its image, and tells the runtime to load the stored image and skip ports that are in use.
-    pub(super) async fn make_ready(&self, container: ContainerId, checkpoint: &Unpacked) -> Result<(), String> {
+    pub(super) async fn make_ready(&self, leader: ContainerId, checkpoint: &Unpacked) -> Result<(), String> {
         let (image, images) = (&checkpoint.spec.image, &self.context.runtime);
-        let held = self.held_image(container, image.id);
+        let container = checkpoint.spec.deploy.container;
+        let held = self.held_image(leader, container, image.id);
         if !held.is_held() && !images.image_present(image.id).await.map_err(cause)? {
             // Pull the image as a last resort. The dumped processes map its files, so its id must match exactly.
             let pulled = images.obtain_image(image.reference.to_string()).await.map_err(cause)?;
@@ -263,14 +309,14 @@ impl Protector {
     pub(super) async fn repeat_failed_check(
         &self,
         container: ContainerId,
-        image: ImageId,
+        images: &[HeldImage],
         failed: &FailedCheck,
     ) -> Infallible {
         loop {
             tokio::time::sleep(AGAIN).await;
             let mut failed = failed.lock().await;
             if let Some(footprint) = failed.clone()
-                && self.check_store(container, Some(image), footprint).await
+                && self.check_store(container, images, footprint).await
             {
                 *failed = None;
             }
@@ -286,7 +332,7 @@ impl Protector {
         let read = move || Ok(open()?.map(|store| Footprint::read(&store).map_err(|cause| cause.to_string())));
         let Some(footprint) = blocking(read).await.unwrap_or_else(|why| Some(Err(why))) else { return };
         let check = async {
-            while !self.check_store(container, None, footprint.clone()).await {
+            while !self.check_store(container, &[], footprint.clone()).await {
                 tokio::time::sleep(AGAIN).await;
             }
         };
@@ -295,7 +341,7 @@ impl Protector {
 }
 
 impl Snapshot {
-    /// The problems of local containers that were taken over without some of their published ports.
+    /// The problems of local containers that run without some of their published ports.
     pub(in crate::daemon) fn judge_ports(&self, data: &Path) -> Vec<Problem> {
         let is_ours = |id: &ContainerId| self.state.container(id).is_some_and(|known| known.owner == self.me);
         let taken = taken_ports(&data.join(ENGINE)).into_iter().filter(|(id, _)| is_ours(id));
@@ -306,7 +352,7 @@ impl Snapshot {
                 port.protocol,
                 self.history.container(&id)
             ),
-            remedy: Some("free the port, and godwit publishes it; the container answers at its address".to_owned()),
+            remedy: Some("free the port, and godwit publishes it unless it has only IPv6 addresses; the container answers at its address".to_owned()),
         };
         taken.flat_map(|(id, ports)| ports.into_iter().map(move |port| (id, port))).map(problem).collect()
     }

@@ -2,6 +2,7 @@
 //!
 //! Invariant: an attempt is reported as failed only if the container certainly does not run here. `recovering/ID` in the run
 //! directory exists from before its processes may start until that is known.
+//! Invariant: all members of a group come back from the same copy.
 
 use std::fs::{self, DirBuilder};
 use std::io;
@@ -9,6 +10,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::sync::Arc;
 
+use futures::future::try_join_all;
 use godwit_file::WriteOptions;
 use godwit_ledger::failover::{Input, RecoveryOrder, RecoveryResult};
 use godwit_protocol::bounded::Text;
@@ -18,6 +20,7 @@ use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
 use tracing::{info, warn};
 
+use super::readiness::LACKS_MEMBER;
 use super::{FailoverHost, Protector};
 use crate::clock::now;
 use crate::daemon::admission::Way;
@@ -88,12 +91,12 @@ impl FailoverHost {
         let (container, protector) = (order.container, Arc::clone(&self.protector));
         let (known, stopped) = (core.known(&container, true), core.context.stopped());
         let taken = core.failover.copy(&container).filter(|_| !order.is_own_copy).map(|copy| copy.body.taken);
-        let fault = self.faults.get(&container).cloned();
+        let (fault, members) = (self.faults.get(&container).cloned(), members_of(container, &known));
         core.tasks.start_other(container, async move {
             let allowed = Allowed { is_stopped: order.is_stopped, may_restart: order.may_restart };
             let up = async {
                 if order.is_stopped {
-                    stopped.set(&container).map_err(Setback::unclear)?;
+                    members.iter().try_for_each(|member| stopped.set(member)).map_err(Setback::unclear)?;
                 }
                 match order {
                     RecoveryOrder { has_fence: false, is_own_copy, .. } => Err(Setback {
@@ -112,7 +115,8 @@ impl FailoverHost {
                     container,
                     up.as_ref().map(ToString::to_string).map_err(|its| its.reason.clone()),
                 );
-                if up.as_ref().is_ok_and(|outcome| *outcome != RecoveryOutcome::Stopped) {
+                members[1..].iter().for_each(|follower| discard_if_removed(core, *follower));
+                if members.len() == 1 && up.as_ref().is_ok_and(|outcome| *outcome != RecoveryOutcome::Stopped) {
                     core.context.stopped().clear(&container);
                 }
                 let result = match up {
@@ -155,45 +159,58 @@ impl FailoverHost {
         match &up {
             Ok(how) => {
                 info!(%container, %name, how, "brought up a container of a lost site");
-                core.context.ended().clear(&container);
+                core.ledger.state().group_members(&container).iter().for_each(|id| core.context.ended().clear(id));
             }
             Err(why) => warn!(%container, %name, why, "cannot bring up a container of a lost site"),
         }
         self.attempted.insert(container);
         self.note_fault(container, up.err());
         core.queue.push_front(Step::Recovered(container));
-        if core.ledger.state().container(&container).is_none() {
-            // The container was removed from the mesh during the attempt.
-            let runtime = Arc::clone(&core.context.runtime);
-            core.tasks.start_other(container, async move { drop(runtime.discard(container, true).await) });
-        }
+        discard_if_removed(core, container);
     }
 }
 
+/// Ends a container that was removed from the mesh during an attempt to bring it up.
+fn discard_if_removed(core: &mut LoopCore, container: ContainerId) {
+    if core.ledger.state().container(&container).is_none() {
+        let runtime = Arc::clone(&core.context.runtime);
+        core.tasks.start_other(container, async move { drop(runtime.discard(container, true).await) });
+    }
+}
+
+fn members_of(leader: ContainerId, known: &Known) -> Vec<ContainerId> {
+    [leader].into_iter().chain(known.followers.iter().map(|(id, _)| *id)).collect()
+}
+
 impl Protector {
-    /// Passes a container that a reboot has killed on to another holder. Sends true on `tell` only if the container
-    /// turns out to be running; otherwise the ledger decides where it continues.
+    /// Passes a container that a reboot has killed on to another holder, with its group. Sends true on `tell` only if the
+    /// container turns out to be running; otherwise the ledger decides where it continues.
     pub(in crate::daemon) fn pass_on_after_reboot(
-        &self,
+        self: &Arc<Self>,
         core: &mut LoopCore,
         container: ContainerId,
         tell: oneshot::Sender<bool>,
     ) {
-        let (runtime, event_loop) = (Arc::clone(&self.context.runtime), self.event_loop.clone());
+        let (this, members) = (Arc::clone(self), core.ledger.state().group_members(&container));
         // Runs in the container's task queue, so that no start is in progress and every later start sees the decision.
-        core.tasks.start_other(container, async move {
-            let state = runtime.state(container).await;
-            if matches!(state, Ok(State::Ended { .. } | State::Absent)) {
+        core.queue_for(container, async move {
+            let Ok(states) = this.states(&members).await else { return tell.send(false).unwrap_or_default() };
+            if states.iter().all(|state| matches!(state, State::Ended { .. } | State::Absent)) {
+                let leader = members[0];
                 let decide = move |failover: &mut FailoverHost, core: &mut LoopCore| {
-                    let are_copies_stale = failover.freshness.is_stale(&container);
+                    let are_copies_stale = failover.freshness.is_stale(&leader);
                     if core.context.ended().has(&container) && !core.context.stopped().has(&container) {
-                        core.enqueue_failover(Input::Rebooted { container, are_copies_stale });
+                        core.enqueue_failover(Input::Rebooted { container: leader, are_copies_stale });
                     }
                 };
-                drop(event_loop.ask(decide).await);
+                drop(this.event_loop.ask(decide).await);
             }
-            let _ = tell.send(matches!(state, Ok(State::Running)));
+            let _ = tell.send(members.iter().zip(states).any(|member| member == (&container, State::Running)));
         });
+    }
+
+    pub(super) async fn states(&self, containers: &[ContainerId]) -> Result<Vec<State>, Error> {
+        try_join_all(containers.iter().copied().map(|container| self.context.runtime.state(container))).await
     }
 
     pub(super) fn recovering(&self) -> Markers {
@@ -208,10 +225,25 @@ impl Protector {
         noted.map_err(Setback::certain)
     }
 
-    /// Thaws a container that is found running, and returns the outcome: an earlier attempt brought it up, or it never exited.
-    async fn let_run(&self, container: ContainerId) -> Result<RecoveryOutcome, Setback> {
-        self.context.runtime.thaw(container).await.map_err(|error| Setback::unclear(error.cause))?;
-        let reason = self.recovering().note(&container).filter(|reason| !reason.is_empty());
+    /// Thaws the members, which a handoff may have frozen, or stopped if they are stateless. Returns whether any runs.
+    async fn thaw(&self, members: &[ContainerId]) -> Result<bool, Setback> {
+        let mut runs = false;
+        for member in members {
+            match self.context.runtime.thaw(*member).await.map_err(|error| error.cause) {
+                Ok(_) => runs = true,
+                Err(ErrorKind::AlreadyRan { .. } | ErrorKind::Absent) => {}
+                Err(cause) => return Err(Setback::unclear(cause)),
+            }
+        }
+        Ok(runs)
+    }
+
+    /// Thaws members that are found running, and returns the outcome: an earlier attempt brought them up, or they never exited.
+    async fn let_run(&self, members: &[ContainerId]) -> Result<RecoveryOutcome, Setback> {
+        if !self.thaw(members).await? {
+            return Err(Setback::unclear("it has just exited"));
+        }
+        let reason = self.recovering().note(&members[0]).filter(|reason| !reason.is_empty());
         Ok(reason.map_or(RecoveryOutcome::Resumed, |reason| RecoveryOutcome::Restarted(Text::clipped(&reason))))
     }
 
@@ -223,21 +255,26 @@ impl Protector {
         allowed: Allowed,
     ) -> Result<RecoveryOutcome, Setback> {
         const GONE: &str = "its processes have ended with their site, and no checkpoint could be resumed";
-        let runtime = &self.context.runtime;
+        let (runtime, members) = (&self.context.runtime, members_of(container, &known));
         isolate(&known).await.map_err(|setback| Setback::unclear(setback.reason))?;
-        match runtime.state(container).await.map_err(|error| Setback::unclear(error.cause))? {
-            State::Running => return self.let_run(container).await,
-            State::Ended { .. } => {}
-            State::Prepared | State::Absent => {
-                runtime.discard(container, true).await.map_err(|error| Setback::unclear(error.cause))?;
-                return Err(Setback::certain("this site no longer has the container"));
+        let states = self.states(&members).await.map_err(|error| Setback::unclear(error.cause))?;
+        for (member, state) in members.iter().zip(&states) {
+            if matches!(state, State::Prepared | State::Absent) {
+                runtime.discard(*member, true).await.map_err(|error| Setback::unclear(error.cause))?;
             }
         }
-        // A handoff may have frozen the container, or stopped it if it is stateless.
-        match runtime.thaw(container).await {
-            Ok(_) => return Ok(RecoveryOutcome::Resumed),
-            Err(Error { cause: ErrorKind::AlreadyRan { .. }, .. }) => {}
-            Err(error) => return Err(Setback::unclear(error.cause)),
+        if states.contains(&State::Running) {
+            if self.recovering().note(&container).is_some_and(|reason| reason == GONE) {
+                // The earlier attempt may have started only some.
+                self.start_own(&members).await?;
+            }
+            return self.let_run(&members).await;
+        }
+        if !states.iter().all(|state| matches!(state, State::Ended { .. })) {
+            return Err(Setback::certain("this site no longer has the container"));
+        }
+        if self.thaw(&members).await? {
+            return Ok(RecoveryOutcome::Resumed);
         }
         if allowed.is_stopped {
             return Ok(RecoveryOutcome::Stopped);
@@ -246,14 +283,29 @@ impl Protector {
             return Err(Setback::certain("its processes have ended"));
         }
         self.begin_attempt(container, Some(GONE))?;
-        match runtime.start(container).await {
-            Ok(()) => Ok(RecoveryOutcome::Restarted(Text::clipped(GONE))),
-            // A start can fail after its processes have begun.
-            Err(error) => match runtime.state(container).await {
-                Ok(State::Ended { .. } | State::Absent) => Err(error.into()),
-                _ => Err(Setback::unclear(error.cause)),
-            },
+        self.start_own(&members).await.map(|()| RecoveryOutcome::Restarted(Text::clipped(GONE)))
+    }
+
+    /// Starts the members that no operator has stopped, as after a reboot. Once one has started, a group stays here.
+    async fn start_own(&self, members: &[ContainerId]) -> Result<(), Setback> {
+        let (runtime, mut has_started, mut failure) = (&self.context.runtime, false, None);
+        for &container in members {
+            if members.len() > 1 && self.context.stopped().has(&container) {
+                continue;
+            }
+            match runtime.start(container).await {
+                Ok(()) | Err(Error { cause: ErrorKind::StillRunning, .. }) => has_started = true,
+                // A start can fail after its processes have begun.
+                Err(error) => match runtime.state(container).await {
+                    Ok(State::Ended { .. } | State::Absent) if !error.cause.is_unclear() => {
+                        warn!(%container, %error, "cannot start a container from its own files");
+                        failure = Some(error);
+                    }
+                    _ => return Err(Setback::unclear(error.cause)),
+                },
+            }
         }
+        failure.filter(|_| !has_started).map_or(Ok(()), |error| Err(error.into()))
     }
 
     async fn restore_checkpoint(
@@ -265,39 +317,59 @@ impl Protector {
         let markers = self.recovering();
         let unless_begun = |reason: String| Setback { reason, may_run: markers.has(&container) };
         isolate(&known).await.map_err(|setback| unless_begun(setback.reason))?;
-        let state =
-            self.context.runtime.state(container).await.map_err(|error| unless_begun(error.cause.to_string()))?;
-        if state == State::Running {
-            return self.let_run(container).await;
+        let members = members_of(container, &known);
+        let states = self.states(&members).await.map_err(|error| unless_begun(error.cause.to_string()))?;
+        if State::are_up(&states) {
+            return self.let_run(&members).await;
         }
         let (_turn, store) = (self.stores.seize(container).await, self.path(STANDBY, container));
         let up = async {
             let unpacked = spawn_blocking(move || Unpacked::open(&store)).await.map_err(Setback::certain)?;
-            let checkpoint = Arc::new(unpacked.map_err(Setback::certain)?);
-            check(&known, container, &checkpoint.spec)?;
-            let admitted = known.admit(&Way::Takeover(container), &checkpoint.spec).map_err(Setback::certain)?;
-            if !checkpoint.has_memory() && !allowed.may_restart {
+            let checkpoint = unpacked.map_err(Setback::certain)?.with_followers(&members[1..]);
+            let checkpoint = Arc::new(checkpoint.ok_or_else(|| Setback::certain(LACKS_MEMBER))?);
+            let mut admitted = Vec::new();
+            for (&member, saved) in members.iter().zip(checkpoint.members()) {
+                let known = known.followers.iter().find(|(id, _)| *id == member).map_or(&known, |(_, its)| its);
+                check(known, member, &saved.spec)?;
+                admitted.push(known.admit(&Way::Takeover(member), &saved.spec).map_err(Setback::certain)?);
+            }
+            if !checkpoint.is_resumable() && !allowed.may_restart {
                 return Err(Setback::certain(ONLY_FILES));
             }
-            self.make_ready(container, &checkpoint).await.map_err(Setback::certain)?;
+            for saved in checkpoint.members() {
+                self.make_ready(container, &saved).await.map_err(Setback::certain)?;
+            }
             Ok((checkpoint, admitted))
         };
         let (checkpoint, _admitted) = up.await.map_err(|setback: Setback| unless_begun(setback.reason))?;
-        if matches!(state, State::Ended { .. }) {
-            // Set the exited container's files aside, because they are newer than the checkpoint's.
-            self.evict(container).await.map_err(|error| Setback::certain(error.cause))?;
-        }
+        self.evict_newer(&members, &states).await?;
         let up = self.start_from(checkpoint, &known, allowed).await;
         if up.as_ref().is_err_and(|setback| !setback.may_run) {
             // The attempt may have failed after its processes started, so remove the container before clearing the marker.
-            self.context
-                .runtime
-                .discard(container, true)
-                .await
-                .map_err(|error| unless_begun(error.cause.to_string()))?;
+            for member in members.iter().rev() {
+                let discarded = self.context.runtime.discard(*member, true).await;
+                discarded.map_err(|error| unless_begun(error.cause.to_string()))?;
+            }
             markers.clear(&container);
         }
         up
+    }
+
+    /// Sets aside the files of members that have run here, because they are newer than the checkpoint's. Members run only if
+    /// an attempt was interrupted between two of them.
+    async fn evict_newer(&self, members: &[ContainerId], states: &[State]) -> Result<(), Setback> {
+        let has_run = |state: &State| matches!(state, State::Ended { .. } | State::Running);
+        if !states.iter().any(has_run) {
+            return Ok(());
+        }
+        // The last member takes the shared volumes with it.
+        let mut members: Vec<_> = members.iter().zip(states).rev().collect();
+        members.sort_by_key(|(_, state)| has_run(state));
+        let may_run = states.contains(&State::Running);
+        for (member, _) in members {
+            self.evict(*member).await.map_err(|error| Setback { reason: error.cause.to_string(), may_run })?;
+        }
+        Ok(())
     }
 
     async fn start_from(
@@ -311,9 +383,15 @@ impl Protector {
             self.runtime.recover_stopped(checkpoint).await.map_err(|error| Setback::certain(error.cause))?;
             return Ok(RecoveryOutcome::Stopped);
         }
+        for saved in checkpoint.members() {
+            match saved.stays_stopped() {
+                true => self.context.stopped().set(&saved.spec.deploy.container).map_err(Setback::certain)?,
+                false => self.context.stopped().clear(&saved.spec.deploy.container),
+            }
+        }
         let recover = |with_memory| self.runtime.recover(Arc::clone(&checkpoint), known.address, with_memory);
         let mut reason = ONLY_FILES.to_owned();
-        if checkpoint.has_memory() {
+        if checkpoint.is_resumable() {
             self.begin_attempt(container, None)?;
             match recover(true).await {
                 Ok(()) => return Ok(RecoveryOutcome::Resumed),
@@ -338,6 +416,7 @@ impl Protector {
         if runtime.state(container).await? != State::Running {
             let _admitted = known.admit(&Way::Restart(container), &spec).map_err(Setback::certain)?;
             runtime.discard(container, true).await?;
+            self.context.stopped().clear(&container);
             runtime.deploy_image(spec.deploy, spec.image.id).await?;
         }
         Ok(())

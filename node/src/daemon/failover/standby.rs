@@ -15,14 +15,15 @@ use godwit_ledger::state::State;
 use godwit_net::{PeerStream, Protocol, greet};
 use godwit_pack::{Head, Id, Store};
 use godwit_protocol::protection::{Checkpoint, Content};
-use godwit_protocol::{ContainerId, Hash, ImageId, Signed, SiteId, decode};
+use godwit_protocol::{ContainerId, Hash, Signed, SiteId, decode};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use tracing::{debug, warn};
 
-use super::copy::{IMAGE_WANTED, READY, bridge};
+use super::copy::{IMAGE_WANTED, READY, bridge, image_nonce};
+use super::held_image::{HeldImage, keep_only};
 use super::readiness::FailedCheck;
 use super::{FailoverHost, Protector};
 use crate::daemon::loop_core::LoopCore;
@@ -74,7 +75,7 @@ impl Protector {
         let (container, term, nonce) = timeout(scaled(OPENING), opening).await.map_err(unknown)??;
         let (_turn, interrupted) = self.stores.seize(container).await;
         let prepared = self.prepare_store(owner, container, nonce, &mut stream);
-        let image = interrupted.run_until_cancelled(prepared).await.ok_or(io::ErrorKind::BrokenPipe)??;
+        let images = interrupted.run_until_cancelled(prepared).await.ok_or(io::ErrorKind::BrokenPipe)??;
 
         let directory = self.path(STANDBY, container);
         let last = statement(&directory).filter(|last| last.body.term == term);
@@ -95,22 +96,23 @@ impl Protector {
                 .ok_or_else(|| io::Error::other("its checkpoint is not of the present epoch"))
         };
         let (handle, failed) = (Handle::current(), FailedCheck::default());
-        let (this, last_failed) = (Arc::clone(&self), Arc::clone(&failed));
+        let (this, last_failed, held) = (Arc::clone(&self), Arc::clone(&failed), images.clone());
         let receive = move || {
             let check = |store: &Store| {
                 let footprint = Footprint::read(store).map_err(|cause| cause.to_string());
                 let has_checkpoint = matches!(footprint, Ok(Some(_)));
                 handle.block_on(session.run_until_cancelled(async {
                     let mut failed = last_failed.lock().await;
-                    let is_ready = this.check_store(container, Some(image), footprint.clone()).await;
+                    let is_ready = this.check_store(container, &held, footprint.clone()).await;
                     *failed = (!is_ready).then_some(footprint);
-                    if !is_ready && this.lacks_image(container, image).await.unwrap_or(false) {
+                    if !is_ready && this.lacks_an_image(&held).await {
                         // End the session: the next one requests the missing image from the owner.
                         session.cancel();
                     }
                 }));
                 has_checkpoint
             };
+            keep_only(&directory, &held);
             let mut store = Store::open(&directory)?;
             let mut is_checked = check(&store);
             let stored = |store: &Store| {
@@ -129,7 +131,7 @@ impl Protector {
         };
         let ended = tokio::select! {
             ended = spawn_blocking(receive) => ended,
-            never = self.repeat_failed_check(container, image, &failed) => match never {},
+            never = self.repeat_failed_check(container, &images, &failed) => match never {},
         };
         if failed.lock().await.is_some() {
             tokio::spawn(Arc::clone(&self).recheck(container));
@@ -138,33 +140,47 @@ impl Protector {
     }
 
     /// Whether neither a store nor the engine has a container's image.
-    async fn lacks_image(&self, container: ContainerId, image: ImageId) -> io::Result<bool> {
-        if self.held_image(container, image).is_at_site() {
+    async fn lacks_image(&self, held: &HeldImage) -> io::Result<bool> {
+        if held.is_at_site() {
             return Ok(false);
         }
-        self.context.runtime.image_present(image).await.map(|is_present| !is_present).map_err(io::Error::other)
+        self.context.runtime.image_present(held.image).await.map(|is_present| !is_present).map_err(io::Error::other)
     }
 
-    /// Registers the store with the event loop, and copies the container's image into it, fetching it from the owner if needed.
+    async fn lacks_an_image(&self, images: &[HeldImage]) -> bool {
+        for held in images {
+            if self.lacks_image(held).await.unwrap_or(false) {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Registers the store with the event loop, and copies each member's image into it, fetching it from the owner if needed.
     async fn prepare_store(
         &self,
         owner: SiteId,
         container: ContainerId,
         nonce: Hash,
         stream: &mut PeerStream,
-    ) -> io::Result<ImageId> {
+    ) -> io::Result<Vec<HeldImage>> {
         let note = move |failover: &mut FailoverHost, core: &mut LoopCore| {
             failover.stores.insert(container);
-            core.site.image_of(&container).filter(|_| core.site.is_awake())
+            let held = |member| Some(failover.protector.held_image(container, member, core.site.image_of(&member)?.id));
+            let members = core.ledger.state().group_members(&container);
+            members.into_iter().map(held).collect::<Option<Vec<_>>>().filter(|_| core.site.is_awake())
         };
-        let image = self.event_loop.ask(note).await.ok().flatten().ok_or(io::ErrorKind::BrokenPipe)?.id;
-        if self.lacks_image(container, image).await? {
-            stream.write_u8(IMAGE_WANTED).await?;
-            self.images.transfer(nonce).receive(image, owner).await.map_err(io::Error::other)?;
+        let images = self.event_loop.ask(note).await.ok().flatten().ok_or(io::ErrorKind::BrokenPipe)?;
+        for (request, held) in (IMAGE_WANTED..).zip(&images) {
+            if self.lacks_image(held).await? {
+                stream.write_u8(request).await?;
+                let transfer = self.images.transfer(image_nonce(nonce, request));
+                transfer.receive(held.image, owner).await.map_err(io::Error::other)?;
+            }
+            // Export the image before `READY` starts the owner's timeout. On failure, the readiness check retries and reports it.
+            drop(self.hold_image(held).await);
         }
-        // Export the image before `READY` starts the owner's timeout. On failure, the readiness check retries and reports it.
-        drop(self.hold_image(&self.held_image(container, image)).await);
-        Ok(image)
+        Ok(images)
     }
 
     pub(super) async fn remove_store(self: Arc<Self>, container: ContainerId) {

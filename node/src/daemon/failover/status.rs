@@ -56,7 +56,7 @@ impl FailoverHost {
     pub fn measure(&mut self, core: &LoopCore) {
         for (id, _, protected) in core.ledger.state().all_protected() {
             let has_lease = core.failover.lease(&id).is_some_and(|lease| clocks().uptime < lease.until.uptime);
-            if has_lease && core.load.containers.contains_key(&id) {
+            if has_lease && core.runs_a_member(&id) {
                 self.freshness.runs(id, protected.protection.every, Instant::now());
             }
         }

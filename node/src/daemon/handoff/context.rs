@@ -92,6 +92,7 @@ impl From<Failure> for Reason {
             {
                 Self::Image(text)
             }
+            Failure::Engine(error) if error.cause.is_out_of_memory() => Self::Memory,
             // A reason has 200 bytes, which the obstacle and its remedy need.
             Failure::Engine(runtime::Error { cause: ErrorKind::Obstacle(obstacle), .. }) => {
                 let is_targets = [NEEDS_PATCHES, NEEDS_REPAIRS].contains(&obstacle.remedy.as_str());

@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use godwit_deadline::scaled;
-use godwit_net::{Endpoint, PeerStream, Protocol, Refusal, Refusals, greet};
+use godwit_net::{Endpoint, OpenError, PeerStream, Protocol, Refusal, Refusals, greet};
 use godwit_protocol::container::Mode;
 use godwit_protocol::{ContainerId, OfferId, SiteId};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, copy_bidirectional_with_sizes};
@@ -36,6 +36,9 @@ const BUFFER: usize = 256 * 1024;
 
 /// Timeout for reading a new stream's offer id and kind, which the target sends at once.
 const OPENING: Duration = Duration::from_secs(5);
+
+/// The pauses before further tries at a stream, in ms. libp2p drops those of a burst that the source does not accept at once.
+const PAUSES_MS: [u64; 6] = [0, 2, 10, 50, 200, 500];
 
 /// The kind of data that a stream carries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -224,13 +227,23 @@ impl Drop for Bridge {
 
 async fn cross(net: Endpoint, offer: OfferId, source: SiteId, which: Which, socket: UnixStream) {
     let crossed = async {
-        let mut stream = net.open(source, Protocol::Pages).await.map_err(io::Error::other)?;
+        let mut stream = open(&net, source).await.map_err(io::Error::other)?;
         stream.write_all(&offer.0).await?;
         stream.write_u8(which.byte()).await?;
         join(socket, stream).await
     };
     if let Err(error) = crossed.await {
         debug!(%source, %error, "pages.stream_ended");
+    }
+}
+
+async fn open(net: &Endpoint, source: SiteId) -> Result<PeerStream, OpenError> {
+    let mut pauses = PAUSES_MS.into_iter().map(Duration::from_millis);
+    loop {
+        match (net.open(source, Protocol::Pages).await, pauses.next()) {
+            (Err(OpenError::Refused { .. }), Some(pause)) => tokio::time::sleep(pause).await,
+            (opened, _) => return opened,
+        }
     }
 }
 

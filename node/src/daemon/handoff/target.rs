@@ -163,6 +163,10 @@ impl Context {
             self.runtime.receive_precopy(container, ahead)
         };
         if let Err(error) = self.unless_ended(offer, receive).await? {
+            // Post-copy would have the container killed here.
+            if error.cause.is_out_of_memory() {
+                return Err(error.into());
+            }
             info!(offer = %offer.short(), error = chain(&error), "pre-copy failed: the memory is transferred later");
         }
         Ok(())

@@ -116,7 +116,8 @@ impl Host {
             | Change::PassedOn { container, owner, .. }
             | Change::Followed { container, owner, .. } => {
                 self.core.routes.taken_over(*container, *owner);
-                if self.core.site.is_awake() {
+                // A group's markers belong to the copy from which it comes back.
+                if self.core.site.is_awake() && self.core.ledger.state().group_members(container).len() == 1 {
                     self.context.stopped().clear(container);
                 }
             }

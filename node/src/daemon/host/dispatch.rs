@@ -34,9 +34,8 @@ impl Host {
                 if task.action == Action::Discard {
                     members.iter().for_each(|member| self.core.routes.not_coming(*member));
                 }
-                // A member of a group may have exited before the move.
-                if outcome == godwit_protocol::handoff::Outcome::Resumed && members.len() == 1 {
-                    self.lifecycle.supervisor.arrived(task.container, task.offer);
+                if outcome == godwit_protocol::handoff::Outcome::Resumed {
+                    members.iter().for_each(|member| self.lifecycle.supervisor.arrived(*member, task.offer));
                 }
                 self.core.enqueue_site_input(site::Input::Outcome { offer: task.offer, action: task.action, outcome });
                 if matches!(task.action, Action::Resume | Action::Thaw) {

@@ -107,6 +107,7 @@ impl Lifecycle {
                 move |container, tell| event_loop.tell(move |host, core| host.handle.revive(core, container, tell));
             let revival = Revival { restarted, ended, revive };
             let protected = core.ledger.state().all_protected().map(|(id, ..)| id).filter(|id| core.owns(id));
+            let protected = protected.flat_map(|id| core.ledger.state().group_members(&id));
             tokio::spawn(revival.run(Arc::clone(&core.context.runtime), protected.collect()));
         } else {
             // Clear the markers, or enabling `revive` later would start the containers of an old reboot.
@@ -122,11 +123,13 @@ impl Lifecycle {
             let _ = tell.send(is_to_run.is_some());
             return;
         }
-        if yields_after_reboot(core.ledger.state(), &container) {
+        let leader = core.ledger.state().leader(&container);
+        // A group stays once one of its members runs here again.
+        if yields_after_reboot(core.ledger.state(), &leader) && !core.runs_a_member(&container) {
             return self.protector.pass_on_after_reboot(core, container, tell);
         }
         let (starting, name) = (self.starting(core, container), core.history.container(&container));
-        let (passes_on, event_loop) = (may_pass_on(core.ledger.state(), &container), self.event_loop.clone());
+        let (passes_on, event_loop) = (may_pass_on(core.ledger.state(), &leader), self.event_loop.clone());
         core.queue_for(container, async move {
             let is_settled = match starting.await {
                 Ok(()) => {

@@ -79,6 +79,7 @@ impl Lifecycle {
     fn plan(&self, core: &LoopCore, mut deploy: Deploy, way: &Way, further: Attributes) -> Result<Plan, ApiProblem> {
         let (name, home) = admission::admit_deploy(core, &deploy, way)?;
         let urgency = admission::urgency(core, &deploy, home.as_ref())?;
+        let protection = protection_for(core, &deploy)?;
         let container = ContainerId(rand::random());
         let group = super::group::place(core, &mut deploy, container)?;
         let provider = group.as_ref().and_then(|group| core.ledger.state().container(&group.network?));
@@ -108,7 +109,6 @@ impl Lifecycle {
         let search = VariantSearch::new(core, &self.remote)
             .filter(|_| deploy.kind == ContainerKind::Stateless && home.is_some() && group.is_none());
         let isolation = home.map(|_| (tenants::note(core.ledger.state(), address, &attributes), core.tenants.clone()));
-        let protection = protection_for(core, &deploy)?;
         Ok(Plan { deploy, name, wanted, admitted, profile, protection, attributes, search, isolation })
     }
 
@@ -179,7 +179,11 @@ impl Lifecycle {
             let data = self.context.config.data_dir.clone();
             drop(tokio::task::spawn_blocking(move || remember_home(&data, &spec)).await);
         }
-        let Some(protection) = protection.map(Some) else { return Ok(()) };
+        let container = self.context.ledger.borrow().leader(&container);
+        let present = self.context.ledger.borrow().protected(&container).map(|protected| protected.protection);
+        if protection.is_none() || protection == present {
+            return Ok(());
+        }
         self.event_loop.append(FailoverChange::Protect { container, protection }.into()).await.map(drop).map_err(
             |problem| {
                 problem

@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 
 use super::Lifecycle;
 use crate::api::error::{ApiProblem, Kind};
-use crate::api::view::Deploy;
+use crate::api::view::{Deploy, OnSiteLoss};
 use crate::daemon::admission::Way;
 use crate::daemon::context::SiteContext;
 use crate::daemon::loop_core::LoopCore;
@@ -59,9 +59,23 @@ pub(super) fn check_options(state: &State, deploy: &Deploy) -> Result<(), ApiPro
     Err(ApiProblem::new(kind, error).remedy(remedy))
 }
 
+/// Checks that a deployment's group, if that exists, has this site's operator, and keeps its volumes under the same scope.
+pub(in crate::daemon) fn check_kinship(context: &SiteContext, state: &State, deploy: &Deploy) -> Result<(), ApiProblem> {
+    let Some(leader) = leader(context, state, deploy) else { return Ok(()) };
+    let home = context.home(deploy.tenant.clone());
+    state.check_group_operator(&leader, &home).map_err(|refusal| refused(&refusal))?;
+    if state.first_name_scope(&leader) != State::name_scope(Some(&home)) {
+        let error = "its group is older than the operator's key, so a new member would not share its volumes";
+        return Err(ApiProblem::new(Kind::Conflict, error)
+            .remedy("remove all members, as `godwit down` does, and deploy them again; their volumes stay"));
+    }
+    Ok(())
+}
+
 /// Checks a deployment against the present members of its group.
 pub(super) fn check_join(core: &LoopCore, deploy: &Deploy, way: &Way) -> Result<(), ApiProblem> {
     let state = core.ledger.state();
+    check_kinship(&core.context, state, deploy)?;
     provider(core, deploy)?;
     let Some(leading) = leader(&core.context, state, deploy).and_then(|id| state.container(&id)) else { return Ok(()) };
     let (leader, profile) = (leading.register.container, leading.register.profile);
@@ -69,7 +83,17 @@ pub(super) fn check_join(core: &LoopCore, deploy: &Deploy, way: &Way) -> Result<
         let error = format!("its group is at {}", core.history.site(&leading.owner));
         return Err(ApiProblem::new(Kind::Conflict, error).remedy("deploy it there, or migrate the group first"));
     }
-    if deploy.kind != profile.kind || deploy.mode.is_some_and(|mode| mode != profile.mode) {
+    let protection = state.protected(&leader).map(|protected| protected.protection);
+    if let Some(protection) = protection {
+        let added = deploy.options.added_capabilities();
+        state.check_protection(&protection, profile.kind, added).map_err(|refusal| refused(&refusal))?;
+        if deploy.constraints.pin == Some(true) || !deploy.options.pin_reasons().is_empty() {
+            return Err(refused(&Refusal::PinnedAndProtected));
+        }
+    }
+    // Protection sets the mode of all members.
+    let mode = deploy.mode.filter(|_| protection.is_none() && deploy.on_site_loss == OnSiteLoss::Wait);
+    if deploy.kind != profile.kind || mode.is_some_and(|mode| mode != profile.mode) {
         return Err(refused(&Refusal::GroupMode(profile.mode)));
     }
     state.check_may_join(&leader).map_err(|refusal| refused(&refusal))?;
@@ -89,7 +113,7 @@ pub(super) fn place(core: &LoopCore, deploy: &mut Deploy, id: ContainerId) -> Re
     let Some(name) = deploy.options.group.as_ref().map(|group| Text::clipped(&group.name)) else { return Ok(None) };
     let state = core.ledger.state();
     let leader = leader(&core.context, state, deploy).unwrap_or(id);
-    deploy.mode = deploy.mode.or(state.container(&leader).map(|known| known.register.profile.mode));
+    deploy.mode = state.container(&leader).map(|known| known.register.profile.mode).or(deploy.mode);
     Ok(Some(GroupMember { name, leader, network: provider(core, deploy)? }))
 }
 
@@ -115,7 +139,8 @@ fn provider(core: &LoopCore, deploy: &Deploy) -> Result<Option<ContainerId>, Api
 
 pub(super) fn refused(refusal: &Refusal) -> ApiProblem {
     let remedy = match refusal {
-        Refusal::GroupProtected => "`godwit update MEMBER --on-site-loss wait` ends it",
+        Refusal::CannotFence | Refusal::PinnedAndProtected => "`godwit update MEMBER --on-site-loss wait` ends its group's protection",
+        Refusal::ForeignGroup => "choose another name for the group or its project",
         _ => "`godwit ps` lists the members of each group",
     };
     ApiProblem::new(Kind::Conflict, refusal.to_string()).remedy(remedy)

@@ -15,8 +15,10 @@ use super::{Lifecycle, LifecycleHost};
 use crate::daemon::failover::ProtectionReport;
 use crate::daemon::loop_core::LoopCore;
 use crate::daemon::problem::in_time;
+use crate::daemon::states::LOST_IN_MOVE;
 use crate::daemon::states::report::{Condition, ENTRIES_MAX, Entry, Fault, Report};
 use crate::runtime::State;
+use crate::runtime::traits::ExitOrigin;
 
 /// The interval at which a container that does not run is inspected again. It may have been removed from the engine.
 const RECHECK: Duration = Duration::from_secs(10);
@@ -45,10 +47,15 @@ struct Observation {
     was_at_rest: bool,
     /// Whether it has failed after the kernel killed one of its processes for lack of memory.
     was_oom_killed: bool,
+    exit_origin: ExitOrigin,
     asked: Instant,
 }
 
 impl Observations {
+    pub fn exit_origin(&self, container: &ContainerId) -> Option<ExitOrigin> {
+        Some(self.owned.get(container)?.as_ref()?.exit_origin)
+    }
+
     /// Each container's last observed state, with its epoch at that time.
     pub fn states(&self) -> Vec<(ContainerId, Epoch, State)> {
         self.owned.iter().filter_map(|(id, seen)| Some((*id, seen.as_ref()?.epoch, seen.as_ref()?.state?))).collect()
@@ -78,10 +85,14 @@ impl Lifecycle {
             let inspect = async move {
                 let state = runtime.state(container).await.ok();
                 let has_failed = matches!(state, Some(State::Ended { code: 1.. }));
-                (state, has_failed && runtime.was_oom_killed(container).await.unwrap_or(false))
+                let origin = match state {
+                    Some(State::Ended { .. }) => runtime.exit_origin(container).await.unwrap_or_default(),
+                    _ => ExitOrigin::Here,
+                };
+                (state, has_failed && runtime.was_oom_killed(container).await.unwrap_or(false), origin)
             };
-            let (state, was_oom_killed) = in_time(inspect).await.unwrap_or_default();
-            let observation = Observation { epoch, state, was_at_rest, was_oom_killed, asked };
+            let (state, was_oom_killed, exit_origin) = in_time(inspect).await.unwrap_or_default();
+            let observation = Observation { epoch, state, was_at_rest, was_oom_killed, exit_origin, asked };
             drop(event_loop.ask(move |host, core| host.record(core, container, observation)).await);
         }
     }
@@ -160,6 +171,9 @@ impl LifecycleHost {
         let killed = killed.filter_map(|(id, _)| {
             Some((*id, super::resources::out_of_memory(core.ledger.state().container(id)?.register.profile.memory)))
         });
+        let lost =
+            self.observed.owned.keys().filter(|id| self.observed.exit_origin(id) == Some(ExitOrigin::LostInMove));
+        let stops = stops.chain(lost.map(|id| (*id, LOST_IN_MOVE.to_owned())));
         let stops = stops.chain(killed).map(|(container, why)| Fault { container, why: Text::clipped(&why) });
         let faults = List::first(faults.iter().cloned().chain(stops));
         core.states.set_own(

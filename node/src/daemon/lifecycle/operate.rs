@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use godwit_protocol::record::register::Retire;
 use godwit_protocol::site::OperatorCommand;
+use godwit_protocol::constraints::HostBound;
 use godwit_protocol::{ContainerId, Message, Millis, OfferId, SiteId};
 use tracing::warn;
 
@@ -206,6 +207,12 @@ impl Lifecycle {
 
 fn check_allowed_to_move(core: &LoopCore, id: &ContainerId, prefer: Option<SiteId>) -> Result<(), ApiProblem> {
     let state = core.ledger.state();
+    let is_bound = |member: &ContainerId| state.container_attributes(member).has::<HostBound>();
+    if let Some(name) = state.group_members(id).into_iter().find(is_bound).map(|id| core.history.container(&id)) {
+        let with = if state.group(id).is_some() { " with its group" } else { "" };
+        return Err(ApiProblem::new(Kind::Conflict, format!("{name} uses its host, and so stays pinned{with}"))
+            .remedy(format!("deploy it again without that access, which `godwit inspect {name}` shows")));
+    }
     let excluded = prefer.and_then(|site| Some((core.history.site(&site), state.exclusion(id, &site)?)));
     let error = match (excluded, state.constraints(id).filter(|_| state.must_stay(id))) {
         _ if state.group(id).is_some() && state.must_stay(id) => {

@@ -21,6 +21,7 @@ use crate::daemon::loop_core::LoopCore;
 use crate::daemon::states::report::{EARLY_EXITS_MAX, EarlyExit};
 use crate::options::Restart;
 use crate::runtime::State;
+use crate::runtime::traits::ExitOrigin;
 
 /// The minimum and maximum delay before a restart. The delay doubles with each consecutive short run.
 const BACK_OFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
@@ -119,7 +120,9 @@ impl LifecycleHost {
 
     fn note_early_exit(&mut self, core: &LoopCore, container: ContainerId, code: i64) {
         let Some((offer, arrived)) = self.supervisor.arrivals.remove(&container) else { return };
-        if !core.context.stopped().has(&container) {
+        if !core.context.stopped().has(&container)
+            && self.observed.exit_origin(&container) != Some(ExitOrigin::Elsewhere)
+        {
             let after_s = arrived.elapsed().as_secs().saturating_add(1);
             warn!(%container, code, after_s, "a container exited right after it arrived");
             let exits = &mut self.supervisor.early_exits;

@@ -74,6 +74,11 @@ impl LoopCore {
         self.failover.is_activating(state, container) || self.failover.is_activating(state, &state.leader(container))
     }
 
+    /// Whether a container or another member of its group runs here, by the latest measurement.
+    pub fn runs_a_member(&self, container: &ContainerId) -> bool {
+        self.ledger.state().group_members(container).iter().any(|member| self.load.containers.contains_key(member))
+    }
+
     /// Whether the ledger has a container; `None` while the journal has an open handoff of it, or blocks may be missing.
     pub fn is_named(&self, container: &ContainerId) -> Option<bool> {
         let is_journaled = self.journaled.iter().filter_map(container_of).any(|id| id == *container);

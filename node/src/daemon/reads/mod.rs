@@ -82,7 +82,7 @@ impl Reads {
             ApiRequest::Clients(reply) => self.view(reply, |snapshot, _| snapshot.clients()),
             ApiRequest::Offers(reply) => self.view(reply, |snapshot, _| Ok(snapshot.history.offers())),
             ApiRequest::Timeline(offer, reply) => self.view(reply, move |snapshot, parts| {
-                Ok(parts.states.table().add_early_exit(snapshot.timeline(&offer)?, |site| snapshot.history.site(site)))
+                Ok(parts.states.table().add_early_exit(snapshot.timeline(&offer)?, &snapshot.history))
             }),
             ApiRequest::Log { from, most, reply } => self.stored(reply, move |ledger| ledger.blocks(from, most)),
             ApiRequest::Raw { from, most, reply } => self.stored(reply, move |ledger| ledger.raw(from, most)),
@@ -133,10 +133,7 @@ impl Reads {
             Query::Handoff(offer, reply) => self.stored(reply, move |ledger| {
                 let (history, states) = (&ledger.snapshot.history, reads.parts.states.table());
                 let handoff = ledger.handoff(&offer)?;
-                Ok(HandoffView {
-                    timeline: states.add_early_exit(handoff.timeline, |site| history.site(site)),
-                    ..handoff
-                })
+                Ok(HandoffView { timeline: states.add_early_exit(handoff.timeline, history), ..handoff })
             }),
             Query::Search(caller, filter, reply) => self.stored(reply, move |ledger| ledger.search(&caller, &filter)),
             Query::CheckProof(caller, bytes, reply) => {

@@ -161,8 +161,8 @@ impl Snapshot {
         }
         let notes = self.state.leftovers().map(|leftover| {
             let (site, name) = (self.history.site(&leftover.site), self.history.container(&leftover.container));
-            let is_fenced =
-                self.state.protected(&leftover.container).is_some() && !self.state.was_abandoned(&leftover.container);
+            let is_fenced = self.state.protected(&self.state.leader(&leftover.container)).is_some()
+                && !self.state.was_abandoned(&leftover.container);
             let copy = if is_fenced { "a fenced copy" } else { "a second copy" };
             Problem {
                 problem: format!("{name} was taken from {site}, which may still have {copy}"),

@@ -14,12 +14,17 @@ use godwit_ledger::state::Container;
 use godwit_protocol::{ContainerId, SiteId};
 use tokio::sync::watch;
 
+use super::history::History;
 use crate::api::view::{ContainerState, Health, StepView, TimelineView};
 pub(super) use exchange::Subscriptions;
 use report::{Condition, CopyEntry, EarlyExit, Report};
 
 /// The beginning of the stop reason of a container that has run out of memory.
 pub(super) const OUT_OF_MEMORY: &str = "killed for lack of memory";
+
+/// The stop reason of a member that died between the restore of its group and its own release.
+pub(in crate::daemon) const LOST_IN_MOVE: &str =
+    "not resumed with its group, and has lost its memory; `godwit start` starts it from its files";
 
 /// The container state reports of all sites. Clones share them.
 #[derive(Clone, Default)]
@@ -91,7 +96,9 @@ impl StateTable {
 
     fn reported(&self, owner: &SiteId, id: &ContainerId, is_stop: bool) -> Option<&str> {
         let faults = self.0.get(owner)?.faults.iter().filter(|fault| fault.container == *id);
-        let stops = |why: &str| why.starts_with(super::disk::STOP_PREFIX) || why.starts_with(OUT_OF_MEMORY);
+        let stops = |why: &str| {
+            why.starts_with(super::disk::STOP_PREFIX) || why.starts_with(OUT_OF_MEMORY) || why == LOST_IN_MOVE
+        };
         faults.map(|fault| fault.why.as_str()).find(|why| stops(why) == is_stop)
     }
 
@@ -100,20 +107,21 @@ impl StateTable {
         self.0.get(site).map_or(&[], |report| &report.early_exits)
     }
 
-    /// Adds the step `exited` to the timeline of a handoff, if its target reports an early exit.
-    pub fn add_early_exit(&self, mut timeline: TimelineView, name_of: impl Fn(&SiteId) -> String) -> TimelineView {
-        let mut exits =
-            self.0.iter().flat_map(|(site, report)| report.early_exits.iter().map(move |exit| (site, exit)));
+    /// Adds the step `exited` to the timeline of a handoff, for each early exit that its target reports.
+    pub fn add_early_exit(&self, mut timeline: TimelineView, history: &History) -> TimelineView {
+        let exits = self.0.iter().flat_map(|(site, report)| report.early_exits.iter().map(move |exit| (site, exit)));
         let is_its = |(site, exit): &(&SiteId, &EarlyExit)| {
-            exit.offer == timeline.offer && Some(name_of(site)) == timeline.target_name
+            exit.offer == timeline.offer && Some(history.site(site)) == timeline.target_name
         };
-        if let Some((site, exit)) = exits.find(is_its) {
+        for (site, exit) in exits.filter(is_its) {
+            let is_follower = exit.container != timeline.container;
+            let who = if is_follower { history.container(&exit.container) } else { "the container".to_owned() };
             let before = timeline.steps.last().map_or(exit.at, |step| step.at_ms);
-            let (name, at_ms, detail) = ("exited".to_owned(), exit.at.max(before), format!("the container {exit}"));
+            let (name, at_ms, detail) = ("exited".to_owned(), exit.at.max(before), format!("{who} {exit}"));
             timeline.steps.push(StepView {
                 name,
                 at_ms,
-                site: name_of(site),
+                site: history.site(site),
                 detail,
                 since_previous_ms: at_ms.since(before),
             });

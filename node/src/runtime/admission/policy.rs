@@ -44,10 +44,12 @@ pub enum Privilege {
     Unconfined = 7,
     /// Kernel parameters of the container's network that can affect the host.
     Sysctls = 8,
+    /// An IPC namespace that members share. Its memory outlives them, and so can escape their limits.
+    SharedIpc = 9,
 }
 
 impl Privilege {
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::Realtime,
         Self::Ulimits,
         Self::HostPaths,
@@ -57,11 +59,12 @@ impl Privilege {
         Self::HostNamespaces,
         Self::Unconfined,
         Self::Sysctls,
+        Self::SharedIpc,
     ];
 
     /// Whether only a deployment at this site can get it, whatever the settings grant.
     pub const fn pins(self) -> bool {
-        !matches!(self, Self::Realtime | Self::Ulimits | Self::Sysctls)
+        !matches!(self, Self::Realtime | Self::Ulimits | Self::Sysctls | Self::SharedIpc)
     }
 
     /// Its name in the settings.
@@ -76,6 +79,7 @@ impl Privilege {
             Self::HostNamespaces => "host-namespaces",
             Self::Unconfined => "unconfined",
             Self::Sysctls => "sysctls",
+            Self::SharedIpc => "shared-ipc",
         }
     }
 }
@@ -225,8 +229,8 @@ impl Policy {
             cap_drop: _,
             // The site's port claims and its allocation of addresses judge this.
             network: _,
-            // Joining a group needs the privileges of its members.
-            group: _,
+            // Joining a group also needs the privileges of its members.
+            group,
             // The following options have no effect outside the container.
             user: _,
             group_add: _,
@@ -256,6 +260,7 @@ impl Policy {
             Privilege::HostNetwork => namespaces.contains(&HostNamespace::Network),
             Privilege::HostNamespaces => namespaces.iter().any(|kind| *kind != HostNamespace::Network),
             Privilege::Unconfined => !unconfined.is_empty(),
+            Privilege::SharedIpc => group.as_ref().is_some_and(|group| group.shares_ipc()),
             Privilege::Sysctls => sysctls.keys().any(|name| sysctl::affects_host(name)),
         };
         Demands {

@@ -1,10 +1,12 @@
 //! Ends the local copy of a container that was taken from this site, and sets its files aside in `evicted/` for the operator.
 //!
 //! Invariant: the container is killed, not asked to stop: it must do nothing more.
+//! Invariant: a volume that members of a group share is set aside with the last of them.
 
 use std::fs::{self, DirBuilder};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use godwit_layer::Form;
@@ -25,12 +27,18 @@ use crate::runtime::{Deploy, ErrorKind, State};
 /// The directory of the files of evicted containers, in the runtime's state directory.
 pub const EVICTED: &str = "evicted";
 
+/// Held while a member of a group is evicted, so that one of them is the last.
+static EVICTING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+
 impl<E: Engine> Containers<E> {
     pub(super) async fn evict_found(&self, container: ContainerId) -> Result<Option<PathBuf>, ErrorKind> {
         self.stop_precopy(container).await?;
-        let mut kept = None;
-        if let Some(found) = self.find(container).await?.filter(|found| found.state != State::Prepared) {
-            let mut upper = found.upper();
+        let (mut kept, found) = (None, self.find(container).await?);
+        let is_member =
+            found.as_ref().is_some_and(|it| it.spec().is_ok_and(|spec| spec.deploy.options.group.is_some()));
+        let _turn = if is_member { Some(EVICTING.lock().await) } else { None };
+        if let Some(mut found) = found.filter(|found| found.state != State::Prepared) {
+            let mut upper = self.carried(container, found.clone())?.upper();
             self.kill(container, &found).await?;
             if upper.is_none()
                 && found.spec()?.deploy.kind == Kind::Stateful
@@ -39,8 +47,10 @@ impl<E: Engine> Containers<E> {
                 upper = found.upper();
                 self.cancel_start(container, &pending).await;
             }
-            self.keep_ports(&found.spec()?.deploy);
-            let directory = directory_for(&self.config.state, &found.spec()?.deploy);
+            let deploy = found.spec()?.deploy;
+            self.keep_ports(&deploy);
+            found.volumes.retain(|(at, _)| !self.is_shared_volume(&deploy, at));
+            let directory = directory_for(&self.config.state, &deploy);
             kept = set_aside(upper, &found.volumes, &directory).await?.then_some(directory);
         }
         self.discard_prepared(container, true).await.map(|()| kept)
@@ -77,10 +87,18 @@ async fn set_aside(upper: Option<PathBuf>, volumes: &[(String, PathBuf)], direct
     Ok(!trees.is_empty())
 }
 
-/// Writes the files of a store's checkpoint into `evicted/` of a state directory, and returns their directory. Blocks.
+/// Writes the files of a store's checkpoint into `evicted/` of a state directory, and returns their directory. Each follower
+/// has a subdirectory. Blocks.
 pub(crate) fn set_aside_checkpoint(store: &Path, state: &Path) -> Result<PathBuf, ErrorKind> {
-    let checkpoint = Unpacked::open(store)?;
+    let checkpoint = Arc::new(Unpacked::open(store)?);
     let directory = directory_for(state, &checkpoint.spec.deploy);
+    for follower in &checkpoint.members()[1..] {
+        write_files(follower, &directory.join(follower.spec.deploy.container.to_string()))?;
+    }
+    write_files(&checkpoint, &directory).map(|()| directory)
+}
+
+fn write_files(checkpoint: &Unpacked, directory: &Path) -> Result<(), ErrorKind> {
     let volumes = checkpoint.info.volumes.iter().map(|at| (volume_name(at), Form::Plain));
     let mut roots = Vec::new();
     for (number, (name, form)) in [("layer".to_owned(), Form::Overlay)].into_iter().chain(volumes).enumerate() {
@@ -88,7 +106,7 @@ pub(crate) fn set_aside_checkpoint(store: &Path, state: &Path) -> Result<PathBuf
         DirBuilder::new().recursive(true).mode(0o700).create(&path).map_err(ErrorKind::io("create", &path))?;
         roots.push(SyncRoot { path, form });
     }
-    checkpoint.lay_out(&roots, None).map(|()| directory)
+    checkpoint.lay_out(&roots, None)
 }
 
 fn directory_for(state: &Path, deploy: &Deploy) -> PathBuf {

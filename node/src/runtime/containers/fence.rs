@@ -1,6 +1,7 @@
 //! Keeps the [fences](godwit_oci::fence) of protected containers, and pauses those whose fence has closed.
 //!
 //! `fences/ID` in the run directory holds a container's deadline, and `fences/ID.paused` exists while Godwit has it paused.
+//! `fences/ID.held` exists while a checkpoint holds the loopback interface that it shares.
 //!
 //! Invariant: the marker is written before the rules are applied, and they are applied again after each start.
 
@@ -10,16 +11,19 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use godwit_oci::fence::{self, Deadline, MARKERS};
+use godwit_oci::member::{MemberStart, STARTS};
 use godwit_protocol::ContainerId;
 
 use super::Containers;
 use crate::runtime::blocking::{in_namespace, on_thread};
-use crate::runtime::disk::write_json;
+use crate::runtime::disk::{read_json, write_json};
 use crate::runtime::engine::{Container, Engine};
 use crate::runtime::migration::process::Init;
+use crate::runtime::network::shared_namespace::SharedNamespace;
 use crate::runtime::{ErrorKind, State};
 
 const PAUSED: &str = "paused";
+const HELD: &str = "held";
 
 /// The fences of one site. Clones share them.
 #[derive(Clone)]
@@ -53,6 +57,33 @@ impl Fences {
         Deadline::read(&self.marker(container)).is_some_and(Deadline::has_passed)
     }
 
+    /// The containers that have a file with this extension.
+    fn noted(&self, extension: &str) -> Vec<ContainerId> {
+        let paths = fs::read_dir(&self.directory).into_iter().flatten().flatten().map(|entry| entry.path());
+        let paths = paths.filter(|path| path.extension().is_some_and(|ending| ending == extension));
+        paths.filter_map(|path| path.file_stem()?.to_str()?.parse().ok()).collect()
+    }
+
+    /// The network namespace that a member of a group has joined since the machine's start. It outlives the member's processes.
+    fn shared_namespace(&self, container: ContainerId) -> Result<Option<SharedNamespace>, ErrorKind> {
+        let start: Option<MemberStart> = read_json(&self.directory.with_file_name(STARTS).join(container.to_string()))?;
+        Ok(start.and_then(|start| start.network).map(SharedNamespace).filter(SharedNamespace::exists))
+    }
+
+    /// Holds the loopback interface that a running container shares, for a checkpoint, or undoes that.
+    pub async fn hold_loopback(&self, container: ContainerId, is_held: bool) -> Result<(), ErrorKind> {
+        let note = self.marker(container).with_extension(HELD);
+        let Some(namespace) = self.shared_namespace(container)? else { return Ok(()) };
+        if is_held {
+            fs::write(&note, "").map_err(ErrorKind::io("write", &note))?;
+            namespace.hold_loopback(true).await?;
+        } else if note.exists() {
+            namespace.hold_loopback(false).await?;
+            fs::remove_file(&note).map_err(ErrorKind::io("remove", &note))?;
+        }
+        Ok(())
+    }
+
     /// Applies the marker in the namespace of a process, or else of the one that is known. False if there is no such process.
     async fn apply(&self, container: ContainerId, process: Option<u32>) -> Result<bool, ErrorKind> {
         let (marker, processes) = (self.marker(container), Arc::clone(&self.processes));
@@ -69,6 +100,19 @@ impl Fences {
                 Err(_) if fs::metadata(format!("/proc/{}/ns/net", init.pid)).is_err() => Ok(false),
                 Err(error) => Err(ErrorKind::Network(format!("fence the container: {error}"))),
             }
+        })
+        .await
+    }
+
+    /// As [`Self::apply`], in a namespace that may have no process.
+    async fn apply_shared(&self, container: ContainerId, namespace: &SharedNamespace) -> Result<(), ErrorKind> {
+        let (marker, processes, thread) =
+            (self.marker(container), Arc::clone(&self.processes), namespace.enter().await?);
+        on_thread(move || {
+            let (mut processes, thread) = (processes.lock().unwrap_or_else(PoisonError::into_inner), thread);
+            processes.remove(&container);
+            in_namespace(thread.id, "net", move || fence::apply(&marker))
+                .map_err(|error| ErrorKind::Network(format!("fence the container: {error}")))
         })
         .await
     }
@@ -124,7 +168,10 @@ impl<E: Engine> Containers<E> {
         if marker.exists() && !present && self.find(container).await?.is_some() {
             return Ok(false);
         }
-        if let Some(deadline) = Deadline::read(&marker) {
+        if !present && self.fences.shared_namespace(container)?.is_some() {
+            // The rules in that namespace fence the other members too.
+            let _ = fs::remove_file(&marker);
+        } else if let Some(deadline) = Deadline::read(&marker) {
             fs::remove_file(&marker).map_err(ErrorKind::io("remove", &marker))?;
             if let Err(cause) = self.apply_fence(container).await {
                 return write_json(&marker, &deadline).and(Err(cause));
@@ -135,6 +182,9 @@ impl<E: Engine> Containers<E> {
 
     /// Makes the container's rules match its marker, if it has a network namespace.
     async fn apply_fence(&self, container: ContainerId) -> Result<(), ErrorKind> {
+        if let Some(namespace) = self.fences.shared_namespace(container)? {
+            return self.fences.apply_shared(container, &namespace).await;
+        }
         if self.fences.apply(container, None).await? {
             return Ok(());
         }
@@ -161,6 +211,7 @@ impl<E: Engine> Containers<E> {
             // The members may have died while they were frozen.
             self.hold_loopback(&[&spec.deploy], false).await?;
         }
+        self.before_member_runs(container);
         self.engine.start(found).await?;
         if self.fences.marker(container).exists()
             && let Err(cause) = self.apply_fence(container).await
@@ -194,12 +245,14 @@ impl<E: Engine> Containers<E> {
         self.fences.unpause(&self.engine, container, self.find(container).await?.as_ref()).await
     }
 
-    /// Unpauses the containers that the previous process paused for a checkpoint.
+    /// Unpauses the containers that the previous process paused for a checkpoint, and releases their loopback interfaces.
     pub(super) async fn unpause_all(&self) {
-        let paths = fs::read_dir(&self.fences.directory).into_iter().flatten().flatten().map(|entry| entry.path());
-        let paused = paths.filter(|path| path.extension().is_some_and(|ending| ending == PAUSED));
-        let paused: Vec<ContainerId> = paused.filter_map(|path| path.file_stem()?.to_str()?.parse().ok()).collect();
-        for container in paused.into_iter().filter(|container| !self.fences.is_closed(*container)) {
+        for container in self.fences.noted(HELD) {
+            if let Err(cause) = self.fences.hold_loopback(container, false).await {
+                tracing::warn!(%container, %cause, "cannot release a group's loopback interface");
+            }
+        }
+        for container in self.fences.noted(PAUSED).into_iter().filter(|container| !self.fences.is_closed(*container)) {
             if let Err(cause) = self.unpause(container).await {
                 tracing::warn!(%container, %cause, "cannot unpause a container");
             }

@@ -29,6 +29,8 @@ impl<E: Engine> Containers<E> {
         if self.find(deploy.container).await?.is_some() {
             return Err(ErrorKind::Occupied);
         }
+        self.forget_absent_members(&deploy).await?;
+        self.check_ipc_provider(&deploy)?;
         let id = match image {
             Some(id) => id,
             None => self.engine.obtain_image(&deploy.image).await?,
@@ -56,7 +58,10 @@ impl<E: Engine> Containers<E> {
         if spec.deploy.options.pod.is_some() && !self.engine.has_pods() {
             return Err(ErrorKind::Unsupported("a MobilePod needs the engine `kubernetes`".into()));
         }
-        if !spec.deploy.options.volume_mounts.is_empty() || spec.deploy.shares_network() {
+        if !spec.deploy.options.volume_mounts.is_empty()
+            || spec.deploy.shares_network()
+            || spec.deploy.shared_ipc().is_some()
+        {
             // Our OCI runtime makes these mounts, and joins the namespace.
             self.engine.can_enter().await?;
         }
@@ -75,7 +80,7 @@ impl<E: Engine> Containers<E> {
             let _creating = self.ports.hand_over(spec.deploy.container).await;
             self.withhold_taken_ports(&spec.deploy).await?;
             self.check_claims(&spec.deploy).await?;
-            self.record_member(&spec.deploy)?;
+            let _recorded = self.record_member(&spec.deploy).await?;
             let id = self.engine.create(spec).await?;
             self.enclose_or_remove(spec.deploy.container, id).await
         }
@@ -85,6 +90,7 @@ impl<E: Engine> Containers<E> {
             self.forget_withheld(spec.deploy.container).await?;
             self.forget_member(spec.deploy.container).await?;
         }
+        self.publish_withheld_of(spec.deploy.container).await;
         created
     }
 
@@ -165,6 +171,9 @@ impl<E: Engine> Containers<E> {
         let spec = found.as_ref().and_then(|found| found.spec().ok());
         if self.is_frozen(container) {
             return Err(ErrorKind::Frozen);
+        }
+        if let Some(spec) = &spec {
+            self.forget_absent_members(&spec.deploy).await?;
         }
         if let Some(found) = &found {
             self.unpause(container).await?;

@@ -9,7 +9,7 @@ mod fence;
 mod file_roots;
 mod freeze;
 mod frozen_flag;
-mod group;
+pub(super) mod group;
 mod kept_volumes;
 mod lifecycle;
 mod operations;

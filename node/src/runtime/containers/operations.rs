@@ -22,7 +22,7 @@ use crate::runtime::{
 use super::Containers;
 use crate::runtime::blocking::{MOVE, QUICK, SLOW, TRANSFER, within};
 use crate::runtime::traits::{
-    GroupStep, ImageOps, LifecycleOps, MemberPaths, MigrationOps, NetworkOps, ProtectionOps, StateOps,
+    ExitOrigin, GroupStep, ImageOps, LifecycleOps, MemberPaths, MigrationOps, NetworkOps, ProtectionOps, StateOps,
 };
 
 impl<E: Engine> StateOps for Containers<E> {
@@ -80,6 +80,10 @@ impl<E: Engine> LifecycleOps for Containers<E> {
         Box::pin(within("read the logs of", Some(container), QUICK, self.log_stream(container, logs)))
     }
 
+    fn exit_origin(&self, container: ContainerId) -> Answer<'_, ExitOrigin> {
+        Box::pin(within("inspect", Some(container), QUICK, self.origin_of_exit(container)))
+    }
+
     fn was_oom_killed(&self, container: ContainerId) -> Answer<'_, bool> {
         let inspect = async move { Ok(self.find(container).await?.is_some_and(|found| found.was_oom_killed)) };
         Box::pin(within("inspect", Some(container), QUICK, inspect))
@@ -94,7 +98,7 @@ impl<E: Engine> LifecycleOps for Containers<E> {
     }
 
     fn movability(&self, container: ContainerId, with_inventory: bool) -> Answer<'_, Movability> {
-        Box::pin(within("check", Some(container), SLOW, self.check_movability(container, with_inventory)))
+        Box::pin(within("check", Some(container), SLOW, self.check_with_group(container, with_inventory)))
     }
 
     fn kept_volumes(&self, scope: Hash) -> Answer<'_, Vec<String>> {
@@ -268,7 +272,7 @@ impl<E: Engine> ProtectionOps for Containers<E> {
     }
 
     fn measure(&self, container: ContainerId) -> Answer<'_, Description> {
-        let measure = async move { self.measure_sizes(&self.expect(container).await?).await };
+        let measure = async move { self.measure_sizes(&self.expect_carried(container).await?).await };
         Box::pin(within("measure", Some(container), SLOW, measure))
     }
 

@@ -113,6 +113,13 @@ impl<E: Engine> Containers<E> {
     pub(super) async fn check_claims(&self, deploy: &Deploy) -> Result<(), ErrorKind> {
         let ports = self.config.published_ports(deploy);
         let all = if ports.is_empty() { Vec::new() } else { self.list_found().await? };
+        // Neither an engine nor the kernel sees a conflict with a port that has no socket.
+        let is_dnat = |one: &Deploy| self.kind.publishes_by_dnat(&one.options);
+        let others = all.iter().map(|other| &other.spec.deploy).filter(|other| other.container != deploy.container);
+        let mut unseen = others.filter(|other| is_dnat(other) || is_dnat(deploy)).flat_map(|it| self.served_ports(it));
+        if let Some(port) = unseen.find(|its| ports.iter().any(|port| key(port) == key(its))) {
+            return Err(ErrorKind::PortTaken(port.site));
+        }
         ports.iter().try_for_each(|port| self.check_claim(deploy.container, port, &all))
     }
 

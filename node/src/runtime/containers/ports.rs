@@ -2,11 +2,14 @@
 //!
 //! The engine is not told of a withheld port, so it starts the container without it. Once the port is free, Godwit reserves it and
 //! publishes it by DNAT. `withheld/ID` in the state directory lists such ports for as long as the engine has the container.
+//! A loopback port that would be DNAT alone is withheld too. Without the reservation a program of the host could bind it, and
+//! the container would get that program's clients.
 //!
 //! Invariant: no port is reserved for a container that the engine has, unless it is withheld.
 
 use std::collections::HashMap;
 use std::fs;
+use std::net::IpAddr;
 use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -15,6 +18,7 @@ use tokio::sync::{RwLock, RwLockReadGuard};
 
 use super::Containers;
 use super::port_claims::PortClaims;
+use crate::options::{NetworkOptions, RunOptions};
 use crate::runtime::config::{WITHHELD, WithheldPorts};
 use crate::runtime::disk::{read_json, write_json_synced};
 use crate::runtime::engine::Engine;
@@ -89,15 +93,16 @@ impl<E: Engine> Containers<E> {
         &self,
         container: ContainerId,
         port: Port,
+        network: &NetworkOptions,
         all: &[ListedContainer],
     ) -> Result<PortReservation, ErrorKind> {
         let others = all.iter().map(|other| &other.spec.deploy).filter(|other| other.container != container);
-        let mut published = others.flat_map(|other| self.config.published_ports(other));
+        let mut published = others.flat_map(|other| self.served_ports(other));
         if published.any(|other| (other.site, other.protocol) == (port.site, port.protocol)) {
             return Err(ErrorKind::PortTaken(port.site));
         }
         self.check_claim(container, &port, all)?;
-        PortReservation::new(port)
+        PortReservation::new(port, network)
     }
 
     /// Reserves the ports that are free, and fails if one is not. With `keeps` unset it only tries them.
@@ -116,7 +121,7 @@ impl<E: Engine> Containers<E> {
         }
         let mut outcome = Ok(());
         for port in ports.iter().filter(is_missing) {
-            match self.bind_port(container, *port, &all) {
+            match self.bind_port(container, *port, &NetworkOptions::default(), &all) {
                 Ok(reserved) if keeps => self.ports.standby().entry(container).or_default().push(reserved),
                 tried => outcome = outcome.and(tried.map(drop)),
             }
@@ -124,21 +129,35 @@ impl<E: Engine> Containers<E> {
         outcome
     }
 
-    /// Withholds the ports that are taken from a container that is about to be created, if that is a takeover.
+    /// Withholds ports from a container that is about to be created: its loopback ports that would have no socket, and in a
+    /// takeover those that it cannot have. Any other container is refused for such a port.
     pub(super) async fn withhold_taken_ports(&self, deploy: &Deploy) -> Result<(), ErrorKind> {
-        if deploy.ports.is_empty() || !self.takeovers().contains_key(&deploy.container) {
+        let (container, network) = (deploy.container, &deploy.options.network);
+        let (is_takeover, is_dnat) =
+            (self.takeovers().contains_key(&container), self.kind.publishes_by_dnat(&deploy.options));
+        if deploy.ports.is_empty() || !is_takeover && (!is_dnat || network.port_addresses.is_empty()) {
             return Ok(());
         }
-        let (container, all) = (deploy.container, self.list_found().await?);
-        let is_taken = |port: &Port| self.bind_port(container, *port, &all).is_err();
-        let taken: Vec<Port> = deploy.ports.iter().copied().filter(is_taken).collect();
-        if taken.is_empty() {
+        let (all, mut ports, mut taken) = (self.list_found().await?, Vec::new(), Vec::new());
+        for port in deploy.ports.iter().copied() {
+            let is_loopback = port.addresses(network).iter().flatten().any(IpAddr::is_loopback);
+            let supported = if is_dnat { port.check_dnat(network) } else { Ok(()) };
+            match supported.and_then(|()| self.bind_port(container, port, network, &all)) {
+                Ok(_) => ports.extend((is_dnat && is_loopback).then_some(port)),
+                Err(cause) if is_takeover => {
+                    tracing::warn!(%container, %cause, "the container comes up without a port");
+                    taken.push(port);
+                }
+                Err(cause) => return Err(cause),
+            }
+        }
+        ports.extend(&taken);
+        if ports.is_empty() {
             return Ok(());
         }
-        tracing::warn!(%container, ?taken, "ports are taken: the container comes up without them");
         let directory = self.config.state.join(WITHHELD);
         fs::create_dir_all(&directory).map_err(ErrorKind::io("create", &directory))?;
-        write_json_synced(&self.config.withheld_file(container), &WithheldPorts { ports: taken.clone(), taken })
+        write_json_synced(&self.config.withheld_file(container), &WithheldPorts { ports, taken })
     }
 
     /// Publishes the withheld ports that have become free. After a restart it reserves the published ones again.
@@ -147,24 +166,35 @@ impl<E: Engine> Containers<E> {
         for (container, withheld) in all_withheld(&self.config.state) {
             let held = late.get(&container).into_iter().flatten().map(|one| one.port).collect::<Vec<_>>();
             let missing: Vec<Port> = withheld.ports.iter().copied().filter(|port| !held.contains(port)).collect();
-            if missing == withheld.taken && missing.iter().all(|port| self.bind_port(container, *port, &[]).is_err()) {
+            let is_taken = |port: &Port| self.bind_port(container, *port, &NetworkOptions::default(), &[]).is_err();
+            if missing == withheld.taken && missing.iter().all(is_taken) {
                 continue;
             }
             let _alone = self.ports.creating.write().await;
             let all = self.list_found().await?;
             let Some(own) = all.iter().find(|found| found.spec.deploy.container == container) else { continue };
-            let freed: Vec<_> = missing.iter().filter_map(|port| self.bind_port(container, *port, &all).ok()).collect();
+            let Deploy { address, options: RunOptions { network, .. }, .. } = &own.spec.deploy;
+            let supported = missing.iter().filter(|port| port.check_dnat(network).is_ok());
+            let freed: Vec<_> = supported.filter_map(|port| self.bind_port(container, *port, network, &all).ok()).collect();
             let published: Vec<Port> = held.into_iter().chain(freed.iter().map(|one| one.port)).collect();
             let taken: Vec<Port> = missing.into_iter().filter(|port| !published.contains(port)).collect();
             if freed.is_empty() && taken == withheld.taken {
                 continue;
             }
-            let (deploy, gateway) = (&own.spec.deploy, self.config.range.gateway());
-            publish(&table(container), deploy.address, &published, &deploy.options.network, gateway).await?;
+            publish(&table(container), *address, &published, network, self.config.range.gateway()).await?;
             late.entry(container).or_default().extend(freed);
             write_json_synced(&self.config.withheld_file(container), &WithheldPorts { taken, ..withheld })?;
         }
         Ok(())
+    }
+
+    /// Publishes the withheld ports of a container that has just been created. After a failure the daemon's next round does.
+    pub(super) async fn publish_withheld_of(&self, container: ContainerId) {
+        if self.config.withheld_file(container).exists()
+            && let Err(cause) = self.publish_withheld().await
+        {
+            tracing::warn!(%container, %cause, "cannot publish a port yet");
+        }
     }
 
     /// Frees the withheld ports of a container that the engine does not have.
@@ -186,10 +216,11 @@ mod tests {
 
     use super::*;
     use crate::runtime::State;
-    use crate::runtime::containers::testing::containers;
+    use crate::runtime::config::EngineKind;
+    use crate::runtime::containers::testing::{Idle, containers};
+    use crate::runtime::network::nft;
     use crate::runtime::spec::tests::spec;
 
-    /// As root: in a network namespace of its own.
     #[test]
     fn a_port_is_reserved_only_while_neither_its_container_nor_another_with_that_port_is_here() {
         let test = async {
@@ -210,9 +241,72 @@ mod tests {
             drop(containers.ports.hand_over(container).await);
             assert!(is_free());
         };
+        apart(test);
+    }
+
+    /// The test's container, with its port limited to an address.
+    fn limited_to(address: &str, directory: &Path) -> (Containers<Idle>, Deploy) {
+        let (mut site, mut spec) = (containers(directory, State::Running), spec());
+        spec.deploy.options.network.port_addresses.insert("8080/tcp".into(), [address.parse().unwrap()].into());
+        site.engine.found.spec = Some(spec.to_json().unwrap());
+        (site, spec.deploy)
+    }
+
+    #[test]
+    fn a_loopback_port_and_a_program_of_the_host_exclude_each_other() {
+        apart(async {
+            let (dir, bind) = (tempfile::tempdir().unwrap(), || TcpListener::bind("127.0.0.1:8080"));
+            let (mut site, deploy) = limited_to("127.0.0.1", dir.path());
+            let has_rule = async || nft::run(&["list", "ruleset"], "").await.unwrap().contains("dport 8080");
+            let (program, _neighbour) = (bind().unwrap(), TcpListener::bind("127.0.0.2:8080").unwrap());
+            assert!(matches!(site.withhold_taken_ports(&deploy).await, Err(ErrorKind::PortTaken(8080))));
+            drop(program);
+            site.withhold_taken_ports(&deploy).await.unwrap();
+            site.publish_withheld_of(deploy.container).await;
+            assert!(bind().is_err() && has_rule().await && site.config.published_ports(&deploy).is_empty());
+
+            // The daemon restarts, and the program is quicker.
+            site.ports = PortReservations::default();
+            let _program = bind().unwrap();
+            site.publish_withheld().await.unwrap();
+            assert!(!has_rule().await);
+            assert_eq!(taken_ports(&site.config.state), [(deploy.container, deploy.ports)]);
+        });
+    }
+
+    #[test]
+    fn a_port_that_dnat_cannot_serve_is_refused_and_in_a_takeover_reported() {
+        apart(async {
+            let dir = tempfile::tempdir().unwrap();
+            let (site, deploy) = limited_to("::1", dir.path());
+            assert!(matches!(site.withhold_taken_ports(&deploy).await, Err(ErrorKind::Unsupported(_))));
+            site.takeovers().insert(deploy.container, dir.path().to_owned());
+            site.withhold_taken_ports(&deploy).await.unwrap();
+            site.publish_withheld().await.unwrap();
+            assert_eq!(taken_ports(&site.config.state), [(deploy.container, deploy.ports)]);
+        });
+    }
+
+    #[test]
+    fn docker_is_not_given_the_port_of_a_shared_network() {
+        apart(async {
+            let (dir, mut provider) = (tempfile::tempdir().unwrap(), spec());
+            let mut site = containers(dir.path(), State::Running);
+            let rival = Deploy { container: ContainerId([0xee; 16]), ..spec().deploy };
+            site.kind = EngineKind::Docker(dir.path().to_owned());
+            site.check_claims(&rival).await.unwrap();
+            provider.deploy.options.group = serde_json::from_str(r#"{"name": "a", "provides_network": true}"#).unwrap();
+            site.engine.found.spec = Some(provider.to_json().unwrap());
+            assert!(matches!(site.check_claims(&rival).await, Err(ErrorKind::PortTaken(8080))));
+        });
+    }
+
+    /// As root: in a network namespace of its own.
+    fn apart(test: impl Future<Output = ()> + Send) {
         std::thread::scope(|scope| {
             scope.spawn(|| {
                 nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).expect("root may make a network namespace");
+                crate::runtime::testing::ip("link set lo up");
                 tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(test);
             });
         });

@@ -1,4 +1,6 @@
 //! Receives a container's pre-copied memory at the target, from before the container is created until its restore.
+//!
+//! Invariant: the pages, which lie in the daemon's memory, neither pass the container's limit at this site nor fill the site.
 
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
@@ -12,6 +14,7 @@ use godwit_protocol::container::Kind;
 
 use super::Containers;
 use crate::clock::now;
+use crate::monitor::has_spare_memory;
 use crate::runtime::blocking::on_thread;
 use crate::runtime::engine::Engine;
 use crate::runtime::migration::warm::WarmStore;
@@ -33,7 +36,7 @@ impl<E: Engine> Containers<E> {
         accepts_warm: bool,
     ) -> Result<(), ErrorKind> {
         self.end_early_memory(container).await?;
-        let (deploy, warm) = (Spec::read(&dir, container)?.deploy, self.warm.clone());
+        let (deploy, warm) = (self.as_admitted(Spec::read(&dir, container)?.deploy), self.warm.clone());
         if deploy.kind == Kind::Stateful {
             let receiver = on_thread(move || connect(&deploy, &source, accepts_warm.then_some(&warm))).await?;
             self.early_precopies().insert(container, receiver);
@@ -51,11 +54,14 @@ impl<E: Engine> Containers<E> {
     ) -> Result<(), ErrorKind> {
         // A stateless container does not wait.
         let Some(pending) = self.pending_start(container).await? else { return Ok(()) };
-        let deploy = self.expect(container).await?.spec()?.deploy;
+        let deploy = self.as_admitted(self.expect(container).await?.spec()?.deploy);
         let (early, warm) = (self.early_precopies().remove(&container), self.warm.clone());
         on_thread(move || {
             let receiver = early.map_or_else(|| connect(&deploy, &source, accepts_warm.then_some(&warm)), Ok)?;
             let settled = receiver.wait(scaled(PRECOPY));
+            if receiver.lacks_room() {
+                return Err(ErrorKind::io("keep the pages from", &source)(std::io::ErrorKind::OutOfMemory.into()));
+            }
             if matches!(settled, Ok(true)) {
                 *pending.precopy() = Some(receiver);
             } else {
@@ -65,6 +71,12 @@ impl<E: Engine> Containers<E> {
             Ok(())
         })
         .await
+    }
+
+    /// A deployment with the limits that this site gives to a guest.
+    fn as_admitted(&self, deploy: Deploy) -> Deploy {
+        let admitted = self.gate.as_ref().and_then(|gate| gate.proof_of(&deploy).ok());
+        admitted.map(|it| it.limits().applied_to(&deploy)).unwrap_or(deploy)
     }
 
     /// Ends the stream of a container that was never prepared, and keeps its pages for a later attempt.
@@ -86,7 +98,8 @@ fn connect(deploy: &Deploy, source: &Path, warm: Option<&WarmStore>) -> Result<R
     let connection = Connection::unix(stream).map_err(ErrorKind::io("share", source))?;
     let pages = warm.and_then(|warm| warm.take_pages(container));
     tracing::debug!(%container, bytes = pages.as_ref().map_or(0, WarmPages::bytes), "warm.offered");
-    Ok(Receiver::start_warm(connection, Limits { bytes: deploy.memory_bound().0, patience: LAST_PAGES }, pages)?)
+    let limits = Limits { bytes: deploy.memory_bound().0, patience: LAST_PAGES };
+    Ok(Receiver::start_guarded(connection, limits, pages, has_spare_memory)?)
 }
 
 fn keep_warm(warm: &WarmStore, container: ContainerId, receiver: Receiver) {

@@ -1,16 +1,17 @@
-//! Takes a checkpoint of a container that goes on running: for its standby, or for a backup.
+//! Takes a checkpoint of a container, or of all members of a group: for its standby, or for a backup.
 //!
-//! Invariant: memory and files are read in one freeze, so they are of one instant.
+//! Invariant: memory and files are read in one freeze of all members, so they are of one instant.
 //! Invariant: the freeze waits for the network only when more has changed than the sender buffers.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use godwit_checkpoint::criu::Tree;
-use godwit_checkpoint::inventory::{Carried, Databases, failures};
-use godwit_checkpoint::saved::FrozenMemory;
+use godwit_checkpoint::inventory::{Carried, Databases, Obstacle, failures, shared_objects};
+use godwit_checkpoint::saved::{FrozenMemory, MemorySaver};
 use godwit_layer::Moment;
 use godwit_pack::{Id, write_directory};
 use godwit_protocol::container::Kind;
@@ -21,20 +22,25 @@ use tokio::runtime::Handle;
 use super::checkpoint_dir::{self, IMAGES};
 use super::fence::Fences;
 use super::freeze::{check_space, dump_of, still_left_out};
+use super::group::all;
 use super::{Config, Containers, config_files};
 use crate::clock::now;
 use crate::error::chain;
-use crate::runtime::blocking::on_thread;
+use crate::runtime::blocking::{on_thread, side_by_side};
 use crate::runtime::disk::write_json;
 use crate::runtime::engine::{Container, Engine};
 use crate::runtime::migration::dump::BriefDump;
 use crate::runtime::migration::preflight;
 use crate::runtime::migration::process::Init;
-use crate::runtime::migration::saved::{INFO, Saved, SavedInfo, Saver, SaverState};
+use crate::runtime::migration::saved::{GROUP, INFO, MemberSaver, Saved, SavedInfo, Saver, SaverState};
 use crate::runtime::network::Routes;
 use crate::runtime::{ErrorKind, NextHop, Spec, State};
 
+/// CRIU's work directory, in a member's directory.
+const WORK: &str = "work";
+
 impl<E: Engine> Containers<E> {
+    /// Saves a container that runs, or a group of which a member runs.
     pub(super) async fn save_into(
         &self,
         container: ContainerId,
@@ -42,22 +48,68 @@ impl<E: Engine> Containers<E> {
         dir: PathBuf,
         with_memory: bool,
     ) -> Result<Saved, ErrorKind> {
-        let found = self.expect(container).await?;
-        match found.state {
-            _ if self.is_frozen(container) => return Err(ErrorKind::Frozen),
-            State::Ended { code } => return Err(ErrorKind::AlreadyRan { code }),
-            State::Prepared | State::Absent => return Err(ErrorKind::NotRunning),
-            State::Running => {}
+        let job = self.save_job(container, &saver, dir).await?;
+        match job.members[0].found.state {
+            State::Ended { code } if job.running().is_empty() => Err(ErrorKind::AlreadyRan { code }),
+            _ => self.perform_save(job, saver, with_memory).await,
         }
-        let (spec, init) = (found.spec()?, Init::of(found.pid.ok_or(ErrorKind::NotRunning)?)?);
+    }
+
+    pub(super) async fn save_stopped_into(
+        &self,
+        container: ContainerId,
+        saver: Saver,
+        dir: PathBuf,
+    ) -> Result<Saved, ErrorKind> {
+        match self.save_job(container, &saver, dir).await {
+            Ok(job) if job.running().is_empty() => self.perform_save(job, saver, false).await,
+            Ok(_) | Err(ErrorKind::Frozen | ErrorKind::NotRunning) => Err(ErrorKind::StillRunning),
+            Err(cause) => Err(cause),
+        }
+    }
+
+    async fn save_job(&self, leader: ContainerId, saver: &Saver, dir: PathBuf) -> Result<SaveJob<E>, ErrorKind> {
+        let containers = [&[leader][..], &saver.lock().followers].concat();
+        let members = all(containers.iter().map(|id| self.member_to_save(*id, dir.join(id.to_string())))).await?;
         let (engine, config, routes) = (self.engine.clone(), self.config.clone(), self.routes.clone());
-        let job = SaveJob { engine, config, routes, fences: self.fences.clone(), found, spec, init, dir };
-        on_thread(move || {
+        Ok(SaveJob { engine, config, routes, fences: self.fences.clone(), members, dir })
+    }
+
+    async fn member_to_save(&self, container: ContainerId, dir: PathBuf) -> Result<SavedMember, ErrorKind> {
+        let found = self.expect_carried(container).await?;
+        let init = match found.state {
+            _ if self.is_frozen(container) => return Err(ErrorKind::Frozen),
+            State::Prepared | State::Absent => return Err(ErrorKind::NotRunning),
+            State::Ended { .. } => None,
+            State::Running => Some(Init::of(found.pid.ok_or(ErrorKind::NotRunning)?)?),
+        };
+        Ok(SavedMember { container, spec: found.spec()?, found, init, dir })
+    }
+
+    async fn perform_save(&self, job: SaveJob<E>, saver: Saver, with_memory: bool) -> Result<Saved, ErrorKind> {
+        self.check_no_other_writer(&job.members).await?;
+        let (saved, members) = on_thread(move || {
             let saved = job.run(&mut saver.lock(), with_memory);
             let _ = godwit_disk::remove_tree(&job.dir);
-            saved
+            Ok((saved?, job.members))
         })
-        .await
+        .await?;
+        self.check_no_other_writer(&members).await.map(|()| saved)
+    }
+
+    /// Fails with [`ErrorKind::StillRunning`] if a group has a member that the freeze misses: a new one, or one that was started.
+    async fn check_no_other_writer(&self, members: &[SavedMember]) -> Result<(), ErrorKind> {
+        if members[0].spec.deploy.options.group.is_none() {
+            return Ok(());
+        }
+        let deploys: Vec<_> = members.iter().map(|member| &member.spec.deploy).collect();
+        self.check_whole(&deploys).map_err(|_| ErrorKind::StillRunning)?;
+        for SavedMember { container, found, init, .. } in members {
+            if init.is_none() && self.expect(*container).await?.started_at != found.started_at {
+                return Err(ErrorKind::StillRunning);
+            }
+        }
+        Ok(())
     }
 }
 
@@ -67,109 +119,208 @@ struct SaveJob<E> {
     config: Config,
     routes: Routes,
     fences: Fences,
-    found: Container,
-    spec: Spec,
-    init: Init,
+    /// In the order of [`SaverState::members`].
+    members: Vec<SavedMember>,
     dir: PathBuf,
 }
 
-/// The instant of a freeze, its duration, and the memory that was read in it.
-type Captured = (Time, Duration, Option<FrozenMemory>);
+/// One container of a checkpoint, with only the volumes that it carries.
+struct SavedMember {
+    container: ContainerId,
+    found: Container,
+    spec: Spec,
+    /// None if it has exited.
+    init: Option<Init>,
+    dir: PathBuf,
+}
+
+/// A running member that has passed its preflight, with what is needed to check it again once it is frozen.
+struct CheckedMember<'a> {
+    member: &'a SavedMember,
+    init: Init,
+    databases: Databases,
+    bundle: Bundle,
+    /// The mounts that its dump leaves out.
+    external: Vec<String>,
+}
+
+/// The instant of a freeze, its duration, and the memory of each running member, if that was read in it.
+type Captured = (Time, Duration, Vec<FrozenMemory>);
 
 impl<E: Engine> SaveJob<E> {
     fn run(&self, saver: &mut SaverState, with_memory: bool) -> Result<Saved, ErrorKind> {
         saver.sender.begin().map_err(ErrorKind::Pack)?;
-        self.describe()?;
-        let (taken, frozen, memory) = match self.spec.deploy.kind {
-            Kind::Stateless => (now(), Duration::ZERO, None),
-            Kind::Stateful => {
-                saver.catch_up(self.init, &self.found.trees()?, with_memory)?;
-                if with_memory { self.capture_all(saver) } else { self.capture_files(saver) }?
-            }
+        self.members.iter().try_for_each(|one| self.describe(one, saver.stopped.contains(&one.container)))?;
+        let (taken, frozen, memory) = match self.members[0].spec.deploy.kind {
+            Kind::Stateless => (now(), Duration::ZERO, Vec::new()),
+            Kind::Stateful => self.capture(saver, with_memory)?,
         };
-        let root = assemble(saver, &self.dir, memory.as_ref()).map_err(ErrorKind::Pack)?;
-        Ok(Saved { root, taken, frozen })
+        Ok(Saved { root: self.assemble(saver, &memory).map_err(ErrorKind::Pack)?, taken, frozen })
     }
 
-    fn describe(&self) -> Result<(), ErrorKind> {
-        let stdio = (self.spec.deploy.kind == Kind::Stateful).then(|| self.engine.stdio(&self.found)).transpose()?;
-        let volumes = self.found.volumes.iter().map(|(at, _)| at.clone()).collect();
-        describe(&self.config, &self.spec, &SavedInfo { volumes, stdio, exit_code: None }, &self.dir)
+    fn running(&self) -> Vec<(&SavedMember, Init)> {
+        self.members.iter().filter_map(|member| Some((member, member.init?))).collect()
     }
 
-    /// The right to freeze the container. One container of a site is frozen for a checkpoint at a time.
+    /// Writes the files that describe a container into a new directory.
+    fn describe(&self, member: &SavedMember, is_stopped: bool) -> Result<(), ErrorKind> {
+        let SavedMember { found, spec, init, dir, .. } = member;
+        let has_streams = spec.deploy.kind == Kind::Stateful && init.is_some();
+        let info = SavedInfo {
+            volumes: found.volumes.iter().map(|(at, _)| at.clone()).collect(),
+            stdio: has_streams.then(|| self.engine.stdio(found)).transpose()?,
+            exit_code: if let State::Ended { code } = found.state { Some(code) } else { None },
+            stays_stopped: is_stopped && init.is_none() && self.members.len() > 1,
+        };
+        checkpoint_dir::begin(dir)?;
+        spec.write(dir)?;
+        config_files::send(&self.config, &spec.deploy, dir)?;
+        write_json(&dir.join(INFO), &info)
+    }
+
+    fn capture(&self, saver: &mut SaverState, with_memory: bool) -> Result<Captured, ErrorKind> {
+        for (member, sent) in self.members.iter().zip(&mut saver.members) {
+            sent.follow(member.init, member.found.trees(), with_memory)?;
+        }
+        if self.running().is_empty() {
+            let taken = now();
+            return saver.round_of_files(Moment::Stopped).map(|_| (taken, Duration::ZERO, Vec::new()));
+        }
+        saver.catch_up(with_memory)?;
+        if with_memory { self.capture_all(saver) } else { self.capture_files(saver) }
+    }
+
+    /// The right to freeze. One container or group of a site is frozen for a checkpoint at a time.
     fn turn(&self) -> Result<tokio::sync::MutexGuard<'_, ()>, ErrorKind> {
         let turn = self.fences.pausing.blocking_lock();
-        if self.fences.is_paused(self.spec.deploy.container) { Err(ErrorKind::NoLease) } else { Ok(turn) }
+        let is_paused = self.members.iter().any(|member| self.fences.is_paused(member.container));
+        if is_paused { Err(ErrorKind::NoLease) } else { Ok(turn) }
     }
 
     fn capture_files(&self, saver: &mut SaverState) -> Result<Captured, ErrorKind> {
-        let (_turn, container, tokio) = (self.turn()?, self.spec.deploy.container, Handle::current());
+        let (_turn, running, tokio) = (self.turn()?, self.running(), Handle::current());
+        let Self { engine, fences, .. } = self;
         saver.sender.defer();
         let began = Instant::now();
-        let paused = tokio.block_on(self.fences.pause(&self.engine, container, &self.found));
-        let (taken, read) = (now(), paused.and_then(|()| saver.round_of_files(Moment::Stopped)));
-        tokio.block_on(self.fences.unpause(&self.engine, container, Some(&self.found)))?;
-        read.map(|_| (taken, began.elapsed(), None))
+        let paused =
+            tokio.block_on(all(running.iter().map(|(one, _)| fences.pause(engine, one.container, &one.found))));
+        let (taken, read) = (now(), paused.and_then(|_| saver.round_of_files(Moment::Stopped)));
+        tokio.block_on(all(running.iter().map(|(one, _)| fences.unpause(engine, one.container, Some(&one.found)))))?;
+        read.map(|_| (taken, began.elapsed(), Vec::new()))
     }
 
     fn capture_all(&self, saver: &mut SaverState) -> Result<Captured, ErrorKind> {
-        let (init, deploy, mut databases) = (self.init, &self.spec.deploy, Databases::default());
-        preflight::refuse(preflight::patiently(|| {
-            Ok([preflight::own_obstacles(init, deploy.memory_bound(), &mut databases)?, failures(&Tree::of(init.pid)?)]
-                .concat())
-        })?)?;
-        check_space(&self.dir)?;
-        let (images, work) = (self.dir.join(IMAGES), self.dir.join("work"));
-        fs::create_dir(&work).map_err(ErrorKind::io("create", &work))?;
-        let bundle =
-            Bundle::load(self.engine.bundle(&self.found)?).map_err(|error| ErrorKind::Unsupported(chain(&error)))?;
+        let checked = self.running().into_iter().map(|(member, init)| self.preflight(member, init));
+        let mut checked = checked.collect::<Result<Vec<_>, _>>()?;
+        preflight::refuse(preflight::patiently(|| self.shared_objects())?)?;
 
-        let _turn = self.turn()?;
-        let dump = dump_of(&bundle, init, images.clone(), work)?;
-        let (external, dump) = (dump.external.clone(), BriefDump::ready(&self.config.criu, dump)?);
+        let (_turn, criu) = (self.turn()?, &self.config.criu);
+        let dumps = side_by_side(checked.iter_mut().collect(), |one| {
+            let dump = dump_of(&one.bundle, one.init, one.member.dir.join(IMAGES), one.member.dir.join(WORK))?;
+            one.external.clone_from(&dump.external);
+            BriefDump::ready(criu, dump)
+        })?;
         saver.sender.defer();
-        let SaverState { sender, memory: Some(memory), trees, is_tracking, .. } = saver else {
-            return Err(ErrorKind::NotRunning);
-        };
-        if *is_tracking {
-            memory.round(sender).map_err(ErrorKind::Pack)?;
+        if saver.is_tracking {
+            saver.each_memory(MemorySaver::round)?;
         }
-        memory.prepare_freeze(sender);
+        saver.each_memory(|memory, sender| {
+            memory.prepare_freeze(sender);
+            Ok(())
+        })?;
 
         let (began, taken) = (Instant::now(), now());
-        let route = |next_hop| Handle::current().block_on(self.routes.set(deploy.address, next_hop));
-        let captured = route(NextHop::Nowhere).and_then(|()| {
-            dump.run(|tree| {
-                still_left_out(&bundle, init, &external)?;
-                let carried = Carried::take(tree, &mut databases)?;
-                trees.iter_mut().try_for_each(|tree| tree.round(sender, Moment::Stopped).map(drop))?;
-                Ok((carried, memory.capture(sender, tree, &images).map_err(ErrorKind::Pack)?))
-            })
+        let captured = self.route(NextHop::Nowhere).and_then(|()| {
+            BriefDump::run_all(self.freeze_together(dumps)?, |trees| self.read_frozen(saver, &mut checked, trees))
         });
-        route(NextHop::Here)?;
+        self.hold_loopback(false).and(self.route(NextHop::Here))?;
         let (frozen, (carried, memory)) = (began.elapsed(), captured?);
-        checkpoint_dir::write_carried(&self.dir, &carried)?;
-        Ok((taken, frozen, Some(memory)))
+        checked.iter().zip(&carried).try_for_each(|(one, its)| checkpoint_dir::write_carried(&one.member.dir, its))?;
+        Ok((taken, frozen, memory))
     }
-}
 
-/// Writes the files that describe a container into a new directory.
-pub(super) fn describe(config: &Config, spec: &Spec, info: &SavedInfo, dir: &Path) -> Result<(), ErrorKind> {
-    checkpoint_dir::begin(dir)?;
-    spec.write(dir)?;
-    config_files::send(config, &spec.deploy, dir)?;
-    write_json(&dir.join(INFO), info)
-}
-
-/// Sends the rest of a checkpoint, for which the container need not be frozen, and returns the root.
-pub(super) fn assemble(saver: &mut SaverState, dir: &Path, frozen: Option<&FrozenMemory>) -> io::Result<Id> {
-    let SaverState { sender, memory, trees, .. } = saver;
-    sender.flush()?;
-    let trees = trees.iter_mut().map(|tree| tree.finish(sender)).collect::<io::Result<_>>()?;
-    let mut children = vec![write_directory(sender, dir)?, sender.node(&[], trees)?];
-    if let Some((memory, frozen)) = memory.as_ref().zip(frozen) {
-        children.extend([write_directory(sender, &dir.join(IMAGES))?, memory.finish(sender, frozen)?]);
+    fn preflight<'a>(&self, member: &'a SavedMember, init: Init) -> Result<CheckedMember<'a>, ErrorKind> {
+        let (limit, work, mut databases) =
+            (member.spec.deploy.memory_bound(), member.dir.join(WORK), Databases::default());
+        preflight::refuse(preflight::patiently(|| {
+            Ok([preflight::own_obstacles(init, limit, &mut databases)?, failures(&Tree::of(init.pid)?)].concat())
+        })?)?;
+        check_space(&member.dir)?;
+        fs::create_dir(&work).map_err(ErrorKind::io("create", &work))?;
+        let bundle =
+            Bundle::load(self.engine.bundle(&member.found)?).map_err(|error| ErrorKind::Unsupported(chain(&error)))?;
+        Ok(CheckedMember { member, init, databases, bundle, external: Vec::new() })
     }
-    sender.node(&[], children)
+
+    /// The kernel objects that two members share, which no dump can have.
+    fn shared_objects(&self) -> Result<Vec<Obstacle>, ErrorKind> {
+        if self.members.len() == 1 {
+            return Ok(Vec::new());
+        }
+        let trees =
+            self.running().into_iter().map(|(one, init)| Ok((one.spec.deploy.name.clone(), Tree::of(init.pid)?)));
+        Ok(shared_objects(&trees.collect::<Result<Vec<_>, ErrorKind>>()?))
+    }
+
+    fn route(&self, next_hop: NextHop) -> Result<(), ErrorKind> {
+        let addresses: BTreeSet<_> = self.members.iter().map(|member| member.spec.deploy.address).collect();
+        Handle::current().block_on(all(addresses.iter().map(|address| self.routes.set(*address, next_hop)))).map(drop)
+    }
+
+    fn hold_loopback(&self, is_held: bool) -> Result<(), ErrorKind> {
+        let networks: BTreeMap<_, _> =
+            self.running().iter().map(|(one, _)| (one.spec.deploy.address, one.container)).collect();
+        let changes = networks.into_values().map(|container| self.fences.hold_loopback(container, is_held));
+        Handle::current().block_on(all(changes)).map(drop)
+    }
+
+    /// Freezes all members before the first is dumped, and holds the segments between them.
+    fn freeze_together(&self, dumps: Vec<BriefDump>) -> Result<Vec<BriefDump>, ErrorKind> {
+        if dumps.len() == 1 {
+            return Ok(dumps);
+        }
+        let frozen = side_by_side(dumps, BriefDump::freeze)?;
+        self.hold_loopback(true).map(|()| frozen)
+    }
+
+    /// Reads the state that the dumps lack: files, pages, and what CRIU loses.
+    fn read_frozen(
+        &self,
+        saver: &mut SaverState,
+        checked: &mut [CheckedMember<'_>],
+        trees: &[&Tree],
+    ) -> Result<(Vec<Carried>, Vec<FrozenMemory>), ErrorKind> {
+        preflight::refuse(self.shared_objects()?)?;
+        let mut carried = Vec::new();
+        for (one, tree) in checked.iter_mut().zip(trees) {
+            still_left_out(&one.bundle, one.init, &one.external)?;
+            carried.push(Carried::take(tree, &mut one.databases)?);
+        }
+        // Before any member runs again, so that none of its segments waits for a retransmission.
+        self.hold_loopback(false)?;
+        saver.round_of_files(Moment::Stopped)?;
+        let mut dumped = checked.iter().zip(trees);
+        let memory = saver.each_memory(|memory, sender| {
+            let (one, tree) = dumped.next().expect("only running members have memory");
+            memory.capture(sender, tree, &one.member.dir.join(IMAGES))
+        })?;
+        Ok((carried, memory))
+    }
+
+    /// Sends the rest of the checkpoint, for which no member need be frozen, and returns the root.
+    fn assemble(&self, saver: &mut SaverState, frozen: &[FrozenMemory]) -> io::Result<Id> {
+        let (SaverState { sender, members, .. }, mut frozen, mut nodes) = (saver, frozen.iter(), Vec::new());
+        sender.flush()?;
+        for (SavedMember { dir, .. }, MemberSaver { memory, trees, .. }) in self.members.iter().zip(members) {
+            let trees = trees.iter_mut().map(|tree| tree.finish(sender)).collect::<io::Result<_>>()?;
+            let mut children = vec![write_directory(sender, dir)?, sender.node(&[], trees)?];
+            if let Some(memory) = memory
+                && let Some(frozen) = frozen.next()
+            {
+                children.extend([write_directory(sender, &dir.join(IMAGES))?, memory.finish(sender, frozen)?]);
+            }
+            nodes.push(sender.node(&[], children)?);
+        }
+        if let [only] = nodes[..] { Ok(only) } else { sender.node(GROUP, nodes) }
+    }
 }

@@ -115,6 +115,7 @@ impl<E: Engine> Containers<E> {
         };
         let spec = found.spec()?;
         let started = Instant::now();
+        self.await_connection_readers(&spec.deploy).await?;
         let record = FreezeRecord::read(&work_dir);
         let same_run = |record: &FreezeRecord| record.started_at == found.started_at;
         match (found.state, record) {

@@ -47,8 +47,14 @@ impl<E: Engine> Containers<E> {
                 Ok(()) => break,
             }
         }
-        self.takeovers().remove(&container);
+        self.end_takeover(&checkpoint);
         Ok(())
+    }
+
+    pub(super) fn end_takeover(&self, checkpoint: &Arc<Unpacked>) {
+        for member in checkpoint.members() {
+            self.takeovers().remove(&member.spec.deploy.container);
+        }
     }
 
     /// The sizes of a container's image, files and memory. It need not run.

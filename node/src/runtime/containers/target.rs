@@ -267,6 +267,7 @@ impl<E: Engine> Containers<E> {
         found: &Container,
         pending: &Arc<PendingStart>,
     ) -> Result<(), ErrorKind> {
+        self.before_member_runs(container);
         let (start, found) = (Arc::clone(pending), found.clone());
         let Err(cause) = on_thread(move || start.release(&found)).await else { return Ok(()) };
         match cause {

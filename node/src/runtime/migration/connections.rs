@@ -44,7 +44,7 @@ pub(in crate::runtime) async fn take(pid: u32, work_dir: &WorkDir, dir: &Path) -
 }
 
 /// Waits for a helper that still reads the container's connections, as after a restart of the site's process. Blocks.
-pub(super) fn await_helper(work_dir: &WorkDir) {
+pub(in crate::runtime) fn await_helper(work_dir: &WorkDir) {
     let (Ok(lock), until) = (File::open(work_dir.work()), Instant::now() + scaled(TAKING)) else { return };
     while lock.try_lock_shared().is_err() {
         if Instant::now() > until {

@@ -24,10 +24,11 @@ use nix::unistd::Pid;
 
 use super::connections::await_helper;
 use super::helpers;
-use super::preflight::has_sysv_objects;
+use super::preflight::{has_sysv_objects, shares_ipc};
 use super::process::{Init, by_descriptor, descriptors, find};
 use super::work_dir::WorkDir;
 use crate::runtime::ErrorKind;
+use crate::runtime::blocking::side_by_side;
 
 /// A helper listens within milliseconds; on a machine that is busy with everything else, within seconds.
 const STARTING: Duration = Duration::from_secs(10);
@@ -96,7 +97,8 @@ impl PreparedDump {
 
 /// CRIU in the namespaces that it shares with a container, and that container's pid if it has no System V objects.
 fn criu_for(program: &Path, pid: u32) -> Result<(Criu, Option<u32>), ErrorKind> {
-    let without_sysv_objects = (!has_sysv_objects(pid)?).then_some(pid);
+    // A shared namespace is never dumped, so an object that is there at the freeze fails the dump.
+    let without_sysv_objects = (!has_sysv_objects(pid)? || shares_ipc(pid)?).then_some(pid);
     let shared = NAMESPACES.into_iter().filter(|name| *name != IPC || without_sysv_objects.is_some());
     Ok((Criu::at(program).in_namespaces(shared.map(|name| format!("/proc/{pid}/ns/{name}"))), without_sysv_objects))
 }
@@ -128,12 +130,31 @@ impl BriefDump {
     /// # Errors
     /// Those of CRIU and of `while_frozen`. The container runs in any case.
     pub fn run<T>(self, while_frozen: impl FnOnce(&Tree) -> Result<T, ErrorKind>) -> Result<T, ErrorKind> {
-        let held = self.ready.hold(soon(CAPTURING))?;
-        let done = match self.without_sysv_objects.map_or(Ok(false), has_sysv_objects) {
-            Ok(false) => while_frozen(held.tree()),
-            found => found.and(Err(new_sysv_objects())),
-        };
-        held.resume(soon(SETTLING))?;
+        Self::run_all(vec![self], |trees| while_frozen(trees[0]))
+    }
+
+    /// Freezes the container ahead of its dump. Dropping this resumes it.
+    pub(in crate::runtime) fn freeze(mut self) -> Result<Self, ErrorKind> {
+        self.ready.freeze(soon(CAPTURING))?;
+        Ok(self)
+    }
+
+    /// As [`Self::run`], for several containers side by side.
+    pub(in crate::runtime) fn run_all<T>(
+        dumps: Vec<Self>,
+        while_frozen: impl FnOnce(&[&Tree]) -> Result<T, ErrorKind>,
+    ) -> Result<T, ErrorKind> {
+        let pids: Vec<_> = dumps.iter().filter_map(|dump| dump.without_sysv_objects).collect();
+        let (mut held, mut dumped) = (Vec::new(), Ok(()));
+        for one in side_by_side(dumps, |dump| Ok(dump.ready.hold(soon(CAPTURING))))? {
+            dumped = dumped.and(one.map(|one| held.push(one)));
+        }
+        let check = |pid| if has_sysv_objects(pid)? { Err(new_sysv_objects()) } else { Ok(()) };
+        let done = dumped
+            .map_err(ErrorKind::from)
+            .and_then(|()| pids.into_iter().try_for_each(check))
+            .and_then(|()| while_frozen(&held.iter().map(|one| one.tree()).collect::<Vec<_>>()));
+        side_by_side(held, |one| Ok(one.resume(soon(SETTLING))?))?;
         done
     }
 }

@@ -4,17 +4,21 @@ use std::io;
 
 use godwit_pack::{Id, Store, corrupt};
 
+use super::saved::member_nodes;
 use crate::runtime::spec::MAX_FILE;
 use crate::runtime::{ErrorKind, Spec};
 
-/// The specification of a store's last checkpoint, and the room that its recovery takes.
-#[derive(Clone, Debug)]
+/// The specifications in a store's last checkpoint, and the room that its recovery takes.
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Footprint {
-    pub spec: Spec,
+    /// One for each member of a group. The sizes are sums.
+    pub specs: Vec<Spec>,
     /// The writable layer and the volumes, on the engine's disk.
     pub files_bytes: u64,
     /// CRIU's images, in the run directory.
     pub images_bytes: u64,
+    /// The pages of the processes.
+    pub memory_bytes: u64,
 }
 
 impl Footprint {
@@ -23,16 +27,23 @@ impl Footprint {
         if store.head().root == Id::default() {
             return Ok(None);
         }
-        let read = || {
-            let children = store.node(&store.head().root)?.children;
+        let read = |member: &Id| {
+            let children = store.node(member)?.children;
             let [files, trees, processes @ ..] = &children[..] else { return Err(corrupt("an unknown layout")) };
-            let images = processes.first().map_or(Ok(0), |images| store.expanded_size(images))?;
-            Ok((read_spec(store, files)?, store.expanded_size(trees)?, images))
+            let [images, memory] = [0, 1].map(|at| processes.get(at).map_or(Ok(0), |part| store.expanded_size(part)));
+            Ok((read_spec(store, files)?, store.expanded_size(trees)?, images?, memory?))
         };
-        let (json, files_bytes, images_bytes) = read().map_err(ErrorKind::Pack)?;
-        let spec = Spec::from_json(&String::from_utf8_lossy(&json))?;
-        spec.deploy.check()?;
-        Ok(Some(Self { spec, files_bytes, images_bytes }))
+        let mut sum = Self::default();
+        for member in member_nodes(store).map_err(ErrorKind::Pack)? {
+            let (json, files_bytes, images_bytes, memory_bytes) = read(&member).map_err(ErrorKind::Pack)?;
+            let spec = Spec::from_json(&String::from_utf8_lossy(&json))?;
+            spec.deploy.check()?;
+            sum.specs.push(spec);
+            sum.files_bytes = sum.files_bytes.saturating_add(files_bytes);
+            sum.images_bytes = sum.images_bytes.saturating_add(images_bytes);
+            sum.memory_bytes = sum.memory_bytes.saturating_add(memory_bytes);
+        }
+        Ok(Some(sum))
     }
 }
 
@@ -82,7 +93,7 @@ mod tests {
         assert!(Footprint::read(&store).unwrap().is_none());
         store.receive(File::open(stream).unwrap(), io::sink(), |_, _| Ok(()), |_| ()).unwrap();
         let footprint = Footprint::read(&store).unwrap().unwrap();
-        assert_eq!((footprint.spec, footprint.images_bytes), (spec(), 0));
+        assert_eq!((footprint.specs, footprint.images_bytes), (vec![spec()], 0));
         assert!((3 << 20..4 << 20).contains(&footprint.files_bytes), "{}", footprint.files_bytes);
     }
 }

@@ -29,6 +29,9 @@ use crate::runtime::{Deploy, ErrorKind};
 /// CRIU's ghost limit: deleted files that are still open are included in the images up to this size.
 pub(crate) const GHOST_MAX: u32 = 256 << 20;
 
+/// The source of a `/dev/shm` that members share. It marks the containers whose IPC namespace is not their own.
+pub(crate) const SHARED_SHM: &str = "godwit-shm";
+
 /// A health check has ended by then, or is more than that. So has the start of a program.
 const CHECKING: Duration = Duration::from_secs(3);
 
@@ -117,6 +120,7 @@ pub(crate) fn own_obstacles(init: Init, memory: Bytes, databases: &mut Databases
     let tree = Tree::of(init.pid)?;
     let mut found = inventory::obstacles(&tree, GHOST_MAX.into());
     found.extend(too_much_memory(init, memory)?.into_iter().chain(databases.find(&tree).err()));
+    found.extend(shared_sysv_object(init.pid)?);
     match criu::watched(init.pid) {
         Err(criu::Error::Watch { pid }) => {
             found.push(Obstacle::of(
@@ -216,10 +220,35 @@ fn foreign_process(init: Init) -> Result<Option<Obstacle>, ErrorKind> {
 
 /// Whether a container has shared memory, semaphores or messages of System V, by any process of it.
 pub(super) fn has_sysv_objects(pid: u32) -> Result<bool, ErrorKind> {
+    Ok(first_sysv_object(pid)?.is_some())
+}
+
+pub(super) fn shares_ipc(pid: u32) -> Result<bool, ErrorKind> {
+    let mounts = fs::read(format!("/proc/{pid}/mountinfo")).map_err(|_| ErrorKind::NotRunning)?;
+    Ok(String::from_utf8_lossy(&mounts).contains(&format!(" - tmpfs {SHARED_SHM} ")))
+}
+
+/// CRIU would restore a shared IPC namespace that has objects as one namespace for each member.
+fn shared_sysv_object(pid: u32) -> Result<Option<Obstacle>, ErrorKind> {
+    if !shares_ipc(pid)? {
+        return Ok(None);
+    }
+    let obstacle = |object| {
+        Obstacle::of_container(format!("shares the System V {object}"), "remove it with `ipcrm`, or use /dev/shm")
+    };
+    Ok(first_sysv_object(pid)?.map(|object| obstacle(object).passing()))
+}
+
+/// The kind and id of a System V object in a process's namespace.
+fn first_sysv_object(pid: u32) -> Result<Option<String>, ErrorKind> {
     let looked = in_namespace(pid, IPC, || {
-        // A line each, below one that names the columns.
-        let lists = ["shm", "sem", "msg"].map(|kind| fs::read_to_string(format!("/proc/sysvipc/{kind}")));
-        lists.into_iter().try_fold(false, |found, list| Ok::<_, io::Error>(found || list?.lines().nth(1).is_some()))
+        for (file, kind) in [("shm", "segment"), ("sem", "semaphore set"), ("msg", "message queue")] {
+            // A line each, below one that names the columns.
+            if let Some(line) = fs::read_to_string(format!("/proc/sysvipc/{file}"))?.lines().nth(1) {
+                return Ok(Some(format!("{kind} {}", line.split_whitespace().nth(1).unwrap_or_default())));
+            }
+        }
+        Ok::<_, io::Error>(None)
     });
     looked.map_err(ErrorKind::io("look for System V objects in", Path::new("/proc/sysvipc")))
 }

@@ -229,10 +229,7 @@ impl PendingRestore {
         let serves = began.elapsed();
         if let Some((_, RuntimeStatus::Ready { .. })) = &*link {
             let command = SiteCommand::Restore { images: images.to_owned() };
-            ask(&mut link, &command, scaled(RESTORING)).map_err(|cause| match cause {
-                ErrorKind::Runtime { reason } | ErrorKind::Program { reason, .. } => ErrorKind::Criu { reason },
-                other => other,
-            })?;
+            ask(&mut link, &command, scaled(RESTORING)).map_err(as_failed_restore)?;
         }
         let Some((_, RuntimeStatus::Held { pid })) = &*link else { return Err(unexpected_state(&link)) };
         let progress = self.service().as_ref().map(Service::progress);
@@ -274,6 +271,13 @@ impl PendingRestore {
         let tree = godwit_checkpoint::criu::Tree::of(self.process().ok_or(ErrorKind::NotRunning)?)?;
         let confined = tree.pids().try_for_each(|pid| limits.confine(pid));
         confined.map_err(|error| ErrorKind::Unsupported(format!("cannot limit a restored process: {error}")))
+    }
+
+    /// Performs the steps of [`Self::release`] that can fail, and keeps the container frozen. Idempotent.
+    pub(in crate::runtime) fn finish(&self) -> Result<(), ErrorKind> {
+        let mut link = self.link();
+        self.service().iter().for_each(Service::tasks_may_run);
+        ask(&mut link, &SiteCommand::Finish, scaled(RELEASING)).map_err(as_failed_restore)
     }
 
     /// Lets the restored container run. Whoever calls this has made sure that no other copy does.
@@ -568,6 +572,13 @@ fn ask(link: &mut Option<(Link, RuntimeStatus)>, command: &SiteCommand, timeout:
             *link = None;
             Err(ErrorKind::Program { program: oci_runtime::PROGRAM, reason: crate::error::chain(&broken) })
         }
+    }
+}
+
+fn as_failed_restore(cause: ErrorKind) -> ErrorKind {
+    match cause {
+        ErrorKind::Runtime { reason } | ErrorKind::Program { reason, .. } => ErrorKind::Criu { reason },
+        other => other,
     }
 }
 

@@ -1,10 +1,12 @@
 //! A container's checkpoint in a pack: for a standby, or for a backup.
 //!
 //! The root's children are, in this order: a directory with `spec.json`, `saved.json`, `carried.json` and the init program; a
-//! node with the writable layer and each volume; and, if the processes are saved too, CRIU's images and the memory.
+//! node with the writable layer and each volume; and, if the processes are saved too, CRIU's images and the memory. The root of a
+//! group of two or more has the label `group`, and such a node for each member. A shared volume is in one of them.
 //!
 //! All calls block.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
@@ -13,9 +15,10 @@ use std::time::Duration;
 
 use godwit_checkpoint::pages::{Connection, Server};
 use godwit_checkpoint::saved::{MemorySaver, SavedMemory};
-use godwit_layer::{Moment, TreeSaver};
+use godwit_layer::{Form, Moment, TreeSaver};
 use godwit_pack::{Id, Sender, Store, corrupt};
-use godwit_protocol::Time;
+use godwit_protocol::group::MAX_GROUP_MEMBERS;
+use godwit_protocol::{ContainerId, Time};
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 
@@ -27,6 +30,9 @@ use crate::runtime::{ErrorKind, Spec};
 
 /// The name of a [`SavedInfo`].
 pub(in crate::runtime) const INFO: &str = "saved.json";
+
+/// The label of a group's root.
+pub(in crate::runtime) const GROUP: &[u8] = b"group";
 
 /// The bytes of the root's first directory, and of CRIU's images beyond the container's memory limit.
 const SMALL_FILES_MAX: u64 = 64 << 20;
@@ -46,6 +52,9 @@ pub(in crate::runtime) struct SavedInfo {
     /// The exit code of a stopped container.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub exit_code: Option<i64>,
+    /// Whether an operator has stopped this member of a group.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub stays_stopped: bool,
 }
 
 /// A checkpoint whose blobs are sent, and whose root is still to be committed.
@@ -59,16 +68,26 @@ pub struct Saved {
     pub frozen: Duration,
 }
 
-/// Takes successive checkpoints of one container for one store. Clones share it. Dropping the last takes a while.
+/// Takes successive checkpoints of one container or group for one store. Clones share it. Dropping the last takes a while.
 #[derive(Clone)]
 pub struct Saver(Arc<Mutex<SaverState>>);
 
 pub(in crate::runtime) struct SaverState {
     pub sender: Sender,
-    /// The run that `memory` and `trees` are of.
-    run: Option<Init>,
     /// Whether written pages are tracked between checkpoints. Otherwise each freeze reads all memory.
     pub is_tracking: bool,
+    /// The other members of the container's group, and the members that an operator has stopped.
+    pub followers: Vec<ContainerId>,
+    pub stopped: BTreeSet<ContainerId>,
+    /// The container's state, and then each follower's.
+    pub members: Vec<MemberSaver>,
+}
+
+/// The files and pages of one container that the store has.
+#[derive(Default)]
+pub(in crate::runtime) struct MemberSaver {
+    /// The run that `memory` and `trees` are of.
+    run: Option<Init>,
     pub memory: Option<MemorySaver>,
     pub trees: Vec<TreeSaver>,
 }
@@ -83,7 +102,20 @@ impl Saver {
     /// For a session with a store.
     #[must_use]
     pub fn new(sender: Sender) -> Self {
-        Self(Arc::new(Mutex::new(SaverState { sender, run: None, is_tracking: true, memory: None, trees: Vec::new() })))
+        let (followers, stopped, members) = (Vec::new(), BTreeSet::new(), vec![MemberSaver::default()]);
+        Self(Arc::new(Mutex::new(SaverState { sender, is_tracking: true, followers, stopped, members })))
+    }
+
+    /// Includes the other members of the container's group in each checkpoint.
+    pub(crate) fn with_followers(self, followers: &[ContainerId]) -> Self {
+        self.lock().members.resize_with(1 + followers.len(), MemberSaver::default);
+        self.lock().followers = followers.to_vec();
+        self
+    }
+
+    /// Sets the members that the next checkpoints list as stopped by an operator.
+    pub(crate) fn set_stopped(&self, members: BTreeSet<ContainerId>) {
+        self.lock().stopped = members;
     }
 
     /// Leaves the tracking of the container's memory to a pre-copy: a page can have only one tracker.
@@ -106,22 +138,38 @@ impl Saver {
     }
 }
 
-impl SaverState {
-    /// Sends what has changed in a running container, until little is left.
-    pub fn catch_up(&mut self, init: Init, roots: &[SyncRoot], with_memory: bool) -> Result<(), ErrorKind> {
-        if self.run != Some(init) {
-            (self.trees, self.memory, self.run) = (open_trees(roots)?, None, Some(init));
+impl MemberSaver {
+    /// Follows the container's present run; none if it has exited. An engine may name its layer only while it runs, so the trees of
+    /// its last run then stay.
+    pub fn follow(
+        &mut self,
+        run: Option<Init>,
+        roots: Result<Vec<SyncRoot>, ErrorKind>,
+        with_memory: bool,
+    ) -> Result<(), ErrorKind> {
+        if self.trees.is_empty() || (run.is_some() && self.run != run) {
+            self.trees = open_trees(&roots?)?;
         }
-        if with_memory {
-            let memory = self.memory.get_or_insert_with(|| MemorySaver::new(init.pid));
-            if !self.is_tracking {
-                memory.untracked_round(&mut self.sender).map_err(ErrorKind::Pack)?;
-            }
+        if self.run != run {
+            (self.memory, self.run) = (None, run);
+        }
+        if let Some(init) = run.filter(|_| with_memory) {
+            self.memory.get_or_insert_with(|| MemorySaver::new(init.pid));
+        }
+        Ok(())
+    }
+}
+
+impl SaverState {
+    /// Sends what has changed in running containers, until little is left.
+    pub fn catch_up(&mut self, with_memory: bool) -> Result<(), ErrorKind> {
+        if with_memory && !self.is_tracking {
+            self.each_memory(MemorySaver::untracked_round)?;
         }
         for _ in 0..ROUNDS_MAX {
             let mut bytes = self.round_of_files(Moment::Running)?;
-            if let Some(memory) = self.memory.as_mut().filter(|_| with_memory && self.is_tracking) {
-                bytes += memory.round(&mut self.sender).map_err(ErrorKind::Pack)?;
+            if with_memory && self.is_tracking {
+                bytes += self.each_memory(MemorySaver::round)?.iter().sum::<u64>();
             }
             self.sender.flush().map_err(ErrorKind::Pack)?;
             if bytes < LITTLE {
@@ -131,18 +179,28 @@ impl SaverState {
         Ok(())
     }
 
-    /// Sends the files of a container that has exited. An engine may name its layer only while it runs, so the trees of its last
-    /// run go first.
-    pub fn read_stopped(&mut self, roots: Result<Vec<SyncRoot>, ErrorKind>) -> Result<(), ErrorKind> {
-        (self.memory, self.run) = (None, None);
-        if self.trees.is_empty() {
-            self.trees = open_trees(&roots?)?;
-        }
-        self.round_of_files(Moment::Stopped).map(drop)
+    /// Performs a step on the memory of each member that runs, in their order.
+    pub fn each_memory<T>(
+        &mut self,
+        mut step: impl FnMut(&mut MemorySaver, &mut Sender) -> io::Result<T>,
+    ) -> Result<Vec<T>, ErrorKind> {
+        let memories = self.members.iter_mut().filter_map(|member| member.memory.as_mut());
+        memories.map(|memory| step(memory, &mut self.sender).map_err(ErrorKind::Pack)).collect()
     }
 
     pub fn round_of_files(&mut self, moment: Moment) -> Result<u64, ErrorKind> {
-        self.trees.iter_mut().map(|tree| Ok(tree.round(&mut self.sender, moment)?)).sum()
+        let trees = self.members.iter_mut().flat_map(|member| &mut member.trees);
+        trees.map(|tree| Ok(tree.round(&mut self.sender, moment)?)).sum()
+    }
+}
+
+/// The node of each container in a store's checkpoint, the leader's first.
+pub(super) fn member_nodes(store: &Store) -> io::Result<Vec<Id>> {
+    let root = store.node(&store.head().root)?;
+    match root.children.len() {
+        _ if root.label != GROUP => Ok(vec![store.head().root]),
+        2..=MAX_GROUP_MEMBERS => Ok(root.children),
+        _ => Err(corrupt("its group has too few or too many members")),
     }
 }
 
@@ -161,6 +219,10 @@ pub struct Unpacked {
     trees: Vec<Id>,
     /// The images and the memory.
     processes: Option<[Id; 2]>,
+    /// The named volumes of all members of its group, also of those that have left it since.
+    named: BTreeMap<String, Id>,
+    /// The other members, if the container leads a group.
+    followers: Vec<Arc<Self>>,
 }
 
 impl Unpacked {
@@ -169,20 +231,63 @@ impl Unpacked {
     /// # Errors
     /// [`ErrorKind::Pack`] if it is corrupt, or has no checkpoint.
     pub fn open(directory: &Path) -> Result<Self, ErrorKind> {
+        let store = Arc::new(Store::open(directory).map_err(ErrorKind::Pack)?);
+        let nodes = member_nodes(&store).map_err(ErrorKind::Pack)?;
+        let members = nodes.iter().map(|node| Self::open_member(&store, node, directory));
+        let mut members = members.collect::<Result<Vec<_>, _>>()?;
+        let mut named = BTreeMap::new();
+        for one in &members {
+            named
+                .extend(one.volumes().filter_map(|(at, id)| Some((one.spec.deploy.volume_named_at(at)?.clone(), *id))));
+        }
+        members.iter_mut().for_each(|member| member.named.clone_from(&named));
+        let leader = members.remove(0);
+        Ok(Self { followers: members.into_iter().map(Arc::new).collect(), ..leader })
+    }
+
+    fn open_member(store: &Arc<Store>, node: &Id, directory: &Path) -> Result<Self, ErrorKind> {
         let unpack = || {
-            let (store, dir) = (Store::open(directory)?, tempfile::tempdir_in(directory)?);
-            let (files, trees, processes) = match store.node(&store.head().root)?.children[..] {
+            let dir = tempfile::tempdir_in(directory)?;
+            let (files, trees, processes) = match store.node(node)?.children[..] {
                 [files, trees] => (files, trees, None),
                 [files, trees, images, memory] => (files, trees, Some([images, memory])),
                 _ => return Err(corrupt("an unknown layout; upgrade godwit")),
             };
-            godwit_pack::read_directory(&store, &files, dir.path(), SMALL_FILES_MAX)?;
+            godwit_pack::read_directory(store, &files, dir.path(), SMALL_FILES_MAX)?;
             let spec = read_at_most(&dir.path().join("spec.json"), MAX_FILE)?;
-            Ok((store.node(&trees)?.children, store, dir, processes, spec))
+            Ok((store.node(&trees)?.children, dir, processes, spec))
         };
-        let (trees, store, dir, processes, spec) = unpack().map_err(ErrorKind::Pack)?;
+        let (trees, dir, processes, spec) = unpack().map_err(ErrorKind::Pack)?;
         let (spec, info) = (Spec::from_json(&String::from_utf8_lossy(&spec))?, read_json(&dir.path().join(INFO))?);
-        Ok(Self { spec, info: info.unwrap_or_default(), dir, store: Arc::new(store), trees, processes })
+        let (store, named, followers) = (Arc::clone(store), BTreeMap::new(), Vec::new());
+        Ok(Self { spec, info: info.unwrap_or_default(), dir, store, trees, processes, named, followers })
+    }
+
+    /// Keeps only these followers, in this order. None if it lacks one.
+    pub(crate) fn with_followers(self, present: &[ContainerId]) -> Option<Self> {
+        let saved = |id: &ContainerId| self.followers.iter().find(|one| one.spec.deploy.container == *id).cloned();
+        let followers = present.iter().map(saved).collect::<Option<_>>()?;
+        Some(Self { followers, ..self })
+    }
+
+    /// The container and its followers.
+    pub(crate) fn members(self: &Arc<Self>) -> Vec<Arc<Self>> {
+        [self].into_iter().chain(&self.followers).cloned().collect()
+    }
+
+    /// Whether it has the processes of all members that ran.
+    pub(crate) fn is_resumable(self: &Arc<Self>) -> bool {
+        self.members().iter().any(|member| member.has_memory())
+    }
+
+    /// Whether an operator had stopped this member.
+    pub(crate) const fn stays_stopped(&self) -> bool {
+        self.info.stays_stopped
+    }
+
+    /// The mount points and trees of the volumes in this container's own node.
+    fn volumes(&self) -> impl Iterator<Item = (&String, &Id)> {
+        self.info.volumes.iter().zip(self.trees.iter().skip(1))
     }
 
     /// Whether it has the container's processes, and not only its files.
@@ -193,7 +298,21 @@ impl Unpacked {
 
     /// Makes the trees of a new container the saved ones, on disk. `merged` is its overlay, if that is mounted.
     pub(in crate::runtime) fn lay_out(&self, roots: &[SyncRoot], merged: Option<&Path>) -> Result<(), ErrorKind> {
-        for (root, id) in roots.iter().zip(&self.trees) {
+        self.write_trees(roots, &self.trees, merged)
+    }
+
+    /// As [`Self::lay_out`], for volumes by their mount points, whichever member's node has them.
+    pub(in crate::runtime) fn lay_out_volumes(&self, volumes: &[(String, PathBuf)]) -> Result<(), ErrorKind> {
+        volumes.iter().try_for_each(|(at, path)| {
+            let own = self.volumes().find(|(its, _)| *its == at).map(|(_, id)| id);
+            let id = own.or_else(|| self.named.get(self.spec.deploy.volume_named_at(at)?));
+            let id = id.ok_or_else(|| ErrorKind::Unsupported(format!("the checkpoint lacks the volume at {at}")))?;
+            self.write_trees(&[SyncRoot { path: path.clone(), form: Form::Plain }], &[*id], None)
+        })
+    }
+
+    fn write_trees(&self, roots: &[SyncRoot], trees: &[Id], merged: Option<&Path>) -> Result<(), ErrorKind> {
+        for (root, id) in roots.iter().zip(trees) {
             let mut receiver = file_sync::open(root, merged)?;
             let (read, write) = io::pipe().map_err(ErrorKind::Pack)?;
             let (written, applied) = std::thread::scope(|scope| {

@@ -9,7 +9,8 @@ use crate::options::NetworkOptions;
 use crate::runtime::{ErrorKind, Port};
 
 /// Makes the table lead these ports to the address, and no others. DNAT does not keep a server of the host from binding
-/// such a port later, and that server then gets the clients from other machines.
+/// such a port later, and that server then gets the clients from other machines. It gets none on loopback, so the caller must
+/// hold a [reservation](super::reservation) of each port that has such an address.
 pub(in crate::runtime) async fn publish(
     table: &str,
     address: Address,
@@ -23,7 +24,10 @@ pub(in crate::runtime) async fn publish(
         for at in port.addresses(network) {
             let only = match at {
                 None => String::new(),
-                Some(IpAddr::V6(_)) => continue,
+                Some(IpAddr::V6(at)) => {
+                    tracing::warn!(%address, %at, port = site, "a port is not published at its IPv6 address");
+                    continue;
+                }
                 // A packet with a loopback source may not leave, so its source is replaced before conntrack and put back
                 // after it. The alternative, `route_localnet`, would open the host's loopback to containers.
                 Some(at) if at.is_loopback() => {
@@ -59,13 +63,14 @@ pub(in crate::runtime) async fn publish(
     }
 }
 
-/// Refuses a port that [`publish`] would leave out.
-pub(in crate::runtime) fn check_publishable(network: &NetworkOptions) -> Result<(), ErrorKind> {
-    match network.port_addresses.iter().find(|(_, addresses)| addresses.iter().all(IpAddr::is_ipv6)) {
-        Some((port, _)) => {
-            Err(ErrorKind::Unsupported(format!("port {port} needs an IPv4 address, or the engine `docker`")))
+impl Port {
+    /// Refuses a port that [`publish`] would leave out altogether.
+    pub(crate) fn check_dnat(&self, network: &NetworkOptions) -> Result<(), ErrorKind> {
+        if self.addresses(network).iter().all(|at| at.is_some_and(|at| at.is_ipv6())) {
+            let why = format!("port {} needs an IPv4 address, with runc and in a shared network", self.site);
+            return Err(ErrorKind::Unsupported(why));
         }
-        None => Ok(()),
+        Ok(())
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a reservation receives nothing, so clients are refused, and a [forward](super::port_forward) of the port still works.
 
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::{AsRawFd, OwnedFd};
 
 use nix::errno::Errno;
@@ -10,31 +10,35 @@ use nix::sys::socket::{
     AddressFamily, Backlog, SockFlag, SockType, SockaddrStorage, bind, connect, listen, setsockopt, socket, sockopt,
 };
 
+use crate::options::NetworkOptions;
 use crate::runtime::{ErrorKind, Port, Protocol};
 
 /// A port on which nothing else can listen until this is dropped.
 #[derive(Debug)]
 pub(in crate::runtime) struct PortReservation {
     pub port: Port,
-    /// For IPv4 and IPv6: Docker publishes a port on both, and fails if either is taken.
-    _sockets: (OwnedFd, Option<OwnedFd>),
+    _sockets: Vec<OwnedFd>,
 }
 
 impl PortReservation {
+    /// Binds the port at the addresses that `network` limits it to, or else at all.
+    ///
     /// # Errors
     /// [`ErrorKind::PortTaken`], or [`ErrorKind::Network`] if there is no socket for it.
-    pub fn new(port: Port) -> Result<Self, ErrorKind> {
+    pub fn new(port: Port, network: &NetworkOptions) -> Result<Self, ErrorKind> {
         let failed = |errno| match errno {
             Errno::EADDRINUSE => ErrorKind::PortTaken(port.site),
             errno => ErrorKind::Network(format!("reserve port {}: {errno}", port.site)),
         };
-        let four = hold((Ipv4Addr::UNSPECIFIED, port.site).into(), port.protocol).map_err(failed)?;
-        let six = match hold((Ipv6Addr::UNSPECIFIED, port.site).into(), port.protocol) {
-            Err(Errno::EADDRINUSE) => return Err(failed(Errno::EADDRINUSE)),
+        // Docker publishes a port on IPv4 and IPv6, and fails if either is taken.
+        let all = vec![Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()];
+        let addresses: Vec<IpAddr> = port.addresses(network).into_iter().collect::<Option<_>>().unwrap_or(all);
+        let sockets = addresses.into_iter().filter_map(|at| match hold((at, port.site).into(), port.protocol) {
             // The site may have no IPv6.
-            held => held.ok(),
-        };
-        Ok(Self { port, _sockets: (four, six) })
+            Err(errno) if at.is_ipv6() && errno != Errno::EADDRINUSE => None,
+            held => Some(held.map_err(failed)),
+        });
+        Ok(Self { port, _sockets: sockets.collect::<Result<_, _>>()? })
     }
 }
 
@@ -90,7 +94,7 @@ mod tests {
     }
 
     fn reserve(protocol: Protocol) -> Result<PortReservation, ErrorKind> {
-        PortReservation::new(Port { site: 8080, container: 80, protocol })
+        PortReservation::new(Port { site: 8080, container: 80, protocol }, &NetworkOptions::default())
     }
 
     #[test]

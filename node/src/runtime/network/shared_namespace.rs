@@ -46,7 +46,7 @@ impl SharedNamespace {
         fs::read_dir(run.join(NAMESPACES)).into_iter().flatten().flatten().map(|entry| Self(entry.path()))
     }
 
-    fn exists(&self) -> bool {
+    pub fn exists(&self) -> bool {
         statfs(&self.0).is_ok_and(|found| found.filesystem_type() == NSFS_MAGIC)
     }
 
@@ -72,7 +72,7 @@ impl SharedNamespace {
         Ok(thread)
     }
 
-    async fn enter(&self) -> Result<NamespaceThread, ErrorKind> {
+    pub async fn enter(&self) -> Result<NamespaceThread, ErrorKind> {
         let path = self.0.clone();
         NamespaceThread::start(move || Ok(setns(File::open(path)?, CloneFlags::CLONE_NEWNET)?)).await
     }

@@ -74,3 +74,25 @@ fn a_guest_without_a_limit_is_declined_if_the_sites_ceiling_would_kill_it() {
         assert_eq!(bid(&bench.opens(7, 1, foreign(7, memory, &[ME]))).is_some(), is_taken);
     }
 }
+
+#[test]
+fn a_reservation_above_the_limit_keeps_only_the_limit() {
+    let mut bench = Bench::of(3);
+    registers(&mut bench, ME, (300, 2 * GIB), reserving(u32::MAX, u64::MAX));
+    bench.loaded(1, &[7]);
+    assert_eq!((bench.site.capacity(bench.now).unwrap().cpu.reserved.0, bench.reserved()), (200, 1));
+}
+
+#[test]
+fn a_standby_keeps_room_for_the_reported_use_within_the_limit_and_a_guests_ceiling() {
+    for (limit, reserved, ceiling, expected) in [(0, 0, 9, 5), (3, 1, 9, 3), (0, 6, 9, 6), (8, 1, 2, 2), (8, 3, 2, 3)] {
+        let mut bench = Bench::of(3);
+        bench.site = bench.site.with_guest_memory(Bytes(ceiling * GIB));
+        bench.loaded(1, &[]);
+        registers(&mut bench, 1, (0, limit * GIB), reserving(0, reserved * GIB));
+        bench.site.note_standby_memory(id(7), Bytes(4 * GIB));
+        assert_eq!(bench.reserved(), 0);
+        bench.site.keep_room_for([id(7)].into());
+        assert_eq!(bench.reserved(), expected);
+    }
+}

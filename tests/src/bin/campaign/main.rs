@@ -87,7 +87,7 @@ fn run(plan: &Plan, dir: &Path, outcome: &mut Outcome) -> Result<()> {
     let began = Instant::now();
     let mut chance = Chance::new(plan.seed);
     let nodes = (1..=VALIDATORS).map(|n| Node::here(&format!("n{n}"), &dir.join(n.to_string())));
-    let mesh = Mesh::found(nodes.collect::<Result<_>>()?, &Settings::for_tests())?;
+    let mesh = Mesh::found(nodes.collect::<Result<_>>()?, &Settings::usual())?;
     let mut load = Load::new(dir)?;
     let mut ledger = Ledger::default();
     while outcome.rounds < plan.rounds {

@@ -30,6 +30,7 @@ const NEAR_MAX: usize = 16;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     TwoCopies,
+    SplitGroup,
     NeedlessTakeover,
     LostWrites,
     LostMemory,
@@ -74,6 +75,7 @@ pub fn check(history: &History) -> Vec<Violation> {
     let mut found = Vec::new();
     for timeline in &timelines {
         found.extend(safety::two_copies(timeline));
+        found.extend(safety::split_group(timeline));
         found.extend(safety::needless_takeovers(timeline));
         found.extend(safety::lost_memory(timeline));
         found.extend(safety::lost_writes(timeline));

@@ -7,6 +7,18 @@ use crate::chaos::history::{OnSiteLoss, Span, Write, clock, site_number};
 /// A copy may lack a write that was acknowledged this long before the copy's reported instant.
 const COPY_INSTANT_MS: u64 = 500;
 
+/// One `ps` showed another member of the container's group at another site.
+pub fn split_group(timeline: &Timeline) -> Option<Violation> {
+    let group = timeline.container.group.as_ref()?;
+    let members = timeline.history.containers.iter().filter(|it| it.group.as_ref() == Some(group));
+    members.flat_map(|member| &member.reports).find_map(|theirs| {
+        let ours = timeline.reports.iter().find(|it| (it.site, it.span) == (theirs.site, theirs.span))?;
+        let (here, there) = (&ours.line.owner_name, &theirs.line.owner_name);
+        let detail = || format!("s{} shows it at {here}, and {} at {there}", ours.site, theirs.line.name);
+        (here != there).then(|| timeline.violation(Kind::SplitGroup, ours.span, detail()))
+    })
+}
+
 /// A copy answered a request that was sent after another copy's answer, which in turn followed one of its own.
 ///
 /// A fenced copy may rightly return once, if the ledger gives the container back to its site by a takeover.

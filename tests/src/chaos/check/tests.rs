@@ -129,6 +129,17 @@ fn resumed() -> Run {
 }
 
 #[test]
+fn a_member_that_moves_alone_splits_its_group() {
+    let beside = |mut run: Run| {
+        run.0.containers.extend(unprotected().0.containers);
+        run.0.containers.iter_mut().for_each(|it| it.group = Some("pair".into()));
+        run
+    };
+    beside(unprotected()).finds(&[]);
+    beside(unprotected().moved(20, "s3")).finds(&[Kind::SplitGroup; 2]);
+}
+
+#[test]
 fn a_move_and_a_takeover_from_the_last_copy_break_no_promise() {
     unprotected().finds(&[]);
     resumed().broken(49..61).finds(&[]);

@@ -2,7 +2,7 @@
 
 use super::plan::{Deployed, Plan, Step};
 use super::{Action, of_service};
-use crate::api::view::{ContainerView, Deploy, Port, TenantView};
+use crate::api::view::{ContainerView, Deploy, Port, StatusView, TenantView};
 use crate::cli::client::ApiClient;
 use crate::cli::commands::volumes;
 use crate::cli::compose::Condition;
@@ -104,6 +104,7 @@ impl Plan<'_> {
             api.get::<Vec<TenantView>>(&["v1", "tenants"], &[]).await?.into_iter().find(|one| one.name == *name);
         let TenantView { quota, used, .. } =
             found.ok_or_else(|| refusal("this site does not know it".to_owned(), "add it with `godwit tenant add`"))?;
+        let defaults = api.get::<StatusView>(&["v1", "status"], &[]).await?.default_limits;
         let limits = [
             (used.cpu_m, quota.cpu_m, "thousandths of a core"),
             (used.memory_bytes, quota.memory_bytes, "bytes of memory"),
@@ -114,6 +115,8 @@ impl Plan<'_> {
             let freed = |old: &ContainerView| [old.cpu_m.0.into(), old.memory_bytes.0, old.gpu.into(), 1][kind];
             let mut total = self.orphans.iter().map(freed).fold(used, u64::saturating_sub);
             for Step { wanted, old, .. } in self.steps.iter().filter(|step| step.action.deploys()) {
+                let mut wanted = wanted.clone();
+                defaults.limit_as_guest(&mut wanted);
                 let taken = [wanted.cpu_m.0.into(), wanted.memory_bytes.0, wanted.gpu.into(), 1][kind];
                 total = total.saturating_sub(old.as_ref().map_or(0, |old| freed(&old.view))).saturating_add(taken);
                 if let Some(most) = most.filter(|most| total > *most) {

@@ -5,10 +5,10 @@ use std::time::{Duration, Instant};
 use reqwest::Method;
 use serde_json::json;
 
-use super::conflicts::joins;
+use super::conflicts::{group_of, joins};
 use super::plan::{Plan, Step, changes_constraints};
 use super::{Action, ApplyArgs, containers_of, joiners_first, of_service, remove, spec_of};
-use crate::api::view::{ContainerView, Health};
+use crate::api::view::{ContainerView, Health, OnSiteLoss};
 use crate::cli::client::ApiClient;
 use crate::cli::commands::{deploy, volumes};
 use crate::cli::compose::Condition;
@@ -24,6 +24,7 @@ pub(super) async fn execute(
     args: &ApplyArgs,
     out: Out,
 ) -> Result<(), CliError> {
+    fill_all(api, &mut plan.steps, out).await?;
     joiners_first(api, &mut plan.orphans).await;
     for orphan in &plan.orphans {
         remove_joiners(api, &orphan.name, &mut plan.steps).await?;
@@ -39,14 +40,25 @@ pub(super) async fn execute(
     Ok(())
 }
 
+/// Copies all files before any container changes, because a full disk or a guest's limit shows only here.
+async fn fill_all(api: &ApiClient, steps: &mut [Step<'_>], out: Out) -> Result<(), CliError> {
+    for index in 0..steps.len() {
+        let Step { service, wanted, fill, .. } = &mut steps[index];
+        fill.copy(api, wanted, out).await.map_err(|error| of_service(service, error))?;
+        // A new volume fixes the site of its whole group.
+        let (Some(group), site) = (group_of(&wanted.options).map(str::to_owned), wanted.site.clone()) else { continue };
+        for member in steps.iter_mut().filter(|step| group_of(&step.wanted.options) == Some(group.as_str())) {
+            member.wanted.site = member.wanted.site.take().or(site.clone());
+        }
+    }
+    Ok(())
+}
+
 /// Carries out the first step. The containers that later steps replace go now if they are in its way.
 async fn carry_out(api: &ApiClient, steps: &mut [Step<'_>], out: Out) -> Result<(), CliError> {
-    let step = &mut steps[0];
-    step.fill.copy(api, &mut step.wanted, out).await?;
-    if !step.action.deploys() {
-        return change_in_place(api, step).await;
+    if !steps[0].action.deploys() {
+        return change_in_place(api, &steps[0]).await;
     }
-    let filled_at = step.wanted.site.clone();
     for index in (0..steps.len()).rev() {
         let old = steps[index].old.as_ref().filter(|_| steps[index].action.deploys());
         if old.is_some_and(|old| index == 0 || old.obstructs(&steps[0].wanted).is_some()) {
@@ -54,13 +66,34 @@ async fn carry_out(api: &ApiClient, steps: &mut [Step<'_>], out: Out) -> Result<
             remove_old(api, &mut steps[index]).await?;
         }
     }
-    // The old container may have moved away from the new volumes.
-    if let Some(step) = steps.first_mut().filter(|step| step.wanted.site != filled_at) {
-        step.fill.copy(api, &mut step.wanted, out).await?;
+    // Since the checks, a container may have moved with its volumes, or away from its new ones.
+    let Step { service, wanted, fill, action, .. } = &mut steps[0];
+    if *action == Action::Created && !wanted.options.named_volumes.is_empty() {
+        volumes::follow_volumes(api, wanted, |_| true, out).await?;
     }
-    let container = deploy::submit(api, &steps[0].wanted, out).await?;
+    let created = async {
+        fill.copy(api, wanted, out).await?;
+        deploy::submit(api, wanted, out).await
+    };
+    let container = created.await.inspect_err(|_| {
+        if *action == Action::Recreated {
+            let name = service.container_name();
+            eprintln!("note: the former {name} is removed; the next `apply` gives its volumes to a new one");
+        }
+    })?;
     deploy::warn_if_too_large(api, &container, out).await;
-    steps[0].wanted.site = Some(container.owner_name);
+    wanted.site = Some(container.owner_name);
+    Ok(())
+}
+
+/// A group keeps its protection while members are replaced, so a file that asks for none must end it.
+async fn end_unwanted_protection(api: &ApiClient, Step { wanted, old, .. }: &Step<'_>) -> Result<(), CliError> {
+    let protected = old.as_ref().filter(|old| old.spec.options.group.is_some() && old.view.protection.is_some());
+    if let Some(old) = protected.filter(|_| wanted.on_site_loss == OnSiteLoss::Wait) {
+        let path = ["v1", "containers", &old.view.container.to_string(), "update"];
+        api.post_empty(&path, &json!({ "on_site_loss": OnSiteLoss::Wait })).await?;
+        eprintln!("note: the group of {} is no longer protected: the file sets no `on_site_loss`", old.view.name);
+    }
     Ok(())
 }
 
@@ -90,6 +123,7 @@ async fn remove_joiners(api: &ApiClient, provider: &str, steps: &mut [Step<'_>])
 }
 
 async fn remove_old(api: &ApiClient, step: &mut Step<'_>) -> Result<(), CliError> {
+    end_unwanted_protection(api, step).await?;
     let Some(id) = step.old.take().map(|old| old.view.container.to_string()) else { return Ok(()) };
     // A stopped container moves no more, so its volumes stay at this site.
     api.act(Method::POST, &["v1", "containers", &id, "stop"], &[]).await?;

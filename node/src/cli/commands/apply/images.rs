@@ -41,9 +41,13 @@ pub(super) async fn build_all(
         let step = &steps[index];
         let (Some(build), name) = (&step.service.build, step.wanted.image.clone()) else { continue };
         let is_absent = step.image.is_none() && step.action.deploys();
-        let is_pulled =
-            async || build.may_pull && (args.skip_images || api.post_empty(CHECK, &step.wanted).await.is_ok());
-        let is_due = args.build || build.is_always_built || is_absent && !is_pulled().await;
+        let is_available = async || {
+            build.may_pull
+                && (args.skip_images
+                    || step.kept_image().is_some()
+                    || api.post_empty(CHECK, &step.wanted).await.is_ok())
+        };
+        let is_due = args.build || build.is_always_built || is_absent && !is_available().await;
         if args.no_build || !is_due || !built.insert(name.to_string()) {
             continue;
         }

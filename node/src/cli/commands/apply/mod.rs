@@ -6,6 +6,7 @@ mod conflicts;
 mod execute;
 mod images;
 mod plan;
+mod request;
 
 use clap::Args;
 use reqwest::Method;
@@ -34,6 +35,9 @@ pub struct ApplyArgs {
     /// Remove the project's containers that are no longer in the file
     #[arg(long)]
     pub remove_orphans: bool,
+    /// Recreate the unchanged services too; they keep their volumes
+    #[arg(long)]
+    pub force_recreate: bool,
     /// Check everything and print what would be done; absent images are pulled or built
     #[arg(long)]
     pub dry_run: bool,

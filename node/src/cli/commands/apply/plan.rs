@@ -3,21 +3,18 @@
 use godwit_protocol::ImageId;
 
 use super::conflicts::{group_of, joins};
+use super::request::{self, IMAGE};
 use super::{Action, ApplyArgs, Change, images, of_service, spec_of, tenants_containers};
-use crate::api::view::{ConstraintsView, ContainerState, ContainerView, Deploy, SiteView, SpecView};
+use crate::api::view::{ContainerState, ContainerView, Deploy, SiteView, SpecView};
 use crate::cli::client::ApiClient;
 use crate::cli::commands::fill::{self, Fill};
 use crate::cli::commands::{deploy, volumes};
 use crate::cli::compose::{Project, Service};
 use crate::cli::error::{ApiError, CliError};
 use crate::cli::limits::SiteDefaults;
+use crate::cli::mounts::is_read_only_copy;
 use crate::cli::output::Out;
-
-/// The label with a hash of the service's settings. It is in the container's specification, and not in the ledger.
-const DIGEST: &str = "godwit.compose.digest";
-
-/// The label with the image's name in the file.
-const IMAGE: &str = "godwit.compose.image";
+use crate::options::GroupOptions;
 
 pub(super) const CHECK: &[&str] = &["v1", "deployments", "check"];
 
@@ -36,6 +33,8 @@ pub(super) struct Step<'a> {
     /// The image that the command's site has under the service's name for it.
     pub image: Option<ImageId>,
     pub fill: Fill,
+    /// Whether the present container has the wanted settings.
+    has_settings: bool,
 }
 
 #[derive(Default)]
@@ -57,14 +56,13 @@ impl<'a> Plan<'a> {
         plan.add_deployments(api, out).await?;
         for step in &mut plan.steps {
             let placed = Deploy { site: step.site(), ..step.wanted.clone() };
-            let fill =
-                fill::check(api, &step.service.paths, &placed, step.old.as_ref().map(|old| &old.view), out).await;
+            let fill = fill::check(api, &step.service.paths, &placed, out).await;
             step.fill = fill.map_err(|error| of_service(step.service, error))?;
         }
         images::build_all(api, &mut plan.steps, args, out).await?;
         plan.add_deployments(api, out).await?;
         for step in plan.steps.iter_mut().filter(|step| step.action.deploys() && !args.skip_images) {
-            let kept_image = step.old.as_ref().filter(|_| step.keeps(IMAGE)).map(|old| old.view.image_id);
+            let kept_image = step.kept_image();
             let bar = out.progress(&format!("check the image of {}", step.service.name));
             let pulled = images::pull(api, &mut step.wanted, kept_image).await;
             bar.finish_and_clear();
@@ -81,10 +79,11 @@ impl<'a> Plan<'a> {
         let (tenant, all) = tenants_containers(api, args.project.tenant.as_deref()).await?;
         let (mut own, strangers): (Vec<_>, _) =
             all.into_iter().partition(|one| one.project.as_ref() == Some(&project.name));
-        let (images, limits) = (images::list(api).await, SiteDefaults::of(api).await?);
+        let (images, defaults) = (images::list(api).await, SiteDefaults::of(api).await?);
         let mut plan = Self { tenant, strangers, ..Self::default() };
         for service in &project.services {
-            let wanted = request(api, service, args.project.tenant.as_deref(), &limits).await?;
+            let tenant = args.project.tenant.as_deref().map(|name| deploy::plain(name, "--tenant")).transpose()?;
+            let wanted = Deploy { tenant, ..service.deploy.clone() };
             let old = match own.iter().position(|one| one.name == service.container_name()).map(|at| own.remove(at)) {
                 Some(view) => Some(Deployed { spec: spec_of(api, &view).await?, view }),
                 None => None,
@@ -96,11 +95,15 @@ impl<'a> Plan<'a> {
                 _ => Action::Unchanged,
             };
             let image = images::find(images.as_ref(), &wanted);
-            plan.steps.push(Step { service, wanted, old, action, image, fill: Fill::default() });
+            plan.steps.push(Step { service, wanted, old, action, image, fill: Fill::default(), has_settings: false });
         }
         for view in own {
             let is_orphan = !project.container_names.contains(&view.name);
             if is_orphan && (args.remove_orphans || project.removes_orphans) {
+                // Its site must answer, and obey this one.
+                if view.state != ContainerState::Failed {
+                    spec_of(api, &view).await?;
+                }
                 plan.orphans.push(view);
                 continue;
             }
@@ -110,7 +113,28 @@ impl<'a> Plan<'a> {
             // Its site may be away, which does not concern the services.
             plan.spared.extend(spec_of(api, &view).await.ok().map(|spec| Deployed { view, spec }));
         }
+        plan.keep_groups();
+        for Step { service, wanted, old, has_settings, .. } in &mut plan.steps {
+            let spec = old.as_ref().map(|old| &old.spec).filter(|_| !args.force_recreate);
+            *has_settings = request::complete(api, service, wanted, spec, &defaults).await?;
+        }
         Ok(plan)
+    }
+
+    /// A group stays as it is while it has a member that this run leaves alone, such as one of another profile.
+    fn keep_groups(&mut self) {
+        for index in 0..self.steps.len() {
+            let Step { old, wanted, .. } = &mut self.steps[index];
+            let Some(present) = old.as_ref().and_then(|old| old.spec.options.group.clone()) else { continue };
+            if !self.spared.iter().any(|one| group_of(&one.spec.options) == Some(present.name.as_str())) {
+                continue;
+            }
+            let group = wanted.options.group.get_or_insert(GroupOptions::new(present.name.clone(), None));
+            group.provides_network |= present.provides_network && group.network.is_none();
+            let derived = group.name.clone();
+            let groups = self.steps.iter_mut().filter_map(|step| step.wanted.options.group.as_mut());
+            groups.filter(|group| group.name == derived).for_each(|group| group.name.clone_from(&present.name));
+        }
     }
 
     /// Finds the further services that need a new container, chooses their sites, and checks all but their images.
@@ -122,7 +146,7 @@ impl<'a> Plan<'a> {
                 self.steps.iter().any(|one| one.action.deploys() && joins(options, &one.service.container_name()));
             let step = &mut self.steps[index];
             if !step.action.deploys() && (loses_network || !step.is_current()) {
-                step.place(api, out).await.map_err(|error| of_service(step.service, error))?;
+                step.place(api, &self.strangers, out).await.map_err(|error| of_service(step.service, error))?;
                 added.push(index);
             }
         }
@@ -171,22 +195,26 @@ impl Step<'_> {
         self.old.as_ref().map(|old| old.view.owner_name.clone()).or(self.wanted.site.clone())
     }
 
-    fn keeps(&self, label: &str) -> bool {
-        self.old.as_ref().is_some_and(|old| old.spec.options.labels.get(label) == self.wanted.options.labels.get(label))
+    /// The present container's image, if the file's name for it is unchanged.
+    pub fn kept_image(&self) -> Option<ImageId> {
+        let old = self.old.as_ref()?;
+        (old.spec.options.labels.get(IMAGE) == self.wanted.options.labels.get(IMAGE)).then_some(old.view.image_id)
     }
 
     fn is_current(&self) -> bool {
-        self.keeps(DIGEST) && self.image.zip(self.old.as_ref()).is_none_or(|(image, old)| image == old.view.image_id)
+        self.has_settings && self.image.zip(self.old.as_ref()).is_none_or(|(image, old)| image == old.view.image_id)
     }
 
     /// Makes this step a deployment, at the site of its container or its volumes.
-    async fn place(&mut self, api: &ApiClient, out: Out) -> Result<(), CliError> {
+    async fn place(&mut self, api: &ApiClient, strangers: &[ContainerView], out: Out) -> Result<(), CliError> {
         self.action = if self.old.is_some() { Action::Recreated } else { Action::Created };
         if let Some(old) = &self.old {
             volumes::follow_owner(api, &mut self.wanted, &old.view).await?;
             inherit_constraints(&mut self.wanted, &old.view);
+            note_unmounted(&self.wanted, old);
         }
-        volumes::follow_volumes(api, &mut self.wanted, out).await
+        let is_own = |user: &str| strangers.iter().all(|one| one.name != user);
+        volumes::follow_volumes(api, &mut self.wanted, is_own, out).await
     }
 }
 
@@ -212,24 +240,9 @@ fn inherit_constraints(wanted: &mut Deploy, old: &ContainerView) {
     wanted.constraints = merged;
 }
 
-/// A service's deployment, with the label by which a later `apply` recognises it.
-async fn request(
-    api: &ApiClient,
-    service: &Service,
-    tenant: Option<&str>,
-    limits: &SiteDefaults,
-) -> Result<Deploy, CliError> {
-    let mut wanted =
-        Deploy { tenant: tenant.map(|name| deploy::plain(name, "--tenant")).transpose()?, ..service.deploy.clone() };
-    limits.complete(api, service, &mut wanted).await?;
-    // The first site is no setting of the container, and its constraints change in place.
-    let settings =
-        serde_json::to_vec(&Deploy { site: None, constraints: ConstraintsView::default(), ..wanted.clone() })
-            .unwrap_or_default();
-    wanted.options.labels.insert(DIGEST.to_owned(), blake3::hash(&settings).to_string());
-    wanted.options.labels.insert(IMAGE.to_owned(), wanted.image.to_string());
-    if service.wants_all_gpus {
-        wanted.gpu = deploy::all_gpus(api, wanted.site.as_deref()).await?;
+fn note_unmounted(wanted: &Deploy, Deployed { view, spec }: &Deployed) {
+    let is_lost = |name: &&String| !is_read_only_copy(name) && !wanted.options.named_volumes.contains_key(*name);
+    for name in spec.options.named_volumes.keys().filter(is_lost) {
+        eprintln!("note: {} will no longer see the volume {name}; `godwit cp --volume` fetches its files", view.name);
     }
-    Ok(wanted)
 }

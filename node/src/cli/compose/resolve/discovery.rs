@@ -11,10 +11,10 @@ use crate::cli::compose::variables::{Variables, read_env_file};
 use crate::cli::error::CliError;
 use crate::cli::input::read_edited;
 
-/// The files that are looked for, in Compose's order.
-pub const FILE_NAMES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
+/// The files that are looked for, in this order. Compose swaps the last two, but a project must keep its file.
+pub const FILE_NAMES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml"];
 const OVERRIDE_NAMES: [&str; 4] =
-    ["compose.override.yml", "compose.override.yaml", "docker-compose.override.yml", "docker-compose.override.yaml"];
+    ["compose.override.yaml", "compose.override.yml", "docker-compose.override.yaml", "docker-compose.override.yml"];
 
 /// None if no file is named or found.
 pub fn files(args: &ProjectArgs, findings: &Findings) -> Result<Option<FileSet>, CliError> {
@@ -44,13 +44,15 @@ fn directory(args: &ProjectArgs, files: &[PathBuf]) -> Result<PathBuf, CliError>
 
 /// The default file and its override. Unlike Compose it does not look further up, where `down` could find another project.
 fn search(directory: &Path, findings: &Findings) -> Option<Vec<PathBuf>> {
-    let first = |names: [&str; 4]| {
+    let first = |names: [&'static str; 4]| {
         let mut found = names.into_iter().filter(|name| directory.join(name).exists());
         let first = found.next()?;
         found.for_each(|other| findings.note(format!("{other} is not read, because {first} is there too")));
-        Some(directory.join(first))
+        Some(first)
     };
-    Some([first(FILE_NAMES)?].into_iter().chain(first(OVERRIDE_NAMES)).collect())
+    let (file, mut overrides) = (first(FILE_NAMES)?, OVERRIDE_NAMES);
+    overrides.sort_by_key(|name| name.split('.').next() != file.split('.').next());
+    Some([file].into_iter().chain(first(overrides)).map(|name| directory.join(name)).collect())
 }
 
 /// Adds the variables that are not set yet from these files, or else from the directory's `.env`.

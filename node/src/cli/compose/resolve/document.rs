@@ -89,6 +89,15 @@ impl<'a> Expansion<'a> {
             let is_octal = is_mode && !text.is_empty();
             return Ok(if is_octal { format!("0{}", text.trim_start_matches(['0', 'o'])) } else { text });
         };
+        let is_text = matches!(
+            self.path[..],
+            ["services", _, "environment" | "labels" | "command" | "entrypoint" | "hostname", ..] | [.., "test"]
+        );
+        if typed != text && is_text && has_telling_spelling(text) {
+            self.findings
+                .note(format!("{}: Compose would respell this number; it stays as written", self.path.join(".")));
+            return Ok(text.to_owned());
+        }
         if typed != text && matches!(self.path[..], ["services", _, "environment", _]) {
             let path = self.path.join(".");
             self.findings.note(format!("{path}: YAML reads a number or boolean here, and respells it; quotes keep it"));
@@ -100,6 +109,14 @@ impl<'a> Expansion<'a> {
             _ => typed,
         })
     }
+}
+
+/// Whether a number is more likely a umask, a PIN or a version: `022`, `1_2` or `8.0`. Release 0.1.0 kept these too.
+fn has_telling_spelling(text: &str) -> bool {
+    let digits = text.trim_start_matches(['-', '+']);
+    digits.starts_with('0') && digits.bytes().all(|byte| byte.is_ascii_digit())
+        || text.contains('_')
+        || text.ends_with(".0")
 }
 
 /// Compose's spelling of a plain scalar that is a boolean or a number.

@@ -82,22 +82,29 @@ pub fn device(short: &str) -> Option<Value> {
     Some(json!({ "source": source, "target": target, "permissions": permissions }))
 }
 
-/// Splits a command as Compose does. Unlike a shell it knows no comments, drops each backslash within double quotes, and stops
+/// Splits a command as Compose does. Unlike a shell it knows no comments, drops backslashes within double quotes, and stops
 /// at the first operator, which is returned too.
+///
+/// Unlike Compose it keeps an operator inside a word, as in a URL or a password, and the backslash of `"\n"`, as 0.1.0 did.
 pub fn words(line: &str) -> Result<(Vec<String>, Option<char>), &'static str> {
+    const OPERATORS: [char; 5] = [';', '&', '|', '<', '>'];
     const OPEN: &str = "a quote is not closed, or a backslash ends the text";
     let (mut words, mut word, mut characters) = (Vec::new(), None::<String>, line.chars());
     // The character that ends the present quote or command substitution.
     let mut closing = None;
     while let Some(character) = characters.next() {
+        let rest = characters.as_str();
+        let is_descriptor = || character == '>' && word.as_ref().is_some_and(|word| word.parse::<u8>().is_ok());
+        let is_inside =
+            || word.is_some() && rest.strip_prefix(OPERATORS).unwrap_or(rest).starts_with(|c: char| !c.is_whitespace());
         match (closing, character) {
+            (Some('"'), '\\') if rest.starts_with(char::is_alphanumeric) => word.get_or_insert_default().push('\\'),
             (_, '\\') if closing != Some('\'') => word.get_or_insert_default().push(characters.next().ok_or(OPEN)?),
             (Some('"'), '"') | (Some('\''), '\'') => closing = None,
             (None, '"' | '\'') => (closing, word) = (Some(character), Some(word.unwrap_or_default())),
             (None, ' ' | '\t' | '\r' | '\n') => words.extend(word.take()),
-            (None, ';' | '&' | '|' | '<' | '>') => {
-                let is_descriptor = |word: &String| character == '>' && word.parse::<u8>().is_ok();
-                words.extend(word.filter(|word| !is_descriptor(word)));
+            (None, _) if OPERATORS.contains(&character) && (is_descriptor() || !is_inside()) => {
+                words.extend(word.clone().filter(|_| !is_descriptor()));
                 return Ok((words, Some(character)));
             }
             _ => {

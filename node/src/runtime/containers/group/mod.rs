@@ -1,18 +1,24 @@
-//! Groups: containers that share volumes or a network namespace, and move as one.
+//! Groups: containers that share volumes or namespaces, and move as one.
 //!
 //! A group's step runs the phases of a single container's for all members side by side, and waits for all after each phase.
 //!
 //! Invariant: all members are frozen before the first is dumped, and dumped before their files are read.
 //! Invariant: all files are in place before the first member is restored, and none is written once a member has run.
 
+mod check;
+mod ipc;
 mod members;
 mod network;
 mod source;
 mod target;
 
+use std::collections::BTreeMap;
+
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
+use godwit_checkpoint::inventory::Obstacle;
 
+pub(in crate::runtime) use self::ipc::SharedIpc;
 use super::Containers;
 use crate::runtime::engine::{Container, Engine};
 use crate::runtime::traits::{GroupStep, MemberPaths};
@@ -30,10 +36,22 @@ struct Member<'a> {
 }
 
 /// Runs a phase side by side. A failure cancels nothing, so that no work is under way when it is returned.
-fn all<'a, T: Send + 'a>(
+pub(super) fn all<'a, T: Send + 'a>(
     phases: impl IntoIterator<Item = impl Future<Output = Result<T, ErrorKind>> + Send + 'a>,
 ) -> BoxFuture<'a, Result<Vec<T>, ErrorKind>> {
     join_all(phases).map(|results| results.into_iter().collect()).boxed()
+}
+
+/// Sorts the members' work by network namespace. Within one it must not overlap, because closed connections belong to no member.
+fn by_network<'a, T>(work: impl Iterator<Item = (&'a Member<'a>, T)>) -> std::vec::IntoIter<Vec<T>> {
+    let mut networks = BTreeMap::<_, Vec<T>>::new();
+    work.for_each(|(member, item)| networks.entry(member.spec.deploy.address).or_default().push(item));
+    Vec::from_iter(networks.into_values()).into_iter()
+}
+
+fn of_member(obstacle: Obstacle, name: &str) -> Obstacle {
+    let process = obstacle.process.map_or_else(|| name.to_owned(), |process| format!("{process} of {name}"));
+    Obstacle { process: Some(process), ..obstacle }
 }
 
 impl Member<'_> {
@@ -41,12 +59,7 @@ impl Member<'_> {
     fn blame(&self, cause: ErrorKind) -> ErrorKind {
         let name = &self.spec.deploy.name;
         match cause {
-            ErrorKind::Obstacle(mut obstacle) => {
-                obstacle.process = Some(
-                    obstacle.process.take().map_or_else(|| name.clone(), |process| format!("{process} of {name}")),
-                );
-                ErrorKind::Obstacle(obstacle)
-            }
+            ErrorKind::Obstacle(obstacle) => of_member(*obstacle, name).into(),
             ErrorKind::Criu { reason } => ErrorKind::Criu { reason: format!("{name}: {reason}") },
             other => other,
         }

@@ -11,7 +11,6 @@ use super::members::MemberRecord;
 use crate::runtime::containers::Containers;
 use crate::runtime::engine::Engine;
 use crate::runtime::engine::runc::network::{plug_with, unplug};
-use crate::runtime::network::publish::check_publishable;
 use crate::runtime::network::shared_namespace::SharedNamespace;
 use crate::runtime::{Deploy, ErrorKind};
 
@@ -39,7 +38,6 @@ impl<E: Engine> Containers<E> {
             ErrorKind::Unsupported("the member whose network it shares is not at this site: deploy both again".into())
         };
         let provider = self.expect(provider.ok_or_else(absent)?.0).await?.spec()?.deploy;
-        check_publishable(&provider.options.network)?;
         let (_turn, namespace) = (CHANGING.lock().await, self.namespace(&member.group, address));
         let (thread, ports) = (namespace.open().await?, self.config.published_ports(&provider));
         plug_with(link_id(address), address, &ports, &provider.options.network, self.config.range, thread.id).await?;

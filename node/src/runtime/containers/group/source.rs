@@ -7,11 +7,11 @@ use std::time::Instant;
 use futures::TryFutureExt;
 use futures::future::join_all;
 use godwit_checkpoint::criu::Tree;
-use godwit_checkpoint::inventory::{Obstacle, shared_objects};
+use godwit_checkpoint::inventory::{ConnectionSurvey, Obstacle, shared_objects};
 use godwit_protocol::Millis;
 use godwit_protocol::container::Kind;
 
-use super::{EXITED, Member, all};
+use super::{EXITED, Member, all, by_network};
 use crate::runtime::blocking::on_thread;
 use crate::runtime::containers::checkpoint_dir::{self, CheckpointInfo};
 use crate::runtime::containers::freeze::{ATTEMPTS, Captured, DumpJob, FAILED_SLOWLY, Freeze, may_pass};
@@ -22,7 +22,7 @@ use crate::runtime::containers::{Containers, config_files, millis};
 use crate::runtime::disk::write_json;
 use crate::runtime::engine::Engine;
 use crate::runtime::migration::file_sync::tmpfs;
-use crate::runtime::migration::{dump, preflight};
+use crate::runtime::migration::{connections, dump, preflight};
 use crate::runtime::traits::MemberPaths;
 use crate::runtime::{Deploy, ErrorKind, Frozen, NextHop, State};
 
@@ -36,6 +36,9 @@ impl<E: Engine> Containers<E> {
     }
 
     pub(super) async fn describe_group(&self, paths: &[MemberPaths]) -> Result<(), ErrorKind> {
+        if let Some(first) = paths.first() {
+            self.forget_absent_members(&self.expect(first.container).await?.spec()?.deploy).await?;
+        }
         let members = self.leaving(paths).await?;
         all(members.iter().map(|member| self.describe_member(member).map_err(|cause| member.blame(cause)))).await?;
         refuse_shared(&members, true).await
@@ -213,13 +216,39 @@ impl<E: Engine> Containers<E> {
         }));
         let (shared, dumped) = tokio::join!(refuse_shared(members, false), dumps);
         tracing::debug!(frozen_ms, dumped_ms = millis(started).0, "group.dumped");
-        let mut captured = Vec::new();
-        // One after the other: the closed connections of a shared namespace belong to no member.
-        for (freeze, (one, survey)) in freezes.iter().zip(shared.and(dumped)?) {
-            captured.push(freeze.add_connections(one, survey).await?);
-        }
-        Ok(captured)
+        let networks = by_network(members.iter().zip(shared.and(dumped)?.into_iter().enumerate()));
+        let captured = all(networks.map(|dumps| add_connections(freezes, dumps))).await?;
+        Ok(BTreeMap::from_iter(captured.into_iter().flatten()).into_values().collect())
     }
+
+    /// Waits until no member's connections are being read, as after a restart: a member that ran would reset them.
+    pub(in crate::runtime::containers) async fn await_connection_readers(
+        &self,
+        deploy: &Deploy,
+    ) -> Result<(), ErrorKind> {
+        let Some(group) = deploy.group_key().filter(|_| deploy.shares_network()) else { return Ok(()) };
+        let work_dirs: Vec<_> = self.members_of(&group).into_keys().map(|member| self.work_dir(member)).collect();
+        on_thread(move || {
+            work_dirs.iter().for_each(connections::await_helper);
+            Ok(())
+        })
+        .await
+    }
+}
+
+/// Reads the connections of the members in one network namespace. Each dump comes with the index of its freeze.
+async fn add_connections<E: Engine>(
+    freezes: &[Freeze<'_, E>],
+    mut dumps: Vec<(usize, (Captured, ConnectionSurvey))>,
+) -> Result<Vec<(usize, Captured)>, ErrorKind> {
+    // Any member's reading includes all closed connections, so those with nothing else need no reading of their own.
+    dumps.sort_by_cached_key(|(_, (_, survey))| survey.has_only_closed());
+    let mut captured = Vec::new();
+    for (index, (one, survey)) in dumps {
+        let is_read = !captured.is_empty() && survey.has_only_closed();
+        captured.push((index, if is_read { one } else { freezes[index].add_connections(one, survey).await? }));
+    }
+    Ok(captured)
 }
 
 pub(super) fn deploys<'a>(members: &'a [Member<'_>]) -> Vec<&'a Deploy> {
@@ -249,9 +278,14 @@ async fn refuse_shared(members: &[Member<'_>], waits: bool) -> Result<(), ErrorK
         .filter(|member| member.spec.deploy.kind == Kind::Stateful)
         .filter_map(|member| Some((member.spec.deploy.name.clone(), member.found.pid?)))
         .collect();
+    preflight::refuse(find_shared(roots, waits).await?)
+}
+
+/// The kernel objects that members share, by the members' names and first processes.
+pub(super) async fn find_shared(roots: Vec<(String, u32)>, waits: bool) -> Result<Vec<Obstacle>, ErrorKind> {
     let look = move || {
         let trees = roots.iter().map(|(name, pid)| Ok((name.clone(), Tree::of(*pid)?)));
         Ok(shared_objects(&trees.collect::<Result<Vec<_>, ErrorKind>>()?))
     };
-    on_thread(move || preflight::refuse(if waits { preflight::patiently(look) } else { look() }?)).await
+    on_thread(move || if waits { preflight::patiently(look) } else { look() }).await
 }

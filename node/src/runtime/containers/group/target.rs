@@ -12,7 +12,7 @@ use godwit_protocol::ContainerId;
 use godwit_protocol::container::Kind;
 
 use super::source::deploys;
-use super::{EXITED, Member, all};
+use super::{EXITED, Member, all, by_network};
 use crate::runtime::blocking::on_thread;
 use crate::runtime::containers::pending_start::PendingStart;
 use crate::runtime::containers::target::{KILLED, root_cause};
@@ -37,6 +37,9 @@ impl Member<'_> {
 impl<E: Engine> Containers<E> {
     pub(super) async fn prepare_group(&self, paths: &[MemberPaths]) -> Result<(), ErrorKind> {
         let specs = paths.iter().map(|one| Spec::read(&one.dir, one.container)).collect::<Result<Vec<_>, _>>()?;
+        if let Some(first) = specs.first() {
+            self.forget_absent_members(&first.deploy).await?;
+        }
         self.check_whole(&specs.iter().map(|spec| &spec.deploy).collect::<Vec<_>>())?;
         // One after the other, because the engine fills an empty volume from the image.
         for (one, spec) in paths.iter().zip(&specs) {
@@ -120,8 +123,10 @@ impl<E: Engine> Containers<E> {
         }))
         .await?;
         tracing::debug!(?kept, restored = ?began.elapsed(), "group.restored");
-        // One after the other: each member of a namespace has brought all of its closed connections.
-        on_thread(move || restored.iter().try_for_each(|job| job.rebuild_connections())).await
+        let networks = by_network(running.iter().copied().zip(restored));
+        all(networks.map(|jobs| on_thread(move || jobs.iter().try_for_each(|job| job.rebuild_connections()))))
+            .await
+            .map(drop)
     }
 
     /// Gives a member that has exited its last files, once.
@@ -169,10 +174,11 @@ impl<E: Engine> Containers<E> {
             self.restore_members(&members).await?;
             all(members.iter().map(|member| self.await_files(member))).await?;
             self.hold_loopback(&deploys(&members), false).await?;
+            self.finish_members(&members).await?;
         }
         let due: Vec<_> =
             members.iter().filter(|member| !self.has_run(member) && member.exit_code().is_none()).collect();
-        let released = join_all(due.iter().map(|member| self.release_member(member, has_run))).await;
+        let released = join_all(due.iter().map(|member| self.release_member(member))).await;
         let mut failed: Vec<_> =
             due.iter().zip(released).filter_map(|(member, released)| Some((*member, released.err()?))).collect();
         if let Some(index) = failed.iter().position(|(_, cause)| cause.is_unclear()) {
@@ -192,18 +198,25 @@ impl<E: Engine> Containers<E> {
         on_thread(move || pending.map_or(Ok(()), |pending| pending.await_files(&found))).await
     }
 
-    /// Lets one member run. It `is_late` if an earlier call has released others, possibly in the previous process.
-    async fn release_member(&self, member: &Member<'_>, is_late: bool) -> Result<(), ErrorKind> {
-        let MemberPaths { container, dir, socket } = member.paths.clone();
+    /// Takes all members through CRIU's last steps and the check of their confinement, while the group can still go back.
+    async fn finish_members(&self, members: &[Member<'_>]) -> Result<(), ErrorKind> {
+        let finished = all(members.iter().filter_map(|member| {
+            let pending = self.held(member)?;
+            Some(on_thread(move || pending.restore.finish()).map_err(|cause| member.blame(cause)))
+        }))
+        .await;
+        if finished.is_err() {
+            join_all(members.iter().map(|member| self.cancel_member(member))).await;
+        }
+        finished.map(drop)
+    }
+
+    async fn release_member(&self, member: &Member<'_>) -> Result<(), ErrorKind> {
+        let container = member.paths.container;
         if member.is_stateless() {
             return self.start_fenced(container, &member.found).await;
         }
         let pending = self.held(member).ok_or(ErrorKind::NotRunning)?;
-        if is_late {
-            // For a held container this only serves its pages again.
-            let job = self.restore_job(&member.found, container, dir).await?;
-            on_thread(move || job.restore(&socket, job.load(None)?.1)).await?;
-        }
         self.release_processes(container, &member.found, &pending).await?;
         self.record_running(container);
         Ok(())
@@ -215,6 +228,7 @@ impl<E: Engine> Containers<E> {
             let (container, name) = (member.paths.container, &member.spec.deploy.name);
             tracing::error!(%container, name, %cause, "a member has lost its memory: it cannot be resumed, and its group runs already");
             self.cancel_member(member).await;
+            self.note_lost(container)?;
             self.set_stopped_flag(container, KILLED)?;
         }
         all(members.iter().map(|member| self.let_packets_in(&member.spec))).await?;

@@ -301,7 +301,8 @@ fn has_range(found: &NetworkInspect, range: Range) -> bool {
 
 /// Sets the limits of the container's cgroup. To Docker too, 0 means none.
 fn set_limits(host: &mut HostConfig, deploy: &Deploy, pids: Option<u32>) {
-    host.nano_cpus = Some(i64::from(deploy.cpu.0) * 1_000_000);
+    // Docker refuses a limit above the machine's CPUs, with which a container may arrive if it reserves less.
+    host.nano_cpus = Some(i64::from(deploy.cpu.min(crate::monitor::machine_cpu()).0) * 1_000_000);
     host.memory = i64::try_from(deploy.memory.0).ok();
     // Memory that was swapped out would be read back by every capture.
     host.memory_swap = host.memory;
@@ -325,6 +326,14 @@ mod tests {
         let off = HashMap::from([("net.mptcp.enabled".to_owned(), "0".to_owned())]);
         let expected = Path::new("/proc/sys/net/mptcp").exists().then_some(off);
         assert_eq!(body.host_config.unwrap().sysctls, expected);
+    }
+
+    #[test]
+    fn a_cpu_limit_from_a_larger_site_is_lowered_to_this_machine() {
+        let (mut host, mut deploy) = (HostConfig::default(), spec().deploy);
+        deploy.cpu.0 = u32::MAX;
+        set_limits(&mut host, &deploy, None);
+        assert_eq!(host.nano_cpus, Some(i64::from(crate::monitor::machine_cpu().0) * 1_000_000));
     }
 
     #[test]

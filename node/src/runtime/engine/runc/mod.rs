@@ -141,7 +141,6 @@ impl Runc {
                 return Err(ErrorKind::PortTaken(port.site));
             }
         }
-        crate::runtime::network::publish::check_publishable(&deploy.options.network)?;
         ports.iter().try_for_each(|port| port.check_free(&deploy.options.network))
     }
 

@@ -36,7 +36,7 @@ const SMALL: u64 = 128 << 10;
 /// Laying out a name takes as long as sending this many bytes.
 const NAME_BYTES: u64 = 4096;
 
-/// The most mounts of a container that are followed: all handoffs between two sites share 32 streams.
+/// The most mounts of a container that are followed: all handoffs between two sites share a limit on streams.
 const FOLLOWED_MAX: usize = 4;
 
 /// A mount of the running container.

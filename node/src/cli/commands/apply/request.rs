@@ -1,0 +1,76 @@
+//! Turns a service into its deployment, with the labels by which a later `apply` recognises it.
+//!
+//! Invariant: an upgrade of Godwit or of the rules alone recreates no container. Under rules 2 the digest is that of 0.1.0.
+
+use godwit_protocol::bounded::{List, Text};
+
+use crate::api::view::{ConstraintsView, Deploy, ReservationView, SpecView};
+use crate::cli::client::ApiClient;
+use crate::cli::commands::deploy;
+use crate::cli::compose::Service;
+use crate::cli::error::CliError;
+use crate::cli::limits::{self, SERVICE_LIMITS, SiteDefaults};
+
+/// The label with a hash of the service's settings. It is in the container's specification, and not in the ledger.
+const DIGEST: &str = "godwit.compose.digest";
+
+/// The label with the image's name in the file.
+pub(super) const IMAGE: &str = "godwit.compose.image";
+
+/// The label of the containers that were created under rules 3 or later.
+const FORMAT: &str = "godwit.compose.format";
+
+/// Completes a service's deployment. Returns whether its present container has these settings.
+pub(super) async fn complete(
+    api: &ApiClient,
+    service: &Service,
+    wanted: &mut Deploy,
+    old: Option<&SpecView>,
+    defaults: &SiteDefaults,
+) -> Result<bool, CliError> {
+    let (cpu, memory) = limits::of_service(api, service, wanted).await?;
+    let mut earlier = Deploy {
+        cpu_m: cpu.unwrap_or(SERVICE_LIMITS.0),
+        memory_bytes: memory.unwrap_or(SERVICE_LIMITS.1),
+        reservation: ReservationView::default(),
+        ..wanted.clone()
+    };
+    if let Some(ports) = &service.fixed_ports {
+        (earlier.ports, earlier.options.network.any_ports) = (ports.clone(), Vec::new());
+    }
+    let aliases = List::new(service.written_aliases.iter().map(|alias| Text::clipped(alias)).collect());
+    let earlier_digest = digest(Deploy { aliases: aliases.unwrap_or(wanted.aliases.clone()), ..earlier.clone() });
+    defaults.complete((cpu, memory), wanted);
+
+    let mut present_digest = digest(wanted.clone());
+    let old_label = |label: &str| old?.options.labels.get(label);
+    let is_earlier = old_label(FORMAT).is_none() && old_label(DIGEST) == Some(&earlier_digest);
+    let is_same = old_label(DIGEST) == Some(&present_digest);
+    if defaults.has_rules_3 {
+        if is_earlier && !is_same {
+            eprintln!(
+                "note: {} keeps its limits, host ports and names from before `godwit upgrade` until it is recreated, as by \
+                 `--force-recreate`",
+                service.container_name()
+            );
+        }
+        wanted.options.labels.insert(FORMAT.to_owned(), "2".to_owned());
+    } else {
+        if earlier.ports != wanted.ports {
+            eprintln!("note: until `godwit upgrade`, {} gets its ports' own numbers on the host instead", service.name);
+        }
+        (*wanted, present_digest) = (earlier, earlier_digest);
+    }
+    wanted.options.labels.insert(DIGEST.to_owned(), present_digest);
+    wanted.options.labels.insert(IMAGE.to_owned(), wanted.image.to_string());
+    if service.wants_all_gpus {
+        wanted.gpu = deploy::all_gpus(api, wanted.site.as_deref()).await?;
+    }
+    Ok(is_same || is_earlier)
+}
+
+/// The first site is no setting of the container, and its constraints change in place.
+fn digest(deploy: Deploy) -> String {
+    let settings = Deploy { site: None, constraints: ConstraintsView::default(), ..deploy };
+    blake3::hash(&serde_json::to_vec(&settings).unwrap_or_default()).to_string()
+}

@@ -1,0 +1,41 @@
+//! A protected group survives the loss of its site.
+
+use anyhow::{Result, ensure};
+use godwit_tests::genesis::Settings;
+use godwit_tests::wait::LONG;
+use godwit_tests::{Mesh, inspect};
+
+use super::{SERVER, deploy_group, is_only_at_its_owner, is_whole, remove};
+
+#[test]
+fn a_protected_group_resumes_once_and_at_one_instant_when_its_machine_dies() -> Result<()> {
+    let settings = ["docker", "runc", "runc", "runc"].map(|engine| Settings::usual().with("engine", engine));
+    let mesh = Mesh::joined_in_lab(&[], &settings)?;
+    let owner = mesh.node(1);
+    owner.say(&["member", "promote", "--auto"])?;
+    deploy_group(&mesh, &["--on-site-loss", "resume", "-e", "RESETS=1"])?;
+    let standby = mesh.fresh_standby(owner, SERVER)?;
+    is_whole(&mesh, owner)?;
+
+    owner.power_off()?;
+    mesh.taken_over(&standby, SERVER)?;
+    is_whole(&mesh, &standby)?;
+    let job = standby.line("job")?;
+    ensure!(job["exit_code"] == 0 && job["memory_loss"].is_null(), "{job}");
+
+    owner.power_on()?;
+    is_only_at_its_owner(&mesh)?;
+    owner.site().shell(&format!("test -s {}/engine/evicted/*/*-volume-data/loopback", owner.data()))?;
+    mesh.until("the lost site has recorded that", LONG, |_| {
+        ensure!(!standby.health().contains("was taken from"));
+        Ok(())
+    })?;
+    mesh.moves(SERVER, &standby.name, "s1")?;
+    is_whole(&mesh, owner)?;
+
+    // The next member succeeds the leader.
+    remove(&mesh, &["job"])?;
+    mesh.fresh_standby(owner, SERVER)?;
+    remove(&mesh, &["neighbour", "joiner", SERVER])?;
+    mesh.until("nothing is left", LONG, |mesh| inspect::quiet(&mesh.nodes, "nobody"))
+}
