@@ -302,7 +302,9 @@ pub enum Refusal {
     GroupMode(Mode),
     #[error("its group is migrating: try again when it has arrived")]
     GroupMoving,
-    #[error("its group is being brought up after the loss of its site: no member joins, and its leader is removed last")]
+    #[error(
+        "its group is being brought up after the loss of its site: no member joins, and its leader is removed last"
+    )]
     GroupRecovering,
     #[error("a group has at most {MAX_GROUP_MEMBERS} members")]
     GroupFull,

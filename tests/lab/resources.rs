@@ -29,8 +29,8 @@ fn a_target_that_fills_up_during_the_pre_copy_declines_and_its_daemon_lives() ->
     let offer = mesh.offer(source, "big", None)?;
     mesh.until("the target has created the container", LONG, |_| target.site().shell("docker ps -aq | grep ."))?;
     target.site().shell("mkdir /ballast; mount -t tmpfs none /ballast; fallocate -l 650M /ballast/file")?;
-    mesh.ended(source, &offer.id)?;
-    let timeline = source.show(&["timeline", &offer.id])?;
+    mesh.ended(source, &offer.offer)?;
+    let timeline = source.show(&["timeline", &offer.offer])?;
     ensure!(timeline.contains("too little free memory"), "{timeline}");
     target.is_alive()?;
     big.check(&before)?;

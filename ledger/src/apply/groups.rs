@@ -85,7 +85,11 @@ impl Work {
                 }
                 state.check_may_join(&leader)?;
                 if let Some(protected) = state.protected(&leader) {
-                    state.check_protection(&protected.protection, leading.kind, attributes.get().unwrap_or_default())?;
+                    state.check_protection(
+                        &protected.protection,
+                        leading.kind,
+                        attributes.get().unwrap_or_default(),
+                    )?;
                     if attributes.get().is_some_and(|its: Constraints| its.pinned) {
                         return Err(Refusal::PinnedAndProtected);
                     }

@@ -86,7 +86,9 @@ impl Site {
         let arriving = || self.targets.values().filter(|target| target.is_reserving());
         let arrives = |id: &ContainerId| arriving().any(|it| it.container() == self.leader(id));
         for (id, known) in self.own_containers().filter(|(id, _)| self.runs(id)) {
-            let Some(wanted) = self.container_attributes(id).get::<Reservation>().filter(|_| !arrives(id)) else { continue };
+            let Some(wanted) = self.container_attributes(id).get::<Reservation>().filter(|_| !arrives(id)) else {
+                continue;
+            };
             // The ledger does not check a reservation, and the bid has counted no more than the limit.
             let (limits, used) = (&known.register.profile, self.own_use(id));
             let cpu = wanted.cpu.unwrap_or_default().min(wanted.counted_cpu(limits, used.cpu));
@@ -100,7 +102,8 @@ impl Site {
     pub(super) fn check_guest_memory(&self, container: &ContainerId, memory: Bytes) -> Result<(), Reason> {
         // An offer has only a group's sum, all of which one member may use.
         let is_capped = |(_, limits): (_, &Profile)| limits.memory.0 == 0 && limits.kind == Kind::Stateful;
-        if self.guest_ceiling(container).is_some_and(|most| memory > most) && self.limits_of(*container).any(is_capped) {
+        if self.guest_ceiling(container).is_some_and(|most| memory > most) && self.limits_of(*container).any(is_capped)
+        {
             let why = "the container has no memory limit, and needs more than its setting `guest_memory_mb`";
             return Err(Reason::Failed(Text::clipped(why)));
         }

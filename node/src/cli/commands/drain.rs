@@ -23,7 +23,8 @@ use crate::cli::output::table::short;
 pub(super) const POLL: Duration = Duration::from_secs(1);
 
 /// The remedy for containers that must stay.
-const STAY_REMEDY: &str = "`godwit update` changes their constraints unless they use their host, and `godwit stop` stops them";
+const STAY_REMEDY: &str =
+    "`godwit update` changes their constraints unless they use their host, and `godwit stop` stops them";
 
 /// Arguments of `godwit drain`.
 #[derive(Args, Debug)]

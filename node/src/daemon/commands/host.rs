@@ -39,7 +39,9 @@ impl Commands {
         let mut here = self.context.runtime.list().await.map_err(engine)?;
         let is_dnat = |options: &RunOptions| self.context.config.engine.publishes_by_dnat(options);
         // Only Docker lends the ports of a stopped container to another.
-        here.retain(|it| it.state == runtime::State::Running || is_dnat(&it.spec.deploy.options) || is_dnat(&deploy.options));
+        here.retain(|it| {
+            it.state == runtime::State::Running || is_dnat(&it.spec.deploy.options) || is_dnat(&deploy.options)
+        });
         let (own, others): (Vec<_>, Vec<_>) =
             here.iter().map(|listed| &listed.spec.deploy).partition(|it| self.is_replaced_by(&it.container, deploy));
         let leaving: Vec<_> = own.iter().flat_map(|it| it.ports.iter().copied()).collect();

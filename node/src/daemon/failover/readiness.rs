@@ -160,7 +160,8 @@ impl Protector {
     /// Has the site count the memory of a container's checkpoint, or that of its last auction if that is more.
     fn note_memory(&self, container: ContainerId, saved_bytes: u64) {
         self.event_loop.tell(move |_, core| {
-            let needs = core.ledger.state().succession(&container).and_then(|its| its.standby_needs.get::<StandbyNeeds>());
+            let needs =
+                core.ledger.state().succession(&container).and_then(|its| its.standby_needs.get::<StandbyNeeds>());
             core.site.note_standby_memory(container, needs.unwrap_or_default().memory.max(Bytes(saved_bytes)));
         });
     }
@@ -345,7 +346,8 @@ impl Snapshot {
     pub(in crate::daemon) fn judge_ports(&self, data: &Path) -> Vec<Problem> {
         let is_ours = |id: &ContainerId| self.state.container(id).is_some_and(|known| known.owner == self.me);
         let taken = taken_ports(&data.join(ENGINE)).into_iter().filter(|(id, _)| is_ours(id));
-        let problem = |(id, port): (ContainerId, Port)| Problem {
+        let problem = |(id, port): (ContainerId, Port)| {
+            Problem {
             problem: format!(
                 "port {}/{} of {} is not published: something else on this site uses it",
                 port.site,
@@ -353,6 +355,7 @@ impl Snapshot {
                 self.history.container(&id)
             ),
             remedy: Some("free the port, and godwit publishes it unless it has only IPv6 addresses; the container answers at its address".to_owned()),
+        }
         };
         taken.flat_map(|(id, ports)| ports.into_iter().map(move |port| (id, port))).map(problem).collect()
     }

@@ -60,7 +60,11 @@ pub(super) fn check_options(state: &State, deploy: &Deploy) -> Result<(), ApiPro
 }
 
 /// Checks that a deployment's group, if that exists, has this site's operator, and keeps its volumes under the same scope.
-pub(in crate::daemon) fn check_kinship(context: &SiteContext, state: &State, deploy: &Deploy) -> Result<(), ApiProblem> {
+pub(in crate::daemon) fn check_kinship(
+    context: &SiteContext,
+    state: &State,
+    deploy: &Deploy,
+) -> Result<(), ApiProblem> {
     let Some(leader) = leader(context, state, deploy) else { return Ok(()) };
     let home = context.home(deploy.tenant.clone());
     state.check_group_operator(&leader, &home).map_err(|refusal| refused(&refusal))?;
@@ -139,7 +143,9 @@ fn provider(core: &LoopCore, deploy: &Deploy) -> Result<Option<ContainerId>, Api
 
 pub(super) fn refused(refusal: &Refusal) -> ApiProblem {
     let remedy = match refusal {
-        Refusal::CannotFence | Refusal::PinnedAndProtected => "`godwit update MEMBER --on-site-loss wait` ends its group's protection",
+        Refusal::CannotFence | Refusal::PinnedAndProtected => {
+            "`godwit update MEMBER --on-site-loss wait` ends its group's protection"
+        }
         Refusal::ForeignGroup => "choose another name for the group or its project",
         _ => "`godwit ps` lists the members of each group",
     };

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use godwit_protocol::constraints::HostBound;
 use godwit_protocol::record::register::Retire;
 use godwit_protocol::site::OperatorCommand;
-use godwit_protocol::constraints::HostBound;
 use godwit_protocol::{ContainerId, Message, Millis, OfferId, SiteId};
 use tracing::warn;
 

@@ -175,7 +175,8 @@ impl<E: Engine> Containers<E> {
             let Some(own) = all.iter().find(|found| found.spec.deploy.container == container) else { continue };
             let Deploy { address, options: RunOptions { network, .. }, .. } = &own.spec.deploy;
             let supported = missing.iter().filter(|port| port.check_dnat(network).is_ok());
-            let freed: Vec<_> = supported.filter_map(|port| self.bind_port(container, *port, network, &all).ok()).collect();
+            let freed: Vec<_> =
+                supported.filter_map(|port| self.bind_port(container, *port, network, &all).ok()).collect();
             let published: Vec<Port> = held.into_iter().chain(freed.iter().map(|one| one.port)).collect();
             let taken: Vec<Port> = missing.into_iter().filter(|port| !published.contains(port)).collect();
             if freed.is_empty() && taken == withheld.taken {
