@@ -7,7 +7,7 @@ use godwit_tests::wait::LONG;
 use godwit_tests::{Mesh, Node};
 
 fn two_sites() -> Result<Mesh> {
-    let mesh = Mesh::joined_in_lab(&[], &["runc"; 2].map(|engine| Settings::usual().with("engine", engine)))?;
+    let mesh = Mesh::joined_in_lab(&[], &["docker", "runc"].map(|engine| Settings::usual().with("engine", engine)))?;
     import(mesh.node(1), &cases::TIMERS)?;
     Ok(mesh)
 }

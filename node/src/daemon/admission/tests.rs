@@ -215,14 +215,15 @@ fn every_way_gives_every_asker_exactly_what_the_settings_grant() {
         let pins = value.parse().is_ok_and(Privilege::pins);
         let by_default = match value {
             "ulimits" => "ALDG",
-            _ if pins || value == "sysctls" || value == "shared-ipc" => "A",
+            _ if pins || value == "sysctls" => "A",
             _ => "ALD",
         };
+        let at_least = |cells| if value == "shared-ipc" { "ALD" } else { cells };
         // Each configuration with the cells that it admits.
         let configurations = [
             (gate(&[]), by_default),
-            (strict("admins_from", &site(FOREIGN).to_string()), "A"),
-            (strict("admins_from", "all"), "AL"),
+            (strict("admins_from", &site(FOREIGN).to_string()), at_least("A")),
+            (strict("admins_from", "all"), at_least("AL")),
             (strict(&format!("deployer_{setting}"), value), "ALD"),
             (strict(&format!("guest_{setting}"), value), "ALDG"),
         ];

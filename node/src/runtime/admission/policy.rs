@@ -284,6 +284,8 @@ impl Policy {
         // A deployer may deploy for a tenant, and so has at least a guest's grants.
         grants.capabilities |= guest.capabilities;
         grants.privileges.0 |= guest.privileges.0 | if request.keeps_limits { Privileges::RELEASED.0 } else { 0 };
+        // A deployer chooses its own memory limits, and so has none to escape.
+        grants.privileges.0 |= u64::from(request.asker == Asker::Deployer) << Privilege::SharedIpc as u64;
         let lacking = [
             ("capabilities", capability_names(demands.capabilities & !grants.capabilities)),
             ("privileges", demands.privileges.beyond(grants.privileges).map(Privilege::name).collect()),
