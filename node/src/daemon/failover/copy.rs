@@ -207,8 +207,11 @@ impl Protector {
                     Ok((Copied::Failed, None))
                 }
             }
-            // A handoff's freeze, an expired lease or a member's start prevented the dump. None counts towards `FAILURES_MAX`.
-            ErrorKind::Frozen | ErrorKind::NoLease | ErrorKind::StillRunning => Ok((Copied::Failed, None)),
+            // A handoff's freeze or an expired lease prevented the dump. Neither counts towards `FAILURES_MAX`.
+            ErrorKind::Frozen | ErrorKind::NoLease => Ok((Copied::Failed, None)),
+            ErrorKind::StillRunning => {
+                Ok((Copied::Failed, Some("members of its group are starting or exiting".to_owned())))
+            }
             // An engine that does not answer does not count towards `FAILURES_MAX`.
             ref cause if is_engine_silent(cause) => Ok((Copied::Failed, fault)),
             _ if with_memory && session.failures + 1 >= FAILURES_MAX => match save(false).await {

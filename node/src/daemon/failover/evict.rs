@@ -33,6 +33,23 @@ impl FailoverHost {
 impl Protector {
     pub(super) async fn evict(&self, container: ContainerId) -> Result<(), Error> {
         let _slot = self.end_session(self.members(&container)[0]).await;
+        // First any member whose deployment the takeover has cut short: its removal would delete the shared volumes.
+        for other in self.context.unsettled().all() {
+            if self.members(&other) != self.members(&container)
+                && let Some(group) = self.group_key(container).await
+                && self.group_key(other).await == Some(group)
+            {
+                self.evict_one(other).await?;
+            }
+        }
+        self.evict_one(container).await
+    }
+
+    async fn group_key(&self, container: ContainerId) -> Option<String> {
+        self.context.runtime.inspect(container).await.ok()?.deploy.group_key()
+    }
+
+    async fn evict_one(&self, container: ContainerId) -> Result<(), Error> {
         if let Some(kept) = self.runtime.evict(container).await? {
             self.event_loop.tell(move |_, core| {
                 let problem = format!("{} continues from another copy", core.history.container(&container));

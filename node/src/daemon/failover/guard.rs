@@ -9,7 +9,7 @@ use godwit_oci::fence::Deadline;
 use godwit_protocol::handoff::{Action, Task};
 use godwit_protocol::{ContainerId, Millis};
 
-use super::{FailoverHost, Protector, clocks};
+use super::{FailoverHost, FenceJob, Protector, clocks};
 use crate::daemon::handoff::{self, Permit};
 use crate::daemon::loop_core::LoopCore;
 use crate::runtime::{Error, ErrorKind, State};
@@ -115,6 +115,24 @@ impl Protector {
             Ok(false) => Ok(()),
             _ => Err(no_lease(container, "start")),
         }
+    }
+
+    /// Fences a new member of a protected group ahead of its start. Until it is registered, the group may be taken over without it.
+    pub async fn fence_new_member(&self, container: ContainerId, leader: ContainerId) -> Result<(), Error> {
+        if self.context.ledger.borrow().protected(&leader).is_none() {
+            return Ok(());
+        }
+        self.lease_for_start(leader).await?;
+        self.event_loop.tell(move |failover, _| {
+            let Some((epoch, lease)) = failover.protector.leases.borrow().get(&leader).copied() else { return };
+            failover.joining.insert(container, leader);
+            failover.fenced.insert(container);
+            failover.change_fence(container, FenceJob::Renew(epoch, lease));
+        });
+        let mut leases = self.leases.subscribe();
+        let fenced = async { leases.wait_for(|leases| leases.contains_key(&container)).await.is_ok() };
+        let is_fenced = tokio::time::timeout(scaled(STARTING), fenced).await.unwrap_or(false);
+        is_fenced.then_some(()).ok_or_else(|| no_lease(container, "start"))
     }
 
     /// Waits until a container's fence has a lease of the current epoch, or it is unprotected. Fails if this site is

@@ -59,6 +59,8 @@ pub(super) struct FailoverHost {
     activated: BTreeSet<ContainerId>,
     verdicts: BTreeSet<ContainerId>,
     attempted: BTreeSet<ContainerId>,
+    /// The containers that are being deployed into a protected group, each with its leader.
+    joining: BTreeMap<ContainerId, ContainerId>,
     freshness: Freshness,
     /// This site's new key, between its rotation and the restart.
     pub successor: Option<SiteId>,
@@ -149,6 +151,7 @@ impl FailoverHost {
             activated,
             verdicts,
             freshness,
+            joining: BTreeMap::new(),
             successor: None,
             unready,
             workers: BTreeMap::new(),
@@ -239,13 +242,13 @@ impl FailoverHost {
                 Effect::Recover(order) => self.recover(core, order),
                 Effect::Append(change) => drop(core.append(change.into())?),
                 Effect::Fence(container, epoch, lease) => {
-                    for member in core.ledger.state().group_members(&container) {
+                    for member in self.fenced_with(core, container) {
                         self.fenced.insert(member);
                         self.change_fence(member, FenceJob::Renew(epoch, lease));
                     }
                 }
                 Effect::Suspend(container) => {
-                    for member in core.ledger.state().group_members(&container) {
+                    for member in self.fenced_with(core, container) {
                         self.change_fence(member, FenceJob::Suspend);
                     }
                 }
@@ -255,6 +258,12 @@ impl FailoverHost {
             }
         }
         Ok(())
+    }
+
+    /// The containers that a leader's lease covers.
+    fn fenced_with(&self, core: &LoopCore, leader: ContainerId) -> BTreeSet<ContainerId> {
+        let joining = self.joining.iter().filter(|(_, its)| **its == leader).map(|(id, _)| *id);
+        joining.chain(core.ledger.state().group_members(&leader)).collect()
     }
 
     fn keep_verdict(&mut self, verdict: &FailoverChange) -> Result<(), Fatal> {
@@ -321,7 +330,11 @@ impl FailoverHost {
         }
         let (state, me) = (core.ledger.state(), core.context.me);
         let is_ours = |id: &ContainerId| state.container(id).is_some_and(|known| known.owner == me);
-        let is_protected = |id: &ContainerId| is_ours(id) && state.protected(&state.leader(id)).is_some();
+        self.joining.retain(|id, _| core.context.unsettled().has(id));
+        let is_protected = |id: &ContainerId| {
+            let id = self.joining.get(id).unwrap_or(id);
+            is_ours(id) && state.protected(&state.leader(id)).is_some()
+        };
         let is_activating = |id: &ContainerId| core.failover.is_activating(state, id);
         self.faults.retain(|id, _| is_protected(id) || is_activating(id));
         self.protector.leases.send_if_modified(|leases| {

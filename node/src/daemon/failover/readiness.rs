@@ -234,7 +234,7 @@ impl Protector {
         };
         let (members, mut images, mut ports) = (self.members(&container), images.to_vec(), Vec::new());
         specs.retain(|spec| members.contains(&spec.deploy.container));
-        if specs.len() < members.len() {
+        if !specs.iter().map(|spec| &spec.deploy.container).eq(&members) {
             return Err(LACKS_MEMBER.to_owned());
         }
         if images.is_empty() {

@@ -270,7 +270,7 @@ impl Protector {
             }
             return self.let_run(&members).await;
         }
-        if !states.iter().all(|state| matches!(state, State::Ended { .. })) {
+        if !states.iter().any(|state| matches!(state, State::Ended { .. })) {
             return Err(Setback::certain("this site no longer has the container"));
         }
         if self.thaw(&members).await? {
@@ -324,7 +324,7 @@ impl Protector {
         }
         let (_turn, store) = (self.stores.seize(container).await, self.path(STANDBY, container));
         let up = async {
-            let unpacked = spawn_blocking(move || Unpacked::open(&store)).await.map_err(Setback::certain)?;
+            let unpacked = spawn_blocking(move || Unpacked::open_group(&store)).await.map_err(Setback::certain)?;
             let checkpoint = unpacked.map_err(Setback::certain)?.with_followers(&members[1..]);
             let checkpoint = Arc::new(checkpoint.ok_or_else(|| Setback::certain(LACKS_MEMBER))?);
             let mut admitted = Vec::new();

@@ -180,6 +180,7 @@ impl Lifecycle {
                     .remedy("deploy that one again, with `--network shared`"));
             }
         }
+        self.protector.fence_new_member(new, leader).await.map_err(engine)?;
         Ok(hold)
     }
 }

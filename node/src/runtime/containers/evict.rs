@@ -49,6 +49,7 @@ impl<E: Engine> Containers<E> {
             }
             let deploy = found.spec()?.deploy;
             self.keep_ports(&deploy);
+            self.forget_absent_members(&deploy).await?;
             found.volumes.retain(|(at, _)| !self.is_shared_volume(&deploy, at));
             let directory = directory_for(&self.config.state, &deploy);
             kept = set_aside(upper, &found.volumes, &directory).await?.then_some(directory);
@@ -90,7 +91,7 @@ async fn set_aside(upper: Option<PathBuf>, volumes: &[(String, PathBuf)], direct
 /// Writes the files of a store's checkpoint into `evicted/` of a state directory, and returns their directory. Each follower
 /// has a subdirectory. Blocks.
 pub(crate) fn set_aside_checkpoint(store: &Path, state: &Path) -> Result<PathBuf, ErrorKind> {
-    let checkpoint = Arc::new(Unpacked::open(store)?);
+    let checkpoint = Arc::new(Unpacked::open_group(store)?);
     let directory = directory_for(state, &checkpoint.spec.deploy);
     for follower in &checkpoint.members()[1..] {
         write_files(follower, &directory.join(follower.spec.deploy.container.to_string()))?;

@@ -108,6 +108,7 @@ impl<E: Engine> Containers<E> {
     async fn create_saved(&self, members: &[Arc<Unpacked>]) -> Result<(), ErrorKind> {
         self.discard_saved(members).await?;
         if members[0].spec.deploy.options.group.is_some() {
+            self.forget_absent_members(&members[0].spec.deploy).await?;
             self.check_whole(&members.iter().map(|member| &member.spec.deploy).collect::<Vec<_>>())?;
         }
         for member in members {
@@ -206,6 +207,10 @@ impl<E: Engine> Containers<E> {
         })
         .await?;
         self.hold_loopback(&deploys, false).await?;
+        if restored.len() > 1 {
+            let starts: Vec<_> = restored.iter().map(|one| Arc::clone(&one.pending)).collect();
+            all(starts.into_iter().map(|pending| on_thread(move || pending.restore.finish()))).await?;
+        }
         all(restored.iter().zip(stale).map(|(one, stale)| self.release_restored(one, stale))).await?;
         Ok(restored)
     }

@@ -39,6 +39,9 @@ use crate::runtime::{ErrorKind, NextHop, Spec, State};
 /// CRIU's work directory, in a member's directory.
 const WORK: &str = "work";
 
+/// How often a checkpoint is tried while members start or exit. A repetition sends only the changes, and so is brief.
+const ATTEMPTS: u32 = 3;
+
 impl<E: Engine> Containers<E> {
     /// Saves a container that runs, or a group of which a member runs.
     pub(super) async fn save_into(
@@ -48,11 +51,17 @@ impl<E: Engine> Containers<E> {
         dir: PathBuf,
         with_memory: bool,
     ) -> Result<Saved, ErrorKind> {
-        let job = self.save_job(container, &saver, dir).await?;
-        match job.members[0].found.state {
-            State::Ended { code } if job.running().is_empty() => Err(ErrorKind::AlreadyRan { code }),
-            _ => self.perform_save(job, saver, with_memory).await,
+        for _ in 0..ATTEMPTS {
+            let job = self.save_job(container, &saver, dir.clone()).await?;
+            if let (State::Ended { code }, true) = (job.members[0].found.state, job.running().is_empty()) {
+                return Err(ErrorKind::AlreadyRan { code });
+            }
+            match self.perform_save(job, saver.clone(), with_memory).await {
+                Err(ErrorKind::StillRunning) => {}
+                saved => return saved,
+            }
         }
+        Err(ErrorKind::StillRunning)
     }
 
     pub(super) async fn save_stopped_into(
@@ -70,7 +79,13 @@ impl<E: Engine> Containers<E> {
 
     async fn save_job(&self, leader: ContainerId, saver: &Saver, dir: PathBuf) -> Result<SaveJob<E>, ErrorKind> {
         let containers = [&[leader][..], &saver.lock().followers].concat();
-        let members = all(containers.iter().map(|id| self.member_to_save(*id, dir.join(id.to_string())))).await?;
+        let members = all(containers.iter().map(|id| self.member_to_save(*id, dir.join(id.to_string())))).await;
+        let members = members.map_err(|cause| match cause {
+            ErrorKind::Absent if containers.len() > 1 => ErrorKind::Unsupported(
+                "the engine has lost a member of its group, which `godwit ps` shows: `godwit rm` that one".into(),
+            ),
+            cause => cause,
+        })?;
         let (engine, config, routes) = (self.engine.clone(), self.config.clone(), self.routes.clone());
         Ok(SaveJob { engine, config, routes, fences: self.fences.clone(), members, dir })
     }
@@ -91,10 +106,15 @@ impl<E: Engine> Containers<E> {
         let (saved, members) = on_thread(move || {
             let saved = job.run(&mut saver.lock(), with_memory);
             let _ = godwit_disk::remove_tree(&job.dir);
-            Ok((saved?, job.members))
+            Ok((saved, job.members))
         })
         .await?;
-        self.check_no_other_writer(&members).await.map(|()| saved)
+        let has_exited = |one: &SavedMember| one.init.is_some_and(|init| Init::of(init.pid).ok() != Some(init));
+        match saved {
+            Ok(saved) => self.check_no_other_writer(&members).await.map(|()| saved),
+            Err(_) if members.len() > 1 && members.iter().any(has_exited) => Err(ErrorKind::StillRunning),
+            failed => failed,
+        }
     }
 
     /// Fails with [`ErrorKind::StillRunning`] if a group has a member that the freeze misses: a new one, or one that was started.
@@ -103,7 +123,9 @@ impl<E: Engine> Containers<E> {
             return Ok(());
         }
         let deploys: Vec<_> = members.iter().map(|member| &member.spec.deploy).collect();
-        self.check_whole(&deploys).map_err(|_| ErrorKind::StillRunning)?;
+        if self.check_whole(&deploys).is_err() {
+            return self.forget_absent_members(deploys[0]).await.and(Err(ErrorKind::StillRunning));
+        }
         for SavedMember { container, found, init, .. } in members {
             if init.is_none() && self.expect(*container).await?.started_at != found.started_at {
                 return Err(ErrorKind::StillRunning);

@@ -16,6 +16,7 @@ use std::time::Duration;
 use godwit_checkpoint::pages::{Connection, Server};
 use godwit_checkpoint::saved::{MemorySaver, SavedMemory};
 use godwit_layer::{Form, Moment, TreeSaver};
+use godwit_oci::member::SHM;
 use godwit_pack::{Id, Sender, Store, corrupt};
 use godwit_protocol::group::MAX_GROUP_MEMBERS;
 use godwit_protocol::{ContainerId, Time};
@@ -37,6 +38,9 @@ pub(in crate::runtime) const GROUP: &[u8] = b"group";
 /// The bytes of the root's first directory, and of CRIU's images beyond the container's memory limit.
 const SMALL_FILES_MAX: u64 = 64 << 20;
 const IMAGES_MAX: u64 = 2 << 30;
+
+/// The bytes of the first directories of all members: the room that a standby keeps spare.
+const GROUP_FILES_MAX: u64 = 256 << 20;
 
 /// After a round of fewer bytes the container is frozen, and at the latest after so many rounds.
 const LITTLE: u64 = 1 << 20;
@@ -229,23 +233,32 @@ impl Unpacked {
     /// Opens a store that nothing else uses. The unpacked files lie in its directory.
     ///
     /// # Errors
-    /// [`ErrorKind::Pack`] if it is corrupt, or has no checkpoint.
+    /// [`ErrorKind::Pack`] if it is corrupt, has no checkpoint, or has a group's.
     pub fn open(directory: &Path) -> Result<Self, ErrorKind> {
         let store = Arc::new(Store::open(directory).map_err(ErrorKind::Pack)?);
+        match member_nodes(&store).map_err(ErrorKind::Pack)?[..] {
+            [only] => Self::open_member(&store, &only, directory, SMALL_FILES_MAX),
+            _ => Err(ErrorKind::Pack(corrupt("it has several containers"))),
+        }
+    }
+
+    /// As [`Self::open`], also for a group. A recovery replaces each container that it names, so the caller must check all ids.
+    pub(crate) fn open_group(directory: &Path) -> Result<Self, ErrorKind> {
+        let store = Arc::new(Store::open(directory).map_err(ErrorKind::Pack)?);
         let nodes = member_nodes(&store).map_err(ErrorKind::Pack)?;
-        let members = nodes.iter().map(|node| Self::open_member(&store, node, directory));
+        let most = SMALL_FILES_MAX.min(GROUP_FILES_MAX / nodes.len() as u64);
+        let members = nodes.iter().map(|node| Self::open_member(&store, node, directory, most));
         let mut members = members.collect::<Result<Vec<_>, _>>()?;
         let mut named = BTreeMap::new();
         for one in &members {
-            named
-                .extend(one.volumes().filter_map(|(at, id)| Some((one.spec.deploy.volume_named_at(at)?.clone(), *id))));
+            named.extend(one.volumes().filter_map(|(at, id)| Some((one.shared_name(at)?, *id))));
         }
         members.iter_mut().for_each(|member| member.named.clone_from(&named));
         let leader = members.remove(0);
         Ok(Self { followers: members.into_iter().map(Arc::new).collect(), ..leader })
     }
 
-    fn open_member(store: &Arc<Store>, node: &Id, directory: &Path) -> Result<Self, ErrorKind> {
+    fn open_member(store: &Arc<Store>, node: &Id, directory: &Path, most: u64) -> Result<Self, ErrorKind> {
         let unpack = || {
             let dir = tempfile::tempdir_in(directory)?;
             let (files, trees, processes) = match store.node(node)?.children[..] {
@@ -253,7 +266,7 @@ impl Unpacked {
                 [files, trees, images, memory] => (files, trees, Some([images, memory])),
                 _ => return Err(corrupt("an unknown layout; upgrade godwit")),
             };
-            godwit_pack::read_directory(store, &files, dir.path(), SMALL_FILES_MAX)?;
+            godwit_pack::read_directory(store, &files, dir.path(), most)?;
             let spec = read_at_most(&dir.path().join("spec.json"), MAX_FILE)?;
             Ok((store.node(&trees)?.children, dir, processes, spec))
         };
@@ -285,6 +298,12 @@ impl Unpacked {
         self.info.stays_stopped
     }
 
+    /// The name by which other members know the volume or the shared `/dev/shm` at a mount point.
+    fn shared_name(&self, at: &str) -> Option<String> {
+        let shm = self.spec.deploy.shared_ipc().filter(|_| at == SHM).map(|provider| format!("{SHM}/{provider}"));
+        shm.or_else(|| self.spec.deploy.volume_named_at(at).cloned())
+    }
+
     /// The mount points and trees of the volumes in this container's own node.
     fn volumes(&self) -> impl Iterator<Item = (&String, &Id)> {
         self.info.volumes.iter().zip(self.trees.iter().skip(1))
@@ -305,7 +324,7 @@ impl Unpacked {
     pub(in crate::runtime) fn lay_out_volumes(&self, volumes: &[(String, PathBuf)]) -> Result<(), ErrorKind> {
         volumes.iter().try_for_each(|(at, path)| {
             let own = self.volumes().find(|(its, _)| *its == at).map(|(_, id)| id);
-            let id = own.or_else(|| self.named.get(self.spec.deploy.volume_named_at(at)?));
+            let id = own.or_else(|| self.named.get(&self.shared_name(at)?));
             let id = id.ok_or_else(|| ErrorKind::Unsupported(format!("the checkpoint lacks the volume at {at}")))?;
             self.write_trees(&[SyncRoot { path: path.clone(), form: Form::Plain }], &[*id], None)
         })
@@ -374,5 +393,31 @@ impl PageServer {
 impl Drop for PageServer {
     fn drop(&mut self) {
         self.0.abort();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs::{self, File};
+
+    use super::*;
+    use crate::runtime::spec::tests::spec;
+
+    #[test]
+    fn the_checkpoint_of_a_group_does_not_open_as_that_of_one_container() {
+        let root = tempfile::tempdir().unwrap();
+        let [small, stream, store] = ["small", "stream", "store"].map(|name| root.path().join(name));
+        fs::create_dir(&small).unwrap();
+        fs::write(small.join("spec.json"), spec().to_json().unwrap()).unwrap();
+        let mut sender = Sender::new(Box::new(File::create(&stream).unwrap()), None).unwrap();
+        let files = godwit_pack::write_directory(&mut sender, &small).unwrap();
+        let member = sender.node(&[], Vec::new()).and_then(|trees| sender.node(&[], vec![files, trees])).unwrap();
+        sender.node(GROUP, vec![member; 2]).and_then(|root| sender.commit(Some(root), &[])).unwrap();
+        Store::open(&store).unwrap().receive(File::open(stream).unwrap(), io::sink(), |_, _| Ok(()), |_| ()).unwrap();
+
+        Unpacked::open(&store).unwrap_err();
+        let with = |followers: &[ContainerId]| Unpacked::open_group(&store).unwrap().with_followers(followers);
+        assert!(with(&[]).unwrap().followers.is_empty());
+        assert!(with(&[ContainerId([0xee; 16])]).is_none());
     }
 }
