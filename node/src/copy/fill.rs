@@ -191,8 +191,8 @@ pub fn fill(volume: &FileRoot, input: &mut dyn BufRead, bytes_max: u64, budget: 
     if sent != steps.plan.needed {
         return Err(changed());
     }
-    steps.carry_out(&volume.entry(CONTENT, budget)?, input)?;
-    let (record, json) = (volume.entry(APPLIED, budget)?, serde_json::to_vec(&host)?);
+    steps.carry_out(&volume.entry(CONTENT, budget)?.locked(), input)?;
+    let (record, json) = (volume.entry(APPLIED, budget)?.locked(), serde_json::to_vec(&host)?);
     let attributes = FileAttributes { mode: 0o600, owner: (0, 0), modified: crate::clock::now().0 / 1000 };
     record.put_file(Path::new(""), (&mut &json[..], json.len() as u64), attributes, |_| record.sync())?;
     volume.directory.sync_all().map(|()| steps.plan)

@@ -85,7 +85,7 @@ fn a_missing_path_can_become_a_file_which_then_keeps_its_inode() {
 fn an_interrupted_fill_is_completed_and_a_new_nested_volume_hides_nothing() {
     let scene = Scene::new("mkdir -p h/d; echo 1 | tee h/a h/d/b");
     scene.try_fill(&[], 1).unwrap_err();
-    assert_eq!(scene.run("ls -A c/d"), "");
+    assert_eq!(scene.run("ls -A c/d; echo killed >c/d/.godwit-fill"), "");
     assert_eq!((scene.fill_after(""), scene.run("echo 2 >c/d/own; cat c/a c/d/b")), (String::new(), "1 1".into()));
     assert_eq!(scene.try_fill(&["d".into()], 0).unwrap().hidden, [fill::RawPath("d/own".into())]);
 }

@@ -61,6 +61,8 @@ pub struct FileTree<'a> {
     is_bound: bool,
     /// Whether the path of the top ends with a slash.
     pub(super) must_be_directory: bool,
+    /// The name of an entry that is being made.
+    partial: String,
     budget: Budget<'a>,
 }
 
@@ -109,7 +111,14 @@ impl FileRoot {
             (Err(Errno::NOENT | Errno::NOTDIR), Some((above, last))) => (resolve(above), last, has_slash),
             (found, _) => (found, name.unwrap_or(OsStr::new(".")), false),
         };
-        Ok(FileTree { parent: parent?, top: top.to_owned(), is_bound: false, must_be_directory, budget })
+        Ok(FileTree {
+            parent: parent?,
+            top: top.to_owned(),
+            is_bound: false,
+            must_be_directory,
+            partial: unique_name(),
+            budget,
+        })
     }
 
     /// The tree at an entry of the root directory itself.
@@ -119,9 +128,14 @@ impl FileRoot {
             top: name.into(),
             is_bound: name == CONTENT,
             must_be_directory: false,
+            partial: unique_name(),
             budget,
         })
     }
+}
+
+fn unique_name() -> String {
+    format!(".godwit-{:016x}", rand::random::<u64>())
 }
 
 fn beneath(directory: &File, path: &Path, flags: OFlags) -> Result<File, Errno> {
@@ -200,6 +214,11 @@ impl FileTree<'_> {
     /// The tree at a path of this machine; see [`FileRoot::tree`].
     pub fn local(path: &Path, name: Option<&OsStr>) -> io::Result<Self> {
         FileRoot::open(Path::new("/"), false)?.tree(&std::path::absolute(path)?, name, UNLIMITED)
+    }
+
+    /// The tree for the holder of a lock, which removes the partial entry of a killed predecessor when it repeats that write.
+    pub(super) fn locked(self) -> Self {
+        Self { partial: ".godwit-fill".to_owned(), ..self }
     }
 
     /// An entry's directory and its name there.
@@ -350,12 +369,13 @@ impl FileTree<'_> {
 
     /// Makes an entry under a temporary name, and renames it if `make` returns true.
     fn replace(&self, path: &Path, make: impl FnOnce(&File, &Path) -> io::Result<bool>) -> io::Result<()> {
-        let ((above, name), new) = (self.locate(path)?, format!(".godwit-{:016x}", rand::random::<u64>()));
+        let ((above, name), new) = (self.locate(path)?, OsStr::new(&self.partial));
         refuse_kernels(&above)?;
+        let _ = unlink(&above, new);
         (self.budget)(&above, ENTRY_BYTES)?;
-        let made = make(&above, Path::new(&new))
-            .and_then(|renames| if renames { Ok(renameat(&above, &new, &above, name)?) } else { Ok(()) });
-        let _ = unlink(&above, OsStr::new(&new));
+        let made = make(&above, Path::new(new))
+            .and_then(|renames| if renames { Ok(renameat(&above, new, &above, name)?) } else { Ok(()) });
+        let _ = unlink(&above, new);
         made
     }
 

@@ -154,8 +154,8 @@ impl RemoteFiles {
             work(&mut reader, &mut writer).and_then(|result| writer.flush().map(|()| result))
         });
         let remote = async move {
-            while let Some(item) = output.next().await {
-                match item? {
+            while let Some(Ok(item)) = output.next().await {
+                match item {
                     ExecOutput::Stdout { data: bytes } => drop(data.send(Bytes::from(bytes.0)).await),
                     ExecOutput::Stderr { data } => note_skipped(&String::from_utf8_lossy(&data.0)),
                     ExecOutput::Exit { .. } => return Ok(()),

@@ -131,6 +131,7 @@ impl<'a> Plan<'a> {
             }
             let group = wanted.options.group.get_or_insert(GroupOptions::new(present.name.clone(), None));
             group.provides_network |= present.provides_network && group.network.is_none();
+            group.provides_ipc |= present.provides_ipc && group.ipc.is_none();
             let derived = group.name.clone();
             let groups = self.steps.iter_mut().filter_map(|step| step.wanted.options.group.as_mut());
             groups.filter(|group| group.name == derived).for_each(|group| group.name.clone_from(&present.name));
