@@ -33,7 +33,7 @@ impl State {
         }
     }
 
-    /// Checks that a new member has its group's operator. Names without a tenant are shared by all operators, and a site that
+    /// Checks that a new member has its group's operator. Sites without one share a scope of names, and such a site that
     /// hosts another's group could otherwise pin it, or send a container of its own along with its volumes.
     ///
     /// # Errors

@@ -122,11 +122,17 @@ fn a_container_joins_only_its_tenants_group_at_its_site_while_that_rests() {
 
 #[test]
 fn a_site_adds_no_member_to_another_operators_group_that_it_runs() {
-    let (mut mesh, id) = received();
-    mesh.say(1, done(id));
-    let strangers = [home_of(21, 1), Home { mandate: None, ..home(1) }];
-    refuses(&mut mesh, strangers.map(|it| (1, joining(register(4), &it, 1, None), Refusal::ForeignGroup)).into());
-    mesh.say(1, joining(register(4), &home(1), 1, None));
+    let alone = |at| Home { mandate: None, ..home(at) };
+    let unknown = Refusal::GroupChanged(Text::clipped("web"));
+    for (founder, host, refusal) in [(home(0), home_of(21, 1), unknown), (alone(0), alone(1), Refusal::ForeignGroup)] {
+        let mut mesh = Mesh::founded_at(3);
+        mesh.say(0, joining(register(1), &founder, 1, None));
+        mesh.say(0, joining(register(2), &founder, 1, None));
+        let id = awarded(&mut mesh);
+        mesh.say(1, mesh.receipt(id, 1, 1));
+        mesh.say(1, done(id));
+        refuses(&mut mesh, vec![(1, joining(register(4), &host, 1, None), refusal)]);
+    }
 }
 
 #[test]
