@@ -20,8 +20,11 @@ fn a_protected_group_resumes_once_and_at_one_instant_when_its_machine_dies() -> 
     owner.power_off()?;
     mesh.taken_over(&standby, SERVER)?;
     is_whole(&mesh, &standby)?;
-    let job = standby.line("job")?;
-    ensure!(job["exit_code"] == 0 && job["memory_loss"].is_null(), "{job}");
+    mesh.until("the job has stayed exited", LONG, |_| {
+        let job = standby.line("job")?;
+        ensure!(job["exit_code"] == 0 && job["memory_loss"].is_null(), "{job}");
+        Ok(())
+    })?;
 
     owner.power_on()?;
     is_only_at_its_owner(&mesh)?;

@@ -18,8 +18,8 @@ use super::Peer;
 use super::{Resources, Snapshot, quorum};
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::view::{
-    AnnouncedView, AvailabilityView, CapacityView, ClientView, ContainerView, FailureView, GroupView, MembersView,
-    OverviewLoad, PlacementView, ShareView, SiteView, TimelineView, UsageView,
+    AnnouncedView, AvailabilityView, CapacityView, ClientView, ContainerState, ContainerView, FailureView, GroupView,
+    MembersView, OverviewLoad, PlacementView, ShareView, SiteView, TimelineView, UsageView,
 };
 use crate::daemon::problem::check_client_rules;
 use crate::daemon::states::StateTable;
@@ -122,6 +122,9 @@ impl Snapshot {
         let (health, restarts) = states.supervision(id, known);
         let usage = self.observed.usage.get(id).filter(|_| local);
         let leader = self.state.leader(id);
+        // A new owner's report lists the container only after its next measurement.
+        let is_recovering = state == ContainerState::Running && self.state.recovery(&leader).is_some();
+        let state = if is_recovering { ContainerState::Frozen } else { state };
         ContainerView {
             container: *id,
             name: register.name.to_string(),
