@@ -206,6 +206,8 @@ fn the_systemd_unit_has_no_key_that_may_keep_containers_from_leaving() -> Result
         "TimeoutStartSec",
         "TimeoutStopSec",
         "LimitNOFILE",
+        "OOMScoreAdjust",
+        "OOMPolicy",
         "StateDirectory",
         "StateDirectoryMode",
         "RuntimeDirectory",
