@@ -52,7 +52,8 @@ fn deploy_group(mesh: &Mesh, options: &[&str]) -> Result<()> {
 /// Checks that the members go on from where they were.
 fn is_whole(mesh: &Mesh, asked: &Node) -> Result<()> {
     asked.show(&["exec", SERVER, "python3", "-c", PROGRAM, "check"]).map(drop).map_err(|why| {
-        let said = [SERVER, "joiner", "neighbour"].map(|name| asked.show(&["logs", name]).unwrap_or_default());
+        let said = [SERVER, "joiner", "neighbour"]
+            .map(|name| asked.site().shell(&format!("godwit logs {name} 2>&1")).unwrap_or_default());
         mesh.explained(why.context(said.concat()))
     })
 }

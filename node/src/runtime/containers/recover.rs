@@ -198,7 +198,7 @@ impl<E: Engine> Containers<E> {
             all(members.iter().zip(starts).map(|(one, start)| self.restore_saved(one, start, former))).await?;
         let own: Vec<_> = deploys.iter().flat_map(|deploy| self.both_addresses(deploy.address)).collect();
         let held: Vec<_> = restored.iter().map(|one| (Arc::clone(&one.pending), one.found.clone(), one.init)).collect();
-        let stale = on_thread(move || {
+        let mut stale = on_thread(move || {
             held.iter().try_for_each(|(pending, found, _)| pending.await_files(found))?;
             match &held.iter().map(|(.., init)| Tree::of(*init)).collect::<Result<Vec<_>, _>>()?[..] {
                 [only] => Ok(vec![StaleConnections::of(only, &own)?]),
@@ -210,8 +210,10 @@ impl<E: Engine> Containers<E> {
         if restored.len() > 1 {
             let starts: Vec<_> = restored.iter().map(|one| Arc::clone(&one.pending)).collect();
             all(starts.into_iter().map(|pending| on_thread(move || pending.restore.finish()))).await?;
+            // Before a member waits on one: a shutdown, in place of the reset, would look like the end of its data.
+            stale.drain(..).for_each(StaleConnections::reset);
         }
-        all(restored.iter().zip(stale).map(|(one, stale)| self.release_restored(one, stale))).await?;
+        all(restored.iter().map(|one| self.release_restored(one, stale.pop()))).await?;
         Ok(restored)
     }
 
@@ -251,12 +253,16 @@ impl<E: Engine> Containers<E> {
         Ok(Restored { saved, found: self.expect(container).await?, pending, init, borrowed, socket, _server })
     }
 
-    async fn release_restored(&self, restored: &Restored<'_>, stale: StaleConnections) -> Result<(), ErrorKind> {
+    async fn release_restored(
+        &self,
+        restored: &Restored<'_>,
+        stale: Option<StaleConnections>,
+    ) -> Result<(), ErrorKind> {
         let Deploy { container, address, .. } = restored.saved.spec.deploy;
         self.release_processes(container, &restored.found, &restored.pending).await?;
 
         // The container runs, whatever fails below.
-        stale.reset();
+        stale.into_iter().for_each(StaleConnections::reset);
         self.record_running(container);
         self.routes.drop_outgoing(address).await;
         if let Some(addresses) = restored.borrowed
