@@ -22,15 +22,17 @@ const MAX_SEEDS: usize = 2_000;
 /// there, and the test prints the seed to put here.
 const fn known_seed(bug: Bug) -> u64 {
     match bug {
-        Bug::ResumeWithoutAbort | Bug::ApproveWithoutWaiting | Bug::ForgetGrants | Bug::IgnoreConstraints => 1,
-        Bug::CrashThaws | Bug::ClockOfReproposals => 4,
-        Bug::DoneBeforeFilled => 5,
-        Bug::LeaseFromAnswer => 9,
+        Bug::ApproveWithoutWaiting | Bug::IgnoreConstraints => 1,
+        Bug::ResumeWithoutAbort | Bug::ClockOfReproposals => 4,
+        Bug::CrashThaws => 5,
+        Bug::DoneBeforeFilled => 6,
         Bug::EvictEarly => 10,
-        Bug::TakeoverAfterAlive => 21,
-        Bug::StaleYield => 24,
-        Bug::ActOnLostLedger => 33,
-        Bug::QuorumOffByOne => 74,
+        Bug::ForgetGrants => 11,
+        Bug::StaleYield => 27,
+        Bug::TakeoverAfterAlive => 65,
+        Bug::QuorumOffByOne => 82,
+        Bug::LeaseFromAnswer => 85,
+        Bug::ActOnLostLedger => 96,
         _ => 0,
     }
 }
