@@ -149,5 +149,9 @@ match sys.argv[1:]:
             time.sleep(0.05)
         print("connected", flush=True)
         time.sleep(9999)
+    case ["semaphore", name]:
+        semaphore = _multiprocessing.SemLock(1, 0, 1, f"/{name}", False)
+        print("created", flush=True)
+        semaphore.acquire()
     case ["check"]:
         check()

@@ -25,15 +25,20 @@ fn twelve_members_move_unless_they_share_a_system_v_object() -> Result<()> {
     let node = mesh.node(1);
     ensure!(sleeper(node, 1, &joining).is_err_and(|why| format!("{why:#}").contains("no member `m0`")));
     sleeper(node, 0, &["--ipc", "shareable", "--shm-size", "8m", "--mode", "pre-copy"])?;
-    (1..12).try_for_each(|number| sleeper(node, number, &joining).map(drop))?;
+    (1..10).try_for_each(|number| sleeper(node, number, &joining).map(drop))?;
+    // CRIU wants the same temporary name for the semaphores of both.
+    for name in ["twin1", "twin2"] {
+        super::deploy(node, name, &joining, &["semaphore", name])?;
+        super::logs(&mesh, name, "created")?;
+    }
     let holds = |name, condition: &str| {
         let program = format!("import ctypes, os; c = ctypes.CDLL(None); assert {condition}");
         node.show(&["exec", name, "python3", "-c", &program])
     };
-    holds("m0", "os.write(os.open('/dev/shm/full', os.O_CREAT | os.O_WRONLY), os.urandom(9 << 20)) == 8 << 20")?;
+    holds("m0", "os.write(os.open('/dev/shm/full', os.O_CREAT | os.O_WRONLY), os.urandom(9 << 20)) < 8 << 20")?;
     node.say(&["stop", "m0"])?;
     mesh.moves_and_settles("m1", "s1", "s2")?;
-    holds("m1", "os.path.getsize('/dev/shm/full') == 8 << 20 and os.statvfs('/dev/shm').f_bfree == 0")?;
+    holds("m1", "os.path.getsize('/dev/shm/full') > 7 << 20 and os.statvfs('/dev/shm').f_bfree == 0")?;
 
     holds("m1", "c.semget(7, 1, 0o1666) == 0")?;
     holds("m2", "c.semget(7, 1, 0) == 0")?;
@@ -42,12 +47,14 @@ fn twelve_members_move_unless_they_share_a_system_v_object() -> Result<()> {
     Ok(())
 }
 
-/// Stops the members' runtimes in turn, so that m1 has finished its restore while m0 is about to. Then kills one member.
+/// Stops the members' runtimes in turn, so that m1 has finished its restore while m0 is about to. Then kills one runtime,
+/// whose member must not run.
 const KILL_BEFORE_RELEASE: &str = r#"
 await() { for _ in $(seq 6000); do "$@" && return; sleep 0.01; done; return 1; }
 runtime() { pgrep -of "^[^ ]*godwit-runtime .*$1"; }
 task() { pgrep -fx "sleep 9000$1"; }
 is_traced() { grep -qs 'tracing stop' "/proc/$(task "$1")/status"; }
+is_gone() { ! task "$1"; }
 has_guard() { pgrep -f "^[^ ]* guard-pages .*$1"; }
 await has_guard $ID1
 kill -STOP $(runtime $ID1)
@@ -57,7 +64,10 @@ kill -STOP $(runtime $ID0)
 kill -CONT $(runtime $ID1)
 await is_traced 1
 sleep 1
-kill -KILL $(runtime $VICTIM_ID) $(task $VICTIM)
+kill -KILL $(runtime $VICTIM_ID)
+await is_gone $VICTIM
+# conmon would wait for the process that the runtime has left in the container.
+kill -KILL $(cat /var/lib/godwit/engine/runc/containers/*/$VICTIM_ID/godwit-holder.pid) || true
 kill -CONT $(runtime $ID0) || true
 "#;
 
@@ -77,6 +87,10 @@ fn a_member_that_fails_last_takes_its_group_back_or_is_shown_as_lost() -> Result
     move_and_kill(0)?;
     ensure!(source.container("m0")?.owner_name == "s1");
     mesh.until("both run", LONG, |_| source.show(&["exec", "m0", "true"]).and(source.show(&["exec", "m1", "true"])))?;
+    mesh.until("the target has discarded them", LONG, |_| {
+        ensure!(target.logged("outcome=Settled")? > 0);
+        Ok(())
+    })?;
 
     let offer = move_and_kill(1)?;
     ensure!(source.container("m0")?.owner_name == "s2");
