@@ -224,14 +224,17 @@ impl<E: Engine> Containers<E> {
 
     /// Routes packets to a group that has run, and records the exit codes of the members that do not run.
     async fn open_group(&self, members: &[Member<'_>], failed: &[(&Member<'_>, ErrorKind)]) -> Result<(), ErrorKind> {
+        let open = || all(members.iter().map(|member| self.let_packets_in(&member.spec)));
+        open().await?;
         for (member, cause) in failed {
             let (container, name) = (member.paths.container, &member.spec.deploy.name);
             tracing::error!(%container, name, %cause, "a member has lost its memory: it cannot be resumed, and its group runs already");
             self.cancel_member(member).await;
             self.note_lost(container)?;
             self.set_stopped_flag(container, KILLED)?;
+            // Its start may have had the packets of a shared address held again.
+            open().await?;
         }
-        all(members.iter().map(|member| self.let_packets_in(&member.spec))).await?;
         for member in members {
             if let Some(code) = member.exit_code() {
                 self.set_stopped_flag(member.paths.container, code)?;
