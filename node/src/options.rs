@@ -84,6 +84,9 @@ pub struct RunOptions {
     pub init: bool,
     /// The signal that asks it to stop, in place of the image's.
     pub stop_signal: Option<String>,
+    /// The seconds from that signal until it is killed; 10 if absent, and at most 1800.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stop_timeout_s: Option<u16>,
     /// `no`, `always`, `unless-stopped` or `on-failure[:TIMES]`.
     #[schema(value_type = String, example = "unless-stopped")]
     pub restart: Restart,
@@ -348,6 +351,12 @@ pub fn is_name(name: &str) -> bool {
 }
 
 impl RunOptions {
+    /// The stop timeout of a container that sets none, as with Docker.
+    pub(crate) const STOP_TIMEOUT_S: u16 = 10;
+
+    /// The longest stop timeout: half of the time for which an engine's answer is awaited.
+    pub(crate) const STOP_TIMEOUT_MAX_S: u16 = 1800;
+
     /// Whether no option is set. A site of the first release can run such a container.
     #[must_use]
     pub fn is_default(&self) -> bool {
@@ -401,6 +410,9 @@ impl RunOptions {
             let is_ordered = soft.cast_unsigned() <= hard.cast_unsigned() && *soft >= -1 && *hard >= -1;
             refuse(!is_ordered, &|| format!("ulimit {name}: the soft value must not be above the hard one"))?;
         }
+        refuse(self.stop_timeout_s > Some(Self::STOP_TIMEOUT_MAX_S), &|| {
+            format!("the stop timeout is at most {} s", Self::STOP_TIMEOUT_MAX_S)
+        })?;
         if let Some(signal) = &self.stop_signal {
             let bare = signal.trim_start_matches("SIG");
             let is_number = |text: &str, most: u8| text.parse::<u8>().is_ok_and(|number| (1..=most).contains(&number));
@@ -423,10 +435,13 @@ impl RunOptions {
     }
 
     fn check_mounts<'a>(&'a self, volumes: impl Iterator<Item = &'a str>) -> Result<(), String> {
-        if self.named_volumes.len() > VOLUMES_MAX || self.files.len().max(self.tmpfs.len()) > MOUNTS_MAX {
-            return Err(format!(
-                "a container has at most {VOLUMES_MAX} named volumes, {MOUNTS_MAX} files and {MOUNTS_MAX} tmpfs mounts"
-            ));
+        let counts = [
+            (self.named_volumes.len(), VOLUMES_MAX, "named volumes, bound project paths and written paths in those"),
+            (self.files.len(), MOUNTS_MAX, "configs, secrets and read-only files"),
+            (self.tmpfs.len(), MOUNTS_MAX, "tmpfs mounts"),
+        ];
+        if let Some((count, most, what)) = counts.into_iter().find(|(count, most, _)| count > most) {
+            return Err(format!("the container has {count} {what}, and may have at most {most}"));
         }
         let wrong = self.named_volumes.keys().find(|name| !is_volume_name(name));
         if let Some(name) = wrong.or(self.volume_prefix.as_ref().filter(|name| !is_name(name))) {
@@ -509,6 +524,7 @@ mod tests {
             (json!({ "labels": { "io.godwit.spec": "" } }), "Godwit's own"),
             (json!({ "ulimits": { "nofile": { "soft": -1, "hard": 9 } } }), "soft value"),
             (json!({ "stop_signal": "SIGNOPE" }), "no signal"),
+            (json!({ "stop_timeout_s": 1801 }), "at most 1800 s"),
             (json!({ "tmpfs": { "/run": "suid" } }), "`suid` is no option"),
             (json!({ "tmpfs": { "/data": "" } }), "two mounts"),
             (json!({ "named_volumes": { "../x": "/x" } }), "volume name"),

@@ -89,6 +89,7 @@ fn a_dry_run_refuses_what_the_real_run_does_and_neither_changes_a_container() ->
 
     let refused = [
         (format!("{app}, cpus: 4096"), "cores"),
+        (format!("{app}, sysctls: [net.ipv4.nope=1]"), "no sysctl"),
         (format!("{app}, mem_limit: 1m"), "memory"),
         (format!("{app}, container_name: new, x-godwit: {{ site: nowhere }}"), "nowhere"),
         (format!("{app}, container_name: stranger"), "its name"),

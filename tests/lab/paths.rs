@@ -4,6 +4,7 @@ use anyhow::{Context, Result, ensure};
 use godwit_tests::Mesh;
 use godwit_tests::application::{cases, import};
 use godwit_tests::genesis::Settings;
+use godwit_tests::wait::LONG;
 
 const FILES: &str = "mkdir -p data/in conf; echo seed >data/seed; chown -R 70:71 data; echo one >conf/a; echo 0 >state; \
     ln -s seed data/link";
@@ -66,7 +67,8 @@ fn bound_paths_are_filled_move_and_take_the_hosts_changes_up_to_a_conflict() -> 
     project.says("app 'cat /data/seed /conf/a'", "theirs s1")?;
     project.says("godwit cp shop-app:/data/seed data; godwit apply; app 'cat /data/seed /conf/a'", "theirs ours")?;
     project.says("godwit apply", "shop-app unchanged")?;
-    project.says("rm conf/a; godwit apply; ! app 'cat /conf/a'", "No such file")?;
+    project.says("rm conf/a; godwit apply --dry-run", "shop.app+conf loses ./conf/a")?;
+    project.says("godwit apply; ! app 'cat /conf/a'", "No such file")?;
     project.says("godwit down --volumes", "godwit volume rm shop+data ")?;
     project.says("godwit apply; app 'cat /data/seed /in/x'", "theirs s2")
 }
@@ -136,7 +138,8 @@ fn data_at_another_site_outlives_a_failed_start_a_rename_a_profile_and_down() ->
     project.says("godwit apply; app 'echo kept >/data/x'; godwit exec shop-old touch /v/x /lent/x", "")?;
     ["shop-app", "shop-old"].iter().try_for_each(|name| project.0.moves_and_settles(name, "s1", "s2").map(drop))?;
     let edited = |script: &str| format!("sed '{script}' compose.yaml | godwit apply -f -");
-    project.says(&format!("! {}", edited("s/sleep/absent/")), "the former shop-app is removed")?;
+    project.says(&format!("! {}", edited("s/sleep/absent/")), "shop-app runs again")?;
+    project.says("app 'cat /data/x'", "kept")?;
     project.says("godwit apply; app 'cat /data/x'", "kept")?;
     project
         .says("sed -i s/old:/new:/ compose.yaml; godwit apply --remove-orphans; godwit exec shop-new ls /v/x", "")?;
@@ -147,4 +150,35 @@ fn data_at_another_site_outlives_a_failed_start_a_rename_a_profile_and_down() ->
     // The limits that the site gives a tenant's services count before the first is created.
     project.0.node(1).post("/v1/tenants", r#"{"name": "acme", "quota": {"cpu_m": 100}}"#)?;
     project.says("! godwit apply --tenant acme --dry-run", "its quota is 100")
+}
+
+const DEPENDENT: &str = "
+x-base: &base { image: cases, user: root, entrypoint: [sleep, infinity], stop_signal: SIGKILL }
+services:
+  job: { <<: *base, entrypoint: [cat, /conf/a], volumes: [./conf:/conf:ro] }
+  app: { <<: *base, volumes: ['./data:/data:${MODE:-rw}'], depends_on: { job: { condition: service_completed_successfully } } }
+  web: { <<: *base, scale: '${N:-0}', depends_on: { app: { condition: service_started, restart: true } } }
+";
+
+#[test]
+fn jobs_and_replicas_follow_edits_and_no_service_starts_without_its_data_unasked() -> Result<()> {
+    let project = Project::new(&Settings::default(), DEPENDENT)?;
+    project.says("N=3 godwit apply -d", "shop-web-3 created")?;
+    project
+        .says("echo two >conf/a; N=2 godwit apply", "shop-web-3 removed s1 shop-job recreated s1 shop-app unchanged")?;
+    project.says("N=1 MODE=ro godwit apply", "shop-job recreated s1 shop-app recreated s1 shop-web restarted")?;
+    project.says("godwit apply", "shop-web removed")?;
+    project.says("app 'touch /data/own'; ! MODE=ro godwit apply", "would no longer see them")?;
+    project.says("! godwit cp shop-app:/data/own -", "tar stream")?;
+
+    project.0.moves_and_settles("shop-app", "s1", "s2")?;
+    project.says("echo [ >broken; godwit down -p shop -f broken", "shop-app removed")?;
+    project.0.node(2).stop()?;
+    project.says("! godwit apply", "left at s2, which does not answer")?;
+    project.says("godwit apply -p other --dry-run; godwit apply --leave-volumes", "shop-app created")?;
+    project.0.node(2).start()?;
+    project.0.until("s2 answers", LONG, |_| {
+        project.says("godwit apply --dry-run", "s2 keeps an earlier volume shop+data")
+    })?;
+    project.says("godwit down; ! godwit apply", "each keep one of that name")
 }

@@ -8,7 +8,8 @@
 //! Each message is a line of JSON. The manifest is stored last, and a file that already equals the host's is no conflict, so the
 //! next fill completes one that was interrupted.
 //!
-//! Invariant: an entry is replaced or removed only if its content is that of the last fill.
+//! Invariant: an entry is replaced or removed only if its content is that of the last fill. Where a container can write,
+//! nothing but an empty directory is removed.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -27,7 +28,7 @@ use super::tree::{Budget, FileAttributes, FileRoot, FileTree, TreeEntry, naming}
 /// The manifest of the last fill, beside the content.
 const APPLIED: &str = "applied.json";
 
-/// If more entries than this and most of all have gone, the host's copy counts as cleared away, and the volume keeps them.
+/// The most hidden files that a plan names.
 const FEW: usize = 8;
 
 /// A path, in JSON with one character for each byte, because it need not be UTF-8.
@@ -77,15 +78,22 @@ pub struct FillPlan {
     pub is_current: bool,
     /// The files whose content the volume lacks.
     pub needed: Vec<RawPath>,
-    /// The numbers of entries to write, and to remove.
-    pub written: usize,
-    pub removed: usize,
-    /// The number of entries that stay although the host has them no more.
-    pub spared: usize,
+    /// The entries to write, and to remove.
+    pub written: Vec<RawPath>,
+    pub removed: Vec<RawPath>,
+    /// The entries that stay although the host has them no more.
+    pub spared: Vec<RawPath>,
     /// The entries that both sides have changed.
     pub conflicts: Vec<RawPath>,
     /// The container's files that a new nested volume would hide.
     pub hidden: Vec<RawPath>,
+}
+
+impl FillPlan {
+    /// Whether it writes or removes an entry.
+    pub const fn changes(&self) -> bool {
+        !self.written.is_empty() || !self.removed.is_empty()
+    }
 }
 
 /// Changes with every write to a file.
@@ -129,6 +137,11 @@ pub fn read_line<T: DeserializeOwned>(input: &mut dyn BufRead, bytes_max: u64) -
 }
 
 impl Manifest {
+    /// The manifest whose comparison reports as hidden the files that only the volume has.
+    pub fn hiding_all() -> Self {
+        Self { nested: vec![RawPath::default()], ..Self::default() }
+    }
+
     /// Reads a path of this machine without the `nested` paths in it. Also returns the first few entries that cannot be copied.
     pub fn scan(source: &Path, nested: &[PathBuf]) -> io::Result<(Self, Vec<PathBuf>)> {
         let mut manifest = Self { nested: nested.iter().cloned().map(RawPath).collect(), ..Self::default() };
@@ -172,7 +185,7 @@ fn changed() -> io::Error {
 pub fn first_plan(host: &Manifest) -> FillPlan {
     let files = host.entries.iter().filter(|(_, (content, _))| matches!(content, FileContent::File(..)));
     let needed = files.map(|(path, _)| path.clone()).collect();
-    FillPlan { needed, written: host.entries.len().max(1), ..FillPlan::default() }
+    FillPlan { needed, written: vec![RawPath::default()], ..FillPlan::default() }
 }
 
 /// Reads a manifest of at most so many bytes, and changes nothing.
@@ -210,7 +223,7 @@ impl FillSteps {
             return Err(io::Error::other("too many other bound paths lie in it"));
         }
         let may_spare = !host.is_read_only || host.entries.is_empty();
-        if host.entries.is_empty() {
+        if host.entries.is_empty() && !host.nested.contains(&top) {
             let empty = (FileContent::Directory, FileAttributes { mode: 0o755, owner: (0, 0), modified: 0 });
             let entry = last.entries.get(&top).cloned().unwrap_or(empty);
             if entry.0 != FileContent::Directory {
@@ -226,20 +239,22 @@ impl FillSteps {
             }
         }
         let mut gone: Vec<_> = last.entries.keys().filter(|path| !host.entries.contains_key(path)).collect();
-        if may_spare && (gone.len() * 2 > last.entries.len() && gone.len() > FEW || host.entries.len() == 1) {
-            steps.plan.spared = std::mem::take(&mut gone).len();
+        if may_spare {
+            steps.plan.spared = gone.drain(..).cloned().collect();
         }
         for path in host.entries.keys().chain(gone) {
             steps.add(&tree, path, host, &last).map_err(naming(&path.0))?;
         }
         steps.removals.sort();
-        (steps.plan.is_current, steps.plan.written) = (*host == last, steps.writes.len());
+        (steps.plan.is_current, steps.plan.written) = (*host == last, steps.writes.keys().cloned().collect());
         Ok(steps)
     }
 
     fn find_hidden(&mut self, tree: &FileTree<'_>, nested: &RawPath, last: &Manifest) -> io::Result<()> {
         let visit = |path: &Path, entry: &TreeEntry| {
-            let (path, has_data) = (RawPath(path.to_owned()), !entry.metadata.is_dir() && entry.metadata.len() > 0);
+            // An empty file may be a mere mount point.
+            let counts = entry.metadata.len() > 0 || nested.0.as_os_str().is_empty();
+            let (path, has_data) = (RawPath(path.to_owned()), !entry.metadata.is_dir() && counts);
             if has_data && self.plan.hidden.len() < FEW && last.content(&path) != Some(&content_of(tree, entry)?) {
                 self.plan.hidden.push(path);
             }
@@ -267,15 +282,23 @@ impl FillSteps {
             self.writes.extend(attributes.filter(differs).map(|new| (path.clone(), (None, new, seen))));
             return Ok(());
         }
-        // A container that has deleted or replaced a directory has changed all paths in it.
-        if content.as_ref() != last.content(path) || found.is_none() && !self.has_directory_for(tree, path)? {
+        let changes_kind = last.content(path).map(std::mem::discriminant) != wanted.map(std::mem::discriminant);
+        let is_free = match found {
+            Some(_) => {
+                content.as_ref() == last.content(path)
+                    && (!changes_kind || host.is_read_only || is_empty_directory(tree, path)?)
+            }
+            // A container that has deleted or replaced a directory has changed all paths in it.
+            None => changes_kind && self.has_directory_for(tree, path)?,
+        };
+        if !is_free {
             self.plan.conflicts.push(path.clone());
             return Ok(());
         }
-        if found.is_some() && content.as_ref().map(std::mem::discriminant) != wanted.map(std::mem::discriminant) {
+        if found.is_some() && changes_kind {
             self.removals.push((path.clone(), seen.take()));
         }
-        self.plan.removed += usize::from(wanted.is_none());
+        self.plan.removed.extend(wanted.is_none().then(|| path.clone()));
         self.plan.needed.extend(matches!(wanted, Some(FileContent::File(..))).then(|| path.clone()));
         self.writes.extend(attributes.map(|new| (path.clone(), (wanted.cloned(), new, seen))));
         Ok(())
@@ -313,6 +336,15 @@ impl FillSteps {
         }
         Ok(())
     }
+}
+
+fn is_empty_directory(tree: &FileTree<'_>, path: &RawPath) -> io::Result<bool> {
+    let mut is_empty = true;
+    let skipped = tree.walk(&path.0, &[], |at, entry| {
+        is_empty &= at == path.0 && entry.metadata.is_dir();
+        Ok(())
+    })?;
+    Ok(is_empty && skipped.is_empty())
 }
 
 /// The host's attributes, but a mode or an owner that the container has set stays.

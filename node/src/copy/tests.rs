@@ -54,10 +54,12 @@ fn a_fill_copies_the_hosts_changes_and_keeps_the_containers() {
         ("echo 2 | tee h/a c/a", "", "cat c/a", "2"),
         ("echo 2 >h/n; echo 3 >c/n", "n", "cat c/n", "3"),
         ("echo 2 >h/a; rm c/a", "a", "ls c/", "d"),
-        ("rm h/a; echo 3 >c/a", "a", "cat c/a", "3"),
-        ("rm -r h/d; echo 3 >c/d/own", "", "ls c/d", "own"),
+        ("rm h/a", "", "cat c/a", "1"),
+        ("rm h/a; echo 3 >c/a", "", "cat c/a", "3"),
+        ("rm -r h/d; echo 3 >c/d/own", "", "ls c/d", "b own"),
         ("rm -r h", "", "cat c/a c/d/b", "1 1"),
-        ("rm -r h/d h/a; echo 2 >h/d; mkdir h/a; echo 3 >h/a/x", "", "cat c/d c/a/x", "2 3"),
+        ("rm -r h/d h/a; echo 2 >h/d; mkdir h/a", "a d", "cat c/a c/d/b", "1 1"),
+        ("rm -r h/d h/a c/d c/a; echo 2 >h/d; mkdir h/a; echo 3 >h/a/x", "", "cat c/d c/a/x", "2 3"),
         ("echo 2 >h/a; chmod 600 c/a; chmod 750 h/d/b", "", "stat -c %a c/a c/d/b", "600 750"),
         ("ln -s ../outside h/l; mkfifo h/p", "", "readlink c/l; ls c/", "../outside a d l"),
         ("echo 2 >h/$(printf '\\377')", "", "cat c/$(printf '\\377')", "2"),
@@ -124,4 +126,14 @@ fn a_packed_tree_unpacks_to_an_equal_one_unless_its_end_is_missing() {
     archive::unpack(&mut &bytes[..], &to, false).unwrap();
     scene.run("diff -r --no-dereference h copy");
     archive::unpack(&mut &bytes[..bytes.len() - 1024], &to, false).unwrap_err();
+}
+
+#[test]
+fn a_link_at_the_destination_stays_and_its_target_in_the_volume_is_written() {
+    let scene = Scene::new("mkdir -p v/content/d; echo 1 >c/f; echo 2 >h; ln -s ../f c/d/near; ln -s /d/near c/far");
+    let mut bytes = Vec::new();
+    archive::pack(&FileTree::local(&scene.0.path().join("h"), None).unwrap(), &mut bytes).unwrap();
+    let tree = scene.volume().destination(Path::new("/far"), Some("h".as_ref()), UNLIMITED).unwrap();
+    archive::unpack(&mut &bytes[..], &tree, false).unwrap();
+    assert_eq!(scene.run("readlink c/far c/d/near; cat c/f"), "/d/near ../f 2");
 }

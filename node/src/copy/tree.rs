@@ -23,6 +23,9 @@ const CHUNK: usize = 64 << 10;
 /// Each level of a walk holds a descriptor.
 const DEPTH_MAX: usize = 128;
 
+/// As many links as Linux follows.
+const LINKS_MAX: usize = 40;
+
 /// The charge for a new entry: one block.
 const ENTRY_BYTES: u64 = 4096;
 
@@ -119,6 +122,18 @@ impl FileRoot {
             partial: unique_name(),
             budget,
         })
+    }
+
+    /// Like [`Self::tree`], but follows any link at the path's end, so that a copy writes the link's target.
+    pub fn destination<'a>(&self, path: &Path, name: Option<&OsStr>, budget: Budget<'a>) -> io::Result<FileTree<'a>> {
+        let mut path = path.to_owned();
+        for _ in 0..LINKS_MAX {
+            match self.tree(&path, None, budget)?.find(Path::new(""))? {
+                Some(entry) if entry.metadata.is_symlink() => path.set_file_name(entry.link()?),
+                _ => return self.tree(&path, name, budget),
+            }
+        }
+        Err(Errno::LOOP.into())
     }
 
     /// The tree at an entry of the root directory itself.

@@ -7,10 +7,13 @@ use godwit_oci::remount::{Remount, VolumePart};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::{MOUNTS_MAX, RunOptions, is_name};
+use super::{RunOptions, is_name};
 
 /// The most named volumes of a container.
-pub(crate) const VOLUMES_MAX: usize = 32;
+pub(crate) const VOLUMES_MAX: usize = 64;
+
+/// A volume may be mounted at several paths.
+const VOLUME_MOUNTS_MAX: usize = 2 * VOLUMES_MAX;
 
 /// The character that marks a path volume's name.
 pub(crate) const PATH_MARK: char = '+';
@@ -107,8 +110,8 @@ impl RunOptions {
 
     /// Checks `volume_mounts` against `named_volumes`, and against the paths of the volumes without a name.
     pub(super) fn check_volume_mounts(&self, anonymous: &[&str]) -> Result<(), String> {
-        if self.volume_mounts.len() > MOUNTS_MAX {
-            return Err(format!("a container has at most {MOUNTS_MAX} mounts of volumes"));
+        if self.volume_mounts.len() > VOLUME_MOUNTS_MAX {
+            return Err(format!("a container has at most {VOLUME_MOUNTS_MAX} mounts of volumes"));
         }
         if self.pod.is_some() && !self.volume_mounts.is_empty() {
             return Err("a MobilePod has no `volume_mounts`: its template mounts its volumes".to_owned());

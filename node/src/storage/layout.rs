@@ -67,6 +67,9 @@ pub(crate) const LONGEST_LEASE: &str = "longest-lease";
 /// The specification of each container whose home this site is.
 pub(crate) const HOMES: &str = "homes";
 
+/// Markers of the volumes that removed containers have left at other sites.
+pub(crate) const LEFT_VOLUMES: &str = "left-volumes";
+
 /// The RocksDB store of users and tenants.
 pub(crate) const USERS: &str = "users";
 

@@ -77,6 +77,9 @@ pub struct VolumeList {
     pub volumes: Vec<VolumeView>,
     /// The names of the sites that did not answer. They may keep further volumes.
     pub silent: Vec<String>,
+    /// The volumes that removed containers have left at those sites, as far as this site has seen.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unreachable: Vec<VolumeView>,
     /// The ids of the sites that have not proved to be this site's operator's. Their volumes are only their own claims.
     #[serde(default)]
     #[schema(value_type = Vec<String>)]

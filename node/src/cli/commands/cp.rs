@@ -60,6 +60,13 @@ pub(super) struct RemoteFiles {
 pub async fn cp(api: &ApiClient, args: &CpArgs, out: Out) -> Result<(), CliError> {
     let (what, keep_owners) = (format!("copy {} to {}", args.source, args.destination), args.archive);
     match (remote(&args.source), remote(&args.destination)) {
+        _ if args.source == "-" || args.destination == "-" => {
+            return Err(CliError::Input {
+                what,
+                reason: "`-` for a tar stream is not supported".to_owned(),
+                remedy: "run `tar` with `godwit exec -i`, or write `./-` for a file of that name".to_owned(),
+            });
+        }
         (Some((name, path)), None) => {
             let (to, top) = (PathBuf::from(&args.destination), top_name(path));
             let unpack = move |input: &mut dyn BufRead, _: &mut dyn Write| {

@@ -8,6 +8,7 @@ use crate::api::view::SpecView;
 use crate::cli::client::ApiClient;
 use crate::cli::compose::ProjectArgs;
 use crate::cli::error::CliError;
+use crate::cli::mounts::is_written_by;
 use crate::cli::output::Out;
 
 /// Arguments of `godwit down`.
@@ -24,7 +25,15 @@ pub struct DownArgs {
 
 /// `godwit down`.
 pub async fn down(api: &ApiClient, args: &DownArgs, out: Out) -> Result<(), CliError> {
-    let (project, tenant) = (args.project.outline()?, args.project.tenant.as_deref());
+    // Only the file says which volumes are external.
+    let project =
+        args.project.outline().or_else(|error| args.project.named().filter(|_| !args.volumes).ok_or(error))?;
+    let tenant = args.project.tenant.as_deref();
+    volumes::warn_of_namesakes(&volumes::list(api, tenant, out).await?, |name| {
+        is_written_by(&project.name, name)
+            || name.starts_with(&format!("{}_", project.name))
+            || project.volumes.contains(name)
+    });
     let mut existing = containers_of(api, &project.name, tenant).await?;
     // A service goes before those that it depends on.
     existing.sort_by_key(|one| std::cmp::Reverse(project.container_names.iter().position(|name| *name == one.name)));

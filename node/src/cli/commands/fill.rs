@@ -18,7 +18,7 @@ use crate::copy::fill::{FillPlan, Manifest, RawPath, first_plan, read_line, writ
 /// The most bytes of a site's plan, which lists paths of the manifest.
 const PLAN_MAX: u64 = 128 << 20;
 
-/// The most conflicts that an error names.
+/// The most files that a message names.
 const NAMED_MAX: usize = 20;
 
 /// The volumes of one container that differ from the host's paths.
@@ -26,6 +26,8 @@ const NAMED_MAX: usize = 20;
 pub(super) struct Fill {
     pending: Vec<ScannedPath>,
     changes: bool,
+    /// The notes of a dry run, which name the changes to existing volumes.
+    pub preview: Vec<String>,
     named_site: Option<String>,
 }
 
@@ -50,7 +52,8 @@ pub(super) async fn check(api: &ApiClient, paths: &ProjectPaths, wanted: &Deploy
         }
         let plan = path.compare(api, found, wanted, out).await?;
         if !plan.is_current && fill.may_send(&path, &plan, found, &list)? {
-            fill.changes |= plan.written + plan.removed > 0;
+            fill.changes |= plan.changes();
+            fill.preview.extend(found.iter().flat_map(|_| path.describe(&plan)));
             fill.pending.push(path);
         }
     }
@@ -93,7 +96,7 @@ impl Fill {
             let plan = path.compare(api, found, wanted, out).await?;
             if !plan.is_current && self.may_send(path, &plan, found, &list)? {
                 let done = path.ask(api, (site, wanted), Some(plan.needed), out).await?;
-                found.inspect(|_| path.report(&done));
+                found.iter().flat_map(|_| path.describe(&done)).for_each(|note| eprintln!("note: {note}"));
             }
         }
         Ok(())
@@ -109,7 +112,7 @@ impl Fill {
     ) -> Result<bool, CliError> {
         let is_named = |found: &VolumeView| self.named_site.as_ref().is_some_and(|site| volumes::is_at(found, site));
         match found.filter(|found| list.foreign.contains(&found.site) && !is_named(found)) {
-            Some(found) if plan.written + plan.removed > 0 => Err(path.refusal(
+            Some(found) if plan.changes() => Err(path.refusal(
                 format!(
                     "it has changed, and its volume is at {}, which has not proved to be your operator's",
                     found.site_name
@@ -169,8 +172,8 @@ impl ScannedPath {
         let plan: FillPlan = files.exchange(api, &action, &what, work, out).await?;
         if !plan.conflicts.is_empty() {
             return Err(self.refusal(
-                format!("both the host and the container have changed {}", self.listed(&plan.conflicts)),
-                &format!("copy each one way or the other with `godwit cp --volume`, as {name}:PATH, and run the command again"),
+                format!("the container's files would be lost, because the host has changed {}", self.listed(&plan.conflicts)),
+                &format!("copy each one way or the other with `godwit cp --volume`, as {name}:PATH; if it has become a directory or a link, or was one, delete it in the container"),
             ));
         }
         if !plan.hidden.is_empty() {
@@ -194,15 +197,30 @@ impl ScannedPath {
         CliError::Input { what: self.volume.shown.clone(), reason, remedy: remedy.to_owned() }
     }
 
-    fn report(&self, FillPlan { written, removed, spared, .. }: &FillPlan) {
-        let PathVolume { name, shown, .. } = &self.volume;
-        if written + removed > 0 {
-            eprintln!("note: {shown} has changed: {written} written and {removed} removed in the volume {name}");
-        }
-        if *spared > 0 {
-            eprintln!("note: most or all of {shown} is gone from the host; the volume {name} keeps those files");
-        }
+    fn describe(&self, plan: &FillPlan) -> Vec<String> {
+        let parts = [
+            (&plan.written, "gets"),
+            (&plan.removed, "loses"),
+            (&plan.spared, "keeps these, which are gone from the host, until you delete them in the container:"),
+        ];
+        let parts = parts.into_iter().filter(|(paths, _)| !paths.is_empty());
+        parts.map(|(paths, verb)| format!("the volume {} {verb} {}", self.volume.name, self.listed(paths))).collect()
     }
+}
+
+/// Whether a path volume has files that the host lacked at the last fill.
+pub(super) async fn has_own_files(
+    api: &ApiClient,
+    name: &str,
+    (site, wanted): (SiteId, &Deploy),
+    out: Out,
+) -> Result<bool, CliError> {
+    let work = |input: &mut dyn BufRead, output: &mut dyn Write| {
+        write_line(&Manifest::hiding_all(), output)?;
+        output.flush().and_then(|()| read_line::<FillPlan>(input, PLAN_MAX))
+    };
+    let files = RemoteFiles::of_volume(name, tenant_of(wanted), site);
+    Ok(!files.exchange(api, &FileAction::Compare, &format!("read {name}"), work, out).await?.hidden.is_empty())
 }
 
 /// Deletes a project's read-only copies, and names the volumes with its containers' writes. Docker deletes no bound path either.

@@ -76,6 +76,7 @@ pub(super) async fn migrate(
                 if result.stayed.is_none() {
                     let done: OfferView = api.get(&["v1", "offers", &offer.to_string()], &[]).await?;
                     (prefer, result.site) = (prefer.or(done.winner), done.winner_name.unwrap_or_default());
+                    out.remark(&format!("{}: now at {}", result.containers.join(", "), result.site));
                 }
             }
             failures += usize::from(result.stayed.is_some());

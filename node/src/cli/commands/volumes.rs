@@ -46,6 +46,7 @@ pub async fn run(api: &ApiClient, command: VolumeCommand, out: Out) -> Result<()
         VolumeCommand::List(Tenant { tenant }) => {
             let row = |one: &VolumeView| vec![one.name.clone(), one.site_name.clone(), or_dash(one.container.clone())];
             let found = list(api, tenant.as_deref(), out).await?;
+            warn_of_namesakes(&found, |_| true);
             out.show(&found, |found| {
                 table(&["NAME", "SITE", "CONTAINER"], &found.volumes.iter().map(row).collect::<Vec<_>>())
             })
@@ -77,6 +78,19 @@ pub(super) async fn list(api: &ApiClient, tenant: Option<&str>, out: Out) -> Res
             .call_once(|| out.remark(&format!("warning: these sites did not answer, and may keep volumes: {sites}")));
     }
     Ok(found)
+}
+
+/// Warns of the kept volumes that have the name of one in use.
+pub(super) fn warn_of_namesakes(list: &VolumeList, matters: impl Fn(&String) -> bool) {
+    let kept = list.volumes.iter().filter(|one| one.container.is_none() && !is_read_only_copy(&one.name));
+    for VolumeView { name, site_name, .. } in kept.filter(|one| matters(&one.name)) {
+        if let Some(user) = list.volumes.iter().filter(|one| one.name == *name).find_map(|one| one.container.as_ref()) {
+            eprintln!(
+                "warning: {site_name} keeps an earlier volume {name}, which {user} does not see. It is renamed to {name}.TIME \
+                 if {user} is removed or recreated there; see `godwit volume list`"
+            );
+        }
+    }
 }
 
 pub(super) async fn remove(api: &ApiClient, tenant: Option<&str>, name: &str) -> Result<(), CliError> {

@@ -17,6 +17,7 @@ pub(super) fn arrange(mut services: Vec<Service>, findings: &Findings) -> Vec<Se
     let mut services = ordered(services, findings);
     ports::check_conflicts(&mut services, findings);
     host::link_addresses(&mut services, findings);
+    host::note_limits_to_moves(&services, findings);
     groups::form(&mut services, findings);
     for Service { name, deploy, .. } in &services {
         if let Err(reason) = deploy.options.check(deploy.volumes.iter().map(Text::as_str)) {
@@ -79,10 +80,13 @@ fn add_hostnames(services: &mut [Service], findings: &Findings) {
 }
 
 fn name_containers(services: &mut [Service], findings: &Findings) {
-    let containers: BTreeMap<_, _> = services.iter().map(|one| (one.name.clone(), one.container_name())).collect();
+    let containers: Vec<_> = services.iter().map(|one| (one.name.clone(), one.container_name())).collect();
     let mut users = BTreeMap::new();
     for service in services {
-        service.depends_on.retain_mut(|(name, _)| containers.get(name).map(|its| name.clone_from(its)).is_some());
+        for (name, condition) in std::mem::take(&mut service.depends_on) {
+            let replicas = containers.iter().filter(|(service, _)| *service == name);
+            service.depends_on.extend(replicas.map(|(_, container)| (container.clone(), condition)));
+        }
         if let Some(other) = users.insert(service.container_name(), service.name.clone()) {
             let reason = format!("{other} has the container name `{}` too", service.container_name());
             findings.error(&format!("services.{}", service.name), &reason);

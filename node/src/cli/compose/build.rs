@@ -8,7 +8,7 @@ use super::keys::Keys;
 use super::variables::Variables;
 
 /// How a service's image is built.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct ImageBuild {
     /// A directory or a URL.
     pub context: String,

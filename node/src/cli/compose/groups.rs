@@ -93,7 +93,7 @@ fn group_name(shared: &str) -> String {
 
 /// Gives all members the settings that hold for a whole group, and notes the group.
 fn unify(name: &str, members: &mut [&mut Service], findings: &Findings) {
-    let names = members.iter().map(|member| member.name.as_str()).collect::<Vec<_>>().join(", ");
+    let names = members.iter().map(|member| member.replica_name.as_str()).collect::<Vec<_>>().join(", ");
     let fail = |reason: &str| findings.error("services", &format!("{names} share volumes or namespaces, and {reason}"));
     if members.len() > MAX_GROUP_MEMBERS {
         fail(&format!("a group has at most {MAX_GROUP_MEMBERS} members"));

@@ -14,6 +14,7 @@ mod keys;
 mod mounts;
 mod placement;
 mod ports;
+mod replicas;
 mod resolve;
 mod resources;
 mod service;
@@ -31,6 +32,7 @@ use super::error::CliError;
 pub use build::ImageBuild;
 use keys::{Findings, Keys};
 use mounts::Declared;
+pub use replicas::REPLICA_OF;
 pub use resolve::to_yaml;
 use resolve::{FILE_NAMES, ResolvedProject};
 pub use service::{Condition, Service};
@@ -64,6 +66,8 @@ pub struct Project {
     pub services: Vec<Service>,
     /// The containers of all services, also of those in other profiles, in that order.
     pub container_names: Vec<String>,
+    /// The name of the first container of each active service, also of one without replicas.
+    pub first_replicas: Vec<String>,
     /// Its own named volumes.
     pub volumes: Vec<String>,
     /// The named volumes that it only uses.
@@ -99,9 +103,11 @@ impl Project {
         });
         let read = |(key, mut keys)| Service::read(key, build::read(&mut keys, &secrets, variables), keys, &declared);
         let mut all: Vec<Service> = inactive.chain(top.children("services")).map(read).collect();
+        let first_replicas = all[first_active..].iter().map(Service::container_name).collect();
+        all.extend(replicas::further(&name, &all[first_active..], findings));
         mounts::share_paths(&name, &mut all, findings);
         let mut active = all.split_off(first_active);
-        active.retain(|service| !service.is_scaled_to_zero);
+        active.retain(|service| service.replicas > 0);
         let services = arrange::arrange(active, findings);
         Self {
             container_names: all.iter().chain(&services).map(Service::container_name).collect(),
@@ -110,6 +116,7 @@ impl Project {
             removes_orphans: variables.is_on("COMPOSE_REMOVE_ORPHANS"),
             ignores_orphans: variables.is_on("COMPOSE_IGNORE_ORPHANS"),
             notes: Vec::new(),
+            first_replicas,
             name,
             services,
         }
@@ -134,8 +141,13 @@ impl ProjectArgs {
         let findings = Findings::default();
         match resolve::resolve(self, &[], &findings)? {
             Some(resolved) => Ok(Project::read(resolved, &findings)),
-            None => Ok(Project { name: self.project_name.clone().ok_or_else(no_file)?, ..Project::default() }),
+            None => self.named().ok_or_else(no_file),
         }
+    }
+
+    /// The project of `--project-name`, without its file.
+    pub fn named(&self) -> Option<Project> {
+        Some(Project { name: self.project_name.clone()?, ..Project::default() })
     }
 
     fn read<T>(

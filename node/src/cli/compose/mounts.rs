@@ -160,7 +160,8 @@ fn bound_by(mut options: Keys<'_>, base: &Path) -> Option<MountSource> {
 
 /// Gives the services the volumes for their project paths. Those of inactive profiles count too, so that no name depends on them.
 pub(super) fn share_paths(project: &str, services: &mut [Service], findings: &Findings) {
-    let users = services.iter_mut().map(|Service { name, paths, deploy, .. }| PathUser { name, paths, deploy });
+    let users =
+        services.iter_mut().map(|Service { replica_name: name, paths, deploy, .. }| PathUser { name, paths, deploy });
     mounts::share(project, &mut users.collect::<Vec<_>>()).into_iter().for_each(|note| findings.note(note));
 }
 

@@ -29,7 +29,6 @@ const IGNORED: &[(&str, &str)] = &[
     ("platform", "the site pulls the image for its own"),
     ("pull_policy", "an image is pulled if it is absent"),
     ("stdin_open", "a container has no input; use `godwit exec`"),
-    ("stop_grace_period", "a container gets 10 s to stop"),
     ("tty", "a container has no terminal; use `godwit exec`"),
 ];
 
@@ -44,8 +43,8 @@ pub enum Condition {
     Completed,
 }
 
-/// A service.
-#[derive(Debug)]
+/// A service, or one of its replicas.
+#[derive(Clone, Debug)]
 pub struct Service {
     /// Its key in the file.
     pub name: String,
@@ -59,6 +58,8 @@ pub struct Service {
     pub wants_all_gpus: bool,
     /// The containers that it waits for. Until the project is arranged, these are services.
     pub depends_on: Vec<(String, Condition)>,
+    /// The services with which it restarts.
+    pub restarts_with: Vec<String>,
     /// The paths of the project that it binds.
     pub paths: ProjectPaths,
     /// How its image is built.
@@ -69,8 +70,10 @@ pub struct Service {
     pub written_aliases: Vec<String>,
     /// Its links, as `SERVICE[:ALIAS]`.
     pub(super) links: Vec<String>,
-    /// Whether it has no replicas.
-    pub(super) is_scaled_to_zero: bool,
+    /// The number of its containers.
+    pub(super) replicas: usize,
+    /// Its key, with the number of a further replica.
+    pub(super) replica_name: String,
 }
 
 impl Service {
@@ -99,6 +102,7 @@ impl Service {
         let deploy = Deploy::new(image.unwrap_or_default(), MilliCpu(0), Bytes(0), Millis(100));
         let (depends_on, links) = (Vec::new(), keys.texts("links"));
         let mut service = Self {
+            replica_name: name.clone(),
             name,
             deploy,
             cpus: None,
@@ -110,7 +114,8 @@ impl Service {
             fixed_ports: None,
             written_aliases: Vec::new(),
             links,
-            is_scaled_to_zero: false,
+            replicas: 1,
+            restarts_with: Vec::new(),
         };
         service.deploy.options = options(&mut keys);
         service.read_names(&mut keys, &declared.project);
@@ -186,14 +191,10 @@ impl Service {
     fn read_deployment(&mut self, keys: &mut Keys<'_>) {
         let mut deployment = keys.child("deploy");
         for (keys, key) in [(&mut deployment, "replicas"), (&mut *keys, "scale")] {
-            match keys.parse(key, str::parse::<u32>) {
-                Some(0) => self.is_scaled_to_zero = true,
-                Some(2..) => keys.fail(key, "a service has one container; write further ones with `extends`"),
-                _ => {}
-            }
+            self.replicas = keys.parse(key, str::parse::<u16>).map_or(self.replicas, usize::from);
         }
         if deployment.text("mode").is_some_and(|mode| mode != "replicated") {
-            deployment.note("mode", "ignored, because a service has one container");
+            deployment.note("mode", "ignored, because it is for Swarm");
         }
         for key in ["endpoint_mode", "labels", "rollback_config", "update_config"] {
             deployment.ignore(key, "it is for Swarm");
@@ -215,10 +216,7 @@ impl Service {
 
     fn read_dependencies(&mut self, keys: &mut Keys<'_>) {
         for (name, mut dependency) in keys.children("depends_on") {
-            let is_joined = keys.peek("network_mode") == Some(format!("service:{name}").as_str());
-            if dependency.flag("restart") == Some(true) && !is_joined {
-                keys.note("depends_on", "a service is not restarted with those that it depends on");
-            }
+            self.restarts_with.extend((dependency.flag("restart") == Some(true)).then(|| name.clone()));
             dependency.flag("required");
             let condition = dependency.parse("condition", |condition| match condition {
                 "service_started" => Ok(Condition::Started),
@@ -232,7 +230,7 @@ impl Service {
 }
 
 /// A name of at most 63 bytes. A hash replaces the end of a longer one.
-fn shortened(name: String) -> String {
+pub(super) fn shortened(name: String) -> String {
     if name.len() <= 63 { name } else { format!("{name:.54}-{:.8}", blake3::hash(name.as_bytes()).to_hex().as_str()) }
 }
 
@@ -263,6 +261,7 @@ fn options(keys: &mut Keys<'_>) -> RunOptions {
         read_only: keys.flag("read_only").unwrap_or(false),
         init: keys.flag("init").unwrap_or(false),
         stop_signal: keys.text("stop_signal").map(|signal| signal.to_uppercase()),
+        stop_timeout_s: stop_timeout_s(keys),
         restart: keys
             .parse("restart", |policy| if policy == "false" { "no" } else { policy }.parse())
             .unwrap_or_default(),
@@ -293,4 +292,13 @@ fn health_check(mut keys: Keys<'_>) -> Option<HealthCheck> {
 /// The variables that have a value.
 fn environment(keys: &mut Keys<'_>) -> Vec<String> {
     keys.pairs("environment").into_iter().filter_map(|(name, value)| Some(format!("{name}={}", value?))).collect()
+}
+
+fn stop_timeout_s(keys: &mut Keys<'_>) -> Option<u16> {
+    let (wanted, most) = (keys.parse("stop_grace_period", input::duration)?, RunOptions::STOP_TIMEOUT_MAX_S);
+    let seconds = u16::try_from(wanted.0.div_ceil(1000)).unwrap_or(u16::MAX);
+    if seconds > most {
+        keys.note("stop_grace_period", &format!("a container gets at most {most} s to stop"));
+    }
+    Some(seconds.min(most))
 }

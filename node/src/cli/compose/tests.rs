@@ -124,7 +124,7 @@ fn every_key_that_is_not_supported_is_named() {
             &["`nowhere` is not among", "x-godwit.moed"],
         ),
         (
-            "a: { runtime: wasm, deploy: { replicas: 3 } }",
+            "a: { runtime: wasm, deploy: { replicas: x } }",
             &["a.image: it is missing", "a.runtime", "a.deploy.replicas"],
         ),
         ("a: { extends: b }", &["no service `b`"]),
@@ -258,4 +258,17 @@ fn files_and_spellings_that_worked_with_the_release_keep_their_meaning() {
     let only = &deployments(&discovered(&files, &[]))[0];
     assert_eq!(only["command"], json!(["get", "/?a&b", "c\\n"]));
     assert_eq!(only["env"], json!(["A=022", "B=8.0", "C=1_2"]));
+}
+
+#[test]
+fn replicas_share_their_services_name_and_move_alone() {
+    let with = |keys: &str| of_services(&format!("a: {{ image: i, depends_on: [b] }}, b: {{ image: i, {keys} }}"));
+    let project = with("scale: 2, volumes: ['./conf:/conf:ro']").unwrap();
+    assert_eq!(project.container_names, ["shop-b", "shop-b-2", "shop-a"]);
+    let second = &project.services[1].deploy;
+    assert_eq!((json!(second.aliases), &second.options.group), (json!(["b"]), &None));
+    assert_eq!(deployments(&project)[0], deployments(&with("volumes: ['./conf:/conf:ro']").unwrap())[0]);
+    for keys in ["scale: 2, container_name: c", "scale: 2, ports: ['1:1']", "scale: 999"] {
+        assert!(with(keys).unwrap_err().contains("replicas"), "{keys}");
+    }
 }

@@ -47,7 +47,7 @@ pub fn share(project: &str, users: &mut [PathUser<'_>]) -> BTreeSet<String> {
             let source: PathBuf = user.paths.base.iter().chain(&bind.source).collect();
             let (shown, file) = (format!("./{}", bind.source.display()), source.is_file());
             if source.try_exists().is_ok_and(|exists| !exists) {
-                notes.insert(format!("{shown} does not exist, so the volume {name} begins as an empty directory"));
+                notes.insert(format!("{shown} does not exist; if the volume {name} is new, it is an empty directory"));
             }
             if is_written {
                 notes.insert(format!(

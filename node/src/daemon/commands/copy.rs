@@ -221,7 +221,7 @@ impl CopyJob {
                 }
             }
             FileAction::Write { name, keep_owners, .. } => {
-                let tree = self.root.tree(&self.path, name.as_deref().map(OsStr::new), budget)?;
+                let tree = self.root.destination(&self.path, name.as_deref().map(OsStr::new), budget)?;
                 archive::unpack(input, &tree, *keep_owners).and_then(|()| tree.sync())?;
             }
             FileAction::Compare => fill::write_line(&fill::compare(&self.root, input, most, budget)?, &mut output)?,

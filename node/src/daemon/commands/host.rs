@@ -54,6 +54,7 @@ impl Commands {
             let supported = if is_dnat(&deploy.options) { port.check_dnat(&deploy.options.network) } else { Ok(()) };
             let cause = match supported.and_then(|()| port.check_free(&deploy.options.network)) {
                 _ if others.iter().any(publishes) => ErrorKind::PortTaken(port.site),
+                _ if deploy.tenant.is_some() && port.site == godwit_dns::PORT => ErrorKind::PortTaken(port.site),
                 Ok(()) => continue,
                 Err(ErrorKind::PortTaken(_)) if may_be_own => continue,
                 Err(cause) => cause,
@@ -80,6 +81,12 @@ impl Commands {
     }
 
     fn check_machine(&self, deploy: &Deploy) -> Result<(), ApiProblem> {
+        let is_absent =
+            |name: &&String| matches!(std::fs::exists(format!("/proc/sys/{}", name.replace('.', "/"))), Ok(false));
+        if let Some(name) = deploy.options.sysctls.keys().find(is_absent) {
+            return Err(ApiProblem::new(Kind::Invalid, format!("the site's kernel has no sysctl `{name}`"))
+                .remedy("correct its name, or load its module"));
+        }
         resources::check_cpu(&self.context.config.engine, deploy).and_then(|()| check_paths(&deploy.options.host))
     }
 

@@ -16,6 +16,7 @@ use crate::api::error::ApiProblem;
 use crate::api::operation::{Operation, Target, VolumeScope};
 use crate::api::view::{VolumeList, VolumeView};
 use crate::daemon::lifecycle::admission::volumes_in_use;
+use crate::daemon::lifecycle::left_volumes::LeftVolumes;
 use crate::daemon::problem::engine;
 
 /// The time that a site gets to list its volumes.
@@ -44,14 +45,19 @@ impl Commands {
         };
         let sites = state.members().map(|member| member.site).filter(|site| state.is_eligible(site));
         let sites: Vec<SiteId> = sites.collect();
+        let left = |site| LeftVolumes::at(&self.context.config.data_dir, scope.scope, site);
+        let remembered: Vec<_> = sites.iter().map(|site| left(*site).names()).collect();
         let proofs = join_all(sites.iter().map(|site| self.is_operators(*site, &caller)));
         let (answers, proofs) = tokio::join!(join_all(sites.iter().copied().map(ask)), proofs);
         let own: Vec<SiteId> = sites.iter().zip(proofs).filter_map(|(site, is_own)| is_own.then_some(*site)).collect();
         list.foreign = state.members().map(|member| member.site).filter(|site| !own.contains(site)).collect();
-        for (site, names) in answers {
-            match names {
-                Some(names) => list.volumes.extend(names.into_iter().map(|name| view(name, site, None))),
-                None => list.silent.push(self.context.name_of(&site)),
+        for ((site, names), remembered) in answers.into_iter().zip(remembered) {
+            if let Some(names) = names {
+                remembered.iter().filter(|name| !names.contains(name)).for_each(|name| left(site).forget(name));
+                list.volumes.extend(names.into_iter().map(|name| view(name, site, None)));
+            } else {
+                list.silent.push(self.context.name_of(&site));
+                list.unreachable.extend(remembered.into_iter().map(|name| view(name, site, None)));
             }
         }
         list.volumes.sort();
@@ -89,7 +95,10 @@ impl Commands {
         name: String,
         caller: Caller,
     ) -> Result<(), ApiProblem> {
-        self.remote.ask(Target::Site(site), &caller, Operation::RemoveVolume(self.volume_scope(tenant), name)).await
+        let of = self.volume_scope(tenant);
+        let left = LeftVolumes::at(&self.context.config.data_dir, of.scope, site);
+        let removed = self.remote.ask(Target::Site(site), &caller, Operation::RemoveVolume(of, name.clone())).await;
+        removed.map(|()| left.forget(&name))
     }
 
     pub(super) fn volume_scope(&self, tenant: Option<TenantName>) -> VolumeScope {

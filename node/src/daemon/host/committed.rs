@@ -11,6 +11,7 @@ use super::Host;
 use crate::api::request::Notice;
 use crate::clock::now;
 use crate::daemon::failover::forget_home;
+use crate::daemon::lifecycle::left_volumes;
 use crate::daemon::loop_core::Fate;
 use crate::daemon::problem::{LOSS_REMEDY, suspended_remedy};
 use crate::daemon::snapshot::quorum;
@@ -18,12 +19,13 @@ use crate::daemon::snapshot::quorum;
 impl Host {
     /// Applies a committed block: settles this site's records in it, and delivers its events in order.
     pub(super) fn committed(&mut self, height: u64, time: Time, ids: &[RecordId], changes: Vec<Change>) {
-        self.committed_state.send_replace(self.core.ledger.state().clone());
+        let before = self.committed_state.send_replace(self.core.ledger.state().clone());
         for event in &changes {
             self.core.history.committed(time, event);
             self.context.metrics.committed(event);
             self.failures.committed(time, event, &self.core.history);
             self.follow(event);
+            left_volumes::follow(&self.context, &before, self.core.ledger.state(), event);
             if let Change::Closed { offer, .. } | Change::Ended { offer, .. } | Change::Returned { offer, .. } = event
                 && let Some(container) = self.core.history.container_of(offer)
             {

@@ -6,6 +6,7 @@ pub mod autostart;
 mod deploy;
 pub mod group;
 mod health_check;
+pub(super) mod left_volumes;
 mod observe;
 mod operate;
 mod reconcile;

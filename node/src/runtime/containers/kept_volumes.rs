@@ -78,7 +78,7 @@ impl<E: Engine> Containers<E> {
     pub(super) async fn keep_volumes(&self, found: &Container) -> Result<(), ErrorKind> {
         let lasting = found.spec().map(|spec| self.lasting(found, &spec.deploy)).unwrap_or_default();
         if !lasting.is_empty() && found.state == State::Running {
-            self.engine.stop(found).await?;
+            self.engine.stop(&found.with_short_stop()?).await?;
         }
         for (directory, kept) in lasting {
             if fs::read_dir(&directory).is_ok_and(|mut entries| entries.next().is_some()) {
@@ -108,7 +108,12 @@ impl<E: Engine> Containers<E> {
 /// An older volume of the same name gets the present time as a suffix.
 fn make_room(kept: &Path) -> io::Result<()> {
     kept.parent().map_or(Ok(()), |scope| DirBuilder::new().recursive(true).mode(0o700).create(scope))?;
-    if kept.exists() { fs::rename(kept, format!("{}.{}", kept.display(), now().0)) } else { Ok(()) }
+    if !kept.exists() {
+        return Ok(());
+    }
+    let renamed = format!("{}.{}", kept.display(), now().0);
+    tracing::warn!(%renamed, "a kept volume is renamed, because a removed container leaves another of its name");
+    fs::rename(kept, renamed)
 }
 
 /// Moves a tree. Between mounts it is copied with all attributes: the original goes last, and a failure leaves no partial copy.

@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::conflicts::{group_of, joins};
 use super::plan::{Plan, Step, changes_constraints};
-use super::{Action, ApplyArgs, containers_of, joiners_first, of_service, remove, spec_of};
+use super::{Action, ApplyArgs, addresses, containers_of, joiners_first, of_service, remove, request, spec_of};
 use crate::api::view::{ContainerView, Health, OnSiteLoss};
 use crate::cli::client::ApiClient;
 use crate::cli::commands::{deploy, volumes};
@@ -25,6 +25,33 @@ pub(super) async fn execute(
     out: Out,
 ) -> Result<(), CliError> {
     fill_all(api, &mut plan.steps, out).await?;
+    let changed = change_all(api, project, plan, args, out).await;
+    for step in &mut plan.steps {
+        bring_back(api, step, out).await;
+    }
+    changed
+}
+
+/// Runs a service as before, if its container was removed and has got no successor.
+async fn bring_back(api: &ApiClient, step: &mut Step<'_>, out: Out) {
+    let (Some(old), name) = (step.removed.take(), step.service.container_name()) else { return };
+    let was_running = old.view.exit_code.is_none();
+    if let Some(former) = request::former(old, &step.wanted).filter(|_| was_running) {
+        match deploy::submit(api, &former, out).await {
+            Ok(_) => return eprintln!("note: {name} runs again with its former image and options"),
+            Err(error) => eprintln!("note: {name} cannot run as before either: {error}"),
+        }
+    }
+    eprintln!("note: the former {name} is removed; the next `apply` gives its volumes to a new one");
+}
+
+async fn change_all(
+    api: &ApiClient,
+    project: &str,
+    plan: &mut Plan<'_>,
+    args: &ApplyArgs,
+    out: Out,
+) -> Result<(), CliError> {
     joiners_first(api, &mut plan.orphans).await;
     for orphan in &plan.orphans {
         remove_joiners(api, &orphan.name, &mut plan.steps).await?;
@@ -66,23 +93,18 @@ async fn carry_out(api: &ApiClient, steps: &mut [Step<'_>], out: Out) -> Result<
             remove_old(api, &mut steps[index]).await?;
         }
     }
+    addresses::ask_for_former(steps);
     // Since the checks, a container may have moved with its volumes, or away from its new ones.
-    let Step { service, wanted, fill, action, .. } = &mut steps[0];
+    let Step { wanted, fill, action, .. } = &mut steps[0];
     if *action == Action::Created && !wanted.options.named_volumes.is_empty() {
         volumes::follow_volumes(api, wanted, |_| true, out).await?;
     }
-    let created = async {
-        fill.copy(api, wanted, out).await?;
-        deploy::submit(api, wanted, out).await
-    };
-    let container = created.await.inspect_err(|_| {
-        if *action == Action::Recreated {
-            let name = service.container_name();
-            eprintln!("note: the former {name} is removed; the next `apply` gives its volumes to a new one");
-        }
-    })?;
+    fill.copy(api, wanted, out).await?;
+    let container = deploy::submit(api, wanted, out).await?;
+    addresses::note_change(steps, &container);
+    steps[0].removed = None;
     deploy::warn_if_too_large(api, &container, out).await;
-    wanted.site = Some(container.owner_name);
+    steps[0].wanted.site = Some(container.owner_name);
     Ok(())
 }
 
@@ -107,7 +129,10 @@ async fn change_in_place(api: &ApiClient, Step { wanted, old, action, .. }: &Ste
             eprintln!("note: {0} is at an excluded site until `godwit migrate {0}`", old.name);
         }
     }
-    if *action == Action::Started {
+    if *action == Action::Restarted {
+        api.act(Method::POST, &["v1", "containers", &id, "stop"], &[]).await?;
+    }
+    if matches!(action, Action::Started | Action::Restarted) {
         api.act(Method::POST, &["v1", "containers", &id, "start"], &[]).await?;
     }
     Ok(())
@@ -124,12 +149,14 @@ async fn remove_joiners(api: &ApiClient, provider: &str, steps: &mut [Step<'_>])
 
 async fn remove_old(api: &ApiClient, step: &mut Step<'_>) -> Result<(), CliError> {
     end_unwanted_protection(api, step).await?;
-    let Some(id) = step.old.take().map(|old| old.view.container.to_string()) else { return Ok(()) };
+    let Some(id) = step.old.as_ref().map(|old| old.view.container.to_string()) else { return Ok(()) };
     // A stopped container moves no more, so its volumes stay at this site.
     api.act(Method::POST, &["v1", "containers", &id, "stop"], &[]).await?;
     let stopped: ContainerView = api.get(&["v1", "containers", &id], &[]).await?;
     volumes::follow_owner(api, &mut step.wanted, &stopped).await?;
-    Ok(api.act(Method::DELETE, &["v1", "containers", &id], &[("force", true.to_string())]).await?)
+    api.act(Method::DELETE, &["v1", "containers", &id], &[("force", true.to_string())]).await?;
+    step.removed = step.old.take();
+    Ok(())
 }
 
 async fn await_condition(

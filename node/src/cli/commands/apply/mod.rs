@@ -2,11 +2,15 @@
 //!
 //! Invariant: a dry run and a real run make the same checked `Plan`. Only `execute` changes a container or a volume.
 
+mod addresses;
 mod conflicts;
+mod data;
 mod execute;
 mod images;
 mod plan;
 mod request;
+
+use std::collections::BTreeSet;
 
 use clap::Args;
 use reqwest::Method;
@@ -38,6 +42,12 @@ pub struct ApplyArgs {
     /// Recreate the unchanged services too; they keep their volumes
     #[arg(long)]
     pub force_recreate: bool,
+    /// Start services even without their data: that of a changed bind, or at a site that does not answer
+    #[arg(long)]
+    pub leave_volumes: bool,
+    /// No effect: services always run in the background
+    #[arg(long, short)]
+    pub detach: bool,
     /// Check everything and print what would be done; absent images are pulled or built
     #[arg(long)]
     pub dry_run: bool,
@@ -64,6 +74,8 @@ enum Action {
     Created,
     Recreated,
     Started,
+    /// It is stopped and started, by `restart` in its `depends_on`.
+    Restarted,
     /// Only its constraints have changed, and it runs on.
     Constrained,
     /// Only files of its bound paths have changed, and it runs on.
@@ -97,7 +109,11 @@ pub async fn apply(api: &ApiClient, args: &ApplyArgs, out: Out) -> Result<(), Cl
     let project = args.project.load(&args.profiles)?;
     project.notes.iter().for_each(|note| eprintln!("note: {note}"));
     let mut plan = Plan::checked(api, &project, args, out).await?;
-    if !args.dry_run {
+    if args.dry_run {
+        let notes: BTreeSet<_> = plan.steps.iter().flat_map(|step| &step.fill.preview).collect();
+        notes.iter().for_each(|note| eprintln!("note: {note}"));
+        out.remark("dry run: no container or volume has changed");
+    } else {
         execute::execute(api, &project.name, &mut plan, args, out).await?;
     }
     let changes: Vec<_> = plan.orphans.iter().map(Change::removed).chain(plan.steps.iter().map(Step::change)).collect();

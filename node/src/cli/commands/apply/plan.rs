@@ -9,10 +9,9 @@ use crate::api::view::{ContainerState, ContainerView, Deploy, SiteView, SpecView
 use crate::cli::client::ApiClient;
 use crate::cli::commands::fill::{self, Fill};
 use crate::cli::commands::{deploy, volumes};
-use crate::cli::compose::{Project, Service};
+use crate::cli::compose::{Condition, Project, REPLICA_OF, Service};
 use crate::cli::error::{ApiError, CliError};
 use crate::cli::limits::SiteDefaults;
-use crate::cli::mounts::is_read_only_copy;
 use crate::cli::output::Out;
 use crate::options::GroupOptions;
 
@@ -29,6 +28,8 @@ pub(super) struct Step<'a> {
     pub service: &'a Service,
     pub wanted: Deploy,
     pub old: Option<Deployed>,
+    /// The former container, once this run has removed it.
+    pub removed: Option<Deployed>,
     pub action: Action,
     /// The image that the command's site has under the service's name for it.
     pub image: Option<ImageId>,
@@ -54,6 +55,7 @@ impl<'a> Plan<'a> {
     pub async fn checked(api: &ApiClient, project: &'a Project, args: &ApplyArgs, out: Out) -> Result<Self, CliError> {
         let mut plan = Self::survey(api, project, args).await?;
         plan.add_deployments(api, out).await?;
+        plan.check_data(api, &project.name, args, out).await?;
         for step in &mut plan.steps {
             let placed = Deploy { site: step.site(), ..step.wanted.clone() };
             let fill = fill::check(api, &step.service.paths, &placed, out).await;
@@ -61,6 +63,7 @@ impl<'a> Plan<'a> {
         }
         images::build_all(api, &mut plan.steps, args, out).await?;
         plan.add_deployments(api, out).await?;
+        plan.add_restarts();
         for step in plan.steps.iter_mut().filter(|step| step.action.deploys() && !args.skip_images) {
             let kept_image = step.kept_image();
             let bar = out.progress(&format!("check the image of {}", step.service.name));
@@ -95,14 +98,26 @@ impl<'a> Plan<'a> {
                 _ => Action::Unchanged,
             };
             let image = images::find(images.as_ref(), &wanted);
-            plan.steps.push(Step { service, wanted, old, action, image, fill: Fill::default(), has_settings: false });
+            plan.steps.push(Step {
+                service,
+                wanted,
+                old,
+                action,
+                image,
+                removed: None,
+                fill: Fill::default(),
+                has_settings: false,
+            });
         }
         for view in own {
-            let is_orphan = !project.container_names.contains(&view.name);
-            if is_orphan && (args.remove_orphans || project.removes_orphans) {
+            let spec = spec_of(api, &view).await;
+            let first = spec.as_ref().ok().and_then(|spec| spec.options.labels.get(REPLICA_OF)).unwrap_or(&view.name);
+            let (is_surplus, is_orphan) =
+                (project.first_replicas.contains(first), !project.container_names.contains(first));
+            if is_surplus || is_orphan && (args.remove_orphans || project.removes_orphans) {
                 // Its site must answer, and obey this one.
                 if view.state != ContainerState::Failed {
-                    spec_of(api, &view).await?;
+                    spec?;
                 }
                 plan.orphans.push(view);
                 continue;
@@ -111,7 +126,7 @@ impl<'a> Plan<'a> {
                 eprintln!("note: {} is no longer in the file; `--remove-orphans` removes it", view.name);
             }
             // Its site may be away, which does not concern the services.
-            plan.spared.extend(spec_of(api, &view).await.ok().map(|spec| Deployed { view, spec }));
+            plan.spared.extend(spec.ok().map(|spec| Deployed { view, spec }));
         }
         plan.keep_groups();
         for Step { service, wanted, old, has_settings, .. } in &mut plan.steps {
@@ -138,8 +153,35 @@ impl<'a> Plan<'a> {
         }
     }
 
+    /// A completed job runs again if its files change, or before a new container that waits for it. It is recreated, so that
+    /// its last exit code cannot pass for the next.
+    fn outdate_jobs(&mut self) {
+        for index in (0..self.steps.len()).rev() {
+            let Step { service, old, fill, .. } = &self.steps[index];
+            let job = (service.container_name(), Condition::Completed);
+            let mut waiting = self.steps.iter().filter(|step| step.service.depends_on.contains(&job));
+            let is_done = old.as_ref().is_some_and(|old| old.view.exit_code == Some(0));
+            if is_done && waiting.any(|step| fill.changes() || !step.is_current()) {
+                self.steps[index].has_settings = false;
+            }
+        }
+    }
+
+    fn add_restarts(&mut self) {
+        let mut renewed = Vec::new();
+        for Step { service, old, action, .. } in &mut self.steps {
+            let runs_on =
+                !action.deploys() && old.as_ref().is_some_and(|old| old.view.state != ContainerState::Stopped);
+            if runs_on && service.restarts_with.iter().any(|name| renewed.contains(name)) {
+                *action = Action::Restarted;
+            }
+            renewed.extend((action.deploys() || *action == Action::Restarted).then(|| service.name.clone()));
+        }
+    }
+
     /// Finds the further services that need a new container, chooses their sites, and checks all but their images.
     async fn add_deployments(&mut self, api: &ApiClient, out: Out) -> Result<(), CliError> {
+        self.outdate_jobs();
         let mut added = Vec::new();
         for index in 0..self.steps.len() {
             let options = &self.steps[index].wanted.options;
@@ -212,7 +254,9 @@ impl Step<'_> {
         if let Some(old) = &self.old {
             volumes::follow_owner(api, &mut self.wanted, &old.view).await?;
             inherit_constraints(&mut self.wanted, &old.view);
-            note_unmounted(&self.wanted, old);
+            if let (None, Some(group)) = (group_of(&old.spec.options), group_of(&self.wanted.options)) {
+                eprintln!("note: {} must be recreated to join the group `{group}`", old.view.name);
+            }
         }
         let is_own = |user: &str| strangers.iter().all(|one| one.name != user);
         volumes::follow_volumes(api, &mut self.wanted, is_own, out).await
@@ -239,11 +283,4 @@ fn inherit_constraints(wanted: &mut Deploy, old: &ContainerView) {
         eprintln!("note: {} keeps the constraints that the file omits; `any` and `pin: false` lift them", old.name);
     }
     wanted.constraints = merged;
-}
-
-fn note_unmounted(wanted: &Deploy, Deployed { view, spec }: &Deployed) {
-    let is_lost = |name: &&String| !is_read_only_copy(name) && !wanted.options.named_volumes.contains_key(*name);
-    for name in spec.options.named_volumes.keys().filter(is_lost) {
-        eprintln!("note: {} will no longer see the volume {name}; `godwit cp --volume` fetches its files", view.name);
-    }
 }

@@ -4,6 +4,7 @@
 
 use godwit_protocol::bounded::{List, Text};
 
+use super::plan::Deployed;
 use crate::api::view::{ConstraintsView, Deploy, ReservationView, SpecView};
 use crate::cli::client::ApiClient;
 use crate::cli::commands::deploy;
@@ -18,7 +19,7 @@ const DIGEST: &str = "godwit.compose.digest";
 pub(super) const IMAGE: &str = "godwit.compose.image";
 
 /// The label of the containers that were created under rules 3 or later.
-const FORMAT: &str = "godwit.compose.format";
+pub(super) const FORMAT: &str = "godwit.compose.format";
 
 /// Completes a service's deployment. Returns whether its present container has these settings.
 pub(super) async fn complete(
@@ -35,6 +36,7 @@ pub(super) async fn complete(
         reservation: ReservationView::default(),
         ..wanted.clone()
     };
+    earlier.options.stop_timeout_s = None;
     if let Some(ports) = &service.fixed_ports {
         (earlier.ports, earlier.options.network.any_ports) = (ports.clone(), Vec::new());
     }
@@ -49,8 +51,8 @@ pub(super) async fn complete(
     if defaults.has_rules_3 {
         if is_earlier && !is_same {
             eprintln!(
-                "note: {} keeps its limits, host ports and names from before `godwit upgrade` until it is recreated, as by \
-                 `--force-recreate`",
+                "note: {} keeps its limits, host ports, names and stop timeout from before `godwit upgrade` until it is \
+                 recreated, as by `--force-recreate`",
                 service.container_name()
             );
         }
@@ -58,6 +60,9 @@ pub(super) async fn complete(
     } else {
         if earlier.ports != wanted.ports {
             eprintln!("note: until `godwit upgrade`, {} gets its ports' own numbers on the host instead", service.name);
+        }
+        if wanted.options.stop_timeout_s.is_some() {
+            eprintln!("note: until `godwit upgrade`, the `stop_grace_period` of {} is 10 s", service.name);
         }
         (*wanted, present_digest) = (earlier, earlier_digest);
     }
@@ -67,6 +72,36 @@ pub(super) async fn complete(
         wanted.gpu = deploy::all_gpus(api, wanted.site.as_deref()).await?;
     }
     Ok(is_same || is_earlier)
+}
+
+/// The deployment that brings a removed container back. A site reveals neither its aliases nor the content of its files, so these
+/// are the successor's, and it gets no digest. None if the successor lacks one of the files.
+pub(super) fn former(Deployed { view, spec }: Deployed, successor: &Deploy) -> Option<Deploy> {
+    let mut options = spec.options;
+    options.labels.remove(DIGEST);
+    options.network.former_address = successor.options.network.former_address;
+    for file in &mut options.files {
+        file.content.clone_from(&successor.options.files.iter().find(|new| new.path == file.path)?.content);
+    }
+    let has_same_limits = (view.cpu_m, view.memory_bytes) == (successor.cpu_m, successor.memory_bytes);
+    let mut former = Deploy {
+        image: Text::clipped(&format!("sha256:{}", view.image_id)),
+        cpu_m: view.cpu_m,
+        memory_bytes: view.memory_bytes,
+        gpu: view.gpu,
+        reservation: if has_same_limits { successor.reservation } else { ReservationView::default() },
+        kind: view.kind,
+        mode: Some(view.mode),
+        shared_network: spec.shared_network == Some(true),
+        hostname: Some(spec.hostname).filter(|_| successor.hostname.is_some()),
+        ports: List::first(spec.ports),
+        volumes: List::first(spec.volumes.iter().map(|path| Text::clipped(path))),
+        command: List::default(),
+        multiline_command: Vec::new(),
+        options,
+        ..successor.clone()
+    };
+    deploy::set_process(&mut former, spec.command, spec.env).ok().map(|()| former)
 }
 
 /// The first site is no setting of the container, and its constraints change in place.
