@@ -114,7 +114,9 @@ fn a_group_loses_no_byte_in_twenty_moves() -> Result<()> {
 
 #[test]
 fn a_group_runs_once_and_whole_if_either_site_dies_at_any_step() -> Result<()> {
-    let mesh = Mesh::in_lab(4, &[], &Settings::impatient().with("ready_timeout_ms", 20_000))?;
+    // These sites have no common operator.
+    let settings = Settings::impatient().with("ready_timeout_ms", 20_000).with("guest_privileges", "shared-ipc");
+    let mesh = Mesh::in_lab(4, &[], &settings)?;
     deploy_group(&mesh, &["--memory", "64m", "--cpus", "0.3"])?;
     mesh.node(4).say(&["drain"])?;
     for step in STEPS.into_iter().rev() {
