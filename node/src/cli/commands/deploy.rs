@@ -292,7 +292,9 @@ fn request(args: DeployArgs, profile: Option<&ProfileView>, defaults: &SiteDefau
         env: List::default(),
         command: List::default(),
         kind: if stateless { Kind::Stateless } else { Kind::Stateful },
-        mode: (!stateless).then_some(args.mode.into()),
+        // A member without a mode takes its group's.
+        mode: Some(Mode::from(args.mode))
+            .filter(|mode| !stateless && (options.group.is_none() || *mode != Mode::default())),
         max_delay_ms: args.max_delay.or(profile.map(|profile| profile.deadline_ms)).unwrap_or_default(),
         max_downtime_ms: args.max_downtime,
         max_dependency_ms: args.max_dependency,
