@@ -38,6 +38,29 @@ services:
     networks: { fixed: { ipv4_address: 10.77.7.7 } }
 "#;
 
+/// A server on port 53 that needs more than the default time to stop.
+const NAME_SERVER: &str = r#"
+name: names
+volumes: { data: {} }
+services:
+  server:
+    image: cases
+    user: root
+    ports: ["53:53/udp", "53:80"]
+    volumes: [data:/kept/data]
+    stop_grace_period: 5m
+    entrypoint:
+      - python3
+      - -c
+      - |
+        import os, signal, socket
+        signal.signal(signal.SIGTERM, lambda *_: os._exit(os.system("cd /kept/data; test -e $$(cat site) || sleep 11; touch $$(cat site)")))
+        os.system("python3 -m http.server 80 &")
+        server = socket.socket(type=socket.SOCK_DGRAM)
+        server.bind(("", 53))
+        while True: server.sendto(*server.recvfrom(512))
+"#;
+
 /// A program of the site that wants the mobile service's loopback port.
 const BIND: &str = r#"perl -MIO::Socket::INET -e 'IO::Socket::INET->new(LocalAddr => "127.0.0.1:8080", Listen => 1, ReuseAddr => 1) or die $!'"#;
 
@@ -67,13 +90,19 @@ fn fetch(from: &Node, address: impl std::fmt::Display, port: u64) -> Result<Stri
     from.site().shell(&format!("timeout 20 bash -c '{request}'"))
 }
 
-#[test]
-fn host_access_pins_and_network_options_move_with_both_engines() -> Result<()> {
+fn with_both_engines() -> Result<Mesh> {
     let mesh = Mesh::joined_in_lab(&[], &[Settings::default(), Settings::default().with("engine", "runc")])?;
     let (docker, runc) = (mesh.node(1), mesh.node(2));
     import(docker, &cases::SHELL)?;
     import(runc, &cases::SHELL)?;
     runc.site().shell("docker save -o /root/cases.tar cases; godwit load /root/cases.tar")?;
+    Ok(mesh)
+}
+
+#[test]
+fn host_access_pins_and_network_options_move_with_both_engines() -> Result<()> {
+    let mesh = with_both_engines()?;
+    let (docker, runc) = (mesh.node(1), mesh.node(2));
     let outcomes = [pinned(&mesh, docker, runc), pinned(&mesh, runc, docker), mobile(&mesh)];
     let failures: Vec<_> = outcomes.into_iter().filter_map(Result::err).map(|why| format!("{why:#}")).collect();
     ensure!(failures.is_empty(), "{}", failures.join("\n"));
@@ -145,5 +174,38 @@ fn mobile(mesh: &Mesh) -> Result<()> {
         let names = r"grep -h 'nas$\|site$\|edge' /etc/hosts /etc/resolv.conf | xargs";
         prints(owner, "mobile-web", names, "192.0.2.5 nas 10.77.0.1 site search edge.example")?;
     }
+    Ok(())
+}
+
+#[test]
+fn a_name_server_moves_stops_in_its_own_time_and_keeps_its_address() -> Result<()> {
+    let (mesh, name) = (with_both_engines()?, "names-server");
+    let (docker, runc) = (mesh.node(1), mesh.node(2));
+    let echoes = |from: &Node, at: &str| {
+        from.site().shell(&format!("timeout 5 bash -c 'exec 3<>/dev/udp/{at}/53; echo >&3; head -c 1 <&3'"))
+    };
+    apply(docker, NAME_SERVER, "")?;
+    let resolve = r#"python3 -c 'import socket; print(socket.gethostbyname("server"))'"#;
+    let address = docker.show(&["exec", name, "sh", "-c", resolve])?;
+    refused(docker.say(&["deploy", "-p", "53:53/udp", "cases"]), "port 53")?;
+    for (owner, other) in [(docker, runc), (runc, docker)] {
+        prints(owner, name, &format!("echo {} >/kept/data/site", owner.name), "")?;
+        apply(docker, NAME_SERVER, "--force-recreate")?;
+        prints(owner, name, &format!("test -e /kept/data/{} && {resolve}", owner.name), &address)?;
+        mesh.until("the server has started", LONG, |_| fetch(other, owner.site().address(), 53))?;
+
+        prints(owner, name, "mv /kept /renamed", "")?;
+        owner.site().shell(&format!("godwit check {name} | grep 'its mount /kept/data'"))?;
+        prints(owner, name, "ln -s renamed /kept", "")?;
+        owner.say(&["check", name])?;
+        prints(owner, name, "rm /kept; mv /renamed /kept", "")?;
+
+        mesh.moves_and_settles(name, &owner.name, &other.name)?;
+        mesh.until("the port answers", LONG, |_| echoes(owner, &other.site().address().to_string()))?;
+        echoes(other, "127.0.0.1")?;
+        prints(other, name, resolve, &address)?;
+    }
+    let said = docker.site().shell("cd /root/project; godwit down && godwit drain --wait 2>&1")?;
+    ensure!(said.contains("stay at the site: names_data"), "{said}");
     Ok(())
 }

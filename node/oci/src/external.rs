@@ -190,6 +190,15 @@ impl ContainerView {
         resolved.as_deref().unwrap_or(destination).display().to_string()
     }
 
+    /// Whether the destination of a bind no longer leads to a mount, so that the dump cannot name that as external.
+    #[must_use]
+    pub fn is_displaced(&self, destination: &str) -> bool {
+        let is_mounted = |path: &str| self.mounts.iter().any(|mount| mount.mount_point == Path::new(path));
+        // The mount table escapes these characters, and omits the mounts outside a chroot.
+        let is_listed = !destination.contains([' ', '\t', '\n', '\\']) && is_mounted("/proc");
+        is_listed && !is_mounted(&self.resolve(destination.as_ref()))
+    }
+
     /// The external mounts of the target's restore, as (key, host path). [`volumes`] and each [`ContainerView::tmpfs`] are
     /// expected under `below`, in the directories that [`folder`] names.
     #[must_use]

@@ -352,7 +352,8 @@ async fn start(State(api): State<Api>, PathParam(name): PathParam) -> Result<Sta
     responses((status = NO_CONTENT), (status = "default", body = ApiProblem)))]
 async fn stop(State(api): State<Api>, PathParam(name): PathParam) -> Result<StatusCode, ApiProblem> {
     let container = api.container(&name).await?;
-    api.site.command::<()>(STOP_WAIT, Target::Container(container), Operation::Stop).await?;
+    let wait = STOP_WAIT + Duration::from_secs(crate::options::RunOptions::STOP_TIMEOUT_MAX_S.into());
+    api.site.command::<()>(wait, Target::Container(container), Operation::Stop).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 

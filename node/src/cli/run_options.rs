@@ -58,6 +58,9 @@ pub struct RunArgs {
     /// The signal that asks it to stop [default: the image's, or SIGTERM]
     #[arg(long, value_name = "SIGNAL")]
     stop_signal: Option<String>,
+    /// The time from that signal until it is killed [default: 10]
+    #[arg(long, value_name = "SECONDS")]
+    stop_timeout: Option<u16>,
     /// Give it a file of this machine as /run/secrets/NAME; repeatable
     #[arg(long = "secret", value_name = "NAME=FILE", value_parser = input::setting)]
     secrets: Vec<(String, String)>,
@@ -114,6 +117,7 @@ impl RunArgs {
             read_only: self.read_only,
             init: self.init,
             stop_signal: self.stop_signal.map(|signal| signal.to_uppercase()),
+            stop_timeout_s: self.stop_timeout,
             restart: self.restart,
             health: health_check(command.or(self.no_healthcheck.then(Vec::new)), times, self.health_retries),
             files: self.secrets.iter().map(secret).collect::<Result<_, _>>()?,

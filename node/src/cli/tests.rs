@@ -153,8 +153,8 @@ fn deploy_takes_all_that_it_documents() {
     let cli = parse(&line).unwrap();
     let Command::Deploy(args) = cli.command else { panic!("not deploy") };
     assert!(cli.json && args.stateless);
-    assert!(matches!(args.cpus, Some(super::limits::Limit::Given(cpus)) if cpus.0 == 500));
-    assert!(matches!(args.memory, Some(super::limits::Limit::Given(memory)) if memory.0 == 256 << 20));
+    assert!(matches!(args.cpus, Some(limits::Limit::Given(cpus)) if cpus.0 == 500));
+    assert!(matches!(args.memory, Some(limits::Limit::Given(memory)) if memory.0 == 256 << 20));
     assert_eq!((args.image.as_str(), args.gpu), ("cam:2", Some(1)));
     assert_eq!((args.ports.len(), args.max_delay.unwrap().0, args.clients.len()), (2, 50, 1));
     assert_eq!((args.mode, args.max_downtime.0, args.max_dependency.0), (MoveMode::Hybrid, 2_000, 0));

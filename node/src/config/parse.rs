@@ -194,8 +194,9 @@ fn multiaddresses(value: &Value) -> Result<Vec<Multiaddr>, String> {
     if texts.len() > LIST_MAX {
         return Err(format!("at most {LIST_MAX} multiaddresses"));
     }
-    let parse =
-        |text: &String| text.parse().ok().filter(reachable).ok_or_else(|| format!("{}; `{text}` is not one", expected()));
+    let parse = |text: &String| {
+        text.parse().ok().filter(reachable).ok_or_else(|| format!("{}; `{text}` is not one", expected()))
+    };
     texts.iter().map(parse).collect()
 }
 

@@ -33,6 +33,10 @@ pub struct NetworkOptions {
     pub address: Option<Ipv4Addr>,
     /// The setting that depends on `address`. With one, an address that it cannot get is refused.
     pub address_needed_by: Option<String>,
+    /// The address of its predecessor, which it gets if that is free and it has no tenant. The site does not store this.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub former_address: Option<Ipv4Addr>,
     /// Whether it has only a loopback interface.
     pub disabled: bool,
 }

@@ -1,6 +1,6 @@
 //! The rules that span a container's host access, network and kernel parameters.
 
-use super::{HostNamespace, RunOptions, is_name, sysctl};
+use super::{HostNamespace, RunOptions, capability_names, is_name, sysctl};
 
 impl RunOptions {
     /// A noun phrase for each option that ties the container to its first site.
@@ -18,15 +18,27 @@ impl RunOptions {
         (!reasons.is_empty()).then(|| format!("it uses {}", reasons.join(", ")))
     }
 
+    /// A note for whoever deploys a container that could move but for its added capabilities.
+    pub(crate) fn capability_note(&self) -> Option<String> {
+        let names = capability_names(self.added_capabilities().0).join(", ");
+        (!names.is_empty() && self.pin_reasons().is_empty()).then(|| {
+            format!(
+                "it will not move to a site with default settings, because it adds {names}; add that to the site's \
+                 `deployer_capabilities` (for a guest `guest_capabilities`), or this site to its `admins_from`"
+            )
+        })
+    }
+
     /// Whether the container has an interface with its mesh address.
     pub(crate) fn has_mesh_network(&self) -> bool {
         !self.network.disabled && !self.host.shares(HostNamespace::Network)
     }
 
-    /// Whether it has host access, network options, sysctls or added groups. Neither a Pod nor a release without
-    /// rules 3 can have those.
+    /// Whether it has host access, network options, sysctls, added groups or a stop timeout. Neither a Pod nor a release
+    /// without rules 3 can have those.
     pub(crate) fn shapes_surroundings(&self) -> bool {
         !(self.host.is_empty() && self.network.is_empty() && self.sysctls.is_empty() && self.group_add.is_empty())
+            || self.stop_timeout_s.is_some()
     }
 
     /// Checks the options against the keys of the container's host ports.
@@ -64,7 +76,7 @@ impl RunOptions {
             (!self.group_add.iter().all(|group| is_name(group)), "an added group needs a name or a number"),
             (
                 self.pod.is_some() && self.shapes_surroundings(),
-                "a Pod cannot have the options `host`, `network`, `sysctls` and `group_add`",
+                "a Pod cannot have the options `host`, `network`, `sysctls`, `group_add` and `stop_timeout_s`",
             ),
             (
                 is_joiner && (shares_network || !self.network.is_empty()),

@@ -83,6 +83,16 @@ impl Port {
     pub(crate) fn addresses(&self, network: &NetworkOptions) -> Vec<Option<IpAddr>> {
         network.port_addresses.get(&self.key()).map_or(vec![None], |only| only.iter().copied().map(Some).collect())
     }
+
+    /// Whether it is port 53 at all addresses. No socket can have that, because the site's DNS server has the gateway's.
+    pub(crate) fn overlaps_resolver(&self, network: &NetworkOptions) -> bool {
+        self.site == godwit_dns::PORT && self.addresses(network) == [None]
+    }
+
+    /// The addresses at which a socket reserves it.
+    pub(crate) fn socket_addresses(&self, network: &NetworkOptions) -> Vec<Option<IpAddr>> {
+        if self.overlaps_resolver(network) { vec![Some([127, 0, 0, 1].into())] } else { self.addresses(network) }
+    }
 }
 
 /// A transport protocol.

@@ -179,6 +179,9 @@ pub async fn deploy(api: &ApiClient, args: DeployArgs, out: Out) -> Result<(), C
     if let Some(note) = deploy.options.network.ipv6_note() {
         out.remark(&format!("note: {note}"));
     }
+    if let Some(note) = deploy.options.capability_note() {
+        out.remark(&format!("note: {note}"));
+    }
     if let Some(reason) = deploy.options.pinned_because() {
         out.remark(&format!("note: pinned to its site, because {reason}"));
     }

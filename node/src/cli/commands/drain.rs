@@ -12,10 +12,12 @@ use super::containers;
 use super::migrate::{offers_table, stayed};
 use crate::api::view::{
     ContainerState, ContainerView, Drain, Draining, OfferState, OfferView, ProtectionView, SiteView, StatusView,
+    VolumeList,
 };
 use crate::cli::client::ApiClient;
 use crate::cli::error::CliError;
 use crate::cli::input;
+use crate::cli::mounts::is_read_only_copy;
 use crate::cli::output::Out;
 use crate::cli::output::table::short;
 
@@ -61,11 +63,9 @@ pub async fn drain(api: &ApiClient, args: &DrainArgs, out: Out) -> Result<(), Cl
     if args.off {
         return out.show(&draining, |_| "the site accepts containers again\n".to_owned());
     }
-    let remaining = if args.wait || out.is_terminal() && !args.no_wait {
-        follow(api, args, &mut draining, out).await?
-    } else {
-        Remaining::of(api, &draining).await?
-    };
+    let waits = args.wait || out.is_terminal() && !args.no_wait;
+    let remaining =
+        if waits { follow(api, args, &mut draining, out).await? } else { Remaining::of(api, &draining).await? };
     let copies = copies_at(api, site).await;
     let copies = if args.wait { copies? } else { copies.unwrap_or_default() };
     if !copies.is_empty() {
@@ -73,6 +73,15 @@ pub async fn drain(api: &ApiClient, args: &DrainArgs, out: Out) -> Result<(), Cl
     }
     out.show(&draining, |_| remaining.text())?;
     stayed(&remaining.offers).iter().for_each(|stayed| out.remark(stayed));
+    // The list waits for all sites, so a command that must return at once omits it.
+    let kept = if waits { kept_volumes_at(api, site).await.unwrap_or_default() } else { Vec::new() };
+    if !kept.is_empty() {
+        out.remark(&format!(
+            "these volumes have no container, and stay at the site: {}; to move them, end the drain, deploy their \
+             containers, and drain again",
+            kept.join(", ")
+        ));
+    }
     if args.wait && !(remaining.is_done() && copies.is_empty()) {
         return Err(CliError::Verdict("the site is not empty yet; it keeps draining".to_owned()));
     }
@@ -148,6 +157,13 @@ pub(super) async fn copies_at(api: &ApiClient, site: Option<&str>) -> Result<Vec
     let mut containers: Vec<ContainerView> = api.get(&["v1", "containers"], &[]).await?;
     containers.retain(|one| one.protection.as_ref().is_some_and(|its| its.protected && is_there(its)));
     Ok(containers.into_iter().map(|one| one.name).collect())
+}
+
+/// The names of the volumes with data that a site keeps for their next containers.
+async fn kept_volumes_at(api: &ApiClient, site: Option<&str>) -> Result<Vec<String>, CliError> {
+    let (site, all) = (site_id(api, site).await?, api.get::<VolumeList>(&["v1", "volumes"], &[]).await?);
+    let kept = all.volumes.into_iter().filter(|one| Some(one.site) == site && one.container.is_none());
+    Ok(kept.map(|one| one.name).filter(|name| !is_read_only_copy(name)).collect())
 }
 
 /// The containers that remain at a draining site.

@@ -83,6 +83,23 @@ pub(super) fn read_network(service: &mut Service, network: &mut Keys<'_>) {
     }
 }
 
+/// Notes the services that other sites would decline, or that a move would part from a client on the host's network.
+pub(super) fn note_limits_to_moves(services: &[Service], findings: &Findings) {
+    let client = services.iter().find(|it| it.deploy.options.host.shares(HostNamespace::Network));
+    for Service { name, deploy, .. } in services.iter().filter(|it| it.deploy.constraints.pin != Some(true)) {
+        if let Some(note) = deploy.options.capability_note() {
+            findings.note(format!("services.{name}.cap_add: {note}"));
+        }
+        if let Some(client) = client.filter(|_| !deploy.ports.is_empty() && deploy.options.pin_reasons().is_empty()) {
+            findings.note(format!(
+                "services.{name}.ports: after a move, {} on the host's network does not find these at localhost; if it \
+                 needs them, keep {name} at its site with `x-godwit.sites`",
+                client.name
+            ));
+        }
+    }
+}
+
 /// Makes the services independent of each other's fixed addresses where it can, and marks the addresses that stay needed.
 pub(super) fn link_addresses(services: &mut [Service], findings: &Findings) {
     for owner in 0..services.len() {
@@ -133,6 +150,17 @@ fn mentions(Service { deploy, .. }: &Service, address: Ipv4Addr) -> bool {
 #[cfg(test)]
 mod tests {
     use super::super::tests::load;
+
+    #[test]
+    fn a_service_that_should_not_or_will_not_move_gets_a_note() {
+        let file = b"name: p
+services:
+  hub: { image: a, network_mode: host, cap_add: [NET_ADMIN] }
+  broker: { image: a, ports: ['1883:1883'], cap_add: [CHOWN, SYS_NICE] }";
+        let notes = load(&[("compose.yaml", file)]).unwrap().notes.join("\n");
+        assert!(notes.contains("services.broker.ports: after a move, hub "), "{notes}");
+        assert!(notes.contains("it adds SYS_NICE;") && !notes.contains("NET_ADMIN"), "{notes}");
+    }
 
     #[test]
     fn a_fixed_address_is_needed_only_where_no_name_can_stand_for_it() {

@@ -7,9 +7,15 @@ use godwit_protocol::{Address, ContainerId, Hash};
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::view::Deploy;
 
-/// The address of a new container: the one that it asks for if it can have that, and else a free one.
-pub fn choose(state: &State, deploy: &Deploy, id: &[u8]) -> Result<Address, ApiProblem> {
-    fixed(state, deploy, |_| false)?.map_or_else(|| free(state, id), Ok)
+/// The address of a new container: the one that it asks for or else its predecessor's, if it can have that, or a free one.
+pub fn choose(state: &State, deploy: &mut Deploy, id: &[u8]) -> Result<Address, ApiProblem> {
+    let former = deploy.options.network.former_address.take().map(Address);
+    let former = former.filter(|it| deploy.tenant.is_none() && state.founding().admits(*it) && !is_taken(state, *it));
+    fixed(state, deploy, |_| false)?.or(former).map_or_else(|| free(state, id), Ok)
+}
+
+fn is_taken(state: &State, address: Address) -> bool {
+    state.container_at(&address).is_some() || state.client_at(&address).is_some()
 }
 
 /// The address that a deployment asks for, unless it cannot have it and does not need it. `is_leaving` says whether a
@@ -41,8 +47,7 @@ pub fn fixed(
 /// An address of the mesh's range that no live container and no enrolled client has. Two sites that choose at the same
 /// moment rarely choose the same, because they begin at different places; if they do, the ledger refuses one of them.
 pub fn free(state: &State, id: &[u8]) -> Result<Address, ApiProblem> {
-    let is_taken = |address: &Address| state.container_at(address).is_some() || state.client_at(address).is_some();
-    first_free(state.founding(), is_taken, id).ok_or_else(|| {
+    first_free(state.founding(), |address| is_taken(state, *address), id).ok_or_else(|| {
         ApiProblem::new(Kind::Conflict, "all addresses of the mesh's range are taken")
             .remedy("remove containers or unenroll clients that are no longer needed")
     })

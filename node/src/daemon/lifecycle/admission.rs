@@ -47,7 +47,11 @@ pub(in crate::daemon) fn check_site(core: &LoopCore, deploy: &Deploy) -> Result<
     }
     if core.site.is_draining() {
         let fault = ApiProblem::new(Kind::Conflict, "this site is being drained");
-        return Err(fault.remedy("`godwit drain --off`, or deploy at another site"));
+        return Err(fault.remedy(if deploy.options.named_volumes.is_empty() {
+            "`godwit drain --off`, or deploy at another site"
+        } else {
+            "`godwit drain --off`, or deploy at another site if its volumes are not here; they move only with a container"
+        }));
     }
     core.site.admission().check_pod(pod_home(core, deploy).as_ref()).map_err(|why| {
         ApiProblem::new(Kind::Conflict, format!("this site cannot run the container: {why}"))
@@ -106,7 +110,7 @@ pub(in crate::daemon) fn check_rules(core: &LoopCore, deploy: &Deploy) -> Result
     let has_domain = deploy.hostname.as_ref().is_some_and(|name| name.contains(['.', '_']));
     if (has_domain || deploy.options.shapes_surroundings()) && core.ledger.state().rules() < CONSTRAINT_RULES {
         let error = format!(
-            "host access, sysctls, added groups, and options for ports and names need rules {CONSTRAINT_RULES}"
+            "host access, sysctls, added groups, stop timeouts, and options for ports and names need rules {CONSTRAINT_RULES}"
         );
         return Err(ApiProblem::new(Kind::Conflict, error).remedy("run `godwit upgrade` first"));
     }

@@ -85,7 +85,7 @@ impl Lifecycle {
         let provider = group.as_ref().and_then(|group| core.ledger.state().container(&group.network?));
         let address = match provider {
             Some(provider) => provider.register.address,
-            None => address::choose(core.ledger.state(), &deploy, &container.0)?,
+            None => address::choose(core.ledger.state(), &mut deploy, &container.0)?,
         };
         let assigned =
             spec::Assigned { container, name: name.clone(), address, scope: State::name_scope(home.as_ref()) };

@@ -243,6 +243,7 @@ impl Policy {
             read_only: _,
             init: _,
             stop_signal: _,
+            stop_timeout_s: _,
             restart: _,
             health: _,
             files: _,

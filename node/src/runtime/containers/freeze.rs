@@ -51,7 +51,7 @@ impl<E: Engine> Containers<E> {
             Kind::Stateless => self.freeze_stateless(&found, &spec, dir).await,
             // A reboot lost the frozen processes, and the container was restarted through the engine: it is a second copy.
             Kind::Stateful if self.is_frozen(container) => {
-                self.engine.stop(&found).await?;
+                self.engine.stop(&found.with_short_stop()?).await?;
                 Err(ErrorKind::NotRunning)
             }
             Kind::Stateful => self.freeze_stateful(found, &spec, dir).await,
@@ -64,7 +64,7 @@ impl<E: Engine> Containers<E> {
         self.hold_packets(spec.deploy.address).await?;
         // The engine forgets them with its last process.
         self.routes.forward_ports(spec.deploy.address, &self.forwarded_ports(&spec.deploy)).await;
-        self.engine.stop(found).await?;
+        self.engine.stop(&found.with_short_stop()?).await?;
         let frozen = Frozen { stop_ms: millis(started), copy_ms: Millis(0) };
         on_thread(move || {
             checkpoint_dir::begin(&dir)?;

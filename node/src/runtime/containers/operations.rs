@@ -69,7 +69,11 @@ impl<E: Engine> LifecycleOps for Containers<E> {
     }
 
     fn stop(&self, container: ContainerId) -> Answer<'_, ()> {
-        Box::pin(within("stop", Some(container), SLOW, self.stop_found(container)))
+        Box::pin(async move {
+            let found = within("stop", Some(container), SLOW, self.expect(container)).await?;
+            let timeout = Duration::from_secs(found.stop_timeout_s().into());
+            within("stop", Some(container), SLOW + timeout, self.stop_found(container)).await
+        })
     }
 
     fn remove(&self, container: ContainerId) -> Answer<'_, ()> {

@@ -214,7 +214,7 @@ mod tests {
                 containers(dir.path(), State::Absent).with_port_owners(Some(Arc::new(Only(left.container)))).await;
             site.engine.is_gone = true;
             std::fs::create_dir_all(&site.config.state).unwrap();
-            site.routes.forwards().open(left.address, &left.ports).await.unwrap();
+            site.routes.forwards().open(left.address, &left.ports, site.config.range.gateway()).await.unwrap();
             site.keep_ports(&left);
             assert!(matches!(site.reserve(RIVAL, &left.ports, true).await, Err(ErrorKind::PortTaken(_))));
             site.reserve(left.container, &left.ports, false).await.unwrap();

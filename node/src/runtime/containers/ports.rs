@@ -3,7 +3,7 @@
 //! The engine is not told of a withheld port, so it starts the container without it. Once the port is free, Godwit reserves it and
 //! publishes it by DNAT. `withheld/ID` in the state directory lists such ports for as long as the engine has the container.
 //! A loopback port that would be DNAT alone is withheld too. Without the reservation a program of the host could bind it, and
-//! the container would get that program's clients.
+//! the container would get that program's clients. So is port 53 at all addresses, which no engine can bind beside the site's DNS server.
 //!
 //! Invariant: no port is reserved for a container that the engine has, unless it is withheld.
 
@@ -135,7 +135,8 @@ impl<E: Engine> Containers<E> {
         let (container, network) = (deploy.container, &deploy.options.network);
         let (is_takeover, is_dnat) =
             (self.takeovers().contains_key(&container), self.kind.publishes_by_dnat(&deploy.options));
-        if deploy.ports.is_empty() || !is_takeover && (!is_dnat || network.port_addresses.is_empty()) {
+        let has_dns = deploy.ports.iter().any(|port| port.overlaps_resolver(network));
+        if deploy.ports.is_empty() || !is_takeover && !has_dns && (!is_dnat || network.port_addresses.is_empty()) {
             return Ok(());
         }
         let (all, mut ports, mut taken) = (self.list_found().await?, Vec::new(), Vec::new());
@@ -143,7 +144,7 @@ impl<E: Engine> Containers<E> {
             let is_loopback = port.addresses(network).iter().flatten().any(IpAddr::is_loopback);
             let supported = if is_dnat { port.check_dnat(network) } else { Ok(()) };
             match supported.and_then(|()| self.bind_port(container, port, network, &all)) {
-                Ok(_) => ports.extend((is_dnat && is_loopback).then_some(port)),
+                Ok(_) => ports.extend((is_dnat && is_loopback || port.overlaps_resolver(network)).then_some(port)),
                 Err(cause) if is_takeover => {
                     tracing::warn!(%container, %cause, "the container comes up without a port");
                     taken.push(port);

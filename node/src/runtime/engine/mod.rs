@@ -23,7 +23,7 @@ use super::logs::output::Output;
 use super::migration::file_sync::SyncRoot;
 use super::{ErrorKind, Layered, LogLine, Logs, NamedImage, Port, Protocol, Spec, State};
 use crate::error::chain;
-use crate::options::{HealthCheck, NetworkOptions};
+use crate::options::{HealthCheck, NetworkOptions, RunOptions};
 
 #[doc(hidden)]
 pub use crate::compat::engine::*;
@@ -269,6 +269,18 @@ impl Container {
         Ok([layer].into_iter().chain(volumes).collect())
     }
 
+    /// The seconds from its stop signal until it is killed.
+    pub(super) fn stop_timeout_s(&self) -> u16 {
+        self.spec().ok().and_then(|spec| spec.deploy.options.stop_timeout_s).unwrap_or(RunOptions::STOP_TIMEOUT_S)
+    }
+
+    /// The same with at most the default stop timeout, so that it cannot hold up a handoff or a forced removal.
+    pub(super) fn with_short_stop(&self) -> Result<Self, ErrorKind> {
+        let mut spec = self.spec()?;
+        spec.deploy.options.stop_timeout_s.take_if(|seconds| *seconds > RunOptions::STOP_TIMEOUT_S);
+        Ok(Self { spec: Some(spec.to_json()?), ..self.clone() })
+    }
+
     /// What is to be synced of its files. A layer whose place is not known is mounted no more, and was synced by that.
     #[must_use]
     pub fn folders(&self) -> Vec<PathBuf> {
@@ -290,7 +302,7 @@ fn not_overlay() -> ErrorKind {
 impl Port {
     /// Whether nothing listens there on this site.
     pub(crate) fn check_free(&self, network: &NetworkOptions) -> Result<(), ErrorKind> {
-        self.addresses(network).into_iter().try_for_each(|address| {
+        self.socket_addresses(network).into_iter().try_for_each(|address| {
             let address = address.unwrap_or(Ipv4Addr::UNSPECIFIED.into());
             let free = match self.protocol {
                 Protocol::Tcp => TcpListener::bind((address, self.site)).map(drop),

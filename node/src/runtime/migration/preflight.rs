@@ -46,6 +46,7 @@ pub fn await_obstacles(init: Init, deploy: &Deploy) -> Result<(Vec<Obstacle>, Da
     let mut databases = Databases::default();
     let found = patiently(|| {
         let mut found = general_obstacles(init, deploy.memory_bound(), &mut databases)?;
+        found.extend(displaced_mount(init, deploy)?);
         if capability_names(deploy.options.capabilities()).contains(&"NET_ADMIN") {
             found.extend(changed_network(init, deploy.address.0)?);
         }
@@ -132,6 +133,16 @@ pub(crate) fn own_obstacles(init: Init, memory: Bytes, databases: &mut Databases
         other => drop(other?),
     }
     Ok(found)
+}
+
+/// A mount on a symbolic link is at the link's target, and stays there if the link is replaced.
+fn displaced_mount(init: Init, Deploy { options, .. }: &Deploy) -> Result<Option<Obstacle>, ErrorKind> {
+    let view = ContainerView::by(init.pid.cast_signed()).map_err(|_| ErrorKind::NotRunning)?;
+    let mut paths = options.files.iter().map(|file| &file.path).chain(options.mounted_volumes().map(|(at, _)| at));
+    Ok(paths.find(|path| options.pod.is_none() && view.is_displaced(path)).map(|path| {
+        let object = format!("has replaced a link or directory that led to its mount {path}");
+        Obstacle::of_container(object, "put that back, or deploy it without the mount")
+    }))
 }
 
 /// After a move each process has its own copy of the memory that it has shared since a fork. A process that starts a program

@@ -181,7 +181,7 @@ impl Routes {
         // Without a tunnel replies would not find the way back.
         if self.tunnel.is_some() {
             warn_if_failed(address, dialled::install(self.range).await);
-            warn_if_failed(address, self.forwards.open(address, ports).await);
+            warn_if_failed(address, self.forwards.open(address, ports, self.range.gateway()).await);
         }
     }
 

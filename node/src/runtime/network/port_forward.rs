@@ -51,7 +51,7 @@ impl PortForwards {
     }
 
     /// Keeps a container's ports open, from before its engine forgets them. Repeated, it finds its work done.
-    pub async fn open(&self, address: Address, ports: &[Port]) -> Result<(), ErrorKind> {
+    pub async fn open(&self, address: Address, ports: &[Port], gateway: Ipv4Addr) -> Result<(), ErrorKind> {
         let mut forwards = self.0.lock().await;
         let new = |port: &&Port| !forwards.contains(&PortForward::of(address, port));
         let ports: Vec<Port> = ports.iter().filter(new).copied().collect();
@@ -64,7 +64,7 @@ impl PortForwards {
         });
         let taken = |forward: &PortForward| ports.iter().any(|port| PortForward::of(address, port).is_at(forward));
         close(&mut forwards, taken).await?;
-        let rules = ports.iter().map(|port| rules(address, port, &through(&connections, address, port)));
+        let rules = ports.iter().map(|port| rules(address, port, gateway, &through(&connections, address, port)));
         nft::apply(&(table() + &rules.collect::<String>())).await?;
         forwards.extend(ports.iter().map(|port| PortForward::of(address, port)));
         let open: Vec<_> = ports.iter().flat_map(|port| through(&connections, address, port)).collect();
@@ -198,16 +198,17 @@ fn back(container: Ipv4Addr) -> String {
 }
 
 /// Who comes in by a port is sent on, and what comes back of a connection that there was has its old address again.
-fn rules(address: Address, port: &Port, through: &[Connection]) -> String {
+fn rules(address: Address, port: &Port, gateway: Ipv4Addr, through: &[Connection]) -> String {
     let (forward, back, protocol) = (PortForward::of(address, port), back(address.0), port.protocol);
     let mut known = String::new();
     for Connection { client, dialled, .. } in through {
         // Into memory.
         let _ = write!(known, "{} . {} : {} . {}, ", client.ip(), client.port(), dialled.ip(), dialled.port());
     }
-    let (site, container) = (port.site, port.container);
+    let (site, container, only) = (port.site, port.container, port.except_resolver(gateway));
     let mut rules = lead("come", &forward.key(), &forward.to_string()) + &lead("go", &address.to_string(), &back);
-    let _ = writeln!(rules, "add rule ip {TABLE} {forward} {protocol} dport {site} dnat to {address}:{container}");
+    let _ =
+        writeln!(rules, "add rule ip {TABLE} {forward} {only}{protocol} dport {site} dnat to {address}:{container}");
     if !known.is_empty() {
         let old = format!("snat ip to ip daddr . {protocol} dport map {{ {known} }}");
         let _ = writeln!(rules, "add rule ip {TABLE} {back} {protocol} sport {container} {old}");
@@ -218,6 +219,7 @@ fn rules(address: Address, port: &Port, through: &[Connection]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::runtime::testing::RANGE;
 
     const CONTAINER: Address = Address(Ipv4Addr::new(10, 50, 0, 3));
     const PORT: Port = Port { site: 8080, container: 80, protocol: Protocol::Tcp };
@@ -257,8 +259,10 @@ mod tests {
             runtime.block_on(async {
                 let (forwards, other) = (PortForwards::default(), Address(Ipv4Addr::new(10, 50, 0, 4)));
                 let many: Vec<Port> = (1..=1_100).map(|site| Port { site, ..PORT }).collect();
-                forwards.open(CONTAINER, &many).await.expect("opened");
-                forwards.open(other, &[PORT]).await.expect("opened");
+                forwards.open(CONTAINER, &many, RANGE.gateway()).await.expect("opened");
+                forwards.open(other, &[PORT], RANGE.gateway()).await.expect("opened");
+                let all = nft::run(&["list", "ruleset"], "").await.expect("nftables is there");
+                assert!(all.contains("ip daddr != 10.50.0.1 tcp dport 53 "), "containers keep the site's DNS server");
                 // As after a restart.
                 let forwards = PortForwards::find().await.expect("listed");
                 assert_eq!(forwards.0.lock().await.len(), 1_101);

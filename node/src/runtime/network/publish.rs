@@ -21,9 +21,11 @@ pub(in crate::runtime) async fn publish(
     let [mut to, mut own, mut requests, mut replies] = [const { String::new() }; 4];
     for port @ Port { site, container, protocol } in ports {
         let translation = format!("{protocol} dport {site} dnat to {address}:{container}");
-        for at in port.addresses(network) {
+        let mut addresses = port.socket_addresses(network);
+        addresses.extend(port.overlaps_resolver(network).then_some(None));
+        for at in addresses {
             let only = match at {
-                None => String::new(),
+                None => port.except_resolver(gateway),
                 Some(IpAddr::V6(at)) => {
                     tracing::warn!(%address, %at, port = site, "a port is not published at its IPv6 address");
                     continue;
@@ -64,6 +66,11 @@ pub(in crate::runtime) async fn publish(
 }
 
 impl Port {
+    /// The match that keeps queries for the site's DNS server out of a rule for this port.
+    pub(super) fn except_resolver(&self, gateway: Ipv4Addr) -> String {
+        if self.site == godwit_dns::PORT { format!("ip daddr != {gateway} ") } else { String::new() }
+    }
+
     /// Refuses a port that [`publish`] would leave out altogether.
     pub(crate) fn check_dnat(&self, network: &NetworkOptions) -> Result<(), ErrorKind> {
         if self.addresses(network).iter().all(|at| at.is_some_and(|at| at.is_ipv6())) {

@@ -32,7 +32,7 @@ impl PortReservation {
         };
         // Docker publishes a port on IPv4 and IPv6, and fails if either is taken.
         let all = vec![Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()];
-        let addresses: Vec<IpAddr> = port.addresses(network).into_iter().collect::<Option<_>>().unwrap_or(all);
+        let addresses: Vec<IpAddr> = port.socket_addresses(network).into_iter().collect::<Option<_>>().unwrap_or(all);
         let sockets = addresses.into_iter().filter_map(|at| match hold((at, port.site).into(), port.protocol) {
             // The site may have no IPv6.
             Err(errno) if at.is_ipv6() && errno != Errno::EADDRINUSE => None,

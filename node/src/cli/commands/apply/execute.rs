@@ -59,7 +59,13 @@ async fn change_all(
     }
     for index in 0..plan.steps.len() {
         let Step { service, action, .. } = plan.steps[index];
-        for (container, condition) in service.depends_on.iter().filter(|_| action != Action::Unchanged) {
+        let is_new = |name: &String| {
+            plan.steps.iter().any(|step| step.action.deploys() && step.service.container_name() == *name)
+        };
+        let is_due = |(name, condition): &&(String, Condition)| {
+            action != Action::Unchanged || *condition == Condition::Completed && is_new(name)
+        };
+        for (container, condition) in Vec::from_iter(service.depends_on.iter().filter(is_due)) {
             await_condition(api, project, container, *condition, args, out).await?;
         }
         carry_out(api, &mut plan.steps[index..], out).await.map_err(|error| of_service(service, error))?;

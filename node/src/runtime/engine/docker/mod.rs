@@ -60,9 +60,6 @@ pub const LABEL_CONTAINER: &str = "io.godwit.container";
 /// The container's specification, as JSON, or a redacted copy if it may have secrets.
 pub const LABEL_SPEC: &str = "io.godwit.spec";
 
-/// How long a container may take to end when it is asked to, in seconds.
-const GRACE_S: i32 = 10;
-
 /// The backend.
 #[derive(Clone)]
 pub struct DockerRuntime {
@@ -148,7 +145,7 @@ impl Engine for DockerRuntime {
     }
 
     async fn stop(&self, found: &Container) -> Result<(), ErrorKind> {
-        let options = StopContainerOptionsBuilder::new().t(GRACE_S).build();
+        let options = StopContainerOptionsBuilder::new().t(found.stop_timeout_s().into()).build();
         Ok(self.docker.stop_container(&found.id, Some(options)).await?)
     }
 

@@ -21,6 +21,7 @@ pub(super) fn apply(body: &mut ContainerCreateBody, deploy: &Deploy, image: &Ima
         read_only,
         init,
         stop_signal,
+        stop_timeout_s,
         health,
         // `capabilities` and `bound_files` read these.
         cap_add: _,
@@ -48,6 +49,7 @@ pub(super) fn apply(body: &mut ContainerCreateBody, deploy: &Deploy, image: &Ima
     }
     (body.user, body.working_dir) = (user.clone(), workdir.clone());
     body.stop_signal.clone_from(stop_signal);
+    body.stop_timeout = stop_timeout_s.map(i64::from);
     body.labels.get_or_insert_default().extend(labels.clone());
     // The site runs the check itself, and not during a handoff.
     body.healthcheck =

@@ -110,6 +110,7 @@ impl Bundle<'_> {
             read_only: _,
             files: _,
             stop_signal: _,
+            stop_timeout_s: _,
             // `host::grant`, `etc::files` and `set_linux` read these.
             host: _,
             network: _,

@@ -288,10 +288,11 @@ impl Engine for Runc {
         let signal = spec.deploy.options.stop_signal.or(self.images.get(spec.image.id)?.run.stop_signal);
         let signal = signal.as_deref().filter(|signal| !signal.is_empty()).unwrap_or("TERM");
         let mut asked = Ok(());
-        for signal in [known_to_runc(signal), "KILL".into()] {
+        let timeout = Duration::from_secs(found.stop_timeout_s().into());
+        for (signal, wait) in [(known_to_runc(signal), timeout), ("KILL".into(), GRACE)] {
             asked = self.runc(&["kill"], &found.id, Some(&signal)).await;
             // Nobody may have heard it.
-            let grace = if asked.is_ok() { GRACE } else { Duration::ZERO };
+            let grace = if asked.is_ok() { wait } else { Duration::ZERO };
             if self.has_ended(&found.id, grace).await? {
                 if spec.deploy.options.host.shares(crate::options::HostNamespace::Pid) {
                     // Without a PID namespace the other processes outlive the first. This fails if there are none.
