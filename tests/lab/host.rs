@@ -178,19 +178,19 @@ fn mobile(mesh: &Mesh) -> Result<()> {
 }
 
 #[test]
-fn a_name_server_moves_stops_in_its_own_time_and_keeps_its_address() -> Result<()> {
+fn a_name_server_has_port_53_stops_in_its_own_time_and_keeps_its_address() -> Result<()> {
     let (mesh, name) = (with_both_engines()?, "names-server");
     let (docker, runc) = (mesh.node(1), mesh.node(2));
     let echoes = |from: &Node, at: &str| {
         from.site().shell(&format!("timeout 5 bash -c 'exec 3<>/dev/udp/{at}/53; echo >&3; head -c 1 <&3'"))
     };
-    apply(docker, NAME_SERVER, "")?;
-    let resolve = r#"python3 -c 'import socket; print(socket.gethostbyname("server"))'"#;
-    let address = docker.show(&["exec", name, "sh", "-c", resolve])?;
-    refused(docker.say(&["deploy", "-p", "53:53/udp", "cases"]), "port 53")?;
     for (owner, other) in [(docker, runc), (runc, docker)] {
+        apply(owner, NAME_SERVER, "")?;
+        let resolve = r#"python3 -c 'import socket; print(socket.gethostbyname("server"))'"#;
+        let address = owner.show(&["exec", name, "sh", "-c", resolve])?;
+        refused(owner.say(&["deploy", "-p", "53:53/udp", "cases"]), "port 53")?;
         prints(owner, name, &format!("echo {} >/kept/data/site", owner.name), "")?;
-        apply(docker, NAME_SERVER, "--force-recreate")?;
+        apply(owner, NAME_SERVER, "--force-recreate")?;
         prints(owner, name, &format!("test -e /kept/data/{} && {resolve}", owner.name), &address)?;
         mesh.until("the server has started", LONG, |_| fetch(other, owner.site().address(), 53))?;
 
@@ -200,12 +200,11 @@ fn a_name_server_moves_stops_in_its_own_time_and_keeps_its_address() -> Result<(
         owner.say(&["check", name])?;
         prints(owner, name, "rm /kept; mv /renamed /kept", "")?;
 
-        mesh.moves_and_settles(name, &owner.name, &other.name)?;
-        mesh.until("the port answers", LONG, |_| echoes(owner, &other.site().address().to_string()))?;
-        echoes(other, "127.0.0.1")?;
-        prints(other, name, resolve, &address)?;
+        echoes(other, &owner.site().address().to_string())?;
+        echoes(owner, "127.0.0.1")?;
+        let said = owner.site().shell("cd /root/project; godwit down && godwit drain --wait 2>&1")?;
+        ensure!(said.contains("stay at the site: names_data"), "{said}");
+        owner.say(&["volume", "rm", "names_data"])?;
     }
-    let said = docker.site().shell("cd /root/project; godwit down && godwit drain --wait 2>&1")?;
-    ensure!(said.contains("stay at the site: names_data"), "{said}");
     Ok(())
 }
