@@ -90,6 +90,9 @@ pub(super) fn note_limits_to_moves(services: &[Service], findings: &Findings) {
         if let Some(note) = deploy.options.capability_note() {
             findings.note(format!("services.{name}.cap_add: {note}"));
         }
+        if deploy.ports.iter().any(|port| port.host == godwit_dns::PORT) {
+            findings.note(format!("services.{name}.ports: only its home may publish port 53, so {name} cannot move"));
+        }
         if let Some(client) = client.filter(|_| !deploy.ports.is_empty() && deploy.options.pin_reasons().is_empty()) {
             findings.note(format!(
                 "services.{name}.ports: after a move, {} on the host's network does not find these at localhost; if it \
@@ -156,9 +159,11 @@ mod tests {
         let file = b"name: p
 services:
   hub: { image: a, network_mode: host, cap_add: [NET_ADMIN] }
+  dns: { image: a, ports: ['53:53/udp'] }
   broker: { image: a, ports: ['1883:1883'], cap_add: [CHOWN, SYS_NICE] }";
         let notes = load(&[("compose.yaml", file)]).unwrap().notes.join("\n");
         assert!(notes.contains("services.broker.ports: after a move, hub "), "{notes}");
+        assert!(notes.contains("so dns cannot move") && !notes.contains("broker cannot"), "{notes}");
         assert!(notes.contains("it adds SYS_NICE;") && !notes.contains("NET_ADMIN"), "{notes}");
     }
 
