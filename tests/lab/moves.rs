@@ -35,9 +35,10 @@ fn a_site_short_of_memory_hands_a_container_over_with_all_its_state() -> Result<
     ensure!(now.epoch == container.epoch + 1, "{container:?}, then {now:?}");
     workload.check(&before).map_err(|why| mesh.explained(why))?;
     probe.finish()?.is_whole()?;
+    // Without the ballast the container would return, and the chains would grow while they are compared.
+    the_ledger_tells_all_of_it(&mesh, source, &offer.offer)?;
     drop(ballast);
-
-    the_ledger_tells_all_of_it(&mesh, source, &offer.offer)
+    Ok(())
 }
 
 /// The steps of a handoff in the ledger, in their order.
