@@ -38,7 +38,11 @@ JSON
   chmod 644 "$image"/*
   mkdir -p "$(dirname -- "$2")"
   image_tar "$image" "$1/image.tar"
-  mv -- "$1/image.tar" "$2"
+  # Tests read the archive while others build it again, and a browser refuses to upload a file whose date has changed.
+  if ! cmp -s -- "$1/image.tar" "$2"; then
+    mv -- "$1/image.tar" "$2.$$"
+    mv -- "$2.$$" "$2"
+  fi
   echo "sha256:$id"
 }
 

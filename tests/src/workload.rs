@@ -56,7 +56,6 @@ pub fn build() -> Result<(PathBuf, PathBuf)> {
     static BUILT: OnceLock<std::result::Result<(PathBuf, PathBuf), String>> = OnceLock::new();
     let built = || -> Result<(PathBuf, PathBuf)> {
         let target = artifacts::target()?;
-        // A name of our own, then a rename inside the script: others may be reading the image.
         let image = target.join("e2e/workload.tar");
         run(Command::new(artifacts::root().join("tests/workload/image.sh"))
             .arg(&image)
