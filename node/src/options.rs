@@ -2,6 +2,9 @@
 
 mod host;
 mod network;
+mod pod_claims;
+mod pod_member;
+mod pod_volumes;
 mod surroundings;
 pub(crate) mod sysctl;
 mod volumes;
@@ -21,6 +24,9 @@ pub(crate) use host::{DeviceRule, PROPAGATIONS};
 pub use host::{HostAccess, HostBind, HostDevice, HostNamespace, SecurityLayer};
 pub(crate) use network::{ALL_SITES, ENTRY_SITES_MAX, HOST_GATEWAY, port_key};
 pub use network::{AnyPort, NetworkOptions};
+pub(crate) use pod_claims::is_claim_volume;
+pub use pod_member::{PodContainer, PodMember};
+pub use pod_volumes::{PodMount, PodVolumes};
 pub use volumes::VolumeMount;
 pub(crate) use volumes::{PATH_MARK, VOLUMES_MAX, is_path_volume, is_unnamed_of, is_volume_name};
 
@@ -120,6 +126,9 @@ pub struct RunOptions {
     /// The group with which it moves.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub group: Option<GroupOptions>,
+    /// Its place in `pod`. Absent for a `MobilePod` that a site without rules 3 can run.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pod_member: Option<Box<PodMember>>,
 }
 
 /// A container's place in a group: containers that run at one site, move together, and share the volumes that they name alike.
@@ -430,6 +439,7 @@ impl RunOptions {
         refuse(self.shm_size_bytes.is_some_and(|size| size == 0 || size >> 62 != 0), &|| {
             "the size of /dev/shm is out of range".to_owned()
         })?;
+        self.pod_member.iter().try_for_each(|member| member.check(self))?;
         self.check_surroundings()?;
         self.check_mounts(volumes)
     }

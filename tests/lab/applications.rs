@@ -44,7 +44,7 @@ const BACKENDS: &str = "SELECT count(*), string_agg(pid::text, ' ' ORDER BY pid)
                         WHERE application_name = 'pgbench';";
 
 /// Each transaction adds the same amount to an account, a teller and a branch, and notes it.
-const BALANCES: &str = "SELECT (SELECT sum(abalance) FROM pgbench_accounts), (SELECT sum(tbalance) FROM pgbench_tellers), \
+pub(crate) const BALANCES: &str = "SELECT (SELECT sum(abalance) FROM pgbench_accounts), (SELECT sum(tbalance) FROM pgbench_tellers), \
                         (SELECT sum(bbalance) FROM pgbench_branches), sum(delta), count(*) FROM pgbench_history;";
 
 #[test]
@@ -160,7 +160,7 @@ fn moved_under_load(
 }
 
 /// The number that follows this text.
-fn number_after(text: &str, before: &str) -> Result<u64> {
+pub(crate) fn number_after(text: &str, before: &str) -> Result<u64> {
     let rest = text.split_once(before).with_context(|| format!("no {before} in {text}"))?.1;
     let end = rest.find(|c: char| !c.is_ascii_digit()).unwrap_or(rest.len());
     rest[..end].parse().with_context(|| format!("no number after {before} in {text}"))

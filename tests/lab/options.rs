@@ -101,7 +101,7 @@ fn each_option_holds_with_both_engines_and_a_crashed_container_restarts() -> Res
 }
 
 /// A registry on the site itself, with the workload's image. The password of `team` is `secret`.
-const REGISTRY: &str = r#"
+pub(crate) const REGISTRY: &str = r#"
 printf '[[registry]]\nlocation = "localhost:5000"\ninsecure = true\n' >/etc/containers/registries.conf
 htpasswd -Bbc /tmp/users team secret
 printf 'version: 0.1\nstorage: {filesystem: {rootdirectory: /tmp/registry}}\nhttp: {addr: "localhost:5000"}\n' >/tmp/registry.yml

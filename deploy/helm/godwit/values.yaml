@@ -3,3 +3,9 @@ clusterName: ""
 
 # The existing namespaces in which MobilePods may run. Sites can create Pods and read Secrets in these only.
 namespaces: [default]
+
+# The TCP port at which the API server reaches a site for `kubectl logs` and `kubectl exec`. 0 turns both off.
+kubeletPort: 10270
+
+# Whether a Pod may run and move although a NetworkPolicy selects it. The policy is not enforced for that Pod.
+acceptUnenforcedNetworkPolicies: false

@@ -77,14 +77,14 @@ check_cpus() { [[ $1 =~ ^[0-9]+(\.[0-9]{1,2})?$ ]] || die "cpus '$1': for exampl
 
 # Options stay in force for later `up` and `start`.
 settings_load() {
-  RATE='' DELAY='' MEMORY='' CPUS=$(nproc) DISK=directory ENGINE=yes ROUTED=no NEWEST='' WORKERS=0
+  RATE='' DELAY='' MEMORY='' CPUS=$(nproc) DISK=directory ENGINE=yes ROUTED=no NEWEST='' WORKERS=0 K3S=''
   # shellcheck source=/dev/null
   [ ! -f "$RUN/settings" ] || . "$RUN/settings"
 }
 
 settings_save() {
-  printf 'RATE=%q DELAY=%q MEMORY=%q CPUS=%q DISK=%q ENGINE=%q ROUTED=%q NEWEST=%q WORKERS=%q\n' \
-    "$RATE" "$DELAY" "$MEMORY" "$CPUS" "$DISK" "$ENGINE" "$ROUTED" "$NEWEST" "$WORKERS" >"$RUN/settings"
+  printf 'RATE=%q DELAY=%q MEMORY=%q CPUS=%q DISK=%q ENGINE=%q ROUTED=%q NEWEST=%q WORKERS=%q K3S=%q\n' \
+    "$RATE" "$DELAY" "$MEMORY" "$CPUS" "$DISK" "$ENGINE" "$ROUTED" "$NEWEST" "$WORKERS" "$K3S" >"$RUN/settings"
 }
 
 # A new binary replaces the old one by rename: sites see it at once, processes that run the old one keep it.

@@ -21,6 +21,7 @@ kubernetes_install() {
     [ -e "$to/$program" ] || ln -L -- "$from/$program" "$to/" 2>/dev/null || cp -- "$from/$program" "$to/"
   done
   install -- "$LAB_HOME/kubernetes-node" "$to/node"
+  install -- "$LAB_HOME/k3s-layout.sh" "$to/"
   cp -rT -- "$LAB_HOME/../helm/godwit" "$to/chart"
 }
 
@@ -31,10 +32,12 @@ kubernetes_in() { "$LAB_HOME/lab" exec "$1" "$KUBERNETES_NODE" "${@:2}" 9>&-; }
 kubernetes_up() {
   local clusters=$(($1 - WORKERS)) k jobs=() job
   ((clusters >= 1)) || die "up: --workers $WORKERS leaves no site for a control plane"
+  [ -z "$K3S" ] || ((${NEWEST:-999} <= K3S)) || die "up: --k3s $K3S needs containerd 2: add --newest-docker $K3S"
   kubernetes_install
   packages_add "${KUBERNETES_PACKAGES[@]}"
   # Other labs need not wait for the clusters.
   exec 9>&-
+  for ((k = ${K3S:-999}; k <= $1; k++)); do kubernetes_in "s$k" k3s </dev/null; done
   for ((k = 1; k <= clusters; k++)); do
     kubernetes_in "s$k" found "c$k" </dev/null &
     jobs+=($!)

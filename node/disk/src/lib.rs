@@ -2,12 +2,14 @@
 //!
 //! Invariant: a tree of any depth takes a bounded stack and a bounded number of descriptors, and no link in it is followed.
 
+mod ownership;
 mod preallocation;
 mod quota;
 mod reserve;
 mod usage;
 mod walk;
 
+pub use ownership::give_to_group;
 pub use preallocation::release_preallocated;
 pub use quota::Project;
 pub use reserve::{Reserve, free_space};

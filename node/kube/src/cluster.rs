@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt};
-use kube::api::WatchParams;
+use kube::api::{WatchEvent, WatchParams};
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use kube::{Api, Client, Config};
 use serde::de::DeserializeOwned;
@@ -83,8 +83,8 @@ impl Cluster {
     pub async fn watch(&self, changed: &Notify) {
         let node = WatchParams::default().fields(&format!("metadata.name={}", self.node));
         tokio::join!(
-            notify(self.mobile_pods_in(None), WatchParams::default(), changed),
-            notify(self.nodes(), node, changed)
+            notify(self.mobile_pods_in(None), WatchParams::default(), changed, |_| true),
+            notify(self.nodes(), node, changed, |_| true)
         );
     }
 }
@@ -93,6 +93,7 @@ pub(crate) async fn configure(kubeconfig: &Path) -> Result<Config, Error> {
     let file = Kubeconfig::read_from(kubeconfig).map_err(bad_credentials(kubeconfig))?;
     let config = Config::from_custom_kubeconfig(file, &KubeConfigOptions::default()).await;
     let mut config = config.map_err(bad_credentials(kubeconfig))?;
+    crate::credentials::follow_k3s(&mut config);
     config.connect_timeout = Some(ANSWER);
     Ok(config)
 }
@@ -115,17 +116,27 @@ pub(crate) async fn unless<T>(done: u16, request: impl Future<Output = kube::Res
     }
 }
 
-async fn notify<K: kube::Resource + Clone + DeserializeOwned + Debug>(
+/// Reads JSON as one of the API's types.
+pub(crate) fn typed<T: DeserializeOwned>(json: serde_json::Value) -> Result<T, Error> {
+    serde_json::from_value(json).map_err(|error| Error::Refused(error.to_string()))
+}
+
+pub(crate) async fn notify<K: kube::Resource + Clone + DeserializeOwned + Debug>(
     api: Api<K>,
     params: WatchParams,
     changed: &Notify,
+    matters: fn(&K) -> bool,
 ) {
     loop {
         // From version 0 it begins with every object, so a change between two watches is not missed.
         if let Ok(events) = api.watch(&params, "0").await {
             let mut events = std::pin::pin!(events.into_stream());
-            while let Some(Ok(_)) = events.next().await {
-                changed.notify_one();
+            while let Some(Ok(event)) = events.next().await {
+                if let WatchEvent::Added(object) | WatchEvent::Modified(object) | WatchEvent::Deleted(object) = event
+                    && matters(&object)
+                {
+                    changed.notify_one();
+                }
             }
         }
         tokio::time::sleep(REWATCH).await;

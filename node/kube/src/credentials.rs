@@ -5,13 +5,29 @@ use std::path::Path;
 use k8s_openapi::api::core::v1::Secret;
 use kube::api::ListParams;
 use kube::config::Kubeconfig;
-use kube::{Api, Client};
+use kube::{Api, Client, Config};
 use serde_json::json;
 
 use crate::cluster::{Error, answer, bad_credentials, configure};
 
 /// The label of the chart's Secret, whose value is the cluster's name.
 const CLUSTER_LABEL: &str = "godwit.io/cluster";
+
+/// The kubeconfig of k3s' kubelet, of which only the server's address is used.
+const K3S_KUBELET: &str = "/var/lib/rancher/k3s/agent/kubelet.kubeconfig";
+
+/// Replaces k3s' loopback address with the one that this node's kubelet dials, so that one kubeconfig serves all nodes: a server
+/// listens at port 6443, and an agent's load balancer at 6444.
+pub(crate) fn follow_k3s(config: &mut Config) {
+    let url = &mut config.cluster_url;
+    if matches!((url.host(), url.port_u16()), (Some("127.0.0.1" | "localhost" | "[::1]"), Some(6443 | 6444)))
+        && let Ok(file) = Kubeconfig::read_from(K3S_KUBELET)
+        && let Some(server) = file.clusters.into_iter().find_map(|named| named.cluster?.server)
+        && let Ok(local) = server.parse()
+    {
+        *url = local;
+    }
+}
 
 /// The name of the cluster in a kubeconfig's current context.
 ///

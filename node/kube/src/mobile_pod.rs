@@ -10,15 +10,15 @@ use kube::api::{
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::cluster::{Cluster, Error, answer, unless};
+use crate::cluster::{Cluster, Error, answer, typed, unless};
 use crate::guest_labels::{PREFIX, PREFIXED};
 use crate::{CONTAINER_LABEL, GUEST_LABEL};
 
-const API_VERSION: &str = "godwit.io/v1alpha1";
-const KIND: &str = "MobilePod";
+pub(crate) const API_VERSION: &str = "godwit.io/v1alpha1";
+pub(crate) const KIND: &str = "MobilePod";
 
 /// Keeps an object until its container is removed.
-const FINALIZER: &str = "godwit.io/container";
+pub(crate) const FINALIZER: &str = "godwit.io/container";
 
 /// A Pod template that moves between the sites of a mesh.
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -141,6 +141,13 @@ impl MobilePod {
         self.metadata.generation
     }
 
+    /// The time since its creation. A clock that is behind the API server's gives the difference too.
+    #[must_use]
+    pub fn age(&self) -> std::time::Duration {
+        let created = self.metadata.creation_timestamp.as_ref().map_or(Timestamp::UNIX_EPOCH, |time| time.0);
+        Timestamp::now().duration_since(created).unsigned_abs()
+    }
+
     /// Whether somebody has deleted it.
     #[must_use]
     pub const fn is_deleted(&self) -> bool {
@@ -178,6 +185,13 @@ impl MobilePod {
         });
         read.map_err(|error| Error::Refused(format!("a MobilePod does not fit this version of Godwit: {error}")))
     }
+}
+
+/// Adds or removes Godwit's finalizer, unless the object has changed since it was read.
+pub(crate) fn finalizer_patch(metadata: &ObjectMeta, is_wanted: bool) -> Patch<Value> {
+    let others = metadata.finalizers.iter().flatten().map(String::as_str).filter(|it| *it != FINALIZER);
+    let finalizers: Vec<&str> = others.chain(is_wanted.then_some(FINALIZER)).collect();
+    Patch::Merge(json!({ "metadata": { "resourceVersion": metadata.resource_version, "finalizers": finalizers } }))
 }
 
 impl Cluster {
@@ -227,7 +241,12 @@ impl Cluster {
         if object.status == status {
             return Ok(());
         }
-        self.patch_status(object, json!({ "metadata": { "uid": object.uid() }, "status": status })).await
+        let mut patch = json!({ "metadata": { "uid": object.uid() }, "status": status });
+        // Another node may take an object that has no container yet.
+        if object.status.container.is_none() {
+            patch["metadata"]["resourceVersion"] = json!(object.metadata.resource_version);
+        }
+        self.patch_status(object, patch).await
     }
 
     async fn patch_status(&self, object: &mut MobilePod, patch: Value) -> Result<(), Error> {
@@ -239,13 +258,8 @@ impl Cluster {
     }
 
     async fn set_finalizer(&self, object: &mut MobilePod, is_wanted: bool) -> Result<(), Error> {
-        let others = object.metadata.finalizers.iter().flatten().map(String::as_str).filter(|it| *it != FINALIZER);
-        let finalizers: Vec<&str> = others.chain(is_wanted.then_some(FINALIZER)).collect();
-        let patch =
-            json!({ "metadata": { "resourceVersion": object.metadata.resource_version, "finalizers": finalizers } });
-        let api = self.mobile_pods_in(Some(object.namespace()));
-        *object =
-            MobilePod::read(&answer(api.patch(object.name(), &PatchParams::default(), &Patch::Merge(patch))).await?)?;
+        let (api, patch) = (self.mobile_pods_in(Some(object.namespace())), finalizer_patch(&object.metadata, is_wanted));
+        *object = MobilePod::read(&answer(api.patch(object.name(), &PatchParams::default(), &patch)).await?)?;
         Ok(())
     }
 
@@ -289,21 +303,29 @@ impl Cluster {
         MobilePod::read(&answer(api.patch(name, &params, &Patch::Apply(object))).await?)
     }
 
-    /// Records an Event of an object.
+    /// Records an Event of an object, or of its stand-in if it has one.
     ///
     /// # Errors
     /// [`Error`].
     pub async fn record(&self, object: &MobilePod, step: &Step) -> Result<(), Error> {
+        let involved = match object.stand_in_name().zip(object.stand_in()) {
+            Some((name, uid)) => ["v1", "Pod", object.namespace(), name, uid],
+            None => [API_VERSION, KIND, object.namespace(), object.name(), object.uid()],
+        };
+        self.post_event(involved, step).await
+    }
+
+    pub(crate) async fn post_event(&self, involved: [&str; 5], step: &Step) -> Result<(), Error> {
+        let [api_version, kind, namespace, name, uid] = involved;
         let at = Time(Timestamp::from_millisecond(step.at_ms.cast_signed()).unwrap_or_default());
-        let key = blake3::hash(format!("{} {}", object.uid(), step.key).as_bytes()).to_hex();
-        let (namespace, name) = (object.namespace(), object.name());
+        let key = blake3::hash(format!("{uid} {}", step.key).as_bytes()).to_hex();
         let event = json!({
-            "metadata": { "name": format!("{name}.{:x}{key:.8}", step.at_ms) },
-            "involvedObject": { "apiVersion": API_VERSION, "kind": KIND, "namespace": namespace, "name": name, "uid": object.uid() },
+            "metadata": { "name": format!("{}.{:x}{key:.8}", crate::template::short_name(name), step.at_ms) },
+            "involvedObject": { "apiVersion": api_version, "kind": kind, "namespace": namespace, "name": name, "uid": uid },
             "reason": step.reason, "message": step.message, "type": if step.is_warning { "Warning" } else { "Normal" },
             "firstTimestamp": at, "lastTimestamp": at, "count": 1, "source": { "component": "godwit", "host": self.node },
         });
-        let event: Event = serde_json::from_value(event).map_err(|error| Error::Refused(error.to_string()))?;
+        let event: Event = typed(event)?;
         unless(409, Api::namespaced(self.client.clone(), namespace).create(&PostParams::default(), &event)).await
     }
 }

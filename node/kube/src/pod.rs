@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::cluster::{Cluster, Error, answer, unless};
 use crate::node::{GPU, Resources};
 use crate::quantity::thousandths;
-use crate::template::is_empty_dir;
+use crate::site_mounts::source_of;
 use crate::{CONTAINER_LABEL, MobilePod, RUNTIME, Template};
 
 /// The reasons for which a container waits in vain.
@@ -46,7 +46,7 @@ pub struct PodPlan {
     pub image: String,
     /// Its host name, the same at every node.
     pub hostname: String,
-    /// The limits that the site has bid for.
+    /// The limits that the site has bid for; 0 for none.
     pub limits: Resources,
     /// The added capabilities that the site has granted.
     pub added_capabilities: Vec<String>,
@@ -65,8 +65,26 @@ pub enum PodState {
     OomKilled(i32),
 }
 
+impl Template {
+    /// Leaves its readiness probe to the site alone: `always`, or else if it starts a process or names another host.
+    pub fn remove_readiness_probe(&mut self, always: bool) {
+        self.spec.containers[0].readiness_probe.take_if(|probe| {
+            let mut hosts = probe.http_get.iter().map(|it| &it.host).chain(probe.tcp_socket.iter().map(|it| &it.host));
+            always || probe.exec.is_some() || hosts.any(Option::is_some)
+        });
+    }
+
+    /// Makes 0 its request of a resource: `always`, or else if it has none.
+    pub fn request_none(&mut self, resource: &str, always: bool) {
+        let requests = self.spec.containers[0].resources.get_or_insert_default().requests.get_or_insert_default();
+        if always || !requests.contains_key(resource) {
+            requests.insert(resource.to_owned(), Quantity("0".into()));
+        }
+    }
+}
+
 impl PodPlan {
-    fn pod(&self, node: &str, owner: Option<&MobilePod>) -> Pod {
+    pub(crate) fn pod(&self, node: &str, owner: Option<&MobilePod>) -> Pod {
         let (mut spec, mut labels) = (self.template.spec.clone(), self.template.labels.clone());
         labels.insert(CONTAINER_LABEL.into(), self.container.clone());
         (spec.node_name, spec.runtime_class_name) = (Some(node.into()), Some(RUNTIME.into()));
@@ -86,8 +104,11 @@ impl PodPlan {
 
         // The site mounts them. In the Pod they would make `kubectl drain` warn of a loss of data.
         let volumes = spec.volumes.get_or_insert_default();
-        volumes.retain(|volume| !is_empty_dir(volume));
+        volumes.retain(|volume| source_of(volume).is_none());
+        // The site pulls the image, and runs what could kill a frozen container or would run again at each arrival.
+        spec.image_pull_secrets = None;
         let container = &mut spec.containers[0];
+        (container.liveness_probe, container.startup_probe, container.lifecycle) = (None, None, None);
         container.volume_mounts.get_or_insert_default().retain(|mount| volumes.iter().any(|it| it.name == mount.name));
         (container.image, container.image_pull_policy) = (Some(self.image.clone()), Some("Never".into()));
         container.security_context.get_or_insert_default().capabilities.get_or_insert_default().add =
@@ -98,7 +119,8 @@ impl PodPlan {
             [("cpu", format!("{cpu_m}m")), ("memory", memory_bytes.to_string()), (GPU, gpus.to_string())]
         {
             let requests = resources.requests.get_or_insert_default();
-            requests.retain(|key, request| key != name || thousandths(&request.0) < thousandths(&limit) && name != GPU);
+            let is_below = |request: &Quantity| limit == "0" || thousandths(&request.0) < thousandths(&limit);
+            requests.retain(|key, request| key != name || is_below(request) && name != GPU);
             let limits: &mut BTreeMap<_, _> = resources.limits.get_or_insert_default();
             drop(if limit == "0" { limits.remove(name) } else { limits.insert(name.into(), Quantity(limit)) });
         }
@@ -159,7 +181,7 @@ impl Cluster {
         let mut all = spec.containers.iter().chain(spec.init_containers.iter().flatten());
         match all.find(|one| one.name != plan.template.container_name()) {
             Some(added) => Err(Error::Refused(format!(
-                "this cluster's admission adds the container {}, and only one can move",
+                "this cluster's admission adds the container {}, which cannot move",
                 added.name
             ))),
             None => Ok(pod.metadata.uid.unwrap_or_default()),

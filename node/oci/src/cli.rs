@@ -37,6 +37,7 @@ pub fn main() -> ExitCode {
             }
         };
     }
+    crate::host_programs::prefer(&arguments);
     let call = Call::of(&arguments);
     let log = match &call {
         Some(Call::Restore(args) | Call::Create(args)) => args.log.clone(),

@@ -18,7 +18,7 @@ pub const PLUGIN: &str = "godwit-cni";
 /// The version of the CNI specification that the plugin implements.
 pub const VERSION: &str = "1.0.0";
 
-const MPTCP: &str = "/proc/sys/net/mptcp/enabled";
+pub(crate) const MPTCP: &str = "/proc/sys/net/mptcp/enabled";
 
 /// CNI's first error code for a plugin's own use.
 const REFUSED: u32 = 100;

@@ -39,12 +39,15 @@ pub mod external;
 pub mod fence;
 pub mod foreign;
 pub mod holder;
+#[doc(hidden)]
+pub mod host_programs;
 pub mod link;
 pub mod masked;
 #[doc(hidden)]
 pub mod member;
 pub mod mounts;
 pub mod pod;
+mod pod_process;
 pub mod quota;
 #[doc(hidden)]
 pub mod remount;

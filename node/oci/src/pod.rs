@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! /run/godwit-pods/POD_UID/ticket.json    by the site, once the API server has named the Pod
+//!                          sysctls.json   by the sandbox's `create`
 //!                          created        by `create`, which succeeds only once
 //!                          started        the same file, renamed by `start`
 //! ```
@@ -23,6 +24,7 @@ use serde_json::{Value, json};
 
 use crate::ANNOTATION;
 use crate::arguments::CreateArgs;
+pub use crate::pod_process::ProcessChanges;
 
 /// The directory of all tickets. It is in memory, so a reboot withdraws them.
 pub const TICKETS: &str = "/run/godwit-pods";
@@ -31,6 +33,7 @@ pub const TICKETS: &str = "/run/godwit-pods";
 pub(crate) const PID_ANNOTATION: &str = "org.godwit.pid-file";
 
 const TICKET: &str = "ticket.json";
+const SYSCTLS: &str = "sysctls.json";
 const CREATED: &str = "created";
 const STARTED: &str = "started";
 
@@ -60,6 +63,9 @@ pub struct Ticket {
     /// The entries of `process.rlimits` that replace containerd's of the same type.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub rlimits: Vec<Value>,
+    /// The variables and arguments that the Pod does not show.
+    #[serde(default)]
+    pub process: ProcessChanges,
 }
 
 /// The container that containerd has made for a ticket.
@@ -118,6 +124,7 @@ impl Ticket {
         config["root"]["path"] = json!(self.root);
         config["annotations"][ANNOTATION] = json!(self.handoff);
         config["annotations"][PID_ANNOTATION] = json!(self.pid_file);
+        self.process.apply(config);
         if let Some(most) = self.pids_limit {
             config["linux"]["resources"]["pids"] = json!({ "limit": most });
         }
@@ -169,18 +176,33 @@ pub(crate) fn admit(tickets: &Path, args: &CreateArgs) -> io::Result<Subject> {
     let Some(kind) = said("container-type") else { return Ok(Subject::NoPod) };
     let uid = said("sandbox-uid").unwrap_or_default();
     let ticket = Ticket::of(tickets, &uid)?;
+    let directory = directory(tickets, &uid)?;
+    if kind == "sandbox" {
+        fs::write(directory.join(SYSCTLS), config["linux"]["sysctl"].to_string())?;
+    }
     if kind != "container" || said("container-name").as_ref() != Some(&ticket.container) {
         return Ok(Subject::Other);
     }
-    let directory = directory(tickets, &uid)?;
     if directory.join(CREATED).exists() || directory.join(STARTED).exists() {
         return Err(io::Error::other("the container was created before, and only its site starts it again"));
     }
     let created = Created { record: args.root.join(&args.id), bundle: args.bundle.clone() };
     File::create_new(directory.join(CREATED))?.write_all(&serde_json::to_vec(&created)?)?;
     ticket.apply(&mut config);
+    config["linux"]["sysctl"] = sysctls(&directory).into();
     fs::write(path, config.to_string())?;
+    crate::member::apply(&args.bundle, &ticket.handoff)?;
     Ok(Subject::Ours)
+}
+
+/// The kernel parameters of the sandbox's namespaces, for the container's own IPC namespace and for its group's network.
+fn sysctls(directory: &Path) -> serde_json::Map<String, Value> {
+    let noted = fs::read(directory.join(SYSCTLS)).ok().and_then(|json| serde_json::from_slice(&json).ok());
+    let mut all: serde_json::Map<String, Value> = noted.unwrap_or_default();
+    if Path::new(crate::cni::MPTCP).exists() {
+        all.insert("net.mptcp.enabled".into(), "0".into());
+    }
+    all
 }
 
 /// Marks a ticket's container as started; returns `false` for any other container. Fails if the ticket has been withdrawn.

@@ -28,7 +28,7 @@ pub(super) fn host_of(address: IpAddr) -> IpAddr {
 
 /// The open connections of one listener.
 #[derive(Clone)]
-pub(super) struct Connections(Arc<Mutex<Table>>);
+pub(crate) struct Connections(Arc<Mutex<Table>>);
 
 struct Table {
     capacity: usize,
@@ -101,12 +101,12 @@ impl Table {
 
 impl Connection {
     /// The token that closes the connection. Its task cancels it too when it ends.
-    pub(super) fn closing(&self) -> CancellationToken {
+    pub(crate) fn closing(&self) -> CancellationToken {
         self.closing.clone()
     }
 
     /// Begins an authenticated request, during which the connection is not closed for another.
-    pub(super) fn authenticated(&self) -> InProgress {
+    pub(crate) fn authenticated(&self) -> InProgress {
         self.change(|open| open.authenticated_requests += 1);
         InProgress { connection: self.clone(), is_authenticated: true }
     }

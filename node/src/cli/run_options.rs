@@ -117,6 +117,7 @@ impl RunArgs {
             volume_prefix: None,
             volume_mounts: Vec::new(),
             pod: None,
+            pod_member: None,
             // `added_to` fills these in.
             group: None,
             no_new_privileges: false,

@@ -20,7 +20,7 @@ const VOLUME_MOUNTS_MAX: usize = 2 * VOLUMES_MAX;
 pub(crate) const PATH_MARK: char = '+';
 
 /// The engine mounts a volume below this path if the image must not fill it. No image has a file below `/dev`.
-const UNFILLED: &str = "/dev/volumes/";
+pub(super) const UNFILLED: &str = "/dev/volumes/";
 
 /// A mount of one of the container's named volumes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -82,8 +82,9 @@ impl RunOptions {
         self.volume_mounts.push(mount);
     }
 
+    /// A Pod's named volumes are claims, which `PodVolumes::mounts` lists.
     fn is_remounted(&self, volume: &str) -> bool {
-        self.volume_mounts.iter().any(|mount| mount.volume == volume)
+        self.pod_member.is_some() || self.volume_mounts.iter().any(|mount| mount.volume == volume)
     }
 
     /// Each path at which the container sees a named volume, with the volume's name.

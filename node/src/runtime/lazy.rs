@@ -5,8 +5,10 @@ use std::net::Ipv4Addr;
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use futures::future::BoxFuture;
+use godwit_kube::lifecycle::Handler;
 use godwit_oci::fence::Deadline;
 use godwit_protocol::container::Mode;
 use godwit_protocol::{Address, ContainerId, Hash, ImageId, Millis};
@@ -15,6 +17,7 @@ use tracing::{info, warn};
 
 use super::admission::Gate;
 use super::config::{Config, EngineKind};
+use super::containers::pod::{PodOps, PodRun, PodRuns, Verdict};
 use super::containers::{
     ContainerFiles, Containers, DiskOps, EntryOps, PortOwners, PortRefusals, ProjectLookup, UpdateOps, UpdateStep,
 };
@@ -36,9 +39,9 @@ use super::{
     LogStream, Logs, Movability, NamedImage, NextHop, Port, Protocol, Resumed, Spec, State, Usage, doctor,
 };
 
-trait Connected: ContainerRuntime + EntryOps + ProtectionOps + DiskOps + UpdateOps {}
+trait Connected: ContainerRuntime + EntryOps + ProtectionOps + DiskOps + UpdateOps + PodOps {}
 
-impl<T: ContainerRuntime + EntryOps + ProtectionOps + DiskOps + UpdateOps> Connected for T {}
+impl<T: ContainerRuntime + EntryOps + ProtectionOps + DiskOps + UpdateOps + PodOps> Connected for T {}
 
 /// A runtime that connects to its engine on first use.
 #[derive(Debug)]
@@ -86,6 +89,10 @@ impl LazyRuntime {
     /// Keeps published ports for their owners. Precedes the first request.
     pub(crate) fn set_port_owners(&self, owners: impl PortOwners + 'static) {
         self.port_owners.get_or_init(|| Arc::new(owners));
+    }
+
+    pub(crate) const fn pod_runs(&self) -> PodRuns<'_> {
+        PodRuns(&self.config)
     }
 
     async fn open<E: Engine>(
@@ -148,6 +155,7 @@ impl LifecycleOps for LazyRuntime {
         deploy(deploy: Deploy) -> Deployed;
         deploy_image(deploy: Deploy, image: ImageId) -> Deployed;
         image_named(reference: String) -> Option<ImageId>;
+        salvage_volumes(container: ContainerId) -> ();
         exit_details(container: ContainerId) -> ExitDetails;
         exec(container: ContainerId, spec: ExecSpec) -> ExecSession;
         list() -> Vec<ListedContainer>;
@@ -242,6 +250,14 @@ impl UpdateOps for LazyRuntime {
         update_step(container: ContainerId, step: UpdateStep) -> ();
         stored_spec(container: ContainerId) -> Spec;
         pull_image(reference: String) -> ImageId;
+    }
+}
+
+impl PodOps for LazyRuntime {
+    delegate! {
+        start_in_turn(container: ContainerId, seen: PodRun) -> ();
+        run_handler(container: ContainerId, handler: Handler, limit: Duration) -> Verdict;
+        signal_member(container: ContainerId, kills: bool) -> ();
     }
 }
 

@@ -214,6 +214,11 @@ impl Deploy {
         self.options.named_volumes.iter().find(|(_, path)| *path == at).map(|(name, _)| name)
     }
 
+    /// The name by which the members of its group share the volume at a mount point. No named volume begins with `_`.
+    pub(crate) fn shared_name_at(&self, at: &str) -> Option<String> {
+        self.volume_named_at(at).cloned().or_else(|| Some(format!("_empty.{}", self.options.empty_dir_at(at)?)))
+    }
+
     /// The paths of all volumes, except those that the image declares.
     pub fn volume_paths(&self) -> impl Iterator<Item = &String> {
         self.volumes.iter().chain(self.options.named_volumes.values())

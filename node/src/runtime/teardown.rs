@@ -20,10 +20,11 @@ pub(crate) async fn stop_containers(runtime: &dyn LifecycleOps) -> Result<usize,
     stopped.into_iter().collect::<Result<(), Error>>().map(|()| count)
 }
 
-/// Removes the network and IPC namespaces of groups.
+/// Removes the network and IPC namespaces of groups, and the mounts of Pods.
 pub(crate) fn clear_namespaces(run: &std::path::Path) {
     super::network::shared_namespace::SharedNamespace::all(run).for_each(|namespace| namespace.remove());
     super::containers::group::SharedIpc::all(run).for_each(|ipc| ipc.remove());
+    super::engine::kubernetes::clear_mounts(run);
 }
 
 /// Removes the site's firewall rules, routes and policy rules; without Docker its bridge, cgroups and AppArmor profile too.

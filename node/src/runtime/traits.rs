@@ -64,6 +64,13 @@ pub trait LifecycleOps: StateOps {
     /// Starts a process in a running container. The container cannot migrate until the session has ended.
     fn exec(&self, container: ContainerId, spec: ExecSpec) -> Answer<'_, ExecSession>;
 
+    /// As [`Self::remove`], for a container with named volumes whose deployment or removal was interrupted. Changes no route,
+    /// and leaves any other container alone.
+    #[doc(hidden)]
+    fn salvage_volumes(&self, _container: ContainerId) -> Answer<'_, ()> {
+        Box::pin(async { Ok(()) })
+    }
+
     /// The circumstances of a container's exit.
     #[doc(hidden)]
     fn exit_details(&self, _container: ContainerId) -> Answer<'_, ExitDetails> {

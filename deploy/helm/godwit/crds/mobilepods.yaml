@@ -62,7 +62,7 @@ spec:
                 moveTo: { type: string, description: The name of a site. Each change asks for a move to it. }
                 # The site checks every field. These rules refuse the usual ones at once.
                 template:
-                  description: A Pod template with one container.
+                  description: A Pod template.
                   type: object
                   required: [spec]
                   x-kubernetes-preserve-unknown-fields: true
@@ -72,27 +72,19 @@ spec:
                       required: [containers]
                       x-kubernetes-preserve-unknown-fields: true
                       x-kubernetes-validations:
-                        - { rule: "size(self.containers) == 1", message: only one container can move }
-                        - { rule: "!has(self.initContainers)", message: initContainers cannot move }
-                        - { rule: "!has(self.hostNetwork)", message: hostNetwork cannot move }
+                        - { rule: "!has(self.hostNetwork) || !self.hostNetwork", message: hostNetwork cannot move }
                       properties:
                         hostNetwork: { type: boolean }
-                        initContainers: { type: array, items: { type: object, x-kubernetes-preserve-unknown-fields: true } }
                         containers:
                           type: array
-                          maxItems: 16
+                          maxItems: 32
                           items:
                             type: object
                             required: [name, image]
                             x-kubernetes-preserve-unknown-fields: true
-                            x-kubernetes-validations:
-                              - { rule: "!has(self.livenessProbe)", message: a livenessProbe would kill a frozen container }
-                              - { rule: "!has(self.startupProbe)", message: a startupProbe would kill a frozen container }
                             properties:
                               name: { type: string }
                               image: { type: string }
-                              livenessProbe: { type: object, x-kubernetes-preserve-unknown-fields: true }
-                              startupProbe: { type: object, x-kubernetes-preserve-unknown-fields: true }
                         volumes:
                           type: array
                           maxItems: 64
@@ -100,12 +92,10 @@ spec:
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                             x-kubernetes-validations:
-                              - { rule: "!has(self.hostPath)", message: "a hostPath cannot move: use an emptyDir" }
-                              - rule: "!has(self.persistentVolumeClaim)"
-                                message: "a persistentVolumeClaim cannot move: use an emptyDir"
+                              - rule: "!has(self.hostPath)"
+                                message: "a hostPath cannot move: use an emptyDir, or a claim of the StorageClass godwit"
                             properties:
                               hostPath: { type: object, x-kubernetes-preserve-unknown-fields: true }
-                              persistentVolumeClaim: { type: object, x-kubernetes-preserve-unknown-fields: true }
             status:
               type: object
               properties:

@@ -22,6 +22,8 @@ rules:
   # Bids count the requests of the node's other Pods.
   - { apiGroups: [""], resources: [pods], verbs: [list] }
   - { apiGroups: [node.k8s.io], resources: [runtimeclasses], resourceNames: [godwit], verbs: [get] }
+  # A container gets its address as variables.
+  - { apiGroups: [""], resources: [services], resourceNames: [kubernetes], verbs: [get] }
   # In every namespace, so that an object in a closed one is told so.
   - { apiGroups: [godwit.io], resources: [mobilepods], verbs: [get, list, watch, patch] }
   - { apiGroups: [godwit.io], resources: [mobilepods/status], verbs: [patch] }
@@ -40,7 +42,7 @@ metadata: { name: godwit-site, namespace: {{ quote . }} }
 rules:
   - { apiGroups: [""], resources: [pods], verbs: [get, create, delete] }
   - { apiGroups: [godwit.io], resources: [mobilepods], verbs: [create, delete] }
-  # A target checks that it has what a template names.
+  # A target checks that it has what a template names, and a home reads the values that travel with a Pod.
   - { apiGroups: [""], resources: [configmaps, secrets], verbs: [get] }
   - { apiGroups: [""], resources: [services], verbs: [list] }
   - { apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list, create, patch, delete] }

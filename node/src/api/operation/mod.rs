@@ -137,6 +137,13 @@ pub enum Operation {
     Specification(ContainerId, Option<u32>),
     /// Serve the image of an earlier revision to a container's owner.
     LendImage(ContainerId, ImageId),
+    /// Send the state of the container's Pod.
+    PodReport,
+    /// Begin to stop the container's Pod for good, and send its state.
+    TerminatePod {
+        /// The seconds until its containers are killed; the template's if absent.
+        grace_s: Option<u32>,
+    },
 }
 
 /// The volumes of one tenant of the sender's realm.
@@ -165,7 +172,8 @@ impl Operation {
     pub const fn scope(&self) -> (&'static str, Scope) {
         match self {
             Self::Start => ("start", Scope::Container),
-            Self::Stop => ("stop", Scope::Container),
+            Self::Stop | Self::TerminatePod { .. } => ("stop", Scope::Container),
+            Self::PodReport => ("read a Pod's state", Scope::Container),
             Self::Remove { .. } => ("rm", Scope::Container),
             Self::Migrate { .. } => ("migrate", Scope::Container),
             Self::Bind { .. } | Self::Protect { .. } | Self::Revise(_) => ("update", Scope::Container),

@@ -39,6 +39,7 @@ pub(super) fn admit(
     }
     // Log at debug level the commands that dashboards and `stats --follow` poll with.
     if scope == Scope::Member
+        || *operation == Operation::PodReport
         || matches!(operation, Operation::Stats | Operation::Vehicle(_) | Operation::Images(_, ImageAction::List))
     {
         debug!(%from, user, command = name, container, "a command from another site");

@@ -73,6 +73,8 @@ impl Commands {
             Operation::CancelUpdate => self.answer(self.cancel_update(named?).await),
             Operation::Specification(id, number) => self.answer(self.specification(id, number, sender).await),
             Operation::LendImage(id, image) => self.lend_image(id, image, (sender, nonce, &out)).await,
+            Operation::PodReport => self.answer(self.lifecycle.pod_report(named?).await),
+            Operation::TerminatePod { grace_s } => self.answer(self.lifecycle.terminate_pod(named?, grace_s).await),
             Operation::Stats => self.answer(self.usage_here(named?).await),
             Operation::Check { inventory } => self.answer(self.check_here(named?, inventory).await),
             Operation::Inspect => self.answer(self.inspect_here(named?).await),
@@ -125,6 +127,8 @@ fn way_into(operation: &Operation, by: &Principal) -> Option<Way> {
         | Operation::LendImage(..)
         | Operation::Remove { .. }
         | Operation::Migrate { .. }
+        | Operation::PodReport
+        | Operation::TerminatePod { .. }
         | Operation::Stats
         | Operation::Vehicle(_)
         | Operation::Check { .. }

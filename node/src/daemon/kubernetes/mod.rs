@@ -1,12 +1,22 @@
-//! The controller of a site that is a Kubernetes node: reconciles `MobilePod`s, mirrors the ledger in their status,
+//! The controller of a site that is a Kubernetes node: reconciles `MobilePod`s and stand-ins, mirrors the ledger in their status,
 //! drains the site while its node is cordoned, and accounts for the resource requests of other Pods.
 //!
 //! Invariant: the ledger decides where a container runs, and Kubernetes only shows it. Each reconcile round reads both afresh.
 
 mod binding;
+mod claims;
+mod data;
 mod deploy;
+mod election;
+mod first_node;
+mod kubelet;
+mod members;
+mod pod_status;
+mod policies;
 mod reconcile;
+mod stand_ins;
 mod status;
+mod volumes;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -22,9 +32,11 @@ use godwit_protocol::site::Load;
 use godwit_protocol::{Bytes, MilliCpu};
 use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
-use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
 
+use super::context::SiteContext;
+use super::loop_core::LoopHandle;
+use super::states::States;
 use crate::api::operation::{Operation, Target};
 use crate::api::{ApiProblem, ApiRequest, Notice, Reply, SiteHandle};
 use crate::runtime::config::EngineKind;
@@ -59,6 +71,9 @@ struct Controller {
     cluster: Cluster,
     name: ClusterNode,
     site: SiteHandle,
+    context: Arc<SiteContext>,
+    event_loop: LoopHandle,
+    election: watch::Sender<election::Election>,
     changed: Notify,
 }
 
@@ -105,14 +120,21 @@ impl Node {
     }
 
     /// Runs the controller until the site stops.
-    pub fn serve(self, site: SiteHandle, data: &Path, stopping: CancellationToken) -> watch::Receiver<NodeRequests> {
-        let controller = Arc::new(Controller { cluster: self.cluster, name: self.name, site, changed: Notify::new() });
+    pub fn serve(self, site: SiteHandle, context: Arc<SiteContext>, event_loop: LoopHandle, states: States) -> watch::Receiver<NodeRequests> {
+        let (data, stopping) = (context.config.data_dir.clone(), context.stopping.clone());
+        let controller = Arc::new(Controller { cluster: self.cluster, name: self.name, site, context, event_loop, election: watch::Sender::default(), changed: Notify::new() });
         let ((requests, receiver), marker) = (watch::channel(NodeRequests::default()), data.join(CORDONED));
         tokio::spawn(stopping.run_until_cancelled_owned(async move {
             let this = &controller;
             tokio::join!(
                 this.cluster.watch(&this.changed),
                 this.hear_ledger(),
+                this.hear_states(states),
+                this.hear_stand_ins(),
+                Box::pin(this.stand_for_election()),
+                Box::pin(this.serve_kubelet()),
+                Box::pin(this.warn_of_policies()),
+                this.keep_claims(),
                 this.follow_node(requests, marker),
                 this.run()
             );
@@ -133,7 +155,7 @@ impl Controller {
     async fn run(self: &Arc<Self>) {
         let mut memory = reconcile::Memory::default();
         loop {
-            if let Err(cause) = self.round(&mut memory).await {
+            if let Err(cause) = Box::pin(self.round(&mut memory)).await {
                 debug!(%cause, "kubernetes.round");
             }
             sleep(PACE).await;
@@ -149,6 +171,13 @@ impl Controller {
                 Ok(_) => {}
                 Err(_) => sleep(PACE).await,
             }
+        }
+    }
+
+    async fn hear_states(&self, states: States) {
+        let mut table = states.subscribe();
+        while table.changed().await.is_ok() {
+            self.changed.notify_one();
         }
     }
 

@@ -5,39 +5,42 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use godwit_kube::{MobilePod, MobilePodStatus, Template};
-use godwit_protocol::ClientId;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use godwit_kube::{MobilePod, MobilePodStatus, PodTemplate, StandIn, StandInStatus};
 use godwit_protocol::bounded::List;
-use tokio_util::task::AbortOnDropHandle;
+use godwit_protocol::{ClientId, ContainerId};
 use tracing::debug;
 
 use super::binding::{Binding, Inspection};
-use super::deploy::{constraints, container_name, deployment, protection, selects};
+use super::deploy::{constraints, container_name, member_names, protection, selects};
+use super::members::MemberWork;
+use super::pod_status::LastReport;
+use super::stand_ins::Refusals;
 use super::status::Shown;
 use super::{Controller, Failure};
 use crate::api::operation::{Operation, Target};
-use crate::api::query::{ServiceRequest, TrustRequest};
+use crate::api::query::TrustRequest;
 use crate::api::view::{AnnouncedView, ContainerState, ContainerView, OnSiteLoss, SiteView};
 use crate::api::{ApiProblem, ApiRequest, Kind};
 
-/// Timeout for a deployment, including the image pull.
-const DEPLOYING: Duration = Duration::from_secs(3600);
-
-/// Delay before a failed deployment is retried.
-const RETRY: Duration = Duration::from_secs(10);
+/// Number of objects that are reconciled side by side, so that a slow site does not hold up the others.
+const CONCURRENCY: usize = 8;
 
 /// Interval at which a container's address is published again to the Services of its namespace.
 const PUBLISHING: Duration = Duration::from_secs(4);
 
 /// The controller's cache between rounds, by object uid. It only saves requests, so losing it is harmless.
 #[derive(Default)]
-pub(super) struct Memory(HashMap<String, Remembered>);
+pub(super) struct Memory {
+    objects: HashMap<String, Remembered>,
+    refusals: Refusals,
+}
 
 #[derive(Default)]
 struct Remembered {
-    deployment: Option<AbortOnDropHandle<Result<ContainerView, ApiProblem>>>,
-    /// When a deployment has last failed, and for which generation.
-    failed: Option<(Instant, Option<i64>)>,
+    work: MemberWork,
+    last: LastReport,
     /// The time of the last update of the Services, and whether it included the container's address.
     published: Option<(Instant, bool)>,
     shown: Shown,
@@ -55,14 +58,30 @@ impl Mesh {
         self.containers.iter().find(|one| one.container.to_string() == id)
     }
 
+    /// A container, followed by the other members of its group.
+    fn members<'a>(&'a self, first: &'a ContainerView) -> Vec<&'a ContainerView> {
+        let others = self.containers.iter().filter(|it| it.leader() == first.leader() && it.container != first.container);
+        std::iter::once(first).chain(others).collect()
+    }
+
+    fn is_accepting(&self) -> bool {
+        self.sites.iter().any(|site| site.local && site.capacity.as_ref().is_some_and(|capacity| capacity.accepting))
+    }
+
     /// The latest announcement of the site that owns a container.
     pub fn owner(&self, container: &ContainerView) -> Option<&AnnouncedView> {
         self.sites.iter().find(|site| site.site == container.owner)?.announced.as_ref()
     }
 }
 
-fn invalid(why: String) -> ApiProblem {
+pub(super) fn invalid(why: String) -> ApiProblem {
     ApiProblem::new(Kind::Invalid, why)
+}
+
+/// Whether an object is hand-written, or the faithful copy of a stand-in that is to run. Anyone can name a Pod as an owner.
+fn may_deploy(object: &MobilePod, pod: Option<&StandIn>) -> bool {
+    !object.has_stand_in()
+        || pod.is_some_and(|pod| pod.is_held() && !pod.is_deleted() && !pod.has_ended() && pod.has_spec_of(object))
 }
 
 impl Controller {
@@ -70,33 +89,61 @@ impl Controller {
         // List the objects before reading the ledger: a guest's `MobilePod` is created during an offer, which the
         // ledger then shows.
         let objects = self.cluster.mobile_pods().await?;
-        memory.0.retain(|uid, _| objects.iter().any(|object| object.uid() == uid));
+        let leads = self.leads();
+        let needs_pods = leads || objects.iter().any(MobilePod::has_stand_in);
+        let mut pods = if needs_pods { self.cluster.stand_ins().await? } else { Vec::new() };
+        self.election.send_modify(|it| it.is_in_use = needs_pods.then(|| pods.iter().any(StandIn::is_held)));
+        if leads {
+            self.keep_stand_ins(&mut pods, &objects, &mut memory.refusals).await;
+        }
+        memory.objects.retain(|uid, _| objects.iter().any(|object| object.uid() == uid));
         if objects.is_empty() {
             return Ok(());
         }
+        for object in &objects {
+            let Remembered { work, last, .. } = memory.objects.entry(object.uid().to_owned()).or_default();
+            last.report = work.collect().or(last.report.take());
+        }
         let (containers, sites) = tokio::try_join!(self.ask(ApiRequest::Containers), self.ask(ApiRequest::Sites))?;
         let mesh = Mesh { containers, sites };
-        for mut object in objects {
-            let remembered = memory.0.entry(object.uid().to_owned()).or_default();
-            let done = match object.guest().map(|(container, node)| (container.to_owned(), node == self.cluster.node()))
-            {
-                Some((container, true)) => {
-                    self.keep_guest(&mut object, mesh.container(&container), &mesh, remembered).await
-                }
-                Some(_) => Ok(()),
-                None => self.keep(&mut object, &mesh, remembered).await,
-            };
-            if let Err(cause) = done {
-                debug!(object = object.name(), %cause, "kubernetes.reconcile");
+        let mut running = FuturesUnordered::new();
+        for (uid, remembered) in &mut memory.objects {
+            let Some(object) = objects.iter().find(|object| object.uid() == uid) else { continue };
+            let pod = pods.iter().find(|pod| pod.owns(object)).cloned();
+            running.push(Box::pin(self.reconcile(object.clone(), pod, &objects, &mesh, remembered)));
+            if running.len() >= CONCURRENCY {
+                running.next().await;
             }
         }
+        while running.next().await.is_some() {}
         Ok(())
+    }
+
+    async fn reconcile(
+        self: &Arc<Self>,
+        mut object: MobilePod,
+        mut pod: Option<StandIn>,
+        all: &[MobilePod],
+        mesh: &Mesh,
+        remembered: &mut Remembered,
+    ) {
+        let done = match object.guest().map(|(container, node)| (container.to_owned(), node == self.cluster.node())) {
+            Some((container, true)) => self.keep_guest(&mut object, mesh.container(&container), mesh, remembered).await,
+            Some(_) => Ok(()),
+            None => match self.takes_charge(&mut object, all, mesh).await {
+                Ok(true) => self.keep(&mut object, pod.as_mut(), mesh, remembered).await,
+                other => other.map(drop),
+            },
+        };
+        if let Err(cause) = done {
+            debug!(object = object.name(), %cause, "kubernetes.reconcile");
+        }
     }
 
     /// Reconciles the `MobilePod` of a guest, a container from outside this cluster. Deleting the object removes the
     /// container only while it runs in this cluster.
     async fn keep_guest(
-        &self,
+        self: &Arc<Self>,
         object: &mut MobilePod,
         container: Option<&ContainerView>,
         mesh: &Mesh,
@@ -116,7 +163,7 @@ impl Controller {
             Binding::Unknown
         };
         match (binding, object.is_deleted() && is_here(container)) {
-            (Binding::Own, true) => self.remove(object, container).await,
+            (Binding::Own, true) => self.remove(object, &mesh.members(container), None, remembered).await,
             (Binding::Other, true) => Ok(self.cluster.release(object).await?),
             (Binding::Unknown, true) => {
                 let why = "its container cannot be inspected: wait for its site, or remove it with `godwit rm`";
@@ -131,29 +178,48 @@ impl Controller {
         }
     }
 
+    /// Whether this node reconciles an object: as its keeper, or as the Lease holder while its keeper is lost. Claims a new one.
+    async fn takes_charge(&self, object: &mut MobilePod, all: &[MobilePod], mesh: &Mesh) -> Result<bool, Failure> {
+        if let Some(keeper) = object.status.keeper.as_deref() {
+            let is_heard = mesh.sites.iter().filter_map(|site| site.announced.as_ref()).any(|it| {
+                it.cluster.as_deref() == Some(self.name.cluster.as_str()) && it.node.as_deref() == Some(keeper)
+            });
+            // The keeper of a hand-written object may run an earlier release, which writes no heartbeat.
+            let is_lost = self.election.borrow().is_silent(keeper) && (object.has_stand_in() || !is_heard);
+            return Ok(keeper == self.cluster.node() || (is_lost && self.leads()));
+        }
+        if object.is_deleted() {
+            self.cluster.release(object).await?;
+            return Ok(false);
+        }
+        let is_wanted = match object.named_node() {
+            Some(wanted) => wanted == self.cluster.node(),
+            None if !mesh.is_accepting() || self.leaves_to_another_node(object, mesh) => false,
+            None => !self.prefers_another_node(object, all, &mesh.sites).await,
+        };
+        if is_wanted {
+            self.cluster.claim(object).await?;
+        }
+        Ok(is_wanted)
+    }
+
+    fn is_keeper(&self, object: &MobilePod) -> bool {
+        object.status.keeper.as_deref() == Some(self.cluster.node())
+    }
+
     async fn keep(
         self: &Arc<Self>,
         object: &mut MobilePod,
+        pod: Option<&mut StandIn>,
         mesh: &Mesh,
         remembered: &mut Remembered,
     ) -> Result<(), Failure> {
-        let (node, me) = (self.cluster.node(), mesh.sites.iter().find(|site| site.local));
-        let is_accepting = me.and_then(|site| site.capacity.as_ref()).is_some_and(|capacity| capacity.accepting);
-        let is_wanted = object
-            .spec
-            .node
-            .as_ref()
-            .map_or_else(|| is_accepting && !self.leaves_to_another_node(object, mesh), |wanted| wanted == node);
-        match object.status.keeper.as_deref() {
-            None if object.is_deleted() => return Ok(self.cluster.release(object).await?),
-            None if is_wanted => self.cluster.claim(object).await?,
-            Some(keeper) if keeper == node => {}
-            _ => return Ok(()),
-        }
         // Fall back to the container's name: the site may have stopped after deploying it but before writing its id to
         // the status.
+        let (name, is_keeper) = (container_name(object), self.is_keeper(object));
         let is_its = |one: &&ContainerView| {
-            one.name == container_name(object) && one.tenant.is_none() && one.home == me.map(|site| site.site)
+            let is_from_here = one.home == Some(self.context.me) || (!is_keeper && !one.foreign);
+            one.name == name && one.tenant.is_none() && is_from_here
         };
         let mut container = match &object.status.container {
             Some(id) => mesh.container(id),
@@ -170,30 +236,145 @@ impl Controller {
                 Binding::Other => container = None,
             }
         }
-        let Some(container) = container else {
-            return match (&object.status.container, object.is_deleted()) {
-                (_, true) if remembered.deployment.as_ref().is_some_and(|task| !task.is_finished()) => Ok(()),
-                (_, true) => Ok(self.cluster.release(object).await?),
-                (None, false) => self.deploy(object, remembered).await,
-                (Some(_), false) => {
-                    self.publish(object, None, remembered).await?;
-                    self.report(
-                        object,
-                        "Removed",
-                        "its container was removed from the mesh: delete this object, and apply it again",
-                    )
-                    .await
-                }
-            };
-        };
-        remembered.deployment = None;
-        if object.is_deleted() {
-            return self.remove(object, container).await;
+        match container {
+            Some(container) => self.keep_deployed(object, pod, &mesh.members(container), mesh, remembered).await,
+            None if remembered.work.is_busy() => Ok(()),
+            None if object.status.container.is_some() => self.keep_removed(object, pod, remembered).await,
+            None if is_keeper => self.keep_pending(object, pod, mesh, &mut remembered.work).await,
+            None => self.free_from_lost_keeper(object).await,
         }
-        let problem = self.update(object, container, mesh).await.err().map(|cause| cause.to_string());
-        self.show(object, container, mesh, problem, &mut remembered.shown).await?;
-        let serves = !matches!(container.state, ContainerState::Stopped | ContainerState::Failed);
-        self.publish(object, serves.then(|| container.address.to_string()), remembered).await
+    }
+
+    /// Reconciles an object that has no container yet.
+    async fn keep_pending(
+        self: &Arc<Self>,
+        object: &mut MobilePod,
+        pod: Option<&mut StandIn>,
+        mesh: &Mesh,
+        work: &mut MemberWork,
+    ) -> Result<(), Failure> {
+        let is_misplaced = object.has_stand_in()
+            && object.named_node().map_or(work.problem.is_some() && !mesh.is_accepting(), |it| it != self.cluster.node());
+        if object.is_deleted() || is_misplaced {
+            if self.has_unsettled_member(object).await {
+                return Ok(());
+            }
+            if object.is_deleted() {
+                return Ok(self.cluster.release(object).await?);
+            }
+            return Ok(self.cluster.set_status(object, MobilePodStatus::default()).await?);
+        }
+        if !may_deploy(object, pod.as_deref()) {
+            return Ok(());
+        }
+        self.deploy_members(object, pod.as_deref(), &[], work).await;
+        if let Some(problem) = &work.problem {
+            self.report(object, "Refused", problem).await?;
+        }
+        if let Some(pod) = pod {
+            self.cluster.set_stand_in_status(pod, StandInStatus::Waiting(work.problem.as_deref())).await?;
+        }
+        Ok(())
+    }
+
+    /// Lets another node claim an object without a container. A container runs before the ledger has it, so a deployment that has
+    /// begun is given up only once the keeper's Node is deleted.
+    async fn free_from_lost_keeper(&self, object: &mut MobilePod) -> Result<(), Failure> {
+        let keeper = object.status.keeper.clone().unwrap_or_default();
+        if object.status.template_digest.is_some() && self.cluster.has_node(&keeper).await? {
+            let why = format!(
+                "the site of the node {keeper} was lost while it deployed, and may run a container: start it again, or \
+                 `kubectl delete node {keeper}` if the machine is gone"
+            );
+            return self.report(object, "Unknown", &why).await;
+        }
+        Ok(self.cluster.set_status(object, MobilePodStatus::default()).await?)
+    }
+
+    /// Reconciles an object whose recorded container this site's ledger lacks.
+    async fn keep_removed(
+        &self,
+        object: &mut MobilePod,
+        pod: Option<&mut StandIn>,
+        remembered: &mut Remembered,
+    ) -> Result<(), Failure> {
+        // This site may be behind the one that has recorded the container.
+        let recorded = object.status.container.as_ref().and_then(|id| id.parse::<ContainerId>().ok());
+        if let Some(id) = recorded.filter(|_| object.has_stand_in() || !self.is_keeper(object))
+            && self.event_loop.core(move |core| core.is_named(&id)).await? != Some(false)
+        {
+            return Ok(());
+        }
+        if let Some(pod) = pod {
+            self.mirror(object, pod, &remembered.last, None).await?;
+            self.cluster.set_stand_in_status(pod, StandInStatus::Removed).await?;
+        }
+        if object.is_deleted() || object.has_stand_in() {
+            return Ok(self.cluster.release(object).await?);
+        }
+        self.publish(object, None, remembered).await?;
+        let why = "its container was removed from the mesh: delete this object, and apply it again";
+        self.report(object, "Removed", why).await
+    }
+
+    /// Reconciles an object whose first container, with which `members` begins, is in the ledger.
+    async fn keep_deployed(
+        self: &Arc<Self>,
+        object: &mut MobilePod,
+        pod: Option<&mut StandIn>,
+        members: &[&ContainerView],
+        mesh: &Mesh,
+        remembered: &mut Remembered,
+    ) -> Result<(), Failure> {
+        let first = members[0];
+        let is_basic = !object.has_stand_in()
+            && first.group.is_none()
+            && PodTemplate::parse(&object.spec.template.to_string()).map_or(true, |template| template.is_basic());
+        // A removal brings its own reports, and those of a group that has lost members lack their exit codes.
+        let is_stuck = remembered.work.problem.is_some() || first.state == ContainerState::Unknown;
+        let is_read = !is_basic && (is_stuck || !object.is_deleted());
+        if is_read && !pod.as_deref().is_some_and(StandIn::has_ended) {
+            self.read_report(object, members, &mut remembered.last).await;
+        }
+        if object.is_deleted() {
+            self.remove(object, members, pod.as_deref().and_then(StandIn::grace_s), remembered).await?;
+        } else {
+            let problem = self.complete(object, pod.as_deref(), members, mesh, &mut remembered.work).await;
+            self.show(object, first, mesh, problem, &mut remembered.shown).await?;
+        }
+        if let Some(pod) = pod {
+            return self.mirror(object, pod, &remembered.last, remembered.work.problem.as_deref()).await;
+        }
+        let runs = !matches!(first.state, ContainerState::Stopped | ContainerState::Failed) && !object.is_deleted();
+        let serves = runs && remembered.last.report.as_ref().is_none_or(|report| report.is_ready);
+        self.publish(object, serves.then(|| first.address.to_string()), remembered).await
+    }
+
+    /// Deploys the containers that a new group lacks, or else applies changes of the `spec`. Returns what is wrong.
+    async fn complete(
+        self: &Arc<Self>,
+        object: &mut MobilePod,
+        pod: Option<&StandIn>,
+        members: &[&ContainerView],
+        mesh: &Mesh,
+        work: &mut MemberWork,
+    ) -> Option<String> {
+        let is_unchanged = object.status.template_digest == Some(MobilePod::digest(&object.spec.template.to_string()));
+        let names = if is_unchanged && members[0].group.is_some() { member_names(object) } else { Vec::new() };
+        let missing = names.into_iter().find(|(_, name)| members.iter().all(|member| member.name != *name));
+        match missing {
+            None => self.update(object, members, mesh).await.err().map(|cause| cause.to_string()),
+            // A generation is first observed when the group is whole.
+            Some((name, _)) if object.status.observed_generation.is_some() => {
+                Some(format!("its container {name} was removed from the mesh: delete it, so that it can be replaced"))
+            }
+            Some(_) => {
+                if self.is_keeper(object) && may_deploy(object, pod) {
+                    self.deploy_members(object, pod, members, work).await;
+                }
+                work.problem.clone()
+            }
+        }
     }
 
     /// Takes another object's container out of an object's status and Services.
@@ -204,61 +385,22 @@ impl Controller {
         Ok(self.cluster.set_status(object, status).await?)
     }
 
-    /// Removes a deleted object's container. A later round releases the object, once the ledger has retired the container.
-    async fn remove(&self, object: &mut MobilePod, container: &ContainerView) -> Result<(), Failure> {
-        match self.command(Target::Container(container.container), Operation::Remove { force: true }).await {
-            Ok(()) => Ok(()),
-            Err(problem) => self.report(object, "Terminating", &Failure::from(problem).to_string()).await,
-        }
-    }
-
-    async fn deploy(self: &Arc<Self>, object: &mut MobilePod, remembered: &mut Remembered) -> Result<(), Failure> {
-        let is_resting =
-            remembered.failed.is_some_and(|(at, generation)| at.elapsed() < RETRY && generation == object.generation());
-        let problem = match remembered.deployment.take_if(|task| task.is_finished()) {
-            Some(task) => match task.await {
-                Ok(Err(problem)) => Failure::from(problem),
-                // The next round finds the container.
-                _ => return Ok(()),
-            },
-            None if remembered.deployment.is_some() || is_resting => return Ok(()),
-            None => match self.begin_deployment(object).await {
-                Ok(task) => {
-                    remembered.deployment = Some(task);
-                    return Ok(());
-                }
-                Err(cause) => cause,
-            },
-        };
-        remembered.failed = Some((Instant::now(), object.generation()));
-        self.report(object, "Refused", &problem.to_string()).await
-    }
-
-    async fn begin_deployment(
+    /// Removes a deleted object's containers. A later round releases the object, once the ledger has retired them.
+    async fn remove(
         self: &Arc<Self>,
         object: &mut MobilePod,
-    ) -> Result<AbortOnDropHandle<Result<ContainerView, ApiProblem>>, Failure> {
-        let mut profiles = self.ask(|reply| ApiRequest::Service(Box::new(ServiceRequest::Profiles(reply)))).await?;
-        profiles.retain(|one| !one.foreign && one.tenant.is_none() && Some(&one.name) == object.spec.profile.as_ref());
-        if let Some(name) = object.spec.profile.as_ref().filter(|_| profiles.is_empty()) {
-            return Err(invalid(format!("the mesh has no profile `{name}`"))
-                .remedy("`godwit profile list` shows them")
-                .into());
+        members: &[&ContainerView],
+        grace_s: Option<u32>,
+        remembered: &mut Remembered,
+    ) -> Result<(), Failure> {
+        self.remove_members(object, members, grace_s, &mut remembered.work);
+        match &remembered.work.problem {
+            Some(problem) => self.report(object, "Terminating", problem).await,
+            None => Ok(()),
         }
-        let mut deploy = deployment(object, profiles.first()).map_err(invalid)?;
-        deploy.clients = List::first(self.clients(object).await?);
-        // Write the template's digest first: the engine uses it to recognize the container as this cluster's own.
-        let template_digest = Some(MobilePod::digest(&object.spec.template.to_string()));
-        self.cluster.set_status(object, MobilePodStatus { template_digest, ..object.status.clone() }).await?;
-        let this = Arc::clone(self);
-        Ok(AbortOnDropHandle::new(tokio::spawn(async move {
-            let deployed = this.site.ask(DEPLOYING, |reply| ApiRequest::Deploy(Box::new(deploy), reply)).await;
-            this.changed.notify_one();
-            deployed
-        })))
     }
 
-    async fn clients(&self, object: &MobilePod) -> Result<Vec<ClientId>, ApiProblem> {
+    pub(super) async fn clients(&self, object: &MobilePod) -> Result<Vec<ClientId>, ApiProblem> {
         let enrolled = self.ask(ApiRequest::Clients).await?;
         let resolve = |name: &String| {
             let named = enrolled.iter().find(|client| client.name == *name).map(|client| client.client);
@@ -268,8 +410,8 @@ impl Controller {
     }
 
     /// Applies changes of the object's `spec` to the container, once for each generation.
-    async fn update(&self, object: &mut MobilePod, view: &ContainerView, mesh: &Mesh) -> Result<(), Failure> {
-        let container = view.container;
+    async fn update(&self, object: &mut MobilePod, members: &[&ContainerView], mesh: &Mesh) -> Result<(), Failure> {
+        let (view, container) = (members[0], members[0].container);
         if object.status.observed_generation != object.generation() {
             let wanted = self.clients(object).await?;
             let lacking = |these: &[ClientId], those: &[ClientId]| {
@@ -283,7 +425,7 @@ impl Controller {
             let (action, every) = protection(object).map_err(invalid)?;
             // The constraints come before a standby is sought, and after the end of a protection, which a pin needs.
             if action != OnSiteLoss::Wait {
-                self.constrain(object, view).await?;
+                self.constrain(object, members).await?;
             }
             let present = view.protection.as_ref().map(|it| (it.on_site_loss, it.checkpoint_every_ms));
             if present.map_or(action != OnSiteLoss::Wait, |(its, interval)| {
@@ -293,7 +435,7 @@ impl Controller {
                 self.command(Target::Container(container), protect).await?;
             }
             if action == OnSiteLoss::Wait {
-                self.constrain(object, view).await?;
+                self.constrain(object, members).await?;
             }
             let move_to = object.spec.move_to.clone();
             if let Some(name) = move_to
@@ -317,12 +459,16 @@ impl Controller {
         Ok(())
     }
 
-    async fn constrain(&self, object: &MobilePod, view: &ContainerView) -> Result<(), ApiProblem> {
+    async fn constrain(&self, object: &MobilePod, members: &[&ContainerView]) -> Result<(), ApiProblem> {
         let wanted = constraints(object).map_err(invalid)?;
         if wanted.is_empty() {
             return Ok(());
         }
-        self.ask(|reply| ApiRequest::Trust(Box::new(TrustRequest::Constrain(view.container, wanted, reply)))).await
+        for member in members {
+            let (container, wanted) = (member.container, wanted.clone());
+            self.ask(|reply| ApiRequest::Trust(Box::new(TrustRequest::Constrain(container, wanted, reply)))).await?;
+        }
+        Ok(())
     }
 
     /// Whether a new object's constraints exclude this node, and allow another of its cluster, which then claims it.
@@ -341,10 +487,12 @@ impl Controller {
         address: Option<String>,
         remembered: &mut Remembered,
     ) -> Result<(), Failure> {
-        if remembered.published.is_none_or(|(at, had)| at.elapsed() > PUBLISHING || had != address.is_some())
-            && let Ok(template) = Template::parse(&object.spec.template.to_string())
+        // Services select a stand-in by themselves.
+        if !object.has_stand_in()
+            && remembered.published.is_none_or(|(at, had)| at.elapsed() > PUBLISHING || had != address.is_some())
+            && let Ok(template) = PodTemplate::parse(&object.spec.template.to_string())
         {
-            self.cluster.publish(object, &template, address.as_deref()).await?;
+            self.cluster.publish(object, &template.for_services(), address.as_deref()).await?;
             remembered.published = Some((Instant::now(), address.is_some()));
         }
         Ok(())

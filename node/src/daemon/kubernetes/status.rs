@@ -27,15 +27,18 @@ fn camel_case(words: &str) -> String {
     words.split(|c: char| !c.is_alphanumeric()).map(capitalize).collect()
 }
 
+/// An Event of this moment. The text may be another site's, so it is bounded.
+pub(super) fn event(reason: &str, message: &str, is_warning: bool) -> Step {
+    let (reason, message) = (format!("{reason:.64}"), format!("{message:.4096}"));
+    Step { key: message.clone(), reason, message, at_ms: now().0, is_warning }
+}
+
 impl Controller {
     /// Sets the status of an object whose container is missing or cannot be removed. Records a warning Event if the
     /// message changes.
     pub(super) async fn report(&self, object: &mut MobilePod, state: &str, message: &str) -> Result<(), Failure> {
         if object.status.message.as_deref() != Some(message) {
-            let (reason, at_ms) = (state.to_owned(), now().0);
-            self.cluster
-                .record(object, &Step { key: message.into(), reason, message: message.into(), at_ms, is_warning: true })
-                .await?;
+            self.cluster.record(object, &event(state, message, true)).await?;
         }
         let status =
             MobilePodStatus { state: Some(state.into()), message: Some(message.into()), ..object.status.clone() };
@@ -50,6 +53,11 @@ impl Controller {
         problem: Option<String>,
         shown: &mut Shown,
     ) -> Result<(), Failure> {
+        if let Some(problem) = &problem
+            && object.status.message.as_ref() != Some(problem)
+        {
+            drop(self.cluster.record(object, &event("Refused", problem, true)).await);
+        }
         let moves = |reply| ApiRequest::Query(Box::new(Query::Moves(Caller::local(), Some(view.container), reply)));
         let (moves, owner): (Vec<Move>, _) = (self.ask(moves).await?, mesh.owner(view));
         let downtime = moves.iter().find_map(|one| one.downtime_ms).map(|downtime| format!("{}ms", downtime.0));

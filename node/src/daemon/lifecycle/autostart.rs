@@ -117,8 +117,10 @@ impl Lifecycle {
             tokio::spawn(revival.run(Arc::clone(&core.context.runtime), protected.collect()));
         } else {
             // Clear the markers, or enabling `revive` later would start the containers of an old reboot.
-            let _ = fs::remove_file(restarted);
             ended.all().iter().for_each(|container| ended.clear(container));
+            if restarted.exists() {
+                tokio::spawn(self.clone().rewind_pods().map(move |()| fs::remove_file(restarted)));
+            }
         }
     }
 

@@ -108,6 +108,7 @@ impl Endings {
             || self.rebooted.contains(&container)
             || context.ended().has(&container);
         let cause = ordered.or(is_interrupted.then_some(EndCause::Interrupted));
+        let cause = cause.or_else(|| super::pod::ends_with_its_pod(core, container).then_some(EndCause::Stopped));
         let cause = cause.unwrap_or(cause_of(code, details.was_oom_killed || shortage.is_some()));
         let ending = self.note(core, container, Ending { shortage, ..Ending::new(Epoch(0), cause, Some(code)) });
         if let Some(ending) = ending.filter(|_| details.origin != ExitOrigin::Elsewhere) {

@@ -47,8 +47,8 @@ pub(super) fn check_options(state: &State, deploy: &Deploy) -> Result<(), ApiPro
         (Kind::Conflict, "groups, which share a volume or a network, need rules 3", "run `godwit upgrade` first")
     } else if !is_name(&group.name) {
         (Kind::Invalid, "the group's name is invalid", "use at most 63 letters, digits, `_`, `.` and `-`")
-    } else if deploy.options.pod.is_some() {
-        (Kind::Invalid, "a MobilePod cannot be in a group", "deploy the group at a site outside Kubernetes")
+    } else if deploy.options.pod.is_some() && deploy.options.pod_member.is_none() {
+        (Kind::Invalid, "a MobilePod cannot join a group", "put all containers into one Pod template")
     } else if joins && group.provides_network {
         (Kind::Invalid, "a member cannot both provide a network and join another's", "let all join the same member")
     } else if joins && !(deploy.ports.is_empty() && deploy.clients.is_empty()) {

@@ -6,23 +6,19 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use godwit_protocol::ContainerId;
-use tokio::io::{AsyncReadExt, copy, sink};
-use tokio::net::unix::pipe;
+use tokio::io::{copy, sink};
 use tokio::time::{sleep, timeout};
 
 use super::LifecycleHost;
 use crate::api::view::Health;
 use crate::daemon::loop_core::LoopHandle;
 use crate::options::HealthCheck;
-use crate::runtime::exec::{ExecSession, ExecSpec};
+use crate::runtime::exec::{ExecSession, ExecSpec, head_of};
 use crate::runtime::traits::ContainerRuntime;
 
 /// The longest interval between checks while a container is starting, and the interval at which a running check polls
 /// for an offer.
 const SOON: Duration = Duration::from_secs(1);
-
-/// The most bytes of each of a check's two outputs in an explanation.
-const OUTPUT_MAX: u64 = 300;
 
 /// The longest time by which an explanation delays a rollback.
 const EXPLAIN_WAIT: Duration = Duration::from_secs(10);
@@ -150,14 +146,6 @@ pub(super) async fn explain(
         }
         Err(_) => Some(format!("its health check has not ended after {} ms", wait.as_millis())),
     }
-}
-
-/// Reads a pipe to its end, and returns the beginning.
-async fn head_of(mut pipe: pipe::Receiver) -> String {
-    let mut head = Vec::new();
-    drop((&mut pipe).take(OUTPUT_MAX).read_to_end(&mut head).await);
-    drop(copy(&mut pipe, &mut sink()).await);
-    String::from_utf8_lossy(&head).into_owned()
 }
 
 #[cfg(test)]

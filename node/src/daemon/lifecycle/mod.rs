@@ -11,6 +11,7 @@ mod health_check;
 pub(super) mod left_volumes;
 mod observe;
 mod operate;
+pub(super) mod pod;
 mod reconcile;
 pub(super) mod resources;
 mod supervisor;

@@ -53,6 +53,10 @@ impl Observations {
         Some(self.owned.get(container)?.as_ref()?.exit.origin)
     }
 
+    pub fn has_ended(&self, container: &ContainerId) -> bool {
+        matches!(self.owned.get(container), Some(Some(Observation { state: Some(State::Ended { .. }), .. })))
+    }
+
     /// Each container's last observed state, with its epoch at that time.
     pub fn states(&self) -> Vec<(ContainerId, Epoch, State)> {
         self.owned.iter().filter_map(|(id, seen)| Some((*id, seen.as_ref()?.epoch, seen.as_ref()?.state?))).collect()

@@ -15,6 +15,7 @@ use crate::clock::now;
 use crate::daemon::loop_core::{Completion, LoopCore, Step, TICK};
 use crate::daemon::problem::{engine, stopping, unsaved};
 use crate::daemon::routing::tenants;
+use crate::runtime::containers::pod::{PodOps, PodRun};
 use crate::runtime::{Error, State};
 
 /// The longest wait for the withdrawal of an offer ahead of time, which takes a block or two. It is below the API's deadline.
@@ -108,6 +109,7 @@ impl Lifecycle {
     fn begin_start(&self, core: &mut LoopCore, container: ContainerId) -> Result<Completion<()>, ApiProblem> {
         core.is_aware()?;
         core.is_ours_and_at_rest(&container)?;
+        self.check_not_done(container)?;
         self.context.disk.allow_start(&container)?;
         self.context.stopped().clear(&container);
         self.context.ended().clear(&container);
@@ -122,6 +124,16 @@ impl Lifecycle {
         core: &LoopCore,
         container: ContainerId,
     ) -> impl Future<Output = Result<(), Error>> + use<> {
+        self.starting_in_turn(core, container, None)
+    }
+
+    /// As [`Self::starting`]. A Pod's member whose turn has come passes its progress, and is not deferred again.
+    pub(super) fn starting_in_turn(
+        &self,
+        core: &LoopCore,
+        container: ContainerId,
+        turn: Option<PodRun>,
+    ) -> impl Future<Output = Result<(), Error>> + use<> {
         let (runtime, isolation) = (Arc::clone(&core.context.runtime), core.isolation_of(&container));
         let (inspection, protector) = (self.inspection(core, container), Arc::clone(&self.protector));
         let (disk, this) = (Arc::clone(&self.context.disk), self.clone());
@@ -131,7 +143,10 @@ impl Lifecycle {
                 isolation.enforce().await?;
             }
             protector.lease_for_start(container).await?;
-            let started = runtime.start(container).await;
+            let started = match turn {
+                Some(seen) => disk.runtime().start_in_turn(container, seen).await,
+                None => runtime.start(container).await,
+            };
             this.note_start(container, &started);
             inspection.await;
             started

@@ -73,8 +73,7 @@ impl Unsettled {
             match self.is_named(container).await {
                 None => {}
                 Some(true) => break,
-                // Not `remove`, which would route the address to this site although another container may have it by now.
-                Some(false) => match self.runtime.discard(container, true).await {
+                Some(false) => match self.discard(container).await {
                     Ok(()) => break,
                     Err(error) => {
                         warn!(%container, %error, "the engine may still have a container that is not in the ledger");
@@ -84,6 +83,12 @@ impl Unsettled {
             }
         }
         self.marks.clear(&container);
+    }
+
+    /// Not `remove`, which would route the address to this site although another container may have it by now.
+    async fn discard(&self, container: ContainerId) -> Result<(), crate::runtime::Error> {
+        self.runtime.salvage_volumes(container).await?;
+        self.runtime.discard(container, true).await
     }
 
     async fn is_named(&self, container: ContainerId) -> Option<bool> {

@@ -15,19 +15,21 @@ use tracing::{info, warn};
 
 use super::LifecycleHost;
 use super::health_check::Checker;
+use super::pod::MemberTask;
 use crate::api::view::Health;
 use crate::clock::now;
 use crate::daemon::loop_core::LoopCore;
 use crate::daemon::states::report::{EARLY_EXITS_MAX, EarlyExit};
 use crate::options::Restart;
 use crate::runtime::State;
+use crate::runtime::containers::pod::{PodRun, lifecycle_of};
 use crate::runtime::traits::ExitOrigin;
 
 /// The minimum and maximum delay before a restart. The delay doubles with each consecutive short run.
 const BACK_OFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 
 /// A run shorter than this increases the back-off, and is reported as an early exit if it follows a handoff.
-const SHORT_RUN: Duration = Duration::from_secs(10);
+pub(super) const SHORT_RUN: Duration = Duration::from_secs(10);
 
 /// The interval at which an engine is asked again for a container's specification.
 const AGAIN: Duration = Duration::from_secs(5);
@@ -53,6 +55,8 @@ struct Watch {
     short_runs: u32,
     started: Instant,
     phase: Phase,
+    /// For a Pod's member, which its own task restarts: whether the Pod has ended.
+    is_pod_over: Option<bool>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -71,12 +75,14 @@ impl Supervisor {
 
     /// Whether a watched container's policy leaves it stopped after this exit code.
     pub fn gives_up(&self, container: &ContainerId, code: i64) -> bool {
-        self.watched.get(container).is_some_and(|watch| !watch.policy.applies(code, watch.restarts))
+        let watch = self.watched.get(container);
+        watch.is_some_and(|watch| watch.is_pod_over.unwrap_or(!watch.policy.applies(code, watch.restarts)))
     }
 
     /// Whether a watched container's policy starts it after this exit code.
     pub fn restarts_after(&self, container: &ContainerId, code: i64) -> bool {
-        self.watched.get(container).is_some_and(|watch| watch.policy.applies(code, watch.restarts))
+        let watch = self.watched.get(container).filter(|watch| watch.is_pod_over != Some(true));
+        watch.is_some_and(|watch| watch.policy.applies(code, watch.restarts))
     }
 
     pub(super) fn set_policy(&mut self, container: &ContainerId, policy: Restart) {
@@ -107,7 +113,7 @@ impl Watch {
     }
 }
 
-fn back_off(short_runs: u32) -> Duration {
+pub(super) fn back_off(short_runs: u32) -> Duration {
     short_runs
         .checked_sub(1)
         .map_or(Duration::ZERO, |doublings| (BACK_OFF.0 * (1 << doublings.min(16))).min(BACK_OFF.1))
@@ -158,6 +164,7 @@ impl LifecycleHost {
 
     fn watch(&mut self, container: ContainerId, epoch: Epoch) {
         let (runtime, event_loop) = (Arc::clone(&self.handle.context.runtime), self.handle.event_loop.clone());
+        let (site, is_pod_over) = (self.handle.clone(), self.handle.pod_runs().get(container).map(|_| false));
         let task = async move {
             let options = loop {
                 match runtime.inspect(container).await {
@@ -165,6 +172,7 @@ impl LifecycleHost {
                     Err(_) => tokio::time::sleep(AGAIN).await,
                 }
             };
+            let lifecycle = lifecycle_of(&options).ok().flatten();
             let check =
                 options.health.filter(|check| check.command.as_ref().is_some_and(|command| !command.is_empty()));
             let (policy, health) = (options.restart, check.as_ref().map(|_| Health::Starting));
@@ -175,7 +183,9 @@ impl LifecycleHost {
                     .and_modify(|watch| (watch.policy, watch.health) = (policy, health));
             };
             drop(event_loop.ask(learn).await);
-            if let Some(check) = check {
+            if let Some(lifecycle) = lifecycle {
+                MemberTask { site, container, lifecycle, policy }.run().await;
+            } else if let Some(check) = check {
                 Checker { container, check, runtime, event_loop }.run().await;
             }
         };
@@ -189,6 +199,7 @@ impl LifecycleHost {
             short_runs: 0,
             started,
             phase: Phase::Running,
+            is_pod_over,
         };
         self.supervisor.watched.insert(container, watch);
     }
@@ -201,6 +212,7 @@ impl LifecycleHost {
             _ => {}
         }
         if let (Phase::Exited(due), State::Ended { code }) = (watch.phase, observed)
+            && watch.is_pod_over.is_none()
             && due <= Instant::now()
             && watch.policy.applies(code, watch.restarts)
             && may_be_restarted(core, &container)
@@ -237,6 +249,16 @@ impl LifecycleHost {
         core.is_ours_and_at_rest(container).ok().map(|()| watch.started)
     }
 
+    /// Reports the readiness of a Pod's member as its health, and its restarts at all sites.
+    pub(super) fn follow_member(&mut self, core: &LoopCore, container: ContainerId, run: &PodRun, is_over: bool) {
+        let Some(watch) = self.supervisor.watched.get_mut(&container) else { return };
+        let shown = (Some(if run.is_ready { Health::Healthy } else { Health::Starting }), run.restarts, Some(is_over));
+        if (watch.health, watch.restarts, watch.is_pod_over) != shown {
+            (watch.health, watch.restarts, watch.is_pod_over) = shown;
+            self.publish_states(core);
+        }
+    }
+
     /// Records the result of a health check, unless the container has restarted since `started`.
     pub(super) fn checked(&mut self, core: &LoopCore, container: ContainerId, started: Instant, health: Health) {
         let watch = self.supervisor.watched.get_mut(&container).filter(|watch| watch.started == started);
@@ -249,7 +271,7 @@ impl LifecycleHost {
     }
 }
 
-fn may_be_restarted(core: &LoopCore, container: &ContainerId) -> bool {
+pub(super) fn may_be_restarted(core: &LoopCore, container: &ContainerId) -> bool {
     let is_marked = [core.context.stopped(), core.context.ended(), core.context.unsettled()]
         .iter()
         .any(|marks| marks.has(container))

@@ -16,6 +16,7 @@ use crate::api::caller::Caller;
 use crate::api::error::ApiProblem;
 use crate::api::view::{HealthView, Problem, ProblemSeverity, ProblemView, ValidatorsView};
 use crate::clock::now;
+use crate::daemon::context::SiteContext;
 use crate::daemon::gossip::SETTLED;
 use crate::daemon::history::History;
 use crate::daemon::membership::ENOUGH_VALIDATORS;
@@ -55,7 +56,7 @@ impl Reads {
         let snapshot = self.snapshots.latest().await?;
         let mut health = snapshot.diagnose(&self.parts, checks, &states, filling);
         if lists_endings {
-            health.notes.splice(..0, snapshot.ending_notes(&self.parts.states.table(), &states));
+            health.notes.splice(..0, snapshot.ending_notes(&self.parts.context, &self.parts.states.table(), &states));
         }
         Ok(health)
     }
@@ -168,11 +169,18 @@ impl Snapshot {
     }
 
     /// Notes on containers that have failed or are stopped. They are no problems, or any guest could make its site unhealthy.
-    fn ending_notes(&self, table: &StateTable, states: &BTreeMap<ContainerId, State>) -> Vec<Problem> {
+    fn ending_notes(
+        &self,
+        context: &SiteContext,
+        table: &StateTable,
+        states: &BTreeMap<ContainerId, State>,
+    ) -> Vec<Problem> {
         let failures = self.failures(&Caller::local(), table);
         let is_stopped = |(id, state): &(&ContainerId, &State)| {
             let has_failed = failures.iter().any(|one| one.container == Some(**id));
-            matches!(state, State::Ended { .. }) && self.is_at_rest(id) && !has_failed
+            // A Pod's member has done its work, or waits for its turn.
+            let is_expected = || context.disk.runtime().pod_runs().get(**id).is_some() && !context.stopped().has(id);
+            matches!(state, State::Ended { .. }) && self.is_at_rest(id) && !has_failed && !is_expected()
         };
         let stopped: Vec<_> = states.iter().filter(is_stopped).map(|(id, _)| self.history.container(id)).collect();
         let failures = failures.into_iter().map(|one| Problem { problem: one.problem, remedy: one.remedy });

@@ -37,6 +37,9 @@ const KEEP_ALIVE: Duration = Duration::from_secs(5);
 /// The sender treats the connection as broken after this long without a frame.
 const SILENCE: Duration = Duration::from_secs(20);
 
+/// The size from which a frame is part of a bulk transfer.
+const LARGE_FRAME: usize = 8 << 10;
+
 type Reader = FramedRead<ReadHalf<PeerStream>, LengthDelimitedCodec>;
 type Writer = FramedWrite<WriteHalf<PeerStream>, LengthDelimitedCodec>;
 
@@ -140,10 +143,19 @@ fn json(value: &impl Serialize) -> Bytes {
     serde_json::to_vec(value).unwrap_or_default().into()
 }
 
+/// Lets the runtime poll its sockets and timers after a large frame was encoded or decoded. A copy always has a next frame, and
+/// on a busy machine would hold up the connection's keep-alives for seconds.
+async fn yield_after(bytes: usize) {
+    if bytes >= LARGE_FRAME {
+        tokio::task::yield_now().await;
+    }
+}
+
 /// Writes the command and its inputs. It never returns, because closing the stream would cancel the command.
 async fn write_inputs(mut writer: Writer, command: Bytes, mut inputs: mpsc::Receiver<ExecInput>) {
     let mut next = Some(command);
     while let Some(bytes) = next {
+        yield_after(bytes.len()).await;
         // `read_frames` reports a broken stream.
         drop(writer.send(bytes).await);
         next = inputs.recv().await.map(|input| json(&input));
@@ -162,6 +174,7 @@ async fn read_frames(mut reader: Reader, out: &mpsc::Sender<Frame>, name: &str) 
             Err(_) => return unexpected(),
         };
         drop(out.send(frame).await);
+        yield_after(bytes.len()).await;
     }
     ApiProblem::new(Kind::Unavailable, format!("the connection to {name} broke during the command"))
         .remedy("the command may have had its effect: check before you repeat it")
@@ -185,15 +198,18 @@ async fn read_inputs(mut reader: Reader, input: mpsc::Sender<ExecInput>) {
         && let Ok(next) = serde_json::from_slice(&bytes)
     {
         drop(input.send(next).await);
+        yield_after(bytes.len()).await;
     }
 }
 
 async fn write_frames(writer: &mut Writer, mut frames: mpsc::Receiver<Frame>) -> io::Result<()> {
     while let Some(frame) = timeout(KEEP_ALIVE, frames.recv()).await.unwrap_or(Some(Frame::KeepAlive)) {
+        let bytes = json(&frame);
+        yield_after(bytes.len()).await;
         if frames.is_empty() {
-            writer.send(json(&frame)).await?;
+            writer.send(bytes).await?;
         } else {
-            writer.feed(json(&frame)).await?;
+            writer.feed(bytes).await?;
         }
     }
     Ok(())

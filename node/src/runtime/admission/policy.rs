@@ -226,6 +226,7 @@ impl Policy {
         let RunOptions {
             ulimits,
             pod,
+            pod_member,
             host: HostAccess { binds, devices, device_rules, privileged, namespaces, unconfined },
             sysctls,
             // `added_capabilities` reads these.
@@ -265,7 +266,10 @@ impl Policy {
             Privilege::HostNetwork => namespaces.contains(&HostNamespace::Network),
             Privilege::HostNamespaces => namespaces.iter().any(|kind| *kind != HostNamespace::Network),
             Privilege::Unconfined => !unconfined.is_empty(),
-            Privilege::SharedIpc => group.as_ref().is_some_and(|group| group.shares_ipc()),
+            Privilege::SharedIpc => {
+                group.as_ref().is_some_and(|group| group.shares_ipc())
+                    || pod_member.as_ref().is_some_and(|member| member.volumes.shares_much_memory())
+            }
             Privilege::Sysctls => sysctls.keys().any(|name| sysctl::affects_host(name)),
         };
         Demands {

@@ -204,8 +204,13 @@ impl<E: Engine> Containers<E> {
         self.fences.apply(container, Some(holder)).await.map(drop)
     }
 
-    /// Starts a container from its beginning. A renewal during the start may have missed its new namespace.
+    /// Starts a container from its beginning, unless it must wait for its turn in a Pod.
     pub(super) async fn start_fenced(&self, container: ContainerId, found: &Container) -> Result<(), ErrorKind> {
+        if self.defer_start(container, found).await? { Ok(()) } else { self.start_now(container, found).await }
+    }
+
+    /// Starts a container, and applies its fence again: a renewal during the start may have missed its new namespace.
+    pub(super) async fn start_now(&self, container: ContainerId, found: &Container) -> Result<(), ErrorKind> {
         self.ready_member(container, found).await?;
         if let Ok(spec) = found.spec() {
             // The members may have died while they were frozen.
@@ -213,6 +218,7 @@ impl<E: Engine> Containers<E> {
         }
         self.before_member_runs(container);
         self.engine.start(found).await?;
+        self.note_member_start(container).await;
         if self.fences.marker(container).exists()
             && let Err(cause) = self.apply_fence(container).await
         {

@@ -59,6 +59,9 @@ impl<E: Engine> Containers<E> {
     }
 
     async fn freeze_stateless(&self, found: &Container, spec: &Spec, dir: PathBuf) -> Result<Frozen, ErrorKind> {
+        if spec.deploy.options.group.is_none() {
+            self.run_pre_stop(&[spec.deploy.container]).await;
+        }
         let (container, started) = (spec.deploy.container, Instant::now());
         self.mark_frozen(&spec.deploy)?;
         self.hold_packets(spec.deploy.address).await?;

@@ -11,7 +11,9 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use godwit_protocol::Hash;
+use godwit_oci::remount::CONTENT;
+use godwit_protocol::{ContainerId, Hash};
+use tokio::sync::Mutex;
 
 use super::Containers;
 use crate::clock::now;
@@ -19,6 +21,9 @@ use crate::runtime::blocking::on_thread;
 use crate::runtime::disk::{free_bytes, sync, tree_size};
 use crate::runtime::engine::{Container, Engine};
 use crate::runtime::{Deploy, ErrorKind, State};
+
+/// Held while a member with named volumes is removed. Two at once would each leave a shared volume to the other.
+static LEAVING: Mutex<()> = Mutex::const_new(());
 
 /// The directory of a scope's kept volumes, in the runtime's state directory.
 pub(crate) fn kept_volumes_dir(state: &Path, scope: Hash) -> PathBuf {
@@ -71,7 +76,35 @@ impl<E: Engine> Containers<E> {
             crate::runtime::disk::remove_tree(&directory).await.map_err(ErrorKind::io("empty", &directory))?;
             rename(&kept, &directory).await?;
         }
+        check_claims_present(found, deploy)?;
         self.enclose(deploy.container, &found.id).await
+    }
+
+    /// Removes a container, after keeping the volumes that `found` lists.
+    pub(super) async fn remove_keeping(&self, container: ContainerId, found: &Container) -> Result<(), ErrorKind> {
+        let options = found.spec().map(|spec| spec.deploy.options).ok();
+        let may_share = options.is_some_and(|options| options.group.is_some() && !options.named_volumes.is_empty());
+        let _turn = if may_share { Some(LEAVING.lock().await) } else { None };
+        self.unpause(container).await?;
+        self.keep_volumes(found).await?;
+        self.remove_found(container).await
+    }
+
+    pub(super) async fn salvage_found(&self, container: ContainerId) -> Result<(), ErrorKind> {
+        // A restore from a backup has adopted nothing.
+        if self.pending_start(container).await?.is_some() {
+            return Ok(());
+        }
+        let Some(mut found) = self.find(container).await? else { return Ok(()) };
+        let deploy = found.spec().ok().map(|spec| spec.deploy);
+        let Some(deploy) = deploy.filter(|deploy| deploy.volume_scope.is_some()) else { return Ok(()) };
+        self.forget_absent_members(&deploy).await?;
+        if found.state == State::Prepared {
+            // The image's files must not displace a volume that it had yet to adopt.
+            let lasting = self.lasting(&found, &deploy);
+            found.volumes.retain(|(_, own)| !lasting.iter().any(|(directory, kept)| directory == own && kept.exists()));
+        }
+        self.remove_keeping(container, &found).await
     }
 
     /// Stops a container that is about to be removed, and keeps its volumes. Idempotent.
@@ -103,6 +136,18 @@ impl<E: Engine> Containers<E> {
         })
         .await
     }
+}
+
+/// Refuses a new container that would start without the data of a claim.
+fn check_claims_present(found: &Container, deploy: &Deploy) -> Result<(), ErrorKind> {
+    for (claim, volume) in deploy.options.pod_member.iter().flat_map(|member| &member.claims) {
+        let own = found.volumes.iter().find(|(at, _)| deploy.volume_named_at(at) == Some(volume));
+        if !own.is_some_and(|(_, directory)| directory.join(CONTENT).is_dir()) {
+            let why = format!("the data of the claim {claim}, the volume `{volume}`, is not at this site");
+            return Err(godwit_kube::Error::Refused(why).into());
+        }
+    }
+    Ok(())
 }
 
 /// An older volume of the same name gets the present time as a suffix.
@@ -146,5 +191,27 @@ fn copy(from: &Path, to: &Path) -> Result<(), ErrorKind> {
         Ok(())
     } else {
         Err(failed(String::from_utf8_lossy(&output.stderr).trim().to_owned()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::runtime::containers::testing::containers;
+    use crate::runtime::spec::tests::spec;
+
+    #[tokio::test]
+    async fn an_empty_claim_is_adopted_and_a_missing_one_is_refused() {
+        let (root, mut deploy) = (tempfile::tempdir().unwrap(), spec().deploy);
+        let (site, own) = (containers(root.path(), State::Prepared), root.path().join("own"));
+        (deploy.volume_scope, deploy.options.pod_member) = (Some(Hash::ZERO), Some(Box::default()));
+        deploy.options.add_claim("data", "pvc+a.1");
+        let mut found = site.engine.found.clone();
+        found.volumes.push((deploy.options.named_volumes["pvc+a.1"].clone(), own.clone()));
+        fs::create_dir(&own).unwrap();
+        assert!(site.adopt_volumes(&found, &deploy).await.unwrap_err().to_string().contains("the claim data"));
+        fs::create_dir_all(site.kept_dir(Hash::ZERO).join("pvc+a.1").join(CONTENT)).unwrap();
+        site.adopt_volumes(&found, &deploy).await.unwrap();
+        assert!(own.join(CONTENT).is_dir());
     }
 }

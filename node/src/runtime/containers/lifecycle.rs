@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Instant;
 
-use futures::{StreamExt, TryStreamExt};
+use futures::{StreamExt, TryFutureExt, TryStreamExt};
 use godwit_checkpoint::criu::Tree;
 use godwit_checkpoint::inventory::Inventory;
 use godwit_protocol::bounded::Text;
@@ -31,16 +31,19 @@ impl<E: Engine> Containers<E> {
         }
         self.forget_absent_members(&deploy).await?;
         self.check_ipc_provider(&deploy)?;
-        let id = match image {
-            Some(id) => id,
-            None => self.pull_noted(&deploy.image).await?,
+        let id = match (image, &deploy.options.pod) {
+            (Some(id), _) => id,
+            (None, Some(pod)) if deploy.options.pod_member.is_some() => {
+                self.note_pull(&deploy.image, || self.engine.obtain_pod_image(&deploy.image, pod)).await?
+            }
+            (None, _) => self.pull_noted(&deploy.image).await?,
         };
         let image = Image { id, reference: Text::clipped(&deploy.image) };
         let spec = Spec { deploy, image: image.clone() };
         let engine_id = self.create(&spec, None).await?;
         let found = self.engine.inspect(&engine_id).await;
         let is_adopted = match &found {
-            Ok(found) => self.adopt_volumes(found, &spec.deploy).await,
+            Ok(found) => self.adopt_volumes(found, &spec.deploy).and_then(|()| self.apply_fs_group(found, &spec.deploy)).await,
             Err(_) => Ok(()),
         };
         let started = async { self.start_fenced(spec.deploy.container, &is_adopted.and(found)?).await };
@@ -161,6 +164,7 @@ impl<E: Engine> Containers<E> {
             State::Running => {
                 // So that it gets its stop signal. Without a lease it stays cut off.
                 self.unpause(container).await?;
+                self.run_pre_stop(&[container]).await;
                 self.engine.stop(&found).await
             }
             // Pages that it lost are given up with that: whoever asks has looked whether its source still has them.
@@ -181,11 +185,10 @@ impl<E: Engine> Containers<E> {
         if let Some(spec) = &spec {
             self.forget_absent_members(&spec.deploy).await?;
         }
-        if let Some(found) = &found {
-            self.unpause(container).await?;
-            self.keep_volumes(found).await?;
+        match &found {
+            Some(found) => self.remove_keeping(container, found).await?,
+            None => self.remove_found(container).await?,
         }
-        self.remove_found(container).await?;
         match spec {
             Some(spec) => self.routes.set(spec.deploy.address, NextHop::Here).await,
             None => Ok(()),

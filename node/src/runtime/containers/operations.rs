@@ -84,6 +84,10 @@ impl<E: Engine> LifecycleOps for Containers<E> {
         Box::pin(within("read the logs of", Some(container), QUICK, self.log_stream(container, logs)))
     }
 
+    fn salvage_volumes(&self, container: ContainerId) -> Answer<'_, ()> {
+        Box::pin(within("keep the volumes of", Some(container), TRANSFER, self.salvage_found(container)))
+    }
+
     fn exit_details(&self, container: ContainerId) -> Answer<'_, ExitDetails> {
         let inspect = async move {
             let (found, origin) = (self.expect(container).await?, self.origin_of_exit(container).await?);

@@ -89,6 +89,8 @@ impl<E: Engine> Containers<E> {
             // Only a backup gets another address, and it has one container.
             self.resume_saved(&running, Some(former).filter(|former| *former != members[0].spec.deploy.address)).await?
         } else {
+            let containers: Vec<_> = members.iter().map(|member| member.spec.deploy.container).collect();
+            self.pod_runs().rewind(&containers).await?;
             self.start_saved(&running).await.map(|()| Vec::new())?
         };
         all(members.iter().map(|member| self.let_packets_in(&member.spec))).await?;

@@ -1,10 +1,15 @@
 //! Checks of the Kubernetes engine: the site's credentials, its node, the Helm chart, and containerd's runtime handler.
 
-use godwit_kube::{Cluster, cluster_name};
+use std::path::Path;
 
-use super::Check;
+use godwit_kube::{Cluster, cluster_name};
+use godwit_oci::host_programs::HOST_PATH;
+
+use super::{Check, DEADLINE};
+use crate::monitor::platform::said;
 use crate::runtime::config::KubernetesSettings;
 use crate::runtime::engine::kubernetes::containerd::Containerd;
+use crate::runtime::engine::kubernetes::distribution::Distribution;
 
 fn check(name: &str, found: Result<String, impl ToString>, remedy: &str) -> Check {
     Check::new(name, found.is_ok(), found.unwrap_or_else(|error| error.to_string()), remedy)
@@ -17,6 +22,9 @@ pub(super) async fn checks(settings: &KubernetesSettings) -> Vec<Check> {
         check("containerd", runs.map(|()| "runs".into()), "start it, or correct the setting `containerd`"),
         check("runtime handler", configured.map(|()| "configured".into()), "godwit doctor --fix"),
         super::runc::program("runc", "install runc 1.1 or newer in godwit's PATH (apt-get install runc)").await,
+        Check::new("distribution", true, Distribution::find(settings.containerd.as_deref()).name, ""),
+        tar().await,
+        pulls().await,
         check(
             "cluster",
             cluster_name(&settings.kubeconfig),
@@ -37,4 +45,18 @@ pub(super) async fn checks(settings: &KubernetesSettings) -> Vec<Check> {
         checks.push(check("Helm chart", chart, "install or upgrade the chart, as docs/kubernetes.md shows"));
     }
     checks
+}
+
+/// CRIU unpacks a tmpfs with the `tar` that the runtime finds, and with options that only GNU's has.
+async fn tar() -> Check {
+    let path = format!("PATH={HOST_PATH}:{}", std::env::var("PATH").unwrap_or_default());
+    let (Ok(text) | Err(text)) = said(Path::new("env"), &[&path, "tar", "--version"], DEADLINE).await;
+    let found = text.lines().next().unwrap_or_default();
+    Check::new("tar", found.contains("GNU tar"), found, "install GNU tar as /usr/bin/tar (apt-get install tar)")
+}
+
+async fn pulls() -> Check {
+    let skopeo = said(Path::new("skopeo"), &["--version"], DEADLINE).await;
+    let found = skopeo.as_deref().unwrap_or("only those that containerd can export: skopeo is not installed");
+    Check::advice("images", skopeo.is_ok(), found, "to pull images, install skopeo (apt-get install skopeo)")
 }

@@ -66,6 +66,15 @@ pub trait Engine: Clone + Send + Sync + 'static {
     /// The image of that name, which is fetched if it is absent and the engine can.
     fn obtain_image(&self, reference: &str) -> impl Future<Output = Result<ImageId, ErrorKind>> + Send;
 
+    /// As [`Self::obtain_image`], by the pull policy and with the logins of a Pod's template.
+    fn obtain_pod_image(
+        &self,
+        reference: &str,
+        _pod: &crate::options::PodOptions,
+    ) -> impl Future<Output = Result<ImageId, ErrorKind>> + Send {
+        self.obtain_image(reference)
+    }
+
     /// Pulls the image of that name, even if there is one.
     fn pull_image(&self, _reference: &str) -> impl Future<Output = Result<ImageId, ErrorKind>> + Send {
         std::future::ready(Err(no_updates()))
@@ -143,6 +152,11 @@ pub trait Engine: Clone + Send + Sync + 'static {
     /// Starts a container that was created as far as it goes without images: our OCI runtime waits for them.
     fn enter(&self, found: &Container) -> impl Future<Output = Result<Starting, ErrorKind>> + Send;
 
+    /// Frees what [`Self::enter`] has taken for a container that has arrived without processes. Its files and its log stay.
+    fn clear_cancelled_start(&self, _container: ContainerId) -> impl Future<Output = Result<(), ErrorKind>> + Send {
+        std::future::ready(Ok(()))
+    }
+
     /// Makes the network of a container that waits for its images, by a process in it, unless that is done.
     fn connect(&self, found: &Container, holder: u32) -> impl Future<Output = Result<(), ErrorKind>> + Send;
 
@@ -181,6 +195,12 @@ pub trait Engine: Clone + Send + Sync + 'static {
     /// The directories of its images, writable layers and volumes, unless they lie in the runtime's state directory.
     fn storage(&self) -> Option<Vec<PathBuf>> {
         None
+    }
+
+    /// Sends a Pod's container its stop signal, or SIGKILL, without waiting for its exit.
+    #[doc(hidden)]
+    fn signal(&self, _found: &Container, _kills: bool) -> impl Future<Output = Result<(), ErrorKind>> + Send {
+        std::future::ready(Err(ErrorKind::Unsupported("this engine has no Pods".into())))
     }
 
     /// Whether it runs its containers in Pods. It then runs no others.

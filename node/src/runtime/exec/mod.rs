@@ -22,6 +22,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use oci_spec::runtime::Process as OciProcess;
 use tempfile::TempDir;
+use tokio::io::{AsyncReadExt, copy, sink};
 use tokio::net::unix::pipe;
 use tokio::process::{Child, Command};
 use tokio::time::{sleep, timeout};
@@ -47,6 +48,9 @@ const GRACE: Duration = Duration::from_millis(250);
 
 /// runc reaps a killed leader and exits within milliseconds.
 const REAPING: Duration = Duration::from_secs(2);
+
+/// The most bytes of each of a failed check's two outputs in its explanation.
+const OUTPUT_MAX: u64 = 300;
 
 /// A command to run in a container.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -156,6 +160,14 @@ fn spawn(directory: TempDir, container: &RuncContainer, spec: &ExecSpec) -> io::
     let terminal = master.zip(runc.id()).map(|(master, runc)| Terminal::new(master, runc));
     let process = ExecProcess { runc, directory, has_ended: false };
     Ok(ExecSession { stdin: spec.stdin.then_some(stdin), stdout, stderr, terminal, process })
+}
+
+/// Reads a pipe to its end, and returns the beginning.
+pub(crate) async fn head_of(mut pipe: pipe::Receiver) -> String {
+    let mut head = Vec::new();
+    drop((&mut pipe).take(OUTPUT_MAX).read_to_end(&mut head).await);
+    drop(copy(&mut pipe, &mut sink()).await);
+    String::from_utf8_lossy(&head).into_owned()
 }
 
 /// The last message of runc's JSON log.

@@ -185,7 +185,7 @@ pub fn remove(path: &Path) {
 }
 
 /// The hard link by which [`rotation`] keeps a file that conmon replaces.
-fn held(path: &Path) -> PathBuf {
+pub(super) fn held(path: &Path) -> PathBuf {
     path.with_extension("held")
 }
 

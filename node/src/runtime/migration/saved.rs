@@ -301,7 +301,7 @@ impl Unpacked {
     /// The name by which other members know the volume or the shared `/dev/shm` at a mount point.
     fn shared_name(&self, at: &str) -> Option<String> {
         let shm = self.spec.deploy.shared_ipc().filter(|_| at == SHM).map(|provider| format!("{SHM}/{provider}"));
-        shm.or_else(|| self.spec.deploy.volume_named_at(at).cloned())
+        shm.or_else(|| self.spec.deploy.shared_name_at(at))
     }
 
     /// The mount points and trees of the volumes in this container's own node.

@@ -8,20 +8,18 @@ use std::path::{Path, PathBuf};
 use crate::cli::error::CliError;
 use crate::runtime::config::KubernetesSettings;
 use crate::runtime::engine::kubernetes::containerd::{Changed, Containerd};
-
-/// The administrator's kubeconfigs of kubeadm and k3s.
-const ADMIN_FILES: [&str; 2] = ["/etc/kubernetes/admin.conf", "/etc/rancher/k3s/k3s.yaml"];
+use crate::runtime::engine::kubernetes::distribution::{BUNDLED, Distribution, STANDARD};
 
 /// Returns a message for the operator.
 pub(super) async fn set_up(settings: &KubernetesSettings, program: &Path) -> Result<&'static str, CliError> {
     if !settings.kubeconfig.exists() {
-        fetch_credentials(&settings.kubeconfig).await?;
+        fetch_credentials(&settings.kubeconfig, Distribution::find(settings.containerd.as_deref())).await?;
     }
     let registered = Containerd::find(settings.containerd.as_deref()).register(program).await;
     let failed = |cause: crate::runtime::ErrorKind| CliError::Input {
         what: "add godwit's runtime handler".to_owned(),
         reason: cause.to_string(),
-        remedy: "run as root; docs/kubernetes.md shows the handler for adding it by hand".to_owned(),
+        remedy: "run as root; docs/kubernetes-distributions.md shows the handler for adding it by hand".to_owned(),
     };
     Ok(match registered.map_err(failed)? {
         Changed::Nothing => "containerd is already configured",
@@ -30,7 +28,7 @@ pub(super) async fn set_up(settings: &KubernetesSettings, program: &Path) -> Res
     })
 }
 
-async fn fetch_credentials(file: &Path) -> Result<(), CliError> {
+async fn fetch_credentials(file: &Path, own: &Distribution) -> Result<(), CliError> {
     let failed = |reason: String| CliError::Input {
         what: format!("create {}", file.display()),
         reason,
@@ -38,7 +36,9 @@ async fn fetch_credentials(file: &Path) -> Result<(), CliError> {
             .to_owned(),
     };
     let named: Vec<PathBuf> = std::env::var_os("KUBECONFIG").iter().flat_map(std::env::split_paths).collect();
-    let admin = named.into_iter().chain(ADMIN_FILES.map(PathBuf::from)).find(|path| path.is_file());
+    // k3s may run with the machine's containerd.
+    let known: Vec<PathBuf> = [own, &STANDARD].into_iter().chain(&BUNDLED).map(|one| one.admin.into()).collect();
+    let admin = named.into_iter().chain(known).find(|path| path.is_file());
     let admin = admin.ok_or_else(|| failed("this machine has no administrator's kubeconfig".to_owned()))?;
     let text = godwit_kube::site_kubeconfig(&admin).await.map_err(|error| failed(error.to_string()))?;
     let created = File::options().write(true).create_new(true).mode(0o600).open(file);

@@ -58,6 +58,11 @@ impl SiteFiles {
                 "this machine is a Kubernetes node, so its site runs MobilePods; `--set engine=docker` overrides that",
             );
             settings.push(("engine", quoted("kubernetes")));
+        } else if before.is_none() && containerd::has_kubelet() && args.set.iter().all(|(key, _)| key != "engine") {
+            out.remark(
+                "this machine has a kubelet but no containerd that godwit knows, so its site uses Docker and takes no Pods; \
+                 see docs/kubernetes-distributions.md",
+            );
         }
         // A site that has a genesis may run containers that depend on the defaults.
         let recommended = match &before {

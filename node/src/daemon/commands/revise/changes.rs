@@ -88,7 +88,7 @@ pub(super) fn check_fixed(
         ("tenant", old.tenant != new.tenant),
         ("project", old.project != new.project),
         ("group", before.group != after.group),
-        ("Pod", before.pod != after.pod),
+        ("Pod", before.pod != after.pod || before.pod_member != after.pod_member),
         ("network", old.shared_network != new.shared_network || before.has_mesh_network() != after.has_mesh_network()),
         ("address", asked.map(Address).is_some_and(is_other)),
     ];

@@ -37,6 +37,12 @@ const SHARED_LABEL: &str = "system_u:object_r:container_file_t:s0";
 /// Held from reading the records of a namespace's users until the mounts and the records agree.
 static CHANGING: Mutex<()> = Mutex::new(());
 
+/// The mount options of a shared tmpfs until a member runs. It has room for file sync, which copies before it removes.
+pub(in crate::runtime) fn arrival_tmpfs_options(size_bytes: u64) -> String {
+    let label = Path::new("/sys/fs/selinux/enforce").exists().then(|| format!(",context={SHARED_LABEL}"));
+    format!("size={}{}", size_bytes.saturating_mul(2).saturating_add(HEADROOM_BYTES), label.unwrap_or_default())
+}
+
 /// The directory of the two mounts.
 pub(in crate::runtime) struct SharedIpc(pub PathBuf);
 
@@ -49,7 +55,7 @@ impl SharedIpc {
         (SHM.to_owned(), self.0.join(IPC_SHM))
     }
 
-    /// Makes the mounts unless they exist. Until a member runs, the tmpfs has room for file sync, which copies before it removes.
+    /// Makes the mounts unless they exist.
     fn open(&self, size_bytes: u64) -> io::Result<()> {
         let namespace = self.0.join(IPC_NAMESPACE);
         if statfs(&namespace).is_ok_and(|found| found.filesystem_type() == NSFS_MAGIC) {
@@ -57,9 +63,7 @@ impl SharedIpc {
         }
         self.remove();
         DirBuilder::new().recursive(true).mode(0o700).create(self.0.join(IPC_SHM))?;
-        let label = Path::new("/sys/fs/selinux/enforce").exists().then(|| format!(",context={SHARED_LABEL}"));
-        let options = format!("mode=1777,size={}", size_bytes.saturating_mul(2).saturating_add(HEADROOM_BYTES));
-        self.mount_shm(MsFlags::empty(), &(options + &label.unwrap_or_default()))?;
+        self.mount_shm(MsFlags::empty(), &format!("mode=1777,{}", arrival_tmpfs_options(size_bytes)))?;
         File::create(&namespace)?;
         let keep = move || {
             unshare(CloneFlags::CLONE_NEWIPC)?;

@@ -28,7 +28,7 @@ static CREATING: Mutex<()> = Mutex::const_new(());
 pub(super) struct MemberRecord {
     pub group: String,
     pub name: String,
-    /// The mount point of each named volume.
+    /// The mount point of each volume that members can share.
     volumes: BTreeMap<String, String>,
     /// The address of the network namespace that it shares.
     pub network: Option<Address>,
@@ -79,19 +79,21 @@ impl<E: Engine> Containers<E> {
         records.filter(|(_, record)| record.group == group).collect()
     }
 
+    /// A container and the other members of its group.
+    pub(in crate::runtime::containers) fn members_with(&self, deploy: &Deploy) -> Vec<ContainerId> {
+        deploy.group_key().map_or_else(|| vec![deploy.container], |group| self.members_of(&group).into_keys().collect())
+    }
+
     /// Records a member, which must be created before the result is dropped.
     pub(in crate::runtime::containers) async fn record_member(
         &self,
         deploy: &Deploy,
     ) -> Result<Option<MutexGuard<'static, ()>>, ErrorKind> {
         let Some(group) = deploy.group_key() else { return Ok(None) };
-        if self.engine.has_pods() {
-            return Err(ErrorKind::Unsupported("a group needs the engine `docker` or `runc`".into()));
-        }
         let record = MemberRecord {
             group,
             name: deploy.name.clone(),
-            volumes: deploy.options.named_volumes.clone(),
+            volumes: deploy.volume_paths().filter_map(|at| Some((deploy.shared_name_at(at)?, at.clone()))).collect(),
             network: deploy.shares_network().then_some(deploy.address),
             provides_network: deploy.options.group.as_ref().is_some_and(|group| group.provides_network),
             ipc: deploy.shared_ipc().cloned(),
@@ -166,8 +168,8 @@ impl<E: Engine> Containers<E> {
 
     /// Whether another member at this site has the volume at this mount point too.
     pub(in crate::runtime::containers) fn is_shared_volume(&self, deploy: &Deploy, at: &str) -> bool {
-        let Some((group, name)) = deploy.group_key().zip(deploy.volume_named_at(at)) else { return false };
-        self.members_of(&group).iter().any(|(id, other)| *id != deploy.container && other.volumes.contains_key(name))
+        let Some((group, name)) = deploy.group_key().zip(deploy.shared_name_at(at)) else { return false };
+        self.members_of(&group).iter().any(|(id, other)| *id != deploy.container && other.volumes.contains_key(&name))
     }
 
     /// A container with the files that it carries: its layer, also if it has exited, and no volume that another member carries.

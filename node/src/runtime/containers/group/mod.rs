@@ -17,8 +17,9 @@ use std::collections::BTreeMap;
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
 use godwit_checkpoint::inventory::Obstacle;
+use godwit_protocol::ContainerId;
 
-pub(in crate::runtime) use self::ipc::SharedIpc;
+pub(in crate::runtime) use self::ipc::{SharedIpc, arrival_tmpfs_options};
 use super::Containers;
 use crate::runtime::engine::{Container, Engine};
 use crate::runtime::traits::{GroupStep, MemberPaths};
@@ -47,6 +48,10 @@ fn by_network<'a, T>(work: impl Iterator<Item = (&'a Member<'a>, T)>) -> std::ve
     let mut networks = BTreeMap::<_, Vec<T>>::new();
     work.for_each(|(member, item)| networks.entry(member.spec.deploy.address).or_default().push(item));
     Vec::from_iter(networks.into_values()).into_iter()
+}
+
+fn containers(paths: &[MemberPaths]) -> Vec<ContainerId> {
+    paths.iter().map(|one| one.container).collect()
 }
 
 fn of_member(obstacle: Obstacle, name: &str) -> Obstacle {

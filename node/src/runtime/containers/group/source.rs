@@ -11,7 +11,7 @@ use godwit_checkpoint::inventory::{ConnectionSurvey, Obstacle, shared_objects};
 use godwit_protocol::Millis;
 use godwit_protocol::container::Kind;
 
-use super::{EXITED, Member, all, by_network};
+use super::{EXITED, Member, all, by_network, containers};
 use crate::runtime::blocking::on_thread;
 use crate::runtime::containers::checkpoint_dir::{self, CheckpointInfo};
 use crate::runtime::containers::freeze::{ATTEMPTS, Captured, DumpJob, FAILED_SLOWLY, Freeze, may_pass};
@@ -71,7 +71,12 @@ impl<E: Engine> Containers<E> {
         if let Ok(complete) = complete {
             return Ok(longest(&complete));
         }
-        let members = self.leaving(paths).await?;
+        let mut members = self.leaving(paths).await?;
+        if deploys(&members).iter().all(|one| one.kind == Kind::Stateless && one.options.pod_member.is_some()) {
+            self.run_pre_stop(&containers(paths)).await;
+            // A hook may have ended its container.
+            members = self.leaving(paths).await?;
+        }
         for member in &members {
             let container = member.paths.container;
             if self.is_frozen(container) || FreezeRecord::read(&self.work_dir(container))?.is_some() {

@@ -12,7 +12,7 @@ use godwit_protocol::ContainerId;
 use godwit_protocol::container::Kind;
 
 use super::source::deploys;
-use super::{EXITED, Member, all, by_network};
+use super::{EXITED, Member, all, by_network, containers};
 use crate::runtime::blocking::on_thread;
 use crate::runtime::containers::pending_start::PendingStart;
 use crate::runtime::containers::target::{KILLED, root_cause};
@@ -175,6 +175,9 @@ impl<E: Engine> Containers<E> {
             all(members.iter().map(|member| self.await_files(member))).await?;
             self.hold_loopback(&deploys(&members), false).await?;
             self.finish_members(&members).await?;
+            if members.iter().all(Member::is_stateless) {
+                self.pod_runs().rewind(&containers(paths)).await?;
+            }
         }
         let due: Vec<_> =
             members.iter().filter(|member| !self.has_run(member) && member.exit_code().is_none()).collect();
@@ -256,6 +259,7 @@ impl<E: Engine> Containers<E> {
             while let Some(pending) = self.pending_start(container).await? {
                 self.cancel_start(container, &pending).await;
             }
+            self.engine.clear_cancelled_start(container).await?;
             self.target_work_dir(container).clear();
         }
         Ok(())

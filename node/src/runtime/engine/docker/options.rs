@@ -38,6 +38,7 @@ pub(super) fn apply(body: &mut ContainerCreateBody, deploy: &Deploy, image: &Ima
         volume_prefix: _,
         volume_mounts: _,
         pod: _,
+        pod_member: _,
         group: _,
     } = &deploy.options;
     if entrypoint.is_some() || *init {

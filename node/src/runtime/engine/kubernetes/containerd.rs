@@ -1,6 +1,6 @@
 //! Finds a node's containerd, and adds Godwit's runtime handler and CNI plugin to it, or removes them.
 //!
-//! The handler is a marked block at the end of containerd's configuration, or of k3s' template for it.
+//! The handler is a marked block at the end of containerd's configuration, or of the distribution's template for it.
 //!
 //! Invariant: containerd is restarted only with a configuration that it has accepted, and gets the former one back if its CRI plugin
 //! does not come up.
@@ -17,14 +17,9 @@ use godwit_oci::cni;
 use serde_json::json;
 use toml::{Table, Value};
 
+use super::distribution::{ConfigSource, Distribution};
 use crate::monitor::platform::said;
 use crate::runtime::ErrorKind;
-
-const SOCKET: &str = "/run/containerd/containerd.sock";
-const CONFIG: &str = "/etc/containerd/config.toml";
-const K3S_SOCKET: &str = "/run/k3s/containerd/containerd.sock";
-const K3S_CONFIG: &str = "/var/lib/rancher/k3s/agent/etc/containerd/config.toml";
-const K3S_CONTAINERD: &str = "/var/lib/rancher/k3s/data/current/bin/containerd";
 
 /// A socket of every running kubelet.
 const KUBELET: &str = "/var/lib/kubelet/device-plugins/kubelet.sock";
@@ -45,7 +40,7 @@ const RESTARTING: Duration = Duration::from_secs(90);
 #[derive(Clone, Debug)]
 pub struct Containerd {
     socket: PathBuf,
-    is_k3s: bool,
+    distribution: &'static Distribution,
 }
 
 /// What a change of the configuration has done.
@@ -62,7 +57,13 @@ pub enum Changed {
 /// Whether this machine is a node of a cluster, with containerd.
 #[must_use]
 pub fn is_node() -> bool {
-    Path::new(KUBELET).exists() && Containerd::find(None).socket.exists()
+    let found = Containerd::find(None);
+    (found.distribution.is_bundled() || has_kubelet()) && found.socket.exists()
+}
+
+/// Whether this machine is a node of a cluster, with whatever container runtime.
+pub(crate) fn has_kubelet() -> bool {
+    Path::new(KUBELET).exists()
 }
 
 fn failed(reason: impl Into<String>) -> ErrorKind {
@@ -70,11 +71,11 @@ fn failed(reason: impl Into<String>) -> ErrorKind {
 }
 
 impl Containerd {
-    /// The one at this socket, or else k3s' if the machine has that.
+    /// The one at this socket, or else that of the machine's Kubernetes distribution.
     #[must_use]
     pub fn find(socket: Option<&Path>) -> Self {
-        let is_k3s = socket.map_or_else(|| Path::new(K3S_CONFIG).exists(), |socket| socket == Path::new(K3S_SOCKET));
-        Self { socket: socket.unwrap_or(Path::new(if is_k3s { K3S_SOCKET } else { SOCKET })).to_owned(), is_k3s }
+        let distribution = Distribution::find(socket);
+        Self { socket: socket.unwrap_or(Path::new(distribution.socket)).to_owned(), distribution }
     }
 
     /// Runs `ctr` in Kubernetes' namespace.
@@ -83,24 +84,22 @@ impl Containerd {
     /// [`ErrorKind::Program`].
     pub async fn ctr(&self, arguments: &[&str]) -> Result<String, ErrorKind> {
         let socket = self.socket.to_string_lossy();
-        let all =
-            [&["ctr", "--address", &socket, "--namespace", "k8s.io", "--connect-timeout", "3s"], arguments].concat();
-        let (program, arguments) = if self.is_k3s { ("k3s", &all[..]) } else { ("ctr", &all[1..]) };
-        said(Path::new(program), arguments, COMMAND).await.map_err(failed)
+        let all = [&["--address", &*socket, "--namespace", "k8s.io", "--connect-timeout", "3s"], arguments].concat();
+        said(&self.distribution.program("ctr"), &all, COMMAND).await.map_err(failed)
     }
 
-    /// The file that containerd reads. k3s generates its own at each start.
     fn config(&self) -> &'static Path {
-        Path::new(if self.is_k3s { K3S_CONFIG } else { CONFIG })
+        Path::new(self.distribution.config)
     }
 
-    /// The file that an operator edits.
-    fn source(&self, version: i64) -> PathBuf {
-        let [old, new] = ["config.toml.tmpl", "config-v3.toml.tmpl"].map(|name| self.config().with_file_name(name));
-        match self.is_k3s {
-            false => self.config().to_owned(),
-            true if version >= 3 && (new.exists() || !old.exists()) => new,
-            true => old,
+    /// The text of the configuration. The machine's own containerd needs no file.
+    fn read_config(&self) -> Result<String, ErrorKind> {
+        match read(self.config())? {
+            None if self.distribution.is_bundled() => Err(failed(format!(
+                "{} is missing: if the distribution has another data directory, put a link to that in the default one's place",
+                self.config().display()
+            ))),
+            text => Ok(text.unwrap_or_else(|| "version = 2\n".to_owned())),
         }
     }
 
@@ -114,9 +113,18 @@ impl Containerd {
             fs::write(&file, text).map(|()| file)
         };
         let file = write().map_err(ErrorKind::io("write in", directory))?;
-        let program = Path::new(if self.is_k3s { K3S_CONTAINERD } else { "containerd" });
-        let dumped = said(program, &["--config", &file.path().to_string_lossy(), "config", "dump"], COMMAND).await;
-        dumped.and_then(|text| text.parse().map_err(|error: toml::de::Error| error.to_string())).map_err(failed)
+        let dumped = self.print_config(file.path(), "dump").await?;
+        // The dump of containerd 2.0.0 to 2.0.5 has the defaults in place of the runtimes and CNI of a version 2 file.
+        if version(text).is_ok_and(|written| written == 2) && dumped.get("version") == Some(&Value::Integer(3)) {
+            return self.print_config(file.path(), "migrate").await;
+        }
+        Ok(dumped)
+    }
+
+    async fn print_config(&self, file: &Path, command: &str) -> Result<Table, ErrorKind> {
+        let program = self.distribution.program("containerd");
+        let printed = said(&program, &["--config", &file.to_string_lossy(), "config", command], COMMAND).await;
+        printed.and_then(|text| text.parse().map_err(|error: toml::de::Error| error.to_string())).map_err(failed)
     }
 
     /// Checks that the handler and its plugin are configured.
@@ -124,7 +132,7 @@ impl Containerd {
     /// # Errors
     /// With what is missing.
     pub async fn check_handler(&self) -> Result<(), ErrorKind> {
-        let dumped = self.dump(&read(self.config())?.unwrap_or_default()).await?;
+        let dumped = self.dump(&self.read_config()?).await?;
         let program = runtimes(&dumped).and_then(|all| all.get(RUNTIME)?.get("options")?.get("BinaryName")?.as_str());
         if program.is_none_or(|program| !Path::new(program).exists()) {
             return Err(failed(format!("{} has no runtime handler `{RUNTIME}`", self.config().display())));
@@ -138,7 +146,12 @@ impl Containerd {
     /// # Errors
     /// If containerd does not take it. The configuration is then as before.
     pub async fn register(&self, program: &Path) -> Result<Changed, ErrorKind> {
-        let base = without_block(&read(self.config())?.unwrap_or_else(|| "version = 2\n".to_owned()));
+        let config = self.read_config()?;
+        let base = without_block(&config);
+        // Docker's containerd answers without a CRI plugin. One that has the block already may lack the plugin because of it.
+        if base == config && self.has_cri().await.is_ok_and(|has| !has) {
+            return Err(failed(format!("the one at {} has no CRI plugin, so no kubelet uses it", self.socket.display())));
+        }
         let (version, dumped) = (version(&base)?, self.dump(&base).await?);
         let block = block(&base, version, &dumped, program);
         if runtimes(&self.dump(&with_block(&base, &block)).await?).is_none_or(|all| !all.contains_key(RUNTIME)) {
@@ -154,9 +167,10 @@ impl Containerd {
             .and_then(|()| fs::write(&network, list.to_string()))
             .map_err(ErrorKind::io("write", &network))?;
 
-        let source = self.source(version);
+        let source = self.distribution.editable(version);
         let before = read(&source)?;
-        let default = if self.is_k3s { "{{ template \"base\" . }}\n" } else { &base };
+        let is_rancher = self.distribution.source == ConfigSource::RancherTemplate;
+        let default = if is_rancher { "{{ template \"base\" . }}\n" } else { &base };
         self.replace(
             &source,
             before.as_deref(),
@@ -171,7 +185,7 @@ impl Containerd {
     /// As [`Self::register`].
     pub async fn unregister(&self) -> Result<Changed, ErrorKind> {
         let Some(config) = read(self.config())? else { return Ok(Changed::Nothing) };
-        let source = self.source(version(&config)?);
+        let source = self.distribution.editable(version(&config)?);
         let Some(before) = read(&source)? else { return Ok(Changed::Nothing) };
         let plugin = cni_plugin(&self.dump(&without_block(&config)).await?);
         let changed = self.replace(&source, Some(&before), &without_block(&before)).await?;
@@ -187,7 +201,7 @@ impl Containerd {
             |text: &str| godwit_file::write(file, text, WriteOptions::DURABLE).map_err(ErrorKind::io("write", file));
         write(after)?;
         let mut service = None;
-        for unit in if self.is_k3s { &["k3s", "k3s-agent"][..] } else { &["containerd"] } {
+        for unit in self.distribution.units {
             service = service.or(said(Path::new("systemctl"), &["is-active", unit], COMMAND).await.ok().map(|_| unit));
         }
         let Some(service) = service else { return Ok(Changed::AtRestart) };
@@ -213,11 +227,15 @@ impl Containerd {
     /// # Errors
     /// [`ErrorKind::Program`].
     pub async fn check_cri(&self) -> Result<(), ErrorKind> {
+        if self.has_cri().await? { Ok(()) } else { Err(failed("its CRI plugin does not run")) }
+    }
+
+    async fn has_cri(&self) -> Result<bool, ErrorKind> {
         let plugins = self.ctr(&["plugins", "list"]).await?;
         let is_up = |line: &str| {
             line.split_whitespace().take(2).eq(["io.containerd.grpc.v1", "cri"]) && line.trim_end().ends_with("ok")
         };
-        if plugins.lines().any(is_up) { Ok(()) } else { Err(failed("its CRI plugin does not run")) }
+        Ok(plugins.lines().any(is_up))
     }
 }
 

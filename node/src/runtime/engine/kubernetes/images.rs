@@ -22,7 +22,7 @@ use crate::runtime::engine::runc::bundle::open_inside;
 const USERS_MAX: u64 = 4 << 20;
 
 /// A name as containerd spells it: its repository with the registry, and its `:TAG` or `@DIGEST`.
-fn qualified(reference: &str) -> (String, &str) {
+pub(super) fn qualified(reference: &str) -> (String, &str) {
     let (named, digest) = reference.split_at(reference.find('@').unwrap_or(reference.len()));
     let (repository, tag) =
         named.split_at(named.rfind(':').filter(|at| !named[*at..].contains('/')).unwrap_or(named.len()));
@@ -41,17 +41,37 @@ pub(super) fn stub_name(image: &Image) -> String {
 }
 
 impl Kubernetes {
-    /// Copies an image from containerd into the store, if containerd has it.
+    /// Copies an image from containerd into the store, if containerd has it with its layers.
     pub(super) async fn take_from_containerd(&self, reference: &str) -> Result<Option<ImageId>, ErrorKind> {
         let (repository, version) = qualified(reference);
         let name = repository + version;
-        if !self.containerd.ctr(&["images", "list", "--quiet"]).await?.lines().any(|line| line == name) {
+        let names = self.containerd.ctr(&["images", "list", "--quiet"]).await?;
+        if !names.lines().any(|line| line == name) {
             return Ok(None);
+        }
+        // Replicas start side by side, and one copy serves them all.
+        let mut copied = self.copied.lock().await;
+        copied.retain(|known, _| names.lines().any(|line| line == known));
+        let row = self.containerd.ctr(&["images", "list", &format!("name==\"{name}\"")]).await?;
+        let digest = row.split_whitespace().find(|word| word.starts_with("sha256:")).map(str::to_owned);
+        if let Some((known, image)) = copied.get(&name)
+            && digest.as_ref() == Some(known)
+            && self.store.image_named(reference).await? == Some(*image)
+        {
+            return Ok(Some(*image));
         }
         let directory = self.scratch()?;
         let archive = directory.path().join("image.tar");
-        self.containerd.ctr(&["images", "export", &archive.to_string_lossy(), &name]).await?;
-        Ok(Some(self.store.add_image(archive, Some(reference.to_owned())).await?.0))
+        // Without `--local`, containerd 2's `ctr` can succeed with a truncated archive.
+        let exported = self.containerd.ctr(&["images", "export", "--local", &archive.to_string_lossy(), &name]).await;
+        // With `discard_unpacked_layers`, containerd lists and runs images that it cannot export.
+        if let Err(cause) = exported {
+            tracing::info!(image = %name, %cause, "kubernetes.export_failed");
+            return Ok(None);
+        }
+        let image = self.store.add_image(archive, Some(reference.to_owned())).await?.0;
+        copied.extend(digest.map(|digest| (name, (digest, image))));
+        Ok(Some(image))
     }
 
     /// Gives containerd the stub of an image whose root file system is mounted. The kubelet may collect it after the Pod.

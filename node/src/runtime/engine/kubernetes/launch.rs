@@ -7,19 +7,22 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use godwit_deadline::scaled;
+use godwit_file::WriteOptions;
 use godwit_kube::{PodName, PodPlan, PodState};
-use godwit_oci::pod::{Created, TICKETS, Ticket};
+use godwit_oci::pod::{Created, ProcessChanges, TICKETS, Ticket};
+use oci_spec::runtime::Mount;
 use serde::{Deserialize, Serialize};
+use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 
-use super::Kubernetes;
+use super::{Kubernetes, exit_status};
 use crate::runtime::blocking::on_thread;
 use crate::runtime::disk::{read_json, write_json};
 use crate::runtime::engine::Container;
 use crate::runtime::engine::runc::container_dir::{LOOK, Record, UNSEEN};
 use crate::runtime::engine::runc::{ADOPTING, GRACE, bundle, conmon, mount, number};
 use crate::runtime::migration::work_dir::WorkDir;
-use crate::runtime::{ErrorKind, Spec};
+use crate::runtime::{ErrorKind, Spec, logs};
 
 const POD: &str = "pod.json";
 
@@ -32,6 +35,9 @@ const EARLIER_LOG_MAX: u64 = 16 << 20;
 /// A kubelet starts a Pod within seconds. The target of a handoff declines after this.
 const LAUNCHING: Duration = Duration::from_secs(50);
 
+/// containerd records an exit at once, unless it is restarting.
+const RECORDING: Duration = Duration::from_secs(10);
+
 /// The kubelet reports an exit within two seconds.
 const REPORTING: Duration = Duration::from_secs(5);
 
@@ -41,12 +47,17 @@ const ASKING: Duration = Duration::from_millis(500);
 /// The times between two sweeps: after one that has failed, and otherwise.
 const SWEEPS: [Duration; 2] = [Duration::from_secs(3), Duration::from_secs(60)];
 
+/// Held while a root file system is mounted and its stub imported: members with the same image start side by side.
+static PREPARING: Mutex<()> = Mutex::const_new(());
+
 /// A container's present Pod.
 #[derive(Serialize, Deserialize)]
 struct Pod {
     name: PodName,
     /// Empty until the API server has answered.
     uid: String,
+    /// The file in which containerd records its container's exit.
+    status_file: Option<PathBuf>,
 }
 
 fn failed(reason: impl Into<String>) -> ErrorKind {
@@ -62,7 +73,7 @@ impl Kubernetes {
         read_json(&self.pod_file(id)).ok().flatten()
     }
 
-    fn work_dir(&self, id: &str) -> Result<WorkDir, ErrorKind> {
+    pub(super) fn work_dir(&self, id: &str) -> Result<WorkDir, ErrorKind> {
         Ok(WorkDir::of(&self.store.config.run, number(id)?))
     }
 
@@ -77,19 +88,28 @@ impl Kubernetes {
         self.end(id).await?;
         let (directory, image) = (self.store.directory(id), self.store.images.get(spec.image.id)?);
         let (at, layers) = (directory.clone(), self.store.images.layer_dirs(&image));
-        on_thread(move || mount::mount(&at, &layers)).await?;
+        let prepare_image = async {
+            let _turn = PREPARING.lock().await;
+            on_thread(move || mount::mount(&at, &layers)).await?;
+            self.import_stub(&spec.image, found.merged()?).await
+        };
         // The kubelet would count an earlier Pod's requests too.
-        let (owner, (), ()) =
-            tokio::try_join!(self.owner(&spec, &plan), self.sweep(), self.import_stub(&spec.image, found.merged()?))?;
+        let (owner, swept, prepared) = tokio::join!(self.owner(&spec, &plan), self.sweep(), prepare_image);
+        let (owner, mounts) = (swept.and(prepared).and(owner)?, self.mounts(found, &spec).await?);
+        let plan = super::data::with_account(plan, &spec, Some(&owner));
+        let mut ticket = self.ticket(found, &spec, &plan, mounts)?;
+        self.add_data(&mut ticket, &spec, &plan).await?;
 
-        let mut pod = Pod { name: plan.name.clone(), uid: String::new() };
+        let mut pod = Pod { name: plan.name.clone(), uid: String::new(), status_file: None };
         write_json(&self.pod_file(id), &pod)?;
-        pod.uid = self.cluster.create_pod(&self.labelled(&plan, owner.prefixes_labels()), &owner).await?;
+        pod.uid = self.cluster.create_pod(&self.labelled(&plan, Some(&owner)), &owner).await?;
         write_json(&self.pod_file(id), &pod)?;
-        let issued = self.ticket(found, &spec, &plan)?.issue(Path::new(TICKETS), &pod.uid);
+        let issued = ticket.issue(Path::new(TICKETS), &pod.uid);
         issued.map_err(ErrorKind::io("write a ticket in", Path::new(TICKETS)))?;
 
         let created = self.await_start(&pod).await?;
+        pod.status_file = exit_status::locate(&created.bundle);
+        write_json(&self.pod_file(id), &pod)?;
         let log = format!(
             "{POD_LOGS}/{}_{}_{}/{}/0.log",
             pod.name.namespace,
@@ -106,24 +126,19 @@ impl Kubernetes {
             .ok_or_else(|| failed("the Pod's container has ended at its start"))
     }
 
-    fn ticket(&self, found: &Container, spec: &Spec, plan: &PodPlan) -> Result<Ticket, ErrorKind> {
-        // The sandbox's /dev/shm is bound from the host, and would stay behind.
-        let mut tmpfs = spec.deploy.options.tmpfs.clone();
-        if found.volumes.iter().all(|(at, _)| at != "/dev/shm") {
-            tmpfs.entry("/dev/shm".into()).or_insert_with(|| "mode=1777,size=65536k".into());
-        }
-        let volumes = found.volumes.iter().map(|(at, from)| bundle::bind(from.clone(), at.into(), &["rbind"]));
+    fn ticket(&self, found: &Container, spec: &Spec, plan: &PodPlan, mounts: Vec<Mount>) -> Result<Ticket, ErrorKind> {
         let limits = self.store.config.site_limits(spec.deploy.container)?;
         Ok(Ticket {
             container: plan.template.container_name().to_owned(),
             address: spec.deploy.address.0,
             prefix: self.store.config.range.prefix,
             root: found.merged()?.clone(),
-            mounts: volumes.chain(tmpfs.iter().map(bundle::tmpfs)).collect(),
+            mounts,
             handoff: self.work_dir(&found.id)?.root().to_owned(),
             pid_file: self.store.directory(&found.id).join(conmon::PID),
             pids_limit: limits.pids,
             rlimits: bundle::rlimits(&limits.applied_to(&spec.deploy).options.ulimits),
+            process: ProcessChanges::default(),
         })
     }
 
@@ -185,11 +200,14 @@ impl Kubernetes {
         }
     }
 
-    /// Asks the cluster for the exit code of a container that has ended, and records it.
+    /// Asks containerd, or else the cluster, for the exit code of a container that has ended, and records it.
     pub(super) async fn note_exit(&self, id: &str) -> i64 {
         // After a reboot there is no ticket, and nobody has seen the end.
         let Some(pod) = self.pod(id).filter(|_| self.created(id).is_some()) else { return UNSEEN };
-        let end = timeout(scaled(REPORTING), self.await_end(&pod.name)).await;
+        let end = match timeout(scaled(RECORDING), exit_status::await_exit(pod.status_file.as_deref())).await {
+            Ok(Some(end)) => Ok(end),
+            _ => timeout(scaled(REPORTING), self.await_end(&pod.name)).await,
+        };
         let code = match end {
             Ok(PodState::Exited(code) | PodState::OomKilled(code)) => code.into(),
             _ => UNSEEN,
@@ -198,7 +216,9 @@ impl Kubernetes {
             if matches!(end, Ok(PodState::OomKilled(_))) {
                 drop(fs::write(self.store.directory(id).join(conmon::OOM), ""));
             }
-            drop(fs::write(self.store.directory(id).join(conmon::EXIT), code.to_string()));
+            // Other inspections read and write it meanwhile.
+            let file = self.store.directory(id).join(conmon::EXIT);
+            drop(godwit_file::write(&file, code.to_string(), WriteOptions::ATOMIC.concurrent()));
         }
         code
     }
@@ -218,11 +238,12 @@ impl Kubernetes {
             Ticket::withdraw(Path::new(TICKETS), &pod.uid);
             self.ended.notify_one();
         }
+        self.unpin_parts(id).await;
         let log = self.store.directory(id).join(conmon::LOG);
         if let Some(error) = keep_output(&log).err().filter(|error| error.kind() != io::ErrorKind::NotFound) {
             tracing::debug!(container = id, %error, "kubernetes.output_lost");
         }
-        for path in [link, log, self.pod_file(id)] {
+        for path in [link, logs::held(&log), log, self.pod_file(id)] {
             match fs::remove_file(&path) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
                     return Err(ErrorKind::io("remove", &path)(error));
@@ -267,6 +288,20 @@ impl Kubernetes {
                 sleep(LOOK * 20).await;
             }
         }
+    }
+}
+
+/// Replaces the link to the log of a container that has exited by that file. No budget keeps a drain from deleting a finished Pod.
+pub(super) async fn secure_output(log: PathBuf) {
+    let replace = move || -> io::Result<()> {
+        let (file, scratch) = (fs::read_link(&log)?, tempfile::tempdir_in(log.parent().unwrap_or(&log))?);
+        let own = scratch.path().join(conmon::LOG);
+        fs::hard_link(&file, &own).or_else(|_| fs::copy(&file, &own).map(drop))?;
+        // It may have been started again meanwhile.
+        if fs::read_link(&log)? == file { fs::rename(own, &log) } else { Ok(()) }
+    };
+    if let Ok(Err(error)) = tokio::task::spawn_blocking(replace).await {
+        tracing::debug!(%error, "kubernetes.output_unsecured");
     }
 }
 

@@ -1,7 +1,8 @@
 //! The engine of a Kubernetes node: the kubelet and containerd run each container in a bare Pod.
 //!
 //! The image, the writable layer and the volumes are in the [runc engine](super::runc)'s store, so they outlive a Pod and can arrive
-//! before it exists. [`godwit_oci::pod`] puts them in the place of containerd's. Each start has a new Pod.
+//! before it exists. [`godwit_oci::pod`] puts them in the place of containerd's. Each start has a new Pod. So has each
+//! member of a group: a kubelet starts the containers of one Pod one after another, and none of them twice.
 //!
 //! ```text
 //! engine/pods/containers/MESH/ID/    as for runc, and:
@@ -13,13 +14,20 @@
 //! Invariant: a container is frozen, restored, released and ended without the API server. Its Pod is deleted afterwards.
 
 pub mod containerd;
+mod data;
+pub(crate) mod distribution;
+mod exit_status;
 mod images;
 mod launch;
+mod memory_volumes;
 mod plan;
+mod pull_policy;
+mod source_nat;
+mod sub_paths;
+mod volumes;
 
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -31,9 +39,10 @@ use tokio::sync::Notify;
 use super::runc::container_dir::RAN;
 use super::runc::{Runc, conmon};
 use super::{Container, Engine, Starting, UsageCounters};
+use crate::options::PodOptions;
 use crate::runtime::config::{Config, KubernetesSettings};
 use crate::runtime::logs::output::Output;
-use crate::runtime::network::{Range, nft};
+use crate::runtime::network::nft;
 use crate::runtime::{ErrorKind, Layered, LogLine, Logs, NamedImage, Spec, State};
 use containerd::Containerd;
 
@@ -46,6 +55,8 @@ pub struct Kubernetes {
     settings: Arc<KubernetesSettings>,
     /// Wakes the task that deletes the Pods of ended containers.
     ended: Arc<Notify>,
+    /// The images that were copied from containerd, by their names there, each with its digest at that time.
+    copied: Arc<tokio::sync::Mutex<std::collections::HashMap<String, (String, ImageId)>>>,
 }
 
 impl Kubernetes {
@@ -56,29 +67,21 @@ impl Kubernetes {
     pub async fn connect(settings: KubernetesSettings, config: Config) -> Result<Self, ErrorKind> {
         let (cluster, range) = (Cluster::open(&settings.kubeconfig, &settings.node).await?, config.range);
         let store = Runc::open(config, "pods").await?;
-        nft::apply(&service_rules(range, &settings)).await?;
+        nft::apply(&source_nat::rules(range, settings.address)).await?;
         let containerd = Containerd::find(settings.containerd.as_deref());
-        let engine = Self { store, cluster, containerd, settings: Arc::new(settings), ended: Arc::default() };
+        let engine = Self { store, cluster, containerd, settings: Arc::new(settings), ended: Arc::default(), copied: Arc::default() };
+        if let Err(cause) = engine.reconcile_memory_volumes().await {
+            tracing::warn!(%cause, "cannot mount an emptyDir in memory");
+        }
         tokio::spawn(engine.clone().keep_sweeping());
         Ok(engine)
     }
 }
 
-/// Gives a connection through a Service the site's address as its source. A Pod's or a bridge's address means something else in the
-/// next cluster, so the container's answers would be lost after a move.
-fn service_rules(range: Range, settings: &KubernetesSettings) -> String {
-    format!(
-        "table ip godwit-services\ndelete table ip godwit-services\ntable ip godwit-services {{\n\
-         chain sources {{\ntype nat hook postrouting priority srcnat - 3; policy accept;\n\
-         ct status dnat ip daddr {range} ip saddr != {range} snat to {} fully-random\n}}\n}}\n",
-        settings.address
-    )
-}
-
-/// An `emptyDir` hides what the image has there, and everybody may write to it.
-fn empty(volume: &Path) -> io::Result<()> {
-    godwit_disk::remove_tree(volume).and_then(|()| fs::create_dir(volume))?;
-    fs::set_permissions(volume, fs::Permissions::from_mode(0o777))
+/// Unmounts all that this engine has mounted in the run directory.
+pub(in crate::runtime) fn clear_mounts(run: &Path) {
+    sub_paths::PinnedParts::all(run).for_each(|parts| parts.remove());
+    memory_volumes::remove_all_but(run, &[].into());
 }
 
 /// Forwards these methods to the store.
@@ -116,11 +119,20 @@ impl Engine for Kubernetes {
 
     async fn inspect(&self, id: &str) -> Result<Container, ErrorKind> {
         self.await_adoption(id).await;
-        let (found, directory) = (self.store.inspect(id).await?, self.store.directory(id));
-        let is_unnoted = directory.join(conmon::PID).exists() && !directory.join(conmon::EXIT).exists();
+        let (directory, fifo) = (self.store.directory(id), self.store.records.join(id).join("exec.fifo"));
+        let is_started = || directory.join(conmon::PID).exists() && !fifo.exists();
+        let progress = || (is_started(), directory.join(conmon::EXIT).exists());
+        // A start, or another inspection that notes the exit, may come in between. The code would then be wrong.
+        let (found, is_unnoted) = loop {
+            let (before, found) = (progress(), self.store.inspect(id).await?);
+            if progress() == before {
+                break (self.with_memory_volumes(found), before == (true, false));
+            }
+        };
         match found.state {
             State::Ended { .. } if is_unnoted => {
                 let state = State::Ended { code: self.note_exit(id).await };
+                launch::secure_output(found.log.clone()).await;
                 Ok(Container { state, was_oom_killed: directory.join(conmon::OOM).exists(), ..found })
             }
             _ => Ok(found),
@@ -129,14 +141,16 @@ impl Engine for Kubernetes {
 
     async fn create(&self, spec: &Spec) -> Result<String, ErrorKind> {
         let plan = self.plan(spec)?;
-        let is_guest = self.home_object(spec, &plan).await?.is_none();
-        self.cluster.try_pod(&self.labelled(&plan, is_guest)).await?;
+        let home = self.home_object(spec, &plan).await?;
+        home.iter().try_for_each(|object| self.check_template(spec, object))?;
+        let plan = data::with_account(self.labelled(&plan, home.as_ref()), spec, home.as_ref());
+        self.cluster.try_pod(&plan).await?;
+        self.cluster.check_worker_policies(&plan, spec.deploy.options.pod_member.is_none()).await?;
         let id = self.store.create(spec).await?;
-        let volumes = self.store.inspect(&id).await?.volumes;
-        for (_, volume) in volumes.iter().filter(|(at, _)| spec.deploy.volumes.contains(at)) {
-            empty(volume).map_err(ErrorKind::io("empty", volume))?;
+        match self.create_empty_dirs(&id, &spec.deploy).await {
+            Ok(()) => Ok(id),
+            Err(cause) => self.remove(&id).await.and(Err(cause)),
         }
-        Ok(id)
     }
 
     async fn start(&self, found: &Container) -> Result<(), ErrorKind> {
@@ -148,6 +162,8 @@ impl Engine for Kubernetes {
         }
         let started = async {
             let holder = self.launch(found).await?;
+            self.unpin_parts(&found.id).await;
+            self.limit_memory_volumes(found);
             self.store.connect(found, holder).await?;
             write(conmon::PID, holder.to_string())?;
             self.store.runc(&["start"], &found.id, None).await
@@ -161,7 +177,13 @@ impl Engine for Kubernetes {
 
     async fn remove(&self, id: &str) -> Result<(), ErrorKind> {
         self.end(id).await?;
-        self.store.remove(id).await
+        self.store.remove(id).await?;
+        self.reconcile_memory_volumes().await
+    }
+
+    async fn clear_cancelled_start(&self, container: ContainerId) -> Result<(), ErrorKind> {
+        let id = container.to_string();
+        if self.store.directory(&id).join(conmon::PID).exists() { Ok(()) } else { self.end(&id).await }
     }
 
     async fn obtain_image(&self, reference: &str) -> Result<ImageId, ErrorKind> {
@@ -169,6 +191,10 @@ impl Engine for Kubernetes {
             Some(image) => Ok(image),
             None => self.store.obtain_image(reference).await,
         }
+    }
+
+    async fn obtain_pod_image(&self, reference: &str, pod: &PodOptions) -> Result<ImageId, ErrorKind> {
+        self.image_by_policy(reference, pod).await
     }
 
     async fn enter(&self, found: &Container) -> Result<Starting, ErrorKind> {
@@ -186,6 +212,10 @@ impl Engine for Kubernetes {
     async fn adopt(&self, id: &str) {
         self.await_adoption(id).await;
         self.store.adopt(id).await;
+        self.unpin_parts(id).await;
+        if let Ok(found) = self.store.inspect(id).await {
+            self.limit_memory_volumes(&found);
+        }
     }
 
     fn bundle(&self, found: &Container) -> Result<PathBuf, ErrorKind> {
@@ -198,6 +228,11 @@ impl Engine for Kubernetes {
 
     fn runc_name(&self, found: &Container) -> Result<(PathBuf, String), ErrorKind> {
         self.store.runc_name(found)
+    }
+
+    async fn signal(&self, found: &Container, kills: bool) -> Result<(), ErrorKind> {
+        let signal = if kills { "KILL".to_owned() } else { self.store.stop_signal(&found.spec()?)? };
+        self.store.runc(&["kill"], &found.id, Some(&signal)).await
     }
 
     fn has_pods(&self) -> bool {

@@ -123,6 +123,7 @@ impl Bundle<'_> {
             volume_prefix: _,
             volume_mounts: _,
             pod: _,
+            pod_member: _,
             group: _,
         } = &self.deploy.options;
         let working_dir = workdir.as_ref().or(self.image.working_dir.as_ref());

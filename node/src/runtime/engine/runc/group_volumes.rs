@@ -23,7 +23,7 @@ pub(super) fn link(directory: &Path, link: &Path, deploy: &Deploy, at: &str) -> 
     let target = Path::new("../../../../groups")
         .join(mesh)
         .join(group)
-        .join(deploy.volume_named_at(at).map_or_else(own, Clone::clone));
+        .join(deploy.shared_name_at(at).unwrap_or_else(own));
     let volume = directory.join("volumes").join(&target);
     let _turn = LINKING.lock().unwrap_or_else(PoisonError::into_inner);
     let make = || {

@@ -209,6 +209,11 @@ impl Runc {
         Ok(())
     }
 
+    pub(super) fn stop_signal(&self, spec: &Spec) -> Result<String, ErrorKind> {
+        let signal = spec.deploy.options.stop_signal.clone().or(self.images.get(spec.image.id)?.run.stop_signal);
+        Ok(known_to_runc(signal.as_deref().filter(|signal| !signal.is_empty()).unwrap_or("TERM")))
+    }
+
     fn name_of(&self, id: &str) -> (PathBuf, String) {
         let linked = fs::read_link(self.records.join(id)).ok();
         let named =
@@ -287,11 +292,9 @@ impl Engine for Runc {
 
     async fn stop(&self, found: &Container) -> Result<(), ErrorKind> {
         let spec = found.spec()?;
-        let signal = spec.deploy.options.stop_signal.or(self.images.get(spec.image.id)?.run.stop_signal);
-        let signal = signal.as_deref().filter(|signal| !signal.is_empty()).unwrap_or("TERM");
         let mut asked = Ok(());
         let timeout = Duration::from_secs(found.stop_timeout_s().into());
-        for (signal, wait) in [(known_to_runc(signal), timeout), ("KILL".into(), GRACE)] {
+        for (signal, wait) in [(self.stop_signal(&spec)?, timeout), ("KILL".into(), GRACE)] {
             asked = self.runc(&["kill"], &found.id, Some(&signal)).await;
             // Nobody may have heard it.
             let grace = if asked.is_ok() { wait } else { Duration::ZERO };
@@ -345,12 +348,7 @@ impl Engine for Runc {
     }
 
     async fn pull_image(&self, reference: &str) -> Result<ImageId, ErrorKind> {
-        // What holds no container is cleared away there when the site starts.
-        let directory =
-            tempfile::tempdir_in(&self.containers).map_err(ErrorKind::io("create a directory in", &self.containers))?;
-        let archive = directory.path().join("image.tar");
-        pull::pull(reference, directory.path(), &archive).await?;
-        Ok(self.add_image(archive, Some(reference.to_owned())).await?.0)
+        self.pull_as(reference, None).await
     }
 
     async fn image_named(&self, reference: &str) -> Result<Option<ImageId>, ErrorKind> {

@@ -5,9 +5,12 @@ use std::io;
 use std::path::Path;
 use std::process::Stdio;
 
+use godwit_protocol::ImageId;
 use tokio::process::Command;
 
+use super::Runc;
 use crate::runtime::ErrorKind;
+use crate::runtime::engine::Engine;
 
 /// A registry that is busy is asked again so many times.
 const RETRIES: &str = "3";
@@ -16,16 +19,31 @@ const RETRIES: &str = "3";
 const MISSING: &str =
     "it is needed to pull images, and is not installed: apt-get install skopeo, or load the image from an archive";
 
+impl Runc {
+    /// Pulls an image into the store. A file of `logins` replaces the host's.
+    pub(in crate::runtime) async fn pull_as(&self, reference: &str, logins: Option<&Path>) -> Result<ImageId, ErrorKind> {
+        // What holds no container is cleared away there when the site starts.
+        let directory =
+            tempfile::tempdir_in(&self.containers).map_err(ErrorKind::io("create a directory in", &self.containers))?;
+        let archive = directory.path().join("image.tar");
+        pull(reference, logins, directory.path(), &archive).await?;
+        Ok(self.add_image(archive, Some(reference.to_owned())).await?.0)
+    }
+}
+
 /// Writes an image into an archive, as Docker saves them. `beside` is where it keeps what is on its way.
 ///
 /// # Errors
 /// [`ErrorKind::Pull`] with skopeo's reason, [`ErrorKind::Program`] without skopeo.
-pub async fn pull(reference: &str, beside: &Path, archive: &Path) -> Result<(), ErrorKind> {
+async fn pull(reference: &str, logins: Option<&Path>, beside: &Path, archive: &Path) -> Result<(), ErrorKind> {
     let refused = |reason: String| ErrorKind::Pull { reference: reference.to_owned(), reason };
     let mut command = Command::new("skopeo");
     // skopeo finds Docker's stored logins below HOME, which a system service lacks.
     command.envs(std::env::home_dir().map(|home| ("HOME", home)));
     command.arg("--tmpdir").arg(beside).args(["copy", "--quiet", "--retry-times", RETRIES]);
+    if let Some(logins) = logins {
+        command.arg("--src-authfile").arg(logins);
+    }
     command.arg(format!("docker://{}", without_tag(reference))).arg(format!("docker-archive:{}", archive.display()));
     let output =
         command.stdin(Stdio::null()).kill_on_drop(true).output().await.map_err(|error| match error.kind() {

@@ -1,5 +1,17 @@
 //! Pods move between real Kubernetes clusters, whole and once.
 
+mod data;
+mod access;
+mod claims;
+mod helm_chart;
+mod lifecycle;
+mod outages;
+
+mod distributions;
+mod stand_ins;
+mod stateful_set;
+mod volumes;
+
 use std::thread::sleep;
 use std::time::Duration;
 
@@ -131,15 +143,7 @@ fn files_travel_secrets_are_the_targets_and_what_cannot_move_is_refused_before_t
         home.apply(&changed)
     };
     refusal(with("/volumes/0", "hostPath", json!({ "path": "/" })), "hostPath cannot move")?;
-    refusal(
-        with("/volumes/0", "persistentVolumeClaim", json!({ "claimName": "a" })),
-        "persistentVolumeClaim cannot move",
-    )?;
-    refusal(
-        with("", "containers", json!([{ "name": "a", "image": "a" }, { "name": "b", "image": "b" }])),
-        "only one container",
-    )?;
-    refusal(with("/containers/0", "livenessProbe", json!({ "tcpSocket": { "port": 1 } })), "would kill a frozen")?;
+    refusal(with("", "hostNetwork", json!(true)), "hostNetwork cannot move")?;
     with("/containers/0", "securityContext", json!({ "privileged": true }))?;
     mesh.shows(home, "refused", "message", "securityContext.privileged cannot move")?;
     home.kubectl("delete mobilepod refused --timeout 1m")?;
@@ -310,8 +314,7 @@ fn an_object_gets_no_other_objects_container_and_a_guest_joins_only_services_tha
         let chart = "godwit /opt/godwit/kubernetes/chart --namespace kube-system";
         node.site().shell(&format!("helm upgrade {chart} --reuse-values --set 'namespaces={{default,prod}}'"))?;
     }
-    let image = std::fs::File::open(godwit_tests::workload::build()?.0)?;
-    run(home.site().command("ctr").args(["-n", "k8s.io", "images", "import", "-"]).stdin(image))?;
+    home.import_workload()?;
     let object = |metadata: Value| {
         let mut object = mobile_pod(&Load::new("db", 8));
         object["spec"]["template"]["metadata"] = json!({ "labels": { "app": "db" } });

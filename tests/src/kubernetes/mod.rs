@@ -1,11 +1,13 @@
 //! A mesh whose sites are the nodes of real Kubernetes clusters, and `kubectl` at those sites.
 
-use std::fs::File;
+mod stand_in;
+
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
+pub use self::stand_in::{is_ready, mobile, workload_spec};
 use crate::application::{self, Recipe};
 use crate::artifacts::run;
 use crate::genesis::Settings;
@@ -110,8 +112,7 @@ impl Mesh {
     /// # Errors
     /// If it does not run.
     pub fn apply_workload(&self, node: &Node, gateway: &Node, object: &Value) -> Result<Workload> {
-        let image = File::open(workload::build()?.0).context("open the image")?;
-        run(node.site().command("ctr").args(["-n", "k8s.io", "images", "import", "-"]).stdin(image))?;
+        node.import_workload()?;
         node.apply(object)?;
         let status = self.shows(node, object["metadata"]["name"].as_str().unwrap_or_default(), "state", "Running")?;
         let workload = Workload::at(gateway.site(), status["address"].as_str().unwrap_or_default())?;
