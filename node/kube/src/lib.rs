@@ -27,8 +27,8 @@ pub use node::{NodeState, Resources};
 pub use pod::{PodName, PodPlan, PodState};
 pub use site_mounts::{MountSource, SiteMount};
 pub use stand_in::{StandIn, StandInStatus};
-pub use virtual_node::KeeperLease;
 pub use template::{Member, PodTemplate, Role, Template};
+pub use virtual_node::KeeperLease;
 
 /// The name of the RuntimeClass and of containerd's handler.
 pub const RUNTIME: &str = "godwit";

@@ -208,7 +208,10 @@ mod tests {
     fn a_probe_gets_its_defaults_its_named_port_and_its_variables() {
         let probe = |given| with("livenessProbe", given).unwrap().liveness.unwrap();
         let tcp = probe(json!({ "tcpSocket": { "port": "web" }, "periodSeconds": -1 }));
-        assert_eq!((tcp.handler, tcp.period, tcp.timeout, tcp.failures), (Handler::Tcp(80), seconds(10), seconds(1), 3));
+        assert_eq!(
+            (tcp.handler, tcp.period, tcp.timeout, tcp.failures),
+            (Handler::Tcp(80), seconds(10), seconds(1), 3)
+        );
         let exec = probe(json!({ "exec": { "command": ["$(A) $(id)"] } }));
         assert_eq!(exec.handler, Handler::Exec(vec!["1 $(id)".into()]));
     }

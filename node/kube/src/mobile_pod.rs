@@ -258,7 +258,8 @@ impl Cluster {
     }
 
     async fn set_finalizer(&self, object: &mut MobilePod, is_wanted: bool) -> Result<(), Error> {
-        let (api, patch) = (self.mobile_pods_in(Some(object.namespace())), finalizer_patch(&object.metadata, is_wanted));
+        let (api, patch) =
+            (self.mobile_pods_in(Some(object.namespace())), finalizer_patch(&object.metadata, is_wanted));
         *object = MobilePod::read(&answer(api.patch(object.name(), &PatchParams::default(), &patch)).await?)?;
         Ok(())
     }

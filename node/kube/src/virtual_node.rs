@@ -147,7 +147,8 @@ impl Cluster {
             "lastTransitionTime": ready.and_then(|ready| ready.last_transition_time.as_ref()).unwrap_or(&now),
         }]);
         // The sites decide whether there is room.
-        status["capacity"] = json!({ "cpu": "10k", "memory": "100Ti", "ephemeral-storage": "1Pi", "pods": "10k", GPU: "1k" });
+        status["capacity"] =
+            json!({ "cpu": "10k", "memory": "100Ti", "ephemeral-storage": "1Pi", "pods": "10k", GPU: "1k" });
         status["allocatable"] = status["capacity"].clone();
         status["nodeInfo"] = json!({ "kubeletVersion": info.kubelet_version, "architecture": info.architecture });
         let patch = Patch::Merge(json!({ "status": status }));

@@ -269,7 +269,11 @@ pub const KEYS: &[Key] = &[
          the mesh.",
     ),
     key("kubernetes_node", r#""auto""#, "This machine's name in `kubectl get nodes`. \"auto\" is its host name."),
-    key("containerd", r#""auto""#, "Absolute path of the socket of the kubelet's containerd. \"auto\" finds a distribution's own too."),
+    key(
+        "containerd",
+        r#""auto""#,
+        "Absolute path of the socket of the kubelet's containerd. \"auto\" finds a distribution's own too.",
+    ),
     key(
         "guest_namespaces",
         r#"["default"]"#,

@@ -215,7 +215,8 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
         validator,
     });
     let api_handle = api_handle.with_reader(requests.clone()).with_dispatcher(requests);
-    let requested = node.map(|node| node.serve(api_handle.clone(), Arc::clone(&context), calls.core(), core.states.clone()));
+    let requested =
+        node.map(|node| node.serve(api_handle.clone(), Arc::clone(&context), calls.core(), core.states.clone()));
     let api = serve_api(&context, listeners, api_handle);
 
     let (verified, records) = mpsc::unbounded_channel();

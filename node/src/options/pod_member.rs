@@ -6,8 +6,8 @@ use godwit_kube::template::{CONTAINERS_MAX, is_dns_label};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::pod_volumes::PodVolumes;
 use super::RunOptions;
+use super::pod_volumes::PodVolumes;
 
 /// One container of a Pod. It may come from any site, so each site checks it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

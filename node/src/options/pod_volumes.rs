@@ -80,7 +80,9 @@ impl PodVolumes {
             let is_kernels = ["/proc", "/sys", "/dev"].iter().any(|root| Path::new(path).starts_with(root));
             let is_plain = is_volume(path) && path.len() < PATH_MAX && !path.contains([':', ']', '\n']);
             if !is_plain || is_kernels && path != godwit_oci::member::SHM {
-                return Err(format!("mountPath `{path:.200}`: expected /dev/shm, or a path outside of /proc, /sys and /dev"));
+                return Err(format!(
+                    "mountPath `{path:.200}`: expected /dev/shm, or a path outside of /proc, /sys and /dev"
+                ));
             }
             if !(sub_path.is_empty() || sub_path.len() < PATH_MAX && is_volume(&format!("/{sub_path}"))) {
                 return Err(format!("subPath `{sub_path:.200}`: expected a relative path without `..`"));

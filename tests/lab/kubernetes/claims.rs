@@ -8,7 +8,8 @@ use serde_json::{Value, json};
 
 const POD: &str = "claims-0";
 
-pub(super) const IMPORT_BUSYBOX: &str = "set -e; cd $(mktemp -d); chmod 755 .; mkdir -p usr/bin; cp /usr/bin/busybox usr/bin
+pub(super) const IMPORT_BUSYBOX: &str =
+    "set -e; cd $(mktemp -d); chmod 755 .; mkdir -p usr/bin; cp /usr/bin/busybox usr/bin
 /usr/bin/busybox --install -s $PWD/usr/bin
 tar -c . | /opt/godwit/kubernetes/node image docker.io/library/busybox:1 '{\"Env\":[\"PATH=/usr/bin\"]}'";
 
@@ -55,7 +56,8 @@ fn data_outlives_its_pods(mesh: &Mesh) -> Result<()> {
     ensure!(volumes(home)?.iter().all(|volume| volume["site_name"] == home.name.as_str()), "a copy is left abroad");
 
     // A second Pod waits for the first.
-    let main = json!({ "name": "main", "image": "busybox:1", "volumeMounts": [{ "name": "data", "mountPath": "/data" }] });
+    let main =
+        json!({ "name": "main", "image": "busybox:1", "volumeMounts": [{ "name": "data", "mountPath": "/data" }] });
     let claim = json!({ "name": "data", "persistentVolumeClaim": { "claimName": "data-claims-0" } });
     home.apply(&mobile("Pod", "rival", json!({ "containers": [main], "volumes": [claim] })))?;
     mesh.has_event(home, "rival", "the Pod claims-0 has it")?;
@@ -87,11 +89,13 @@ fn data_outlives_its_pods(mesh: &Mesh) -> Result<()> {
 /// Needs a cluster of two nodes.
 fn replicas_start_apart(mesh: &Mesh, home: &Node) -> Result<()> {
     let main = json!({ "name": "main", "image": "busybox:1", "command": ["sleep", "1d"] });
-    let mut deployment = mobile("Deployment", "apart", json!({ "containers": [main], "terminationGracePeriodSeconds": 1 }));
+    let mut deployment =
+        mobile("Deployment", "apart", json!({ "containers": [main], "terminationGracePeriodSeconds": 1 }));
     deployment["spec"]["replicas"] = 2.into();
     home.apply(&deployment)?;
     let pods = mesh.ready_pods(home, "app=apart", 2)?;
-    let [first, second] = [0, 1].map(|index| home.container(pods[index]["metadata"]["name"].as_str().unwrap_or_default()));
+    let [first, second] =
+        [0, 1].map(|index| home.container(pods[index]["metadata"]["name"].as_str().unwrap_or_default()));
     ensure!(first?.owner_name != second?.owner_name, "both replicas are at one node");
     home.kubectl("delete deployment apart")?;
     mesh.nothing_left(&[home])

@@ -14,7 +14,8 @@ use serde_json::{Value, json};
 const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 
 /// The shell holds its script open too.
-const SCRIPT: &str = "#!/bin/sh\necho \"$1\" >>/tmp/starts\nexec 7</keys/password\ntrap exit TERM\nwhile :; do sleep 0.2; done\n";
+const SCRIPT: &str =
+    "#!/bin/sh\necho \"$1\" >>/tmp/starts\nexec 7</keys/password\ntrap exit TERM\nwhile :; do sleep 0.2; done\n";
 
 #[test]
 fn a_pods_values_travel_and_its_credentials_stay_at_home() -> Result<()> {
@@ -48,7 +49,8 @@ fn values_travel(mesh: &Mesh) -> Result<()> {
     let (home, other) = (mesh.node(1), mesh.node(2));
     home.import_application(&SHELL, "docker.io/library/shell:1")?;
     let account = json!({ "apiVersion": "v1", "kind": "ServiceAccount", "metadata": { "name": "values" } });
-    let map = json!({ "apiVersion": "v1", "kind": "ConfigMap", "metadata": { "name": "values" }, "data": { "run": SCRIPT } });
+    let map =
+        json!({ "apiVersion": "v1", "kind": "ConfigMap", "metadata": { "name": "values" }, "data": { "run": SCRIPT } });
     home.apply(&json!({ "apiVersion": "v1", "kind": "List", "items": [account, map, scripted_pod()] }))?;
     mesh.has_event(home, "values", "the Secret values does not exist")?;
     home.kubectl("create secret generic values --from-literal password=sesame")?;
@@ -62,7 +64,10 @@ fn values_travel(mesh: &Mesh) -> Result<()> {
     for (from, to, token) in [(home, other, "none"), (other, home, "token")] {
         ensure!(mesh.migrate(from, "values", None)?.state == "done", "{}", mesh.explain());
         let seen = to.show(&["exec", "values", "sh", "-c", &look])?;
-        ensure!(seen.lines().eq(["sesame", &format!("values:sesame@{address}"), "sesame", "values", "default", token]), "{seen}");
+        ensure!(
+            seen.lines().eq(["sesame", &format!("values:sesame@{address}"), "sesame", "values", "default", token]),
+            "{seen}"
+        );
         let shown = to.kubectl("get pods,mobilepods,events -o json")? + &to.say(&["inspect", "values"])?;
         ensure!(!shown.contains("sesame") && !shown.contains("c2VzYW1l"), "{shown}");
     }

@@ -75,7 +75,9 @@ fn a_pod_keeps_its_tmpfs_and_direct_connections_between_k3s_and_both_containerds
     let mesh = Mesh::of_clusters(3, 1, &["--newest-docker", "2", "--k3s", "3"], &settings)?;
     let agent = mesh.node(3);
     mesh.node(2).site().shell("containerd --version | grep -E ' v?2[.]'")?;
-    agent.site().shell(&format!("grep godwit {K3S_CONTAINERD}/config.toml && ! grep godwit /etc/containerd/config.toml"))?;
+    agent
+        .site()
+        .shell(&format!("grep godwit {K3S_CONTAINERD}/config.toml && ! grep godwit /etc/containerd/config.toml"))?;
     agent.site().lab().add(&["skopeo", "docker-registry"])?;
     agent.site().shell(&format!("image={IMAGE}; {DISCARDED}"))?;
     // The sites move /dev/shm themselves. CRIU moves the container's own tmpfs, with tar.
@@ -90,7 +92,8 @@ fn a_pod_keeps_its_tmpfs_and_direct_connections_between_k3s_and_both_containerds
     let mut clients = clients(&mesh, agent)?;
     let mut all_answer = |at: &str| {
         clients.iter_mut().try_for_each(|(line, client)| {
-            let answer = client.ask("cat /own/mark /dev/shm/mark 2>&1").with_context(|| format!("`{line}`, at {at}"))?;
+            let answer =
+                client.ask("cat /own/mark /dev/shm/mark 2>&1").with_context(|| format!("`{line}`, at {at}"))?;
             ensure!(answer == "kept", "at {at}: {answer}");
             anyhow::Ok(())
         })

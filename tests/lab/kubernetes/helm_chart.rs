@@ -58,10 +58,15 @@ fn the_chart_of_helm_create_scales_moves_rolls_out_and_leaves_nothing() -> Resul
     })??;
     goes_on()?;
     mesh.has_event(home, &moved, "s2")?;
-    mesh.sees(abroad, "pods", "the other cluster runs a worker", |list| list["items"][0]["status"]["phase"] == "Running")?;
+    mesh.sees(abroad, "pods", "the other cluster runs a worker", |list| {
+        list["items"][0]["status"]["phase"] == "Running"
+    })?;
     let stand_in = home.api(&format!("pods/{moved}"))?;
     ensure!(is_ready(&stand_in) && stand_in["status"]["containerStatuses"][0]["restartCount"] == 0, "{stand_in}");
-    ensure!(!stand_in["spec"]["tolerations"].to_string().contains("tolerationSeconds"), "it can be evicted: {stand_in}");
+    ensure!(
+        !stand_in["spec"]["tolerations"].to_string().contains("tolerationSeconds"),
+        "it can be evicted: {stand_in}"
+    );
     drop(client);
 
     home.kubectl("rollout restart deployment web")?;
@@ -74,7 +79,9 @@ fn the_chart_of_helm_create_scales_moves_rolls_out_and_leaves_nothing() -> Resul
     mesh.nothing_left(&[home, abroad])?;
     mesh.until("no site has a container", LONG, |mesh| {
         for node in &mesh.nodes {
-            let left = node.site().shell("ctr -n k8s.io tasks list -q; find /var/lib/godwit/engine/pods/containers -mindepth 2")?;
+            let left = node
+                .site()
+                .shell("ctr -n k8s.io tasks list -q; find /var/lib/godwit/engine/pods/containers -mindepth 2")?;
             ensure!(left.trim().is_empty() && node.ask::<Vec<Value>>(&["ps"])?.is_empty(), "at {}: {left}", node.name);
         }
         Ok(())

@@ -1,8 +1,8 @@
 //! Pods move between real Kubernetes clusters, whole and once.
 
-mod data;
 mod access;
 mod claims;
+mod data;
 mod helm_chart;
 mod lifecycle;
 mod outages;

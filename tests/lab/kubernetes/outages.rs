@@ -88,7 +88,8 @@ fn a_long_cut_a_killed_keeper_and_a_dead_api_server_never_make_a_second_copy() -
     let (home, abroad) = (mesh.node(1), mesh.node(2));
     let lab = home.site().lab();
     home.import_workload()?;
-    let items = [controller("StatefulSet", "away"), controller("StatefulSet", "deleted"), controller("Deployment", "near")];
+    let items =
+        [controller("StatefulSet", "away"), controller("StatefulSet", "deleted"), controller("Deployment", "near")];
     home.apply(&json!({ "apiVersion": "v1", "kind": "List", "items": items }))?;
     let pod = |name: &str| anyhow::Ok(mesh.ready_pods(home, &format!("app={name}"), 1)?.remove(0));
     let (away, deleted, near) = (pod("away")?, pod("deleted")?, pod("near")?);

@@ -29,7 +29,8 @@ fn shared_empty_dirs_keep_their_files_parts_group_and_size_and_end_with_the_pod(
     home.kubectl("delete pod sharing --timeout 2m")?;
     mesh.nothing_left(&[home, other])?;
     for node in [home, other] {
-        let left = node.site().shell("find /run/godwit /var/lib/godwit/engine -path '/run/*/pod-*/*' -o -name '_empty.*'")?;
+        let left =
+            node.site().shell("find /run/godwit /var/lib/godwit/engine -path '/run/*/pod-*/*' -o -name '_empty.*'")?;
         ensure!(left.trim().is_empty(), "at {}: {left}", node.name);
     }
     Ok(())

@@ -144,7 +144,9 @@ impl DataSources {
     /// `None` for an optional object or key that is missing.
     pub(super) fn value(&self, wanted: &Reference, key: &str) -> Result<Option<&[u8]>, String> {
         match self.object(wanted)?.and_then(|it| it.data.get(key).or_else(|| it.binary_data.get(key))) {
-            None if !wanted.is_optional => Err(format!("{wanted} lacks the key {key}: the Pod starts once it is added")),
+            None if !wanted.is_optional => {
+                Err(format!("{wanted} lacks the key {key}: the Pod starts once it is added"))
+            }
             found => Ok(found.map(Vec::as_slice)),
         }
     }

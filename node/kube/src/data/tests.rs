@@ -59,7 +59,8 @@ fn variables_and_files_are_the_stand_ins() {
     assert_eq!(json!(variables), expected);
     assert_eq!(template().arguments(&variables).unwrap(), ["--id=web-0"]);
     let key = json!({ "content": "YSQkYg==", "mode": 0o440 });
-    let account = json!({ "token": { "content": "", "mode": 0o644 }, "labels": { "content": "YXBwPSJ3ZWIi", "mode": 0o644 } });
+    let account =
+        json!({ "token": { "content": "", "mode": 0o644 }, "labels": { "content": "YXBwPSJ3ZWIi", "mode": 0o644 } });
     let expected = json!({ "/keys": { "directory": { "db/key": key } }, "/etc/key": { "file": key }, "/account": { "directory": account } });
     assert_eq!((json!(data.mounts), data.group), (expected, 7));
     assert!(!format!("{data:?}").contains("a$$b"));

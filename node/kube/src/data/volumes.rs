@@ -25,7 +25,10 @@ pub(super) enum Projection<'a> {
 
 /// Whether a volume's files come from the API server.
 pub(crate) fn is_data(volume: &Volume) -> bool {
-    volume.config_map.is_some() || volume.secret.is_some() || volume.downward_api.is_some() || volume.projected.is_some()
+    volume.config_map.is_some()
+        || volume.secret.is_some()
+        || volume.downward_api.is_some()
+        || volume.projected.is_some()
 }
 
 pub(super) fn has_token(volume: &Volume) -> bool {

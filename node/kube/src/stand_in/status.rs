@@ -97,9 +97,11 @@ impl StandIn {
             StandInStatus::Waiting(message) => {
                 let reason = if message.is_some() { "CreateContainerError" } else { "ContainerCreating" };
                 let state = json!({ "waiting": { "reason": reason, "message": message } });
-                set_containers(&mut status, &self.pod, &|name, image| {
-                    json!({ "name": name, "image": image, "imageID": "", "ready": false, "restartCount": 0, "state": state, "lastState": {} })
-                })?;
+                set_containers(
+                    &mut status,
+                    &self.pod,
+                    &|name, image| json!({ "name": name, "image": image, "imageID": "", "ready": false, "restartCount": 0, "state": state, "lastState": {} }),
+                )?;
                 Some(("ContainersNotReady", message))
             }
             StandInStatus::Reported { phase, address, is_initialized, is_ready, container } => {
@@ -138,7 +140,8 @@ impl Cluster {
     pub async fn set_stand_in_status(&self, pod: &mut StandIn, seen: StandInStatus<'_>) -> Result<(), Error> {
         let status = pod.next_status(&seen, &Time(Timestamp::now()))?;
         if pod.pod.status.as_ref() != Some(&status) {
-            let patch = json!({ "metadata": { "resourceVersion": pod.pod.metadata.resource_version }, "status": status });
+            let patch =
+                json!({ "metadata": { "resourceVersion": pod.pod.metadata.resource_version }, "status": status });
             let api = self.stand_ins_in(pod.namespace());
             pod.pod = answer(api.patch_status(pod.name(), &PatchParams::default(), &Patch::Merge(patch))).await?;
         }

@@ -150,7 +150,9 @@ fn is_default(name: &str, value: &Value) -> bool {
         "setHostnameAsFQDN" | "stdin" | "stdinOnce" | "tty" => *value == false,
         "hostUsers" => *value == true,
         "hostPort" => *value == 0,
-        "host" | "hostname" | "nodeName" | "priorityClassName" | "subdomain" | "subPath" | "subPathExpr" => *value == "",
+        "host" | "hostname" | "nodeName" | "priorityClassName" | "subdomain" | "subPath" | "subPathExpr" => {
+            *value == ""
+        }
         "serviceAccount" | "serviceAccountName" => *value == "",
         "procMount" => *value == "Default",
         // No volume that can move has a mount below it.
@@ -173,7 +175,9 @@ fn remedy(path: &str, name: &str) -> Option<&'static str> {
         "requiredDuringSchedulingIgnoredDuringExecution" => "only the containers of one Pod stay together",
         "shareProcessNamespace" => "each container is checkpointed with its own PID namespace",
         "stdin" | "tty" => "run `sleep infinity` to keep a shell's container alive",
-        _ if path.strip_suffix(name) == Some("spec.volumes.") => "use an emptyDir, or a claim of the StorageClass godwit",
+        _ if path.strip_suffix(name) == Some("spec.volumes.") => {
+            "use an emptyDir, or a claim of the StorageClass godwit"
+        }
         _ => return None,
     })
 }

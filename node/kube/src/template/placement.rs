@@ -54,7 +54,9 @@ impl Placement {
     fn with(mut self, term: &NodeSelectorTerm) -> Result<Self, String> {
         let tests = term.match_expressions.as_deref().unwrap_or_default();
         if tests.is_empty() || term.match_fields.iter().flatten().next().is_some() {
-            return Err("a term needs matchExpressions; matchFields ties it to one node, as a DaemonSet does".to_owned());
+            return Err(
+                "a term needs matchExpressions; matchFields ties it to one node, as a DaemonSet does".to_owned()
+            );
         }
         for test in tests {
             self.restrict(&test.key, &test.operator, test.values.as_deref().unwrap_or_default())?;

@@ -44,7 +44,12 @@ fn what_cannot_move_is_refused_by_name_at_home_and_at_a_target() {
         ("/spec", "securityContext", json!({ "sysctls": [{ "name": "vm.x", "value": "1" }] }), "sysctl vm.x"),
         ("/spec/volumes/0", "hostPath", json!({ "path": "/" }), "spec.volumes.hostPath cannot move (use an emptyDir"),
         ("/spec/volumes/1", "persistentVolumeClaim", json!({ "claimName": "a" }), "more than one source"),
-        (CONTAINER, "livenessProbe", json!({ "tcpSocket": { "host": "a", "port": 1 } }), "livenessProbe.tcpSocket.host"),
+        (
+            CONTAINER,
+            "livenessProbe",
+            json!({ "tcpSocket": { "host": "a", "port": 1 } }),
+            "livenessProbe.tcpSocket.host",
+        ),
         (CONTAINER, "lifecycle", json!({ "postStart": { "httpGet": { "host": "a" } } }), "postStart.httpGet.host"),
         (CONTAINER, "securityContext", json!({ "privileged": true }), "securityContext.privileged cannot"),
         (CONTAINER, "ports", json!([{ "containerPort": 1, "hostPort": 1 }]), "ports.hostPort cannot"),

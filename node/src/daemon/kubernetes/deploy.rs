@@ -148,7 +148,10 @@ fn check_architecture(placement: &Placement) -> Result<(), String> {
 /// The group's name has part of the object's uid, so that no member joins the group of a namesake.
 fn group(object: &MobilePod, is_primary: bool) -> GroupOptions {
     let name = short_name(&format!("{}-{:.8}", object.name(), object.uid()));
-    GroupOptions { provides_network: is_primary, ..GroupOptions::new(name, (!is_primary).then(|| container_name(object))) }
+    GroupOptions {
+        provides_network: is_primary,
+        ..GroupOptions::new(name, (!is_primary).then(|| container_name(object)))
+    }
 }
 
 /// The limit and the reservation of one resource. 0 stands for an absent amount.
@@ -235,7 +238,8 @@ mod tests {
     #[test]
     fn requests_reserve_and_do_not_limit() {
         let resources = json!({ "requests": { "cpu": "50m", "memory": "20Mi" } });
-        let web = deployed(&json!({ "containers": [{ "name": "web", "image": "a", "resources": resources }] })).remove(0);
+        let web =
+            deployed(&json!({ "containers": [{ "name": "web", "image": "a", "resources": resources }] })).remove(0);
         assert_eq!((web.cpu_m, web.memory_bytes, web.options.pod_member), (DEFAULT_CPU, DEFAULT_MEMORY, None));
         assert_eq!((web.reservation.cpu_m, web.reservation.memory_bytes), (Some(MilliCpu(50)), Some(Bytes(20 << 20))));
         assert_eq!([allot(0, 9, 5), allot(0, 9, 0), allot(3, 0, 5)], [(9, None), (0, Some(9)), (3, None)]);
@@ -244,12 +248,16 @@ mod tests {
     #[test]
     fn the_first_container_is_deployed_first_and_provides_the_network() {
         let [setup, web, log] = ["setup", "web", "log"].map(|name| json!({ "name": name, "image": "a" }));
-        let all = deployed(&json!({ "initContainers": [setup], "containers": [web, log], "nodeSelector": { "zone": "a" } }));
+        let all =
+            deployed(&json!({ "initContainers": [setup], "containers": [web, log], "nodeSelector": { "zone": "a" } }));
         let names: Vec<_> = all.iter().map(|one| one.name.as_ref().unwrap().as_str()).collect();
         assert_eq!(names, ["web.prod", "web_setup.prod", "web_log.prod"]);
         for (index, one) in all.iter().enumerate() {
             let group = one.options.group.as_ref().unwrap();
-            assert_eq!((group.provides_network, group.network.as_deref()), (index == 0, (index > 0).then_some("web.prod")));
+            assert_eq!(
+                (group.provides_network, group.network.as_deref()),
+                (index == 0, (index > 0).then_some("web.prod"))
+            );
             assert_eq!(one.constraints.require, ["zone=a"]);
             one.options.check(std::iter::empty()).unwrap();
         }

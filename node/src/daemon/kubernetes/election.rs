@@ -42,7 +42,8 @@ impl Election {
         };
         self.renewal = Some(timed(self.renewal.take(), &lease.renewed));
         let mut old = std::mem::take(&mut self.heartbeats);
-        self.heartbeats = lease.heartbeats.iter().map(|(node, at)| (node.clone(), timed(old.remove(node), at))).collect();
+        self.heartbeats =
+            lease.heartbeats.iter().map(|(node, at)| (node.clone(), timed(old.remove(node), at))).collect();
     }
 
     fn has_lapsed(&self, sign: Option<&(String, Instant)>) -> bool {

@@ -28,9 +28,11 @@ impl Controller {
     /// The nodes of this cluster that could start a Pod, each with its site's id.
     fn able_nodes<'a>(&self, object: &MobilePod, sites: &'a [SiteView]) -> Vec<(&'a str, String)> {
         let Ok(wanted) = constraints(object) else { return Vec::new() };
-        let able = sites.iter().filter(|it| it.capacity.as_ref().is_some_and(|has| has.accepting) && selects(&wanted, it));
+        let able =
+            sites.iter().filter(|it| it.capacity.as_ref().is_some_and(|has| has.accepting) && selects(&wanted, it));
         able.filter_map(|site| {
-            let node = site.announced.as_ref().filter(|it| it.cluster.as_deref() == Some(self.name.cluster.as_str()))?;
+            let node =
+                site.announced.as_ref().filter(|it| it.cluster.as_deref() == Some(self.name.cluster.as_str()))?;
             Some((node.node.as_deref()?, site.site.to_string()))
         })
         .collect()

@@ -120,9 +120,23 @@ impl Node {
     }
 
     /// Runs the controller until the site stops.
-    pub fn serve(self, site: SiteHandle, context: Arc<SiteContext>, event_loop: LoopHandle, states: States) -> watch::Receiver<NodeRequests> {
+    pub fn serve(
+        self,
+        site: SiteHandle,
+        context: Arc<SiteContext>,
+        event_loop: LoopHandle,
+        states: States,
+    ) -> watch::Receiver<NodeRequests> {
         let (data, stopping) = (context.config.data_dir.clone(), context.stopping.clone());
-        let controller = Arc::new(Controller { cluster: self.cluster, name: self.name, site, context, event_loop, election: watch::Sender::default(), changed: Notify::new() });
+        let controller = Arc::new(Controller {
+            cluster: self.cluster,
+            name: self.name,
+            site,
+            context,
+            event_loop,
+            election: watch::Sender::default(),
+            changed: Notify::new(),
+        });
         let ((requests, receiver), marker) = (watch::channel(NodeRequests::default()), data.join(CORDONED));
         tokio::spawn(stopping.run_until_cancelled_owned(async move {
             let this = &controller;

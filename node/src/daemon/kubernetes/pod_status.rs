@@ -48,7 +48,8 @@ impl Controller {
         let answer = if first.state == ContainerState::Unknown && !first.local {
             Err("it is not heard".to_owned())
         } else {
-            let asked = self.site.command::<PodReport>(REPORTING, Target::Container(first.container), Operation::PodReport);
+            let asked =
+                self.site.command::<PodReport>(REPORTING, Target::Container(first.container), Operation::PodReport);
             asked.await.map_err(|problem| problem.error)
         };
         let is_changing = answer.as_ref().is_ok_and(|report| !report.is_ready && !report.is_down);
@@ -89,7 +90,8 @@ impl Controller {
                 let container = |name: &str, image: &str| -> Value {
                     let mut status = report.container_status(name, image);
                     if problem.is_some() && report.members.iter().all(|member| member.name != name) {
-                        status["state"]["waiting"] = serde_json::json!({ "reason": "CreateContainerError", "message": problem });
+                        status["state"]["waiting"] =
+                            serde_json::json!({ "reason": "CreateContainerError", "message": problem });
                     }
                     status
                 };

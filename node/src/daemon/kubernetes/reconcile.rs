@@ -60,7 +60,8 @@ impl Mesh {
 
     /// A container, followed by the other members of its group.
     fn members<'a>(&'a self, first: &'a ContainerView) -> Vec<&'a ContainerView> {
-        let others = self.containers.iter().filter(|it| it.leader() == first.leader() && it.container != first.container);
+        let others =
+            self.containers.iter().filter(|it| it.leader() == first.leader() && it.container != first.container);
         std::iter::once(first).chain(others).collect()
     }
 
@@ -254,7 +255,9 @@ impl Controller {
         work: &mut MemberWork,
     ) -> Result<(), Failure> {
         let is_misplaced = object.has_stand_in()
-            && object.named_node().map_or(work.problem.is_some() && !mesh.is_accepting(), |it| it != self.cluster.node());
+            && object
+                .named_node()
+                .map_or(work.problem.is_some() && !mesh.is_accepting(), |it| it != self.cluster.node());
         if object.is_deleted() || is_misplaced {
             if self.has_unsettled_member(object).await {
                 return Ok(());

@@ -18,7 +18,8 @@ pub(super) fn apply(pod: &PodTemplate, member: &Member, deploy: &mut Deploy) -> 
     let (fs_group, trusts_root) = member.template.fs_group()?;
     let mut volumes = PodVolumes { fs_group, trusts_root, ..PodVolumes::default() };
     for SiteMount { volume, source, sub_path, path, read_only, .. } in member.template.site_mounts()? {
-        let is_private = sub_path.is_empty() && !read_only && all.iter().filter(|one| one.volume == volume).count() == 1;
+        let is_private =
+            sub_path.is_empty() && !read_only && all.iter().filter(|one| one.volume == volume).count() == 1;
         let (source, is_claim) = match source {
             MountSource::Memory(size) if is_private => {
                 add_tmpfs(deploy, path, size, fs_group);

@@ -19,7 +19,8 @@ pub(super) fn check(state: &State, deploy: &Deploy) -> Result<(), ApiProblem> {
     runtime::Deploy::check_memory(deploy.memory_bytes)
         .map_err(|bad| ApiProblem::new(Kind::Invalid, bad.to_string()))?;
     if state.rules() < RECOVERY_RULES && deploy.options.pod_member.is_some() {
-        let error = format!("the RuntimeClass godwit-mobile, and a Pod template like this one, need rules {RECOVERY_RULES}");
+        let error =
+            format!("the RuntimeClass godwit-mobile, and a Pod template like this one, need rules {RECOVERY_RULES}");
         return Err(ApiProblem::new(Kind::Conflict, error).remedy("run `godwit upgrade` first"));
     }
     // A Pod with requests runs under earlier rules too, and then reserves its limits.

@@ -43,7 +43,9 @@ impl<E: Engine> Containers<E> {
         let engine_id = self.create(&spec, None).await?;
         let found = self.engine.inspect(&engine_id).await;
         let is_adopted = match &found {
-            Ok(found) => self.adopt_volumes(found, &spec.deploy).and_then(|()| self.apply_fs_group(found, &spec.deploy)).await,
+            Ok(found) => {
+                self.adopt_volumes(found, &spec.deploy).and_then(|()| self.apply_fs_group(found, &spec.deploy)).await
+            }
             Err(_) => Ok(()),
         };
         let started = async { self.start_fenced(spec.deploy.container, &is_adopted.and(found)?).await };

@@ -47,7 +47,8 @@ impl Controller {
     pub(super) fn copies_in_use(&self, state: &State) -> BTreeMap<String, CopyUser> {
         let used = volumes_in_use(state, self.claim_scope().scope).filter(|(copy, _)| is_claim_volume(copy));
         used.filter_map(|(copy, container)| {
-            let (known, is_pod) = (state.container(&container)?, state.container_attributes(&container).has::<PodHome>());
+            let (known, is_pod) =
+                (state.container(&container)?, state.container_attributes(&container).has::<PodHome>());
             Some((copy, CopyUser { container, name: known.register.name.to_string(), site: known.owner, is_pod }))
         })
         .collect()
@@ -120,7 +121,8 @@ mod tests {
     #[test]
     fn a_copy_is_used_only_if_no_other_site_can_have_one() {
         let choose = |keeps: [Option<bool>; 2]| {
-            let answer = |n: u8| SiteAnswer { site: SiteId([n; 32]), name: n.to_string(), keeps: keeps[usize::from(n)] };
+            let answer =
+                |n: u8| SiteAnswer { site: SiteId([n; 32]), name: n.to_string(), keeps: keeps[usize::from(n)] };
             sole_site(&[0, 1].map(answer), "copy", "pv").map_err(|problem| problem.kind)
         };
         assert_eq!(choose([Some(false), Some(true)]), Ok(SiteId([1; 32])));

@@ -89,7 +89,8 @@ impl Controller {
         if let Err(problem) = self.delete_copy(source, &old).await {
             warn!(volume = old, cause = problem.error, "a claim's former copy is left; `godwit volume rm` deletes it");
         }
-        self.tell_of_claim(object, "FetchedVolume", format!("fetched {subject}: {} MiB", size.0.div_ceil(1 << 20))).await;
+        self.tell_of_claim(object, "FetchedVolume", format!("fetched {subject}: {} MiB", size.0.div_ceil(1 << 20)))
+            .await;
         Ok(new)
     }
 

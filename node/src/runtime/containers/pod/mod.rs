@@ -145,7 +145,9 @@ impl<E: Engine> Containers<E> {
         let pod = PodEndpoint { address, device: BRIDGE };
         let verdict = match handler {
             Handler::Exec(command) => self.run_command(container, command, limit).await?,
-            Handler::Http { port, path, is_tls, headers } => in_time(limit, pod.get(port, &path, is_tls, headers)).await,
+            Handler::Http { port, path, is_tls, headers } => {
+                in_time(limit, pod.get(port, &path, is_tls, headers)).await
+            }
             Handler::Tcp(port) => in_time(limit, pod.connect(port)).await.map(drop),
             Handler::Grpc(port, service) => in_time(limit, pod.check_grpc(port, &service)).await,
             Handler::Sleep(span) => {

@@ -155,7 +155,8 @@ mod tests {
 
     #[tokio::test]
     async fn https_accepts_a_self_signed_certificate() {
-        let ((port, listener), made) = (listen().await, rcgen::generate_simple_self_signed(["app".to_owned()]).unwrap());
+        let ((port, listener), made) =
+            (listen().await, rcgen::generate_simple_self_signed(["app".to_owned()]).unwrap());
         let key = PrivateKeyDer::Pkcs8(made.key_pair.serialize_der().into());
         let config = rustls::ServerConfig::builder_with_provider(rustls::crypto::aws_lc_rs::default_provider().into());
         let config = config.with_safe_default_protocol_versions().unwrap().with_no_client_auth();

@@ -98,7 +98,8 @@ impl PodRun {
     }
 
     pub fn has_succeeded(&self) -> bool {
-        self.stage == RunStage::Done && self.exit.is_some_and(|exit| exit.code == 0 && Some(exit.started) == self.started)
+        self.stage == RunStage::Done
+            && self.exit.is_some_and(|exit| exit.code == 0 && Some(exit.started) == self.started)
     }
 
     /// Whether nothing has started or ended since an earlier reading.
@@ -165,8 +166,11 @@ mod tests {
     use super::*;
 
     fn pod() -> PodProgress {
-        let member = |(position, role)| MemberRun { name: String::new(), role, position, count: 4, run: PodRun::default() };
-        PodProgress([Role::Init, Role::Sidecar, Role::Sidecar, Role::Main].into_iter().enumerate().map(member).collect())
+        let member =
+            |(position, role)| MemberRun { name: String::new(), role, position, count: 4, run: PodRun::default() };
+        PodProgress(
+            [Role::Init, Role::Sidecar, Role::Sidecar, Role::Main].into_iter().enumerate().map(member).collect(),
+        )
     }
 
     fn end(run: &mut PodRun, code: i32) {

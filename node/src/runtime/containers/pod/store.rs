@@ -92,7 +92,11 @@ impl PodRuns<'_> {
             run: PodRun { due: Time(0), ..run.unwrap_or_default() },
         };
         let directory = self.0.files_dir(deploy.container);
-        DirBuilder::new().recursive(true).mode(0o700).create(&directory).map_err(ErrorKind::io("create", &directory))?;
+        DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(&directory)
+            .map_err(ErrorKind::io("create", &directory))?;
         write_json_synced(&self.file(deploy.container), &stored)
     }
 

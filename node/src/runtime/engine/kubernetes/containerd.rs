@@ -150,7 +150,10 @@ impl Containerd {
         let base = without_block(&config);
         // Docker's containerd answers without a CRI plugin. One that has the block already may lack the plugin because of it.
         if base == config && self.has_cri().await.is_ok_and(|has| !has) {
-            return Err(failed(format!("the one at {} has no CRI plugin, so no kubelet uses it", self.socket.display())));
+            return Err(failed(format!(
+                "the one at {} has no CRI plugin, so no kubelet uses it",
+                self.socket.display()
+            )));
         }
         let (version, dumped) = (version(&base)?, self.dump(&base).await?);
         let block = block(&base, version, &dumped, program);

@@ -30,7 +30,9 @@ pub(super) async fn await_exit(file: Option<&Path>) -> Option<PodState> {
     loop {
         match read_json::<CriStatus>(file?).ok()?? {
             CriStatus { finished_at: 0, .. } => sleep(LOOK * 10).await,
-            CriStatus { exit_code, reason, .. } if reason == "OOMKilled" => return Some(PodState::OomKilled(exit_code)),
+            CriStatus { exit_code, reason, .. } if reason == "OOMKilled" => {
+                return Some(PodState::OomKilled(exit_code));
+            }
             CriStatus { exit_code, .. } => return Some(PodState::Exited(exit_code)),
         }
     }

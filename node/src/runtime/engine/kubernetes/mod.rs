@@ -69,7 +69,14 @@ impl Kubernetes {
         let store = Runc::open(config, "pods").await?;
         nft::apply(&source_nat::rules(range, settings.address)).await?;
         let containerd = Containerd::find(settings.containerd.as_deref());
-        let engine = Self { store, cluster, containerd, settings: Arc::new(settings), ended: Arc::default(), copied: Arc::default() };
+        let engine = Self {
+            store,
+            cluster,
+            containerd,
+            settings: Arc::new(settings),
+            ended: Arc::default(),
+            copied: Arc::default(),
+        };
         if let Err(cause) = engine.reconcile_memory_volumes().await {
             tracing::warn!(%cause, "cannot mount an emptyDir in memory");
         }

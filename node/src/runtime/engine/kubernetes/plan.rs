@@ -46,7 +46,9 @@ impl Kubernetes {
                 template.labels.clear();
             }
             // The API server would take a guest's ceiling for its request.
-            for (resource, has_ceiling) in [("cpu", limited.cpu != deploy.cpu), ("memory", limited.memory != deploy.memory)] {
+            for (resource, has_ceiling) in
+                [("cpu", limited.cpu != deploy.cpu), ("memory", limited.memory != deploy.memory)]
+            {
                 if member.role() == Role::Init || has_ceiling {
                     template.request_none(resource, member.role() == Role::Init);
                 }
@@ -117,7 +119,8 @@ impl Kubernetes {
     /// Checks that the template of a member at home is a part of its object's. Its digest proves nothing: any site can copy that.
     pub(super) fn check_template(&self, spec: &Spec, object: &MobilePod) -> Result<(), ErrorKind> {
         let Some(member) = &spec.deploy.options.pod_member else { return Ok(()) };
-        let (own, whole) = (Template::parse(&options(spec)?.template).map_err(refused)?, object.spec.template.to_string());
+        let (own, whole) =
+            (Template::parse(&options(spec)?.template).map_err(refused)?, object.spec.template.to_string());
         let has_it = |whole: PodTemplate| {
             whole.members().iter().any(|one| Template::parse(&one.template.to_json()).is_ok_and(|its| its == own))
         };

@@ -19,7 +19,8 @@ pub(super) fn rules(range: Range, site: Ipv4Addr) -> String {
     // Ingress controllers and the clients of headless Services dial a Pod's own address.
     let from_pods = POD_INTERFACES.map(|name| format!("iifname \"{name}\""));
     let clients = [through_service, from_host].into_iter().chain(from_pods);
-    let rules: Vec<_> = clients.map(|client| format!("ip daddr {range} {client} snat to {site} fully-random")).collect();
+    let rules: Vec<_> =
+        clients.map(|client| format!("ip daddr {range} {client} snat to {site} fully-random")).collect();
     format!(
         "table ip godwit-services\ndelete table ip godwit-services\ntable ip godwit-services {{\n\
          chain sources {{\ntype nat hook postrouting priority srcnat - 3; policy accept;\n{}\n}}\n}}\n",

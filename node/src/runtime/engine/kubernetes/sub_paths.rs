@@ -95,7 +95,9 @@ mod tests {
     fn a_part_is_created_with_the_volumes_mode_and_never_lies_outside() {
         let top = tempfile::tempdir().unwrap();
         let volume = top.path().join("volume");
-        fs::create_dir(&volume).and_then(|()| fs::set_permissions(&volume, fs::Permissions::from_mode(0o2777))).unwrap();
+        fs::create_dir(&volume)
+            .and_then(|()| fs::set_permissions(&volume, fs::Permissions::from_mode(0o2777)))
+            .unwrap();
         open_part(&volume, "a/b").unwrap();
         for (link, target) in [("inside", Path::new("a/b")), ("up", Path::new("..")), ("absolute", top.path())] {
             symlink(target, volume.join(link)).unwrap();

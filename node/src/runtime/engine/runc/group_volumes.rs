@@ -20,10 +20,8 @@ pub(super) fn link(directory: &Path, link: &Path, deploy: &Deploy, at: &str) -> 
     // Two revisions of a container exist side by side during an update.
     let own = || format!("_{}.{:08x}", deploy.container, rand::random::<u32>());
     let mesh = directory.parent().and_then(Path::file_name).unwrap_or_default();
-    let target = Path::new("../../../../groups")
-        .join(mesh)
-        .join(group)
-        .join(deploy.shared_name_at(at).unwrap_or_else(own));
+    let target =
+        Path::new("../../../../groups").join(mesh).join(group).join(deploy.shared_name_at(at).unwrap_or_else(own));
     let volume = directory.join("volumes").join(&target);
     let _turn = LINKING.lock().unwrap_or_else(PoisonError::into_inner);
     let make = || {

@@ -21,7 +21,11 @@ const MISSING: &str =
 
 impl Runc {
     /// Pulls an image into the store. A file of `logins` replaces the host's.
-    pub(in crate::runtime) async fn pull_as(&self, reference: &str, logins: Option<&Path>) -> Result<ImageId, ErrorKind> {
+    pub(in crate::runtime) async fn pull_as(
+        &self,
+        reference: &str,
+        logins: Option<&Path>,
+    ) -> Result<ImageId, ErrorKind> {
         // What holds no container is cleared away there when the site starts.
         let directory =
             tempfile::tempdir_in(&self.containers).map_err(ErrorKind::io("create a directory in", &self.containers))?;
