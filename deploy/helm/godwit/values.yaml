@@ -7,5 +7,5 @@ namespaces: [default]
 # The TCP port at which the API server reaches a site for `kubectl logs` and `kubectl exec`. 0 turns both off.
 kubeletPort: 10270
 
-# Whether a Pod may run and move although a NetworkPolicy selects it. The policy is not enforced for that Pod.
+# Whether a Pod may run and move although a NetworkPolicy selects it that the sites cannot enforce.
 acceptUnenforcedNetworkPolicies: false

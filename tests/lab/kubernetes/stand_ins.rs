@@ -1,11 +1,13 @@
 //! Stand-ins reach the virtual Node, outlast their containers, and are kept while their keeper is lost.
 
 use anyhow::{Result, ensure};
-use godwit_tests::Mesh;
+use godwit_tests::{Mesh, Node};
 use godwit_tests::genesis::Settings;
 use godwit_tests::kubernetes::{is_ready, mobile, workload_spec};
 use godwit_tests::mesh::Load;
 use serde_json::{Value, json};
+
+use super::refusal;
 
 const VIRTUAL_NODE: &str = "/api/v1/nodes/godwit";
 
@@ -22,6 +24,7 @@ fn a_stand_in_has_no_successor_while_its_container_may_run_and_another_site_keep
     let (control_plane, worker) = (mesh.node(1), mesh.node(2));
     worker.import_workload()?;
     a_stray_pod_is_told_why_it_waits_and_can_be_deleted(&mesh)?;
+    a_site_writes_no_other_persistent_volume(control_plane)?;
 
     // The virtual Node lacks this label, so the scheduler does not bind the Pods.
     let mut selective = spec();
@@ -51,7 +54,8 @@ fn a_stand_in_has_no_successor_while_its_container_may_run_and_another_site_keep
         is_ready(pod) && pod["metadata"]["uid"] != successors[1]["metadata"]["uid"]
     })?;
 
-    control_plane.kubectl("delete statefulset db")?;
+    // Before Kubernetes 1.33, the deletion of a namespace removes its Roles while its Pods end.
+    control_plane.kubectl("delete rolebinding/godwit-site rolebinding/godwit-keeper statefulset/db")?;
     mesh.nothing_left(&[control_plane])?;
     let is_new = |node: &Value| is_ready(node) && node["metadata"]["deletionTimestamp"].is_null();
     mesh.sees(control_plane, VIRTUAL_NODE, "the deleted Node is made anew", is_new).map(drop)
@@ -64,7 +68,21 @@ fn a_stray_pod_is_told_why_it_waits_and_can_be_deleted(mesh: &Mesh) -> Result<()
     node.kubectl(r#"run stray -n kube-system --image none --overrides '{"spec": {"nodeName": "godwit"}}'"#)?;
     let events = "/api/v1/namespaces/kube-system/events";
     mesh.sees(node, events, "it is told", |list| list.to_string().contains("the Node godwit is virtual"))?;
-    let by_a_site = node.kubectl("--kubeconfig /etc/godwit/kubeconfig delete pod stray -n kube-system");
-    super::refusal(by_a_site, "may only complete deletions")?;
+    for command in ["delete pod stray", "label pod stray a=b"] {
+        refusal(as_site(node, &format!("{command} -n kube-system")), "may only complete deletions")?;
+    }
     node.kubectl("delete pod stray -n kube-system --timeout 1m").map(drop)
+}
+
+fn as_site(node: &Node, command: &str) -> Result<String> {
+    node.kubectl(&format!("--kubeconfig /etc/godwit/kubeconfig {command}"))
+}
+
+fn a_site_writes_no_other_persistent_volume(node: &Node) -> Result<()> {
+    let spec = json!({ "accessModes": ["ReadWriteOnce"], "capacity": { "storage": "1Mi" }, "hostPath": { "path": "/srv" } });
+    node.apply(&json!({ "apiVersion": "v1", "kind": "PersistentVolume", "metadata": { "name": "other" }, "spec": spec }))?;
+    for command in ["create -f /tmp/objects", "label pv other a=b", "delete pv other"] {
+        refusal(as_site(node, command), "Godwit's own PersistentVolumes")?;
+    }
+    Ok(())
 }

@@ -5,7 +5,7 @@ rules:
   # The virtual Node's endpoint authenticates and authorizes its callers as a kubelet does.
   - { apiGroups: [""], resources: [configmaps], resourceNames: [extension-apiserver-authentication], verbs: [get] }
   - { apiGroups: [authorization.k8s.io], resources: [subjectaccessreviews], verbs: [create] }
-  # A site refuses a Pod that a NetworkPolicy selects.
+  # A site enforces a Pod's NetworkPolicies, or refuses the Pod.
   - { apiGroups: [networking.k8s.io], resources: [networkpolicies], verbs: [list] }
 ---
 apiVersion: rbac.authorization.k8s.io/v1

@@ -1,3 +1,5 @@
+{{- /* Older clusters lack the admission policy that confines the sites' rights. */}}
+{{- if semverCompare ">=1.30.0-0" .Capabilities.KubeVersion.Version }}
 apiVersion: node.k8s.io/v1
 kind: RuntimeClass
 metadata: { name: godwit-mobile }
@@ -9,7 +11,6 @@ scheduling:
     - { key: godwit.io/virtual-node, operator: Exists, effect: NoSchedule }
     # Admission drops each toleration that this one covers, so none with `tolerationSeconds` is left to get a stand-in evicted.
     - { operator: Exists, effect: NoExecute }
-{{- $hasPolicies := .Capabilities.APIVersions.Has "admissionregistration.k8s.io/v1/ValidatingAdmissionPolicy" }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
@@ -18,38 +19,40 @@ rules:
   - { apiGroups: [""], resources: [nodes], resourceNames: [godwit], verbs: [create, patch] }
   - { apiGroups: [""], resources: [nodes/status], resourceNames: [godwit], verbs: [patch] }
   - { apiGroups: [node.k8s.io], resources: [runtimeclasses], resourceNames: [godwit-mobile], verbs: [get] }
-  - { apiGroups: [""], resources: [pods], verbs: [watch] }
-  {{- if $hasPolicies }}
-  # No kubelet completes a deletion on the virtual Node, whatever the namespace. The policy below confines this right.
-  - { apiGroups: [""], resources: [pods], verbs: [delete] }
-  {{- end }}
+  # A deletion must complete in every namespace, also in one whose own deletion has removed its Roles. The policy below confines this.
+  - { apiGroups: [""], resources: [pods], verbs: [get, watch, patch, delete] }
+  - { apiGroups: [""], resources: [pods/status], verbs: [patch] }
+  - { apiGroups: [godwit.io], resources: [mobilepods], verbs: [delete] }
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata: { name: godwit-keeper }
 roleRef: { apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: godwit-keeper }
 subjects: [{ kind: ServiceAccount, name: godwit-site, namespace: {{ quote .Release.Namespace }} }]
-{{- if $hasPolicies }}
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata: { name: godwit-keeper }
 spec:
   matchConstraints:
-    resourceRules: [{ apiGroups: [""], apiVersions: [v1], operations: [DELETE], resources: [pods] }]
+    resourceRules: [{ apiGroups: [""], apiVersions: [v1], operations: [UPDATE, DELETE], resources: [pods, pods/status] }]
   matchConditions:
     - { name: site, expression: "request.userInfo.username == 'system:serviceaccount:{{ .Release.Namespace }}:godwit-site'" }
+  variables:
+    - { name: isListed, expression: "authorizer.group('').resource('pods').namespace(request.namespace).check('create').allowed()" }
+    - { name: isVirtual, expression: "has(oldObject.spec.nodeName) && oldObject.spec.nodeName == 'godwit'" }
+    - { name: isWorker, expression: "has(oldObject.spec.runtimeClassName) && oldObject.spec.runtimeClassName == 'godwit'" }
   validations:
     - expression: >-
-        authorizer.requestResource.check('create').allowed() ||
-        (has(oldObject.spec.nodeName) && oldObject.spec.nodeName == 'godwit' && has(oldObject.metadata.deletionTimestamp))
-      message: outside the chart's namespaces, a site may only complete deletions on the virtual Node
+        (variables.isVirtual && has(oldObject.metadata.deletionTimestamp)) ||
+        (variables.isWorker && request.operation == 'DELETE') || variables.isListed
+      reason: Forbidden
+      message: outside the chart's namespaces, a site may only complete deletions
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
 metadata: { name: godwit-keeper }
 spec: { policyName: godwit-keeper, validationActions: [Deny] }
-{{- end }}
 {{- range append (.Values.namespaces | default list) "kube-node-lease" | uniq }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -59,7 +62,6 @@ rules:
   {{- if eq . "kube-node-lease" }}
   - { apiGroups: [coordination.k8s.io], resources: [leases], resourceNames: [godwit], verbs: [create, patch] }
   {{- else }}
-  - { apiGroups: [""], resources: [pods, pods/status], verbs: [patch] }
   - { apiGroups: [""], resources: [pods/binding], verbs: [create] }
   {{- end }}
 ---
@@ -68,4 +70,5 @@ kind: RoleBinding
 metadata: { name: godwit-keeper, namespace: {{ quote . }} }
 roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: godwit-keeper }
 subjects: [{ kind: ServiceAccount, name: godwit-site, namespace: {{ quote $.Release.Namespace }} }]
+{{- end }}
 {{- end }}
