@@ -89,10 +89,10 @@ fn the_dashboard_works_in_a_browser() -> Result<()> {
 }
 
 /// Runs `work` while the browser tests run.
-fn beside<T>(work: impl FnOnce() -> Result<T>, tests: impl FnOnce() -> Result<()> + Send) -> Result<T> {
+fn beside<T>(work: impl FnOnce() -> Result<T>, tests: impl FnOnce() -> Result<()> + Send) -> Result<()> {
     std::thread::scope(|scope| {
         let tests = scope.spawn(tests);
-        let value = work()?;
-        tests.join().ok().context("the tests' thread has panicked")?.map(|()| value)
+        work()?;
+        tests.join().ok().context("the tests' thread has panicked")?
     })
 }

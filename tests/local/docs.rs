@@ -209,12 +209,12 @@ fn every_page_has_a_row_of_tests_and_the_default_suite_selects_those_of_the_lab(
     let (paths, config) = (tracked::paths(), tracked::read(".config/nextest.toml"));
     let filter = config.split("'''").nth(1).expect("the default filter");
     let selected: Vec<_> = filter.split("test(/^").filter_map(|rest| Some(rest.split_once("/)")?.0)).collect();
-    let tests: Vec<_> = table.split('`').skip(1).step_by(2).filter_map(|code| code.split_once("::")).collect();
+    let tests: Vec<_> = table.split('`').skip(1).step_by(2).filter_map(|code| code.rsplit_once("::")).collect();
     assert!(tests.len() > 20, "only {} tests were found", tests.len());
     let mut problems = Vec::new();
     for (module, name) in tests {
         let is_in = |directory: &&str| {
-            let files = [format!("{directory}/{module}.rs"), format!("{directory}/{module}/mod.rs")];
+            let files = [".rs", "/mod.rs"].map(|end| format!("{directory}/{}{end}", module.replace("::", "/")));
             files.iter().any(|file| paths.contains(file) && tracked::read(file).contains(&format!("fn {name}")))
         };
         let test = format!("{module}::{name}");

@@ -380,8 +380,12 @@ impl Node {
     /// # Errors
     /// When it does not answer.
     pub fn status(&self) -> Result<Status> {
-        let text = self.get("/v1/status")?;
-        serde_json::from_str(&text).with_context(|| format!("{}: the status is {text}", self.name))
+        self.get_json("/v1/status")
+    }
+
+    fn get_json<T: DeserializeOwned>(&self, path: &str) -> Result<T> {
+        let text = self.get(path)?;
+        serde_json::from_str(&text).with_context(|| format!("{}: {path} answers {text}", self.name))
     }
 
     /// Whether it is a validator that does not vote, since it may have forgotten what it said.
@@ -413,8 +417,7 @@ impl Node {
     /// # Errors
     /// When it does not answer.
     pub fn offers(&self) -> Result<Vec<Offer>> {
-        let text = self.get("/v1/offers")?;
-        serde_json::from_str(&text).with_context(|| format!("{}: the offers are {text}", self.name))
+        self.get_json("/v1/offers")
     }
 
     /// # Errors

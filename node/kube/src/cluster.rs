@@ -99,7 +99,13 @@ pub(crate) async fn configure(kubeconfig: &Path) -> Result<Config, Error> {
 }
 
 pub(crate) fn bad_credentials<E: ToString>(path: &Path) -> impl FnOnce(E) -> Error {
-    move |error| Error::Credentials { path: path.display().to_string(), reason: error.to_string() }
+    move |error| {
+        let mut reason = error.to_string();
+        if reason.contains("UnsupportedCertVersion") {
+            reason = "its certificate is of X.509 version 1: set KUBECONFIG to a file with a token, or with a certificate of version 3".into();
+        }
+        Error::Credentials { path: path.display().to_string(), reason }
+    }
 }
 
 /// The answer to a request, within [`ANSWER`].

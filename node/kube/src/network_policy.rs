@@ -1,4 +1,4 @@
-//! Refuses a Pod that a NetworkPolicy selects, unless the chart accepts that the policy is not enforced.
+//! Refuses a Pod whose NetworkPolicies cannot travel with it, unless the chart accepts that they are not enforced.
 //!
 //! A policy stays in its cluster, and most CNIs apply it only to their own interfaces. k3s applies it by a Pod's address, so there
 //! it can cut a worker Pod off from the mesh.
@@ -6,12 +6,13 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::networking::v1::NetworkPolicy;
-use kube::Api;
 use kube::api::ListParams;
 use kube::core::{Selector, SelectorExt};
+use kube::{Api, ResourceExt};
 
-use crate::PodPlan;
 use crate::cluster::{Cluster, Error, answer};
+use crate::open_ports::of_type;
+use crate::{CONTAINER_LABEL, OpenPorts, PodPlan, PodTemplate, StandIn};
 
 /// The annotation with the chart's value `acceptUnenforcedNetworkPolicies`.
 const ACCEPTED: &str = "godwit.io/accept-unenforced-network-policies";
@@ -26,22 +27,29 @@ fn selects(policy: &NetworkPolicy, labels: &Labels) -> bool {
 
 /// Whether these policies together admit no connection to a Pod that they select.
 fn deny_all_ingress(policies: &[NetworkPolicy]) -> bool {
-    let specs = policies.iter().filter_map(|policy| policy.spec.as_ref());
-    let mut specs = specs.filter(|spec| spec.policy_types.iter().flatten().any(|it| it == "Ingress")).peekable();
-    specs.peek().is_some() && specs.all(|spec| spec.ingress.as_ref().is_none_or(Vec::is_empty))
+    let specs = of_type(policies, "Ingress");
+    !specs.is_empty() && specs.iter().all(|spec| spec.ingress.as_ref().is_none_or(Vec::is_empty))
 }
 
 impl Cluster {
-    /// Checks a stand-in's labels against the policies of its namespace.
+    /// The ports that a stand-in's policies leave open; none if all are.
     ///
     /// # Errors
     /// [`Error::Refused`] names the policy.
-    pub async fn check_network_policies(&self, namespace: &str, labels: &Labels) -> Result<(), Error> {
-        let policies = self.policies_selecting(namespace, labels).await?;
-        self.refuse_policies(namespace, &policies, "cannot be enforced for a Pod that moves").await
+    pub async fn open_ports(&self, pod: &StandIn) -> Result<Option<OpenPorts>, Error> {
+        let policies = self.policies_selecting(pod.namespace(), &pod.labels()).await?;
+        let template = PodTemplate::parse(&PodTemplate::of_stand_in(&pod.pod).to_string()).map_err(Error::Refused)?;
+        match OpenPorts::of(&policies, &template) {
+            Ok(open) => Ok(open),
+            Err(why) => {
+                let problem =
+                    format!("cannot be enforced for a Pod that moves, because {why}: exclude the Pod from it");
+                self.refuse_policies(pod.namespace(), &policies, &problem).await.map(|()| None)
+            }
+        }
     }
 
-    /// Checks a worker Pod likewise. That of a basic `MobilePod` is refused only where nothing could reach it.
+    /// Refuses a worker Pod that a policy selects. That of a basic `MobilePod` is refused only where nothing could reach it.
     ///
     /// # Errors
     /// [`Error::Refused`] names the policy.
@@ -52,13 +60,15 @@ impl Cluster {
             Err(Error::Api { code: 403, .. }) => return Ok(()),
             listed => listed?,
         };
-        if deny_all_ingress(&policies) && self.is_k3s().await? {
-            self.refuse_policies(namespace, &policies, "would make k3s reject the mesh's packets").await
+        let harm = if deny_all_ingress(&policies) && self.has_k3s_policies().await? {
+            "would make k3s reject the mesh's packets"
         } else if is_basic {
-            Ok(())
+            return Ok(());
         } else {
-            self.refuse_policies(namespace, &policies, "cannot be enforced for a Pod that moves").await
-        }
+            "cannot be enforced for a Pod that moves"
+        };
+        let problem = format!("{harm}: add {{key: {CONTAINER_LABEL}, operator: DoesNotExist}} to its podSelector");
+        self.refuse_policies(namespace, &policies, &problem).await
     }
 
     async fn policies_selecting(&self, namespace: &str, labels: &Labels) -> Result<Vec<NetworkPolicy>, Error> {
@@ -66,21 +76,24 @@ impl Cluster {
         Ok(answer(api.list(&ListParams::default())).await?.into_iter().filter(|it| selects(it, labels)).collect())
     }
 
-    async fn refuse_policies(&self, namespace: &str, policies: &[NetworkPolicy], harm: &str) -> Result<(), Error> {
-        let Some(policy) = policies.first() else { return Ok(()) };
-        if self.chart_value(ACCEPTED).await?.as_deref() == Some("true") {
+    async fn refuse_policies(&self, namespace: &str, policies: &[NetworkPolicy], problem: &str) -> Result<(), Error> {
+        if policies.is_empty() || self.chart_value(ACCEPTED).await?.as_deref() == Some("true") {
             return Ok(());
         }
+        let names: Vec<_> = policies.iter().map(ResourceExt::name_any).collect();
         Err(Error::Refused(format!(
-            "the NetworkPolicy {namespace}/{} selects this Pod, and {harm}: exclude the Pod from it, or set \
-             acceptUnenforcedNetworkPolicies=true in Godwit's chart",
-            policy.metadata.name.as_deref().unwrap_or_default()
+            "the NetworkPolicy {namespace}/{} selects this Pod, and {problem}, or set acceptUnenforcedNetworkPolicies=true in \
+             Godwit's chart",
+            names.join(" with ")
         )))
     }
 
-    async fn is_k3s(&self) -> Result<bool, Error> {
-        let status = answer(self.nodes().get(&self.node)).await?.status.unwrap_or_default();
-        Ok(status.node_info.is_some_and(|info| info.kubelet_version.contains("k3s")))
+    /// Whether this node runs k3s' own controller of policies.
+    async fn has_k3s_policies(&self) -> Result<bool, Error> {
+        let node = answer(self.nodes().get(&self.node)).await?;
+        let is_off =
+            node.annotations().get("k3s.io/node-args").is_some_and(|all| all.contains("--disable-network-policy"));
+        Ok(!is_off && node.status.and_then(|it| it.node_info).is_some_and(|info| info.kubelet_version.contains("k3s")))
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use k8s_openapi::api::core::v1::{Container, Node, Pod};
+use k8s_openapi::api::core::v1::{Container, Node, Pod, PodSpec};
 use k8s_openapi::api::node::v1::RuntimeClass;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::Api;
@@ -45,8 +45,7 @@ impl Resources {
     }
 
     /// As the scheduler counts a Pod: sidecars add to its containers, and other init containers run before them.
-    fn requested_by(pod: &Pod) -> Self {
-        let Some(spec) = &pod.spec else { return Self::default() };
+    pub(crate) fn requested_by(spec: &PodSpec) -> Self {
         let requests = |one: &Container| {
             one.resources.as_ref().and_then(|it| it.requests.as_ref()).map(Self::of).unwrap_or_default()
         };
@@ -88,6 +87,15 @@ impl Cluster {
         })
     }
 
+    /// A node's architecture, such as `amd64`.
+    ///
+    /// # Errors
+    /// [`Error::Api`] if the cluster has no such node.
+    pub async fn architecture_of(&self, node: &str) -> Result<String, Error> {
+        let status = answer(self.nodes().get(node)).await?.status.unwrap_or_default();
+        Ok(status.node_info.unwrap_or_default().architecture)
+    }
+
     /// The sum of the requests of this node's Pods that are not Godwit's.
     ///
     /// # Errors
@@ -97,7 +105,11 @@ impl Cluster {
         // From the API server's cache.
         let params = ListParams::default().fields(&active).labels(&format!("!{CONTAINER_LABEL}")).match_any();
         let pods = answer(Api::<Pod>::all(self.client.clone()).list(&params)).await?;
-        Ok(pods.iter().map(Resources::requested_by).fold(Resources::default(), Resources::plus))
+        Ok(pods
+            .iter()
+            .filter_map(|pod| pod.spec.as_ref())
+            .map(Resources::requested_by)
+            .fold(Resources::default(), Resources::plus))
     }
 
     /// Checks that the chart's RuntimeClass and resource exist.
@@ -126,7 +138,7 @@ mod tests {
                 { "name": "setup", "resources": asks("250m", "64Mi") },
             ],
         }});
-        let requested = Resources::requested_by(&serde_json::from_value(pod).unwrap());
+        let requested = Resources::requested_by(&serde_json::from_value(pod["spec"].clone()).unwrap());
         assert_eq!(requested, Resources { cpu_m: 300, memory_bytes: 64 << 20, gpus: 2 });
     }
 }

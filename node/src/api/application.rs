@@ -12,8 +12,8 @@ use super::operation::{ImageAction, ImageSites};
 use super::request::Reply;
 pub use super::revision::{RevisionDraft, RevisionRequest};
 use super::view::{
-    CheckView, ContainerView, Deploy, ExecInput, ExecOutput, FileAction, OnSiteLoss, SpecView, StoredImageList,
-    VolumeList,
+    CheckView, ContainerView, Deploy, ExecInput, ExecOutput, FileAction, LogItem, OnSiteLoss, SpecView,
+    StoredImageList, VolumeList,
 };
 
 /// A backup that a site has received and checked.
@@ -67,6 +67,8 @@ pub enum ApplicationRequest {
     Copy(CopyTarget, FileAction, mpsc::Receiver<ExecInput>, Reply<mpsc::Receiver<ExecOutput>>),
     /// The site at which a deployment would start.
     FirstSite(Box<Deploy>, Reply<SiteId>),
+    /// The log of a Pod's container, with each line's time and a space before it: so many last lines, followed if that is set.
+    TimedLogs(ContainerId, Option<u32>, bool, Reply<mpsc::Receiver<LogItem>>),
     /// List or remove the images of sites.
     Images(ImageSites, ImageAction, Reply<StoredImageList>),
     /// A request about a container's revisions.

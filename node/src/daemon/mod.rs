@@ -39,6 +39,7 @@ mod snapshot;
 mod spec;
 mod start;
 mod states;
+mod volume_names;
 mod warm;
 
 use std::sync::Arc;

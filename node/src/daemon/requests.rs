@@ -52,7 +52,7 @@ impl Reader for Requests {
                 self.backlog.admit(reply, |caller| commands.stats(container, caller))
             }
             ApiRequest::Logs { container, tail, follow, reply } => {
-                self.backlog.admit(reply, |caller| commands.logs(container, caller, tail, follow));
+                self.backlog.admit(reply, |caller| commands.logs(container, caller, tail, follow, false));
             }
             ApiRequest::Exec { container, exec, input, reply } => {
                 self.backlog.admit(reply, |caller| commands.exec(container, caller, exec, input));
@@ -102,6 +102,9 @@ impl Requests {
             }
             ApplicationRequest::Copy(target, action, input, reply) => {
                 self.backlog.admit(reply, |caller| commands.copy(target, caller, action, input));
+            }
+            ApplicationRequest::TimedLogs(container, tail, follow, reply) => {
+                self.backlog.admit(reply, |caller| commands.logs(container, caller, tail, follow, true));
             }
             ApplicationRequest::Images(sites, action, reply) => {
                 self.backlog.admit(reply, |caller| commands.stored_images(sites, action, caller));

@@ -28,6 +28,10 @@ pub struct PodMember {
     /// The named volume of each claim that it mounts.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub claims: BTreeMap<String, String>,
+    /// The ports that the NetworkPolicies of its home leave open; all if absent.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<Object>)]
+    pub open_ports: Option<godwit_kube::OpenPorts>,
     /// The values of a stand-in's ConfigMaps, Secrets and downward API. No answer of the API has them.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<Object>)]

@@ -258,6 +258,7 @@ impl PodOps for LazyRuntime {
         start_in_turn(container: ContainerId, seen: PodRun) -> ();
         run_handler(container: ContainerId, handler: Handler, limit: Duration) -> Verdict;
         signal_member(container: ContainerId, kills: bool) -> ();
+        timed_logs(container: ContainerId, logs: Logs) -> LogStream;
     }
 }
 

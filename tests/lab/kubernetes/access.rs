@@ -1,4 +1,4 @@
-//! `kubectl logs` and `exec` reach a stand-in's containers in either cluster, and NetworkPolicies refuse a Pod by name.
+//! `kubectl logs` and `exec` reach a stand-in's containers in either cluster, and NetworkPolicies close its ports or refuse it.
 
 use anyhow::{Result, ensure};
 use godwit_tests::application::Client;
@@ -8,6 +8,7 @@ use godwit_tests::kubernetes::mobile;
 use godwit_tests::{Mesh, Node};
 use serde_json::{Value, json};
 
+use super::claims::IMPORT_BUSYBOX;
 use super::refusal;
 
 /// A Pod whose containers print their names.
@@ -20,12 +21,13 @@ fn shells(name: &str, containers: &[&str]) -> Value {
     mobile("Pod", name, json!({ "containers": containers, "terminationGracePeriodSeconds": 1 }))
 }
 
+fn apply_policy(node: &Node, name: &str, spec: &Value) -> Result<()> {
+    node.apply(&json!({ "apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": { "name": name }, "spec": spec }))
+}
+
 /// Applies a NetworkPolicy that allows no ingress.
 fn deny(node: &Node, name: &str, selector: Value) -> Result<()> {
-    node.apply(&json!({
-        "apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy",
-        "metadata": { "name": name }, "spec": { "podSelector": selector },
-    }))
+    apply_policy(node, name, &json!({ "podSelector": selector }))
 }
 
 fn logs_and_exec_follow_a_move(mesh: &Mesh) -> Result<()> {
@@ -36,6 +38,7 @@ fn logs_and_exec_follow_a_move(mesh: &Mesh) -> Result<()> {
     follow.args(["logs", "talk", "-c", "one", "--follow", "--request-timeout", "5m"]);
     let mut follower = Client::start(follow)?;
     ensure!([follower.ask("")?, follower.ask("")?] == ["first", "one"]);
+    let timed = home.kubectl("logs talk -c two --timestamps")?;
     mesh.moves("talk", "s1", "s2")?;
     home.kubectl("exec talk -c one -- sh -c 'echo moved >/proc/1/fd/1'")?;
     ensure!(follower.ask("")? == "moved");
@@ -49,7 +52,8 @@ fn logs_and_exec_follow_a_move(mesh: &Mesh) -> Result<()> {
         let printed = home.site().shell(line)?;
         ensure!(printed.trim_end() == expected, "{line}: {printed}");
     }
-    refusal(home.kubectl("logs talk --since 1m"), "use --tail")?;
+    ensure!(home.kubectl("logs talk -c two --timestamps --since 1h")? == timed && timed.contains("Z first"), "{timed}");
+    ensure!(home.kubectl("logs talk -c two --since 1s")?.is_empty());
 
     // The endpoint's status for an administrator, for kube-proxy, which lacks `nodes/proxy`, and without a certificate.
     let url = format!("https://{}:10270/containerLogs/default/talk/one", home.site().address());
@@ -60,9 +64,35 @@ fn logs_and_exec_follow_a_move(mesh: &Mesh) -> Result<()> {
         let status = home.site().shell(&format!("{curl} {user} {url} || true"))?;
         ensure!(status.trim() == expected, "{user}: {status}");
     }
+    Ok(())
+}
+
+fn closed_ports_stay_closed_in_another_cluster(mesh: &Mesh) -> Result<()> {
+    let home = mesh.node(1);
+    home.site().shell(IMPORT_BUSYBOX)?;
+    let spec = json!({ "podSelector": { "matchLabels": { "app": "ports" } }, "ingress": [{ "ports": [{ "port": 80 }] }], "egress": [{}] });
+    apply_policy(home, "ports", &spec)?;
+    let server = |port| json!({ "name": port, "image": "busybox:1", "command": ["httpd", "-f", "-p", port] });
+    home.apply(&mobile(
+        "Pod",
+        "ports",
+        json!({ "containers": (["80", "81"].map(server)), "terminationGracePeriodSeconds": 1 }),
+    ))?;
+    mesh.ready_pods(home, "app=ports", 1)?;
+    let address = home.container("ports")?.address;
+    let check = || -> Result<()> {
+        home.kubectl("exec ports -- wget -qO /dev/null http://127.0.0.1:81/etc/hosts")?;
+        home.site().shell(&format!("curl -sSf -m 30 {address}:80/etc/hosts"))?;
+        refusal(home.site().shell(&format!("curl -sSf -m 2 {address}:81/etc/hosts")), "(28)")
+    };
+    check()?;
+    ensure!(mesh.migrate(home, "ports", None)?.state == "done", "{}", mesh.explain());
+    check()?;
+    home.kubectl("delete networkpolicy ports")?;
     deny(home, "later", json!({ "matchLabels": { "app": "talk" } }))?;
+    mesh.has_event(home, "ports", "its NetworkPolicies have changed")?;
     mesh.has_event(home, "talk", "the NetworkPolicy default/later selects")?;
-    home.kubectl("delete pod talk --timeout 2m").map(drop)
+    home.kubectl("delete pod ports talk --timeout 2m").map(drop)
 }
 
 /// The Pod's home is the second cluster, whose API server does not verify kubelets.
@@ -95,5 +125,6 @@ fn logs_and_exec_reach_a_pod_in_either_cluster_and_network_policies_refuse_one()
     let mesh = Mesh::of_clusters(2, 0, &[], &Settings::for_tests())?;
     mesh.nodes.iter().try_for_each(|node| node.import_application(&SHELL, "docker.io/library/shell:1"))?;
     logs_and_exec_follow_a_move(&mesh)?;
+    closed_ports_stay_closed_in_another_cluster(&mesh)?;
     network_policies_refuse_until_the_chart_accepts(&mesh)
 }

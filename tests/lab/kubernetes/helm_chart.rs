@@ -1,4 +1,4 @@
-//! The chart of `helm create` runs, moves and goes away with one added line.
+//! The chart of `helm create` runs, moves and goes away with one added line, and so does a `StatefulSet` with a claim.
 
 use anyhow::{Context, Result, ensure};
 use godwit_tests::Mesh;
@@ -19,10 +19,12 @@ fn names(pods: &[Value]) -> Vec<String> {
     pods.iter().filter_map(|pod| pod["metadata"]["name"].as_str()).map(str::to_owned).collect()
 }
 
+/// The other cluster's node has containerd 2 and k3s' layout.
 #[test]
 fn the_chart_of_helm_create_scales_moves_rolls_out_and_leaves_nothing() -> Result<()> {
-    let mesh = Mesh::of_clusters(2, 0, &[], &Settings::default())?;
+    let mesh = Mesh::of_clusters(2, 0, &["--newest-docker", "2", "--k3s", "2"], &Settings::default())?;
     let (home, abroad) = (mesh.node(1), mesh.node(2));
+    super::claims::apply_journal(home)?;
     home.import_application(&SERVER, "docker.io/library/web:1")?;
     home.site().shell(
         r"cd /tmp && helm create web && sed -i '/^    spec:$/a\      runtimeClassName: godwit-mobile' web/templates/deployment.yaml &&
@@ -70,12 +72,13 @@ fn the_chart_of_helm_create_scales_moves_rolls_out_and_leaves_nothing() -> Resul
     drop(client);
 
     home.kubectl("rollout restart deployment web")?;
+    super::claims::a_successor_has_the_writes_from_abroad(&mesh)?;
     home.kubectl(&format!("rollout status deployment web --timeout {}s", LONG.as_secs()))?;
     let second = names(&mesh.ready_pods(home, SELECTOR, 2)?);
     ensure!(first.iter().all(|old| !second.contains(old) && home.container(old).is_err()), "{first:?} then {second:?}");
     connect(&second)?;
 
-    home.site().shell("helm uninstall web")?;
+    home.site().shell("helm uninstall web && kubectl delete statefulset claims")?;
     mesh.nothing_left(&[home, abroad])?;
     mesh.until("no site has a container", LONG, |mesh| {
         for node in &mesh.nodes {

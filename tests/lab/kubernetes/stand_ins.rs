@@ -1,10 +1,10 @@
 //! Stand-ins reach the virtual Node, outlast their containers, and are kept while their keeper is lost.
 
 use anyhow::{Result, ensure};
-use godwit_tests::{Mesh, Node};
 use godwit_tests::genesis::Settings;
 use godwit_tests::kubernetes::{is_ready, mobile, workload_spec};
 use godwit_tests::mesh::Load;
+use godwit_tests::{Mesh, Node};
 use serde_json::{Value, json};
 
 use super::refusal;
@@ -79,8 +79,11 @@ fn as_site(node: &Node, command: &str) -> Result<String> {
 }
 
 fn a_site_writes_no_other_persistent_volume(node: &Node) -> Result<()> {
-    let spec = json!({ "accessModes": ["ReadWriteOnce"], "capacity": { "storage": "1Mi" }, "hostPath": { "path": "/srv" } });
-    node.apply(&json!({ "apiVersion": "v1", "kind": "PersistentVolume", "metadata": { "name": "other" }, "spec": spec }))?;
+    let spec =
+        json!({ "accessModes": ["ReadWriteOnce"], "capacity": { "storage": "1Mi" }, "hostPath": { "path": "/srv" } });
+    node.apply(
+        &json!({ "apiVersion": "v1", "kind": "PersistentVolume", "metadata": { "name": "other" }, "spec": spec }),
+    )?;
     for command in ["create -f /tmp/objects", "label pv other a=b", "delete pv other"] {
         refusal(as_site(node, command), "Godwit's own PersistentVolumes")?;
     }

@@ -257,7 +257,17 @@ impl Cluster {
         let metadata =
             json!({ "name": short_name(pod.name()), "annotations": annotations, "ownerReferences": [owner] });
         let object = typed(json!({ "apiVersion": API_VERSION, "kind": KIND, "metadata": metadata, "spec": spec }))?;
-        unless(409, self.mobile_pods_in(Some(pod.namespace())).create(&PostParams::default(), &object)).await?;
+        let api = self.mobile_pods_in(Some(pod.namespace()));
+        // The resource of release 0.1.0 drops constraints without an error.
+        if spec["constraints"].as_object().is_some_and(|all| !all.values().all(Value::is_null)) {
+            let tried = answer(api.create(&PostParams { dry_run: true, ..PostParams::default() }, &object)).await?;
+            if tried.data["spec"]["constraints"].is_null() {
+                return Err(Error::Refused(
+                    "the MobilePod resource is outdated: apply the chart's crds/mobilepods.yaml".to_owned(),
+                ));
+            }
+        }
+        unless(409, api.create(&PostParams::default(), &object)).await?;
         Ok(notes)
     }
 

@@ -139,6 +139,12 @@ impl PodTemplate {
         json!({ "metadata": { "labels": labels }, "spec": spec })
     }
 
+    /// Its requests, as the scheduler counts them.
+    #[must_use]
+    pub fn requests(&self) -> crate::Resources {
+        crate::Resources::requested_by(&self.spec)
+    }
+
     /// Its `spec`, without the values that equal their defaults.
     #[must_use]
     pub const fn spec(&self) -> &PodSpec {

@@ -144,6 +144,15 @@ pub enum Operation {
         /// The seconds until its containers are killed; the template's if absent.
         grace_s: Option<u32>,
     },
+    /// As [`Self::Logs`] or [`Self::Follow`], with each line's time and a space before it. Only a Pod's log has times.
+    TimedLogs {
+        /// Whether the log is followed.
+        follow: bool,
+        /// As in [`Self::Follow`].
+        tail: Option<u32>,
+        /// As in [`Self::Follow`].
+        after: Option<(SiteId, Cursor)>,
+    },
 }
 
 /// The volumes of one tenant of the sender's realm.
@@ -183,7 +192,7 @@ impl Operation {
             Self::LendImage(..) => ("fetch a revision's image", Scope::Member),
             Self::Vehicle(_) => ("vehicle", Scope::Container),
             Self::Stats => ("stats", Scope::Container),
-            Self::Logs { .. } | Self::Follow { .. } => ("logs", Scope::Container),
+            Self::Logs { .. } | Self::Follow { .. } | Self::TimedLogs { .. } => ("logs", Scope::Container),
             Self::Exec(_) => ("exec", Scope::Container),
             Self::Deploy { .. } => ("deploy", Scope::Site),
             Self::Admit(_) => ("check a deployment", Scope::Site),

@@ -78,8 +78,10 @@ impl Commands {
             Operation::Stats => self.answer(self.usage_here(named?).await),
             Operation::Check { inventory } => self.answer(self.check_here(named?, inventory).await),
             Operation::Inspect => self.answer(self.inspect_here(named?).await),
-            Operation::Logs { tail } => self.send_log(named?, tail, &out).await,
-            Operation::Follow { tail, after } => self.send_followed_log(named?, tail, after, &out).await,
+            Operation::Logs { tail } => self.send_log(named?, tail, false, &out).await,
+            Operation::Follow { tail, after } => self.send_followed_log(named?, tail, after, false, &out).await,
+            Operation::TimedLogs { follow: false, tail, .. } => self.send_log(named?, tail, true, &out).await,
+            Operation::TimedLogs { tail, after, .. } => self.send_followed_log(named?, tail, after, true, &out).await,
             Operation::Exec(exec) => self.run_exec(named?, *exec, inputs, &out).await,
             Operation::Copy(volume, action) => self.copy_here(named?, (volume, action), inputs, &out).await,
             Operation::CopyKept(of, name, action) => self.copy_kept(of, (name, action), inputs, &out).await,
@@ -135,6 +137,7 @@ fn way_into(operation: &Operation, by: &Principal) -> Option<Way> {
         | Operation::Inspect
         | Operation::Logs { .. }
         | Operation::Follow { .. }
+        | Operation::TimedLogs { .. }
         | Operation::Deploy { .. }
         | Operation::Admit(_)
         | Operation::Mandate

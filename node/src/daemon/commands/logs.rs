@@ -25,7 +25,8 @@ use crate::api::view::{LogItem, LogLine};
 use crate::daemon::problem::engine;
 use crate::daemon::remote::wire::Frame;
 use crate::daemon::remote::{Remote, Session};
-use crate::runtime::{self, Logs};
+use crate::runtime::containers::pod::PodOps;
+use crate::runtime::{self, Answer, LogStream, Logs};
 
 /// The delay between attempts to continue a followed log.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -41,17 +42,19 @@ impl Commands {
         caller: Caller,
         tail: Option<u32>,
         follow: bool,
+        is_timed: bool,
     ) -> Result<mpsc::Receiver<LogItem>, ApiProblem> {
-        let operation = if follow { Operation::Follow { tail, after: None } } else { Operation::Logs { tail } };
-        if self.remote.is_never_forwarded(&operation) {
-            return self.local_log(container, Logs { follow, tail }).await;
+        let mut reader =
+            Reader { remote: Arc::clone(&self.remote), container, caller, tail, follow, is_timed, after: None };
+        if self.remote.is_never_forwarded(&reader.operation()) {
+            return self.local_log(container, Logs { follow, tail }, is_timed).await;
         }
-        let (session, first) = self.remote.start(Target::Container(container), &caller, operation).await?;
+        let (session, first) =
+            self.remote.start(Target::Container(container), &reader.caller, reader.operation()).await?;
         if first != Frame::Started {
             return Err(unexpected());
         }
         let (lines, receiver) = mpsc::channel(LOG_LINES_MAX);
-        let mut reader = Reader { remote: Arc::clone(&self.remote), container, caller, tail, follow, after: None };
         tokio::spawn(async move {
             let read = tokio::select! {
                 () = lines.closed() => return,
@@ -64,10 +67,23 @@ impl Commands {
         Ok(receiver)
     }
 
+    fn output(&self, container: ContainerId, logs: Logs, is_timed: bool) -> Answer<'_, LogStream> {
+        if is_timed {
+            self.context.disk.runtime().timed_logs(container, logs)
+        } else {
+            self.context.runtime.logs(container, logs)
+        }
+    }
+
     /// Streams the log of a container of this site, until the engine ends it.
-    async fn local_log(&self, container: ContainerId, logs: Logs) -> Result<mpsc::Receiver<LogItem>, ApiProblem> {
+    async fn local_log(
+        &self,
+        container: ContainerId,
+        logs: Logs,
+        is_timed: bool,
+    ) -> Result<mpsc::Receiver<LogItem>, ApiProblem> {
         self.event_loop.core(move |core| core.check_owned(&container)).await??;
-        let output = self.context.runtime.logs(container, logs).await.map_err(engine)?;
+        let output = self.output(container, logs, is_timed).await.map_err(engine)?;
         let (lines, receiver) = mpsc::channel(LOG_LINES_MAX);
         tokio::spawn(pass_on(output, lines));
         Ok(receiver)
@@ -78,9 +94,10 @@ impl Commands {
         &self,
         container: ContainerId,
         tail: Option<u32>,
+        is_timed: bool,
         out: &mpsc::Sender<Frame>,
     ) -> Result<Frame, ApiProblem> {
-        let mut lines = self.local_log(container, Logs { follow: false, tail }).await?;
+        let mut lines = self.local_log(container, Logs { follow: false, tail }, is_timed).await?;
         drop(out.send(Frame::Started).await);
         while let Some(item) = lines.recv().await {
             match item {
@@ -97,6 +114,7 @@ impl Commands {
         container: ContainerId,
         tail: Option<u32>,
         after: Option<(SiteId, Cursor)>,
+        is_timed: bool,
         out: &mpsc::Sender<Frame>,
     ) -> Result<Frame, ApiProblem> {
         let me = self.context.me;
@@ -110,7 +128,7 @@ impl Commands {
         };
         drop(out.send(Frame::Started).await);
         let read = tokio::select! {
-            read = self.send_lines(stay, search, out) => read,
+            read = self.send_lines(stay, search, is_timed, out) => read,
             () = self.await_ledger(|state| stay.has_moved(state)), if is_stateful => return Ok(Frame::Moved),
         };
         let (unfinished, failure) = match read {
@@ -133,6 +151,7 @@ impl Commands {
         &self,
         stay @ Stay(container, _): Stay,
         search: Option<Search>,
+        is_timed: bool,
         out: &mpsc::Sender<Frame>,
     ) -> Result<Option<Vec<LogLine>>, runtime::Error> {
         // The log of an arriving container is complete once it runs.
@@ -143,7 +162,7 @@ impl Commands {
         }
         let mut start = Cursor::default();
         if let Some(mut search) = search {
-            let mut lines = Lines::new(self.context.runtime.logs(container, Logs { follow: false, tail: None }).await?);
+            let mut lines = Lines::new(self.output(container, Logs { follow: false, tail: None }, is_timed).await?);
             while let Some(line) = lines.next().await? {
                 search.see(&line);
             }
@@ -151,7 +170,7 @@ impl Commands {
         }
         drop(out.send(Frame::Position(start.clone())).await);
         let mut skip = Skip::new(start);
-        let mut lines = Lines::new(self.context.runtime.logs(container, Logs { follow: true, tail: None }).await?);
+        let mut lines = Lines::new(self.output(container, Logs { follow: true, tail: None }, is_timed).await?);
         while let Some(line) = lines.next().await? {
             match skip.passes(&line) {
                 Some(true) => drop(out.send(Frame::Line(line)).await),
@@ -227,10 +246,20 @@ struct Reader {
     caller: Caller,
     tail: Option<u32>,
     follow: bool,
+    is_timed: bool,
     after: Option<(SiteId, Cursor)>,
 }
 
 impl Reader {
+    fn operation(&self) -> Operation {
+        let (follow, tail, after) = (self.follow, self.tail, self.after.clone());
+        match (self.is_timed, follow) {
+            (true, _) => Operation::TimedLogs { follow, tail, after },
+            (false, true) => Operation::Follow { tail, after },
+            (false, false) => Operation::Logs { tail },
+        }
+    }
+
     async fn read(&mut self, mut session: Session, lines: &mpsc::Sender<LogItem>) -> Result<(), ApiProblem> {
         loop {
             match session.next().await {
@@ -257,8 +286,7 @@ impl Reader {
         let until = Instant::now() + scaled(OWNER_WAIT);
         loop {
             sleep(PAUSE).await;
-            let operation = Operation::Follow { tail: self.tail, after: self.after.clone() };
-            match self.remote.start(Target::Container(self.container), &self.caller, operation).await {
+            match self.remote.start(Target::Container(self.container), &self.caller, self.operation()).await {
                 Ok((session, Frame::Started)) => return Ok(Some(session)),
                 Ok(_) => return Err(unexpected()),
                 Err(problem) if problem.kind == Kind::NotFound => return Ok(None),

@@ -93,6 +93,8 @@ pub struct Known {
     pub capabilities: AddedCapabilities,
     /// The name scope of the container's tenant, which the scope of its volumes must match.
     pub scope: Hash,
+    /// The container's named volumes, as the ledger records them. Any other could displace a volume that this site keeps.
+    pub(in crate::daemon) volumes: Vec<String>,
     /// The firewall rules that must be in force before a tenant's container is prepared.
     pub(in crate::daemon) isolation: Option<Tenants>,
     /// This site's admission. Set only for a task that creates the container.
@@ -148,6 +150,7 @@ impl Known {
             accepts_warm_pages: false,
             capabilities: AddedCapabilities::default(),
             scope: Hash::ZERO,
+            volumes: Vec::new(),
             isolation: None,
             admission: None,
             disk: None,
@@ -173,6 +176,7 @@ impl Known {
             accepts_warm_pages: false,
             capabilities: AddedCapabilities::default(),
             scope: Hash::ZERO,
+            volumes: Vec::new(),
             isolation: None,
             admission: None,
             disk: None,
@@ -215,6 +219,7 @@ impl Known {
             ("kind", deploy.kind == profile.kind),
             ("set of capabilities", deploy.options.added_capabilities() == self.capabilities),
             ("tenant of the volumes", deploy.volume_scope.is_none_or(|scope| scope == self.scope)),
+            ("name of a volume", deploy.options.named_volumes.keys().all(|name| self.volumes.contains(name))),
         ];
         same.into_iter().find(|(_, is_same)| !is_same).map(|(what, _)| what)
     }

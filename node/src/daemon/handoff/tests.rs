@@ -216,13 +216,14 @@ fn what_a_source_says_otherwise_than_the_ledger_is_refused_by_name() {
     };
     let spec = Spec { deploy, image: Image { id: known.image, reference: Text::clipped("cam:1") } };
     assert!(known.check(&spec).is_ok());
-    let lies: [(&str, Lie); 6] = [
+    let lies: [(&str, Lie); 7] = [
         ("image", |spec| spec.image.id = ImageId([1; 32])),
         ("address", |spec| spec.deploy.address = Address([10, 77, 0, 1].into())),
         ("CPU", |spec| spec.deploy.cpu = MilliCpu(1)),
         ("memory", |spec| spec.deploy.memory = Bytes(1)),
         ("GPUs", |spec| spec.deploy.gpu = 1),
         ("kind", |spec| spec.deploy.kind = Kind::Stateless),
+        ("volume", |spec| spec.deploy.options.named_volumes = [("other".to_owned(), "/data".to_owned())].into()),
     ];
     for (what, lie) in lies {
         let mut spec = spec.clone();

@@ -140,8 +140,7 @@ fn check_architecture(placement: &Placement) -> Result<(), String> {
         return Ok(());
     }
     Err(format!(
-        "its selector on kubernetes.io/arch excludes this node's {own}: name its first node with the annotation \
-         godwit.io/node, or in spec.node of a MobilePod"
+        "its selector on kubernetes.io/arch excludes this node's {own}: it needs a site in its cluster that it selects"
     ))
 }
 

@@ -1,41 +1,74 @@
-//! Chooses the node of its home cluster at which a new Pod starts: the one with its claim's data, or else one with the fewest
-//! replicas of its owner. All nodes compute the same choice, and any takes a Pod that the chosen one leaves waiting.
+//! Chooses the node of its home cluster at which a new Pod starts. Of those with room for it, that is the one with its claim's data,
+//! or else one with the fewest replicas of its owner. All nodes compute the same choice, and any with room takes a Pod that the chosen
+//! one leaves waiting.
 
 use std::time::Duration;
 
-use godwit_kube::{MobilePod, PodTemplate};
+use godwit_kube::{MobilePod, PodTemplate, Resources};
 use godwit_protocol::Hash;
 
 use super::Controller;
 use super::deploy::{constraints, selects};
-use crate::api::view::SiteView;
+use crate::api::view::{CapacityView, ShareView, SiteView};
 
 /// The time for which a new Pod is left to the chosen node.
 const RESERVED: Duration = Duration::from_secs(15);
 
+/// A node of this cluster that accepts containers.
+struct CandidateNode<'a> {
+    name: &'a str,
+    site: &'a SiteView,
+    capacity: &'a CapacityView,
+}
+
 impl Controller {
     pub(super) async fn prefers_another_node(&self, object: &MobilePod, all: &[MobilePod], sites: &[SiteView]) -> bool {
-        let nodes = self.able_nodes(object, sites);
+        let nodes = self.candidates(object, sites).await;
         if nodes.len() < 2 || object.age() > RESERVED {
-            return false;
+            return are_only_others(&nodes);
         }
         let site = self.site_of_data(object).await;
-        let with_data = nodes.iter().find(|(_, its)| Some(its) == site.as_ref()).map(|(node, _)| *node);
-        let names: Vec<&str> = nodes.iter().map(|(node, _)| *node).collect();
-        with_data.or_else(|| self.apart_from_replicas(object, all, &names)).is_some_and(|it| it != self.cluster.node())
+        let with_data = nodes.iter().find(|node| Some(node.site.site.to_string()) == site).map(|node| node.name);
+        let names: Vec<&str> = nodes.iter().map(|node| node.name).collect();
+        let chosen = with_data.or_else(|| self.apart_from_replicas(object, all, &names));
+        chosen.map_or(are_only_others(&nodes), |it| it != self.cluster.node())
     }
 
-    /// The nodes of this cluster that could start a Pod, each with its site's id.
-    fn able_nodes<'a>(&self, object: &MobilePod, sites: &'a [SiteView]) -> Vec<(&'a str, String)> {
-        let Ok(wanted) = constraints(object) else { return Vec::new() };
-        let able =
-            sites.iter().filter(|it| it.capacity.as_ref().is_some_and(|has| has.accepting) && selects(&wanted, it));
-        able.filter_map(|site| {
-            let node =
-                site.announced.as_ref().filter(|it| it.cluster.as_deref() == Some(self.name.cluster.as_str()))?;
-            Some((node.node.as_deref()?, site.site.to_string()))
+    pub(super) async fn fits_only_other_nodes(&self, object: &MobilePod, sites: &[SiteView]) -> bool {
+        are_only_others(&self.candidates(object, sites).await)
+    }
+
+    /// The nodes that a Pod selects and that have room for it. If none has, all that it selects: a kubelet then says what is lacking.
+    async fn candidates<'a>(&self, object: &MobilePod, sites: &'a [SiteView]) -> Vec<CandidateNode<'a>> {
+        let (Ok(wanted), Ok(pod)) = (constraints(object), PodTemplate::parse(&object.spec.template.to_string())) else {
+            return Vec::new();
+        };
+        let (architectures, requests, mut nodes) = (&pod.placement().architectures, pod.requests(), Vec::new());
+        for node in sites
+            .iter()
+            .filter(|site| selects(&wanted, site))
+            .filter_map(|site| self.candidate(site))
+            .collect::<Vec<_>>()
+        {
+            if architectures.is_empty()
+                || self.cluster.architecture_of(node.name).await.is_ok_and(|its| architectures.contains(&its))
+            {
+                nodes.push(node);
+            }
+        }
+        if nodes.iter().any(|node| has_room(node.capacity, requests)) {
+            nodes.retain(|node| has_room(node.capacity, requests));
+        }
+        nodes
+    }
+
+    fn candidate<'a>(&self, site: &'a SiteView) -> Option<CandidateNode<'a>> {
+        let node = site.announced.as_ref().filter(|it| it.cluster.as_deref() == Some(self.name.cluster.as_str()))?;
+        Some(CandidateNode {
+            name: node.node.as_deref()?,
+            site,
+            capacity: site.capacity.as_ref().filter(|it| it.accepting)?,
         })
-        .collect()
     }
 
     /// The site at which the data of a Pod's first claim was last seen.
@@ -54,6 +87,19 @@ impl Controller {
         let ahead = replicas().filter(|other| other.status.keeper.is_none() && other.name() < object.name()).count();
         emptiest(owner, nodes, &taken.collect::<Vec<_>>(), ahead)
     }
+}
+
+fn are_only_others(nodes: &[CandidateNode<'_>]) -> bool {
+    !nodes.is_empty() && !nodes.iter().any(|node| node.site.local)
+}
+
+/// As in a drain, only reserved CPU time must be free.
+fn has_room(has: &CapacityView, requests: Resources) -> bool {
+    let unreserved = |share: &ShareView| share.total.saturating_sub(share.reserved);
+    let free = |share: &ShareView| unreserved(share).saturating_sub(share.used);
+    requests.cpu_m <= unreserved(&has.cpu_m)
+        && requests.memory_bytes <= free(&has.memory_bytes)
+        && requests.gpus <= free(&has.gpu)
 }
 
 /// The node with the fewest replicas, after `ahead` others have each gone to such a node. Each owner breaks ties in its own order.

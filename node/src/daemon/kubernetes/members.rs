@@ -130,9 +130,10 @@ impl Controller {
     }
 
     async fn prepare(&self, object: &mut MobilePod, pod: Option<&StandIn>) -> Result<Vec<Deploy>, Failure> {
-        if let Some(pod) = pod {
-            self.cluster.check_network_policies(pod.namespace(), &pod.labels()).await?;
-        }
+        let open_ports = match pod {
+            Some(pod) => self.cluster.open_ports(pod).await?,
+            None => None,
+        };
         if self.has_unsettled_member(object).await {
             let why = "it waits until the ledger has decided on an interrupted deployment, whose container may run";
             return Err(ApiProblem::new(Kind::Conflict, why).into());
@@ -145,6 +146,9 @@ impl Controller {
                 .into());
         }
         let mut deploys = deployments(object, profiles.first()).map_err(invalid)?;
+        for member in deploys.iter_mut().filter_map(|deploy| deploy.options.pod_member.as_mut()) {
+            member.open_ports.clone_from(&open_ports);
+        }
         deploys[0].clients = List::first(self.clients(object).await?);
         // Write the template's digest first: the engine uses it to recognize the container as this cluster's own.
         let template_digest = Some(MobilePod::digest(&object.spec.template.to_string()));
@@ -179,7 +183,8 @@ impl Controller {
                 let report = this.terminate(members[0], grace_s).await?;
                 if report.as_ref().is_none_or(|report| report.is_down) {
                     // The first provides the network.
-                    for member in members.into_iter().rev() {
+                    for &member in members.iter().rev() {
+                        this.check_claims_stay(&members)?;
                         this.command(Target::Container(member), Operation::Remove { force: true }).await?;
                     }
                 }

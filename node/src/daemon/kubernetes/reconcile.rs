@@ -254,10 +254,12 @@ impl Controller {
         mesh: &Mesh,
         work: &mut MemberWork,
     ) -> Result<(), Failure> {
-        let is_misplaced = object.has_stand_in()
-            && object
-                .named_node()
-                .map_or(work.problem.is_some() && !mesh.is_accepting(), |it| it != self.cluster.node());
+        let is_misplaced = match object.named_node() {
+            _ if !object.has_stand_in() => false,
+            Some(node) => node != self.cluster.node(),
+            None if work.problem.is_none() => false,
+            None => !mesh.is_accepting() || self.fits_only_other_nodes(object, &mesh.sites).await,
+        };
         if object.is_deleted() || is_misplaced {
             if self.has_unsettled_member(object).await {
                 return Ok(());

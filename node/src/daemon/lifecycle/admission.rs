@@ -17,6 +17,7 @@ use crate::daemon::failover::protection_for;
 use crate::daemon::loop_core::LoopCore;
 use crate::daemon::problem::unknown_profile;
 use crate::daemon::spec::{Assigned, naming, split};
+use crate::daemon::volume_names;
 
 /// The maximum length of a container's name, in bytes.
 const NAME_MAX: usize = 63;
@@ -115,7 +116,7 @@ pub(in crate::daemon) fn check_rules(core: &LoopCore, deploy: &Deploy) -> Result
     }
     super::resources::check(core.ledger.state(), deploy)?;
     urgency(core, deploy, home_for(core, deploy)?.as_ref())?;
-    super::volume_names::check(core.ledger.state(), &deploy.options)?;
+    volume_names::check(core.ledger.state(), &deploy.options)?;
     super::group::check_options(core.ledger.state(), deploy)?;
     let (home, added) = (home_for(core, deploy)?, deploy.options.added_capabilities());
     let names = naming(deploy) != Naming::default() || deploy.options.volume_prefix.is_some();
@@ -160,9 +161,9 @@ fn name_for(core: &LoopCore, deploy: &Deploy, home: Option<&Home>) -> Result<Tex
 /// Each named volume that a container of the scope uses, with that container.
 pub(in crate::daemon) fn volumes_in_use(state: &State, scope: Hash) -> impl Iterator<Item = (String, ContainerId)> {
     state.containers().flat_map(move |(id, _)| {
-        let mut names = super::volume_names::of(state.container_attributes(id));
+        let mut names = volume_names::of(state.container_attributes(id));
         if let Some(fallback) = fallback_of(state, id) {
-            names.extend(super::volume_names::of(&fallback.attributes));
+            names.extend(volume_names::of(&fallback.attributes));
             names.sort_unstable();
             names.dedup();
         }

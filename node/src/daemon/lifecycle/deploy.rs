@@ -24,7 +24,7 @@ use crate::daemon::loop_core::LoopCore;
 use crate::daemon::problem::{engine, stopping};
 use crate::daemon::routing::tenants::{self, Tenants};
 use crate::daemon::routing::zones;
-use crate::daemon::{constraints, spec};
+use crate::daemon::{constraints, spec, volume_names};
 use crate::runtime;
 use crate::runtime::admission::Admitted;
 
@@ -103,7 +103,7 @@ impl Lifecycle {
         let attributes = zones::with_network(core.ledger.state(), attributes, deploy.shared_network);
         let attributes = if deploy.options.pin_reasons().is_empty() { attributes } else { attributes.with(&HostBound) };
         let allowed = constraints::of_deployment(&self.context, &deploy, &self.context.me)?;
-        let attributes = super::volume_names::attach(attributes, &deploy.options)?;
+        let attributes = volume_names::attach(attributes, &deploy.options)?;
         let attributes = constraints::attach(attributes, &allowed)?;
         let attributes = crate::daemon::ports::attach(&self.context, attributes, &deploy)?;
         // A tenant's uploaded image has a site-local name, so the search finds no variants of it.

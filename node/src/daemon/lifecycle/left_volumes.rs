@@ -9,8 +9,8 @@ use godwit_ledger::state::State;
 use godwit_protocol::{Event, Hash, SiteId};
 use tracing::warn;
 
-use super::volume_names;
 use crate::daemon::context::SiteContext;
+use crate::daemon::volume_names;
 use crate::options::is_volume_name;
 use crate::storage::layout::LEFT_VOLUMES;
 

@@ -17,7 +17,6 @@ pub(super) mod resources;
 mod supervisor;
 pub(super) mod update;
 mod variants;
-mod volume_names;
 
 use std::sync::Arc;
 

@@ -133,6 +133,7 @@ impl LoopCore {
         if arrives {
             known.capabilities = state.container_attributes(container).get().unwrap_or_default();
             known.scope = state.first_name_scope(container);
+            known.volumes = super::volume_names::of(state.container_attributes(container));
             known.admission = Some(self.context.admission_at(state));
             known.isolation = self.isolation_of(container);
             known.disk = self.context.disk.guest_at(state.home(container).as_ref());

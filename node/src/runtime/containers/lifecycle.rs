@@ -240,10 +240,22 @@ impl<E: Engine> Containers<E> {
         Ok(found)
     }
 
-    pub(super) async fn log_stream(&self, container: ContainerId, logs: Logs) -> Result<LogStream, ErrorKind> {
+    pub(super) async fn log_stream(
+        &self,
+        container: ContainerId,
+        logs: Logs,
+        is_timed: bool,
+    ) -> Result<LogStream, ErrorKind> {
         let found = self.expect(container).await?;
         let failed = move |cause| Error { operation: "read the logs of", container: Some(container), cause };
-        Ok(self.engine.logs(&found, logs).await?.map_err(failed).boxed())
+        let lines = if is_timed {
+            self.engine
+                .timed_logs(&found, logs)
+                .ok_or_else(|| ErrorKind::Unsupported("only a Pod's log has times".into()))?
+        } else {
+            self.engine.logs(&found, logs).await?
+        };
+        Ok(lines.map_err(failed).boxed())
     }
 
     pub(super) async fn usage_of_all(&self) -> Result<Vec<Usage>, ErrorKind> {

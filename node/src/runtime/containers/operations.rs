@@ -81,7 +81,7 @@ impl<E: Engine> LifecycleOps for Containers<E> {
     }
 
     fn logs(&self, container: ContainerId, logs: Logs) -> Answer<'_, LogStream> {
-        Box::pin(within("read the logs of", Some(container), QUICK, self.log_stream(container, logs)))
+        Box::pin(within("read the logs of", Some(container), QUICK, self.log_stream(container, logs, false)))
     }
 
     fn salvage_volumes(&self, container: ContainerId) -> Answer<'_, ()> {

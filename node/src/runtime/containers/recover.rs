@@ -38,7 +38,10 @@ struct Restored<'a> {
 
 /// Whether a container's volumes are written before any start: a start mounts the parts of them that it finds.
 fn has_volumes_first(deploy: &Deploy) -> bool {
-    deploy.options.group.is_some() || !deploy.options.volume_mounts.is_empty()
+    let options = &deploy.options;
+    options.group.is_some()
+        || !options.volume_mounts.is_empty()
+        || options.pod_volumes().is_some_and(|it| !it.mounts.is_empty())
 }
 
 impl<E: Engine> Containers<E> {

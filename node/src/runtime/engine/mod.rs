@@ -208,6 +208,11 @@ pub trait Engine: Clone + Send + Sync + 'static {
         false
     }
 
+    /// Checks that the file sync has not replaced anything that a prepared container mounts. Blocks.
+    fn check_mounts(&self, _found: &Container) -> Result<(), ErrorKind> {
+        Ok(())
+    }
+
     /// The standard streams that it has given a container that runs, as CRIU names them.
     ///
     /// # Errors
@@ -223,6 +228,11 @@ pub trait Engine: Clone + Send + Sync + 'static {
     /// # Errors
     /// It does not get there in time.
     fn drain(pipes: &[File], log: &Path) -> io::Result<()>;
+
+    /// As [`Self::logs`], with each line's time and a space before it; none if the times do not survive a move.
+    fn timed_logs(&self, _found: &Container, _logs: Logs) -> Option<BoxStream<'static, Result<LogLine, ErrorKind>>> {
+        None
+    }
 
     /// What a container has written to its output.
     fn logs(

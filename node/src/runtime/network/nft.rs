@@ -17,7 +17,7 @@ pub(in crate::runtime) async fn apply(rules: &str) -> Result<(), ErrorKind> {
 }
 
 /// Applies a ruleset in the network namespace of a process.
-pub(super) async fn apply_inside(pid: u32, rules: &str) -> Result<(), ErrorKind> {
+pub(in crate::runtime) async fn apply_inside(pid: u32, rules: &str) -> Result<(), ErrorKind> {
     output(Command::new("nsenter").args(["--target", &pid.to_string(), "--net", "nft", "-f", "-"]), rules)
         .await
         .map(drop)

@@ -13,9 +13,9 @@ use crate::api::revision::RevisionDraft;
 use crate::api::view::Deploy;
 use crate::daemon::admission::Way;
 use crate::daemon::context::SiteContext;
-use crate::daemon::lifecycle::{admission, volume_names};
+use crate::daemon::lifecycle::admission;
 use crate::daemon::loop_core::LoopCore;
-use crate::daemon::{ports, spec};
+use crate::daemon::{ports, spec, volume_names};
 
 /// Checks a draft against the mesh, and returns its container's attributes after the update.
 pub(in crate::daemon) fn of_draft(core: &LoopCore, draft: &RevisionDraft, way: &Way) -> Result<Attributes, ApiProblem> {

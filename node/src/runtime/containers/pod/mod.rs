@@ -24,7 +24,7 @@ use crate::runtime::blocking::{QUICK, SLOW, within};
 use crate::runtime::engine::{Container, Engine};
 use crate::runtime::exec::{ExecSession, ExecSpec, head_of};
 use crate::runtime::network::BRIDGE;
-use crate::runtime::{Answer, ErrorKind, State};
+use crate::runtime::{Answer, ErrorKind, LogStream, Logs, State};
 use request::PodEndpoint;
 pub use run::{MemberRun, PodProgress, PodRun, RunExit, RunStage, RunStop, RunWarning, StopStep};
 pub use store::PodRuns;
@@ -45,6 +45,9 @@ pub trait PodOps: Send + Sync {
 
     /// Sends a running member its stop signal, or SIGKILL.
     fn signal_member(&self, container: ContainerId, kills: bool) -> Answer<'_, ()>;
+
+    /// A member's output, with each line's time and a space before it.
+    fn timed_logs(&self, container: ContainerId, logs: Logs) -> Answer<'_, LogStream>;
 }
 
 /// The probes and hooks of a Pod's member; none for any other container.
@@ -81,6 +84,10 @@ impl<E: Engine> PodOps for Containers<E> {
             self.engine.signal(&self.expect_awake(container).await?, kills).await
         };
         Box::pin(within("stop", Some(container), QUICK, signal))
+    }
+
+    fn timed_logs(&self, container: ContainerId, logs: Logs) -> Answer<'_, LogStream> {
+        Box::pin(within("read the logs of", Some(container), QUICK, self.log_stream(container, logs, true)))
     }
 }
 

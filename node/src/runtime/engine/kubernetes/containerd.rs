@@ -197,9 +197,17 @@ impl Containerd {
     }
 
     async fn replace(&self, file: &Path, before: Option<&str>, after: &str) -> Result<Changed, ErrorKind> {
-        if before == Some(after) {
+        let marker = Path::new(RESTART_PENDING);
+        if before == Some(after) && !marker.exists() {
             return Ok(Changed::Nothing);
         }
+        fs::write(marker, "").map_err(ErrorKind::io("write", marker))?;
+        let changed = self.write_and_restart(file, before, after).await;
+        drop(fs::remove_file(marker));
+        changed
+    }
+
+    async fn write_and_restart(&self, file: &Path, before: Option<&str>, after: &str) -> Result<Changed, ErrorKind> {
         let write =
             |text: &str| godwit_file::write(file, text, WriteOptions::DURABLE).map_err(ErrorKind::io("write", file));
         write(after)?;
@@ -251,6 +259,9 @@ fn version(config: &str) -> Result<i64, ErrorKind> {
     let version = table.get("version").and_then(Value::as_integer).filter(|version| *version >= 2);
     version.ok_or_else(|| failed("its configuration has version 1: `containerd config dump` prints it in a newer one"))
 }
+
+/// Exists from a change of the configuration until containerd's restart, so that the next run completes an interrupted one.
+const RESTART_PENDING: &str = "/run/godwit-containerd.restart";
 
 /// The section of the CRI plugin with the runtimes and CNI, by the version of the configuration.
 const SECTIONS: [&str; 2] = ["io.containerd.grpc.v1.cri", "io.containerd.cri.v1.runtime"];

@@ -65,9 +65,12 @@ impl Kubernetes {
         // Without `--local`, containerd 2's `ctr` can succeed with a truncated archive.
         let exported = self.containerd.ctr(&["images", "export", "--local", &archive.to_string_lossy(), &name]).await;
         // With `discard_unpacked_layers`, containerd lists and runs images that it cannot export.
-        if let Err(cause) = exported {
-            tracing::info!(image = %name, %cause, "kubernetes.export_failed");
-            return Ok(None);
+        match exported {
+            Err(cause) if cause.to_string().contains("not found") => {
+                tracing::info!(image = %name, %cause, "kubernetes.export_failed");
+                return Ok(None);
+            }
+            exported => drop(exported?),
         }
         let image = self.store.add_image(archive, Some(reference.to_owned())).await?.0;
         copied.extend(digest.map(|digest| (name, (digest, image))));

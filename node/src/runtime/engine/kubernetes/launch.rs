@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 
-use super::{Kubernetes, exit_status};
+use super::{Kubernetes, exit_status, port_filter};
 use crate::runtime::blocking::on_thread;
 use crate::runtime::disk::{read_json, write_json};
 use crate::runtime::engine::Container;
@@ -121,9 +121,9 @@ impl Kubernetes {
             .and_then(|()| symlink(&created.record, self.store.records.join(id)))
             .and_then(|()| symlink(log, &found.log))
             .map_err(ErrorKind::io("link the Pod's files in", &directory))?;
-        Record::read(&created.record)
-            .and_then(|record| record.pid())
-            .ok_or_else(|| failed("the Pod's container has ended at its start"))
+        let holder = Record::read(&created.record).and_then(|record| record.pid());
+        let holder = holder.ok_or_else(|| failed("the Pod's container has ended at its start"))?;
+        port_filter::install(&spec.deploy, holder).await.map(|()| holder)
     }
 
     fn ticket(&self, found: &Container, spec: &Spec, plan: &PodPlan, mounts: Vec<Mount>) -> Result<Ticket, ErrorKind> {

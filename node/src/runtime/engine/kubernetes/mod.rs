@@ -21,6 +21,7 @@ mod images;
 mod launch;
 mod memory_volumes;
 mod plan;
+mod port_filter;
 mod pull_policy;
 mod source_nat;
 mod sub_paths;
@@ -244,6 +245,14 @@ impl Engine for Kubernetes {
 
     fn has_pods(&self) -> bool {
         true
+    }
+
+    fn check_mounts(&self, found: &Container) -> Result<(), ErrorKind> {
+        self.check_pins(found)
+    }
+
+    fn timed_logs(&self, found: &Container, logs: Logs) -> Option<BoxStream<'static, Result<LogLine, ErrorKind>>> {
+        Some(self.store.log_stream(found, logs, true))
     }
 
     fn drain(pipes: &[File], log: &Path) -> io::Result<()> {

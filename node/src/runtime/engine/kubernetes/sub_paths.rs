@@ -10,7 +10,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
-use rustix::fs::{FileType, Mode, OFlags, ResolveFlags, fchmod, fstat, mkdirat, open, openat, openat2};
+use rustix::fs::{FileType, Mode, OFlags, ResolveFlags, fchmod, fstat, mkdirat, open, openat, openat2, stat};
 use rustix::io::Errno;
 
 use crate::runtime::disk::list_dir;
@@ -46,6 +46,17 @@ impl PinnedParts {
         let source = format!("/proc/self/fd/{}", part.as_raw_fd());
         mount(Some(source.as_str()), &at, None::<&str>, MsFlags::MS_BIND, None::<&str>)?;
         Ok(at)
+    }
+
+    /// Checks that a pinned part is still the one at its path.
+    pub fn check(&self, number: usize, volume: &Path, sub_path: &str) -> io::Result<()> {
+        let (pinned, present) = (stat(self.0.join(number.to_string()))?, fstat(open_part(volume, sub_path)?)?);
+        if (pinned.st_dev, pinned.st_ino) != (present.st_dev, present.st_ino) {
+            return Err(io::Error::other(format!(
+                "the subPath {sub_path} was replaced during the move; move it again"
+            )));
+        }
+        Ok(())
     }
 
     pub fn remove(&self) {
@@ -90,6 +101,21 @@ mod tests {
     use std::os::unix::fs::{PermissionsExt, symlink};
 
     use super::*;
+
+    #[test]
+    fn a_pinned_file_that_has_got_another_name_is_noticed() {
+        let top = tempfile::tempdir().unwrap();
+        let (volume, parts) = (top.path(), PinnedParts::of(top.path(), "a"));
+        fs::write(volume.join("state"), "old").unwrap();
+        parts.pin(0, volume, "state").unwrap();
+        let before = parts.check(0, volume, "state");
+        fs::rename(volume.join("state"), volume.join("backup"))
+            .and_then(|()| fs::write(volume.join("state"), "new"))
+            .unwrap();
+        let after = parts.check(0, volume, "state");
+        parts.remove();
+        assert!(before.is_ok() && after.unwrap_err().to_string().contains("was replaced"));
+    }
 
     #[test]
     fn a_part_is_created_with_the_volumes_mode_and_never_lies_outside() {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fs::{self, Permissions};
 use std::io;
 use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use godwit_disk::give_to_group;
 use godwit_oci::member::SHM;
@@ -59,6 +59,30 @@ impl Kubernetes {
         let (parts, found, deploy) = (self.pinned_parts(&found.id), found.clone(), spec.deploy.clone());
         on_thread(move || Volumes { found, deploy, parts, is_arriving }.mounts()).await
     }
+
+    /// Fails if a pinned `subPath` is no longer the file of that name, as after a rename by the file sync.
+    pub(super) fn check_pins(&self, found: &Container) -> Result<(), ErrorKind> {
+        let (deploy, parts) = (found.spec()?.deploy, self.pinned_parts(&found.id));
+        for (number, mount) in pod_mounts(&deploy).filter(|(_, mount)| !mount.sub_path.is_empty()) {
+            let checked = parts.check(number, &root_of(found, &deploy, mount)?, &mount.sub_path);
+            checked.map_err(ErrorKind::io("mount the volume at", Path::new(&mount.path)))?;
+        }
+        Ok(())
+    }
+}
+
+fn pod_mounts(deploy: &Deploy) -> impl Iterator<Item = (usize, &PodMount)> {
+    deploy.options.pod_volumes().into_iter().flat_map(|volumes| &volumes.mounts).enumerate()
+}
+
+/// The directory of a mount's whole volume.
+fn root_of(found: &Container, deploy: &Deploy, mount: &PodMount) -> Result<PathBuf, ErrorKind> {
+    let source = deploy.options.source_path(mount);
+    let Some((at, volume)) = found.volumes.iter().find(|(at, _)| Some(at) == source.as_ref()) else {
+        return Err(ErrorKind::Unsupported(format!("the container has no volume for {}", mount.path)));
+    };
+    let has_content = deploy.volume_named_at(at).is_some_and(|name| is_path_volume(name));
+    Ok(if has_content { volume.join(CONTENT) } else { volume.clone() })
 }
 
 /// A container's volumes at one start.
@@ -72,7 +96,7 @@ struct Volumes {
 impl Volumes {
     fn mounts(&self) -> Result<Vec<Mount>, ErrorKind> {
         let options = &self.deploy.options;
-        let listed = options.pod_volumes().into_iter().flat_map(|volumes| &volumes.mounts).enumerate();
+        let listed = pod_mounts(&self.deploy);
         let mut all = listed.map(|(number, mount)| self.bind(number, mount)).collect::<Result<Vec<_>, _>>()?;
         let is_whole = |at: &str| {
             options.pod_member.is_none()
@@ -95,12 +119,7 @@ impl Volumes {
     }
 
     fn bind(&self, number: usize, mount: &PodMount) -> Result<Mount, ErrorKind> {
-        let source = self.deploy.options.source_path(mount);
-        let Some((at, volume)) = self.found.volumes.iter().find(|(at, _)| Some(at) == source.as_ref()) else {
-            return Err(ErrorKind::Unsupported(format!("the container has no volume for {}", mount.path)));
-        };
-        let has_content = self.deploy.volume_named_at(at).is_some_and(|name| is_path_volume(name));
-        let root = if has_content { volume.join(CONTENT) } else { volume.clone() };
+        let root = root_of(&self.found, &self.deploy, mount)?;
         if self.is_arriving {
             // Its files may still be to come. In a cold start a claim without this directory has lost its data.
             drop(fs::create_dir(&root));

@@ -474,9 +474,7 @@ impl Engine for Runc {
         found: &Container,
         logs: Logs,
     ) -> Result<BoxStream<'static, Result<LogLine, ErrorKind>>, ErrorKind> {
-        let (engine, id) = (self.clone(), found.id.clone());
-        let runs = move || engine.look(&id).is_ok_and(|found| found.state == State::Running);
-        Ok(logs::stream(found.log.clone(), logs, runs))
+        Ok(self.log_stream(found, logs, false))
     }
 
     async fn usage(&self) -> Result<Vec<UsageCounters>, ErrorKind> {

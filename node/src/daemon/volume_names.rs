@@ -43,7 +43,7 @@ impl Tag for FurtherVolumes {
 }
 
 /// Refuses mounts that a site of an earlier release could not make, while the mesh may have one.
-pub(super) fn check(state: &State, options: &RunOptions) -> Result<(), ApiProblem> {
+pub fn check(state: &State, options: &RunOptions) -> Result<(), ApiProblem> {
     let is_new = !options.volume_mounts.is_empty() || options.named_volumes.len() > MAX_NAMED_VOLUMES;
     if is_new && state.rules() < RECOVERY_RULES {
         let error = format!(
@@ -56,7 +56,7 @@ pub(super) fn check(state: &State, options: &RunOptions) -> Result<(), ApiProble
     if first + further > NAMES_MAX { Err(too_long()) } else { Ok(()) }
 }
 
-pub(super) fn attach(attributes: Attributes, options: &RunOptions) -> Result<Attributes, ApiProblem> {
+pub fn attach(attributes: Attributes, options: &RunOptions) -> Result<Attributes, ApiProblem> {
     let names = FurtherVolumes::of(options);
     if names.0.is_empty() {
         Ok(attributes.without::<FurtherVolumes>())
@@ -66,7 +66,7 @@ pub(super) fn attach(attributes: Attributes, options: &RunOptions) -> Result<Att
 }
 
 /// All named volumes of a container with these attributes.
-pub(super) fn of(attributes: &Attributes) -> Vec<String> {
+pub fn of(attributes: &Attributes) -> Vec<String> {
     let (naming, further): (Naming, FurtherVolumes) =
         (attributes.get().unwrap_or_default(), attributes.get().unwrap_or_default());
     naming.volumes.iter().map(ToString::to_string).chain(further.names()).collect()
