@@ -264,7 +264,7 @@ mod tests {
 
     #[test]
     fn a_node_is_selected_by_each_spelling_of_a_requirement() {
-        let meets = |text: &str| super::meets(&["zone=a".to_owned()], &[text.to_owned()]);
+        let meets = |text: &str| meets(&["zone=a".to_owned()], &[text.to_owned()]);
         assert_eq!(["zone=a", "zone == a", "zone!=b", "any"].map(meets), [true; 4]);
         assert_eq!(["zone=b", "zone==b", "zone != a"].map(meets), [false; 3]);
     }
