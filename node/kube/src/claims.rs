@@ -289,7 +289,7 @@ impl Cluster {
 
     /// Records an Event once for each object and message.
     async fn warn_of_storage(&self, object: ObjectReference, reason: &str, message: &str) -> Result<(), Error> {
-        let key = blake3::hash(format!("{:?} {message}", object.uid).as_bytes()).to_hex();
+        let key = blake3::hash(format!("{} {message}", object.uid.as_deref().unwrap_or_default()).as_bytes()).to_hex();
         let now = Time(Timestamp::now());
         let event: Event = typed(json!({
             "metadata": { "name": format!("godwit.{key:.24}") },
