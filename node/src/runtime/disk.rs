@@ -12,6 +12,18 @@ use serde::de::DeserializeOwned;
 
 use super::error::ErrorKind;
 
+/// More than file sync keeps free on any file system.
+const HEADROOM_BYTES: u64 = 128 << 20;
+
+/// The SELinux label that all containers may use.
+const SHARED_LABEL: &str = "system_u:object_r:container_file_t:s0";
+
+/// The mount options of a shared tmpfs until a member runs. It has room for file sync, which copies before it removes.
+pub(super) fn arrival_tmpfs_options(size_bytes: u64) -> String {
+    let label = Path::new("/sys/fs/selinux/enforce").exists().then(|| format!(",context={SHARED_LABEL}"));
+    format!("size={}{}", size_bytes.saturating_mul(2).saturating_add(HEADROOM_BYTES), label.unwrap_or_default())
+}
+
 /// Replaces a JSON file atomically, without syncing it.
 pub(super) fn write_json(path: &Path, value: &impl Serialize) -> Result<(), ErrorKind> {
     write_json_with(path, value, WriteOptions::ATOMIC)

@@ -17,7 +17,7 @@ use nix::sys::statfs::{NSFS_MAGIC, statfs};
 
 use super::members::MemberRecord;
 use crate::runtime::containers::Containers;
-use crate::runtime::disk::list_dir;
+use crate::runtime::disk::{arrival_tmpfs_options, list_dir};
 use crate::runtime::engine::Engine;
 use crate::runtime::migration::preflight::SHARED_SHM;
 use crate::runtime::{Deploy, ErrorKind};
@@ -28,20 +28,8 @@ const DIRECTORY: &str = "ipc";
 /// Docker's default size.
 const SIZE_BYTES: u64 = 64 << 20;
 
-/// More than file sync keeps free on any file system.
-const HEADROOM_BYTES: u64 = 128 << 20;
-
-/// The SELinux label that all containers may use.
-const SHARED_LABEL: &str = "system_u:object_r:container_file_t:s0";
-
 /// Held from reading the records of a namespace's users until the mounts and the records agree.
 static CHANGING: Mutex<()> = Mutex::new(());
-
-/// The mount options of a shared tmpfs until a member runs. It has room for file sync, which copies before it removes.
-pub(in crate::runtime) fn arrival_tmpfs_options(size_bytes: u64) -> String {
-    let label = Path::new("/sys/fs/selinux/enforce").exists().then(|| format!(",context={SHARED_LABEL}"));
-    format!("size={}{}", size_bytes.saturating_mul(2).saturating_add(HEADROOM_BYTES), label.unwrap_or_default())
-}
 
 /// The directory of the two mounts.
 pub(in crate::runtime) struct SharedIpc(pub PathBuf);

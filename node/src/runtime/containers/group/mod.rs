@@ -19,7 +19,7 @@ use futures::future::{BoxFuture, join_all};
 use godwit_checkpoint::inventory::Obstacle;
 use godwit_protocol::ContainerId;
 
-pub(in crate::runtime) use self::ipc::{SharedIpc, arrival_tmpfs_options};
+pub(in crate::runtime) use self::ipc::SharedIpc;
 use super::Containers;
 use crate::runtime::engine::{Container, Engine};
 use crate::runtime::traits::{GroupStep, MemberPaths};

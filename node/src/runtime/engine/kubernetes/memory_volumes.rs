@@ -14,8 +14,7 @@ use super::Kubernetes;
 use super::sub_paths::remove_mount;
 use crate::runtime::ErrorKind;
 use crate::runtime::blocking::on_thread;
-use crate::runtime::containers::group::arrival_tmpfs_options;
-use crate::runtime::disk::list_dir;
+use crate::runtime::disk::{arrival_tmpfs_options, list_dir};
 use crate::runtime::engine::Container;
 
 const DIRECTORY: &str = "pod-memory";
