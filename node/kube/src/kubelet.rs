@@ -9,7 +9,7 @@ use kube::Api;
 use kube::api::PostParams;
 use serde_json::{Value, json};
 
-use crate::cluster::{Cluster, Error, answer};
+use crate::cluster::{Cluster, Error, answer, typed};
 use crate::{RUNTIME, VIRTUAL_NODE};
 
 /// The annotation with the chart's value `kubeletPort`.
@@ -66,8 +66,7 @@ impl Cluster {
     pub async fn may_use_kubelet(&self, user: &str, groups: &[String], verb: &str) -> Result<bool, Error> {
         let resource = json!({ "verb": verb, "resource": "nodes", "subresource": "proxy", "name": VIRTUAL_NODE });
         let review = json!({ "spec": { "user": user, "groups": groups, "resourceAttributes": resource } });
-        let review: SubjectAccessReview =
-            serde_json::from_value(review).map_err(|error| Error::Refused(error.to_string()))?;
+        let review: SubjectAccessReview = typed(review)?;
         let reviews = Api::<SubjectAccessReview>::all(self.client.clone());
         Ok(answer(reviews.create(&PostParams::default(), &review)).await?.status.is_some_and(|status| status.allowed))
     }

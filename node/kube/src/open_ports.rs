@@ -66,12 +66,7 @@ impl OpenPorts {
             None => ranges.extend([(1, u16::MAX)]),
             Some(IntOrString::Int(first)) => ranges.extend(range(*first, given.end_port.unwrap_or(*first))),
             Some(IntOrString::String(name)) => {
-                let spec = pod.spec();
-                let all = spec
-                    .containers
-                    .iter()
-                    .chain(spec.init_containers.iter().flatten())
-                    .flat_map(|it| it.ports.iter().flatten());
+                let all = pod.members().iter().flat_map(|one| one.template.container().ports.iter().flatten());
                 let named = all
                     .filter(|it| it.name.as_ref() == Some(name) && it.protocol.as_deref().unwrap_or("TCP") == protocol);
                 ranges.extend(named.filter_map(|it| range(it.container_port, it.container_port)));

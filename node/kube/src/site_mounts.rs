@@ -3,6 +3,7 @@
 use k8s_openapi::api::core::v1::Volume;
 
 use crate::Template;
+use crate::data::{cleaned, mount_point};
 use crate::quantity::units;
 use crate::template::is_empty_dir;
 
@@ -42,11 +43,6 @@ pub(crate) fn source_of(volume: &Volume) -> Option<MountSource> {
     is_empty_dir(volume).then(|| size.map_or(MountSource::Disk, MountSource::Memory))
 }
 
-/// A path without `.` and without empty names, and so without a leading slash.
-fn relative(path: &str) -> String {
-    path.split('/').filter(|name| !matches!(*name, "" | ".")).collect::<Vec<_>>().join("/")
-}
-
 impl Template {
     /// Its container's mounts of `emptyDir` volumes and claims.
     ///
@@ -64,8 +60,8 @@ impl Template {
             all.push(SiteMount {
                 volume: mount.name.clone(),
                 source,
-                sub_path: relative(mount.sub_path.as_deref().unwrap_or_default()),
-                path: format!("/{}", relative(&mount.mount_path)),
+                sub_path: cleaned(mount.sub_path.as_deref().unwrap_or_default()),
+                path: mount_point(&mount.mount_path),
                 read_only: [mount.read_only, of_claim].contains(&Some(true)),
             });
         }

@@ -143,11 +143,11 @@ fn is_below(path: &str) -> bool {
 }
 
 /// A relative path without `.` and needless slashes.
-fn cleaned(path: &str) -> String {
+pub(crate) fn cleaned(path: &str) -> String {
     path.split('/').filter(|part| !["", "."].contains(part)).collect::<Vec<_>>().join("/")
 }
 
 /// A `mountPath` as the keys of [`PodData::mounts`] spell it.
-fn mount_point(path: &str) -> String {
+pub(crate) fn mount_point(path: &str) -> String {
     format!("/{}", cleaned(path))
 }

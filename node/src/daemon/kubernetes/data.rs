@@ -2,13 +2,9 @@
 
 use godwit_kube::{MobilePod, Resources, Template};
 
-use super::Controller;
+use super::{Controller, invalid};
+use crate::api::ApiProblem;
 use crate::api::view::Deploy;
-use crate::api::{ApiProblem, Kind};
-
-fn invalid(why: String) -> ApiProblem {
-    ApiProblem::new(Kind::Invalid, why)
-}
 
 fn template(deploy: &Deploy) -> Result<Template, ApiProblem> {
     Template::parse(deploy.options.pod.as_ref().map_or("", |pod| pod.template.as_str())).map_err(invalid)

@@ -36,7 +36,7 @@ fn mesh_name(object: &MobilePod, pod: &PodTemplate, member: &Member) -> String {
     qualified(object, &format!("{}_{}", object.name(), member.name()))
 }
 
-fn template(object: &MobilePod) -> Result<PodTemplate, String> {
+pub(super) fn template(object: &MobilePod) -> Result<PodTemplate, String> {
     PodTemplate::parse(&object.spec.template.to_string())
 }
 

@@ -4,11 +4,11 @@
 
 use std::time::Duration;
 
-use godwit_kube::{MobilePod, PodTemplate, Resources};
+use godwit_kube::{MobilePod, Resources};
 use godwit_protocol::Hash;
 
 use super::Controller;
-use super::deploy::{constraints, selects};
+use super::deploy::{constraints, selects, template};
 use crate::api::view::{CapacityView, ShareView, SiteView};
 
 /// The time for which a new Pod is left to the chosen node.
@@ -40,7 +40,7 @@ impl Controller {
 
     /// The nodes that a Pod selects and that have room for it. If none has, all that it selects: a kubelet then says what is lacking.
     async fn candidates<'a>(&self, object: &MobilePod, sites: &'a [SiteView]) -> Vec<CandidateNode<'a>> {
-        let (Ok(wanted), Ok(pod)) = (constraints(object), PodTemplate::parse(&object.spec.template.to_string())) else {
+        let (Ok(wanted), Ok(pod)) = (constraints(object), template(object)) else {
             return Vec::new();
         };
         let (architectures, requests, mut nodes) = (&pod.placement().architectures, pod.requests(), Vec::new());
@@ -73,7 +73,7 @@ impl Controller {
 
     /// The site at which the data of a Pod's first claim was last seen.
     async fn site_of_data(&self, object: &MobilePod) -> Option<String> {
-        let template = PodTemplate::parse(&object.spec.template.to_string()).ok()?;
+        let template = template(object).ok()?;
         let claim = *template.claims().first()?;
         Some(self.cluster.volume_of_claim(object.namespace(), claim).await.ok()?.record().site)
     }

@@ -12,9 +12,8 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::deploy::deployments;
-use super::reconcile::invalid;
 use super::status::event;
-use super::{ANSWER, Controller, Failure, PACE};
+use super::{ANSWER, Controller, Failure, PACE, invalid};
 use crate::api::operation::{Operation, Target};
 use crate::api::query::ServiceRequest;
 use crate::api::view::{ContainerView, Deploy, SpecView};

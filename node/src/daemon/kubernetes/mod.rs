@@ -38,7 +38,7 @@ use super::context::SiteContext;
 use super::loop_core::LoopHandle;
 use super::states::States;
 use crate::api::operation::{Operation, Target};
-use crate::api::{ApiProblem, ApiRequest, Notice, Reply, SiteHandle};
+use crate::api::{ApiProblem, ApiRequest, Kind, Notice, Reply, SiteHandle};
 use crate::runtime::config::EngineKind;
 use crate::storage::layout::CORDONED;
 
@@ -50,6 +50,9 @@ const PACE: Duration = Duration::from_millis(250);
 
 /// Timeout for the controller's requests to this site's API.
 const ANSWER: Duration = Duration::from_secs(60);
+
+/// Interval at which a warning is repeated. Kubernetes keeps an Event for an hour.
+const REMINDING: Duration = Duration::from_secs(1800);
 
 /// This site as a node of its cluster.
 pub(super) struct Node {
@@ -90,6 +93,10 @@ impl From<ApiProblem> for Failure {
     fn from(problem: ApiProblem) -> Self {
         Self::Site(problem)
     }
+}
+
+fn invalid(why: impl Into<String>) -> ApiProblem {
+    ApiProblem::new(Kind::Invalid, why)
 }
 
 impl NodeRequests {

@@ -9,15 +9,12 @@ use tokio::time::sleep;
 use tracing::debug;
 
 use super::status::event;
-use super::{ANSWER, Controller};
+use super::{ANSWER, Controller, REMINDING};
 use crate::api::operation::{Operation, Target};
 use crate::api::view::SpecView;
 
 /// Interval between two checks of all stand-ins.
 const CHECKING: Duration = Duration::from_secs(60);
-
-/// Interval at which a warning is repeated. Kubernetes keeps an Event for an hour.
-const REMINDING: Duration = Duration::from_secs(1800);
 
 const CHANGED: &str = "its NetworkPolicies have changed, and it keeps the open ports of its start: replace the Pod";
 

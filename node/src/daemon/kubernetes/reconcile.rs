@@ -7,22 +7,22 @@ use std::time::{Duration, Instant};
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use godwit_kube::{MobilePod, MobilePodStatus, PodTemplate, StandIn, StandInStatus};
+use godwit_kube::{MobilePod, MobilePodStatus, StandIn, StandInStatus};
 use godwit_protocol::bounded::List;
 use godwit_protocol::{ClientId, ContainerId};
 use tracing::debug;
 
 use super::binding::{Binding, Inspection};
-use super::deploy::{constraints, container_name, member_names, protection, selects};
+use super::deploy::{constraints, container_name, member_names, protection, selects, template};
 use super::members::MemberWork;
 use super::pod_status::LastReport;
 use super::stand_ins::Refusals;
 use super::status::Shown;
-use super::{Controller, Failure};
+use super::{Controller, Failure, invalid};
 use crate::api::operation::{Operation, Target};
 use crate::api::query::TrustRequest;
 use crate::api::view::{AnnouncedView, ContainerState, ContainerView, OnSiteLoss, SiteView};
-use crate::api::{ApiProblem, ApiRequest, Kind};
+use crate::api::{ApiProblem, ApiRequest};
 
 /// Number of objects that are reconciled side by side, so that a slow site does not hold up the others.
 const CONCURRENCY: usize = 8;
@@ -73,10 +73,6 @@ impl Mesh {
     pub fn owner(&self, container: &ContainerView) -> Option<&AnnouncedView> {
         self.sites.iter().find(|site| site.site == container.owner)?.announced.as_ref()
     }
-}
-
-pub(super) fn invalid(why: String) -> ApiProblem {
-    ApiProblem::new(Kind::Invalid, why)
 }
 
 /// Whether an object is hand-written, or the faithful copy of a stand-in that is to run. Anyone can name a Pod as an owner.
@@ -334,7 +330,7 @@ impl Controller {
         let first = members[0];
         let is_basic = !object.has_stand_in()
             && first.group.is_none()
-            && PodTemplate::parse(&object.spec.template.to_string()).map_or(true, |template| template.is_basic());
+            && template(object).map_or(true, |template| template.is_basic());
         // A removal brings its own reports, and those of a group that has lost members lack their exit codes.
         let is_stuck = remembered.work.problem.is_some() || first.state == ContainerState::Unknown;
         let is_read = !is_basic && (is_stuck || !object.is_deleted());
@@ -495,7 +491,7 @@ impl Controller {
         // Services select a stand-in by themselves.
         if !object.has_stand_in()
             && remembered.published.is_none_or(|(at, had)| at.elapsed() > PUBLISHING || had != address.is_some())
-            && let Ok(template) = PodTemplate::parse(&object.spec.template.to_string())
+            && let Ok(template) = template(object)
         {
             self.cluster.publish(object, &template.for_services(), address.as_deref()).await?;
             remembered.published = Some((Instant::now(), address.is_some()));

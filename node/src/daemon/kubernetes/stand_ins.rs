@@ -9,11 +9,8 @@ use std::time::{Duration, Instant};
 use godwit_kube::{Error, MobilePod, StandIn, StandInStatus};
 use tracing::debug;
 
-use super::Controller;
 use super::status::event;
-
-/// Interval at which a lasting refusal is recorded again. Kubernetes keeps an Event for an hour.
-const REMINDING: Duration = Duration::from_secs(1800);
+use super::{Controller, REMINDING};
 
 /// The age at which a `MobilePod` without a keeper is reported.
 const UNCLAIMED: Duration = Duration::from_secs(30);

@@ -18,17 +18,17 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use godwit_kube::claims::ClaimVolume;
-use godwit_kube::{Error, MobilePod, Step};
+use godwit_kube::{Error, MobilePod};
 use godwit_protocol::ContainerId;
 use godwit_protocol::container::Kind as ContainerKind;
 use tokio::time::sleep;
 use tracing::warn;
 
+use super::status::event;
 use super::{Controller, Failure};
 use crate::api::operation::{Operation, Target};
 use crate::api::view::Deploy;
 use crate::api::{ApiProblem, Kind};
-use crate::clock::now;
 
 /// The pause before a failed request to the API server is repeated.
 const RETRY: Duration = Duration::from_secs(3);
@@ -161,7 +161,6 @@ impl Controller {
     }
 
     async fn tell_of_claim(&self, object: &MobilePod, reason: &str, message: String) {
-        let step = Step { key: message.clone(), reason: reason.to_owned(), message, at_ms: now().0, is_warning: false };
-        drop(self.cluster.record(object, &step).await);
+        drop(self.cluster.record(object, &event(reason, &message, false)).await);
     }
 }

@@ -31,7 +31,7 @@ use tracing::{debug, warn};
 
 use self::tls::ClusterUser;
 use super::deploy::member_names;
-use super::{ANSWER, Controller, Failure, RESYNC};
+use super::{ANSWER, Controller, Failure, RESYNC, invalid};
 use crate::api::connections::{Connection, Connections};
 use crate::api::operation::{Operation, Target};
 use crate::api::view::{ContainerView, SpecView};
@@ -67,10 +67,6 @@ impl Parameters {
     fn number(&self, name: &str) -> Result<Option<usize>, ApiProblem> {
         self.all(name).next().map(str::parse).transpose().map_err(|_| invalid(format!("`{name}` is no number")))
     }
-}
-
-fn invalid(why: impl Into<String>) -> ApiProblem {
-    ApiProblem::new(Kind::Invalid, why)
 }
 
 /// The API server shows the user a response's text only if its status is 400 or 500.

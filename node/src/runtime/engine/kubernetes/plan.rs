@@ -8,7 +8,7 @@ use super::images::stub_name;
 use crate::options::{PodOptions, RunOptions, capability_bits, capability_names};
 use crate::runtime::{Deploy, ErrorKind, Spec};
 
-fn refused(reason: String) -> ErrorKind {
+pub(super) fn refused(reason: String) -> ErrorKind {
     godwit_kube::Error::Refused(reason).into()
 }
 

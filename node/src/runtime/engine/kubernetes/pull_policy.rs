@@ -10,13 +10,10 @@ use godwit_protocol::ImageId;
 
 use super::Kubernetes;
 use super::images::qualified;
+use super::plan::refused;
 use crate::options::PodOptions;
 use crate::runtime::ErrorKind;
 use crate::runtime::engine::Engine;
-
-fn refused(reason: String) -> ErrorKind {
-    godwit_kube::Error::Refused(reason).into()
-}
 
 impl Kubernetes {
     pub(super) async fn image_by_policy(&self, reference: &str, pod: &PodOptions) -> Result<ImageId, ErrorKind> {
