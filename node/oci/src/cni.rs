@@ -10,7 +10,7 @@ use std::process::ExitCode;
 use nix::sched::{CloneFlags, setns};
 use serde_json::{Value, json};
 
-use crate::pod::{TICKETS, Ticket};
+use crate::pod::{Issued, TICKETS, Ticket};
 
 /// The name under which containerd runs this program as the plugin.
 pub const PLUGIN: &str = "godwit-cni";
@@ -46,7 +46,7 @@ fn variable(name: &str) -> String {
 fn add() -> io::Result<Value> {
     let (arguments, namespace) = (variable("CNI_ARGS"), variable("CNI_NETNS"));
     let uid = arguments.split(';').find_map(|argument| argument.strip_prefix("K8S_POD_UID="));
-    let Ticket { address, prefix, .. } = Ticket::of(Path::new(TICKETS), uid.unwrap_or_default())?;
+    let Ticket { address, prefix, .. } = Issued::of(Path::new(TICKETS), uid.unwrap_or_default())?.ticket;
     setns(File::open(&namespace)?, CloneFlags::CLONE_NEWNET)?;
     // Servers built with Go would listen with Multipath TCP, which CRIU cannot capture.
     if Path::new(MPTCP).exists() {

@@ -57,15 +57,28 @@ pub struct Ticket {
     pub handoff: PathBuf,
     /// The file that gets the pid of a restored container when it runs.
     pub pid_file: PathBuf,
+}
+
+/// The further changes that a ticket makes to its container.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct TicketOptions {
     /// The most processes and threads of the container, for which a Pod has no field.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pids_limit: Option<u32>,
     /// The entries of `process.rlimits` that replace containerd's of the same type.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub rlimits: Vec<Value>,
     /// The variables and arguments that the Pod does not show.
-    #[serde(default)]
     pub process: ProcessChanges,
+}
+
+/// The content of `ticket.json`.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Issued {
+    #[serde(flatten)]
+    pub ticket: Ticket,
+    #[serde(flatten)]
+    options: TicketOptions,
 }
 
 /// The container that containerd has made for a ticket.
@@ -99,16 +112,26 @@ impl Ticket {
     /// # Errors
     /// If the file cannot be written.
     pub fn issue(&self, tickets: &Path, uid: &str) -> io::Result<()> {
-        let directory = directory(tickets, uid)?;
+        self.issue_with(TicketOptions::default(), tickets, uid)
+    }
+
+    /// As [`Self::issue`], with options.
+    ///
+    /// # Errors
+    /// If the file cannot be written.
+    pub fn issue_with(&self, options: TicketOptions, tickets: &Path, uid: &str) -> io::Result<()> {
+        let (directory, issued) = (directory(tickets, uid)?, Issued { ticket: self.clone(), options });
         std::os::unix::fs::DirBuilderExt::mode(fs::DirBuilder::new().recursive(true), 0o700).create(&directory)?;
-        godwit_file::write(&directory.join(TICKET), serde_json::to_vec(self)?, WriteOptions::ATOMIC)
+        godwit_file::write(&directory.join(TICKET), serde_json::to_vec(&issued)?, WriteOptions::ATOMIC)
     }
 
     /// Withdraws a Pod's ticket, if it has one.
     pub fn withdraw(tickets: &Path, uid: &str) {
         drop(directory(tickets, uid).and_then(godwit_disk::remove_tree));
     }
+}
 
+impl Issued {
     pub(crate) fn of(tickets: &Path, uid: &str) -> io::Result<Self> {
         let (path, until) = (directory(tickets, uid)?.join(TICKET), Instant::now() + ISSUING);
         while !path.exists() {
@@ -121,17 +144,18 @@ impl Ticket {
     }
 
     fn apply(&self, config: &mut Value) {
-        config["root"]["path"] = json!(self.root);
-        config["annotations"][ANNOTATION] = json!(self.handoff);
-        config["annotations"][PID_ANNOTATION] = json!(self.pid_file);
-        self.process.apply(config);
-        if let Some(most) = self.pids_limit {
+        let Self { ticket, options } = self;
+        config["root"]["path"] = json!(ticket.root);
+        config["annotations"][ANNOTATION] = json!(ticket.handoff);
+        config["annotations"][PID_ANNOTATION] = json!(ticket.pid_file);
+        options.process.apply(config);
+        if let Some(most) = options.pids_limit {
             config["linux"]["resources"]["pids"] = json!({ "limit": most });
         }
-        if !self.rlimits.is_empty() {
+        if !options.rlimits.is_empty() {
             let mut rlimits = config["process"]["rlimits"].as_array().cloned().unwrap_or_default();
-            rlimits.retain(|limit| self.rlimits.iter().all(|ours| ours["type"] != limit["type"]));
-            config["process"]["rlimits"] = [rlimits, self.rlimits.clone()].concat().into();
+            rlimits.retain(|limit| options.rlimits.iter().all(|ours| ours["type"] != limit["type"]));
+            config["process"]["rlimits"] = [rlimits, options.rlimits.clone()].concat().into();
         }
         // Give the container its own IPC namespace, so that its System V objects migrate with it.
         for namespace in config["linux"]["namespaces"].as_array_mut().into_iter().flatten() {
@@ -141,8 +165,8 @@ impl Ticket {
         }
         let destination = |mount: &Value| PathBuf::from(mount["destination"].as_str().unwrap_or_default());
         let mut mounts = config["mounts"].as_array().cloned().unwrap_or_default();
-        mounts.retain(|mount| self.mounts.iter().all(|ours| *ours.destination() != destination(mount)));
-        mounts.extend(self.mounts.iter().map(|mount| json!(mount)));
+        mounts.retain(|mount| ticket.mounts.iter().all(|ours| *ours.destination() != destination(mount)));
+        mounts.extend(ticket.mounts.iter().map(|mount| json!(mount)));
         mounts.sort_by_key(|mount| destination(mount).components().count());
         config["mounts"] = mounts.into();
     }
@@ -175,12 +199,12 @@ pub(crate) fn admit(tickets: &Path, args: &CreateArgs) -> io::Result<Subject> {
     let said = |name: &str| config["annotations"][format!("io.kubernetes.cri.{name}")].as_str().map(str::to_owned);
     let Some(kind) = said("container-type") else { return Ok(Subject::NoPod) };
     let uid = said("sandbox-uid").unwrap_or_default();
-    let ticket = Ticket::of(tickets, &uid)?;
+    let issued = Issued::of(tickets, &uid)?;
     let directory = directory(tickets, &uid)?;
     if kind == "sandbox" {
         fs::write(directory.join(SYSCTLS), config["linux"]["sysctl"].to_string())?;
     }
-    if kind != "container" || said("container-name").as_ref() != Some(&ticket.container) {
+    if kind != "container" || said("container-name").as_ref() != Some(&issued.ticket.container) {
         return Ok(Subject::Other);
     }
     if directory.join(CREATED).exists() || directory.join(STARTED).exists() {
@@ -188,10 +212,10 @@ pub(crate) fn admit(tickets: &Path, args: &CreateArgs) -> io::Result<Subject> {
     }
     let created = Created { record: args.root.join(&args.id), bundle: args.bundle.clone() };
     File::create_new(directory.join(CREATED))?.write_all(&serde_json::to_vec(&created)?)?;
-    ticket.apply(&mut config);
+    issued.apply(&mut config);
     config["linux"]["sysctl"] = sysctls(&directory).into();
     fs::write(path, config.to_string())?;
-    crate::member::apply(&args.bundle, &ticket.handoff)?;
+    crate::member::apply(&args.bundle, &issued.ticket.handoff)?;
     Ok(Subject::Ours)
 }
 
@@ -254,7 +278,8 @@ mod tests {
             "pid_file": "/site/pid", "mounts": [{ "destination": "/data", "source": "/site/data" }],
             "pids_limit": 64, "rlimits": [{ "type": "RLIMIT_RTPRIO", "soft": 0, "hard": 0 }],
         });
-        serde_json::from_value::<Ticket>(ticket).unwrap().issue(&tickets, UID).unwrap();
+        let Issued { ticket, options } = serde_json::from_value(ticket).unwrap();
+        ticket.issue_with(options, &tickets, UID).unwrap();
         assert_eq!(create(root, "sandbox", "sandbox", UID).0.unwrap(), Subject::Other);
         assert!(!start(&tickets, &root.join("sandbox")).unwrap());
 

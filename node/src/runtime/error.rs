@@ -109,6 +109,8 @@ pub enum ErrorKind {
     Pack(#[source] std::io::Error),
     #[error("the container is protected, and this site has no lease for it")]
     NoLease,
+    #[error("its command does not start: {0}")]
+    Command(String),
 }
 
 impl ErrorKind {

@@ -17,6 +17,8 @@ fn init_containers_probes_and_hooks_run_at_starts_and_stops_and_not_in_a_live_mo
     a_live_move_repeats_nothing(&mesh)?;
     a_stateless_move_repeats_the_init_container(&mesh)?;
     jobs_end_with_their_exit_codes(&mesh)?;
+    a_mistyped_command_follows_the_restart_policy(&mesh)?;
+    a_sleep_outlasts_its_moves(&mesh)?;
     mesh.nothing_left(&[mesh.node(1), mesh.node(2)])
 }
 
@@ -138,4 +140,40 @@ fn jobs_end_with_their_exit_codes(mesh: &Mesh) -> Result<()> {
         ensure!(*exit_code(status) == code && status["restartCount"] == i32::from(code == 0), "{name}: {status}");
     }
     home.kubectl("delete job retried failing stuck").map(drop)
+}
+
+fn a_mistyped_command_follows_the_restart_policy(mesh: &Mesh) -> Result<()> {
+    let home = mesh.node(1);
+    let mistyped = |policy| {
+        let mut spec = spec(policy, &[], "");
+        spec["containers"][0]["command"] = json!(["slep", "1d"]);
+        spec
+    };
+    let mut job = mobile("Job", "once", mistyped("Never"));
+    job["spec"]["backoffLimit"] = 0.into();
+    home.apply(&job)?;
+    home.apply(&mobile("Pod", "again", mistyped("Always")))?;
+    home.wait_for("job/once", "condition=Failed")?;
+    let pods = home.api("pods?labelSelector=app=once")?;
+    let end = &main_status(&pods["items"][0])["state"]["terminated"];
+    ensure!(
+        end["reason"] == "StartError" && end["exitCode"] == 128 && end["message"].to_string().contains("slep"),
+        "{end}"
+    );
+    mesh.sees(home, "pods/again", "it is restarted", |pod| {
+        let main = main_status(pod);
+        main["restartCount"].as_u64() > Some(0) && main["lastState"]["terminated"]["reason"] == "StartError"
+    })?;
+    home.kubectl("delete job/once pod/again").map(drop)
+}
+
+/// `BusyBox`'s `sleep` exits if its system call is interrupted.
+fn a_sleep_outlasts_its_moves(mesh: &Mesh) -> Result<()> {
+    let home = mesh.node(1);
+    home.apply(&mobile("Pod", "asleep", spec("Never", &[], "sleep 3600 & wait $!")))?;
+    mesh.sees(home, "pods/asleep", "the Pod is ready", is_ready)?;
+    mesh.moves_and_settles("asleep", "s1", "s2")?;
+    mesh.moves_and_settles("asleep", "s2", "s1")?;
+    home.show(&["exec", "asleep", "--", "pidof", "sleep"])?;
+    home.kubectl("delete pod asleep").map(drop)
 }

@@ -1,6 +1,7 @@
 //! Removes container copies and checkpoint stores that the ledger has made obsolete, and sets aside files that may be
 //! the last copy.
 
+use std::io;
 use std::sync::Arc;
 
 use godwit_ledger::failover::Input;
@@ -11,8 +12,9 @@ use tracing::warn;
 
 use super::{FailoverHost, Protector, standby};
 use crate::daemon::loop_core::LoopCore;
-use crate::runtime::Error;
-use crate::runtime::containers::set_aside_checkpoint;
+use crate::daemon::volume_names;
+use crate::runtime::containers::{set_aside_checkpoint, stage_volumes};
+use crate::runtime::{Error, ErrorKind, State as EngineState};
 use crate::storage::layout::{ENGINE, STANDBY};
 
 impl FailoverHost {
@@ -60,6 +62,34 @@ impl Protector {
             });
         }
         Ok(())
+    }
+
+    /// Prepares the removal of a container that a takeover has yet to bring up: its volumes may be only in its checkpoint. No attempt
+    /// begins, and the store stays, until the result is dropped.
+    pub(in crate::daemon) async fn secure_volumes(&self, container: ContainerId) -> Result<impl Send + use<>, Error> {
+        let leader = self.members(&container)[0];
+        let (turn, store) = (self.stores.seize(leader).await, self.path(STANDBY, leader));
+        let names = {
+            let ledger = self.context.ledger.borrow();
+            ledger.container(&container).map(|_| volume_names::of(ledger.container_attributes(&container)))
+        };
+        let (runtime, state) = (&self.context.runtime, self.context.config.data_dir.join(ENGINE));
+        let has_run = !matches!(runtime.state(container).await?, EngineState::Absent | EngineState::Prepared);
+        let Some(names) = names.filter(|_| !has_run && store.exists()) else { return Ok(turn) };
+        // An interrupted attempt may have written its volumes in part.
+        runtime.discard(container, true).await?;
+        let members = self.members(&container);
+        let staged = spawn_blocking(move || stage_volumes(&store, &state, container, &members)).await;
+        match staged.map_err(ErrorKind::from).and_then(|staged| staged) {
+            Ok(()) => {}
+            Err(cause) if names.is_empty() => warn!(%container, %cause, "cannot read a removed container's checkpoint"),
+            Err(ErrorKind::Pack(cause)) if cause.kind() == io::ErrorKind::InvalidData => self.context.alert(
+                format!("a container is removed without its volumes {}: {cause}", names.join(", ")),
+                "its former site sets its last files aside when it returns".to_owned(),
+            ),
+            Err(cause) => return Err(Error { operation: "keep the volumes of", container: Some(container), cause }),
+        }
+        Ok(turn)
     }
 
     /// Removes a checkpoint store. If the container's site was abandoned, the store has the last copy of its files:

@@ -183,7 +183,6 @@ impl Controller {
                 if report.as_ref().is_none_or(|report| report.is_down) {
                     // The first provides the network.
                     for &member in members.iter().rev() {
-                        this.check_claims_stay(&members)?;
                         this.command(Target::Container(member), Operation::Remove { force: true }).await?;
                     }
                 }

@@ -207,7 +207,12 @@ impl Lifecycle {
         state.check_may_leave(&container).map_err(|refusal| super::group::refused(&refusal))?;
         let attributes = state.container_attributes(&container);
         let note = state.container(&container).map(|known| tenants::note(state, known.register.address, attributes));
-        Ok(Completion::spawn(self.clone().take_down(container, note, force)))
+        let this = self.clone();
+        Ok(Completion::spawn(async move {
+            let _secured =
+                if is_down { Some(this.protector.secure_volumes(container).await.map_err(engine)?) } else { None };
+            this.take_down(container, note, force).await
+        }))
     }
 
     async fn take_down(self, container: ContainerId, note: Option<String>, force: bool) -> Result<(), ApiProblem> {

@@ -25,9 +25,18 @@ use crate::runtime::{Deploy, ErrorKind, State};
 /// Held while a member with named volumes is removed. Two at once would each leave a shared volume to the other.
 static LEAVING: Mutex<()> = Mutex::const_new(());
 
-/// The directory of a scope's kept volumes, in the runtime's state directory.
+/// The directory of all kept volumes, in the runtime's state directory.
+pub(super) const KEPT: &str = "volumes";
+
+/// The directory of a scope's kept volumes.
 pub(crate) fn kept_volumes_dir(state: &Path, scope: Hash) -> PathBuf {
-    state.join("volumes").join(scope.to_string())
+    state.join(KEPT).join(scope.to_string())
+}
+
+/// The name under which the volume at a mount point outlives its container, if it does.
+pub(super) fn kept_name(deploy: &Deploy, at: &str) -> Option<String> {
+    let derived = |prefix| format!("{prefix}.{}", Hash::of_parts("godwit/volume", &[at.as_bytes()]).short());
+    deploy.volume_named_at(at).cloned().or_else(|| deploy.options.volume_prefix.as_ref().map(derived))
 }
 
 /// Moves one scope's kept volumes into another's. A volume whose name is taken there gets the present time as a suffix.
@@ -56,15 +65,7 @@ impl<E: Engine> Containers<E> {
     /// Each volume that outlives a container: its directory in the engine, and the one in which it is kept.
     pub(super) fn lasting(&self, found: &Container, deploy: &Deploy) -> Vec<(PathBuf, PathBuf)> {
         let kept = |(at, directory): &(String, PathBuf)| {
-            let named = deploy.volume_named_at(at).cloned();
-            let derived = || {
-                Some(format!(
-                    "{}.{}",
-                    deploy.options.volume_prefix.as_ref()?,
-                    Hash::of_parts("godwit/volume", &[at.as_bytes()]).short()
-                ))
-            };
-            Some((directory.clone(), self.kept_dir(deploy.volume_scope?).join(named.or_else(derived)?)))
+            Some((directory.clone(), self.kept_dir(deploy.volume_scope?).join(kept_name(deploy, at)?)))
         };
         // The first member that names a volume adopts it, and the last keeps it.
         found.volumes.iter().filter(|(at, _)| !self.is_shared_volume(deploy, at)).filter_map(kept).collect()
@@ -87,15 +88,14 @@ impl<E: Engine> Containers<E> {
         let _turn = if may_share { Some(LEAVING.lock().await) } else { None };
         self.unpause(container).await?;
         self.keep_volumes(found).await?;
+        self.settle_staged(container, found.state).await?;
         self.remove_found(container).await
     }
 
     pub(super) async fn salvage_found(&self, container: ContainerId) -> Result<(), ErrorKind> {
-        // A restore from a backup has adopted nothing.
-        if self.pending_start(container).await?.is_some() {
-            return Ok(());
-        }
-        let Some(mut found) = self.find(container).await? else { return Ok(()) };
+        // A restore from a backup or a checkpoint has adopted nothing.
+        let found = if self.pending_start(container).await?.is_some() { None } else { self.find(container).await? };
+        let Some(mut found) = found else { return self.settle_staged(container, State::Absent).await };
         let deploy = found.spec().ok().map(|spec| spec.deploy);
         let Some(deploy) = deploy.filter(|deploy| deploy.volume_scope.is_some()) else { return Ok(()) };
         self.forget_absent_members(&deploy).await?;
@@ -114,9 +114,7 @@ impl<E: Engine> Containers<E> {
             self.engine.stop(&found.with_short_stop()?).await?;
         }
         for (directory, kept) in lasting {
-            if fs::read_dir(&directory).is_ok_and(|mut entries| entries.next().is_some()) {
-                make_room(&kept).map_err(ErrorKind::io("make room for", &kept))?;
-                rename(&directory, &kept).await?;
+            if keep_if_filled(&directory, &kept).await? {
                 fs::create_dir(&directory).map_err(ErrorKind::io("create", &directory))?;
             }
         }
@@ -148,6 +146,15 @@ fn check_claims_present(found: &Container, deploy: &Deploy) -> Result<(), ErrorK
         }
     }
     Ok(())
+}
+
+/// Moves a volume to the directory in which it is kept, unless it is empty. Returns whether it has moved.
+pub(super) async fn keep_if_filled(volume: &Path, kept: &Path) -> Result<bool, ErrorKind> {
+    if !fs::read_dir(volume).is_ok_and(|mut entries| entries.next().is_some()) {
+        return Ok(false);
+    }
+    make_room(kept).map_err(ErrorKind::io("make room for", kept))?;
+    rename(volume, kept).await.map(|()| true)
 }
 
 /// An older volume of the same name gets the present time as a suffix.

@@ -48,7 +48,7 @@ impl<E: Engine> Containers<E> {
             }
             Err(_) => Ok(()),
         };
-        let started = async { self.start_fenced(spec.deploy.container, &is_adopted.and(found)?).await };
+        let started = async { self.start_new(spec.deploy.container, &is_adopted.and(found)?).await };
         if let Err(error) = started.await {
             // It never ran, and its address must be free for the next attempt. Its volumes may be an earlier container's.
             let _ = self.remove_and_free_address(spec.deploy.container).await;
@@ -189,7 +189,10 @@ impl<E: Engine> Containers<E> {
         }
         match &found {
             Some(found) => self.remove_keeping(container, found).await?,
-            None => self.remove_found(container).await?,
+            None => {
+                self.settle_staged(container, State::Absent).await?;
+                self.remove_found(container).await?;
+            }
         }
         match spec {
             Some(spec) => self.routes.set(spec.deploy.address, NextHop::Here).await,

@@ -26,6 +26,7 @@ mod recover;
 mod save;
 mod source;
 mod spec_dir;
+mod staged_volumes;
 mod stopped;
 mod takeover;
 mod target;
@@ -70,6 +71,7 @@ pub(crate) use kept_volumes::{kept_volumes_dir, merge_kept_volumes};
 pub(crate) use port_claims::{PortOwner, PortOwners};
 pub(crate) use ports::taken_ports;
 pub(crate) use spec_dir::{read_terms, write_terms};
+pub(crate) use staged_volumes::stage_volumes;
 pub(crate) use update::{UpdateIntent, UpdateJournal, UpdateOps, UpdatePhase, UpdateStep};
 
 /// The containers that an engine has.

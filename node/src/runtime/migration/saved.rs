@@ -309,6 +309,13 @@ impl Unpacked {
         self.info.volumes.iter().zip(self.trees.iter().skip(1))
     }
 
+    /// The mount points of all volumes that [`Self::lay_out_volumes`] can write.
+    pub(in crate::runtime) fn mount_points(&self) -> BTreeSet<String> {
+        let named = self.spec.deploy.options.named_volumes.iter();
+        let shared = named.filter(|(name, _)| self.named.contains_key(*name)).map(|(_, at)| at);
+        self.volumes().map(|(at, _)| at).chain(shared).cloned().collect()
+    }
+
     /// Whether it has the container's processes, and not only its files.
     #[must_use]
     pub const fn has_memory(&self) -> bool {

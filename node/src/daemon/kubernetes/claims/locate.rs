@@ -65,19 +65,6 @@ impl Controller {
         Err(ApiProblem::new(Kind::Conflict, why).remedy("wait for its removal, or remove it with `godwit rm`"))
     }
 
-    /// Refuses the removal of a Pod with a claim until its takeover has succeeded. The data may be only in its checkpoint.
-    pub(in crate::daemon::kubernetes) fn check_claims_stay(&self, members: &[ContainerId]) -> Result<(), ApiProblem> {
-        let state = self.context.ledger.borrow().clone();
-        let is_recovering = |user: &CopyUser| {
-            members.contains(&user.container) && state.recovery(&state.leader(&user.container)).is_some()
-        };
-        let Some(CopyUser { name, .. }) = self.copies_in_use(&state).into_values().find(is_recovering) else {
-            return Ok(());
-        };
-        Err(ApiProblem::new(Kind::Conflict, "it waits for its takeover, which brings back the data of its claim")
-            .remedy(format!("`godwit health` says why that lasts, and `godwit rm --force {name}` gives the data up")))
-    }
-
     /// The site that keeps a volume's present copy. Fails with [`Kind::NotFound`] if all that could have it deny that.
     pub(super) async fn locate(&self, volume: &ClaimVolume) -> Result<SiteId, ApiProblem> {
         let (record, of, context) = (volume.record(), self.claim_scope(), &self.context);

@@ -169,8 +169,24 @@ impl MemberTask {
         {
             warn!(%container, %error, "cannot start a Pod's container");
             self.warn(seen, super::report::START_FAILED, &error.cause.to_string()).await;
-            self.change(seen, |run| delay(run, true)).await;
+            match error.cause {
+                ErrorKind::Command(_) => self.note_start_error(seen).await,
+                _ => self.change(seen, |run| delay(run, true)).await,
+            }
         }
+    }
+
+    /// Counts a command that could not be executed as a run that has failed. Any other failed start is the site's, and is repeated.
+    async fn note_start_error(&self, seen: &PodRun) {
+        let (at, code) = (now(), RunExit::START_ERROR);
+        let restarts = self.policy.applies(code.into(), 0);
+        let end = move |run: &mut PodRun| {
+            let warning = run.warning.take();
+            run.begin(at);
+            run.warning = warning;
+            finish(run, RunExit { code, was_oom_killed: false, is_start_error: true, started: at, at }, restarts, true);
+        };
+        self.change(seen, end).await;
     }
 
     async fn note_exit(&self, seen: &PodRun, code: i64) {
@@ -184,16 +200,12 @@ impl MemberTask {
         let exit = RunExit {
             code: code.try_into().unwrap_or(i32::MAX),
             was_oom_killed: details.was_oom_killed,
+            is_start_error: false,
             started: seen.started.unwrap_or_default(),
             at: now(),
         };
         let is_short = age(seen) < SHORT_RUN;
-        let end = move |run: &mut PodRun| {
-            run.exit = Some(exit);
-            run.enter(if restarts { RunStage::BackOff } else { RunStage::Done });
-            delay(run, restarts && is_short);
-        };
-        self.change(seen, end).await;
+        self.change(seen, move |run| finish(run, exit, restarts, is_short)).await;
     }
 
     /// Takes a running container through its next phase.
@@ -268,6 +280,12 @@ impl MemberTask {
         };
         self.change(run, move |run| run.stop = Some(next)).await;
     }
+}
+
+fn finish(run: &mut PodRun, exit: RunExit, restarts: bool, is_short: bool) {
+    run.exit = Some(exit);
+    run.enter(if restarts { RunStage::BackOff } else { RunStage::Done });
+    delay(run, restarts && is_short);
 }
 
 /// Sets the back-off before a container's next start.

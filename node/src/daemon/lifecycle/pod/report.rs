@@ -81,6 +81,7 @@ impl PodReport {
         let run = member.map(|one| one.run.clone()).unwrap_or_default();
         let waiting = |reason: &str| json!({ "waiting": { "reason": reason } });
         let failure = run.warning.as_ref().filter(|warning| warning.reason == START_FAILED);
+        let terminated = |exit| terminated(exit, failure.map(|failure| failure.message.as_str()));
         let state = match (run.stage, run.exit, failure) {
             (RunStage::Running, ..) => json!({ "running": { "startedAt": run.started.and_then(timestamp) } }),
             (RunStage::Done, Some(exit), _) => terminated(exit),
@@ -106,14 +107,20 @@ impl PodReport {
     }
 }
 
-fn terminated(exit: RunExit) -> Value {
+/// `failure` is the reason of the last start that has failed.
+fn terminated(exit: RunExit, failure: Option<&str>) -> Value {
     let reason = match exit.code {
         0 => "Completed",
+        _ if exit.is_start_error => "StartError",
         _ if exit.was_oom_killed => "OOMKilled",
         _ => "Error",
     };
     let (started, finished) = (timestamp(exit.started), timestamp(exit.at));
-    json!({ "terminated": { "exitCode": exit.code, "reason": reason, "startedAt": started, "finishedAt": finished } })
+    let mut state = json!({ "exitCode": exit.code, "reason": reason, "startedAt": started, "finishedAt": finished });
+    if let Some(failure) = failure.filter(|_| exit.is_start_error) {
+        state["message"] = failure.into();
+    }
+    json!({ "terminated": state })
 }
 
 /// A time as the API server stores it, in whole seconds.

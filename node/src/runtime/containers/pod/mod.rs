@@ -119,6 +119,17 @@ impl<E: Engine> Containers<E> {
         Ok(is_ordered || is_done)
     }
 
+    /// Starts a new container. A Pod's member whose command does not start is deployed all the same, and left waiting: as with a
+    /// kubelet, its restart policy decides what follows.
+    pub(super) async fn start_new(&self, container: ContainerId, found: &Container) -> Result<(), ErrorKind> {
+        match self.start_fenced(container, found).await {
+            Err(ErrorKind::Command(_)) if self.pod_runs().get(container).is_some() => {
+                self.set_stopped_flag(container, RunExit::START_ERROR.into())
+            }
+            started => started,
+        }
+    }
+
     /// Notes the start of a Pod's member. After a failure the daemon does, when it sees the member run.
     pub(super) async fn note_member_start(&self, container: ContainerId) {
         if self.pod_runs().get(container).is_some() {

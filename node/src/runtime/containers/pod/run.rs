@@ -65,8 +65,16 @@ pub enum StopStep {
 pub struct RunExit {
     pub code: i32,
     pub was_oom_killed: bool,
+    /// Whether its command could not be executed.
+    #[serde(default)]
+    pub is_start_error: bool,
     pub started: Time,
     pub at: Time,
+}
+
+impl RunExit {
+    /// containerd's exit code for a command that could not be executed.
+    pub const START_ERROR: i32 = 128;
 }
 
 /// The reason and the message of a Kubernetes Event.

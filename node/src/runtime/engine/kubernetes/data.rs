@@ -13,7 +13,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use godwit_kube::data::{DataFile, DataMount, PodData};
 use godwit_kube::{MobilePod, PodPlan, Template};
-use godwit_oci::pod::Ticket;
+use godwit_oci::pod::{ProcessChanges, Ticket};
 
 use super::Kubernetes;
 use crate::options::PodOptions;
@@ -47,12 +47,19 @@ pub(super) fn with_account(mut plan: PodPlan, spec: &Spec, owner: Option<&Mobile
 }
 
 impl Kubernetes {
-    /// Writes the files of a container that does not run, and adds them and its variables to the ticket of its next worker Pod.
-    pub(super) async fn add_data(&self, ticket: &mut Ticket, spec: &Spec, worker: &PodPlan) -> Result<(), ErrorKind> {
-        let Some(mut data) = data_of(spec).cloned() else { return Ok(()) };
+    /// Writes the files of a container that does not run, and adds them to the ticket of its next worker Pod. Returns its variables
+    /// and arguments.
+    pub(super) async fn add_data(
+        &self,
+        ticket: &mut Ticket,
+        spec: &Spec,
+        worker: &PodPlan,
+    ) -> Result<ProcessChanges, ErrorKind> {
+        let mut process = ProcessChanges::default();
+        let Some(mut data) = data_of(spec).cloned() else { return Ok(process) };
         let refused = godwit_kube::Error::Refused;
-        ticket.process.env = data.environment(spec.deploy.address.0, self.settings.address).map_err(refused)?;
-        ticket.process.last_args = worker.template.arguments(&ticket.process.env).map_err(refused)?;
+        process.env = data.environment(spec.deploy.address.0, self.settings.address).map_err(refused)?;
+        process.last_args = worker.template.arguments(&process.env).map_err(refused)?;
 
         // At home these include the volumes with a token.
         let others = worker.template.mount_points();
@@ -69,7 +76,7 @@ impl Kubernetes {
             ticket.mounts.retain(|other| *other.destination() != at);
             ticket.mounts.push(bundle::bind(from, at, &["rbind", "ro", "rprivate"]));
         }
-        Ok(())
+        Ok(process)
     }
 }
 

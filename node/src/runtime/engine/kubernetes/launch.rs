@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use godwit_deadline::scaled;
 use godwit_file::WriteOptions;
 use godwit_kube::{PodName, PodPlan, PodState};
-use godwit_oci::pod::{Created, ProcessChanges, TICKETS, Ticket};
+use godwit_oci::pod::{Created, TICKETS, Ticket, TicketOptions};
 use oci_spec::runtime::Mount;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
@@ -25,6 +25,9 @@ use crate::runtime::migration::work_dir::WorkDir;
 use crate::runtime::{ErrorKind, Spec, logs};
 
 const POD: &str = "pod.json";
+
+/// runc's words before the reason why it cannot execute a container's command.
+const RUNC_START_FAILURE: &str = "unable to start container process: ";
 
 /// Where the kubelet keeps the logs of Pods.
 const POD_LOGS: &str = "/var/log/pods";
@@ -98,13 +101,14 @@ impl Kubernetes {
         let (owner, mounts) = (swept.and(prepared).and(owner)?, self.mounts(found, &spec).await?);
         let plan = super::data::with_account(plan, &spec, Some(&owner));
         let mut ticket = self.ticket(found, &spec, &plan, mounts)?;
-        self.add_data(&mut ticket, &spec, &plan).await?;
+        let mut options = self.ticket_options(&spec)?;
+        options.process = self.add_data(&mut ticket, &spec, &plan).await?;
 
         let mut pod = Pod { name: plan.name.clone(), uid: String::new(), status_file: None };
         write_json(&self.pod_file(id), &pod)?;
         pod.uid = self.cluster.create_pod(&self.labelled(&plan, Some(&owner)), &owner).await?;
         write_json(&self.pod_file(id), &pod)?;
-        let issued = ticket.issue(Path::new(TICKETS), &pod.uid);
+        let issued = ticket.issue_with(options, Path::new(TICKETS), &pod.uid);
         issued.map_err(ErrorKind::io("write a ticket in", Path::new(TICKETS)))?;
 
         let created = self.await_start(&pod).await?;
@@ -127,7 +131,6 @@ impl Kubernetes {
     }
 
     fn ticket(&self, found: &Container, spec: &Spec, plan: &PodPlan, mounts: Vec<Mount>) -> Result<Ticket, ErrorKind> {
-        let limits = self.store.config.site_limits(spec.deploy.container)?;
         Ok(Ticket {
             container: plan.template.container_name().to_owned(),
             address: spec.deploy.address.0,
@@ -136,10 +139,14 @@ impl Kubernetes {
             mounts,
             handoff: self.work_dir(&found.id)?.root().to_owned(),
             pid_file: self.store.directory(&found.id).join(conmon::PID),
-            pids_limit: limits.pids,
-            rlimits: bundle::rlimits(&limits.applied_to(&spec.deploy).options.ulimits),
-            process: ProcessChanges::default(),
         })
+    }
+
+    fn ticket_options(&self, spec: &Spec) -> Result<TicketOptions, ErrorKind> {
+        let (limits, mut options) = (self.store.config.site_limits(spec.deploy.container)?, TicketOptions::default());
+        options.pids_limit = limits.pids;
+        options.rlimits = bundle::rlimits(&limits.applied_to(&spec.deploy).options.ulimits);
+        Ok(options)
     }
 
     async fn await_start(&self, pod: &Pod) -> Result<Created, ErrorKind> {
@@ -154,10 +161,13 @@ impl Kubernetes {
         let name = format!("{}/{}", pod.name.namespace, pod.name.name);
         tokio::select! {
             created = started => Ok(created),
-            end = self.await_end(&pod.name) => Err(failed(match end {
-                PodState::Failed(why) => format!("the Pod {name} does not start: {why}"),
-                _ => format!("the Pod {name} has ended at its start"),
-            })),
+            end = self.await_end(&pod.name) => Err(match end {
+                PodState::Failed(why) => match why.split_once(RUNC_START_FAILURE) {
+                    Some((_, reason)) => ErrorKind::Command(reason.to_owned()),
+                    None => failed(format!("the Pod {name} does not start: {why}")),
+                },
+                _ => failed(format!("the Pod {name} has ended at its start")),
+            }),
             () = sleep(scaled(LAUNCHING)) => {
                 Err(failed(format!("the kubelet has not started the Pod {name} in time; `kubectl get events` says why")))
             }
