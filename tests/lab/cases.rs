@@ -43,6 +43,11 @@ fn timers_of_each_kind_keep_firing() -> Result<()> {
 }
 
 #[test]
+fn forked_processes_keep_their_own_and_their_shared_pages() -> Result<()> {
+    moves_whole(&cases::FORKED)
+}
+
+#[test]
 fn a_udp_socket_keeps_its_options() -> Result<()> {
     moves_whole(&cases::UDP)
 }

@@ -10,9 +10,15 @@ use super::stopped::was_stopped;
 use super::tree::Tree;
 use super::worker::{Directories, Worker};
 use super::{Criu, Error, aio, tcp, timers, watches};
+use crate::inventory::Terms;
 
 const ACTION: &str = "dump";
 const LOG: &str = "dump.log";
+
+/// The external resources by which `deploy/criu/patches` take their options. An unpatched CRIU ignores them.
+const LAZY_PAGES: &str = "mem[lazy]";
+const FORKED_PAGES: &str = "mem[forked]";
+const VERIFIED_ROOT: &str = "validation[root]";
 
 /// The options of a dump.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,6 +37,18 @@ pub struct Dump {
     pub skipped: Vec<String>,
     /// Deleted files that are still open travel in the images up to this many bytes each; a larger one fails the dump.
     pub ghost_limit: u32,
+}
+
+impl Dump {
+    /// Leaves out the build ids of the root file system's programs. The caller verifies that the restoring side has the same files.
+    pub fn trust_root(&mut self) {
+        self.external.push(VERIFIED_ROOT.to_owned());
+    }
+
+    /// Names the pages of libraries that a task shares with its parent, if the terms allow that, and does not copy them.
+    pub fn name_forked_pages(&mut self, terms: Terms) {
+        self.external.extend(terms.has_forked_pages().then(|| FORKED_PAGES.to_owned()));
+    }
 }
 
 /// A CRIU process that waits for a dump request. Dropping this ends the process.
@@ -101,6 +119,7 @@ impl Dumper {
         let directories = Directories::open(&dump.images, &dump.work)?;
         let mut opts = directories.options(LOG, dump.lazy, &dump.external);
         opts.pid = Some(i32::try_from(dump.pid).map_err(|error| Error::Tree { pid: 0, reason: error.to_string() })?);
+        opts.external.extend(dump.lazy.then(|| LAZY_PAGES.to_owned()));
         opts.leave_stopped = Some(true);
         opts.tcp_skip_in_flight = Some(true);
         opts.skip_mnt.clone_from(&dump.skipped);
@@ -169,6 +188,7 @@ impl Ready {
         if self.submits {
             aio::settle();
         }
+        self.excluded.prepare_answers();
         self.is_frozen = true;
         Ok(())
     }

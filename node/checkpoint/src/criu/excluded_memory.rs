@@ -13,6 +13,8 @@
 //!  |<- their count: the return value|                                |
 //! ```
 //!
+//! Godwit's CRIU lists those pages as lazy by itself, and the library then forwards no scans.
+//!
 //! CRIU's reads of `smaps` are answered without counting pages, if the tasks [were inspected](ExcludedMemory::look_at)
 //! before the freeze: see [`flags`](crate::dirty::flags). Shared anonymous memory is excluded too: see
 //! [`shared`](super::shared).
@@ -76,6 +78,8 @@ struct Exclusions {
     tasks: BTreeMap<i32, Task>,
     /// Each task's `VmFlags`, cached before the freeze.
     flags: BTreeMap<i32, Flags>,
+    /// The `smaps` of the frozen tasks that were built ahead of CRIU's query.
+    prepared: BTreeMap<i32, Option<Vec<u8>>>,
     shared: ExcludedShared,
 }
 
@@ -118,6 +122,20 @@ impl ExcludedMemory {
     /// Starts excluding the anonymous memory of `root` and its descendants.
     pub fn hide(&self, root: u32) {
         lock(&self.seen).hiding = Some(root);
+    }
+
+    /// Prepares the answers about the frozen tasks on another processor, while CRIU dumps the first.
+    pub fn prepare_answers(&self) {
+        let seen = Arc::clone(&self.seen);
+        let prepare = move || {
+            let root = lock(&seen).hiding?;
+            lock(&seen).shared.survey(root);
+            let tasks = Vec::from_iter(lock(&seen).flags.keys().copied());
+            tasks.into_iter().for_each(|pid| lock(&seen).prepare(pid));
+            Some(())
+        };
+        // Without the thread, each answer is prepared when CRIU asks.
+        drop(std::thread::Builder::new().name("criu-answers".into()).spawn(prepare));
     }
 
     /// Adds the excluded pages to the pagemap images as lazy pages. `pids` pairs each task's pid in the images with its host pid.
@@ -163,13 +181,22 @@ impl Exclusions {
     /// Writes a task's `smaps` text to CRIU's descriptor `file`. `process` is CRIU's descriptor of the task's `/proc/PID`.
     fn mappings(&mut self, criu: i32, process: u64, file: u64) -> Option<i64> {
         let pid = task_of(criu, process, "")?;
-        let cached = self.flags.get(&pid).and_then(|flags| flags.tell().ok()?);
+        self.prepare(pid);
+        let cached = self.prepared.remove(&pid).flatten();
         let (file, task) = (format!("/proc/{criu}/fd/{file}"), self.task(pid)?);
         if reservations::is_huge(&task.area) && task.write_shortened(pid, cached.as_deref(), &file).is_some() {
             return Some(0);
         }
         std::fs::write(file, cached?).ok()?;
         Some(0)
+    }
+
+    /// Builds a task's `smaps`, at most once: after its query CRIU maps its parasite into the task.
+    fn prepare(&mut self, pid: i32) {
+        if let Some(flags) = self.flags.remove(&pid).filter(|_| self.hiding.is_some()) {
+            self.prepared.insert(pid, flags.tell().ok().flatten());
+            self.task(pid);
+        }
     }
 
     fn task(&mut self, pid: i32) -> Option<&mut Task> {
@@ -201,10 +228,13 @@ impl Task {
     /// Writes `smaps` with [shortened](reservations) mappings, and leaves out their pages. Needs `PAGEMAP_SCAN`.
     fn write_shortened(&mut self, pid: i32, cached: Option<&[u8]>, file: &str) -> Option<()> {
         let smaps = cached.map(<[u8]>::to_vec).or_else(|| std::fs::read(format!("/proc/{pid}/smaps")).ok())?;
-        let (smaps, shortened) = reservations::shorten(&smaps, &self.area, rustix::param::page_size() as u64);
+        let page = rustix::param::page_size() as u64;
+        let (smaps, shortened) = reservations::shorten(&smaps, &self.area, page);
         let mut resident = Vec::new();
         for range in &shortened {
-            self.memory.resident(range).ok()?.into_iter().for_each(|pages| ranges::push(&mut resident, pages));
+            // CRIU scans the first page.
+            let hidden = range.start + page..range.end;
+            self.memory.resident(&hidden).ok()?.into_iter().for_each(|pages| ranges::push(&mut resident, pages));
         }
         std::fs::write(file, smaps).ok()?;
         (self.left_out, self.shortened) = (ranges::union(&self.left_out, &resident), shortened);

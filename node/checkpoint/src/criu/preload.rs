@@ -43,6 +43,7 @@ unsafe extern "C" {
     fn syscall(number: c_long, ...) -> c_long;
     fn __errno_location() -> *mut c_int;
     fn getenv(name: *const c_char) -> *const c_char;
+    fn dlsym(handle: *mut c_void, name: *const c_char) -> *mut c_void;
     fn atoi(text: *const c_char) -> c_int;
     fn close(descriptor: c_int) -> c_int;
     fn send(socket: c_int, bytes: *const c_void, length: usize, flags: c_int) -> isize;
@@ -60,7 +61,7 @@ unsafe extern "C" {
 /// `argument` must be valid for `request`, as for the C library's `ioctl`.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn ioctl(descriptor: c_int, request: c_ulong, argument: *mut c_void) -> c_int {
-    if request == PAGEMAP_SCAN {
+    if request == PAGEMAP_SCAN && !omits_lazy_pages() {
         // SAFETY: for `PAGEMAP_SCAN`, the caller passes a valid `pm_scan_arg`.
         if unsafe { finds_nothing(descriptor, argument) } {
             return 0;
@@ -73,6 +74,12 @@ pub unsafe extern "C" fn ioctl(descriptor: c_int, request: c_ulong, argument: *m
     }
     // SAFETY: the caller guarantees that `argument` is valid for `request`; both are passed on unchanged.
     (unsafe { syscall(call::IOCTL, descriptor, request, argument) }) as c_int
+}
+
+/// Whether this CRIU has Godwit's patch by which it leaves out lazy pages itself.
+fn omits_lazy_pages() -> bool {
+    // SAFETY: a null handle is `RTLD_DEFAULT`, and the name is a NUL-terminated literal.
+    !unsafe { dlsym(core::ptr::null_mut(), c"has_external_lazy_pages".as_ptr()) }.is_null()
 }
 
 /// Runs a short, read-only scan in the kernel, and returns whether it found no pages. Most mappings, such as a library's code,

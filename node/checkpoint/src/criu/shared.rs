@@ -23,7 +23,7 @@ use crate::shared_memory::{Home, SharedMappings, content};
 /// The shared anonymous memory that was excluded from a dump.
 #[derive(Debug, Default)]
 pub(super) struct ExcludedShared {
-    /// The tasks' shared mappings, read at CRIU's first query, when all tasks are frozen.
+    /// The tasks' shared mappings, read when all tasks are frozen.
     mapped: Option<SharedMappings>,
     left_out: Vec<LeftOut>,
 }
@@ -50,14 +50,7 @@ impl ExcludedShared {
         if fstat(&other).ok()?.st_dev != about.dev() {
             return None;
         }
-        let mapped = match &mut self.mapped {
-            Some(mapped) => mapped,
-            none => {
-                let tasks = Tree::of(root).ok()?;
-                none.insert(SharedMappings::by(tasks.pids().filter_map(|pid| i32::try_from(pid).ok()))?)
-            }
-        };
-        let home = mapped.home(about.ino(), about.len())?;
+        let home = self.survey(root)?.home(about.ino(), about.len())?;
         let run = |part: Range<u64>| LazyRun {
             address: home.base + part.start,
             pages: (part.end - part.start) / page_size(),
@@ -65,6 +58,14 @@ impl ExcludedShared {
         let runs = content(&memory, about.len()).ok()?.into_iter().map(run).collect();
         self.left_out.push(LeftOut { inode: about.ino(), home, runs });
         Some(())
+    }
+
+    /// Reads the shared mappings of the frozen tree of `root`, unless that is done.
+    pub fn survey(&mut self, root: u32) -> Option<&SharedMappings> {
+        if self.mapped.is_none() {
+            self.mapped = SharedMappings::by(Tree::of(root).ok()?.pids().filter_map(|pid| i32::try_from(pid).ok()));
+        }
+        self.mapped.as_ref()
     }
 
     /// Writes the layout of the excluded memory beside CRIU's images. `pids` pairs each task's pid in the

@@ -19,7 +19,7 @@ impl Terms {
     pub const RELEASED: Self = Self::new(0, 0);
 
     /// The terms of this release with its own CRIU.
-    pub const NEWEST: Self = Self::new(1, 1);
+    pub const NEWEST: Self = Self::new(1, 2);
 
     /// The terms of a site, for a move that is not forced.
     #[must_use]
@@ -53,5 +53,10 @@ impl Terms {
     #[must_use]
     pub const fn has_patches(self) -> bool {
         self.criu_patches >= 1
+    }
+
+    /// Whether the images may name a task's pages as its parent's.
+    pub(crate) const fn has_forked_pages(self) -> bool {
+        self.criu_patches >= 2
     }
 }

@@ -170,7 +170,7 @@ impl<E: Engine> Freeze<'_, E> {
     pub(super) async fn prepare_dump(&self, init: Init, databases: Databases) -> Result<DumpJob, ErrorKind> {
         let (criu, engine) = (self.containers.config.criu.clone(), self.containers.engine.clone());
         let work_dir = self.containers.work_dir(self.deploy.container);
-        let (found, dir) = (self.found.clone(), self.dir.clone());
+        let (found, dir, terms) = (self.found.clone(), self.dir.clone(), self.terms);
         let synced: Vec<String> = self.mounts.iter().map(SyncedTmpfs::external).collect();
         on_thread(move || {
             checkpoint_dir::begin(&dir)?;
@@ -183,6 +183,8 @@ impl<E: Engine> Freeze<'_, E> {
             dump.external.retain(|mount| !synced.contains(mount));
             let external = dump.external.clone();
             dump.external.extend(synced);
+            dump.trust_root();
+            dump.name_forked_pages(terms);
             let backlogs = UnixBacklogs::of(&Tree::of(init.pid)?);
             let prepared = PreparedDump::ready(&work_dir, &criu, &dump)?;
             FreezeRecord { init, started_at: found.started_at }.write(&work_dir)?;
@@ -332,11 +334,11 @@ impl DumpJob {
         prepared.capture()?;
         let surveying = std::thread::spawn(move || {
             let tree = Tree::of(init.pid)?;
+            // Since the preflight it may have created a file in a tmpfs.
+            still_left_out(&bundle, init, &external)?;
             preflight::refuse_losses(Vec::from_iter(open_listing(&tree)), terms)?;
             Ok::<_, ErrorKind>(ConnectionSurvey::of(&tree)?)
         });
-        // Since the preflight it may have created a file in a tmpfs, or opened a database.
-        still_left_out(&bundle, init, &external)?;
         let carried = Carried::take(&Tree::of(init.pid)?, &mut databases)?;
         checkpoint_dir::write_carried(&dir, &carried)?;
         let survey = surveying.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
