@@ -11,6 +11,7 @@ use futures::future::BoxFuture;
 use godwit_kube::lifecycle::Handler;
 use godwit_oci::fence::Deadline;
 use godwit_protocol::container::Mode;
+use godwit_protocol::site::Footprint;
 use godwit_protocol::{Address, ContainerId, Hash, ImageId, Millis};
 use tokio::sync::Mutex;
 use tracing::{info, warn};
@@ -166,6 +167,7 @@ impl LifecycleOps for LazyRuntime {
         usage() -> Vec<Usage>;
         inspect(container: ContainerId) -> Spec;
         movability(container: ContainerId, with_inventory: bool) -> Movability;
+        footprint(container: ContainerId) -> Footprint;
         kept_volumes(scope: Hash) -> Vec<String>;
         remove_volume(scope: Hash, name: String) -> ();
     }

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use godwit_oci::fence::Deadline;
 use godwit_protocol::container::Mode;
+use godwit_protocol::site::Footprint;
 use godwit_protocol::{Address, ContainerId, Hash, ImageId, Millis};
 
 use super::exec::{ExecSession, ExecSpec};
@@ -85,6 +86,11 @@ pub trait LifecycleOps: StateOps {
 
     /// Whether a running container can move now, and optionally its kernel state.
     fn movability(&self, container: ContainerId, with_inventory: bool) -> Answer<'_, Movability>;
+
+    /// Counts the kernel objects of a running container.
+    fn footprint(&self, _container: ContainerId) -> Answer<'_, Footprint> {
+        Box::pin(async { Ok(Footprint::default()) })
+    }
 
     /// The names of the volumes that removed containers have left in a scope.
     fn kept_volumes(&self, scope: Hash) -> Answer<'_, Vec<String>>;

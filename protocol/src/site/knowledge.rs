@@ -167,7 +167,7 @@ impl Site {
         if !self.moves(&profile) {
             return Err(Reason::GpuState);
         }
-        self.pace.allows(now, &profile, &open.body)
+        self.check_downtime(now, &profile, open)
     }
 
     /// As [`crate::policy::fits()`], for a container that may have images for several architectures.

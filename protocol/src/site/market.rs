@@ -26,6 +26,9 @@ use crate::units::{Bytes, MilliCpu, Millis, Time};
 /// The time after which an uncommitted offer counts as lost. It exceeds the lifetime of a correct site's records.
 pub(super) const LOST: Millis = Millis(60_000);
 
+/// The most containers that a drain prepares side by side. More only share the same processors and link, and lengthen the freezes.
+const DRAIN_AT_ONCE: usize = 4;
+
 impl Site {
     /// Handles a load measurement: offers containers if the site is overloaded, or if the policy sends them away.
     pub(super) fn measured(&mut self, now: Time, load: Load) -> Vec<Effect> {
@@ -124,7 +127,11 @@ impl Site {
 
     /// While the site drains, offers the next container that is not already leaving.
     pub(super) fn empty(&mut self, now: Time) -> Vec<Effect> {
-        if !self.draining || self.is_selling(now) {
+        let is_preparing = |open: &&Open| {
+            open.source == self.config.me && open.body.why == OfferReason::Drain && open.stage != Stage::Received
+        };
+        if !self.draining || self.is_selling(now) || self.offers.values().filter(is_preparing).count() >= DRAIN_AT_ONCE
+        {
             return vec![];
         }
         let next = self.ours(now, Millis(0), |tried| tried.rest).next();
@@ -192,7 +199,7 @@ impl Site {
         let near = self.peers.get(&open.source).is_some_and(|peer| peer.capacity.network == self.config.network);
         let Some(profile) = self.profile(&open.body.container) else { return vec![] };
         let (load, attributes) = self.appraise(open, &capacity);
-        let Forecast { downtime_ms, total_ms } = self.pace.forecast_offer(now, profile.mode, &open.body);
+        let Forecast { downtime_ms, total_ms } = self.forecast(now, profile.mode, open);
         let bid = Bid { offer: open.id, same_network: near, load, downtime_ms, total_ms };
         self.targets.insert(open.id, Target::bid(now, self.config.me, open, &profile, self.config.patience));
         let promise = JournalEntry::Bid { offer: open.id, container: open.body.container };
@@ -303,7 +310,9 @@ impl Site {
     pub(super) fn submit(&mut self, now: Time, offer: Offer, attributes: &Attributes) -> Effect {
         self.known(offer.container, |known| known.asked = Some(now));
         self.following.entry(offer.container).or_default().asked_ahead = offer.approached().is_some();
-        Effect::Append(self.tag(Message::Offer(offer), attributes))
+        let facts = self.downtime_facts(now, &offer.container);
+        let attributes = attributes.clone().merged(&facts.iter().fold(Attributes::default(), Attributes::with));
+        Effect::Append(self.tag(Message::Offer(offer), &attributes))
     }
 
     /// The sites that an offer names under `classic`: those that gossip shows able, padded with others up to `least`;

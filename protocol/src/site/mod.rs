@@ -9,6 +9,7 @@ mod ahead;
 mod constraints;
 mod departures;
 mod early;
+mod footprint;
 mod groups;
 mod knowledge;
 mod market;
@@ -35,6 +36,7 @@ use serde::{Deserialize, Serialize};
 pub use admission::Admission;
 use ahead::Following;
 use early::Early;
+pub use footprint::Footprint;
 use knowledge::Peer;
 pub use knowledge::{Known, Tried};
 use placement::PlacementState;
@@ -550,10 +552,8 @@ impl Site {
         }
         self.note_stay(now, &event);
         self.note_following(now, &event);
+        self.learn_pace(now, &event);
         self.note(now, &event);
-        if let Event::Closed { offer, done } = &event {
-            self.measure(now, offer, done);
-        }
         let mut effects = match &event {
             Event::Opened { offer, source, body, .. } if *source == self.config.me => {
                 let memory = self.memory_before(&body.container);

@@ -3,6 +3,7 @@
 use alloc::collections::BTreeMap;
 
 use super::departures::Stay;
+use super::footprint::Footprint;
 use super::power::PowerState;
 use super::round_trips::Samples;
 use super::{Known, Prospect, Site};
@@ -66,6 +67,10 @@ pub enum Observation {
     Warm(BTreeMap<ContainerId, Bytes>),
     /// The forecasts for the sites that have failed, from this site's failure log.
     Outlooks(BTreeMap<SiteId, Outlook>),
+    /// The kernel objects of a local container.
+    Footprint(ContainerId, Footprint),
+    /// The memory that a local container, with its group, writes each second.
+    DirtyRate(ContainerId, Bytes),
 }
 
 #[derive(Clone, Debug)]
@@ -157,6 +162,12 @@ impl Site {
             Observation::Gpu(gpu) => self.placement.gpu = gpu,
             Observation::Warm(copies) => self.placement.warm = copies,
             Observation::Outlooks(outlooks) => self.placement.outlooks = outlooks,
+            Observation::Footprint(container, footprint) => {
+                self.note_local(container, |facts| facts.footprint = Some(footprint));
+            }
+            Observation::DirtyRate(container, rate) => {
+                self.note_local(container, |facts| facts.dirty_rate = Some(rate))
+            }
         }
     }
 

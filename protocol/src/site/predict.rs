@@ -1,15 +1,21 @@
-//! Predicts the downtime and duration of a migration for a bid, learning from earlier migrations to this site.
+//! Predicts the downtime and duration of a migration for a bid.
 //!
-//! Predictions are rough. To judge one, compare the bid in the ledger with the measured spans of its `Done`.
+//! The downtime is the container's [own cost](super::footprint), times the slowness of both sites, plus the delays of the network
+//! and the transfer of memory that its mode leaves to the freeze. To judge a prediction, compare the bid in the ledger with the
+//! measured spans of its `Done`.
 
-use alloc::collections::VecDeque;
+use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
-use super::{Site, Target};
+use super::Site;
+use super::footprint::{DowntimeFacts, Footprint, LocalFacts, UNIT, factor};
+use crate::Event;
 use crate::container::{Mode, Profile};
-use crate::id::OfferId;
+use crate::handoff::Open;
+use crate::id::{ContainerId, OfferId, SiteId};
 use crate::record::bid::Reason;
 use crate::record::done::Done;
+use crate::record::membership::Role;
 use crate::record::offer::Offer;
 use crate::units::{Bytes, Millis, Time};
 
@@ -19,13 +25,19 @@ const RESTART_MS: u64 = 1_000;
 /// The approximate time to create a container without its processes, excluding transfers.
 const PREPARE_MS: u64 = 500;
 
-/// The downtime assumed before any measurement: dump, commit and restore, excluding the transfer of memory.
+/// The downtime assumed for a container whose offer does not describe it, excluding the transfer of memory.
 const STANDSTILL_MS: u64 = 80;
+
+/// One part in this many of a container's cost is its restore, beside which the `Receipt` is committed.
+const RESTORE_SHARE: u64 = 3;
+
+/// The time between the last round of pre-copy and the freeze. The memory written meanwhile is sent during the downtime.
+const LAST_ROUND_MS: u64 = 200;
 
 /// The rate at which a restore puts pre-copied memory in place, in bytes per ms.
 const PLACED_PER_MS: u64 = 1_000_000;
 
-/// One in this many pre-copied pages is assumed to be dirty at the freeze.
+/// One in this many pre-copied pages is assumed to be dirty at the freeze, if the dirty rate is not known.
 const CHANGED: u64 = 32;
 
 /// The link rate assumed before any measurement: 1 Gbit/s, in bytes per ms.
@@ -52,8 +64,29 @@ const MEASURABLE: Bytes = Bytes(16 << 20);
 pub(super) struct Pace {
     /// Transfer rates, in bytes per ms.
     rates: Recent,
-    /// Downtimes of post-copy and hybrid migrations, in ms.
-    still: Recent,
+    /// The times of post-copy and hybrid migrations, in thousandths of their containers' costs.
+    slowness: Recent,
+    local: BTreeMap<ContainerId, LocalFacts>,
+    /// The basis of each arrival until its `Done`, whose block drops the offer's attributes.
+    arriving: BTreeMap<OfferId, Basis>,
+}
+
+/// The parts of a prediction that an offer's attributes and the network give.
+#[derive(Clone, Debug)]
+pub(super) struct Basis {
+    facts: DowntimeFacts,
+    /// The round trip between source and target.
+    source_us: u64,
+    /// The round trip from the target to the farthest of the nearest validators that make a quorum.
+    quorum_us: u64,
+}
+
+impl Basis {
+    /// The part of a commit's three one-way delays that no restore hides. A mode without post-copy also fetches pages before it.
+    fn wait_us(&self, mode: Mode, work_us: u64) -> u64 {
+        let commit = self.quorum_us * 3 / 2;
+        if mode.uses_postcopy() { commit.saturating_sub(work_us / RESTORE_SHARE) } else { commit + self.source_us }
+    }
 }
 
 /// The last measurements of a kind and when they were taken, the newest last.
@@ -87,11 +120,20 @@ pub(super) struct Forecast {
 
 impl Pace {
     /// Records the measurements of a migration to this site. Skips spans of zero, which a restart of the target leaves.
-    fn learn(&mut self, now: Time, mode: Mode, done: &Done) {
+    fn learn(&mut self, now: Time, mode: Mode, offer: &Offer, basis: Option<&Basis>, done: &Done) {
         let spans = &done.spans;
-        let still = spans.standstill();
-        if mode.uses_postcopy() && still > Millis(0) {
-            self.still.push(now, still.0);
+        if mode != Mode::Restart && spans.standstill() > Millis(0) {
+            let waited = basis.map_or(0, |basis| basis.wait_us(mode, self.work_us(now, Some(basis))));
+            let transfer = self.transfer_ms(now, mode, offer.size.min(offer.memory), basis);
+            let work_us = spans.standstill().0.saturating_sub(transfer).saturating_mul(1_000).saturating_sub(waited);
+            if mode.uses_postcopy() {
+                let cost_us = basis.map_or(STANDSTILL_MS * 1_000, |basis| basis.facts.cost_us());
+                self.slowness.push(now, factor(work_us, cost_us).into());
+            }
+            if let Some(Basis { facts, .. }) = basis {
+                let moves = facts.moves_with(work_us.saturating_mul(UNIT) / self.joint_slowness(now, basis));
+                self.local.entry(offer.container).or_default().moves = moves;
+            }
         }
         let moving = [spans.prepare_ms, spans.send_ms, spans.pull_ms, spans.fill_ms];
         let took = moving.into_iter().fold(Millis(0), Millis::plus).0.saturating_sub(PREPARE_MS);
@@ -100,50 +142,70 @@ impl Pace {
         }
     }
 
+    /// The mean slowness of this site and the source, as far as they have measured it.
+    fn joint_slowness(&self, now: Time, basis: Option<&Basis>) -> u64 {
+        match (self.slowness.median(now), basis.and_then(|basis| basis.facts.slowness).map(u64::from)) {
+            (Some(own), Some(source)) => own.midpoint(source),
+            (own, source) => own.or(source).unwrap_or(UNIT),
+        }
+        .max(1)
+    }
+
+    /// The time for dump, restore and checks.
+    fn work_us(&self, now: Time, basis: Option<&Basis>) -> u64 {
+        let cost = basis.map_or(STANDSTILL_MS * 1_000, |basis| basis.facts.cost_us());
+        cost.saturating_mul(self.joint_slowness(now, basis)) / UNIT
+    }
+
+    /// The transfer rate, in bytes per ms.
+    fn link(&self, now: Time) -> u64 {
+        self.rates.median(now).unwrap_or(LINK_PER_MS).max(1)
+    }
+
+    /// The time for which a mode keeps a container frozen while its memory is sent and put in place.
+    fn transfer_ms(&self, now: Time, mode: Mode, Bytes(memory): Bytes, basis: Option<&Basis>) -> u64 {
+        let written = |rate: Bytes| (rate.0.saturating_mul(LAST_ROUND_MS) / 1_000).min(memory);
+        let dirty = basis.and_then(|basis| basis.facts.dirty_rate).map_or(memory / CHANGED, written);
+        match mode {
+            Mode::Restart | Mode::PostCopy | Mode::Hybrid => 0,
+            Mode::StopAndCopy => memory / self.link(now),
+            Mode::PreCopy => (memory / PLACED_PER_MS).saturating_add(dirty / self.link(now)),
+        }
+    }
+
     /// Predicts a migration in this mode that transfers `size` bytes, of which at most `memory` are memory.
-    pub(super) fn forecast(&self, now: Time, mode: Mode, size: Bytes, memory: Bytes) -> Forecast {
-        let link = self.rates.median(now).unwrap_or(LINK_PER_MS).max(1);
-        let still = self.still.median(now).unwrap_or(STANDSTILL_MS);
-        let (size, memory) = (size.0, size.0.min(memory.0));
+    fn forecast(&self, now: Time, mode: Mode, size: Bytes, memory: Bytes, basis: Option<&Basis>) -> Forecast {
+        let (work_us, memory) = (self.work_us(now, basis), size.min(memory));
+        // The `Yield` takes one way.
+        let delay_us = basis.map_or(0, |basis| basis.source_us / 2 + basis.wait_us(mode, work_us));
         let standstill = match mode {
             Mode::Restart => RESTART_MS,
-            Mode::PostCopy | Mode::Hybrid => still,
-            Mode::StopAndCopy => still.saturating_add(memory / link),
-            Mode::PreCopy => still.saturating_add(memory / PLACED_PER_MS).saturating_add(memory / CHANGED / link),
+            _ => (work_us.saturating_add(delay_us) / 1_000).saturating_add(self.transfer_ms(now, mode, memory, basis)),
         };
         let beside = match mode {
             Mode::Restart => 0,
-            Mode::StopAndCopy => (size - memory) / link,
-            Mode::PreCopy | Mode::PostCopy | Mode::Hybrid => size / link,
+            Mode::StopAndCopy => size.minus(memory).0 / self.link(now),
+            Mode::PreCopy | Mode::PostCopy | Mode::Hybrid => size.0 / self.link(now),
         };
         let total = PREPARE_MS.saturating_add(standstill).saturating_add(beside);
         Forecast { downtime_ms: Millis(standstill), total_ms: Millis(total) }
     }
 
     /// As [`Pace::forecast`], plus the [`page_scan`] time of the source's kernel, as far as measured downtimes do not include it.
-    pub(super) fn forecast_offer(&self, now: Time, mode: Mode, offer: &Offer) -> Forecast {
-        let usual = self.forecast(now, mode, offer.size, offer.memory);
-        let measured = self.still.median(now).unwrap_or(0).saturating_sub(STANDSTILL_MS);
+    pub(super) fn forecast_offer(&self, now: Time, mode: Mode, offer: &Offer, basis: Option<&Basis>) -> Forecast {
+        let usual = self.forecast(now, mode, offer.size, offer.memory, basis);
+        let unmeasured = basis.map_or(STANDSTILL_MS * 1_000, |basis| basis.facts.footprint.cost_us());
+        let measured = self.work_us(now, basis).saturating_sub(unmeasured) / 1_000;
         let scan = page_scan(mode, offer.needs.kernel, offer.size.min(offer.memory));
         let more = Millis(scan.0.saturating_sub(measured));
         Forecast { downtime_ms: usual.downtime_ms.plus(more), total_ms: usual.total_ms.plus(more) }
-    }
-
-    /// Checks that the predicted downtime is within the profile's limit.
-    ///
-    /// # Errors
-    /// [`Reason::Downtime`] with the prediction, if it exceeds the limit.
-    pub(super) fn allows(&self, now: Time, profile: &Profile, offer: &Offer) -> Result<(), Reason> {
-        let Forecast { downtime_ms, .. } = self.forecast_offer(now, profile.mode, offer);
-        let limit = profile.max_downtime_ms;
-        if limit > Millis(0) && downtime_ms > limit { Err(Reason::Downtime(downtime_ms)) } else { Ok(()) }
     }
 }
 
 /// The downtime that a site without measurements predicts for a container with this much memory, over 1 Gbit/s.
 #[must_use]
 pub fn standstill(mode: Mode, memory: Bytes) -> Millis {
-    Pace::default().forecast(Time(0), mode, memory, memory).downtime_ms
+    Pace::default().forecast(Time(0), mode, memory, memory, None).downtime_ms
 }
 
 /// The downtime that a source with this kernel adds. Without `PAGEMAP_SCAN`, CRIU goes through all pages of the frozen container.
@@ -156,71 +218,88 @@ impl Site {
     /// The downtime that this site would predict for a container with this mode and memory, from a source with its own kernel.
     #[must_use]
     pub fn predict_downtime(&self, now: Time, mode: Mode, memory: Bytes) -> Millis {
-        let usual = self.pace.forecast(now, mode, memory, memory).downtime_ms;
+        self.predict_nearby(now, mode, memory, None)
+    }
+
+    /// As [`Self::predict_downtime`], for a local container with its footprint and its last moves.
+    #[must_use]
+    pub fn predict_downtime_of(&self, now: Time, container: &ContainerId, memory: Bytes) -> Millis {
+        let (leader, me) = (self.leader(container), self.config.me);
+        let basis = self.downtime_facts(now, &leader).map(|facts| self.basis(facts, &me));
+        let mode = self.profile(&leader).map(|profile| profile.mode).unwrap_or_default();
+        self.predict_nearby(now, mode, memory, basis.as_ref())
+    }
+
+    fn predict_nearby(&self, now: Time, mode: Mode, memory: Bytes, basis: Option<&Basis>) -> Millis {
+        let usual = self.pace.forecast(now, mode, memory, memory, basis).downtime_ms;
         usual.plus(page_scan(mode, self.config.platform.kernel, memory))
     }
 
-    /// Learns from a completed migration if this site was its target.
-    pub(super) fn measure(&mut self, now: Time, offer: &OfferId, done: &Done) {
-        let came = self.targets.get(offer).filter(|target| target.runs()).map(Target::container);
-        if let Some(profile) = came.and_then(|container| self.profile(&container)) {
-            self.pace.learn(now, profile.mode, done);
+    /// This site's prediction for an offer.
+    pub(super) fn forecast(&self, now: Time, mode: Mode, open: &Open) -> Forecast {
+        self.pace.forecast_offer(now, mode, &open.body, self.basis_of(open).as_ref())
+    }
+
+    /// Checks that the predicted downtime is within the profile's limit.
+    pub(super) fn check_downtime(&self, now: Time, profile: &Profile, open: &Open) -> Result<(), Reason> {
+        let (predicted, limit) = (self.forecast(now, profile.mode, open).downtime_ms, profile.max_downtime_ms);
+        if limit > Millis(0) && predicted > limit { Err(Reason::Downtime(predicted)) } else { Ok(()) }
+    }
+
+    fn basis_of(&self, open: &Open) -> Option<Basis> {
+        Some(self.basis(self.offer_attributes(&open.id).get()?, &open.source))
+    }
+
+    fn basis(&self, facts: DowntimeFacts, source: &SiteId) -> Basis {
+        let round_trip = |site| u64::from(self.estimated_round_trip(&self.config.me, site));
+        let validators = self.members.iter().filter(|(_, role)| **role == Role::Validator);
+        let mut round_trips: Vec<u64> = validators.map(|(site, _)| round_trip(site)).collect();
+        round_trips.sort_unstable();
+        let quorum_us = round_trips.get(round_trips.len() * 2 / 3).copied().unwrap_or(0);
+        Basis { facts, source_us: round_trip(source), quorum_us }
+    }
+
+    /// The attribute for the offer of a local container. None until a footprint of its group is measured.
+    pub(super) fn downtime_facts(&self, now: Time, leader: &ContainerId) -> Option<DowntimeFacts> {
+        let measured = self.group_members(leader).filter_map(|member| self.pace.local.get(&member)?.footprint);
+        let footprint = measured.reduce(Footprint::plus)?;
+        let LocalFacts { dirty_rate, moves, .. } = self.pace.local.get(leader).cloned().unwrap_or_default();
+        let slowness = self.pace.slowness.median(now).and_then(|slowness| slowness.try_into().ok());
+        Some(DowntimeFacts { footprint, dirty_rate, moves, slowness })
+    }
+
+    pub(super) fn note_local(&mut self, container: ContainerId, note: impl FnOnce(&mut LocalFacts)) {
+        if self.owns(&container) {
+            note(self.pace.local.entry(container).or_default());
         }
+    }
+
+    /// Learns from the completed migrations to this site, and forgets the containers that have left it.
+    pub(super) fn learn_pace(&mut self, now: Time, event: &Event) {
+        match event {
+            Event::Received { offer, owner, .. } if *owner == self.config.me => {
+                let basis = self.offers.get(offer).and_then(|open| self.basis_of(open));
+                self.pace.arriving.retain(|offer, _| self.offers.contains_key(offer));
+                self.pace.arriving.extend(basis.map(|basis| (*offer, basis)));
+            }
+            Event::Closed { offer, done } => {
+                self.learn_arrival(now, offer, done);
+                self.pace.local.retain(|container, _| self.owned.contains(container));
+            }
+            Event::Retired { container, .. } => drop(self.pace.local.remove(container)),
+            _ => {}
+        }
+    }
+
+    fn learn_arrival(&mut self, now: Time, offer: &OfferId, done: &Done) {
+        let open = self.offers.get(offer).filter(|_| self.targets.get(offer).is_some_and(|target| target.runs()));
+        let Some((open, profile)) = open.and_then(|open| Some((open, self.profile(&open.body.container)?))) else {
+            return;
+        };
+        let basis = self.pace.arriving.remove(offer);
+        self.pace.learn(now, profile.mode, &open.body, basis.as_ref(), done);
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::id::Hash;
-    use crate::record::done::Spans;
-
-    const NOW: Time = Time(1_000_000);
-
-    fn moved(bytes: u64, fill_ms: u64) -> Done {
-        let spans = Spans { prepare_ms: Millis(PREPARE_MS), fill_ms: Millis(fill_ms), ..Spans::default() };
-        Done { offer: OfferId([1; 32]), spans, bytes: Bytes(bytes), late_root: Hash::ZERO }
-    }
-
-    fn stood(ms: u64) -> Done {
-        Done { spans: Spans { switch_ms: Millis(ms), ..Spans::default() }, ..moved(0, 0) }
-    }
-
-    fn paced(moves: impl IntoIterator<Item = Done>) -> Pace {
-        let mut pace = Pace::default();
-        moves.into_iter().for_each(|done| pace.learn(NOW, Mode::Hybrid, &done));
-        pace
-    }
-
-    #[test]
-    fn the_pace_is_the_median_of_the_last_moves_and_small_ones_say_nothing() {
-        let rate = |moves: &[Done]| paced(moves.iter().copied()).rates.median(NOW);
-        assert_eq!(rate(&[moved(1 << 20, 1), moved(1 << 30, 0)]), None);
-        let mut moves = [5, 1_000, 7].map(|rate| moved(rate << 24, 1 << 24)).to_vec();
-        assert_eq!(rate(&moves), Some(7));
-        moves.extend([moved(3 << 24, 1 << 24); REMEMBERED]);
-        assert_eq!(rate(&moves), Some(3));
-        assert_eq!(paced(moves).rates.0.len(), REMEMBERED);
-    }
-
-    #[test]
-    fn a_standstill_is_predicted_from_those_that_were_measured() {
-        let memory = Bytes(256 << 20);
-        let mut pace = paced([stood(110), stood(0), stood(500), stood(90)]);
-        for (mode, took) in [(Mode::StopAndCopy, 9_000), (Mode::Restart, 3_000)] {
-            pace.learn(NOW, mode, &stood(took));
-        }
-        assert_eq!(pace.forecast(NOW, Mode::Hybrid, memory, memory).downtime_ms, Millis(110));
-        assert_eq!(standstill(Mode::Hybrid, memory), Millis(STANDSTILL_MS));
-        assert!(standstill(Mode::StopAndCopy, memory) > Millis(2_000));
-    }
-
-    #[test]
-    fn a_slow_arrival_is_forgotten_though_no_other_follows_it() {
-        let memory = Bytes(256 << 20);
-        let pace = paced([stood(572), moved(1 << 30, 100_000)]);
-        let predicted = |now| pace.forecast(now, Mode::StopAndCopy, memory, memory).downtime_ms;
-        assert!(predicted(NOW.after(FRESH)) > Millis(20_000));
-        assert_eq!(predicted(NOW.after(FRESH).after(Millis(1))), standstill(Mode::StopAndCopy, memory));
-    }
-}
+mod tests;

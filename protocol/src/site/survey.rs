@@ -210,7 +210,7 @@ impl Site {
         let released = Prospect { room: peer.room.unreserved(), ..*peer };
         let demand = Demand { cpu: body.cpu, memory: body.memory, ..facts.demand };
         let mode = self.profile(&body.container).map(|profile| profile.mode).unwrap_or_default();
-        let Forecast { downtime_ms, total_ms } = super::Pace::default().forecast_offer(now, mode, body);
+        let Forecast { downtime_ms, total_ms } = super::Pace::default().forecast_offer(now, mode, body, None);
         let (same_network, load) = (peer.capacity.network == self.config.network, peer.room.load_with(&demand));
         let bidder = Bidder {
             site: peer.site,

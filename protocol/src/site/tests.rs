@@ -414,6 +414,19 @@ fn a_drained_site_offers_all_and_takes_nothing() {
 }
 
 #[test]
+fn a_drain_prepares_four_containers_at_once() {
+    let mut bench = Bench::owning(3, &[1, 2, 3, 4, 5]);
+    bench.loaded(1, &[1, 2, 3, 4, 5]);
+    let mut effects = bench.on(Input::Operator(OperatorCommand::Drain(true)));
+    for number in 1..=4 {
+        assert_eq!(offered(&effects), [id(number)]);
+        bench.sells(10 + number, offers(&effects)[0]);
+        effects = bench.on(Input::Tick);
+    }
+    assert!(offered(&effects).is_empty());
+}
+
+#[test]
 fn a_site_without_criu_offers_no_stateful_container() {
     let mut bench = Bench::owning(3, &[1]);
     bench.site.config.platform.criu = 0;

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use godwit_protocol::{ContainerId, Millis};
+use godwit_protocol::ContainerId;
+use godwit_protocol::site::{Input, Observation};
 
 use super::Commands;
 use crate::api::caller::Caller;
@@ -14,9 +15,6 @@ use crate::daemon::admission::DefinedBy;
 use crate::daemon::problem::{engine, unknown};
 use crate::daemon::routing::zones::zone;
 use crate::runtime::network::zone::Zone;
-
-/// The predicted downtime for each additional process, in ms. CRIU dumps and restores processes sequentially.
-const DOWNTIME_PER_PROCESS: u64 = 35;
 
 impl Commands {
     /// Combines a container's resource use, as its owner reports it, with its name and limits from the ledger.
@@ -49,8 +47,14 @@ impl Commands {
         let found = self.context.runtime.movability(container, inventory).await.map_err(engine)?;
         let register =
             self.context.ledger.borrow().container(&container).ok_or_else(|| unknown(&container))?.register.clone();
-        let (mode, memory) = (register.profile.mode, found.memory);
-        let usual = self.event_loop.core(move |core| core.site.predict_downtime(now(), mode, memory)).await?;
+        // A member of a group that can move may have exited.
+        if let Ok(footprint) = self.context.runtime.footprint(container).await {
+            let observed = Input::Observed(Observation::Footprint(container, footprint));
+            self.event_loop.core(move |core| core.enqueue_site_input(observed)).await?;
+        }
+        let memory = found.memory;
+        let predicted = self.event_loop.core(move |core| core.site.predict_downtime_of(now(), &container, memory));
+        let predicted_downtime_ms = predicted.await?;
         let view = |obstacle: godwit_checkpoint::inventory::Obstacle| ObstacleView {
             problem: format!("{} {}", obstacle.process.as_deref().unwrap_or("the container"), obstacle.object),
             remedy: obstacle.remedy,
@@ -62,7 +66,7 @@ impl Commands {
             obstacles: found.obstacles.into_iter().map(view).collect(),
             memory_bytes: memory,
             processes: found.processes,
-            predicted_downtime_ms: usual.plus(Millis(found.processes.saturating_sub(1) as u64 * DOWNTIME_PER_PROCESS)),
+            predicted_downtime_ms,
             inventory: found
                 .inventory
                 .map(serde_json::to_value)

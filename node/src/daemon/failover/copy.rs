@@ -20,7 +20,8 @@ use godwit_ledger::block::Height;
 use godwit_ledger::failover::{Copied, CopyOrder, Input};
 use godwit_net::{PeerStream, Protocol};
 use godwit_protocol::protection::{Checkpoint, Content, Recovery};
-use godwit_protocol::{ContainerId, Hash, Signed, encode};
+use godwit_protocol::site::{self, Observation};
+use godwit_protocol::{Bytes, ContainerId, Hash, Signed, Time, encode};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::OwnedMutexGuard;
 use tokio::task::spawn_blocking;
@@ -64,6 +65,8 @@ pub(super) struct Session {
     /// The bytes sent in this session. `failures` counts the failed checkpoints since the last complete one.
     sent: u64,
     failures: u32,
+    /// The time of this session's last checkpoint.
+    taken: Option<Time>,
 }
 
 /// For each container, the standby's term when the last checkpoint was requested.
@@ -316,7 +319,7 @@ impl Protector {
         let sender = godwit_pack::Sender::new(Box::new(socket.try_clone()?), Some(Box::new(socket)))?;
         let saver = Saver::new(sender).with_followers(&members[1..]);
         let saver = if is_offered { saver.without_tracking() } else { saver };
-        Ok(Session { order, members, is_offered, saver, trials, _bridge, sequence, sent: 0, failures: 0 })
+        Ok(Session { order, members, is_offered, saver, trials, _bridge, sequence, sent: 0, failures: 0, taken: None })
     }
 
     async fn commit(
@@ -348,6 +351,10 @@ impl Protector {
         let sent = spawn_blocking(move || saver.commit(root, &statement)).await??;
         let (bytes, frozen) = (sent - session.sent, saved.map(|saved| saved.frozen).unwrap_or_default());
         (session.sequence, session.sent) = (sequence, sent);
+        if let Some(span) = session.taken.replace(taken).map(|last| taken.since(last)) {
+            let rate = Observation::DirtyRate(container, Bytes(bytes.saturating_mul(1_000) / span.0.max(1)));
+            self.event_loop.tell(move |_, core| core.enqueue_site_input(site::Input::Observed(rate)));
+        }
         debug!(%container, sequence, ?content, bytes, frozen_us = frozen.as_micros(), "standby.stored");
         self.context.metrics.checkpoint_bytes.inc_by(bytes);
         self.context.metrics.checkpoint_frozen_ms.inc_by(frozen.as_millis().try_into().unwrap_or(0));

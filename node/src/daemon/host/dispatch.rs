@@ -3,7 +3,6 @@
 use godwit_ledger::block::may_decide;
 use godwit_ledger::replica;
 use godwit_protocol::handoff::{Action, JournalEntry};
-use godwit_protocol::policy::room::GpuUse;
 use godwit_protocol::site::{self, Observation};
 use godwit_protocol::{ContainerId, Message, Millis, RecordId};
 use tracing::{info, warn};
@@ -51,7 +50,7 @@ impl Host {
                     total: advance.progress.total,
                 }));
             }
-            Event::Load((mut load, gpu)) => {
+            Event::Load((mut load, observed)) => {
                 load.memory = self.warm.discount(load.memory);
                 self.context.metrics.measured(&load);
                 self.measure_governance();
@@ -59,7 +58,7 @@ impl Host {
                 self.core.load = load.clone();
                 self.lifecycle.observe(&mut self.core);
                 self.report();
-                self.observe_for_placement(gpu);
+                self.observe_for_placement(observed);
                 self.core.enqueue_site_input(site::Input::Load(load));
             }
             Event::Call(call) => call(self),
@@ -103,12 +102,12 @@ impl Host {
         }
     }
 
-    fn observe_for_placement(&mut self, gpu: GpuUse) {
+    fn observe_for_placement(&mut self, observed: Vec<Observation>) {
         let round_trips = self.context.net.take_round_trips().into_iter().map(|(site, span)| Observation::RoundTrip {
             site,
             micros: u32::try_from(span.as_micros()).unwrap_or(u32::MAX),
         });
-        for observation in round_trips.chain([Observation::Gpu(gpu), Observation::Warm(self.warm.sizes())]) {
+        for observation in round_trips.chain(observed).chain([Observation::Warm(self.warm.sizes())]) {
             self.core.enqueue_site_input(site::Input::Observed(observation));
         }
     }

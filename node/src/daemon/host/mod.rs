@@ -24,7 +24,7 @@ use godwit_ledger::state::State;
 use godwit_net::NetEvent;
 use godwit_protocol::Time;
 use godwit_protocol::handoff::JournalEntry;
-use godwit_protocol::policy::room::GpuUse;
+use godwit_protocol::site::Observation;
 use godwit_protocol::site::{self, Load};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, watch};
@@ -84,7 +84,7 @@ pub(super) struct Sources {
     pub vehicles: mpsc::Receiver<site::Input>,
     pub finished: mpsc::UnboundedReceiver<Finished>,
     pub advances: mpsc::UnboundedReceiver<Advance>,
-    pub loads: mpsc::Receiver<(Load, GpuUse)>,
+    pub loads: mpsc::Receiver<(Load, Vec<Observation>)>,
     pub verified: mpsc::UnboundedReceiver<Vec<VerifiedRecord>>,
     pub calls: Calls,
 }
@@ -98,7 +98,7 @@ enum Event {
     Finished(Finished),
     /// The progress of a transfer.
     Advance(Advance),
-    Load((Load, GpuUse)),
+    Load((Load, Vec<Observation>)),
     /// A closure from a [`LoopHandle`].
     Call(Call),
     /// A timer of the replica has expired.

@@ -6,16 +6,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use godwit_checkpoint::criu::Tree;
 use godwit_oci::fence::Deadline;
 use godwit_protocol::container::Mode;
+use godwit_protocol::site::Footprint;
 use godwit_protocol::{Address, ContainerId, Hash, ImageId, Millis};
 
+use crate::runtime::blocking::on_thread;
 use crate::runtime::engine::Engine;
 use crate::runtime::exec::{ExecSession, ExecSpec};
+use crate::runtime::migration::process::count_objects;
 use crate::runtime::migration::saved::{Saved, Saver, Unpacked};
 use crate::runtime::network::NextHop;
 use crate::runtime::{
-    Answer, Check, Deploy, Deployed, Description, Filled, Frozen, Layered, ListedContainer, LogStream, Logs,
+    Answer, Check, Deploy, Deployed, Description, ErrorKind, Filled, Frozen, Layered, ListedContainer, LogStream, Logs,
     Movability, NamedImage, Port, Resumed, Spec, State, Usage, doctor,
 };
 
@@ -107,6 +111,14 @@ impl<E: Engine> LifecycleOps for Containers<E> {
 
     fn movability(&self, container: ContainerId, with_inventory: bool) -> Answer<'_, Movability> {
         Box::pin(within("check", Some(container), SLOW, self.check_with_group(container, with_inventory)))
+    }
+
+    fn footprint(&self, container: ContainerId) -> Answer<'_, Footprint> {
+        let count = async move {
+            let pid = self.expect(container).await?.pid.ok_or(ErrorKind::NotRunning)?;
+            on_thread(move || Ok(count_objects(&Tree::of(pid)?))).await
+        };
+        Box::pin(within("measure", Some(container), QUICK, count))
     }
 
     fn kept_volumes(&self, scope: Hash) -> Answer<'_, Vec<String>> {

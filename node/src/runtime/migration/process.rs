@@ -5,6 +5,7 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::OpenOptionsExt;
 
 use godwit_checkpoint::criu::Tree;
+use godwit_protocol::site::Footprint;
 use nix::libc;
 use serde::{Deserialize, Serialize};
 
@@ -57,4 +58,17 @@ pub(super) fn find(descriptor: &DirEntry) -> Option<File> {
 
 pub(in crate::runtime) fn by_descriptor(found: &File) -> String {
     format!("/proc/self/fd/{}", found.as_raw_fd())
+}
+
+/// Counts the kernel objects of a process tree. A process that exits meanwhile counts for less.
+pub(in crate::runtime) fn count_objects(tree: &Tree) -> Footprint {
+    let of_process = |pid| {
+        let entries = |name| fs::read_dir(format!("/proc/{pid}/{name}")).map_or(0, Iterator::count);
+        let lines = fs::read(format!("/proc/{pid}/maps")).unwrap_or_default().split(|byte| *byte == b'\n').count() - 1;
+        let counts = [1, entries("task"), lines, entries("fd")].map(|count| count.try_into().unwrap_or(u32::MAX));
+        let mut footprint = Footprint::default();
+        [footprint.processes, footprint.threads, footprint.mappings, footprint.descriptors] = counts;
+        footprint
+    };
+    tree.pids().map(of_process).fold(Footprint::default(), Footprint::plus)
 }

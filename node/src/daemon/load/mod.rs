@@ -1,16 +1,18 @@
 //! Combines the monitor's measurements with each container's usage into the load input of the site state machine.
 
+mod footprints;
+
 use std::sync::Arc;
 
 use godwit_protocol::Bytes;
-use godwit_protocol::policy::room::GpuUse;
-use godwit_protocol::site::{Load, Use};
+use godwit_protocol::site::{Load, Observation, Use};
 use tokio::sync::{mpsc, watch};
 use tracing::warn;
 
 use super::kubernetes::NodeRequests;
 use crate::monitor::SiteLoad;
 use crate::runtime::traits::LifecycleOps;
+use footprints::Footprints;
 
 /// Adds the containers' usage to each sample of the monitor, until the receiver is dropped. GPUs count only if the
 /// engine gives them to containers.
@@ -19,11 +21,11 @@ pub fn watch(
     runtime: Arc<dyn LifecycleOps>,
     gives_gpus: bool,
     requests: Option<watch::Receiver<NodeRequests>>,
-) -> mpsc::Receiver<(Load, GpuUse)> {
+) -> mpsc::Receiver<(Load, Vec<Observation>)> {
     // Queue only one sample while the event loop is busy: a backlog of old samples is useless.
     let (loads, receiver) = mpsc::channel(1);
     tokio::spawn(async move {
-        let mut absent = false;
+        let (mut absent, mut footprints) = (false, Footprints::default());
         loop {
             let measured = *site.borrow_and_update();
             let (gpu, gpu_use) = if gives_gpus { (measured.gpu, measured.gpu_use) } else { Default::default() };
@@ -47,7 +49,9 @@ pub fn watch(
             if let Some(requests) = &requests {
                 requests.borrow().count_in(&mut load);
             }
-            if loads.send((load, gpu_use)).await.is_err() || site.changed().await.is_err() {
+            let mut observed = footprints.renew(&*runtime, &load.containers).await;
+            observed.push(Observation::Gpu(gpu_use));
+            if loads.send((load, observed)).await.is_err() || site.changed().await.is_err() {
                 return;
             }
         }
