@@ -73,7 +73,9 @@ impl Out {
         if self.json || !std::io::stderr().is_terminal() {
             return ProgressBar::hidden();
         }
-        let bar = ProgressBar::new_spinner().with_message(message.to_owned());
+        // Bars that are shown at the same time get a line each.
+        static BARS: std::sync::LazyLock<indicatif::MultiProgress> = std::sync::LazyLock::new(Default::default);
+        let bar = BARS.add(ProgressBar::new_spinner()).with_message(message.to_owned());
         bar.enable_steady_tick(std::time::Duration::from_millis(120));
         bar
     }

@@ -1,5 +1,8 @@
 //! Allocates the address of a container or client: the first free one in the mesh's range, from an offset derived from its id.
 
+use std::collections::BTreeSet;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
 use godwit_ledger::genesis::Genesis;
 use godwit_ledger::state::State;
 use godwit_protocol::{Address, ContainerId, Hash};
@@ -12,6 +15,28 @@ pub fn choose(state: &State, deploy: &mut Deploy, id: &[u8]) -> Result<Address, 
     let former = deploy.options.network.former_address.take().map(Address);
     let former = former.filter(|it| deploy.tenant.is_none() && state.founding().admits(*it) && !is_taken(state, *it));
     fixed(state, deploy, |_| false)?.or(former).map_or_else(|| free(state, id), Ok)
+}
+
+/// The addresses of this site's deployments that the ledger does not have yet.
+fn chosen() -> MutexGuard<'static, BTreeSet<Address>> {
+    static CHOSEN: Mutex<BTreeSet<Address>> = Mutex::new(BTreeSet::new());
+    CHOSEN.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Keeps [`free`] from choosing an address, until it is dropped.
+pub struct ChosenAddress(Address);
+
+impl ChosenAddress {
+    pub fn new(address: Address) -> Self {
+        chosen().insert(address);
+        Self(address)
+    }
+}
+
+impl Drop for ChosenAddress {
+    fn drop(&mut self) {
+        chosen().remove(&self.0);
+    }
 }
 
 fn is_taken(state: &State, address: Address) -> bool {
@@ -47,10 +72,12 @@ pub fn fixed(
 /// An address of the mesh's range that no live container and no enrolled client has. Two sites that choose at the same
 /// moment rarely choose the same, because they begin at different places; if they do, the ledger refuses one of them.
 pub fn free(state: &State, id: &[u8]) -> Result<Address, ApiProblem> {
-    first_free(state.founding(), |address| is_taken(state, *address), id).ok_or_else(|| {
-        ApiProblem::new(Kind::Conflict, "all addresses of the mesh's range are taken")
-            .remedy("remove containers or unenroll clients that are no longer needed")
-    })
+    first_free(state.founding(), |address| is_taken(state, *address) || chosen().contains(address), id).ok_or_else(
+        || {
+            ApiProblem::new(Kind::Conflict, "all addresses of the mesh's range are taken")
+                .remedy("remove containers or unenroll clients that are no longer needed")
+        },
+    )
 }
 
 fn first_free(genesis: &Genesis, is_taken: impl Fn(&Address) -> bool, id: &[u8]) -> Option<Address> {

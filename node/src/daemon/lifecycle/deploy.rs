@@ -53,6 +53,7 @@ struct Plan {
     search: Option<VariantSearch>,
     /// The marker annotation that isolates the container until it is registered, and the handle that enforces it.
     isolation: Option<(String, Tenants)>,
+    chosen: address::ChosenAddress,
 }
 
 type Reply = oneshot::Sender<Result<ContainerId, ApiProblem>>;
@@ -110,12 +111,24 @@ impl Lifecycle {
         let search = VariantSearch::new(core, &self.remote)
             .filter(|_| deploy.kind == ContainerKind::Stateless && home.is_some() && group.is_none());
         let isolation = home.map(|_| (tenants::note(core.ledger.state(), address, &attributes), core.tenants.clone()));
-        Ok(Plan { deploy, name, wanted, admitted, profile, protection, attributes, search, isolation })
+        let chosen = address::ChosenAddress::new(address);
+        Ok(Plan { deploy, name, wanted, admitted, profile, protection, attributes, search, isolation, chosen })
     }
 
     /// Creates and starts the container, then registers it. Removes it if the ledger refuses it, or the caller has disconnected.
     async fn bring_up(&self, plan: Plan, origin: Origin, reply: &mut Reply) -> Result<(), ApiProblem> {
-        let Plan { deploy, name, wanted, admitted, profile, protection, attributes, search, isolation } = plan;
+        let Plan {
+            deploy,
+            name,
+            wanted,
+            admitted,
+            profile,
+            protection,
+            attributes,
+            search,
+            isolation,
+            chosen: _chosen,
+        } = plan;
         let (runtime, container, address) = (self.context.runtime.as_ref(), wanted.container, wanted.address);
         self.context.carry_kept_volumes(deploy.tenant.as_ref())?;
         let _images = self.context.disk.runtime().image_book.hold_arrivals();

@@ -2,6 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use reqwest::Method;
 use serde_json::json;
 
@@ -18,6 +20,9 @@ use crate::cli::error::CliError;
 use crate::cli::output::Out;
 
 const POLL: Duration = Duration::from_millis(250);
+
+/// The most containers that are created side by side. An engine mostly waits for the kernel while it starts one.
+const AT_ONCE: usize = 4;
 
 pub(super) async fn execute(
     api: &ApiClient,
@@ -47,7 +52,14 @@ async fn change_all(
         remove(api, orphan).await?;
         plan.orphans_removed += 1;
     }
+    let mut created_until = 0;
     for index in 0..plan.steps.len() {
+        if index >= created_until {
+            created_until = index + create_independent(api, &mut plan.steps[index..], out).await?;
+        }
+        if index < created_until {
+            continue;
+        }
         let Step { service, action, .. } = plan.steps[index];
         let is_due = |(name, condition): &&(String, Condition)| {
             let awaited = plan.steps.iter().find(|step| step.service.container_name() == *name);
@@ -86,6 +98,37 @@ async fn fill_all(api: &ApiClient, steps: &mut [Step<'_>], out: Out) -> Result<(
         }
     }
     Ok(())
+}
+
+/// Creates the leading steps' containers side by side, if there are many that need no order. Returns their number. After a failure
+/// it begins no more, and completes those that it has begun.
+async fn create_independent(api: &ApiClient, steps: &mut [Step<'_>], out: Out) -> Result<usize, CliError> {
+    // The site chooses a free host port before it takes that.
+    let is_independent = |Step { action, service, wanted, .. }: &&Step<'_>| {
+        *action == Action::Created
+            && service.depends_on.is_empty()
+            && group_of(&wanted.options).is_none()
+            && wanted.ports.is_empty()
+    };
+    let count = steps.iter().take_while(is_independent).count();
+    if count <= AT_ONCE || steps.iter().any(|step| step.action == Action::Recreated) {
+        return Ok(0);
+    }
+    let (mut waiting, mut running, mut failure) = (steps[..count].chunks_mut(1), FuturesUnordered::new(), None);
+    loop {
+        let room = if failure.is_none() { AT_ONCE - running.len() } else { 0 };
+        running.extend(waiting.by_ref().take(room).map(|step| create_alone(api, step, out)));
+        match running.next().await {
+            Some(created) => failure = failure.or(created.err()),
+            None => return failure.map_or(Ok(count), Err),
+        }
+    }
+}
+
+async fn create_alone(api: &ApiClient, step: &mut [Step<'_>], out: Out) -> Result<(), CliError> {
+    let created = create(api, step, out).await;
+    step[0].outcome = Some(if created.is_ok() { ChangeOutcome::Done } else { ChangeOutcome::Failed });
+    created.map_err(|error| of_service(step[0].service, error))
 }
 
 /// Gives the first step a new container. The containers that later steps replace go now if they are in its way.
