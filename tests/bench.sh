@@ -4,7 +4,7 @@
 #
 #   tests/bench.sh [handoff|ledger] [--quick] [--no-lab] [--only CELL]... [--runs N] [--json FILE [--fresh]]
 #                  [--markdown FILE] [--report]
-#   tests/bench.sh drive [--only PART]... [--handovers N] [--gaps FILE] [--json FILE]
+#   tests/bench.sh drive [--only PART]... [--handovers N] [--round-trip MS] [--gaps FILE] [--json FILE]
 #   tests/bench.sh dashboard [--only page|idle] [--runs N] [--quick] [--serve]
 #   tests/bench.sh failover [--runs N]
 #   tests/bench.sh group [--runs N]

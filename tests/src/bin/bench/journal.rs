@@ -36,6 +36,10 @@ pub struct Run {
     pub cell: String,
     /// The largest gap that the application itself counted.
     pub downtime_ms: f64,
+    /// The downtime in the winner's bid.
+    pub predicted_ms: Option<f64>,
+    /// For a drain: the time for which `godwit apply` deployed each container.
+    pub deploy_ms: Option<f64>,
     /// The longest that a client with a kept TCP connection waited for the next line.
     pub stall_kept_ms: Option<f64>,
     /// The longest that a client got no answer which connects anew for each request.

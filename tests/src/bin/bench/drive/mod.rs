@@ -40,6 +40,9 @@ pub struct DriveArgs {
     /// Handovers in each drive [default: 20 predictive, 8 reactive, 8 off]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
     handovers: Option<u16>,
+    /// The round trip between any two sites
+    #[arg(long, value_name = "MS", default_value = "0")]
+    round_trip: u16,
     /// Draw the radio's gaps from this CSV file's column `ho_exec_s`
     #[arg(long, value_name = "FILE")]
     gaps: Option<String>,
@@ -98,13 +101,13 @@ pub fn run(args: &DriveArgs) -> Result<()> {
 
     let drives = [(Part::Predictive, "predictive", 20), (Part::Reactive, "reactive", 8), (Part::Off, "off", 8)];
     for (_, mobility, count) in drives.into_iter().filter(|(part, ..)| has(*part)) {
-        let outcome = Scene::play(mobility, DIRTY_MB_S, |scene| {
+        let outcome = Scene::play(args, mobility, DIRTY_MB_S, |scene| {
             handovers::measure(scene, mobility, args.handovers.unwrap_or(count), &options, &mut results.drives)
         });
         results.keep(mobility, outcome, args)?;
     }
     if has(Part::Return) || has(Part::Client) {
-        let outcome = Scene::play("predictive", 0, |scene| {
+        let outcome = Scene::play(args, "predictive", 0, |scene| {
             // The client is measured while the container is away from its first site, which saves a minute.
             let departure = has(Part::Return).then(|| (Instant::now(), cross_with_container(scene, 1, &options)));
             let cost = has(Part::Client).then(|| client::measure(scene)).transpose();
@@ -139,10 +142,17 @@ impl Results {
 }
 
 impl Scene {
-    fn play(mobility: &str, dirty_mb_s: u64, measure: impl FnOnce(&Self) -> Result<()>) -> Result<()> {
+    fn play(
+        args: &DriveArgs,
+        mobility: &str,
+        dirty_mb_s: u64,
+        measure: impl FnOnce(&Self) -> Result<()>,
+    ) -> Result<()> {
         // The sites share this machine, so its load must not move the container.
         let settings = Settings::default().with("cpu_threshold", 1000).with("memory_threshold", 1000);
-        let mesh = Mesh::in_lab(4, &["--rate", "1gbit"], &settings.with("mobility", mobility))?;
+        let link = crate::handoff::Link::Apart(args.round_trip).options();
+        let mesh =
+            Mesh::in_lab(4, &Vec::from_iter(link.iter().map(String::as_str)), &settings.with("mobility", mobility))?;
         let car = Vehicle::enroll(&mesh, "car")?;
         let load = Load { shared_mb: 0, dirty_mb_s, cpu_m: 500, ..Load::new(CONTAINER, MEMORY_MB) };
         let (container, _) = mesh.deploy(mesh.node(1), mesh.node(1), &load.with("--client", &car.id))?;

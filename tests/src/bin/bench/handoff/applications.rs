@@ -7,7 +7,7 @@ use godwit_tests::Mesh;
 use godwit_tests::application::{Application, Load, Recipe, at_work};
 
 use super::cells::Cell;
-use super::godwit::{CALM, released, remove, steps_ms, total_ms};
+use super::godwit::{CALM, predicted_ms, released, remove, steps_ms, total_ms};
 use crate::journal::Run;
 
 /// Deploys it and moves it `most` times. Nothing is handed on before its clients say that no request has failed.
@@ -36,6 +36,7 @@ pub fn measure(
         runs.push(Run {
             cell: cell.name.clone(),
             downtime_ms: downtime.into(),
+            predicted_ms: predicted_ms(source, &offer)?,
             stall_kept_ms: Some(writer.longest().as_secs_f64() * 1000.0),
             failed_requests: Some(0),
             total_ms: total_ms(&timeline)?,

@@ -25,6 +25,8 @@ pub enum Subject {
     Godwit(Conditions),
     /// One under load, and how the table calls it.
     Application(&'static str, &'static Recipe),
+    /// The drain of a site with this many idle containers.
+    Drain(u32),
     /// Another method, and the workload's memory in MiB.
     Other(&'static Method, u64),
 }
@@ -46,6 +48,8 @@ pub struct Conditions {
     pub at_once: usize,
     /// Of the four.
     pub dead_validators: usize,
+    /// With `--on-site-loss resume`, and so in the mode `pre-copy`.
+    pub is_protected: bool,
 }
 
 /// Between any two sites.
@@ -55,16 +59,24 @@ pub enum Link {
     Near,
     /// 100 Mbit/s, 10 ms from one site to the other.
     Far,
+    /// 1 Gbit/s, with this round trip in ms.
+    Apart(u16),
 }
 
 impl Link {
     /// As `lab up` takes it.
-    pub fn options(self) -> &'static [&'static str] {
-        match self {
-            Self::Near => &["--rate", "1gbit"],
+    pub fn options(self) -> Vec<String> {
+        let (rate, round_trip_ms) = match self {
+            Self::Near => ("1gbit", 0),
+            Self::Far => ("100mbit", 20),
+            Self::Apart(round_trip_ms) => ("1gbit", round_trip_ms),
+        };
+        let mut options = vec!["--rate".to_owned(), rate.to_owned()];
+        if round_trip_ms > 0 {
             // Two links lie between two sites.
-            Self::Far => &["--rate", "100mbit", "--delay", "5ms"],
+            options.extend(["--delay".to_owned(), format!("{}us", u32::from(round_trip_ms) * 250)]);
         }
+        options
     }
 }
 
@@ -77,6 +89,7 @@ const BASE: Conditions = Conditions {
     engine: Engine::Docker,
     at_once: 1,
     dead_validators: 0,
+    is_protected: false,
 };
 
 /// A median of fewer says little.
@@ -100,8 +113,11 @@ pub fn all() -> Vec<Cell> {
         ("writing-1000", Conditions { dirty_mb_s: 1000, ..BASE }, RUNS, false),
         ("layer-256", Conditions { layer_mb: 256, ..BASE }, RUNS, false),
         ("log-16", Conditions { log_mb: 16, ..BASE }, RUNS, false),
-        ("far", Conditions { link: Link::Far, ..BASE }, RUNS, false),
+        ("protected", Conditions { is_protected: true, ..BASE }, RUNS, true),
         ("validator-dead", Conditions { dead_validators: 1, ..BASE }, MANY, true),
+        ("far", Conditions { link: Link::Far, ..BASE }, RUNS, false),
+        ("round-trip-10", Conditions { link: Link::Apart(10), ..BASE }, RUNS, false),
+        ("round-trip-40", Conditions { link: Link::Apart(40), ..BASE }, RUNS, true),
         ("runc", Conditions { engine: Engine::Runc, ..BASE }, RUNS, false),
         ("runc-memory-1", Conditions { engine: Engine::Runc, mb: 1, ..BASE }, RUNS, false),
         ("runc-memory-1024", Conditions { engine: Engine::Runc, mb: 1024, ..BASE }, RUNS, false),
@@ -134,7 +150,8 @@ pub fn all() -> Vec<Cell> {
             Cell { name, subject: Subject::Other(method, mb), runs: if quick { FLOOR_RUNS } else { RUNS }, quick }
         })
     });
-    godwit.into_iter().chain(applications).chain(others).collect()
+    let drain = Cell { name: "drain-60".to_owned(), subject: Subject::Drain(60), runs: 1, quick: true };
+    godwit.into_iter().chain(applications).chain([drain]).chain(others).collect()
 }
 
 impl Cell {
@@ -176,6 +193,7 @@ mod tests {
                 it.log_mb == BASE.log_mb,
                 it.link == BASE.link,
                 it.at_once == BASE.at_once,
+                it.is_protected == BASE.is_protected,
                 it.dead_validators == BASE.dead_validators,
             ];
             assert!(same.iter().filter(|same| !**same).count() <= 1, "{cell:?}");

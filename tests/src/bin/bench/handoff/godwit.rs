@@ -59,6 +59,9 @@ pub fn measure(
     }
     for round in 0..most.div_ceil(conditions.at_once) {
         let (from, to) = if round % 2 == 0 { (1, 2) } else { (2, 1) };
+        if conditions.is_protected {
+            mesh.fresh_standby(mesh.node(from), names[0])?;
+        }
         for run in move_all(mesh, cell, names, &workloads, (mesh.node(from), mesh.node(to)))? {
             keep(run)?;
         }
@@ -81,6 +84,7 @@ fn deploy(mesh: &Mesh, name: &'static str, conditions: &Conditions) -> Result<Wo
     if conditions.engine == Engine::Kubernetes {
         return mesh.apply_workload(mesh.node(1), mesh.node(4), &mobile_pod(&load));
     }
+    let load = if conditions.is_protected { load.with("--on-site-loss", "resume") } else { load };
     mesh.deploy(mesh.node(1), mesh.node(4), &load).map(|(_, workload)| workload)
 }
 
@@ -105,15 +109,19 @@ fn move_all(
     workloads.iter().try_for_each(Workload::reset)?;
     let offered_ns = wall_clock_ns()?;
     let offers = names.iter().map(|name| mesh.offer(source, name, Some(&target.name))).collect::<Result<Vec<_>>>()?;
+    let mut predictions = Vec::new();
     for offer in &offers {
         let offer = mesh.ended(source, &offer.offer)?;
         ensure!(offer.winner_name.as_deref() == Some(&target.name) && offer.state == "done", "{offer:?}");
+        predictions.push(predicted_ms(source, &offer)?);
     }
     // Until then the source would decline to take it back.
     let timelines = offers.iter().map(|offer| released(mesh, source, offer)).collect::<Result<Vec<_>>>()?;
     thread::sleep(CALM);
-    let seen = watched.into_iter().zip(&timelines);
-    seen.map(|(watched, timeline)| look_back(mesh, cell, watched, timeline, offered_ns)).collect()
+    let run = |((watched, timeline), predicted_ms)| {
+        Ok(Run { predicted_ms, ..look_back(mesh, cell, watched, timeline, offered_ns)? })
+    };
+    watched.into_iter().zip(&timelines).zip(predictions).map(run).collect()
 }
 
 fn watch(workloads: &[Workload]) -> Result<Vec<Watched<'_>>> {
@@ -168,7 +176,15 @@ fn look_back(mesh: &Mesh, cell: &Cell, watched: Watched, timeline: &Timeline, of
         dirty_mb_s: Some(watched.dirty_mb_s),
         spans_ms: timeline.downtime_ms.clone().unwrap_or_default(),
         steps_ms: steps_ms(timeline)?,
+        ..Run::default()
     })
+}
+
+/// The downtime in the winner's bid.
+pub fn predicted_ms(source: &Node, offer: &Offer) -> Result<Option<f64>> {
+    let offer: serde_json::Value = serde_json::from_str(&source.get(&format!("/v1/offers/{}", offer.offer))?)?;
+    let winner = offer["bids"].as_array().into_iter().flatten().find(|bid| bid["name"] == offer["winner_name"]);
+    Ok(winner.and_then(|bid| bid["predicted_downtime_ms"].as_f64()))
 }
 
 /// From the offer to `Done`.

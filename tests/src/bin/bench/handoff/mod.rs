@@ -7,6 +7,7 @@
 mod applications;
 mod cells;
 mod dip;
+mod drain;
 mod godwit;
 mod others;
 pub mod ratios;
@@ -19,7 +20,8 @@ use godwit_tests::genesis::Settings;
 use godwit_tests::lab::Engine;
 
 use crate::journal::{Journal, Line};
-use cells::{Cell, Link, Subject};
+pub use cells::Link;
+use cells::{Cell, Subject};
 pub use godwit::remove;
 
 /// A handoff may fail and the next be fine; what fails this often in one run is left to a later one.
@@ -109,6 +111,13 @@ fn fill(cell: &Cell, missing: usize, stage: &mut Stage, journal: &mut Journal) -
             let mesh = stage.near()?;
             applications::measure(mesh, cell, recipe, missing, |run| journal.keep(Line::Run(run)))
         }
+        Subject::Drain(count) => {
+            // The other cells' images and leftovers are not to count, nor this one's for them.
+            stage.clear();
+            let run = drain::measure(stage.near()?, cell, *count)?;
+            stage.clear();
+            journal.keep(Line::Run(run))
+        }
         Subject::Other(method, mb) => {
             let mesh = stage.near()?;
             others::measure(mesh, method, *mb, missing, |run| journal.keep(Line::Run(run)))
@@ -134,6 +143,7 @@ impl Stage {
             self.clear();
             // Containers move back and forth here, and each move is measured as a first one.
             let (options, settings) = (link.options(), Settings::for_bench().with("warm_budget", 0));
+            let options = &Vec::from_iter(options.iter().map(String::as_str))[..];
             let mesh = match engine {
                 Engine::Docker => Mesh::in_lab(4, options, &settings)?,
                 Engine::Runc => {

@@ -23,6 +23,12 @@ const LINK_MS: f64 = 256.0 * 1_048_576.0 * 8.0 / 1e6;
 /// The cells with all validators alive and one container on a fast link, whose auctions are alike.
 const PLAIN_AUCTIONS: [&str; 5] = ["base", "memory-1", "memory-64", "memory-1024", "writing-10"];
 
+/// The cell with a distance, and its round trip in ms.
+const DISTANT: (&str, f64) = ("round-trip-40", 40.0);
+
+/// A prediction is right if it differs from the measured downtime by at most this share of that.
+const PREDICTED_WITHIN: f64 = 0.3;
+
 /// A figure of which less is better.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Ratio {
@@ -43,6 +49,8 @@ pub fn of(journal: &Journal) -> Vec<Ratio> {
     let floors = |cell| over(downtime(cell), downtime(FLOOR));
     let stall = median(&PLAIN_AUCTIONS, |run| Some(run.stall_new_ms? - run.downtime_ms));
     let total = median(&["base"], |run| Some(run.total_ms));
+    let far_stall = median(&[DISTANT.0], |run| Some(run.stall_kept_ms? - run.downtime_ms));
+    let drained = median(&["drain-60"], |run| Some(run.total_ms));
     let outside = journal.saturation().map(|cost| cost.validator_us / cost.replica_us - 1.0);
     let all = [
         ("downtime at 1 MB, in floors", floors("memory-1")),
@@ -51,6 +59,11 @@ pub fn of(journal: &Journal) -> Vec<Ratio> {
         ("downtime at 256 MB, writing 10 MB/s, in floors", floors("writing-10")),
         ("downtime of PostgreSQL under pgbench, in floors", floors("postgresql")),
         ("downtime of four at once, each, to one alone", over(downtime("four-at-once"), downtime("memory-64"))),
+        ("downtime of a protected container, to an unprotected one's", over(downtime("protected"), downtime("base"))),
+        ("downtime at a round trip of 40 ms, in round trips", over(downtime(DISTANT.0), Some(DISTANT.1))),
+        ("stall of a kept connection beyond that downtime, in round trips", over(far_stall, Some(DISTANT.1))),
+        ("drain of 60 containers, each, in floors", over(drained, downtime(FLOOR))),
+        ("moves for each one whose downtime was predicted within 30 %", moves_per_hit(journal)),
         ("stall of a new connection beyond the downtime, ms", stall),
         ("total at 256 MB, to the link's time", over(total, Some(LINK_MS))),
         (
@@ -60,6 +73,17 @@ pub fn of(journal: &Journal) -> Vec<Ratio> {
         ("a saturated validator's CPU outside the replica, to the replica's", outside),
     ];
     all.map(|(name, value)| Ratio { name, value }).into()
+}
+
+/// Over the cells of `--quick`: 1.25 is eight right predictions in ten.
+fn moves_per_hit(journal: &Journal) -> Option<f64> {
+    let (mut moves, mut hits) = (0_u32, 0_u32);
+    for run in super::cells::all().iter().filter(|cell| cell.quick).flat_map(|cell| journal.runs(&cell.name)) {
+        let Some(predicted) = run.predicted_ms else { continue };
+        moves += 1;
+        hits += u32::from((predicted - run.downtime_ms).abs() <= PREDICTED_WITHIN * run.downtime_ms);
+    }
+    (moves > 0).then(|| f64::from(moves) / f64::from(hits.max(1)))
 }
 
 /// The measured ratios as Markdown; empty if there are none.

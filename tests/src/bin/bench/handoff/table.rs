@@ -35,6 +35,7 @@ pub fn tables(journal: &Journal) -> String {
     parts("of the downtime, ms", &SPANS, |run| &run.spans_ms, &rows, &mut text);
     parts("of the total, ms, until", &STEPS, |run| &run.steps_ms, &rows, &mut text);
     others(&rows, &mut text);
+    drains(&rows, &mut text);
     rest(&cells, journal, &mut text);
     text
 }
@@ -43,7 +44,7 @@ fn godwit(rows: &[(&Cell, Vec<&Run>)], text: &mut String) {
     let of_godwit = |(cell, runs): &(&Cell, Vec<&Run>)| match cell.subject {
         Subject::Godwit(conditions) => Some(row(&label(&conditions, runs), runs)),
         Subject::Application(label, _) => Some(row(label, runs)),
-        Subject::Other(..) => None,
+        Subject::Drain(_) | Subject::Other(..) => None,
     };
     let lines: Vec<String> = rows.iter().filter_map(of_godwit).collect();
     if lines.is_empty() {
@@ -51,9 +52,9 @@ fn godwit(rows: &[(&Cell, Vec<&Run>)], text: &mut String) {
     }
     let _ = writeln!(
         text,
-        "\n| Godwit, a Docker container | downtime, ms | stall of a kept connection, ms | of new connections, ms | total, ms | \
+        "\n| Godwit, a Docker container | downtime, ms | predicted, ms | stall of a kept connection, ms | of new connections, ms | total, ms | \
          moved, MB | answers lost before, after, % | failed requests | n |\n\
-         | --- | --- | --- | --- | --- | --- | --- | --- | --- |"
+         | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- |"
     );
     text.extend(lines);
 }
@@ -61,8 +62,9 @@ fn godwit(rows: &[(&Cell, Vec<&Run>)], text: &mut String) {
 fn row(label: &str, runs: &[&Run]) -> String {
     let failed: u64 = runs.iter().filter_map(|run| run.failed_requests).sum();
     format!(
-        "| {label} | {} | {} | {} | {} | {} | {}, {} | {failed} | {} |\n",
+        "| {label} | {} | {} | {} | {} | {} | {} | {}, {} | {failed} | {} |\n",
         spread(runs, |run| Some(run.downtime_ms)),
+        median(runs, |run| run.predicted_ms),
         spread(runs, |run| run.stall_kept_ms),
         spread(runs, |run| run.stall_new_ms),
         spread(runs, |run| Some(run.total_ms)),
@@ -74,7 +76,8 @@ fn row(label: &str, runs: &[&Run]) -> String {
 }
 
 fn label(conditions: &Conditions, runs: &[&Run]) -> String {
-    let Conditions { mb, dirty_mb_s, layer_mb, log_mb, link, engine, at_once, dead_validators } = *conditions;
+    let Conditions { mb, dirty_mb_s, layer_mb, log_mb, link, engine, at_once, dead_validators, is_protected } =
+        *conditions;
     let mut label = format!("{mb} MB");
     label += match engine {
         Engine::Docker => "",
@@ -90,8 +93,13 @@ fn label(conditions: &Conditions, runs: &[&Run]) -> String {
     if log_mb > 0 {
         let _ = write!(label, ", {log_mb} MB of output before");
     }
-    if link == Link::Far {
-        label += ", 100 Mbit/s, 10 ms away";
+    match link {
+        Link::Near => {}
+        Link::Far => label += ", 100 Mbit/s, a round trip of 20 ms",
+        Link::Apart(ms) => label += &format!(", a round trip of {ms} ms"),
+    }
+    if is_protected {
+        label += ", protected";
     }
     if dead_validators > 0 {
         let _ = write!(label, ", {dead_validators} of 4 validators dead");
@@ -128,6 +136,18 @@ fn others(rows: &[(&Cell, Vec<&Run>)], text: &mut String) {
         let (downtime, total) = (spread(runs, |run| Some(run.downtime_ms)), spread(runs, |run| Some(run.total_ms)));
         let line = format!("| {} | {mb} | {downtime} | {total} | {} | {} |", method.label, moved(runs), runs.len());
         let _ = writeln!(text, "{}{line}", std::mem::take(&mut head));
+    }
+}
+
+fn drains(rows: &[(&Cell, Vec<&Run>)], text: &mut String) {
+    for (cell, runs) in rows {
+        let Subject::Drain(count) = cell.subject else { continue };
+        let (deploy, drain) = (median(runs, |run| run.deploy_ms), median(runs, |run| Some(run.total_ms)));
+        let downtime = median(runs, |run| Some(run.downtime_ms));
+        let _ = writeln!(
+            text,
+            "\nEach of {count} idle containers takes {deploy} ms to deploy and {drain} ms to drain, and is frozen for {downtime} ms."
+        );
     }
 }
 
@@ -247,10 +267,10 @@ mod tests {
             ((1..=3).map(|ms| run("writing-100", f64::from(ms))), (1..=100).map(|ms| run("base", f64::from(ms))));
         let text = tables(&journal(few.chain(many)));
         assert!(
-            text.contains("| 256 MB | 50 (p99 99) | 60 (p99 109) | – | 3000 (p99 3000) | 3.0 | 4, – | 100 | 100 |"),
+            text.contains("| 256 MB | 50 (p99 99) | – | 60 (p99 109) | – | 3000 (p99 3000) | 3.0 | 4, – | 100 | 100 |"),
             "{text}"
         );
-        assert!(text.contains("| 256 MB, writing 100 MB/s (it reached 96) | 2 (max 3) | 12 (max 13) |"), "{text}");
+        assert!(text.contains("| 256 MB, writing 100 MB/s (it reached 96) | 2 (max 3) | – | 12 (max 13) |"), "{text}");
         assert!(text.contains("| base | 50 | – | – | – | – |"), "{text}");
         assert!(text.contains("| base | – | 2900 | – | 100 |"), "{text}");
     }
