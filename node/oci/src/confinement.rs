@@ -10,13 +10,14 @@ use std::io;
 use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 use std::thread;
 
-use oci_spec::runtime::Spec;
+use oci_spec::runtime::{Capability, Spec};
 use procfs::process::MountInfo;
 use rustix::fs::{AtFlags, CWD, MemfdFlags, Statx, StatxFlags, memfd_create, statfs, statx};
 
-use crate::foreign::{all_mounts, may_mount};
+use crate::foreign::{all_mounts, is_granted, may_mount};
 use crate::masked;
 
 /// The magic numbers of the kernel's own file systems: pipes, sockets, anonymous inodes, pidfds and AIO rings.
@@ -28,13 +29,19 @@ const HUGETLBFS: u64 = 0x9584_58f6;
 /// The maximum number of threads that inspect tasks in parallel.
 const CHECKING_THREADS: usize = 4;
 
+/// A file's device, by its major and minor number, and its inode number.
+type Inode = (u32, u32, u64);
+
+/// The inode that `maps` shows for anonymous memory.
+const NO_FILE: Inode = (0, 0, 0);
+
 /// The confinement of a freshly created container, against which restored tasks are checked.
 pub(crate) struct Fresh<'a> {
     spec: &'a Spec,
     /// The mount that holds memfds and shared anonymous memory.
     shared_memory: u64,
     /// The engine's standard streams, by device and inode.
-    streams: Vec<(u32, u32, u64)>,
+    streams: Vec<Inode>,
     /// Namespace rules: the kind, a namespace's identity, and whether a task must be in it (`true`) or outside it.
     namespaces: Vec<(&'static str, PathBuf, bool)>,
 }
@@ -94,11 +101,10 @@ impl<'a> Fresh<'a> {
         }
         let names =
             |directory: &Path| fs::read_dir(directory)?.map(|it| Ok(it?.file_name())).collect::<io::Result<Vec<_>>>();
-        let mut links = Vec::new();
-        for directory in ["fd", "map_files"].map(|name| process.join(name)) {
-            links.push((names(&directory)?, directory));
+        if let Some(link) = self.foreign_mapping(&process, view)? {
+            return outside(&link);
         }
-        links.push((vec!["exe".into()], process.clone()));
+        let mut links = vec![(names(&process.join("fd"))?, process.join("fd")), (vec!["exe".into()], process.clone())];
         for thread in names(&process.join("task"))?.into_iter().map(|id| process.join("task").join(id)) {
             if let Some(label) = self.wrong_label(&thread) {
                 return Ok(Some(format!("the security label `{label}`")));
@@ -111,14 +117,41 @@ impl<'a> Fresh<'a> {
                 let link = directory.join(&name);
                 let file = look(&open, name.as_ref())?;
                 if !self.may_hold(&link, &file, view)? && !is_own_namespace(&process, &file) {
-                    return Ok(Some(format!(
-                        "{} open, outside of its root and volumes",
-                        fs::read_link(link)?.display()
-                    )));
+                    return outside(&link);
                 }
             }
         }
         Ok(None)
+    }
+
+    /// The link in `map_files` of the first mapping whose file a process may not hold.
+    ///
+    /// A private mapping only reads its file. So it needs no second look if that very inode was accepted in this view: forked
+    /// processes map the same libraries thousands of times.
+    fn foreign_mapping(&self, process: &Path, view: &View) -> io::Result<Option<PathBuf>> {
+        let (maps, directory) = (fs::read(process.join("maps"))?, process.join("map_files"));
+        let accepted = || view.mapped.lock().unwrap_or_else(PoisonError::into_inner);
+        for line in maps.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
+            let Mapping { name, is_private, inode } = Mapping::parse(line).ok_or(io::ErrorKind::InvalidData)?;
+            if inode == NO_FILE || is_private && !self.may_reopen_mappings() && accepted().contains(&inode) {
+                continue;
+            }
+            let link = directory.join(name);
+            let file = look(CWD, &link)?;
+            if !self.may_hold(&link, &file, view)? {
+                return Ok(Some(link));
+            }
+            // The numbers in `maps` are ambiguous on btrfs and on some overlays. `statx` then shows others.
+            if identity(&file) == inode {
+                accepted().insert(inode);
+            }
+        }
+        Ok(None)
+    }
+
+    /// Whether tasks may open their `map_files`, which leads to each mapping's own mount.
+    fn may_reopen_mappings(&self) -> bool {
+        may_mount(self.spec) || is_granted(self.spec, Capability::CheckpointRestore)
     }
 
     fn may_hold(&self, link: &Path, file: &Statx, view: &View) -> io::Result<bool> {
@@ -160,6 +193,8 @@ struct View {
     mounts: BTreeSet<u64>,
     /// The mounts that may hold a file at or below a masked or read-only path.
     masked: BTreeSet<u64>,
+    /// The files whose mappings were accepted.
+    mapped: Mutex<BTreeSet<Inode>>,
 }
 
 impl View {
@@ -174,8 +209,32 @@ impl View {
         let root_is_masked = paths().any(is_on_root);
         let id = |mount: &MountInfo| u64::from(mount.mnt_id.unsigned_abs());
         let masked = mounts.iter().filter(|mount| root_is_masked || !is_root(mount));
-        Self { mounts: mounts.iter().map(id).collect(), masked: masked.map(id).collect() }
+        Self { mounts: mounts.iter().map(id).collect(), masked: masked.map(id).collect(), mapped: Mutex::default() }
     }
+}
+
+/// A line of `/proc/PID/maps`.
+#[derive(Debug, PartialEq, Eq)]
+struct Mapping {
+    /// Its name in `map_files`.
+    name: String,
+    is_private: bool,
+    inode: Inode,
+}
+
+impl Mapping {
+    fn parse(line: &[u8]) -> Option<Self> {
+        let mut fields = line.split(|byte| *byte == b' ').map(|field| str::from_utf8(field).ok());
+        let (range, permissions) = (fields.next()??.split_once('-')?, fields.next()??);
+        let (device, number) = (fields.nth(1)??.split_once(':')?, fields.next()??.parse().ok()?);
+        let (start, end) = (u64::from_str_radix(range.0, 16).ok()?, u64::from_str_radix(range.1, 16).ok()?);
+        let inode = (u32::from_str_radix(device.0, 16).ok()?, u32::from_str_radix(device.1, 16).ok()?, number);
+        Some(Self { name: format!("{start:x}-{end:x}"), is_private: permissions.ends_with('p'), inode })
+    }
+}
+
+fn outside(link: &Path) -> io::Result<Option<String>> {
+    Ok(Some(format!("{} open, outside of its root and volumes", fs::read_link(link)?.display())))
 }
 
 /// Whether a file is one of the process's namespaces, which it can open in `/proc/self/ns` at any time.
@@ -192,7 +251,7 @@ fn look(directory: impl AsFd, link: &Path) -> io::Result<Statx> {
     Ok(statx(directory, link, AtFlags::STATX_DONT_SYNC, StatxFlags::MNT_ID | StatxFlags::INO | StatxFlags::NLINK)?)
 }
 
-const fn identity(file: &Statx) -> (u32, u32, u64) {
+const fn identity(file: &Statx) -> Inode {
     (file.stx_dev_major, file.stx_dev_minor, file.stx_ino)
 }
 
@@ -217,6 +276,10 @@ mod tests {
             (format!("mount -t tmpfs t {at}; mkdir {at}/ro; : >{at}/ro/f; exec 3>{at}/own 4<{at}/ro/f"), ""),
             (format!("exec 3</proc/{me}/root/etc/passwd"), "/etc/passwd open"),
             (format!("cd /proc/{me}/root/etc"), "/etc open"),
+            (
+                format!("cp /proc/{me}/root/lib/*/libm.so.6 {at}; export LD_PRELOAD=/proc/{me}/root{at}/libm.so.6"),
+                "libm.so.6 open",
+            ),
             ("exec 3</proc/version".to_owned(), "/proc/version open"),
             (format!("mount -t tmpfs t {at}; mkdir {at}/ro; exec 3>{at}/ro/f"), "/ro/f open"),
         ];

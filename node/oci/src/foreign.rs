@@ -54,9 +54,14 @@ pub fn find(
 
 /// Whether the container may mount file systems itself: its bounding set has `CAP_SYS_ADMIN`.
 pub(crate) fn may_mount(spec: &Spec) -> bool {
+    is_granted(spec, Capability::SysAdmin)
+}
+
+/// Whether the container's bounding set has a capability.
+pub(crate) fn is_granted(spec: &Spec, capability: Capability) -> bool {
     let capabilities = spec.process().as_ref().and_then(|process| process.capabilities().as_ref());
     let bounding = capabilities.and_then(|capabilities| capabilities.bounding().as_ref());
-    bounding.is_some_and(|bounding| bounding.contains(&Capability::SysAdmin))
+    bounding.is_some_and(|bounding| bounding.contains(&capability))
 }
 
 /// The mounts of a process's namespace. Its own `mountinfo` lacks those outside of a chroot.

@@ -174,8 +174,6 @@ pub(crate) fn enter(
         }
     };
     let pid = await_release(site, held, engine, &fresh, more_pids)?;
-    // Report first, because the site buffers packets until then. The container runs even if the site is gone.
-    let _ = site.tell(&RuntimeStatus::Running { pid });
     drop(unlimited);
     adoption.take_effect().map_err(|error| Error::Estranged(pid, error))?;
     holder.hand_over();
@@ -280,7 +278,9 @@ fn await_release(
     {
         return Err(Error::Cancelled); // this process is ending
     }
-    let pid = held.release_if(check, soon())?;
+    // Report at once, because the site buffers packets until then. The container runs even if the site is gone.
+    let report = |pid: u32| drop(site.tell(&RuntimeStatus::Running { pid: pid.cast_signed() }));
+    let pid = held.release_telling(check, report, soon())?;
     i32::try_from(pid).map_err(|_| Error::Io("convert a process id", io::ErrorKind::InvalidData.into()))
 }
 

@@ -364,7 +364,7 @@ impl Side<Target> {
     }
 }
 
-const CLAIM: &[&str] = &["journal receipt", "append receipt", "do restore"];
+const CLAIM: &[&str] = &["do restore", "journal receipt", "append receipt"];
 const RESUME: &[&str] = &["journal resume", "do resume"];
 const THAW_AND_NEXT: &[&str] = &["do thaw", "append abort next 1"];
 

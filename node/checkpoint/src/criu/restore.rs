@@ -30,6 +30,9 @@ const READING: Duration = Duration::from_micros(50);
 /// CRIU's last notification before the tasks run.
 const LAST: &str = "pre-resume";
 
+/// CRIU's first notification after the tasks have begun to run.
+const RESUMED: &str = "post-resume";
+
 /// The options of a restore.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Restore {
@@ -230,15 +233,24 @@ impl HeldRestore {
     ///
     /// # Errors
     /// Also [`Error::Exceeds`], and [`Error::Unconfined`] with the reason of `check`.
-    pub fn release_if(
+    pub fn release_if(self, check: impl FnOnce(&Tree) -> Result<(), String>, deadline: Instant) -> Result<u32, Error> {
+        self.release_telling(check, |_| (), deadline)
+    }
+
+    /// As [`Self::release_if`], and calls `running` with the root's pid as soon as the tasks run, before CRIU has exited.
+    ///
+    /// # Errors
+    /// As [`Self::release_if`]. `running` was not called then.
+    pub fn release_telling(
         mut self,
         check: impl FnOnce(&Tree) -> Result<(), String>,
+        running: impl FnOnce(u32),
         deadline: Instant,
     ) -> Result<u32, Error> {
         self = self.finish_if(check, deadline)?;
         self.worker.spare();
         self.released = true;
-        match self.go_on_to(None, RESUME, deadline) {
+        match self.go_on_to(Some(RESUMED), RESUME, deadline) {
             Ok(()) => {}
             Err(refused @ Error::Refused { .. }) => return Err(refused),
             Err(error) => {
@@ -249,6 +261,9 @@ impl HeldRestore {
                 }
             }
         }
+        running(self.root);
+        // Nothing that CRIU does from here on affects the tasks.
+        drop(self.go_on_to(None, RESUME, deadline));
         self.worker.wait(deadline);
         Ok(self.root)
     }

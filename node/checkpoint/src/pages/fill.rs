@@ -15,6 +15,9 @@ const STORED_AT_ONCE: u64 = 64;
 /// The longest run, in pages, that is filled from the store while CRIU restores. Longer runs wait, except for faulted
 /// pages, because filling them competes with CRIU for the CPU and the tasks' memory locks.
 const EARLY_MAX: u64 = 512;
+/// Deferred fills of shared memory between two polls for events. All become due at once, while CRIU's last steps wait for faults.
+const SHARED_AT_ONCE: usize = 4;
+
 /// Retry delay for a run that CRIU has not registered yet, or whose process has a pending event.
 pub(super) const AGAIN: Duration = Duration::from_micros(300);
 /// Retry delay after a fill hit the memory limit of the tasks' cgroup.
@@ -81,10 +84,11 @@ impl Worker {
 
     pub(super) fn try_again(&mut self) -> Result<bool, ServiceError> {
         let now = Instant::now();
-        let (due, later) =
-            std::mem::take(&mut self.state.later).into_iter().partition(|later: &DeferredFill| later.due <= now);
-        self.state.later = later;
-        let due: Vec<DeferredFill> = due;
+        let mut shared = 0..SHARED_AT_ONCE;
+        let is_next = |later: &mut DeferredFill| {
+            later.due <= now && (matches!(later.target, FillTarget::Space(_)) || shared.next().is_some())
+        };
+        let due: Vec<DeferredFill> = self.state.later.extract_if(.., is_next).collect();
         for DeferredFill { target, pid, born, image, pages, content, origin, .. } in &due {
             if let (FillTarget::Space(id), Origin::Store) = (target, origin) {
                 self.fill_stored(*id, *image, *pages)?;

@@ -127,7 +127,9 @@ impl Service {
     /// filled before they run. [`Progress::whole`] reports completion; after that not even a restarted service needs
     /// the source. Without this call, background fetching starts when the tasks run.
     pub fn tasks_are_held(&self) {
-        self.shared.held.store(true, Ordering::Release);
+        if !self.shared.held.swap(true, Ordering::Release) {
+            self.bell.ring();
+        }
     }
 
     /// Tells the service that CRIU is about to release the held tasks. CRIU's own notice is lost if the guard dies, so

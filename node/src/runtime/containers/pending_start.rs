@@ -12,7 +12,7 @@
 use std::collections::HashMap;
 use std::fs;
 use std::pin::pin;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
@@ -97,14 +97,16 @@ pub(super) struct PendingStart {
     syncing: std::sync::Mutex<Option<Syncing>>,
     /// Bytes of memory, files and log that were received before the freeze.
     pub precopy_bytes: AtomicU64,
+    /// Whether this process has set up its network.
+    is_connected: AtomicBool,
     /// The engine's start call; none if the previous process made it.
     started: Mutex<Option<Starting>>,
 }
 
 impl PendingStart {
     pub(super) fn new(restore: PendingRestore) -> Arc<Self> {
-        let (precopy, log, tmpfs, syncing, precopy_bytes) = Default::default();
-        Arc::new(Self { restore, precopy, log, tmpfs, syncing, precopy_bytes, started: Mutex::default() })
+        let (precopy, log, tmpfs, syncing, precopy_bytes, is_connected) = Default::default();
+        Arc::new(Self { restore, precopy, log, tmpfs, syncing, precopy_bytes, is_connected, started: Mutex::default() })
     }
 
     pub(super) fn precopy(&self) -> std::sync::MutexGuard<'_, Option<precopy::Receiver>> {
@@ -263,14 +265,15 @@ impl<E: Engine> Containers<E> {
         }
     }
 
-    /// It has a network once it is prepared.
+    /// Sets up the network of a prepared container, once: that runs `nft`, which takes a fifth of a downtime.
     async fn connect(
         &self,
         container: ContainerId,
         found: &Container,
         pending: &Arc<PendingStart>,
     ) -> Result<(), ErrorKind> {
-        let Some(holder) = pending.restore.holder() else { return Ok(()) };
+        let holder = pending.restore.holder().filter(|_| !pending.is_connected.load(Ordering::Relaxed));
+        let Some(holder) = holder else { return Ok(()) };
         let connected = async {
             self.fence_prepared(container, holder).await?;
             let address = found.spec()?.deploy.address;
@@ -279,6 +282,7 @@ impl<E: Engine> Containers<E> {
             link_local::settle(holder, address).await
         }
         .await;
+        pending.is_connected.store(connected.is_ok(), Ordering::Relaxed);
         if connected.is_err() {
             self.cancel_start(container, pending).await;
         }

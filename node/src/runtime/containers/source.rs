@@ -207,6 +207,8 @@ impl<E: Engine> Containers<E> {
         let unmarked = self.set_frozen(spec.deploy.container, false);
         self.routes.set(spec.deploy.address, NextHop::Here).await?;
         self.take_ports(&spec.deploy).await;
+        // A removal during its takeover has failed.
+        drop(self.settle_staged(spec.deploy.container, State::Running).await);
         unmarked
     }
 

@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use godwit_checkpoint::criu::packed;
 use godwit_checkpoint::pages;
@@ -28,6 +28,10 @@ use crate::runtime::{ErrorKind, Resumed, Spec, State};
 
 /// The exit code of a container that was removed while it ran: 128 + SIGKILL.
 pub(super) const KILLED: i64 = 137;
+
+/// A restored container that waits for its `Receipt` for this long gets its missing pages meanwhile. An earlier start would only
+/// compete with CRIU's last steps.
+const FETCH_AHEAD_AFTER: Duration = Duration::from_millis(8);
 
 impl<E: Engine> Containers<E> {
     pub(super) fn target_work_dir(&self, container: ContainerId) -> WorkDir {
@@ -172,7 +176,12 @@ impl<E: Engine> Containers<E> {
         if spec.deploy.kind == Kind::Stateless {
             return Ok(());
         }
-        self.restore_and_hold(&found, container, dir, pages).await.map(drop)
+        let pending = Arc::downgrade(&self.restore_and_hold(&found, container, dir, pages).await?);
+        tokio::spawn(async move {
+            tokio::time::sleep(FETCH_AHEAD_AFTER).await;
+            pending.upgrade().inspect(|pending| pending.restore.fetch_ahead());
+        });
+        Ok(())
     }
 
     /// Restores the container up to its first instruction. A failed restore cancels the start.

@@ -238,6 +238,11 @@ impl PendingRestore {
         Ok(self.service().as_ref().map_or(Ok(()), Service::watch_shared)?)
     }
 
+    /// Has the pages that the held container lacks fetched in the background. Each would otherwise stop it for a round trip.
+    pub(in crate::runtime) fn fetch_ahead(&self) {
+        self.service().iter().for_each(Service::tasks_are_held);
+    }
+
     /// Gives the held container the kernel state that CRIU loses, unless that is done.
     ///
     /// # Errors

@@ -33,6 +33,10 @@ const TABLE: u32 = 102;
 
 /// A round trip to a client, and the program's time to accept the connection.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(300);
+/// The time in which a program answers and closes a connection that it has just accepted. A freeze right after the `accept` would
+/// meet that connection closed with data in flight, and wait for its retransmission.
+const ANSWERING: Duration = Duration::from_millis(5);
+
 const LOOK: Duration = Duration::from_millis(1);
 
 /// Installs the firewall rules, which hold nothing yet. Precedes each [`hold`]: a reload of the host's firewall removes them.
@@ -90,13 +94,18 @@ fn rules(ip: &str, range: &str) -> String {
 pub(in crate::runtime) fn await_handshakes(pid: u32) {
     let until = Instant::now() + HANDSHAKE_TIMEOUT;
     let waited = sockets_of(pid).and_then(|kernel| {
-        while has_pending_handshakes(&kernel)? {
+        let mut settled = Instant::now();
+        loop {
+            if has_pending_handshakes(&kernel)? {
+                settled = Instant::now() + ANSWERING;
+            } else if Instant::now() >= settled {
+                return Ok(());
+            }
             if Instant::now() > until {
                 return Err(io::ErrorKind::TimedOut.into());
             }
             thread::sleep(LOOK);
         }
-        Ok(())
     });
     if let Err(error) = waited {
         tracing::debug!(pid, %error, "freezing a container with connections that are still opening or closing");

@@ -457,7 +457,8 @@ impl Target {
             .map(|yielded| Effect::Journal(JournalEntry::Receipt { attempt: self.attempt, yielded }));
         // Without post-copy the container is restored already. If a reboot has lost that copy, `Resume` restores it again.
         let restore = (!self.completes_before_resume).then(|| self.act(Action::Restore));
-        promise.into_iter().chain(self.receipt()).chain(restore).collect()
+        // A restored copy runs nothing, so the restore need not wait for the journal's sync.
+        restore.into_iter().chain(promise).chain(self.receipt()).collect()
     }
 
     fn resume(&mut self, now: Time) -> Vec<Effect> {
