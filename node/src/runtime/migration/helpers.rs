@@ -2,10 +2,16 @@
 //! the allocator of tmpfs pages. Each is a hidden subcommand of this program.
 
 use std::ffi::CStr;
+use std::io;
 use std::path::Path;
 use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
 
-use godwit_checkpoint::pages::guard;
+use godwit_checkpoint::pages::{guard, guard_at};
+use godwit_deadline::scaled;
+
+/// A guard listens within milliseconds; on a machine that is busy with everything else, within seconds.
+const STARTING: Duration = Duration::from_secs(10);
 
 /// This program, also when its file was replaced by a newer one.
 const SELF: &str = "/proc/self/exe";
@@ -52,6 +58,26 @@ pub fn guard(config: &guard::Config) -> Command {
         command.arg("--criu").arg(criu);
     }
     command
+}
+
+/// Starts a guard, and waits until it listens.
+pub(super) fn start_guard(config: &guard::Config) -> io::Result<()> {
+    let mut child = guard(config).spawn()?;
+    let until = Instant::now() + scaled(STARTING);
+    // The one before may not be quite dead.
+    while guard_at(&config.control) != Some(child.id()) {
+        if let Some(status) = child.try_wait()? {
+            return Err(io::Error::other(format!("it exited: {status}")));
+        }
+        if Instant::now() > until {
+            child.kill()?;
+            child.wait()?;
+            return Err(io::ErrorKind::TimedOut.into());
+        }
+        std::thread::sleep(Duration::from_millis(1));
+    }
+    let reap = move || drop(child.wait());
+    std::thread::Builder::new().name("guard".into()).spawn(reap).map(drop)
 }
 
 /// Names this process for `ps` and systemd's messages. The kernel names it `exe`, after [`SELF`].

@@ -21,7 +21,7 @@ use godwit_deadline::scaled;
 use godwit_oci::SOCKET;
 use godwit_oci::link::{Link, Listener, RuntimeStatus, SiteCommand};
 
-use super::helpers;
+use super::helpers::start_guard;
 use super::work_dir::WorkDir;
 use crate::runtime::admission::SiteLimits;
 use crate::runtime::{ErrorKind, oci_runtime};
@@ -46,9 +46,6 @@ const GUARD_RESTORE: Duration = godwit_oci::COMING;
 
 /// A site that was ended is back by then, or its container lacks pages that nobody will ever bring.
 const GUARD_TIMEOUT: Duration = Duration::from_secs(600);
-
-/// A guard listens within milliseconds; on a machine that is busy with everything else, within seconds.
-const STARTING: Duration = Duration::from_secs(10);
 
 /// A source that lives sends something twice a second.
 const STALE: Duration = Duration::from_secs(2);
@@ -536,26 +533,6 @@ impl PendingRestore {
     fn service(&self) -> MutexGuard<'_, Option<Service>> {
         self.service.lock().unwrap_or_else(PoisonError::into_inner)
     }
-}
-
-/// In a process of its own, which listens when this returns.
-fn start_guard(guard: &guard::Config) -> io::Result<()> {
-    let mut child = helpers::guard(guard).spawn()?;
-    let until = Instant::now() + scaled(STARTING);
-    // The one before may not be quite dead.
-    while pages::guard_at(&guard.control) != Some(child.id()) {
-        if let Some(status) = child.try_wait()? {
-            return Err(io::Error::other(format!("it exited: {status}")));
-        }
-        if Instant::now() > until {
-            child.kill()?;
-            child.wait()?;
-            return Err(io::ErrorKind::TimedOut.into());
-        }
-        std::thread::sleep(SOON);
-    }
-    let reap = move || drop(child.wait());
-    std::thread::Builder::new().name("guard".into()).spawn(reap).map(drop)
 }
 
 /// Sends a command to the runtime, and records the status with which it answers.
