@@ -29,7 +29,6 @@ use tracing::debug;
 
 use super::NetEvent;
 use super::metrics::{Channel, Metrics};
-use super::peers::PeerTable;
 use super::refusal::Refusal;
 use super::stream::{self, OpenError, PeerStream, Protocol};
 use super::swarm::Dialler;
@@ -54,9 +53,6 @@ const WORD_BYTES_MAX: usize = 64 * 1024;
 const UNHANDLED_BYTES_MAX: usize = 2 * codec::LIMIT;
 /// A peer that takes nothing for so long is as good as gone; its connection's own timeout is shorter.
 const WRITE_DEADLINE: Duration = Duration::from_secs(20);
-
-/// The time in which a connection closes, and may be dialled again.
-const CLOSING: Duration = Duration::from_millis(500);
 
 /// The pause before a `keep` stream is opened again.
 const HOLD_AGAIN: Duration = Duration::from_millis(500);
@@ -125,7 +121,6 @@ pub enum SendError {
 pub(super) struct Links {
     control: Control,
     mesh: MeshId,
-    peers: PeerTable,
     dialler: Dialler,
     metrics: Metrics,
     tasks: TaskTracker,
@@ -152,35 +147,19 @@ impl Links {
         tasks: TaskTracker,
         cancel: CancellationToken,
     ) -> Self {
-        let (peers, runtime) = (dialler.peers.clone(), Handle::current());
-        Self { control, mesh, peers, dialler, metrics, tasks, runtime, cancel, links: Mutex::default() }
+        Self { control, mesh, dialler, metrics, tasks, runtime: Handle::current(), cancel, links: Mutex::default() }
     }
 
     /// Opens a stream to a member, which is dialled first in a large mesh.
     pub(super) async fn open(&self, site: SiteId, protocol: Protocol) -> Result<PeerStream, OpenError> {
-        let peer = self.peers.peer(&site).ok_or(OpenError::NotConnected(site))?;
-        self.peers.usage().note(peer);
-        if !self.dialler.reach(peer).await {
-            return Err(OpenError::NotConnected(site));
-        }
-        // Either end may just have begun to close a spare connection. Nothing is sent before the greeting, so it is safe to repeat.
-        if !self.peers.usage().is_closing(&peer) {
-            match stream::open(&mut self.control.clone(), &self.mesh, site, peer, protocol).await {
-                Err(OpenError::Refused { .. } | OpenError::Io { .. } | OpenError::NotConnected(_))
-                    if self.peers.is_bounded() => {}
-                opened => return opened,
-            }
-        }
-        tokio::time::sleep(CLOSING).await;
-        if !self.dialler.reach(peer).await {
-            return Err(OpenError::NotConnected(site));
-        }
-        stream::open(&mut self.control.clone(), &self.mesh, site, peer, protocol).await
+        let peer = self.dialler.peers.peer(&site).ok_or(OpenError::NotConnected(site))?;
+        self.dialler.peers.usage().note(peer);
+        self.dialler.open(&mut self.control.clone(), &self.mesh, site, peer, protocol).await
     }
 
     /// Holds a `keep` stream to a connected member until the handle is dropped.
     pub(super) fn hold(&self, site: SiteId, peer: PeerId) -> AbortOnDropHandle<()> {
-        let (mut control, mesh, peers) = (self.control.clone(), self.mesh, self.peers.clone());
+        let (mut control, mesh, peers) = (self.control.clone(), self.mesh, self.dialler.peers.clone());
         AbortOnDropHandle::new(self.runtime.spawn(async move {
             loop {
                 if peers.is_connected(&peer)
@@ -228,7 +207,7 @@ impl Links {
     /// Ends the links of those who are no longer members.
     pub(super) fn retain_members(&self) {
         self.lock().retain(|site, link| {
-            let keep = self.peers.is_member(site);
+            let keep = self.dialler.peers.is_member(site);
             if !keep {
                 link.cancel.cancel();
             }
@@ -244,7 +223,7 @@ impl Links {
         if self.cancel.is_cancelled() {
             return Err(SendError::Closed);
         }
-        let peer = self.peers.peer(&site).ok_or(SendError::NotMember(site))?;
+        let peer = self.dialler.peers.peer(&site).ok_or(SendError::NotMember(site))?;
         Ok(self.lock().entry(site).or_insert_with(|| self.start(site, peer)).clone())
     }
 
@@ -407,10 +386,7 @@ impl Outbound {
         if self.stream.is_some() && self.write_open(frames).await.is_ok() {
             return Ok(());
         }
-        if !self.dialler.reach(self.peer).await {
-            return Err(OpenError::NotConnected(self.site).into());
-        }
-        let stream = stream::open(&mut self.control, &self.mesh, self.site, self.peer, self.protocol).await?;
+        let stream = self.dialler.open(&mut self.control, &self.mesh, self.site, self.peer, self.protocol).await?;
         let (read, write) = tokio::io::split(stream);
         self.stream = Some((read, FramedWrite::new(write, stream::framing(self.limit))));
         let site = self.site;

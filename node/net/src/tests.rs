@@ -295,6 +295,42 @@ async fn a_peer_cannot_hold_more_than_its_share_of_streams() {
     assert_eq!(b.net.metrics().refused(Refusal::TooManyStreams), 1);
 }
 
+/// A site that dials QUIC and TCP together drops the slower connection, which the other end may have seen first.
+#[tokio::test]
+async fn a_stream_outlives_an_earlier_connection_that_its_peer_drops() {
+    let (mut a, b) = (Site::start(1, MESH, TCP).await, Site::hidden(2));
+    let members: MemberSet = [a.as_member(), b.as_member()].into_iter().collect();
+    a.net.admit(members.clone());
+    let keys = identity::keypair(&key(2));
+    let mut first = transport::swarm(&keys, transport::direct(&keys).unwrap(), libp2p::ping::Behaviour::default());
+    first.dial(a.address.clone()).unwrap();
+    while !matches!(soon(first.select_next_some()).await, libp2p::swarm::SwarmEvent::Behaviour(_)) {}
+
+    b.net.admit(members);
+    a.connected(site(2)).await;
+    soon(async {
+        while !b.net.is_connected(&site(1)) {
+            tokio::task::yield_now().await
+        }
+    })
+    .await;
+    let stream = soon(b.net.open(site(1), Protocol::Ledger)).await.unwrap();
+    let mut frames = tokio_util::codec::FramedWrite::new(stream, framing(16));
+    drop(first);
+    for _ in 0..20 {
+        frames.send(libp2p::bytes::Bytes::from_static(b"frame")).await.unwrap();
+        let arrives = a.until(|event| match event {
+            NetEvent::Ledger { .. } => Some(true),
+            NetEvent::Disconnected(_) => Some(false),
+            _ => None,
+        });
+        assert!(arrives.await);
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    publish(&b, Kind::Capacity, encode(&capacity(2, 1)).unwrap()).await;
+    assert_eq!(capacity_heard(&mut a).await, capacity(2, 1));
+}
+
 #[test]
 fn a_site_that_returns_is_connected_anew_although_its_old_connection_seems_alive() {
     let steady = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();

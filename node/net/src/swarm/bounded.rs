@@ -6,20 +6,25 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use std::time::{Duration, Instant};
 
 use godwit_deadline::scaled;
-use godwit_protocol::SiteId;
+use godwit_protocol::{MeshId, SiteId};
 use libp2p::PeerId;
+use libp2p_stream::Control;
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::debug;
 
 use super::{Command, Target, Task};
 use crate::peers::{PeerTable, Way};
+use crate::stream::{self, OpenError, PeerStream, Protocol};
 
 /// The longest wait for a connection on demand. The site is dialled for this long after the last demand.
 const DEMAND: Duration = Duration::from_secs(5);
 
 /// For how long neither end must have needed a connection before it is closed: several times what a `keep` stream takes to open.
 const SPARE: Duration = Duration::from_secs(8);
+
+/// The time in which a connection closes, and may be dialled again.
+const CLOSING: Duration = Duration::from_millis(500);
 
 #[derive(Default)]
 pub(super) struct Bounded {
@@ -60,8 +65,32 @@ pub(crate) struct Dialler {
 }
 
 impl Dialler {
+    /// Opens a stream to a member. Either end may just have begun to close a spare connection, and then the stream is opened on the
+    /// next one. That is safe, because nothing is sent before the greeting.
+    pub async fn open(
+        &self,
+        control: &mut Control,
+        mesh: &MeshId,
+        site: SiteId,
+        peer: PeerId,
+        protocol: Protocol,
+    ) -> Result<PeerStream, OpenError> {
+        let mut may_meet_closing = self.peers.is_bounded();
+        while self.reach(peer).await {
+            match stream::open(control, mesh, site, peer, protocol).await {
+                Err(OpenError::Refused { .. } | OpenError::Io { .. }) if may_meet_closing => {}
+                // This site's own closing has begun, and takes the stream with it.
+                Ok(_) if may_meet_closing && self.peers.usage().is_closing(&peer) => {}
+                opened => return opened,
+            }
+            may_meet_closing = false;
+            tokio::time::sleep(CLOSING).await;
+        }
+        Err(OpenError::NotConnected(site))
+    }
+
     /// Whether a member is connected. In a large mesh it is dialled first, unless that has just failed.
-    pub async fn reach(&self, peer: PeerId) -> bool {
+    async fn reach(&self, peer: PeerId) -> bool {
         if !self.peers.is_connected(&peer) && self.peers.is_bounded() {
             let (waiting, ended) = oneshot::channel();
             if self.commands.send(Command::Demand { peer, waiting }).await.is_ok() {

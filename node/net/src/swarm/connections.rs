@@ -6,7 +6,8 @@ use std::time::Instant;
 use libp2p::core::ConnectedPoint;
 use libp2p::core::transport::PortUse;
 use libp2p::multiaddr::Protocol;
-use libp2p::swarm::ConnectionId;
+use libp2p::swarm::behaviour::ConnectionEstablished;
+use libp2p::swarm::{ConnectionId, FromSwarm, NetworkBehaviour};
 use libp2p::{Multiaddr, PeerId, identify, relay};
 use tracing::warn;
 
@@ -35,8 +36,6 @@ pub(super) struct Connection {
     relay: Option<PeerId>,
     /// The incarnation that identified itself on it.
     incarnation: Option<String>,
-    /// Whether it was the peer's only one when it came: on others gossip does not say what this site subscribes to.
-    greeted: bool,
 }
 
 impl Peer {
@@ -68,9 +67,12 @@ impl Task {
             self.state.redial.established(&Target::Member(peer));
         }
         self.state.redial.established(&Target::Relayed(peer));
-        let connections = &mut self.state.peers.entry(peer).or_default().connections;
-        let greeted = connections.is_empty();
-        connections.insert(id, Connection { remote, relay, incarnation: None, greeted });
+        self.state
+            .peers
+            .entry(peer)
+            .or_default()
+            .connections
+            .insert(id, Connection { remote, relay, incarnation: None });
         self.note_reached(&peer);
     }
 
@@ -161,6 +163,15 @@ impl Task {
         self.peers.set_reached(peer, connections.map(|connection| (&connection.remote, connection.relay.is_some())));
     }
 
+    /// Has gossip send this site's subscriptions again. It sends them once, on a peer's first connection, and that may be the one
+    /// that the peer drops at once, because it dials QUIC and TCP together.
+    fn repeat_subscriptions(&mut self, peer_id: PeerId, connection_id: ConnectionId, remote: Multiaddr) {
+        let endpoint = &ConnectedPoint::Listener { local_addr: Multiaddr::empty(), send_back_addr: remote };
+        let as_first =
+            ConnectionEstablished { peer_id, connection_id, endpoint, failed_addresses: &[], other_established: 0 };
+        self.swarm.behaviour_mut().mesh.inner.gossip.on_swarm_event(FromSwarm::ConnectionEstablished(as_first));
+    }
+
     pub(super) fn closed(&mut self, peer: PeerId, id: ConnectionId) {
         let Some(state) = self.state.peers.get_mut(&peer) else { return };
         let Some(connection) = state.connections.remove(&id) else { return };
@@ -168,13 +179,9 @@ impl Task {
         if connection.relay.is_none() && state.direct().is_none() {
             self.state.redial.failed(&Target::Member(peer), now, jitter());
         }
-        if !state.connections.is_empty() {
-            let is_same =
-                |other: &Connection| other.incarnation.is_some() && other.incarnation == connection.incarnation;
-            if connection.greeted && !state.connections.values().any(is_same) {
-                // The process that was greeted was another one, or has not lived to hear it.
-                let _ = self.swarm.disconnect_peer_id(peer);
-            }
+        if let Some((other, Connection { remote, .. })) = state.connections.iter().next() {
+            let (other, remote) = (*other, remote.clone());
+            self.repeat_subscriptions(peer, other, remote);
             self.note_way(&peer);
             self.note_reached(&peer);
             return;
