@@ -55,6 +55,8 @@ pub struct Config {
     pub net: Net,
     /// Where and how the site serves vehicles.
     pub access: Access,
+    /// Whether a vehicle may fetch the whole state.
+    pub(crate) access_whole_state: bool,
     /// The local API.
     pub api: Api,
     /// Thresholds for offering and accepting containers.
@@ -226,6 +228,7 @@ impl Config {
             genesis: layers.get("genesis", parse::path)?,
             key: layers.get("key", parse::path)?,
             access: Access::check(layers, &net)?,
+            access_whole_state: layers.get("access_whole_state", parse::boolean)?,
             net,
             api: Api::check(layers)?,
             limits: limits(layers)?,

@@ -1,4 +1,4 @@
-//! The settings by which a site serves vehicles: `access_listen`, `access_whole_state`, `position` and `cells`.
+//! The settings by which a site serves vehicles: `access_listen`, `position` and `cells`.
 
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -18,8 +18,6 @@ pub struct Access {
     pub listen: Option<SocketAddr>,
     /// The coverage that the site announces.
     pub coverage: Coverage,
-    /// Whether a vehicle may fetch the whole state.
-    pub serves_whole_state: bool,
 }
 
 impl Access {
@@ -30,8 +28,7 @@ impl Access {
             Text::clipped(&SocketAddr::new(ip, listen.port()).to_string())
         });
         let (position, cells) = (layers.get("position", position)?, layers.get("cells", cells)?);
-        let coverage = Coverage { position, cells, access: List::first(announced) };
-        Ok(Self { listen, coverage, serves_whole_state: layers.get("access_whole_state", super::parse::boolean)? })
+        Ok(Self { listen, coverage: Coverage { position, cells, access: List::first(announced) } })
     }
 }
 

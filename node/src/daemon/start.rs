@@ -147,7 +147,7 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
     let site = site_machine(&context, site_config, node.as_ref());
     let history = admit_members(&context, &mut ledger)?;
     let (access, vehicles) = Access::start(&context.net, ledger.state().clone(), &tunnel, context.metrics.clone());
-    access.gateway.serve_whole_state(context.config.access.serves_whole_state);
+    access.gateway.serve_whole_state(context.config.access_whole_state);
     let packets = Packets::start(&context.net, range, &tunnel, leaving, access.gateway.clone());
     let routes = recover_routes(&context, packets, &history);
 
