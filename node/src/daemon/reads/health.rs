@@ -167,7 +167,7 @@ impl Snapshot {
             .chain(leftovers)
             .chain(evicted(&parts.context.config.data_dir))
             .chain(filling)
-            .chain(self.judge_archives(parts))
+            .chain(self.judge_archives())
             .chain(guests)
             .chain(excluded)
             .chain(notes)
@@ -222,11 +222,10 @@ impl Snapshot {
         (problems, notes)
     }
 
-    fn judge_archives(&self, parts: &Parts) -> Option<Problem> {
+    fn judge_archives(&self) -> Option<Problem> {
         let others = self.observed.sites.iter().filter(|(site, peer)| **site != self.me && peer.announces);
         let others = others.map(|(_, peer)| peer.attributes.as_ref().and_then(|attributes| attributes.get()));
-        let is_archive = Retention::of(&parts.context.config).is_archive(&self.state, &self.me, self.base);
-        too_few_archives(&self.state, others.chain([(!is_archive).then_some(BoundedHistory)]))
+        too_few_archives(&self.state, others.chain([(!self.is_archive).then_some(BoundedHistory)]))
     }
 
     /// Whether this site owns a container that is neither offered nor frozen.

@@ -63,6 +63,7 @@ impl Fixture {
             limits: Limits::default(),
             state,
             base: Height(1),
+            is_archive: true,
             history,
             draining: false,
             abstains: false,

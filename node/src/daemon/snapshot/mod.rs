@@ -40,6 +40,8 @@ pub struct Snapshot {
     pub state: State,
     /// The oldest block in the store.
     pub base: Height,
+    /// Whether the store has every block, verified, and keeps them.
+    pub is_archive: bool,
     pub history: History,
     pub draining: bool,
     pub abstains: bool,

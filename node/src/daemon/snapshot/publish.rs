@@ -79,12 +79,16 @@ impl Publisher {
         let own = core.site.capacity(now);
         let heard = core.site.heard(now).chain(own.iter().map(|own| (&core.context.me, own)));
         let mut resources: BTreeMap<SiteId, Resources> = heard.map(|(site, has)| (*site, has.into())).collect();
+        let members = || core.ledger.state().members().map(|member| member.site);
+        let mut announced: BTreeMap<_, _> =
+            members().filter_map(|site| Some((site, core.site.announced(now, &site)?))).collect();
         // An observer has no capacity.
-        let is_up = |site: &SiteId| resources.contains_key(site) || core.site.announced(now, site).is_some();
-        core.context.net.set_heard(core.ledger.state().members().map(|member| member.site).filter(is_up));
+        core.context
+            .net
+            .set_heard(members().filter(|site| resources.contains_key(site) || announced.contains_key(site)));
         let before = self.observed.take().unwrap_or_default();
         let peer = |site: SiteId| {
-            let announced = core.site.announced(now, &site).map(Arc::new);
+            let announced = announced.remove(&site).map(Arc::new);
             let peer = Peer {
                 connected: site == core.context.me || core.context.net.is_reachable(&site),
                 relay: core.context.net.relay_of(&site),
@@ -97,7 +101,7 @@ impl Publisher {
             };
             (site, peer)
         };
-        let sites = core.ledger.state().members().map(|member| member.site).map(peer).collect();
+        let sites = members().map(peer).collect();
         let (usage, clients) = (core.load.containers.clone(), core.site.sightings(now).collect());
         self.observed = Some(Arc::new(Observed { at: now, sites, usage, clients }));
     }
@@ -110,6 +114,7 @@ impl Publisher {
             limits: core.context.config.limits.clone(),
             state: self.stored.clone(),
             base: core.ledger.base(),
+            is_archive: core.ledger.is_archive(),
             history: core.history.clone(),
             draining: core.site.is_draining(),
             abstains: core.ledger.abstains(),
