@@ -114,9 +114,9 @@ impl Work {
 
     /// Takes a container out of its group, before it is retired. The next member succeeds a leader, and gets its protection.
     pub(super) fn leave_group(&mut self, id: ContainerId) {
-        let Some(GroupMember { leader, .. }) = self.state.group(&id) else { return };
+        let Some(group) = self.state.group(&id) else { return };
         let rest: Vec<_> = self.state.group_members(&id).into_iter().filter(|member| *member != id).collect();
-        self.state.extensions.groups.remove(&leader);
+        self.state.unindex_group(&group);
         for member in &rest {
             let group = GroupMember { leader: rest[0], ..self.state.group(member).expect("it is a member") };
             self.retag(*member, self.state.container_attributes(member).clone().with(&group));

@@ -35,6 +35,8 @@ pub(crate) struct Extensions {
     pub names: Trie<Hash, u32>,
     /// Index: the members of each group, by its leader.
     pub groups: Trie<ContainerId, BTreeSet<ContainerId>>,
+    /// Index: the leaders, by the hash of their group's name. Scopes are left out, because a home can change.
+    pub group_names: Trie<(Hash, ContainerId), ()>,
     pub profiles: Table<ProfileId, StoredProfile>,
     pub failover: FailoverTables,
     pub trust: TrustTables,
@@ -87,6 +89,7 @@ impl Extensions {
             profiles: Table::new(),
             names: Trie::new(),
             groups: Trie::new(),
+            group_names: Trie::new(),
             failover: FailoverTables::new(),
             trust: TrustTables::new(),
             revisions: Table::new(),

@@ -4,6 +4,7 @@ use godwit_protocol::group::GroupMember;
 use godwit_protocol::{ContainerId, Hash};
 
 use super::State;
+use super::trie::Key;
 
 impl State {
     /// A live container's place in a group.
@@ -37,17 +38,28 @@ impl State {
     /// The leader of the group that has this name in a [name scope](Self::name_scope).
     #[must_use]
     pub fn group_named(&self, scope: Hash, name: &str) -> Option<ContainerId> {
-        self.extensions.groups.leaves().map(|group| group.key).find(|leader| {
-            self.group(leader).is_some_and(|group| group.name.as_str() == name)
-                && Self::name_scope(self.home(leader).as_ref()) == scope
-        })
+        let namesakes = self.extensions.group_names.leaves_like(&name_key(name, ContainerId([0; 16])), 8 * Hash::BYTES);
+        namesakes.map(|leaf| leaf.key.1).find(|leader| Self::name_scope(self.home(leader).as_ref()) == scope)
     }
 
     /// Adds a container to the index, once its attributes are in their table.
     pub(crate) fn index_group(&mut self, id: &ContainerId) {
-        let Some(GroupMember { leader, .. }) = self.group(id) else { return };
+        let Some(GroupMember { leader, name, .. }) = self.group(id) else { return };
         let mut members = self.extensions.groups.get(&leader).cloned().unwrap_or_default();
         members.insert(*id);
         self.extensions.groups.insert(leader, members);
+        if leader == *id {
+            self.extensions.group_names.insert(name_key(name.as_str(), leader), ());
+        }
     }
+
+    /// Takes a whole group out of the index.
+    pub(crate) fn unindex_group(&mut self, group: &GroupMember) {
+        self.extensions.groups.remove(&group.leader);
+        self.extensions.group_names.remove(&name_key(group.name.as_str(), group.leader));
+    }
+}
+
+fn name_key(name: &str, leader: ContainerId) -> (Hash, ContainerId) {
+    (Hash::of(name.as_bytes()), leader)
 }

@@ -218,6 +218,7 @@ fn operators_restart_or_give_up_a_group_as_a_whole() {
         (mesh.state.containers().count(), mesh.state.extensions.groups.len(), mesh.state.addresses.len()),
         (0, 0, 0)
     );
+    assert_eq!(mesh.state.extensions.group_names.len(), 0);
 }
 
 #[test]
@@ -243,4 +244,18 @@ fn an_audit_shows_the_custody_of_a_follower() {
         periods,
         [("owner", "register"), ("winner", "offer"), ("owner", "receipt"), ("former-owner", "receipt")]
     );
+}
+
+#[test]
+fn a_group_is_found_by_its_name_without_a_scan_of_the_others() {
+    let mut mesh = grouped();
+    for n in 10..110 {
+        let group = GroupMember { name: Text::clipped(&format!("g{n}")), leader: container(n), network: None };
+        let register = Register { name: Text::clipped(group.name.as_str()), ..register(n) };
+        mesh.say(0, Message::Register(register).with_attributes(Attributes::default().with(&home(0)).with(&group)));
+    }
+    let (scope, before) = (crate::state::State::name_scope(Some(&home(0))), crate::state::operations());
+    let found = ["web", "g77", "other"].map(|name| mesh.state.group_named(scope, name));
+    assert_eq!(found, [Some(container(1)), Some(container(77)), None]);
+    assert!(crate::state::operations() - before < 10);
 }

@@ -14,7 +14,7 @@ use godwit_ledger::state::State;
 use godwit_protocol::Address;
 use godwit_protocol::attributes::Attributes;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 use tracing::warn;
 
 use super::zones::zone;
@@ -36,6 +36,10 @@ const SOON: Duration = Duration::from_secs(2);
 /// The interval between checks that the kernel still has the firewall rules.
 const CHECK: Duration = Duration::from_secs(30);
 
+/// The pause before the ledger's next change is followed, for each container of the mesh and at most: the rules list them all.
+/// Meanwhile a new container of another site is kept apart by the rules there.
+const REST: (Duration, Duration) = (Duration::from_micros(200), Duration::from_secs(5));
+
 type Waiting = oneshot::Sender<Result<(), String>>;
 
 /// A handle to the task that maintains the firewall rules between tenants.
@@ -50,8 +54,8 @@ impl Tenants {
     pub fn start(range: Range, ledger: watch::Receiver<State>, unsettled: Markers) -> Result<Self, ErrorKind> {
         let (waiting, calls) = mpsc::channel(WAITING_MAX);
         let (changed, ports) = (Arc::new(Notify::new()), BridgePorts::watch(range)?);
-        let keeper =
-            Keeper { ledger, unsettled, ports, rules: Isolation::new(range), is_stale: true, has_notes: false };
+        let (rules, rested) = (Isolation::new(range), Instant::now());
+        let keeper = Keeper { ledger, unsettled, ports, rules, is_stale: true, has_notes: false, rested };
         tokio::spawn(keeper.run(calls, Arc::clone(&changed)));
         Ok(Self { waiting, changed })
     }
@@ -107,6 +111,8 @@ struct Keeper {
     /// Whether ledger or markers may have changed since they were read.
     is_stale: bool,
     has_notes: bool,
+    /// The end of the pause after the ledger was read.
+    rested: Instant,
 }
 
 impl Keeper {
@@ -136,12 +142,17 @@ impl Keeper {
                 _ if self.has_notes || has_failed && self.rules.is_active() => SOON,
                 _ => CHECK,
             };
+            let rested = self.rested;
+            let is_changed = async {
+                sleep_until(rested).await;
+                changed.notified().await;
+            };
             tokio::select! {
                 received = calls.recv_many(&mut waiting, WAITING_MAX) => match received {
                     0 => return,
                     _ => self.is_stale = true,
                 },
-                () = changed.notified() => self.is_stale = true,
+                () = is_changed => self.is_stale = true,
                 () = self.ports.changed() => linked = Instant::now(),
                 () = sleep(pause) => self.is_stale |= self.has_notes && pause == SOON,
             }
@@ -158,6 +169,8 @@ impl Keeper {
             notes.extend(self.unsettled.notes());
             self.has_notes = notes.iter().any(|note| !note.is_empty());
             self.rules.set(tenancy(&state, &notes));
+            let containers = u32::try_from(state.containers().count()).unwrap_or(u32::MAX);
+            self.rested = Instant::now() + (REST.0 * containers).min(REST.1);
         }
     }
 
