@@ -74,6 +74,8 @@ pub struct Neighbourhood {
     askers: BTreeMap<SiteId, Time>,
     /// The sites whose summaries were fetched since this site was alone.
     fetched: Vec<SiteId>,
+    /// The sites from which a fetch has failed on their present connection.
+    failed: BTreeSet<SiteId>,
     members_at_fetch: usize,
     /// When to repeat this site's summary, because it was alone.
     repeat_at: Option<Time>,
@@ -91,7 +93,7 @@ impl Neighbourhood {
     /// The state machine of a site that starts now. `seed` is random.
     #[must_use]
     pub fn new(me: SiteId, seed: u64) -> Self {
-        let (connected, nearest, random, greeted, askers, fetched) = Default::default();
+        let (connected, nearest, random, greeted, askers, fetched, failed) = Default::default();
         Self {
             me,
             seed,
@@ -104,6 +106,7 @@ impl Neighbourhood {
             greeted,
             askers,
             fetched,
+            failed,
             members_at_fetch: 0,
             repeat_at: None,
         }
@@ -118,9 +121,16 @@ impl Neighbourhood {
         self.connected.remove(&site);
         self.greeted.remove(&site);
         self.askers.remove(&site);
+        self.failed.remove(&site);
         if self.connected.is_empty() {
             self.fetched.clear();
         }
+    }
+
+    /// Has the summaries fetched from another neighbour, because those of a site did not arrive whole.
+    pub fn fetch_failed(&mut self, site: SiteId) {
+        self.fetched.retain(|other| *other != site);
+        self.failed.extend(self.connected.get(&site));
     }
 
     /// Handles a site's wish for this one's news.
@@ -176,7 +186,7 @@ impl Neighbourhood {
             self.fetched.clear();
             self.members_at_fetch = members;
         }
-        for neighbour in &self.greeted {
+        for neighbour in self.greeted.difference(&self.failed) {
             if self.fetched.len() < FETCHES && !self.fetched.contains(neighbour) {
                 self.fetched.push(*neighbour);
                 self.repeat_at = Some(now.after(SETTLE));

@@ -220,6 +220,8 @@ pub struct World {
     received: Option<Vec<traffic::Count>>,
     /// Changes that enough validators have approved of, by the epoch that they approve of it in.
     approved: Vec<(u64, Change)>,
+    /// The changes that were committed, and when.
+    reformed: Vec<(Time, Change)>,
     /// When open offers were made.
     offered: BTreeMap<OfferId, Time>,
     /// The offers for a drain or an operator's migration.

@@ -167,3 +167,8 @@ fn the_same_seed_gives_the_same_events() {
     assert_eq!(once, again);
     assert_ne!(once.trace_hash, run(plan(8)).trace_hash);
 }
+
+#[test]
+fn a_removal_and_a_demotion_of_one_site_do_not_undo_each_other_for_ever() {
+    all(BOUNDED_SEEDS + 171, 1, Plan::drawn);
+}

@@ -310,6 +310,10 @@ impl Site {
             Event::Ended { offer, reason } => self.stays(now, offer, *reason == EndReason::NoBids),
             Event::MembershipChanged { change: Change::Put(member) } => {
                 self.members.insert(member.site, member.role);
+                // The others have refused the summaries that it made while it was no member.
+                if member.site == self.config.me {
+                    self.repeat_summary();
+                }
             }
             Event::MembershipChanged { change: Change::Remove(site) } => {
                 self.members.remove(site);

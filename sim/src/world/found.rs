@@ -86,6 +86,7 @@ impl World {
             received: None,
             hosts,
             approved: Vec::new(),
+            reformed: Vec::new(),
             offered: std::collections::BTreeMap::new(),
             requested: std::collections::BTreeSet::new(),
             awarded: Vec::new(),

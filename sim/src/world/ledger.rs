@@ -287,8 +287,12 @@ impl World {
                 self.say(|| format!("         block {height}: {event:?}"));
                 self.count(event);
                 self.entrust(event);
-                if let Event::Opened { offer, body, .. } = event {
-                    self.requested.extend(body.why.is_requested().then_some(*offer));
+                match event {
+                    Event::Opened { offer, body, .. } => {
+                        self.requested.extend(body.why.is_requested().then_some(*offer))
+                    }
+                    Event::MembershipChanged { change } => self.reformed.push((self.now, change.clone())),
+                    _ => {}
                 }
             }
         }

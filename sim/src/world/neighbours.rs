@@ -114,6 +114,9 @@ impl World {
             Effect::Greet(site) => self.send_news(at, site, self.near[at].last.clone()),
             Effect::FetchSummaries(site) => {
                 let Some(from) = self.place(&site).filter(|from| !self.hosts[*from].isolates()) else { return };
+                if !self.hosts[from].is_up() || !self.links.carries(from, at) {
+                    return self.near[at].machine.fetch_failed(site);
+                }
                 let me = self.hosts[at].id;
                 let summaries: Vec<_> =
                     self.near[from].summaries.values().filter(|its| its.author != me).cloned().collect();

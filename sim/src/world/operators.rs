@@ -113,16 +113,18 @@ impl World {
     /// A change that enough validators approve of is submitted until it is in force or no longer makes sense.
     pub(super) fn reform(&mut self, change: Box<Change>) -> Result<(), Violation> {
         let state = self.witness.state();
+        // Another change may have undone it since, and the two would undo each other for ever.
+        let was_committed = self.reformed.iter().any(|(at, done)| self.now.since(*at) <= AGAIN && *done == *change);
         let is_moot = match &*change {
             Change::Put(wanted) => state.member(&wanted.site) == Some(wanted) || self.has_gone(wanted.site),
             Change::Rotate(rotation) => state.member(&rotation.body.old).is_none(),
-            Change::Remove(site) if state.member(site).is_none() => {
+            Change::Remove(site) if was_committed || state.member(site).is_none() => {
                 self.readmit(*site);
                 return Ok(());
             }
             Change::Remove(_) => false,
         };
-        if is_moot || !self.bears(&self.validators_after(&change), None) {
+        if is_moot || was_committed || !self.bears(&self.validators_after(&change), None) {
             return Ok(());
         }
         let epoch = state.membership_epoch();

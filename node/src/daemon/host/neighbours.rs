@@ -11,6 +11,7 @@ use godwit_protocol::neighbourhood::{News, Summary};
 use godwit_protocol::site::{self, Observation};
 use godwit_protocol::version::{Announcement, BoundedHistory};
 use godwit_protocol::{Hash, Signed, SiteId, Verified};
+use tokio::task::JoinSet;
 use tracing::debug;
 
 use super::Host;
@@ -27,6 +28,8 @@ pub(in crate::daemon) struct Neighbours {
     last: News,
     /// The sequence number of each site's newest summary.
     summarised: HashMap<SiteId, u64>,
+    /// The fetches of summaries. One that fails returns its site.
+    fetches: JoinSet<Option<SiteId>>,
     /// The beginning of the present second, and each site's news in it.
     paced: (Instant, HashMap<SiteId, u32>),
 }
@@ -37,6 +40,7 @@ impl Neighbours {
             machine: Neighbourhood::new(me, rand::random()),
             last: News::default(),
             summarised: HashMap::new(),
+            fetches: JoinSet::new(),
             paced: (Instant::now(), HashMap::new()),
         }
     }
@@ -54,6 +58,9 @@ impl Neighbours {
 impl Host {
     /// Brings the choice of neighbours up to date.
     pub(super) fn tend_neighbours(&mut self) {
+        while let Some(ended) = self.neighbours.fetches.try_join_next() {
+            ended.into_iter().flatten().for_each(|site| self.neighbours.machine.fetch_failed(site));
+        }
         for effect in self.neighbours.machine.step(now(), self.core.ledger.replica(), &mut self.core.site) {
             self.perform_for_neighbours(effect);
         }
@@ -74,10 +81,10 @@ impl Host {
             Effect::Greet(site) => self.send_news(site, self.neighbours.last.clone()),
             Effect::FetchSummaries(site) => {
                 let net = self.context.net.clone();
-                tokio::spawn(async move {
-                    if let Err(error) = net.fetch_summaries(site).await {
-                        debug!(from = %site.short(), %error, "cannot fetch the summaries");
-                    }
+                self.neighbours.fetches.spawn(async move {
+                    let error = net.fetch_summaries(site).await.err()?;
+                    debug!(from = %site.short(), %error, "cannot fetch the summaries");
+                    Some(site)
                 });
             }
         }
