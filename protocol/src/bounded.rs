@@ -1,11 +1,11 @@
 //! Lists and strings with a maximum length that is enforced during decoding.
 
-use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
 use core::marker::PhantomData;
 use core::ops::Deref;
 
+use compact_str::CompactString;
 use serde::{Deserialize, Deserializer, Serialize, de};
 
 /// Bytes that are allocated for a list before its elements come.
@@ -26,10 +26,10 @@ pub struct TooLong {
 #[serde(transparent)]
 pub struct List<T, const MAX: usize>(Vec<T>);
 
-/// UTF-8 of at most `MAX` bytes, without control characters.
+/// UTF-8 of at most `MAX` bytes, without control characters. Up to 24 bytes need no allocation: every offer has dozens of CPU features.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 #[serde(transparent)]
-pub struct Text<const MAX: usize>(String);
+pub struct Text<const MAX: usize>(CompactString);
 
 impl<T, const MAX: usize> List<T, MAX> {
     /// # Errors
@@ -111,7 +111,7 @@ impl<const MAX: usize> Text<MAX> {
     /// The longest beginning that fits.
     #[must_use]
     pub fn clipped(text: &str) -> Self {
-        let mut clipped = String::new();
+        let mut clipped = CompactString::default();
         for c in text.chars().map(|c| if c.is_control() { '?' } else { c }) {
             if clipped.len() + c.len_utf8() > MAX {
                 break;
@@ -136,7 +136,7 @@ impl<const MAX: usize> fmt::Display for Text<MAX> {
 
 impl<'de, const MAX: usize> Deserialize<'de> for Text<MAX> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let text = String::deserialize(deserializer)?;
+        let text = CompactString::deserialize(deserializer)?;
         // Most are plain, which is seen many bytes at a time.
         let plain = text.bytes().all(|byte| matches!(byte, b' '..=b'~'));
         if !plain && text.chars().any(char::is_control) {
@@ -153,6 +153,7 @@ impl<'de, const MAX: usize> Deserialize<'de> for Text<MAX> {
 mod tests {
     use super::*;
     use crate::codec::{decode, encode};
+    use alloc::string::String;
     use alloc::vec;
 
     #[test]
@@ -164,14 +165,14 @@ mod tests {
 
     #[test]
     fn a_text_with_a_control_character_does_not_decode() {
-        let bell = encode(&Text::<8>(String::from("a\u{7}b"))).unwrap();
+        let bell = encode(&Text::<8>("a\u{7}b".into())).unwrap();
         assert!(decode::<Text<8>>(&bell).is_err());
         assert_eq!(Text::<8>::new("a\u{7}b").unwrap().as_str(), "a?b");
         for (text, holds) in
             [("plain ~", true), ("héé", true), ("\u{7f}", false), ("é\u{85}", false), ("123456789", false)]
         {
             let back = decode::<Text<8>>(&encode(&String::from(text)).unwrap());
-            assert_eq!(back.ok(), holds.then(|| Text(String::from(text))), "{text:?}");
+            assert_eq!(back.ok(), holds.then(|| Text(text.into())), "{text:?}");
         }
     }
 

@@ -333,4 +333,10 @@ impl Host {
     pub fn config(&self) -> &Config {
         &self.config
     }
+
+    /// Gives the host as many CPU features as a server of today has: a hundred, of which containers can depend on about half.
+    pub(crate) fn add_cpu_features(&mut self) {
+        let names = (0..100).map(|n| if n < 55 { format!("avx{n:03}") } else { format!("flag{n}") });
+        self.config.platform.cpu_features = List::first(names.map(|name| Text::clipped(&name)));
+    }
 }

@@ -9,7 +9,7 @@ use crate::view::Status;
 use crate::{Mesh, Node};
 
 /// Founds a mesh whose first sites are its validators, and does not start it. `guests` are member lines, and `options` go to
-/// `godwit genesis create`.
+/// `godwit genesis create`. The other sites have the `retain` that `godwit join` writes, and so are no archives.
 ///
 /// # Errors
 /// When a site refuses.
@@ -19,6 +19,7 @@ pub fn found(dir: &Path, validators: usize, sites: usize, guests: &[String], opt
     let init = |(at, node)| init_as(node, Some(if at < validators { "validator" } else { "member" }));
     let members = nodes.iter().enumerate().map(init).collect::<Result<Vec<_>>>()?;
     found_from(&nodes, &[&members, guests].concat(), options, &Settings::default())?;
+    nodes[validators..].iter().for_each(|node| node.run_with(Settings::default().with("retain", "auto").flags()));
     Ok(Mesh { nodes })
 }
 

@@ -30,6 +30,7 @@ mod ports;
 mod power;
 mod problem;
 mod reads;
+mod registry_index;
 mod remote;
 mod replica;
 mod requests;

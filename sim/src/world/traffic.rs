@@ -2,11 +2,15 @@
 //!
 //! A message counts once, with its encoded size. Gossip's duplicates and the transport's framing are left out, as in a node's metrics.
 
-use godwit_protocol::site::OperatorCommand;
-use godwit_protocol::{Millis, encode};
+use godwit_protocol::bounded::List;
+use godwit_protocol::handoff::direct::DirectMessage;
+use godwit_protocol::report::{Report, Signal};
+use godwit_protocol::vehicle::Attachment;
+use godwit_protocol::{Dbm, Millis, Signed, encode};
 
 use super::{Happening, World, container};
 use crate::check::Violation;
+use crate::host::Host;
 use crate::plan::{Faults, Plan};
 
 /// The time in which a founded mesh closes the connections of its start.
@@ -55,6 +59,7 @@ impl Traffic {
     pub fn measure(sites: usize, handoffs_per_second: u64, span: Millis) -> Result<Self, Violation> {
         let containers = if handoffs_per_second == 0 { 0 } else { sites * CONTAINERS_PER_SITE };
         let mut world = World::new(Plan { sites, containers, active: Millis(0), ..Plan::new(1, Faults::NONE) }, false);
+        world.hosts.iter_mut().for_each(Host::add_cpu_features);
         while world.witness.state().member_count() < sites {
             world.run_until(world.now.after(Millis(1_000)))?;
         }
@@ -90,14 +95,23 @@ impl Traffic {
 }
 
 impl World {
-    /// Asks a container's owner to move it, as a vehicle would to one of the next sites.
+    /// Has a container's vehicle attach to the site after the container's owner.
     fn begin_handoff(&mut self, index: usize) {
-        let container = container(index);
-        let Some(owner) = self.witness.state().container(&container).and_then(|known| self.place(&known.owner)) else {
-            return;
-        };
-        let prefer = Some(self.hosts[(owner + 1) % self.hosts.len()].id);
-        self.put(Millis(0), Happening::Wished(owner, OperatorCommand::Migrate { container, prefer }));
+        let owner = self.witness.state().container(&container(index)).and_then(|known| self.place(&known.owner));
+        let Some(owner) = owner else { return };
+        self.reports += 1;
+        let (next, sequence, at) = ((owner + 1) % self.hosts.len(), self.reports, self.now);
+        let signals = [(owner, -100), (next, -60)].map(|(at, dbm)| Signal { site: self.hosts[at].id, dbm: Dbm(dbm) });
+        let key = &self.clients[index];
+        let report = Signed::sign(&self.mesh, key, Report { sequence, at, signals: List::first(signals) });
+        let attachment = Signed::sign(&self.mesh, key, Attachment { sequence, at, site: self.hosts[next].id });
+        let messages = [
+            DirectMessage::Report(report.expect("small").into_signed()),
+            DirectMessage::Attachment(attachment.expect("small").into_signed()),
+        ];
+        for to in [next, owner] {
+            messages.iter().for_each(|message| self.put(Millis(0), Happening::Told(next, to, message.clone())));
+        }
     }
 
     pub(super) fn count_traffic(&mut self, happening: &Happening) {

@@ -15,6 +15,7 @@ use godwit_protocol::ContainerId;
 
 use crate::api::view::Problem;
 use crate::daemon::context::SiteContext;
+use crate::daemon::registry_index::RegistryIndex;
 use crate::daemon::snapshot::Snapshots;
 use crate::daemon::states::States;
 use crate::runtime::network::is_neighbour;
@@ -33,7 +34,7 @@ impl LanNames {
         for listen in context.config.dns_listen.iter().copied() {
             let (stopping, context) = (context.stopping.clone(), Arc::clone(context));
             let (snapshots, states) = (snapshots.clone(), states.clone());
-            let directory = LanDirectory { context, snapshots, states, listen, index: Mutex::default() };
+            let directory = LanDirectory { context, snapshots, states, listen, index: RegistryIndex::default() };
             tokio::spawn(stopping.run_until_cancelled_owned(this.clone().serve(directory)));
         }
         this
@@ -69,25 +70,21 @@ struct LanDirectory {
     snapshots: Snapshots,
     states: States,
     listen: SocketAddrV4,
-    /// The containers by their names in lower case, with the state that they are of. It is rebuilt at the first query
-    /// after a block that may have changed it.
-    index: Mutex<Option<(State, HashMap<String, ContainerId>)>>,
+    /// The containers by their names in lower case.
+    index: RegistryIndex<HashMap<String, ContainerId>>,
 }
 
 impl LanDirectory {
     fn find(&self, state: &State, name: &str) -> Option<ContainerId> {
-        let mut cached = self.index.lock().unwrap_or_else(PoisonError::into_inner);
-        cached.take_if(|(indexed, _)| !state.has_registry_of(indexed));
-        let (indexed, index) = cached.get_or_insert_with(|| {
+        let build = |state: &State| {
             let own = state.containers().filter(|(id, _)| match state.home(id) {
                 _ if matches!(state.container_attributes(id).get(), Some(OperatorNetwork { guest: true, .. })) => false,
                 Some(home) => home.tenant.is_none() && self.context.has_operator_of(&home),
                 None => false,
             });
-            (state.clone(), own.map(|(id, known)| (known.register.name.as_str().to_lowercase(), *id)).collect())
-        });
-        indexed.clone_from(state);
-        index.get(name).copied().or_else(|| {
+            own.map(|(id, known)| (known.register.name.as_str().to_lowercase(), *id)).collect()
+        };
+        self.index.read(state, build, |index| index.get(name).copied()).or_else(|| {
             // A container of rules 1 has no home, and belongs to its owner.
             let is_named = |(id, known): &(&ContainerId, &Container)| {
                 state.home(id).is_none() && known.register.name.as_str().to_lowercase() == name

@@ -18,6 +18,7 @@ use tokio::time::{sleep, timeout};
 
 use super::zones;
 use crate::api::view::Problem;
+use crate::daemon::registry_index::RegistryIndex;
 use crate::runtime::Range;
 use crate::runtime::network::bridge_ports::BridgePorts;
 
@@ -49,7 +50,7 @@ impl NameService {
                     _ => sleep(BINDING).await,
                 }
             };
-            server.run(Directory { range, ledger, index: Mutex::default() }).await;
+            server.run(Directory { range, ledger, index: RegistryIndex::default() }).await;
         });
         service
     }
@@ -71,8 +72,7 @@ type Index = HashMap<(Scope, String), Vec<Ipv4Addr>>;
 struct Directory {
     range: Range,
     ledger: watch::Receiver<State>,
-    /// The name index with the state that it is of. It is rebuilt at the first query after a block that may have changed it.
-    index: Mutex<Option<(State, Index)>>,
+    index: RegistryIndex<Index>,
 }
 
 impl Names for Directory {
@@ -88,16 +88,11 @@ impl Names for Directory {
         }
         let state = ledger.borrow().clone();
         let Some(container) = state.container_at(&asker) else { return Vec::new() };
-        let mut cached = self.index.lock().unwrap_or_else(PoisonError::into_inner);
-        cached.take_if(|(indexed, _)| !state.has_registry_of(indexed));
-        let (indexed, index) = cached.get_or_insert_with(|| (state.clone(), index(&state)));
-        indexed.clone_from(&state);
         let ((tenant, project), _) = scope_of(&state, &container);
-        [project, None]
-            .into_iter()
-            .find_map(|project| index.get(&((tenant, project), name.to_owned())))
-            .cloned()
-            .unwrap_or_default()
+        self.index.read(&state, index, |index| {
+            let find = |project| index.get(&((tenant, project), name.to_owned()));
+            [project, None].into_iter().find_map(find).cloned().unwrap_or_default()
+        })
     }
 
     fn is_own(&self, address: IpAddr) -> bool {

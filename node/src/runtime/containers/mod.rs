@@ -125,10 +125,11 @@ impl<E: Engine> Containers<E> {
     ) -> Result<Self, Error> {
         within("connect to the engine", None, SLOW, async {
             fs::create_dir_all(&config.state).map_err(ErrorKind::io("create", &config.state))?;
+            // First, because this is repeated every second while the engine is away.
+            let engine = connect.await?;
             let routes = Routes::open(config.range)?.with_tunnel(&config.tunnel).await;
             let (precopies, cpu_samples) = (Mutex::default(), Mutex::default());
             let (outgoing, incoming) = (Mutex::default(), Mutex::default());
-            let engine = connect.await?;
             // At startup, and not during the first migration's downtime. `doctor` says what is wrong, if anything is.
             let criu = Criu::at(&config.criu);
             drop(tokio::task::spawn_blocking(move || criu.look_at_kernel(Instant::now() + scaled(QUICK))));

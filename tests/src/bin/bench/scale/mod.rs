@@ -155,7 +155,7 @@ async fn sites(dir: &Path, sizes: &[u8]) -> Result<()> {
     for &size in sizes {
         let started = Started::new(&dir.join(format!("sites-{size}")), VALIDATORS, size.into(), PARTIES, None)?;
         let members = &started.mesh.nodes[VALIDATORS..];
-        let mut stream = Stream::new(started.writer().await?);
+        let mut stream = Stream::new(started.writer().await?).await;
         stream.register(0..100).await?;
         let is_large = usize::from(size + PARTIES) > 17;
         tokio::time::sleep(if is_large { WARM_UP } else { WARM_UP / 8 }).await;
@@ -196,7 +196,7 @@ async fn containers(dir: &Path, sizes: &[u32]) -> Result<()> {
         "memory, MB",
     ]);
     let started = Started::new(dir, 1, 1, WRITERS, None)?;
-    let (mut stream, mut registered, nodes) = (Stream::new(started.writer().await?), 0, &started.mesh.nodes);
+    let (mut stream, mut registered, nodes) = (Stream::new(started.writer().await?).await, 0, &started.mesh.nodes);
     for &size in sizes {
         stream.register(registered..size).await.map_err(|why| started.mesh.explained(why))?;
         registered = registered.max(size);
@@ -220,7 +220,7 @@ async fn containers(dir: &Path, sizes: &[u32]) -> Result<()> {
 /// A city's handoffs in a large mesh of which few sites run, so that the cores suffice.
 async fn following(dir: &Path) -> Result<()> {
     let started = Started::new(dir, VALIDATORS, VALIDATORS + 2, 2 * WRITERS, None)?;
-    let mut stream = Stream::new(started.writer().await?);
+    let mut stream = Stream::new(started.writer().await?).await;
     stream.register(0..10_000).await.map_err(|why| started.mesh.explained(why))?;
     // The members pass over the feeders that do not run.
     tokio::time::sleep(WARM_UP * 2 / 3).await;

@@ -8,8 +8,9 @@ use anyhow::{Context, Result, ensure};
 use godwit_ledger::record::{SignedRecord, record_id};
 use godwit_ledger::replica::MAX_RECORDS_SENT;
 use godwit_protocol::bounded::{List, Text};
-use godwit_protocol::container::Image;
+use godwit_protocol::container::{Image, MAX_CPU_FEATURES, Needs};
 use godwit_protocol::handoff::yield_::Yield;
+use godwit_protocol::policy::cpu_features;
 use godwit_protocol::record::done::{Done, Spans};
 use godwit_protocol::record::offer::Offer;
 use godwit_protocol::record::receipt::{Ready, Receipt};
@@ -48,11 +49,16 @@ pub struct Stream {
     idle: VecDeque<Owned>,
     /// With the answers that each offer has.
     moving: HashMap<OfferId, (Owned, u8)>,
+    /// The CPU features that an offer of this machine needs.
+    features: List<Text<24>, MAX_CPU_FEATURES>,
 }
 
 impl Stream {
-    pub fn new(writer: Writer) -> Self {
-        Self { writer, idle: VecDeque::new(), moving: HashMap::new() }
+    pub async fn new(writer: Writer) -> Self {
+        let platform = godwit::monitor::platform("false".as_ref()).await;
+        let is_needed = |flag: &&Text<24>| cpu_features::is_needed(platform.architecture.as_str(), flag.as_str());
+        let features = List::first(platform.cpu_features.iter().filter(is_needed).cloned());
+        Self { writer, idle: VecDeque::new(), moving: HashMap::new(), features }
     }
 
     /// Registers a vehicle's container for each number.
@@ -112,8 +118,9 @@ impl Stream {
         else {
             anyhow::bail!("not an offer");
         };
-        let offer =
-            self.writer.sign(container.owner, Message::Offer(Offer { epoch: Epoch(container.epoch), ..offer }))?;
+        let needs = Needs { cpu_features: self.features.clone(), ..offer.needs };
+        let offer = Offer { epoch: Epoch(container.epoch), needs, ..offer };
+        let offer = self.writer.sign(container.owner, Message::Offer(offer))?;
         let id = OfferId::from(record_id(&self.writer.mesh(), &offer)?);
         self.moving.insert(id, (container, 0));
         let mut records = vec![offer.into_signed()];
