@@ -34,6 +34,9 @@ const MAX_BATCHES: usize = 6;
 /// How long a site that did not answer, or had nothing, is left alone; doubled each time.
 const QUIET: Millis = Millis(2000);
 
+/// The unanswered requests in a row after which a site is no longer expected to serve its blocks.
+const SILENCES_MAX: u32 = 3;
+
 /// How long a site that served rubbish is not asked; doubled each time.
 const SHUN: Millis = Millis(60_000);
 
@@ -217,13 +220,14 @@ impl CatchUp {
         self.reach().0.saturating_sub(own.0) > SNAPSHOT_GAP
     }
 
-    /// Whether others are further and none of them keeps the next block. Who has served rubbish may claim to: he would hold
-    /// this site back for good.
+    /// Whether others are further and none of them keeps the next block. A site that has served invalid blocks, or keeps not
+    /// answering, does not count: its claim would hold this site back for good.
     pub fn is_cut_off(&self, own: Height) -> bool {
         if self.reach <= own || !self.prunes {
             return false;
         }
-        let mut further = self.peers.values().filter(|peer| peer.reach() > own && peer.offences == 0).peekable();
+        let counts = |peer: &&Peer| peer.offences == 0 && (peer.silences < SILENCES_MAX || peer.base > own.next());
+        let mut further = self.peers.values().filter(|peer| peer.reach() > own).filter(counts).peekable();
         further.peek().is_some() && further.all(|peer| peer.base > own.next())
     }
 

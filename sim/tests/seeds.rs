@@ -172,3 +172,8 @@ fn the_same_seed_gives_the_same_events() {
 fn a_removal_and_a_demotion_of_one_site_do_not_undo_each_other_for_ever() {
     all(BOUNDED_SEEDS + 171, 1, Plan::drawn);
 }
+
+#[test]
+fn a_validator_that_withholds_blocks_keeps_no_site_from_catching_up() {
+    all(BOUNDED_SEEDS + 399, 1, Plan::drawn);
+}

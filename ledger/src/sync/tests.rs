@@ -232,6 +232,19 @@ fn a_liar_who_claims_to_have_all_blocks_keeps_nobody_from_fetching_a_state() {
 }
 
 #[test]
+fn a_site_that_never_answers_keeps_nobody_from_fetching_a_state() {
+    let mut catch_up = CatchUp::default();
+    catch_up.learn(A, Height(200), LONG_AGO);
+    assert!(catch_up.pruned(&A, Height(150)));
+    catch_up.suspect(B, Height(200), LONG_AGO);
+    for _ in 0..SILENCES_MAX {
+        assert!(!catch_up.is_cut_off(Height(0)));
+        catch_up.rest(&B, Time(1));
+    }
+    assert!(catch_up.is_cut_off(Height(0)));
+}
+
+#[test]
 fn only_a_long_absence_is_worth_a_snapshot() {
     let mut catch_up = CatchUp::default();
     catch_up.learn(A, Height(SNAPSHOT_GAP + 5), LONG_AGO);
