@@ -23,7 +23,7 @@ impl Endpoint {
         self.0.peers.set_heard(sites.into_iter().collect());
     }
 
-    /// Whether a member is connected, or is up and would be dialled on demand.
+    /// Whether a member is connected, or is up and would be dialled on demand. After a failed dial it is not, until one succeeds.
     #[must_use]
     pub fn is_reachable(&self, site: &SiteId) -> bool {
         self.is_connected(site) || self.0.peers.may_dial(site)
@@ -33,5 +33,39 @@ impl Endpoint {
     #[must_use]
     pub fn connected(&self) -> Vec<SiteId> {
         self.0.peers.connected()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{MESH, Site, TCP, site, soon};
+    use crate::{MemberSet, Protocol};
+
+    #[tokio::test]
+    async fn a_site_that_is_up_and_cannot_be_dialled_is_unreachable_until_it_can() {
+        let (mut a, b) = (Site::start(1, MESH, TCP).await, Site::start(2, MESH, TCP).await);
+        let (members, address): (MemberSet, _) = ([a.as_member(), b.as_member()].into(), b.address.to_string());
+        b.net.shutdown().await;
+        a.net.keep(Some(BTreeSet::new()));
+        a.net.set_heard([site(2)]);
+        a.net.admit(members.clone());
+        soon(async {
+            while a.net.0.peers.peer(&site(2)).is_none() || !a.net.0.peers.is_bounded() {
+                tokio::task::yield_now().await;
+            }
+        })
+        .await;
+        assert!(soon(a.net.open(site(2), Protocol::Word)).await.is_err());
+        assert!(!a.net.is_reachable(&site(2)));
+
+        // Neither site needs the other any more, and the second one dials nobody.
+        tokio::time::sleep(std::time::Duration::from_secs(8)).await;
+        assert!(!a.net.is_reachable(&site(2)));
+        let b = Site::start(2, MESH, &address).await;
+        b.net.keep(Some(BTreeSet::new()));
+        b.net.admit(members);
+        a.connected(site(2)).await;
+        assert!(a.net.is_reachable(&site(2)));
     }
 }

@@ -4,7 +4,7 @@
 //! Only the swarm's task changes the members and clients, so each connection is checked against one consistent state of
 //! the table.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::net::Ipv4Addr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::Duration;
@@ -89,6 +89,9 @@ pub enum Way {
     Relayed(PeerId),
 }
 
+/// The most members that are remembered as not answering a dial. Each is dialled again every 15 s.
+const UNDIALLED_MAX: usize = 32;
+
 /// The table of admitted peers and their addresses. Clones share one table.
 #[derive(Clone, Debug, Default)]
 pub struct PeerTable(Arc<RwLock<Pages>>, Usage);
@@ -112,6 +115,8 @@ struct Pages {
     is_bounded: bool,
     /// The members that are up, by what the site has heard of them.
     heard: HashSet<SiteId>,
+    /// The members whose last dial has failed, the latest last.
+    undialled: VecDeque<PeerId>,
 }
 
 impl PeerTable {
@@ -164,7 +169,24 @@ impl PeerTable {
     /// Whether a member is up, and would be dialled on demand.
     pub(crate) fn may_dial(&self, site: &SiteId) -> bool {
         let pages = self.read();
-        pages.is_bounded && pages.heard.contains(site)
+        let has_failed = pages.peers.get(site).is_some_and(|peer| pages.undialled.contains(peer));
+        pages.is_bounded && pages.heard.contains(site) && !has_failed
+    }
+
+    /// Notes that a dial has failed, until the member connects or is no longer heard.
+    pub(crate) fn note_undialled(&self, peer: PeerId) {
+        let pages = &mut *self.write();
+        if pages.is_bounded && !pages.connected.contains_key(&peer) && !pages.undialled.contains(&peer) {
+            pages.undialled.push_back(peer);
+            pages.undialled.drain(..pages.undialled.len().saturating_sub(UNDIALLED_MAX));
+        }
+    }
+
+    /// The members that are up, and that this site has failed to dial.
+    pub(crate) fn undialled(&self) -> Vec<PeerId> {
+        let Pages { undialled, members, heard, .. } = &mut *self.write();
+        undialled.retain(|peer| members.get(peer).is_some_and(|(site, _)| heard.contains(site)));
+        undialled.iter().copied().collect()
     }
 
     /// Admits and dismisses clients.
@@ -280,7 +302,8 @@ impl PeerTable {
 
     /// Notes how a member of this mesh is connected; `None`: no longer.
     pub fn set_way(&self, peer: &PeerId, way: Option<Way>) {
-        let connected = &mut self.write().connected;
+        let Pages { connected, undialled, .. } = &mut *self.write();
+        undialled.retain(|other| way.is_none() || other != peer);
         match way {
             Some(way) => connected.insert(*peer, way),
             None => connected.remove(peer),

@@ -185,6 +185,7 @@ pub fn status() -> StatusView {
         members: 2,
         validators: 2,
         peers: 1,
+        neighbours: None,
         containers: 2,
         open_offers: 1,
         warm_copies: 1,

@@ -8,7 +8,9 @@ use crate::config::{Log, LogFormat};
 
 /// Starts logging. A second call changes nothing: the first one's subscriber stays.
 pub fn start(log: &Log) {
-    let filter = EnvFilter::try_new(&log.filter).unwrap_or_else(|_| EnvFilter::new("info"));
+    // The library warns of each message that it sees again after 15 s, as it does when a site repeats a record.
+    let directives = format!("libp2p_gossipsub::peer_score=error,{}", log.filter);
+    let filter = EnvFilter::try_new(directives).unwrap_or_else(|_| EnvFilter::new("info"));
     let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
     let started = match log.format {
         LogFormat::Text => builder.with_ansi(std::io::stderr().is_terminal()).try_init(),

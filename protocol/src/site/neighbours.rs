@@ -26,6 +26,12 @@ impl Site {
         self.neighbours = chosen.map(|chosen| chosen.iter().map(since).collect::<BTreeMap<_, _>>());
     }
 
+    /// The neighbours that this site has chosen; none while all pairs of the mesh connect.
+    #[must_use]
+    pub fn neighbours(&self) -> Option<Vec<SiteId>> {
+        self.neighbours.as_ref().map(|chosen| chosen.keys().copied().collect())
+    }
+
     /// Whether a member is up: by its gossip, or in a large mesh by its summaries.
     #[must_use]
     pub fn is_heard(&self, now: Time, site: &SiteId) -> bool {

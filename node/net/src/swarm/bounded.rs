@@ -38,10 +38,16 @@ pub(super) struct Bounded {
 }
 
 impl Bounded {
-    /// The members to dial.
+    /// The members to dial. One that has not answered stays among them, so that it counts as reachable as soon as it is.
     pub fn wanted(&self, peers: &PeerTable) -> HashSet<PeerId> {
         let Some(kept) = &self.kept else { return peers.members().into_iter().collect() };
-        kept.iter().chain(self.demanded.keys()).filter(|peer| peers.member(peer).is_some()).copied().collect()
+        let undialled = peers.undialled();
+        kept.iter()
+            .chain(self.demanded.keys())
+            .chain(&undialled)
+            .filter(|peer| peers.member(peer).is_some())
+            .copied()
+            .collect()
     }
 
     pub fn keep(&mut self, sites: Option<&BTreeSet<SiteId>>, peers: &PeerTable) {
@@ -96,6 +102,7 @@ impl Dialler {
             if self.commands.send(Command::Demand { peer, waiting }).await.is_ok() {
                 // The task drops the sender when there is nothing more to wait for.
                 drop(tokio::time::timeout(scaled(DEMAND), ended).await);
+                self.peers.note_undialled(peer);
             }
         }
         self.peers.is_connected(&peer)
@@ -130,9 +137,8 @@ impl Task {
     /// Holds the connections that this site needs, and closes those that nobody has needed for a while.
     pub(super) fn trim_connections(&mut self) {
         self.peers.usage().forget_unused();
-        let demands = self.state.bounded.demanded.len();
-        self.state.bounded.demanded.retain(|_, (asked, _)| asked.elapsed() < scaled(DEMAND));
-        if self.state.bounded.demanded.len() < demands {
+        if self.state.bounded.kept.is_some() {
+            self.state.bounded.demanded.retain(|_, (asked, _)| asked.elapsed() < scaled(DEMAND));
             self.retarget();
         }
         let Bounded { kept: Some(kept), holding, spare_since, .. } = &mut self.state.bounded else { return };

@@ -384,6 +384,11 @@ impl Task {
         // Others than ours are AutoNAT's and those of relays and of DCUtR, which see to them themselves.
         if let Some(target) = self.state.dialling.remove(&connection) {
             self.state.redial.failed(&target, Instant::now(), jitter());
+            match target {
+                Target::Member(peer) if self.peers.circuits(&peer).is_empty() => self.peers.note_undialled(peer),
+                Target::Relayed(peer) => self.peers.note_undialled(peer),
+                Target::Member(_) | Target::Seed(_) => {}
+            }
             self.end_hopeless_demands();
         }
     }

@@ -84,6 +84,9 @@ pub struct StatusView {
     /// Names of the sites that relay for this site if it cannot be dialled.
     #[serde(default)]
     pub relays: Vec<String>,
+    /// Names of the neighbours that this site has chosen in a large mesh; null in a mesh whose sites all connect.
+    #[serde(default)]
+    pub neighbours: Option<Vec<String>>,
     /// The public key of the operator whose mandate this site has.
     #[serde(default)]
     #[schema(value_type = Option<String>)]

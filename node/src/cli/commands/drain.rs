@@ -240,12 +240,12 @@ impl Remaining {
     }
 
     fn text(&self) -> String {
-        const DONE: &str = "draining: nothing runs here any more, and the site accepts nothing";
+        const DONE: &str = "draining: the site runs nothing any more, and accepts nothing";
         if self.containers.is_empty() {
             return format!("{DONE}\n");
         }
         if self.is_done() {
-            return format!("{DONE}; still here: {}\n", with_states(self.containers.iter()));
+            return format!("{DONE}; still at the site: {}\n", with_states(self.containers.iter()));
         }
         let staying = self.staying().map(|staying| format!("{staying}\n{STAY_REMEDY}\n")).unwrap_or_default();
         let text = format!("draining: not done yet: {}\n{staying}", with_states(self.pending()));
@@ -337,7 +337,7 @@ mod tests {
         let table = offers_table(&fake::offers());
         assert_eq!(left.text(), format!("draining: not done yet: cam (running), redis (running)\n\n{table}"));
         left.containers.iter_mut().for_each(|one| one.state = ContainerState::Stopped);
-        assert!(left.text().ends_with("accepts nothing; still here: cam (stopped), redis (stopped)\n"));
+        assert!(left.text().ends_with("accepts nothing; still at the site: cam (stopped), redis (stopped)\n"));
         left.offers = vec![offer(OfferState::Received)];
         assert!(left.text().contains("not done yet: cam (stopped)\n"), "its source has pages that it lacks");
     }

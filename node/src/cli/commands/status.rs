@@ -39,7 +39,7 @@ pub(in crate::cli) fn status_table(status: &StatusView) -> String {
         ("blocks", format!("from {} on", status.base)),
         ("tip", status.tip.to_string()),
         ("state root", status.state_root.to_string()),
-        ("peers", format!("{} of {} members, {} validators", status.peers, status.members, status.validators)),
+        ("peers", peers(status)),
         ("containers", status.containers.to_string()),
         ("open offers", status.open_offers.to_string()),
         ("warm copies", format!("{}, {warm} of {budget}", status.warm_copies)),
@@ -50,6 +50,12 @@ pub(in crate::cli) fn status_table(status: &StatusView) -> String {
         ("dashboard", or_dash(status.dashboard.clone())),
         ("operator", or_dash(status.operator.map(|key| key.to_string()))),
     ])
+}
+
+fn peers(status: &StatusView) -> String {
+    let counts = format!("{} of {} members, {} validators", status.peers, status.members, status.validators);
+    let Some(neighbours) = &status.neighbours else { return counts };
+    format!("{counts}; others are dialled on demand. Neighbours: {}", or_dash(Some(neighbours.join(", "))))
 }
 
 fn reached(status: &StatusView) -> String {

@@ -91,8 +91,9 @@ pub(super) async fn list(api: &ApiClient, tenant: Option<&str>, out: Out) -> Res
     let found: VolumeList = api.get(&["v1", "volumes"], &query(tenant)).await?;
     if !found.silent.is_empty() {
         let sites = found.silent.join(", ");
-        WARNING
-            .call_once(|| out.remark(&format!("warning: these sites did not answer, and may keep volumes: {sites}")));
+        WARNING.call_once(|| {
+            out.remark(&format!("warning: these sites or their engines did not answer, and may keep volumes: {sites}"))
+        });
     }
     Ok(found)
 }

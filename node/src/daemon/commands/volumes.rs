@@ -62,6 +62,7 @@ impl Commands {
             }
         }
         list.volumes.sort();
+        list.silent.sort();
         Ok(list)
     }
 

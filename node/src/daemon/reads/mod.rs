@@ -13,6 +13,7 @@ mod tests;
 mod usage;
 mod vehicles;
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 
 use godwit_ledger::store::Archive;
@@ -258,6 +259,10 @@ impl Parts {
             dashboard: self.url.clone(),
             listening: self.context.net.listening().borrow().iter().map(ToString::to_string).collect(),
             reachable: reach.directly,
+            neighbours: snapshot.observed.neighbours.as_deref().map(|sites| {
+                let names: BTreeSet<_> = sites.iter().map(|site| snapshot.history.site(site)).collect();
+                names.into_iter().collect()
+            }),
             relays: reach.hidden_behind().iter().map(|relay| snapshot.history.site(relay)).collect(),
         }
     }

@@ -59,6 +59,8 @@ pub struct Observed {
     pub at: Time,
     /// This site's view of each member, including itself.
     pub sites: BTreeMap<SiteId, Peer>,
+    /// The neighbours that this site has chosen; none in a small mesh.
+    pub neighbours: Option<Vec<SiteId>>,
     /// The measured resource use of this site's running containers.
     pub usage: BTreeMap<ContainerId, Use>,
     pub clients: BTreeMap<ClientId, Sighting>,

@@ -83,9 +83,9 @@ impl Publisher {
         let mut announced: BTreeMap<_, _> =
             members().filter_map(|site| Some((site, core.site.announced(now, &site)?))).collect();
         // An observer has no capacity.
-        core.context
-            .net
-            .set_heard(members().filter(|site| resources.contains_key(site) || announced.contains_key(site)));
+        let is_up = |site: &SiteId| resources.contains_key(site) || announced.contains_key(site);
+        let is_stopping = |site: &SiteId| core.site.traits(site).is_some_and(|traits| traits.stopping);
+        core.context.net.set_heard(members().filter(|site| is_up(site) && !is_stopping(site)));
         let before = self.observed.take().unwrap_or_default();
         let peer = |site: SiteId| {
             let announced = announced.remove(&site).map(Arc::new);
@@ -103,7 +103,7 @@ impl Publisher {
         };
         let sites = members().map(peer).collect();
         let (usage, clients) = (core.load.containers.clone(), core.site.sightings(now).collect());
-        self.observed = Some(Arc::new(Observed { at: now, sites, usage, clients }));
+        self.observed = Some(Arc::new(Observed { at: now, sites, neighbours: core.site.neighbours(), usage, clients }));
     }
 
     fn snapshot(&self, core: &LoopCore, forecasts: Arc<Forecasts>, activating: Vec<ContainerId>) -> Snapshot {
