@@ -14,7 +14,7 @@ use godwit_tests::{Mesh, Node, workload};
 use nix::sched::{CloneFlags, setns};
 use serde_json::Value;
 
-use crate::registrar;
+use godwit_tests::registrar;
 
 const SCRIPT: &str = "<script>alert(1)</script>";
 

@@ -41,8 +41,6 @@ mod project;
 mod protection;
 mod reaching;
 mod reads;
-#[path = "../local/registrar.rs"]
-mod registrar;
 mod repairs;
 mod resources;
 mod routers;

@@ -1,11 +1,17 @@
-//! `godwit client enroll`, `list` and `unenroll`, and `godwit update`, on a mesh of local processes.
+//! `godwit client enroll`, `list`, `unenroll` and `report`, and `godwit update`, on a mesh of local processes.
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
+use ed25519_dalek::SigningKey;
+use godwit_ledger::replica::LedgerMessage;
+use godwit_protocol::bounded::List;
+use godwit_protocol::{Message, Signed};
 use godwit_tests::genesis::{self, Settings};
 use godwit_tests::upgrade::{amend, refusal};
 use godwit_tests::wait::LONG;
-use godwit_tests::{Mesh, Node, artifacts};
+use godwit_tests::{Mesh, Node, artifacts, large};
 use serde_json::Value;
+
+use godwit_tests::registrar;
 
 fn new_client(node: &Node, key: &str) -> Result<String> {
     let made: Value = node.ask(&["client", "init", "--key", &node.path(key)])?;
@@ -61,4 +67,24 @@ fn clients_are_enrolled_once_after_the_upgrade_and_unenrolled_by_name() -> Resul
     let audit: Value = second.ask(&["audit", "--live", "--genesis", &second.genesis()])?;
     ensure!(audit["records"]["enroll"] == 2 && audit["records"]["unenroll"] == 1, "{audit}");
     Ok(())
+}
+
+#[test]
+fn forty_reports_without_a_pause_are_all_accepted() -> Result<()> {
+    let key = SigningKey::from_bytes(&[78; 32]);
+    let mesh = large::found(&artifacts::scratch("reports")?, 1, 1, &[registrar::member_line(&key)?], &[])?;
+    let node = mesh.node(1);
+    node.start()?;
+    let runtime = tokio::runtime::Runtime::new()?;
+    let (net, validator) = registrar::join(&runtime, &mesh, &key)?;
+    let mut record = registrar::registration(&key, net.mesh(), 0, "cam")?.into_signed().body;
+    let Message::Register(register) = &mut record.message else { bail!("not a registration") };
+    register.clients = List::first([new_client(node, "car.key")?.parse()?]);
+    let records = List::first([Signed::sign(&net.mesh(), &key, record)?.into_signed()]);
+    net.send_ledger(validator, &godwit_protocol::encode(&LedgerMessage::Records(records))?.into())?;
+
+    let (key, genesis) = (node.path("car.key"), node.genesis());
+    let report = || node.show(&["client", "report", "--key", &key, "--genesis", &genesis, "--signal", "n1=-70"]);
+    mesh.until("the client may report", LONG, |_| report())?;
+    (0..40).try_for_each(|_| report().map(drop))
 }

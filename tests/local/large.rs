@@ -2,14 +2,13 @@
 
 use anyhow::{Context, Result, ensure};
 use ed25519_dalek::SigningKey;
-use godwit_protocol::bounded::{List, Text};
-use godwit_protocol::record::membership::{Member, Role};
+use godwit_protocol::bounded::List;
 use godwit_tests::genesis::Change;
 use godwit_tests::large::{agree, found, hear_each_other, metric};
 use godwit_tests::wait::LONG;
 use godwit_tests::{Node, artifacts};
 
-use crate::registrar;
+use godwit_tests::registrar;
 
 /// Two more than all pairs of which connect.
 const SITES: usize = 19;
@@ -53,6 +52,9 @@ fn commands_reach_the_sites_to_which_there_is_no_connection() -> Result<()> {
         .iter()
         .min_by_key(|node| node.status().map_or(u32::MAX, |status| status.peers))
         .context("no members")?;
+    let status: serde_json::Value = fewest.ask(&["status"])?;
+    let neighbours = status["neighbours"].as_array().context("no neighbours")?;
+    ensure!((1..SITES / 2).contains(&neighbours.len()), "{neighbours:?}");
     for node in mesh.others(fewest) {
         let refusal = fewest.say(&["drain", &node.name]).err().context("a site obeys another operator")?;
         ensure!(format!("{refusal:#}").contains(&format!("at {}: only this site's own", node.name)), "{refusal:#}");
@@ -65,21 +67,12 @@ fn commands_reach_the_sites_to_which_there_is_no_connection() -> Result<()> {
 fn a_sites_work_for_a_block_does_not_grow_with_the_state() -> Result<()> {
     const BLOCKS: u16 = 40;
     let key = SigningKey::from_bytes(&[77; 32]);
-    let guest = Member {
-        site: key.verifying_key().into(),
-        role: Role::Member,
-        name: Text::clipped("guest"),
-        addresses: List::default(),
-    };
-    let mesh = found(&artifacts::scratch("block-work")?, 1, 1, &[serde_json::to_string(&guest)?], &[])?;
+    let mesh = found(&artifacts::scratch("block-work")?, 1, 1, &[registrar::member_line(&key)?], &[])?;
     let node = mesh.node(1);
     node.start()?;
-    let members = mesh.until("the site answers", LONG, |_| registrar::members(node))?;
-    let id = godwit::storage::genesis::load(node.genesis().as_ref())?.mesh();
     let runtime = tokio::runtime::Runtime::new()?;
-    let net = runtime.block_on(async { registrar::connect(&key, id, &members) })?;
-    let validator = node.status()?.site.parse()?;
-    mesh.until("the guest is connected", LONG, |_| net.is_connected(&validator).then_some(()).context("not yet"))?;
+    let (net, validator) = registrar::join(&runtime, &mesh, &key)?;
+    let id = net.mesh();
 
     let register = |numbers: std::ops::Range<u16>| {
         let records =

@@ -16,7 +16,6 @@ mod operators;
 mod profiles;
 mod reads;
 mod rebuild;
-mod registrar;
 mod routers;
 mod syscalls;
 mod tracked;

@@ -18,7 +18,7 @@ use godwit_tests::view::Container;
 use godwit_tests::wait::LONG;
 use godwit_tests::{Mesh, Node, artifacts};
 
-use crate::registrar::{connect, members, registration};
+use godwit_tests::registrar::{connect, members, registration};
 
 /// Between two records of the writer.
 const PAUSE: Duration = Duration::from_millis(100);

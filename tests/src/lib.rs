@@ -20,6 +20,7 @@ pub mod node;
 pub mod profiler;
 pub mod protection;
 pub mod records;
+pub mod registrar;
 pub mod road;
 pub mod setup;
 pub mod upgrade;

@@ -2,17 +2,19 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use crate::view::Members;
+use crate::wait::LONG;
+use crate::{Mesh, Node};
 use anyhow::{Context, Result};
 use ed25519_dalek::SigningKey;
 use godwit_ledger::record::{Record, VerifiedRecord};
 use godwit_net::{Endpoint, MemberInfo, MemberSet, NetConfig};
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::container::{Image, Kind, Mode, Profile};
-use godwit_protocol::record::membership::Role;
+use godwit_protocol::record::membership::{Member, Role};
 use godwit_protocol::record::register::Register;
-use godwit_protocol::{Address, Bytes, ContainerId, ImageId, MeshId, Message, MilliCpu, Millis, Signed, Time};
-use godwit_tests::Node;
-use godwit_tests::view::Members;
+use godwit_protocol::{Address, Bytes, ContainerId, ImageId, MeshId, Message, MilliCpu, Millis, Signed, SiteId, Time};
+use tokio::runtime::Runtime;
 
 /// Connects to the members, and ignores what they send. Needs a Tokio runtime.
 pub fn connect(key: &SigningKey, mesh: MeshId, members: &MemberSet) -> Result<Endpoint> {
@@ -23,6 +25,22 @@ pub fn connect(key: &SigningKey, mesh: MeshId, members: &MemberSet) -> Result<En
     net.admit(members.clone());
     tokio::spawn(async move { while heard.recv().await.is_some() {} });
     Ok(net)
+}
+
+/// The line of the genesis for a member with this key.
+pub fn member_line(key: &SigningKey) -> Result<String> {
+    let (site, name) = (key.verifying_key().into(), Text::clipped("guest"));
+    Ok(serde_json::to_string(&Member { site, role: Role::Member, name, addresses: List::default() })?)
+}
+
+/// Connects, and waits for the connection to the mesh's first site, whose id it returns too.
+pub fn join(runtime: &Runtime, mesh: &Mesh, key: &SigningKey) -> Result<(Endpoint, SiteId)> {
+    let node = mesh.node(1);
+    let members = mesh.until("the site answers", LONG, |_| members(node))?;
+    let id = godwit::storage::genesis::load(node.genesis().as_ref())?.mesh();
+    let (net, site) = (runtime.block_on(async { connect(key, id, &members) })?, node.status()?.site.parse()?);
+    mesh.until("the guest is connected", LONG, |_| net.is_connected(&site).then_some(()).context("not yet"))?;
+    Ok((net, site))
 }
 
 /// The signed registration of the member's `n`th container.
@@ -56,7 +74,7 @@ pub fn registration(key: &SigningKey, mesh: MeshId, n: u16, name: &str) -> Resul
 /// The members of a node's mesh, for [`connect`].
 pub fn members(node: &Node) -> Result<MemberSet> {
     let members: Members = node.ask(&["member", "list"])?;
-    let info = |member: &godwit_tests::view::MemberLine| -> Result<_> {
+    let info = |member: &crate::view::MemberLine| -> Result<_> {
         let addresses = member.addresses.iter().map(|address| address.parse().context("an address"));
         let role = if member.role == "validator" { Role::Validator } else { Role::Member };
         Ok((member.site.parse()?, MemberInfo { role, addresses: addresses.collect::<Result<_>>()? }))
