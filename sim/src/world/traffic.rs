@@ -16,6 +16,15 @@ use crate::plan::{Faults, Plan};
 /// The time in which a founded mesh closes the connections of its start.
 const WARM_UP: Millis = Millis(60_000);
 
+/// The blocks that a member keeps, as with `retain = "auto"`.
+const MEMBERS_RETAIN: u64 = 100_000;
+
+/// The time in which the members find their feeders, before they register their containers.
+const SUBSCRIBING: Millis = Millis(10_000);
+
+/// For how long handoffs are begun before the count, so that as many end as begin.
+const LEAD: Millis = Millis(4_000);
+
 /// The containers of a site, when there are handoffs.
 const CONTAINERS_PER_SITE: usize = 2;
 
@@ -60,17 +69,22 @@ impl Traffic {
         let containers = if handoffs_per_second == 0 { 0 } else { sites * CONTAINERS_PER_SITE };
         let mut world = World::new(Plan { sites, containers, active: Millis(0), ..Plan::new(1, Faults::NONE) }, false);
         world.hosts.iter_mut().for_each(Host::add_cpu_features);
-        while world.witness.state().member_count() < sites {
-            world.run_until(world.now.after(Millis(1_000)))?;
-        }
+        world.admit_then_start()?;
         world.run_until(world.now.after(WARM_UP))?;
+        let mut begun = 0;
+        let mut run_for = |world: &mut World, span: Millis| {
+            let began = world.now;
+            for turn in 0..handoffs_per_second * span.0 / 1_000 {
+                world.run_until(began.after(Millis(turn * 1_000 / handoffs_per_second)))?;
+                world.begin_handoff(begun % containers);
+                begun += 1;
+            }
+            world.run_until(began.after(span))
+        };
+        run_for(&mut world, LEAD)?;
         world.received = Some(vec![Count::default(); sites]);
-        let (began, closed) = (world.now, world.summary.closed);
-        for turn in 0..handoffs_per_second * span.0 / 1_000 {
-            world.run_until(began.after(Millis(turn * 1_000 / handoffs_per_second)))?;
-            world.begin_handoff(usize::try_from(turn).unwrap_or_default() % containers);
-        }
-        world.run_until(began.after(span))?;
+        let closed = world.summary.closed;
+        run_for(&mut world, span)?;
         let (validators, members) = (0..world.plan.validators, world.plan.validators..sites);
         let counts = world.received.take().unwrap_or_default();
         let mean = |places: std::ops::Range<usize>| {
@@ -95,6 +109,31 @@ impl Traffic {
 }
 
 impl World {
+    /// Starts the sites that do not vote only when all are admitted, with those blocks on their disks and as no archives. Each would
+    /// otherwise verify every admission.
+    fn admit_then_start(&mut self) -> Result<(), Violation> {
+        let validators = self.plan.validators;
+        let is_late = |happening: &Happening| matches!(happening, Happening::Start(at) | Happening::Register(at, _) if *at >= validators);
+        self.hosts[..validators].iter_mut().for_each(|host| host.retain = None);
+        let mut late = Vec::new();
+        for (time, happenings) in std::mem::take(&mut self.queue) {
+            for happening in happenings {
+                if is_late(&happening) { late.push(happening) } else { self.put(time.since(self.now), happening) }
+            }
+        }
+        while self.witness.state().member_count() < self.hosts.len() {
+            self.run_until(self.now.after(Millis(1_000)))?;
+        }
+        for host in &mut self.hosts[validators..] {
+            (host.retain, host.disk.height) = (Some(MEMBERS_RETAIN), self.witness.height());
+        }
+        for (turn, happening) in late.into_iter().enumerate() {
+            let wait = if matches!(happening, Happening::Start(_)) { Millis(0) } else { SUBSCRIBING };
+            self.put(Millis(wait.0 + turn as u64), happening);
+        }
+        Ok(())
+    }
+
     /// Has a container's vehicle attach to the site after the container's owner.
     fn begin_handoff(&mut self, index: usize) {
         let owner = self.witness.state().container(&container(index)).and_then(|known| self.place(&known.owner));

@@ -267,8 +267,11 @@ async fn throughput(dir: &Path, baseline: Option<&Path>) -> Result<()> {
 
 fn city(sites: u16) -> Result<()> {
     print_header(&["simulated sites", "handoffs/s", "a member's payload, KB/s", "connections"]);
-    for (rate, seconds) in [(0, 120), (CITY, 2)] {
-        let (payload, connections) = simulated(sites, rate, seconds)?;
+    // The simulator counts, and does not time, so its runs may share the machine.
+    let runs =
+        [(0, 30), (CITY, 3)].map(|(rate, span)| (rate, std::thread::spawn(move || simulated(sites, rate, span))));
+    for (rate, run) in runs {
+        let (payload, connections) = run.join().ok().context("the simulator's thread panicked")??;
         println!("| {sites} | {rate} | {:.1} | {connections:.0} |", payload / 1e3);
     }
     Ok(())
