@@ -180,6 +180,9 @@ impl World {
 
     /// Performs the site state machine's effects, in order.
     fn obey(&mut self, at: usize, effects: Vec<Effect>, queue: &mut VecDeque<Step>) -> Result<(), Violation> {
+        let bids_on_request = effects.iter().any(|effect| {
+            matches!(effect, Effect::Append(message) if matches!(message.untagged(), Message::Bid(bid) if self.requested.contains(&bid.offer)))
+        });
         for effect in effects {
             for effect in self.bend(at, effect) {
                 if self.dies(at, matches!(effect, Effect::Journal(_)))? {
@@ -187,7 +190,7 @@ impl World {
                 }
                 self.say(|| format!("         site {at}: {effect:?}"));
                 let promises = matches!(&effect, Effect::Journal(promise) if !matches!(promise, JournalEntry::Bid { .. } | JournalEntry::Closed { .. }));
-                self.obey_one(at, effect, queue)?;
+                self.obey_one(at, effect, bids_on_request, queue)?;
                 if !self.hosts[at].is_up() || (promises && self.dies_by_chance(at, AFTER_A_PROMISE)?) {
                     return Ok(());
                 }
@@ -196,7 +199,14 @@ impl World {
         Ok(())
     }
 
-    fn obey_one(&mut self, at: usize, effect: Effect, queue: &mut VecDeque<Step>) -> Result<(), Violation> {
+    /// `bids_on_request` says that the same step bids for a drain or a migration, which may pass the site's thresholds.
+    fn obey_one(
+        &mut self,
+        at: usize,
+        effect: Effect,
+        bids_on_request: bool,
+        queue: &mut VecDeque<Step>,
+    ) -> Result<(), Violation> {
         match effect {
             Effect::Journal(promise) => {
                 self.check_arrival(at, &promise)?;
@@ -204,7 +214,10 @@ impl World {
             }
             Effect::Append(message) => {
                 if let Message::Bid(bid) = message.untagged() {
-                    let is_requested = self.requested.contains(&bid.offer);
+                    // The checker sees the reservations of the whole step, so there the bid's own load decides.
+                    let limits = &self.hosts[at].config().limits;
+                    let is_requested = self.requested.contains(&bid.offer)
+                        || (bids_on_request && bid.load <= limits.memory.max(limits.cpu));
                     Checker::bid_for(self.now, &self.hosts[at], self.witness.state(), is_requested)?;
                 }
                 self.append(at, message, queue)?;
