@@ -16,6 +16,9 @@ use crate::plan::{Faults, Plan};
 /// The time in which a founded mesh closes the connections of its start.
 const WARM_UP: Millis = Millis(60_000);
 
+/// The one-way delay. It is fixed, so that blocks arrive in their order, as on a stream.
+const DELAY: Millis = Millis(10);
+
 /// The blocks that a member keeps, as with `retain = "auto"`.
 const MEMBERS_RETAIN: u64 = 100_000;
 
@@ -67,7 +70,10 @@ impl Traffic {
     /// If a checker fails.
     pub fn measure(sites: usize, handoffs_per_second: u64, span: Millis) -> Result<Self, Violation> {
         let containers = if handoffs_per_second == 0 { 0 } else { sites * CONTAINERS_PER_SITE };
-        let mut world = World::new(Plan { sites, containers, active: Millis(0), ..Plan::new(1, Faults::NONE) }, false);
+        let mut world = World::new(
+            Plan { sites, containers, delay: Some(DELAY), active: Millis(0), ..Plan::new(1, Faults::NONE) },
+            false,
+        );
         world.hosts.iter_mut().for_each(Host::add_cpu_features);
         world.admit_then_start()?;
         world.run_until(world.now.after(WARM_UP))?;
