@@ -56,7 +56,17 @@ const DAEMON: Layers = &[
     &["ports"],
     &["context", "routing", "history", "clients"],
     &["disk"],
-    &["admission", "problem", "spec", "gossip", "metrics", "checkpoint_space", "volume_names", "retention"],
+    &[
+        "admission",
+        "problem",
+        "spec",
+        "gossip",
+        "metrics",
+        "checkpoint_space",
+        "volume_names",
+        "retention",
+        "registry_index",
+    ],
 ];
 
 /// The modules of [`NODE`] whose children have layers too. An item that such a module defines itself needs a layer as soon as a
