@@ -6,7 +6,7 @@ use godwit_protocol::bounded::List;
 use godwit_protocol::handoff::direct::DirectMessage;
 use godwit_protocol::report::{Report, Signal};
 use godwit_protocol::vehicle::Attachment;
-use godwit_protocol::{Dbm, Millis, Signed, encode};
+use godwit_protocol::{Dbm, Millis, encode};
 
 use super::{Happening, World, container};
 use crate::check::Violation;
@@ -147,13 +147,9 @@ impl World {
         self.reports += 1;
         let (next, sequence, at) = ((owner + 1) % self.hosts.len(), self.reports, self.now);
         let signals = [(owner, -100), (next, -60)].map(|(at, dbm)| Signal { site: self.hosts[at].id, dbm: Dbm(dbm) });
-        let key = &self.clients[index];
-        let report = Signed::sign(&self.mesh, key, Report { sequence, at, signals: List::first(signals) });
-        let attachment = Signed::sign(&self.mesh, key, Attachment { sequence, at, site: self.hosts[next].id });
-        let messages = [
-            DirectMessage::Report(report.expect("small").into_signed()),
-            DirectMessage::Attachment(attachment.expect("small").into_signed()),
-        ];
+        let report = self.sign_as_client(index, Report { sequence, at, signals: List::first(signals) });
+        let attachment = self.sign_as_client(index, Attachment { sequence, at, site: self.hosts[next].id });
+        let messages = [DirectMessage::Report(report), DirectMessage::Attachment(attachment)];
         for to in [next, owner] {
             messages.iter().for_each(|message| self.put(Millis(0), Happening::Told(next, to, message.clone())));
         }

@@ -161,7 +161,11 @@ impl World {
     }
 
     fn sign_as_vehicle<T: Signable<Author = ClientId>>(&self, body: T) -> Signed<T> {
-        Signed::sign(&self.mesh, &self.clients[self.vehicle.client], body).expect("small").into_signed()
+        self.sign_as_client(self.vehicle.client, body)
+    }
+
+    pub(super) fn sign_as_client<T: Signable<Author = ClientId>>(&self, client: usize, body: T) -> Signed<T> {
+        Signed::sign(&self.mesh, &self.clients[client], body).expect("small").into_signed()
     }
 
     /// Sends a message to the serving site.
