@@ -321,7 +321,7 @@ impl Site {
     /// answered, so the best site must be among them.
     pub(super) fn named(&self, now: Time, offer: &Offer, least: usize) -> List<SiteId, MAX_NAMED> {
         let mut heard = self.ranked(now, offer, |site| self.is_shortlisted(now, offer, site));
-        if self.neighbours.is_some() && heard.iter().filter(|(unable, ..)| !unable).count() < MIN_NAMED {
+        if self.looks_further(offer, heard.iter().filter(|(unable, ..)| !unable).count()) {
             heard = self.ranked(now, offer, |_| true);
         }
         let able = heard.iter().filter(|(unable, ..)| !unable).count();
@@ -338,7 +338,9 @@ impl Site {
             .heard(now)
             .filter(|(site, _)| counts(site) && may_have(site))
             .map(|(site, has)| {
-                let unable = self.fits(offer, has).is_err() || self.is_incompatible(now, site, &offer.container);
+                let unable = self.fits(offer, has).is_err()
+                    || self.is_no_gain(offer, site)
+                    || self.is_incompatible(now, site, &offer.container);
                 let load = has.memory.load_with(offer.memory).max(has.cpu.load_with(offer.cpu));
                 let same_network = has.network == self.config.network;
                 // The bid that this site expects from the peer.

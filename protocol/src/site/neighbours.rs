@@ -8,7 +8,8 @@ use crate::capacity::Capacity;
 use crate::event::Event;
 use crate::id::{OfferId, SiteId};
 use crate::neighbourhood::{draw, salt_of};
-use crate::record::offer::Offer;
+use crate::policy::mobility;
+use crate::record::offer::{MIN_NAMED, Offer, OfferReason};
 use crate::units::Time;
 use crate::vehicle::Position;
 
@@ -90,13 +91,28 @@ impl Site {
         draw(salt, site) % (self.members.len() as u64).max(1) < FAR_SAMPLE
     }
 
-    /// Whether an offer looks at a site before it looks at all: at neighbours, at the site that it is for, at cloud sites, and at
+    /// Whether an offer that reacts to a client's report passes over a site, because the client hears it no better. In a large mesh,
+    /// every member would pay for that site's decline.
+    pub(super) fn is_no_gain(&self, offer: &Offer, site: &SiteId) -> bool {
+        let OfferReason::Mobility { report } = &offer.why else { return false };
+        self.neighbours.is_some() && !mobility::gains(&report.body, &self.config.me, site, &self.config.limits)
+    }
+
+    /// Whether an offer looks at a site before it looks at all: at neighbours, at the sites that it is for, at cloud sites, and at
     /// some far sites, so that those can win too.
     pub(super) fn is_shortlisted(&self, now: Time, offer: &Offer, site: &SiteId) -> bool {
         self.is_near(now, site)
+            || matches!(&offer.why, OfferReason::Mobility { report } if report.body.signal(site).is_some())
             || offer.approached().or(offer.preferred()) == Some(*site)
             || self.is_cloud(site)
             || self.is_drawn(salt_of(&offer.container.0) ^ now.0, site)
+    }
+
+    /// Whether an offer looks at all sites, because only `able` sites of its shortlist can take the container.
+    pub(super) fn looks_further(&self, offer: &Offer, able: usize) -> bool {
+        self.neighbours.is_some()
+            && able < MIN_NAMED
+            && (able == 0 || !matches!(offer.why, OfferReason::Mobility { .. }))
     }
 
     /// Whether this site may answer an offer that does not name it. In a large mesh few do, or each offer would cost a thousand bids.

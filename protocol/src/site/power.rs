@@ -103,6 +103,7 @@ impl Site {
                 && self.may_have(&offer.container)(&peer.site)
                 && wanted.is_none_or(|site| site == peer.site)
                 && peer.capacity.accepting
+                && !self.is_no_gain(offer, &peer.site)
                 && self.check_platform(&offer.container, &offer.needs, &peer.capacity.platform).is_ok()
                 && self.check_room(offer, facts, peer).is_ok()
         });

@@ -167,7 +167,7 @@ impl Site {
         };
         let mut all = estimates(&|site| self.is_shortlisted(now, body, site));
         let able = all.iter().filter(|one| one.obstacle.is_none() && !one.is_cloud);
-        if self.neighbours.is_some() && able.count() < MIN_NAMED {
+        if self.looks_further(body, able.count()) {
             all = estimates(&|_| true);
         }
         all.sort_unstable_by_key(|one| (Reverse(one.score), one.site));
@@ -219,6 +219,8 @@ impl Site {
             Some(Omission::Platform)
         } else if self.check_room(body, facts, peer).is_err() {
             Some(Omission::Full)
+        } else if self.is_no_gain(body, &peer.site) {
+            Some(Omission::Policy)
         } else {
             self.check_policy(now, offer, facts, peer).err().map(|_| Omission::Policy)
         };
@@ -240,7 +242,9 @@ impl Site {
             is_asleep: peer.traits.asleep,
             score: total(&self.placement.strategy.terms(offer, &bidder)),
             obstacle,
-            is_merely_reserved: obstacle == Some(Omission::Full) && self.check_room(body, facts, &released).is_ok(),
+            is_merely_reserved: obstacle == Some(Omission::Full)
+                && !self.is_no_gain(body, &peer.site)
+                && self.check_room(body, facts, &released).is_ok(),
         }
     }
 }

@@ -3,6 +3,7 @@
 mod ahead;
 mod groups;
 mod mesh;
+mod neighbours;
 mod placement;
 mod resources;
 mod versions;

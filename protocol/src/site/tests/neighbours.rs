@@ -1,0 +1,29 @@
+//! The sites that an offer names in a large mesh.
+
+use alloc::collections::BTreeSet;
+
+use super::*;
+
+/// The owner of container 7 in a mesh of 200, whose neighbours are sites 2 to 21. It knows site 1 by a summary.
+fn owner(rules: u16) -> Bench {
+    let mut bench = Bench::owning(200, &[7]);
+    bench.sees(Event::Amended { change: crate::record::amendment::MeshChange::Upgrade { rules } });
+    bench.loaded(1, &[7]);
+    bench.site.set_neighbours(bench.now, Some(&(2..=21).map(site).collect::<BTreeSet<_>>()));
+    (1..=21).for_each(|n| bench.hears(n, 0));
+    let far = bench.site.peers.get_mut(&site(1)).unwrap();
+    (far.seen, far.summarised_until) = (None, bench.now.after(Millis(60_000)));
+    bench
+}
+
+#[test]
+fn an_offer_for_a_client_names_the_far_site_that_the_client_hears_and_few_that_must_decline() {
+    for rules in [1, 3] {
+        // The sample of far sites changes with the time.
+        for wait in 0..8 {
+            let effects = owner(rules).later(wait).reports(1, -110, -60);
+            let named = &offers(&effects)[0].named;
+            assert_eq!((named.first(), named.len()), (Some(&site(1)), 3), "rules {rules}");
+        }
+    }
+}
