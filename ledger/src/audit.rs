@@ -293,7 +293,7 @@ impl Auditor {
             root: state.root(),
             records: self.records,
             members: state.members().count(),
-            containers: state.containers().count(),
+            containers: state.container_count(),
             open_offers: state.offers().count(),
             signatures: self.signatures,
         }

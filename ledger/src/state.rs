@@ -208,6 +208,12 @@ impl State {
         self.containers.iter()
     }
 
+    /// The number of containers, without a scan.
+    #[must_use]
+    pub fn container_count(&self) -> usize {
+        self.containers.len()
+    }
+
     /// The containers that were registered, changed or retired since an earlier state, each as it was and as it is. The cost grows
     /// with their number, not with the state.
     #[must_use]

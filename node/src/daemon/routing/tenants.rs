@@ -169,7 +169,7 @@ impl Keeper {
             notes.extend(self.unsettled.notes());
             self.has_notes = notes.iter().any(|note| !note.is_empty());
             self.rules.set(tenancy(&state, &notes));
-            let containers = u32::try_from(state.containers().count()).unwrap_or(u32::MAX);
+            let containers = u32::try_from(state.container_count()).unwrap_or(u32::MAX);
             self.rested = Instant::now() + (REST.0 * containers).min(REST.1);
         }
     }
