@@ -250,12 +250,15 @@ impl Checker {
     /// # Errors
     /// What it lacks.
     pub fn bid(now: Time, host: &Host, state: &State) -> Check {
-        Self::bid_for(now, host, state, false)
+        Self::bid_for(now, host, state, false, &[])
     }
 
-    /// As [`Self::bid`]. For a drain or an operator's migration, a site may pass its thresholds, and not its size.
-    pub(crate) fn bid_for(now: Time, host: &Host, state: &State, is_requested: bool) -> Check {
-        let Some(Capacity { memory, cpu, .. }) = host.capacity(now).filter(|_| host.is_sound()) else { return Ok(()) };
+    /// As [`Self::bid`]. For a drain or an operator's migration, a site may pass its thresholds, and not its size. The site has
+    /// already reserved room for the `later` containers, on which the same step bids after this bid.
+    pub(crate) fn bid_for(now: Time, host: &Host, state: &State, is_requested: bool, later: &[ContainerId]) -> Check {
+        let Some(Capacity { mut memory, mut cpu, .. }) = host.capacity(now).filter(|_| host.is_sound()) else {
+            return Ok(());
+        };
         let arriving = state.offers().filter(|(_, auction)| auction.receiver() == Some(host.id));
         // The measured use of an arriving container is part of the site's load, and need not be reserved too.
         let running = host.load().containers;
@@ -271,6 +274,10 @@ impl Checker {
         }
         if memory.used.plus(memory.reserved) > memory.total || cpu.used.plus(cpu.reserved) > cpu.total {
             return refuse(format!("{:?} bids on more than fits: {memory:?}, {cpu:?}", host.id));
+        }
+        for container in later {
+            memory.reserved = memory.reserved.minus(group_memory(state, container));
+            cpu.reserved = cpu.reserved.minus(CONTAINER_CPU);
         }
         let limits = &host.config().limits;
         if !is_requested && (memory.load_with(Bytes(0)) > limits.memory || cpu.load_with(MilliCpu(0)) > limits.cpu) {

@@ -453,7 +453,7 @@ mod tests {
             brain.keep_room_for([container(0)].into());
             drop(brain.step(clock, Input::Load(load)));
             assert!(Checker::bid(now, host, state).is_err());
-            assert_eq!(Checker::bid_for(now, host, state, true).is_ok(), fits);
+            assert_eq!(Checker::bid_for(now, host, state, true, &[]).is_ok(), fits);
         }
     }
 

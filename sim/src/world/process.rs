@@ -6,7 +6,7 @@ use godwit_ledger::replica;
 use godwit_protocol::effect::{Effect, What};
 use godwit_protocol::handoff::direct::DirectMessage;
 use godwit_protocol::handoff::{Action, JournalEntry};
-use godwit_protocol::{Message, Millis, Signed, site};
+use godwit_protocol::{ContainerId, Message, Millis, Signed, site};
 
 use super::neighbours::Near;
 use super::{Happening, Step, World};
@@ -180,17 +180,21 @@ impl World {
 
     /// Performs the site state machine's effects, in order.
     fn obey(&mut self, at: usize, effects: Vec<Effect>, queue: &mut VecDeque<Step>) -> Result<(), Violation> {
-        let bids_on_request = effects.iter().any(|effect| {
-            matches!(effect, Effect::Append(message) if matches!(message.untagged(), Message::Bid(bid) if self.requested.contains(&bid.offer)))
-        });
+        let bid_on = |effect: &Effect| match effect {
+            Effect::Journal(JournalEntry::Bid { container, .. }) => Some(*container),
+            _ => None,
+        };
+        let bids: Vec<ContainerId> = effects.iter().filter_map(bid_on).collect();
+        let mut later = &bids[..];
         for effect in effects {
+            later = &later[usize::from(bid_on(&effect).is_some())..];
             for effect in self.bend(at, effect) {
                 if self.dies(at, matches!(effect, Effect::Journal(_)))? {
                     return Ok(());
                 }
                 self.say(|| format!("         site {at}: {effect:?}"));
                 let promises = matches!(&effect, Effect::Journal(promise) if !matches!(promise, JournalEntry::Bid { .. } | JournalEntry::Closed { .. }));
-                self.obey_one(at, effect, bids_on_request, queue)?;
+                self.obey_one(at, effect, later, queue)?;
                 if !self.hosts[at].is_up() || (promises && self.dies_by_chance(at, AFTER_A_PROMISE)?) {
                     return Ok(());
                 }
@@ -199,12 +203,12 @@ impl World {
         Ok(())
     }
 
-    /// `bids_on_request` says that the same step bids for a drain or a migration, which may pass the site's thresholds.
+    /// `later` are the containers on which the same step bids after this effect.
     fn obey_one(
         &mut self,
         at: usize,
         effect: Effect,
-        bids_on_request: bool,
+        later: &[ContainerId],
         queue: &mut VecDeque<Step>,
     ) -> Result<(), Violation> {
         match effect {
@@ -214,11 +218,8 @@ impl World {
             }
             Effect::Append(message) => {
                 if let Message::Bid(bid) = message.untagged() {
-                    // The checker sees the reservations of the whole step, so there the bid's own load decides.
-                    let limits = &self.hosts[at].config().limits;
-                    let is_requested = self.requested.contains(&bid.offer)
-                        || (bids_on_request && bid.load <= limits.memory.max(limits.cpu));
-                    Checker::bid_for(self.now, &self.hosts[at], self.witness.state(), is_requested)?;
+                    let is_requested = self.requested.contains(&bid.offer);
+                    Checker::bid_for(self.now, &self.hosts[at], self.witness.state(), is_requested, later)?;
                 }
                 self.append(at, message, queue)?;
             }
