@@ -26,9 +26,9 @@ const MEMBERS_RETAIN: u64 = 100_000;
 const SUBSCRIBING: Millis = Millis(10_000);
 
 /// For how long handoffs are begun before the count, so that as many end as begin.
-const LEAD: Millis = Millis(4_000);
+const LEAD: Millis = Millis(6_000);
 
-/// The containers of a site, when there are handoffs.
+/// The most containers of a site. Up to that, each container moves once.
 const CONTAINERS_PER_SITE: usize = 2;
 
 /// What a mesh's sites receive.
@@ -69,7 +69,8 @@ impl Traffic {
     /// # Errors
     /// If a checker fails.
     pub fn measure(sites: usize, handoffs_per_second: u64, span: Millis) -> Result<Self, Violation> {
-        let containers = if handoffs_per_second == 0 { 0 } else { sites * CONTAINERS_PER_SITE };
+        let handoffs = usize::try_from(handoffs_per_second * LEAD.plus(span).0 / 1_000).unwrap_or(usize::MAX);
+        let containers = handoffs.min(sites * CONTAINERS_PER_SITE);
         let mut world = World::new(
             Plan { sites, containers, delay: Some(DELAY), active: Millis(0), ..Plan::new(1, Faults::NONE) },
             false,

@@ -269,7 +269,7 @@ fn city(sites: u16) -> Result<()> {
     print_header(&["simulated sites", "handoffs/s", "a member's payload, KB/s", "connections"]);
     // The simulator counts, and does not time, so its runs may share the machine.
     let runs =
-        [(0, 30), (CITY, 3)].map(|(rate, span)| (rate, std::thread::spawn(move || simulated(sites, rate, span))));
+        [(0, 30), (CITY, 2)].map(|(rate, span)| (rate, std::thread::spawn(move || simulated(sites, rate, span))));
     for (rate, run) in runs {
         let (payload, connections) = run.join().ok().context("the simulator's thread panicked")??;
         println!("| {sites} | {rate} | {:.1} | {connections:.0} |", payload / 1e3);
