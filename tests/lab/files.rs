@@ -60,7 +60,9 @@ look() { (cd "$1"; shift; find "$@" ! -name large \
   find "$@" -type f ! -name large -exec sha256sum {} + | sort); }
 id=$(docker ps -q --no-trunc)
 look "$(docker inspect -f '{{.GraphDriver.Data.MergedDir}}' $id)" kept image
-for volume in $(docker inspect -f '{{range .Mounts}}{{.Destination}}={{.Source}} {{end}}' $id | tr ' ' '\n' | sort); do
+volumes=$(docker inspect -f '{{range .Mounts}}{{if eq .Type "volume"}}{{.Destination}}={{.Source}} {{end}}{{end}}' $id)
+[ $(echo $volumes | wc -w) = 2 ]
+for volume in $(echo $volumes | tr ' ' '\n' | sort); do
   echo "${volume%%=*}"; look "${volume#*=}" kept
 done
 "#;
@@ -68,7 +70,7 @@ done
 /// How far it is, by the layer and the volumes, whose lines have to be all numbers up to that; and what else it changes.
 const TURN: &str = r#"
 id=$(docker ps -q --no-trunc); merged=$(docker inspect -f '{{.GraphDriver.Data.MergedDir}}' $id)
-for root in "$merged" $(docker inspect -f '{{range .Mounts}}{{.Source}} {{end}}' $id); do
+for root in "$merged" $(docker inspect -f '{{range .Mounts}}{{if eq .Type "volume"}}{{.Source}} {{end}}{{end}}' $id); do
   awk '$1 != NR { print "line " NR " is " $1; exit 1 }' $root/journal
   [ $(ls -d $root/turn-* | wc -l) -le 2 ]
 done
