@@ -11,12 +11,12 @@ use godwit_tests::{Mesh, Workload};
 
 #[test]
 fn a_target_cut_off_before_the_yield_loses_the_container_to_the_runner_up() -> Result<()> {
-    check(Moment::Committed("awarded"))
+    check(Moment::Committed("awarded"), "hybrid")
 }
 
 #[test]
 fn a_target_cut_off_after_the_yield_loses_the_container_to_the_runner_up() -> Result<()> {
-    check(Moment::Step("yield"))
+    check(Moment::Step("yield"), "stop-and-copy")
 }
 
 /// Half a state serves nobody, and a page that is missing is never taken for zeros.
@@ -81,7 +81,7 @@ fn what_only_a_lost_source_had_is_lost_and_the_container_can_be_removed() -> Res
 /// Whose it is cannot be decided, and no evidence takes the place of that.
 #[test]
 fn without_a_quorum_after_the_yield_a_container_stands_until_there_is_one() -> Result<()> {
-    let (mesh, workload) = with_much_to_pull()?;
+    let (mesh, workload) = with_much_to_pull("stop-and-copy")?;
     let (source, target) = (mesh.node(1), mesh.node(2));
     let before = workload.remember()?;
     let events = mesh.events(source)?;
@@ -102,8 +102,8 @@ fn without_a_quorum_after_the_yield_a_container_stands_until_there_is_one() -> R
     workload.check(&before)
 }
 
-fn check(moment: Moment) -> Result<()> {
-    let (mesh, workload) = with_much_to_pull()?;
+fn check(moment: Moment, mode: &str) -> Result<()> {
+    let (mesh, workload) = with_much_to_pull(mode)?;
     let before = workload.remember()?;
 
     let offer = cut_off_the_target_at(&mesh, moment)?;
@@ -118,15 +118,12 @@ fn check(moment: Moment) -> Result<()> {
     workload.check(&before)
 }
 
-/// A thin link and a long log, which nothing sends ahead: what happens after the yield happens while the target pulls it.
-fn with_much_to_pull() -> Result<(Mesh, Workload)> {
-    let mesh = Mesh::in_lab(4, &["--rate", "200mbit"], &Settings::impatient())?;
-    let (_, workload) = mesh.deploy(mesh.node(1), mesh.node(4), &Load::new("islander", 16))?;
+/// The container's memory takes seconds to cross the link: before the yield in `hybrid`, and after it in `stop-and-copy`.
+fn with_much_to_pull(mode: &str) -> Result<(Mesh, Workload)> {
+    let settings = Settings::impatient().with("ready_timeout_ms", 10_000).with("receipt_timeout_ms", 10_000);
+    let mesh = Mesh::in_lab(4, &["--rate", "200mbit"], &settings)?;
+    let (_, workload) = mesh.deploy(mesh.node(1), mesh.node(4), &Load::new("islander", 72).with("--mode", mode))?;
     workload.acknowledge(1)?;
-    mesh.node(1).site().shell(
-        "log=$(docker inspect -f '{{.LogPath}}' $(docker ps -q))
-         base64 /dev/urandom | head -c 96M >$log.1",
-    )?;
     Ok((mesh, workload))
 }
 
