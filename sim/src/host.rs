@@ -92,6 +92,8 @@ pub struct Host {
     pub forged: u64,
     /// What it announces for vehicles.
     pub coverage: Coverage,
+    /// The highest sequence number of its gossip. A node continues above it too, even if its clock was set back.
+    gossiped: u64,
     config: Config,
     /// Of the installed release, and of the one that runs. None is the first release.
     installed: Option<Capabilities>,
@@ -140,6 +142,7 @@ impl Host {
             retain: None,
             forged: 0,
             coverage: Coverage::default(),
+            gossiped: 0,
             config,
             installed: None,
             running: None,
@@ -174,7 +177,7 @@ impl Host {
     /// # Errors
     /// [`BadWal`] if the replica refuses its own write-ahead log.
     pub fn start(&mut self, now: Time, state: &State) -> Result<(), BadWal> {
-        let mut site = Site::new(self.config.clone(), self.clock(now).0);
+        let mut site = Site::new(self.config.clone(), self.clock(now).0.max(self.gossiped));
         self.running.clone_from(&self.installed);
         if let Some(capabilities) = &self.running {
             site = site.with_capabilities(capabilities.clone());
@@ -190,6 +193,16 @@ impl Host {
             .with_verdicts(self.protection.verdicts.values().cloned());
         self.process = Some(Process { brain: site, replica, failover, author, timers: BTreeSet::new() });
         Ok(())
+    }
+
+    /// Notes the sequence numbers that an effect uses.
+    pub(crate) fn note_gossip(&mut self, effect: &Effect) {
+        self.gossiped = self.gossiped.max(match effect {
+            Effect::Gossip(capacity) => capacity.sequence,
+            Effect::Announce(announcement) => announcement.sequence,
+            Effect::Summarise(announcement, summary) => announcement.sequence.max(summary.capacity.sequence),
+            _ => 0,
+        });
     }
 
     /// Recovers the site state machine once the replica is current, and returns its first effects.

@@ -187,6 +187,7 @@ impl World {
         let bids: Vec<ContainerId> = effects.iter().filter_map(bid_on).collect();
         let mut later = &bids[..];
         for effect in effects {
+            self.hosts[at].note_gossip(&effect);
             later = &later[usize::from(bid_on(&effect).is_some())..];
             for effect in self.bend(at, effect) {
                 if self.dies(at, matches!(effect, Effect::Journal(_)))? {
@@ -284,6 +285,18 @@ impl World {
 mod tests {
     use super::*;
     use crate::plan::{Faults, Plan};
+
+    #[test]
+    fn gossip_continues_above_its_last_number_after_the_clock_was_set_back() {
+        let mut world = World::new(Plan::new(7, Faults::NONE), false);
+        let sequence = |world: &mut World, jump| {
+            world.hosts[0].jump = jump;
+            world.restart(0).expect("nothing goes wrong");
+            world.run_until(world.now.after(Millis(7_000))).expect("nothing goes wrong");
+            world.hosts[0].capacity(world.now).expect("it has measured").sequence
+        };
+        assert!(sequence(&mut world, 60_000) < sequence(&mut world, 0));
+    }
 
     /// Else the site takes blocks from before the loss for later ones, and votes where it has voted.
     #[test]
