@@ -289,13 +289,14 @@ mod tests {
     #[test]
     fn gossip_continues_above_its_last_number_after_the_clock_was_set_back() {
         let mut world = World::new(Plan::new(7, Faults::NONE), false);
+        world.run_until(world.now.after(Millis(10_000))).expect("nothing goes wrong");
         let sequence = |world: &mut World, jump| {
             world.hosts[0].jump = jump;
-            world.restart(0).expect("nothing goes wrong");
-            world.run_until(world.now.after(Millis(7_000))).expect("nothing goes wrong");
+            world.die(0).and_then(|()| world.start(0)).expect("nothing goes wrong");
+            world.run_until(world.now.after(Millis(3_000))).expect("nothing goes wrong");
             world.hosts[0].capacity(world.now).expect("it has measured").sequence
         };
-        assert!(sequence(&mut world, 60_000) < sequence(&mut world, 0));
+        assert!(sequence(&mut world, 6_000) < sequence(&mut world, 0));
     }
 
     /// Else the site takes blocks from before the loss for later ones, and votes where it has voted.
