@@ -243,7 +243,7 @@ impl Parts {
             tip: state.tip(),
             state_root: state.root(),
             block_time: state.time(),
-            members: count(state.members().count()),
+            members: count(state.member_count()),
             validators: count(state.validators().len()),
             peers: count(state.members().filter(|member| self.context.net.is_connected(&member.site)).count()),
             containers: count(state.container_count_of(&me)),

@@ -389,7 +389,7 @@ impl<E: Engine> RestoreJob<E> {
     }
 
     pub(super) fn restore(&self, pages: &Path, store: Box<dyn pages::Store>) -> Result<(), ErrorKind> {
-        self.engine.check_mounts(&self.found)?;
+        self.engine.check_mounts(&self.found.id)?;
         self.pending.restore.restore(&self.dir.join(IMAGES), pages, store)?;
         self.pending.restore.confine(&self.limits)?;
         self.pending.restore.repair(|| checkpoint_dir::read_carried(&self.dir))

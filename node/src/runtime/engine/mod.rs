@@ -208,8 +208,9 @@ pub trait Engine: Clone + Send + Sync + 'static {
         false
     }
 
-    /// Checks that the file sync has not replaced anything that a prepared container mounts. Blocks.
-    fn check_mounts(&self, _found: &Container) -> Result<(), ErrorKind> {
+    /// Checks that the file sync has not replaced anything that a prepared container mounts, also in a volume that another
+    /// member carries. Blocks.
+    fn check_mounts(&self, _id: &str) -> Result<(), ErrorKind> {
         Ok(())
     }
 

@@ -247,8 +247,8 @@ impl Engine for Kubernetes {
         true
     }
 
-    fn check_mounts(&self, found: &Container) -> Result<(), ErrorKind> {
-        self.check_pins(found)
+    fn check_mounts(&self, id: &str) -> Result<(), ErrorKind> {
+        self.check_pins(id)
     }
 
     fn timed_logs(&self, found: &Container, logs: Logs) -> Option<BoxStream<'static, Result<LogLine, ErrorKind>>> {

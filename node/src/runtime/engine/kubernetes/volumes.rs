@@ -61,10 +61,11 @@ impl Kubernetes {
     }
 
     /// Fails if a pinned `subPath` is no longer the file of that name, as after a rename by the file sync.
-    pub(super) fn check_pins(&self, found: &Container) -> Result<(), ErrorKind> {
-        let (deploy, parts) = (found.spec()?.deploy, self.pinned_parts(&found.id));
+    pub(super) fn check_pins(&self, id: &str) -> Result<(), ErrorKind> {
+        let found = self.with_memory_volumes(self.store.look(id)?);
+        let (deploy, parts) = (found.spec()?.deploy, self.pinned_parts(id));
         for (number, mount) in pod_mounts(&deploy).filter(|(_, mount)| !mount.sub_path.is_empty()) {
-            let checked = parts.check(number, &root_of(found, &deploy, mount)?, &mount.sub_path);
+            let checked = parts.check(number, &root_of(&found, &deploy, mount)?, &mount.sub_path);
             checked.map_err(ErrorKind::io("mount the volume at", Path::new(&mount.path)))?;
         }
         Ok(())

@@ -55,7 +55,7 @@ impl Record {
 
 impl Runc {
     /// A container of this engine and what has become of it, as the files say.
-    pub(super) fn look(&self, id: &str) -> Result<Container, ErrorKind> {
+    pub(in crate::runtime::engine) fn look(&self, id: &str) -> Result<Container, ErrorKind> {
         let (directory, record) = (self.directory(id), self.records.join(id));
         let json = fs::read(directory.join(CONTAINER)).map_err(|_| ErrorKind::Absent)?;
         let mut found: Container =
