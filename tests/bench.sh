@@ -38,7 +38,7 @@
 #          the outage and lost state when its site loses power. Under ten minutes
 #
 # scale:   what a site pays for the size of its mesh and of the state, on loopback. Its parts are sites, containers, following,
-#          throughput and city. About eight minutes without the last
+#          throughput and city. About 18 minutes, 8 without the last
 set -euo pipefail
 lab=yes
 for argument in "$@"; do
