@@ -10,10 +10,13 @@ import errno
 import hashlib
 import ipaddress
 import json
+import os
 import select
+import signal
 import socket
 import socketserver
 import struct
+import subprocess
 import sys
 import threading
 import time
@@ -24,6 +27,8 @@ SO_ATTACH_FILTER = 26
 SO_DETACH_FILTER = 27
 SO_MAX_PACING_RATE = 47
 IP_RECVERR = 11
+IP_MINTTL = 21
+IPV6_MINHOPCOUNT = 73
 GLOBAL, LINK = "00", "20"
 kept = {}
 begun = []
@@ -96,6 +101,8 @@ class Server:
         one.sendto(b"?", ("127.0.0.1", 9))
 
     def begin(self):
+        for host in "127.0.0.1", "::1":
+            begin(self, host, interrupted_connects)
         for host in "127.0.0.1", "::1", own_address(LINK) + "%eth0":
             begin(self, host, *CASES, refused)
         begin(self, "127.0.0.1", flowing)
@@ -284,6 +291,55 @@ def half_open(server, host):
     client.sendall(DATA[:2])
     exchange(server, client, server.accept(listener), 2)
     server.close(listener)
+
+
+@contextlib.contextmanager
+def dropping_syns(*listeners):
+    """Demands a TTL that no SYN has. Unlike a filter, that needs no capability."""
+    is_ipv4 = listeners[0].family == socket.AF_INET
+    option = (socket.IPPROTO_IP, IP_MINTTL) if is_ipv4 else (socket.IPPROTO_IPV6, IPV6_MINHOPCOUNT)
+    for one in listeners:
+        one.setsockopt(*option, 255)
+    yield
+    for one in listeners:
+        one.setsockopt(*option, 0)
+
+
+def open_handshakes(host):
+    """The ports that sockets in SYN-SENT connect to."""
+    with open("/proc/net/tcp6" if ":" in host else "/proc/net/tcp") as lines:
+        return {int(peer.split(":")[1], 16) for _, _, peer, state, *_ in map(str.split, lines) if state == "02"}
+
+
+def interrupted_connects(_, host):
+    """A stop interrupts blocking connects, as a freeze does, and their handshakes end before the dump."""
+    family = socket.getaddrinfo(host, 0)[0][0]
+    listeners = [socket.create_server((host, 0), family=family) for _ in range(6)]
+    answering, closing, unaccepting, refusing, resetting, silent = listeners
+    ports = [one.getsockname()[1] for one in listeners]
+    with dropping_syns(silent):
+        with dropping_syns(answering, closing, unaccepting, refusing, resetting):
+            child = subprocess.Popen(["python3", "/srv/connecting.py", host, *map(str, ports)], stdout=subprocess.PIPE)
+            while not open_handshakes(host).issuperset(ports):
+                time.sleep(0.01)
+            child.send_signal(signal.SIGSTOP)
+            os.waitpid(child.pid, os.WUNTRACED)
+            refusing.shutdown(socket.SHUT_RD)
+        while open_handshakes(host).intersection(ports[:-1]):
+            time.sleep(0.01)
+        accepted = answering.accept()[0]
+        with closing.accept()[0] as closed:
+            closed.sendall(b"closed")
+        abort(resetting.accept()[0])
+        yield
+        child.send_signal(signal.SIGCONT)
+    accepted.sendall(b"accepted")
+    unaccepting.accept()[0].sendall(b"unaccepted")
+    silent.accept()[0].sendall(b"late")
+    # An aborted attempt has replayed the reset on a connected socket (docs/limits.md).
+    after_reset = "EISCONN" if "block" in kept else "ECONNRESET"
+    same(json.load(child.stdout), ["accepted", "closed", "unaccepted", "ECONNREFUSED", after_reset, "late"])
+    same(child.wait(), 0)
 
 
 CASES = established, closed_with_data_unsent, full_accept_queue, deferred, reset
