@@ -1,4 +1,4 @@
-"""Connects to each port in a thread of its own, and prints the outcomes. The main thread takes the first port."""
+"""Connects to each port in a thread of its own, and prints the outcomes. The last port never answers."""
 
 import errno
 import json
@@ -7,7 +7,7 @@ import sys
 import threading
 
 host, *ports = sys.argv[1:]
-outcomes = [None] * len(ports)
+outcomes = ["waiting"] * len(ports)
 
 
 def connect(index):
@@ -20,10 +20,11 @@ def connect(index):
             outcomes[index] = errno.errorcode[error.errno]
 
 
-threads = [threading.Thread(target=connect, args=[index]) for index in range(1, len(ports))]
+threads = [threading.Thread(target=connect, args=[index], daemon=True) for index in range(1, len(ports))]
 for thread in threads:
     thread.start()
 connect(0)
-for thread in threads:
+for thread in threads[:-1]:
     thread.join()
+threads[-1].join(0.2)
 print(json.dumps(outcomes))

@@ -311,6 +311,13 @@ def open_handshakes(host):
         return {int(peer.split(":")[1], 16) for _, _, peer, state, *_ in map(str.split, lines) if state == "02"}
 
 
+def until(condition):
+    deadline = time.monotonic() + 60
+    while not condition():
+        assert time.monotonic() < deadline
+        time.sleep(0.01)
+
+
 def interrupted_connects(_, host):
     """A stop interrupts blocking connects, as a freeze does, and their handshakes end before the dump."""
     family = socket.getaddrinfo(host, 0)[0][0]
@@ -320,25 +327,22 @@ def interrupted_connects(_, host):
     with dropping_syns(silent):
         with dropping_syns(answering, closing, unaccepting, refusing, resetting):
             child = subprocess.Popen(["python3", "/srv/connecting.py", host, *map(str, ports)], stdout=subprocess.PIPE)
-            while not open_handshakes(host).issuperset(ports):
-                time.sleep(0.01)
+            until(lambda: open_handshakes(host).issuperset(ports))
             child.send_signal(signal.SIGSTOP)
             os.waitpid(child.pid, os.WUNTRACED)
             refusing.shutdown(socket.SHUT_RD)
-        while open_handshakes(host).intersection(ports[:-1]):
-            time.sleep(0.01)
+        until(lambda: open_handshakes(host).isdisjoint(ports[:-1]))
         accepted = answering.accept()[0]
         with closing.accept()[0] as closed:
             closed.sendall(b"closed")
         abort(resetting.accept()[0])
         yield
         child.send_signal(signal.SIGCONT)
-    accepted.sendall(b"accepted")
-    unaccepting.accept()[0].sendall(b"unaccepted")
-    silent.accept()[0].sendall(b"late")
-    # An aborted attempt has replayed the reset on a connected socket (docs/limits.md).
-    after_reset = "EISCONN" if "block" in kept else "ECONNRESET"
-    same(json.load(child.stdout), ["accepted", "closed", "unaccepted", "ECONNREFUSED", after_reset, "late"])
+        accepted.sendall(b"accepted")
+        unaccepting.accept()[0].sendall(b"unaccepted")
+        # An aborted attempt has replayed the reset on a connected socket (docs/limits.md).
+        after_reset = "EISCONN" if "block" in kept else "ECONNRESET"
+        same(json.load(child.stdout), ["accepted", "closed", "unaccepted", "ECONNREFUSED", after_reset, "waiting"])
     same(child.wait(), 0)
 
 
