@@ -75,11 +75,13 @@ make_root() {
 }
 
 install_toolchain() {
-  local packages=("${TOOLS[@]}" "${LIBRARIES[@]/%/:$arch}") stamp=$root/toolchain-$arch
+  # One stamp serves all architectures, because installing libnet1-dev for one removes it for the other.
+  local packages=("${TOOLS[@]}" "${LIBRARIES[@]/%/:$arch}") stamp=$root/toolchain
   # QEMU runs the cross-built godwit, which writes its own man pages and completions.
   [[ $arch == "$host" ]] || packages+=("crossbuild-essential-$arch" qemu-user)
   [[ $(cat "$stamp" 2>/dev/null) != "${packages[*]}" ]] || return 0
   say "installing the toolchain for $arch (log: $cache/root.log)"
+  rm -f "$stamp"
   {
     in_root "$root" dpkg --add-architecture "$arch" && root_apt "$root" update &&
       root_apt "$root" --no-install-recommends install "${packages[@]}" && root_apt "$root" clean
