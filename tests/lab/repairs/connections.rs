@@ -34,8 +34,11 @@ pub fn move_whole(mesh: &Mesh) -> Result<()> {
 
     // The second move carries what the first has rebuilt.
     tell("begin")?;
-    mesh.moves_and_settles(NAME, "s1", "s3")?;
-    mesh.moves_and_settles(NAME, "s3", "s1")?;
+    for (from, to) in [("s1", "s3"), ("s3", "s1")] {
+        tell("reuse")?;
+        mesh.moves_and_settles(NAME, from, to)?;
+    }
+    tell("reuse").context("after the return")?;
     tell("end").context("after two moves")?;
 
     tell("begin")?;

@@ -1,9 +1,11 @@
 //! Lists and deletes the kernel's tracked connections by netlink. Ubuntu's kernels have no `/proc/net/nf_conntrack`.
 
 use std::io;
-use std::net::{IpAddr, SocketAddrV4};
+use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 
-use netlink_packet_netfilter::conntrack::{self, ConntrackAttribute, ConntrackMessage, IPTuple, ProtoTuple, Tuple};
+use netlink_packet_netfilter::conntrack::{
+    self, ConntrackAttribute, ConntrackMessage, IPTuple, ProtoInfo, ProtoInfoTCP, ProtoTuple, Tuple,
+};
 use netlink_packet_netfilter::{NetfilterHeader, NetfilterMessage, NetfilterMessageInner, NetfilterProtoFamily};
 use rtnetlink::sys::protocols::NETLINK_NETFILTER;
 use rtnetlink::sys::{Socket, SocketAddr};
@@ -13,6 +15,9 @@ use crate::runtime::Protocol;
 
 /// The default of `nf_conntrack_tcp_timeout_time_wait`.
 const TIME_WAIT_S: u32 = 120;
+
+/// `TCP_CONNTRACK_TIME_WAIT` and `TCP_CONNTRACK_CLOSE`.
+const CLOSED_STATES: [u8; 2] = [7, 8];
 
 /// A TCP or UDP connection over IPv4.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,12 +39,14 @@ pub(super) struct Flow {
     pub reply: [SocketAddrV4; 2],
     /// As [`Connection::lasts`].
     pub lasts: bool,
+    /// Whether it is a TCP connection that both ends have closed, or that was reset.
+    is_closed: bool,
 }
 
 /// The connections of this thread's network namespace whose destination was translated. Blocks.
 pub(in crate::runtime) fn translated() -> io::Result<Vec<Connection>> {
     let mut found = Vec::new();
-    each_flow(|Flow { protocol, original: [client, dialled], reply: [server, _], lasts }, _| {
+    each_flow(|Flow { protocol, original: [client, dialled], reply: [server, _], lasts, .. }, _| {
         found.extend((dialled.ip() != server.ip()).then_some(Connection { protocol, client, dialled, server, lasts }));
     })?;
     Ok(found)
@@ -56,16 +63,31 @@ pub(super) fn each_flow(mut each: impl FnMut(Flow, Vec<ConntrackAttribute>)) -> 
     })
 }
 
-/// Deletes some flows. Blocks.
+/// Deletes some flows, each as soon as it is listed: a new connection may take its place. Blocks.
 pub(super) fn delete(which: impl Fn(&Flow) -> bool) -> io::Result<()> {
-    let mut tuples = Vec::new();
-    each_flow(|flow, attributes| {
-        let tuple = attributes.into_iter().find(|one| matches!(one, ConntrackAttribute::CtaTupleOrig(_)));
-        tuples.extend(tuple.filter(|_| which(&flow)));
+    let (kernel, mut sent) = (connect()?, Ok(()));
+    each_flow(|flow, mut attributes| {
+        if sent.is_ok() && which(&flow) {
+            attributes.retain(|one| matches!(one, ConntrackAttribute::CtaTupleOrig(_)));
+            // The answers are not read: the only error is that a flow has ended meanwhile.
+            sent = netlink::send(&kernel, request(ConntrackMessage::Delete(attributes)), 0);
+        }
     })?;
-    // The answers are not read: the only error is that a flow has ended meanwhile.
-    let kernel = connect()?;
-    tuples.into_iter().try_for_each(|tuple| netlink::send(&kernel, request(ConntrackMessage::Delete(vec![tuple])), 0))
+    sent
+}
+
+/// Deletes the entries of an arriving container's closed TCP connections.
+///
+/// They stay for two minutes, in which the container may reuse their ports at another site. Conntrack would take the segments of
+/// such a connection for invalid ones of the old entry, and they would miss their route through the tunnel.
+pub(in crate::runtime) async fn forget_closed(container: Ipv4Addr) {
+    let is_stale =
+        move |flow: &Flow| flow.is_closed && [flow.original[0].ip(), flow.reply[0].ip()].contains(&&container);
+    if let Err(error) =
+        tokio::task::spawn_blocking(move || delete(is_stale)).await.unwrap_or_else(|error| Err(error.into()))
+    {
+        tracing::warn!(%container, %error, "cannot delete conntrack entries: a connection that reuses a port may be reset");
+    }
 }
 
 fn connect() -> io::Result<Socket> {
@@ -80,17 +102,23 @@ fn request(message: ConntrackMessage) -> NetfilterMessage {
 }
 
 fn flow(attributes: &[ConntrackAttribute]) -> Option<Flow> {
-    let (mut original, mut reply, mut lasts) = (None, None, false);
+    let (mut original, mut reply, mut lasts, mut is_closed) = (None, None, false, false);
     for attribute in attributes {
         match attribute {
             ConntrackAttribute::CtaTupleOrig(tuple) => original = endpoints(tuple),
             ConntrackAttribute::CtaTupleReply(tuple) => reply = endpoints(tuple),
             ConntrackAttribute::CtaTimeout(seconds) => lasts = *seconds > TIME_WAIT_S,
+            ConntrackAttribute::CtaProtoInfo(parts) => is_closed = parts.iter().any(has_closed_state),
             _ => {}
         }
     }
     let ((protocol, client, dialled), (_, server, answered)) = (original?, reply?);
-    Some(Flow { protocol, original: [client, dialled], reply: [server, answered], lasts })
+    Some(Flow { protocol, original: [client, dialled], reply: [server, answered], lasts, is_closed })
+}
+
+fn has_closed_state(part: &ProtoInfo) -> bool {
+    let is_closed = |field: &ProtoInfoTCP| matches!(field, ProtoInfoTCP::State(state) if CLOSED_STATES.contains(state));
+    matches!(part, ProtoInfo::TCP(fields) if fields.iter().any(is_closed))
 }
 
 /// Protocol, source and destination of one direction.
@@ -118,7 +146,8 @@ fn endpoints(tuple: &[Tuple]) -> Option<(Protocol, SocketAddrV4, SocketAddrV4)> 
 
 #[cfg(test)]
 mod tests {
-    use std::net::{TcpListener, TcpStream};
+    use std::io::Read;
+    use std::net::{Shutdown, TcpListener, TcpStream};
 
     use super::*;
     use crate::runtime::network::nft;
@@ -137,6 +166,39 @@ mod tests {
             let (through, _direct) = (TcpStream::connect(dialled).unwrap(), TcpStream::connect(server).unwrap());
             let client = through.local_addr().unwrap().to_string().parse().unwrap();
             assert_eq!(translated().unwrap(), [Connection { protocol: Protocol::Tcp, client, dialled, server, lasts: true }]);
+        })
+        .join()
+        .unwrap();
+    }
+
+    /// As root: in a network namespace of its own. All clients have the address 127.0.0.1.
+    #[test]
+    fn only_the_containers_closed_connections_are_forgotten() {
+        std::thread::spawn(|| {
+            nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
+            ip("link set lo up");
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+            let publish = "table ip t { chain c { type nat hook output priority -100; tcp dport 8080 dnat to 127.0.0.3:80; }; }\n";
+            runtime.block_on(nft::apply(publish)).unwrap();
+            let listener = TcpListener::bind("0.0.0.0:80").unwrap();
+            let pair = |to: &str, closing_ends: usize| {
+                let ends = [TcpStream::connect(to).unwrap(), listener.accept().unwrap().0];
+                for end in 0..closing_ends {
+                    ends[end].shutdown(Shutdown::Write).unwrap();
+                    assert_eq!((&ends[1 - end]).read(&mut [0]).unwrap(), 0);
+                }
+                ends
+            };
+            let _all = [pair("127.0.0.2:8080", 2), pair("127.0.0.4:80", 2), pair("127.0.0.5:8080", 1), pair("127.0.0.3:80", 0)];
+            let dialled_after = |container: [u8; 4]| {
+                runtime.block_on(forget_closed(container.into()));
+                let mut hosts = Vec::new();
+                each_flow(|flow, _| hosts.push(flow.original[1].ip().octets()[3])).unwrap();
+                hosts.sort_unstable();
+                hosts
+            };
+            assert_eq!(dialled_after([127, 0, 0, 3]), [3, 4, 5]);
+            assert_eq!(dialled_after([127, 0, 0, 1]), [3, 5]);
         })
         .join()
         .unwrap();

@@ -1,7 +1,7 @@
 """Connections that are closed, not accepted yet or failed. Each case reaches its state, yields for a move, and checks the end.
 
 Without arguments this is the server, which runs the calls that it is sent. With the server's address it is a client, which
-answers `begin` and `end`. The server is also its own client, at each of its addresses.
+answers `begin`, `end` and `reuse`. The server is also its own client, at each of its addresses.
 """
 
 import array
@@ -30,6 +30,7 @@ IP_RECVERR = 11
 IP_MINTTL = 21
 IPV6_MINHOPCOUNT = 73
 GLOBAL, LINK = "00", "20"
+OUTSIDE = "10.99.0.254"
 kept = {}
 begun = []
 # Retransmission timers back off for as long as the moves take.
@@ -82,6 +83,9 @@ class Server:
 
     def accept(self, listener):
         return keep(kept[listener].accept()[0])
+
+    def dial(self, port):
+        return keep(socket.create_connection((OUTSIDE, port), source_address=("", 20_000)))
 
     def read(self, one):
         return rest(kept[one])
@@ -346,6 +350,22 @@ def interrupted_connects(_, host):
     same(child.wait(), 0)
 
 
+def reused_port(server):
+    """The container dials out from one port at two sites. It returns to the first, which still tracks the closed connection."""
+    with socket.create_server((OUTSIDE, 0)) as listener:
+        closed = server.dial(listener.getsockname()[1])
+        listener.accept()[0].close()
+        same(server.read(closed), summary(b""))
+        server.close(closed)
+        yield
+        dialled = server.dial(listener.getsockname()[1])
+        accepted = listener.accept()[0]
+    yield
+    server.answer(dialled, 100)
+    same(rest(accepted), summary(DATA[:100]))
+    yield
+
+
 CASES = established, closed_with_data_unsent, full_accept_queue, deferred, reset
 
 
@@ -393,5 +413,7 @@ if __name__ == "__main__":
     if len(sys.argv) == 1:
         socketserver.TCPServer(("", 7000), Handler).serve_forever()
     remote = Remote(sys.argv[1])
-    for line in sys.stdin:
-        print(repr(outcome(obey, remote, sys.argv[1], line.strip())[1]), flush=True)
+    reuse = reused_port(remote)
+    for command in map(str.strip, sys.stdin):
+        call = (next, reuse) if command == "reuse" else (obey, remote, sys.argv[1], command)
+        print(repr(outcome(*call)[1]), flush=True)
