@@ -7,8 +7,5 @@ SELECTION=(--workspace --features godwit-sim/planted)
 # Cargo enables the features of dev-dependencies, which the tests have, only if a test or an example is among the targets.
 WITH_DEV_FEATURES=(--example move)
 
-# A first build takes longer with incremental compilation, and gigabytes of disk.
-export CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-0}
-
 # Builds the workspace's programs, exactly as the tests' build makes them.
 build_programs() { cargo build "${SELECTION[@]}" --bins "${WITH_DEV_FEATURES[@]}"; }
