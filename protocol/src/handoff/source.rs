@@ -48,6 +48,8 @@ pub struct Source {
     arrived: bool,
     /// Why the offer was withdrawn, for repeating its `Abort`.
     withdrawn: Option<Reason>,
+    /// The only winner that the operator accepts.
+    only: Option<SiteId>,
 }
 
 /// The source's phase. A frozen container resumes only if the ledger has ended the attempt, or no `Yield` was journaled.
@@ -116,6 +118,7 @@ impl Source {
             ahead: false,
             arrived: false,
             withdrawn: None,
+            only: None,
         }
     }
 
@@ -123,6 +126,12 @@ impl Source {
     #[must_use]
     pub fn ahead_of_time(self, ahead: bool) -> Self {
         Self { ahead, ..self }
+    }
+
+    /// Sets the only site that may get the container. The offer ends if another wins.
+    #[must_use]
+    pub(crate) fn only_to(self, only: Option<SiteId>) -> Self {
+        Self { only, ..self }
     }
 
     /// Whether this is an open offer ahead of time whose container is not frozen.
@@ -147,8 +156,13 @@ impl Source {
         memory: Bytes,
         timeouts: Timeouts,
     ) -> (Self, Vec<Effect>) {
-        let mut this = Self::open(now, open.id, open.body.container, open.body.epoch, memory, timeouts);
-        this.ahead = open.body.approached().is_some();
+        let this = Self::open(now, open.id, open.body.container, open.body.epoch, memory, timeouts);
+        this.ahead_of_time(open.body.approached().is_some()).resume(now, open, promises)
+    }
+
+    /// As [`Self::recover`], for a state machine that was just opened.
+    pub(crate) fn resume(self, now: Time, open: &Open, promises: &[JournalEntry]) -> (Self, Vec<Effect>) {
+        let mut this = self;
         this.award.clone_from(&open.award);
         this.attempt = open.attempt;
         this.target = open.award.as_ref().and_then(|award| award.winner(open.attempt));
@@ -365,6 +379,7 @@ impl Source {
             (Phase::Thawing { over, ready }, Input::Outcome(Action::Thaw, Outcome::Settled | Outcome::Resumed)) => {
                 let mut effects = vec![self.tell(What::Step(Step::Thawed))];
                 effects.extend(if over { self.close() } else { self.serve(now) });
+                let ready = ready.filter(|_| self.phase == Phase::Serving);
                 effects.extend(ready.into_iter().flat_map(|at| self.readied(now, at)));
                 effects
             }
@@ -448,6 +463,11 @@ impl Source {
     }
 
     fn serve(&mut self, now: Time) -> Vec<Effect> {
+        if self.only.is_some_and(|only| only != self.peer()) {
+            let reason = Reason::Failed(Text::clipped("the site that the operator has named does not take it"));
+            self.withdrawn = Some(reason.clone());
+            return self.abort(now, Standing::Runs, Then::End, reason);
+        }
         self.enter(now, Phase::Serving);
         self.began = now;
         vec![self.act(Action::Serve { target: self.peer() })]

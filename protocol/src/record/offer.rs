@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::attributes::Tag;
 use crate::bounded::List;
 use crate::container::Needs;
 use crate::id::{ContainerId, SiteId};
@@ -89,6 +90,16 @@ pub enum OfferReason {
     Displaced,
     /// The site's forecast availability has fallen. Needs rules 2.
     Unreliable,
+}
+
+/// The attribute of an operator's offer that only the preferred site may win. The other sites decline, and the source ends the
+/// offer if one of them wins all the same.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct PreferredOnly;
+
+impl Tag for PreferredOnly {
+    const TAG: u16 = 59;
+    const CRITICAL: bool = false;
 }
 
 impl OfferReason {

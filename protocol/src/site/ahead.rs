@@ -8,6 +8,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use super::market::is_asked;
+use super::requested::Destination;
 use super::tracks::Whereabouts;
 use super::{Known, Site};
 use crate::bounded::Text;
@@ -45,8 +46,8 @@ pub(super) struct Following {
     /// When the waiting offer was first seen, and when a prediction or the client's arrival last confirmed it.
     waiting: Option<(Time, Time)>,
     backoff: BTreeMap<SiteId, Backoff>,
-    /// An operator's migration, with its preferred site, that is queued until the waiting offer has ended.
-    pub(super) migration: Option<OfferReason>,
+    /// An operator's migration that is queued until the waiting offer has ended.
+    pub(super) migration: Option<Destination>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -154,8 +155,8 @@ impl Site {
         if !self.may_offer(now, container) {
             return None;
         }
-        if let Some(why) = self.following.get_mut(container).and_then(|following| following.migration.take()) {
-            return self.offer(now, *container, why);
+        if let Some(destination) = self.following.get_mut(container).and_then(|following| following.migration.take()) {
+            return self.offer_for_operator(now, *container, destination);
         }
         if !self.predicts() || self.draining || self.is_paused(now, container) || !self.runs(container) {
             return None;

@@ -143,7 +143,8 @@ impl Site {
         };
         let reserving = self.targets.iter().filter(|(id, target)| Some(*id) != offer && target.is_reserving());
         let open = |id| self.offers.get(id).or_else(|| self.early.get(id).map(|early| &early.open));
-        for body in reserving.filter_map(|(id, _)| open(id)).map(|open| &open.body) {
+        let waiting = self.offers.values().filter(|open| Some(&open.id) != offer && self.awaits_cleanup(open));
+        for body in reserving.filter_map(|(id, _)| open(id)).chain(waiting).map(|open| &open.body) {
             // The measured use of a container that has arrived is not counted twice.
             let Use { cpu, memory, .. } = self
                 .usage(&body.container)
@@ -172,6 +173,9 @@ impl Site {
 
     /// Checks that this site can take the offered container.
     pub(super) fn judge(&self, now: Time, open: &Open) -> Result<(), Reason> {
+        if self.only_target(&open.id, &open.body).is_some_and(|site| site != self.config.me) {
+            return Err(Reason::Failed(Text::clipped("the operator has named another site")));
+        }
         // Decline before the first load measurement, because the capacity is unknown.
         let capacity = self.capacity_without(now, Some(&open.id)).ok_or(Reason::Memory)?;
         if self.load.as_ref().is_some_and(|load| load.engine_absent) {

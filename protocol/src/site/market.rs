@@ -5,6 +5,7 @@ use alloc::vec::Vec;
 use core::cmp::Reverse;
 
 use super::predict::Forecast;
+use super::requested::Destination;
 use super::{Known, Load, OperatorCommand, Site, Tried};
 use crate::attributes::Attributes;
 use crate::auction::score;
@@ -112,16 +113,9 @@ impl Site {
                 effects
             }
             OperatorCommand::Migrate { container, prefer } => {
-                // An operator's migration ignores the dwell time and the backoff.
-                if self.may_offer(now, &container) {
-                    self.offer(now, container, OfferReason::Manual { prefer }).into_iter().collect()
-                } else if self.is_offered_ahead(now, &container) {
-                    self.following.entry(container).or_default().migration = Some(OfferReason::Manual { prefer });
-                    self.make_way(now, &container)
-                } else {
-                    vec![]
-                }
+                self.migrate(now, container, Destination::Best { prefer })
             }
+            OperatorCommand::MigrateTo { container, target } => self.migrate(now, container, Destination::Only(target)),
         }
     }
 
@@ -188,7 +182,8 @@ impl Site {
             return vec![];
         }
         // Two handoffs of one container must not overlap in the engine or in the journal.
-        let verdict = if self.is_busy(&open.body.container) {
+        let waits = self.awaits_cleanup(open);
+        let verdict = if self.is_busy(&open.body.container) && !waits {
             Err(Reason::Failed(Text::clipped("an earlier handoff of the container is not settled here")))
         } else {
             self.check_admission(open).and_then(|()| self.judge(now, open))
@@ -202,9 +197,12 @@ impl Site {
         let (load, attributes) = self.appraise(open, &capacity);
         let Forecast { downtime_ms, total_ms } = self.forecast(now, profile.mode, open);
         let bid = Bid { offer: open.id, same_network: near, load, downtime_ms, total_ms };
+        let bid = Effect::Append(self.tag(Message::Bid(bid), &attributes));
+        if waits {
+            return vec![bid];
+        }
         self.targets.insert(open.id, Target::bid(now, self.config.me, open, &profile, self.config.patience));
-        let promise = JournalEntry::Bid { offer: open.id, container: open.body.container };
-        vec![Effect::Journal(promise), Effect::Append(self.tag(Message::Bid(bid), &attributes))]
+        vec![Effect::Journal(JournalEntry::Bid { offer: open.id, container: open.body.container }), bid]
     }
 
     /// Whether this site may offer and bid.
@@ -222,15 +220,18 @@ impl Site {
         if named { vec![Effect::Append(Message::Decline(Decline { offer, attempt: 0, reason }))] } else { vec![] }
     }
 
-    /// Rejoins a handoff whose bid this site had abandoned but the ledger has committed, because a winner must answer. Waits
-    /// until any earlier handoff of the container is cleaned up: a late discard could delete the newly arrived copy.
+    /// Joins a handoff whose bid the ledger has committed, and which this site had abandoned or made during a cleanup: a winner
+    /// must answer. Waits until any earlier handoff of the container is cleaned up, since a late discard could delete the new copy.
     pub(super) fn stand_by(&mut self, now: Time, container: &ContainerId) -> Vec<Effect> {
         let bid = |open: &&Open| open.body.container == *container && open.bidders.contains(&self.config.me);
         let Some(open) = self.offers.values().find(bid).filter(|_| !self.is_busy(container)) else { return vec![] };
         let Some(profile) = self.profile(container) else { return vec![] };
-        let (target, effects) = Target::recover(now, self.config.me, open, &profile, &[], self.config.patience);
+        // The preferred site stands by its bid if the container still fits.
+        let renews = open.body.preferred() == Some(self.config.me) && self.judge(now, open).is_ok();
+        let promises = Vec::from_iter(renews.then_some(JournalEntry::Bid { offer: open.id, container: *container }));
+        let (target, effects) = Target::recover(now, self.config.me, open, &profile, &promises, self.config.patience);
         self.targets.insert(open.id, target);
-        effects
+        promises.into_iter().map(Effect::Journal).chain(effects).collect()
     }
 
     /// Undoes the local state for a record of this site that was refused or has expired.

@@ -17,6 +17,7 @@ mod neighbours;
 mod placement;
 mod power;
 mod predict;
+mod requested;
 mod resources;
 mod round_trips;
 mod sightings;
@@ -257,7 +258,7 @@ pub enum Input {
     Stopping,
 }
 
-/// An operator's request to a site. The auction, not the operator, chooses a container's destination.
+/// An operator's request to a site. No request makes another site take a container: that site must bid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum OperatorCommand {
@@ -270,6 +271,13 @@ pub enum OperatorCommand {
     },
     /// Start or stop draining. A draining site offers all its containers and accepts none.
     Drain(bool),
+    /// Offer one container to one site. It stays if that site does not take it. Needs rules 2.
+    MigrateTo {
+        /// The container to migrate.
+        container: ContainerId,
+        /// The only site that may get it.
+        target: SiteId,
+    },
 }
 
 /// The capacity that this site last gossiped, and its sequence number.
@@ -348,8 +356,7 @@ impl Site {
             }
             let has_bid = open.bidders.contains(&self.config.me);
             if open.source == self.config.me && !closed {
-                let memory = self.memory_before(&open.body.container);
-                let (source, wanted) = Source::recover(now, open, &ours, memory, self.config.patience);
+                let (source, wanted) = self.source_for(now, open.id, &open.body).resume(now, open, &ours);
                 self.sources.insert(open.id, source);
                 effects.extend(wanted);
             } else if open.source != self.config.me
@@ -565,9 +572,7 @@ impl Site {
         self.note(now, &event);
         let mut effects = match &event {
             Event::Opened { offer, source, body, .. } if *source == self.config.me => {
-                let memory = self.memory_before(&body.container);
-                let source = Source::open(now, *offer, body.container, body.epoch, memory, self.config.patience);
-                self.sources.insert(*offer, source.ahead_of_time(body.approached().is_some()));
+                self.sources.insert(*offer, self.source_for(now, *offer, body));
                 vec![]
             }
             Event::Opened { offer, .. } => self.answer(now, offer),
@@ -587,6 +592,13 @@ impl Site {
             effects.extend(container.iter().flat_map(|container| self.steer(now, container)));
         }
         effects
+    }
+
+    /// The state machine for an offer of this site, before the award.
+    fn source_for(&self, now: Time, id: OfferId, offer: &Offer) -> Source {
+        Source::open(now, id, offer.container, offer.epoch, self.memory_before(&offer.container), self.config.patience)
+            .ahead_of_time(offer.approached().is_some())
+            .only_to(self.only_target(&id, offer))
     }
 
     /// How much of a container's memory its next owner pulls before the receipt.

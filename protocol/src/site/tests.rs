@@ -5,6 +5,7 @@ mod groups;
 mod mesh;
 mod neighbours;
 mod placement;
+mod requested;
 mod resources;
 mod versions;
 

@@ -1,0 +1,68 @@
+//! Migrations that an operator requests: to the best bidder, with a preferred site, or to one site alone.
+
+use alloc::vec;
+use alloc::vec::Vec;
+
+use super::Site;
+use crate::effect::Effect;
+use crate::handoff::Open;
+use crate::id::{ContainerId, OfferId, SiteId};
+use crate::record::offer::{Offer, OfferReason, PreferredOnly};
+use crate::units::Time;
+use crate::version::TAGGED_RULES;
+
+/// The sites to which an operator lets a container move.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Destination {
+    Best { prefer: Option<SiteId> },
+    Only(SiteId),
+}
+
+impl Site {
+    /// Offers a container regardless of its dwell time and backoff, after an offer ahead of time has been withdrawn.
+    pub(super) fn migrate(&mut self, now: Time, container: ContainerId, destination: Destination) -> Vec<Effect> {
+        if self.may_offer(now, &container) {
+            self.offer_for_operator(now, container, destination).into_iter().collect()
+        } else if self.is_offered_ahead(now, &container) {
+            self.following.entry(container).or_default().migration = Some(destination);
+            self.make_way(now, &container)
+        } else {
+            vec![]
+        }
+    }
+
+    pub(super) fn offer_for_operator(
+        &mut self,
+        now: Time,
+        id: ContainerId,
+        destination: Destination,
+    ) -> Option<Effect> {
+        match destination {
+            Destination::Best { prefer } => self.offer(now, id, OfferReason::Manual { prefer }),
+            // Without attributes the offer would be open to all.
+            Destination::Only(_) if self.versions.ledger.rules < TAGGED_RULES => None,
+            Destination::Only(site) => match self.offer(now, id, OfferReason::Manual { prefer: Some(site) })? {
+                Effect::Append(offer) => {
+                    let attributes = offer.attributes().clone().with(&PreferredOnly);
+                    Some(Effect::Append(offer.with_attributes(attributes)))
+                }
+                _ => unreachable!("an offer is appended"),
+            },
+        }
+    }
+
+    /// The one site that may win an offer, if the operator has named one.
+    pub(super) fn only_target(&self, id: &OfferId, offer: &Offer) -> Option<SiteId> {
+        offer.preferred().filter(|_| self.offer_attributes(id).has::<PreferredOnly>())
+    }
+
+    /// Whether an offer prefers this site, which still cleans up after an earlier handoff of the container. The site then bids
+    /// and reserves room, and [`Site::stand_by`] joins the handoff after the cleanup.
+    pub(super) fn awaits_cleanup(&self, open: &Open) -> bool {
+        let me = self.config.me;
+        open.body.preferred() == Some(me)
+            && open.source != me
+            && !self.targets.contains_key(&open.id)
+            && self.is_busy(&open.body.container)
+    }
+}

@@ -1,0 +1,102 @@
+//! An operator's migration to one site, and back to a site that has not cleaned up yet.
+
+use super::mesh::{Mesh, edge};
+use super::*;
+use crate::record::abort::{Abort, Then};
+use crate::record::amendment::MeshChange;
+use crate::record::offer::PreferredOnly;
+
+fn award(sites: &[u8]) -> Award {
+    Award { ranking: sites.iter().map(|n| Ranked { site: site(*n), score: 1 }).collect() }
+}
+
+fn migrate_to(n: u8) -> Input {
+    Input::Operator(OperatorCommand::MigrateTo { container: id(1), target: site(n) })
+}
+
+fn does(effects: &[Effect], is_wanted: fn(&Action) -> bool) -> bool {
+    effects.iter().any(|effect| matches!(effect, Effect::Do(task) if is_wanted(&task.action)))
+}
+
+fn ends_the_offer(effects: &[Effect]) -> bool {
+    matches!(effects, [Effect::Append(Message::Abort(Abort { then: Then::End, .. }))])
+}
+
+/// This site's offer 7, which only site 2 may win.
+fn offering_to_site_2() -> Bench {
+    let mut bench = Bench::owning(4, &[1]);
+    bench.loaded(1, &[1]);
+    assert_eq!(bench.on(migrate_to(2)), [], "rules 1 cannot restrict an offer");
+    bench.sees(Event::Amended { change: MeshChange::Upgrade { rules: 2 } });
+    let effects = bench.on(migrate_to(2));
+    let [Effect::Append(message)] = &effects[..] else { panic!("{effects:?}") };
+    assert!(message.attributes().has::<PreferredOnly>());
+    bench.sees(Event::OfferTagged { offer: offer_id(7), attributes: message.attributes().clone() });
+    bench.opens(7, ME, offers(&effects)[0].clone());
+    bench
+}
+
+#[test]
+fn a_container_moves_to_the_named_site_or_not_at_all() {
+    let mut mesh = Mesh::new(&[], &[edge(0), edge(0), edge(30), edge(0)]);
+    mesh.deploy(0, 1).run(6);
+    mesh.input(3, Input::Operator(OperatorCommand::Drain(true)));
+    mesh.input(0, migrate_to(3));
+    assert_eq!(mesh.run(2).targets(), [0_usize; 0]);
+    mesh.input(0, migrate_to(2));
+    assert_eq!(mesh.run(2).targets(), [2]);
+}
+
+/// A site of an earlier release does not know the attribute, and bids.
+#[test]
+fn the_source_serves_no_other_winner_also_after_a_restart() {
+    let mut bench = offering_to_site_2();
+    assert!(ends_the_offer(&bench.sees(Event::Awarded { offer: offer_id(7), award: award(&[1]) })));
+    assert_eq!(bench.sees(Event::Readied { offer: offer_id(7), attempt: 1 }), []);
+
+    let before = std::mem::replace(&mut bench.site, Site::new(config(), 0));
+    bench.site.recover_extensions(before.versions.ledger);
+    let open = before.offers.into_values().map(|open| Open { stage: Stage::Awarded, ..open }).collect();
+    assert!(ends_the_offer(&bench.site.recover(bench.now, members_of(4), before.containers, open, &[])));
+}
+
+#[test]
+fn a_runner_up_that_is_ready_before_the_thaw_gets_no_freeze() {
+    let (mut bench, offer) = (offering_to_site_2(), offer_id(7));
+    let awarded = bench.sees(Event::Awarded { offer, award: award(&[2, 1]) });
+    assert!(does(&awarded, |action| matches!(action, Action::Serve { .. })));
+    assert!(does(&bench.sees(Event::Readied { offer, attempt: 1 }), |action| matches!(action, Action::Freeze { .. })));
+    bench.sees(Event::Passed { offer, attempt: 2, winner: site(1), reason: Reason::Silent });
+    bench.sees(Event::Readied { offer, attempt: 2 });
+    assert!(ends_the_offer(&bench.on(Input::Outcome { offer, action: Action::Thaw, outcome: Outcome::Resumed })));
+}
+
+#[test]
+fn the_preferred_site_bids_during_its_cleanup_and_prepares_after_it() {
+    for is_awarded_first in [true, false] {
+        let mut bench = Bench::owning(3, &[1]);
+        bench.loaded(1, &[1]);
+        bench.sells(7, &foreign(1, 1, &[1]));
+        let (container, owner, epoch) = (id(1), site(1), Epoch(2));
+        bench.sees(Event::Received { offer: offer_id(7), attempt: 1, container, owner, epoch });
+        bench.sees(closed(7));
+
+        let back = Offer { why: OfferReason::Manual { prefer: Some(site(ME)) }, epoch, ..foreign(1, 1, &[ME]) };
+        let effects = bench.opens(8, 1, back);
+        let [Effect::Append(Message::Bid(bid))] = effects[..] else { panic!("{effects:?}") };
+        assert_eq!(bench.reserved(), 1);
+        assert_eq!(bench.sees(Event::BidPlaced { bidder: site(ME), bid }), []);
+        let awarded = Event::Awarded { offer: offer_id(8), award: award(&[ME, 2]) };
+        if is_awarded_first {
+            assert_eq!(bench.sees(awarded.clone()), [], "the cleanup would delete the new copy");
+        }
+        let mut effects =
+            bench.on(Input::Outcome { offer: offer_id(7), action: Action::Release, outcome: Outcome::Settled });
+        if !is_awarded_first {
+            effects.extend(bench.sees(awarded));
+        }
+        assert_eq!(effects[..2], [CLOSED(7), Effect::Journal(JournalEntry::Bid { offer: offer_id(8), container })]);
+        assert!(does(&effects[2..], |action| matches!(action, Action::Prepare { .. })), "{effects:?}");
+        assert_eq!(bench.reserved(), 1);
+    }
+}
