@@ -10,19 +10,23 @@ use godwit::chunks::wire::{Answer, Place, Refused};
 use godwit_ledger::block::{Committed, Height, precommit_bytes, validators_hash};
 use godwit_ledger::frames::Framing;
 use godwit_ledger::genesis::Genesis;
+use godwit_ledger::light::excerpt::Excerpt;
 use godwit_ledger::proof::records_root;
 use godwit_ledger::record::record_id;
 use godwit_ledger::state::State;
 use godwit_ledger::sync::snapshot::chunk_hash;
-use godwit_ledger::testing::site;
+use godwit_ledger::testing::{client_key, container, site};
 use godwit_net::metrics::{Channel, Metrics};
 use godwit_net::{Protocol, Refusal};
 use godwit_protocol::attributes::Tag;
 use godwit_protocol::manifest::Manifest;
 use godwit_protocol::operator::Home;
 use godwit_protocol::parameters::{DEFINITIONS, Definition};
-use godwit_protocol::policy::{facts, reliable};
-use godwit_protocol::{Hash, OfferId, RecordId, application, availability, cluster, profile, vehicle, version};
+use godwit_protocol::policy::{facts, reliable, reservation};
+use godwit_protocol::{
+    Hash, OfferId, RecordId, application, availability, cluster, constraints, group, neighbourhood, profile, vehicle,
+    version,
+};
 use godwit_tests::artifacts;
 use serde_json::{Value, from_value, json};
 use tokio_util::bytes::BytesMut;
@@ -52,7 +56,17 @@ pub fn state(state: &State) -> Value {
         "takeovers": state.takeovers().collect::<Vec<_>>(),
         "leftovers": state.leftovers().collect::<Vec<_>>(),
         "former_validators": state.former_validators(),
+        "identities": state.identities(),
+        "successions": state.successions().collect::<Vec<_>>(),
+        "groups": state.containers().map(|(id, _)| state.group_members(id)).collect::<Vec<_>>(),
+        "revisions": state.containers().map(|(id, _)| state.revisions(id)).collect::<Vec<_>>(),
+        "constraints": state.containers().map(|(id, _)| state.constraints(id)).collect::<Vec<_>>(),
     })
+}
+
+/// Entries of three tables with their proofs, as a vehicle gets them.
+pub fn excerpt(state: &State) -> Excerpt {
+    state.excerpt(&[site(0), site(6)], client_key(2).verifying_key().into(), &[container(10), container(43)])
 }
 
 /// Hashes, ids, protocol names and frames that are computed from fixed input. `sample` gives a type's first golden value.
@@ -98,11 +112,12 @@ pub fn derived(sample: &dyn Fn(&str) -> Value) -> Result<BTreeSet<String>> {
     Ok(lines)
 }
 
+fn tag<T: Tag>(name: &str) -> String {
+    format!("attribute {name} {} critical {}", T::TAG, T::CRITICAL)
+}
+
 /// The attributes' tags, the mesh parameters, and the ids and stream names that came with rules 2.
 pub fn rules_2() -> Result<BTreeSet<String>> {
-    fn tag<T: Tag>(name: &str) -> String {
-        format!("attribute {name} {} critical {}", T::TAG, T::CRITICAL)
-    }
     let mut lines = BTreeSet::from([
         tag::<version::Software>("Software"),
         tag::<version::Streams>("Streams"),
@@ -136,6 +151,22 @@ pub fn rules_2() -> Result<BTreeSet<String>> {
     }
     let protocols = [Protocol::Command, Protocol::States, Protocol::Proposal, Protocol::Join, Protocol::Standby];
     lines.extend(protocols.iter().enumerate().map(|(index, one)| format!("stream {index} {}", one.name(&MESH))));
+    Ok(lines)
+}
+
+/// As [`rules_2`], with the additions of rules 3.
+pub fn rules_3() -> Result<BTreeSet<String>> {
+    let mut lines = rules_2()?;
+    lines.extend([
+        tag::<constraints::Constraints>("Constraints"),
+        tag::<constraints::HostBound>("HostBound"),
+        tag::<group::GroupMember>("GroupMember"),
+        tag::<reservation::Reservation>("Reservation"),
+        tag::<neighbourhood::Summary>("Summary"),
+        tag::<version::BoundedHistory>("BoundedHistory"),
+    ]);
+    let protocols = [Protocol::Endings, Protocol::Keep, Protocol::Summaries];
+    lines.extend((5..).zip(protocols).map(|(index, one)| format!("stream {index} {}", one.name(&MESH))));
     Ok(lines)
 }
 

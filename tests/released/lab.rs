@@ -1,4 +1,4 @@
-//! Today's program starts on the disks of a mesh that the second release ran, and uses every store on them.
+//! Today's program starts on the disks of a mesh that a release ran, and uses every store on them.
 //!
 //! The mesh has the validators s1 to s4, and s4 is lost. Each container prints its argument and three random notes: one
 //! from its volume, one from its writable layer and one from its memory.
@@ -14,6 +14,7 @@ use std::process::{Child, Stdio};
 use anyhow::{Context, Result, ensure};
 use godwit_tests::artifacts::{self, run};
 use godwit_tests::protection::now_ms;
+use godwit_tests::upgrade::refusal;
 use godwit_tests::wait::{LONG, until};
 use godwit_tests::{Lab, Mesh, Node};
 use nix::sys::signal::{Signal, killpg};
@@ -21,18 +22,27 @@ use nix::unistd::Pid;
 use serde_json::{Value, json};
 
 use crate::running::check_output;
-use crate::{V2, ensure_kept, ensure_same};
+use crate::{Release, V2, V3, ensure_kept, ensure_same};
 
 /// The content of each site's `longest-lease`. The mesh's parameter is back at its default.
 const LONGEST_LEASE_MS: u64 = 20_000;
 
 #[test]
 fn a_released_mesh_keeps_its_users_volumes_standbys_and_clients() -> Result<()> {
-    let (released, lab) = (V2.json("lab/lab.json")?, Lab::up(3, &["--no-engine"])?);
+    check_mesh(V2)
+}
+
+#[test]
+fn a_mesh_of_the_third_release_also_keeps_its_groups_revisions_and_claims() -> Result<()> {
+    check_mesh(V3)
+}
+
+fn check_mesh(release: Release) -> Result<()> {
+    let (released, lab) = (release.json("lab/lab.json")?, Lab::up(3, &["--no-engine"])?);
     let mesh = Mesh { nodes: (1..=3).map(|number| Node::in_lab(&lab.site(number))).collect() };
-    mesh.nodes.iter().try_for_each(restore_disk)?;
+    mesh.nodes.iter().try_for_each(|node| restore_disk(release, node))?;
     postpone_expiry(mesh.node(1))?;
-    check_client(&lab, &released["client"])?;
+    check_client(release, &lab, &released["client"])?;
 
     let started = now_ms();
     mesh.nodes.iter().try_for_each(Node::start)?;
@@ -42,19 +52,24 @@ fn a_released_mesh_keeps_its_users_volumes_standbys_and_clients() -> Result<()> 
         // The later checks add to the log of actions.
         check_lists(&mesh, &released["lists"])?;
         check_standby(&mesh, &released)?;
-        check_credentials(&lab, mesh.node(1), &released)?;
+        check_credentials(release, &lab, mesh.node(1), &released)?;
         check_former_takeover(&mesh, &released)?;
-        check_output(&V2.text("lab/output.txt")?, mesh.node(1), Path::new("/"))?;
-        check_metrics(&mesh)?;
+        check_output(&release.text("lab/output.txt")?, mesh.node(1), Path::new("/"))?;
+        check_metrics(release, &mesh)?;
+        if release == V3 {
+            check_group(&mesh, &released)?;
+            check_revisions(&mesh, &released)?;
+            check_port_claim(&mesh)?;
+        }
         check_home(&mesh)?;
-        check_volume_and_backup(&mesh, &released)?;
+        check_volume_and_backup(release, &mesh, &released)?;
         mesh.node(1).say(&["audit", "--live"]).map(drop)
     };
     check().map_err(|why| mesh.explained(why))
 }
 
-fn restore_disk(node: &Node) -> Result<()> {
-    node.put("/tmp/disk.tar.gz", &V2.bytes(&format!("lab/{}.tar.gz", node.name))?)?;
+fn restore_disk(release: Release, node: &Node) -> Result<()> {
+    node.put("/tmp/disk.tar.gz", &release.bytes(&format!("lab/{}.tar.gz", node.name))?)?;
     node.site().shell("tar -C / -xzf /tmp/disk.tar.gz --xattrs --xattrs-include='*' --numeric-owner").map(drop)
 }
 
@@ -87,8 +102,8 @@ impl Drop for Group {
 }
 
 /// No site runs yet, so the client knows its address and its container only from its files.
-fn check_client(lab: &Lab, released: &Value) -> Result<()> {
-    let (files, program) = (V2.copy("lab/vehicle")?, artifacts::godwit()?.with_file_name("godwit-client"));
+fn check_client(release: Release, lab: &Lab, released: &Value) -> Result<()> {
+    let (files, program) = (release.copy("lab/vehicle")?, artifacts::godwit()?.with_file_name("godwit-client"));
     let (file, mut client) = (|name| files.path().join(name), lab.backbone(program));
     client.args(["run", "--forward", "8080:taken:80", "--key"]).arg(file("client.key"));
     client.arg("--genesis").arg(file("genesis.toml")).arg("--socket").arg(file("client.sock"));
@@ -117,8 +132,8 @@ fn check_lists(mesh: &Mesh, lists: &Value) -> Result<()> {
 }
 
 /// The saved login, a password, a token and an invitation still work, with the stored certificate.
-fn check_credentials(lab: &Lab, node: &Node, released: &Value) -> Result<()> {
-    let (laptop, text) = (V2.copy("lab/laptop")?, |value: &Value| value.as_str().unwrap_or_default().to_owned());
+fn check_credentials(release: Release, lab: &Lab, node: &Node, released: &Value) -> Result<()> {
+    let (laptop, text) = (release.copy("lab/laptop")?, |value: &Value| value.as_str().unwrap_or_default().to_owned());
     let whoami = |variables: &[(&str, String)]| -> Result<Value> {
         let mut command = lab.backbone(artifacts::godwit()?);
         command.env("XDG_CONFIG_HOME", laptop.path()).envs(variables.iter().cloned());
@@ -190,8 +205,8 @@ fn check_former_takeover(mesh: &Mesh, released: &Value) -> Result<()> {
 }
 
 /// Some families of metrics exist only at a site that protects a container.
-fn check_metrics(mesh: &Mesh) -> Result<()> {
-    let released = V2.lines("lab/metrics.txt")?;
+fn check_metrics(release: Release, mesh: &Mesh) -> Result<()> {
+    let released = release.lines("lab/metrics.txt")?;
     mesh.until("the released metrics", LONG, |mesh| {
         let text: String = mesh.nodes.iter().map(|node| node.get("/metrics")).collect::<Result<_>>()?;
         ensure_kept("metrics", &released, &text.lines().map(str::to_owned).collect())
@@ -208,13 +223,13 @@ fn check_home(mesh: &Mesh) -> Result<()> {
 }
 
 /// `saved` was removed, and has left a named volume and a backup.
-fn check_volume_and_backup(mesh: &Mesh, released: &Value) -> Result<()> {
+fn check_volume_and_backup(release: Release, mesh: &Mesh, released: &Value) -> Result<()> {
     let (node, before) = (mesh.node(1), released_notes(released, "saved"));
     node.say(&["deploy", "--name", "heir", "--cpus", "0.05", "--memory", "16m", "-v", "notes:/data", "keeper:1", "x"])?;
     let now = notes(mesh, "heir")?;
     ensure!(now[1] == before[1], "the volume holds {now:?}");
 
-    node.put("/tmp/saved.backup", &V2.bytes("lab/saved.backup")?)?;
+    node.put("/tmp/saved.backup", &release.bytes("lab/saved.backup")?)?;
     node.put("/tmp/passphrase", b"released")?;
     let mut restore = vec!["restore", "/tmp/saved.backup", "--passphrase-file", "/tmp/passphrase", "--name", "copy"];
     let compared = if can_resume(released)? { 4 } else { 3 };
@@ -222,5 +237,42 @@ fn check_volume_and_backup(mesh: &Mesh, released: &Value) -> Result<()> {
     node.say(&restore)?;
     let now = notes(mesh, "copy")?;
     ensure!(now[..compared] == before[..compared], "the backup holds {now:?}");
+    Ok(())
+}
+
+/// Waits until a container prints this argument with the released note of its volume, from a process that was started anew.
+fn runs_anew(mesh: &Mesh, released: &Value, name: &str, label: &str) -> Result<Vec<String>> {
+    let before = released_notes(released, name);
+    mesh.until(name, LONG, |mesh| {
+        let now = notes(mesh, name)?;
+        ensure!(now[0] == label && now[1] == before[1] && now[3] != before[3], "{name} prints {now:?}");
+        Ok(now)
+    })
+}
+
+/// `left` and `right` share a volume and a network, and move as one.
+fn check_group(mesh: &Mesh, released: &Value) -> Result<()> {
+    let run = |name| runs_anew(mesh, released, name, &format!("{name}-label"));
+    let before = [run("left")?, run("right")?];
+    mesh.moves("right", "s2", "s3")?;
+    let members = [mesh.node(3).container("left")?, mesh.node(3).container("right")?];
+    ensure!(members.iter().all(|one| one.owner_name == "s3" && one.address == members[0].address), "{members:?}");
+    ensure!([run("left")?, run("right")?] == before, "a member has lost its notes");
+    Ok(())
+}
+
+/// Only s1's `revisions` has the first argument of `revised`. Only the journal of `trial`'s update has its former one.
+fn check_revisions(mesh: &Mesh, released: &Value) -> Result<()> {
+    runs_anew(mesh, released, "revised", "second-label")?;
+    mesh.node(1).say(&["rollback", "revised"])?;
+    runs_anew(mesh, released, "revised", "revised-label")?;
+    runs_anew(mesh, released, "trial", "trial-label").map(drop)
+}
+
+/// `ported` has left s1, which keeps its port from a tenant.
+fn check_port_claim(mesh: &Mesh) -> Result<()> {
+    let deploy = ["deploy", "--tenant", "acme", "--cpus", "0.05", "--memory", "16m", "-p", "8080:80", "keeper:1", "x"];
+    let said = refusal(mesh.node(1), &deploy)?;
+    ensure!(said.contains("8080"), "{said}");
     Ok(())
 }

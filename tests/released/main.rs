@@ -3,11 +3,12 @@
 // The tests use the released paths on purpose.
 #![allow(deprecated)]
 
-/// Makes a test of each function for each release: `v1::NAME` and `v2::NAME`.
+/// Makes a test of each function for each release: `v1::NAME`, `v2::NAME` and so on.
 macro_rules! for_each_release {
     ($($check:ident)*) => {
         for_each_release!(@ v1 V1 $($check)*);
         for_each_release!(@ v2 V2 $($check)*);
+        for_each_release!(@ v3 V3 $($check)*);
     };
     (@ $module:ident $release:ident $($check:ident)*) => {
         mod $module {
@@ -27,6 +28,7 @@ mod lab;
 mod paths;
 mod running;
 mod sample;
+mod scenarios;
 mod stored;
 mod types;
 
@@ -43,13 +45,15 @@ use tempfile::TempDir;
 use crate::sample::ensure_same;
 
 /// The directory with a release's data.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq)]
 struct Release(&'static str);
 
 /// Commit 539b261.
 const V1: Release = Release("v1");
 /// Commit bf16ee0.
 const V2: Release = Release("v2");
+/// Commit 78b6a515.
+const V3: Release = Release("v3");
 
 impl Release {
     fn path(self, name: &str) -> PathBuf {

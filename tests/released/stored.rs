@@ -8,17 +8,18 @@ use godwit::journal::Journal;
 use godwit::runtime::Spec;
 use godwit_ledger::block::Height;
 use godwit_ledger::genesis::Genesis;
+use godwit_ledger::light::excerpt::Excerpt;
 use godwit_ledger::replica::{Config, Replica, is_over};
 use godwit_ledger::rules::{validate, verify_records};
 use godwit_ledger::state::State;
 use godwit_ledger::store::{Disk, Store};
 use godwit_ledger::wal::Wal;
 use godwit_protocol::handoff::Promise;
-use godwit_protocol::{RecordId, encode};
+use godwit_protocol::{RecordId, decode, encode};
 use godwit_tests::artifacts;
 use serde_json::{Value, from_value, json};
 
-use crate::{Release, describe, ensure_same};
+use crate::{Release, V3, describe, ensure_same};
 
 for_each_release! {
     the_ledger_opens_with_the_released_state_events_and_index
@@ -86,6 +87,15 @@ fn the_blocks_replay_from_genesis_to_the_released_events_snapshot_and_state(rele
     ensure!(snapshots > 0, "no snapshot was compared");
     ensure_same("events", &released["events"], &json!(events))?;
     ensure_same("state", &released["state"], &describe::state(&state))
+}
+
+#[test]
+fn the_released_excerpt_is_proved_and_made_the_same() -> Result<()> {
+    let (site, released) = (V3.copy("site")?, V3.bytes("files/excerpt.bin")?);
+    let (_, state) = Disk::open(&site.path().join("data/ledger"), &genesis(V3)?)?;
+    ensure!(decode::<Excerpt>(&released)?.is_of(state.root()), "the excerpt is not of the state");
+    ensure!(encode(&describe::excerpt(&state))? == released, "the excerpt has other bytes now");
+    Ok(())
 }
 
 fn a_ledger_that_began_with_a_fetched_snapshot_opens_and_serves_it(release: Release) -> Result<()> {

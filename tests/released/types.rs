@@ -3,11 +3,12 @@
 use anyhow::{Result, bail};
 use godwit::{api, chunks, runtime};
 use godwit_ledger::{attested, block, bundle, genesis, record, replica, state, store};
-use godwit_protocol::policy::{deadline, facts, reliable, track_record};
-use godwit_protocol::record::amendment;
+use godwit_protocol::policy::{deadline, facts, reliable, reservation, track_record};
+use godwit_protocol::record::{amendment, revision, trust};
 use godwit_protocol::{
-    Event, Message, abort, application, availability, bid, capacity, cluster, container, handoff, manifest, membership,
-    offer, operator, parameters, profile, protection, report, vehicle, version, vote, word, yield_,
+    Event, Message, abort, application, availability, bid, capacity, cluster, constraints, container, group, handoff,
+    manifest, membership, neighbourhood, offer, operator, parameters, profile, protection, report, vehicle, version,
+    vote, word, yield_,
 };
 
 use crate::sample::Sample;
@@ -104,6 +105,23 @@ pub fn check(sample: &Sample) -> Result<()> {
         "oci::Settings" => sample.json::<godwit_oci::settings::Settings>(),
         "pod::Ticket" => sample.json::<godwit_oci::pod::Ticket>(),
         "pod::Created" => sample.json::<godwit_oci::pod::Created>(),
+        // Since 78b6a515.
+        "Signed<Revision>" => sample.signed::<revision::Revision>(),
+        "Signed<Revocation>" => sample.signed::<trust::Revocation>(),
+        "Constraints" => sample.binary::<constraints::Constraints>(),
+        "HostBound" => sample.binary::<constraints::HostBound>(),
+        "BoundedHistory" => sample.binary::<version::BoundedHistory>(),
+        "GroupMember" => sample.binary::<group::GroupMember>(),
+        "Reservation" => sample.binary::<reservation::Reservation>(),
+        "Summary" => sample.binary::<neighbourhood::Summary>(),
+        "Exclusion" => sample.binary::<constraints::Exclusion>(),
+        "RevisionOutcome" => sample.binary::<revision::RevisionOutcome>(),
+        "view::Query" => sample.binary::<godwit_access::view::Query>(),
+        "Terms" => sample.json::<godwit_checkpoint::inventory::Terms>(),
+        "oci::MemberStart" => sample.json::<godwit_oci::member::MemberStart>(),
+        "oci::Remount" => sample.json::<godwit_oci::remount::Remount>(),
+        "oci::PreparedTmpfs" => sample.json::<godwit_oci::synced::PreparedTmpfs>(),
+        "RunOptions" => sample.json::<godwit::options::RunOptions>(),
         _ => bail!("no check for this type"),
     }
 }

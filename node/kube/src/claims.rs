@@ -321,6 +321,16 @@ mod tests {
     }
 
     #[test]
+    fn a_volume_of_the_third_release_keeps_its_record() {
+        let stored = include_str!("../../../tests/released/v3/files/persistent-volume.json");
+        let volume = ClaimVolume::of(serde_json::from_str(stored).unwrap()).unwrap();
+        let holder = Some(("db".to_owned(), "u2".to_owned()));
+        let record = VolumeRecord { copy: Some(volume.copy_name(7)), site: "porto".to_owned(), height: 41, holder };
+        assert_eq!((volume.record(), volume.claim_uid()), (record, Some("u1")));
+        assert!(volume.0.labels().contains_key(LABEL) && volume.has_copy("pvc+u1.00000007"));
+    }
+
+    #[test]
     fn a_claim_that_cannot_be_met_is_refused_by_the_name_of_its_field() {
         for (field, value) in [
             ("accessModes", json!(["ReadWriteMany"])),

@@ -1,5 +1,5 @@
 //! Names every public item of the releases' library crates by its released path. This module stops compiling when one is
-//! lost. Nothing in it runs, and it checks names, not signatures.
+//! lost. Nothing in it runs, and it checks names and struct literals, not signatures.
 
 #![allow(deprecated, unused, unused_qualifications, irrefutable_let_patterns, clippy::all)]
 
@@ -26,6 +26,11 @@ macro_rules! module {
 
 macro_rules! fields {
     ($($field:tt)*) => { let T { $($field: _,)* .. } = any::<&T>(); };
+}
+
+/// All fields of a struct that a program must build. A new field would break such a program.
+macro_rules! literal {
+    ($($field:tt)*) => { let _ = T { $($field: any(),)* }; };
 }
 
 macro_rules! variants {
@@ -71,6 +76,29 @@ mod v2 {
     mod client;
     mod deadline;
     mod dns;
+    mod forecast;
+    mod kube;
+    mod layer;
+    mod ledger;
+    mod net;
+    mod node;
+    mod node_runtime;
+    mod oci;
+    mod pack;
+    mod protocol;
+    mod signals;
+    mod sim;
+    mod tests;
+}
+
+mod v3 {
+    mod access;
+    mod checkpoint;
+    mod client;
+    mod deadline;
+    mod disk;
+    mod dns;
+    mod file;
     mod forecast;
     mod kube;
     mod layer;
