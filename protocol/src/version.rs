@@ -34,8 +34,8 @@ pub const REVISION_RULES: u16 = 3;
 /// The rules whose state root costs a change the logarithm of its table, and whose sites keep bounded neighbourhoods.
 pub const SCALE_RULES: u16 = 3;
 
-/// The newest rules that this release supports. A new mesh begins with them.
-pub const NEWEST_RULES: u16 = 3;
+/// The newest rules that this release supports. A new mesh begins with them. Rules 1 to 3 are released, and never change.
+pub const NEWEST_RULES: u16 = 4;
 
 /// The beginning of a source's reason not to serve a winner that would damage the container. The runner-up gets the next attempt.
 pub const UNFIT_TARGET: &str = "unfit target: ";

@@ -12,7 +12,8 @@ use godwit_tests::{Lab, Mesh, Node, artifacts, workload};
 use serde_json::Value;
 
 const FIRST_RELEASE: &str = "539b261";
-const LAST_RELEASE: &str = "bf16ee0";
+const SECOND_RELEASE: &str = "bf16ee0";
+const LAST_RELEASE: &str = "78b6a515";
 
 const PROGRAMS: [&str; 2] = ["godwit", "godwit-runtime"];
 
@@ -63,14 +64,23 @@ fn follows_rules(mesh: &Mesh, rules: u64) -> Result<()> {
 
 #[test]
 fn sites_of_the_last_release_protect_and_move_a_container_with_new_ones_and_are_upgraded() -> Result<()> {
+    mixed_mesh(LAST_RELEASE, "0.2.0", 3)
+}
+
+#[test]
+fn sites_of_the_second_release_do_so_too() -> Result<()> {
+    mixed_mesh(SECOND_RELEASE, "0.1.0", 2)
+}
+
+fn mixed_mesh(commit: &str, version: &str, rules: u64) -> Result<()> {
     let lab = Lab::up(4, &[])?;
     let mesh = Mesh { nodes: (1..=4).map(|number| Node::in_lab(&lab.site(number))).collect() };
     let [s1, s2, s3, s4] = [1, 2, 3, 4].map(|number| mesh.node(number));
-    install_release(&mesh.nodes[1..], LAST_RELEASE)?;
-    genesis::found_with(&mesh.nodes, &[], &["--rules", "2"], &Settings::for_tests())?;
+    install_release(&mesh.nodes[1..], commit)?;
+    genesis::found_with(&mesh.nodes, &[], &["--rules", &rules.to_string()], &Settings::for_tests())?;
     mesh.nodes.iter().try_for_each(Node::start)?;
     await_return(&mesh, s1)?;
-    follows_rules(&mesh, 2)?;
+    follows_rules(&mesh, rules)?;
 
     // Only the owner is new, so its standby is old.
     let (_, workload) = mesh.deploy(s1, s4, &Load::new("guest", 16).with("--on-site-loss", "resume"))?;
@@ -89,7 +99,7 @@ fn sites_of_the_last_release_protect_and_move_a_container_with_new_ones_and_are_
     install_this_release(&mesh, s3)?;
     install_this_release(&mesh, s4)?;
     let said = refusal(s1, &["upgrade"])?;
-    ensure!(said.contains("s2 runs godwit 0.1.0"), "{said}");
+    ensure!(said.contains(&format!("s2 runs godwit {version}")), "{said}");
     workload.check(&before)?;
     probe.finish()?.is_whole()?;
     workload.acknowledge(2)?;
@@ -176,11 +186,11 @@ volumes: { v: }
 ";
 
 #[test]
-fn apply_recreates_no_unchanged_service_of_the_last_release() -> Result<()> {
+fn apply_recreates_no_unchanged_service_of_the_second_release() -> Result<()> {
     let lab = Lab::up(1, &[])?;
     let mesh = Mesh { nodes: vec![Node::in_lab(&lab.site(1))] };
     let node = mesh.node(1);
-    install_release(&mesh.nodes, LAST_RELEASE)?;
+    install_release(&mesh.nodes, SECOND_RELEASE)?;
     genesis::found_with(&mesh.nodes, &[], &[], &Settings::for_tests())?;
     node.start()?;
     await_return(&mesh, node)?;

@@ -1,6 +1,7 @@
 //! `godwit upgrade` and `godwit mesh` on a mesh of local processes.
 
 use anyhow::{Result, ensure};
+use godwit_protocol::version::NEWEST_RULES;
 use godwit_tests::genesis::{self, Settings};
 use godwit_tests::upgrade::{amend, parameter, refusal};
 use godwit_tests::wait::LONG;
@@ -27,7 +28,7 @@ fn a_mesh_of_rules_1_is_upgraded_by_force_past_an_absent_validator_and_then_take
     ensure!(early.contains("godwit upgrade"), "{early}");
 
     amend(&mesh, present, &["upgrade", "--force"], &["upgrade", "--force"])?;
-    ensure!(first.show(&["upgrade"])?.contains("follows rules 3"));
+    ensure!(first.show(&["upgrade"])?.contains(&format!("follows rules {NEWEST_RULES}")));
     for (setting, cause) in
         [("max_open_offers=0", "from 1 to 256"), ("max_open_offer=8", "no parameter"), ("x", "KEY=VALUE")]
     {

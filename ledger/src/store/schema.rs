@@ -3,8 +3,7 @@
 //! | schema | content |
 //! | --- | --- |
 //! | 1 | blocks and snapshots of rules 1; the first release wrote no key |
-//! | 2 | blocks or snapshots of rules 2 |
-//! | 3 | blocks or snapshots of rules 3 |
+//! | N | blocks or snapshots of rules N |
 //!
 //! The key rises in the same write as the first data that needs it, so a site can go back to an older release until its mesh
 //! is upgraded. The first release does not read the key. From schema 2 on, the mesh id is therefore stored with an unknown
@@ -20,7 +19,7 @@ use crate::state::State;
 pub(super) const SCHEMA: &[u8] = b"schema";
 
 /// The newest schema that this release opens.
-pub const NEWEST_SCHEMA: u16 = 3;
+pub const NEWEST_SCHEMA: u16 = godwit_protocol::version::NEWEST_RULES;
 
 const FIRST_SCHEMA: u16 = 1;
 
