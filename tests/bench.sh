@@ -56,7 +56,11 @@ if [[ ${1:-} == dashboard ]]; then
   [[ -x ${GODWIT_CHROMIUM:-/usr/bin/chromium} ]] || { echo "bench.sh: install chromium, or set GODWIT_CHROMIUM" >&2; exit 1; }
   npm --prefix node/dashboard ci --silent --prefer-offline
 fi
-cargo build --workspace --release --quiet
+# shellcheck source=deploy/lib/cargo.sh
+. deploy/lib/cargo.sh
+programs=("${PROGRAMS[@]}" --bin godwit-bench)
+[[ ${1:-} != scale ]] || programs+=(--bin godwit-sim)
+cargo build --workspace --release --quiet "${programs[@]}"
 # In a network namespace of its own, the loopback interface carries only the benchmark's bytes.
 alone=()
 [[ ${1:-} != scale ]] || alone=(unshare --net sh -c 'ip link set lo up && exec "$@"' -)

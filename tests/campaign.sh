@@ -16,5 +16,5 @@ esac
 cd "$(dirname "$0")/.."
 # shellcheck source=deploy/lib/cargo.sh
 . deploy/lib/cargo.sh
-CARGO_TERM_QUIET=true build_programs
+CARGO_TERM_QUIET=true build_programs --bin godwit-campaign
 exec "${CARGO_TARGET_DIR:-target}/debug/godwit-campaign" "$@"

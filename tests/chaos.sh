@@ -17,5 +17,5 @@ esac
 cd "$(dirname "$0")/.."
 # shellcheck source=deploy/lib/cargo.sh
 . deploy/lib/cargo.sh
-CARGO_TERM_QUIET=true build_programs
+CARGO_TERM_QUIET=true build_programs --bin godwit-chaos
 exec "${CARGO_TARGET_DIR:-target}/debug/godwit-chaos" "$@"

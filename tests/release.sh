@@ -1,10 +1,11 @@
 #!/usr/bin/env bash
-# Builds `godwit` and `godwit-runtime` of a released commit from the git history, once, and prints their directory.
+# Builds `godwit` and `godwit-runtime` of a released commit from the git history, and prints their directory.
 #
-#   tests/release.sh COMMIT           the releases are 539b261 and bf16ee0
+#   tests/release.sh COMMIT           the releases are 539b261, bf16ee0 and 78b6a515
 #   tests/release.sh --check COMMIT   only checks that the clone has the commit
 #
-# Build the workspace first: the release then reuses its compiled dependencies. The programs have no dashboard.
+# Build the workspace first: the release then reuses its compiled dependencies. The programs have no dashboard,
+# and stay in $GODWIT_CACHE (default /var/cache/godwit-build).
 set -euo pipefail
 cd -P "$(dirname "$0")/.."
 # shellcheck source=deploy/lib/cargo.sh
@@ -16,26 +17,15 @@ check_history() {
   exit 1
 }
 
-# The release gets a copy of the dependencies, without the workspace's own crates. In a shared directory cargo would take
-# one tree's crates for the other's whenever their versions are equal, and would overwrite the programs under test.
-copy_dependencies() {
-  mkdir -p "$work/target/debug"
-  [[ -d $target/debug/deps ]] || return 0
-  (
-    cd "$target/debug"
-    # Cargo's lock: no build changes the files meanwhile.
-    flock .cargo-lock find .fingerprint build deps -mindepth 1 -maxdepth 1 ! -name '*godwit*' \
-      \( -type d -o -name 'lib*' \) -exec cp -a --reflink=auto --parents -t "$work/target/debug" {} +
-  )
-}
-
 build() {
+  rm -rf "$work"/{source,target,installing}
   mkdir -p "$work/source"
   git archive "$commit" | tar -x -C "$work/source"
-  copy_dependencies
+  # In a shared directory cargo would overwrite the programs under test.
+  [[ ! -d $target/debug/deps ]] || copy_dependencies "$target/debug" "$work/target/debug"
   # Cargo runs in this checkout and so reads its .cargo/config.toml alone. The release's file would change the compiler's
-  # flags and the path in HOST_CXX, and so compile every dependency again. These two crates take long to optimise.
-  GODWIT_DASHBOARD=prebuilt cargo build --locked --manifest-path "$work/source/Cargo.toml" \
+  # flags and HOST_CXX, and so compile every dependency again. These two crates take long to optimise.
+  GODWIT_DASHBOARD=prebuilt CARGO_INCREMENTAL=0 cargo build --locked --manifest-path "$work/source/Cargo.toml" \
     --target-dir "$work/target" --config=profile.dev.package.godwit-{protocol,ledger}.opt-level=0 \
     --config=profile.dev.codegen-units=1 --config=profile.dev.package.godwit.codegen-units=16 \
     "${SELECTION[@]}" --bin godwit --bin godwit-runtime "${WITH_DEV_FEATURES[@]}"
@@ -51,12 +41,12 @@ case $#:${1:-} in
     ;;
   1:[0-9a-f]*) commit=$1 ;;
   *)
-    sed -n '2,7s/^# \{0,1\}//p' "$0" >&2
+    sed -n '2,8s/^# \{0,1\}//p' "$0" >&2
     exit 2
     ;;
 esac
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
-work=$target/release-$commit
+work=$(realpath -m "$CACHE")/release-$commit
 mkdir -p "$work"
 exec 8>"$work/lock"
 flock 8

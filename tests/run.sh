@@ -16,7 +16,7 @@
 #     package    the .debs and the tarballs; package-arm64 cross-builds them
 #     vm-GUEST   the package on stock guests under QEMU: vm-debian13, vm-debian12, vm-arm64-16k, vm-kubernetes
 #
-# .config/nextest.toml says which tests are in the default suite.
+# .config/nextest.toml says which tests are in the default suite. tests/only.sh builds and runs single tests.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 # shellcheck source=deploy/lib/cargo.sh
@@ -27,8 +27,8 @@ LAB='(binary(/^lab/) or (binary(released) and test(/^lab::/)))'
 FAULTS='(package(godwit-tests) and test(/^(kill|faults)::/))'
 KUBERNETES='(package(godwit-tests) and test(/^kubernetes::/))'
 # The released commits, which tests/lab/upgrade.rs runs beside this one.
-FIRST_RELEASE=539b261
-LAST_RELEASE=bf16ee0
+EARLIER_RELEASES=(539b261 bf16ee0)
+LAST_RELEASE=78b6a515
 target=${CARGO_TARGET_DIR:-target}
 
 # Errors say in words where they come from.
@@ -87,7 +87,11 @@ lint_crates() {
 
 build() {
   step "build"
-  cargo build "${SELECTION[@]}" --all-targets --quiet
+  CARGO_TERM_QUIET=true build_programs --tests --examples
+}
+
+build_earlier_releases() {
+  for commit in "${EARLIER_RELEASES[@]}"; do tests/release.sh "$commit"; done
 }
 
 prepare_browser() {
@@ -96,7 +100,7 @@ prepare_browser() {
 }
 
 prepare_applications() {
-  tests/applications/images.sh "$target/e2e/applications" nginx python mariadb jvm go onnx >/dev/null
+  tests/applications/images.sh "$CACHE/applications" nginx python mariadb jvm go onnx >/dev/null
 }
 
 prepare_services() {
@@ -109,7 +113,7 @@ prepare_lab() {
   deploy/criu/build.sh >/dev/null
   deploy/lab/lab base
   deploy/lab/lab base --newest-docker
-  tests/applications/images.sh "$target/e2e/applications" redis cases postgresql web mosquitto php proxy >/dev/null
+  tests/applications/images.sh "$CACHE/applications" redis cases postgresql web mosquitto php proxy >/dev/null
 }
 
 has_compose() { [[ -x ${GODWIT_COMPOSE:-$target/compose/bin/docker-compose} ]]; }
@@ -181,8 +185,10 @@ default_suite() {
   has_compose || filter+=" and not (binary(local) and test(/^compose::/))"
   if [[ $lab == no ]]; then
     lint_sources
+    restore_dependencies
     lint_crates
     build
+    save_dependencies
     step "tests, LEAVING OUT those with real sites"
     tests "$filter and not $LAB"
     return
@@ -197,6 +203,7 @@ default_suite() {
   [[ $has_history == no ]] || in_background release tests/release.sh "$LAST_RELEASE"
   lint_crates
   build
+  save_dependencies
   build_images
   [[ $has_history == no ]] || await release
   await lab
@@ -213,7 +220,7 @@ part() {
   step "part $1"
   case $1 in
     slow) build; other_tests "not $LAB" ;;
-    lab) build; prepare_lab; prepare_applications; prepare_services; tests/release.sh "$FIRST_RELEASE"; other_tests "$LAB and not ($FAULTS or $KUBERNETES)" ;;
+    lab) build; prepare_lab; prepare_applications; prepare_services; build_earlier_releases; other_tests "$LAB and not ($FAULTS or $KUBERNETES)" ;;
     faults) build; prepare_lab; other_tests "$LAB and $FAULTS" ;;
     kubernetes) build; prepare_lab; prepare_kubernetes; other_tests "$LAB and $KUBERNETES" ;;
     zdtm) build; tests/zdtm.sh handoffs; tests/zdtm.sh plain ;;

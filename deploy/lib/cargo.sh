@@ -1,5 +1,6 @@
 # shellcheck shell=bash
-# The selection of crates and features that the demo and the tests share. Cargo would compile any other selection again.
+# The selection of crates and features that the demo and the tests share, and the cache of their compiled dependencies. Cargo
+# would compile any other selection again.
 
 # The simulator's deliberate bugs stay off until a test plants one.
 SELECTION=(--workspace --features godwit-sim/planted)
@@ -7,5 +8,55 @@ SELECTION=(--workspace --features godwit-sim/planted)
 # Cargo enables the features of dev-dependencies, which the tests have, only if a test or an example is among the targets.
 WITH_DEV_FEATURES=(--example move)
 
-# Builds the workspace's programs, exactly as the tests' build makes them.
-build_programs() { cargo build "${SELECTION[@]}" --bins "${WITH_DEV_FEATURES[@]}"; }
+# The programs that the lab gives its sites.
+PROGRAMS=(--bin godwit --bin godwit-runtime --bin godwit-client --bin godwit-link)
+
+# Built programs and images that all clones on this machine share. Anything in it may be deleted while no build runs.
+CACHE=${GODWIT_CACHE:-/var/cache/godwit-build}
+
+# build_programs [TARGET...]: builds the lab's programs and further targets, exactly as the tests' build makes them.
+# shellcheck disable=SC2120 # most callers need no further target
+build_programs() {
+  restore_dependencies
+  cargo build "${SELECTION[@]}" "${PROGRAMS[@]}" "${WITH_DEV_FEATURES[@]}" "$@"
+}
+
+# copy_dependencies FROM TO: copies what cargo has compiled of other projects from one profile's directory to another. The
+# workspace's own crates stay out: cargo judges them by the dates of their files, and would take one tree's for another's.
+copy_dependencies() {
+  local to
+  mkdir -p "$2"
+  to=$(realpath "$2")
+  (
+    cd "$1" || exit
+    # Cargo's lock: no build changes the files meanwhile.
+    flock .cargo-lock find .fingerprint build deps -mindepth 1 -maxdepth 1 ! -name '*godwit*' \
+      \( -type d -o -name 'lib*' \) -exec cp -a --reflink=auto --parents -t "$to" {} +
+  )
+}
+
+# Gives a new clone the dependencies that another has compiled. Cargo checks them, and compiles those that do not fit.
+restore_dependencies() {
+  local debug=${CARGO_TARGET_DIR:-target}/debug saved=$CACHE/dependencies
+  [[ ! -d $debug/deps && -w $saved && $(cat "$saved/compiler" 2>/dev/null) == "$(rustc -V)" ]] || return 0
+  echo "copying the compiled dependencies from $saved" >&2
+  (
+    flock --shared 7
+    # A copy that is cut short must not count.
+    rm -rf "$debug.new"
+    copy_dependencies "$saved" "$debug.new" && rm -rf "$debug" && mv "$debug.new" "$debug"
+  ) 7>"$saved.lock" || echo "they cannot be copied, and will be compiled" >&2
+}
+
+# Saves this clone's compiled dependencies, unless the cache has those of the same compiler, versions and settings.
+save_dependencies() {
+  local saved=$CACHE/dependencies key
+  key=$({ rustc -V && cat Cargo.lock Cargo.toml .cargo/*; } | sha256sum)
+  [[ $(cat "$saved/key" 2>/dev/null) != "$key" ]] && mkdir -p "$CACHE" 2>/dev/null && [[ -w $CACHE ]] || return 0
+  (
+    flock 7
+    rm -rf "$saved"
+    # Without these two files the copy is not used.
+    copy_dependencies "${CARGO_TARGET_DIR:-target}/debug" "$saved" && rustc -V >"$saved/compiler" && echo "$key" >"$saved/key"
+  ) 7>"$saved.lock" || { rm -rf "$saved" && echo "the compiled dependencies cannot be saved in $saved" >&2; }
+}

@@ -1,7 +1,6 @@
 //! Runs the dashboard's Playwright tests in Chromium against three real sites and a vehicle.
 
 use std::fs::File;
-use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
@@ -42,9 +41,7 @@ fn register_script(mesh: &Mesh) -> Result<()> {
     let (site, guest) = (mesh.node(1), Node::here("guest", &artifacts::scratch("dashboard")?)?);
     let init = ["--config", &guest.config(), "init", "--name", "guest", "--role", "member", "--address", "127.0.0.1"];
     site.say(&["member", "admit", run(guest.godwit()?.args(init))?.trim()])?;
-    let key = godwit::storage::key::read(Path::new(&guest.path("site.key")))?;
-    let status: Value = site.ask(&["status"])?;
-    let id = status["mesh"].as_str().context("no mesh id")?.parse()?;
+    let (key, id) = (registrar::key_of(&guest)?, registrar::mesh_id(site)?);
     let (members, record) = (registrar::members(site)?, registrar::registration(&key, id, 0, SCRIPT)?);
     let send = || {
         setns(File::open(format!("/proc/{}/ns/net", site.site().init()?))?, CloneFlags::CLONE_NEWNET)?;

@@ -1,5 +1,5 @@
-//! Tests with real sites and container engines, in labs that they create. They are one binary, because each would link
-//! the whole node.
+//! Tests with real sites and container engines, in labs that they create. They are one binary, because each would
+//! link the whole harness.
 
 mod admission;
 mod applications;

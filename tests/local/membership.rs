@@ -18,7 +18,7 @@ use godwit_tests::view::Container;
 use godwit_tests::wait::LONG;
 use godwit_tests::{Mesh, Node, artifacts};
 
-use godwit_tests::registrar::{connect, members, registration};
+use godwit_tests::registrar::{connect, key_of, members, mesh_id, registration};
 
 /// Between two records of the writer.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -150,9 +150,7 @@ fn the_set_changes_from_four_to_seven_to_five_while_every_record_is_committed() 
     let mut mesh = Mesh::found(nodes, &Settings::usual())?;
     let (writer, line) = newcomer(&mesh, &dir, 9)?;
     Change::of(&["admit", &line]).commit(&mesh, &mesh.nodes)?;
-    let key = godwit::storage::key::read(Path::new(&writer.path("site.key")))?;
-    let founding = godwit::storage::genesis::load(Path::new(&mesh.node(1).genesis()))?;
-    let writer = Writer::start(key, founding.mesh(), members(mesh.node(1))?);
+    let writer = Writer::start(key_of(&writer)?, mesh_id(mesh.node(1))?, members(mesh.node(1))?);
     writer.gets_through(&mesh, mesh.node(1), "by four validators")?;
 
     for n in 5..=7 {

@@ -1,8 +1,9 @@
 //! The harness of the end-to-end tests and benchmarks: the lab, its sites, the `godwit` processes and the workload.
 //!
 //! It uses only a user's interfaces: the `godwit` command with `--json`, the site's API, the lab's command and the
-//! workload's responses. Invariant: this library uses no crate of the workspace. Only the ledger benchmark does, to
-//! submit records faster than the command line can.
+//! workload's responses. Only [`registrar`] speaks the sites' own protocol, to submit records that no command does.
+//!
+//! Invariant: this library does not depend on the crate `godwit`, so a change of the daemon compiles no test again.
 
 pub mod application;
 pub mod artifacts;

@@ -13,7 +13,9 @@ use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::container::{Image, Kind, Mode, Profile};
 use godwit_protocol::record::membership::{Member, Role};
 use godwit_protocol::record::register::Register;
-use godwit_protocol::{Address, Bytes, ContainerId, ImageId, MeshId, Message, MilliCpu, Millis, Signed, SiteId, Time};
+use godwit_protocol::{
+    Address, Bytes, ContainerId, Hash, ImageId, MeshId, Message, MilliCpu, Millis, Signed, SiteId, Time,
+};
 use tokio::runtime::Runtime;
 
 /// Connects to the members, and ignores what they send. Needs a Tokio runtime.
@@ -37,7 +39,7 @@ pub fn member_line(key: &SigningKey) -> Result<String> {
 pub fn join(runtime: &Runtime, mesh: &Mesh, key: &SigningKey) -> Result<(Endpoint, SiteId)> {
     let node = mesh.node(1);
     let members = mesh.until("the site answers", LONG, |_| members(node))?;
-    let id = godwit::storage::genesis::load(node.genesis().as_ref())?.mesh();
+    let id = mesh_id(node)?;
     let (net, site) = (runtime.block_on(async { connect(key, id, &members) })?, node.status()?.site.parse()?);
     mesh.until("the guest is connected", LONG, |_| net.is_connected(&site).then_some(()).context("not yet"))?;
     Ok((net, site))
@@ -69,6 +71,18 @@ pub fn registration(key: &SigningKey, mesh: MeshId, n: u16, name: &str) -> Resul
     let expires = Time(u64::try_from(now.as_millis()).context("a time")?).after(Millis(540_000));
     let record = Record { sequence: u64::from(n) + 1, expires, message: Message::Register(register) };
     Ok(Signed::sign(&mesh, key, record)?)
+}
+
+/// The id of a running site's mesh.
+pub fn mesh_id(node: &Node) -> Result<MeshId> {
+    let status: serde_json::Value = node.ask(&["status"])?;
+    Ok(status["mesh"].as_str().context("no mesh id")?.parse()?)
+}
+
+/// The key that `godwit init` has made for a site on this machine.
+pub fn key_of(node: &Node) -> Result<SigningKey> {
+    let secret: Hash = std::fs::read_to_string(node.path("site.key"))?.trim().parse()?;
+    Ok(SigningKey::from_bytes(&secret.0))
 }
 
 /// The members of a node's mesh, for [`connect`].
