@@ -1,5 +1,5 @@
 //! Checks the manual: its links, anchors and repository paths exist, the index lists every page, the README is short and
-//! repeats the measured figures exactly, and the default suite tests every page.
+//! repeats the measured figures exactly, the default suite tests every page, and no page for users names a rules version.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -23,6 +23,10 @@ const README_LINES_MAX: usize = 120;
 /// A word in code that begins with one of these directories names a path in the repository.
 const TOP_DIRECTORIES: [&str; 10] =
     [".cargo/", ".ci/", ".config/", "deploy/", "docs/", "ledger/", "node/", "protocol/", "sim/", "tests/"];
+
+/// The pages and directories that may name a rules version. All others describe a new mesh.
+const MAY_NAME_RULES: [&str; 4] =
+    ["docs/compatibility.md", "docs/architecture.md", "docs/proof-format.md", "docs/testing/"];
 
 /// The texts of the pages, by their paths from the repository's root.
 type Pages = BTreeMap<String, String>;
@@ -140,6 +144,23 @@ fn problems(texts: &Pages, exists: impl Fn(&str) -> bool) -> Vec<String> {
     problems
 }
 
+/// The lines on which a text names a rules version, as in "rules 3", "rules version 3" or "version 3 of the rules".
+fn rules_versions(text: &str) -> Vec<usize> {
+    let lines = (1..).zip(text.lines());
+    let words = lines.flat_map(|(number, line)| line.split([' ', '-']).map(move |word| (number, word)));
+    // Punctuation after a word stays, so that a phrase does not span sentences.
+    let words = words.map(|(number, word)| (number, word.trim_start_matches(['(', '[', '*', '`']).to_lowercase()));
+    let (numbers, words): (Vec<usize>, Vec<String>) = words.filter(|(_, word)| !word.is_empty()).unzip();
+    let words: Vec<&str> = words.iter().map(String::as_str).collect();
+    let is_number = |word: &str| word.trim_start_matches('v').starts_with(|c: char| c.is_ascii_digit());
+    let names_one = |start: usize| match words[start..] {
+        ["rules", "version" | "versions", number, ..] | ["rules", number, ..] => is_number(number),
+        ["version", number, "of", "the", rules, ..] => is_number(number) && rules.starts_with("rules"),
+        _ => false,
+    };
+    (0..words.len()).filter(|start| names_one(*start)).map(|start| numbers[start]).collect()
+}
+
 /// The text below a page's heading of the second level.
 fn section(page: &str, heading: &str) -> String {
     let text = tracked::read(page);
@@ -175,6 +196,30 @@ fn the_index_lists_every_page() {
     let pages = tracked::paths().into_iter().filter(|path| path.starts_with("docs/") && path.ends_with(".md"));
     let missing: Vec<String> = pages.filter(|page| page != INDEX && !listed.contains(page)).collect();
     assert!(missing.is_empty(), "{INDEX} does not list {}", missing.join(", "));
+}
+
+#[test]
+fn no_page_for_users_names_a_rules_version() {
+    let mut found = Vec::new();
+    for path in tracked::paths() {
+        let is_text = Path::new(&path).extension().is_some_and(|extension| extension == "md" || extension == "json");
+        let is_page = path == README || path.starts_with("docs/") && is_text;
+        if is_page && !MAY_NAME_RULES.iter().any(|allowed| path.starts_with(allowed)) {
+            found.extend(rules_versions(&tracked::read(&path)).iter().map(|line| format!("{path}:{line}")));
+        }
+    }
+    assert!(found.is_empty(), "describe a new mesh, and leave rules to docs/compatibility.md:\n{}", found.join("\n"));
+}
+
+#[test]
+fn a_rules_version_is_found_in_each_spelling() {
+    let text = "Rules 3 adds groups.\n\
+        It needs [rules 2](compatibility.md), or `--rules 1`.\n\
+        It needs rules\n  version 4.\n\
+        Version 3 of the rules has it (rules v3).\n\
+        Godwit installs 3 firewall rules.\n\
+        1. The rules version of a new mesh is the newest.\n";
+    assert_eq!(rules_versions(text), [1, 2, 2, 3, 5, 5]);
 }
 
 #[test]
@@ -234,8 +279,8 @@ fn the_list_of_what_a_move_changes_is_the_differential_tests() {
     let table = "tests/applications/cases/srv/differential/changes.py";
     let mut print = std::process::Command::new("python3");
     let list = godwit_tests::artifacts::run(print.arg(godwit_tests::artifacts::root().join(table))).unwrap();
-    let listed = section("docs/applications.md", "What a move changes");
-    assert_eq!(listed.trim(), list.trim(), "run python3 {table} docs/applications.md");
+    let listed = section("docs/what-moves.md", "What a move changes");
+    assert_eq!(listed.trim(), list.trim(), "run python3 {table} docs/what-moves.md");
 }
 
 #[test]
