@@ -3,11 +3,11 @@
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::os::unix::net::UnixStream;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use godwit_tests::genesis::Settings;
+use godwit_tests::genesis::{self, Change, Settings};
 use godwit_tests::wait::{LONG, until};
 use godwit_tests::{Mesh, Node, artifacts};
 use nix::sys::stat::Mode;
@@ -45,24 +45,44 @@ fn enroll(node: &Node, name: &str) -> Result<String> {
     Ok(made["client"].as_str().context("no id")?.to_owned())
 }
 
+/// An event loop that is blocked as by a disk that hangs: a drain creates its marker file there, and the marker is a FIFO.
+struct BlockedLoop {
+    marker: PathBuf,
+    _drain: UnixStream,
+    /// A request that the loop itself answers.
+    waiting: UnixStream,
+}
+
+impl BlockedLoop {
+    fn at(node: &Node) -> Result<Self> {
+        let marker = Path::new(&node.data()).join("drained");
+        nix::unistd::mkfifo(&marker, Mode::S_IRWXU)?;
+        let body = br#"{"on":true}"#;
+        let mut drain = begin(node, "POST /v1/drain", body.len())?;
+        drain.write_all(body)?;
+        let waiting = until("the loop to block", LONG, || {
+            let mut mesh = begin(node, "GET /v1/mesh", 0)?;
+            mesh.set_read_timeout(Some(Duration::from_secs(1)))?;
+            ensure!(mesh.read(&mut [0]).is_err(), "it answers");
+            Ok(mesh)
+        })?;
+        Ok(Self { marker, _drain: drain, waiting })
+    }
+
+    fn release(mut self) -> Result<()> {
+        drop(fs::File::open(&self.marker)?);
+        self.waiting.set_read_timeout(Some(LONG))?;
+        ensure!(self.waiting.read(&mut [0])? == 1, "mesh is not answered");
+        Ok(())
+    }
+}
+
 #[test]
 fn reads_are_answered_while_the_event_loop_is_blocked() -> Result<()> {
     let mesh = site("reads-blocked", &Settings::usual())?;
     let node = mesh.node(1);
     enroll(node, "car-7")?;
-    // A drain creates this file on the loop. As a FIFO it blocks there like a disk that hangs, until it is opened.
-    let marker = Path::new(&node.data()).join("drained");
-    nix::unistd::mkfifo(&marker, Mode::S_IRWXU)?;
-    let body = br#"{"on":true}"#;
-    let mut drain = begin(node, "POST /v1/drain", body.len())?;
-    drain.write_all(body)?;
-    // The loop itself answers this route.
-    let mut mesh = until("the loop to block", LONG, || {
-        let mut mesh = begin(node, "GET /v1/mesh", 0)?;
-        mesh.set_read_timeout(Some(Duration::from_secs(1)))?;
-        ensure!(mesh.read(&mut [0]).is_err(), "it answers");
-        Ok(mesh)
-    })?;
+    let blocked = BlockedLoop::at(node)?;
 
     for path in ["status", "sites", "members", "containers", "clients", "offers", "blocks", "overview", "handoffs"] {
         get(node, &format!("/v1/{path}"))?;
@@ -74,13 +94,37 @@ fn reads_are_answered_while_the_event_loop_is_blocked() -> Result<()> {
     ensure!(head.contains("200 OK") && head.contains("attachment") && proof.starts_with(b"GDWPROOF"), "{head}");
     ensure!(get(node, "/v1/status")?["draining"] == false, "the loop was not blocked");
 
-    drop(fs::File::open(&marker)?);
-    mesh.set_read_timeout(Some(LONG))?;
-    ensure!(mesh.read(&mut [0])? == 1, "mesh is not answered");
+    blocked.release()?;
     until("the drain to begin", LONG, || {
         ensure!(get(node, "/v1/status")?["draining"] == true, "not yet");
         Ok(())
     })
+}
+
+/// The blocked loop publishes no snapshot, which holds open the moment between a connection and the next tick.
+#[test]
+fn a_membership_change_counts_the_peers_that_the_status_counts() -> Result<()> {
+    let dir = artifacts::scratch("reads-peers")?;
+    let nodes = [Node::here("n1", &dir.join("1"))?, Node::here("n2", &dir.join("2"))?];
+    genesis::found(&nodes, &Settings::usual())?;
+    let ([first, second], guest) = (&nodes, Change::admit(&dir, "guest")?);
+    let sees = |peers: u32| {
+        until("the status counts the peers", LONG, || {
+            ensure!(first.status()?.peers == peers, "not {peers}");
+            Ok(())
+        })
+    };
+    let admit = || first.say(&["member", "admit", "--print", guest.subject()]);
+    first.start()?;
+    sees(0)?;
+    let blocked = BlockedLoop::at(first)?;
+    ensure!(admit().is_err_and(|error| format!("{error:#}").contains("this site sees 1")), "one of two is no quorum");
+
+    second.start()?;
+    sees(1)?;
+    ensure!(first.sites()?.iter().all(|site| site.connected), "{:?}", first.sites()?);
+    admit()?;
+    blocked.release()
 }
 
 #[test]

@@ -37,7 +37,7 @@ pub const ENOUGH_VALIDATORS: usize = 4;
 impl Governance {
     async fn preview(&self, change: &Change) -> Result<ChangePreview, ApiProblem> {
         let snapshot = self.snapshots.latest().await?;
-        Ok(ChangePreview::of(change, &snapshot.members().members, &snapshot.sites(now())))
+        Ok(ChangePreview::of(change, &snapshot.members().members, &snapshot.sites(now(), &self.context.net)))
     }
 
     /// Describes a proposal for the admin, from this site's own view of the mesh.
@@ -90,7 +90,7 @@ impl Governance {
 
     /// The connected members whose promotion would give the mesh four validators.
     pub(super) async fn validator_candidates(&self) -> Result<Vec<SiteView>, ApiProblem> {
-        let (state, sites) = (self.state(), self.snapshots.latest().await?.sites(now()));
+        let (state, sites) = (self.state(), self.snapshots.latest().await?.sites(now(), &self.context.net));
         let lacking = ENOUGH_VALIDATORS.saturating_sub(state.validators().len());
         let chosen = candidates(&state, &sites, self.context.own_operator(), lacking);
         if chosen.len() < lacking {

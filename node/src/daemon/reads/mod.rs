@@ -83,7 +83,9 @@ impl Reads {
                 self.view(reply, |snapshot, parts| Ok(snapshot.containers(&parts.states.table())))
             }
             ApiRequest::Status(reply) => self.view(reply, |snapshot, parts| Ok(parts.status(snapshot))),
-            ApiRequest::Sites(reply) => self.view(reply, |snapshot, _| Ok(snapshot.sites(now()))),
+            ApiRequest::Sites(reply) => {
+                self.view(reply, |snapshot, parts| Ok(snapshot.sites(now(), &parts.context.net)))
+            }
             ApiRequest::Members(reply) => self.view(reply, |snapshot, _| Ok(snapshot.members())),
             ApiRequest::Clients(reply) => self.view(reply, |snapshot, _| snapshot.clients()),
             ApiRequest::Offers(reply) => self.view(reply, |snapshot, _| Ok(snapshot.history.offers())),

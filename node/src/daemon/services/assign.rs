@@ -1,5 +1,6 @@
 //! Chooses a site for a service request from gossiped load, and chooses again with a site's exact load if that site declines.
 
+use godwit_net::Endpoint;
 use godwit_protocol::operator::Home;
 use godwit_protocol::policy::deadline::{Candidate, Decision, Plan, Refusal, decide};
 use godwit_protocol::profile::{Instance, profile_id};
@@ -33,7 +34,8 @@ impl Services {
     pub(super) async fn assign(&self, assign: &Assign) -> Result<AssignmentView, ApiProblem> {
         let snapshot = self.snapshots.latest().await?;
         let wanted = Self::wanted(&snapshot, assign)?;
-        let (mut sites, deadline) = (candidates(&snapshot, &wanted, assign.here), wanted.request.deadline);
+        let (mut sites, deadline) =
+            (candidates(&snapshot, &self.context.net, &wanted, assign.here), wanted.request.deadline);
         let mut failure = None;
         for _ in 0..ATTEMPTS_MAX {
             let (plan, case, intent) = match decide(&wanted.request, &sites) {
@@ -102,12 +104,12 @@ impl Services {
     }
 }
 
-pub(super) fn candidates(snapshot: &Snapshot, wanted: &Wanted, only_here: bool) -> Vec<Candidate> {
+pub(super) fn candidates(snapshot: &Snapshot, net: &Endpoint, wanted: &Wanted, only_here: bool) -> Vec<Candidate> {
     let instances = Instances::of(&snapshot.state, wanted);
     let members = snapshot.state.members().filter(|member| member.role != Role::Observer);
     let sites = members.map(|member| member.site).filter(|site| !only_here || *site == snapshot.me);
     let candidate = |site: SiteId| {
-        let peer = snapshot.observed.sites.get(&site).filter(|peer| peer.connected)?;
+        let peer = snapshot.observed.sites.get(&site).filter(|_| site == snapshot.me || net.is_reachable(&site))?;
         let round_trip = peer.round_trip_us.map_or(UNMEASURED, |micros| Millis(micros.div_ceil(1_000).into()));
         Some(instances.candidate(site, peer.resources.as_ref()?, peer.traits.as_ref()?, round_trip))
     };

@@ -200,7 +200,7 @@ impl Services {
 
     /// Whether the `deadline` policy also chooses `victim` for displacement when it is given this site's exact load.
     async fn may_yield(&self, wanted: &Wanted, exact: &Candidate, victim: ContainerId) -> Result<bool, ApiProblem> {
-        let mut sites = super::assign::candidates(&*self.snapshots.latest().await?, wanted, false);
+        let mut sites = super::assign::candidates(&*self.snapshots.latest().await?, &self.context.net, wanted, false);
         sites.retain(|site| site.is_cloud);
         sites.push(exact.clone());
         Ok(matches!(decide(&wanted.request, &sites), Decision::Displace { victim: chosen, .. } if chosen == victim))

@@ -69,8 +69,8 @@ pub struct Observed {
 /// This site's view of one member.
 #[derive(Clone, Debug, Default)]
 pub struct Peer {
+    /// For the overview only: it may be seconds old. A decision asks the network endpoint.
     pub connected: bool,
-    pub relay: Option<SiteId>,
     pub route: Option<RouteView>,
     /// The member's gossiped capacity; `None` without recent gossip.
     pub resources: Option<Resources>,

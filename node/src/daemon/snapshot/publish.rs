@@ -91,7 +91,6 @@ impl Publisher {
             let announced = announced.remove(&site).map(Arc::new);
             let peer = Peer {
                 connected: site == core.context.me || core.context.net.is_reachable(&site),
-                relay: core.context.net.relay_of(&site),
                 route: core.routes.to(&site).filter(|_| site != core.context.me),
                 resources: resources.remove(&site),
                 announces: announced.is_some(),

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use godwit_ledger::state::Container;
+use godwit_net::Endpoint;
 use godwit_protocol::application::Naming;
 use godwit_protocol::attributes::Attributes;
 use godwit_protocol::availability::Outlook;
@@ -28,16 +29,18 @@ use crate::daemon::states::StateTable;
 const FAILURES_SHOWN: usize = 20;
 
 impl Snapshot {
-    pub fn sites(&self, now: Time) -> Vec<SiteView> {
+    /// The members, with the connections that `net` has now. Membership changes are judged by them, so they must not be older
+    /// than the count of peers in the status.
+    pub fn sites(&self, now: Time, net: &Endpoint) -> Vec<SiteView> {
         let mut owned: BTreeMap<SiteId, u32> = BTreeMap::new();
         for (_, known) in self.state.containers() {
             *owned.entry(known.owner).or_default() += 1;
         }
-        let view = |member: &Member| self.site(member, owned.get(&member.site).copied().unwrap_or(0), now);
+        let view = |member: &Member| self.site(member, owned.get(&member.site).copied().unwrap_or(0), now, net);
         self.state.members().map(view).collect()
     }
 
-    fn site(&self, member: &Member, containers: u32, now: Time) -> SiteView {
+    fn site(&self, member: &Member, containers: u32, now: Time, net: &Endpoint) -> SiteView {
         let (local, unobserved) = (member.site == self.me, Peer::default());
         let peer = self.observed.sites.get(&member.site).unwrap_or(&unobserved);
         let attributes = peer.attributes.as_deref().filter(|_| peer.announces);
@@ -54,8 +57,8 @@ impl Snapshot {
             name: member.name.to_string(),
             role: member.role,
             local,
-            connected: local || peer.connected,
-            relay: peer.relay.map(|relay| self.history.site(&relay)),
+            connected: local || net.is_reachable(&member.site),
+            relay: net.relay_of(&member.site).map(|relay| self.history.site(&relay)),
             containers,
             route: peer.route,
             height: if local { Some(self.state.height().0) } else { peer.resources.as_ref().map(|has| has.height.0) },
