@@ -9,6 +9,10 @@ use crate::units::{Bytes, MilliCpu, Millis};
 /// Layers of an image: engines stack no more, as overlayfs takes 128 directories.
 pub const MAX_LAYERS: usize = 128;
 
+/// Part of the reason with which a source refuses to move a stateless container that has a lasting volume.
+#[doc(hidden)]
+pub const LOSES_VOLUME: &str = "is stateless, and a move would delete its volume";
+
 /// A container's kind: stateful, if its state must migrate with it, or stateless.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]

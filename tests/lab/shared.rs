@@ -10,9 +10,10 @@ use crate::{modes, moves};
 /// A test with its name, for a mesh of four sites without containers.
 type Scenario = (&'static str, fn(&Mesh) -> Result<()>);
 
-const SCENARIOS: [Scenario; 4] = [
+const SCENARIOS: [Scenario; 5] = [
     // First, while no site has the image.
     ("stateless", moves::a_stateless_container_starts_anew_at_a_site_that_lacked_its_image),
+    ("volume", moves::a_stateless_container_with_a_named_volume_stays),
     ("mobility", moves::a_container_follows_its_client_to_the_site_with_the_best_signal),
     ("drain", moves::a_drained_site_is_empty_and_takes_nothing_until_that_ends),
     ("modes", modes::a_container_moves_there_and_back_in_every_mode),

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use godwit_protocol::constraints::HostBound;
+use godwit_protocol::container::Kind as ContainerKind;
 use godwit_protocol::record::register::Retire;
 use godwit_protocol::site::OperatorCommand;
 use godwit_protocol::{ContainerId, Message, Millis, OfferId, SiteId};
@@ -61,6 +62,7 @@ impl Lifecycle {
         prefer: Option<SiteId>,
         force: bool,
     ) -> Result<OfferId, ApiProblem> {
+        self.refuse_stateless_obstacle(container).await?;
         let offered = self.after_withdrawal(container, move |_, core| {
             let container = core.ledger.state().leader(&container);
             check_allowed_to_move(core, &container, prefer)?;
@@ -74,6 +76,19 @@ impl Lifecycle {
                 .remedy("watch it with `godwit offers`")
         })?;
         offer.committed().await.map(OfferId::from)
+    }
+
+    /// Refuses a stateless container with an obstacle, such as a named volume, without an auction: none of those passes. If the
+    /// engine gives no answer, the handoff checks it again.
+    async fn refuse_stateless_obstacle(&self, container: ContainerId) -> Result<(), ApiProblem> {
+        let kind = self.context.ledger.borrow().container(&container).map(|known| known.register.profile.kind);
+        if kind != Some(ContainerKind::Stateless) {
+            return Ok(());
+        }
+        let found = self.context.runtime.movability(container, false).await.unwrap_or_default();
+        let Some(obstacle) = found.obstacles.into_iter().next() else { return Ok(()) };
+        let error = format!("{} {}", obstacle.process.as_deref().unwrap_or("the container"), obstacle.object);
+        Err(ApiProblem::new(Kind::Conflict, error).remedy(obstacle.remedy))
     }
 
     /// Withdraws the container's offer ahead of time, if it has one, and then runs `act` on the loop. After [`WITHDRAWAL_WAIT`]

@@ -14,6 +14,7 @@ use godwit_protocol::{ContainerId, Millis};
 use oci_spec::runtime::Spec as Bundle;
 
 use super::checkpoint_dir::{self, CheckpointInfo, IMAGES};
+use super::kept_volumes::refuse_lost_volume;
 use super::source::{FreezeRecord, Precopy};
 use super::spec_dir::Stdio;
 use super::{Containers, millis};
@@ -59,6 +60,8 @@ impl<E: Engine> Containers<E> {
     }
 
     async fn freeze_stateless(&self, found: &Container, spec: &Spec, dir: PathBuf) -> Result<Frozen, ErrorKind> {
+        // An earlier release may have described it, before an upgrade.
+        refuse_lost_volume(&spec.deploy, &found.volumes)?;
         if spec.deploy.options.group.is_none() {
             self.run_pre_stop(&[spec.deploy.container]).await;
         }

@@ -10,9 +10,11 @@ use godwit_protocol::bounded::Text;
 use godwit_protocol::container::{Image, Kind};
 use godwit_protocol::{ContainerId, ImageId, MilliCpu};
 
+use super::kept_volumes::{lost_volume, refuse_lost_volume};
 use super::spec_dir::Stdio;
 use super::{Containers, config_files, spec_dir};
 use crate::monitor::milli_cpu;
+use crate::monitor::platform::own_terms;
 use crate::runtime::blocking::on_thread;
 use crate::runtime::engine::Engine;
 use crate::runtime::migration::file_sync::tmpfs;
@@ -127,16 +129,20 @@ impl<E: Engine> Containers<E> {
             return Err(ErrorKind::Frozen);
         }
         let pid = found.pid.filter(|_| found.state == State::Running).ok_or(ErrorKind::NotRunning)?;
-        let (deploy, memory) = (found.spec()?.deploy, self.engine.memory_of(&found.id).await?);
-        let terms = crate::monitor::platform::own_terms(&self.config.criu).await;
+        let deploy = found.spec()?.deploy;
+        let stateful = match deploy.kind {
+            Kind::Stateful => Some((self.engine.memory_of(&found.id).await?, own_terms(&self.config.criu).await)),
+            Kind::Stateless => None,
+        };
         on_thread(move || {
             let mut movability = Movability::default();
-            if deploy.kind == Kind::Stateful {
+            if let Some((memory, terms)) = stateful {
                 let (mut obstacles, _) = preflight::await_obstacles(Init::of(pid)?, &deploy)?;
                 obstacles.extend(preflight::await_losses(Init::of(pid)?, terms)?);
                 movability =
                     Movability { obstacles, memory, processes: Tree::of(pid)?.pids().count(), inventory: None };
             }
+            movability.obstacles.extend(lost_volume(&deploy, &found.volumes));
             movability.inventory =
                 with_inventory.then(|| Tree::of(pid).map(|tree| Inventory::of(&tree))).transpose()?;
             Ok(movability)
@@ -284,6 +290,7 @@ impl<E: Engine> Containers<E> {
             return Err(ErrorKind::NotRunning);
         }
         let (spec, pid) = (found.spec()?, found.pid.ok_or(ErrorKind::NotRunning)?);
+        refuse_lost_volume(&spec.deploy, &found.volumes)?;
         let (terms, mut has_databases) = (spec_dir::read_terms(&dir)?, false);
         self.agreed().insert(container, terms);
         if spec.deploy.kind == Kind::Stateful {

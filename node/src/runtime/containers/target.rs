@@ -14,6 +14,7 @@ use godwit_protocol::container::Kind;
 use godwit_protocol::{ContainerId, Millis};
 
 use super::checkpoint_dir::{self, CheckpointInfo, IMAGES};
+use super::kept_volumes::refuse_lost_volume;
 use super::pending_start::PendingStart;
 use super::{Containers, millis, spec_dir};
 use crate::error::chain;
@@ -46,6 +47,8 @@ impl<E: Engine> Containers<E> {
         files: PathBuf,
     ) -> Result<Spec, ErrorKind> {
         let spec = Spec::read(&dir, container)?;
+        // A source of an earlier release does not refuse this itself.
+        refuse_lost_volume(&spec.deploy, &[])?;
         // First, because this may cancel a start of the previous process, which unmounts the layer.
         self.pending_start(container).await?;
         self.create_if_absent(&spec, &dir).await?;

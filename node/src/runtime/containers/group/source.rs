@@ -15,6 +15,7 @@ use super::{EXITED, Member, all, by_network, containers};
 use crate::runtime::blocking::on_thread;
 use crate::runtime::containers::checkpoint_dir::{self, CheckpointInfo};
 use crate::runtime::containers::freeze::{ATTEMPTS, Captured, DumpJob, FAILED_SLOWLY, Freeze, may_pass};
+use crate::runtime::containers::kept_volumes::refuse_lost_volume;
 use crate::runtime::containers::recover::NO_STDIO;
 use crate::runtime::containers::source::FreezeRecord;
 use crate::runtime::containers::spec_dir::{self, Stdio};
@@ -27,10 +28,13 @@ use crate::runtime::traits::MemberPaths;
 use crate::runtime::{Deploy, ErrorKind, Frozen, NextHop, State};
 
 impl<E: Engine> Containers<E> {
-    /// The members, those that run first.
+    /// The members, those that run first. Fails if the move would delete a volume of any of them.
     async fn leaving<'a>(&self, paths: &'a [MemberPaths]) -> Result<Vec<Member<'a>>, ErrorKind> {
         let mut members = all(paths.iter().map(|paths| self.member(paths))).await?;
         self.check_whole(&deploys(&members))?;
+        for member in &members {
+            refuse_lost_volume(&member.spec.deploy, &member.found.volumes).map_err(|cause| member.blame(cause))?;
+        }
         members.sort_by_key(|member| member.found.state != State::Running);
         Ok(members)
     }

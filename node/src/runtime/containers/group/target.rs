@@ -14,6 +14,7 @@ use godwit_protocol::container::Kind;
 use super::source::deploys;
 use super::{EXITED, Member, all, by_network, containers};
 use crate::runtime::blocking::on_thread;
+use crate::runtime::containers::kept_volumes::refuse_lost_volume;
 use crate::runtime::containers::pending_start::PendingStart;
 use crate::runtime::containers::target::{KILLED, root_cause};
 use crate::runtime::containers::{Containers, spec_dir};
@@ -41,6 +42,8 @@ impl<E: Engine> Containers<E> {
             self.forget_absent_members(&first.deploy).await?;
         }
         self.check_whole(&specs.iter().map(|spec| &spec.deploy).collect::<Vec<_>>())?;
+        // A source of an earlier release does not refuse this itself.
+        specs.iter().try_for_each(|spec| refuse_lost_volume(&spec.deploy, &[]))?;
         // One after the other, because the engine fills an empty volume from the image.
         for (one, spec) in paths.iter().zip(&specs) {
             self.pending_start(one.container).await?;
