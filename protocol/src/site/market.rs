@@ -106,6 +106,7 @@ impl Site {
                 for tried in self.containers.values_mut().filter_map(|known| known.tried.as_mut()) {
                     tried.rest = self.config.limits.retry;
                 }
+                self.owned.clone().iter().for_each(|container| self.allow_offers(container));
                 let mut effects = self.empty(now);
                 effects.extend(self.announce(now));
                 effects.extend(self.gossip(now));
@@ -113,6 +114,7 @@ impl Site {
             }
             OperatorCommand::Migrate { container, prefer } => {
                 // An operator's migration ignores the dwell time and the backoff.
+                self.allow_offers(&container);
                 if self.may_offer(now, &container) {
                     self.offer(now, container, OfferReason::Manual { prefer }).into_iter().collect()
                 } else if self.is_offered_ahead(now, &container) {
@@ -380,6 +382,7 @@ impl Site {
             && !self.is_on_trial(&known.register.container)
             && self.is_movable(&known.register.container)
             && !self.must_stay(&known.register.container)
+            && !self.loses_volume(&known.register.container)
     }
 
     /// Whether a local container has an open or pending offer, or was handed over and still occupies memory here.

@@ -527,6 +527,23 @@ fn a_fruitless_offer_is_made_again_only_after_a_while_that_grows_until_somebody_
 }
 
 #[test]
+fn a_container_that_would_lose_a_volume_is_offered_again_only_after_a_change_or_a_command() {
+    let drain = Input::Operator(OperatorCommand::Drain(true));
+    let migrate = Input::Operator(OperatorCommand::Migrate { container: id(1), prefer: None });
+    let event = Event::ContainerTagged { container: id(1), attributes: Attributes::default() };
+    let reason = Text::clipped(&alloc::format!("the container {} data", crate::container::LOSES_VOLUME));
+    for again in [drain.clone(), migrate, Input::Ledger { time: Time(0), event }] {
+        let mut bench = Bench::owning(3, &[1]);
+        let effects = bench.on(drain.clone());
+        bench.keeps(7, offers(&effects)[0], EndReason::Aborted(Reason::Failed(reason.clone())));
+        assert!(offered(&bench.later(86_400_000).on(Input::Tick)).is_empty());
+        assert!(!bench.site.may_offer(bench.now, &id(1)), "nor by any other policy");
+        let effects = [bench.on(again), bench.on(Input::Tick)].concat();
+        assert_eq!(offered(&effects), [id(1)]);
+    }
+}
+
+#[test]
 fn what_nobody_had_room_for_is_offered_again_when_another_has_moved() {
     let mut bench = Bench::owning(3, &[1, 2, 3]);
     let effects = bench.on(Input::Operator(OperatorCommand::Drain(true)));
