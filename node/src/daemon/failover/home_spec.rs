@@ -24,6 +24,7 @@ use crate::api::error::{ApiProblem, Kind};
 use crate::api::operation::{Operation, Target};
 use crate::api::view::Deploy;
 use crate::daemon::context::SiteContext;
+use crate::daemon::handoff::Expected;
 use crate::daemon::loop_core::LoopCore;
 use crate::daemon::problem::unknown;
 use crate::daemon::remote::Remote;
@@ -126,7 +127,8 @@ impl Protector {
             let is_current = asked == (state.revision(&id), trials_begun(state, &id)) && spec.deploy.container == id;
             let deploy = request_of(spec.deploy.clone(), Registered::of(state, &id)?);
             let is_covered = covers(&core.context, state, &id, (state.container_attributes(&id), &deploy));
-            (is_current && is_covered && core.known(&id, true).mismatch(&spec).is_none()).then_some(spec)
+            (is_current && is_covered && Expected::of(state, &id, spec.image.id).mismatch(&spec).is_none())
+                .then_some(spec)
         };
         let spec = self.event_loop.core(checked).await?;
         let spec = spec.ok_or_else(|| ApiProblem::new(Kind::Conflict, "its owner has sent another revision"))?;

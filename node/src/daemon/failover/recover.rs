@@ -15,7 +15,7 @@ use godwit_file::WriteOptions;
 use godwit_ledger::failover::{Input, RecoveryOrder, RecoveryResult};
 use godwit_protocol::bounded::Text;
 use godwit_protocol::record::recovery::RecoveryOutcome;
-use godwit_protocol::{ContainerId, RecordId};
+use godwit_protocol::{Address, ContainerId, RecordId};
 use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
 use tracing::{info, warn};
@@ -25,7 +25,7 @@ use super::revisions::restoration;
 use super::{FailoverHost, Protector, home_spec};
 use crate::clock::now;
 use crate::daemon::admission::Way;
-use crate::daemon::handoff::Known;
+use crate::daemon::handoff::Arrival;
 use crate::daemon::loop_core::{LoopCore, Step};
 use crate::error::chain;
 use crate::runtime::migration::saved::Unpacked;
@@ -76,10 +76,10 @@ pub(super) fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
 impl FailoverHost {
     pub(super) fn recover(&self, core: &mut LoopCore, order: RecoveryOrder) {
         let (container, protector) = (order.container, Arc::clone(&self.protector));
-        let (known, stopped) = (core.known(&container, true), core.context.stopped());
+        let (arrivals, stopped) = (core.arrivals(&container), core.context.stopped());
         let copy = core.failover.copy(&container).filter(|_| !order.is_own_copy);
         let (state, (taken, term)) = (core.ledger.state(), copy.map(|copy| (copy.body.taken, copy.body.term)).unzip());
-        let (fault, members) = (self.faults.get(&container).cloned(), members_of(container, &known));
+        let (fault, members) = (self.faults.get(&container).cloned(), members_of(&arrivals));
         let revisions =
             members.iter().filter_map(|id| restoration(state, *id, state.revision_of_copy(id, term))).collect();
         core.tasks.start_other(container, async move {
@@ -93,11 +93,13 @@ impl FailoverHost {
                         reason: fault.unwrap_or_else(|| "it cannot be fenced".to_owned()),
                         may_run: is_own_copy || protector.recovering().has(&container),
                     }),
-                    RecoveryOrder { is_own_copy: true, .. } => protector.continue_own(container, known, allowed).await,
+                    RecoveryOrder { is_own_copy: true, .. } => {
+                        protector.continue_own(container, arrivals, allowed).await
+                    }
                     _ if taken.is_none() => Err(Setback::certain("this site has no complete checkpoint of it")),
                     _ => {
-                        let known = protector.restore_revisions(container, known, revisions).await;
-                        protector.restore_checkpoint(container, known.map_err(Setback::unclear)?, allowed).await
+                        let arrivals = protector.restore_revisions(container, arrivals, revisions).await;
+                        protector.restore_checkpoint(container, arrivals.map_err(Setback::unclear)?, allowed).await
                     }
                 }
             };
@@ -124,14 +126,14 @@ impl FailoverHost {
 
     /// Brings a container up after an `abandon`, or after a takeover under rules 2. Neither has a recovery in the ledger.
     pub(super) fn activate(&self, core: &mut LoopCore, container: ContainerId, record: RecordId) {
-        let (protector, known) = (Arc::clone(&self.protector), core.known(&container, true));
+        let (protector, arrivals) = (Arc::clone(&self.protector), core.arrivals(&container));
         let is_abandoned = core.ledger.state().was_abandoned(&container);
         core.tasks.start_other(container, async move {
             let up = if is_abandoned {
-                protector.start_anew(container, known).await.map(|()| "started anew from its image".to_owned())
+                protector.start_anew(container, arrivals).await.map(|()| "started anew from its image".to_owned())
             } else {
                 let allowed = Allowed { is_stopped: false, may_restart: true };
-                protector.restore_checkpoint(container, known, allowed).await.map(|outcome| outcome.to_string())
+                protector.restore_checkpoint(container, arrivals, allowed).await.map(|outcome| outcome.to_string())
             };
             let up = up.map_err(|setback| setback.reason).and_then(|how| {
                 let noted = write_private(&protector.path(ACTIVATED, container), record.to_string().as_bytes());
@@ -171,8 +173,8 @@ fn discard_if_removed(core: &mut LoopCore, container: ContainerId) {
     }
 }
 
-fn members_of(leader: ContainerId, known: &Known) -> Vec<ContainerId> {
-    [leader].into_iter().chain(known.followers.iter().map(|(id, _)| *id)).collect()
+fn members_of(arrivals: &[Arrival]) -> Vec<ContainerId> {
+    arrivals.iter().map(|arrival| arrival.container).collect()
 }
 
 impl Protector {
@@ -244,15 +246,15 @@ impl Protector {
     async fn continue_own(
         &self,
         container: ContainerId,
-        known: Known,
+        arrivals: Vec<Arrival>,
         allowed: Allowed,
     ) -> Result<RecoveryOutcome, Setback> {
         const GONE: &str = "its processes have ended with their site, and no checkpoint could be resumed";
-        let (runtime, members) = (&self.context.runtime, members_of(container, &known));
+        let (runtime, members) = (&self.context.runtime, members_of(&arrivals));
         if members.iter().any(|member| self.awaits_undo(*member)) {
             return Err(Setback::unclear("its interrupted update is still being rolled back"));
         }
-        isolate(&known).await.map_err(|setback| Setback::unclear(setback.reason))?;
+        isolate(&arrivals[0]).await.map_err(|setback| Setback::unclear(setback.reason))?;
         let states = self.states(&members).await.map_err(|error| Setback::unclear(error.cause))?;
         for (member, state) in members.iter().zip(&states) {
             if matches!(state, State::Prepared | State::Absent) {
@@ -307,13 +309,13 @@ impl Protector {
     async fn restore_checkpoint(
         &self,
         container: ContainerId,
-        known: Known,
+        arrivals: Vec<Arrival>,
         allowed: Allowed,
     ) -> Result<RecoveryOutcome, Setback> {
         let markers = self.recovering();
         let unless_begun = |reason: String| Setback { reason, may_run: markers.has(&container) };
-        isolate(&known).await.map_err(|setback| unless_begun(setback.reason))?;
-        let members = members_of(container, &known);
+        isolate(&arrivals[0]).await.map_err(|setback| unless_begun(setback.reason))?;
+        let members = members_of(&arrivals);
         let states = self.states(&members).await.map_err(|error| unless_begun(error.cause.to_string()))?;
         if State::are_up(&states) {
             return self.let_run(&members).await;
@@ -324,10 +326,9 @@ impl Protector {
             let checkpoint = unpacked.map_err(Setback::certain)?.with_followers(&members[1..]);
             let checkpoint = Arc::new(checkpoint.ok_or_else(|| Setback::certain(LACKS_MEMBER))?);
             let mut admitted = Vec::new();
-            for (&member, saved) in members.iter().zip(checkpoint.members()) {
-                let known = known.followers.iter().find(|(id, _)| *id == member).map_or(&known, |(_, its)| its);
-                check(known, member, &saved.spec)?;
-                admitted.push(known.admit(&Way::Takeover(member), &saved.spec).map_err(Setback::certain)?);
+            for (arrival, saved) in arrivals.iter().zip(checkpoint.members()) {
+                check(arrival, &saved.spec)?;
+                admitted.push(arrival.admit(&Way::Takeover(arrival.container), &saved.spec).map_err(Setback::certain)?);
             }
             if !checkpoint.is_resumable() && !allowed.may_restart {
                 return Err(Setback::certain(ONLY_FILES));
@@ -339,7 +340,7 @@ impl Protector {
         };
         let (checkpoint, _admitted) = up.await.map_err(|setback: Setback| unless_begun(setback.reason))?;
         self.evict_newer(&members, &states).await?;
-        let up = self.start_from(checkpoint, &known, allowed).await;
+        let up = self.start_from(checkpoint, arrivals[0].expected.address, allowed).await;
         if up.as_ref().is_err_and(|setback| !setback.may_run) {
             // The attempt may have failed after its processes started, so remove the container before clearing the marker.
             for member in members.iter().rev() {
@@ -371,7 +372,7 @@ impl Protector {
     async fn start_from(
         &self,
         checkpoint: Arc<Unpacked>,
-        known: &Known,
+        address: Address,
         allowed: Allowed,
     ) -> Result<RecoveryOutcome, Setback> {
         let container = checkpoint.spec.deploy.container;
@@ -385,7 +386,7 @@ impl Protector {
                 false => self.context.stopped().clear(&saved.spec.deploy.container),
             }
         }
-        let recover = |with_memory| self.runtime.recover(Arc::clone(&checkpoint), known.address, with_memory);
+        let recover = |with_memory| self.runtime.recover(Arc::clone(&checkpoint), address, with_memory);
         let mut reason = ONLY_FILES.to_owned();
         if checkpoint.is_resumable() {
             self.begin_attempt(container, None)?;
@@ -403,17 +404,19 @@ impl Protector {
         Ok(RecoveryOutcome::Restarted(Text::clipped(&reason)))
     }
 
-    async fn start_anew(&self, container: ContainerId, known: Known) -> Result<(), Setback> {
+    async fn start_anew(&self, container: ContainerId, arrivals: Vec<Arrival>) -> Result<(), Setback> {
         let (runtime, saved) = (&self.context.runtime, home_spec::read(&self.context.config.data_dir, container));
         let (number, spec) =
             saved.map_err(|error| Setback::certain(format!("its home has no specification of it: {error}")))?;
         let revision = Vec::from_iter(restoration(&self.context.ledger.borrow(), container, number));
-        let known = self.restore_revisions(container, known, revision).await;
-        let known = known.map_err(|why| Setback::certain(format!("its home has only revision {number}: {why}")))?;
-        isolate(&known).await?;
-        check(&known, container, &spec)?;
+        let arrivals = self.restore_revisions(container, arrivals, revision).await;
+        let arrivals =
+            arrivals.map_err(|why| Setback::certain(format!("its home has only revision {number}: {why}")))?;
+        let arrival = &arrivals[0];
+        isolate(arrival).await?;
+        check(arrival, &spec)?;
         if runtime.state(container).await? != State::Running {
-            let _admitted = known.admit(&Way::Restart(container), &spec).map_err(Setback::certain)?;
+            let _admitted = arrival.admit(&Way::Restart(container), &spec).map_err(Setback::certain)?;
             self.obtain_exactly(&spec.image).await.map_err(Setback::certain)?;
             runtime.discard(container, true).await?;
             self.context.stopped().clear(&container);
@@ -423,15 +426,17 @@ impl Protector {
     }
 }
 
-async fn isolate(known: &Known) -> Result<(), Setback> {
-    let Some(isolation) = &known.isolation else { return Ok(()) };
+async fn isolate(arrival: &Arrival) -> Result<(), Setback> {
+    let Some(isolation) = &arrival.isolation else { return Ok(()) };
     isolation.enforce().await.map_err(|error| Setback::certain(chain(&error)))
 }
 
-fn check(known: &Known, container: ContainerId, spec: &Spec) -> Result<(), Setback> {
-    match known.mismatch(spec) {
+fn check(arrival: &Arrival, spec: &Spec) -> Result<(), Setback> {
+    match arrival.expected.mismatch(spec) {
         Some(what) => Err(Setback::certain(format!("the {what} in its specification differs from the ledger's"))),
-        None if spec.deploy.container != container => Err(Setback::certain("the specification is another container's")),
+        None if spec.deploy.container != arrival.container => {
+            Err(Setback::certain("the specification is another container's"))
+        }
         None => Ok(()),
     }
 }

@@ -6,7 +6,7 @@ use godwit_protocol::record::revision::RevisionChange;
 
 use super::Protector;
 use crate::api::error::ApiProblem;
-use crate::daemon::handoff::Known;
+use crate::daemon::handoff::Arrival;
 use crate::runtime::containers::{UpdateJournal, UpdatePhase};
 use crate::storage::layout::ENGINE;
 
@@ -31,19 +31,19 @@ impl Protector {
         tried.is_some_and(|number| number != self.context.ledger.borrow().revision(&container))
     }
 
-    /// Appends these records, and returns the ledger's facts about a container after them.
+    /// Appends these records, and returns a container's arrivals as they are afterwards.
     pub(super) async fn restore_revisions(
         &self,
         container: ContainerId,
-        known: Known,
+        arrivals: Vec<Arrival>,
         records: Vec<RevisionChange>,
-    ) -> Result<Known, ApiProblem> {
+    ) -> Result<Vec<Arrival>, ApiProblem> {
         if records.is_empty() {
-            return Ok(known);
+            return Ok(arrivals);
         }
         for record in records {
             self.event_loop.append(record.into()).await?;
         }
-        self.event_loop.core(move |core| core.known(&container, true)).await
+        self.event_loop.core(move |core| core.arrivals(&container)).await
     }
 }

@@ -7,16 +7,17 @@ use std::path::Path;
 use std::time::Duration;
 
 use futures::future::join_all;
+use godwit_checkpoint::inventory::Terms;
 use godwit_file::WriteOptions;
 use godwit_protocol::container::Mode;
-use godwit_protocol::handoff::{Action, Outcome, Task};
+use godwit_protocol::handoff::Outcome;
 use godwit_protocol::{Bytes, ContainerId, Hash, ImageId, Millis, OfferId, SiteId};
 use tracing::warn;
 
-use super::Known;
 use super::context::{Context, Failure, lock, make};
 use super::streams::Which;
 use super::target::RESUME_TRIES;
+use super::{Order, Preparation, Step};
 use crate::chunks::Part;
 use crate::runtime::traits::{GroupStep, MemberPaths};
 use crate::runtime::{self, Frozen, Spec};
@@ -35,7 +36,6 @@ pub(super) struct MemberTransfer {
 struct Member {
     container: ContainerId,
     transfer: OfferId,
-    known: Known,
 }
 
 /// One task of a group's handoff.
@@ -52,60 +52,52 @@ fn first_error<T, E>(results: Vec<Result<T, E>>) -> Result<Vec<T>, E> {
 
 impl<'a> GroupTask<'a> {
     /// None for the task of a single container.
-    pub fn of(context: &'a Context, task: &Task, known: &Known) -> Option<Self> {
-        let (offer, leader) = (task.offer, task.container);
-        let cleans_up = matches!(task.action, Action::Discard | Action::Release);
+    pub fn of(context: &'a Context, order: &Order) -> Option<Self> {
+        let (offer, (leader, image)) = (order.task.offer, *order.members.first()?);
+        let cleans_up = matches!(order.step, Step::Discard { .. } | Step::Release);
         let stored = cleans_up.then(|| std::fs::read(context.disk(offer, MEMBERS)).ok()).flatten();
-        let stored = stored.and_then(|json| serde_json::from_slice::<Vec<ContainerId>>(&json).ok());
-        if known.group.is_none() && stored.is_none() {
-            return None;
-        }
-        let mut own = known.clone();
-        let mut all = std::mem::take(&mut own.followers);
-        if let Some(stored) = stored {
-            all = stored.into_iter().filter(|id| *id != leader).map(|id| (id, own.clone())).collect();
-        }
-        all.insert(0, (leader, own));
-        let member = |(container, known): (ContainerId, Known)| {
+        let all = match stored.and_then(|json| serde_json::from_slice::<Vec<ContainerId>>(&json).ok()) {
+            Some(stored) => {
+                let followers = stored.into_iter().filter(|id| *id != leader);
+                [leader].into_iter().chain(followers).map(|id| (id, image)).collect()
+            }
+            None if order.is_group => order.members.clone(),
+            None => return None,
+        };
+        let member = |(container, image): (ContainerId, ImageId)| {
             let transfer = OfferId(Hash::of_parts("godwit/member", &[&offer.0, &container.0]).0);
-            lock(&context.transfers).insert(transfer, MemberTransfer { offer, leader, image: known.image });
-            Member { container, transfer, known }
+            lock(&context.transfers).insert(transfer, MemberTransfer { offer, leader, image });
+            Member { container, transfer }
         };
         Some(Self { context, offer, members: all.into_iter().map(member).collect() })
     }
 
-    pub async fn perform(&self, action: Action) -> Result<Outcome, Failure> {
-        let (context, offer, elsewhere) = (self.context, self.offer, self.leader().elsewhere);
+    pub async fn perform(&self, step: &Step) -> Result<Outcome, Failure> {
+        let (context, offer) = (self.context, self.offer);
         let settled = |results| first_error::<Outcome, Failure>(results).map(|_| Outcome::Settled);
-        if matches!(action, Action::Restore | Action::Resume)
-            && let Some(Err(failure)) = self.leader().source.map(|source| self.open_page_streams(source))
-        {
+        if let Some(Err(failure)) = step.page_source().map(|source| self.open_page_streams(source)) {
             warn!(offer = %offer.short(), %failure, "cannot open the page streams to the source");
         }
-        match action {
-            Action::Serve { target } => self.serve(target).await,
-            Action::Prepare { source } => self.prepare(source).await,
-            Action::Freeze { target } => self.freeze(target).await,
-            Action::Fetch { source, root } => context.fetch(offer, source, root).await,
-            Action::Restore => Ok(self.step(GroupStep::Restore).await.map(|_| Outcome::Restored)?),
-            Action::Resume => Ok(self.resume().await),
-            Action::Fill { source } => self.fill(source).await,
-            Action::Thaw => {
+        match *step {
+            Step::Serve { target, mode, terms } => self.serve(target, mode, terms).await,
+            Step::Prepare(ref preparation) => self.prepare(preparation).await,
+            Step::Freeze { target, mode, max_downtime } => self.freeze(target, mode, max_downtime).await,
+            Step::Fetch { source, root } => context.fetch(offer, source, root).await,
+            Step::Restore { .. } => Ok(self.step(GroupStep::Restore).await.map(|_| Outcome::Restored)?),
+            Step::Resume { .. } => Ok(self.resume().await),
+            Step::Fill { source } => self.fill(source).await,
+            Step::Thaw => {
                 self.members.iter().for_each(|member| context.leaving.remove(member.transfer));
                 context.thaw(offer, &self.containers()).await
             }
-            Action::Discard => {
+            Step::Discard { elsewhere } => {
                 self.close_page_streams();
                 context.discard(offer, &self.containers(), elsewhere).await
             }
-            Action::Release => {
+            Step::Release => {
                 settled(join_all(self.members.iter().map(|one| context.release(offer, one.container))).await)
             }
         }
-    }
-
-    fn leader(&self) -> &Known {
-        &self.members[0].known
     }
 
     fn containers(&self) -> Vec<ContainerId> {
@@ -136,9 +128,9 @@ impl<'a> GroupTask<'a> {
         })
     }
 
-    fn offer_streams(&self) {
+    fn offer_streams(&self, mode: Mode) {
         for member in &self.members {
-            self.context.leaving.insert_as(member.transfer, self.offer, member.container, self.leader().profile.mode);
+            self.context.leaving.insert_as(member.transfer, self.offer, member.container, mode);
         }
     }
 
@@ -151,42 +143,42 @@ impl<'a> GroupTask<'a> {
     }
 
     // H4, source
-    async fn serve(&self, target: SiteId) -> Result<Outcome, Failure> {
+    async fn serve(&self, target: SiteId, mode: Mode, terms: Terms) -> Result<Outcome, Failure> {
         let (context, dir) = (self.context, self.context.disk(self.offer, "spec"));
         let paths = self.paths(&dir, Which::Files);
         self.store_members().await?;
         for one in &paths {
-            context.begin_attempt(self.offer, one.container, &one.dir, self.leader().terms).await?;
+            context.begin_attempt(self.offer, one.container, &one.dir, terms).await?;
         }
         context.runtime.group_step(GroupStep::Describe, paths).await?;
-        self.offer_streams();
+        self.offer_streams(mode);
         context.publish(self.offer, Part::Spec, dir, target).await.map(|_| Outcome::Serving)
     }
 
     // H4, target
-    async fn prepare(&self, source: SiteId) -> Result<Outcome, Failure> {
+    async fn prepare(&self, preparation: &Preparation) -> Result<Outcome, Failure> {
+        let source = preparation.source;
         let (context, offer, dir) = (self.context, self.offer, self.context.disk(self.offer, "spec"));
         self.store_members().await?;
         context.pull(context.part(offer, Part::Spec, source, &dir)).await?;
         let (paths, mut admitted, mut precopies, mut files) =
             (self.paths(&dir, Which::Files), Vec::new(), Vec::new(), Vec::new());
         // One image after the other, so that a layer that two of them have travels once.
-        for (member, one) in self.members.iter().zip(&paths) {
+        for ((member, incoming), one) in self.members.iter().zip(&preparation.members).zip(&paths) {
             Spec::peek(&one.dir, one.container).ok_or(Failure::Other("list of members"))?;
-            admitted.push(context.admit(member.transfer, member.container, &member.known, source, &one.dir).await?);
+            admitted.push(context.admit(member.transfer, preparation, incoming, &one.dir).await?);
         }
         for (member, one) in self.members.iter().zip(&paths) {
-            precopies
-                .push(context.begin_precopy(member.transfer, member.container, self.leader(), source, &one.dir).await?);
+            precopies.push(context.begin_precopy(member.transfer, member.container, preparation, &one.dir).await?);
             files.push(context.open(member.transfer, source, Which::Files)?);
         }
         context.runtime.group_step(GroupStep::Prepare, paths).await?;
         drop((admitted, files));
-        if let Some(guest) = &self.leader().disk {
+        if let Some(guest) = &preparation.leader().disk {
             guest.measure().await;
             guest.admit(0).await?;
         }
-        let is_warm = self.leader().accepts_warm_pages;
+        let is_warm = preparation.accepts_warm_pages;
         let received = join_all(self.members.iter().zip(&precopies).filter_map(|(member, precopy)| {
             Some(context.receive_ahead(offer, member.container, precopy.as_ref()?.0.clone(), is_warm))
         }));
@@ -196,13 +188,11 @@ impl<'a> GroupTask<'a> {
     }
 
     // H5
-    async fn freeze(&self, target: SiteId) -> Result<Outcome, Failure> {
+    async fn freeze(&self, target: SiteId, mode: Mode, max_downtime: Option<Millis>) -> Result<Outcome, Failure> {
         let (context, dir) = (self.context, self.context.memory(self.offer));
         make(&dir).await?;
         let turn = context.turns.take(self.offer).await;
-        let limits = self.members.iter().map(|member| member.known.profile.max_downtime_ms);
-        let limit = limits.filter(|limit| *limit > Millis(0)).min();
-        if let Some(max_downtime) = limit.filter(|_| self.leader().profile.mode == Mode::PreCopy) {
+        if let Some(max_downtime) = max_downtime.filter(|_| mode == Mode::PreCopy) {
             let left = first_error(
                 join_all(self.members.iter().map(|one| context.runtime.precopy_remaining(one.container))).await,
             )?;
@@ -213,7 +203,7 @@ impl<'a> GroupTask<'a> {
         let (freeze, collect) =
             self.step(GroupStep::Freeze).await?.map_or((Millis(0), Millis(0)), |it| (it.stop_ms, it.copy_ms));
         turn.end_after(Duration::from_millis(freeze.0) * super::source::RESTORE_IN_DUMPS);
-        self.offer_streams();
+        self.offer_streams(mode);
         context.publish_checkpoint(self.offer, target, freeze, collect).await
     }
 

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use godwit_checkpoint::inventory::Terms;
-use godwit_protocol::container::{Mode, Profile};
+use godwit_protocol::container::Mode;
 use godwit_protocol::handoff::Outcome;
 use godwit_protocol::{ContainerId, Millis, OfferId, SiteId};
 
@@ -62,7 +62,8 @@ impl Context {
         &self,
         offer: OfferId,
         container: ContainerId,
-        Profile { mode, max_downtime_ms: max_downtime, .. }: Profile,
+        mode: Mode,
+        max_downtime: Option<Millis>,
         target: SiteId,
     ) -> Result<Outcome, Failure> {
         let dir = self.memory(offer);
@@ -72,7 +73,7 @@ impl Context {
             (Millis(0), Millis(0))
         } else {
             let turn = self.turns.take(offer).await;
-            if mode == Mode::PreCopy && max_downtime > Millis(0) {
+            if let Some(max_downtime) = max_downtime.filter(|_| mode == Mode::PreCopy) {
                 let left = self.runtime.precopy_remaining(container).await?;
                 if let Some(left) = left.filter(|left| *left > max_downtime) {
                     return Err(Failure::TooMuchLeft { left, max_downtime });

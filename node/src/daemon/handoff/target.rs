@@ -22,8 +22,8 @@ use crate::error::chain;
 use crate::runtime::admission::Admitted;
 use crate::runtime::{self, ErrorKind, State};
 
-use super::Known;
 use super::context::{Context, Failure, lock, make, remove};
+use super::{Expected, Incoming, Preparation};
 use streams::Which;
 
 /// How long after the `Yield` to wait for the checkpoint pull that was started ahead, before starting a new pull.
@@ -38,22 +38,21 @@ impl Context {
         &self,
         offer: OfferId,
         container: ContainerId,
-        known: Known,
-        source: SiteId,
+        preparation: &Preparation,
     ) -> Result<Outcome, Failure> {
-        let dir = self.disk(offer, "spec");
+        let (source, incoming, dir) = (preparation.source, preparation.leader(), self.disk(offer, "spec"));
         self.pull(self.part(offer, Part::Spec, source, &dir)).await?;
-        let _admitted = self.admit(offer, container, &known, source, &dir).await?;
-        let precopy = self.begin_precopy(offer, container, &known, source, &dir).await?;
+        let _admitted = self.admit(offer, preparation, incoming, &dir).await?;
+        let precopy = self.begin_precopy(offer, container, preparation, &dir).await?;
         let (files, bridge) = self.open(offer, source, Which::Files)?;
         let spec = self.runtime.prepare(container, dir, files).await?;
         // Dropping the bridge closes only its listener: an open file stream continues.
         drop(bridge);
-        if let Err(failure) = known.check(&spec) {
+        if let Err(failure) = check(&incoming.arrival.expected, &spec) {
             self.runtime.discard(container, false).await?;
             return Err(failure);
         }
-        if let Some(guest) = &known.disk {
+        if let Some(guest) = &incoming.disk {
             guest.measure().await;
             if let Err(refusal) = guest.admit(0).await {
                 self.runtime.discard(container, false).await?;
@@ -61,7 +60,7 @@ impl Context {
             }
         }
         if let Some((socket, _bridge)) = precopy {
-            self.receive_ahead(offer, container, socket, known.accepts_warm_pages).await?;
+            self.receive_ahead(offer, container, socket, preparation.accepts_warm_pages).await?;
         }
         self.expect_checkpoint(offer, source);
         Ok(Outcome::Prepared)
@@ -71,20 +70,20 @@ impl Context {
     pub(super) async fn admit(
         &self,
         offer: OfferId,
-        container: ContainerId,
-        known: &Known,
-        source: SiteId,
+        preparation: &Preparation,
+        Incoming { arrival, variant, image_holders, disk }: &Incoming,
         dir: &Path,
     ) -> Result<Option<Admitted>, Failure> {
-        if runtime::containers::read_terms(dir).is_ok_and(|terms| terms.common(known.terms) != terms) {
+        let (container, image) = (arrival.container, arrival.expected.image);
+        if runtime::containers::read_terms(dir).is_ok_and(|terms| terms.common(preparation.terms) != terms) {
             return Err(Failure::Terms);
         }
         // The runtime reports a specification that cannot be read.
         let admitted =
-            Spec::peek(dir, container).map(|spec| known.admit(&Way::Handoff(container), &spec)).transpose()?;
-        match &known.variant {
+            Spec::peek(dir, container).map(|spec| arrival.admit(&Way::Handoff(container), &spec)).transpose()?;
+        match variant {
             Some(variant) => {
-                if let Some(guest) = &known.disk
+                if let Some(guest) = disk
                     && !self.runtime.image_present(variant.id).await?
                 {
                     self.unless_ended(offer, guest.pull(variant.reference.to_string())).await??;
@@ -92,12 +91,12 @@ impl Context {
                 self.substitute_image(offer, container, variant, dir).await?;
             }
             None => {
-                let transfer = self.obtain_image(offer, known.image, source, known.members.clone());
-                GuestDisk::receive(known.disk.as_ref(), known.image, transfer).await?;
+                let transfer = self.obtain_image(offer, image, preparation.source, image_holders.clone());
+                GuestDisk::receive(disk.as_ref(), image, transfer).await?;
             }
         }
         // Check the specification before the engine sees it. The one that the engine was given is checked again later.
-        Spec::peek(dir, container).map_or(Ok(()), |spec| known.check(&spec))?;
+        Spec::peek(dir, container).map_or(Ok(()), |spec| check(&arrival.expected, &spec))?;
         Ok(admitted)
     }
 
@@ -106,14 +105,16 @@ impl Context {
         &self,
         offer: OfferId,
         container: ContainerId,
-        known: &Known,
-        source: SiteId,
+        preparation: &Preparation,
         dir: &Path,
     ) -> Result<Option<(PathBuf, streams::Bridge)>, Failure> {
-        let precopy = known.profile.mode.uses_precopy().then(|| self.open(offer, source, Which::Ahead)).transpose()?;
+        let (source, mode) = (preparation.source, preparation.leader().arrival.expected.profile.mode);
+        let precopy = mode.uses_precopy().then(|| self.open(offer, source, Which::Ahead)).transpose()?;
         if let Some((socket, _)) = &precopy
-            && let Err(error) =
-                self.runtime.begin_precopy(container, dir.to_owned(), socket.clone(), known.accepts_warm_pages).await
+            && let Err(error) = self
+                .runtime
+                .begin_precopy(container, dir.to_owned(), socket.clone(), preparation.accepts_warm_pages)
+                .await
         {
             info!(offer = %offer.short(), error = chain(&error), "cannot start the pre-copy before the container is created");
         }
@@ -275,4 +276,9 @@ impl Context {
         remove(&self.memory(offer)).await?;
         Ok(Outcome::Settled)
     }
+}
+
+/// Fails if the specification that the source sent differs from the ledger's.
+fn check(expected: &Expected, spec: &Spec) -> Result<(), Failure> {
+    expected.mismatch(spec).map_or(Ok(()), |what| Err(Failure::Other(what)))
 }

@@ -6,17 +6,18 @@ use super::streams::Which;
 use super::*;
 use crate::chunks::PartKey;
 use crate::runtime::traits::{ImageOps, StateOps};
-use crate::runtime::{self, Answer, Deploy, Description, ErrorKind, Filled, Frozen, Layered, Resumed, State};
+use crate::runtime::{self, Answer, Description, ErrorKind, Filled, Frozen, Layered, Resumed, Spec, State};
 use futures::FutureExt;
+use godwit_checkpoint::inventory::Terms;
 use godwit_net::testing::{Site, TCP, pair, soon};
-use godwit_protocol::container::Image;
+use godwit_protocol::Millis;
+use godwit_protocol::container::Mode;
+use godwit_protocol::handoff::Action;
 use sha2::{Digest, Sha256};
 use std::path::{Path, PathBuf};
 use tokio::io::AsyncReadExt;
 use tokio::sync::{Notify, oneshot};
 use tokio_util::sync::CancellationToken;
-
-type Lie = fn(&mut Spec);
 
 const CONTAINER: ContainerId = ContainerId([1; 16]);
 const OFFER: OfferId = OfferId([2; 32]);
@@ -93,6 +94,20 @@ impl MigrationOps for Silent {
     }
 }
 
+#[derive(Debug)]
+struct Unguarded;
+
+impl Guard for Unguarded {
+    fn before<'a>(&'a self, _: &'a Task) -> BoxFuture<'a, Result<Permit, runtime::Error>> {
+        Box::pin(ready(Ok(Permit { is_granted: true, _lock: None })))
+    }
+}
+
+fn order(action: Action, step: Step) -> Order {
+    let (task, guard) = (Task { offer: OFFER, container: CONTAINER, action }, Arc::new(Unguarded));
+    Order { task, step, members: vec![(CONTAINER, IMAGE)], is_group: false, guard }
+}
+
 /// Returns a site's `Tasks` over a [`Silent`] engine, the engine's `asked` signal, and the container's end of the file stream.
 fn tasks_of(site: &Site, root: &Path) -> (Tasks, Arc<Notify>, UnixStream) {
     let (asked, (files, container)) = (Arc::new(Notify::new()), UnixStream::pair().unwrap());
@@ -123,8 +138,8 @@ async fn the_next_target_does_not_wait_for_the_image_that_the_last_one_lacked_an
     let ([last, next], image) = ([4, 5].map(|n| SiteId([n; 32])), ImageId(Sha256::digest(CONFIGURATION).into()));
     tasks.serve_image(CONTAINER, OFFER, image, last);
     soon(asked.notified()).await;
-    let action = Action::Serve { target: next };
-    tasks.start(Task { offer: OFFER, container: CONTAINER, action }, Known::gone());
+    let step = Step::Serve { target: next, mode: Mode::default(), terms: Terms::RELEASED };
+    tasks.start(order(Action::Serve { target: next }, step));
     soon(asked.notified()).await;
     tasks.serve_image(CONTAINER, OFFER, image, next);
     let key = PartKey { offer: OFFER, part: Part::Image };
@@ -180,55 +195,18 @@ async fn a_target_gets_nothing_more_of_a_container_once_the_handoff_is_over() {
 
 #[tokio::test]
 async fn a_restore_after_a_restart_can_ask_for_pages() {
-    for action in [Action::Restore, Action::Resume] {
+    let source = Some(SiteId([4; 32]));
+    for (action, step) in
+        [(Action::Restore, Step::Restore { source }), (Action::Resume, Step::Resume { source, is_returned: false })]
+    {
         let (root, site) = (tempfile::tempdir().unwrap(), Site::hidden(1));
         let (mut tasks, _asked, _files) = tasks_of(&site, root.path());
-        let known = Known { source: Some(SiteId([4; 32])), elsewhere: false, ..Known::gone() };
-        tasks.start(Task { offer: OFFER, container: CONTAINER, action }, known);
+        tasks.start(order(action, step));
         soon(async {
             while UnixStream::connect(tasks.context.socket(OFFER)).is_err() {
                 tokio::task::yield_now().await;
             }
         })
         .await;
-    }
-}
-
-#[test]
-fn what_a_source_says_otherwise_than_the_ledger_is_refused_by_name() {
-    let known = Known::gone();
-    let deploy = Deploy {
-        container: ContainerId([1; 16]),
-        name: "cam".into(),
-        image: "cam:1".into(),
-        command: vec![],
-        env: vec![],
-        ports: vec![],
-        volumes: vec![],
-        cpu: known.profile.cpu,
-        memory: known.profile.memory,
-        gpu: known.profile.gpu,
-        address: known.address,
-        hostname: None,
-        options: Default::default(),
-        volume_scope: None,
-        kind: known.profile.kind,
-    };
-    let spec = Spec { deploy, image: Image { id: known.image, reference: Text::clipped("cam:1") } };
-    assert!(known.check(&spec).is_ok());
-    let lies: [(&str, Lie); 7] = [
-        ("image", |spec| spec.image.id = ImageId([1; 32])),
-        ("address", |spec| spec.deploy.address = Address([10, 77, 0, 1].into())),
-        ("CPU", |spec| spec.deploy.cpu = MilliCpu(1)),
-        ("memory", |spec| spec.deploy.memory = Bytes(1)),
-        ("GPUs", |spec| spec.deploy.gpu = 1),
-        ("kind", |spec| spec.deploy.kind = Kind::Stateless),
-        ("volume", |spec| spec.deploy.options.named_volumes = [("other".to_owned(), "/data".to_owned())].into()),
-    ];
-    for (what, lie) in lies {
-        let mut spec = spec.clone();
-        lie(&mut spec);
-        let refused = known.check(&spec).unwrap_err().to_string();
-        assert!(refused.contains(what), "{what}: {refused}");
     }
 }

@@ -1,25 +1,20 @@
 //! Performs the effects of the site state machine and of the replica, in order.
 
-use godwit_checkpoint::inventory::Terms;
 use godwit_ledger::replica::Effect as ReplicaEffect;
 use godwit_protocol::effect::{Effect, Notice as Told, What};
 use godwit_protocol::handoff::direct::DirectMessage;
-use godwit_protocol::handoff::{Action, JournalEntry, Task};
+use godwit_protocol::handoff::{Action, JournalEntry};
 use godwit_protocol::record::evidence::Evidence;
-use godwit_protocol::record::offer::OfferReason;
-use godwit_protocol::{Message, OfferId, Signed, SiteId};
+use godwit_protocol::{Message, OfferId, Signed};
 use tracing::{debug, warn};
 
-use super::Host;
+use super::{Host, orders};
 use crate::api::request::Notice;
 use crate::clock::now;
 use crate::daemon::gossip::publish;
-use crate::daemon::handoff::image_transfer;
-use crate::daemon::handoff::terms;
 use crate::daemon::history::describe::say;
 use crate::daemon::loop_core::{Fatal, container_of};
 use crate::daemon::replica::Left;
-use crate::daemon::warm::accepts_warm_pages;
 use crate::error::chain;
 
 impl Host {
@@ -55,17 +50,6 @@ impl Host {
         Ok(())
     }
 
-    /// The terms of an attempt, by the winner's bid. Under rules 1 a bid has no attributes, and its announcement counts.
-    fn terms_with(&self, target: &SiteId, task: &Task) -> Terms {
-        let state = self.core.ledger.state();
-        let mut bids = state.offer_attributes(&task.offer).into_iter().flat_map(|tagged| &tagged.bids);
-        let bid = bids.find(|(site, _)| site == target).map(|(_, attributes)| attributes.clone());
-        let theirs = terms::announced(&bid.or_else(|| self.core.site.announced(now(), target)).unwrap_or_default());
-        let is_manual = state.offer(&task.offer).is_some_and(|it| matches!(it.body.why, OfferReason::Manual { .. }));
-        let is_forced = self.context.config.force_moves || is_manual && self.core.forced.contains(&task.container);
-        self.context.terms.common(theirs).forced(is_forced)
-    }
-
     /// Performs the site state machine's effects in order. Returns the ids of the offers that they appended.
     pub(super) fn apply_effects(&mut self, effects: Vec<Effect>) -> Result<Vec<OfferId>, Fatal> {
         let mut offers = Vec::new();
@@ -86,35 +70,20 @@ impl Host {
                 }
                 Effect::Say { to, word: message } => self.context.send(to, message),
                 Effect::Do(task) => {
-                    let mut known = self.core.known(&task.container, matches!(task.action, Action::Prepare { .. }));
-                    known.guard = Some(self.failover.guard_of(&self.core, &task));
-                    let state = self.core.ledger.state();
-                    let (auction, image) = (state.offer(&task.offer), self.core.site.image_of(&task.container));
-                    known.source = auction.map(|auction| auction.source);
-                    known.variant = image.filter(|image| auction.is_some_and(|open| open.body.needs.image != image.id));
-                    if let Action::Prepare { source } = task.action {
-                        known.members = image_transfer::members_with(known.image, source, state, &self.context.net);
-                        known.accepts_warm_pages = accepts_warm_pages(&self.core, &source);
-                        for (_, follower) in &mut known.followers {
-                            follower.members =
-                                image_transfer::members_with(follower.image, source, state, &self.context.net);
-                        }
+                    let guard = self.failover.guard_of(&self.core, &task);
+                    let order = orders::of(&self.core, &task, guard);
+                    if let Action::Prepare { .. } = task.action {
                         self.mark_stopped_members(&task);
                     }
-                    if let Action::Serve { target } = task.action {
-                        known.terms = self.terms_with(&target, &task);
-                        for member in state.group_members(&task.container) {
+                    if let Action::Serve { .. } = task.action {
+                        for member in self.core.ledger.state().group_members(&task.container) {
                             self.execs.end(&mut self.core, member);
                         }
-                    }
-                    for (_, follower) in &mut known.followers {
-                        (follower.source, follower.terms) = (known.source, known.terms);
-                        follower.accepts_warm_pages = known.accepts_warm_pages;
                     }
                     if let Some(awake) = self.hooks.end() {
                         self.core.tasks.start_other(task.container, awake.cancelled_owned());
                     }
-                    self.core.tasks.start(task, known);
+                    self.core.tasks.start(order);
                 }
                 Effect::Renew => {
                     if self.may_restart() {

@@ -13,6 +13,7 @@ mod dispatch;
 mod effects;
 mod inbound;
 mod neighbours;
+mod orders;
 mod stopped_members;
 
 use std::sync::Arc;

@@ -12,14 +12,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use godwit_ledger::{failover, replica};
-use godwit_protocol::ContainerId;
 use godwit_protocol::effect::Effect;
 use godwit_protocol::handoff::JournalEntry;
 use godwit_protocol::site::{self, Load, Site};
+use godwit_protocol::{ContainerId, ImageId};
 use tokio::sync::oneshot;
 
 use super::context::SiteContext;
-use super::handoff::{Known, Tasks};
+use super::handoff::{Arrival, Expected, Tasks};
 use super::history::History;
 use super::replica::Ledger;
 use super::routing::Routes;
@@ -121,28 +121,29 @@ impl LoopCore {
         self.tasks.start_other(self.ledger.state().leader(&container), work);
     }
 
-    /// Collects the ledger's data on a container for a handoff task. If the container `arrives` here, this includes its
-    /// capabilities, name scope and tenant isolation.
-    pub fn known(&self, container: &ContainerId, arrives: bool) -> Known {
+    /// A container and, if it leads a group, its followers, each with the image that it runs here. A container that has left the
+    /// mesh is only ever dropped, and gets the zero id.
+    pub fn with_followers(&self, container: &ContainerId) -> Vec<(ContainerId, ImageId)> {
         let state = self.ledger.state();
-        // A container that has left the mesh is only ever dropped, which needs no image.
-        let mut known = state.container(container).map_or_else(Known::gone, |known| Known::of(known, &self.context.me));
-        known.image = self.site.image_of(container).map_or(known.image, |image| image.id);
-        known.terms = self.context.terms;
-        known.group = state.group(container);
-        if arrives {
-            known.capabilities = state.container_attributes(container).get().unwrap_or_default();
-            known.scope = state.first_name_scope(container);
-            known.volumes = super::volume_names::of(state.container_attributes(container));
-            known.admission = Some(self.context.admission_at(state));
-            known.isolation = self.isolation_of(container);
-            known.disk = self.context.disk.guest_at(state.home(container).as_ref());
-        }
-        if state.leader(container) == *container {
-            let followers = state.group_members(container).into_iter().skip(1);
-            known.followers = followers.map(|id| (id, self.known(&id, arrives))).collect();
-        }
-        known
+        let followers =
+            state.group_members(container).into_iter().skip(1).filter(|_| state.leader(container) == *container);
+        let image = |id: &ContainerId| {
+            let registered = || state.container(id).map_or(ImageId([0; 32]), |known| known.register.image.id);
+            self.site.image_of(id).map_or_else(registered, |image| image.id)
+        };
+        [*container].into_iter().chain(followers).map(|id| (id, image(&id))).collect()
+    }
+
+    /// The inputs for creating a container here. Those of its followers come after its own.
+    pub fn arrivals(&self, container: &ContainerId) -> Vec<Arrival> {
+        let state = self.ledger.state();
+        let arrival = |(container, image)| Arrival {
+            container,
+            expected: Expected::of(state, &container, image),
+            admission: self.context.admission_at(state),
+            isolation: self.isolation_of(&container),
+        };
+        self.with_followers(container).into_iter().map(arrival).collect()
     }
 
     /// The isolation that must be enforced before a container starts; `None` for one without a home.

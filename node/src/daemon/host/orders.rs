@@ -1,0 +1,62 @@
+//! Collects the inputs of each handoff step from the ledger and the site's state.
+
+use std::sync::Arc;
+
+use godwit_checkpoint::inventory::Terms;
+use godwit_protocol::handoff::{Action, Task};
+use godwit_protocol::record::offer::OfferReason;
+use godwit_protocol::{ContainerId, Millis, SiteId};
+
+use crate::clock::now;
+use crate::daemon::handoff::{Arrival, Guard, Incoming, Order, Preparation, Step, image_transfer, terms};
+use crate::daemon::loop_core::LoopCore;
+use crate::daemon::warm::accepts_warm_pages;
+
+/// The order for a task that the site state machine has just requested.
+pub(super) fn of(core: &LoopCore, task: &Task, guard: Arc<dyn Guard>) -> Order {
+    let (state, members) = (core.ledger.state(), core.with_followers(&task.container));
+    let profile = |id: &ContainerId| state.container(id).map(|known| known.register.profile);
+    let mode = profile(&task.container).map(|profile| profile.mode).unwrap_or_default();
+    let (source, elsewhere) = (state.offer(&task.offer).map(|auction| auction.source), !core.owns(&task.container));
+    let step = match task.action {
+        Action::Serve { target } => Step::Serve { target, mode, terms: terms_with(core, &target, task) },
+        Action::Prepare { source } => Step::Prepare(preparation(core, task, source)),
+        Action::Freeze { target } => {
+            let limits = members.iter().filter_map(|(id, _)| Some(profile(id)?.max_downtime_ms));
+            Step::Freeze { target, mode, max_downtime: limits.filter(|limit| *limit > Millis(0)).min() }
+        }
+        Action::Fetch { source, root } => Step::Fetch { source, root },
+        Action::Restore => Step::Restore { source },
+        Action::Resume => Step::Resume { source, is_returned: elsewhere },
+        Action::Fill { source } => Step::Fill { source },
+        Action::Discard => Step::Discard { elsewhere },
+        Action::Thaw => Step::Thaw,
+        Action::Release => Step::Release,
+    };
+    Order { task: task.clone(), step, members, is_group: state.group(&task.container).is_some(), guard }
+}
+
+fn preparation(core: &LoopCore, task: &Task, source: SiteId) -> Preparation {
+    let (state, context) = (core.ledger.state(), &core.context);
+    let offered = state.offer(&task.offer).map(|auction| auction.body.needs.image);
+    let variant = core.site.image_of(&task.container).filter(|image| offered.is_some_and(|id| id != image.id));
+    let incoming = |arrival: Arrival| Incoming {
+        variant: variant.clone().filter(|_| arrival.container == task.container),
+        image_holders: image_transfer::members_with(arrival.expected.image, source, state, &context.net),
+        disk: context.disk.guest_at(state.home(&arrival.container).as_ref()),
+        arrival,
+    };
+    let members = core.arrivals(&task.container).into_iter().map(incoming).collect();
+    Preparation { source, terms: context.terms, accepts_warm_pages: accepts_warm_pages(core, &source), members }
+}
+
+/// The terms of an attempt, by the winner's bid. Under rules 1 a bid has no attributes, and its announcement counts.
+fn terms_with(core: &LoopCore, target: &SiteId, task: &Task) -> Terms {
+    let state = core.ledger.state();
+    let mut bids = state.offer_attributes(&task.offer).into_iter().flat_map(|tagged| &tagged.bids);
+    let bid = bids.find(|(site, _)| site == target).map(|(_, attributes)| attributes.clone());
+    let theirs = terms::announced(&bid.or_else(|| core.site.announced(now(), target)).unwrap_or_default());
+    let is_manual = state.offer(&task.offer).is_some_and(|it| matches!(it.body.why, OfferReason::Manual { .. }));
+    let is_forced = core.context.config.force_moves || is_manual && core.forced.contains(&task.container);
+    core.context.terms.common(theirs).forced(is_forced)
+}
