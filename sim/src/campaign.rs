@@ -2,9 +2,9 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use serde::Serialize;
 
 use crate::marks::Marks;
@@ -69,25 +69,21 @@ pub fn campaign(
             scope.spawn(|| {
                 loop {
                     let number = next.fetch_add(1, Ordering::Relaxed);
-                    if !goes_on(number) || lock(&total).broken.len() >= 10 {
+                    if !goes_on(number) || total.lock().broken.len() >= 10 {
                         next.fetch_sub(1, Ordering::Relaxed);
                         return;
                     }
                     let plan = plan(first.wrapping_add(number));
                     let summary = run(&plan);
-                    let mut total = lock(&total);
+                    let mut total = total.lock();
                     total.add(&plan, &summary);
                     tell(&total, number + 1);
                 }
             });
         }
     });
-    let total = total.into_inner().unwrap_or_else(PoisonError::into_inner);
+    let total = total.into_inner();
     (total, first.wrapping_add(next.into_inner()))
-}
-
-fn lock(total: &Mutex<Total>) -> std::sync::MutexGuard<'_, Total> {
-    total.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Total {

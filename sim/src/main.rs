@@ -218,9 +218,9 @@ fn one(arguments: &Arguments) -> anyhow::Result<bool> {
 fn many(arguments: &Arguments, until: Until) -> anyhow::Result<bool> {
     let threads = arguments.threads.or_else(|| std::thread::available_parallelism().ok().map(Into::into)).unwrap_or(1);
     let began = Instant::now();
-    let told = std::sync::Mutex::new((began, 0));
+    let told = parking_lot::Mutex::new((began, 0));
     let tell = |total: &Total, run: u64| {
-        let mut told = told.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let mut told = told.lock();
         let (last, broken) = &mut *told;
         // What is broken is said at once: it may take hours until the end.
         for (plan, violation) in total.broken.iter().skip(*broken) {

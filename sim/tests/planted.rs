@@ -3,14 +3,13 @@
 //!
 //! `cargo test --workspace --features godwit-sim/planted --test planted -- --nocapture` prints the seeds that catch them.
 
-use std::sync::{Mutex, PoisonError};
-
 use godwit_protocol::Millis;
 use godwit_protocol::planted::{Bug, plant};
 use godwit_sim::byzantine::Behaviour;
 use godwit_sim::campaign::run;
 use godwit_sim::shrink::shrink;
 use godwit_sim::{Faults, Plan};
+use parking_lot::Mutex;
 
 /// A bug is planted in the whole process, and `cargo test` runs tests as threads of one: they take turns.
 static PLANTING: Mutex<()> = Mutex::new(());
@@ -39,7 +38,7 @@ const fn known_seed(bug: Bug) -> u64 {
 
 #[test]
 fn every_planted_bug_is_caught() {
-    let _planting = PLANTING.lock().unwrap_or_else(PoisonError::into_inner);
+    let _planting = PLANTING.lock();
     let (mut missed, mut broken) = (Vec::new(), Vec::new());
     for bug in Bug::ALL {
         plant(Some(bug));
@@ -81,7 +80,7 @@ fn every_planted_bug_is_caught() {
 
 #[test]
 fn a_failing_run_is_made_smaller() {
-    let _planting = PLANTING.lock().unwrap_or_else(PoisonError::into_inner);
+    let _planting = PLANTING.lock();
     plant(Some(Bug::CrashThaws));
     let mut plans = (0..).take(MAX_SEEDS).map(|seed| Plan { sites: 7, containers: 6, ..Plan::new(seed, Faults::ALL) });
     let plan = plans.find(|plan| !run(plan).violations.is_empty()).expect("the bug is caught");

@@ -3,8 +3,8 @@
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use rustix::fs::{FallocateFlags, fallocate, statfs};
 
 use crate::{DiskUsage, remove_tree};
@@ -48,7 +48,7 @@ impl Reserve {
 
     /// Gives one slice to the file system. Returns false if none is left.
     pub fn release(&self) -> bool {
-        let _turn = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _turn = self.changing.lock();
         self.slices().any(|slice| {
             // XFS frees the blocks of a deleted file in the background, and ext4 after its next commit.
             drop(File::create(slice.join(BLOCKS)).and_then(|emptied| emptied.sync_all()));
@@ -61,7 +61,7 @@ impl Reserve {
     /// # Errors
     /// Those of the file system, which may lack `fallocate`.
     pub fn refill(&self) -> io::Result<()> {
-        let _turn = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _turn = self.changing.lock();
         if self.slice_bytes == 0 && self.directory.exists() {
             return remove_tree(&self.directory);
         }

@@ -1,7 +1,9 @@
 //! Divides the queries or connections in progress among the askers.
 
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use crate::AT_ONCE;
 
@@ -17,7 +19,7 @@ pub(crate) struct Turn(Turns, IpAddr);
 
 impl Turns {
     pub fn take(&self, asker: IpAddr) -> Option<Turn> {
-        let mut taken = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut taken = self.0.lock();
         let own = taken.iter().filter(|holder| **holder == asker).count();
         (own * HEADROOM < AT_ONCE - taken.len()).then(|| {
             taken.push(asker);
@@ -29,7 +31,7 @@ impl Turns {
 impl Drop for Turn {
     fn drop(&mut self) {
         let Self(Turns(taken), asker) = self;
-        let mut taken = taken.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut taken = taken.lock();
         if let Some(index) = taken.iter().position(|holder| holder == asker) {
             taken.swap_remove(index);
         }

@@ -8,7 +8,7 @@
 use std::collections::{HashMap, VecDeque};
 use std::io;
 use std::ops::Deref;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::SinkExt;
@@ -18,6 +18,7 @@ use godwit_protocol::{Malformed, MeshId, SiteId, codec, decode, encode};
 use libp2p::PeerId;
 use libp2p::bytes::Bytes;
 use libp2p_stream::Control;
+use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, ReadHalf, WriteHalf};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
@@ -206,7 +207,7 @@ impl Links {
 
     /// Ends the links of those who are no longer members.
     pub(super) fn retain_members(&self) {
-        self.lock().retain(|site, link| {
+        self.links.lock().retain(|site, link| {
             let keep = self.dialler.peers.is_member(site);
             if !keep {
                 link.cancel.cancel();
@@ -215,16 +216,12 @@ impl Links {
         });
     }
 
-    fn lock(&self) -> MutexGuard<'_, HashMap<SiteId, Link>> {
-        self.links.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn link(&self, site: SiteId) -> Result<Link, SendError> {
         if self.cancel.is_cancelled() {
             return Err(SendError::Closed);
         }
         let peer = self.dialler.peers.peer(&site).ok_or(SendError::NotMember(site))?;
-        Ok(self.lock().entry(site).or_insert_with(|| self.start(site, peer)).clone())
+        Ok(self.links.lock().entry(site).or_insert_with(|| self.start(site, peer)).clone())
     }
 
     fn start(&self, site: SiteId, peer: PeerId) -> Link {
@@ -320,7 +317,7 @@ impl Queue {
     fn push(&self, frame: Bytes) -> usize {
         let mut dropped = 0;
         {
-            let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut waiting = self.waiting.lock();
             let (frames, bytes) = &mut *waiting;
             *bytes += frame.len();
             frames.push_back(frame);
@@ -338,7 +335,7 @@ impl Queue {
     async fn pop(&self) -> Vec<Bytes> {
         loop {
             {
-                let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut waiting = self.waiting.lock();
                 let next = waiting.0.len().min(self.at_once);
                 if next > 0 {
                     let frames: Vec<Bytes> = waiting.0.drain(..next).collect();

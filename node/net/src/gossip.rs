@@ -1,7 +1,7 @@
 //! Gossips records, capacities, announcements and summaries through the mesh. A site forwards only messages that it has verified.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use godwit_ledger::record::{MAX_RECORD, SignedRecord, VerifiedRecord};
@@ -13,6 +13,7 @@ use libp2p::gossipsub::{
     self, ConfigBuilder, IdentTopic, MessageAcceptance, MessageAuthenticity, MessageId, PeerScoreParams,
     PeerScoreThresholds, TopicHash, TopicScoreParams, ValidationMode,
 };
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -298,7 +299,7 @@ impl Verifier {
     }
 
     fn newer(&self, author: SiteId, kind: Kind, sequence: u64) -> Result<(), Refusal> {
-        let (mut last, key) = (self.sequences.lock().unwrap_or_else(PoisonError::into_inner), (author, kind.channel()));
+        let (mut last, key) = (self.sequences.lock(), (author, kind.channel()));
         if last.get(&key).is_some_and(|last| *last >= sequence) {
             return Err(Refusal::Replayed);
         }

@@ -6,13 +6,14 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::net::Ipv4Addr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use godwit_protocol::record::membership::Role;
 use godwit_protocol::{ClientId, SiteId};
 use libp2p::multiaddr::Protocol;
 use libp2p::{Multiaddr, PeerId};
+use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tokio::sync::Notify;
 use tracing::warn;
 
@@ -49,7 +50,7 @@ impl ClientChanges {
         if clients.is_empty() {
             return;
         }
-        self.lock().extend(clients.into_iter().map(|client| (client, admitted)));
+        self.waiting.lock().extend(clients.into_iter().map(|client| (client, admitted)));
         self.arrived.notify_one();
     }
 
@@ -60,13 +61,10 @@ impl ClientChanges {
 
     /// Takes them all out.
     pub fn take(&self) -> BTreeMap<ClientId, bool> {
-        std::mem::take(&mut self.lock())
+        std::mem::take(&mut self.waiting.lock())
     }
 
     // Its critical sections cannot panic half way.
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<ClientId, bool>> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 /// In what capacity a peer is connected.
@@ -120,13 +118,12 @@ struct Pages {
 }
 
 impl PeerTable {
-    // Its critical sections cannot panic half way, so a poisoned lock holds no broken state.
     fn read(&self) -> RwLockReadGuard<'_, Pages> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner)
+        self.0.read()
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, Pages> {
-        self.0.write().unwrap_or_else(PoisonError::into_inner)
+        self.0.write()
     }
 
     /// Replaces the members; `own` is left out: nobody connects to itself.

@@ -8,7 +8,7 @@ use std::cell::Cell;
 use std::io;
 use std::num::NonZeroU32;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
@@ -22,6 +22,7 @@ use libp2p::swarm::{
     SubstreamProtocol, THandler, THandlerInEvent, THandlerOutEvent, ToSwarm,
 };
 use libp2p::{Multiaddr, PeerId, relay};
+use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use tokio::time::Sleep;
 
@@ -78,7 +79,7 @@ impl Budget {
 
     /// Takes all that is there.
     fn take(&self, now: Instant) -> u64 {
-        let (left, at) = &mut *self.left.lock().unwrap_or_else(PoisonError::into_inner);
+        let (left, at) = &mut *self.left.lock();
         let due = self.over(now.saturating_duration_since(*at).min(BURST));
         // Moments in which nothing becomes due add up.
         if due > 0 {
@@ -89,7 +90,7 @@ impl Budget {
 
     /// Gives back what was not used.
     fn give_back(&self, bytes: u64) {
-        self.left.lock().unwrap_or_else(PoisonError::into_inner).0 += bytes;
+        self.left.lock().0 += bytes;
     }
 }
 

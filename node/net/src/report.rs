@@ -2,13 +2,14 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::{SinkExt, StreamExt};
 use godwit_protocol::report::Report;
 use godwit_protocol::{ClientId, Malformed, MeshId, Signed, Verified, decode, encode};
 use libp2p::bytes::Bytes;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 use tokio_util::codec::{Framed, LengthDelimitedCodec};
@@ -118,20 +119,16 @@ impl Reports {
         let verified = tokio::task::spawn_blocking(move || report.verify(&mesh)).await;
         let verified = verified.map_err(|_| Why::Forged)?.map_err(|_| Why::Forged)?;
         // Only a signed sequence counts, so that nobody else can use up a client's numbers.
-        self.lock().insert(client, (sequence, Instant::now()));
+        self.last.lock().insert(client, (sequence, Instant::now()));
         Ok(verified)
     }
 
     fn newer(&self, client: ClientId, sequence: u64) -> Result<(), Why> {
-        match self.lock().get(&client) {
+        match self.last.lock().get(&client) {
             Some((last, _)) if *last >= sequence => Err(Why::Replayed),
             Some((_, at)) if at.elapsed() < INTERVAL_MIN => Err(Why::TooOften),
             _ => Ok(()),
         }
-    }
-
-    fn lock(&self) -> std::sync::MutexGuard<'_, HashMap<ClientId, (u64, Instant)>> {
-        self.last.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{SinkExt, StreamExt};
@@ -12,6 +12,7 @@ use godwit_protocol::neighbourhood::Summary;
 use godwit_protocol::version::Announcement;
 use godwit_protocol::{Hash, MeshId, Signed, SiteId, Verified, decode, encode};
 use libp2p::bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tokio_util::codec::{FramedRead, FramedWrite};
 
@@ -60,7 +61,7 @@ impl Summaries {
 
     // Its critical sections cannot panic half way.
     fn last(&self) -> MutexGuard<'_, HashMap<SiteId, (u64, Bytes)>> {
-        self.last.lock().unwrap_or_else(PoisonError::into_inner)
+        self.last.lock()
     }
 
     /// Verifies a summary, and keeps it if it is new.

@@ -1,11 +1,12 @@
 //! Tracks which connections are in use, so that a site of a large mesh can close the others.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use godwit_deadline::scaled;
 use libp2p::PeerId;
+use parking_lot::Mutex;
 
 /// For how long a connection counts as used after a message, a packet or a new stream.
 const LINGER: Duration = Duration::from_secs(30);
@@ -47,17 +48,13 @@ impl Use {
 
 impl Usage {
     // Its critical sections cannot panic half way.
-    fn lock(&self) -> MutexGuard<'_, HashMap<PeerId, Use>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub fn note(&self, peer: PeerId) {
-        self.lock().entry(peer).or_default().last = Some(Instant::now());
+        self.0.lock().entry(peer).or_default().last = Some(Instant::now());
     }
 
     /// None if the connection is being closed.
     pub fn count(&self, peer: PeerId, purpose: Purpose) -> Option<Counted> {
-        let mut all = self.lock();
+        let mut all = self.0.lock();
         let its = Some(all.entry(peer).or_default()).filter(|its| !its.is_closing)?;
         its.streams[purpose as usize] += 1;
         Some(Counted(self.clone(), peer, purpose))
@@ -65,34 +62,34 @@ impl Usage {
 
     /// Marks a connection as closing, unless an end has just begun to need it. Returns whether it did.
     pub fn begin_closing(&self, peer: PeerId) -> bool {
-        let mut all = self.lock();
+        let mut all = self.0.lock();
         let its = all.entry(peer).or_default();
         its.is_closing |= !its.is_needed_here() && !its.is_needed_there();
         its.is_closing
     }
 
     pub fn is_closing(&self, peer: &PeerId) -> bool {
-        self.lock().get(peer).is_some_and(|its| its.is_closing)
+        self.0.lock().get(peer).is_some_and(|its| its.is_closing)
     }
 
     /// A peer's last connection has ended.
     pub fn closed(&self, peer: &PeerId) {
-        self.lock().get_mut(peer).into_iter().for_each(|its| its.is_closing = false);
+        self.0.lock().get_mut(peer).into_iter().for_each(|its| its.is_closing = false);
     }
 
     /// Whether this site uses a connection, and whether its peer needs it.
     pub fn of(&self, peer: &PeerId) -> (bool, bool) {
-        self.lock().get(peer).map_or((false, false), |its| (its.is_needed_here(), its.is_needed_there()))
+        self.0.lock().get(peer).map_or((false, false), |its| (its.is_needed_here(), its.is_needed_there()))
     }
 
     pub fn forget_unused(&self) {
-        self.lock().retain(|_, its| its.is_needed_here() || its.is_needed_there() || its.is_closing);
+        self.0.lock().retain(|_, its| its.is_needed_here() || its.is_needed_there() || its.is_closing);
     }
 }
 
 impl Drop for Counted {
     fn drop(&mut self) {
-        if let Some(its) = self.0.lock().get_mut(&self.1) {
+        if let Some(its) = self.0.0.lock().get_mut(&self.1) {
             its.streams[self.2 as usize] -= 1;
         }
     }

@@ -10,10 +10,10 @@ use std::io;
 use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 use std::thread;
 
 use oci_spec::runtime::{Capability, Spec};
+use parking_lot::Mutex;
 use procfs::process::MountInfo;
 use rustix::fs::{AtFlags, CWD, MemfdFlags, Statx, StatxFlags, memfd_create, statfs, statx};
 
@@ -130,7 +130,7 @@ impl<'a> Fresh<'a> {
     /// processes map the same libraries thousands of times.
     fn foreign_mapping(&self, process: &Path, view: &View) -> io::Result<Option<PathBuf>> {
         let (maps, directory) = (fs::read(process.join("maps"))?, process.join("map_files"));
-        let accepted = || view.mapped.lock().unwrap_or_else(PoisonError::into_inner);
+        let accepted = || view.mapped.lock();
         for line in maps.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
             let Mapping { name, is_private, inode } = Mapping::parse(line).ok_or(io::ErrorKind::InvalidData)?;
             if inode == NO_FILE || is_private && !self.may_reopen_mappings() && accepted().contains(&inode) {

@@ -12,9 +12,9 @@ use std::fs::{self, DirBuilder, File};
 use std::io::{self, BufReader, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, FileExt};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
 use godwit_file::WriteOptions;
+use parking_lot::Mutex;
 
 use crate::format::{
     self, BATCH, BLOBS_MAX, BODY_MAX, COMMIT, DATA, GREETING, HAVE, Id, NODE, Node, STORED, UNCHANGED,
@@ -300,7 +300,7 @@ impl Store {
     /// Estimates the room that a node takes as files, from above: its data as often as it occurs, and a block for each node.
     /// A later call reads only the nodes that are new.
     pub fn expanded_size(&self, id: &Id) -> io::Result<u64> {
-        self.measure(id, &mut self.sizes.lock().unwrap_or_else(PoisonError::into_inner), DEPTH_MAX)
+        self.measure(id, &mut self.sizes.lock(), DEPTH_MAX)
     }
 
     fn measure(&self, id: &Id, sizes: &mut HashMap<Id, u64>, depth: u32) -> io::Result<u64> {

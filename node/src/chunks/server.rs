@@ -5,7 +5,7 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use futures::future::BoxFuture;
 use futures::{SinkExt, StreamExt, stream};
@@ -14,6 +14,7 @@ use godwit_net::{Endpoint, PeerStream, Protocol, Refusal, Refusals, framing, gre
 use godwit_protocol::handoff::manifest::{BadManifest, CHUNK, Manifest};
 use godwit_protocol::{Hash, LayerId, Malformed, OfferId, SiteId, decode, encode};
 use libp2p::bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio_util::codec::{FramedRead, FramedWrite};
 use tracing::{debug, warn};
@@ -84,7 +85,7 @@ impl Server {
     pub fn publish(&self, key: PartKey, dir: &Path, manifest: Manifest, allowed: SiteId) -> Result<Hash, PublishError> {
         manifest.check().map_err(PublishError::Bad)?;
         let root = manifest.root().map_err(PublishError::Encode)?;
-        self.lock().insert(key, Arc::new(Offered::new(dir, manifest, allowed)?));
+        self.parts.lock().insert(key, Arc::new(Offered::new(dir, manifest, allowed)?));
         self.published.notify_waiters();
         Ok(root)
     }
@@ -102,26 +103,22 @@ impl Server {
 
     /// Withdraws a part; pulls in progress are refused their next chunk.
     pub fn withdraw(&self, key: &PartKey) {
-        self.lock().remove(key);
+        self.parts.lock().remove(key);
     }
 
     /// Records that the target has fetched data of this handoff.
     pub fn took(&self, offer: OfferId) {
-        self.taken.lock().unwrap_or_else(PoisonError::into_inner).insert(offer);
+        self.taken.lock().insert(offer);
     }
 
     /// The handoffs whose targets have fetched data since the last call.
     #[must_use]
     pub fn taken(&self) -> BTreeSet<OfferId> {
-        std::mem::take(&mut *self.taken.lock().unwrap_or_else(PoisonError::into_inner))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<PartKey, Arc<Offered>>> {
-        self.parts.lock().unwrap_or_else(PoisonError::into_inner)
+        std::mem::take(&mut *self.taken.lock())
     }
 
     fn offered(&self, key: &PartKey, site: SiteId) -> Result<Arc<Offered>, Refused> {
-        let offered = self.lock().get(key).map(Arc::clone);
+        let offered = self.parts.lock().get(key).map(Arc::clone);
         offered.filter(|offered| offered.allowed == site).ok_or(Refused::NotOffered)
     }
 

@@ -71,7 +71,7 @@ pub struct Stage {
     path: PathBuf,
     dir: Dir,
     manifest: Manifest,
-    open: std::sync::Mutex<HashMap<u32, std::sync::Arc<File>>>,
+    open: parking_lot::Mutex<HashMap<u32, std::sync::Arc<File>>>,
 }
 
 impl Stage {
@@ -93,7 +93,7 @@ impl Stage {
         let known: HashSet<&str> = manifest.files.iter().map(|file| file.path.as_str()).collect();
         remove_unknown(&path, "", &known)?;
         let dir = Dir::open(&path).map_err(failed("open", &path))?;
-        let stage = Self { into: into.to_owned(), path, dir, manifest, open: std::sync::Mutex::default() };
+        let stage = Self { into: into.to_owned(), path, dir, manifest, open: parking_lot::Mutex::default() };
         stage.check_room()?;
         let missing = stage.missing()?;
         Ok((stage, missing))
@@ -196,7 +196,7 @@ impl Stage {
     }
 
     fn file(&self, index: u32) -> io::Result<std::sync::Arc<File>> {
-        let mut open = self.open.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let mut open = self.open.lock();
         if let Some(file) = open.get(&index) {
             return Ok(file.clone());
         }

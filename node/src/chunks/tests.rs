@@ -3,7 +3,6 @@
 mod help;
 
 use std::path::Path;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
@@ -12,6 +11,7 @@ use godwit_net::testing::{QUIC, Site, TCP, pair, site, soon};
 use godwit_net::{Protocol, Refusal, framing, greet};
 use godwit_protocol::handoff::manifest::{CHUNK, Manifest};
 use godwit_protocol::{Hash, OfferId, SiteId, decode, encode};
+use parking_lot::Mutex;
 use tokio_util::codec::Framed;
 
 use super::wire::{ANSWER_MAX, Answer, ChunkIndex, Request};
@@ -73,13 +73,13 @@ async fn a_directory_travels(listen: &str) {
     let scene = Scene::set(listen).await;
     let seen = Mutex::new(Vec::new());
     let root = scene.manifest.root().unwrap();
-    let pull = scene.pull().expect_root(root).run(|progress| seen.lock().unwrap().push(progress));
+    let pull = scene.pull().expect_root(root).run(|progress| seen.lock().push(progress));
     let pulled = soon(pull).await.unwrap();
     assert!(scene.arrived());
     assert_eq!((pulled.root, pulled.manifest.clone()), (root, scene.manifest.clone()));
     assert_eq!(pulled.transferred, scene.manifest.bytes().0);
     assert_eq!(pulled.reconnections, 0);
-    let seen = seen.into_inner().unwrap();
+    let seen = seen.into_inner();
     assert!(seen.windows(2).all(|pair| pair[0].done <= pair[1].done));
     assert_eq!(seen.last().unwrap().done, scene.manifest.bytes().0);
 

@@ -1,12 +1,13 @@
 //! The state that all sessions of one pull share: the plan, the pieces still missing, and the progress.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
 
 use godwit_net::{Endpoint, Refusal};
 use godwit_protocol::handoff::manifest::{File, Manifest};
 use godwit_protocol::{Hash, SiteId};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::SetOnce;
 
 use super::error::PullError;
@@ -93,12 +94,12 @@ impl<'a> Transfer<'a> {
     }
 
     pub fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// The final state, and the plan if a manifest arrived.
     pub fn into_parts(self) -> (State, Option<Plan>) {
-        (self.state.into_inner().unwrap_or_else(PoisonError::into_inner), self.plan.into_inner())
+        (self.state.into_inner(), self.plan.into_inner())
     }
 
     /// The network endpoint of the pull.

@@ -13,12 +13,12 @@ pub(crate) mod oom;
 pub mod platform;
 
 use std::path::PathBuf;
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use godwit_protocol::capacity::Share;
 use godwit_protocol::{Bytes, MilliCpu};
 use nix::time::ClockId;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
@@ -238,7 +238,7 @@ pub async fn watch(scope: Scope) -> Result<watch::Receiver<SiteLoad>, Error> {
                 () = sender.closed() => return,
             }
             let sampler = sampler.clone();
-            match on_thread(move || sampler.lock().unwrap_or_else(|e| e.into_inner()).sample()).await {
+            match on_thread(move || sampler.lock().sample()).await {
                 Ok(load) => drop(sender.send(load)),
                 Err(error) => {
                     tracing::warn!(error = &error as &dyn std::error::Error, "monitor.sample")

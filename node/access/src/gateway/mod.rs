@@ -13,7 +13,7 @@ mod table;
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -24,6 +24,7 @@ use godwit_protocol::site::Input;
 use godwit_protocol::vehicle::Attachment;
 use godwit_protocol::version::Announcement;
 use godwit_protocol::{Address, SiteId, Verified};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::directory::Proof;
 pub use listener::Listener;
@@ -141,7 +142,7 @@ impl Gateway {
     }
 
     fn table(&self) -> MutexGuard<'_, Table> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

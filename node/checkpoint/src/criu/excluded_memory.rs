@@ -30,13 +30,14 @@ use std::io::{self, IoSlice, IoSliceMut, Write};
 use std::ops::Range;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use nix::errno::Errno;
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use nix::sys::socket::{MsgFlags, recv, send};
 use nix::sys::uio::{RemoteIoVec, process_vm_readv, process_vm_writev};
 use nix::unistd::Pid;
+use parking_lot::Mutex;
 
 use super::shared::ExcludedShared;
 use super::socket::pair;
@@ -101,7 +102,7 @@ impl ExcludedMemory {
         let state = Arc::clone(&seen);
         let serve = move || {
             while let Some(question) = next(&questions) {
-                let given = lock(&state).answer(criu, question).unwrap_or(ASK_THE_KERNEL);
+                let given = state.lock().answer(criu, question).unwrap_or(ASK_THE_KERNEL);
                 // The send fails if CRIU has exited, which also ends this loop.
                 let _ = send(questions.as_raw_fd(), &given.to_ne_bytes(), MsgFlags::MSG_NOSIGNAL);
             }
@@ -116,22 +117,22 @@ impl ExcludedMemory {
     /// Caches a running task's `VmFlags`, so that the slow read of `smaps` does not add to the downtime.
     pub fn look_at(&self, pid: u32) {
         let known = i32::try_from(pid).ok().and_then(|pid| Some((pid, Flags::of(pid).ok()??)));
-        lock(&self.seen).flags.extend(known);
+        self.seen.lock().flags.extend(known);
     }
 
     /// Starts excluding the anonymous memory of `root` and its descendants.
     pub fn hide(&self, root: u32) {
-        lock(&self.seen).hiding = Some(root);
+        self.seen.lock().hiding = Some(root);
     }
 
     /// Prepares the answers about the frozen tasks on another processor, while CRIU dumps the first.
     pub fn prepare_answers(&self) {
         let seen = Arc::clone(&self.seen);
         let prepare = move || {
-            let root = lock(&seen).hiding?;
-            lock(&seen).shared.survey(root);
-            let tasks = Vec::from_iter(lock(&seen).flags.keys().copied());
-            tasks.into_iter().for_each(|pid| lock(&seen).prepare(pid));
+            let root = seen.lock().hiding?;
+            seen.lock().shared.survey(root);
+            let tasks = Vec::from_iter(seen.lock().flags.keys().copied());
+            tasks.into_iter().for_each(|pid| seen.lock().prepare(pid));
             Some(())
         };
         // Without the thread, each answer is prepared when CRIU asks.
@@ -140,7 +141,7 @@ impl ExcludedMemory {
 
     /// Adds the excluded pages to the pagemap images as lazy pages. `pids` pairs each task's pid in the images with its host pid.
     pub fn complete(&self, images: &Path, pids: &[(u32, u32)]) -> Result<(), Error> {
-        let mut seen = lock(&self.seen);
+        let mut seen = self.seen.lock();
         seen.hiding = None;
         seen.shared.complete(images, pids)?;
         for (image_pid, pid) in pids {
@@ -321,10 +322,6 @@ fn next(questions: &OwnedFd) -> Option<[u64; 3]> {
     }
     let words: [[u8; 8]; 3] = bytes.as_chunks().0.try_into().ok()?;
     Some(words.map(u64::from_ne_bytes))
-}
-
-fn lock(seen: &Mutex<Exclusions>) -> MutexGuard<'_, Exclusions> {
-    seen.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The descriptors that CRIU inherits to forward its queries: a memfd with the preload library, and one end of a socket pair.

@@ -3,12 +3,13 @@
 
 use std::io::BufReader;
 use std::os::fd::{AsFd, BorrowedFd};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, Sender, SyncSender, channel};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use nix::sys::eventfd::{EfdFlags, EventFd};
+use parking_lot::Mutex;
 
 use super::connection::{Close, Connect, Connection};
 use super::error::WireError;
@@ -90,12 +91,12 @@ pub(super) struct Breaker {
 
 impl Breaker {
     fn set(&self, close: Option<Close>) {
-        *self.close.lock().unwrap_or_else(PoisonError::into_inner) = close;
+        *self.close.lock() = close;
     }
 
     /// Closes the current connection. The link reconnects unless it is stopped.
     pub fn cut(&self) {
-        if let Some(close) = &*self.close.lock().unwrap_or_else(PoisonError::into_inner) {
+        if let Some(close) = &*self.close.lock() {
             close();
         }
     }

@@ -5,10 +5,11 @@
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::io::BufReader;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use nix::unistd::Pid;
+use parking_lot::{Condvar, Mutex};
 
 use super::connection::Connection;
 use super::error::WireError;
@@ -190,25 +191,20 @@ struct Waiting {
 }
 
 impl Queue {
-    fn lock(&self) -> MutexGuard<'_, Waiting> {
-        // A poisoned lock is usable: every single update leaves the queue consistent.
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn put(&self, request: Request) -> Result<(), WireError> {
-        self.lock().put(request)?;
+        self.waiting.lock().put(request)?;
         self.filled.notify_one();
         Ok(())
     }
 
     fn end(&self) {
-        self.lock().ended = true;
+        self.waiting.lock().ended = true;
         self.filled.notify_one();
     }
 
     /// Waits for the next run to send. Returns `Some(None)` if a keep-alive is due, and `None` once the requests have ended.
     fn next(&self) -> Option<Option<Run>> {
-        let mut waiting = self.lock();
+        let mut waiting = self.waiting.lock();
         loop {
             if waiting.ended {
                 return None;
@@ -216,9 +212,7 @@ impl Queue {
             if let Some(run) = waiting.next() {
                 return Some(Some(run));
             }
-            let (again, idle) = self.filled.wait_timeout(waiting, IDLE).unwrap_or_else(PoisonError::into_inner);
-            waiting = again;
-            if idle.timed_out() {
+            if self.filled.wait_for(&mut waiting, IDLE).timed_out() {
                 return Some(waiting.next());
             }
         }

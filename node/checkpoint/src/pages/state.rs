@@ -1,10 +1,12 @@
 //! State that the page service's thread shares with its caller: progress, events, flags and the connection to the guard.
 
 use std::os::fd::OwnedFd;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::SyncSender;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use super::error::WireError;
 
@@ -115,11 +117,11 @@ impl Shared {
     }
 
     pub fn publish(&self, progress: &Progress) {
-        lock(&self.progress).clone_from(progress);
+        self.progress.lock().clone_from(progress);
     }
 
     pub fn progress(&self) -> Progress {
-        lock(&self.progress).clone()
+        self.progress.lock().clone()
     }
 
     pub fn stopped(&self) -> bool {
@@ -136,20 +138,16 @@ impl Shared {
 
     /// The caller that waits for shared memory to be registered; the thread that takes it must reply.
     pub fn caller(&self) -> MutexGuard<'_, Option<SyncSender<()>>> {
-        lock(&self.caller)
+        self.caller.lock()
     }
 
     /// Locks the connection to the guard. The guard cannot be replaced while the lock is held.
     pub fn guard_link(&self) -> MutexGuard<'_, GuardLink> {
-        lock(&self.guard_link)
+        self.guard_link.lock()
     }
 
     /// The guard's socket.
     pub fn guard(&self) -> Arc<OwnedFd> {
         self.guard_link().guard.clone()
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -7,9 +7,11 @@
 mod state;
 mod worker;
 
-use std::sync::{Arc, Condvar, Mutex};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
+
+use parking_lot::{Condvar, Mutex};
 
 use self::state::{READ_PAGES, Shared, Stage, State};
 use self::worker::Worker;
@@ -138,7 +140,7 @@ impl Sender {
     /// The pre-copy's current counters and status.
     #[must_use]
     pub fn progress(&self) -> Progress {
-        self.0.shared.lock().progress.clone()
+        self.0.shared.state.lock().progress.clone()
     }
 
     /// Waits until the pre-copy has converged or failed, for at most `limit`.
@@ -150,7 +152,7 @@ impl Sender {
     /// Stops scanning and sending, and waits for a scan in progress. Call this right before the freeze: a thread can
     /// have only one tracer, so CRIU could not seize one that the dirty tracker holds.
     pub fn pause(&self) {
-        let mut state = self.0.shared.lock();
+        let mut state = self.0.shared.state.lock();
         if state.stage == Stage::Running {
             state.stage = Stage::Paused;
             self.0.shared.changed.notify_all();
@@ -165,7 +167,7 @@ impl Sender {
     pub fn finish(self) -> Result<(Final, Tail), Error> {
         self.pause();
         let (told, sent) = {
-            let mut state = self.0.shared.lock();
+            let mut state = self.0.shared.state.lock();
             (state.finish(), Arc::new(std::mem::take(&mut state.sent)))
         };
         self.0.shared.changed.notify_all();
@@ -208,7 +210,7 @@ impl Running {
 
 impl Drop for Running {
     fn drop(&mut self) {
-        self.shared.lock().stage = Stage::Ended;
+        self.shared.state.lock().stage = Stage::Ended;
         self.shared.changed.notify_all();
         (self.shared.close)();
         for thread in self.threads.drain(..) {

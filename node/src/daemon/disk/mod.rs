@@ -15,12 +15,13 @@ mod survey;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use godwit_disk::{DiskUsage, Project, Reserve};
 use godwit_ledger::state::State;
 use godwit_protocol::operator::Home;
 use godwit_protocol::{ContainerId, SiteId};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{broadcast, watch};
 use tracing::warn;
 
@@ -214,7 +215,7 @@ impl DiskKeeper {
     }
 
     fn shared(&self) -> MutexGuard<'_, Shared> {
-        self.shared.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.lock()
     }
 
     fn balance<T>(&self, account: &Account, with: impl FnOnce(&mut Balance) -> T) -> T {
@@ -224,7 +225,7 @@ impl DiskKeeper {
     /// Writes the books if they have changed. After a failure, as on a full disk, the next call tries again.
     pub async fn save(self: &Arc<Self>) {
         self.blocking(|keeper| {
-            let mut saved = keeper.saved.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut saved = keeper.saved.lock();
             let books = keeper.shared().books.clone();
             let bytes = serde_json::to_vec(&books).unwrap_or_default();
             if bytes != *saved {

@@ -6,12 +6,13 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use godwit_dns::{Names, Server};
 use godwit_ledger::state::{Container, State};
 use godwit_protocol::ContainerId;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::api::view::Problem;
 use crate::daemon::context::SiteContext;
@@ -61,7 +62,7 @@ impl LanNames {
     }
 
     fn failures(&self) -> MutexGuard<'_, BTreeMap<SocketAddrV4, String>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -11,7 +11,7 @@
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use godwit_deadline::scaled;
@@ -22,6 +22,7 @@ use godwit_net::{PeerStream, Protocol};
 use godwit_protocol::protection::{Checkpoint, Content, Recovery};
 use godwit_protocol::site::{self, Observation};
 use godwit_protocol::{Bytes, ContainerId, Hash, Signed, Time, encode};
+use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::OwnedMutexGuard;
 use tokio::task::spawn_blocking;
@@ -124,7 +125,7 @@ impl Protector {
 
     /// Ends the sessions whose term is not the one that `term_of` gives.
     pub(super) fn end_sessions(self: &Arc<Self>, term_of: impl Fn(&ContainerId) -> Option<Height>) {
-        let mut terms = self.terms.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let mut terms = self.terms.lock();
         terms.retain(|&container, term| {
             let is_current = term_of(&container) == Some(*term);
             if !is_current {
@@ -137,7 +138,7 @@ impl Protector {
 
     pub(super) async fn copy(self: Arc<Self>, order: CopyOrder) {
         let container = order.container;
-        self.terms.lock().unwrap_or_else(std::sync::PoisonError::into_inner).insert(container, order.term);
+        self.terms.lock().insert(container, order.term);
         let (mut slot, interrupted) = self.sessions.take(container).await;
         let trials = self.trials_for(order);
         let (result, fault) = match self.copy_in(&mut slot, order, trials, &interrupted).await {

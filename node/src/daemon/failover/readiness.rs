@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::try_join_all;
@@ -17,6 +17,7 @@ use godwit_protocol::attributes::{Attributes, Tag};
 use godwit_protocol::bounded::List;
 use godwit_protocol::container::Image;
 use godwit_protocol::{Bytes, ContainerId, ImageId};
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
 use tracing::warn;
@@ -74,7 +75,7 @@ pub(super) struct Readiness {
 
 impl Readiness {
     fn room(&self) -> MutexGuard<'_, BTreeMap<ContainerId, u64>> {
-        self.room.lock().unwrap_or_else(PoisonError::into_inner)
+        self.room.lock()
     }
 }
 

@@ -1,9 +1,10 @@
 //! Per-container async locks whose holder can be cancelled by a later caller.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use godwit_protocol::ContainerId;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::OwnedMutexGuard;
 use tokio_util::sync::CancellationToken;
 
@@ -20,7 +21,7 @@ impl<T> Default for Turns<T> {
 
 impl<T> Turns<T> {
     fn slots(&self) -> MutexGuard<'_, BTreeMap<ContainerId, Slot<T>>> {
-        let mut slots = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut slots = self.0.lock();
         slots.retain(|_, (_, value)| Arc::strong_count(value) > 1 || value.try_lock().is_ok_and(|it| it.is_some()));
         slots
     }

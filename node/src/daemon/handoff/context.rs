@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use godwit_checkpoint::inventory::{NEEDS_PATCHES, NEEDS_REPAIRS};
@@ -13,6 +13,7 @@ use godwit_protocol::bounded::Text;
 use godwit_protocol::record::bid::Reason;
 use godwit_protocol::version::UNFIT_TARGET;
 use godwit_protocol::{Bytes, Hash, Millis, OfferId, SiteId};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
@@ -106,12 +107,12 @@ impl From<Failure> for Reason {
 impl Context {
     pub(super) async fn clean(&self, offer: OfferId) {
         self.ends().remove(&offer);
-        lock(&self.coming).remove(&offer);
-        lock(&self.travelled).remove(&offer);
+        self.coming.lock().remove(&offer);
+        self.travelled.lock().remove(&offer);
         self.withdraw(offer);
         for id in self.ids_of(offer) {
-            lock(&self.bridges).remove(&id);
-            lock(&self.transfers).remove(&id);
+            self.bridges.lock().remove(&id);
+            self.transfers.lock().remove(&id);
         }
         for dir in [&self.dirs.disk, &self.dirs.memory] {
             if let Err(failure) = remove(&dir.join(offer.to_string())).await {
@@ -122,12 +123,13 @@ impl Context {
 
     /// The offer for which an id stands: that of a member's transfer, or else the id itself.
     pub(super) fn offer_of(&self, id: OfferId) -> OfferId {
-        lock(&self.transfers).get(&id).map_or(id, |member| member.offer)
+        self.transfers.lock().get(&id).map_or(id, |member| member.offer)
     }
 
     /// An offer, and the transfer ids of its members.
     fn ids_of(&self, offer: OfferId) -> Vec<OfferId> {
-        lock(&self.transfers)
+        self.transfers
+            .lock()
             .iter()
             .filter(|(_, member)| member.offer == offer)
             .map(|(id, _)| *id)
@@ -163,12 +165,12 @@ impl Context {
     }
 
     pub(super) fn ends(&self) -> MutexGuard<'_, BTreeMap<OfferId, CancellationToken>> {
-        lock(&self.ends)
+        self.ends.lock()
     }
 
     /// Opens the offer's post-copy socket to the source, unless it is open already.
     pub(super) fn bridge(&self, offer: OfferId, source: SiteId) -> Result<(), Failure> {
-        let mut bridges = lock(&self.bridges);
+        let mut bridges = self.bridges.lock();
         if let Entry::Vacant(vacant) = bridges.entry(offer) {
             vacant.insert(self.open(offer, source, Which::Late)?.1);
         }
@@ -202,7 +204,7 @@ impl Context {
             make(&dir.join(offer.to_string())).await?;
         }
         let pulled = self.unless_ended(offer, pull.run(self.advance(key))).await??;
-        *lock(&self.travelled).entry(offer).or_default() += pulled.transferred;
+        *self.travelled.lock().entry(offer).or_default() += pulled.transferred;
         Ok(pulled)
     }
 
@@ -232,10 +234,6 @@ impl Context {
     pub(super) fn socket(&self, offer: OfferId) -> PathBuf {
         self.dirs.socket(offer, Which::Late)
     }
-}
-
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 pub(super) async fn make(path: &Path) -> Result<(), Failure> {

@@ -14,7 +14,7 @@ use godwit_protocol::handoff::Outcome;
 use godwit_protocol::{Bytes, ContainerId, Hash, ImageId, Millis, OfferId, SiteId};
 use tracing::warn;
 
-use super::context::{Context, Failure, lock, make};
+use super::context::{Context, Failure, make};
 use super::streams::Which;
 use super::target::RESUME_TRIES;
 use super::{Order, Preparation, Step};
@@ -66,7 +66,7 @@ impl<'a> GroupTask<'a> {
         };
         let member = |(container, image): (ContainerId, ImageId)| {
             let transfer = OfferId(Hash::of_parts("godwit/member", &[&offer.0, &container.0]).0);
-            lock(&context.transfers).insert(transfer, MemberTransfer { offer, leader, image });
+            context.transfers.lock().insert(transfer, MemberTransfer { offer, leader, image });
             Member { container, transfer }
         };
         Some(Self { context, offer, members: all.into_iter().map(member).collect() })
@@ -139,7 +139,7 @@ impl<'a> GroupTask<'a> {
     }
 
     fn close_page_streams(&self) {
-        lock(&self.context.bridges).retain(|id, _| self.members.iter().all(|member| member.transfer != *id));
+        self.context.bridges.lock().retain(|id, _| self.members.iter().all(|member| member.transfer != *id));
     }
 
     // H4, source

@@ -3,15 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use godwit_protocol::handoff::manifest::Manifest;
 use godwit_protocol::{ImageId, LayerId};
+use parking_lot::Mutex;
 use tempfile::TempDir;
 use tokio::sync::OwnedMutexGuard;
 use tracing::{debug, warn};
 
-use super::context::{Failure, lock, make, remove};
+use super::context::{Failure, make, remove};
 use super::layer_cache::LayerCache;
 use crate::chunks::manifest_of;
 use crate::daemon::disk::ImageCache;
@@ -142,7 +143,7 @@ impl Images {
     }
 
     pub(super) fn turn(&self, image: ImageId) -> Arc<tokio::sync::Mutex<()>> {
-        let mut turns = lock(&self.turns);
+        let mut turns = self.turns.lock();
         turns.retain(|_, turn| Arc::strong_count(turn) > 1);
         Arc::clone(turns.entry(image).or_default())
     }
@@ -154,8 +155,8 @@ impl Images {
 
     /// Removes the data of interrupted transfers, except for the newest `keep`. Returns whether any was removed.
     pub(super) fn clear_broken(&self, keep: usize) -> bool {
-        lock(&self.turns).retain(|_, turn| Arc::strong_count(turn) > 1);
-        let busy: Vec<String> = lock(&self.turns).keys().map(ToString::to_string).collect();
+        self.turns.lock().retain(|_, turn| Arc::strong_count(turn) > 1);
+        let busy: Vec<String> = self.turns.lock().keys().map(ToString::to_string).collect();
         let mut left: Vec<_> = std::fs::read_dir(self.dir.join("coming"))
             .into_iter()
             .flatten()

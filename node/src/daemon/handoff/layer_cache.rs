@@ -7,12 +7,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::{fs, io};
 
 use godwit_protocol::ImageId;
 use godwit_protocol::bounded::List;
 use godwit_protocol::handoff::manifest::{File, Manifest};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::runtime::disk::free_bytes;
 
@@ -67,7 +67,7 @@ impl LayerCache {
     }
 
     fn kept(&self) -> MutexGuard<'_, Kept> {
-        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
+        self.kept.lock()
     }
 
     /// Hard-links an image's files from `from` into the cache, then evicts the least recently used files until the rest fit.

@@ -156,7 +156,7 @@ impl Tasks {
 
     /// Lets a group's target pull the image of the member with this transfer id. Ignores other ids and sites.
     pub fn serve_member_image(&mut self, transfer: OfferId, target: SiteId) {
-        let Some(member) = context::lock(&self.context.transfers).get(&transfer).copied() else { return };
+        let Some(member) = self.context.transfers.lock().get(&transfer).copied() else { return };
         if self.context.server.offers(&chunks::PartKey { offer: member.offer, part: Part::Spec }, target) {
             self.serve_image(member.leader, transfer, member.image, target);
         }

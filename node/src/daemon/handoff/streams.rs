@@ -11,13 +11,14 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use godwit_deadline::scaled;
 use godwit_net::{Endpoint, OpenError, PeerStream, Protocol, Refusal, Refusals, greet};
 use godwit_protocol::container::Mode;
 use godwit_protocol::{ContainerId, OfferId, SiteId};
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, copy_bidirectional_with_sizes};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::task::JoinHandle;
@@ -26,7 +27,6 @@ use tokio_util::io::InspectReader;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
-use super::context::lock;
 use super::freeze_turns::FreezeTurns;
 use crate::chunks::{self, Part, PartKey};
 use crate::runtime::traits::MigrationOps;
@@ -93,18 +93,18 @@ impl Leaving {
     /// As [`Self::insert`], for streams that name `id` in place of the offer.
     pub fn insert_as(&self, id: OfferId, offer: OfferId, container: ContainerId, mode: Mode) {
         let departure = || Departure { offer, container, mode, end: CancellationToken::new() };
-        lock(&self.0).entry(id).or_insert_with(departure);
+        self.0.lock().entry(id).or_insert_with(departure);
     }
 
     /// Revokes the target's access to the container, and ends its open streams.
     pub fn remove(&self, offer: OfferId) {
-        if let Some(departure) = lock(&self.0).remove(&offer) {
+        if let Some(departure) = self.0.lock().remove(&offer) {
             departure.end.cancel();
         }
     }
 
     fn get(&self, offer: OfferId) -> Option<Departure> {
-        lock(&self.0).get(&offer).cloned()
+        self.0.lock().get(&offer).cloned()
     }
 }
 

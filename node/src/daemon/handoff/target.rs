@@ -22,7 +22,7 @@ use crate::error::chain;
 use crate::runtime::admission::Admitted;
 use crate::runtime::{self, ErrorKind, State};
 
-use super::context::{Context, Failure, lock, make, remove};
+use super::context::{Context, Failure, make, remove};
 use super::{Expected, Incoming, Preparation};
 use streams::Which;
 
@@ -147,7 +147,7 @@ impl Context {
             make(&dir).await?;
             Ok(end.run_until_cancelled(pull.run(advance)).await.ok_or(Failure::Ended)??)
         };
-        lock(&self.coming).insert(offer, AbortOnDropHandle::new(tokio::spawn(come)));
+        self.coming.lock().insert(offer, AbortOnDropHandle::new(tokio::spawn(come)));
     }
 
     /// Receives the pre-copy while the container runs at the source. A failure is not fatal: missing pages follow the freeze.
@@ -181,15 +181,15 @@ impl Context {
             self.pull(self.part(offer, Part::Checkpoint, source, &dir).expect_root(root)).await?;
         }
         // The count covers all pulls of the handoff, including those before the freeze.
-        let bytes = lock(&self.travelled).get(&offer).copied().unwrap_or(0);
+        let bytes = self.travelled.lock().get(&offer).copied().unwrap_or(0);
         Ok(Outcome::Fetched { bytes: Bytes(bytes) })
     }
 
     /// Whether the pull that `expect_checkpoint` started completes in time, with the root that the source has yielded.
     async fn has_come(&self, offer: OfferId, root: Hash) -> bool {
-        let Some(coming) = lock(&self.coming).remove(&offer) else { return false };
+        let Some(coming) = self.coming.lock().remove(&offer) else { return false };
         let Ok(Ok(Ok(pulled))) = timeout(COMING, coming).await else { return false };
-        *lock(&self.travelled).entry(offer).or_default() += pulled.transferred;
+        *self.travelled.lock().entry(offer).or_default() += pulled.transferred;
         pulled.root == root
     }
 
@@ -257,7 +257,7 @@ impl Context {
         self.bridge(offer, source)?;
         let fill = self.runtime.await_postcopy(container, self.memory(offer), self.socket(offer));
         let filled = self.unless_ended(offer, fill).await??;
-        lock(&self.bridges).remove(&offer);
+        self.bridges.lock().remove(&offer);
         Ok(Outcome::Filled { bytes: filled.bytes, late_root: filled.late_root })
     }
 
@@ -269,8 +269,8 @@ impl Context {
     ) -> Result<Outcome, Failure> {
         // Drop this attempt's token and transfers, so that a later attempt starts afresh.
         self.ends().remove(&offer);
-        lock(&self.coming).remove(&offer);
-        lock(&self.bridges).remove(&offer);
+        self.coming.lock().remove(&offer);
+        self.bridges.lock().remove(&offer);
         let discarded = join_all(containers.iter().map(|container| self.runtime.discard(*container, elsewhere))).await;
         discarded.into_iter().collect::<Result<(), _>>()?;
         remove(&self.memory(offer)).await?;

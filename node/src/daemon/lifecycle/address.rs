@@ -1,11 +1,11 @@
 //! Allocates the address of a container or client: the first free one in the mesh's range, from an offset derived from its id.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use godwit_ledger::genesis::Genesis;
 use godwit_ledger::state::State;
 use godwit_protocol::{Address, ContainerId, Hash};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::view::Deploy;
@@ -20,7 +20,7 @@ pub fn choose(state: &State, deploy: &mut Deploy, id: &[u8]) -> Result<Address, 
 /// The addresses of this site's deployments that the ledger does not have yet.
 fn chosen() -> MutexGuard<'static, BTreeSet<Address>> {
     static CHOSEN: Mutex<BTreeSet<Address>> = Mutex::new(BTreeSet::new());
-    CHOSEN.lock().unwrap_or_else(PoisonError::into_inner)
+    CHOSEN.lock()
 }
 
 /// Keeps [`free`] from choosing an address, until it is dropped.

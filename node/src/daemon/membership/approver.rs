@@ -11,7 +11,7 @@ use tracing::info;
 
 use super::book::Entry;
 use super::wire::{Answer, Approval, Ask, Endorsement, OperatorApproval, Request};
-use super::{Governance, conflict, lock};
+use super::{Governance, conflict};
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::view::{ProposalState, ProposalView, ProposedChange};
 use crate::clock::now;
@@ -55,7 +55,7 @@ impl Governance {
     async fn note(&self, from: SiteId, ask: &Ask) -> Result<Entry, ApiProblem> {
         let id = ask.petition.id(&from);
         let what = self.describe(&ask.petition).await?;
-        let mut book = lock(&self.book);
+        let mut book = self.book.lock();
         // Require the same epoch: at a site that is catching up, an old membership change would supersede the new entry.
         if book.epoch != ask.epoch {
             return Err(conflict(format!("its ledger is at membership epoch {}, not {}", book.epoch, ask.epoch)));
@@ -134,7 +134,7 @@ impl Governance {
     }
 
     fn withdrawn(&self, from: SiteId, id: &Hash) -> Result<(), ApiProblem> {
-        let mut book = lock(&self.book);
+        let mut book = self.book.lock();
         let Some(entry) = book.entry(id).filter(|entry| entry.proposer == from && entry.is_pending()) else {
             return Ok(());
         };
@@ -145,7 +145,7 @@ impl Governance {
     /// Records the admin's decision, which the proposer collects with its next request.
     pub(super) async fn decide(&self, id: &Hash, approves: bool) -> Result<ProposalView, ApiProblem> {
         let decided = {
-            let mut book = lock(&self.book);
+            let mut book = self.book.lock();
             book.expire(now());
             let entry = book.entry(id).filter(|entry| entry.is_pending());
             let entry = entry

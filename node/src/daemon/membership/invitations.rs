@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use tracing::info;
 
 use super::wire::{Admission, Application, Invitation, Token, Welcome};
-use super::{Governance, conflict, lock};
+use super::{Governance, conflict};
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::view::{InvitationState, InvitationView, Invite, Invited, ProposalState, ProposedChange};
 use crate::clock::now;
@@ -74,7 +74,7 @@ impl Governance {
         &self,
         change: impl FnOnce(&mut Vec<Issued>) -> Result<T, ApiProblem>,
     ) -> Result<T, ApiProblem> {
-        let mut all = lock(&self.invitations);
+        let mut all = self.invitations.lock();
         let mut changed = all.clone();
         let result = change(&mut changed)?;
         json::write(&self.context.config.data_dir.join(INVITATIONS), &changed).map_err(unsaved)?;
@@ -91,7 +91,7 @@ impl Governance {
             used_by: issued.used_by.as_ref().map(|application| application.member.name.to_string()),
             expires: issued.expires,
         };
-        lock(&self.invitations).iter().rev().map(view).collect()
+        self.invitations.lock().iter().rev().map(view).collect()
     }
 
     pub(super) fn invite(&self, invite: &Invite) -> Result<Invited, ApiProblem> {
@@ -195,7 +195,7 @@ impl Governance {
     /// application.
     fn claim(&self, state: &State, key: SiteId, application: Application) -> Result<(Issued, Application), ApiProblem> {
         let member = &application.member;
-        let known = lock(&self.invitations).iter().find(|issued| issued.key == key).cloned();
+        let known = self.invitations.lock().iter().find(|issued| issued.key == key).cloned();
         if let Some(issued) = known
             && let Some(first) = issued.used_by.clone().filter(|first| first.member.site == member.site)
         {

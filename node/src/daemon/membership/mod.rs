@@ -19,12 +19,13 @@ mod proposer;
 mod validator;
 pub mod wire;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use anyhow::Context;
 use godwit_ledger::state::State;
 use godwit_net::Protocol;
 use godwit_protocol::{Event, Hash, SiteId};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tracing::{debug, warn};
 
@@ -62,7 +63,7 @@ impl Governance {
         let issued = json::read(&invitations).with_context(|| unreadable(&invitations))?.unwrap_or_default();
         let (book, invitations, proposed) = (Mutex::new(book), Mutex::new(issued), Notify::new());
         let this = Arc::new(Self { context, snapshots, validator, book, invitations, proposed });
-        this.admit_invited(&lock(&this.invitations));
+        this.admit_invited(&this.invitations.lock());
         // A weak reference avoids a cycle: the network endpoint owns these closures, and `this` owns the endpoint.
         let weak = Arc::downgrade(&this);
         this.context.net.serve(Protocol::Proposal, move |from, stream| {
@@ -104,7 +105,7 @@ impl Governance {
 
     /// The number of proposals that wait for approvals.
     pub fn pending(&self) -> usize {
-        lock(&self.book).entries.iter().filter(|entry| entry.is_pending()).count()
+        self.book.lock().entries.iter().filter(|entry| entry.is_pending()).count()
     }
 
     /// Applies a ledger event to the pending proposals. Returns the member that it removes at that member's own request, if any.
@@ -114,7 +115,7 @@ impl Governance {
             Event::Amended { change } => ProposedChange::Mesh(change.clone()),
             _ => return None,
         };
-        let mut book = lock(&self.book);
+        let mut book = self.book.lock();
         let is_it = |entry: &&Entry| entry.is_pending() && entry.is_departure() && entry.petition.action == change;
         let departed = book.entries.iter().find(is_it).map(|entry| entry.proposer);
         if book.committed(&change, epoch)
@@ -139,11 +140,11 @@ impl Governance {
 
     /// Changes a proposal's entry without saving it; `None` if the id is unknown.
     fn with_entry<T>(&self, id: &Hash, change: impl FnOnce(&mut Entry) -> T) -> Option<T> {
-        lock(&self.book).entry(id).map(change)
+        self.book.lock().entry(id).map(change)
     }
 
     fn proposals(&self) -> Vec<ProposalView> {
-        let (state, mut book) = (self.state(), lock(&self.book));
+        let (state, mut book) = (self.state(), self.book.lock());
         book.expire(now());
         book.entries.iter().rev().map(|entry| self.view(&state, entry)).collect()
     }
@@ -167,10 +168,6 @@ impl Governance {
             can_decide: entry.is_pending() && entry.decision.is_none() && is_asked,
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn conflict(error: impl Into<String>) -> ApiProblem {

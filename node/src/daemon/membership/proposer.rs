@@ -18,7 +18,7 @@ use tokio::time::timeout;
 use super::book::Entry;
 use super::preview::ChangePreview;
 use super::wire::{self, Answer, Approval, Ask, OperatorApproval, Petition, Request};
-use super::{Governance, conflict, lock};
+use super::{Governance, conflict};
 use crate::api::error::ApiProblem;
 use crate::api::view::{ProposalView, ProposedChange, SiteView};
 use crate::clock::now;
@@ -71,7 +71,7 @@ impl Governance {
         refusal.map_err(|why| conflict(format!("the ledger would refuse the change: {why}")))?;
         let petition = Petition { nonce: Hash(rand::random()), action, force, mandate };
         let what = self.describe(&petition).await?;
-        let mut book = lock(&self.book);
+        let mut book = self.book.lock();
         book.expire(now());
         let is_same = |entry: &&Entry| {
             entry.is_pending()
@@ -121,7 +121,7 @@ impl Governance {
     pub(super) async fn collect_approvals(self: Arc<Self>) {
         loop {
             let own: Vec<Entry> = {
-                let mut book = lock(&self.book);
+                let mut book = self.book.lock();
                 book.expire(now());
                 book.entries.iter().filter(|entry| entry.is_pending() && entry.proposer == self.me()).cloned().collect()
             };
@@ -205,7 +205,7 @@ impl Governance {
 
     /// Records the approving validators, and saves the new member's mandate before its admission commits.
     fn keep(&self, entry: &Entry, approvers: &[SiteId], operators: &[OperatorApproval]) -> Result<(), String> {
-        let mut book = lock(&self.book);
+        let mut book = self.book.lock();
         let Some(kept) = book.entry(&entry.id) else { return Ok(()) };
         kept.approved_by = approvers.to_vec();
         let is_wanted = |mandate: &Signed<Mandate>| {

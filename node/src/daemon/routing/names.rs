@@ -4,7 +4,7 @@
 use std::collections::HashMap;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use godwit_deadline::scaled;
@@ -13,6 +13,7 @@ use godwit_ledger::state::State;
 use godwit_protocol::application::Naming;
 use godwit_protocol::bounded::Text;
 use godwit_protocol::{Address, ContainerId, Hash};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
@@ -43,8 +44,7 @@ impl NameService {
                     .as_ref()
                     .and_then(|bound| bound.as_ref().err())
                     .filter(|error| error.kind() != io::ErrorKind::AddrNotAvailable);
-                *failure.lock().unwrap_or_else(PoisonError::into_inner) =
-                    refused.map(|error| format!("{address}: {error}"));
+                *failure.lock() = refused.map(|error| format!("{address}: {error}"));
                 match bound {
                     Some(Ok(server)) => break server,
                     _ => sleep(BINDING).await,
@@ -57,7 +57,7 @@ impl NameService {
 
     /// The problem to report if the DNS server cannot bind its address.
     pub fn problem(&self) -> Option<Problem> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).as_ref().map(|failure| Problem {
+        self.0.lock().as_ref().map(|failure| Problem {
             problem: format!("containers cannot resolve each other's names: {failure}"),
             remedy: Some("have the host's DNS server listen on its own addresses only (dnsmasq: bind-dynamic, except-interface=godwit0)".to_owned()),
         })

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use godwit_deadline::scaled;
@@ -13,6 +13,7 @@ use godwit_protocol::policy::deadline::{Candidate, Decision, Plan, decide, plan}
 use godwit_protocol::profile::{Instance, MIN_IDLE};
 use godwit_protocol::site::Input;
 use godwit_protocol::{ContainerId, MilliCpu, Millis, Time};
+use parking_lot::MutexGuard;
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
@@ -172,7 +173,7 @@ impl Services {
     }
 
     fn bookings(&self) -> MutexGuard<'_, Bookings> {
-        self.bookings.lock().unwrap_or_else(PoisonError::into_inner)
+        self.bookings.lock()
     }
 
     /// Books the request to a running container, if one meets the deadline.

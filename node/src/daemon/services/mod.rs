@@ -13,9 +13,10 @@ mod hosting;
 mod ingress;
 mod profiles;
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use anyhow::Context;
+use parking_lot::Mutex;
 use tokio::net::TcpListener;
 
 use super::context::SiteContext;

@@ -7,7 +7,9 @@ mod entry_ports;
 mod policy;
 mod ulimits;
 
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
+
+use parking_lot::Mutex;
 
 use super::{Deploy, ErrorKind};
 pub(crate) use entry_ports::PortRefusal;
@@ -58,7 +60,7 @@ impl Gate {
         let limits = self.policy.admit(request, self.policy.demands(&deploy.options))?;
         let limits = SiteLimits { has_released_form: request.may_downgrade, ..limits };
         let verdict = Arc::new(Verdict { deploy: deploy.clone(), limits });
-        let mut admitted = self.admitted.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut admitted = self.admitted.lock();
         admitted.retain(|earlier| earlier.strong_count() > 0);
         admitted.push(Arc::downgrade(&verdict));
         Ok(Admitted { verdict })
@@ -66,7 +68,7 @@ impl Gate {
 
     /// The proof for a specification that is about to be created.
     pub fn proof_of(&self, deploy: &Deploy) -> Result<Admitted, ErrorKind> {
-        let admitted = self.admitted.lock().unwrap_or_else(PoisonError::into_inner);
+        let admitted = self.admitted.lock();
         let verdict = admitted.iter().filter_map(Weak::upgrade).find(|verdict| verdict.deploy == *deploy);
         let unjudged = || ErrorKind::Unsupported("this site has not admitted the specification".into());
         verdict.map(|verdict| Admitted { verdict }).ok_or_else(unjudged)

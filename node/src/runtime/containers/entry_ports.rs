@@ -5,10 +5,10 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::net::Ipv4Addr;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use godwit_protocol::Address;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::Containers;
 use crate::options::NetworkOptions;
@@ -61,7 +61,7 @@ struct LastRound {
 
 impl EntryPorts {
     fn held(&self) -> MutexGuard<'_, HashMap<EntryPort, PortReservation>> {
-        self.held.lock().unwrap_or_else(PoisonError::into_inner)
+        self.held.lock()
     }
 
     /// Frees the entry ports that another revision of their container publishes as ordinary ones.

@@ -8,11 +8,12 @@
 use std::collections::HashMap;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use godwit_oci::fence::{self, Deadline, MARKERS};
 use godwit_oci::member::{MemberStart, STARTS};
 use godwit_protocol::ContainerId;
+use parking_lot::Mutex;
 
 use super::Containers;
 use crate::runtime::blocking::{in_namespace, on_thread};
@@ -88,7 +89,7 @@ impl Fences {
     async fn apply(&self, container: ContainerId, process: Option<u32>) -> Result<bool, ErrorKind> {
         let (marker, processes) = (self.marker(container), Arc::clone(&self.processes));
         on_thread(move || {
-            let mut processes = processes.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut processes = processes.lock();
             let known = processes.remove(&container).filter(|known| Init::of(known.pid).is_ok_and(|now| now == *known));
             let Some(init) = process.map_or(known, |pid| Init::of(pid).ok()) else { return Ok(false) };
             let is_fenced = marker.exists();
@@ -109,7 +110,7 @@ impl Fences {
         let (marker, processes, thread) =
             (self.marker(container), Arc::clone(&self.processes), namespace.enter().await?);
         on_thread(move || {
-            let (mut processes, thread) = (processes.lock().unwrap_or_else(PoisonError::into_inner), thread);
+            let (mut processes, thread) = (processes.lock(), thread);
             processes.remove(&container);
             in_namespace(thread.id, "net", move || fence::apply(&marker))
                 .map_err(|error| ErrorKind::Network(format!("fence the container: {error}")))

@@ -270,7 +270,7 @@ impl<E: Engine> Containers<E> {
     pub(super) async fn usage_of_all(&self) -> Result<Vec<Usage>, ErrorKind> {
         let busy = self.engine.usage().await?;
         let now = Instant::now();
-        let mut cpu_samples = self.cpu_samples.lock().unwrap_or_else(|e| e.into_inner());
+        let mut cpu_samples = self.cpu_samples.lock();
         cpu_samples.retain(|container, _| busy.iter().any(|running| running.container == *container));
         let usage = busy.into_iter().map(|running| {
             let cpu = match cpu_samples.insert(running.container, (now, running.cpu_time)) {

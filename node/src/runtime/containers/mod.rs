@@ -40,7 +40,6 @@ use std::collections::{HashMap, HashSet};
 use std::fs;
 use std::future::Future;
 use std::path::PathBuf;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use godwit_checkpoint::criu::Criu;
@@ -48,6 +47,7 @@ use godwit_checkpoint::inventory::Terms;
 use godwit_checkpoint::precopy;
 use godwit_deadline::scaled;
 use godwit_protocol::{Address, ContainerId, Millis};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::admission::Gate;
 use super::config::EngineKind;
@@ -169,7 +169,7 @@ impl<E: Engine> Containers<E> {
     }
 
     fn agreed(&self) -> MutexGuard<'_, HashMap<ContainerId, Terms>> {
-        self.terms.lock().unwrap_or_else(PoisonError::into_inner)
+        self.terms.lock()
     }
 
     /// The terms under which a container leaves.
@@ -182,23 +182,23 @@ impl<E: Engine> Containers<E> {
     }
 
     fn precopies(&self) -> MutexGuard<'_, HashMap<ContainerId, Precopy>> {
-        self.precopies.lock().unwrap_or_else(PoisonError::into_inner)
+        self.precopies.lock()
     }
 
     fn early_precopies(&self) -> MutexGuard<'_, HashMap<ContainerId, precopy::Receiver>> {
-        self.early_precopies.lock().unwrap_or_else(PoisonError::into_inner)
+        self.early_precopies.lock()
     }
 
     fn outgoing(&self) -> MutexGuard<'_, HashMap<ContainerId, Outgoing>> {
-        self.outgoing.lock().unwrap_or_else(PoisonError::into_inner)
+        self.outgoing.lock()
     }
 
     fn incoming(&self) -> MutexGuard<'_, HashMap<ContainerId, Incoming>> {
-        self.incoming.lock().unwrap_or_else(PoisonError::into_inner)
+        self.incoming.lock()
     }
 
     fn held_addresses(&self) -> MutexGuard<'_, HashSet<Address>> {
-        self.held_addresses.lock().unwrap_or_else(PoisonError::into_inner)
+        self.held_addresses.lock()
     }
 
     /// The engine's container with this id in the mesh, if there is one.

@@ -13,7 +13,7 @@ use std::collections::HashMap;
 use std::fs;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use godwit_checkpoint::precopy;
@@ -42,8 +42,8 @@ const ENDING: Duration = Duration::from_secs(30);
 /// The containers that wait for their checkpoint in our OCI runtime.
 #[derive(Default)]
 pub(super) struct PendingStarts {
-    registered: std::sync::Mutex<HashMap<ContainerId, Arc<PendingStart>>>,
-    turns: std::sync::Mutex<HashMap<ContainerId, Weak<Mutex<()>>>>,
+    registered: parking_lot::Mutex<HashMap<ContainerId, Arc<PendingStart>>>,
+    turns: parking_lot::Mutex<HashMap<ContainerId, Weak<Mutex<()>>>>,
     /// Notified when a note was written, before the engine locks its container.
     noted: Notify,
 }
@@ -54,8 +54,8 @@ struct Turn {
 }
 
 impl PendingStarts {
-    fn registered(&self) -> std::sync::MutexGuard<'_, HashMap<ContainerId, Arc<PendingStart>>> {
-        self.registered.lock().unwrap_or_else(PoisonError::into_inner)
+    fn registered(&self) -> parking_lot::MutexGuard<'_, HashMap<ContainerId, Arc<PendingStart>>> {
+        self.registered.lock()
     }
 
     pub(super) fn get(&self, container: ContainerId) -> Option<Arc<PendingStart>> {
@@ -74,7 +74,7 @@ impl PendingStarts {
 
     async fn turn(&self, container: ContainerId) -> Turn {
         let lock = {
-            let mut turns = self.turns.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut turns = self.turns.lock();
             turns.retain(|_, turn| turn.strong_count() > 0);
             let lock = turns.get(&container).and_then(Weak::upgrade).unwrap_or_default();
             turns.insert(container, Arc::downgrade(&lock));
@@ -88,13 +88,13 @@ impl PendingStarts {
 pub(super) struct PendingStart {
     pub restore: PendingRestore,
     /// The pre-copied pages.
-    precopy: std::sync::Mutex<Option<precopy::Receiver>>,
+    precopy: parking_lot::Mutex<Option<precopy::Receiver>>,
     /// The import of its log, while it runs at the source.
-    log: std::sync::Mutex<Option<LiveImport>>,
+    log: parking_lot::Mutex<Option<LiveImport>>,
     /// Its tmpfs mounts, until the restore.
-    tmpfs: std::sync::Mutex<Option<IncomingTmpfs>>,
+    tmpfs: parking_lot::Mutex<Option<IncomingTmpfs>>,
     /// Its files, once they are all here.
-    syncing: std::sync::Mutex<Option<Syncing>>,
+    syncing: parking_lot::Mutex<Option<Syncing>>,
     /// Bytes of memory, files and log that were received before the freeze.
     pub precopy_bytes: AtomicU64,
     /// Whether this process has set up its network.
@@ -109,20 +109,20 @@ impl PendingStart {
         Arc::new(Self { restore, precopy, log, tmpfs, syncing, precopy_bytes, is_connected, started: Mutex::default() })
     }
 
-    pub(super) fn precopy(&self) -> std::sync::MutexGuard<'_, Option<precopy::Receiver>> {
-        self.precopy.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn precopy(&self) -> parking_lot::MutexGuard<'_, Option<precopy::Receiver>> {
+        self.precopy.lock()
     }
 
-    pub(super) fn log(&self) -> std::sync::MutexGuard<'_, Option<LiveImport>> {
-        self.log.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn log(&self) -> parking_lot::MutexGuard<'_, Option<LiveImport>> {
+        self.log.lock()
     }
 
-    pub(super) fn tmpfs(&self) -> std::sync::MutexGuard<'_, Option<IncomingTmpfs>> {
-        self.tmpfs.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn tmpfs(&self) -> parking_lot::MutexGuard<'_, Option<IncomingTmpfs>> {
+        self.tmpfs.lock()
     }
 
-    pub(super) fn syncing(&self) -> std::sync::MutexGuard<'_, Option<Syncing>> {
-        self.syncing.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn syncing(&self) -> parking_lot::MutexGuard<'_, Option<Syncing>> {
+        self.syncing.lock()
     }
 
     /// Lets the processes run, once the data that they consider synced is on disk.

@@ -4,9 +4,10 @@
 //! mesh. Only a new deployment of the site's own takes a former port from another owner: a guest must not hold it for ever.
 
 use std::fmt::Debug;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use godwit_protocol::{Address, ContainerId};
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
 use super::Containers;
@@ -160,7 +161,7 @@ impl<E: Engine> Containers<E> {
     }
 
     fn former_ports(&self) -> MutexGuard<'_, Vec<FormerPort>> {
-        self.ports.claims.former.lock().unwrap_or_else(PoisonError::into_inner)
+        self.ports.claims.former.lock()
     }
 
     fn change_former_ports(&self, change: impl FnOnce(&mut Vec<FormerPort>)) {

@@ -11,9 +11,9 @@ use std::collections::HashMap;
 use std::fs;
 use std::net::IpAddr;
 use std::path::Path;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use godwit_protocol::ContainerId;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{RwLock, RwLockReadGuard};
 
 use super::Containers;
@@ -41,7 +41,7 @@ pub(super) struct PortReservations {
 
 impl PortReservations {
     pub fn standby(&self) -> MutexGuard<'_, HashMap<ContainerId, Vec<PortReservation>>> {
-        self.standby.lock().unwrap_or_else(PoisonError::into_inner)
+        self.standby.lock()
     }
 
     fn is_reserved(&self, container: ContainerId, port: &Port) -> bool {

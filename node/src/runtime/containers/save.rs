@@ -78,7 +78,7 @@ impl<E: Engine> Containers<E> {
     }
 
     async fn save_job(&self, leader: ContainerId, saver: &Saver, dir: PathBuf) -> Result<SaveJob<E>, ErrorKind> {
-        let containers = [&[leader][..], &saver.lock().followers].concat();
+        let containers = [&[leader][..], &saver.state().followers].concat();
         let members = all(containers.iter().map(|id| self.member_to_save(*id, dir.join(id.to_string())))).await;
         let members = members.map_err(|cause| match cause {
             ErrorKind::Absent if containers.len() > 1 => ErrorKind::Unsupported(
@@ -104,7 +104,7 @@ impl<E: Engine> Containers<E> {
     async fn perform_save(&self, job: SaveJob<E>, saver: Saver, with_memory: bool) -> Result<Saved, ErrorKind> {
         self.check_no_other_writer(&job.members).await?;
         let (saved, members) = on_thread(move || {
-            let saved = job.run(&mut saver.lock(), with_memory);
+            let saved = job.run(&mut saver.state(), with_memory);
             let _ = godwit_disk::remove_tree(&job.dir);
             Ok((saved, job.members))
         })

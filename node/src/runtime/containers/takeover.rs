@@ -2,10 +2,11 @@
 
 use std::collections::HashMap;
 use std::path::PathBuf;
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use godwit_protocol::container::Kind;
 use godwit_protocol::{Address, Bytes, ContainerId};
+use parking_lot::MutexGuard;
 
 use super::Containers;
 use crate::runtime::blocking::on_thread;
@@ -19,7 +20,7 @@ const ATTEMPTS: u32 = 3;
 
 impl<E: Engine> Containers<E> {
     pub(super) fn takeovers(&self) -> MutexGuard<'_, HashMap<ContainerId, PathBuf>> {
-        self.takeovers.lock().unwrap_or_else(PoisonError::into_inner)
+        self.takeovers.lock()
     }
 
     /// Loads the image of a container that is being taken over, unless the engine has it.

@@ -5,10 +5,10 @@ use std::future::pending;
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
 
 use futures::stream::BoxStream;
 use godwit_protocol::{Bytes, ContainerId, ImageId, MeshId};
+use parking_lot::Mutex;
 
 use super::Containers;
 use crate::runtime::config::{Config, EngineKind};

@@ -8,10 +8,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use futures::future::BoxFuture;
 use godwit_protocol::{ImageId, Time};
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
@@ -110,7 +111,7 @@ impl ImageBook {
     }
 
     pub fn images(&self) -> MutexGuard<'_, BTreeMap<ImageId, BroughtImage>> {
-        self.0.images.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.images.lock()
     }
 
     /// Records an image's arrival with the names that it has got.
@@ -132,7 +133,7 @@ impl ImageBook {
     pub async fn save(&self) {
         let book = self.clone();
         let write = move || {
-            let file = book.0.file.lock().unwrap_or_else(PoisonError::into_inner);
+            let file = book.0.file.lock();
             let images = book.images().clone();
             file.as_ref().map_or(Ok(()), |file| write_json_synced(file, &images))
         };
@@ -191,7 +192,7 @@ impl ImageBook {
     }
 
     fn uses(&self) -> MutexGuard<'_, Uses> {
-        self.0.uses.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.uses.lock()
     }
 }
 

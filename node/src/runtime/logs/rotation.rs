@@ -10,8 +10,9 @@ use std::mem::MaybeUninit;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::{LazyLock, Mutex, PoisonError};
+use std::sync::LazyLock;
 
+use parking_lot::Mutex;
 use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
 
 use super::{held, older};
@@ -47,7 +48,7 @@ pub fn begin(log: &Path) -> io::Result<()> {
 pub fn watch(log: &Path) -> io::Result<()> {
     keep_previous(log)?;
     if let Some((instance, directory)) = REPLACEMENTS.as_ref().zip(log.parent()) {
-        let mut watched = WATCHED.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut watched = WATCHED.lock();
         watched.insert(inotify::add_watch(instance, directory, WatchFlags::MOVED_TO)?, log.to_owned());
     }
     Ok(())
@@ -62,7 +63,7 @@ fn follow_replacements(instance: &OwnedFd) {
             Err(rustix::io::Errno::INTR) => continue,
             Err(error) => return tracing::warn!(%error, "cannot watch the containers' logs"),
         };
-        let mut watched = WATCHED.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut watched = WATCHED.lock();
         let name = event.file_name().and_then(|name| name.to_str().ok());
         if event.events().contains(ReadFlags::IGNORED) {
             watched.remove(&event.wd());
@@ -75,7 +76,7 @@ fn follow_replacements(instance: &OwnedFd) {
 
 /// Makes a file that conmon has replaced the older one, and links the present one.
 fn keep_previous(log: &Path) -> io::Result<()> {
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+    let _turn = TURN.lock();
     // A Pod's log is a symbolic link to a file that the kubelet rotates.
     let inode = |path: &Path| fs::symlink_metadata(path).ok().filter(fs::Metadata::is_file).map(|file| file.ino());
     let Some(present) = inode(log) else { return Ok(()) };

@@ -12,7 +12,6 @@ use std::ops::{Deref, DerefMut};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use godwit_checkpoint::inventory::Carried;
@@ -20,6 +19,7 @@ use godwit_checkpoint::pages::{self, Connection, MemoryStore, Progress, Service,
 use godwit_deadline::scaled;
 use godwit_oci::SOCKET;
 use godwit_oci::link::{Link, Listener, RuntimeStatus, SiteCommand};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::helpers::start_guard;
 use super::work_dir::WorkDir;
@@ -101,7 +101,7 @@ impl DerefMut for LinkGuard<'_> {
 
 impl Drop for LinkGuard<'_> {
     fn drop(&mut self) {
-        *self.process.lock().unwrap_or_else(PoisonError::into_inner) = match &*self.link {
+        *self.process.lock() = match &*self.link {
             Some((_, RuntimeStatus::Ready { holder: pid } | RuntimeStatus::Running { pid })) => {
                 u32::try_from(*pid).ok()
             }
@@ -195,7 +195,7 @@ impl PendingRestore {
 
     /// A process in the container, whether that is prepared, restored or released. Does not wait for the runtime.
     pub fn process(&self) -> Option<u32> {
-        *self.process.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.process.lock()
     }
 
     /// Where the output of the prepared container goes, and its errors: the pipes that its process will have. None once it is
@@ -527,11 +527,11 @@ impl PendingRestore {
     }
 
     fn link(&self) -> LinkGuard<'_> {
-        LinkGuard { link: self.link.lock().unwrap_or_else(PoisonError::into_inner), process: &self.process }
+        LinkGuard { link: self.link.lock(), process: &self.process }
     }
 
     fn service(&self) -> MutexGuard<'_, Option<Service>> {
-        self.service.lock().unwrap_or_else(PoisonError::into_inner)
+        self.service.lock()
     }
 }
 

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use godwit_checkpoint::pages::{Connection, Server};
@@ -20,6 +20,7 @@ use godwit_oci::member::SHM;
 use godwit_pack::{Id, Sender, Store, corrupt};
 use godwit_protocol::group::MAX_GROUP_MEMBERS;
 use godwit_protocol::{ContainerId, Time};
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 
@@ -112,24 +113,24 @@ impl Saver {
 
     /// Includes the other members of the container's group in each checkpoint.
     pub(crate) fn with_followers(self, followers: &[ContainerId]) -> Self {
-        self.lock().members.resize_with(1 + followers.len(), MemberSaver::default);
-        self.lock().followers = followers.to_vec();
+        self.state().members.resize_with(1 + followers.len(), MemberSaver::default);
+        self.state().followers = followers.to_vec();
         self
     }
 
     /// Sets the members that the next checkpoints list as stopped by an operator.
     pub(crate) fn set_stopped(&self, members: BTreeSet<ContainerId>) {
-        self.lock().stopped = members;
+        self.state().stopped = members;
     }
 
     /// Leaves the tracking of the container's memory to a pre-copy: a page can have only one tracker.
     pub(crate) fn without_tracking(self) -> Self {
-        self.lock().is_tracking = false;
+        self.state().is_tracking = false;
         self
     }
 
-    pub(in crate::runtime) fn lock(&self) -> MutexGuard<'_, SaverState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(in crate::runtime) fn state(&self) -> MutexGuard<'_, SaverState> {
+        self.0.lock()
     }
 
     /// [`Sender::commit`]. Returns the bytes that the session has sent so far.
@@ -137,7 +138,7 @@ impl Saver {
     /// # Errors
     /// Those of the stream.
     pub fn commit(&self, root: Option<Id>, statement: &[u8]) -> io::Result<u64> {
-        let sender = &mut self.lock().sender;
+        let sender = &mut self.state().sender;
         sender.commit(root, statement).map(|()| sender.sent())
     }
 }

@@ -4,13 +4,14 @@
 //! can read them, and they end with the process.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use godwit_checkpoint::precopy::WarmPages;
 use godwit_layer::ChunkCache;
 use godwit_protocol::capacity::Share;
 use godwit_protocol::policy::warm::{self, Purpose, WarmCopy, WarmLimits};
 use godwit_protocol::{Bytes, ContainerId, PerMille, Time};
+use parking_lot::Mutex;
 
 /// The warm copies of a site. Clones are the same store. It keeps nothing before its first [measurement](Self::discount).
 #[derive(Clone, Debug, Default)]
@@ -53,7 +54,7 @@ impl WarmStore {
     /// Records a measurement of the site's memory, and returns it without the warm copies.
     #[must_use]
     pub fn discount(&self, measured: Share<Bytes>) -> Share<Bytes> {
-        let mut inner = self.lock();
+        let mut inner = self.0.lock();
         inner.measured = measured;
         warm::discount(measured, inner.bytes())
     }
@@ -61,7 +62,7 @@ impl WarmStore {
     /// How many bytes a new copy may take: the budget, but at most half of the free memory, because the original is still there.
     #[must_use]
     pub fn allowance(&self) -> u64 {
-        let inner = self.lock();
+        let inner = self.0.lock();
         let Share { total, used, .. } = inner.measured;
         inner.limits.budget_of(total).0.min(total.minus(used).0 / 2)
     }
@@ -81,7 +82,7 @@ impl WarmStore {
     /// Takes a container's pages out, for a pre-copy.
     #[must_use]
     pub fn take_pages(&self, container: ContainerId) -> Option<WarmPages> {
-        let mut inner = self.lock();
+        let mut inner = self.0.lock();
         let (_, pages) = inner.entries.get_mut(&container)?.pages.take()?;
         inner.entries.retain(|_, entry| entry.kept().is_some());
         Some(pages)
@@ -90,7 +91,7 @@ impl WarmStore {
     /// The contents of a container's files.
     #[must_use]
     pub fn files(&self, container: ContainerId) -> Option<Arc<ChunkCache>> {
-        self.lock().entries.get(&container)?.files.as_ref().map(|(_, files)| Arc::clone(files))
+        self.0.lock().entries.get(&container)?.files.as_ref().map(|(_, files)| Arc::clone(files))
     }
 
     /// Drops the copies that [`warm::evict`] names. `memory` is discounted, and includes reservations.
@@ -101,25 +102,25 @@ impl WarmStore {
         threshold: PerMille,
         purpose: impl Fn(&ContainerId) -> Purpose,
     ) {
-        self.lock().evict(now, memory, threshold, |container, _| purpose(container));
+        self.0.lock().evict(now, memory, threshold, |container, _| purpose(container));
     }
 
     /// The size of each copy.
     #[must_use]
     pub fn sizes(&self) -> BTreeMap<ContainerId, Bytes> {
-        self.lock().entries.iter().map(|(container, entry)| (*container, entry.bytes())).collect()
+        self.0.lock().entries.iter().map(|(container, entry)| (*container, entry.bytes())).collect()
     }
 
     /// The store's size.
     #[must_use]
     pub fn usage(&self) -> WarmUsage {
-        let inner = self.lock();
+        let inner = self.0.lock();
         let budget = inner.limits.budget_of(inner.measured.total);
         WarmUsage { copies: inner.entries.len(), bytes: inner.bytes(), budget }
     }
 
     fn keep<T>(&self, now: Time, container: ContainerId, replace: impl FnOnce(&mut Entry) -> T) {
-        let mut inner = self.lock();
+        let mut inner = self.0.lock();
         let earlier = replace(inner.entries.entry(container).or_default());
         inner.entries.retain(|_, entry| entry.kept().is_some());
         // Only the budget: the measurement still includes the container that is leaving.
@@ -127,10 +128,6 @@ impl WarmStore {
         inner.evict(now, &empty, PerMille(1000), |_, entry| Purpose::of(true, entry.is_awaited));
         drop(inner);
         drop(earlier);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -9,9 +9,10 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::Ipv4Addr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::{fmt, io};
 
+use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 use tun_rs::{AsyncDevice, DeviceBuilder};
 
@@ -77,19 +78,19 @@ impl PacketBuffer {
 
     /// Keeps packets for this address from now on.
     pub fn hold(&self, address: Ipv4Addr) {
-        self.queues.lock().unwrap_or_else(PoisonError::into_inner).hold(address);
+        self.queues.lock().hold(address);
     }
 
     /// Drops the packets that wait for this address, and goes on holding.
     pub fn discard(&self, address: Ipv4Addr) {
-        let mut queues = self.queues.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut queues = self.queues.lock();
         queues.waiting.entry(address).and_modify(|queue| *queue = Queue::default());
     }
 
     /// Gives packets for this address back to the kernel, which knows another way for them by now; how many, and how many
     /// did not fit.
     pub async fn release(&self, address: Ipv4Addr) -> (usize, u64) {
-        let queue = self.queues.lock().unwrap_or_else(PoisonError::into_inner).release(address);
+        let queue = self.queues.lock().release(address);
         let packets = queue.packets.len();
         for packet in queue.packets {
             give_back(&self.device, &packet).await;
@@ -120,7 +121,7 @@ async fn read(device: Arc<AsyncDevice>, queues: Arc<Mutex<Queues>>) {
                 return;
             }
         };
-        let passes = queues.lock().unwrap_or_else(PoisonError::into_inner).arrive(packet);
+        let passes = queues.lock().arrive(packet);
         if passes {
             give_back(&device, packet).await;
         }

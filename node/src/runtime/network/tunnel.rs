@@ -13,10 +13,11 @@
 
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::AsRawFd;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::{fmt, io};
 
 use nix::sys::socket::{AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, SockaddrStorage, sendto, socket};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tun_rs::{AsyncDevice, DeviceBuilder, ExpandBuffer, GROTable, IDEAL_BATCH_SIZE, VIRTIO_NET_HDR_LEN};
@@ -85,7 +86,7 @@ impl Tunnel {
     }
 
     fn device(&self) -> MutexGuard<'_, Option<(Arc<AsyncDevice>, JoinHandle<()>)>> {
-        self.0.device.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.device.lock()
     }
 }
 
@@ -97,7 +98,7 @@ impl fmt::Debug for Tunnel {
 
 impl Drop for Inner {
     fn drop(&mut self) {
-        if let Some((_, reader)) = self.device.get_mut().unwrap_or_else(PoisonError::into_inner) {
+        if let Some((_, reader)) = self.device.get_mut() {
             reader.abort();
         }
     }

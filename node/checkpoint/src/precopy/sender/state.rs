@@ -1,8 +1,9 @@
 //! The pre-copy sender's state under its lock: runs tracking rounds, fills frames and counts the target's acknowledgements.
 
 use std::io::Read;
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::Progress;
 use crate::criu::inner_pid;
@@ -56,24 +57,22 @@ pub(super) struct State {
 }
 
 impl Shared {
-    pub fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Waits until the state satisfies `holds`, for at most `limit`.
     pub fn wait(&self, limit: Duration, holds: impl Fn(&State) -> bool) -> MutexGuard<'_, State> {
-        let waited = self.changed.wait_timeout_while(self.lock(), limit, |state| !holds(state));
-        waited.unwrap_or_else(PoisonError::into_inner).0
+        let mut state = self.state.lock();
+        self.changed.wait_while_for(&mut state, |state| !holds(state), limit);
+        state
     }
 
     /// Waits until the state satisfies `holds`, or the pre-copy has left `Running` or failed.
     pub fn wait_running(&self, holds: impl Fn(&State) -> bool) -> MutexGuard<'_, State> {
-        let waits = |state: &mut State| state.runs() && !holds(state);
-        self.changed.wait_while(self.lock(), waits).unwrap_or_else(PoisonError::into_inner)
+        let mut state = self.state.lock();
+        self.changed.wait_while(&mut state, |state| state.runs() && !holds(state));
+        state
     }
 
     pub fn fail(&self, error: Error) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state.stage < Stage::Ended && !state.progress.failed {
             tracing::info!(error = &error as &dyn std::error::Error, "pre-copy failed");
             state.progress.failed = true;
@@ -93,7 +92,7 @@ impl Shared {
 
     fn listen(&self, read: &mut impl Read) -> Result<(), WireError> {
         let warm = target_greeted(read)?.index();
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.encoder.reuse(warm);
         state.greeted = true;
         drop(state);
@@ -101,10 +100,10 @@ impl Shared {
         loop {
             let received = match received(read) {
                 Ok(received) => received,
-                Err(_) if self.lock().has_arrived() => return Ok(()),
+                Err(_) if self.state.lock().has_arrived() => return Ok(()),
                 Err(error) => return Err(error.into()),
             };
-            let progress = &mut self.lock().progress;
+            let progress = &mut self.state.lock().progress;
             if received < progress.received || received > progress.wire_bytes {
                 return Err(WireError::Broken("acknowledgement out of range"));
             }

@@ -2,7 +2,7 @@
 
 use std::io::Write;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::Options;
@@ -55,8 +55,10 @@ impl Worker {
         // Dropping the tracker removes the write protection, which is slow and blocks readers of the tasks' memory. So
         // drop it outside the lock, and not while the frozen tasks are being read.
         let told = |state: &mut State| state.stage == Stage::Finished;
-        let state = self.shared.changed.wait_while(self.shared.lock(), told);
-        let tree = state.unwrap_or_else(PoisonError::into_inner).tree.take();
+        let mut state = self.shared.state.lock();
+        self.shared.changed.wait_while(&mut state, told);
+        let tree = state.tree.take();
+        drop(state);
         drop(tree);
     }
 
@@ -82,7 +84,7 @@ impl Worker {
                 verdict => {
                     // Resend the shared pages that changed during the rounds. They still need confirmation after the freeze.
                     self.send_shared()?;
-                    let mut state = self.shared.lock();
+                    let mut state = self.shared.state.lock();
                     state.progress.verdict = Some(verdict);
                     if state.runs() {
                         state.encoder.settled();
@@ -125,12 +127,12 @@ impl Worker {
     }
 
     fn copied(&self) -> u64 {
-        self.shared.lock().progress.copied
+        self.shared.state.lock().progress.copied
     }
 
     /// Scans the running tree for dirty pages. Returns `None` once the pre-copy is paused or has failed.
     fn look(&mut self) -> Result<Option<Sample>, Error> {
-        let mut state = self.shared.lock();
+        let mut state = self.shared.state.lock();
         if !state.runs() {
             return Ok(None);
         }
@@ -146,7 +148,7 @@ impl Worker {
 
     /// Sends the shared pages whose current content the target lacks.
     fn send_shared(&mut self) -> Result<(), Error> {
-        let mut state = self.shared.lock();
+        let mut state = self.shared.state.lock();
         let tasks: Vec<i32> = state.tree.iter().flat_map(Tree::trackers).map(Tracker::pid).collect();
         state.shared_queue = shared_memory::look(tasks.into_iter());
         drop(state);
@@ -157,7 +159,7 @@ impl Worker {
     /// Sends at most `most` bytes of dirty pages, only cold ones unless `all`, and waits for their acknowledgement.
     fn send(&mut self, all: bool, most: u64) -> Result<(), Error> {
         let begun = Instant::now();
-        let mut state = self.shared.lock();
+        let mut state = self.shared.state.lock();
         state.queue = state.copies.take(all, most);
         let copied = state.progress.copied;
         drop(state);
@@ -206,9 +208,8 @@ impl Worker {
     /// Waits for `Sender::finish`, and sends the last frame.
     fn end(&mut self) -> Result<(), Error> {
         let over = |state: &State| state.stage >= Stage::Finished || state.progress.failed;
-        let state = self.shared.lock();
-        let mut state =
-            self.shared.changed.wait_while(state, |state| !over(state)).unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.shared.state.lock();
+        self.shared.changed.wait_while(&mut state, |state| !over(state));
         let Some(last) = state.last.take() else { return Ok(()) };
         drop(state);
         self.write.write_all(&last).and_then(|()| self.write.flush()).map_err(WireError::Lost)?;

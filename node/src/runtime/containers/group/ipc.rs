@@ -7,13 +7,13 @@ use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use godwit_oci::member::{IPC_NAMESPACE, IPC_SHM, SHM};
 use godwit_protocol::ContainerId;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::statfs::{NSFS_MAGIC, statfs};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::members::MemberRecord;
 use crate::runtime::containers::Containers;
@@ -90,7 +90,7 @@ impl<E: Engine> Containers<E> {
 
     /// The namespace that a container shares, mounted, and the member that carries its files.
     pub(super) fn open_ipc(&self, container: ContainerId) -> Result<Option<(SharedIpc, ContainerId)>, ErrorKind> {
-        let _turn = CHANGING.lock().unwrap_or_else(PoisonError::into_inner);
+        let _turn = CHANGING.lock();
         let Some((ipc, users)) = self.record_of(container)?.and_then(|own| self.ipc_of(&own)) else { return Ok(None) };
         ipc.open(size_bytes(&users)).map_err(ErrorKind::io("make a shared IPC namespace at", &ipc.0))?;
         Ok(Some(ipc).zip(users.into_keys().next()))
@@ -105,7 +105,7 @@ impl<E: Engine> Containers<E> {
 
     /// Removes a member's namespace if no other uses it. Its record must be removed before the result is dropped.
     pub(super) fn close_ipc(&self, container: ContainerId, member: &MemberRecord) -> MutexGuard<'static, ()> {
-        let turn = CHANGING.lock().unwrap_or_else(PoisonError::into_inner);
+        let turn = CHANGING.lock();
         if let Some((ipc, _)) = self.ipc_of(member).filter(|(_, users)| users.keys().all(|user| *user == container)) {
             ipc.remove();
         }

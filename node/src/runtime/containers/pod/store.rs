@@ -3,10 +3,10 @@
 use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
 use godwit_kube::Role;
 use godwit_protocol::{ContainerId, Time};
+use parking_lot::Mutex;
 
 use super::{MemberRun, PodProgress, PodRun, RunStage, lifecycle_of};
 use crate::runtime::blocking::on_thread;
@@ -48,7 +48,7 @@ impl PodRuns<'_> {
     ) -> Result<(), ErrorKind> {
         let file = self.file(container);
         on_thread(move || {
-            let _turn = CHANGING.lock().unwrap_or_else(PoisonError::into_inner);
+            let _turn = CHANGING.lock();
             let Some(mut member) = read_json::<MemberRun>(&file)? else { return Ok(()) };
             let before = member.run.clone();
             change(&mut member.run);

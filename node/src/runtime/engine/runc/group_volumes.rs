@@ -5,7 +5,8 @@
 use std::fs::{self, DirBuilder};
 use std::os::unix::fs::{DirBuilderExt, symlink};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
+
+use parking_lot::Mutex;
 
 use super::mount;
 use crate::runtime::disk::list_dir;
@@ -23,7 +24,7 @@ pub(super) fn link(directory: &Path, link: &Path, deploy: &Deploy, at: &str) -> 
     let target =
         Path::new("../../../../groups").join(mesh).join(group).join(deploy.shared_name_at(at).unwrap_or_else(own));
     let volume = directory.join("volumes").join(&target);
-    let _turn = LINKING.lock().unwrap_or_else(PoisonError::into_inner);
+    let _turn = LINKING.lock();
     let make = || {
         DirBuilder::new().recursive(true).mode(0o700).create(volume.parent().unwrap_or(directory))?;
         fs::create_dir_all(&volume)?;
@@ -43,7 +44,7 @@ pub(super) fn unlink(directory: &Path) -> Result<(), ErrorKind> {
     let links = |directory: &Path| list_dir(&directory.join("volumes")).unwrap_or_default();
     for link in links(directory) {
         let Some(volume) = target(&link) else { continue };
-        let _turn = LINKING.lock().unwrap_or_else(PoisonError::into_inner);
+        let _turn = LINKING.lock();
         let containers = list_dir(directory.parent().unwrap_or(directory))?;
         if containers
             .iter()

@@ -13,10 +13,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Read};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use godwit_file::WriteOptions;
 use godwit_protocol::{ImageId, LayerId};
+use parking_lot::Mutex;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
@@ -161,7 +162,7 @@ impl Images {
 
     /// Removes this name, and the image if it then has no name and no container.
     pub(super) fn remove(&self, image: ImageId, name: Option<&str>) -> Result<(), ErrorKind> {
-        let _one = self.loading.lock().unwrap_or_else(PoisonError::into_inner);
+        let _one = self.loading.lock();
         let (mut names, config) = (self.names(), self.config(image));
         if name.and_then(|name| names.remove(name)) == Some(image) {
             write_json_synced(&self.root.join("names.json"), &names)?;
@@ -212,7 +213,7 @@ impl Images {
     /// [`ErrorKind::WrongImage`], [`ErrorKind::DiskFull`], [`ErrorKind::Io`].
     pub fn load(&self, image: ImageId, dir: &Path) -> Result<(), ErrorKind> {
         let wrong = |why: String| ErrorKind::WrongImage { expected: image, why };
-        let _one = self.loading.lock().unwrap_or_else(PoisonError::into_inner);
+        let _one = self.loading.lock();
         if self.has(image) {
             return Ok(());
         }
@@ -239,7 +240,7 @@ impl Images {
     /// [`ErrorKind::Archive`], [`ErrorKind::DiskFull`], [`ErrorKind::Io`].
     pub fn take(&self, archive: &Archive) -> Result<ImageId, ErrorKind> {
         let id = archive.id();
-        let _one = self.loading.lock().unwrap_or_else(PoisonError::into_inner);
+        let _one = self.loading.lock();
         if self.has(id) {
             return Ok(id);
         }
@@ -356,7 +357,7 @@ impl Images {
     /// # Errors
     /// [`ErrorKind::Io`].
     pub fn call(&self, image: ImageId, name: &str) -> Result<(), ErrorKind> {
-        let _one = self.loading.lock().unwrap_or_else(PoisonError::into_inner);
+        let _one = self.loading.lock();
         let mut names = self.names();
         names.insert(full_name(name), image);
         write_json_synced(&self.root.join("names.json"), &names)

@@ -11,11 +11,11 @@ use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::process::Child;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use godwit_deadline::scaled;
 use godwit_layer::{Allocate, Extent};
 use godwit_oci::external::ContainerView;
+use parking_lot::{Mutex, MutexGuard};
 use rustix::fs::{FallocateFlags, fallocate};
 use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage, SendFlags,
@@ -49,7 +49,7 @@ impl Allocator {
     }
 
     fn helper(&self) -> MutexGuard<'_, Option<Helper>> {
-        self.helper.lock().unwrap_or_else(PoisonError::into_inner)
+        self.helper.lock()
     }
 }
 

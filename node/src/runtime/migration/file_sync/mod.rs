@@ -51,10 +51,11 @@ mod tests {
     use std::net::Shutdown;
     use std::os::unix::net::UnixListener;
     use std::path::Path;
-    use std::sync::{Arc, Mutex};
+    use std::sync::Arc;
     use std::{io, thread};
 
     use godwit_layer::{LayerError, Limits};
+    use parking_lot::Mutex;
 
     use super::source::WHOLE_MAX;
     use super::*;
@@ -76,7 +77,7 @@ mod tests {
             let (outgoing, roots, log) = (Arc::clone(&sites.outgoing), sites.source(), sites.log());
             thread::spawn(move || {
                 for there in listener.incoming().map_while(Result::ok) {
-                    let here = outgoing.lock().unwrap().add(roots.clone(), log.clone()).unwrap();
+                    let here = outgoing.lock().add(roots.clone(), log.clone()).unwrap();
                     let ends = [&here, &there].map(|end| end.try_clone().unwrap());
                     for (mut from, mut to) in
                         [(here, there), (ends[1].try_clone().unwrap(), ends[0].try_clone().unwrap())]
@@ -131,7 +132,7 @@ mod tests {
 
         /// The container stands: what is lacking arrives, and how much that was.
         fn arrive(&self, incoming: Option<Incoming>) -> Result<u64, ErrorKind> {
-            let outgoing = std::mem::take(&mut *self.outgoing.lock().unwrap());
+            let outgoing = std::mem::take(&mut *self.outgoing.lock());
             let (mut still, _) = outgoing.stop(self.source(), self.log())?;
             self.write("last", b"written when no round was left");
             for (index, tree) in still.iter_mut().enumerate() {
@@ -198,7 +199,7 @@ mod tests {
         // Its target comes back in vain, and then goes on without.
         incoming.settling().wait().unwrap();
         incoming.go_on(Path::new("/nowhere"));
-        let outgoing = std::mem::take(&mut *sites.outgoing.lock().unwrap());
+        let outgoing = std::mem::take(&mut *sites.outgoing.lock());
         let refused = outgoing.stop(sites.source(), sites.log()).map(drop);
         assert!(matches!(refused, Err(ErrorKind::Layer(LayerError::TooLarge { .. }))), "{refused:?}");
     }
@@ -225,7 +226,7 @@ mod tests {
     fn a_source_that_goes_away_keeps_nobody_waiting() {
         let sites = Sites::new();
         let mut incoming = Incoming::start(sites.target(), None, &sites.socket()).unwrap();
-        *sites.outgoing.lock().unwrap() = Outgoing::default();
+        *sites.outgoing.lock() = Outgoing::default();
         incoming.settling().wait().unwrap();
         drop(incoming);
     }

@@ -5,14 +5,15 @@ use std::io::{self, Write};
 use std::net::Shutdown;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc;
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use godwit_deadline::scaled;
 use godwit_layer::{ChunkCache, Form, LayerError, Limits, Receiver, SessionError};
+use parking_lot::Mutex;
 
 use super::{LOG, SyncRoot, micros};
 use crate::runtime::ErrorKind;
@@ -57,7 +58,7 @@ struct SourceLink(Mutex<(Option<UnixStream>, bool)>);
 
 impl SourceLink {
     fn connect(&self, source: &Path, which: u8) -> io::Result<UnixStream> {
-        let mut line = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut line = self.0.lock();
         if line.1 {
             return Err(io::ErrorKind::NotConnected.into());
         }
@@ -68,11 +69,11 @@ impl SourceLink {
     }
 
     fn is_down(&self) -> bool {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).1
+        self.0.lock().1
     }
 
     fn hang_up(&self) {
-        let mut line = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut line = self.0.lock();
         line.1 = true;
         if let Some(stream) = line.0.take() {
             let _ = stream.shutdown(Shutdown::Both);
