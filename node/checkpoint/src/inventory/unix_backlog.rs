@@ -1,24 +1,21 @@
 //! Lists the connections that a UNIX listener has not accepted, by sock_diag(7), and names those that CRIU cannot dump.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
 use std::time::{Duration, Instant};
 
 use godwit_deadline::scaled;
+use netlink_packet_core::{NLM_F_REQUEST, NetlinkMessage, NetlinkPayload};
+use netlink_packet_sock_diag::SockDiagMessage;
+use netlink_packet_sock_diag::unix::nlas::Nla;
+use netlink_packet_sock_diag::unix::{ShowFlags, StateFlags, UnixRequest, UnixResponse};
 use nix::sys::socket::{UnixAddr, getsockname, getsockopt, sockopt};
 use rustix::net::{AddressFamily, SocketFlags, SocketType, netlink, socket_with};
 
 use super::descriptors::{self, Descriptor};
 use super::{Obstacle, connections};
 use crate::criu::Tree;
-
-/// `UNIX_DIAG_ICONS`: the inodes of a listener's waiting clients.
-const CLIENTS: u16 = 3;
-
-/// `UNIX_DIAG_RQLEN`: the lengths of the receive and send queues.
-const QUEUES: u16 = 4;
 
 /// How long a backlog may take to advance, or to drain once no request arrives.
 const ACCEPTING: Duration = Duration::from_secs(1);
@@ -49,13 +46,12 @@ impl UnixBacklogs {
 
 /// The inodes of the clients that wait at a listener; 0 for one that has closed.
 pub(super) fn clients(listener: &Descriptor<'_>) -> Vec<u32> {
-    inode(listener).and_then(|inode| attribute(listener.pid, inode, CLIENTS).ok()).unwrap_or_default()
+    inode(listener).and_then(|inode| waiting_at(listener.pid, inode)).unwrap_or_default()
 }
 
 /// The inode of the socket to which a UNIX socket is connected.
 pub(super) fn peer(socket: &Descriptor<'_>) -> Option<u32> {
-    const UNIX_DIAG_PEER: u16 = 2;
-    attribute(socket.pid, inode(socket)?, UNIX_DIAG_PEER).ok()?.first().copied()
+    query(socket.pid, inode(socket)?, ShowFlags::PEER)?.peer()
 }
 
 /// Names a backlog that has data and stands still. That data cannot be read without an accept, which an abort could not undo.
@@ -80,8 +76,14 @@ fn inode(socket: &Descriptor<'_>) -> Option<u32> {
 
 /// Whether a client that waits at this listener has sent or closed.
 fn has_data(pid: u32, listener: u32) -> bool {
-    let has_sent = |client| attribute(pid, client, QUEUES).is_ok_and(|queues| queues.get(1) > Some(&0));
-    attribute(pid, listener, CLIENTS).unwrap_or_default().into_iter().any(|client| client == 0 || has_sent(client))
+    // The library's `send_queue_size` answers only for a listener.
+    let is_queued = |attribute: &Nla| matches!(attribute, Nla::ReceiveQueueLength(_, sent) if *sent > 0);
+    let has_sent = |client| query(pid, client, ShowFlags::RQLEN).is_some_and(|it| it.nlas.iter().any(is_queued));
+    waiting_at(pid, listener).unwrap_or_default().into_iter().any(|client| client == 0 || has_sent(client))
+}
+
+fn waiting_at(pid: u32, listener: u32) -> Option<Vec<u32>> {
+    query(pid, listener, ShowFlags::ICONS)?.pending_connections().map(<[u32]>::to_vec)
 }
 
 /// Whether a condition comes to hold within [`ACCEPTING`].
@@ -96,24 +98,49 @@ fn soon(holds: impl Fn() -> bool) -> bool {
     true
 }
 
-/// The numbers in one attribute of a socket in the network namespace of a process.
-fn attribute(pid: u32, inode: u32, kind: u16) -> io::Result<Vec<u32>> {
-    const SOCK_DIAG_BY_FAMILY: [u8; 2] = 20u16.to_ne_bytes();
-    const NLM_F_REQUEST: [u8; 2] = 1u16.to_ne_bytes();
-    const AF_UNIX: u8 = 1;
-    /// The bytes of `struct nlmsghdr` and `struct unix_diag_msg`.
-    const HEADERS: usize = 32;
+/// Asks the kernel about one socket in the network namespace of a process. None if either is gone.
+fn query(pid: u32, inode: u32, show_flags: ShowFlags) -> Option<Box<UnixResponse>> {
+    const NO_COOKIE: [u8; 8] = [0xff; 8];
     let open = || socket_with(AddressFamily::NETLINK, SocketType::RAW, SocketFlags::CLOEXEC, Some(netlink::SOCK_DIAG));
-    let kernel = connections::inside(pid, || Ok(open()?))?;
-    let header = [&40u32.to_ne_bytes()[..], &SOCK_DIAG_BY_FAMILY, &NLM_F_REQUEST, &[0; 8], &[AF_UNIX, 0, 0, 0]];
-    // All states, and no cookie.
-    let request = [u32::MAX, inode, 1 << kind, u32::MAX, u32::MAX].map(u32::to_ne_bytes);
-    rustix::io::write(&kernel, &[header.concat(), request.concat()].concat())?;
+    let kernel = connections::inside(pid, || Ok(open()?)).ok()?;
+    let request = UnixRequest { state_flags: StateFlags::all(), inode, show_flags, cookie: NO_COOKIE };
+    let mut request = NetlinkMessage::from(SockDiagMessage::UnixRequest(request));
+    request.header.flags = NLM_F_REQUEST;
+    request.finalize();
+    let mut bytes = vec![0; request.buffer_len()];
+    request.serialize(&mut bytes);
+    rustix::io::write(&kernel, &bytes).ok()?;
     let mut answer = vec![0; 1 << 16];
-    rustix::io::read(&kernel, &mut answer[..])?;
-    // The attribute that was asked for comes first.
-    let attribute = &answer[HEADERS..];
-    let is_found = answer[4..6] == SOCK_DIAG_BY_FAMILY && attribute[2..4] == kind.to_ne_bytes();
-    let value = attribute.get(4..u16::from_ne_bytes([attribute[0], attribute[1]]).into()).filter(|_| is_found);
-    Ok(value.unwrap_or_default().as_chunks().0.iter().copied().map(u32::from_ne_bytes).collect())
+    let length = rustix::io::read(&kernel, &mut answer[..]).ok()?;
+    match NetlinkMessage::deserialize(&answer[..length]).ok()?.payload {
+        NetlinkPayload::InnerMessage(SockDiagMessage::UnixResponse(response)) => Some(response),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+    use std::os::unix::net::{UnixListener, UnixStream};
+
+    use super::*;
+
+    /// As root.
+    #[test]
+    fn the_kernel_names_waiting_clients_their_data_and_their_peers() {
+        let (dir, pid) = (tempfile::tempdir().unwrap(), std::process::id());
+        let inode = |fd: &dyn AsRawFd| {
+            u32::try_from(std::fs::metadata(format!("/proc/self/fd/{}", fd.as_raw_fd())).unwrap().ino()).unwrap()
+        };
+        let listener = UnixListener::bind(dir.path().join("socket")).unwrap();
+        assert_eq!(waiting_at(pid, inode(&listener)), Some(vec![]));
+        let mut client = UnixStream::connect(dir.path().join("socket")).unwrap();
+        assert_eq!(waiting_at(pid, inode(&listener)), Some(vec![inode(&client)]));
+        assert!(!has_data(pid, inode(&listener)));
+        client.write_all(b"x").unwrap();
+        assert!(has_data(pid, inode(&listener)));
+        let (accepted, _) = listener.accept().unwrap();
+        assert_eq!(query(pid, inode(&client), ShowFlags::PEER).unwrap().peer(), Some(inode(&accepted)));
+        assert!(query(pid, u32::MAX, ShowFlags::PEER).is_none());
+    }
 }

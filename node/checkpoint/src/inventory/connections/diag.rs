@@ -1,4 +1,7 @@
 //! Lists the TCP sockets without a descriptor by sock_diag(7), and reads `struct tcp_info`.
+//!
+//! `netlink-packet-sock-diag` has only the request for one address family. That would walk the host's table of connections twice
+//! while the container is frozen, so the messages are encoded here.
 
 use std::collections::BTreeMap;
 use std::io;
