@@ -1,5 +1,8 @@
 //! Parses OCI image manifests and indexes, and Docker's equivalents. A manifest lists an image's configuration and layers; an index
 //! lists one manifest for each platform.
+//!
+//! `oci-spec` requires a schema version, and a media type, size and well-formed digest in every descriptor. These types accept any
+//! archive that names its blobs, and are part of the released interface.
 
 use std::collections::HashMap;
 
