@@ -70,8 +70,8 @@ pub(crate) struct CatchUp {
 struct Peer {
     /// It has said that it is so far.
     claim: Height,
-    /// It has said how far it is since it was connected.
-    said: bool,
+    /// Whether it has reported its height since it connected.
+    has_reported: bool,
     /// Others' words imply that it may be.
     hint: Height,
     /// The first block that it keeps.
@@ -136,7 +136,7 @@ impl CatchUp {
     /// A site is this far, as it says.
     pub fn learn(&mut self, site: SiteId, height: Height, now: Time) {
         let peer = self.peers.entry(site).or_default();
-        (peer.claim, peer.said) = (height.max(peer.claim), true);
+        (peer.claim, peer.has_reported) = (height.max(peer.claim), true);
         self.reach = height.max(self.reach);
         self.since.get_or_insert(now);
     }
@@ -151,7 +151,7 @@ impl CatchUp {
 
     /// As [`CatchUp::suspect`], unless the site has said how far it is.
     pub fn ask_how_far(&mut self, site: SiteId, height: Height, now: Time) {
-        if !self.peers.get(&site).is_some_and(|peer| peer.said) {
+        if !self.peers.get(&site).is_some_and(|peer| peer.has_reported) {
             self.suspect(site, height, now);
         }
     }
@@ -171,7 +171,7 @@ impl CatchUp {
         self.take_asked(site);
         if let Some(peer) = self.peers.get_mut(site) {
             let reached = peer.reach();
-            (peer.claim, peer.hint, peer.base, peer.said) = Default::default();
+            (peer.claim, peer.hint, peer.base, peer.has_reported) = Default::default();
             if peer.offences == 0 {
                 *peer = Peer::default();
             }
@@ -184,7 +184,7 @@ impl CatchUp {
         self.batches.retain(|_, batch| batch.site() != *site);
         let peer = self.peers.entry(*site).or_default();
         let reached = peer.reach();
-        (peer.claim, peer.hint, peer.said) = Default::default();
+        (peer.claim, peer.hint, peer.has_reported) = Default::default();
         peer.resting = now.after(doubled(SHUN, peer.offences));
         peer.offences = peer.offences.saturating_add(1);
         self.fell_from(reached);
@@ -197,7 +197,7 @@ impl CatchUp {
 
     /// Whether a site has said how far it is, and is no further.
     pub fn is_no_further(&self, site: &SiteId, own: Height) -> bool {
-        self.peers.get(site).is_some_and(|peer| peer.said && peer.reach() <= own)
+        self.peers.get(site).is_some_and(|peer| peer.has_reported && peer.reach() <= own)
     }
 
     /// Some site is not as far as was believed.
@@ -299,7 +299,7 @@ impl CatchUp {
             let claimed = matches!(self.batches.remove(&from), Some(Batch::Asked { claimed: true, .. }));
             let reached = peer.reach();
             // There was nothing to be had there. What it has said since it was asked holds.
-            (peer.hint, peer.said) = (Height(0), true);
+            (peer.hint, peer.has_reported) = (Height(0), true);
             if claimed {
                 peer.claim = Height(from.0.saturating_sub(1));
             }
@@ -308,7 +308,7 @@ impl CatchUp {
         }
         peer.silences = 0;
         // Who has not said how far it is may have more.
-        if let Some(last) = blocks.last().filter(|_| !peer.said) {
+        if let Some(last) = blocks.last().filter(|_| !peer.has_reported) {
             peer.hint = peer.hint.max(height_of(last).next());
             self.reach = self.reach.max(peer.hint);
         }

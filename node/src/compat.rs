@@ -82,12 +82,13 @@ pub mod runtime {
         use godwit_checkpoint::inventory::Databases;
 
         use crate::runtime::ErrorKind;
-        use crate::runtime::migration::preflight::{general_obstacles, patiently, refuse};
+        use crate::runtime::migration::preflight::{await_transient, general_obstacles, refuse};
 
         pub type Known = std::collections::BTreeSet<(u64, u64)>;
 
         pub fn can_leave(init: Init, memory: godwit_protocol::Bytes) -> Result<Known, ErrorKind> {
-            refuse(patiently(|| general_obstacles(init, memory, &mut Databases::default()))?).map(|()| Known::new())
+            refuse(await_transient(|| general_obstacles(init, memory, &mut Databases::default()))?)
+                .map(|()| Known::new())
         }
 
         pub fn databases(init: Init, _: &mut Known) -> Result<(), ErrorKind> {

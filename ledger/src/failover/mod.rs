@@ -346,7 +346,7 @@ impl Failover {
 impl Step<'_> {
     /// Appends a record, unless this site has just done so.
     fn append(&mut self, change: FailoverChange) {
-        if !self.appended.iter().any(|(_, said)| *said == change) {
+        if !self.appended.iter().any(|(_, appended)| *appended == change) {
             self.appended.push((self.now.uptime, change.clone()));
             self.effects.push(Effect::Append(change));
         }

@@ -10,8 +10,8 @@ use super::Effect;
 pub(super) struct Outbox {
     sealed: Vec<Effect>,
     entries: Vec<Vec<u8>>,
-    said: Vec<Effect>,
-    /// `said` holds a signed message, which needs a WAL sync first.
+    unsent: Vec<Effect>,
+    /// `unsent` holds a signed message, which needs a WAL sync first.
     signed: bool,
     /// Entries were appended and not yet synced, in this step or an earlier one.
     unsynced: bool,
@@ -25,13 +25,13 @@ impl Outbox {
 
     /// Queues an effect that needs no WAL sync.
     pub fn say(&mut self, effect: Effect) {
-        self.said.push(effect);
+        self.unsent.push(effect);
     }
 
     /// Queues a message that carries or depends on this replica's signature. The WAL is synced before it is sent.
     pub fn say_signed(&mut self, effect: Effect) {
         self.signed = true;
-        self.said.push(effect);
+        self.unsent.push(effect);
     }
 
     /// Queues a commit as a barrier. A commit empties the WAL, so no effect may be reordered across it.
@@ -53,7 +53,7 @@ impl Outbox {
         {
             self.sealed.push(Effect::WalSync);
         }
-        self.sealed.append(&mut self.said);
+        self.sealed.append(&mut self.unsent);
     }
 }
 

@@ -123,12 +123,12 @@ pub fn stay(args: &CreateArgs, spec: &Spec, handoff: &Path, holder: i32) -> Resu
     decided.store(true, Ordering::SeqCst);
     drop(holder);
     if let Some(mut engine) = engine {
-        let said = match &ran {
+        let report = match &ran {
             Ok(pid) => RuntimeStatus::Running { pid: *pid },
             Err(error) => RuntimeStatus::Failed { why: error.chain() },
         };
         // The container runs whether the engine still listens or not.
-        let _ = engine.say(&said);
+        let _ = engine.say(&report);
     }
     let pid = ran?;
     // Only a single-threaded process can enter a mount namespace. These threads end with the holder and the engine's call.

@@ -196,15 +196,16 @@ pub(crate) fn admit(tickets: &Path, args: &CreateArgs) -> io::Result<Subject> {
     let path = args.bundle.join("config.json");
     let mut config: Value =
         fs::read(&path).ok().and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or_default();
-    let said = |name: &str| config["annotations"][format!("io.kubernetes.cri.{name}")].as_str().map(str::to_owned);
-    let Some(kind) = said("container-type") else { return Ok(Subject::NoPod) };
-    let uid = said("sandbox-uid").unwrap_or_default();
+    let annotation =
+        |name: &str| config["annotations"][format!("io.kubernetes.cri.{name}")].as_str().map(str::to_owned);
+    let Some(kind) = annotation("container-type") else { return Ok(Subject::NoPod) };
+    let uid = annotation("sandbox-uid").unwrap_or_default();
     let issued = Issued::of(tickets, &uid)?;
     let directory = directory(tickets, &uid)?;
     if kind == "sandbox" {
         fs::write(directory.join(SYSCTLS), config["linux"]["sysctl"].to_string())?;
     }
-    if kind != "container" || said("container-name").as_ref() != Some(&issued.ticket.container) {
+    if kind != "container" || annotation("container-name").as_ref() != Some(&issued.ticket.container) {
         return Ok(Subject::Other);
     }
     if directory.join(CREATED).exists() || directory.join(STARTED).exists() {

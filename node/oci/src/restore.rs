@@ -341,10 +341,10 @@ impl Site {
         self.link.as_ref().map(Link::ear)
     }
 
-    fn tell(&mut self, said: &RuntimeStatus) -> Result<(), Broken> {
+    fn tell(&mut self, status: &RuntimeStatus) -> Result<(), Broken> {
         match &mut self.link {
-            Some(link) => link.say(said),
-            None => Link::call(&self.path, Some(Duration::ZERO))?.say(said),
+            Some(link) => link.say(status),
+            None => Link::call(&self.path, Some(Duration::ZERO))?.say(status),
         }
     }
 }

@@ -74,8 +74,8 @@ impl Cgroup {
             }
             Self::V2(dir) => {
                 let path = dir.join("memory.max");
-                let said = read(&path)?;
-                if said.trim() == "max" { Ok(None) } else { figure(&path, said.trim()).map(|limit| Some(Bytes(limit))) }
+                let text = read(&path)?;
+                if text.trim() == "max" { Ok(None) } else { figure(&path, text.trim()).map(|limit| Some(Bytes(limit))) }
             }
         }
     }
@@ -106,8 +106,8 @@ impl Cgroup {
         let (quota, period) = match self {
             Self::V1 { cpu, .. } => (read(&cpu.join("cpu.cfs_quota_us"))?, read(&cpu.join("cpu.cfs_period_us"))?),
             Self::V2(dir) => {
-                let said = read(&dir.join("cpu.max"))?;
-                let (quota, period) = said.trim().split_once(' ').unwrap_or((said.trim(), "100000"));
+                let text = read(&dir.join("cpu.max"))?;
+                let (quota, period) = text.trim().split_once(' ').unwrap_or((text.trim(), "100000"));
                 (quota.to_owned(), period.to_owned())
             }
         };
@@ -131,8 +131,8 @@ fn read(path: &Path) -> Result<String, Error> {
     std::fs::read_to_string(path).map_err(|source| Error::Cgroup { path: path.to_owned(), source })
 }
 
-fn figure<T: FromStr>(path: &Path, said: &str) -> Result<T, Error> {
-    said.parse().map_err(|_| Error::Figure { path: path.to_owned(), said: said.chars().take(80).collect() })
+fn figure<T: FromStr>(path: &Path, text: &str) -> Result<T, Error> {
+    text.parse().map_err(|_| Error::Figure { path: path.to_owned(), said: text.chars().take(80).collect() })
 }
 
 fn whole(path: &Path) -> Result<u64, Error> {

@@ -43,7 +43,7 @@ pub async fn state(criu: &Path) -> Result<(), Lacking> {
     let driver = tokio::task::spawn_blocking(|| Nvml::init().ok().map(|nvml| nvml.sys_driver_version()));
     let driver = driver.await.ok().flatten().ok_or(Lacking::Gpus)?.unwrap_or_else(|error| error.to_string());
     can_move(&driver)?;
-    if platform::said(Path::new(TOOL), &["--help"], platform::DEADLINE).await.is_err() {
+    if platform::output_of(Path::new(TOOL), &["--help"], platform::DEADLINE).await.is_err() {
         return Err(Lacking::Tool);
     }
     let plugin = platform::plugins(criu).await.unwrap_or_default().join(PLUGIN);

@@ -21,11 +21,11 @@ pub(super) const DEADLINE: Duration = Duration::from_secs(10);
 /// stateless containers.
 pub async fn platform(criu: &Path) -> Platform {
     let uname = nix::sys::utsname::uname().ok();
-    let said = |value: Option<&std::ffi::OsStr>| value.and_then(|text| text.to_str()).unwrap_or_default().to_owned();
+    let text_of = |value: Option<&std::ffi::OsStr>| value.and_then(|text| text.to_str()).unwrap_or_default().to_owned();
     let info = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let flags = cpu_features(&info).into_iter().map(|flag| Text::clipped(&flag));
     Platform {
-        architecture: Text::clipped(&said(uname.as_ref().map(|uname| uname.machine()))),
+        architecture: Text::clipped(&text_of(uname.as_ref().map(|uname| uname.machine()))),
         cpu_features: List::first(flags.collect::<BTreeSet<_>>()),
         kernel: running_kernel(),
         criu: usable_criu(criu)
@@ -51,7 +51,7 @@ async fn usable_criu(criu: &Path) -> Result<u32, String> {
     if version < MIN_CRIU {
         return Err(format!("{} is older than {MIN_VERSION}", criu.display()));
     }
-    said(criu, &["check"], DEADLINE).await?;
+    output_of(criu, &["check"], DEADLINE).await?;
     fills_memory(criu).await.map(|()| version)
 }
 
@@ -66,7 +66,7 @@ pub(crate) fn running_kernel() -> (u16, u16) {
 /// # Errors
 /// What is missing.
 pub async fn fills_memory(criu: &Path) -> Result<(), String> {
-    said(criu, &["check", "--feature", "uffd-noncoop"], DEADLINE).await.map(drop)
+    output_of(criu, &["check", "--feature", "uffd-noncoop"], DEADLINE).await.map(drop)
 }
 
 /// The flags that all processors have, sorted: `flags` on x86, `Features` on ARM.
@@ -96,7 +96,7 @@ fn kernel(release: &str) -> (u16, u16) {
 ///
 /// # Errors
 /// Why it does not, in its own words if it has any.
-pub async fn said(program: &Path, arguments: &[&str], most: Duration) -> Result<String, String> {
+pub(crate) async fn output_of(program: &Path, arguments: &[&str], most: Duration) -> Result<String, String> {
     match within(scaled(most), Command::new(program).args(arguments)).output().await {
         Ok(output) if output.status.success() => Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned()),
         Ok(output) => Err(String::from_utf8_lossy(&output.stderr).trim().to_owned()),
@@ -105,14 +105,20 @@ pub async fn said(program: &Path, arguments: &[&str], most: Duration) -> Result<
     }
 }
 
+/// The released name of `output_of`.
+#[doc(hidden)]
+pub async fn said(program: &Path, arguments: &[&str], most: Duration) -> Result<String, String> {
+    output_of(program, arguments, most).await
+}
+
 /// The version that the program says of itself, as major * 10,000 + minor * 100 + patch.
 pub async fn criu_version(criu: &Path) -> Option<u32> {
-    parse_criu(&said(criu, &["--version"], DEADLINE).await.ok()?)
+    parse_criu(&output_of(criu, &["--version"], DEADLINE).await.ok()?)
 }
 
 /// The terms of a site with this CRIU. `deploy/criu/build.sh` puts the level of its patches into CRIU's git id.
 pub(crate) async fn own_terms(criu: &Path) -> Terms {
-    let version = said(criu, &["--version"], DEADLINE).await.unwrap_or_default();
+    let version = output_of(criu, &["--version"], DEADLINE).await.unwrap_or_default();
     let level = version.lines().find_map(|line| line.strip_prefix("GitID: godwit-")?.parse().ok());
     Terms::new(Terms::NEWEST.repairs, level.unwrap_or(0)).common(Terms::NEWEST)
 }
@@ -121,7 +127,7 @@ pub(crate) async fn own_terms(criu: &Path) -> Terms {
 pub(super) async fn plugins(criu: &Path) -> Option<PathBuf> {
     match Criu::at(criu).own_plugins().or_else(|| std::env::var_os("CRIU_LIBS_DIR").map(PathBuf::from)) {
         Some(dir) => Some(dir),
-        None => parse_plugins(&said(criu, &["--help"], DEADLINE).await.ok()?),
+        None => parse_plugins(&output_of(criu, &["--help"], DEADLINE).await.ok()?),
     }
 }
 
@@ -130,8 +136,8 @@ fn parse_plugins(help: &str) -> Option<PathBuf> {
     rest.split_once(')').map(|(dir, _)| dir.into())
 }
 
-fn parse_criu(said: &str) -> Option<u32> {
-    let version = said.lines().find_map(|line| line.strip_prefix("Version:"))?.trim();
+fn parse_criu(output: &str) -> Option<u32> {
+    let version = output.lines().find_map(|line| line.strip_prefix("Version:"))?.trim();
     let mut parts = version.split(['.', '-']).map(|part| part.parse::<u32>().ok().filter(|&n| n < 100));
     let (major, minor) = (parts.next()??, parts.next()??);
     Some(major * 10_000 + minor * 100 + parts.next().flatten().unwrap_or(0))

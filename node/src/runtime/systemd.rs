@@ -9,7 +9,7 @@ use godwit_deadline::scaled;
 use tokio::process::Command;
 
 use super::ErrorKind;
-use crate::monitor::platform::said;
+use crate::monitor::platform::output_of;
 
 /// The drop-in that lifts the unit's restrictions for the runc engine, whose containers would inherit them.
 const RUNC_DROP_IN: &str = "/etc/systemd/system/godwit.service.d/runc.conf";
@@ -57,7 +57,7 @@ pub(crate) async fn install_runc_drop_in() -> Result<bool, ErrorKind> {
         fs::write(file, include_str!("../../../deploy/godwit-runc.conf"))
     };
     write().map_err(ErrorKind::io("write", file))?;
-    let reloaded = said(Path::new("systemctl"), &["daemon-reload"], DEADLINE).await;
+    let reloaded = output_of(Path::new("systemctl"), &["daemon-reload"], DEADLINE).await;
     reloaded.map(|_| true).map_err(|reason| ErrorKind::Program { program: "systemctl", reason })
 }
 

@@ -39,7 +39,7 @@ pub struct Source {
     /// When the attempt began.
     began: Time,
     /// When the `Yield` or `Abort` was last sent, to time its repetition.
-    said: Time,
+    last_sent: Time,
     /// When to retry a failed action that must succeed.
     retry: Option<Time>,
     /// The offer was made ahead of time: the freeze waits for the client.
@@ -111,7 +111,7 @@ impl Source {
             phase: Phase::Bidding,
             since: now,
             began: now,
-            said: now,
+            last_sent: now,
             retry: None,
             ahead: false,
             arrived: false,
@@ -312,8 +312,8 @@ impl Source {
             (Phase::Yielded { until, .. }, Input::Tick) if self.is_given_up(now, until) => {
                 self.abort(now, Standing::Kept, Then::Next, Reason::Silent)
             }
-            (Phase::Yielded { body, .. }, Input::Tick) if now.since(self.said) > REPEAT => {
-                self.said = now;
+            (Phase::Yielded { body, .. }, Input::Tick) if now.since(self.last_sent) > REPEAT => {
+                self.last_sent = now;
                 vec![Effect::Yield { to: self.peer(), body }]
             }
 
@@ -356,7 +356,7 @@ impl Source {
                 self.retry = None;
                 vec![self.act(Action::Thaw)]
             }
-            (Phase::Aborting { copy, then }, Input::Tick) if now.since(self.said) > self.timeouts.again => {
+            (Phase::Aborting { copy, then }, Input::Tick) if now.since(self.last_sent) > self.timeouts.again => {
                 let mut effects = self.abort(now, copy, then, self.withdrawn.clone().unwrap_or(Reason::Silent));
                 effects.push(self.tell(What::Undecided));
                 effects
@@ -524,7 +524,7 @@ impl Source {
         self.phase = phase;
         self.retry = None;
         self.since = now;
-        self.said = now;
+        self.last_sent = now;
     }
 
     fn body(&self, root: Hash, freeze_ms: Millis, collect_ms: Millis) -> Yield {

@@ -28,7 +28,7 @@ const SPACING: Millis = Millis(1_000);
 const EARLY_PER_PERIOD: u64 = 4;
 
 /// For how long a site's reports of silences are ignored after one was refuted.
-const DOUBT: Millis = Millis(600_000);
+const IGNORE_ACCUSER_FOR: Millis = Millis(600_000);
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Summaries {
@@ -123,7 +123,7 @@ impl Site {
         }
         let (seen, refuted) = known.map(|peer| (peer.seen, peer.accuser)).unwrap_or_default();
         self.summaries.doubted.retain(|_, until| now < *until);
-        self.summaries.doubted.extend(refuted.map(|accuser| (accuser, now.after(DOUBT))));
+        self.summaries.doubted.extend(refuted.map(|accuser| (accuser, now.after(IGNORE_ACCUSER_FOR))));
         self.replace_peer(now, site, Peer { capacity, seen, summarised_until, summary_sequence, accuser: None });
         silent.iter().for_each(|prefix| self.hear_of_silence(site, made, *prefix));
     }

@@ -177,7 +177,7 @@ impl Context {
     pub(super) async fn fetch(&self, offer: OfferId, source: SiteId, root: Hash) -> Result<Outcome, Failure> {
         let dir = self.memory(offer);
         self.bridge(offer, source)?;
-        if !self.has_come(offer, root).await {
+        if !self.has_prefetched(offer, root).await {
             self.pull(self.part(offer, Part::Checkpoint, source, &dir).expect_root(root)).await?;
         }
         // The count covers all pulls of the handoff, including those before the freeze.
@@ -186,7 +186,7 @@ impl Context {
     }
 
     /// Whether the pull that `expect_checkpoint` started completes in time, with the root that the source has yielded.
-    async fn has_come(&self, offer: OfferId, root: Hash) -> bool {
+    async fn has_prefetched(&self, offer: OfferId, root: Hash) -> bool {
         let Some(coming) = self.coming.lock().remove(&offer) else { return false };
         let Ok(Ok(Ok(pulled))) = timeout(COMING, coming).await else { return false };
         *self.travelled.lock().entry(offer).or_default() += pulled.transferred;

@@ -149,7 +149,7 @@ fn cgroups_of(found: &Container) -> Vec<PathBuf> {
 fn ran_out_of_memory(first: u32, cgroups: &[PathBuf]) -> bool {
     // By the version of cgroups.
     let files = cgroups.iter().flat_map(|cgroup| ["memory.events", "memory.oom_control"].map(|file| cgroup.join(file)));
-    let has_killed = |said: String| said.lines().any(|line| line.starts_with("oom_kill ") && line != "oom_kill 0");
+    let has_killed = |events: String| events.lines().any(|line| line.starts_with("oom_kill ") && line != "oom_kill 0");
     // Whoever is ending has no program any more.
     let has_ended = fs::read_link(format!("/proc/{first}/exe")).is_err();
     has_ended && files.filter_map(|file| fs::read_to_string(file).ok()).any(has_killed)
@@ -193,9 +193,9 @@ mod tests {
     fn a_container_that_was_killed_for_want_of_memory_has_not_ended_by_itself() {
         let dir = tempfile::tempdir().unwrap();
         let cgroups = [dir.path().to_owned()];
-        let said = [("memory.events", "oom 1\noom_kill"), ("memory.oom_control", "oom_kill_disable 0\noom_kill")];
-        for (file, said) in said {
-            let say = |kills: u32| fs::write(dir.path().join(file), format!("{said} {kills}\n")).unwrap();
+        let events = [("memory.events", "oom 1\noom_kill"), ("memory.oom_control", "oom_kill_disable 0\noom_kill")];
+        for (file, events) in events {
+            let say = |kills: u32| fs::write(dir.path().join(file), format!("{events} {kills}\n")).unwrap();
             let mut first = Command::new("sleep").arg("60").spawn().unwrap();
             say(1);
             assert!(!ran_out_of_memory(first.id(), &cgroups), "another was killed, and it goes on");

@@ -234,7 +234,7 @@ impl<E: Engine> SaveJob<E> {
     fn capture_all(&self, saver: &mut SaverState) -> Result<Captured, ErrorKind> {
         let checked = self.running().into_iter().map(|(member, init)| self.preflight(member, init));
         let mut checked = checked.collect::<Result<Vec<_>, _>>()?;
-        preflight::refuse(preflight::patiently(|| self.shared_objects())?)?;
+        preflight::refuse(preflight::await_transient(|| self.shared_objects())?)?;
 
         let (_turn, criu) = (self.turn()?, &self.config.criu);
         let dumps = side_by_side(checked.iter_mut().collect(), |one| {
@@ -264,7 +264,7 @@ impl<E: Engine> SaveJob<E> {
     fn preflight<'a>(&self, member: &'a SavedMember, init: Init) -> Result<CheckedMember<'a>, ErrorKind> {
         let (limit, work, mut databases) =
             (member.spec.deploy.memory_bound(), member.dir.join(WORK), Databases::default());
-        preflight::refuse(preflight::patiently(|| {
+        preflight::refuse(preflight::await_transient(|| {
             Ok([preflight::own_obstacles(init, limit, &mut databases)?, failures(&Tree::of(init.pid)?)].concat())
         })?)?;
         check_space(&member.dir)?;

@@ -11,7 +11,7 @@ use godwit_protocol::site::{page_scan, standstill};
 use super::host::own_status;
 use super::{Check, DEADLINE};
 use crate::monitor::gpu;
-use crate::monitor::platform::{MIN_CRIU, criu_version, fills_memory, running_kernel, said};
+use crate::monitor::platform::{MIN_CRIU, criu_version, fills_memory, output_of, running_kernel};
 
 /// The memory of a container whose downtime is told.
 const TYPICAL: Bytes = Bytes(256 << 20);
@@ -31,7 +31,7 @@ async fn program(criu: &Path) -> Vec<Check> {
         return vec![Check::new("CRIU", false, format!("cannot run {}", criu.display()), INSTALL)];
     };
     let found = format!("{}.{}.{}", version / 10_000, version / 100 % 100, version % 100);
-    let check = said(criu, &["check"], DEADLINE).await;
+    let check = output_of(criu, &["check"], DEADLINE).await;
     let kernel = match &check {
         Ok(_) => "works on this kernel",
         Err(why) => why.lines().next_back().unwrap_or("fails"),

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use super::{Check, DEADLINE};
-use crate::monitor::platform::said;
+use crate::monitor::platform::output_of;
 use crate::runtime::network::setup::notrack_rules;
 use crate::runtime::network::{BRIDGE, conntrack, outgoing, packet_buffer, tunnel};
 
@@ -56,7 +56,7 @@ fn permissions() -> Check {
 }
 
 async fn firewall(name: &str, program: &str, arguments: &[&str]) -> Check {
-    let ran = said(Path::new(program), arguments, DEADLINE).await;
+    let ran = output_of(Path::new(program), arguments, DEADLINE).await;
     let remedy = "install iptables and nftables, and run godwit as root";
     Check::new(name, ran.is_ok(), ran.err().unwrap_or_else(|| "works".to_owned()), remedy)
 }
@@ -122,8 +122,8 @@ pub(super) fn disk(name: &str, path: &Path, remedy: &str) -> Check {
 
 /// Either firewall can exempt held packets from connection tracking.
 async fn notrack() -> Check {
-    let works = said(Path::new("nft"), &["--check", &notrack_rules()], DEADLINE).await.is_ok()
-        || said(Path::new("iptables"), &["-w", "-t", "raw", "-S", "PREROUTING"], DEADLINE).await.is_ok();
+    let works = output_of(Path::new("nft"), &["--check", &notrack_rules()], DEADLINE).await.is_ok()
+        || output_of(Path::new("iptables"), &["-w", "-t", "raw", "-S", "PREROUTING"], DEADLINE).await.is_ok();
     let found = if works { "works" } else { "packets that were held during a move pass connection tracking twice" };
     Check::advice("firewall: notrack", works, found, "use a kernel with CONFIG_NFT_CT or CONFIG_IP_NF_RAW")
 }

@@ -6,7 +6,7 @@ use godwit_kube::{Cluster, cluster_name};
 use godwit_oci::host_programs::HOST_PATH;
 
 use super::{Check, DEADLINE};
-use crate::monitor::platform::said;
+use crate::monitor::platform::output_of;
 use crate::runtime::config::KubernetesSettings;
 use crate::runtime::engine::kubernetes::containerd::Containerd;
 use crate::runtime::engine::kubernetes::distribution::Distribution;
@@ -50,13 +50,13 @@ pub(super) async fn checks(settings: &KubernetesSettings) -> Vec<Check> {
 /// CRIU unpacks a tmpfs with the `tar` that the runtime finds, and with options that only GNU's has.
 async fn tar() -> Check {
     let path = format!("PATH={HOST_PATH}:{}", std::env::var("PATH").unwrap_or_default());
-    let (Ok(text) | Err(text)) = said(Path::new("env"), &[&path, "tar", "--version"], DEADLINE).await;
+    let (Ok(text) | Err(text)) = output_of(Path::new("env"), &[&path, "tar", "--version"], DEADLINE).await;
     let found = text.lines().next().unwrap_or_default();
     Check::new("tar", found.contains("GNU tar"), found, "install GNU tar as /usr/bin/tar (apt-get install tar)")
 }
 
 async fn pulls() -> Check {
-    let skopeo = said(Path::new("skopeo"), &["--version"], DEADLINE).await;
+    let skopeo = output_of(Path::new("skopeo"), &["--version"], DEADLINE).await;
     let found = skopeo.as_deref().unwrap_or("only those that containerd can export: skopeo is not installed");
     Check::advice("images", skopeo.is_ok(), found, "to pull images, install skopeo (apt-get install skopeo)")
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use super::host::{MEMORY_CONTROLLER, own_status};
 use super::{Check, DEADLINE};
-use crate::monitor::platform::said;
+use crate::monitor::platform::output_of;
 use crate::runtime::engine::runc::apparmor;
 use crate::runtime::oci_runtime;
 
@@ -16,7 +16,7 @@ pub(super) async fn checks() -> Vec<Check> {
     let free = own_status("NoNewPrivs:").as_deref() == Some("0");
     let systems = fs::read_to_string("/proc/filesystems").unwrap_or_default();
     let overlay = systems.lines().any(|line| line.ends_with("\toverlay"));
-    let skopeo = said(Path::new("skopeo"), &["--version"], DEADLINE).await;
+    let skopeo = output_of(Path::new("skopeo"), &["--version"], DEADLINE).await;
     let pulls = skopeo.unwrap_or_else(|_| "only from archives: skopeo is not installed".to_owned());
     vec![
         program("runc", "install runc 1.1 or newer (apt-get install runc)").await,
@@ -42,7 +42,7 @@ pub(super) async fn checks() -> Vec<Check> {
 
 /// Whether a program runs, and which version it says it is.
 pub(super) async fn program(name: &str, remedy: &str) -> Check {
-    let ran = said(Path::new(name), &["--version"], DEADLINE).await;
+    let ran = output_of(Path::new(name), &["--version"], DEADLINE).await;
     let (Ok(text) | Err(text)) = &ran;
     Check::new(name, ran.is_ok(), text.lines().next().unwrap_or_default(), remedy)
 }
@@ -59,7 +59,7 @@ async fn confinement() -> Check {
     if !apparmor::is_enabled() {
         return Check::new(name, true, "not used on this machine", "");
     }
-    let has_parser = said(Path::new(apparmor::PARSER), &["--version"], DEADLINE).await.is_ok();
+    let has_parser = output_of(Path::new(apparmor::PARSER), &["--version"], DEADLINE).await.is_ok();
     let found = if has_parser {
         format!("containers get the profile {}", apparmor::PROFILE)
     } else {

@@ -44,7 +44,7 @@ const LOOK: Duration = Duration::from_millis(10);
 /// If its processes are gone.
 pub fn await_obstacles(init: Init, deploy: &Deploy) -> Result<(Vec<Obstacle>, Databases), ErrorKind> {
     let mut databases = Databases::default();
-    let found = patiently(|| {
+    let found = await_transient(|| {
         let mut found = general_obstacles(init, deploy.memory_bound(), &mut databases)?;
         found.extend(displaced_mount(init, deploy)?);
         if capability_names(deploy.options.capabilities()).contains(&"NET_ADMIN") {
@@ -72,7 +72,7 @@ pub(crate) fn refuse_under(init: Init, deploy: &Deploy, terms: Terms) -> Result<
 
 /// The obstacles that a forced move ignores, after a wait for those that may pass: predicted failures, and damage.
 pub(crate) fn await_losses(init: Init, terms: Terms) -> Result<Vec<Obstacle>, ErrorKind> {
-    patiently(|| {
+    await_transient(|| {
         let tree = Tree::of(init.pid)?;
         Ok([inventory::failures(&tree), inventory::losses(&tree, terms)].concat())
     })
@@ -94,7 +94,7 @@ pub(crate) fn refuse(found: Vec<Obstacle>) -> Result<(), ErrorKind> {
 }
 
 /// Looks again for as long as all obstacles may pass, up to [`CHECKING`].
-pub(crate) fn patiently(
+pub(crate) fn await_transient(
     mut look: impl FnMut() -> Result<Vec<Obstacle>, ErrorKind>,
 ) -> Result<Vec<Obstacle>, ErrorKind> {
     let until = Instant::now() + scaled(CHECKING);
@@ -214,7 +214,7 @@ fn changed_network(init: Init, address: Ipv4Addr) -> Result<Option<Obstacle>, Er
 /// # Errors
 /// [`ErrorKind::Obstacle`] names who stays.
 pub fn await_no_foreign_processes(init: Init) -> Result<(), ErrorKind> {
-    refuse(patiently(|| Ok(Vec::from_iter(foreign_process(init)?)))?)
+    refuse(await_transient(|| Ok(Vec::from_iter(foreign_process(init)?)))?)
 }
 
 fn foreign_process(init: Init) -> Result<Option<Obstacle>, ErrorKind> {

@@ -461,8 +461,8 @@ impl PendingRestore {
             let mut met = called.ok_or_else(|| ErrorKind::Runtime { reason: "it does not respond".into() })?;
             match met.hear::<RuntimeStatus>(Some(scaled(CALLING))) {
                 Ok(RuntimeStatus::Failed { why }) => return Err(ErrorKind::Runtime { reason: why }),
-                Ok(said) => {
-                    *link = Some((met, said));
+                Ok(reported) => {
+                    *link = Some((met, reported));
                     return Ok(());
                 }
                 // One that has hung up meanwhile calls again.
@@ -545,8 +545,8 @@ fn ask(link: &mut Option<(Link, RuntimeStatus)>, command: &SiteCommand, timeout:
             *link = None;
             Err(ErrorKind::Runtime { reason: why })
         }
-        Ok(said) => {
-            *stands = said;
+        Ok(reported) => {
+            *stands = reported;
             Ok(())
         }
         // What it has done is unknown.
@@ -565,7 +565,7 @@ fn as_failed_restore(cause: ErrorKind) -> ErrorKind {
 }
 
 fn unexpected_state(link: &Option<(Link, RuntimeStatus)>) -> ErrorKind {
-    let state = match link.as_ref().map(|(_, said)| said) {
+    let state = match link.as_ref().map(|(_, reported)| reported) {
         None => "it is not connected",
         Some(RuntimeStatus::Prepared { .. }) => "it has prepared the container",
         Some(RuntimeStatus::Ready { .. }) => "it waits for the checkpoint",

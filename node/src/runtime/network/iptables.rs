@@ -72,8 +72,8 @@ impl Rule {
         if output.status.success() {
             return Ok(());
         }
-        let said = String::from_utf8_lossy(&output.stderr);
-        Err(ErrorKind::Network(format!("{} {}: {}", self.program, arguments.join(" "), said.trim())))
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        Err(ErrorKind::Network(format!("{} {}: {}", self.program, arguments.join(" "), stderr.trim())))
     }
 
     /// Inserts (`-I`) or appends (`-A`) it, unless it is there.

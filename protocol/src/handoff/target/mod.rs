@@ -46,7 +46,7 @@ pub struct Target {
     since: Time,
     /// When the attempt began.
     began: Time,
-    said: Time,
+    last_sent: Time,
     yielded: Option<Signed<Yield>>,
     spans: Spans,
     bytes: Bytes,
@@ -124,7 +124,7 @@ impl Target {
             phase: Phase::Waiting,
             since: now,
             began: now,
-            said: now,
+            last_sent: now,
             yielded: None,
             spans: Spans::default(),
             bytes: Bytes(0),
@@ -192,8 +192,8 @@ impl Target {
                 Phase::Preparing | Phase::Ready | Phase::Fetching,
                 Input::Outcome(action @ Action::Prepare { .. }, Outcome::Failed(reason)),
             ) => self.decline(now, action, reason),
-            (Phase::Preparing, Input::Tick) if now.since(self.said) > self.timeouts.again => {
-                self.said = now;
+            (Phase::Preparing, Input::Tick) if now.since(self.last_sent) > self.timeouts.again => {
+                self.last_sent = now;
                 let word = DirectMessage::Preparing { offer: self.offer, attempt: self.attempt };
                 vec![Effect::Say { to: self.source, word }]
             }
@@ -213,8 +213,8 @@ impl Target {
             (Phase::Ready, Input::Tick) if now.since(self.since) > self.timeouts.yield_ => {
                 self.decline(now, Action::Fetch { source: self.source, root: Hash::ZERO }, Reason::Silent)
             }
-            (Phase::Ready, Input::Tick) if now.since(self.said) > self.timeouts.again => {
-                self.said = now;
+            (Phase::Ready, Input::Tick) if now.since(self.last_sent) > self.timeouts.again => {
+                self.last_sent = now;
                 vec![self.ready()]
             }
             (Phase::Fetching, Input::Outcome(Action::Fetch { .. }, Outcome::Fetched { bytes })) => {
@@ -254,8 +254,8 @@ impl Target {
             (Phase::Claiming | Phase::Resuming, Input::Outcome(Action::Restore, Outcome::Failed(reason))) => {
                 vec![self.tell(What::Failed(Action::Restore, reason))]
             }
-            (Phase::Claiming, Input::Tick) if now.since(self.said) > self.timeouts.again => {
-                self.said = now;
+            (Phase::Claiming, Input::Tick) if now.since(self.last_sent) > self.timeouts.again => {
+                self.last_sent = now;
                 self.receipt().into_iter().chain([self.tell(What::Undecided)]).collect()
             }
 
@@ -308,19 +308,19 @@ impl Target {
             }
 
             // H8: resubmit `Done` until it is committed.
-            (Phase::Running, Input::Tick) if now.since(self.said) > self.timeouts.again => {
-                self.said = now;
+            (Phase::Running, Input::Tick) if now.since(self.last_sent) > self.timeouts.again => {
+                self.last_sent = now;
                 vec![self.done()]
             }
-            (Phase::Returning, Input::Tick) if now.since(self.said) > self.timeouts.again => {
-                self.said = now;
+            (Phase::Returning, Input::Tick) if now.since(self.last_sent) > self.timeouts.again => {
+                self.last_sent = now;
                 vec![self.abort(Reason::Failed(Text::clipped("restore failed")))]
             }
 
             (Phase::Waiting | Phase::Discarding { over: false }, Input::Tick)
-                if now.since(self.said) > self.timeouts.again && self.declined.is_some() =>
+                if now.since(self.last_sent) > self.timeouts.again && self.declined.is_some() =>
             {
-                self.said = now;
+                self.last_sent = now;
                 self.declined.clone().map(|reason| self.refusal(reason)).into_iter().collect()
             }
 
@@ -421,7 +421,7 @@ impl Target {
         match fits {
             Ok(()) => self.prepare(now),
             Err(reason) => {
-                self.said = now;
+                self.last_sent = now;
                 self.declined = Some(reason.clone());
                 vec![self.refusal(reason)]
             }
@@ -430,10 +430,10 @@ impl Target {
 
     /// Resubmits `Ready` after half of [`Timeouts::fresh`], up to `most` times.
     fn renew(&mut self, now: Time, most: u8) -> Vec<Effect> {
-        if self.renewals >= most || now.since(self.said).0 < self.timeouts.fresh.0 / 2 {
+        if self.renewals >= most || now.since(self.last_sent).0 < self.timeouts.fresh.0 / 2 {
             return vec![];
         }
-        (self.renewals, self.said) = (self.renewals + 1, now);
+        (self.renewals, self.last_sent) = (self.renewals + 1, now);
         vec![self.ready()]
     }
 
@@ -506,7 +506,7 @@ impl Target {
         self.phase = phase;
         self.retry = None;
         self.since = now;
-        self.said = now;
+        self.last_sent = now;
     }
 
     fn is_due(&self, now: Time) -> bool {

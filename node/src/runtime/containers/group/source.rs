@@ -296,5 +296,5 @@ pub(super) async fn find_shared(roots: Vec<(String, u32)>, waits: bool) -> Resul
         let trees = roots.iter().map(|(name, pid)| Ok((name.clone(), Tree::of(*pid)?)));
         Ok(shared_objects(&trees.collect::<Result<Vec<_>, ErrorKind>>()?))
     };
-    on_thread(move || if waits { preflight::patiently(look) } else { look() }).await
+    on_thread(move || if waits { preflight::await_transient(look) } else { look() }).await
 }

@@ -13,9 +13,9 @@ use crate::runtime::{ErrorKind, State};
 
 impl DockerRuntime {
     pub(super) async fn inspect_id(&self, id: &str) -> Result<Container, ErrorKind> {
-        let said = self.docker.inspect_container(id, None::<InspectContainerOptions>).await?;
-        let has_hosts_pids = said.host_config.as_ref().and_then(|host| host.pid_mode.as_deref()) == Some("host");
-        let mut found = container(&self.root, self.store, id, said);
+        let inspected = self.docker.inspect_container(id, None::<InspectContainerOptions>).await?;
+        let has_hosts_pids = inspected.host_config.as_ref().and_then(|host| host.pid_mode.as_deref()) == Some("host");
+        let mut found = container(&self.root, self.store, id, inspected);
         // Of one that came from another site, the engine knows a process that stands for it.
         if !has_hosts_pids {
             found.pid = found.pid.and_then(anchor::first_of);
@@ -25,8 +25,8 @@ impl DockerRuntime {
 }
 
 /// What the engine has said, whose data directory is `root`.
-fn container(root: &Path, store: Store, id: &str, said: ContainerInspectResponse) -> Container {
-    let state = said.state.unwrap_or_default();
+fn container(root: &Path, store: Store, id: &str, inspected: ContainerInspectResponse) -> Container {
+    let state = inspected.state.unwrap_or_default();
     let pid = state.pid.and_then(|pid| u32::try_from(pid).ok()).filter(|pid| *pid > 0);
     let was_oom_killed = state.oom_killed == Some(true);
     let started_at = state.started_at.unwrap_or_default();
@@ -37,15 +37,15 @@ fn container(root: &Path, store: Store, id: &str, said: ContainerInspectResponse
         _ if ran => State::Ended { code: state.exit_code.unwrap_or(0) },
         _ => State::Prepared,
     };
-    let id = said.id.unwrap_or_else(|| id.to_owned());
-    let (upper, merged) = match (said.graph_driver, store) {
+    let id = inspected.id.unwrap_or_else(|| id.to_owned());
+    let (upper, merged) = match (inspected.graph_driver, store) {
         (Some(mut driver), Store::Engine) if driver.name == "overlay2" => {
             let mut directory = |name| driver.data.remove(name).map(PathBuf::from);
             (directory("UpperDir"), directory("MergedDir"))
         }
         // Of containerd's the engine does not say where they are: this is where it mounts them. From version 29 on it
         // gives no `GraphDriver` for them.
-        (_, Store::Containerd) if said.driver.as_deref() == Some("overlayfs") => {
+        (_, Store::Containerd) if inspected.driver.as_deref() == Some("overlayfs") => {
             (None, Some(root.join("rootfs/overlayfs").join(&id)))
         }
         _ => (None, None),
@@ -54,9 +54,9 @@ fn container(root: &Path, store: Store, id: &str, said: ContainerInspectResponse
         let is_volume = mount.typ.as_deref() == Some("volume");
         Some((mount.destination?, PathBuf::from(mount.source?))).filter(|_| is_volume)
     };
-    let mut volumes: Vec<_> = said.mounts.unwrap_or_default().into_iter().filter_map(volume).collect();
+    let mut volumes: Vec<_> = inspected.mounts.unwrap_or_default().into_iter().filter_map(volume).collect();
     volumes.sort();
-    let label = said.config.and_then(|config| config.labels).and_then(|mut labels| labels.remove(LABEL_SPEC));
+    let label = inspected.config.and_then(|config| config.labels).and_then(|mut labels| labels.remove(LABEL_SPEC));
     let spec = label.and_then(|label| stored_spec::read(root, &id, state, label));
     Container {
         log: root.join("containers").join(&id).join(format!("{id}-json.log")),
@@ -77,8 +77,8 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn container(said: serde_json::Value) -> Container {
-        super::container(Path::new("/d"), Store::Engine, "ab", serde_json::from_value(said).unwrap())
+    fn container(inspected: serde_json::Value) -> Container {
+        super::container(Path::new("/d"), Store::Engine, "ab", serde_json::from_value(inspected).unwrap())
     }
 
     #[test]
@@ -116,9 +116,9 @@ mod tests {
     fn a_container_of_containerds_store_is_found_whatever_the_engines_version() {
         let before = json!({"Id": "ab", "Driver": "overlayfs", "GraphDriver": {"Name": "overlayfs", "Data": null}});
         let storage = json!({"RootFS": {"Snapshot": {"Name": "overlayfs"}}});
-        for said in [before, json!({"Id": "ab", "Driver": "overlayfs", "Storage": storage})] {
-            let said = serde_json::from_value(said).unwrap();
-            let found = super::container(Path::new("/d"), Store::Containerd, "ab", said);
+        for inspected in [before, json!({"Id": "ab", "Driver": "overlayfs", "Storage": storage})] {
+            let inspected = serde_json::from_value(inspected).unwrap();
+            let found = super::container(Path::new("/d"), Store::Containerd, "ab", inspected);
             assert_eq!(found.merged().unwrap(), &PathBuf::from("/d/rootfs/overlayfs/ab"));
         }
     }

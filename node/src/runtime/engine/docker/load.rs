@@ -20,9 +20,9 @@ impl DockerRuntime {
         let file = tokio::fs::File::open(&archive).await.map_err(ErrorKind::io("open", &archive))?;
         let pieces = ReaderStream::with_capacity(file, 1 << 20);
         let options = ImportImageOptions { quiet: true, ..ImportImageOptions::default() };
-        let said = self.docker.import_image_stream(options, pieces, None);
-        let said: Vec<String> = said.map_ok(|info| info.stream.unwrap_or_default()).try_collect().await?;
-        let (id, mut names) = loaded(&said.concat());
+        let output = self.docker.import_image_stream(options, pieces, None);
+        let output: Vec<String> = output.map_ok(|info| info.stream.unwrap_or_default()).try_collect().await?;
+        let (id, mut names) = loaded(&output.concat());
         let Some(first) = id.as_ref().or(names.first()) else {
             return Err(ErrorKind::Archive { path: archive, why: "the engine found no image in it".into() });
         };
@@ -39,9 +39,9 @@ impl DockerRuntime {
 }
 
 /// The id, or the names, of what the engine says it has loaded.
-fn loaded(said: &str) -> (Option<String>, Vec<String>) {
+fn loaded(output: &str) -> (Option<String>, Vec<String>) {
     let after =
-        |words: &str| said.lines().filter_map(|line| Some(line.strip_prefix(words)?.trim().to_owned())).collect();
+        |words: &str| output.lines().filter_map(|line| Some(line.strip_prefix(words)?.trim().to_owned())).collect();
     let ids: Vec<String> = after("Loaded image ID: ");
     (ids.into_iter().next(), after("Loaded image: "))
 }

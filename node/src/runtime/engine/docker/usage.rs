@@ -103,7 +103,7 @@ mod tests {
 
     #[test]
     fn memory_is_counted_without_page_cache() {
-        let of = |said: serde_json::Value| working_set(&serde_json::from_value(said).unwrap());
+        let of = |stats: serde_json::Value| working_set(&serde_json::from_value(stats).unwrap());
         let v1 = json!({"usage": 100, "stats": {"total_inactive_file": 30, "inactive_file": 10}});
         assert_eq!(of(v1), Bytes(70));
         assert_eq!(of(json!({"usage": 100, "stats": {"inactive_file": 10}})), Bytes(90));

@@ -18,7 +18,7 @@ use serde_json::json;
 use toml::{Table, Value};
 
 use super::distribution::{ConfigSource, Distribution};
-use crate::monitor::platform::said;
+use crate::monitor::platform::output_of;
 use crate::runtime::ErrorKind;
 
 /// A socket of every running kubelet.
@@ -85,7 +85,7 @@ impl Containerd {
     pub async fn ctr(&self, arguments: &[&str]) -> Result<String, ErrorKind> {
         let socket = self.socket.to_string_lossy();
         let all = [&["--address", &*socket, "--namespace", "k8s.io", "--connect-timeout", "3s"], arguments].concat();
-        said(&self.distribution.program("ctr"), &all, COMMAND).await.map_err(failed)
+        output_of(&self.distribution.program("ctr"), &all, COMMAND).await.map_err(failed)
     }
 
     fn config(&self) -> &'static Path {
@@ -123,7 +123,7 @@ impl Containerd {
 
     async fn print_config(&self, file: &Path, command: &str) -> Result<Table, ErrorKind> {
         let program = self.distribution.program("containerd");
-        let printed = said(&program, &["--config", &file.to_string_lossy(), "config", command], COMMAND).await;
+        let printed = output_of(&program, &["--config", &file.to_string_lossy(), "config", command], COMMAND).await;
         printed.and_then(|text| text.parse().map_err(|error: toml::de::Error| error.to_string())).map_err(failed)
     }
 
@@ -213,7 +213,8 @@ impl Containerd {
         write(after)?;
         let mut service = None;
         for unit in self.distribution.units {
-            service = service.or(said(Path::new("systemctl"), &["is-active", unit], COMMAND).await.ok().map(|_| unit));
+            service =
+                service.or(output_of(Path::new("systemctl"), &["is-active", unit], COMMAND).await.ok().map(|_| unit));
         }
         let Some(service) = service else { return Ok(Changed::AtRestart) };
         let Err(cause) = self.restart(service).await else { return Ok(Changed::Restarted) };
@@ -223,7 +224,7 @@ impl Containerd {
     }
 
     async fn restart(&self, service: &str) -> Result<(), String> {
-        said(Path::new("systemctl"), &["restart", service], COMMAND).await?;
+        output_of(Path::new("systemctl"), &["restart", service], COMMAND).await?;
         let until = Instant::now() + RESTARTING;
         loop {
             match self.check_cri().await {

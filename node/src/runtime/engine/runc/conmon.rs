@@ -102,11 +102,11 @@ impl Conmon {
                 Ok(pid)
             }
             Err(_) => {
-                let mut said = String::new();
+                let mut stderr = String::new();
                 if let Some(errors) = self.process.stderr.take() {
-                    let _ = errors.take(ANSWER_MAX).read_to_string(&mut said).await;
+                    let _ = errors.take(ANSWER_MAX).read_to_string(&mut stderr).await;
                 }
-                Err(refused(format!("conmon failed to start the container: {}", said.trim())))
+                Err(refused(format!("conmon failed to start the container: {}", stderr.trim())))
             }
         }
     }

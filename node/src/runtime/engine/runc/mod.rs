@@ -227,8 +227,12 @@ impl Runc {
         let (mut command, (root, id)) = (Command::new("runc"), self.name_of(id));
         command.arg("--root").arg(root).args(arguments).arg(id).args(signal).stdin(Stdio::null()).kill_on_drop(true);
         let output = command.output().await.map_err(|error| refused(error.to_string()))?;
-        let said = String::from_utf8_lossy(&output.stderr);
-        if output.status.success() { Ok(()) } else { Err(refused(format!("{}: {}", arguments.join(" "), said.trim()))) }
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        if output.status.success() {
+            Ok(())
+        } else {
+            Err(refused(format!("{}: {}", arguments.join(" "), stderr.trim())))
+        }
     }
 
     /// Whether a container has ended before the time has passed.

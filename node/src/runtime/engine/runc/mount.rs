@@ -78,8 +78,8 @@ fn copy(from: &File, to: &Path) -> io::Result<()> {
 
 fn run(program: &mut Command) -> io::Result<()> {
     let output = program.output()?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    if output.status.success() { Ok(()) } else { Err(io::Error::other(said.trim().to_owned())) }
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    if output.status.success() { Ok(()) } else { Err(io::Error::other(stderr.trim().to_owned())) }
 }
 
 fn is_mounted(target: &Path) -> io::Result<bool> {

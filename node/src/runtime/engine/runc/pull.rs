@@ -65,8 +65,8 @@ fn without_tag(reference: &str) -> String {
 }
 
 /// The last thing that skopeo says, without time and level.
-fn why(said: &str) -> String {
-    let last = said.lines().rev().find(|line| !line.trim().is_empty()).unwrap_or("skopeo gave no reason");
+fn why(stderr: &str) -> String {
+    let last = stderr.lines().rev().find(|line| !line.trim().is_empty()).unwrap_or("skopeo gave no reason");
     last.split_once(" msg=").map_or(last, |(_, message)| message.trim_matches('"')).to_owned()
 }
 
@@ -82,8 +82,8 @@ mod tests {
 
     #[test]
     fn a_reason_is_told_without_what_surrounds_it() {
-        let said = "time=\"2026-12-17T20:00:00Z\" level=fatal msg=\"initializing source: connection refused\"\n\n";
-        assert_eq!(why(said), "initializing source: connection refused");
+        let stderr = "time=\"2026-12-17T20:00:00Z\" level=fatal msg=\"initializing source: connection refused\"\n\n";
+        assert_eq!(why(stderr), "initializing source: connection refused");
         assert_eq!(why("killed\n"), "killed");
         assert_eq!(why(""), "skopeo gave no reason");
     }
