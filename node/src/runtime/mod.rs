@@ -1,7 +1,8 @@
-//! Runs and migrates containers on this site, with Docker or with runc. Everything that needs root is here; [`traits`] is the
-//! interface.
+//! Runs and migrates containers on this site, with Docker, runc or the kubelet of a Kubernetes node. [`traits`] is the interface,
+//! [`containers`] implements it for every engine, and [`engine`] has what differs between them.
 //!
-//! A migration passes through a directory that holds everything to be transferred:
+//! A live migration passes through two directories, one with the specification and one with the checkpoint. Files and memory are
+//! streamed beside them:
 //!
 //! ```text
 //! source                                  target
@@ -18,13 +19,15 @@
 //! release       after `Done`
 //! ```
 //!
-//! The frozen processes stay at the source until the release: post-copy reads their memory, and an abort resumes them.
+//! The frozen processes stay at the source until the release: post-copy reads their memory, and an abort resumes them. A stateless
+//! container takes no files or memory along: `freeze` stops it, and `resume` starts it from its image. A group takes each step with
+//! all its members.
 //!
 //! Invariant: from `freeze` until `route` or `thaw`, the source does not answer packets for the container's address. A reset from
 //! its kernel would close the connections that must survive.
 //! Invariant: whichever process dies, the container runs neither at the target before `resume`, nor at the source after `freeze`
 //! unless `thaw` was called.
-//! Invariant: imports point one way, from `lazy` through `containers` and `engine` down to `error`; `tests/local/layout.rs` has the
+//! Invariant: imports point one way, from `lazy` through `containers` and `engine` down to `spec`; `tests/local/layout.rs` has the
 //! order.
 
 pub(crate) mod admission;
