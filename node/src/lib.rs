@@ -1,5 +1,23 @@
 //! The part of a site that performs IO: the daemon, the container runtime, storage, the API and the command line.
 //!
+//! This program finds the API of this machine's site in its settings, and lists the mesh's sites:
+//!
+//! ```no_run,standalone_crate
+//! use godwit::api::view::SiteView;
+//! use godwit::config::Config;
+//!
+//! #[tokio::main]
+//! async fn main() -> anyhow::Result<()> {
+//!     let socket = Config::api_socket(None, std::env::vars())?;
+//!     let api = reqwest::Client::builder().unix_socket(socket).build()?;
+//!     let sites: Vec<SiteView> = api.get("http://localhost/v1/sites").send().await?.error_for_status()?.json().await?;
+//!     for site in sites {
+//!         println!("{}: {} containers", site.name, site.containers);
+//!     }
+//!     Ok(())
+//! }
+//! ```
+//!
 //! Invariant: this crate performs effects; `godwit_protocol::site` and `godwit_ledger::replica` make the decisions.
 //! Invariant: the CLI reaches a site only through [`api`].
 

@@ -2,6 +2,26 @@
 //!
 //! [`Client::start`] runs the link on the current tokio runtime, for which one thread is enough. Its packets go to a
 //! TUN device ([`tun`]), to forwarded ports ([`forward`]) or to the caller's own code.
+//!
+//! This program carries the machine's packets through a TUN device, which needs `CAP_NET_ADMIN`:
+//!
+//! ```no_run,standalone_crate
+//! use std::path::Path;
+//!
+//! use godwit_client::tun::Tun;
+//! use godwit_client::{Client, Config, files};
+//!
+//! #[tokio::main(flavor = "current_thread")]
+//! async fn main() -> anyhow::Result<()> {
+//!     let dir = Path::new("/etc/godwit-client");
+//!     let key = files::read_key(&dir.join("client.key"))?;
+//!     let genesis = files::read_genesis(&dir.join("genesis.toml"))?;
+//!     let prefix = genesis.body.prefix;
+//!     let client = Client::start(Config { key, genesis, sites: Vec::new(), state_dir: dir.into(), probes: true })?;
+//!     Tun::open("godwit-mesh")?.run(client.packets, client.status, prefix).await?;
+//!     Ok(())
+//! }
+//! ```
 
 pub mod files;
 pub mod forward;
