@@ -58,7 +58,6 @@ use godwit_protocol::{ClientId, Malformed, MeshId, SiteId, Verified, encode};
 use libp2p::gossipsub::PublishError as GossipError;
 use libp2p::multiaddr::Protocol as AddressPart;
 use libp2p::{Multiaddr, PeerId, TransportError, identify, identity as keys, mdns};
-use parking_lot::Mutex;
 use tokio::io::AsyncReadExt;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
@@ -384,7 +383,7 @@ impl Endpoint {
             mesh: inner.mesh,
             metrics: inner.metrics.clone(),
             events: inner.events.clone(),
-            last: Arc::new(Mutex::new(HashMap::new())),
+            last: Arc::default(),
         };
         let incoming =
             inner.client_control.clone().accept(Protocol::Report.name(&inner.mesh)).expect("registered once");
