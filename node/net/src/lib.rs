@@ -45,7 +45,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::future::Future;
 use std::io;
 use std::net::Ipv4Addr;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use ed25519_dalek::SigningKey;
@@ -383,7 +383,7 @@ impl Endpoint {
             mesh: inner.mesh,
             metrics: inner.metrics.clone(),
             events: inner.events.clone(),
-            last: Arc::new(Mutex::new(HashMap::new())),
+            last: Arc::default(),
         };
         let incoming =
             inner.client_control.clone().accept(Protocol::Report.name(&inner.mesh)).expect("registered once");

@@ -21,6 +21,7 @@ pub(super) enum Destination {
 impl Site {
     /// Offers a container regardless of its dwell time and backoff, after an offer ahead of time has been withdrawn.
     pub(super) fn migrate(&mut self, now: Time, container: ContainerId, destination: Destination) -> Vec<Effect> {
+        self.allow_offers(&container);
         if self.may_offer(now, &container) {
             self.offer_for_operator(now, container, destination).into_iter().collect()
         } else if self.is_offered_ahead(now, &container) {

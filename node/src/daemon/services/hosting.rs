@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use godwit_deadline::scaled;
@@ -13,6 +13,7 @@ use godwit_protocol::policy::deadline::{Candidate, Decision, Plan, decide, plan}
 use godwit_protocol::profile::{Instance, MIN_IDLE};
 use godwit_protocol::site::Input;
 use godwit_protocol::{ContainerId, MilliCpu, Millis, Time};
+use parking_lot::MutexGuard;
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
@@ -172,7 +173,7 @@ impl Services {
     }
 
     fn bookings(&self) -> MutexGuard<'_, Bookings> {
-        self.bookings.lock().unwrap_or_else(PoisonError::into_inner)
+        self.bookings.lock()
     }
 
     /// Books the request to a running container, if one meets the deadline.
@@ -200,7 +201,7 @@ impl Services {
 
     /// Whether the `deadline` policy also chooses `victim` for displacement when it is given this site's exact load.
     async fn may_yield(&self, wanted: &Wanted, exact: &Candidate, victim: ContainerId) -> Result<bool, ApiProblem> {
-        let mut sites = super::assign::candidates(&*self.snapshots.latest().await?, wanted, false);
+        let mut sites = super::assign::candidates(&*self.snapshots.latest().await?, &self.context.net, wanted, false);
         sites.retain(|site| site.is_cloud);
         sites.push(exact.clone());
         Ok(matches!(decide(&wanted.request, &sites), Decision::Displace { victim: chosen, .. } if chosen == victim))

@@ -78,7 +78,7 @@ impl<E: Engine> Containers<E> {
     }
 
     async fn save_job(&self, leader: ContainerId, saver: &Saver, dir: PathBuf) -> Result<SaveJob<E>, ErrorKind> {
-        let containers = [&[leader][..], &saver.lock().followers].concat();
+        let containers = [&[leader][..], &saver.state().followers].concat();
         let members = all(containers.iter().map(|id| self.member_to_save(*id, dir.join(id.to_string())))).await;
         let members = members.map_err(|cause| match cause {
             ErrorKind::Absent if containers.len() > 1 => ErrorKind::Unsupported(
@@ -104,7 +104,7 @@ impl<E: Engine> Containers<E> {
     async fn perform_save(&self, job: SaveJob<E>, saver: Saver, with_memory: bool) -> Result<Saved, ErrorKind> {
         self.check_no_other_writer(&job.members).await?;
         let (saved, members) = on_thread(move || {
-            let saved = job.run(&mut saver.lock(), with_memory);
+            let saved = job.run(&mut saver.state(), with_memory);
             let _ = godwit_disk::remove_tree(&job.dir);
             Ok((saved, job.members))
         })
@@ -234,7 +234,7 @@ impl<E: Engine> SaveJob<E> {
     fn capture_all(&self, saver: &mut SaverState) -> Result<Captured, ErrorKind> {
         let checked = self.running().into_iter().map(|(member, init)| self.preflight(member, init));
         let mut checked = checked.collect::<Result<Vec<_>, _>>()?;
-        preflight::refuse(preflight::patiently(|| self.shared_objects())?)?;
+        preflight::refuse(preflight::await_transient(|| self.shared_objects())?)?;
 
         let (_turn, criu) = (self.turn()?, &self.config.criu);
         let dumps = side_by_side(checked.iter_mut().collect(), |one| {
@@ -264,7 +264,7 @@ impl<E: Engine> SaveJob<E> {
     fn preflight<'a>(&self, member: &'a SavedMember, init: Init) -> Result<CheckedMember<'a>, ErrorKind> {
         let (limit, work, mut databases) =
             (member.spec.deploy.memory_bound(), member.dir.join(WORK), Databases::default());
-        preflight::refuse(preflight::patiently(|| {
+        preflight::refuse(preflight::await_transient(|| {
             Ok([preflight::own_obstacles(init, limit, &mut databases)?, failures(&Tree::of(init.pid)?)].concat())
         })?)?;
         check_space(&member.dir)?;
