@@ -33,6 +33,8 @@ use super::reads::Reads;
 use super::remote::Remote;
 use super::services::Services;
 pub(super) use exec::ExecSessions;
+#[cfg(test)]
+pub(super) use revise::Prepared;
 
 /// The handles with which commands are executed.
 pub(super) struct Commands {

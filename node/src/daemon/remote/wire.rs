@@ -141,3 +141,6 @@ pub fn verify(
 
 /// The refusal of a command that the addressee cannot decode. Every release has these words.
 pub const UNKNOWN_COMMAND: &str = "this release does not know the command, or one of its options";
+
+#[cfg(test)]
+mod released;

@@ -44,7 +44,7 @@ use crate::daemon::spec::{self, Registered};
 use crate::options::is_unnamed_of;
 use crate::runtime::Spec;
 use changes::Changes;
-use owner::Prepared;
+pub(in crate::daemon) use owner::Prepared;
 
 /// The time within which the owner must begin a signed revision. It has the image by then.
 const SIGNATURE_LIFE: Millis = Millis(300_000);

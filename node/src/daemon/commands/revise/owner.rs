@@ -30,7 +30,7 @@ use crate::runtime::{self, ErrorKind, Spec};
 
 /// The owner's answer to an order without a signature.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Prepared {
+pub(in crate::daemon) struct Prepared {
     /// The image, unless it is the one that the container has.
     image: Option<ImageId>,
     architecture: String,
