@@ -1,6 +1,9 @@
 //! Public paths of the first release. Each submodule is re-exported by the module that had these names.
 #![allow(missing_docs)] // hidden from the documentation
 
+mod adapter;
+pub mod requests;
+
 pub mod root {
     pub use crate::storage::{genesis, journal, key, rebuild};
 
@@ -12,7 +15,8 @@ pub mod root {
 }
 
 pub mod api {
-    pub use crate::api::{ApiProblem as Fault, ApiRequest as Ask, auth as token};
+    pub use super::requests::{ApiRequest, ApiRequest as Ask, Reply};
+    pub use crate::api::{ApiProblem as Fault, auth as token};
 
     pub mod fault {
         pub use crate::api::error::{ApiProblem as Fault, *};

@@ -54,7 +54,7 @@ impl Caller {
     }
 
     /// The caller of the request that the current task serves. Outside a request it is the site itself.
-    pub(super) fn current() -> Self {
+    pub(crate) fn current() -> Self {
         CALLER.try_with(Self::clone).unwrap_or_else(|_| Self::local())
     }
 

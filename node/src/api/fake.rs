@@ -1,172 +1,39 @@
 //! A site that answers from constants, for tests of the API and of the command line.
 
-mod query;
+mod handles;
 
 use std::collections::BTreeMap;
 
-use godwit_ledger::block::Height;
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::container::{Kind as ContainerKind, Mode};
-use godwit_protocol::event::EndReason;
 use godwit_protocol::record::abort::{Abort, Then};
 use godwit_protocol::record::bid::Reason;
 use godwit_protocol::record::membership::{Member, Role};
 use godwit_protocol::{
-    Address, Bytes, ClientId, ContainerId, Epoch, Event, Hash, ImageId, MeshId, Message, MilliCpu, Millis, OfferId,
-    PerMille, RecordId, SiteId, Time,
+    Address, Bytes, ClientId, ContainerId, Epoch, Hash, ImageId, MeshId, Message, MilliCpu, Millis, OfferId, PerMille,
+    RecordId, SiteId, Time,
 };
-use tokio::sync::mpsc;
+use tokio::sync::broadcast;
 
-use super::error::{ApiProblem, Kind};
-use super::request::{ApiRequest, Notice, SiteEnd, SiteHandle, channel};
-use super::view::{
-    AnnouncedView, Base64, BidView, BlockView, CapacityView, ClientView, ContainerState, ContainerView, DeclineView,
-    Enrolled, ExecInput, ExecOutput, HealthView, ImageView, LogItem, LogLine, MembersView, MeshView, OfferState,
-    OfferView, Problem, RecordView, RouteView, ShareView, SiteView, StatsView, StatusView, StepView, Stream,
-    TimelineView, Updated, UsageView,
-};
+use super::request::{NOTICES_MAX, SiteHandle};
+use super::view::*;
 
 /// Three blocks, like the status says.
 const TIP: u64 = 3;
 
-/// Answers until all handles are gone.
 pub fn site() -> SiteHandle {
-    let (handle, end) = channel();
-    tokio::spawn(answer(end));
-    handle
+    site_with(containers())
 }
 
-async fn answer(SiteEnd { mut asks, notices }: SiteEnd) {
-    while let Some(ask) = asks.recv().await {
-        match ask {
-            ApiRequest::Status(reply) => reply.send(Ok(status())),
-            ApiRequest::Health(reply) => reply.send(Ok(health())),
-            ApiRequest::Sites(reply) => reply.send(Ok(sites())),
-            ApiRequest::Members(reply) => reply.send(Ok(members())),
-            // What a site does that stops: it answers nothing.
-            ApiRequest::Approve(_, reply) => drop(reply),
-            ApiRequest::ApproveReclaim(_, reply) => drop(reply),
-            ApiRequest::Membership(request) => drop(request),
-            ApiRequest::Service(request) => drop(request),
-            ApiRequest::Mesh(reply) => reply.send(Ok(mesh())),
-            ApiRequest::ApproveAmendment { reply, .. } => drop(reply),
-            ApiRequest::Amend { reply, .. } | ApiRequest::Submit(_, reply) => reply.send(Ok(RecordId([7; 32]))),
-            ApiRequest::Clients(reply) => reply.send(Ok(vec![client()])),
-            ApiRequest::Enroll(enroll, reply) => {
-                let name = enroll.name.to_string();
-                reply.send(Ok(Enrolled { client: enroll.client, name, address: client().address }));
-            }
-            ApiRequest::Unenroll(_, reply) => reply.send(Ok(())),
-            ApiRequest::Bind { container, add, reply, .. } => {
-                reply.send(elsewhere(container, "update").map(|()| Updated { container, clients: add }));
-            }
-            ApiRequest::Containers(reply) => reply.send(Ok(containers())),
-            ApiRequest::LoadImage(load, reply) => {
-                let names = load.name.iter().map(ToString::to_string).collect();
-                reply.send(Ok(ImageView { image: ImageId([5; 32]), names }));
-            }
-            ApiRequest::Deploy(deploy, reply) => {
-                let subject = deploy.image.to_string();
-                let pull = Notice::Progress { subject, task: "pull".to_owned(), done: 1, total: 2 };
-                drop(notices.send(pull));
-                let mut container = containers().remove(0);
-                container.name = deploy.name.map_or_else(|| "made-up".to_owned(), |name| name.to_string());
-                container.memory_bytes = deploy.memory_bytes;
-                reply.send(Ok(container));
-            }
-            ApiRequest::Start(container, reply) => reply.send(elsewhere(container, "start")),
-            ApiRequest::Stop(container, reply) => reply.send(elsewhere(container, "stop")),
-            ApiRequest::Remove { container, force, reply } => {
-                reply.send(if force {
-                    Ok(())
-                } else {
-                    Err(ApiProblem::new(Kind::Conflict, format!("{container} runs")))
-                });
-            }
-            ApiRequest::Logs { tail, follow, reply, .. } => {
-                let (lines, read) = mpsc::channel(8);
-                for line in log_lines().into_iter().rev().take(tail.map_or(8, |tail| tail as usize)).rev() {
-                    drop(lines.try_send(LogItem::Line(line)));
-                }
-                // Who waits for more sees the engine die.
-                if follow {
-                    drop(lines.try_send(LogItem::Cut(ApiProblem::new(Kind::Failed, "the engine is gone"))));
-                }
-                reply.send(Ok(read));
-            }
-            ApiRequest::Migrate { prefer, reply, .. } => {
-                let offer = offers().remove(0).offer;
-                reply.send(Ok(offer));
-                // A preference makes this one fail.
-                let event = match prefer {
-                    None => Event::Closed { offer, done: done(offer) },
-                    Some(_) => Event::Ended { offer, reason: EndReason::NoBids },
-                };
-                drop(notices.send(Notice::Committed { height: TIP, time: Time(5), event: Box::new(event) }));
-            }
-            ApiRequest::Drain { on, reply } => {
-                let here = containers().into_iter().filter(|c| on && c.local).map(|c| c.container);
-                reply.send(Ok(here.collect()));
-            }
-            ApiRequest::Query(asked) => query::answer(*asked),
-            ApiRequest::DrainSite { reply, .. } => reply.send(Ok(Vec::new())),
-            // Dropping it answers that the site is stopping.
-            ApiRequest::Application(_) | ApiRequest::Trust(_) => {}
-            ApiRequest::Stats(id, reply) => {
-                let ContainerView { name, owner, owner_name, cpu_m, memory_bytes, usage, .. } = containers().remove(0);
-                reply.send(Ok(StatsView { container: id, name, owner, owner_name, cpu_m, memory_bytes, usage }));
-            }
-            // Prints the caller's name, and echoes its input.
-            ApiRequest::Exec { mut input, reply, .. } => {
-                let (output, read) = mpsc::channel(8);
-                drop(output.try_send(ExecOutput::Stderr { data: Base64(reply.caller().name.clone().into_bytes()) }));
-                reply.send(Ok(read));
-                tokio::spawn(async move {
-                    while let Some(ExecInput::Stdin { data }) = input.recv().await {
-                        drop(output.send(ExecOutput::Stdout { data }).await);
-                    }
-                    drop(output.send(ExecOutput::Exit { code: 3 }).await);
-                });
-            }
-            ApiRequest::Offers(reply) => reply.send(Ok(offers())),
-            ApiRequest::Timeline(_, reply) => reply.send(Ok(timeline())),
-            ApiRequest::Log { from: Height(from), most, reply } => {
-                let heights = (from..=TIP).take(most.into());
-                reply.send(Ok(heights.map(block).collect()));
-            }
-            ApiRequest::Raw { from: Height(from), most, reply } => {
-                let heights = (from..=TIP).take(most.into());
-                reply.send(Ok(heights.map(|height| height.to_le_bytes().to_vec()).collect()));
-            }
-            ApiRequest::Find(beginning, reply) => {
-                let ids = [0x70, 0x71, 0x88].map(|byte| RecordId([byte; 32]));
-                reply.send(Ok(ids.into_iter().filter(|id| id.to_string().starts_with(&beginning)).collect()));
-            }
-            ApiRequest::Prove(record, reply) => reply.send(if record == RecordId([0x88; 32]) {
-                Ok(include_bytes!("../../../tests/golden/valid.proof").to_vec())
-            } else {
-                Err(ApiProblem::new(Kind::NotFound, format!("no record {record}")))
-            }),
-        }
-    }
-}
-
-fn elsewhere(container: ContainerId, what: &str) -> Result<(), ApiProblem> {
-    match containers().iter().find(|c| c.container == container) {
-        Some(found) if found.local => Ok(()),
-        Some(found) => Err(ApiProblem::new(Kind::Conflict, format!("{} is at {}", found.name, found.owner_name))
-            .remedy(format!("{what} it at {}", found.owner_name))),
-        None => Err(ApiProblem::new(Kind::NotFound, format!("no container {container}"))),
-    }
-}
-
-fn done(offer: OfferId) -> godwit_protocol::record::done::Done {
-    godwit_protocol::record::done::Done { offer, spans: Default::default(), bytes: Bytes(1), late_root: Hash::ZERO }
+/// A site whose mesh has these containers.
+pub fn site_with(containers: Vec<ContainerView>) -> SiteHandle {
+    let notices = broadcast::Sender::new(NOTICES_MAX);
+    SiteHandle::of(handles::FakeSite { containers, notices: notices.clone() }, notices)
 }
 
 pub fn status() -> StatusView {
     StatusView {
-        default_limits: super::view::DefaultLimitsView {
+        default_limits: DefaultLimitsView {
             none: false,
             guest_cpu_m: MilliCpu(1000),
             guest_memory_bytes: Bytes(1 << 30),
@@ -328,7 +195,7 @@ pub fn containers() -> Vec<ContainerView> {
         takeover: None,
         ending: None,
         stop_reason: None,
-        reservation: super::view::ReservationView::default(),
+        reservation: ReservationView::default(),
         memory_loss: None,
         project: None,
         container: ContainerId([n; 16]),

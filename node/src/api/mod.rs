@@ -1,7 +1,7 @@
 //! The site's HTTP API, used by the CLI, scripts and the dashboard.
 //!
-//! Each route passes an operation or an [`ApiRequest`] to the [`SiteHandle`]. The API itself decides only who may do
-//! what, by the [`users`] that it keeps.
+//! Each route sends an operation through the [`SiteHandle`], or calls one of the typed handles in it. The API itself
+//! decides only who may do what, by the [`users`] that it keeps.
 //!
 //! It listens on a UNIX socket that only its owner can open and, if configured, on TCP, where callers authenticate.
 //! Invariant: on an address that another machine can reach it speaks only TLS.
@@ -26,15 +26,18 @@ pub(crate) mod body;
 pub(crate) mod connections;
 mod csv;
 mod guard;
+pub(crate) mod handles;
 pub(crate) mod operation;
+pub(crate) mod pending;
 pub(crate) mod permissions;
 pub(crate) mod project_runs;
 pub(crate) mod resolve;
 pub(crate) mod shares;
 mod stream;
+pub(crate) mod tenancy;
 
 pub use error::{ApiProblem, Kind};
-pub use request::{ApiRequest, Notice, Reply, SiteHandle};
+pub use request::{Notice, SiteHandle};
 pub use serve::{Listeners, ServeError};
 
 #[doc(hidden)]

@@ -1,4 +1,4 @@
-//! The requests about a container's revisions, and the edits that turn one deployment into the next.
+//! The draft of a container's next revision, and the edits that turn one deployment into the next.
 
 use godwit_protocol::ContainerId;
 use godwit_protocol::bounded::List;
@@ -6,8 +6,7 @@ use serde_json::{Map, Value};
 
 use super::error::{ApiProblem, Kind};
 use super::operation::revision::TrialOptions;
-use super::request::Reply;
-use super::view::{Deploy, Port, Revise, Revised, RevisionView, Rollback, Transport};
+use super::view::{Deploy, Port, Revise, Transport};
 
 /// The label by which `godwit apply` knows that a container is as its file says.
 const COMPOSE_DIGEST: &str = "godwit.compose.digest";
@@ -15,18 +14,6 @@ const COMPOSE_DIGEST: &str = "godwit.compose.digest";
 /// The fields of a deployment that are no part of a revision.
 const UNREVISED: [&str; 7] =
     ["name", "tenant", "site", "clients", "constraints", "on_site_loss", "checkpoint_every_ms"];
-
-/// A request about a container's revisions.
-#[derive(Debug)]
-#[non_exhaustive]
-pub enum RevisionRequest {
-    /// Its history.
-    History(Reply<Vec<RevisionView>>),
-    /// A draft that equals its present revision, or that of a rollback.
-    Draft(Option<Rollback>, Reply<RevisionDraft>),
-    /// Carry out a draft.
-    Submit(Box<RevisionDraft>, Reply<Revised>),
-}
 
 /// A container's next revision, at the site whose user asks for it.
 #[derive(Debug)]
@@ -39,8 +26,6 @@ pub struct RevisionDraft {
     pub(crate) image: ImageWish,
     pub(crate) trial: TrialOptions,
     pub(crate) is_dry_run: bool,
-    /// Its claim on its tenant's quota, which must outlive a client that disconnects.
-    pub(crate) claim: Option<Box<dyn std::any::Any + Send + Sync>>,
 }
 
 /// The user's wish for a revision's image.
@@ -68,7 +53,7 @@ pub(crate) fn variable_name(variable: &str) -> &str {
 
 impl RevisionDraft {
     /// Makes the changes that a request asks for.
-    pub(super) fn edit(&mut self, mut request: Revise) -> Result<(), ApiProblem> {
+    pub(crate) fn edit(&mut self, mut request: Revise) -> Result<(), ApiProblem> {
         let (whole, patch) = (request.deploy.take(), request.patch.take().unwrap_or_default());
         let (is_whole, names_image) = (whole.is_some(), patch.contains_key("image"));
         let mut deploy = whole.map_or_else(|| self.present.clone(), |whole| *whole);
@@ -202,16 +187,8 @@ mod tests {
         }))
         .unwrap();
         let (container, image, trial) = (ContainerId([1; 16]), ImageWish::Present, TrialOptions::default());
-        let mut draft = RevisionDraft {
-            container,
-            base: 1,
-            deploy: present.clone(),
-            present,
-            image,
-            trial,
-            is_dry_run: false,
-            claim: None,
-        };
+        let mut draft =
+            RevisionDraft { container, base: 1, deploy: present.clone(), present, image, trial, is_dry_run: false };
         draft.edit(serde_json::from_value(request).unwrap()).map(|()| draft)
     }
 

@@ -1,4 +1,4 @@
-//! The API's routes and their OpenAPI document. Each route turns an HTTP request into an operation or an [`ApiRequest`].
+//! The API's routes and their OpenAPI document. Each route turns an HTTP request into an operation, or a call of a handle.
 
 #![allow(unused_qualifications)] // `utoipa::path` qualifies the parameter types that it is given
 
@@ -6,7 +6,6 @@ mod application;
 mod auth;
 mod backup;
 mod clients;
-mod deploy;
 mod export;
 mod files;
 mod images;
@@ -51,23 +50,15 @@ use super::caller::Caller;
 use super::error::{ApiProblem, Kind};
 use super::guard::{Visit, guard};
 use super::operation::{Operation, Target};
-use super::request::{ApiRequest, Notice, SiteHandle};
-use super::users::Users;
+use super::pending::{ANSWER_WAIT, DEPLOY_WAIT, STOP_WAIT};
+use super::request::{Notice, SiteHandle};
+use super::tenancy::Tenancy;
 use super::view::{
     Appended, BlockView, ContainerView, Deploy, Drain, Draining, HealthView, ImageView, LoadImage, LogItem,
     MembersView, MeshView, Migrate, OfferView, Offered, SiteView, StatusView, TimelineView,
 };
 use super::{raw, stream};
 use lookup::{NoticeFilter, container_named};
-
-/// The site's loop answers from memory; this long means that it hangs.
-const ANSWER_WAIT: Duration = Duration::from_secs(10);
-
-/// Stopping a container gives it its grace period, and a busy machine takes as long to start one.
-const STOP_WAIT: Duration = Duration::from_secs(60);
-
-/// A deployment may pull an image of gigabytes over a thin link.
-const DEPLOY_WAIT: Duration = Duration::from_secs(3600);
 
 /// Blocks in one answer.
 pub const BLOCKS_MAX: u16 = 256;
@@ -172,7 +163,7 @@ async fn no_such_method() -> ApiProblem {
 /// Get the site's status.
 #[utoipa::path(get, path = "/v1/status", responses((status = OK, body = StatusView), (status = "default", body = ApiProblem)))]
 async fn status(State(api): State<Api>) -> Answer<StatusView> {
-    api.site.ask(ANSWER_WAIT, ApiRequest::Status).await.map(Json)
+    api.site.reads.status().await.map(Json)
 }
 
 /// Get the site's health: status 200 if it is healthy, 503 if it has problems.
@@ -180,7 +171,7 @@ async fn status(State(api): State<Api>) -> Answer<StatusView> {
     (status = OK, body = HealthView), (status = SERVICE_UNAVAILABLE, body = HealthView), (status = "default", body = ApiProblem)
 ))]
 async fn health(State(api): State<Api>) -> Result<(StatusCode, Json<HealthView>), ApiProblem> {
-    let health = api.site.ask(ANSWER_WAIT, ApiRequest::Health).await?;
+    let health = api.site.reads.health().await?;
     let status = if health.healthy { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     Ok((status, Json(health)))
 }
@@ -188,21 +179,20 @@ async fn health(State(api): State<Api>) -> Result<(StatusCode, Json<HealthView>)
 /// List the sites of the mesh with their last gossiped capacity.
 #[utoipa::path(get, path = "/v1/sites", responses((status = OK, body = Vec<SiteView>), (status = "default", body = ApiProblem)))]
 async fn sites(State(api): State<Api>) -> Answer<Vec<SiteView>> {
-    api.site.ask(ANSWER_WAIT, ApiRequest::Sites).await.map(Json)
+    api.site.reads.sites().await.map(Json)
 }
 
 /// Get the current membership.
 #[utoipa::path(get, path = "/v1/members", responses((status = OK, body = MembersView), (status = "default", body = ApiProblem)))]
 async fn members(State(api): State<Api>) -> Answer<MembersView> {
-    api.site.ask(ANSWER_WAIT, ApiRequest::Members).await.map(Json)
+    api.site.reads.members().await.map(Json)
 }
 
 /// Submit a membership change that a quorum of validators has approved.
 #[utoipa::path(post, path = "/v1/members", request_body(content = Object, description = "The `proposal` and its `approvals`"),
     responses((status = OK, body = Appended), (status = "default", body = ApiProblem)))]
 async fn submit_membership(State(api): State<Api>, Body(change): Body<Membership>) -> Answer<Appended> {
-    let record =
-        api.site.ask(ANSWER_WAIT, |reply| ApiRequest::Submit(Box::new(Message::Membership(change)), reply)).await?;
+    let record = api.site.mesh.submit(Message::Membership(change)).await?;
     Ok(Json(Appended { record }))
 }
 
@@ -210,15 +200,14 @@ async fn submit_membership(State(api): State<Api>, Body(change): Body<Membership
 #[utoipa::path(post, path = "/v1/approvals", request_body(content = Object, description = "The membership `epoch` and the `change`"),
     responses((status = OK, body = Object, description = "The signed proposal"), (status = "default", body = ApiProblem)))]
 async fn approve(State(api): State<Api>, Body(proposal): Body<Proposal>) -> Answer<Signed<Proposal>> {
-    api.site.ask(ANSWER_WAIT, |reply| ApiRequest::Approve(Box::new(proposal), reply)).await.map(Json)
+    api.site.mesh.approve(proposal).await.map(Json)
 }
 
 /// Submit an approved reclaim, which returns a container from a lost target. Call it at the source.
 #[utoipa::path(post, path = "/v1/reclaims", request_body(content = Object, description = "The `offer` and its `approvals`"),
     responses((status = OK, body = Appended), (status = "default", body = ApiProblem)))]
 async fn submit_reclaim(State(api): State<Api>, Body(reclaim): Body<Reclaim>) -> Answer<Appended> {
-    let message = Box::new(Message::Reclaim(reclaim));
-    let record = api.site.ask(ANSWER_WAIT, |reply| ApiRequest::Submit(message, reply)).await?;
+    let record = api.site.mesh.submit(Message::Reclaim(reclaim)).await?;
     Ok(Json(Appended { record }))
 }
 
@@ -229,13 +218,13 @@ async fn approve_reclaim(
     State(api): State<Api>,
     Body(consent): Body<ReclaimApproval>,
 ) -> Answer<Signed<ReclaimApproval>> {
-    api.site.ask(ANSWER_WAIT, |reply| ApiRequest::ApproveReclaim(consent, reply)).await.map(Json)
+    api.site.mesh.approve_reclaim(consent).await.map(Json)
 }
 
 /// The mesh's rules version and parameters, and the members that are too old for an upgrade.
 #[utoipa::path(get, path = "/v1/mesh", responses((status = OK, body = MeshView), (status = "default", body = ApiProblem)))]
 async fn mesh(State(api): State<Api>) -> Answer<MeshView> {
-    api.site.ask(ANSWER_WAIT, ApiRequest::Mesh).await.map(Json)
+    api.site.mesh.parameters().await.map(Json)
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -253,9 +242,9 @@ struct Forced {
 async fn amend(
     State(api): State<Api>,
     Params(Forced { force }): Params<Forced>,
-    Body(amendment): Body<Box<Amendment>>,
+    Body(amendment): Body<Amendment>,
 ) -> Answer<Appended> {
-    let record = api.site.ask(ANSWER_WAIT, |reply| ApiRequest::Amend { amendment, force, reply }).await?;
+    let record = api.site.mesh.amend(amendment, force).await?;
     Ok(Json(Appended { record }))
 }
 
@@ -265,9 +254,9 @@ async fn amend(
 async fn approve_amendment(
     State(api): State<Api>,
     Params(Forced { force }): Params<Forced>,
-    Body(proposal): Body<Box<MeshProposal>>,
+    Body(proposal): Body<MeshProposal>,
 ) -> Answer<Signed<MeshProposal>> {
-    api.site.ask(ANSWER_WAIT, |reply| ApiRequest::ApproveAmendment { proposal, force, reply }).await.map(Json)
+    api.site.mesh.approve_amendment(proposal, force).await.map(Json)
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -298,7 +287,7 @@ async fn load_image(
     if !load.archive.is_absolute() {
         return Err(ApiProblem::new(Kind::Invalid, "`archive` is not an absolute path"));
     }
-    let image = api.site.ask(DEPLOY_WAIT, |reply| ApiRequest::LoadImage(Box::new(load), reply)).await?;
+    let image = api.site.images.load(load).within(DEPLOY_WAIT).await?;
     Ok((StatusCode::CREATED, Json(image)))
 }
 
@@ -307,16 +296,15 @@ async fn load_image(
     responses((status = CREATED, body = ContainerView), (status = "default", body = ApiProblem)))]
 async fn deploy(
     State(api): State<Api>,
-    caller: Caller,
-    users: Result<Users, ApiProblem>,
+    tenancy: Tenancy,
     visit: Visit,
     LargeBody(mut deploy): LargeBody<Deploy>,
 ) -> Created<ContainerView> {
     visit.describe(
         &deploy.name.as_ref().map_or_else(|| deploy.image.to_string(), |name| format!("{name}, {}", deploy.image)),
     );
-    let _claim = api.admit(&caller, users, &mut deploy).await?;
-    let container = api.site.ask(DEPLOY_WAIT, |reply| ApiRequest::Deploy(Box::new(deploy), reply)).await?;
+    let _claim = tenancy.admit(&mut deploy).await?;
+    let container = api.site.containers.deploy(deploy).within(DEPLOY_WAIT).await?;
     Ok((StatusCode::CREATED, Json(container)))
 }
 
@@ -388,7 +376,7 @@ async fn logs(
     Params(LogParams { tail, follow }): Params<LogParams>,
 ) -> Result<Response, ApiProblem> {
     let container = api.container(&name).await?;
-    let lines = api.site.ask(ANSWER_WAIT, |reply| ApiRequest::Logs { container, tail, follow, reply }).await?;
+    let lines = api.site.containers.logs(container, tail, follow, false).await?;
     Ok(stream::log_lines(lines, api.stopping))
 }
 
@@ -453,7 +441,7 @@ async fn timeline(State(api): State<Api>, PathParam(name): PathParam) -> Answer<
         Err(problem) if problem.kind == Kind::NotFound => api.record(&name).await.map_err(|_| problem)?.into(),
         found => found?,
     };
-    api.site.ask(ANSWER_WAIT, |reply| ApiRequest::Timeline(offer, reply)).await.map(Json)
+    api.site.reads.timeline(offer).await.map(Json)
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -483,7 +471,7 @@ async fn raw_blocks(
 ) -> Result<Response, ApiProblem> {
     check_most(most)?;
     let from = Height(from.unwrap_or(1).max(1));
-    let blocks = api.site.ask(ANSWER_WAIT, |reply| ApiRequest::Raw { from, most, reply }).await?;
+    let blocks = api.site.reads.raw_blocks(from, most).await?;
     Ok(octets(raw::join(&blocks)))
 }
 
@@ -492,7 +480,7 @@ async fn raw_blocks(
     responses((status = OK, body = Vec<u8>, content_type = "application/octet-stream"), (status = "default", body = ApiProblem)))]
 async fn proof(State(api): State<Api>, PathParam(name): PathParam) -> Result<Response, ApiProblem> {
     let record = api.record(&name).await?;
-    let proof = api.site.ask(ANSWER_WAIT, |reply| ApiRequest::Prove(record, reply)).await?;
+    let proof = api.site.reads.prove(record).await?;
     let disposition = format!("attachment; filename=\"{}.proof\"", record.short());
     Ok(([(CONTENT_DISPOSITION, disposition)], octets(proof)).into_response())
 }
@@ -516,11 +504,11 @@ async fn blocks(State(api): State<Api>, Params(Range { from, most }): Params<Ran
     let from = match from {
         Some(height) => height.max(1),
         None => {
-            let tip = api.site.ask(ANSWER_WAIT, ApiRequest::Status).await?.height;
+            let tip = api.site.reads.status().await?.height;
             tip.saturating_sub(u64::from(most) - 1).max(1)
         }
     };
-    api.site.ask(ANSWER_WAIT, |reply| ApiRequest::Log { from: Height(from), most, reply }).await.map(Json)
+    api.site.reads.blocks(Height(from), most).await.map(Json)
 }
 
 #[derive(Deserialize, IntoParams)]

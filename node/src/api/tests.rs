@@ -14,7 +14,7 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
 use reqwest::{Client, Method, StatusCode};
 use serde_json::{Value, json};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
@@ -22,10 +22,12 @@ use super::auth::Token;
 use super::body::BODY_MAX;
 use super::error::{ApiProblem, Kind};
 use super::fake;
-use super::request::{ASKS_MAX, ApiRequest, NOTICES_MAX, Notice, SiteHandle, channel};
+use super::handles::ContainerApi;
+use super::pending::Pending;
+use super::request::{NOTICES_MAX, Notice, SiteHandle};
 use super::routes::Api;
 use super::serve::{Listeners, ServeError};
-use super::view::{ContainerView, LogLine, StatusView};
+use super::view::{ContainerView, Deploy, LogItem, LogLine, StatusView};
 
 /// An API that serves until it is stopped.
 struct Served {
@@ -168,18 +170,6 @@ async fn each_request_has_its_status_and_each_refusal_its_reason() {
     }
 }
 
-/// The API of a site whose mesh has these containers.
-async fn serve_containers(containers: Vec<ContainerView>) -> Served {
-    let (site, mut end) = channel();
-    tokio::spawn(async move {
-        while let Some(ask) = end.asks.recv().await {
-            let ApiRequest::Containers(reply) = ask else { panic!("only the containers are asked for") };
-            reply.send(Ok(containers.clone()));
-        }
-    });
-    serve(site).await
-}
-
 #[tokio::test]
 async fn a_container_is_found_whatever_other_sites_call_theirs() {
     let mut containers = fake::containers();
@@ -189,7 +179,7 @@ async fn a_container_is_found_whatever_other_sites_call_theirs() {
         let container = ContainerId([n; 16]);
         containers.push(ContainerView { container, name: name.to_owned(), ..containers[2].clone() });
     }
-    let served = serve_containers(containers).await;
+    let served = serve(fake::site_with(containers)).await;
     for name in names {
         let found: ContainerView = served.get(&format!("/v1/containers/{name}")).await.json().await.unwrap();
         assert_eq!(found, cam, "{name}");
@@ -202,7 +192,7 @@ async fn the_name_of_a_container_that_has_left_is_not_taken_for_the_id_of_one_th
     let name: String = containers[0].container.to_string().chars().take(4).collect();
     containers[2].name.clone_from(&name);
     let left = containers[2].clone();
-    let served = serve_containers(containers).await;
+    let served = serve(fake::site_with(containers)).await;
     let found: ContainerView = served.get(&format!("/v1/containers/{name}")).await.json().await.unwrap();
     assert_eq!(found, left);
 }
@@ -238,28 +228,42 @@ async fn a_bad_deployment_is_refused_by_what_is_wrong_with_it() {
     }
 }
 
+/// A site that never ends a deployment or a log, and gives the test its ends of both.
+struct Silent {
+    deployments: mpsc::UnboundedSender<oneshot::Sender<Result<ContainerView, ApiProblem>>>,
+    logs: mpsc::UnboundedSender<mpsc::Sender<LogItem>>,
+}
+
+impl ContainerApi for Silent {
+    fn deploy(&self, _: Deploy) -> Pending<ContainerView> {
+        let (answer, pending) = Pending::channel();
+        self.deployments.send(answer).unwrap();
+        pending
+    }
+
+    fn logs(&self, _: ContainerId, _: Option<u32>, _: bool, _: bool) -> Pending<mpsc::Receiver<LogItem>> {
+        let (lines, reader) = mpsc::channel(1);
+        self.logs.send(lines).unwrap();
+        Pending::ready(Ok(reader))
+    }
+}
+
 #[tokio::test]
 async fn a_site_learns_that_whoever_asked_for_a_container_has_gone() {
-    let (site, mut end) = channel();
-    let served = serve(site).await;
+    let ((deployments, mut asked), (logs, _)) = (mpsc::unbounded_channel(), mpsc::unbounded_channel());
+    let served = serve(SiteHandle { containers: Arc::new(Silent { deployments, logs }), ..fake::site() }).await;
     let asking = tokio::spawn(served.request(Method::POST, "/v1/containers").json(&deployment()).send());
-    let Some(ApiRequest::Deploy(_, mut reply)) = end.asks.recv().await else { panic!("nothing is to be deployed") };
+    let mut answer = asked.recv().await.expect("nothing is to be deployed");
     asking.abort();
-    tokio::time::timeout(Duration::from_secs(10), reply.abandoned()).await.unwrap();
+    tokio::time::timeout(Duration::from_secs(10), answer.closed()).await.unwrap();
 }
 
 #[tokio::test]
 async fn a_site_learns_that_whoever_follows_a_container_that_writes_nothing_has_gone() {
-    let (site, mut end) = channel();
-    let served = serve(site).await;
-    let path = format!("/v1/containers/{}/logs?follow=true", "31".repeat(16));
-    let answered = async {
-        let Some(ApiRequest::Logs { reply, .. }) = end.asks.recv().await else { panic!("no logs are asked for") };
-        let (lines, reader) = mpsc::channel(1);
-        reply.send(Ok(reader));
-        lines
-    };
-    let (following, lines) = tokio::join!(served.get(&path), answered);
+    let ((deployments, _), (logs, mut asked)) = (mpsc::unbounded_channel(), mpsc::unbounded_channel());
+    let served = serve(SiteHandle { containers: Arc::new(Silent { deployments, logs }), ..fake::site() }).await;
+    let following = served.get(&format!("/v1/containers/{}/logs?follow=true", "31".repeat(16))).await;
+    let lines = asked.try_recv().expect("no logs are asked for");
     drop(following);
     tokio::time::timeout(Duration::from_secs(10), lines.closed()).await.unwrap();
 }
@@ -324,17 +328,17 @@ async fn a_stale_socket_is_replaced_and_one_in_use_or_another_file_is_not() {
 
 #[tokio::test]
 async fn notices_are_streamed_and_missed_ones_are_counted() {
-    let (site, end) = channel();
-    let served = serve(site).await;
+    let site = fake::site();
+    let (notices, served) = (site.notices.clone(), serve(site).await);
     let mut events = served.get("/v1/events").await.bytes_stream();
     let alert = |n: usize| Notice::Alert { problem: format!("no quorum {n}"), remedy: None };
     let begun = events.next().await.expect("something comes before the first notice").unwrap();
     assert!(begun.starts_with(b":"), "{begun:?}");
-    end.notices.send(alert(0)).unwrap();
+    notices.send(alert(0)).unwrap();
     let first = next_event(&mut events, &mut String::new()).await;
     assert_eq!(first, alert(0));
     for n in 0..NOTICES_MAX * 4 {
-        end.notices.send(alert(n)).unwrap();
+        notices.send(alert(n)).unwrap();
     }
     let mut rest = String::new();
     let missed = loop {
@@ -421,21 +425,6 @@ async fn every_schema_that_the_description_refers_to_is_in_it() {
     for name in ["Fault", "Notice", "StatusView", "ContainerView", "TimelineView", "StepView", "Deploy"] {
         assert!(schemas.contains_key(name), "{name}");
     }
-}
-
-#[tokio::test]
-async fn a_site_that_hangs_or_stops_is_said_to() {
-    let (site, end) = channel();
-    let short = Duration::from_millis(1);
-    for _ in 0..ASKS_MAX {
-        assert_eq!(site.ask(short, ApiRequest::Status).await.unwrap_err().kind, Kind::Timeout);
-    }
-    let full = site.ask(short, ApiRequest::Status).await.unwrap_err();
-    assert_eq!(full.kind, Kind::Unavailable);
-    assert!(full.error.contains("waiting"), "{full}");
-    drop(end);
-    let stopped = site.ask(short, ApiRequest::Status).await.unwrap_err();
-    assert!(stopped.error.contains("stopping"), "{stopped}");
 }
 
 #[tokio::test]

@@ -19,7 +19,7 @@ use godwit_protocol::site::{Admission, Config as SiteConfig, Load, Site};
 use godwit_protocol::version::Capabilities;
 use godwit_protocol::{Millis, SiteId};
 use prometheus_client::registry::Registry;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{broadcast, mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
@@ -56,7 +56,7 @@ use super::services::Services;
 use super::snapshot::Publisher;
 use super::states::{States, Subscriptions};
 use super::{checkpoint_space, kubernetes, load};
-use crate::api::request::SiteEnd;
+use crate::api::request::NOTICES_MAX;
 use crate::api::serve::Tcp;
 use crate::api::tls::Identity;
 use crate::api::users::Users;
@@ -105,7 +105,7 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
     // Start the network, and the parts that depend on it.
     let (net, heard) = start_endpoint(&config, &founding, &key)?;
     let failover_events = net.failover_events();
-    let (api_handle, SiteEnd { notices, .. }) = api::request::channel();
+    let notices = broadcast::Sender::new(NOTICES_MAX);
     let committed_state = watch::Sender::new(ledger.state().clone());
     let metrics = Metrics::default();
     let disk_parts = |context: Weak<SiteContext>| DiskParts {
@@ -187,7 +187,9 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
     // Start the parts that run outside the event loop, and the API.
     EntryKeeper::start(&context, runtime.clone(), publisher.subscribe(), core.states.clone());
     let listeners = listen(&context.config).await?;
-    let reads = start_reads(&core, &publisher, &remote, &warm, listeners.url())?;
+    let images = NamedImages::open(runtime.clone(), context.config.data_dir.join(UPLOADS), context.config.upload_limit);
+    let images = Arc::new(images.context("empty the directory for uploads")?);
+    let reads = start_reads(&core, &publisher, &remote, &warm, listeners.url());
     let (snapshots, validator) = (publisher.subscribe(), Validator(calls.core()));
     let governance = Governance::start(Arc::clone(&context), snapshots.clone(), validator.clone())?;
     let services =
@@ -195,28 +197,19 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
     let commands = Arc::new(Commands {
         context: Arc::clone(&context),
         event_loop: calls.execs(),
-        remote: Arc::clone(&remote),
+        remote,
         lifecycle: lifecycle.clone(),
-        protector: Arc::clone(&protector),
-        services: Arc::clone(&services),
-        reads: reads.clone(),
+        protector,
+        services,
+        reads,
         images: core.tasks.image_transfers(),
         binding: tokio::sync::Mutex::default(),
     });
     tokio::spawn(context.stopping.clone().run_until_cancelled_owned(Arc::clone(&commands).serve(executions)));
     tokio::spawn(context.stopping.clone().run_until_cancelled_owned(Arc::clone(&commands).keep_declared()));
     tokio::spawn(context.stopping.clone().run_until_cancelled_owned(Arc::clone(&commands).prune_archive()));
-    let requests = Arc::new(Requests {
-        backlog: Backlog::new(calls.core()),
-        remote,
-        commands,
-        reads,
-        governance: Arc::clone(&governance),
-        services,
-        protector,
-        validator,
-    });
-    let api_handle = api_handle.with_reader(requests.clone()).with_dispatcher(requests);
+    let requests = Requests { commands, images, validator, backlog: Backlog::new(calls.core()) };
+    let api_handle = requests.into_handle(Arc::clone(&governance));
     let requested =
         node.map(|node| node.serve(api_handle.clone(), Arc::clone(&context), calls.core(), core.states.clone()));
     let api = serve_api(&context, listeners, api_handle);
@@ -388,9 +381,8 @@ fn start_reads(
     remote: &Arc<Remote>,
     warm: &WarmStore,
     url: Option<&str>,
-) -> anyhow::Result<Reads> {
-    let (context, config) = (&core.context, &core.context.config);
-    let images = NamedImages::open(context.runtime.clone(), config.data_dir.join(UPLOADS), config.upload_limit);
+) -> Reads {
+    let context = &core.context;
     let parts = reads::Parts {
         context: Arc::clone(context),
         url: url.map(str::to_owned),
@@ -399,9 +391,8 @@ fn start_reads(
         states: core.states.clone(),
         lan_names: LanNames::start(context, &publisher.subscribe(), &core.states),
         names: NameService::start(context.range, context.ledger.clone()),
-        images: images.context("empty the directory for uploads")?,
     };
-    Ok(Reads::start(publisher, parts))
+    Reads::start(publisher, parts)
 }
 
 fn serve_api(context: &SiteContext, listeners: api::Listeners, site: api::SiteHandle) -> JoinHandle<()> {

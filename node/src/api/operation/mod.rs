@@ -1,10 +1,11 @@
 //! The operations on a container or a site. A route builds one, and the daemon executes it or forwards it to the site concerned.
 //!
-//! An operation travels between sites as JSON, so the names of its variants and fields are a released format.
+//! An operation travels between sites as JSON, so the names of its variants and fields are a released format. Those of
+//! [`Scope::Local`] have no JSON form: the user's own site executes them.
 
-pub(super) mod compat;
 pub(crate) mod cursor;
 mod images;
+mod local;
 pub(crate) mod revision;
 
 use godwit_protocol::bounded::{List, Text};
@@ -13,11 +14,13 @@ use godwit_protocol::profile::ProfileName;
 use godwit_protocol::{ClientId, ContainerId, Hash, ImageId, Millis, ProfileId, SiteId};
 use serde::{Deserialize, Serialize};
 
+use super::application::StagedBackup;
 use super::error::{ApiProblem, Kind};
-use super::request::Reply;
-use super::view::{Deploy, Exec, FileAction, OnSiteLoss};
+use super::tenancy::Tenancy;
+use super::view::{ConstraintsView, Deploy, Exec, FileAction, OnSiteLoss, Revise, Rollback};
 pub use cursor::Cursor;
 pub use images::{ImageAction, ImageSites};
+pub use local::Local;
 pub use revision::RevisionOrder;
 
 /// The site that executes an operation.
@@ -27,12 +30,6 @@ pub(crate) enum Target {
     Container(ContainerId),
     Site(SiteId),
     ThisSite,
-}
-
-/// The daemon's end of the operations that have a single answer.
-pub(crate) trait Dispatcher: Send + Sync + std::fmt::Debug {
-    /// Starts an operation at its target. Never blocks.
-    fn dispatch(&self, target: Target, operation: Operation, reply: Reply<serde_json::Value>);
 }
 
 /// The action that a command requests.
@@ -153,6 +150,29 @@ pub enum Operation {
         /// As in [`Self::Follow`].
         after: Option<(SiteId, Cursor)>,
     },
+    /// Apply a patch to the container's present revision, sign the result, and order it with [`Self::Revise`].
+    #[serde(skip)]
+    Update(Box<Revise>, Local<Tenancy>),
+    /// As [`Self::Update`], with an earlier revision as the result.
+    #[serde(skip)]
+    RollBack(Rollback, Local<Tenancy>),
+    /// Replace the given fields of the container's constraints. Its owner need not be reachable.
+    #[serde(skip)]
+    Constrain(Box<ConstraintsView>),
+    /// Take a backup of the container. The answer is a file.
+    #[serde(skip)]
+    BackUp {
+        /// Whether to save the files without the processes.
+        files_only: bool,
+    },
+    /// Create a container from a backup. The answer is its view.
+    #[serde(skip)]
+    Restore {
+        /// The backup.
+        backup: Local<StagedBackup>,
+        /// Whether to start from the files, without the saved processes.
+        files_only: bool,
+    },
 }
 
 /// The volumes of one tenant of the sender's realm.
@@ -173,6 +193,8 @@ pub enum Scope {
     Site,
     /// Every member.
     Member,
+    /// Only the executing site. The operation is never sent to another.
+    Local,
 }
 
 impl Operation {
@@ -209,6 +231,10 @@ impl Operation {
             Self::Inspect => ("inspect", Scope::Container),
             Self::Volumes(_) => ("volume list", Scope::Member),
             Self::RemoveVolume(..) => ("volume rm", Scope::Member),
+            Self::Update(..) | Self::Constrain(_) => ("update", Scope::Local),
+            Self::RollBack(..) => ("rollback", Scope::Local),
+            Self::BackUp { .. } => ("checkpoint", Scope::Local),
+            Self::Restore { .. } => ("restore", Scope::Local),
         }
     }
 }

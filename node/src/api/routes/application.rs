@@ -11,12 +11,11 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::{Answer, Api, DEPLOY_WAIT, STOP_WAIT};
-use crate::api::application::ApplicationRequest;
 use crate::api::body::{LargeBody, Params, PathParam};
 use crate::api::caller::Caller;
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::operation::{Operation, Target};
-use crate::api::request::{ApiRequest, Reply};
+use crate::api::tenancy::Tenancy;
 use crate::api::view::{CheckView, Deploy, SpecView, VolumeList};
 
 pub(super) fn described() -> OpenApiRouter<Api> {
@@ -65,16 +64,6 @@ impl OfTenant {
     }
 }
 
-impl Api {
-    pub(super) async fn application<T>(
-        &self,
-        wait: std::time::Duration,
-        request: impl FnOnce(Reply<T>) -> ApplicationRequest,
-    ) -> Result<T, ApiProblem> {
-        self.site.ask(wait, |reply| ApiRequest::Application(Box::new(request(reply)))).await
-    }
-}
-
 /// Check whether a container can move now, and predict its downtime.
 #[utoipa::path(get, path = "/v1/containers/{container}/check", params(("container" = String, Path, description = "Container name, id or unique id prefix."), WithInventory),
     responses((status = OK, body = CheckView), (status = "default", body = ApiProblem)))]
@@ -104,15 +93,15 @@ async fn inspect(State(api): State<Api>, PathParam(name): PathParam) -> Answer<S
     responses((status = NO_CONTENT), (status = "default", body = ApiProblem)))]
 async fn check_deployment(
     State(api): State<Api>,
-    caller: Caller,
+    tenancy: Tenancy,
     Params(scope): Params<CheckScope>,
     LargeBody(mut deploy): LargeBody<Deploy>,
 ) -> Result<StatusCode, ApiProblem> {
-    api.confine(&caller, &mut deploy).await?;
+    tenancy.confine(&mut deploy).await?;
     if scope.skip_image {
         deploy.image = Text::default();
     }
-    api.application(DEPLOY_WAIT, |reply| ApplicationRequest::Vet(Box::new(deploy), reply)).await?;
+    api.site.containers.check_deployment(deploy).within(DEPLOY_WAIT).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -121,7 +110,7 @@ async fn check_deployment(
     responses((status = OK, body = VolumeList), (status = "default", body = ApiProblem)))]
 async fn volumes(State(api): State<Api>, caller: Caller, Params(tenant): Params<OfTenant>) -> Answer<VolumeList> {
     let tenant = tenant.of(&caller)?;
-    api.application(STOP_WAIT, |reply| ApplicationRequest::Volumes(tenant, reply)).await.map(Json)
+    api.site.volumes.list(tenant).within(STOP_WAIT).await.map(Json)
 }
 
 /// Delete a named volume that no container uses, with its data.
@@ -134,8 +123,7 @@ async fn remove_volume(
     Params(KeptAt { tenant, site }): Params<KeptAt>,
 ) -> Result<StatusCode, ApiProblem> {
     let tenant = OfTenant { tenant }.of(&caller)?;
-    let mut found =
-        api.application(STOP_WAIT, |reply| ApplicationRequest::Volumes(tenant.clone(), reply)).await?.volumes;
+    let mut found = api.site.volumes.list(tenant.clone()).within(STOP_WAIT).await?.volumes;
     found.retain(|volume| volume.name == name);
     if let Some(site) = site {
         let site = api.site_named(&site).await?;
@@ -150,10 +138,7 @@ async fn remove_volume(
             .remedy("`godwit volume list` lists the volumes"));
     }
     for volume in found {
-        api.application(DEPLOY_WAIT, |reply| {
-            ApplicationRequest::RemoveVolume(tenant.clone(), volume.site, volume.name, reply)
-        })
-        .await?;
+        api.site.volumes.remove(tenant.clone(), volume.site, volume.name).within(DEPLOY_WAIT).await?;
     }
     Ok(StatusCode::NO_CONTENT)
 }

@@ -1,7 +1,5 @@
 //! The routes that take a backup of a container, and restore one.
 
-use std::sync::Mutex;
-
 use axum::Json;
 use axum::body::Body;
 use axum::extract::State;
@@ -15,11 +13,10 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::{Api, Created, DEPLOY_WAIT};
-use crate::api::application::ApplicationRequest;
 use crate::api::body::{Params, PathParam};
-use crate::api::caller::Caller;
 use crate::api::error::ApiProblem;
-use crate::api::users::Users;
+use crate::api::operation::{Local, Operation, Target};
+use crate::api::tenancy::Tenancy;
 use crate::api::view::{ContainerView, Deploy};
 
 pub(super) fn described() -> OpenApiRouter<Api> {
@@ -61,8 +58,7 @@ async fn back_up(
     Params(saving): Params<Saving>,
 ) -> Result<Response, ApiProblem> {
     let container = api.container(&name).await?;
-    let file =
-        api.application(DEPLOY_WAIT, |reply| ApplicationRequest::BackUp(container, saving.files_only, reply)).await?;
+    let file = api.site.containers.back_up(container, saving.files_only).within(DEPLOY_WAIT).await?;
     let length = file.metadata().map_err(|error| ApiProblem::failed(&error))?.len();
     let headers =
         [(header::CONTENT_TYPE, "application/octet-stream".to_owned()), (header::CONTENT_LENGTH, length.to_string())];
@@ -77,22 +73,20 @@ async fn back_up(
     responses((status = CREATED, body = ContainerView), (status = "default", body = ApiProblem)))]
 async fn restore(
     State(api): State<Api>,
-    caller: Caller,
-    users: Result<Users, ApiProblem>,
+    tenancy: Tenancy,
     Params(Restoring { name, files_only, default_constraints }): Params<Restoring>,
     body: Body,
 ) -> Created<ContainerView> {
-    let mut staged =
-        api.application(DEPLOY_WAIT, |reply| ApplicationRequest::StageBackup(Mutex::new(body), reply)).await?;
+    let mut staged = api.site.containers.stage_backup(body).within(DEPLOY_WAIT).await?;
     if let Some(name) = name {
         separate(&mut staged.deploy, name);
     }
     if default_constraints {
         staged.deploy.constraints = Default::default();
     }
-    let _claim = api.admit(&caller, users, &mut staged.deploy).await?;
-    let container =
-        api.application(DEPLOY_WAIT, |reply| ApplicationRequest::Restore(Box::new(staged), files_only, reply)).await?;
+    let _claim = tenancy.admit(&mut staged.deploy).await?;
+    let restore = Operation::Restore { backup: Local::new(staged), files_only };
+    let container = api.site.command(DEPLOY_WAIT, Target::ThisSite, restore).await?;
     Ok((StatusCode::CREATED, Json(container)))
 }
 

@@ -8,13 +8,11 @@ use godwit_protocol::bounded::List;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use super::{ANSWER_WAIT, Answer, Api};
+use super::{ANSWER_WAIT, Answer, Api, STOP_WAIT};
 use crate::api::body::{Body, PathParam};
 use crate::api::caller::Caller;
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::operation::{Operation, Target};
-use crate::api::query::TrustRequest;
-use crate::api::request::ApiRequest;
 use crate::api::resolve::{Candidate, one};
 use crate::api::view::{ClientView, Enroll, Enrolled, Update, Updated};
 
@@ -25,7 +23,7 @@ pub(super) fn described() -> OpenApiRouter<Api> {
 /// List the enrolled clients.
 #[utoipa::path(get, path = "/v1/clients", responses((status = OK, body = Vec<ClientView>), (status = "default", body = ApiProblem)))]
 async fn clients(State(api): State<Api>) -> Answer<Vec<ClientView>> {
-    api.site.ask(ANSWER_WAIT, ApiRequest::Clients).await.map(Json)
+    api.site.reads.clients().await.map(Json)
 }
 
 /// Enrol a client with a free mesh address. An enrolled client keeps its name and address.
@@ -37,7 +35,7 @@ async fn enroll(State(api): State<Api>, Body(enroll): Body<Enroll>) -> Answer<En
         return Err(ApiProblem::new(Kind::Invalid, "the client's name is empty or has control characters")
             .remedy("give a name such as car-7"));
     }
-    let ask = || api.site.ask(ANSWER_WAIT, |reply| ApiRequest::Enroll(enroll.clone(), reply));
+    let ask = || api.site.clients.enroll(enroll.clone());
     match ask().await {
         // Another record may have enrolled this client or taken the address first.
         Err(problem) if problem.kind == Kind::Conflict => ask().await.map(Json),
@@ -50,7 +48,7 @@ async fn enroll(State(api): State<Api>, Body(enroll): Body<Enroll>) -> Answer<En
     responses((status = NO_CONTENT), (status = "default", body = ApiProblem)))]
 async fn unenroll(State(api): State<Api>, PathParam(name): PathParam) -> Result<StatusCode, ApiProblem> {
     let client = client_named(&name, &candidates(&api).await?)?;
-    api.site.ask(ANSWER_WAIT, |reply| ApiRequest::Unenroll(client, reply)).await?;
+    api.site.clients.unenroll(client).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -79,7 +77,10 @@ async fn update(
         return Err(ApiProblem::new(Kind::Invalid, format!("client {} is both added and removed", client.short())));
     }
     let container = api.container(&name).await?;
-    let constrain = || api.trust(|reply| TrustRequest::Constrain(container, update.constraints.clone(), reply));
+    let constrain = || {
+        let operation = Operation::Constrain(Box::new(update.constraints.clone()));
+        api.site.command::<()>(STOP_WAIT, Target::Container(container), operation)
+    };
     // Constraints come before a new standby, and a pin after the end of the protection.
     let pins_last = update.constraints.pin == Some(true) && update.on_site_loss.is_some_and(|new| new.is_wait());
     if !update.constraints.is_empty() && !pins_last {
@@ -87,7 +88,7 @@ async fn update(
     }
     if update.on_site_loss.is_some() || update.checkpoint_every_ms.is_some() {
         let protect = Operation::Protect { on_site_loss: update.on_site_loss, every: update.checkpoint_every_ms };
-        api.site.command::<()>(super::STOP_WAIT, Target::Container(container), protect).await?;
+        api.site.command::<()>(STOP_WAIT, Target::Container(container), protect).await?;
     }
     if pins_last {
         constrain().await?;
@@ -102,7 +103,7 @@ async fn update(
 }
 
 async fn candidates(api: &Api) -> Result<Vec<Candidate<ClientId>>, ApiProblem> {
-    let enrolled = api.site.ask(ANSWER_WAIT, ApiRequest::Clients).await?;
+    let enrolled = api.site.reads.clients().await?;
     Ok(enrolled.into_iter().map(|view| Candidate { id: view.client, name: view.name }).collect())
 }
 

@@ -13,7 +13,6 @@ use crate::api::body::Params;
 use crate::api::caller::Caller;
 use crate::api::csv::{cell, encode};
 use crate::api::error::ApiProblem;
-use crate::api::query::Query;
 use crate::api::view::{ContainerView, FoundRecord, Move, RecordFilter};
 
 /// Each column's heading, and its cell in a row.
@@ -84,7 +83,7 @@ async fn export_containers(State(api): State<Api>) -> Result<Response, ApiProble
 #[utoipa::path(get, path = "/v1/export/handoffs.csv",
     responses((status = OK, body = String, content_type = "text/csv"), (status = "default", body = ApiProblem)))]
 async fn export_handoffs(State(api): State<Api>, caller: Caller) -> Result<Response, ApiProblem> {
-    let moves = api.query(|reply| Query::Moves(caller, None, reply)).await?;
+    let moves = api.site.reads.moves(caller, None).await?;
     Ok(attachment("handoffs", table(HANDOFFS, &moves).into()))
 }
 
@@ -98,7 +97,7 @@ async fn export_records(
 ) -> Result<Response, ApiProblem> {
     let filter = RecordFilter { most: filter.most.or(Some(PAGE)), ..filter };
     // The first page comes before the headers, so that a bad filter gets its status.
-    let first = api.query(|reply| Query::Search(caller.clone(), filter.clone(), reply)).await?;
+    let first = api.site.reads.search(caller.clone(), filter.clone()).await?;
     let head = table(RECORDS, &first.records);
     let rest = stream::try_unfold(first.next, move |cursor| {
         let (api, caller, filter) = (api.clone(), caller.clone(), RecordFilter { cursor, ..filter.clone() });
@@ -106,7 +105,7 @@ async fn export_records(
             if filter.cursor.is_none() {
                 return Ok::<_, ApiProblem>(None);
             }
-            let page = api.query(|reply| Query::Search(caller, filter, reply)).await?;
+            let page = api.site.reads.search(caller, filter).await?;
             Ok(Some((rows(RECORDS, &page.records), page.next)))
         }
     });

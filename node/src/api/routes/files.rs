@@ -12,12 +12,12 @@ use utoipa_axum::routes;
 
 use super::remote::{first_line, session};
 use super::{Answer, Api, STOP_WAIT};
-use crate::api::application::{ApplicationRequest, CopyTarget};
+use crate::api::application::CopyTarget;
 use crate::api::body::{LargeBody, Params, PathParam};
 use crate::api::caller::Caller;
 use crate::api::error::ApiProblem;
 use crate::api::guard::Visit;
-use crate::api::request::ApiRequest;
+use crate::api::tenancy::Tenancy;
 use crate::api::view::{Deploy, ExecOutput, FileAction};
 
 pub(super) fn described() -> OpenApiRouter<Api> {
@@ -80,9 +80,7 @@ async fn copy(api: Api, visit: &Visit, target: CopyTarget, request: Request) -> 
         FileAction::Fill => "fill".to_owned(),
         FileAction::Import { .. } => "import".to_owned(),
     });
-    let start =
-        |input, reply| ApiRequest::Application(Box::new(ApplicationRequest::Copy(target, action, input, reply)));
-    session(api, lines, start).await
+    session(&api, lines, |input| api.site.containers.copy(target, action, input)).await
 }
 
 /// Get the id of the site at which a deployment would start, so that its volumes can be filled there.
@@ -90,9 +88,9 @@ async fn copy(api: Api, visit: &Visit, target: CopyTarget, request: Request) -> 
     responses((status = OK, body = String, content_type = "application/json"), (status = "default", body = ApiProblem)))]
 async fn first_site(
     State(api): State<Api>,
-    caller: Caller,
+    tenancy: Tenancy,
     LargeBody(mut deploy): LargeBody<Deploy>,
 ) -> Answer<SiteId> {
-    api.confine(&caller, &mut deploy).await?;
-    api.application(STOP_WAIT, |reply| ApplicationRequest::FirstSite(Box::new(deploy), reply)).await.map(Json)
+    tenancy.confine(&mut deploy).await?;
+    api.site.containers.first_site(deploy).within(STOP_WAIT).await.map(Json)
 }

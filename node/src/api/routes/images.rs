@@ -6,7 +6,6 @@ use axum::Json;
 use axum::body::{Body, HttpBody};
 use axum::extract::State;
 use axum::http::StatusCode;
-use godwit_protocol::bounded::Text;
 use serde::Deserialize;
 use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
@@ -16,30 +15,17 @@ use super::{Answer, Api, DEPLOY_WAIT, STOP_WAIT};
 use crate::api::body::Params;
 use crate::api::caller::Caller;
 use crate::api::error::ApiProblem;
-use crate::api::query::{Query, Upload};
-use crate::api::request::ApiRequest;
-use crate::api::view::{Deploy, ImageList, ImageView};
+use crate::api::query::Upload;
+use crate::api::view::{ImageList, ImageView};
 
 pub(super) fn described() -> OpenApiRouter<Api> {
     OpenApiRouter::new().routes(routes!(list_images)).routes(routes!(upload_image, remove_image))
 }
 
-impl Api {
-    /// Confines the image of a deployment by a tenant's user to the tenant's uploads and to shared names.
-    pub(super) async fn confine_image(&self, caller: &Caller, deploy: &mut Deploy) -> Result<(), ApiProblem> {
-        if caller.tenant.is_some() {
-            let query = |reply| Box::new(Query::ResolveImage(caller.clone(), deploy.image.to_string(), reply));
-            let image = self.site.ask(STOP_WAIT, |reply| ApiRequest::Query(query(reply))).await?;
-            deploy.image = Text::clipped(&image);
-        }
-        Ok(())
-    }
-}
-
 /// List this site's named images.
 #[utoipa::path(get, path = "/v1/images", responses((status = OK, body = ImageList), (status = "default", body = ApiProblem)))]
 async fn list_images(State(api): State<Api>, caller: Caller) -> Answer<ImageList> {
-    api.site.ask(STOP_WAIT, |reply| ApiRequest::Query(Box::new(Query::Images(caller, reply)))).await.map(Json)
+    api.site.images.list(caller).within(STOP_WAIT).await.map(Json)
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -64,7 +50,7 @@ async fn upload_image(
 ) -> Result<(StatusCode, Json<ImageView>), ApiProblem> {
     let (name, length) = (name.filter(|name| !name.is_empty()), body.size_hint().exact());
     let upload = Upload { caller, name, length, body: Mutex::new(body) };
-    let image = api.site.ask(DEPLOY_WAIT, |reply| ApiRequest::Query(Box::new(Query::Upload(upload, reply)))).await?;
+    let image = api.site.images.upload(upload).within(DEPLOY_WAIT).await?;
     Ok((StatusCode::CREATED, Json(image)))
 }
 
@@ -85,6 +71,6 @@ async fn remove_image(
     caller: Caller,
     Params(Named { name }): Params<Named>,
 ) -> Result<StatusCode, ApiProblem> {
-    api.site.ask(STOP_WAIT, |reply| ApiRequest::Query(Box::new(Query::RemoveImage(caller, name, reply)))).await?;
+    api.site.images.remove(caller, name).within(STOP_WAIT).await?;
     Ok(StatusCode::NO_CONTENT)
 }

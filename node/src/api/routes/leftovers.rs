@@ -2,12 +2,9 @@
 
 use godwit_protocol::bounded::Text;
 
-use super::{ANSWER_WAIT, Api};
-use crate::api::application::ApplicationRequest;
+use super::Api;
 use crate::api::caller::Caller;
 use crate::api::error::ApiProblem;
-use crate::api::query::{Query, ServiceRequest};
-use crate::api::request::ApiRequest;
 use crate::api::users::Leftovers;
 
 impl Api {
@@ -16,9 +13,9 @@ impl Api {
         let user = Caller { tenant: Some(tenant.to_owned()), ..Caller::local() };
         let (containers, volumes, images, profiles) = tokio::join!(
             self.containers(),
-            self.application(ANSWER_WAIT, |reply| ApplicationRequest::Volumes(Some(Text::clipped(tenant)), reply)),
-            self.site.ask(ANSWER_WAIT, |reply| ApiRequest::Query(Box::new(Query::Images(user.clone(), reply)))),
-            self.site.ask(ANSWER_WAIT, |reply| ApiRequest::Service(Box::new(ServiceRequest::Profiles(reply)))),
+            self.site.volumes.list(Some(Text::clipped(tenant))),
+            self.site.images.list(user.clone()),
+            self.site.services.profiles(),
         );
         let mut found: Vec<_> =
             containers?.iter().filter(|one| user.sees(one)).map(|one| format!("the container {}", one.name)).collect();

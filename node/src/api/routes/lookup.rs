@@ -6,11 +6,10 @@ use std::collections::BTreeSet;
 
 use godwit_protocol::{ContainerId, OfferId, RecordId, SiteId};
 
-use super::{ANSWER_WAIT, Api};
+use super::Api;
 use crate::api::caller::Caller;
 use crate::api::error::{ApiProblem, Kind};
-use crate::api::query::Query;
-use crate::api::request::{ApiRequest, Notice};
+use crate::api::request::Notice;
 use crate::api::resolve::{Candidate, SHORT_ID_LEN, one};
 use crate::api::view::{ContainerView, OfferView, RecordFilter};
 
@@ -26,7 +25,7 @@ impl Api {
     }
 
     async fn containers_of(&self, caller: &Caller) -> Result<Vec<ContainerView>, ApiProblem> {
-        let mut containers = self.site.ask(ANSWER_WAIT, ApiRequest::Containers).await?;
+        let mut containers = self.site.reads.containers().await?;
         containers.retain(|container| caller.sees(container));
         Ok(containers)
     }
@@ -40,7 +39,7 @@ impl Api {
 
     /// The recent offers that a caller may see.
     pub(super) async fn offers(&self, caller: &Caller) -> Result<Vec<OfferView>, ApiProblem> {
-        let mut offers = self.site.ask(ANSWER_WAIT, ApiRequest::Offers).await?;
+        let mut offers = self.site.reads.offers().await?;
         if caller.tenant.is_some() {
             let own: BTreeSet<_> = self.containers_of(caller).await?.iter().map(|one| one.container).collect();
             offers.retain(|offer| own.contains(&offer.container));
@@ -64,16 +63,16 @@ impl Api {
         let caller = Caller::current();
         let found = if caller.tenant.is_some() {
             let filter = RecordFilter { id: Some(name.to_owned()), ..RecordFilter::default() };
-            let page = self.query(|reply| Query::Search(caller, filter, reply)).await?;
+            let page = self.site.reads.search(caller, filter).await?;
             page.records.into_iter().map(|found| found.record.record).collect()
         } else {
-            self.site.ask(ANSWER_WAIT, |reply| ApiRequest::Find(name.to_owned(), reply)).await?
+            self.site.reads.find_records(name.to_owned()).await?
         };
         one("record", name, &found.into_iter().map(|id| Candidate { id, name: String::new() }).collect::<Vec<_>>())
     }
 
     pub(super) async fn site_named(&self, name: &str) -> Result<SiteId, ApiProblem> {
-        let sites = self.site.ask(ANSWER_WAIT, ApiRequest::Sites).await?;
+        let sites = self.site.reads.sites().await?;
         let candidates: Vec<_> =
             sites.iter().map(|site| Candidate { id: site.site, name: site.name.clone() }).collect();
         one("site", name, &candidates)
@@ -96,7 +95,7 @@ impl NoticeFilter {
             Notice::Ended { .. } if !self.endings => return false,
             _ if self.caller.tenant.is_none() => return true,
             Notice::Ended { container, .. } => {
-                return self.api.query(|reply| Query::Shows(self.caller.clone(), *container, reply)).await == Ok(true);
+                return self.api.site.reads.shows(self.caller.clone(), *container).await == Ok(true);
             }
             Notice::Missed { .. } => return true,
             Notice::Committed { event, .. } => event.offer(),

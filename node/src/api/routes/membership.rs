@@ -6,12 +6,10 @@ use axum::http::StatusCode;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use super::{ANSWER_WAIT, Answer, Api, Created};
+use super::{Answer, Api, Created};
 use crate::api::body::{Body, PathParam};
 use crate::api::error::ApiProblem;
 use crate::api::guard::Visit;
-use crate::api::query::MembershipRequest;
-use crate::api::request::{ApiRequest, Reply};
 use crate::api::resolve::{Candidate, one};
 use crate::api::users::Users;
 use crate::api::view::{InvitationView, Invite, Invited, ProposalView, Propose, SiteView};
@@ -29,15 +27,11 @@ pub(super) fn described() -> OpenApiRouter<Api> {
 }
 
 impl Api {
-    async fn membership<T>(&self, request: impl FnOnce(Reply<T>) -> MembershipRequest) -> Result<T, ApiProblem> {
-        self.site.ask(ANSWER_WAIT, |reply| ApiRequest::Membership(Box::new(request(reply)))).await
-    }
-
     async fn decide(&self, visit: &Visit, name: &str, approves: bool) -> Answer<ProposalView> {
-        let all = self.membership(MembershipRequest::Proposals).await?;
+        let all = self.site.membership.proposals().await?;
         let all: Vec<_> = all.iter().map(|view| Candidate { id: view.proposal, name: String::new() }).collect();
         let id = one("proposal", name, &all)?;
-        let decided = self.membership(|reply| MembershipRequest::Decide(id, approves, reply)).await?;
+        let decided = self.site.membership.decide(id, approves).await?;
         visit.describe(&decided.what);
         Ok(Json(decided))
     }
@@ -46,14 +40,14 @@ impl Api {
 /// List the proposals that this site has made or was asked to approve, newest first.
 #[utoipa::path(get, path = "/v1/proposals", responses((status = OK, body = Vec<ProposalView>), (status = "default", body = ApiProblem)))]
 async fn proposals(State(api): State<Api>) -> Answer<Vec<ProposalView>> {
-    api.membership(MembershipRequest::Proposals).await.map(Json)
+    api.site.membership.proposals().await.map(Json)
 }
 
 /// Approve a change as this site, and send it to the validators. This site appends it once enough have approved.
 #[utoipa::path(post, path = "/v1/proposals", request_body = Propose,
     responses((status = ACCEPTED, body = ProposalView), (status = "default", body = ApiProblem)))]
 async fn propose(State(api): State<Api>, visit: Visit, Body(propose): Body<Propose>) -> Created<ProposalView> {
-    let proposal = api.membership(|reply| MembershipRequest::Propose(propose, reply)).await?;
+    let proposal = api.site.membership.propose(propose).await?;
     visit.describe(&proposal.what);
     Ok((StatusCode::ACCEPTED, Json(proposal)))
 }
@@ -76,20 +70,20 @@ async fn reject_proposal(State(api): State<Api>, visit: Visit, PathParam(name): 
 #[utoipa::path(get, path = "/v1/validators/candidates",
     responses((status = OK, body = Vec<SiteView>), (status = "default", body = ApiProblem)))]
 async fn validator_candidates(State(api): State<Api>) -> Answer<Vec<SiteView>> {
-    api.membership(MembershipRequest::Candidates).await.map(Json)
+    api.site.membership.candidates().await.map(Json)
 }
 
 /// Propose the promotions that give the mesh four validators.
 #[utoipa::path(post, path = "/v1/validators/promote",
     responses((status = ACCEPTED, body = Vec<ProposalView>), (status = "default", body = ApiProblem)))]
 async fn promote(State(api): State<Api>) -> Created<Vec<ProposalView>> {
-    Ok((StatusCode::ACCEPTED, Json(api.membership(MembershipRequest::Promote).await?)))
+    Ok((StatusCode::ACCEPTED, Json(api.site.membership.promote().await?)))
 }
 
 /// List the invitations that this site has issued, newest first.
 #[utoipa::path(get, path = "/v1/invitations", responses((status = OK, body = Vec<InvitationView>), (status = "default", body = ApiProblem)))]
 async fn invitations(State(api): State<Api>) -> Answer<Vec<InvitationView>> {
-    api.membership(MembershipRequest::Invitations).await.map(Json)
+    api.site.membership.invitations().await.map(Json)
 }
 
 /// Invite a site. The invitation works once, and expires at the latest with the caller's token.
@@ -106,7 +100,7 @@ async fn invite(
     {
         invite.expires_ms = Some(invite.expires_ms.unwrap_or(Invite::LIFETIME).min(expires.since(now())));
     }
-    let invited = api.membership(|reply| MembershipRequest::Invite(invite, reply)).await?;
+    let invited = api.site.membership.invite(invite).await?;
     visit.describe(&invited.invitation.short());
     if let Some(parent) = visit.token_key() {
         users?.bind_site_invitation(invited.invitation, invited.expires, parent).await?;
@@ -118,8 +112,8 @@ async fn invite(
 #[utoipa::path(delete, path = "/v1/invitations/{invitation}", params(("invitation" = String, Path, description = "Invitation id or unique id prefix.")),
     responses((status = NO_CONTENT), (status = "default", body = ApiProblem)))]
 async fn revoke_invitation(State(api): State<Api>, PathParam(name): PathParam) -> Result<StatusCode, ApiProblem> {
-    let all = api.membership(MembershipRequest::Invitations).await?;
+    let all = api.site.membership.invitations().await?;
     let all: Vec<_> = all.iter().map(|view| Candidate { id: view.invitation, name: String::new() }).collect();
     let id = one("invitation", &name, &all)?;
-    api.membership(|reply| MembershipRequest::Revoke(id, reply)).await.map(|()| StatusCode::NO_CONTENT)
+    api.site.membership.revoke(id).await.map(|()| StatusCode::NO_CONTENT)
 }

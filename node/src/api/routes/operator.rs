@@ -11,29 +11,21 @@ use utoipa_axum::routes;
 use super::{Answer, Api, STOP_WAIT};
 use crate::api::body::Body;
 use crate::api::error::ApiProblem;
-use crate::api::query::TrustRequest;
-use crate::api::request::{ApiRequest, Reply};
 use crate::api::view::Appended;
 
 pub(super) fn described() -> OpenApiRouter<Api> {
     OpenApiRouter::new().routes(routes!(reload_operator)).routes(routes!(revoke_mandate))
 }
 
-impl Api {
-    pub(super) async fn trust<T>(&self, request: impl FnOnce(Reply<T>) -> TrustRequest) -> Result<T, ApiProblem> {
-        self.site.ask(STOP_WAIT, |reply| ApiRequest::Trust(Box::new(request(reply)))).await
-    }
-}
-
 /// Read the operator's files again. If they have changed, the site's process restarts; containers keep running.
 #[utoipa::path(post, path = "/v1/operator/reload", responses((status = NO_CONTENT), (status = "default", body = ApiProblem)))]
 async fn reload_operator(State(api): State<Api>) -> Result<StatusCode, ApiProblem> {
-    api.trust(TrustRequest::Reload).await.map(|()| StatusCode::NO_CONTENT)
+    api.site.mesh.reload_operator().within(STOP_WAIT).await.map(|()| StatusCode::NO_CONTENT)
 }
 
 /// Append the operator's signed revocation of a site's mandate.
 #[utoipa::path(post, path = "/v1/operator/revocations", request_body = Object,
     responses((status = OK, body = Appended), (status = "default", body = ApiProblem)))]
 async fn revoke_mandate(State(api): State<Api>, Body(revocation): Body<Signed<Revocation>>) -> Answer<Appended> {
-    api.trust(|reply| TrustRequest::Revoke(revocation, reply)).await.map(|record| Json(Appended { record }))
+    api.site.mesh.revoke_mandate(revocation).within(STOP_WAIT).await.map(|record| Json(Appended { record }))
 }

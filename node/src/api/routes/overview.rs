@@ -11,12 +11,11 @@ use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use super::{ANSWER_WAIT, Answer, Api};
+use super::{Answer, Api};
 use crate::api::body::{Params, PathParam};
 use crate::api::caller::Caller;
 use crate::api::error::{ApiProblem, Kind};
-use crate::api::query::{Audience, Query};
-use crate::api::request::{ApiRequest, Reply};
+use crate::api::query::Audience;
 use crate::api::stream;
 use crate::api::view::{
     ContainerPage, ContainerState, ContainerView, HandoffView, Move, Overview, OverviewEvent, ProblemView, UsageSeries,
@@ -40,10 +39,6 @@ pub(super) fn described() -> OpenApiRouter<Api> {
 }
 
 impl Api {
-    pub(super) async fn query<T>(&self, query: impl FnOnce(Reply<T>) -> Query) -> Result<T, ApiProblem> {
-        self.site.ask(ANSWER_WAIT, |reply| ApiRequest::Query(Box::new(query(reply)))).await
-    }
-
     /// The containers that the caller may see, sorted by name.
     pub(super) async fn sorted_containers(&self) -> Result<Vec<ContainerView>, ApiProblem> {
         let mut containers = self.containers().await?;
@@ -73,14 +68,14 @@ impl Detail {
 /// List the failures of the caller's containers at all sites and, for users without a tenant, this site's health; errors first.
 #[utoipa::path(get, path = "/v1/problems", responses((status = OK, body = Vec<ProblemView>), (status = "default", body = ApiProblem)))]
 async fn problems(State(api): State<Api>, caller: Caller) -> Answer<Vec<ProblemView>> {
-    api.query(|reply| Query::Problems(caller, reply)).await.map(Json)
+    api.site.reads.problems(caller).await.map(Json)
 }
 
 /// Get the mesh's sites, containers, vehicles and open handoffs in a compact form.
 #[utoipa::path(get, path = "/v1/overview", params(Detail),
     responses((status = OK, body = Overview), (status = "default", body = ApiProblem)))]
 async fn overview(State(api): State<Api>, caller: Caller, Params(detail): Params<Detail>) -> Answer<Overview> {
-    api.query(|reply| Query::Overview(detail.audience(caller), reply)).await.map(Json)
+    api.site.reads.overview(detail.audience(caller)).await.map(Json)
 }
 
 /// Stream the overview and its changes as server-sent events.
@@ -94,7 +89,7 @@ async fn overview_events(
     caller: Caller,
     Params(detail): Params<Detail>,
 ) -> Result<Response, ApiProblem> {
-    let events = api.query(|reply| Query::Watch(detail.audience(caller), reply)).await?;
+    let events = api.site.reads.watch(detail.audience(caller)).await?;
     Ok(stream::overview(events, api.stopping))
 }
 
@@ -145,7 +140,7 @@ async fn container_page(State(api): State<Api>, Params(filter): Params<Container
     responses((status = OK, body = UsageSeries), (status = "default", body = ApiProblem)))]
 async fn site_usage(State(api): State<Api>, PathParam(name): PathParam) -> Answer<UsageSeries> {
     let site = api.site_named(&name).await?;
-    api.query(|reply| Query::SiteUsage(site, reply)).await.map(Json)
+    api.site.reads.site_usage(site).await.map(Json)
 }
 
 /// Get a container's CPU, memory and GPU use over the last hour, from the sites that ran it.
@@ -153,7 +148,7 @@ async fn site_usage(State(api): State<Api>, PathParam(name): PathParam) -> Answe
     responses((status = OK, body = UsageSeries), (status = "default", body = ApiProblem)))]
 async fn container_usage(State(api): State<Api>, PathParam(name): PathParam) -> Answer<UsageSeries> {
     let container = api.container(&name).await?;
-    api.query(|reply| Query::ContainerUsage(container, reply)).await.map(Json)
+    api.site.reads.container_usage(container).await.map(Json)
 }
 
 /// List a container's handoffs among the mesh's last 512, newest first.
@@ -161,13 +156,13 @@ async fn container_usage(State(api): State<Api>, PathParam(name): PathParam) -> 
     responses((status = OK, body = Vec<Move>), (status = "default", body = ApiProblem)))]
 async fn container_moves(State(api): State<Api>, caller: Caller, PathParam(name): PathParam) -> Answer<Vec<Move>> {
     let container = api.container(&name).await?;
-    api.query(|reply| Query::Moves(caller, Some(container), reply)).await.map(Json)
+    api.site.reads.moves(caller, Some(container)).await.map(Json)
 }
 
 /// List the mesh's last 512 handoffs, newest first.
 #[utoipa::path(get, path = "/v1/handoffs", responses((status = OK, body = Vec<Move>), (status = "default", body = ApiProblem)))]
 async fn handoffs(State(api): State<Api>, caller: Caller) -> Answer<Vec<Move>> {
-    api.query(|reply| Query::Moves(caller, None, reply)).await.map(Json)
+    api.site.reads.moves(caller, None).await.map(Json)
 }
 
 /// Get a handoff's bids, steps and downtime. An older one is read from the stored blocks, by its whole id.
@@ -175,5 +170,5 @@ async fn handoffs(State(api): State<Api>, caller: Caller) -> Answer<Vec<Move>> {
     responses((status = OK, body = HandoffView), (status = "default", body = ApiProblem)))]
 async fn handoff(State(api): State<Api>, PathParam(name): PathParam) -> Answer<HandoffView> {
     let offer = api.offer(&name).await?;
-    api.query(|reply| Query::Handoff(offer, reply)).await.map(Json)
+    api.site.reads.handoff(offer).await.map(Json)
 }

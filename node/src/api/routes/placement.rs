@@ -1,7 +1,5 @@
 //! The routes for profiles, assignments, explanations and forecasts.
 
-use std::time::Duration;
-
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
@@ -9,13 +7,11 @@ use godwit_protocol::bounded::Text;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use super::{ANSWER_WAIT, Answer, Api, Created, DEPLOY_WAIT, STOP_WAIT};
+use super::{Answer, Api, Created, DEPLOY_WAIT, STOP_WAIT};
 use crate::api::body::{Body, PathParam};
 use crate::api::caller::Caller;
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::guard::Visit;
-use crate::api::query::{Query, ServiceRequest};
-use crate::api::request::{ApiRequest, Reply};
 use crate::api::resolve::{Candidate, one};
 use crate::api::users::Users;
 use crate::api::view::{AddProfile, Assign, AssignmentView, AvailabilityView, Explanation, ProfileView};
@@ -30,13 +26,9 @@ pub(super) fn described() -> OpenApiRouter<Api> {
 }
 
 impl Api {
-    async fn service<T>(&self, wait: Duration, ask: impl FnOnce(Reply<T>) -> ServiceRequest) -> Result<T, ApiProblem> {
-        self.site.ask(wait, |reply| ApiRequest::Service(Box::new(ask(reply)))).await
-    }
-
     /// The caller's tenant's profiles, and those without a tenant.
     async fn profiles_of(&self, caller: &Caller) -> Result<Vec<ProfileView>, ApiProblem> {
-        let mut all = self.service(ANSWER_WAIT, ServiceRequest::Profiles).await?;
+        let mut all = self.site.services.profiles().await?;
         all.retain(|one| one.tenant.is_none() || caller.sees_tenant(one.tenant.as_deref(), one.foreign));
         Ok(all)
     }
@@ -47,14 +39,14 @@ impl Api {
     responses((status = OK, body = Explanation), (status = "default", body = ApiProblem)))]
 async fn explain(State(api): State<Api>, PathParam(name): PathParam) -> Answer<Explanation> {
     let offer = api.offer(&name).await?;
-    api.site.ask(ANSWER_WAIT, |reply| ApiRequest::Query(Box::new(Query::Explain(offer, reply)))).await.map(Json)
+    api.site.reads.explain(offer).await.map(Json)
 }
 
 /// List each site's forecast availability, with the failures that this site has logged.
 #[utoipa::path(get, path = "/v1/availability",
     responses((status = OK, body = Vec<AvailabilityView>), (status = "default", body = ApiProblem)))]
 async fn availability(State(api): State<Api>) -> Answer<Vec<AvailabilityView>> {
-    api.site.ask(ANSWER_WAIT, |reply| ApiRequest::Query(Box::new(Query::Availability(reply)))).await.map(Json)
+    api.site.reads.availability().await.map(Json)
 }
 
 /// List the mesh's profiles.
@@ -82,7 +74,7 @@ async fn add_profile(
         users?.check_tenant(&tenant)?;
         add.tenant = Some(Text::clipped(&tenant));
     }
-    Ok((StatusCode::CREATED, Json(api.service(STOP_WAIT, |reply| ServiceRequest::AddProfile(add, reply)).await?)))
+    Ok((StatusCode::CREATED, Json(api.site.services.add_profile(add).within(STOP_WAIT).await?)))
 }
 
 /// Remove a profile. Its containers keep running; those of its service are removed once they are idle.
@@ -96,7 +88,7 @@ async fn remove_profile(
     let all = api.profiles_of(&caller).await?;
     let own = all.into_iter().filter(|one| caller.sees_tenant(one.tenant.as_deref(), one.foreign));
     let id = one("profile", &name, &own.map(|one| Candidate { id: one.id, name: one.name }).collect::<Vec<_>>())?;
-    api.service(STOP_WAIT, |reply| ServiceRequest::RemoveProfile(id, reply)).await.map(|()| StatusCode::NO_CONTENT)
+    api.site.services.remove_profile(id).within(STOP_WAIT).await.map(|()| StatusCode::NO_CONTENT)
 }
 
 /// Get a container of a service that meets a deadline. A site starts one if necessary.
@@ -104,5 +96,5 @@ async fn remove_profile(
     responses((status = OK, body = AssignmentView), (status = "default", body = ApiProblem)))]
 async fn assign(State(api): State<Api>, visit: Visit, Body(assign): Body<Assign>) -> Answer<AssignmentView> {
     visit.describe(assign.service.as_str());
-    api.service(DEPLOY_WAIT, |reply| ServiceRequest::Assign(assign, reply)).await.map(Json)
+    api.site.services.assign(assign).within(DEPLOY_WAIT).await.map(Json)
 }

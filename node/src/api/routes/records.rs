@@ -16,7 +16,6 @@ use super::{Answer, Api};
 use crate::api::body::Params;
 use crate::api::caller::Caller;
 use crate::api::error::{ApiProblem, Kind};
-use crate::api::query::Query;
 use crate::api::view::{ProofCheck, RecordFilter, RecordPage};
 
 /// Proofs in memory at a time: each may have 4 MiB.
@@ -37,7 +36,7 @@ async fn search_records(
     caller: Caller,
     Params(filter): Params<RecordFilter>,
 ) -> Answer<RecordPage> {
-    api.query(|reply| Query::Search(caller, filter, reply)).await.map(Json)
+    api.site.reads.search(caller, filter).await.map(Json)
 }
 
 /// Check a proof file against this site's mesh. An invalid proof also gets status 200.
@@ -55,5 +54,5 @@ async fn check_proof(State(api): State<Api>, caller: Caller, body: Body) -> Answ
         }
         cause => ApiProblem::new(Kind::Invalid, format!("cannot read the proof: {cause}")).remedy("send it again"),
     })?;
-    api.query(|reply| Query::CheckProof(caller, bytes, reply)).await.map(Json)
+    api.site.reads.check_proof(caller, bytes).await.map(Json)
 }

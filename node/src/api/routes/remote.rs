@@ -29,7 +29,7 @@ use crate::api::body::{BODY_MAX, Body, PathParam};
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::guard::Visit;
 use crate::api::operation::{Operation, Target};
-use crate::api::request::{ApiRequest, Reply};
+use crate::api::pending::Pending;
 use crate::api::view::{Drain, Draining, Exec, ExecInput, ExecOutput, StatsView};
 
 /// Lines of an exec session that wait in each direction.
@@ -58,7 +58,7 @@ pub(super) fn described() -> OpenApiRouter<Api> {
     responses((status = OK, body = StatsView), (status = "default", body = ApiProblem)))]
 async fn stats(State(api): State<Api>, PathParam(name): PathParam) -> Answer<StatsView> {
     let container = api.container(&name).await?;
-    api.site.ask(ANSWER_WAIT, |reply| ApiRequest::Stats(container, reply)).await.map(Json)
+    api.site.containers.stats(container).await.map(Json)
 }
 
 /// Start or stop draining any site that obeys this site's operator. Repeat the request to see which containers remain.
@@ -91,8 +91,8 @@ async fn exec(
     exec.check()?;
     // Arguments may hold secrets.
     visit.describe(exec.command.first().map_or("", String::as_str));
-    let container = api.container(&name).await?;
-    session(api, lines, |input, reply| ApiRequest::Exec { container, exec, input, reply }).await
+    let target = Target::Container(api.container(&name).await?);
+    session(&api, lines, |input| api.site.containers.session(target, Operation::Exec(exec), input)).await
 }
 
 /// The first line of a session's request, and the further ones.
@@ -105,14 +105,14 @@ pub(super) async fn first_line<T: DeserializeOwned>(request: Request) -> Result<
 
 /// Starts a session with these lines as its input, and streams its output.
 pub(super) async fn session(
-    api: Api,
+    api: &Api,
     lines: Lines,
-    start: impl FnOnce(mpsc::Receiver<ExecInput>, Reply<mpsc::Receiver<ExecOutput>>) -> ApiRequest,
+    start: impl FnOnce(mpsc::Receiver<ExecInput>) -> Pending<mpsc::Receiver<ExecOutput>>,
 ) -> Result<Response, ApiProblem> {
     let (sender, input) = mpsc::channel(LINES_MAX);
-    let output = api.site.ask(STOP_WAIT, |reply| start(input, reply)).await?;
+    let output = start(input).within(STOP_WAIT).await?;
     let (response, items) = mpsc::channel(LINES_MAX);
-    tokio::spawn(relay(lines, sender, output, response, api.stopping));
+    tokio::spawn(relay(lines, sender, output, response, api.stopping.clone()));
     // These values always serialize.
     let line = |item: ExecOutput| Ok::<_, Infallible>(serde_json::to_string(&item).unwrap_or_default() + "\n");
     let body = axum::body::Body::from_stream(ReceiverStream::new(items).map(line));

@@ -5,19 +5,15 @@ use std::time::Duration;
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
-use godwit_protocol::{ContainerId, Millis};
+use godwit_protocol::Millis;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use super::{ANSWER_WAIT, Answer, Api, DEPLOY_WAIT, container_named};
-use crate::api::application::ApplicationRequest;
+use super::{Answer, Api, DEPLOY_WAIT, container_named};
 use crate::api::body::{Body, LargeBody, PathParam};
-use crate::api::caller::Caller;
 use crate::api::error::{ApiProblem, Kind};
-use crate::api::operation::{Operation, Target};
-use crate::api::request::Reply;
-use crate::api::revision::{ImageWish, RevisionDraft, RevisionRequest};
-use crate::api::users::Users;
+use crate::api::operation::{Local, Operation, Target};
+use crate::api::tenancy::Tenancy;
 use crate::api::view::{Revise, Revised, RevisionView, Rollback};
 
 /// The longest trial. The container cannot move meanwhile, and gets no checkpoints.
@@ -30,52 +26,12 @@ pub(super) fn described() -> OpenApiRouter<Api> {
     OpenApiRouter::new().routes(routes!(revisions, revise)).routes(routes!(roll_back)).routes(routes!(restart))
 }
 
-impl Api {
-    async fn revision<T>(
-        &self,
-        wait: Duration,
-        container: ContainerId,
-        request: impl FnOnce(Reply<T>) -> RevisionRequest,
-    ) -> Result<T, ApiProblem> {
-        self.application(wait, |reply| ApplicationRequest::Revision(container, request(reply))).await
-    }
-
-    /// Holds a draft to the rules and the quota of a deployment, and carries it out.
-    async fn submit_draft(
-        &self,
-        caller: &Caller,
-        users: Result<Users, ApiProblem>,
-        mut draft: RevisionDraft,
-    ) -> Answer<Revised> {
-        let RevisionDraft { container, deploy, present, image, claim: held, .. } = &mut draft;
-        self.confine_fields(caller, deploy).await?;
-        if !matches!(image, ImageWish::Present | ImageWish::OfRevision(_)) {
-            self.confine_image(caller, deploy).await?;
-        }
-        if *image == ImageWish::Pulled && caller.tenant.is_some() {
-            return Err(ApiProblem::new(
-                Kind::Forbidden,
-                "a tenant's user cannot change the image behind a shared name",
-            )
-            .remedy("name the new image by another tag, or by its digest"));
-        }
-        let grows = deploy.cpu_m > present.cpu_m || deploy.memory_bytes > present.memory_bytes;
-        if let Some(tenant) = deploy.tenant.as_ref().filter(|_| grows) {
-            let claim = users?.claim(tenant.as_str(), deploy)?;
-            let mut others = self.containers().await?;
-            others.retain(|other| other.container != *container);
-            claim.check(&others)?;
-            *held = Some(Box::new(claim));
-        }
-        self.revision(UPDATE_WAIT, *container, |reply| RevisionRequest::Submit(Box::new(draft), reply)).await.map(Json)
-    }
-}
-
 /// List a container's last revisions, the oldest first.
 #[utoipa::path(get, path = "/v1/containers/{container}/revisions", params(("container" = String, Path, description = "Container name, id or unique id prefix.")),
     responses((status = OK, body = Vec<RevisionView>), (status = "default", body = ApiProblem)))]
 async fn revisions(State(api): State<Api>, PathParam(name): PathParam) -> Answer<Vec<RevisionView>> {
-    api.revision(ANSWER_WAIT, api.container(&name).await?, RevisionRequest::History).await.map(Json)
+    let container = api.container(&name).await?;
+    api.site.containers.revisions(container).await.map(Json)
 }
 
 /// Update a container in place.
@@ -86,8 +42,7 @@ async fn revisions(State(api): State<Api>, PathParam(name): PathParam) -> Answer
     responses((status = OK, body = Revised), (status = "default", body = ApiProblem)))]
 async fn revise(
     State(api): State<Api>,
-    caller: Caller,
-    users: Result<Users, ApiProblem>,
+    tenancy: Tenancy,
     PathParam(name): PathParam,
     LargeBody(request): LargeBody<Revise>,
 ) -> Answer<Revised> {
@@ -95,9 +50,8 @@ async fn revise(
         return Err(ApiProblem::new(Kind::Invalid, "the timeout must be from a second to an hour"));
     }
     let container = api.container(&name).await?;
-    let mut draft = api.revision(DEPLOY_WAIT, container, |reply| RevisionRequest::Draft(None, reply)).await?;
-    draft.edit(request)?;
-    api.submit_draft(&caller, users, draft).await
+    let update = Operation::Update(Box::new(request), Local::new(tenancy));
+    api.site.command(UPDATE_WAIT, Target::Container(container), update).await.map(Json)
 }
 
 /// Return to an earlier revision, as a new one; or cancel the update that is under way.
@@ -105,21 +59,17 @@ async fn revise(
     responses((status = OK, body = Revised), (status = "default", body = ApiProblem)))]
 async fn roll_back(
     State(api): State<Api>,
-    caller: Caller,
-    users: Result<Users, ApiProblem>,
+    tenancy: Tenancy,
     PathParam(name): PathParam,
     Body(request): Body<Rollback>,
 ) -> Answer<Revised> {
     let view = container_named(&name, &api.containers().await?)?;
-    if view.updating && request.to.is_none() {
-        return api
-            .site
-            .command(DEPLOY_WAIT, Target::Container(view.container), Operation::CancelUpdate)
-            .await
-            .map(Json);
-    }
-    let draft = api.revision(DEPLOY_WAIT, view.container, |reply| RevisionRequest::Draft(Some(request), reply)).await?;
-    api.submit_draft(&caller, users, draft).await
+    let (wait, operation) = if view.updating && request.to.is_none() {
+        (DEPLOY_WAIT, Operation::CancelUpdate)
+    } else {
+        (UPDATE_WAIT, Operation::RollBack(request, Local::new(tenancy)))
+    };
+    api.site.command(wait, Target::Container(view.container), operation).await.map(Json)
 }
 
 /// Stop a container if it runs, and start it again with its files.

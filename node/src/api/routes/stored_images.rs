@@ -8,7 +8,6 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::{Answer, Api, DEPLOY_WAIT};
-use crate::api::application::ApplicationRequest;
 use crate::api::body::{Body, Params};
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::operation::{ImageAction, ImageSites};
@@ -41,7 +40,7 @@ async fn ask(api: &Api, at: AtSites, action: ImageAction) -> Answer<StoredImageL
             return Err(ApiProblem::new(Kind::Invalid, "`site` and `all_sites` exclude each other").remedy("give one"));
         }
     };
-    api.application(DEPLOY_WAIT, |reply| ApplicationRequest::Images(sites, action, reply)).await.map(Json)
+    api.site.images.stored(sites, action).within(DEPLOY_WAIT).await.map(Json)
 }
 
 /// List the images that sites store, with what needs each.

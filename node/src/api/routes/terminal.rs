@@ -24,7 +24,7 @@ use crate::api::body::{Body, PathParam};
 use crate::api::caller::Caller;
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::guard::Visit;
-use crate::api::request::ApiRequest;
+use crate::api::operation::{Operation, Target};
 use crate::api::view::{Exec, ExecInput, ExecOutput};
 
 /// The response header with a terminal's id.
@@ -75,12 +75,13 @@ async fn open_terminal(
     exec.check()?;
     // Arguments may hold secrets.
     visit.describe(exec.command.first().map_or("", String::as_str));
-    let container = api.container(&name).await?;
+    let target = Target::Container(api.container(&name).await?);
     let (sender, batches) = mpsc::channel::<Vec<ExecInput>>(1);
     // These values always serialize.
     let line = |input: ExecInput| Ok(serde_json::to_string(&input).unwrap_or_default());
     let lines = ReceiverStream::new(batches).flat_map(futures::stream::iter).map(line).boxed();
-    let output = session(api, lines, |input, reply| ApiRequest::Exec { container, exec, input, reply }).await?;
+    let output =
+        session(&api, lines, |input| api.site.containers.session(target, Operation::Exec(exec), input)).await?;
     let id = format!("{:032x}", rand::random::<u128>());
     terminals.add(TerminalKey { id: id.clone(), user: caller.name, credential: visit.credential_key() }, sender);
     // Without the second header, nginx as a reverse proxy holds the output back.

@@ -11,7 +11,6 @@ use super::{Answer, Api};
 use crate::api::body::{Params, PathParam};
 use crate::api::caller::Caller;
 use crate::api::error::{ApiProblem, Kind};
-use crate::api::query::Query;
 use crate::api::view::{VehiclePage, VehicleView};
 
 /// Vehicles on one page. Each may take a question to another site.
@@ -40,12 +39,12 @@ async fn vehicles(State(api): State<Api>, caller: Caller, Params(paging): Params
     if !(1..=PAGE_MAX).contains(&most) {
         return Err(ApiProblem::new(Kind::Invalid, format!("`most` is 1 to {PAGE_MAX}, not {most}")));
     }
-    api.query(|reply| Query::Vehicles(caller, offset..offset.saturating_add(most), reply)).await.map(Json)
+    api.site.reads.vehicles(caller, offset..offset.saturating_add(most)).await.map(Json)
 }
 
 /// Get one vehicle.
 #[utoipa::path(get, path = "/v1/vehicles/{client}", params(("client" = String, Path, description = "Client name, id or unique id prefix.")),
     responses((status = OK, body = VehicleView), (status = "default", body = ApiProblem)))]
 async fn vehicle(State(api): State<Api>, caller: Caller, PathParam(name): PathParam) -> Answer<VehicleView> {
-    api.query(|reply| Query::Vehicle(caller, name, reply)).await.map(Json)
+    api.site.reads.vehicle(caller, name).await.map(Json)
 }

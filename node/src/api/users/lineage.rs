@@ -16,8 +16,7 @@ use super::invitations::Invitation;
 use super::store::{Batch, Row, Store};
 use crate::api::caller::UserRole;
 use crate::api::error::{ApiProblem, Kind};
-use crate::api::query::MembershipRequest;
-use crate::api::request::{ApiRequest, SiteHandle};
+use crate::api::request::SiteHandle;
 use crate::clock::now;
 
 /// The time that the site gets to revoke an invitation, and the pause before it is asked again.
@@ -105,8 +104,7 @@ impl Users {
                 if is_admins(store, store.get(&parent)?.as_ref())? {
                     continue;
                 }
-                let revoke = |reply| ApiRequest::Membership(Box::new(MembershipRequest::Revoke(id, reply)));
-                match site.ask(REVOKING, revoke).await {
+                match site.membership.revoke(id).within(REVOKING).await {
                     // A conflict means that it was used.
                     Err(problem) if problem.kind != Kind::Conflict => return Err(problem),
                     _ => {}

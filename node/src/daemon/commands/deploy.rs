@@ -23,7 +23,7 @@ use crate::api::request::Notice;
 use crate::api::resolve::{Candidate, one};
 use crate::api::view::{ConstraintsView, ContainerView, Deploy, ImageView, LoadImage};
 use crate::clock::now;
-use crate::daemon::admission::Way;
+use crate::daemon::admission::{Principal, Way};
 use crate::daemon::constraints;
 use crate::daemon::disk::GuestDisk;
 use crate::daemon::failover::protection_for;
@@ -123,12 +123,13 @@ impl Commands {
     }
 
     /// Deploys a container at this site from a backup.
-    pub async fn restore(
-        self: Arc<Self>,
+    pub(super) async fn restore(
+        &self,
         staged: StagedBackup,
         files_only: bool,
-        caller: Caller,
+        by: Principal,
     ) -> Result<ContainerView, ApiProblem> {
+        let Principal::Local(caller) = by else { return Err(unexpected()) };
         let deploy = staged.deploy.clone();
         constraints::of_deployment(&self.context, &deploy, &self.context.me)
             .map_err(|problem| problem.remedy("restore it at an allowed site, or with `--default-constraints`"))?;

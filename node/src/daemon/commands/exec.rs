@@ -76,19 +76,8 @@ impl ExecSessions {
 }
 
 impl Commands {
-    /// The caller's side: starts a session, and returns its output.
-    pub(in crate::daemon) async fn exec(
-        self: Arc<Self>,
-        container: ContainerId,
-        caller: Caller,
-        exec: Box<Exec>,
-        input: mpsc::Receiver<ExecInput>,
-    ) -> Result<mpsc::Receiver<ExecOutput>, ApiProblem> {
-        self.session(Target::Container(container), caller, Operation::Exec(exec), input).await
-    }
-
-    /// Starts an operation that has the frames of an exec session.
-    pub(super) async fn session(
+    /// The caller's side: starts an operation that has the frames of an exec session, and returns its output.
+    pub(in crate::daemon) async fn session(
         &self,
         target: Target,
         caller: Caller,

@@ -8,7 +8,7 @@ use tokio::sync::mpsc;
 
 use super::{Commands, authority};
 use crate::api::error::{ApiProblem, Kind};
-use crate::api::operation::Operation;
+use crate::api::operation::{Local, Operation};
 use crate::daemon::admission::{Principal, Way};
 use crate::daemon::images::StoredImages;
 use crate::daemon::problem::engine;
@@ -32,7 +32,7 @@ impl Commands {
     }
 
     /// Authorises and executes a command, and returns its last frame.
-    async fn run(&self, execution: Execution) -> Result<Frame, ApiProblem> {
+    async fn run(self: &Arc<Self>, execution: Execution) -> Result<Frame, ApiProblem> {
         if let Some(command) = &execution.signed
             && !authority::admit(&self.context, execution.sender, command, &execution.operation)?
         {
@@ -47,7 +47,7 @@ impl Commands {
         }
     }
 
-    async fn execute(&self, execution: Execution) -> Result<Frame, ApiProblem> {
+    async fn execute(self: &Arc<Self>, execution: Execution) -> Result<Frame, ApiProblem> {
         let Execution { container, operation, sender, principal, nonce, inputs, out, .. } = execution;
         if let Some((way, container)) = way_into(&operation, &principal).zip(container) {
             self.context.admission().check(&way, &container).map_err(privileged)?;
@@ -102,6 +102,19 @@ impl Commands {
             Operation::RemoveVolume(of, name) => {
                 self.answer(runtime.remove_volume(of.scope, name).await.map_err(engine))
             }
+            Operation::Update(patch, tenancy) => {
+                self.answer(Box::pin(self.update(named?, *patch, tenancy.take()?)).await)
+            }
+            Operation::RollBack(to, tenancy) => {
+                self.answer(Box::pin(self.roll_back(named?, to, tenancy.take()?)).await)
+            }
+            Operation::Constrain(wanted) => self.answer(self.constrain(named?, *wanted, principal).await),
+            Operation::BackUp { files_only } => {
+                Ok(Frame::File(Local::new(self.protector.back_up(named?, files_only).await?)))
+            }
+            Operation::Restore { backup, files_only } => {
+                self.answer(self.restore(backup.take()?, files_only, principal).await)
+            }
         }
     }
 
@@ -121,6 +134,8 @@ fn way_into(operation: &Operation, by: &Principal) -> Option<Way> {
     match operation {
         Operation::Exec(_) | Operation::Copy(..) => Some(Way::Exec(by.clone())),
         Operation::Bind { .. } | Operation::Protect { .. } | Operation::Revise(_) => Some(Way::Update(by.clone())),
+        // These first wait until this site's ledger is current, and then make the check of an update.
+        Operation::Update(..) | Operation::RollBack(..) | Operation::Constrain(_) => None,
         Operation::Start
         | Operation::Stop
         | Operation::Restart
@@ -139,6 +154,8 @@ fn way_into(operation: &Operation, by: &Principal) -> Option<Way> {
         | Operation::Follow { .. }
         | Operation::TimedLogs { .. }
         | Operation::Deploy { .. }
+        | Operation::BackUp { .. }
+        | Operation::Restore { .. }
         | Operation::Admit(_)
         | Operation::Mandate
         | Operation::Drain { .. }

@@ -13,7 +13,6 @@ use tokio::time::{sleep, timeout};
 use tracing::debug;
 
 use super::Commands;
-use crate::api::caller::Caller;
 use crate::api::error::ApiProblem;
 use crate::api::view::ConstraintsView;
 use crate::daemon::admission::{Principal, Way};
@@ -68,16 +67,16 @@ impl Commands {
     }
 
     /// Replaces the given fields of a container's constraints. The container's owner need not be reachable.
-    pub async fn constrain(
-        self: Arc<Self>,
+    pub(super) async fn constrain(
+        &self,
         container: ContainerId,
         wanted: ConstraintsView,
-        caller: Caller,
+        by: Principal,
     ) -> Result<(), ApiProblem> {
         let _turn = self.binding.lock().await;
         let state = self.event_loop.core(|core| core.is_aware().map(|()| core.ledger.state().clone())).await??;
         state.container(&container).ok_or_else(|| unknown(&container))?;
-        self.context.admission_at(&state).check(&Way::Update(Principal::Local(caller)), &container)?;
+        self.context.admission_at(&state).check(&Way::Update(by), &container)?;
         let present = state.constraints(&container).unwrap_or_default();
         let constraints = constraints::resolve(&state, &self.context.operator, &wanted.or((&present).into()))?;
         if constraints == present {

@@ -15,9 +15,8 @@ use super::deploy::deployments;
 use super::status::event;
 use super::{ANSWER, Controller, Failure, PACE, invalid};
 use crate::api::operation::{Operation, Target};
-use crate::api::query::ServiceRequest;
 use crate::api::view::{ContainerView, Deploy, SpecView};
-use crate::api::{ApiProblem, ApiRequest, Kind};
+use crate::api::{ApiProblem, Kind};
 use crate::daemon::lifecycle::pod::PodReport;
 
 /// Timeout for a deployment, including the image pull.
@@ -120,7 +119,7 @@ impl Controller {
                 if cancelled.is_cancelled() {
                     break;
                 }
-                let view = this.site.ask(DEPLOYING, |reply| ApiRequest::Deploy(Box::new(deploy), reply)).await?;
+                let view = this.site.containers.deploy(deploy).within(DEPLOYING).await?;
                 let message = format!("deployed {} from {} at the site {}", view.name, view.image, view.owner_name);
                 drop(this.cluster.record(&object, &event("Created", &message, false)).await);
             }
@@ -137,7 +136,7 @@ impl Controller {
             let why = "it waits until the ledger has decided on an interrupted deployment, whose container may run";
             return Err(ApiProblem::new(Kind::Conflict, why).into());
         }
-        let mut profiles = self.ask(|reply| ApiRequest::Service(Box::new(ServiceRequest::Profiles(reply)))).await?;
+        let mut profiles = self.site.services.profiles().within(ANSWER).await?;
         profiles.retain(|one| !one.foreign && one.tenant.is_none() && Some(&one.name) == object.spec.profile.as_ref());
         if let Some(name) = object.spec.profile.as_ref().filter(|_| profiles.is_empty()) {
             return Err(invalid(format!("the mesh has no profile `{name}`"))

@@ -38,7 +38,7 @@ use super::context::SiteContext;
 use super::loop_core::LoopHandle;
 use super::states::States;
 use crate::api::operation::{Operation, Target};
-use crate::api::{ApiProblem, ApiRequest, Kind, Notice, Reply, SiteHandle};
+use crate::api::{ApiProblem, Kind, Notice, SiteHandle};
 use crate::runtime::config::EngineKind;
 use crate::storage::layout::CORDONED;
 
@@ -165,10 +165,6 @@ impl Node {
 }
 
 impl Controller {
-    async fn ask<T>(&self, request: impl FnOnce(Reply<T>) -> ApiRequest) -> Result<T, ApiProblem> {
-        self.site.ask(ANSWER, request).await
-    }
-
     async fn command(&self, target: Target, operation: Operation) -> Result<(), ApiProblem> {
         self.site.command::<serde::de::IgnoredAny>(ANSWER, target, operation).await.map(drop)
     }
@@ -226,7 +222,7 @@ impl Controller {
         if !is_cordoned && !marker.exists() {
             return Ok(());
         }
-        let sites = self.ask(ApiRequest::Sites).await?;
+        let sites = self.site.reads.sites().within(ANSWER).await?;
         if sites.iter().any(|site| site.local && site.announced.as_ref().is_some_and(|it| it.draining != is_cordoned)) {
             info!(is_cordoned, "the site follows its node's cordon");
             if is_cordoned {

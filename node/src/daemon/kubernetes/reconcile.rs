@@ -18,11 +18,10 @@ use super::members::MemberWork;
 use super::pod_status::LastReport;
 use super::stand_ins::Refusals;
 use super::status::Shown;
-use super::{Controller, Failure, invalid};
+use super::{ANSWER, Controller, Failure, invalid};
+use crate::api::ApiProblem;
 use crate::api::operation::{Operation, Target};
-use crate::api::query::TrustRequest;
 use crate::api::view::{AnnouncedView, ContainerState, ContainerView, OnSiteLoss, SiteView};
-use crate::api::{ApiProblem, ApiRequest};
 
 /// Number of objects that are reconciled side by side, so that a slow site does not hold up the others.
 const CONCURRENCY: usize = 8;
@@ -101,7 +100,8 @@ impl Controller {
             let Remembered { work, last, .. } = memory.objects.entry(object.uid().to_owned()).or_default();
             last.report = work.collect().or(last.report.take());
         }
-        let (containers, sites) = tokio::try_join!(self.ask(ApiRequest::Containers), self.ask(ApiRequest::Sites))?;
+        let (containers, sites) =
+            tokio::try_join!(self.site.reads.containers().within(ANSWER), self.site.reads.sites().within(ANSWER))?;
         let mesh = Mesh { containers, sites };
         let mut running = FuturesUnordered::new();
         for (uid, remembered) in &mut memory.objects {
@@ -402,7 +402,7 @@ impl Controller {
     }
 
     pub(super) async fn clients(&self, object: &MobilePod) -> Result<Vec<ClientId>, ApiProblem> {
-        let enrolled = self.ask(ApiRequest::Clients).await?;
+        let enrolled = self.site.reads.clients().within(ANSWER).await?;
         let resolve = |name: &String| {
             let named = enrolled.iter().find(|client| client.name == *name).map(|client| client.client);
             named.or_else(|| name.parse().ok()).ok_or_else(|| invalid(format!("the mesh has no client `{name}`")))
@@ -466,8 +466,7 @@ impl Controller {
             return Ok(());
         }
         for member in members {
-            let (container, wanted) = (member.container, wanted.clone());
-            self.ask(|reply| ApiRequest::Trust(Box::new(TrustRequest::Constrain(container, wanted, reply)))).await?;
+            self.command(Target::Container(member.container), Operation::Constrain(Box::new(wanted.clone()))).await?;
         }
         Ok(())
     }

@@ -6,10 +6,8 @@ use godwit_kube::{MobilePod, MobilePodStatus, Step};
 use godwit_protocol::OfferId;
 
 use super::reconcile::Mesh;
-use super::{Controller, Failure};
-use crate::api::ApiRequest;
+use super::{ANSWER, Controller, Failure};
 use crate::api::caller::Caller;
-use crate::api::query::Query;
 use crate::api::view::{ContainerView, Move, OfferState};
 use crate::clock::now;
 
@@ -58,8 +56,8 @@ impl Controller {
         {
             drop(self.cluster.record(object, &event("Refused", problem, true)).await);
         }
-        let moves = |reply| ApiRequest::Query(Box::new(Query::Moves(Caller::local(), Some(view.container), reply)));
-        let (moves, owner): (Vec<Move>, _) = (self.ask(moves).await?, mesh.owner(view));
+        let moves = self.site.reads.moves(Caller::local(), Some(view.container));
+        let (moves, owner): (Vec<Move>, _) = (moves.within(ANSWER).await?, mesh.owner(view));
         let downtime = moves.iter().find_map(|one| one.downtime_ms).map(|downtime| format!("{}ms", downtime.0));
         let failed = moves.first().and_then(|last| Some(format!("its last move has failed: {}", last.ended.as_ref()?)));
         let status = MobilePodStatus {
@@ -79,7 +77,7 @@ impl Controller {
         let moves = &moves[..moves.len().min(MOVES_SHOWN)];
         shown.0.retain(|(offer, _)| moves.iter().any(|one| one.offer == *offer));
         for one in moves.iter().rev() {
-            let timeline = self.ask(|reply| ApiRequest::Timeline(one.offer, reply)).await?;
+            let timeline = self.site.reads.timeline(one.offer).within(ANSWER).await?;
             let last = timeline.steps.len();
             for (number, step) in timeline.steps.into_iter().enumerate() {
                 if shown.0.contains(&(one.offer, number)) {

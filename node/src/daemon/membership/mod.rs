@@ -13,6 +13,7 @@
 
 mod approver;
 mod book;
+mod handle;
 mod invitations;
 pub mod preview;
 mod proposer;
@@ -32,7 +33,6 @@ use super::context::SiteContext;
 use super::problem::unsaved;
 use super::snapshot::{Snapshots, quorum};
 use crate::api::error::{ApiProblem, Kind};
-use crate::api::query::MembershipRequest;
 use crate::api::view::{ProposalView, ProposedChange};
 use crate::clock::now;
 use crate::storage::json;
@@ -84,22 +84,6 @@ impl Governance {
         });
         tokio::spawn(this.context.stopping.clone().run_until_cancelled_owned(Arc::clone(&this).collect_approvals()));
         Ok(this)
-    }
-
-    /// Answers a request of the API.
-    pub async fn serve(self: Arc<Self>, request: MembershipRequest) {
-        match request {
-            MembershipRequest::Proposals(reply) => reply.send(Ok(self.proposals())),
-            MembershipRequest::Propose(propose, reply) => {
-                reply.send(self.propose(propose.action, propose.force, None).await)
-            }
-            MembershipRequest::Decide(id, approves, reply) => reply.send(self.decide(&id, approves).await),
-            MembershipRequest::Candidates(reply) => reply.send(self.validator_candidates().await),
-            MembershipRequest::Promote(reply) => reply.send(self.promote().await),
-            MembershipRequest::Invitations(reply) => reply.send(Ok(self.invitations())),
-            MembershipRequest::Invite(invite, reply) => reply.send(self.invite(&invite)),
-            MembershipRequest::Revoke(id, reply) => reply.send(self.revoke(&id)),
-        }
     }
 
     /// The number of proposals that wait for approvals.

@@ -4,6 +4,7 @@
 //! Invariant: no read waits for the loop, and the loop waits for no read.
 
 mod endings;
+mod handle;
 mod health;
 mod ledger;
 mod overview;
@@ -23,18 +24,14 @@ use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 
 use super::context::SiteContext;
-use super::disk::{Account, GuestDisk};
-use super::images::{NamedImages, StoredImages};
 use super::problem::stopping;
 use super::remote::Remote;
 use super::routing::names::NameService;
 use super::snapshot::{Publisher, Snapshot, Snapshots};
 use super::states::States;
 use crate::api::error::ApiProblem;
-use crate::api::operation::ImageAction;
-use crate::api::query::Query;
-use crate::api::request::{ApiRequest, Reply};
-use crate::api::view::{ContainerState, ContainerView, EndingView, HandoffView, StatusView};
+use crate::api::pending::Pending;
+use crate::api::view::{ContainerState, ContainerView, EndingView, StatusView};
 use crate::clock::now;
 use crate::runtime::migration::warm::WarmStore;
 use usage::UsageLog;
@@ -69,37 +66,11 @@ pub(super) struct Parts {
     pub remote: Arc<Remote>,
     pub warm: WarmStore,
     pub states: States,
-    pub images: NamedImages,
     pub names: NameService,
     pub lan_names: super::entry::lan_names::LanNames,
 }
 
 impl Reads {
-    /// Answers a read request in the background. Any other request is returned to the caller.
-    pub fn answer(&self, request: ApiRequest) -> Option<ApiRequest> {
-        match request {
-            ApiRequest::Health(reply) => reply.with(self.clone().health(true)),
-            ApiRequest::Containers(reply) => {
-                self.view(reply, |snapshot, parts| Ok(snapshot.containers(&parts.states.table())))
-            }
-            ApiRequest::Status(reply) => self.view(reply, |snapshot, parts| Ok(parts.status(snapshot))),
-            ApiRequest::Sites(reply) => self.view(reply, |snapshot, _| Ok(snapshot.sites(now()))),
-            ApiRequest::Members(reply) => self.view(reply, |snapshot, _| Ok(snapshot.members())),
-            ApiRequest::Clients(reply) => self.view(reply, |snapshot, _| snapshot.clients()),
-            ApiRequest::Offers(reply) => self.view(reply, |snapshot, _| Ok(snapshot.history.offers())),
-            ApiRequest::Timeline(offer, reply) => self.view(reply, move |snapshot, parts| {
-                Ok(parts.states.table().add_early_exit(snapshot.timeline(&offer)?, &snapshot.history))
-            }),
-            ApiRequest::Log { from, most, reply } => self.stored(reply, move |ledger| ledger.blocks(from, most)),
-            ApiRequest::Raw { from, most, reply } => self.stored(reply, move |ledger| ledger.raw(from, most)),
-            ApiRequest::Find(prefix, reply) => self.stored(reply, move |ledger| ledger.find(&prefix)),
-            ApiRequest::Prove(record, reply) => self.stored(reply, move |ledger| ledger.prove(&record)),
-            ApiRequest::Query(query) => self.query(*query),
-            other => return Some(other),
-        }
-        None
-    }
-
     /// Creates the handles, and spawns a task that records resource usage until the publisher is dropped.
     pub fn start(publisher: &Publisher, parts: Parts) -> Self {
         let reads = Self {
@@ -129,83 +100,26 @@ impl Reads {
         Ok(snapshot.state.container(container).and_then(|known| snapshot.ending(container, known, &states)))
     }
 
-    fn query(&self, query: Query) {
-        let reads = self.clone();
-        match query {
-            Query::Overview(audience, reply) => self.view(reply, move |snapshot, parts| {
-                Ok(overview::Watcher::new(audience).overview(snapshot, &parts.states.table(), now()))
-            }),
-            Query::Watch(audience, reply) => reply.with(async move { reads.watch(audience) }),
-            Query::SiteUsage(site, reply) => self.view(reply, move |snapshot, _| Ok(reads.site_usage(snapshot, site))),
-            Query::ContainerUsage(id, reply) => reply.with(async move { reads.container_usage(id).await }),
-            Query::Moves(caller, only, reply) => self.view(reply, move |snapshot, _| {
-                Ok(snapshot.history.moves(|id| {
-                    only.is_none_or(|only| snapshot.state.leader(&only) == *id) && snapshot.shows(&caller, id)
-                }))
-            }),
-            Query::Handoff(offer, reply) => self.stored(reply, move |ledger| {
-                let (history, states) = (&ledger.snapshot.history, reads.parts.states.table());
-                let handoff = ledger.handoff(&offer)?;
-                Ok(HandoffView { timeline: states.add_early_exit(handoff.timeline, history), ..handoff })
-            }),
-            Query::Search(caller, filter, reply) => self.stored(reply, move |ledger| ledger.search(&caller, &filter)),
-            Query::CheckProof(caller, bytes, reply) => {
-                self.stored(reply, move |ledger| Ok(ledger.check_proof(&caller, &bytes)));
-            }
-            Query::Images(caller, reply) => reply.with(async move { reads.parts.images.list(&caller).await }),
-            Query::ResolveImage(caller, image, reply) => {
-                reply.with(async move { reads.parts.images.resolve(&caller, &image).await });
-            }
-            Query::Shows(caller, id, reply) => self.view(reply, move |snapshot, _| Ok(snapshot.shows(&caller, &id))),
-            Query::Problems(caller, reply) => reply.with(reads.problems(caller)),
-            Query::Vehicles(caller, page, reply) => reply.with(reads.vehicles(caller, page)),
-            Query::Vehicle(caller, name, reply) => reply.with(reads.vehicle(caller, name)),
-            Query::Explain(offer, reply) => self.stored(reply, move |ledger| ledger.explain(&offer)),
-            Query::Availability(reply) => self.view(reply, |snapshot, _| Ok(snapshot.availability())),
-            // The upload has its own task, so that it outlives a cancelled request: the engine may still be reading the archive.
-            Query::Upload(upload, reply) => {
-                let guest =
-                    upload.caller.tenant.as_ref().and_then(|name| self.parts.context.disk.guest(Account::tenant(name)));
-                tokio::spawn(async move {
-                    let receive = |room| async move {
-                        let wanted = reads.parts.images.room_for(upload.length, room);
-                        reads.parts.context.disk.collect_images(wanted).await;
-                        reads.parts.images.upload(upload, room).await
-                    };
-                    reply.send(GuestDisk::upload(guest, receive).await);
-                });
-            }
-            Query::RemoveImage(caller, name, reply) => reply.with(async move {
-                let image = reads.parts.images.find(&caller, &name).await?;
-                let stored =
-                    StoredImages { context: &reads.parts.context, tenant: caller.tenant.as_deref(), is_local: true };
-                stored.act(ImageAction::Remove { image, dry_run: false }).await.map(drop)
-            }),
-        }
-    }
-
     /// Answers with a view that is built from memory.
     fn view<T: Send + 'static>(
         &self,
-        reply: Reply<T>,
         build: impl FnOnce(&Snapshot, &Parts) -> Result<T, ApiProblem> + Send + 'static,
-    ) {
+    ) -> Pending<T> {
         let reads = self.clone();
-        reply.with(async move { reads.run(&reads.from_memory, build).await? });
+        Pending::spawn(async move { reads.run(&reads.from_memory, build).await? })
     }
 
     /// Answers with a view that is built from the block store.
     fn stored<T: Send + 'static>(
         &self,
-        reply: Reply<T>,
         build: impl FnOnce(ledger::Stored<'_>) -> Result<T, ApiProblem> + Send + 'static,
-    ) {
+    ) -> Pending<T> {
         let (reads, archive) = (self.clone(), self.archive.clone());
         let build = move |snapshot: &Snapshot, _: &Parts| {
             let archive = archive.upgrade().ok_or_else(stopping)?;
             build(ledger::Stored { snapshot, archive: &archive })
         };
-        reply.with(async move { reads.run(&reads.from_store, build).await? });
+        Pending::spawn(async move { reads.run(&reads.from_store, build).await? })
     }
 
     /// Acquires a permit from `turns`, then runs `build` with the newest snapshot on the blocking pool.

@@ -30,7 +30,7 @@ use super::context::SiteContext;
 use super::problem::{stopping, unknown};
 use crate::api::caller::Caller;
 use crate::api::error::{ApiProblem, Kind};
-use crate::api::operation::{Operation, Target, unexpected};
+use crate::api::operation::{Operation, Scope, Target, unexpected};
 use crate::api::view::ExecInput;
 use wire::Frame;
 
@@ -137,6 +137,7 @@ impl Remote {
             let (site, container) = match target {
                 Target::ThisSite => (self.context.me, None),
                 Target::Site(site) => (site, None),
+                Target::Container(id) if operation.scope().1 == Scope::Local => (self.context.me, Some(id)),
                 Target::Container(id) => {
                     let owner = ledger.borrow_and_update().container(&id).map(|known| known.owner);
                     (owner.ok_or_else(|| unknown(&id))?, Some(id))
@@ -156,12 +157,16 @@ impl Remote {
             .remedy("one of the two sites is catching up: try again, and compare their heights in `godwit sites`"))
     }
 
-    /// Whether an operation stays at this site because the mesh follows rules 1. If the container is elsewhere, the
-    /// error names its owner.
+    /// Whether an operation stays at this site, by its scope or because the mesh follows rules 1. If it needs a container
+    /// that is elsewhere, the error names the owner.
     pub fn is_never_forwarded(&self, operation: &Operation) -> bool {
         use Operation::{Bind, Follow, Logs, Migrate, Remove, Start, Stop};
-        matches!(operation, Start | Stop | Remove { .. } | Migrate { .. } | Bind { .. } | Logs { .. } | Follow { .. })
-            && self.context.ledger.borrow().rules() < TAGGED_RULES
+        let is_of_first_release = matches!(
+            operation,
+            Start | Stop | Remove { .. } | Migrate { .. } | Bind { .. } | Logs { .. } | Follow { .. }
+        );
+        operation.scope().1 == Scope::Local
+            || is_of_first_release && self.context.ledger.borrow().rules() < TAGGED_RULES
     }
 
     fn execute_here(

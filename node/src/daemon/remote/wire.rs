@@ -18,6 +18,7 @@ use godwit_protocol::{ContainerId, Hash, MeshId, Signable, Signed, SiteId, Verif
 use serde::{Deserialize, Serialize};
 
 use crate::api::error::ApiProblem;
+use crate::api::operation::Local;
 pub use crate::api::operation::{Cursor, Intent, Operation, Scope, Serve, VolumeScope};
 use crate::api::view::{ExecOutput, LogLine};
 use crate::daemon::admission::Principal;
@@ -101,6 +102,9 @@ pub enum Frame {
     },
     /// A heartbeat, sent while the addressee has no other frame.
     KeepAlive,
+    /// The answer to [`Operation::BackUp`], which is never sent to another site.
+    #[serde(skip)]
+    File(Local<std::fs::File>),
 }
 
 /// The reason why a command fails verification.

@@ -9,6 +9,7 @@
 
 mod assign;
 mod candidates;
+mod handle;
 mod hosting;
 mod ingress;
 mod profiles;
@@ -23,7 +24,6 @@ use super::lifecycle::Lifecycle;
 use super::loop_core::LoopHandle;
 use super::remote::Remote;
 use super::snapshot::Snapshots;
-use crate::api::query::ServiceRequest;
 
 /// Shared state for assigning service requests to sites, and for hosting service containers at this site.
 pub(super) struct Services {
@@ -56,15 +56,5 @@ impl Services {
         }
         tokio::spawn(stopping.run_until_cancelled_owned(Arc::clone(&this).remove_idle()));
         Ok(this)
-    }
-
-    /// Answers a request of the API.
-    pub async fn serve(self: Arc<Self>, request: ServiceRequest) {
-        match request {
-            ServiceRequest::Profiles(reply) => reply.send(self.profiles().await),
-            ServiceRequest::AddProfile(add, reply) => reply.send(self.add_profile(add).await),
-            ServiceRequest::RemoveProfile(id, reply) => reply.send(self.remove_profile(id).await),
-            ServiceRequest::Assign(assign, reply) => reply.send(self.assign(&assign).await),
-        }
     }
 }

@@ -1,8 +1,9 @@
-//! The caller's side of an update: it drafts the revision, has the owner check it, and signs it. Both may be one site.
+//! Executes `Operation::Update` at the caller's site: it drafts the revision, has the owner check it, and signs it. Both may be
+//! one site. The ledger judges a revision by its signer, so the patch is applied here and not at the owner.
 //!
 //! ```text
 //! caller's site                     owner
-//!   |-- Specification ---------------->|  the present one, which the API edits
+//!   |-- Specification ---------------->|  the present one, to which the patch applies
 //!   |-- Revise ----------------------->|  admits the draft, and gets its image
 //!   |-- Revise, signed --------------->|  the update itself: lifecycle/update
 //! ```
@@ -32,8 +33,9 @@ use crate::api::error::{ApiProblem, Kind};
 use crate::api::operation::revision::{RevisionOrder, TrialOptions};
 use crate::api::operation::{Operation, Target};
 use crate::api::revision::{ImageWish, RevisionDraft};
+use crate::api::tenancy::Tenancy;
 use crate::api::view::{
-    Deploy, NOT_REVISABLE, Revised, RevisionOutcome, RevisionState, RevisionView, Rollback, VolumeView,
+    Deploy, NOT_REVISABLE, Revise, Revised, RevisionOutcome, RevisionState, RevisionView, Rollback, VolumeView,
 };
 use crate::clock::now;
 use crate::daemon::admission::{Principal, Way};
@@ -80,12 +82,33 @@ impl Commands {
         Ok(state.revisions(container).into_iter().map(view).collect())
     }
 
+    pub(super) async fn update(
+        self: &Arc<Self>,
+        container: ContainerId,
+        patch: Revise,
+        tenancy: Tenancy,
+    ) -> Result<Revised, ApiProblem> {
+        let mut draft = self.draft(container, None, &tenancy.caller).await?;
+        draft.edit(patch)?;
+        self.submit(draft, tenancy).await
+    }
+
+    pub(super) async fn roll_back(
+        self: &Arc<Self>,
+        container: ContainerId,
+        to: Rollback,
+        tenancy: Tenancy,
+    ) -> Result<Revised, ApiProblem> {
+        let draft = self.draft(container, Some(to), &tenancy.caller).await?;
+        self.submit(draft, tenancy).await
+    }
+
     /// A draft that equals a container's present revision, or an earlier one.
-    pub async fn draft(
-        self: Arc<Self>,
+    async fn draft(
+        &self,
         container: ContainerId,
         rollback: Option<Rollback>,
-        caller: Caller,
+        caller: &Caller,
     ) -> Result<RevisionDraft, ApiProblem> {
         self.await_declaration().await;
         let state = self.event_loop.core(|core| core.is_aware().map(|()| core.ledger.state().clone())).await??;
@@ -95,19 +118,19 @@ impl Commands {
         self.context.admission_at(&state).check(&way, &container).map_err(privileged)?;
 
         let (base, question) = (state.revision(&container), Operation::Specification(container, None));
-        let spec: Spec = self.remote.ask(Target::Container(container), &caller, question).await?;
+        let spec: Spec = self.remote.ask(Target::Container(container), caller, question).await?;
         let present = self.deployment_of(&state, &container, base, spec.clone())?;
         self.archive(container, base, spec).await?;
         let (deploy, image) = match rollback {
             None => (present.clone(), ImageWish::Present),
             Some(Rollback { to }) => {
                 let number = rollback_target(&state, &container, to)?;
-                let spec = self.find_archived(&state, container, number, &caller).await?;
+                let spec = self.find_archived(&state, container, number, caller).await?;
                 (self.deployment_of(&state, &container, number, spec)?, ImageWish::OfRevision(number))
             }
         };
         let trial = TrialOptions::default();
-        Ok(RevisionDraft { container, base, present, deploy, image, trial, is_dry_run: false, claim: None })
+        Ok(RevisionDraft { container, base, present, deploy, image, trial, is_dry_run: false })
     }
 
     /// Joins a revision's specification with the ledger's part of it.
@@ -132,9 +155,14 @@ impl Commands {
         Ok(deploy)
     }
 
-    /// Carries out a draft. Only a dry run ends with its client.
-    pub async fn submit(self: Arc<Self>, draft: RevisionDraft, caller: Caller) -> Result<Revised, ApiProblem> {
-        let (is_dry_run, work) = (draft.is_dry_run, self.carry_out(draft, caller));
+    /// Holds a draft to the rules and the quota of a deployment, and carries it out. Only a dry run ends with its client.
+    async fn submit(self: &Arc<Self>, mut draft: RevisionDraft, tenancy: Tenancy) -> Result<Revised, ApiProblem> {
+        let claim = tenancy.admit_revision(&mut draft).await?;
+        let (this, is_dry_run) = (Arc::clone(self), draft.is_dry_run);
+        let work = async move {
+            let _claim = claim;
+            this.carry_out(draft, tenancy.caller).await
+        };
         if is_dry_run { work.await } else { Completion::spawn(work).wait().await }
     }
 

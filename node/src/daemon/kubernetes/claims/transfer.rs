@@ -12,11 +12,11 @@ use godwit_protocol::{Bytes, SiteId};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use crate::api::application::{ApplicationRequest, CopyTarget};
+use crate::api::application::CopyTarget;
 use crate::api::operation::unexpected;
 use crate::api::view::{Base64, ExecInput, ExecOutput, FileAction};
-use crate::api::{ApiProblem, ApiRequest, Kind};
-use crate::daemon::kubernetes::Controller;
+use crate::api::{ApiProblem, Kind};
+use crate::daemon::kubernetes::{ANSWER, Controller};
 use crate::daemon::remote::QUEUE_MAX;
 
 /// A fetch fails if its source sends nothing for this long.
@@ -72,8 +72,7 @@ impl Controller {
     async fn open_copy(&self, site: SiteId, name: &str, action: FileAction) -> Result<CopySession, ApiProblem> {
         let target = CopyTarget::Volume { name: name.to_owned(), tenant: None, site: Some(site) };
         let (input, inputs) = mpsc::channel(QUEUE_MAX);
-        let copy = |reply| ApiRequest::Application(Box::new(ApplicationRequest::Copy(target, action, inputs, reply)));
-        Ok(CopySession { input, output: self.ask(copy).await? })
+        Ok(CopySession { input, output: self.site.containers.copy(target, action, inputs).within(ANSWER).await? })
     }
 
     pub(super) async fn create_copy(&self, name: &str) -> Result<(), ApiProblem> {
@@ -110,7 +109,6 @@ impl Controller {
     }
 
     pub(super) async fn delete_copy(&self, site: SiteId, name: &str) -> Result<(), ApiProblem> {
-        let remove = |reply| ApplicationRequest::RemoveVolume(None, site, name.to_owned(), reply);
-        self.ask(|reply| ApiRequest::Application(Box::new(remove(reply)))).await
+        self.site.volumes.remove(None, site, name.to_owned()).within(ANSWER).await
     }
 }

@@ -11,9 +11,8 @@ use tracing::debug;
 
 use super::RETRY;
 use super::locate::CopyUser;
-use crate::api::application::ApplicationRequest;
-use crate::api::{ApiRequest, Kind};
-use crate::daemon::kubernetes::{Controller, Failure, PACE};
+use crate::api::Kind;
+use crate::daemon::kubernetes::{ANSWER, Controller, Failure, PACE};
 
 /// The time between two rounds while nothing changes.
 const IDLE: Duration = Duration::from_secs(120);
@@ -107,7 +106,7 @@ impl Controller {
                 Err(_) => return Ok(()),
             }
         }
-        let all = self.ask(|reply| ApiRequest::Application(Box::new(ApplicationRequest::Volumes(None, reply)))).await?;
+        let all = self.site.volumes.list(None).within(ANSWER).await?;
         // An administrator may have chosen to retain it meanwhile.
         self.cluster.refresh_volume(volume).await?;
         if !volume.is_to_delete() {

@@ -19,8 +19,9 @@ use tracing::debug;
 
 use super::spdy::{self, SpdyFrame};
 use super::{ANSWER, Failure, HEAD_WAIT, Parameters, invalid};
+use crate::api::operation::{Operation, Target};
 use crate::api::view::{Base64, ContainerView, Exec, ExecInput, ExecOutput, TerminalSize};
-use crate::api::{ApiProblem, ApiRequest, SiteHandle};
+use crate::api::{ApiProblem, SiteHandle};
 
 const PROTOCOL_HEADER: &str = "x-stream-protocol-version";
 const PROTOCOL: &str = "v4.channel.k8s.io";
@@ -90,7 +91,8 @@ pub(super) async fn answer(
     ];
     let channels: Vec<_> = channels.into_iter().flatten().collect();
     let (container, (sender, input)) = (view.container, mpsc::channel(INPUTS_MAX));
-    let output = site.ask(ANSWER, |reply| ApiRequest::Exec { container, exec, input, reply }).await?;
+    let output =
+        site.containers.session(Target::Container(container), Operation::Exec(exec), input).within(ANSWER).await?;
     let upgrade = hyper::upgrade::on(request);
     tokio::spawn(async move {
         if let Err(cause) = relay(upgrade, channels, sender, output).await {

@@ -10,9 +10,8 @@ use godwit_kube::LogFilter;
 use tokio::sync::mpsc;
 
 use super::{ANSWER, Parameters, invalid};
-use crate::api::application::ApplicationRequest;
 use crate::api::view::{ContainerView, LogItem};
-use crate::api::{ApiProblem, ApiRequest, SiteHandle};
+use crate::api::{ApiProblem, SiteHandle};
 
 /// Streams the log, and drops `held` at its end. It has the container's earlier runs, so `previous` changes nothing.
 pub(super) async fn answer(
@@ -26,9 +25,7 @@ pub(super) async fn answer(
     let tail = parameters.number("tailLines")?.map(|lines| u32::try_from(lines).unwrap_or(u32::MAX));
     let bytes_max = parameters.number("limitBytes")?.unwrap_or(usize::MAX);
     let (container, follow) = (view.container, parameters.is_set("follow"));
-    let timed =
-        |reply| ApiRequest::Application(Box::new(ApplicationRequest::TimedLogs(container, tail, follow, reply)));
-    let lines = site.ask(ANSWER, timed).await?;
+    let lines = site.containers.logs(container, tail, follow, true).within(ANSWER).await?;
     let body = text(lines, filter, bytes_max).inspect(move |_| {
         let _held = &held;
     });

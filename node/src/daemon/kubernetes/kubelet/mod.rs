@@ -35,7 +35,7 @@ use super::{ANSWER, Controller, Failure, RESYNC, invalid};
 use crate::api::connections::{Connection, Connections};
 use crate::api::operation::{Operation, Target};
 use crate::api::view::{ContainerView, SpecView};
-use crate::api::{ApiProblem, ApiRequest, Kind};
+use crate::api::{ApiProblem, Kind};
 
 /// Interval for reading the port, the authorities and the certificate again. Each of them can change.
 const REFRESH: Duration = Duration::from_secs(30);
@@ -193,7 +193,7 @@ impl Controller {
         let object = self.cluster.mobile_pod(namespace, &short_name(pod)).await?;
         let object = object.filter(|object| object.stand_in() == Some(stand_in.uid())).ok_or_else(absent)?;
         let (_, mesh_name) = member_names(&object).into_iter().find(|(its, _)| its == name).ok_or_else(absent)?;
-        let all = self.ask(ApiRequest::Containers).await?;
+        let all = self.site.reads.containers().within(ANSWER).await?;
         let first = all.iter().find(|one| Some(one.container.to_string()) == object.status.container);
         let home = first.ok_or_else(absent)?.home;
         let view = all.into_iter().find(|one| one.name == mesh_name && one.home == home && one.tenant.is_none());

@@ -1,12 +1,17 @@
-//! Checks a deployment before it reaches the site: its fields, its tenant and that tenant's quota.
+//! Checks a deployment or a revision before it reaches the site: its fields, its tenant and that tenant's quota.
 
+use axum::extract::FromRequestParts;
+use axum::http::request::Parts;
 use godwit_protocol::bounded::Text;
 
-use super::Api;
-use crate::api::caller::Caller;
-use crate::api::error::{ApiProblem, Kind};
-use crate::api::users::{Claim, Users};
-use crate::api::view::Deploy;
+use super::SiteHandle;
+use super::caller::Caller;
+use super::error::{ApiProblem, Kind};
+use super::pending::STOP_WAIT;
+use super::revision::{ImageWish, RevisionDraft};
+use super::routes::Api;
+use super::users::{Claim, Users};
+use super::view::{ContainerView, Deploy};
 use crate::options::is_name;
 use crate::volume::is_volume;
 
@@ -14,46 +19,88 @@ use crate::volume::is_volume;
 const FIRST_TENANT_PORT: u16 = 1024;
 const GODWIT_PORTS: [u16; 3] = [4101, 4102, 4180];
 
-impl Api {
+/// A request's caller, with the tenants' quotas. An update carries it to the daemon, which alone knows the new deployment.
+pub struct Tenancy {
+    pub(crate) caller: Caller,
+    site: SiteHandle,
+    users: Result<Users, ApiProblem>,
+}
+
+impl FromRequestParts<Api> for Tenancy {
+    type Rejection = std::convert::Infallible;
+
+    async fn from_request_parts(parts: &mut Parts, api: &Api) -> Result<Self, Self::Rejection> {
+        let caller = Caller::from_request_parts(parts, api).await?;
+        Ok(Self { caller, site: api.site.clone(), users: Users::from_request_parts(parts, api).await })
+    }
+}
+
+impl Tenancy {
     /// Confines a deployment to the caller's tenant. The claim must be held until the deployment has ended.
-    pub(super) async fn admit(
-        &self,
-        caller: &Caller,
-        users: Result<Users, ApiProblem>,
-        deploy: &mut Deploy,
-    ) -> Result<Option<Claim>, ApiProblem> {
-        self.confine(caller, deploy).await?;
-        let Some(tenant) = &deploy.tenant else { return Ok(None) };
-        let claim = users?.claim(tenant.as_str(), deploy)?;
-        claim.check(&self.containers().await?)?;
-        Ok(Some(claim))
+    pub(super) async fn admit(&self, deploy: &mut Deploy) -> Result<Option<Claim>, ApiProblem> {
+        self.confine(deploy).await?;
+        self.claim(deploy, |_| true).await
+    }
+
+    /// As [`Self::admit`], for a revision. Only one that grows is held to the quota.
+    pub(crate) async fn admit_revision(&self, draft: &mut RevisionDraft) -> Result<Option<Claim>, ApiProblem> {
+        let RevisionDraft { container, deploy, present, image, .. } = draft;
+        self.confine_fields(deploy).await?;
+        if !matches!(image, ImageWish::Present | ImageWish::OfRevision(_)) {
+            self.confine_image(deploy).await?;
+        }
+        if *image == ImageWish::Pulled && self.caller.tenant.is_some() {
+            return Err(ApiProblem::new(
+                Kind::Forbidden,
+                "a tenant's user cannot change the image behind a shared name",
+            )
+            .remedy("name the new image by another tag, or by its digest"));
+        }
+        let grows = deploy.cpu_m > present.cpu_m || deploy.memory_bytes > present.memory_bytes;
+        if grows { self.claim(deploy, |other| other.container != *container).await } else { Ok(None) }
     }
 
     /// Checks a deployment's fields, and gives it the caller's tenant and that tenant's image.
-    pub(super) async fn confine(&self, caller: &Caller, deploy: &mut Deploy) -> Result<(), ApiProblem> {
-        self.confine_fields(caller, deploy).await?;
-        self.confine_image(caller, deploy).await
+    pub(super) async fn confine(&self, deploy: &mut Deploy) -> Result<(), ApiProblem> {
+        self.confine_fields(deploy).await?;
+        self.confine_image(deploy).await
     }
 
-    /// As [`Self::confine`], without the image.
-    pub(super) async fn confine_fields(&self, caller: &Caller, deploy: &mut Deploy) -> Result<(), ApiProblem> {
+    async fn confine_fields(&self, deploy: &mut Deploy) -> Result<(), ApiProblem> {
         check(deploy)?;
-        let Some(tenant) = caller.tenant_for(deploy.tenant.as_ref().map(Text::as_str))? else { return Ok(()) };
-        if caller.tenant.is_some() {
+        let Some(tenant) = self.caller.tenant_for(deploy.tenant.as_ref().map(Text::as_str))? else { return Ok(()) };
+        if self.caller.tenant.is_some() {
             check_for_tenant(deploy)?;
         }
         deploy.tenant = Some(Text::clipped(&tenant));
-        self.limit_as_guest(deploy).await
+        // A tenant's container gets the limits that it lacks, which its quota then counts. Sites still count its measured use.
+        if deploy.cpu_m.0 == 0 || deploy.memory_bytes.0 == 0 {
+            self.site.reads.status().await?.default_limits.limit_as_guest(deploy);
+        }
+        Ok(())
     }
 
-    /// Gives a tenant's container the limits that it lacks, which its quota then counts. Sites still count its measured use.
-    async fn limit_as_guest(&self, deploy: &mut Deploy) -> Result<(), ApiProblem> {
-        if deploy.cpu_m.0 > 0 && deploy.memory_bytes.0 > 0 {
-            return Ok(());
+    /// Confines the image of a deployment by a tenant's user to the tenant's uploads and to shared names.
+    async fn confine_image(&self, deploy: &mut Deploy) -> Result<(), ApiProblem> {
+        if self.caller.tenant.is_some() {
+            let image = self.site.images.resolve(self.caller.clone(), deploy.image.to_string());
+            deploy.image = Text::clipped(&image.within(STOP_WAIT).await?);
         }
-        let defaults = self.site.ask(super::ANSWER_WAIT, super::ApiRequest::Status).await?.default_limits;
-        defaults.limit_as_guest(deploy);
         Ok(())
+    }
+
+    /// Claims a deployment's share of its tenant's quota, beside the present containers that `counts` accepts.
+    async fn claim(
+        &self,
+        deploy: &Deploy,
+        counts: impl Fn(&ContainerView) -> bool,
+    ) -> Result<Option<Claim>, ApiProblem> {
+        let Some(tenant) = &deploy.tenant else { return Ok(None) };
+        let claim = self.users.clone()?.claim(tenant.as_str(), deploy)?;
+        let mut others = self.site.reads.containers().await?;
+        others.retain(|other| self.caller.sees(other) && counts(other));
+        claim.check(&others)?;
+        Ok(Some(claim))
     }
 }
 

@@ -1,0 +1,51 @@
+//! Answers the API's requests about proposals and invitations. A change goes on if its caller disconnects.
+
+use std::sync::Arc;
+
+use godwit_protocol::{Hash, SiteId};
+
+use super::Governance;
+use crate::api::handles::MembershipApi;
+use crate::api::pending::Pending;
+use crate::api::view::{InvitationView, Invite, Invited, ProposalView, Propose, SiteView};
+
+#[deny(clippy::missing_trait_methods)]
+impl MembershipApi for Arc<Governance> {
+    fn proposals(&self) -> Pending<Vec<ProposalView>> {
+        Pending::ready(Ok(Governance::proposals(self)))
+    }
+
+    fn propose(&self, propose: Propose) -> Pending<ProposalView> {
+        let this = Arc::clone(self);
+        Pending::detach(async move { Governance::propose(&this, propose.action, propose.force, None).await })
+    }
+
+    fn decide(&self, proposal: Hash, approves: bool) -> Pending<ProposalView> {
+        let this = Arc::clone(self);
+        Pending::detach(async move { Governance::decide(&this, &proposal, approves).await })
+    }
+
+    fn candidates(&self) -> Pending<Vec<SiteView>> {
+        let this = Arc::clone(self);
+        Pending::spawn(async move { this.validator_candidates().await })
+    }
+
+    fn promote(&self) -> Pending<Vec<ProposalView>> {
+        let this = Arc::clone(self);
+        Pending::detach(async move { Governance::promote(&this).await })
+    }
+
+    fn invitations(&self) -> Pending<Vec<InvitationView>> {
+        Pending::ready(Ok(Governance::invitations(self)))
+    }
+
+    fn invite(&self, invite: Invite) -> Pending<Invited> {
+        let this = Arc::clone(self);
+        Pending::detach(async move { Governance::invite(&this, &invite) })
+    }
+
+    fn revoke(&self, invitation: SiteId) -> Pending<()> {
+        let this = Arc::clone(self);
+        Pending::detach(async move { Governance::revoke(&this, &invitation) })
+    }
+}

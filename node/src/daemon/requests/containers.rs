@@ -1,0 +1,98 @@
+//! Implements the API's handles for containers and volumes.
+
+use std::fs::File;
+
+use axum::body::Body;
+use godwit_protocol::operator::TenantName;
+use godwit_protocol::{ContainerId, SiteId};
+use tokio::sync::mpsc::Receiver;
+
+use super::Requests;
+use crate::api::application::{CopyTarget, StagedBackup};
+use crate::api::handles::{ContainerApi, VolumeApi};
+use crate::api::operation::{Operation, Target, unexpected};
+use crate::api::pending::Pending;
+use crate::api::view::{
+    ContainerView, Deploy, ExecInput, ExecOutput, FileAction, LogItem, RevisionView, StatsView, VolumeList,
+};
+use crate::daemon::remote::wire::Frame;
+
+#[deny(clippy::missing_trait_methods)]
+impl ContainerApi for Requests {
+    fn operate(&self, target: Target, operation: Operation) -> Pending<serde_json::Value> {
+        self.run(|commands, caller| async move { commands.remote.ask(target, &caller, operation).await })
+    }
+
+    fn session(
+        &self,
+        target: Target,
+        operation: Operation,
+        input: Receiver<ExecInput>,
+    ) -> Pending<Receiver<ExecOutput>> {
+        self.run(|commands, caller| async move { commands.session(target, caller, operation, input).await })
+    }
+
+    fn deploy(&self, deploy: Deploy) -> Pending<ContainerView> {
+        self.run(|commands, caller| commands.deploy(deploy, caller))
+    }
+
+    fn check_deployment(&self, deploy: Deploy) -> Pending<()> {
+        self.run(|commands, caller| commands.vet(deploy, caller))
+    }
+
+    fn first_site(&self, mut deploy: Deploy) -> Pending<SiteId> {
+        self.run(|commands, _| async move { commands.first_site(&mut deploy).await })
+    }
+
+    fn stats(&self, container: ContainerId) -> Pending<StatsView> {
+        self.run(|commands, caller| commands.stats(container, caller))
+    }
+
+    fn logs(
+        &self,
+        container: ContainerId,
+        tail: Option<u32>,
+        follow: bool,
+        is_timed: bool,
+    ) -> Pending<Receiver<LogItem>> {
+        self.run(|commands, caller| commands.logs(container, caller, tail, follow, is_timed))
+    }
+
+    fn copy(
+        &self,
+        target: CopyTarget,
+        action: FileAction,
+        input: Receiver<ExecInput>,
+    ) -> Pending<Receiver<ExecOutput>> {
+        self.run(|commands, caller| commands.copy(target, caller, action, input))
+    }
+
+    fn revisions(&self, container: ContainerId) -> Pending<Vec<RevisionView>> {
+        Pending::ready(self.commands.revisions(&container))
+    }
+
+    fn back_up(&self, container: ContainerId, files_only: bool) -> Pending<File> {
+        self.run(|commands, caller| async move {
+            match commands.remote.start(Target::Container(container), &caller, Operation::BackUp { files_only }).await?
+            {
+                (_, Frame::File(file)) => file.take(),
+                _ => Err(unexpected()),
+            }
+        })
+    }
+
+    fn stage_backup(&self, body: Body) -> Pending<StagedBackup> {
+        self.run(|commands, _| async move { commands.protector.stage_backup(body).await })
+    }
+}
+
+#[deny(clippy::missing_trait_methods)]
+impl VolumeApi for Requests {
+    fn list(&self, tenant: Option<TenantName>) -> Pending<VolumeList> {
+        self.run(|commands, caller| commands.volumes(tenant, caller))
+    }
+
+    fn remove(&self, tenant: Option<TenantName>, site: SiteId, name: String) -> Pending<()> {
+        self.run(|commands, caller| commands.remove_volume(tenant, site, name, caller))
+    }
+}

@@ -1,0 +1,53 @@
+//! Implements the API's handle for images.
+
+use std::sync::Arc;
+
+use super::Requests;
+use crate::api::caller::Caller;
+use crate::api::handles::ImageApi;
+use crate::api::operation::{ImageAction, ImageSites};
+use crate::api::pending::Pending;
+use crate::api::query::Upload;
+use crate::api::view::{ImageList, ImageView, LoadImage, StoredImageList};
+use crate::daemon::disk::{Account, GuestDisk};
+use crate::daemon::images::StoredImages;
+
+#[deny(clippy::missing_trait_methods)]
+impl ImageApi for Requests {
+    fn list(&self, caller: Caller) -> Pending<ImageList> {
+        let images = Arc::clone(&self.images);
+        Pending::spawn(async move { images.list(&caller).await })
+    }
+
+    fn resolve(&self, caller: Caller, image: String) -> Pending<String> {
+        let images = Arc::clone(&self.images);
+        Pending::spawn(async move { images.resolve(&caller, &image).await })
+    }
+
+    fn load(&self, load: LoadImage) -> Pending<ImageView> {
+        self.run(|commands, _| commands.load_image(load))
+    }
+
+    fn upload(&self, upload: Upload) -> Pending<ImageView> {
+        let (images, disk) = (Arc::clone(&self.images), Arc::clone(&self.commands.context.disk));
+        let guest = upload.caller.tenant.as_ref().and_then(|name| disk.guest(Account::tenant(name)));
+        // The upload outlives a cancelled request, because the engine may still be reading the archive.
+        Pending::detach(GuestDisk::upload(guest, |room| async move {
+            disk.collect_images(images.room_for(upload.length, room)).await;
+            images.upload(upload, room).await
+        }))
+    }
+
+    fn remove(&self, caller: Caller, name: String) -> Pending<()> {
+        let (images, context) = (Arc::clone(&self.images), Arc::clone(&self.commands.context));
+        Pending::spawn(async move {
+            let image = images.find(&caller, &name).await?;
+            let stored = StoredImages { context: &context, tenant: caller.tenant.as_deref(), is_local: true };
+            stored.act(ImageAction::Remove { image, dry_run: false }).await.map(drop)
+        })
+    }
+
+    fn stored(&self, sites: ImageSites, action: ImageAction) -> Pending<StoredImageList> {
+        self.run(|commands, caller| commands.stored_images(sites, action, caller))
+    }
+}

@@ -1,0 +1,58 @@
+//! Implements the API's handles for changes of the mesh and for its clients.
+
+use godwit_protocol::record::abort::ReclaimApproval;
+use godwit_protocol::record::amendment::{Amendment, MeshProposal};
+use godwit_protocol::record::membership::Proposal;
+use godwit_protocol::record::trust::Revocation;
+use godwit_protocol::{ClientId, Message, RecordId, Signed};
+
+use super::Requests;
+use crate::api::handles::{ClientApi, MeshApi};
+use crate::api::pending::Pending;
+use crate::api::view::{Enroll, Enrolled, MeshView};
+
+#[deny(clippy::missing_trait_methods)]
+impl MeshApi for Requests {
+    fn parameters(&self) -> Pending<MeshView> {
+        self.backlog.admit(self.validator.clone().mesh())
+    }
+
+    fn approve(&self, proposal: Proposal) -> Pending<Signed<Proposal>> {
+        self.backlog.admit(self.validator.clone().approve(proposal))
+    }
+
+    fn approve_reclaim(&self, approval: ReclaimApproval) -> Pending<Signed<ReclaimApproval>> {
+        self.backlog.admit(self.validator.clone().approve_reclaim(approval))
+    }
+
+    fn approve_amendment(&self, proposal: MeshProposal, force: bool) -> Pending<Signed<MeshProposal>> {
+        self.backlog.admit(self.validator.clone().approve_amendment(proposal, force))
+    }
+
+    fn submit(&self, message: Message) -> Pending<RecordId> {
+        self.backlog.admit(self.validator.clone().submit(message))
+    }
+
+    fn amend(&self, amendment: Amendment, force: bool) -> Pending<RecordId> {
+        self.backlog.admit(self.validator.clone().amend(amendment, force))
+    }
+
+    fn revoke_mandate(&self, revocation: Signed<Revocation>) -> Pending<RecordId> {
+        self.run(|commands, _| commands.revoke(revocation))
+    }
+
+    fn reload_operator(&self) -> Pending<()> {
+        self.run(|commands, _| commands.reload_operator())
+    }
+}
+
+#[deny(clippy::missing_trait_methods)]
+impl ClientApi for Requests {
+    fn enroll(&self, enroll: Enroll) -> Pending<Enrolled> {
+        self.run(|commands, _| commands.enroll(enroll))
+    }
+
+    fn unenroll(&self, client: ClientId) -> Pending<()> {
+        self.run(|commands, _| commands.unenroll(client))
+    }
+}

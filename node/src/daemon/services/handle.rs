@@ -1,0 +1,33 @@
+//! Answers the API's requests about profiles and services. A change goes on if its caller disconnects.
+
+use std::sync::Arc;
+
+use godwit_protocol::ProfileId;
+
+use super::Services;
+use crate::api::handles::ServiceApi;
+use crate::api::pending::Pending;
+use crate::api::view::{AddProfile, Assign, AssignmentView, ProfileView};
+
+#[deny(clippy::missing_trait_methods)]
+impl ServiceApi for Arc<Services> {
+    fn profiles(&self) -> Pending<Vec<ProfileView>> {
+        let this = Arc::clone(self);
+        Pending::spawn(async move { Services::profiles(&this).await })
+    }
+
+    fn add_profile(&self, add: AddProfile) -> Pending<ProfileView> {
+        let this = Arc::clone(self);
+        Pending::detach(async move { Services::add_profile(&this, add).await })
+    }
+
+    fn remove_profile(&self, profile: ProfileId) -> Pending<()> {
+        let this = Arc::clone(self);
+        Pending::detach(async move { Services::remove_profile(&this, profile).await })
+    }
+
+    fn assign(&self, assign: Assign) -> Pending<AssignmentView> {
+        let this = Arc::clone(self);
+        Pending::detach(async move { Services::assign(&this, &assign).await })
+    }
+}
