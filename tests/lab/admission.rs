@@ -91,6 +91,9 @@ fn privileges_are_for_a_sites_own_admins_until_a_setting_grants_them() -> Result
     found.refused("tenant", acme(&deploy("--ulimit rtprio=99")), "`guest_privileges`");
     found.refused("command", admin(&deploy("--site s2 --cap-add SYS_NICE")), "`admins_from`");
     found.refused("exec", dora(exec), "`deployer_capabilities`");
+    home.put("/tmp/passphrase", b"correct horse")?;
+    let checkpoint = "checkpoint strong /tmp/backup --passphrase-file /tmp/passphrase";
+    found.refused("checkpoint", dora(checkpoint), "`deployer_capabilities`");
     found.refused("update", dora("update strong --on-site-loss wait"), "`deployer_capabilities`");
     found.refused("constraints", dora("update strong --sites s1"), "`deployer_capabilities`");
     let service = json!({ "image": IMAGE, "cap_add": ["SYS_NICE"], "mem_limit": "64m", "cpus": 0.1 });

@@ -1,5 +1,6 @@
 //! Users and tenants who do not trust each other, at a real site's API on loopback.
 
+mod backups;
 mod connections;
 mod credentials;
 
@@ -60,7 +61,10 @@ fn bearer(token: &Value) -> String {
 
 impl Site {
     fn up(name: &str, settings: &Settings) -> Result<Self> {
-        let mesh = Mesh::up(Node::here("n1", &artifacts::scratch(name)?)?, settings)?;
+        Self::of(Mesh::up(Node::here("n1", &artifacts::scratch(name)?)?, settings)?)
+    }
+
+    fn of(mesh: Mesh) -> Result<Self> {
         let link = mesh.node(1).post("/v1/user-invitations", r#"{"role":"viewer"}"#)?;
         Ok(Self { api: text(&link["link"]).split('/').nth(2).context("no link")?.parse()?, mesh })
     }

@@ -132,7 +132,8 @@ impl Commands {
 fn way_into(operation: &Operation, by: &Principal) -> Option<Way> {
     // No wildcard: a new operation does not compile until it is judged here.
     match operation {
-        Operation::Exec(_) | Operation::Copy(..) => Some(Way::Exec(by.clone())),
+        // A backup holds the container's memory, files and secrets.
+        Operation::Exec(_) | Operation::Copy(..) | Operation::BackUp { .. } => Some(Way::Exec(by.clone())),
         Operation::Bind { .. } | Operation::Protect { .. } | Operation::Revise(_) => Some(Way::Update(by.clone())),
         // These first wait until this site's ledger is current, and then make the check of an update.
         Operation::Update(..) | Operation::RollBack(..) | Operation::Constrain(_) => None,
@@ -154,7 +155,6 @@ fn way_into(operation: &Operation, by: &Principal) -> Option<Way> {
         | Operation::Follow { .. }
         | Operation::TimedLogs { .. }
         | Operation::Deploy { .. }
-        | Operation::BackUp { .. }
         | Operation::Restore { .. }
         | Operation::Admit(_)
         | Operation::Mandate
