@@ -16,6 +16,7 @@ mod operators;
 mod profiles;
 mod reads;
 mod rebuild;
+mod requests;
 mod routers;
 mod syscalls;
 mod tracked;
