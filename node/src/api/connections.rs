@@ -5,9 +5,10 @@
 use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use rustix::process::{Resource, getrlimit};
 use tokio_util::sync::CancellationToken;
 
@@ -70,13 +71,9 @@ impl Connections {
         Self(Arc::new(Mutex::new(Table { capacity, next: 0, open: HashMap::new() })))
     }
 
-    fn table(&self) -> MutexGuard<'_, Table> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Adds a connection, and closes those beyond the capacity.
     pub fn add(&self, from: Option<IpAddr>) -> Connection {
-        let (mut table, closing) = (self.table(), CancellationToken::new());
+        let (mut table, closing) = (self.0.lock(), CancellationToken::new());
         table.next += 1;
         let (id, host, since) = (table.next, from.map(host_of), Instant::now());
         table.open.retain(|_, one| !one.closing.is_cancelled());
@@ -118,7 +115,7 @@ impl Connection {
     }
 
     fn change(&self, change: impl FnOnce(&mut OpenConnection)) {
-        self.all.table().open.entry(self.id).and_modify(change);
+        self.all.0.lock().open.entry(self.id).and_modify(change);
     }
 }
 

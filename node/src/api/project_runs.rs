@@ -14,12 +14,13 @@ use std::fs::Permissions;
 use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Stdio;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::{Extension, Router};
 use futures::future::ready;
 use godwit_deadline::scaled;
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
@@ -82,17 +83,13 @@ impl ProjectRuns {
         Self { runs: Arc::default(), routes, shares: Shares::default(), stopping }
     }
 
-    fn lock(&self) -> MutexGuard<'_, VecDeque<ProjectRun>> {
-        self.runs.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The runs that a caller may see; with an id, only that one.
     pub fn seen_by(&self, caller: &Caller, id: Option<&str>) -> Vec<ProjectRun> {
         let is_own = |run: &ProjectRun| caller.role == UserRole::Admin || run.user == caller.name;
         let is_seen = |run: &&ProjectRun| {
             is_own(run) && caller.sees_tenant(run.tenant.as_deref(), false) && id.is_none_or(|id| id == run.run)
         };
-        self.lock().iter().filter(is_seen).cloned().collect()
+        self.runs.lock().iter().filter(is_seen).cloned().collect()
     }
 
     /// Returns once the file is read. The run then goes on without its caller.
@@ -116,7 +113,7 @@ impl ProjectRuns {
     }
 
     fn register(&self, project: String, job: ProjectJob, caller: &Caller) -> Result<ProjectRun, ApiProblem> {
-        let (mut runs, tenant) = (self.lock(), job.file.tenant);
+        let (mut runs, tenant) = (self.runs.lock(), job.file.tenant);
         let is_rival = |run: &&ProjectRun| {
             (run.state, &run.project, &run.tenant) == (ProjectRunState::Running, &project, &tenant)
                 && run.kind != ProjectRunKind::Plan
@@ -145,7 +142,7 @@ impl ProjectRuns {
     }
 
     fn add_note(&self, id: &str, note: &str) {
-        if let Some(ProjectRun { notes, .. }) = self.lock().iter_mut().find(|run| run.run == id) {
+        if let Some(ProjectRun { notes, .. }) = self.runs.lock().iter_mut().find(|run| run.run == id) {
             if notes.len() == NOTES_MAX {
                 notes.splice(..2, ["earlier notes are left out".to_owned()]);
             }
@@ -158,7 +155,7 @@ impl ProjectRuns {
             let problem = ApiProblem::new(Kind::Failed, "the run was cut off, and may have changed some containers");
             JobReport { changes: Vec::new(), problem: Some(problem.remedy("run it again")) }
         });
-        if let Some(run) = self.lock().iter_mut().find(|run| run.run == id) {
+        if let Some(run) = self.runs.lock().iter_mut().find(|run| run.run == id) {
             (run.changes, run.state) = (changes, ProjectRunState::Done);
             if let Some(ApiProblem { error, remedy, .. }) = problem {
                 (run.state, run.error, run.remedy) = (ProjectRunState::Failed, Some(error), remedy);

@@ -2,9 +2,10 @@
 //!
 //! Invariant: a party gets a place in a pool only while it holds fewer than are free: at most half of what the others leave.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use axum::http::Method;
+use parking_lot::Mutex;
 
 use super::caller::{Caller, UserRole};
 use super::error::{ApiProblem, Kind};
@@ -73,7 +74,7 @@ impl Shares {
     }
 
     fn take_in(&self, pool: Pool, party: &str) -> Result<Place, ApiProblem> {
-        let mut taken = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut taken = self.0.lock();
         let holders = || taken.iter().filter(|(its, _)| *its == pool).map(|(_, holder)| holder);
         let (own, free) = (holders().filter(|holder| *holder == party).count(), pool.size - holders().count());
         if own >= free {
@@ -88,7 +89,7 @@ impl Shares {
 impl Drop for Place {
     fn drop(&mut self) {
         let Self(Shares(taken), place) = self;
-        let mut taken = taken.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut taken = taken.lock();
         if let Some(index) = taken.iter().position(|one| one == place) {
             taken.swap_remove(index);
         }

@@ -4,7 +4,7 @@
 //! escape the last three.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use axum::Extension;
 use axum::extract::State;
@@ -12,6 +12,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use futures::StreamExt;
 use godwit_deadline::scaled;
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
@@ -48,13 +49,13 @@ struct TerminalKey {
 
 impl Terminals {
     fn add(&self, key: TerminalKey, input: mpsc::Sender<Vec<ExecInput>>) {
-        let mut open = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open = self.0.lock();
         open.retain(|_, input| !input.is_closed());
         open.insert(key, input);
     }
 
     fn input(&self, key: &TerminalKey) -> Option<mpsc::Sender<Vec<ExecInput>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).get(key).cloned()
+        self.0.lock().get(key).cloned()
     }
 }
 

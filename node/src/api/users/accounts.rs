@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::credentials::Credential;
 use super::invitations::Invitation;
 use super::store::{Batch, Row, Store};
-use super::{Users, lock, passwords, tenants};
+use super::{Users, passwords, tenants};
 use crate::api::caller::UserRole;
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::view::{AddUser, AuthView, Login, Registration, Rights, UserView};
@@ -126,7 +126,7 @@ impl Users {
             return Err(ApiProblem::new(Kind::Forbidden, "this site takes new users by invitation only")
                 .remedy("ask an admin of this site for an invitation"));
         }
-        lock(&self.0.attempts).begin(now(), from, None)?;
+        self.0.attempts.lock().begin(now(), from, None)?;
         let password = Some(passwords::hash(login.password).await?);
         let account = Account::new(Rights { role: UserRole::Viewer, tenant: None }, password);
         self.insert(&login.name, Account { pending: true, ..account }).await
@@ -190,7 +190,7 @@ impl Users {
         login: Login,
     ) -> Result<String, ApiProblem> {
         let name = normal(&login.name);
-        lock(&self.0.attempts).begin(now(), from, Some(&name))?;
+        self.0.attempts.lock().begin(now(), from, Some(&name))?;
         let hash = self.0.store.get::<Account>(&name)?.and_then(|account| account.password);
         let is_right = passwords::verify(login.password, hash.clone()).await?;
         // The password may have been changed meanwhile.
@@ -198,7 +198,7 @@ impl Users {
             return Err(ApiProblem::new(Kind::Unauthorized, "the user name or the password is wrong")
                 .remedy("try again, or ask an admin of this site for a reset link"));
         };
-        lock(&self.0.attempts).succeed(from, Some(&name));
+        self.0.attempts.lock().succeed(from, Some(&name));
         if account.pending {
             return Err(ApiProblem::new(Kind::Forbidden, "your account awaits approval")
                 .remedy("ask an admin of this site to approve it"));

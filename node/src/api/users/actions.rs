@@ -8,8 +8,8 @@ use godwit_protocol::Time;
 use rocksdb::Direction;
 use tracing::{info, warn};
 
+use super::Users;
 use super::store::{Batch, Row, Store};
-use super::{Users, lock};
 use crate::api::error::ApiProblem;
 use crate::api::view::ActionView;
 
@@ -110,7 +110,7 @@ impl Tail {
 impl Users {
     /// Appends an entry, and gives it its number.
     pub(in crate::api) fn begin_action(&self, action: &mut ActionView) {
-        let mut tail = lock(&self.0.actions);
+        let mut tail = self.0.actions.lock();
         tail.last += 1;
         action.sequence = tail.last;
         self.write_action(action, None);
@@ -118,7 +118,7 @@ impl Users {
 
     /// Completes an entry, or appends it if it has no number.
     pub(in crate::api) fn end_action(&self, mut action: ActionView) {
-        let mut tail = lock(&self.0.actions);
+        let mut tail = self.0.actions.lock();
         tail.trace(&action);
         let is_shared = action.user.is_none() && is_refusal(&action);
         let shared = tail.refusal.as_mut().filter(|last| is_shared && action.time_ms.since(last.time_ms).0 < SHARED_MS);

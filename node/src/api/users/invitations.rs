@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::accounts::{Account, account, check_new, check_rights, normal};
 use super::credentials::Credential;
 use super::store::{Batch, Row, Store};
-use super::{Users, id_of, key_of, lineage, lock, new_secret, passwords};
+use super::{Users, id_of, key_of, lineage, new_secret, passwords};
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::view::{NewUserInvitation, Redeem, Rights, UserInvitationView};
 use crate::clock::now;
@@ -104,10 +104,10 @@ impl Users {
         from: Option<IpAddr>,
         secret: &str,
     ) -> Result<UserInvitationView, ApiProblem> {
-        lock(&self.0.attempts).begin(now(), from, None)?;
+        self.0.attempts.lock().begin(now(), from, None)?;
         let key = key_of(secret);
         let link = open(&self.0.store, &key)?;
-        lock(&self.0.attempts).succeed(from, None);
+        self.0.attempts.lock().succeed(from, None);
         Ok(link.view(&key))
     }
 

@@ -14,11 +14,12 @@ mod store;
 mod tenants;
 
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use data_encoding::BASE64URL_NOPAD;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::error::{ApiProblem, Kind};
@@ -76,7 +77,7 @@ impl Users {
     ) -> Result<T, ApiProblem> {
         let shared = Arc::clone(&self.0);
         let changed = tokio::task::spawn_blocking(move || {
-            let _turn = lock(&shared.changing);
+            let _turn = shared.changing.lock();
             let result = change(&shared.store).and_then(|value| lineage::delete_orphans(&shared.store).map(|()| value));
             shared.revoked.send_replace(());
             result
@@ -91,10 +92,6 @@ impl<S: Sync> FromRequestParts<S> for Users {
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, ApiProblem> {
         parts.extensions.get().cloned().ok_or_else(|| ApiProblem::new(Kind::Unavailable, "this API has no user store"))
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// A random secret of 256 bits.

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::Users;
 use super::accounts::Account;
 use super::invitations::Invitation;
 use super::store::{Batch, Row, Store};
-use super::{Users, lock};
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::view::{AddTenant, ContainerView, Deploy, Quota, QuotaUse, TenantView};
 
@@ -84,7 +84,7 @@ pub struct Claim {
 
 impl Drop for Claim {
     fn drop(&mut self) {
-        lock(&self.users.0.deploying).all.remove(&self.number);
+        self.users.0.deploying.lock().all.remove(&self.number);
     }
 }
 
@@ -208,7 +208,7 @@ impl Users {
     pub(in crate::api) fn claim(&self, name: &str, deploy: &Deploy) -> Result<Claim, ApiProblem> {
         let Tenant { quota } = tenant(&self.0.store, name)?;
         let (cpu_m, memory_bytes) = (deploy.cpu_m.0.into(), deploy.memory_bytes.0);
-        let mut deploying = lock(&self.0.deploying);
+        let mut deploying = self.0.deploying.lock();
         deploying.next += 1;
         let number = deploying.next;
         deploying

@@ -3,12 +3,13 @@
 //! Sites do not gossip their containers' use. A container's series is put together on request, from the sites that ran it.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
 use godwit_deadline::scaled;
 use godwit_protocol::{Bytes, ContainerId, MilliCpu, Millis, SiteId, Time};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::Reads;
@@ -119,7 +120,7 @@ impl UsageLog {
     }
 
     fn sample(&self, snapshot: &Snapshot) {
-        let (observed, mut tables) = (&snapshot.observed, self.lock());
+        let (observed, mut tables) = (&snapshot.observed, self.0.lock());
         tables.sites.expire(observed.at);
         tables.containers.expire(observed.at);
         // Sample this site first, so that it has a series even in a mesh of more than `SERIES_MAX` sites.
@@ -138,17 +139,13 @@ impl UsageLog {
 
     /// The usage points that were recorded while a container ran at this site.
     pub fn container(&self, id: &ContainerId) -> Vec<UsagePoint> {
-        self.lock().containers.points(id)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Tables> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().containers.points(id)
     }
 }
 
 impl Reads {
     pub(super) fn site_usage(&self, snapshot: &Snapshot, site: SiteId) -> UsageSeries {
-        let (points, load) = (self.usage.lock().sites.points(&site), snapshot.resources(&site).map(|has| has.load()));
+        let (points, load) = (self.usage.0.lock().sites.points(&site), snapshot.resources(&site).map(|has| has.load()));
         let note = (!snapshot.is_heard(&site)).then(|| format!("{} is not heard", snapshot.history.site(&site)));
         UsageSeries {
             step_ms: STEP,
