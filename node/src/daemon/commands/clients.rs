@@ -43,7 +43,7 @@ impl Commands {
     ) -> Result<T, ApiProblem> {
         let submit = |core: &mut LoopCore| {
             check_client_rules(core.ledger.state())?;
-            core.is_aware()?;
+            core.check_awake()?;
             let (change, answer) = plan(core)?;
             let record =
                 change.map(|change| Message::Client(ClientRecord { change, attributes: Attributes::default() }));

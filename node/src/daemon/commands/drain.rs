@@ -21,7 +21,7 @@ impl Commands {
             remember(&core.context.config.data_dir, on).map_err(unsaved)?;
             // The drain takes effect even if the site may have missed blocks, but then it cannot list its containers.
             let left = if on {
-                core.is_aware().map(|()| still_at(&core.context.me, core.ledger.state()))
+                core.check_awake().map(|()| still_at(&core.context.me, core.ledger.state()))
             } else {
                 Ok(Vec::new())
             };

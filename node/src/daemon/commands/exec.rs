@@ -53,7 +53,7 @@ pub(super) struct Ticket {
 
 impl ExecSessions {
     fn admit(&mut self, core: &LoopCore, container: ContainerId) -> Result<Ticket, ApiProblem> {
-        core.is_aware()?;
+        core.check_awake()?;
         core.is_ours_and_at_rest(&container)?;
         self.0.retain(|_, (permits, _)| Arc::strong_count(permits) > 1);
         let fresh = || (Arc::new(Semaphore::new(SESSIONS_MAX as usize)), CancellationToken::new());

@@ -39,7 +39,7 @@ impl Commands {
     async fn declare(self: &Arc<Self>) -> Result<(), ApiProblem> {
         let this = Arc::clone(self);
         let submitted = self.event_loop.core(move |core| {
-            core.is_aware()?;
+            core.check_awake()?;
             this.undeclared(core.ledger.state()).map(|new| core.submit(TrustChange::Declare(new).into())).transpose()
         });
         match submitted.await?? {
@@ -74,7 +74,7 @@ impl Commands {
         by: Principal,
     ) -> Result<(), ApiProblem> {
         let _turn = self.binding.lock().await;
-        let state = self.event_loop.core(|core| core.is_aware().map(|()| core.ledger.state().clone())).await??;
+        let state = self.event_loop.core(|core| core.check_awake().map(|()| core.ledger.state().clone())).await??;
         state.container(&container).ok_or_else(|| unknown(&container))?;
         self.context.admission_at(&state).check(&Way::Update(by), &container)?;
         let present = state.constraints(&container).unwrap_or_default();

@@ -42,7 +42,7 @@ impl Protector {
     pub async fn back_up(self: &Arc<Self>, container: ContainerId, files_only: bool) -> Result<File, ApiProblem> {
         let this = Arc::clone(self);
         let begin = move |core: &mut LoopCore| {
-            core.is_aware().and_then(|()| core.is_ours_and_at_rest(&container)).map_err(|problem| {
+            core.check_awake().and_then(|()| core.is_ours_and_at_rest(&container)).map_err(|problem| {
                 let is_elsewhere = core.ledger.state().container(&container).is_some() && !core.owns(&container);
                 if is_elsewhere {
                     problem.remedy("run the command at that site, or after `godwit login` to it")

@@ -55,7 +55,7 @@ fn plan_protection(
     on_site_loss: Option<OnSiteLoss>,
     every: Option<Millis>,
 ) -> Result<Option<FailoverChange>, ApiProblem> {
-    core.is_aware().and_then(|()| core.is_ours_and_at_rest(&container))?;
+    core.check_awake().and_then(|()| core.is_ours_and_at_rest(&container))?;
     let state = core.ledger.state();
     let container = state.leader(&container);
     let present = state.protected(&container).map(|protected| protected.protection);

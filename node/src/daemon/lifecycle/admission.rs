@@ -41,7 +41,7 @@ pub(in crate::daemon) fn admit_deploy(
 
 /// Checks that this site takes new containers of this kind now.
 pub(in crate::daemon) fn check_site(core: &LoopCore, deploy: &Deploy) -> Result<(), ApiProblem> {
-    core.is_aware()?;
+    core.check_awake()?;
     if core.ledger.state().member(&core.context.me).is_none_or(|member| member.role == Role::Observer) {
         return Err(ApiProblem::new(Kind::Conflict, "this site is an observer: it runs no containers"));
     }

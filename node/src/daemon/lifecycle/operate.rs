@@ -107,7 +107,7 @@ impl Lifecycle {
     }
 
     fn begin_start(&self, core: &mut LoopCore, container: ContainerId) -> Result<Completion<()>, ApiProblem> {
-        core.is_aware()?;
+        core.check_awake()?;
         core.is_ours_and_at_rest(&container)?;
         self.check_not_done(container)?;
         self.context.disk.allow_start(&container)?;
@@ -197,7 +197,7 @@ impl Lifecycle {
         container: ContainerId,
         force: bool,
     ) -> Result<Completion<()>, ApiProblem> {
-        core.is_aware()?;
+        core.check_awake()?;
         // A container that fails to come up after a takeover may be removed.
         let is_down = core.is_activating(&container) && !core.site.is_busy(&container);
         if !is_down {
@@ -268,7 +268,7 @@ fn check_allowed_to_move(core: &LoopCore, id: &ContainerId, prefer: Option<SiteI
 }
 
 fn check_movable(core: &LoopCore, container: &ContainerId) -> Result<(), ApiProblem> {
-    core.is_aware()?;
+    core.check_awake()?;
     core.is_ours_and_at_rest(container)?;
     if let Some(name) = core.ledger.state().member_on_trial(container).map(|id| core.history.container(&id)) {
         return Err(ApiProblem::new(Kind::Conflict, format!("{name} is being updated"))

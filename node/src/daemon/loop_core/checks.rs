@@ -38,7 +38,7 @@ impl LoopCore {
     }
 
     /// Fails until the site has caught up and recovered. Before that, it cannot know which containers it owns or has frozen.
-    pub fn is_aware(&self) -> Result<(), ApiProblem> {
+    pub fn check_awake(&self) -> Result<(), ApiProblem> {
         if self.site.is_awake() {
             return Ok(());
         }

@@ -111,7 +111,7 @@ impl Commands {
         caller: &Caller,
     ) -> Result<RevisionDraft, ApiProblem> {
         self.await_declaration().await;
-        let state = self.event_loop.core(|core| core.is_aware().map(|()| core.ledger.state().clone())).await??;
+        let state = self.event_loop.core(|core| core.check_awake().map(|()| core.ledger.state().clone())).await??;
         check_revisable(&state, &container)?;
         state.check_reviser(&self.context.me, &container).map_err(|why| refused(&why))?;
         let way = Way::Update(Principal::Local(caller.clone()));

@@ -113,7 +113,7 @@ impl LifecycleHost {
     }
 
     fn check_may_update(&self, core: &LoopCore, container: &ContainerId) -> Result<(), ApiProblem> {
-        core.is_aware()?;
+        core.check_awake()?;
         core.is_ours_and_at_rest(container)?;
         self.check_not_updating(core, container)
     }
