@@ -102,24 +102,10 @@ fn patched(mut deploy: Deploy, patch: Map<String, Value>) -> Result<Deploy, ApiP
     deploy.multiline_env.retain(|_| !patch.contains_key("env"));
     deploy.multiline_command.retain(|_| !patch.contains_key("command"));
     let mut json = serde_json::to_value(deploy).map_err(|error| ApiProblem::failed(&error))?;
-    merge(&mut json, Value::Object(patch));
+    json_patch::merge(&mut json, &Value::Object(patch));
     let mut deploy: Deploy = serde_json::from_value(json).map_err(|error| invalid(format!("`patch`: {error}")))?;
     deploy.options.network.port_addresses.retain(|key, _| deploy.ports.iter().any(|port| port.key() == *key));
     Ok(deploy)
-}
-
-/// Applies a merge patch, as RFC 7386 defines it.
-fn merge(target: &mut Value, patch: Value) {
-    let Value::Object(patch) = patch else { return *target = patch };
-    let mut fields = if let Value::Object(fields) = target.take() { fields } else { Map::new() };
-    for (key, value) in patch {
-        if value.is_null() {
-            fields.remove(&key);
-        } else {
-            merge(fields.entry(key).or_insert(Value::Null), value);
-        }
-    }
-    *target = Value::Object(fields);
 }
 
 fn edit_env(env: &mut Vec<String>, request: &Revise) -> Result<(), ApiProblem> {
