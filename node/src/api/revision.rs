@@ -1,4 +1,4 @@
-//! The requests about a container's revisions, and the edits that turn one deployment into the next.
+//! The draft of a container's next revision, and the edits that turn one deployment into the next.
 
 use godwit_protocol::ContainerId;
 use godwit_protocol::bounded::List;
@@ -6,8 +6,7 @@ use serde_json::{Map, Value};
 
 use super::error::{ApiProblem, Kind};
 use super::operation::revision::TrialOptions;
-use super::request::Reply;
-use super::view::{Deploy, Port, Revise, Revised, RevisionView, Rollback, Transport};
+use super::view::{Deploy, Port, Revise, Transport};
 
 /// The label by which `godwit apply` knows that a container is as its file says.
 const COMPOSE_DIGEST: &str = "godwit.compose.digest";
@@ -15,18 +14,6 @@ const COMPOSE_DIGEST: &str = "godwit.compose.digest";
 /// The fields of a deployment that are no part of a revision.
 const UNREVISED: [&str; 7] =
     ["name", "tenant", "site", "clients", "constraints", "on_site_loss", "checkpoint_every_ms"];
-
-/// A request about a container's revisions.
-#[derive(Debug)]
-#[non_exhaustive]
-pub enum RevisionRequest {
-    /// Its history.
-    History(Reply<Vec<RevisionView>>),
-    /// A draft that equals its present revision, or that of a rollback.
-    Draft(Option<Rollback>, Reply<RevisionDraft>),
-    /// Carry out a draft.
-    Submit(Box<RevisionDraft>, Reply<Revised>),
-}
 
 /// A container's next revision, at the site whose user asks for it.
 #[derive(Debug)]
@@ -39,8 +26,6 @@ pub struct RevisionDraft {
     pub(crate) image: ImageWish,
     pub(crate) trial: TrialOptions,
     pub(crate) is_dry_run: bool,
-    /// Its claim on its tenant's quota, which must outlive a client that disconnects.
-    pub(crate) claim: Option<Box<dyn std::any::Any + Send + Sync>>,
 }
 
 /// The user's wish for a revision's image.
@@ -68,7 +53,7 @@ pub(crate) fn variable_name(variable: &str) -> &str {
 
 impl RevisionDraft {
     /// Makes the changes that a request asks for.
-    pub(super) fn edit(&mut self, mut request: Revise) -> Result<(), ApiProblem> {
+    pub(crate) fn edit(&mut self, mut request: Revise) -> Result<(), ApiProblem> {
         let (whole, patch) = (request.deploy.take(), request.patch.take().unwrap_or_default());
         let (is_whole, names_image) = (whole.is_some(), patch.contains_key("image"));
         let mut deploy = whole.map_or_else(|| self.present.clone(), |whole| *whole);
@@ -117,24 +102,10 @@ fn patched(mut deploy: Deploy, patch: Map<String, Value>) -> Result<Deploy, ApiP
     deploy.multiline_env.retain(|_| !patch.contains_key("env"));
     deploy.multiline_command.retain(|_| !patch.contains_key("command"));
     let mut json = serde_json::to_value(deploy).map_err(|error| ApiProblem::failed(&error))?;
-    merge(&mut json, Value::Object(patch));
+    json_patch::merge(&mut json, &Value::Object(patch));
     let mut deploy: Deploy = serde_json::from_value(json).map_err(|error| invalid(format!("`patch`: {error}")))?;
     deploy.options.network.port_addresses.retain(|key, _| deploy.ports.iter().any(|port| port.key() == *key));
     Ok(deploy)
-}
-
-/// Applies a merge patch, as RFC 7386 defines it.
-fn merge(target: &mut Value, patch: Value) {
-    let Value::Object(patch) = patch else { return *target = patch };
-    let mut fields = if let Value::Object(fields) = target.take() { fields } else { Map::new() };
-    for (key, value) in patch {
-        if value.is_null() {
-            fields.remove(&key);
-        } else {
-            merge(fields.entry(key).or_insert(Value::Null), value);
-        }
-    }
-    *target = Value::Object(fields);
 }
 
 fn edit_env(env: &mut Vec<String>, request: &Revise) -> Result<(), ApiProblem> {
@@ -202,16 +173,8 @@ mod tests {
         }))
         .unwrap();
         let (container, image, trial) = (ContainerId([1; 16]), ImageWish::Present, TrialOptions::default());
-        let mut draft = RevisionDraft {
-            container,
-            base: 1,
-            deploy: present.clone(),
-            present,
-            image,
-            trial,
-            is_dry_run: false,
-            claim: None,
-        };
+        let mut draft =
+            RevisionDraft { container, base: 1, deploy: present.clone(), present, image, trial, is_dry_run: false };
         draft.edit(serde_json::from_value(request).unwrap()).map(|()| draft)
     }
 

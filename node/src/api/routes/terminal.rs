@@ -4,7 +4,7 @@
 //! escape the last three.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use axum::Extension;
 use axum::extract::State;
@@ -12,6 +12,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use futures::StreamExt;
 use godwit_deadline::scaled;
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
@@ -24,7 +25,7 @@ use crate::api::body::{Body, PathParam};
 use crate::api::caller::Caller;
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::guard::Visit;
-use crate::api::request::ApiRequest;
+use crate::api::operation::{Operation, Target};
 use crate::api::view::{Exec, ExecInput, ExecOutput};
 
 /// The response header with a terminal's id.
@@ -48,13 +49,13 @@ struct TerminalKey {
 
 impl Terminals {
     fn add(&self, key: TerminalKey, input: mpsc::Sender<Vec<ExecInput>>) {
-        let mut open = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open = self.0.lock();
         open.retain(|_, input| !input.is_closed());
         open.insert(key, input);
     }
 
     fn input(&self, key: &TerminalKey) -> Option<mpsc::Sender<Vec<ExecInput>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).get(key).cloned()
+        self.0.lock().get(key).cloned()
     }
 }
 
@@ -75,12 +76,13 @@ async fn open_terminal(
     exec.check()?;
     // Arguments may hold secrets.
     visit.describe(exec.command.first().map_or("", String::as_str));
-    let container = api.container(&name).await?;
+    let target = Target::Container(api.container(&name).await?);
     let (sender, batches) = mpsc::channel::<Vec<ExecInput>>(1);
     // These values always serialize.
     let line = |input: ExecInput| Ok(serde_json::to_string(&input).unwrap_or_default());
     let lines = ReceiverStream::new(batches).flat_map(futures::stream::iter).map(line).boxed();
-    let output = session(api, lines, |input, reply| ApiRequest::Exec { container, exec, input, reply }).await?;
+    let output =
+        session(&api, lines, |input| api.site.containers.session(target, Operation::Exec(exec), input)).await?;
     let id = format!("{:032x}", rand::random::<u128>());
     terminals.add(TerminalKey { id: id.clone(), user: caller.name, credential: visit.credential_key() }, sender);
     // Without the second header, nginx as a reverse proxy holds the output back.
