@@ -32,9 +32,9 @@ pub mod cli {
     pub use crate::cli::CliError as Failure;
 
     pub mod seam {
+        pub use crate::cli::checks::check::{CheckResult as Check, Verdict};
+        pub use crate::cli::checks::engine::{engine_checks, register_runtime};
         pub use crate::cli::commands::audit::{AuditSummary as Verified, Audited, per_second};
-        pub use crate::cli::commands::doctor::check::{CheckResult as Check, Verdict};
-        pub use crate::cli::commands::doctor::engine::{engine_checks, register_runtime};
         pub use crate::cli::commands::follow::follow_ledger as follow;
         pub use crate::cli::commands::proof::summary;
         pub use crate::cli::commands::run::run_daemon as run;

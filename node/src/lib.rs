@@ -15,10 +15,16 @@ pub mod options;
 pub mod runtime;
 pub mod storage;
 
+mod client;
 mod compat;
+mod compose;
 mod copy;
+mod deployment;
+mod files;
+mod project;
 #[cfg(test)]
 mod reference;
+mod terminal;
 mod volume;
 
 #[doc(hidden)]

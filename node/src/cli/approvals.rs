@@ -9,9 +9,9 @@ use godwit_protocol::{MeshId, Signed, SiteId};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::error::CliError;
-use super::input::read_text;
-use super::output::Out;
+use crate::terminal::error::CliError;
+use crate::terminal::input::read_text;
+use crate::terminal::output::Out;
 
 /// A proposal and the approvals collected so far.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

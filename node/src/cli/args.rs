@@ -6,13 +6,14 @@ use clap::{Parser, Subcommand};
 
 use super::commands::{
     abandon, audit, check, client, config, containers, custody, deploy, doctor, drain, exec, export, follow, genesis,
-    host, init, log, login, manage, member, mesh, migrate, operator, placement, profile, proof, rebuild, reclaim, run,
-    setup, status, tenants, users,
+    host, log, login, member, mesh, migrate, operator, placement, profile, proof, rebuild, reclaim, run, setup, status,
+    tenants, users,
 };
-use super::endpoint::Endpoint;
 use super::help::{CommandGroup, GLOBAL, Grouped};
 use super::settings::SettingArgs;
+use super::{founding, manage};
 use crate::runtime::migration::helpers;
+use crate::terminal::endpoint::Endpoint;
 
 /// The headings of `godwit --help` and of the command reference. A test checks that each visible command has one.
 pub fn groups() -> Vec<CommandGroup> {
@@ -87,7 +88,7 @@ pub enum Command {
     #[command(after_help = login::WHOAMI_EXAMPLES)]
     Whoami,
     /// Create this site's key and configuration, and print its member line
-    Init(init::InitArgs),
+    Init(founding::InitArgs),
     /// Create or inspect the genesis file that founds a mesh
     #[command(subcommand)]
     Genesis(genesis::GenesisCommand),

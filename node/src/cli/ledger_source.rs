@@ -4,17 +4,20 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use godwit_ledger::block::{Committed, Height};
+use godwit_ledger::genesis::VersionedGenesis;
 use godwit_ledger::store::Archive;
 use godwit_protocol::decode;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::task::block_in_place;
 
-use super::client::ApiClient;
-use super::error::{ApiError, CliError};
 use crate::api::raw;
 use crate::api::routes::BLOCKS_MAX;
 use crate::api::view::StatusView;
+use crate::client::ApiClient;
+use crate::config::Config;
+use crate::storage::genesis;
+use crate::terminal::error::{ApiError, CliError};
 
 /// Pages of at most 4 MB that are buffered, so that the next one downloads while one is processed.
 const PAGES_MAX: usize = 2;
@@ -156,6 +159,14 @@ async fn page(api: &ApiClient, from: u64) -> Result<Vec<Vec<u8>>, ApiError> {
     raw::split(&body).ok_or_else(|| ApiError::Stream { what: "blocks", reason: "the response is truncated".to_owned() })
 }
 
+/// The genesis that is trusted: the one that is named, or the configured one.
+pub fn trusted_genesis(file: Option<&Path>, config: Option<&Path>) -> Result<VersionedGenesis, CliError> {
+    match file {
+        Some(file) => Ok(genesis::load(file)?),
+        None => Ok(genesis::load(&Config::load(config, std::env::vars(), &[])?.genesis)?),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
@@ -170,7 +181,7 @@ mod tests {
     use crate::api::fake;
     use crate::api::routes::Api;
     use crate::api::serve::Listeners;
-    use crate::cli::endpoint::Endpoint;
+    use crate::terminal::endpoint::Endpoint;
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_running_site_gives_each_of_its_blocks_once() {

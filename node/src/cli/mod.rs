@@ -4,27 +4,26 @@
 //! `export` and `rebuild` work on files. `run` is the site's daemon, `follow` an observer, and `client report` acts as a
 //! vehicle or device.
 //!
-//! Invariant: standard output carries only the command's result; progress and errors go to standard error.
+//! `commands` has each command's arguments and output. The modules beside it have what several commands share.
+//!
+//! Invariant: no command imports another.
 
+mod amendments;
 mod approvals;
 pub(crate) mod args;
-mod client;
+mod changes;
+pub(crate) mod checks;
 pub(crate) mod commands;
-mod compose;
-mod constraints;
-mod endpoint;
-mod error;
+mod container_text;
+mod draining;
+mod founding;
 mod help;
-mod host_options;
-mod input;
 pub(crate) mod ledger_source;
-mod limits;
 mod logging;
-mod login;
-mod mounts;
-mod output;
-mod ports;
-mod run_options;
+mod manage;
+mod members;
+mod offers;
+mod proposals;
 mod settings;
 
 use std::process::ExitCode;
@@ -37,16 +36,16 @@ use godwit_checkpoint::pages::guard;
 #[doc(hidden)]
 pub use crate::compat::cli::*;
 
+pub use crate::terminal::error::CliError;
 pub use args::Cli;
-pub use error::CliError;
 
+use crate::client::ApiClient;
+use crate::terminal::output::Out;
 use args::Command;
-use client::ApiClient;
 use commands::{
     audit, containers, deploy, doctor, drain, export, follow, genesis, host, init, log, member, mesh, migrate, proof,
     rebuild, reclaim, setup, status,
 };
-use output::Out;
 
 /// How long the process waits for its threads after the command returns. A handoff may wait minutes for its peer; it
 /// resumes from the journal at the next start.
@@ -163,10 +162,8 @@ pub async fn run(cli: Cli) -> Result<(), CliError> {
         Command::Abandon(args) => commands::abandon::abandon(&api()?, args, out).await,
         Command::Check(args) => commands::check::check(&api()?, &args, out).await,
         Command::Ps(args) => containers::ps(&api()?, &args, out).await,
-        Command::Manage(commands::manage::ManageCommand::Apply(args)) if args.print => {
-            commands::apply::print(&args, out)
-        }
-        Command::Manage(command) => commands::manage::run(&api()?, command, out).await,
+        Command::Manage(manage::ManageCommand::Apply(args)) if args.print => commands::apply::print(&args, out),
+        Command::Manage(command) => manage::run(&api()?, command, out).await,
         Command::Rm(args) => containers::remove(&api()?, &args, out).await,
         Command::Logs(args) => containers::logs(&api()?, &args, out).await,
         Command::Exec(args) => commands::exec::exec(&api()?, args, out).await,

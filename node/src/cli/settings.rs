@@ -4,9 +4,9 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 
-use super::error::CliError;
-use super::input;
 use crate::config::{Config, Setting};
+use crate::terminal::error::CliError;
+use crate::terminal::input;
 
 /// Flags that override settings.
 #[derive(Args, Clone, Debug, Default)]

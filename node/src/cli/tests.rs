@@ -12,13 +12,15 @@ use prometheus_client::registry::Registry;
 use serde_json::Value;
 use tokio_util::sync::CancellationToken;
 
-use super::commands::deploy::MoveMode;
-use super::output::layout::Layout;
 use super::*;
 use crate::api::fake;
 use crate::api::routes::Api;
 use crate::api::serve::Listeners;
 use crate::api::view::{ContainerState, DeclineView, OfferState};
+use crate::client::containers::is_too_large;
+use crate::deployment::limits;
+use crate::deployment::mode::MoveMode;
+use crate::terminal::output::layout::Layout;
 
 fn parse(line: &str) -> Result<Cli, clap::Error> {
     Cli::try_parse_from(shlex::split(line).unwrap_or_else(|| line.split(' ').map(str::to_owned).collect()))
@@ -229,7 +231,7 @@ porto  a1a1a1a1a1a1  validator  here   192.0.2.7  quay     -       0.5 / 4  3 Gi
 OFFER         OPENED        CONTAINER  SOURCE  WHY       STATE    WINNER  BIDS  DECLINES  ATTEMPT  ENDED
 9c9c9c9c9c9c  04:15:07.123  cam        porto   overload  awarded  faro       1         1        1  -
 ";
-    assert_eq!(migrate::offers_table(&fake::offers()), expected);
+    assert_eq!(offers::offers_table(&fake::offers()), expected);
 
     let expected = "\
 offer 9c9c9c9c9c9c: cam from porto to faro, done
@@ -344,7 +346,7 @@ fn what_would_let_a_container_go_is_told_unless_it_went_later() {
         offer("web", 4, OfferState::Ended, &[]),
         offer("old", 5, OfferState::Ended, &[Reason::Kernel]),
     ];
-    let told = migrate::stayed(&offers);
+    let told = offers::stayed(&offers);
     assert!(told[0].starts_with("cam, db stayed: ") && told[0].contains("`--cpu-reservation`"), "{told:?}");
     assert!(told[1].starts_with("web stayed: no other site answered") && told.len() == 2, "{told:?}");
 }
@@ -403,10 +405,10 @@ fn the_help_of_deploy_says_how_clients_are_changed() {
 #[test]
 fn a_container_that_no_other_site_would_take_is_known_by_its_processors() {
     let mut sites = fake::sites();
-    assert!(!deploy::is_too_large(MilliCpu(9000), &sites), "no other site is heard");
+    assert!(!is_too_large(MilliCpu(9000), &sites), "no other site is heard");
     sites[1].capacity = sites[0].capacity.clone();
-    assert!(deploy::is_too_large(MilliCpu(4000), &sites), "of 4");
-    assert!(!deploy::is_too_large(MilliCpu(3900), &sites), "of 4");
+    assert!(is_too_large(MilliCpu(4000), &sites), "of 4");
+    assert!(!is_too_large(MilliCpu(3900), &sites), "of 4");
 }
 
 #[tokio::test]

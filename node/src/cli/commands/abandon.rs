@@ -3,12 +3,13 @@
 use clap::Args;
 use godwit_protocol::record::amendment::MeshChange;
 
-use super::member::proposals::Delivery;
 use crate::api::resolve::{Candidate, one};
 use crate::api::view::{ContainerView, SiteView};
-use crate::cli::client::ApiClient;
-use crate::cli::error::{ApiError, CliError};
-use crate::cli::output::Out;
+use crate::cli::amendments;
+use crate::cli::proposals::Delivery;
+use crate::client::ApiClient;
+use crate::terminal::error::{ApiError, CliError};
+use crate::terminal::output::Out;
 
 /// Arguments of `godwit abandon`.
 #[derive(Args, Debug)]
@@ -68,5 +69,5 @@ pub async fn abandon(api: &ApiClient, args: AbandonArgs, out: Out) -> Result<(),
         )));
     }
     out.remark(&format!("{}: {}", if args.restart { "starting anew" } else { "giving up" }, names(&taken)));
-    super::mesh::amend(api, MeshChange::Abandon { site, restart: args.restart }, args.force, args.delivery, out).await
+    amendments::amend(api, MeshChange::Abandon { site, restart: args.restart }, args.force, args.delivery, out).await
 }

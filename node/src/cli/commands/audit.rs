@@ -8,14 +8,12 @@ use godwit_ledger::audit::{Auditor, Checkpoint, Progress, Report, Stored};
 use godwit_ledger::genesis::VersionedGenesis;
 use serde::Serialize;
 
-use crate::cli::client::ApiClient;
-use crate::cli::error::CliError;
-use crate::cli::ledger_source::{LedgerSource, SourceArgs};
-use crate::cli::output::Out;
-use crate::cli::output::table::{fields, moment, or_dash, span};
-use crate::config::Config;
+use crate::cli::ledger_source::{LedgerSource, SourceArgs, trusted_genesis};
+use crate::client::ApiClient;
 use crate::error::chain;
-use crate::storage::genesis;
+use crate::terminal::error::CliError;
+use crate::terminal::output::Out;
+use crate::terminal::output::table::{fields, moment, or_dash, span};
 
 /// Arguments of `godwit audit`.
 #[derive(Args, Debug)]
@@ -67,17 +65,6 @@ pub struct AuditSummary {
     pub took_ms: u64,
     /// Signatures verified in a second.
     pub signatures_per_s: u64,
-}
-
-/// The genesis that is trusted: the one that is named, or the configured one.
-pub(in crate::cli) fn trusted_genesis(
-    file: Option<&Path>,
-    config: Option<&Path>,
-) -> Result<VersionedGenesis, CliError> {
-    match file {
-        Some(file) => Ok(genesis::load(file)?),
-        None => Ok(genesis::load(&Config::load(config, std::env::vars(), &[])?.genesis)?),
-    }
 }
 
 /// `godwit audit`.

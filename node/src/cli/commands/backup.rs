@@ -19,11 +19,11 @@ use tokio::task::block_in_place;
 use tokio_util::io::{StreamReader, SyncIoBridge};
 
 use crate::api::view::ContainerView;
-use crate::cli::client::ApiClient;
-use crate::cli::error::CliError;
-use crate::cli::input;
-use crate::cli::output::table::bytes;
-use crate::cli::output::{Out, measure_bytes};
+use crate::client::ApiClient;
+use crate::terminal::error::CliError;
+use crate::terminal::input;
+use crate::terminal::output::table::bytes;
+use crate::terminal::output::{Out, measure_bytes};
 
 /// The variable that can hold the passphrase.
 const VARIABLE: &str = "GODWIT_PASSPHRASE";

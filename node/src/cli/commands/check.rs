@@ -3,10 +3,10 @@
 use clap::Args;
 
 use crate::api::view::{CheckView, SpecView};
-use crate::cli::client::ApiClient;
-use crate::cli::error::CliError;
-use crate::cli::output::Out;
-use crate::cli::output::table::{bytes, span};
+use crate::client::ApiClient;
+use crate::terminal::error::CliError;
+use crate::terminal::output::Out;
+use crate::terminal::output::table::{bytes, span};
 
 /// Arguments of `godwit check`.
 #[derive(Args, Debug)]

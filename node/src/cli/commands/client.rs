@@ -1,5 +1,6 @@
 //! `godwit client`: its subcommands, and those that act as a vehicle or device: they create a key and send signed reports.
 
+mod enroll;
 mod names;
 mod trace;
 
@@ -19,14 +20,13 @@ use godwit_protocol::{ClientId, Dbm, MeshId, Millis, Signed, SiteId, Time, Verif
 use libp2p::Multiaddr;
 use serde::Serialize;
 
-use super::enroll;
-use crate::cli::client::ApiClient;
-use crate::cli::error::CliError;
-use crate::cli::input;
-use crate::cli::output::Out;
+use crate::client::ApiClient;
 use crate::clock::now;
 use crate::error::chain;
 use crate::storage::{genesis, key};
+use crate::terminal::error::CliError;
+use crate::terminal::input;
+use crate::terminal::output::Out;
 use trace::Trace;
 
 /// A report waits for the site's rate limit only until it is this late, so that a faster trace does not fall behind.

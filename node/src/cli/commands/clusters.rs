@@ -7,10 +7,10 @@ use godwit_protocol::{Bytes, MilliCpu};
 use serde::Serialize;
 
 use crate::api::view::{ShareView, SiteView};
-use crate::cli::client::ApiClient;
-use crate::cli::error::CliError;
-use crate::cli::output::Out;
-use crate::cli::output::table::{bytes, cores, table};
+use crate::client::ApiClient;
+use crate::terminal::error::CliError;
+use crate::terminal::output::Out;
+use crate::terminal::output::table::{bytes, cores, table};
 
 /// The end of `godwit clusters --help`.
 pub const EXAMPLES: &str = "Examples:\n  godwit clusters";

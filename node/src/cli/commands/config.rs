@@ -4,10 +4,10 @@ use std::path::Path;
 
 use clap::Args;
 
-use crate::cli::error::CliError;
-use crate::cli::output::Out;
 use crate::cli::settings::{SettingArgs, load};
 use crate::config::example;
+use crate::terminal::error::CliError;
+use crate::terminal::output::Out;
 
 /// Arguments of `godwit config`.
 #[derive(Args, Debug)]

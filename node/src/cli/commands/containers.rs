@@ -1,4 +1,4 @@
-//! `godwit ps`, `rm` and `logs`: list and remove containers, and read their logs.
+//! `godwit ps`, `start`, `stop`, `rm` and `logs`: list, start, stop and remove containers, and read their logs.
 
 use std::collections::BTreeMap;
 
@@ -6,16 +6,14 @@ use clap::Args;
 use futures::StreamExt;
 use reqwest::Method;
 
-use crate::api::view::{
-    ContainerState, ContainerView, EndCause, LogItem, MemoryLossView, ProtectionView, Stream, TakeoverView,
-};
-use crate::cli::client::ApiClient;
-use crate::cli::error::{ApiError, CliError};
-use crate::cli::limits::shown;
-use crate::cli::output::Out;
-use crate::cli::output::layout::{Layout, NarrowColumns};
-use crate::cli::output::table::{bytes, cores, or_dash, short, span};
-use crate::cli::ports;
+use crate::api::view::{ContainerView, EndCause, LogItem, MemoryLossView, ProtectionView, Stream, TakeoverView};
+use crate::cli::container_text::{done, state, warn_if_excluded};
+use crate::client::ApiClient;
+use crate::deployment::ports;
+use crate::terminal::error::{ApiError, CliError};
+use crate::terminal::output::Out;
+use crate::terminal::output::layout::{Layout, NarrowColumns};
+use crate::terminal::output::table::{bytes, cores, or_dash, short, shown, span};
 
 /// Arguments of `godwit ps`.
 #[derive(Args, Debug)]
@@ -93,13 +91,6 @@ fn group_lines(containers: &[ContainerView]) -> Vec<String> {
     }
     groups.values_mut().for_each(|members| members.sort_unstable());
     groups.iter().map(|((name, _), members)| format!("group {name}: {}", members.join(", "))).collect()
-}
-
-/// Warns of a container at a site that its constraints exclude.
-pub(super) fn warn_if_excluded(ContainerView { name, owner_name, confinement, .. }: &ContainerView, out: Out) {
-    if let Some(violation) = confinement.as_ref().and_then(|its| its.violation.as_ref()) {
-        out.remark(&format!("{name} is at {owner_name}, although {violation}: `godwit migrate {name}`"));
-    }
 }
 
 pub(in crate::cli) fn containers_table(containers: &[ContainerView], layout: Layout) -> String {
@@ -192,17 +183,6 @@ fn standby(protection: &ProtectionView) -> String {
     }
 }
 
-pub(in crate::cli) fn state(state: ContainerState) -> &'static str {
-    match state {
-        ContainerState::Running => "running",
-        ContainerState::Moving => "moving",
-        ContainerState::Frozen => "frozen",
-        ContainerState::Stopped => "stopped",
-        ContainerState::Failed => "failed",
-        ContainerState::Unknown => "unknown",
-    }
-}
-
 /// Arguments of `godwit rm`.
 #[derive(Args, Debug)]
 #[command(after_help = "Examples:\n  godwit rm cam\n  godwit rm --force 3fa9 77c1")]
@@ -222,13 +202,6 @@ pub async fn remove(api: &ApiClient, args: &RmArgs, out: Out) -> Result<(), CliE
         done(out, container, "removed")?;
     }
     Ok(())
-}
-
-pub(super) fn done(out: Out, container: &str, what: &str) -> Result<(), CliError> {
-    if out.json {
-        return out.json_line(&serde_json::json!({ "container": container, "done": what }));
-    }
-    out.text(&format!("{container} {what}\n"))
 }
 
 /// Arguments of `godwit logs`.
@@ -261,6 +234,46 @@ pub async fn logs(api: &ApiClient, args: &LogsArgs, out: Out) -> Result<(), CliE
             Stream::Stdout => out.text(&format!("{}\n", line.line))?,
             Stream::Stderr => eprintln!("{}", line.line),
         }
+    }
+    Ok(())
+}
+
+/// Arguments of `godwit start`.
+#[derive(Args, Debug)]
+#[command(after_help = "\
+Examples:
+  godwit start cam
+
+A container restarts from its entrypoint and keeps its files.")]
+pub struct StartArgs {
+    /// Container name, id or unique id prefix
+    #[arg(required = true, value_name = "CONTAINER")]
+    pub containers: Vec<String>,
+}
+
+/// `godwit start`.
+pub async fn start(api: &ApiClient, args: &StartArgs, out: Out) -> Result<(), CliError> {
+    for container in &args.containers {
+        api.act(Method::POST, &["v1", "containers", container, "start"], &[]).await?;
+        done(out, container, "started")?;
+    }
+    Ok(())
+}
+
+/// Arguments of `godwit stop`.
+#[derive(Args, Debug)]
+#[command(after_help = "Examples:\n  godwit stop cam")]
+pub struct StopArgs {
+    /// Container name, id or unique id prefix
+    #[arg(required = true, value_name = "CONTAINER")]
+    pub containers: Vec<String>,
+}
+
+/// `godwit stop`.
+pub async fn stop(api: &ApiClient, args: &StopArgs, out: Out) -> Result<(), CliError> {
+    for container in &args.containers {
+        api.act(Method::POST, &["v1", "containers", container, "stop"], &[]).await?;
+        done(out, container, "stopped")?;
     }
     Ok(())
 }

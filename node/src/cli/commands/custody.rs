@@ -9,14 +9,13 @@ use godwit_protocol::record::register::Register;
 use godwit_protocol::{Hash, Time};
 use serde::Serialize;
 
-use super::audit::trusted_genesis;
 use crate::api::resolve::SHORT_ID_LEN;
-use crate::cli::client::ApiClient;
-use crate::cli::error::CliError;
-use crate::cli::ledger_source::{LedgerSource, SourceArgs};
-use crate::cli::output::Out;
-use crate::cli::output::table::{moment, or_dash, short, table};
+use crate::cli::ledger_source::{LedgerSource, SourceArgs, trusted_genesis};
+use crate::client::ApiClient;
 use crate::error::chain;
+use crate::terminal::error::CliError;
+use crate::terminal::output::Out;
+use crate::terminal::output::table::{moment, or_dash, short, table};
 
 /// Arguments of `godwit custody`.
 #[derive(Args, Debug)]

@@ -2,24 +2,28 @@
 
 use std::path::{Path, PathBuf};
 
+use clap::Args;
 use clap::builder::ArgPredicate::IsPresent;
-use clap::{Args, ValueEnum};
-use futures::StreamExt;
-use godwit_protocol::bounded::{List, Text, TooLong};
+use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::container::{Kind, Mode};
 use godwit_protocol::{Bytes, ClientId, MilliCpu, Millis};
 
-use crate::api::request::Notice;
-use crate::api::view::{ContainerView, Deploy, OnSiteLoss, ProfileView, ReservationView, SiteView};
-use crate::cli::client::ApiClient;
-use crate::cli::constraints::ConstraintArgs;
-use crate::cli::error::CliError;
-use crate::cli::input;
-use crate::cli::limits::{self, Limit, LimitParser, SiteDefaults};
-use crate::cli::mounts::{self, Mount, MountList, PathUser, ProjectPaths};
-use crate::cli::output::{Out, measure_bytes};
-use crate::cli::ports::PortMapping;
-use crate::cli::run_options::{self, Gpus, RunArgs};
+use crate::api::view::{Deploy, OnSiteLoss, ProfileView, ReservationView};
+use crate::client::containers::{self, all_gpus, warn_if_too_large};
+use crate::client::defaults::SiteDefaults;
+use crate::client::{ApiClient, profiles, volumes};
+use crate::deployment::constraints::ConstraintArgs;
+use crate::deployment::limits::{self, Limit, LimitParser};
+use crate::deployment::mode::MoveMode;
+use crate::deployment::mounts::{self, Mount, MountList, PathUser, ProjectPaths};
+use crate::deployment::ports::PortMapping;
+use crate::deployment::process::set_process;
+use crate::deployment::run_options::{self, Gpus, RunArgs};
+use crate::deployment::text::{plain, texts, too_long};
+use crate::files::fill;
+use crate::terminal::error::CliError;
+use crate::terminal::input;
+use crate::terminal::output::Out;
 
 /// Arguments of `godwit deploy`.
 #[derive(Args, Debug)]
@@ -134,51 +138,26 @@ impl DeployArgs {
     }
 }
 
-/// How the memory of a stateful container is migrated.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
-pub enum MoveMode {
-    /// Pre-copy, then post-copy for the rest: the shortest downtime
-    #[default]
-    Hybrid,
-    /// Copy while it runs, and the rest while it is frozen: no dependency on the source after the switch
-    PreCopy,
-    /// Resume at the target first, then copy: leaves the source soonest
-    PostCopy,
-    /// Copy while it is frozen: each page is sent once, with no dependency on the source after the switch
-    StopAndCopy,
-}
-
-impl From<MoveMode> for Mode {
-    fn from(mode: MoveMode) -> Self {
-        match mode {
-            MoveMode::Hybrid => Self::Hybrid,
-            MoveMode::PreCopy => Self::PreCopy,
-            MoveMode::PostCopy => Self::PostCopy,
-            MoveMode::StopAndCopy => Self::StopAndCopy,
-        }
-    }
-}
-
 /// `godwit deploy`.
 pub async fn deploy(api: &ApiClient, args: DeployArgs, out: Out) -> Result<(), CliError> {
     let profile = match &args.profile {
-        Some(name) => Some(super::profile::named(api, name, args.tenant.as_deref()).await?),
+        Some(name) => Some(profiles::named(api, name, args.tenant.as_deref()).await?),
         None => None,
     };
     let wants_all_gpus = args.gpus == Some(Gpus::All);
     let volumes = args.volumes.clone();
     let mut deploy = request(args, profile.as_ref(), &SiteDefaults::of(api).await?)?;
     let paths = add_mounts(&volumes, &mut deploy, out)?;
-    super::volumes::follow_volumes(api, &mut deploy, |_| false, out).await?;
+    volumes::follow_volumes(api, &mut deploy, |_| false, out).await?;
     if wants_all_gpus {
         deploy.gpu = all_gpus(api, deploy.site.as_deref()).await?;
     }
     if !paths.volumes.is_empty() {
-        let fill = super::fill::check(api, &paths, &deploy, out).await?;
+        let fill = fill::check(api, &paths, &deploy, out).await?;
         api.post_empty(&["v1", "deployments", "check"], &deploy).await?;
         fill.copy(api, &mut deploy, out).await?;
     }
-    let container = submit(api, &deploy, out).await?;
+    let container = containers::deploy(api, &deploy, out).await?;
     if !deploy.options.network.entry_sites.is_empty() {
         out.remark("note: `godwit ps` shows which entry sites have opened its ports");
     }
@@ -215,63 +194,6 @@ fn add_mounts(volumes: &[String], deploy: &mut Deploy, out: Out) -> Result<Proje
     let notes = mounts::share(&base.to_string_lossy(), &mut [PathUser { name: &name, paths: &mut list.paths, deploy }]);
     list.notes.iter().chain(&notes).for_each(|note| out.remark(&format!("note: {note}")));
     Ok(list.paths)
-}
-
-/// The number of GPUs of a site, or of this one.
-pub(super) async fn all_gpus(api: &ApiClient, site: Option<&str>) -> Result<u16, CliError> {
-    let sites: Vec<SiteView> = api.get(&["v1", "sites"], &[]).await?;
-    let is_it =
-        |one: &&SiteView| site.map_or(one.local, |name| one.name == name || one.site.to_string().starts_with(name));
-    let count = sites.iter().find(is_it).and_then(|one| u16::try_from(one.capacity.as_ref()?.gpu.total).ok());
-    count.filter(|count| *count > 0).ok_or_else(|| CliError::Input {
-        what: "all GPUs".to_owned(),
-        reason: "the site has none".to_owned(),
-        remedy: "`godwit sites` shows which have; name one with `--site`".to_owned(),
-    })
-}
-
-/// Deploys a container, and shows the progress of its image.
-pub(super) async fn submit(api: &ApiClient, deploy: &Deploy, out: Out) -> Result<ContainerView, CliError> {
-    let bar = out.progress(&format!("deploy {}", deploy.image));
-    // Listening first: the pull may begin at once.
-    let mut notices = api.notices().await?;
-    let answered = api.post::<_, ContainerView>(&["v1", "containers"], deploy);
-    tokio::pin!(answered);
-    let container = loop {
-        tokio::select! {
-            answer = &mut answered => break answer?,
-            Some(Ok(Notice::Progress { subject, task, done, total })) = notices.next() => {
-                if subject == deploy.image.as_str() {
-                    measure_bytes(&bar, &task, done, total);
-                }
-            }
-            else => break answered.await?,
-        }
-    };
-    bar.finish_and_clear();
-    Ok(container)
-}
-
-/// Warns at deployment, and not only at the first failed migration.
-pub(super) async fn warn_if_too_large(api: &ApiClient, container: &ContainerView, out: Out) {
-    let mut sites: Vec<SiteView> = api.get(&["v1", "sites"], &[]).await.unwrap_or_default();
-    if !container.local {
-        sites.iter_mut().for_each(|site| site.local = site.site == container.owner);
-    }
-    let reserved = container.reservation.cpu_m.unwrap_or(container.cpu_m);
-    if is_too_large(reserved, &sites) && container.confinement.as_ref().is_none_or(|its| !its.must_stay) {
-        out.remark(
-            "warning: this container may not be able to migrate. It reserves all CPUs of every other site: deploy it \
-             with fewer `--cpus`, or with a `--cpu-reservation`",
-        );
-    }
-}
-
-/// Whether every other site with known capacity would decline this CPU reservation.
-pub(in crate::cli) fn is_too_large(cpu: MilliCpu, sites: &[SiteView]) -> bool {
-    let mut others = sites.iter().filter(|site| !site.local).filter_map(|site| site.capacity.as_ref()).peekable();
-    // All of a site is too much: every site has some load of its own.
-    others.peek().is_some() && others.all(|has| u64::from(cpu.0) >= has.cpu_m.total)
 }
 
 fn request(args: DeployArgs, profile: Option<&ProfileView>, defaults: &SiteDefaults) -> Result<Deploy, CliError> {
@@ -318,7 +240,7 @@ fn request(args: DeployArgs, profile: Option<&ProfileView>, defaults: &SiteDefau
         on_site_loss: args.on_site_loss,
         checkpoint_every_ms: args.checkpoint_every,
     };
-    deploy.options.network.entry_sites = crate::cli::ports::entry_sites(args.publish_at);
+    deploy.options.network.entry_sites = crate::deployment::ports::entry_sites(args.publish_at);
     args.ports.iter().try_for_each(|port| port.add_to(&mut deploy)).map_err(|reason| CliError::Input {
         what: "--publish".to_owned(),
         reason,
@@ -326,45 +248,4 @@ fn request(args: DeployArgs, profile: Option<&ProfileView>, defaults: &SiteDefau
     })?;
     set_process(&mut deploy, args.command, [from_files.concat(), args.env].concat())?;
     Ok(deploy)
-}
-
-/// Sets the command and the environment. Of two values of a variable the last counts.
-pub(in crate::cli) fn set_process(deploy: &mut Deploy, command: Vec<String>, env: Vec<String>) -> Result<(), CliError> {
-    let is_plain = |text: &String| !text.contains(char::is_control) && text.len() <= 4096;
-    let name = |variable: &String| variable.split('=').next().map(str::to_owned);
-    let last =
-        env.iter().enumerate().filter(|(index, one)| env[index + 1..].iter().all(|later| name(later) != name(one)));
-    let (plain, multiline): (Vec<String>, Vec<String>) = last.map(|(_, variable)| variable.clone()).partition(is_plain);
-    (deploy.env, deploy.multiline_env) = (texts(&plain, "the environment")?, multiline);
-    if command.iter().all(is_plain) {
-        deploy.command = texts(&command, "CMD")?;
-    } else {
-        deploy.multiline_command = command;
-    }
-    Ok(())
-}
-
-pub(in crate::cli) fn texts<const LENGTH: usize, const MAX: usize>(
-    items: &[String],
-    what: &str,
-) -> Result<List<Text<LENGTH>, MAX>, CliError> {
-    let items = items.iter().map(|item| plain(item, what)).collect::<Result<Vec<_>, _>>()?;
-    List::new(items).map_err(|long| too_long(what, long))
-}
-
-/// A text of the wire, which has no control characters.
-pub(in crate::cli) fn plain<const MAX: usize>(text: &str, what: &str) -> Result<Text<MAX>, CliError> {
-    if text.chars().any(char::is_control) {
-        let reason = "it contains a control character, such as a line break".to_owned();
-        return Err(CliError::Input {
-            what: what.to_owned(),
-            reason,
-            remedy: "put the value into the image or a file".to_owned(),
-        });
-    }
-    Text::new(text).map_err(|long| too_long(what, long))
-}
-
-pub(super) fn too_long(what: &str, long: TooLong) -> CliError {
-    CliError::Input { what: what.to_owned(), reason: long.to_string(), remedy: "shorten it".to_owned() }
 }

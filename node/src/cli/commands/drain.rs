@@ -1,32 +1,19 @@
-//! `godwit drain`: empties a site, and reports the containers that remain. `godwit leave` shares the reports.
+//! `godwit drain`: empties a site, and reports the containers that remain.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use clap::Args;
-use godwit_protocol::{Millis, OfferId, SiteId};
-use indicatif::{ProgressBar, ProgressFinish};
+use godwit_protocol::{Millis, SiteId};
 use tokio::time::{Instant, sleep};
 
-use super::containers;
-use super::migrate::{offers_table, stayed};
-use crate::api::view::{
-    ContainerState, ContainerView, Drain, Draining, OfferState, OfferView, ProtectionView, SiteView, StatusView,
-    VolumeList,
-};
-use crate::cli::client::ApiClient;
-use crate::cli::error::CliError;
-use crate::cli::input;
-use crate::cli::mounts::is_read_only_copy;
-use crate::cli::output::Out;
-use crate::cli::output::table::short;
-
-/// The interval at which a draining site is polled.
-pub(super) const POLL: Duration = Duration::from_secs(1);
-
-/// The remedy for containers that must stay.
-const STAY_REMEDY: &str =
-    "`godwit update` changes their constraints unless they use their host, and `godwit stop` stops them";
+use crate::api::view::{Draining, SiteView, VolumeList};
+use crate::cli::draining::{DrainProgress, POLL, Remaining, copies_at, request, site_id};
+use crate::cli::offers::stayed;
+use crate::client::ApiClient;
+use crate::deployment::mounts::is_read_only_copy;
+use crate::terminal::error::CliError;
+use crate::terminal::input;
+use crate::terminal::output::Out;
 
 /// Arguments of `godwit drain`.
 #[derive(Args, Debug)]
@@ -88,14 +75,6 @@ pub async fn drain(api: &ApiClient, args: &DrainArgs, out: Out) -> Result<(), Cl
     Ok(())
 }
 
-/// Begins or ends the drain of a site, which is this one by default.
-pub(super) async fn request(api: &ApiClient, site: Option<&str>, on: bool) -> Result<Draining, CliError> {
-    Ok(match site {
-        Some(site) => api.post(&["v1", "sites", site, "drain"], &Drain { on }).await?,
-        None => api.post(&["v1", "drain"], &Drain { on }).await?,
-    })
-}
-
 /// Waits for the end of a drain or the timeout, and updates `draining`. Without `--wait`, failed offers also end the wait.
 async fn follow(api: &ApiClient, args: &DrainArgs, draining: &mut Draining, out: Out) -> Result<Remaining, CliError> {
     let (site, begun) = (args.site.as_deref(), Instant::now());
@@ -143,224 +122,9 @@ async fn announced_drain(api: &ApiClient, site: Option<SiteId>) -> Result<Option
     Ok(sites.into_iter().find(|one| Some(one.site) == site).and_then(|one| Some(one.announced?.draining)))
 }
 
-async fn site_id(api: &ApiClient, site: Option<&str>) -> Result<Option<SiteId>, CliError> {
-    let Some(text) = site else { return Ok(Some(api.get::<StatusView>(&["v1", "status"], &[]).await?.site)) };
-    let sites: Vec<SiteView> = api.get(&["v1", "sites"], &[]).await?;
-    let by_id = || sites.iter().find(|one| one.site.to_string().starts_with(text));
-    Ok(sites.iter().find(|one| one.name == text).or_else(by_id).map(|one| one.site))
-}
-
-/// The names of the containers that depend on a checkpoint at a site, which is this one by default.
-pub(super) async fn copies_at(api: &ApiClient, site: Option<&str>) -> Result<Vec<String>, CliError> {
-    let site = site_id(api, site).await?;
-    let is_there = |its: &ProtectionView| site.is_some() && its.copy_site == site;
-    let mut containers: Vec<ContainerView> = api.get(&["v1", "containers"], &[]).await?;
-    containers.retain(|one| one.protection.as_ref().is_some_and(|its| its.protected && is_there(its)));
-    Ok(containers.into_iter().map(|one| one.name).collect())
-}
-
 /// The names of the volumes with data that a site keeps for their next containers.
 async fn kept_volumes_at(api: &ApiClient, site: Option<&str>) -> Result<Vec<String>, CliError> {
     let (site, all) = (site_id(api, site).await?, api.get::<VolumeList>(&["v1", "volumes"], &[]).await?);
     let kept = all.volumes.into_iter().filter(|one| Some(one.site) == site && one.container.is_none());
     Ok(kept.map(|one| one.name).filter(|name| !is_read_only_copy(name)).collect())
-}
-
-/// The containers that remain at a draining site.
-#[derive(Default)]
-pub(super) struct Remaining {
-    pub containers: Vec<ContainerView>,
-    /// The last offer of each container, unless that offer brought it here.
-    offers: Vec<OfferView>,
-}
-
-impl Remaining {
-    /// Takes the mesh's offers, the newest first.
-    fn new(containers: Vec<ContainerView>, mut offers: Vec<OfferView>) -> Self {
-        let mut unseen: BTreeSet<_> = containers.iter().map(|container| container.container).collect();
-        offers.retain(|offer| unseen.remove(&offer.container) && offer.state != OfferState::Done);
-        Self { containers, offers }
-    }
-
-    /// Reads the containers that the answer to a drain names.
-    pub async fn of(api: &ApiClient, draining: &Draining) -> Result<Self, CliError> {
-        if draining.containers.is_empty() {
-            return Ok(Self::default());
-        }
-        Self::read(api, |one| draining.containers.contains(&one.container)).await
-    }
-
-    async fn read(api: &ApiClient, remains: impl Fn(&ContainerView) -> bool) -> Result<Self, CliError> {
-        let mut containers: Vec<ContainerView> = api.get(&["v1", "containers"], &[]).await?;
-        containers.retain(remains);
-        Ok(Self::new(containers, api.get(&["v1", "offers"], &[]).await?))
-    }
-
-    /// The containers that have yet to move. A stopped container has no memory to lose and stays, unless it stopped during
-    /// post-copy: then only its source has its complete state.
-    fn pending(&self) -> impl Iterator<Item = &ContainerView> {
-        self.containers.iter().filter(|one| {
-            !matches!(one.state, ContainerState::Stopped | ContainerState::Failed)
-                || self
-                    .offers
-                    .iter()
-                    .any(|offer| offer.container == one.leader() && offer.state == OfferState::Received)
-        })
-    }
-
-    /// The pending containers whose constraints allow another site, or that are still in a handoff.
-    fn movable(&self) -> impl Iterator<Item = &ContainerView> {
-        self.pending().filter(|one| one.reason_to_stay().is_none())
-    }
-
-    /// Names the pending containers that must stay, with their constraints.
-    pub fn staying(&self) -> Option<String> {
-        let named: Vec<_> =
-            self.pending().filter_map(|one| Some(format!("{} ({})", one.name, one.reason_to_stay()?))).collect();
-        (!named.is_empty()).then(|| format!("must stay, because no other site is allowed: {}", named.join(", ")))
-    }
-
-    /// Whether only containers that must stay are left, so that waiting is futile.
-    pub fn is_stuck(&self) -> bool {
-        !self.is_done() && self.movable().next().is_none()
-    }
-
-    fn failed(&self) -> impl Iterator<Item = &OfferView> {
-        self.offers.iter().filter(|offer| offer.state == OfferState::Ended)
-    }
-
-    fn is_done(&self) -> bool {
-        self.pending().next().is_none()
-    }
-
-    /// Whether each pending container must stay or has a failed offer, not counting the `earlier` ones.
-    fn is_settled(&self, earlier: &[OfferId]) -> bool {
-        self.movable()
-            .all(|one| self.failed().any(|offer| offer.container == one.leader() && !earlier.contains(&offer.offer)))
-    }
-
-    fn text(&self) -> String {
-        const DONE: &str = "draining: the site runs nothing any more, and accepts nothing";
-        if self.containers.is_empty() {
-            return format!("{DONE}\n");
-        }
-        if self.is_done() {
-            return format!("{DONE}; still at the site: {}\n", with_states(self.containers.iter()));
-        }
-        let staying = self.staying().map(|staying| format!("{staying}\n{STAY_REMEDY}\n")).unwrap_or_default();
-        let text = format!("draining: not done yet: {}\n{staying}", with_states(self.pending()));
-        if self.offers.is_empty() { text } else { format!("{text}\n{}", offers_table(&self.offers)) }
-    }
-}
-
-fn with_states<'a>(list: impl Iterator<Item = &'a ContainerView>) -> String {
-    list.map(|one| format!("{} ({})", one.name, containers::state(one.state))).collect::<Vec<_>>().join(", ")
-}
-
-/// Reports on standard error what a drain waits for, and why. Each remark is printed once, also without a terminal.
-pub(super) struct DrainProgress {
-    out: Out,
-    bar: ProgressBar,
-    printed: BTreeSet<String>,
-    /// The offers that had failed before the first report. Their reasons may no longer hold.
-    earlier: Option<Vec<OfferId>>,
-}
-
-impl DrainProgress {
-    pub fn new(out: Out) -> Self {
-        Self {
-            out,
-            bar: out.progress("drain").with_finish(ProgressFinish::AndClear),
-            printed: BTreeSet::new(),
-            earlier: None,
-        }
-    }
-
-    /// Reports the containers that have yet to move, and their failed offers.
-    pub fn containers(&mut self, remaining: &Remaining) {
-        let names: Vec<_> = remaining.movable().map(|one| one.name.as_str()).collect();
-        if !names.is_empty() {
-            self.waits_for(&format!("{} to move", names.join(", ")));
-        }
-        let earlier = self.earlier.get_or_insert_with(|| remaining.failed().map(|offer| offer.offer).collect());
-        let (old, new): (Vec<_>, Vec<_>) =
-            remaining.failed().cloned().partition(|offer| earlier.contains(&offer.offer));
-        for (offers, verdict) in [(&old, "did not move earlier"), (&new, "has not moved")] {
-            for offer in offers {
-                let text = format!(
-                    "{} {verdict}: {}",
-                    offer.container_name,
-                    offer.ended.as_deref().unwrap_or("its offer ended")
-                );
-                self.remark(&text, &format!("; `godwit explain {}`", short(&offer.offer)));
-            }
-        }
-        stayed(&new).iter().for_each(|remedy| self.remark(remedy, ""));
-    }
-
-    /// Reports the containers whose only checkpoint is at the site.
-    pub fn copies(&mut self, names: &[String]) {
-        self.waits_for(&format!("another standby of {}", names.join(", ")));
-    }
-
-    fn waits_for(&mut self, what: &str) {
-        let text = format!("waiting for {what}");
-        if self.bar.is_hidden() { self.remark(&text, "") } else { self.bar.set_message(text) }
-    }
-
-    /// Prints `text` and `hint`, unless `text` was printed before.
-    fn remark(&mut self, text: &str, hint: &str) {
-        if self.printed.insert(text.to_owned()) {
-            self.bar.suspend(|| self.out.remark(&format!("{text}{hint}").replace(char::is_control, " ")));
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::api::fake;
-
-    fn offer(state: OfferState) -> OfferView {
-        OfferView { state, ..fake::offers().remove(0) }
-    }
-
-    fn cam(state: OfferState) -> Remaining {
-        Remaining::new(fake::containers()[..1].to_vec(), vec![offer(state)])
-    }
-
-    #[test]
-    fn a_drain_lists_the_remaining_containers_with_their_offers() {
-        let containers = fake::containers()[..2].to_vec();
-        let arrival = OfferView { container: containers[1].container, ..offer(OfferState::Done) };
-        let mut left = Remaining::new(containers, vec![offer(OfferState::Awarded), arrival, offer(OfferState::Ended)]);
-        let table = offers_table(&fake::offers());
-        assert_eq!(left.text(), format!("draining: not done yet: cam (running), redis (running)\n\n{table}"));
-        left.containers.iter_mut().for_each(|one| one.state = ContainerState::Stopped);
-        assert!(left.text().ends_with("accepts nothing; still at the site: cam (stopped), redis (stopped)\n"));
-        left.offers = vec![offer(OfferState::Received)];
-        assert!(left.text().contains("not done yet: cam (stopped)\n"), "its source has pages that it lacks");
-    }
-
-    #[test]
-    fn a_terminal_waits_until_each_container_has_moved_or_failed_anew() {
-        assert!(Remaining::default().is_settled(&[]));
-        assert!(!cam(OfferState::Awarded).is_settled(&[]));
-        assert!(cam(OfferState::Ended).is_settled(&[]));
-        assert!(!cam(OfferState::Ended).is_settled(&[offer(OfferState::Ended).offer]));
-    }
-
-    #[test]
-    fn a_wait_says_once_why_a_container_cannot_move() {
-        let mut progress = DrainProgress::new(Out { json: true });
-        for n in 0..3 {
-            let mut left = cam(OfferState::Ended);
-            left.offers[0].offer = OfferId([n; 32]);
-            progress.containers(&left);
-        }
-        let [old, why, remedy, wait] = <[String; 4]>::try_from(Vec::from_iter(progress.printed)).unwrap();
-        assert!(why.starts_with("cam has not moved") && remedy.contains("`--memory-reservation`"), "{why} {remedy}");
-        assert!(old.starts_with("cam did not move earlier"), "{old}");
-        assert_eq!(wait, "waiting for cam to move");
-    }
 }

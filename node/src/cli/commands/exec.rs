@@ -7,23 +7,17 @@ use clap::Args;
 use futures::StreamExt;
 use godwit_protocol::bounded::List;
 use rustix::termios::{OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
-use serde::Serialize;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::deploy::{plain, too_long};
 use crate::api::view::{Base64, Exec, ExecInput, ExecOutput, TerminalSize};
-use crate::cli::client::ApiClient;
-use crate::cli::error::{ApiError, CliError};
-use crate::cli::input;
-use crate::cli::output::Out;
-
-/// Bytes of the standard input in one line of the request.
-pub(super) const CHUNK: usize = 32 * 1024;
-
-/// Lines that wait for the connection.
-pub(super) const LINES_MAX: usize = 4;
+use crate::client::ApiClient;
+use crate::client::stream::{CHUNK, LINES_MAX, line};
+use crate::deployment::text::{plain, too_long};
+use crate::terminal::error::{ApiError, CliError};
+use crate::terminal::input;
+use crate::terminal::output::Out;
 
 /// Arguments of `godwit exec`.
 #[derive(Args, Debug)]
@@ -96,11 +90,6 @@ pub async fn exec(api: &ApiClient, args: ExecArgs, out: Out) -> Result<(), CliEr
         }
     }
     Err(CliError::Verdict("the site ended the session before the command exited".to_owned()))
-}
-
-pub(super) fn line(value: &impl Serialize) -> String {
-    // These values always serialize.
-    serde_json::to_string(value).unwrap_or_default() + "\n"
 }
 
 fn print(mut to: impl Write, data: &Base64) -> Result<(), CliError> {

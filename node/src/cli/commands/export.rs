@@ -11,10 +11,10 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
 
-use crate::cli::client::ApiClient;
-use crate::cli::error::CliError;
 use crate::cli::ledger_source::{LedgerSource, SourceArgs};
-use crate::cli::output::Out;
+use crate::client::ApiClient;
+use crate::terminal::error::CliError;
+use crate::terminal::output::Out;
 use rows::{CsvSink, JsonLinesSink, RowExporter, Sink};
 
 /// Arguments of `godwit export`.

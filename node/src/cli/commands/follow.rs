@@ -4,13 +4,13 @@ use std::path::Path;
 
 use clap::Args;
 
-use crate::cli::error::CliError;
 use crate::cli::logging;
-use crate::cli::output::Out;
-use crate::cli::output::table::{fields, moment};
 use crate::cli::settings::{SettingArgs, load};
 use crate::config::Config;
 use crate::daemon::observer::Followed;
+use crate::terminal::error::CliError;
+use crate::terminal::output::Out;
+use crate::terminal::output::table::{fields, moment};
 
 /// Arguments of `godwit follow`.
 #[derive(Args, Debug)]

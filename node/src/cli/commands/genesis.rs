@@ -5,22 +5,20 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use clap::{Args, Subcommand};
 use godwit_ledger::block::tolerated;
-use godwit_ledger::genesis::{Genesis, MAX_FOUNDERS, VersionedGenesis};
+use godwit_ledger::genesis::{Genesis, VersionedGenesis};
 use godwit_protocol::bounded::{List, Text};
-use godwit_protocol::record::membership::{Member, Role};
+use godwit_protocol::record::membership::Role;
 use godwit_protocol::version::{FIRST_RULES, NEWEST_RULES};
 use godwit_protocol::{Address, Time};
 use serde::Serialize;
 
-use crate::cli::error::CliError;
-use crate::cli::input::{self, read_text};
-use crate::cli::output::Out;
-use crate::cli::output::table::{fields, moment, short, table};
+use crate::cli::founding::{DEFAULT_CLOCK_BOUND_MS, DEFAULT_RANGE};
+use crate::cli::members::{members_table, read_members};
 use crate::storage::genesis;
-
-/// The defaults of a new mesh.
-pub(super) const DEFAULT_RANGE: &str = "10.77.0.0/16";
-pub(super) const DEFAULT_CLOCK_BOUND_MS: u64 = 500;
+use crate::terminal::error::CliError;
+use crate::terminal::input;
+use crate::terminal::output::Out;
+use crate::terminal::output::table::{fields, moment};
 
 /// `godwit genesis`.
 #[derive(Debug, Subcommand)]
@@ -156,29 +154,4 @@ fn summary_text(founded: &GenesisSummary<'_>) -> String {
     text.push('\n');
     text.push_str(&members_table(&genesis.members));
     text
-}
-
-pub(in crate::cli) fn members_table(members: &[Member]) -> String {
-    let row = |member: &Member| {
-        let addresses: Vec<_> = member.addresses.iter().map(ToString::to_string).collect();
-        let role = format!("{:?}", member.role).to_lowercase();
-        vec![member.name.to_string(), short(&member.site), role, addresses.join(" ")]
-    };
-    table(&["NAME", "SITE", "ROLE", "ADDRESSES"], &members.iter().map(row).collect::<Vec<_>>())
-}
-
-/// Members from a file, from `-` for standard input, or from the line itself.
-pub(in crate::cli) fn read_members(source: &str) -> Result<Vec<Member>, CliError> {
-    let text = if source.trim_start().starts_with('{') { source.to_owned() } else { read_text(source)? };
-    let bad = |reason: String| CliError::Input {
-        what: format!("member lines of {}", source.chars().take(80).collect::<String>()),
-        reason,
-        remedy: "a member line is the JSON that `godwit init` prints".to_owned(),
-    };
-    let members: Vec<Member> = serde_json::Deserializer::from_str(&text)
-        .into_iter()
-        .take(MAX_FOUNDERS + 1)
-        .collect::<Result<_, _>>()
-        .map_err(|error| bad(error.to_string()))?;
-    if members.is_empty() { Err(bad("no member line found".to_owned())) } else { Ok(members) }
 }

@@ -7,8 +7,6 @@ use clap::Args;
 use clap_complete::Shell;
 use serde_json::json;
 
-use crate::cli::error::CliError;
-use crate::cli::output::Out;
 use crate::cli::settings::{SettingArgs, load};
 use crate::config::Config;
 use crate::runtime::config::EngineKind;
@@ -18,6 +16,8 @@ use crate::runtime::lazy::LazyRuntime;
 use crate::runtime::network::tunnel::Tunnel;
 use crate::runtime::{network, teardown};
 use crate::storage::genesis;
+use crate::terminal::error::CliError;
+use crate::terminal::output::Out;
 
 /// Arguments of `godwit man`.
 #[derive(Args, Debug)]

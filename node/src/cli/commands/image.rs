@@ -5,11 +5,11 @@ use godwit_protocol::{Bytes, Millis};
 
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::view::{ImageOrigin, PruneImages, RemoveImage, SiteImages, StoredImage, StoredImageList};
-use crate::cli::client::ApiClient;
-use crate::cli::error::{ApiError, CliError};
-use crate::cli::output::Out;
-use crate::cli::output::table::{bytes, or_dash, short, span, table};
+use crate::client::ApiClient;
 use crate::clock::now;
+use crate::terminal::error::{ApiError, CliError};
+use crate::terminal::output::Out;
+use crate::terminal::output::table::{bytes, or_dash, short, span, table};
 
 /// The most needs in a row of the table.
 const NEEDS_SHOWN: usize = 2;

@@ -5,10 +5,10 @@ use futures::StreamExt;
 
 use crate::api::request::Notice;
 use crate::api::view::BlockView;
-use crate::cli::client::ApiClient;
-use crate::cli::error::CliError;
-use crate::cli::output::Out;
-use crate::cli::output::table::{moment, short};
+use crate::client::ApiClient;
+use crate::terminal::error::CliError;
+use crate::terminal::output::Out;
+use crate::terminal::output::table::{moment, short};
 
 /// Arguments of `godwit log`.
 #[derive(Args, Debug)]

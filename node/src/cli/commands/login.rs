@@ -1,18 +1,16 @@
 //! `godwit login`, `logout` and `whoami`: the command line on another machine than the site.
 
-use std::io::IsTerminal;
-
 use clap::Args;
-use console::Term;
 use reqwest::Method;
 
 use crate::api::view::{AuthView, IdentityView, NewToken, TokenLogin};
-use crate::cli::client::ApiClient;
-use crate::cli::endpoint::Endpoint;
-use crate::cli::error::CliError;
-use crate::cli::login::{Pin, SavedLogin};
-use crate::cli::output::Out;
-use crate::cli::output::table::{fields, or_dash};
+use crate::client::ApiClient;
+use crate::client::login::{Pin, SavedLogin};
+use crate::terminal::endpoint::Endpoint;
+use crate::terminal::error::CliError;
+use crate::terminal::input::{ask, read_password};
+use crate::terminal::output::Out;
+use crate::terminal::output::table::{fields, or_dash};
 
 /// Arguments of `godwit login`.
 #[derive(Args, Debug)]
@@ -42,30 +40,6 @@ pub const WHOAMI_EXAMPLES: &str = "Examples:\n  godwit whoami";
 
 fn refused(reason: String, remedy: &str) -> CliError {
     CliError::Input { what: "log in".to_owned(), reason, remedy: remedy.to_owned() }
-}
-
-fn terminal(error: std::io::Error) -> CliError {
-    CliError::Io { what: "read from the terminal".to_owned(), source: error }
-}
-
-/// Asks a question; none without a terminal.
-fn ask(question: &str) -> Result<Option<String>, CliError> {
-    if !std::io::stdin().is_terminal() {
-        return Ok(None);
-    }
-    eprint!("{question} ");
-    let mut line = String::new();
-    std::io::stdin().read_line(&mut line).map_err(terminal)?;
-    Ok(Some(line.trim().to_owned()))
-}
-
-/// Reads a password from the terminal without echo, or else the first line of standard input.
-pub(super) fn read_password() -> Result<String, CliError> {
-    if std::io::stdin().is_terminal() {
-        eprint!("Password: ");
-        return Term::stderr().read_secure_line().map_err(terminal);
-    }
-    Ok(crate::cli::input::read_text("-")?.lines().next().unwrap_or_default().to_owned())
 }
 
 /// `godwit login`.

@@ -1,23 +1,22 @@
 //! `godwit offers`, `migrate` and `timeline`: start migrations and show their progress.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod project;
 
 use clap::Args;
 use futures::{Stream, StreamExt};
 use godwit_protocol::event::EndReason;
-use godwit_protocol::record::bid::Reason;
 use godwit_protocol::{Event, Millis, OfferId};
 use indicatif::ProgressBar;
 
-use super::migrate_project;
 use crate::api::error::Kind;
 use crate::api::request::Notice;
 use crate::api::view::{Migrate, OfferState, OfferView, Offered, TimelineView};
-use crate::cli::client::ApiClient;
-use crate::cli::error::{ApiError, CliError};
-use crate::cli::output::table::{bytes, moment, or_dash, short, span, table, time_of_day};
-use crate::cli::output::{Out, measure_bytes};
+use crate::cli::offers::{offers_table, remedies, state, stayed};
+use crate::client::ApiClient;
 use crate::daemon::say;
+use crate::terminal::error::{ApiError, CliError};
+use crate::terminal::output::table::{bytes, moment, short, span, table};
+use crate::terminal::output::{Out, measure_bytes};
 
 /// The end of `godwit offers --help`.
 pub const OFFERS_EXAMPLES: &str = "Examples:\n  godwit offers";
@@ -28,74 +27,6 @@ pub async fn offers(api: &ApiClient, out: Out) -> Result<(), CliError> {
     out.show(&offers, |offers| offers_table(offers))?;
     stayed(&offers).iter().for_each(|stayed| out.remark(stayed));
     Ok(())
-}
-
-/// One line for each remedy, naming the containers whose last offer failed for that reason.
-pub(in crate::cli) fn stayed(offers: &[OfferView]) -> Vec<String> {
-    let (mut seen, mut by_remedy) = (BTreeSet::new(), BTreeMap::<String, Vec<&str>>::new());
-    // The newest come first.
-    for last in offers.iter().filter(|offer| seen.insert(offer.container)) {
-        if let Some(advice) = remedies(last).filter(|_| last.state == OfferState::Ended) {
-            by_remedy.entry(advice).or_default().push(&last.container_name);
-        }
-    }
-    by_remedy.into_iter().map(|(advice, names)| format!("{} stayed: {advice}", names.join(", "))).collect()
-}
-
-/// The remedies for a failed offer, derived from its declines.
-fn remedies(offer: &OfferView) -> Option<String> {
-    if offer.bids.is_empty() && offer.declines.is_empty() {
-        return Some("no other site answered: `godwit sites` shows which are up".to_owned());
-    }
-    let all: BTreeSet<&str> = offer.declines.iter().filter_map(|decline| remedy(&decline.reason)).collect();
-    (!all.is_empty()).then(|| all.into_iter().collect::<Vec<_>>().join("; "))
-}
-
-/// What an operator can do about a decline.
-fn remedy(reason: &Reason) -> Option<&'static str> {
-    Some(match reason {
-        Reason::Cpu => {
-            "`godwit sites` shows each site's load: make room there, or lower its `--cpu-reservation` with `godwit update`"
-        }
-        Reason::Memory => {
-            "`godwit sites` shows each site's load: make room there, or lower its `--memory-reservation` with `godwit update`"
-        }
-        Reason::Draining => "a draining site declines all containers: run `godwit drain --off` there",
-        Reason::Criu | Reason::GpuState => "`godwit doctor` at the other sites shows what they lack",
-        _ => return None,
-    })
-}
-
-pub(in crate::cli) fn offers_table(offers: &[OfferView]) -> String {
-    let row = |offer: &OfferView| {
-        vec![
-            short(&offer.offer),
-            time_of_day(offer.opened),
-            offer.container_name.clone(),
-            offer.source_name.clone(),
-            offer.why.clone(),
-            state(offer.state).to_owned(),
-            or_dash(offer.winner_name.clone()),
-            offer.bids.len().to_string(),
-            offer.declines.len().to_string(),
-            offer.attempt.to_string(),
-            or_dash(offer.ended.clone()),
-        ]
-    };
-    let headings =
-        ["OFFER", "OPENED", "CONTAINER", "SOURCE", "WHY", "STATE", "WINNER", ">BIDS", ">DECLINES", ">ATTEMPT", "ENDED"];
-    table(&headings, &offers.iter().map(row).collect::<Vec<_>>())
-}
-
-fn state(state: OfferState) -> &'static str {
-    match state {
-        OfferState::Bidding => "bidding",
-        OfferState::Awarded => "awarded",
-        OfferState::Ready => "ready",
-        OfferState::Received => "received",
-        OfferState::Done => "done",
-        OfferState::Ended => "ended",
-    }
 }
 
 /// Arguments of `godwit migrate`.
@@ -127,12 +58,12 @@ pub async fn migrate(api: &ApiClient, args: MigrateArgs, out: Out) -> Result<(),
     let mut notices = api.notices().await?;
     let offered = match offer(api, &args.container, args.prefer.clone(), args.force).await {
         Err(ApiError::Refused(problem)) if problem.kind == Kind::NotFound => {
-            let project = migrate_project::containers(api, &args.container).await?;
+            let project = project::containers(api, &args.container).await?;
             if project.is_empty() {
                 return Err(ApiError::Refused(problem).into());
             }
             drop(notices);
-            return migrate_project::migrate(api, &project, &args, out).await;
+            return project::migrate(api, &project, &args, out).await;
         }
         offered => offered?,
     };
@@ -155,18 +86,13 @@ pub async fn migrate(api: &ApiClient, args: MigrateArgs, out: Out) -> Result<(),
     }
 }
 
-pub(super) async fn offer(
-    api: &ApiClient,
-    container: &str,
-    prefer: Option<String>,
-    force: bool,
-) -> Result<Offered, ApiError> {
+async fn offer(api: &ApiClient, container: &str, prefer: Option<String>, force: bool) -> Result<Offered, ApiError> {
     let query = Vec::from_iter(force.then(|| ("force", true.to_string())));
     api.post_with(&["v1", "containers", container, "migrate"], &query, &Migrate { prefer }).await
 }
 
 /// Waits for the end of a handoff; why the container stayed, if it did.
-pub(super) async fn follow(
+async fn follow(
     api: &ApiClient,
     notices: &mut (impl Stream<Item = Result<Notice, ApiError>> + Unpin),
     offer: OfferId,

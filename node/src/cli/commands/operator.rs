@@ -21,14 +21,14 @@ use tokio::time::{Instant, sleep};
 
 use crate::api::resolve::{Candidate, one};
 use crate::api::view::{Appended, ContainerView, InvitationState, InvitationView, SiteView, StatusView};
-use crate::cli::client::ApiClient;
-use crate::cli::error::{ApiError, CliError};
-use crate::cli::input;
-use crate::cli::output::Out;
-use crate::cli::output::table::short;
+use crate::client::ApiClient;
 use crate::config::Config;
 use crate::storage::operator::{self, Credentials};
 use crate::storage::{json, key};
+use crate::terminal::error::{ApiError, CliError};
+use crate::terminal::input;
+use crate::terminal::output::Out;
+use crate::terminal::output::table::short;
 
 /// The longest wait for the site to restart and commit its declaration.
 const DECLARATION_WAIT: Duration = Duration::from_secs(45);

@@ -3,10 +3,10 @@
 use clap::Args;
 
 use crate::api::view::{AvailabilityView, ExplainedSite, Explanation};
-use crate::cli::client::ApiClient;
-use crate::cli::error::CliError;
-use crate::cli::output::Out;
-use crate::cli::output::table::{moment, or_dash, table};
+use crate::client::ApiClient;
+use crate::terminal::error::CliError;
+use crate::terminal::output::Out;
+use crate::terminal::output::table::{moment, or_dash, table};
 
 /// The bidders whose scores are shown side by side.
 const COMPARED_MAX: usize = 5;

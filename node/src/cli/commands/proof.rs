@@ -10,17 +10,16 @@ use godwit_ledger::light::bundle::{BadBundle, Bundle, MAX_BUNDLE, Proved, VERSIO
 use godwit_protocol::{MeshId, Message, RecordId, SiteId};
 use serde::Serialize;
 
-use super::audit::trusted_genesis;
 use crate::api::request::FOUND_MAX;
 use crate::api::resolve::{Candidate, one};
-use crate::cli::client::ApiClient;
-use crate::cli::error::{ApiError, CliError};
-use crate::cli::ledger_source::archive;
-use crate::cli::output::Out;
-use crate::cli::output::table::{fields, moment};
+use crate::cli::ledger_source::{archive, trusted_genesis};
+use crate::client::ApiClient;
 use crate::daemon::History;
 use crate::error::chain;
 use crate::storage::genesis;
+use crate::terminal::error::{ApiError, CliError};
+use crate::terminal::output::Out;
+use crate::terminal::output::table::{fields, moment};
 
 /// Arguments of `godwit prove`.
 #[derive(Args, Debug)]

@@ -6,15 +6,15 @@ use clap::Args;
 use godwit_protocol::Time;
 use serde::Serialize;
 
-use super::doctor;
-use super::doctor::check::Verdict;
-use crate::cli::error::CliError;
-use crate::cli::output::Out;
-use crate::cli::output::table::{fields, moment};
+use crate::cli::checks;
+use crate::cli::checks::check::Verdict;
 use crate::clock::now;
 use crate::config::Config;
 use crate::storage::genesis;
 use crate::storage::rebuild::Rebuilt;
+use crate::terminal::error::CliError;
+use crate::terminal::output::Out;
+use crate::terminal::output::table::{fields, moment};
 
 /// Arguments of `godwit rebuild`.
 #[derive(Args, Debug)]
@@ -50,7 +50,7 @@ pub async fn rebuild(args: &RebuildArgs, config: Option<&Path>, out: Out) -> Res
     let config = Config::load(config, std::env::vars(), &[])?;
     let founded = genesis::load(&config.genesis)?.body.founded;
     // The clock decides on which blocks this site does not vote.
-    let clock = doctor::site::clock().await;
+    let clock = checks::site::clock().await;
     let wrong = if now() < founded { "it shows a time before the mesh's genesis".to_owned() } else { clock.found };
     if clock.verdict == Verdict::Fail || now() < founded {
         return Err(CliError::Input {
@@ -92,7 +92,7 @@ fn text(done: &RebuildSummary) -> String {
 
 /// Asks a person.
 fn confirmed(question: &str) -> Result<bool, CliError> {
-    crate::cli::input::confirm(question)?.ok_or_else(|| CliError::Input {
+    crate::terminal::input::confirm(question)?.ok_or_else(|| CliError::Input {
         what: "rebuild".to_owned(),
         reason: "cannot ask for confirmation: standard input is not a terminal".to_owned(),
         remedy: "pass --yes".to_owned(),

@@ -3,12 +3,12 @@
 use clap::{Args, Subcommand};
 use godwit_protocol::record::abort::{Reclaim, ReclaimApproval};
 
-use super::member::members;
 use crate::api::view::{Appended, ContainerView, OfferState, OfferView, SiteView, StatusView};
 use crate::cli::approvals::{PendingApproval, bad};
-use crate::cli::client::ApiClient;
-use crate::cli::error::CliError;
-use crate::cli::output::Out;
+use crate::cli::members::members;
+use crate::client::ApiClient;
+use crate::terminal::error::CliError;
+use crate::terminal::output::Out;
 
 /// `godwit reclaim`.
 #[derive(Debug, Subcommand)]

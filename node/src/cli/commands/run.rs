@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
-use crate::cli::error::CliError;
 use crate::cli::logging;
 use crate::cli::settings::{SettingArgs, load};
 use crate::config::Config;
+use crate::terminal::error::CliError;
 
 /// The end of `godwit run --help`.
 pub const EXAMPLES: &str = "\

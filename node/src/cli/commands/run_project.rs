@@ -4,16 +4,15 @@ use std::io;
 
 use rustix::process::{Resource, Rlimit, chroot, setrlimit};
 
-use super::apply::{self, ApplyArgs, Report};
-use super::down;
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::project_runs::{JobReport, ProjectJob, SOCKET};
 use crate::api::view::ProjectRunKind;
-use crate::cli::client::ApiClient;
-use crate::cli::compose::ProjectArgs;
-use crate::cli::endpoint::Endpoint;
-use crate::cli::error::CliError;
-use crate::cli::output::Out;
+use crate::client::ApiClient;
+use crate::compose::ProjectArgs;
+use crate::project::{self, ApplyFlags, Report};
+use crate::terminal::endpoint::Endpoint;
+use crate::terminal::error::CliError;
+use crate::terminal::output::Out;
 
 /// The most memory: 32 times the size to which a project may expand.
 const MEMORY_MAX: u64 = 512 << 20;
@@ -26,21 +25,21 @@ pub async fn run() -> Result<(), CliError> {
     confine();
     let ProjectJob { kind, file } = serde_json::from_reader(io::stdin().lock())
         .map_err(|error| CliError::Io { what: "read the job".to_owned(), source: error.into() })?;
-    let args = ApplyArgs {
-        profiles: file.profiles.clone(),
+    let flags = ApplyFlags {
+        tenant: file.tenant.clone(),
         remove_orphans: file.remove_orphans,
         dry_run: kind == ProjectRunKind::Plan,
         no_build: true,
-        timeout: apply::TIMEOUT,
-        project: ProjectArgs::submitted(file),
-        ..ApplyArgs::default()
+        timeout: project::TIMEOUT,
+        ..ApplyFlags::default()
     };
-    let named = args.project.named().filter(|_| kind == ProjectRunKind::Down);
-    let project = named.map_or_else(|| args.project.load(&args.profiles), Ok);
+    let (profiles, args) = (file.profiles.clone(), ProjectArgs::submitted(file));
+    let named = args.named().filter(|_| kind == ProjectRunKind::Down);
+    let project = named.map_or_else(|| args.load(&profiles), Ok);
     out.json_line(&project.as_ref().map(|project| &project.name).map_err(problem))?;
     let report = match kind {
-        ProjectRunKind::Plan | ProjectRunKind::Apply => apply::run(&api, &project?, &args, out).await,
-        ProjectRunKind::Down => down::remove_project(&api, project?, args.project.tenant.as_deref(), false, out)
+        ProjectRunKind::Plan | ProjectRunKind::Apply => project::apply(&api, &project?, &flags, out).await,
+        ProjectRunKind::Down => project::down(&api, project?, flags.tenant.as_deref(), false, out)
             .await
             .map(|changes| Report { changes, failure: None }),
     };

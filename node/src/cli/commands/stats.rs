@@ -8,11 +8,10 @@ use futures::{StreamExt, stream};
 use godwit_protocol::PerMille;
 
 use crate::api::view::{ContainerState, ContainerView, StatsView};
-use crate::cli::client::ApiClient;
-use crate::cli::error::{ApiError, CliError};
-use crate::cli::limits::shown;
-use crate::cli::output::Out;
-use crate::cli::output::table::{bytes, cores, or_dash, percent, short, table};
+use crate::client::ApiClient;
+use crate::terminal::error::{ApiError, CliError};
+use crate::terminal::output::Out;
+use crate::terminal::output::table::{bytes, cores, or_dash, percent, short, shown, table};
 
 /// Containers that are asked for at the same time.
 const AT_ONCE: usize = 8;

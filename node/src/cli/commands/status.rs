@@ -4,13 +4,13 @@ use clap::Args;
 use godwit_net::ALONE_REMEDY;
 use godwit_protocol::{Bytes, MilliCpu, PerMille};
 
-use super::doctor::check::{Verdict, finding};
 use crate::api::view::{CapacityView, HealthView, SiteView, StatusView};
-use crate::cli::client::ApiClient;
-use crate::cli::error::CliError;
-use crate::cli::output::Out;
-use crate::cli::output::layout::{Layout, NarrowColumns};
-use crate::cli::output::table::{bytes, cores, fields, moment, or_dash, percent, short, span};
+use crate::cli::checks::check::{Verdict, finding};
+use crate::client::ApiClient;
+use crate::terminal::error::CliError;
+use crate::terminal::output::Out;
+use crate::terminal::output::layout::{Layout, NarrowColumns};
+use crate::terminal::output::table::{bytes, cores, fields, moment, or_dash, percent, short, span};
 
 /// The end of `godwit status --help`.
 pub const STATUS_EXAMPLES: &str = "Examples:\n  godwit status\n  godwit status --json | jq -r .state_root";

@@ -5,11 +5,11 @@ use godwit_protocol::{Bytes, MilliCpu};
 use reqwest::Method;
 
 use crate::api::view::{AddTenant, Quota, TenantView};
-use crate::cli::client::ApiClient;
-use crate::cli::error::CliError;
-use crate::cli::input;
-use crate::cli::output::Out;
-use crate::cli::output::table::{bytes, cores, table};
+use crate::client::ApiClient;
+use crate::terminal::error::CliError;
+use crate::terminal::input;
+use crate::terminal::output::Out;
+use crate::terminal::output::table::{bytes, cores, table};
 
 /// `godwit tenant`.
 #[derive(Debug, Subcommand)]

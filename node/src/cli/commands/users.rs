@@ -4,14 +4,13 @@ use clap::{Args, Subcommand};
 use godwit_protocol::Millis;
 use reqwest::Method;
 
-use super::login::read_password;
 use crate::api::caller::UserRole;
 use crate::api::view::{ActionView, AddUser, CreateToken, NewToken, NewUserInvitation, Rights, TokenView, UserView};
-use crate::cli::client::ApiClient;
-use crate::cli::error::CliError;
-use crate::cli::input;
-use crate::cli::output::Out;
-use crate::cli::output::table::{moment, or_dash, table};
+use crate::client::ApiClient;
+use crate::terminal::error::CliError;
+use crate::terminal::input::{self, read_password};
+use crate::terminal::output::Out;
+use crate::terminal::output::table::{moment, or_dash, table};
 
 /// `godwit user`.
 #[derive(Debug, Subcommand)]

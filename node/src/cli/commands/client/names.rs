@@ -11,7 +11,7 @@ use godwit_signals::short_cell_id;
 use godwit_signals::trace::Entry;
 
 use super::bad;
-use crate::cli::error::CliError;
+use crate::terminal::error::CliError;
 
 /// Sites that a client hears; a report holds no more.
 const SIGNALS_MAX: usize = 16;

@@ -12,8 +12,8 @@ use tokio::sync::mpsc;
 
 use super::names::{Names, signals};
 use super::{ReportArgs, bad};
-use crate::cli::error::CliError;
 use crate::clock::now;
+use crate::terminal::error::CliError;
 
 /// Lines of a stream that wait to be reported.
 const QUEUE_MAX: usize = 64;

@@ -12,8 +12,8 @@ use parquet::file::writer::{SerializedFileWriter, SerializedRowGroupWriter};
 use parquet::schema::parser::parse_message_type;
 
 use super::rows::{Row, Sink, write_error};
-use crate::cli::error::CliError;
 use crate::cli::ledger_source::BoxError;
+use crate::terminal::error::CliError;
 
 /// Rows that are held until they are written together: some 50 MB of large ones.
 const GROUP: usize = 16_384;

@@ -9,8 +9,8 @@ use godwit_ledger::record::record_id;
 use godwit_protocol::{ContainerId, Message, OfferId, RecordId, SiteId, Time, decode};
 use serde::Serialize;
 
-use crate::cli::error::CliError;
 use crate::cli::ledger_source::BoxError;
+use crate::terminal::error::CliError;
 
 /// Offers whose container is remembered, the oldest forgotten first: so many later it has ended long ago.
 const OFFERS_MAX: usize = 65_536;

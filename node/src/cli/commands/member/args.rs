@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-use super::proposals::Delivery;
+use crate::cli::proposals::Delivery;
 
 /// `godwit member`.
 #[derive(Debug, Subcommand)]

@@ -1,24 +1,24 @@
 //! `godwit member`: proposes, approves and submits membership changes, which a quorum of validators must sign.
 
 mod args;
-pub(in crate::cli) mod proposals;
+mod pending;
 
 use std::path::Path;
 
 use godwit_protocol::record::membership::{Change, Member, Membership, Proposal, Role, Rotation};
 use godwit_protocol::{Signed, SiteId};
 
-use super::genesis::{members_table, read_members};
 use crate::api::view::{Appended, MembersView, ProposedChange, SiteView, StatusView};
 use crate::cli::approvals::{PendingApproval, bad};
-use crate::cli::client::ApiClient;
-use crate::cli::error::CliError;
-use crate::cli::output::Out;
+use crate::cli::members::{members, members_table, read_members};
+use crate::cli::proposals::{self, Delivery};
+use crate::client::ApiClient;
 use crate::config::Config;
 use crate::daemon::preview::ChangePreview;
 use crate::storage::key;
+use crate::terminal::error::CliError;
+use crate::terminal::output::Out;
 use args::{PromoteArgs, ProposeArgs, RotateArgs};
-use proposals::Delivery;
 
 pub use args::MemberCommand;
 
@@ -32,19 +32,19 @@ pub async fn run(
     match command {
         MemberCommand::List => list(&api()?, out).await,
         MemberCommand::Admit { member, force, delivery } => admit(&api()?, &member, force, delivery, out).await,
-        MemberCommand::Pending { all } => proposals::pending(&api()?, all, out).await,
-        MemberCommand::Reject { id } => proposals::decide(&api()?, &id, false, out).await,
+        MemberCommand::Pending { all } => pending::pending(&api()?, all, out).await,
+        MemberCommand::Reject { id } => pending::decide(&api()?, &id, false, out).await,
         MemberCommand::Promote(PromoteArgs { site: Some(site), force, delivery, .. }) => {
             change(&api()?, MemberAction::Promote, &ProposeArgs { site, force, delivery }, out).await
         }
-        MemberCommand::Promote(args) => proposals::promote(&api()?, args.yes, out).await,
+        MemberCommand::Promote(args) => pending::promote(&api()?, args.yes, out).await,
         MemberCommand::Demote(args) => change(&api()?, MemberAction::Demote, &args, out).await,
         MemberCommand::Remove(args) => change(&api()?, MemberAction::Remove, &args, out).await,
         MemberCommand::Readmit(args) => change(&api()?, MemberAction::Readmit, &args, out).await,
         MemberCommand::Rotate(args) if args.finish => finish_rotation(config, &args, out),
         MemberCommand::Rotate(args) => rotate(&api()?, config, &args, out).await,
         MemberCommand::Approve(args) => match args.files.as_slice() {
-            [id] if is_id(id) => proposals::decide(&api()?, id, true, out).await,
+            [id] if is_id(id) => pending::decide(&api()?, id, true, out).await,
             files => approve(&api()?, files, args.force, out).await,
         },
         MemberCommand::Submit(args) => submit(&api()?, &args.files, args.force, out).await,
@@ -205,10 +205,6 @@ async fn propose(api: &ApiClient, change: Change, force: bool, delivery: Deliver
     ));
     let proposal = Proposal { epoch: members.epoch, change };
     out.json_line(&PendingApproval { what, mesh: status.mesh, proposal, approvals: Vec::new() })
-}
-
-pub(in crate::cli) async fn members(api: &ApiClient) -> Result<MembersView, CliError> {
-    Ok(api.get(&["v1", "members"], &[]).await?)
 }
 
 /// Describes a change and prints its warnings. Without `force`, fails if this site sees no quorum after it.

@@ -18,14 +18,14 @@ use super::fit::{Fits, fit};
 use super::samples::{self, Samples};
 use super::{ProfileArgs, plot};
 use crate::api::view::{AddProfile, ContainerState, ContainerView, DelayPoint, Deploy, ProfileView, ServiceView};
-use crate::cli::client::ApiClient;
-use crate::cli::commands::deploy::{plain, too_long};
-use crate::cli::constraints::ConstraintArgs;
-use crate::cli::error::CliError;
-use crate::cli::input;
-use crate::cli::output::Out;
-use crate::cli::output::table::{cores, table};
+use crate::client::ApiClient;
+use crate::deployment::constraints::ConstraintArgs;
+use crate::deployment::text::{plain, too_long};
 use crate::error::chain;
+use crate::terminal::error::CliError;
+use crate::terminal::input;
+use crate::terminal::output::Out;
+use crate::terminal::output::table::{cores, table};
 
 /// How long a container may take to listen, and to answer one request.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(300);

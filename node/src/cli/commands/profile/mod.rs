@@ -10,13 +10,14 @@ use godwit_protocol::container::Kind;
 use godwit_protocol::{Bytes, MilliCpu, Millis};
 use reqwest::Method;
 
-use super::deploy::plain;
 use crate::api::view::{AddProfile, ProfileView, ServiceView};
-use crate::cli::client::ApiClient;
-use crate::cli::error::CliError;
-use crate::cli::input;
-use crate::cli::output::Out;
-use crate::cli::output::table::{bytes, cores, or_dash, span, table};
+use crate::client::ApiClient;
+use crate::client::profiles::list;
+use crate::deployment::text::plain;
+use crate::terminal::error::CliError;
+use crate::terminal::input;
+use crate::terminal::output::Out;
+use crate::terminal::output::table::{bytes, cores, or_dash, span, table};
 
 /// `godwit profile`.
 #[derive(Debug, Subcommand)]
@@ -118,24 +119,6 @@ pub async fn run(
         }
         ProfileCommand::Measure(args) => measure::measure(&args, api, out).await,
     }
-}
-
-async fn list(api: &ApiClient) -> Result<Vec<ProfileView>, CliError> {
-    Ok(api.get(&["v1", "profiles"], &[]).await?)
-}
-
-/// The profile that a deployment names: its tenant's own, or else the one without a tenant.
-pub(in crate::cli) async fn named(api: &ApiClient, name: &str, tenant: Option<&str>) -> Result<ProfileView, CliError> {
-    let me: crate::api::view::IdentityView = api.get(&["v1", "auth", "me"], &[]).await?;
-    let tenant = tenant.or(me.tenant.as_deref());
-    let fits = |one: &ProfileView| {
-        one.name == name && !one.foreign && (one.tenant.is_none() || one.tenant.as_deref() == tenant)
-    };
-    list(api).await?.into_iter().filter(fits).max_by_key(|one| one.tenant.is_some()).ok_or_else(|| CliError::Input {
-        what: "--profile".to_owned(),
-        reason: format!("there is no profile `{name}`"),
-        remedy: "`godwit profile list` lists the profiles".to_owned(),
-    })
 }
 
 fn profiles_table(profiles: &[ProfileView]) -> String {

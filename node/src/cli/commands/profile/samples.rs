@@ -5,8 +5,8 @@ use godwit_protocol::MilliCpu;
 use godwit_protocol::profile::{MAX_POINTS, MAX_WORKLOADS, ProfileName, check_name};
 
 use crate::api::view::DelayPoint;
-use crate::cli::error::CliError;
-use crate::cli::input;
+use crate::terminal::error::CliError;
+use crate::terminal::input;
 
 /// The measurements of each workload, in the order of the file.
 pub type Samples = Vec<(ProfileName, Vec<DelayPoint>)>;

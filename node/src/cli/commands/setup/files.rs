@@ -7,13 +7,13 @@ use godwit_file::WriteOptions;
 use godwit_protocol::record::membership::{Member, Role};
 
 use super::{SiteArgs, service};
-use crate::cli::commands::init::{self, InitArgs, quoted};
-use crate::cli::error::CliError;
-use crate::cli::output::Out;
+use crate::cli::founding::{self, InitArgs, quoted};
 use crate::cli::settings::SettingArgs;
 use crate::config::{Config, DEFAULT_FILE, RECOMMENDED, example};
 use crate::runtime::engine::kubernetes::containerd;
 use crate::storage::{key, operator};
+use crate::terminal::error::CliError;
+use crate::terminal::output::Out;
 
 const DEFAULT_API: &str = "0.0.0.0:4180";
 
@@ -42,11 +42,11 @@ impl SiteArgs {
 impl SiteFiles {
     /// Creates the configuration, or changes those settings of an existing one that the arguments give.
     pub fn configure(args: &SiteArgs, file: Option<&Path>, out: Out) -> Result<Self, CliError> {
-        let file = init::absolute(file.unwrap_or(Path::new(DEFAULT_FILE)))?;
+        let file = founding::absolute(file.unwrap_or(Path::new(DEFAULT_FILE)))?;
         // Without a default route, a configuration that lacks an address loads only with the flag.
         let address = SettingArgs { address: args.address.map(|address| address.to_string()), ..Default::default() };
         let before = file.exists().then(|| Config::load(Some(&file), [], &address.settings())).transpose()?;
-        let mut settings: Vec<(&str, String)> = init::given(&args.as_init(None), &file)?;
+        let mut settings: Vec<(&str, String)> = founding::given(&args.as_init(None), &file)?;
         if before.is_some() {
             settings.retain(|(key, _)| ["address", "network", "listen"].contains(key));
         }
@@ -96,7 +96,7 @@ impl SiteFiles {
             out.remark(&format!("created the site's key {}: keep it secret and back it up", path.display()));
         }
         let key = key::read(path)?;
-        let member = init::member_of(&args.as_init(Some(role)), &self.config, key.verifying_key().into(), None)?;
+        let member = founding::member_of(&args.as_init(Some(role)), &self.config, key.verifying_key().into(), None)?;
         Ok((key, member))
     }
 
@@ -132,7 +132,7 @@ fn write(file: &Path, settings: &[(&str, String)]) -> Result<bool, CliError> {
     if before.as_ref() == Some(&text) {
         return Ok(false);
     }
-    init::check_text(&text)?;
+    founding::check_text(&text)?;
     let dir = file.parent().unwrap_or(Path::new("/"));
     std::fs::create_dir_all(dir).map_err(CliError::file("create", dir))?;
     godwit_file::write(file, text, WriteOptions::DURABLE).map_err(CliError::file("write the configuration", file))?;

@@ -6,11 +6,11 @@ use godwit_protocol::record::membership::Role;
 use reqwest::Method;
 
 use crate::api::view::{InvitationView, Invite, Invited};
-use crate::cli::client::ApiClient;
-use crate::cli::error::CliError;
-use crate::cli::input;
-use crate::cli::output::Out;
-use crate::cli::output::table::{moment, or_dash, short, table};
+use crate::client::ApiClient;
+use crate::terminal::error::CliError;
+use crate::terminal::input;
+use crate::terminal::output::Out;
+use crate::terminal::output::table::{moment, or_dash, short, table};
 
 /// Arguments of `godwit invite`.
 #[derive(Args, Debug)]

@@ -14,14 +14,14 @@ use tokio::time::{Instant, sleep};
 
 use super::files::SiteFiles;
 use super::{POLL, SiteArgs, launch};
-use crate::cli::commands::member::proposals::pending_text;
-use crate::cli::error::{ApiError, CliError};
-use crate::cli::input;
-use crate::cli::output::Out;
+use crate::cli::proposals::pending_text;
 use crate::clock::now;
 use crate::daemon::membership_wire::{ADMISSION_MAX, Admission, Application, Invitation, Token, Welcome, ask};
 use crate::error::chain;
 use crate::storage::{genesis, json, operator};
+use crate::terminal::error::{ApiError, CliError};
+use crate::terminal::input;
+use crate::terminal::output::Out;
 
 /// How long an inviter that has answered once may be out of reach.
 const AWAY_WAIT: Duration = Duration::from_secs(60);

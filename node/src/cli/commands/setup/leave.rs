@@ -13,14 +13,14 @@ use tokio_util::sync::CancellationToken;
 
 use super::service;
 use crate::api::view::{ContainerState, ContainerView, ProposalState, ProposalView, ProposedChange, StatusView};
-use crate::cli::client::ApiClient;
-use crate::cli::commands::drain::{DrainProgress, POLL, Remaining, copies_at, request};
-use crate::cli::commands::member::proposals;
-use crate::cli::error::CliError;
-use crate::cli::input;
-use crate::cli::output::Out;
+use crate::cli::draining::{DrainProgress, POLL, Remaining, copies_at, request};
+use crate::cli::proposals;
+use crate::client::ApiClient;
 use crate::config::{Config, DEFAULT_FILE};
 use crate::storage::layout::DRAINED;
+use crate::terminal::error::CliError;
+use crate::terminal::input;
+use crate::terminal::output::Out;
 
 /// Arguments of `godwit leave`.
 #[derive(Args, Debug)]

@@ -18,15 +18,16 @@ use godwit_protocol::{MeshId, SiteId};
 use libp2p::Multiaddr;
 use serde::Serialize;
 
-use super::doctor::{self, check::Verdict};
 use crate::api::caller::UserRole;
 use crate::api::view::{AuthView, NewUserInvitation, Rights, StatusView};
-use crate::cli::client::ApiClient;
-use crate::cli::error::CliError;
-use crate::cli::input;
-use crate::cli::output::Out;
-use crate::cli::output::table::fields;
+use crate::cli::checks;
+use crate::cli::checks::check::{Verdict, checks_table};
+use crate::client::ApiClient;
 use crate::config::Config;
+use crate::terminal::error::CliError;
+use crate::terminal::input;
+use crate::terminal::output::Out;
+use crate::terminal::output::table::fields;
 
 const POLL: Duration = Duration::from_millis(200);
 
@@ -108,20 +109,20 @@ async fn launch(
 /// Runs `doctor`, and prints what fails. A site without an engine can still validate, so nothing here stops the start.
 async fn check_machine(config: &Config, runs_containers: bool, fix: bool, out: Out) {
     if runs_containers && fix {
-        match doctor::engine::register_runtime(config).await {
+        match checks::engine::register_runtime(config).await {
             Ok(done) => out.remark(done),
             Err(error) => out.remark(&error.text(false)),
         }
     }
-    let mut found = doctor::site::checks(config).await;
+    let mut found = checks::site::checks(config).await;
     // A site that joins is never a founder. `admitted` checks its membership in the ledger instead.
-    found.retain(|check| check.name != doctor::site::GENESIS || check.verdict == Verdict::Fail);
+    found.retain(|check| check.name != checks::site::GENESIS || check.verdict == Verdict::Fail);
     if runs_containers {
-        found.extend(doctor::engine::engine_checks(config).await);
+        found.extend(checks::engine::engine_checks(config).await);
     }
     found.retain(|check| check.verdict != Verdict::Pass);
     if !found.is_empty() {
-        out.remark(doctor::checks_table(&found).trim_end());
+        out.remark(checks_table(&found).trim_end());
     }
     if found.iter().any(|check| check.verdict == Verdict::Fail) {
         out.remark("fix these failures, then check again with `godwit doctor`");

@@ -13,11 +13,11 @@ use nix::sys::socket::{getsockopt, sockopt};
 use nix::unistd::Pid;
 
 use super::POLL;
-use crate::cli::error::CliError;
-use crate::cli::output::Out;
 use crate::config::{Config, DEFAULT_FILE};
 use crate::monitor::platform::said;
 use crate::storage::layout::{DETACHED_LOG, DETACHED_PID};
+use crate::terminal::error::CliError;
+use crate::terminal::output::Out;
 
 const UNITS: [(&str, &str); 2] = [
     ("godwit.service", include_str!("../../../../../deploy/godwit.service")),

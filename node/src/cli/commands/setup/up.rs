@@ -11,13 +11,13 @@ use godwit_protocol::version::NEWEST_RULES;
 
 use super::files::SiteFiles;
 use super::{SiteArgs, launch};
-use crate::cli::commands::deploy::plain;
-use crate::cli::commands::genesis::{DEFAULT_CLOCK_BOUND_MS, DEFAULT_RANGE};
-use crate::cli::error::CliError;
-use crate::cli::input;
-use crate::cli::output::Out;
+use crate::cli::founding::{DEFAULT_CLOCK_BOUND_MS, DEFAULT_RANGE};
 use crate::clock::now;
+use crate::deployment::text::plain;
 use crate::storage::genesis;
+use crate::terminal::error::CliError;
+use crate::terminal::input;
+use crate::terminal::output::Out;
 
 /// Arguments of `godwit up`.
 #[derive(Args, Debug)]

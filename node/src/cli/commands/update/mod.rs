@@ -4,21 +4,19 @@ pub mod history;
 mod revision_args;
 
 use clap::{ArgGroup, Args};
-use futures::StreamExt;
 use godwit_protocol::Millis;
 use godwit_protocol::bounded::List;
 use reqwest::Method;
-use serde::Serialize;
 
-use super::containers::{done, warn_if_excluded};
-use crate::api::request::Notice;
 use crate::api::view::{ContainerView, OnSiteLoss, Revise, Revised, RevisionOutcome, Rollback, Update, Updated};
-use crate::cli::client::ApiClient;
-use crate::cli::constraints::ConstraintArgs;
-use crate::cli::error::CliError;
-use crate::cli::input;
-use crate::cli::output::table::short;
-use crate::cli::output::{Out, measure_bytes};
+use crate::cli::container_text::{done, warn_if_excluded};
+use crate::client::ApiClient;
+use crate::client::containers::revise;
+use crate::deployment::constraints::ConstraintArgs;
+use crate::terminal::error::CliError;
+use crate::terminal::input;
+use crate::terminal::output::Out;
+use crate::terminal::output::table::short;
 use revision_args::RevisionArgs;
 
 /// Arguments of `godwit update`.
@@ -87,10 +85,10 @@ pub async fn update(api: &ApiClient, args: UpdateArgs, out: Out) -> Result<(), C
     let request = Revise { dry_run: args.dry_run, timeout_ms: args.timeout, ..request };
     if update != Update::default() {
         // The check comes first, so that a mistake in either part changes nothing.
-        submit(api, name, "revisions", &Revise { dry_run: true, ..request.clone() }, out).await?;
+        revise(api, name, "revisions", &Revise { dry_run: true, ..request.clone() }, out).await?;
         out.remark(&update_placement(api, name, &update, out).await?.1);
     }
-    report(name, &submit(api, name, "revisions", &request, out).await?, out)
+    report(name, &revise(api, name, "revisions", &request, out).await?, out)
 }
 
 /// Changes clients, constraints and protection, and describes the result.
@@ -116,38 +114,6 @@ async fn update_placement(
         format!("clients of {name}: {}", updated.clients.iter().map(short).collect::<Vec<_>>().join(", "))
     };
     Ok((updated, summary))
-}
-
-/// Posts to a container's route `revisions` or `rollback`, and shows the progress until the answer comes.
-pub(in crate::cli) async fn submit(
-    api: &ApiClient,
-    name: &str,
-    route: &str,
-    request: &(impl Serialize + Sync),
-    out: Out,
-) -> Result<Revised, CliError> {
-    let container: ContainerView = api.get(&["v1", "containers", name], &[]).await?;
-    let (id, bar) = (container.container.to_string(), out.progress(&format!("update {}", container.name)));
-    let (mut notices, path) = (api.notices().await?, ["v1", "containers", &id, route]);
-    let show_progress = async {
-        while let Some(Ok(notice)) = notices.next().await {
-            if let Notice::Progress { subject, task, done, total } = notice
-                && subject == id
-            {
-                if total == 0 {
-                    bar.set_style(indicatif::ProgressStyle::default_spinner());
-                }
-                measure_bytes(&bar, &task, done, total);
-            }
-        }
-        std::future::pending().await
-    };
-    let answer = tokio::select! {
-        answer = api.post(&path, request) => answer,
-        never = show_progress => never,
-    };
-    bar.finish_and_clear();
-    Ok(answer?)
 }
 
 /// Prints an outcome, and fails if the revision has.
@@ -188,7 +154,7 @@ pub struct RollbackArgs {
 
 /// `godwit rollback`.
 pub async fn rollback(api: &ApiClient, args: &RollbackArgs, out: Out) -> Result<(), CliError> {
-    report(&args.container, &submit(api, &args.container, "rollback", &Rollback { to: args.to }, out).await?, out)
+    report(&args.container, &revise(api, &args.container, "rollback", &Rollback { to: args.to }, out).await?, out)
 }
 
 /// Arguments of `godwit restart`.

@@ -8,10 +8,11 @@ use godwit_protocol::{Bytes, MilliCpu, Millis};
 use serde_json::{Map, Value, json};
 
 use crate::api::view::{Deploy, Revise};
-use crate::cli::error::CliError;
-use crate::cli::ports::{self, PortMapping};
-use crate::cli::{input, limits, run_options};
+use crate::deployment::ports::{self, PortMapping};
+use crate::deployment::{limits, run_options};
 use crate::options::{HealthCheck, Restart};
+use crate::terminal::error::CliError;
+use crate::terminal::input;
 
 /// The flags. Each is in the group `change`, of which `godwit update` needs one.
 #[derive(Args, Debug)]

@@ -1,0 +1,84 @@
+//! Proposes an amendment of the mesh, and adds this site's approval to a printed one.
+
+use godwit_protocol::Signed;
+use godwit_protocol::attributes::Attributes;
+use godwit_protocol::record::amendment::{Amendment, MeshChange, MeshProposal};
+use godwit_protocol::version::TAGGED_RULES;
+
+use super::approvals::{PendingApproval, bad};
+use super::proposals::{self, Delivery};
+use crate::api::view::{Appended, MeshView, ProposedChange};
+use crate::client::ApiClient;
+use crate::daemon::mesh_change;
+use crate::terminal::error::CliError;
+use crate::terminal::output::Out;
+
+/// Proposes an amendment other than an upgrade.
+pub async fn amend(
+    api: &ApiClient,
+    change: MeshChange,
+    force: bool,
+    delivery: Delivery,
+    out: Out,
+) -> Result<(), CliError> {
+    let mesh = view(api).await?;
+    if mesh.rules < TAGGED_RULES {
+        return Err(CliError::Input {
+            what: if matches!(change, MeshChange::Parameters(_)) { "mesh parameters" } else { "amendments" }.to_owned(),
+            reason: format!("they need rules {TAGGED_RULES}, and the mesh follows rules {}", mesh.rules),
+            remedy: "run `godwit upgrade` first".to_owned(),
+        });
+    }
+    if delivery.is_sent(api).await? {
+        return proposals::send(api, ProposedChange::Mesh(change), force, out).await;
+    }
+    advance(api, &mesh, propose(&mesh, change), force, out).await
+}
+
+pub async fn view(api: &ApiClient) -> Result<MeshView, CliError> {
+    Ok(api.get(&["v1", "mesh"], &[]).await?)
+}
+
+pub fn propose(mesh: &MeshView, change: MeshChange) -> PendingApproval<MeshProposal> {
+    let what = mesh_change(&change);
+    let proposal = MeshProposal { epoch: mesh.epoch, change, attributes: Attributes::default() };
+    PendingApproval { what, mesh: mesh.mesh, proposal, approvals: Vec::new() }
+}
+
+/// Adds this site's approval. Appends the record if that completes the approvals, and prints the proposal otherwise.
+pub async fn advance(
+    api: &ApiClient,
+    mesh: &MeshView,
+    mut pending: PendingApproval<MeshProposal>,
+    force: bool,
+    out: Out,
+) -> Result<(), CliError> {
+    if pending.mesh != mesh.mesh {
+        return Err(bad(
+            "FILE",
+            format!("it is for mesh {}, and this site is in {}", pending.mesh.short(), mesh.mesh.short()),
+        ));
+    }
+    pending.what = mesh_change(&pending.proposal.change);
+    let (what, needed, force) = (pending.what.clone(), mesh.approvals_needed, [("force", force.to_string())]);
+    if mesh.validator {
+        let approval: Signed<MeshProposal> =
+            api.post_with(&["v1", "mesh", "approvals"], &force, &pending.proposal).await?;
+        pending.approvals.retain(|known| known.author != approval.author);
+        pending.approvals.push(approval);
+    }
+    let has = pending.approvals.len();
+    if has < needed as usize || !mesh.validator {
+        let next = match pending.proposal.change {
+            MeshChange::Upgrade { .. } => "godwit upgrade FILE",
+            MeshChange::Parameters(_) | MeshChange::Abandon { .. } => "godwit mesh approve FILE",
+        };
+        out.remark(&format!(
+            "proposed: {what}\nit has {has} of {needed} approvals: pass it to `{next}` at another validator"
+        ));
+        return out.json_line(&pending);
+    }
+    let (proposal, approvals) = pending.enough(needed)?;
+    let appended: Appended = api.post_with(&["v1", "mesh"], &force, &Amendment { proposal, approvals }).await?;
+    out.show(&appended, |appended| format!("appended as {}: {what}\n", appended.record))
+}

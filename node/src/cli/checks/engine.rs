@@ -1,0 +1,69 @@
+//! Checks of the container engine, CRIU and the kernel, and the engine setup that `--fix` performs.
+
+use std::path::Path;
+
+use super::check::{CheckResult, Verdict};
+use crate::config::Config;
+use crate::error::chain;
+use crate::runtime;
+use crate::runtime::config::EngineKind;
+use crate::runtime::engine::docker::daemon_config;
+use crate::terminal::error::CliError;
+
+/// Checks of the container engine, CRIU and the kernel.
+pub async fn engine_checks(config: &Config) -> Vec<CheckResult> {
+    let found = runtime::doctor::checks(&config.engine, &config.criu, &config.data_dir).await;
+    let convert = |check: runtime::Check| CheckResult {
+        name: check.name,
+        verdict: match (check.ok, check.remedy.is_empty()) {
+            (true, true) => Verdict::Pass,
+            (true, false) => Verdict::Warn,
+            (false, _) => Verdict::Fail,
+        },
+        found: check.found,
+        remedy: Some(check.remedy).filter(|remedy| !remedy.is_empty()),
+    };
+    found.into_iter().map(convert).collect()
+}
+
+/// Registers the OCI runtime with Docker or containerd, or installs runc's drop-in. Returns a message for the operator.
+pub async fn register_runtime(config: &Config) -> Result<&'static str, CliError> {
+    if let EngineKind::Kubernetes(settings) = &config.engine {
+        return super::kubernetes::set_up(settings, &program()?).await;
+    }
+    let EngineKind::Docker(socket) = &config.engine else {
+        let failed = |cause: runtime::ErrorKind| CliError::Part {
+            what: "install the systemd drop-in for the runc engine",
+            source: cause.into(),
+            remedy: Some("run as root".to_owned()),
+        };
+        return Ok(if runtime::systemd::install_runc_drop_in().await.map_err(failed)? {
+            "installed the systemd drop-in for the runc engine; restart godwit if it runs"
+        } else {
+            "the runc engine needs no configuration"
+        });
+    };
+    let program = program()?;
+    let live_restore = runtime::doctor::lacks_live_restore(socket).await;
+    let registered = daemon_config::register(Path::new(daemon_config::DAEMON_FILE), &program, live_restore);
+    let failed = |cause| CliError::Input {
+        what: "register godwit's runtime with Docker".to_owned(),
+        reason: chain(&cause),
+        remedy: format!("check that {} is valid and writable; run as root", daemon_config::DAEMON_FILE),
+    };
+    Ok(match registered.map_err(failed)? {
+        daemon_config::Registered::Already => "Docker is already configured",
+        daemon_config::Registered::Reloaded => "updated Docker's configuration and reloaded Docker",
+        daemon_config::Registered::AtRestart => {
+            "updated Docker's configuration; Docker is not running: systemctl start docker"
+        }
+    })
+}
+
+fn program() -> Result<std::path::PathBuf, CliError> {
+    daemon_config::program().ok_or_else(|| CliError::Input {
+        what: daemon_config::PROGRAM.to_owned(),
+        reason: "not found beside godwit or in PATH".to_owned(),
+        remedy: daemon_config::INSTALL.to_owned(),
+    })
+}

@@ -1,0 +1,6 @@
+//! Checks that this machine can run a site, for `godwit doctor`, `up`, `join` and `rebuild`.
+
+pub mod check;
+pub mod engine;
+mod kubernetes;
+pub mod site;

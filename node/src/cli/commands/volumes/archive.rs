@@ -1,0 +1,172 @@
+//! `godwit volume export` and `import`: a named volume as a tar archive.
+
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, BufWriter, IsTerminal, Read, Write};
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use flate2::Compression;
+use flate2::write::GzEncoder;
+
+use super::Tenant;
+use crate::api::view::{FileAction, VolumeList, VolumeView};
+use crate::client::{ApiClient, volumes};
+use crate::copy::volume;
+use crate::files::remote::{RemoteFiles, note_skipped};
+use crate::terminal::error::CliError;
+use crate::terminal::output::Out;
+
+/// Arguments of `godwit volume export`.
+#[derive(Args, Debug)]
+#[command(after_help = "Examples:\n  godwit volume export pgdata -o pgdata.tar.gz\n  godwit volume export pgdata")]
+pub struct VolumeExportArgs {
+    /// The volume's name
+    volume: String,
+    /// The archive, compressed if it ends in .gz or .tgz; - is standard output
+    #[arg(long, short, value_name = "FILE", default_value = "-")]
+    output: PathBuf,
+    /// Overwrite the file if it exists
+    #[arg(long)]
+    force: bool,
+    /// The site that keeps the volume [default: the only one of your operator that does]
+    #[arg(long)]
+    site: Option<String>,
+    #[command(flatten)]
+    tenant: Tenant,
+}
+
+/// Arguments of `godwit volume import`.
+#[derive(Args, Debug)]
+#[command(after_help = "Examples:\n  godwit volume import pgdata pgdata.tar.gz --site porto")]
+pub struct VolumeImportArgs {
+    /// The new volume's name
+    volume: String,
+    /// A tar archive, which may be compressed with gzip; - is standard input
+    #[arg(default_value = "-")]
+    file: PathBuf,
+    /// If the site keeps a volume of that name, rename that one to NAME.TIME
+    #[arg(long)]
+    replace: bool,
+    /// The site that is to keep it [default: the one that keeps a volume of that name, or this one]
+    #[arg(long)]
+    site: Option<String>,
+    #[command(flatten)]
+    tenant: Tenant,
+}
+
+fn refusal(what: impl ToString, reason: &str, remedy: &str) -> CliError {
+    CliError::Input { what: what.to_string(), reason: reason.to_owned(), remedy: remedy.to_owned() }
+}
+
+pub(super) async fn export(api: &ApiClient, args: &VolumeExportArgs, out: Out) -> Result<(), CliError> {
+    let (name, path, tenant) = (&args.volume, &args.output, args.tenant.tenant.as_deref());
+    let partial = (path != Path::new("-")).then(|| args.partial_file()).transpose()?;
+    let sink: Box<dyn Write + Send> = match &partial {
+        Some(partial) => Box::new(partial.reopen().map_err(CliError::file("write", path))?),
+        None if io::stdout().is_terminal() => {
+            return Err(refusal("standard output", "it is a terminal", "name a file with `-o`, or redirect it"));
+        }
+        None => Box::new(io::stdout()),
+    };
+    let found = volumes::find(api, tenant, name, args.site.as_deref(), out).await?;
+    if let Some(user) = &found.container {
+        out.remark(&format!("note: {user} uses the volume; unless it is stopped, the files may not be of one instant"));
+    }
+    let compresses = path.extension().is_some_and(|its| its == "gz" || its == "tgz");
+    // A reader that leaves early has no whole archive, so a broken pipe must not pass for success.
+    let work = move |input: &mut dyn BufRead, _: &mut dyn Write| {
+        write_archive(input, BufWriter::new(sink), compresses).map_err(io::Error::other)
+    };
+    let (files, action) = (RemoteFiles::of_volume(name, tenant, found.site), FileAction::Read { path: "/".to_owned() });
+    files.exchange(api, &action, &format!("export {name}"), work, out).await?;
+    let Some(partial) = partial else { return Ok(()) };
+    partial.as_file().sync_all().map_err(CliError::file("write", path))?;
+    let named = if args.force { partial.persist(path) } else { partial.persist_noclobber(path) };
+    named.map_err(|failed| CliError::file("write", path)(failed.error))?;
+    out.done(&format!("exported {name} from {} to {}", found.site_name, path.display()))
+}
+
+fn write_archive(input: &mut dyn Read, mut sink: impl Write, compresses: bool) -> io::Result<()> {
+    if !compresses {
+        return volume::to_user(input, &mut sink).and_then(|()| sink.flush());
+    }
+    let mut encoder = GzEncoder::new(sink, Compression::default());
+    volume::to_user(input, &mut encoder)?;
+    encoder.finish()?.flush()
+}
+
+impl VolumeExportArgs {
+    /// The file that gets the archive's name once it is whole.
+    fn partial_file(&self) -> Result<tempfile::NamedTempFile, CliError> {
+        let path = &self.output;
+        if path.extension().is_some_and(|its| ["bz2", "xz", "zip", "zst"].iter().any(|other| its == *other)) {
+            return Err(refusal(
+                path.display(),
+                "only gzip is built in",
+                "name a .tar.gz, or pipe standard output to a compressor",
+            ));
+        }
+        match path.symlink_metadata() {
+            Ok(found) if !found.is_file() => {
+                Err(refusal(path.display(), "it is no regular file", "name a file, or redirect standard output"))
+            }
+            Ok(_) if !self.force => Err(refusal(path.display(), "it exists", "name another file, or pass `--force`")),
+            _ => tempfile::Builder::new()
+                .prefix("godwit-export-")
+                .suffix(".partial")
+                .tempfile_in(path.parent().unwrap_or(Path::new(".")))
+                .map_err(CliError::file("write", path)),
+        }
+    }
+}
+
+pub(super) async fn import(api: &ApiClient, args: &VolumeImportArgs, out: Out) -> Result<(), CliError> {
+    let (name, tenant) = (&args.volume, args.tenant.tenant.as_deref());
+    let source: Box<dyn Read + Send> = match args.file.to_str() {
+        Some("-") if io::stdin().is_terminal() => {
+            return Err(refusal("standard input", "it is a terminal", "name an archive, or redirect it"));
+        }
+        Some("-") => Box::new(io::stdin()),
+        _ => Box::new(File::open(&args.file).map_err(CliError::file("read", &args.file))?),
+    };
+    let before = volumes::list(api, tenant, out).await?;
+    let files = RemoteFiles::of_volume_at(name, tenant, args.site(&before)?);
+    let work = move |_: &mut dyn BufRead, output: &mut dyn Write| {
+        volume::from_user(&mut BufReader::new(source), output, &|path| note_skipped(&path.to_string_lossy()))
+    };
+    let action = FileAction::Import { replace: args.replace };
+    files.exchange(api, &action, &format!("import {name}"), work, out).await.map_err(|error| match error {
+        CliError::Io { what, source } if source.kind() != io::ErrorKind::BrokenPipe => {
+            refusal(what, &source.to_string(), "no volume has changed; give a whole tar archive, plain or with gzip")
+        }
+        other => other,
+    })?;
+    note_namesakes(name, &before, &volumes::list(api, tenant, out).await?);
+    out.done(&format!("imported {name}"))
+}
+
+impl VolumeImportArgs {
+    /// The site that is to keep the volume; none for the command's own.
+    fn site(&self, list: &VolumeList) -> Result<Option<String>, CliError> {
+        let is_rival = |one: &&VolumeView| one.name == self.volume && !list.foreign.contains(&one.site);
+        let mut rivals: Vec<_> = list.volumes.iter().chain(&list.unreachable).filter(is_rival).collect();
+        // A shared volume is listed for each of its containers.
+        rivals.dedup_by_key(|one| one.site);
+        match (&self.site, &rivals[..]) {
+            (None, [one]) => Ok(Some(one.site.to_string())),
+            (None, [_, _, ..]) => Err(refusal(&self.volume, "several sites have one", "choose one with `--site`")),
+            (named, _) => Ok(named.clone()),
+        }
+    }
+}
+
+fn note_namesakes(name: &str, before: &VolumeList, after: &VolumeList) {
+    let is_former = |one: &&VolumeView| one.name.starts_with(&format!("{name}.")) && !before.volumes.contains(one);
+    for former in after.volumes.iter().filter(is_former) {
+        eprintln!("note: the former volume is now {0}; `godwit volume rm {0}` deletes it", former.name);
+    }
+    let sites: Vec<_> = after.volumes.iter().filter(|one| one.name == name).map(|one| one.site_name.as_str()).collect();
+    if sites.len() > 1 {
+        eprintln!("note: {} each have a volume {name}; `godwit volume rm --site` deletes one", sites.join(" and "));
+    }
+}

@@ -1,0 +1,70 @@
+//! `godwit volume`: lists, deletes, exports and imports named volumes.
+
+mod archive;
+
+use clap::{Args, Subcommand};
+use reqwest::Method;
+
+use crate::api::view::VolumeView;
+use crate::client::ApiClient;
+use crate::client::volumes::{list, query_at, warn_of_namesakes};
+use crate::terminal::error::CliError;
+use crate::terminal::output::Out;
+use crate::terminal::output::table::{or_dash, table};
+use archive::{VolumeExportArgs, VolumeImportArgs};
+
+/// The subcommands.
+#[derive(Debug, Subcommand)]
+pub enum VolumeCommand {
+    /// List the named volumes, with their sites and containers
+    #[command(visible_alias = "ls", after_help = "Examples:\n  godwit volume list")]
+    List(Tenant),
+    /// Delete volumes that no container uses, with their data
+    #[command(after_help = "Examples:\n  godwit volume rm pgdata")]
+    Rm {
+        /// The volume's name
+        #[arg(required = true, value_name = "VOLUME")]
+        volumes: Vec<String>,
+        /// Delete only the one at this site [default: at every site]
+        #[arg(long)]
+        site: Option<String>,
+        /// Whose they are
+        #[command(flatten)]
+        tenant: Tenant,
+    },
+    /// Write a volume's files to a tar archive
+    Export(VolumeExportArgs),
+    /// Make a volume from a tar archive, for the next container that names it
+    Import(VolumeImportArgs),
+}
+
+/// The tenant of the volumes.
+#[derive(Args, Debug)]
+pub struct Tenant {
+    /// The volumes' tenant [default: the user's tenant]
+    #[arg(long)]
+    tenant: Option<String>,
+}
+
+/// `godwit volume`.
+pub async fn run(api: &ApiClient, command: VolumeCommand, out: Out) -> Result<(), CliError> {
+    match command {
+        VolumeCommand::List(Tenant { tenant }) => {
+            let row = |one: &VolumeView| vec![one.name.clone(), one.site_name.clone(), or_dash(one.container.clone())];
+            let found = list(api, tenant.as_deref(), out).await?;
+            warn_of_namesakes(&found, |_| true);
+            out.show(&found, |found| {
+                table(&["NAME", "SITE", "CONTAINER"], &found.volumes.iter().map(row).collect::<Vec<_>>())
+            })
+        }
+        VolumeCommand::Export(args) => archive::export(api, &args, out).await,
+        VolumeCommand::Import(args) => archive::import(api, &args, out).await,
+        VolumeCommand::Rm { volumes, site, tenant } => {
+            let query = query_at(tenant.tenant.as_deref(), site);
+            for name in &volumes {
+                api.act(Method::DELETE, &["v1", "volumes", name], &query).await?;
+            }
+            out.done(&format!("removed {}", volumes.join(", ")))
+        }
+    }
+}

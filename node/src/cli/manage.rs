@@ -1,0 +1,72 @@
+//! Lists and dispatches the commands under "Manage containers".
+
+use clap::Subcommand;
+
+use super::commands::{apply, backup, check, containers, cp, down, image, load, stats, update, volumes};
+use crate::client::ApiClient;
+use crate::terminal::error::CliError;
+use crate::terminal::output::Out;
+
+// The help lists the variants in this order.
+#[derive(Debug, Subcommand)]
+pub enum ManageCommand {
+    /// Start stopped containers
+    Start(containers::StartArgs),
+    /// Stop containers; they stay registered until `rm`
+    Stop(containers::StopArgs),
+    /// Stop containers and start them again
+    Restart(update::RestartArgs),
+    /// Change a container in place: image, environment, limits, constraints and more
+    Update(Box<update::UpdateArgs>),
+    /// Return a container to an earlier revision, or cancel its update
+    Rollback(update::RollbackArgs),
+    /// List a container's revisions
+    History(update::history::HistoryArgs),
+    /// Print a container's command, environment and options as JSON
+    Inspect(check::InspectArgs),
+    /// Show the CPU and memory use of containers
+    Stats(stats::StatsArgs),
+    /// Copy files into or out of a container or a volume
+    Cp(cp::CpArgs),
+    /// Run the services of a Compose file, and change those that differ from it
+    Apply(apply::ApplyArgs),
+    /// Remove the containers of a Compose file
+    Down(down::DownArgs),
+    /// Load an image from a `docker save` archive or an OCI layout in a tar file
+    Load(load::LoadArgs),
+    /// Remove an image from this site
+    Rmi(load::RmiArgs),
+    /// List, remove and prune the images of your sites
+    #[command(subcommand)]
+    Image(image::ImageCommand),
+    /// List, export, import and delete named volumes
+    #[command(subcommand)]
+    Volume(volumes::VolumeCommand),
+    /// Save a running container with its memory and files in an encrypted file
+    Checkpoint(backup::CheckpointArgs),
+    /// Bring a container back from a file of `checkpoint`, with a new id and address
+    Restore(backup::RestoreArgs),
+}
+
+/// Runs one of these commands.
+pub async fn run(api: &ApiClient, command: ManageCommand, out: Out) -> Result<(), CliError> {
+    match command {
+        ManageCommand::Start(args) => containers::start(api, &args, out).await,
+        ManageCommand::Stop(args) => containers::stop(api, &args, out).await,
+        ManageCommand::Update(args) => update::update(api, *args, out).await,
+        ManageCommand::Restart(args) => update::restart(api, &args, out).await,
+        ManageCommand::Rollback(args) => update::rollback(api, &args, out).await,
+        ManageCommand::History(args) => update::history::history(api, &args, out).await,
+        ManageCommand::Inspect(args) => check::inspect(api, &args, out).await,
+        ManageCommand::Stats(args) => stats::stats(api, &args, out).await,
+        ManageCommand::Cp(args) => cp::cp(api, &args, out).await,
+        ManageCommand::Apply(args) => apply::apply(api, &args, out).await,
+        ManageCommand::Down(args) => down::down(api, &args, out).await,
+        ManageCommand::Load(args) => load::load(api, &args, out).await,
+        ManageCommand::Rmi(args) => load::rmi(api, &args, out).await,
+        ManageCommand::Image(command) => image::run(api, command, out).await,
+        ManageCommand::Volume(command) => volumes::run(api, command, out).await,
+        ManageCommand::Checkpoint(args) => backup::checkpoint(api, &args, out).await,
+        ManageCommand::Restore(args) => backup::restore(api, &args, out).await,
+    }
+}

@@ -1,0 +1,76 @@
+//! The table of offers, and the remedies for those that have failed.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use godwit_protocol::record::bid::Reason;
+
+use crate::api::view::{OfferState, OfferView};
+use crate::terminal::output::table::{or_dash, short, table, time_of_day};
+
+/// One line for each remedy, naming the containers whose last offer failed for that reason.
+pub fn stayed(offers: &[OfferView]) -> Vec<String> {
+    let (mut seen, mut by_remedy) = (BTreeSet::new(), BTreeMap::<String, Vec<&str>>::new());
+    // The newest come first.
+    for last in offers.iter().filter(|offer| seen.insert(offer.container)) {
+        if let Some(advice) = remedies(last).filter(|_| last.state == OfferState::Ended) {
+            by_remedy.entry(advice).or_default().push(&last.container_name);
+        }
+    }
+    by_remedy.into_iter().map(|(advice, names)| format!("{} stayed: {advice}", names.join(", "))).collect()
+}
+
+/// The remedies for a failed offer, derived from its declines.
+pub fn remedies(offer: &OfferView) -> Option<String> {
+    if offer.bids.is_empty() && offer.declines.is_empty() {
+        return Some("no other site answered: `godwit sites` shows which are up".to_owned());
+    }
+    let all: BTreeSet<&str> = offer.declines.iter().filter_map(|decline| remedy(&decline.reason)).collect();
+    (!all.is_empty()).then(|| all.into_iter().collect::<Vec<_>>().join("; "))
+}
+
+/// What an operator can do about a decline.
+fn remedy(reason: &Reason) -> Option<&'static str> {
+    Some(match reason {
+        Reason::Cpu => {
+            "`godwit sites` shows each site's load: make room there, or lower its `--cpu-reservation` with `godwit update`"
+        }
+        Reason::Memory => {
+            "`godwit sites` shows each site's load: make room there, or lower its `--memory-reservation` with `godwit update`"
+        }
+        Reason::Draining => "a draining site declines all containers: run `godwit drain --off` there",
+        Reason::Criu | Reason::GpuState => "`godwit doctor` at the other sites shows what they lack",
+        _ => return None,
+    })
+}
+
+pub fn offers_table(offers: &[OfferView]) -> String {
+    let row = |offer: &OfferView| {
+        vec![
+            short(&offer.offer),
+            time_of_day(offer.opened),
+            offer.container_name.clone(),
+            offer.source_name.clone(),
+            offer.why.clone(),
+            state(offer.state).to_owned(),
+            or_dash(offer.winner_name.clone()),
+            offer.bids.len().to_string(),
+            offer.declines.len().to_string(),
+            offer.attempt.to_string(),
+            or_dash(offer.ended.clone()),
+        ]
+    };
+    let headings =
+        ["OFFER", "OPENED", "CONTAINER", "SOURCE", "WHY", "STATE", "WINNER", ">BIDS", ">DECLINES", ">ATTEMPT", "ENDED"];
+    table(&headings, &offers.iter().map(row).collect::<Vec<_>>())
+}
+
+pub fn state(state: OfferState) -> &'static str {
+    match state {
+        OfferState::Bidding => "bidding",
+        OfferState::Awarded => "awarded",
+        OfferState::Ready => "ready",
+        OfferState::Received => "received",
+        OfferState::Done => "done",
+        OfferState::Ended => "ended",
+    }
+}

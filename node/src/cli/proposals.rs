@@ -1,0 +1,96 @@
+//! Proposals that travel through the mesh: sends them, and waits for their outcome.
+
+use std::time::Duration;
+
+use clap::Args;
+use godwit_deadline::scaled;
+use tokio::time::{Instant, sleep};
+
+use crate::api::view::{ProposalState, ProposalView, Propose, ProposedChange, StatusView};
+use crate::client::ApiClient;
+use crate::terminal::error::CliError;
+use crate::terminal::output::Out;
+use crate::terminal::output::table::short;
+
+/// Validators that approve by themselves have answered by then.
+pub const ANSWER_WAIT: Duration = Duration::from_secs(8);
+
+/// The way of a proposal to the other validators.
+#[derive(Args, Clone, Copy, Debug, Default)]
+pub struct Delivery {
+    /// Send the proposal through the mesh [default at a site that `godwit up` or `join` has set up]
+    #[arg(long, conflicts_with = "print")]
+    pub send: bool,
+    /// Print the proposal, to be carried to the other validators [default at other sites]
+    #[arg(long)]
+    pub print: bool,
+}
+
+impl Delivery {
+    /// Whether the proposal goes through the mesh.
+    pub async fn is_sent(self, api: &ApiClient) -> Result<bool, CliError> {
+        if self.send || self.print {
+            return Ok(self.send);
+        }
+        Ok(api.get::<StatusView>(&["v1", "status"], &[]).await?.operator.is_some())
+    }
+}
+
+pub async fn propose(api: &ApiClient, action: ProposedChange, force: bool) -> Result<ProposalView, CliError> {
+    Ok(api.post(&["v1", "proposals"], &Propose { action, force }).await?)
+}
+
+/// Sends a proposal, and prints its state after a short wait.
+pub async fn send(api: &ApiClient, action: ProposedChange, force: bool, out: Out) -> Result<(), CliError> {
+    report(&settled(api, propose(api, action, force).await?, scaled(ANSWER_WAIT), out).await?, out)
+}
+
+/// A proposal once it has ended, or as it is after `wait`.
+pub async fn settled(
+    api: &ApiClient,
+    mut proposal: ProposalView,
+    wait: Duration,
+    out: Out,
+) -> Result<ProposalView, CliError> {
+    let (bar, deadline) = (out.progress(without_count(&proposal.what)), Instant::now() + wait);
+    let mut explain_at = Some(Instant::now() + scaled(ANSWER_WAIT) * 4);
+    while proposal.state == ProposalState::Pending && Instant::now() < deadline {
+        sleep(Duration::from_millis(100)).await;
+        let all: Vec<ProposalView> = api.get(&["v1", "proposals"], &[]).await?;
+        proposal = all.into_iter().find(|other| other.proposal == proposal.proposal).unwrap_or(proposal);
+        if explain_at.take_if(|at| *at < Instant::now()).is_some() {
+            bar.suspend(|| out.remark(state_text(&proposal).trim_end()));
+        }
+    }
+    bar.finish_and_clear();
+    Ok(proposal)
+}
+
+pub fn report(proposal: &ProposalView, out: Out) -> Result<(), CliError> {
+    match proposal.state {
+        ProposalState::Pending | ProposalState::Committed => out.show(proposal, state_text),
+        _ => Err(CliError::Verdict(state_text(proposal).trim_end().to_owned())),
+    }
+}
+
+pub fn state_text(proposal: &ProposalView) -> String {
+    match proposal.state {
+        ProposalState::Pending => pending_text(proposal),
+        state => format!("{}: {}\n", format!("{state:?}").to_lowercase(), proposal.what),
+    }
+}
+
+pub fn pending_text(proposal: &ProposalView) -> String {
+    let (has, needs) = (proposal.approved_by.len(), proposal.approvals_needed);
+    let next = proposal.blocked.clone().unwrap_or_else(|| {
+        format!("run `godwit member approve {}` at: {}", short(&proposal.proposal), proposal.waiting_for.join(", "))
+    });
+    let text = format!("pending: {}\nit has {has} of {needs} approvals; {next}\n", proposal.what);
+    // `godwit join` shows another site's words.
+    text.chars().filter(|c| *c == '\n' || !c.is_control()).collect()
+}
+
+/// A proposal's description without the resulting number of validators, which holds only if no other change commits first.
+pub fn without_count(what: &str) -> &str {
+    what.rsplit_once("; then ").map_or(what, |(change, _)| change)
+}

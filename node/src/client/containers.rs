@@ -1,0 +1,100 @@
+//! Deploys and revises containers, and shows the progress until the site answers.
+
+use futures::StreamExt;
+use godwit_protocol::MilliCpu;
+use serde::Serialize;
+
+use super::ApiClient;
+use crate::api::request::Notice;
+use crate::api::view::{ContainerView, Deploy, Revised, SiteView};
+use crate::terminal::error::CliError;
+use crate::terminal::output::{Out, measure_bytes};
+
+/// Deploys a container, and shows the progress of its image.
+pub async fn deploy(api: &ApiClient, deploy: &Deploy, out: Out) -> Result<ContainerView, CliError> {
+    let bar = out.progress(&format!("deploy {}", deploy.image));
+    // Listening first: the pull may begin at once.
+    let mut notices = api.notices().await?;
+    let answered = api.post::<_, ContainerView>(&["v1", "containers"], deploy);
+    tokio::pin!(answered);
+    let container = loop {
+        tokio::select! {
+            answer = &mut answered => break answer?,
+            Some(Ok(Notice::Progress { subject, task, done, total })) = notices.next() => {
+                if subject == deploy.image.as_str() {
+                    measure_bytes(&bar, &task, done, total);
+                }
+            }
+            else => break answered.await?,
+        }
+    };
+    bar.finish_and_clear();
+    Ok(container)
+}
+
+/// The number of GPUs of a site, or of this one.
+pub async fn all_gpus(api: &ApiClient, site: Option<&str>) -> Result<u16, CliError> {
+    let sites: Vec<SiteView> = api.get(&["v1", "sites"], &[]).await?;
+    let is_it =
+        |one: &&SiteView| site.map_or(one.local, |name| one.name == name || one.site.to_string().starts_with(name));
+    let count = sites.iter().find(is_it).and_then(|one| u16::try_from(one.capacity.as_ref()?.gpu.total).ok());
+    count.filter(|count| *count > 0).ok_or_else(|| CliError::Input {
+        what: "all GPUs".to_owned(),
+        reason: "the site has none".to_owned(),
+        remedy: "`godwit sites` shows which have; name one with `--site`".to_owned(),
+    })
+}
+
+/// Warns at deployment, and not only at the first failed migration.
+pub async fn warn_if_too_large(api: &ApiClient, container: &ContainerView, out: Out) {
+    let mut sites: Vec<SiteView> = api.get(&["v1", "sites"], &[]).await.unwrap_or_default();
+    if !container.local {
+        sites.iter_mut().for_each(|site| site.local = site.site == container.owner);
+    }
+    let reserved = container.reservation.cpu_m.unwrap_or(container.cpu_m);
+    if is_too_large(reserved, &sites) && container.confinement.as_ref().is_none_or(|its| !its.must_stay) {
+        out.remark(
+            "warning: this container may not be able to migrate. It reserves all CPUs of every other site: deploy it \
+             with fewer `--cpus`, or with a `--cpu-reservation`",
+        );
+    }
+}
+
+/// Whether every other site with known capacity would decline this CPU reservation.
+pub fn is_too_large(cpu: MilliCpu, sites: &[SiteView]) -> bool {
+    let mut others = sites.iter().filter(|site| !site.local).filter_map(|site| site.capacity.as_ref()).peekable();
+    // All of a site is too much: every site has some load of its own.
+    others.peek().is_some() && others.all(|has| u64::from(cpu.0) >= has.cpu_m.total)
+}
+
+/// Posts to a container's route `revisions` or `rollback`, and shows the progress until the answer comes.
+pub async fn revise(
+    api: &ApiClient,
+    name: &str,
+    route: &str,
+    request: &(impl Serialize + Sync),
+    out: Out,
+) -> Result<Revised, CliError> {
+    let container: ContainerView = api.get(&["v1", "containers", name], &[]).await?;
+    let (id, bar) = (container.container.to_string(), out.progress(&format!("update {}", container.name)));
+    let (mut notices, path) = (api.notices().await?, ["v1", "containers", &id, route]);
+    let show_progress = async {
+        while let Some(Ok(notice)) = notices.next().await {
+            if let Notice::Progress { subject, task, done, total } = notice
+                && subject == id
+            {
+                if total == 0 {
+                    bar.set_style(indicatif::ProgressStyle::default_spinner());
+                }
+                measure_bytes(&bar, &task, done, total);
+            }
+        }
+        std::future::pending().await
+    };
+    let answer = tokio::select! {
+        answer = api.post(&path, request) => answer,
+        never = show_progress => never,
+    };
+    bar.finish_and_clear();
+    Ok(answer?)
+}

@@ -1,0 +1,13 @@
+//! Turns flags, limits, ports and mounts into the parts of a deployment, for commands and for Compose files.
+//!
+//! Invariant: knows no site.
+
+pub mod constraints;
+pub mod host_options;
+pub mod limits;
+pub mod mode;
+pub mod mounts;
+pub mod ports;
+pub mod process;
+pub mod run_options;
+pub mod text;
