@@ -16,12 +16,26 @@ type Layers = &'static [&'static [&'static str]];
 
 const NODE: Layers = &[
     &["cli"],
-    &["daemon"],
+    &["project"],
+    &["files"],
+    &["client", "compose"],
+    &["deployment"],
+    &["terminal", "daemon"],
     &["config"],
     &["api", "chunks", "runtime", "storage"],
     &["copy"],
     &["monitor", "options"],
     &["clock", "error", "volume"],
+];
+
+/// The rows below `commands` have what several commands share.
+const CLI: Layers = &[
+    &["args"],
+    &["help", "manage"],
+    &["commands"],
+    &["amendments", "draining"],
+    &["approvals", "changes", "checks", "container_text", "founding", "members", "offers", "proposals"],
+    &["ledger_source", "logging", "settings"],
 ];
 
 const RUNTIME: Layers = &[
@@ -71,7 +85,7 @@ const DAEMON: Layers = &[
 
 /// The modules of [`NODE`] whose children have layers too. An item that such a module defines itself needs a layer as soon as a
 /// child imports it.
-const NESTED: &[(&str, Layers)] = &[("daemon", DAEMON), ("runtime", RUNTIME)];
+const NESTED: &[(&str, Layers)] = &[("cli", CLI), ("daemon", DAEMON), ("runtime", RUNTIME)];
 
 /// The crate roots, and the released paths, which re-export from every layer.
 const UNLAYERED: [&str; 4] = ["lib", "main", "bin", "compat"];
@@ -90,6 +104,15 @@ fn imports_point_one_way() {
     let files = product_files("node/src/");
     assert!(files.len() > 100, "only {} files were found", files.len());
     let found = violations(&files, NESTED);
+    assert!(found.is_empty(), "{}", found.join("\n"));
+}
+
+#[test]
+fn no_command_imports_another() {
+    let files = product_files("node/src/");
+    let commands = files.values().filter(|source| command_of(&source.module).is_some()).count();
+    assert!(commands > 40, "only {commands} files of commands were found");
+    let found = imports_between_commands(&files);
     assert!(found.is_empty(), "{}", found.join("\n"));
 }
 
@@ -116,7 +139,8 @@ fn no_file_is_too_long() {
 fn an_import_in_the_wrong_direction_is_found_however_it_is_written() {
     let check = |path: &str, text: &str| {
         let facade = "pub use doctor::Check; pub use error::{Error, ErrorKind};";
-        violations(&parse_all(&[("daemon/mod.rs", ""), ("runtime/mod.rs", facade), (path, text)]), NESTED)
+        let files = [("cli/mod.rs", ""), ("daemon/mod.rs", ""), ("runtime/mod.rs", facade), (path, text)];
+        violations(&parse_all(&files), NESTED)
     };
     assert_eq!(check("runtime/disk.rs", "use crate::api::View;"), ["runtime/disk.rs: runtime must not import api"]);
     for (path, wrong) in [
@@ -138,6 +162,11 @@ fn an_import_in_the_wrong_direction_is_found_however_it_is_written() {
         ("runtime/logs/mod.rs", "use crate::runtime::{self, ErrorKind};"),
         ("daemon/failover/copy.rs", "use crate::daemon::lifecycle::Lifecycle;"),
         ("daemon/context.rs", "use super::host::Host;"),
+        ("cli/offers.rs", "use super::commands::migrate;"),
+        ("project/plan.rs", "use crate::cli::CliError;"),
+        ("project/plan.rs", "use crate::daemon::say;"),
+        ("compose/mod.rs", "use crate::client::ApiClient;"),
+        ("daemon/mod.rs", "use crate::client::ApiClient;"),
         ("runtime/new.rs", ""),
         ("new/mod.rs", ""),
     ] {
@@ -155,6 +184,31 @@ fn an_import_in_the_wrong_direction_is_found_however_it_is_written() {
         ("runtime/disk.rs", "impl S { #[cfg(test)] fn f() { crate::cli::run() } }"),
         ("runtime/disk.rs", "m! { pub(in crate::runtime) fn f(self) { g(self.cli, \"crate::cli\") } }"),
         ("compat.rs", "pub use crate::cli::CliError;"),
+    ] {
+        assert_eq!(check(path, right), [""; 0], "{right}");
+    }
+}
+
+#[test]
+fn an_import_of_another_command_is_found_however_it_is_written() {
+    let check = |path: &str, text: &str| imports_between_commands(&parse_all(&[(path, text)]));
+    assert_eq!(
+        check("cli/commands/down.rs", "use super::apply::remove;"),
+        ["cli/commands/down.rs: down must not import the command apply"]
+    );
+    for (path, wrong) in [
+        ("cli/commands/down.rs", "fn f() { super::apply::remove() }"),
+        ("cli/commands/down.rs", "use super::*;"),
+        ("cli/commands/down.rs", "use crate::cli::commands;"),
+        ("cli/commands/setup/leave.rs", "use crate::cli::{commands::drain::POLL, offers};"),
+        ("cli/commands/setup/leave.rs", "#[command(after_help = super::super::drain::EXAMPLES)] struct S;"),
+    ] {
+        assert_eq!(check(path, wrong).len(), 1, "{path}: {wrong}");
+    }
+    for (path, right) in [
+        ("cli/commands/setup/leave.rs", "use super::service; use crate::{cli::draining, client::volumes};"),
+        ("cli/commands/volumes/mod.rs", "use archive::export; use std::fs;"),
+        ("cli/manage.rs", "use super::commands::{apply, down};"),
     ] {
         assert_eq!(check(path, right), [""; 0], "{right}");
     }
@@ -226,6 +280,9 @@ fn violations(files: &Files, nested: &[(&str, Layers)]) -> Vec<String> {
                 (Some(layers), [parent, from, ..], [top, rest @ ..]) if parent == top => {
                     check(layers, from, rest.first().map_or("the parent module", |name| origin(files, parent, name)))
                 }
+                (_, [from, ..], [to, ..]) if to == "daemon" && !["cli", "daemon"].contains(&from.as_str()) => {
+                    Err(format!("{from} must not import daemon, which only cli may"))
+                }
                 _ => check(NODE, &module[0], path.first().map_or("the crate root", String::as_str)),
             };
             found.extend(checked.err().map(|problem| format!("{file}: {problem}")));
@@ -234,6 +291,29 @@ fn violations(files: &Files, nested: &[(&str, Layers)]) -> Vec<String> {
     found.sort();
     found.dedup();
     found
+}
+
+/// Every path by which a command names another, or the module that has them all.
+fn imports_between_commands(files: &Files) -> Vec<String> {
+    let mut found = Vec::new();
+    for (file, Source { module, references, .. }) in files {
+        let Some(from) = command_of(module).filter(|name| *name != "*") else { continue };
+        let others = references.iter().filter_map(|path| command_of(path)).filter(|to| *to != from);
+        found.extend(others.map(|to| format!("{file}: {from} must not import the command {to}")));
+    }
+    found.sort();
+    found.dedup();
+    found
+}
+
+/// The child of `cli::commands` in which a path lies; `*` for that module itself.
+fn command_of(path: &[String]) -> Option<&str> {
+    match path {
+        [cli, commands, rest @ ..] if cli == "cli" && commands == "commands" => {
+            Some(rest.first().map_or("*", String::as_str))
+        }
+        _ => None,
+    }
 }
 
 /// The child from which `parent` imports a name, or else that name: `runtime::Check` comes from `doctor`.
