@@ -5,13 +5,12 @@ use std::time::{Duration, Instant};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use reqwest::Method;
-use serde_json::json;
 
 use super::conflicts::{group_of, joins};
 use super::containers::{containers_of, joiners_first, remove, spec_of};
 use super::plan::{Plan, Step, changes_constraints};
 use super::{Action, ApplyFlags, addresses, of_service, restore, summary};
-use crate::api::view::{ChangeOutcome, ContainerState, ContainerView, Health, OnSiteLoss};
+use crate::api::view::{ChangeOutcome, ContainerState, ContainerView, Health, OnSiteLoss, Update};
 use crate::client::{ApiClient, containers, volumes};
 use crate::compose::Condition;
 use crate::terminal::error::CliError;
@@ -159,7 +158,7 @@ async fn end_unwanted_protection(api: &ApiClient, Step { wanted, old, .. }: &Ste
     let protected = old.as_ref().filter(|old| old.spec.options.group.is_some() && old.view.protection.is_some());
     if let Some(old) = protected.filter(|_| wanted.on_site_loss == OnSiteLoss::Wait) {
         let path = ["v1", "containers", &old.view.container.to_string(), "update"];
-        api.post_empty(&path, &json!({ "on_site_loss": OnSiteLoss::Wait })).await?;
+        api.post_empty(&path, &Update { on_site_loss: Some(OnSiteLoss::Wait), ..Update::default() }).await?;
         eprintln!("note: the group of {} is no longer protected: the file sets no `on_site_loss`", old.view.name);
     }
     Ok(())
@@ -174,7 +173,8 @@ async fn change_in_place(api: &ApiClient, step: &mut Step<'_>, flags: &ApplyFlag
     let Some(old) = old.as_ref().map(|old| &old.view).filter(|_| *action != Action::Unchanged) else { return Ok(()) };
     let id = old.container.to_string();
     if changes_constraints(api, wanted, old).await? {
-        api.post_empty(&["v1", "containers", &id, "update"], &json!({ "constraints": wanted.constraints })).await?;
+        let update = Update { constraints: wanted.constraints.clone(), ..Update::default() };
+        api.post_empty(&["v1", "containers", &id, "update"], &update).await?;
         let changed: ContainerView = api.get(&["v1", "containers", &id], &[]).await?;
         if changed.confinement.is_some_and(|its| its.violation.is_some()) {
             eprintln!("note: {0} is at an excluded site until `godwit migrate {0}`", old.name);
