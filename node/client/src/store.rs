@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 use std::io::Read;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use godwit_access::directory::RESPONSE_MAX;
@@ -11,6 +11,7 @@ use godwit_access::view::{Query, View};
 use godwit_file::WriteOptions;
 use godwit_ledger::genesis::VersionedGenesis;
 use godwit_protocol::{ClientId, Time};
+use parking_lot::Mutex;
 use tracing::warn;
 
 /// Sequence numbers that one write reserves: a day's messages, or a second of the clock.
@@ -88,10 +89,10 @@ impl Cache {
     /// Writes a view away from the loop. Of several that wait for the disk, only the last is written.
     pub fn save(&self, view: &View) {
         let (path, waiting) = (self.path.clone(), Arc::clone(&self.waiting));
-        *waiting.bytes.lock().unwrap_or_else(PoisonError::into_inner) = view.to_bytes().ok();
+        *waiting.bytes.lock() = view.to_bytes().ok();
         tokio::task::spawn_blocking(move || {
             let _writing = waiting.writer.lock();
-            let bytes = waiting.bytes.lock().unwrap_or_else(PoisonError::into_inner).take();
+            let bytes = waiting.bytes.lock().take();
             bytes.into_iter().for_each(|bytes| save(&path, &bytes));
         });
     }

@@ -124,8 +124,8 @@ impl ApiClient {
             ApiProblem(ApiProblem),
         }
         let path = ["v1", "health"];
-        let told: HealthReply = read(self.request(Method::GET, &path, &[], None::<&()>).await?, &path).await?;
-        match told {
+        let reply: HealthReply = read(self.request(Method::GET, &path, &[], None::<&()>).await?, &path).await?;
+        match reply {
             HealthReply::Health(health) => Ok(health),
             HealthReply::ApiProblem(problem) => Err(ApiError::Refused(problem)),
         }

@@ -50,11 +50,11 @@ pub async fn follow(args: &FollowArgs, config: Option<&Path>, out: Out) -> Resul
 pub async fn follow_ledger(
     config: Config,
     until: Option<u64>,
-    told: &mut (dyn FnMut(&Followed) + Send),
+    on_progress: &mut (dyn FnMut(&Followed) + Send),
 ) -> Result<Followed, CliError> {
     let failed =
         |error: anyhow::Error| CliError::Part { what: "follow the ledger", source: error.into(), remedy: None };
-    crate::daemon::observer::follow(config, until, told).await.map_err(failed)
+    crate::daemon::observer::follow(config, until, on_progress).await.map_err(failed)
 }
 
 fn progress_text(at: &Followed) -> String {

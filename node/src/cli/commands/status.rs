@@ -89,14 +89,14 @@ pub async fn health(api: &ApiClient, out: Out) -> Result<(), CliError> {
 pub(in crate::cli) fn health_text(health: &HealthView) -> String {
     let problems = health.problems.iter().map(|problem| (Verdict::Fail, problem));
     let notes = health.notes.iter().map(|note| (Verdict::Warn, note));
-    let told: String =
+    let findings: String =
         problems.chain(notes).map(|(verdict, it)| finding(verdict, &it.problem, it.remedy.as_deref())).collect();
     let margin = health.validators.as_ref().filter(|it| it.margin >= 0).map(|it| {
         let verdict = if it.margin == 0 && !it.down.is_empty() { Verdict::Warn } else { Verdict::Pass };
         finding(verdict, &format!("{} of {} validators are up; {} more may fail", it.up, it.total, it.margin), None)
     });
-    let told = margin.unwrap_or_default() + &told;
-    if health.problems.is_empty() { finding(Verdict::Pass, "the site is healthy", None) + &told } else { told }
+    let findings = margin.unwrap_or_default() + &findings;
+    if health.problems.is_empty() { finding(Verdict::Pass, "the site is healthy", None) + &findings } else { findings }
 }
 
 /// Arguments of `godwit sites`.

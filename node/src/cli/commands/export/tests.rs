@@ -1,7 +1,7 @@
 //! Tests that every export format holds the same rows.
 
 use std::io::Write;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use godwit_ledger::block::{Block, Committed};
 use godwit_ledger::light::bundle::Bundle;
@@ -9,6 +9,7 @@ use godwit_ledger::testing::{Mesh, register};
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::record::register::Register;
 use godwit_protocol::{Message, encode};
+use parking_lot::Mutex;
 use parquet::file::reader::{FileReader, SerializedFileReader};
 
 use super::columns::ParquetSink;
@@ -20,7 +21,7 @@ struct Kept(Arc<Mutex<Vec<u8>>>);
 
 impl Write for Kept {
     fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
-        self.0.lock().unwrap().write(bytes)
+        self.0.lock().write(bytes)
     }
 
     fn flush(&mut self) -> std::io::Result<()> {
@@ -43,7 +44,7 @@ fn exported(make: impl FnOnce(Kept) -> Box<dyn Sink>, from: u64, to: u64) -> (u6
     let kept = Kept::default();
     let exporter = RowExporter::new(from..=to, make(kept.clone()));
     let count = exporter.write(&mut blocks().into_iter().map(Ok), &mut |_| ()).unwrap();
-    let bytes = kept.0.lock().unwrap().clone();
+    let bytes = kept.0.lock().clone();
     (count, bytes)
 }
 
@@ -102,7 +103,7 @@ fn a_members_text_begins_no_cell_of_the_csv_even_if_semicolons_separate_cells() 
     let kept = Kept::default();
     let exporter = RowExporter::new(1..=1, Box::new(CsvSink::new(kept.clone()).unwrap()));
     exporter.write(&mut mesh.chain.iter().map(|block| Ok(encode(block).unwrap())), &mut |_| ()).unwrap();
-    let text = String::from_utf8(kept.0.lock().unwrap().clone()).unwrap();
+    let text = String::from_utf8(kept.0.lock().clone()).unwrap();
     assert!(!text.contains([';', '\t']) && text.lines().count() == 2, "{text}");
     let row = csv::Reader::from_reader(text.as_bytes()).records().next().unwrap().unwrap();
     assert!(row.iter().all(|cell| !cell.starts_with(['=', '+', '-', '@'])), "{text}");
