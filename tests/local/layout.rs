@@ -35,7 +35,7 @@ const CLI: Layers = &[
     &["commands"],
     &["amendments", "draining"],
     &["approvals", "changes", "checks", "container_text", "founding", "members", "offers", "proposals"],
-    &["ledger_source", "logging", "settings"],
+    &["ledger_source", "logging", "settings", "several"],
 ];
 
 const RUNTIME: Layers = &[

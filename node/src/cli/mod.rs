@@ -25,6 +25,7 @@ mod members;
 mod offers;
 mod proposals;
 mod settings;
+mod several;
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -189,5 +190,7 @@ pub async fn run(cli: Cli) -> Result<(), CliError> {
     }
 }
 
+#[cfg(test)]
+mod scripted_tests;
 #[cfg(test)]
 mod tests;

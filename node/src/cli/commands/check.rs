@@ -3,6 +3,7 @@
 use clap::Args;
 
 use crate::api::view::{CheckView, SpecView};
+use crate::cli::several::Failures;
 use crate::client::ApiClient;
 use crate::terminal::error::CliError;
 use crate::terminal::output::Out;
@@ -59,8 +60,12 @@ pub struct InspectArgs {
 
 /// `godwit inspect`.
 pub async fn inspect(api: &ApiClient, args: &InspectArgs, out: Out) -> Result<(), CliError> {
+    let mut failures = Failures::default();
     for container in &args.containers {
-        out.json(&api.get::<SpecView>(&["v1", "containers", container, "spec"], &[]).await?)?;
+        let answer = api.get::<SpecView>(&["v1", "containers", container, "spec"], &[]).await;
+        if let Some(spec) = failures.check(container, answer)? {
+            out.json(&spec)?;
+        }
     }
-    Ok(())
+    failures.finish()
 }

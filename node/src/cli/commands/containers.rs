@@ -8,6 +8,7 @@ use reqwest::Method;
 
 use crate::api::view::{ContainerView, EndCause, LogItem, MemoryLossView, ProtectionView, Stream, TakeoverView};
 use crate::cli::container_text::{done, state, warn_if_excluded};
+use crate::cli::several::Failures;
 use crate::client::ApiClient;
 use crate::deployment::ports;
 use crate::terminal::error::{ApiError, CliError};
@@ -197,11 +198,15 @@ pub struct RmArgs {
 
 /// `godwit rm`.
 pub async fn remove(api: &ApiClient, args: &RmArgs, out: Out) -> Result<(), CliError> {
+    let mut failures = Failures::default();
     for container in &args.containers {
-        api.act(Method::DELETE, &["v1", "containers", container], &[("force", args.force.to_string())]).await?;
-        done(out, container, "removed")?;
+        let answer =
+            api.act(Method::DELETE, &["v1", "containers", container], &[("force", args.force.to_string())]).await;
+        if failures.check(container, answer)?.is_some() {
+            done(out, container, "removed")?;
+        }
     }
-    Ok(())
+    failures.finish()
 }
 
 /// Arguments of `godwit logs`.
@@ -253,11 +258,14 @@ pub struct StartArgs {
 
 /// `godwit start`.
 pub async fn start(api: &ApiClient, args: &StartArgs, out: Out) -> Result<(), CliError> {
+    let mut failures = Failures::default();
     for container in &args.containers {
-        api.act(Method::POST, &["v1", "containers", container, "start"], &[]).await?;
-        done(out, container, "started")?;
+        let answer = api.act(Method::POST, &["v1", "containers", container, "start"], &[]).await;
+        if failures.check(container, answer)?.is_some() {
+            done(out, container, "started")?;
+        }
     }
-    Ok(())
+    failures.finish()
 }
 
 /// Arguments of `godwit stop`.
@@ -271,9 +279,12 @@ pub struct StopArgs {
 
 /// `godwit stop`.
 pub async fn stop(api: &ApiClient, args: &StopArgs, out: Out) -> Result<(), CliError> {
+    let mut failures = Failures::default();
     for container in &args.containers {
-        api.act(Method::POST, &["v1", "containers", container, "stop"], &[]).await?;
-        done(out, container, "stopped")?;
+        let answer = api.act(Method::POST, &["v1", "containers", container, "stop"], &[]).await;
+        if failures.check(container, answer)?.is_some() {
+            done(out, container, "stopped")?;
+        }
     }
-    Ok(())
+    failures.finish()
 }

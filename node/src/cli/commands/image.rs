@@ -5,6 +5,7 @@ use godwit_protocol::{Bytes, Millis};
 
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::view::{ImageOrigin, PruneImages, RemoveImage, SiteImages, StoredImage, StoredImageList};
+use crate::cli::several::Failures;
 use crate::client::ApiClient;
 use crate::clock::now;
 use crate::terminal::error::{ApiError, CliError};
@@ -69,37 +70,38 @@ pub async fn run(api: &ApiClient, command: ImageCommand, out: Out) -> Result<(),
             Ok(())
         }
         ImageCommand::Rm { images, at: AtSites { site, all_sites }, dry_run } => {
-            let requests =
-                images.into_iter().map(|image| RemoveImage { image, site: site.clone(), all_sites, dry_run });
+            let requests = images
+                .into_iter()
+                .map(|image| (image.clone(), RemoveImage { image, site: site.clone(), all_sites, dry_run }));
             remove(api, "remove", requests.collect(), dry_run, out).await
         }
         ImageCommand::Prune { at: AtSites { site, all_sites }, uploads, dry_run } => {
-            remove(api, "prune", vec![PruneImages { site, all_sites, dry_run, uploads }], dry_run, out).await
+            let request = ("prune".to_owned(), PruneImages { site, all_sites, dry_run, uploads });
+            remove(api, "prune", vec![request], dry_run, out).await
         }
     }
 }
 
-/// Sends the requests up to the first refusal, and prints what they have removed.
+/// Sends the requests, each with its name for an error, and prints what they have removed.
 async fn remove(
     api: &ApiClient,
     route: &str,
-    requests: Vec<impl serde::Serialize>,
+    requests: Vec<(String, impl serde::Serialize)>,
     dry_run: bool,
     out: Out,
 ) -> Result<(), CliError> {
-    let (bar, mut all, mut refusal) = (out.progress("remove images"), StoredImageList::default(), None);
-    for request in requests {
-        match api.post::<_, StoredImageList>(&["v1", "images", route], &request).await {
-            Ok(list) => {
+    let (bar, mut all, mut refusals) = (out.progress("remove images"), StoredImageList::default(), Failures::default());
+    let sent = async {
+        for (name, request) in requests {
+            let answer = api.post::<_, StoredImageList>(&["v1", "images", route], &request).await;
+            if let Some(list) = refusals.check(&name, answer)? {
                 all.sites.extend(list.sites);
                 all.failed.extend(list.failed);
             }
-            Err(error) => {
-                refusal = Some(error);
-                break;
-            }
         }
+        refusals.finish()
     }
+    .await;
     bar.finish_and_clear();
     if !all.sites.is_empty() {
         out.show(&all, |all| removals(all, if dry_run { "would remove" } else { "removed" }))?;
@@ -109,7 +111,8 @@ async fn remove(
         let problem = ApiProblem::new(Kind::Conflict, failures(&all).collect::<Vec<_>>().join("; "));
         ApiError::Refused(problem.remedy("repeat the command with `--site` for a site's remedy"))
     });
-    refusal.or(failed).map_or(Ok(()), |error| Err(error.into()))
+    sent?;
+    failed.map_or(Ok(()), |error| Err(error.into()))
 }
 
 fn images(list: &StoredImageList) -> impl Iterator<Item = (&String, &StoredImage)> {

@@ -8,6 +8,7 @@ use futures::{StreamExt, stream};
 use godwit_protocol::PerMille;
 
 use crate::api::view::{ContainerState, ContainerView, StatsView};
+use crate::cli::several::Failures;
 use crate::client::ApiClient;
 use crate::terminal::error::{ApiError, CliError};
 use crate::terminal::output::Out;
@@ -38,10 +39,13 @@ pub struct StatsArgs {
 pub async fn stats(api: &ApiClient, args: &StatsArgs, out: Out) -> Result<(), CliError> {
     let mut is_first = true;
     loop {
-        let (rows, mut problems) = measure(api, &args.containers).await?;
+        let (rows, problems) = measure(api, &args.containers).await?;
         // A container that was named must answer once. Later its site may be away for a while.
         if std::mem::take(&mut is_first) && !args.containers.is_empty() && !problems.is_empty() {
-            return Err(problems.remove(0).1.into());
+            if !args.follow && !rows.is_empty() {
+                out.show(&rows, |rows| stats_table(rows))?;
+            }
+            return Failures::from(problems).finish();
         }
         match (args.follow, out.json) {
             (false, _) => out.show(&rows, |rows| stats_table(rows))?,

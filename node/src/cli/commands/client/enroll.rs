@@ -6,6 +6,7 @@ use godwit_protocol::bounded::{List, Text};
 use reqwest::Method;
 
 use crate::api::view::{ClientView, Enroll, Enrolled, Update, Updated};
+use crate::cli::several::Failures;
 use crate::client::ApiClient;
 use crate::terminal::error::CliError;
 use crate::terminal::output::Out;
@@ -41,10 +42,14 @@ pub async fn enroll(api: &ApiClient, args: EnrollArgs, out: Out) -> Result<(), C
     let enrolled: Enrolled = api.post(&["v1", "clients"], &request).await?;
     out.remark(&format!("client {} is enrolled as {}", short(&enrolled.client), enrolled.name));
     let update = Update { add_clients: List::first([args.client.to_string()]), ..Update::default() };
+    let mut failures = Failures::default();
     for container in &args.containers {
-        let _: Updated = api.post(&["v1", "containers", container, "update"], &update).await?;
-        out.remark(&format!("it is bound to {container}"));
+        let answer = api.post::<_, Updated>(&["v1", "containers", container, "update"], &update).await;
+        if failures.check(container, answer)?.is_some() {
+            out.remark(&format!("it is bound to {container}"));
+        }
     }
+    failures.finish()?;
     out.show(&enrolled, |enrolled| format!("{}\n", enrolled.address))
 }
 

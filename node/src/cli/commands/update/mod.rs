@@ -10,6 +10,7 @@ use reqwest::Method;
 
 use crate::api::view::{ContainerView, OnSiteLoss, Revise, Revised, RevisionOutcome, Rollback, Update, Updated};
 use crate::cli::container_text::{done, warn_if_excluded};
+use crate::cli::several::Failures;
 use crate::client::ApiClient;
 use crate::client::containers::revise;
 use crate::deployment::constraints::ConstraintArgs;
@@ -170,11 +171,14 @@ pub struct RestartArgs {
 
 /// `godwit restart`.
 pub async fn restart(api: &ApiClient, args: &RestartArgs, out: Out) -> Result<(), CliError> {
+    let mut failures = Failures::default();
     for container in &args.containers {
         let bar = out.progress(&format!("restart {container}"));
-        api.act(Method::POST, &["v1", "containers", container, "restart"], &[]).await?;
+        let answer = api.act(Method::POST, &["v1", "containers", container, "restart"], &[]).await;
         bar.finish_and_clear();
-        done(out, container, "restarted")?;
+        if failures.check(container, answer)?.is_some() {
+            done(out, container, "restarted")?;
+        }
     }
-    Ok(())
+    failures.finish()
 }

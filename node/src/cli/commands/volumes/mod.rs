@@ -6,6 +6,7 @@ use clap::{Args, Subcommand};
 use reqwest::Method;
 
 use crate::api::view::VolumeView;
+use crate::cli::several::Failures;
 use crate::client::ApiClient;
 use crate::client::volumes::{list, query_at, warn_of_namesakes};
 use crate::terminal::error::CliError;
@@ -61,10 +62,15 @@ pub async fn run(api: &ApiClient, command: VolumeCommand, out: Out) -> Result<()
         VolumeCommand::Import(args) => archive::import(api, &args, out).await,
         VolumeCommand::Rm { volumes, site, tenant } => {
             let query = query_at(tenant.tenant.as_deref(), site);
+            let (mut failures, mut removed) = (Failures::default(), Vec::new());
             for name in &volumes {
-                api.act(Method::DELETE, &["v1", "volumes", name], &query).await?;
+                let answer = api.act(Method::DELETE, &["v1", "volumes", name], &query).await;
+                removed.extend(failures.check(name, answer)?.map(|()| name.as_str()));
             }
-            out.done(&format!("removed {}", volumes.join(", ")))
+            if !removed.is_empty() {
+                out.done(&format!("removed {}", removed.join(", ")))?;
+            }
+            failures.finish()
         }
     }
 }
