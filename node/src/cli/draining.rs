@@ -25,10 +25,8 @@ const STAY_REMEDY: &str =
 
 /// Begins or ends the drain of a site, which is this one by default.
 pub async fn request(api: &ApiClient, site: Option<&str>, on: bool) -> Result<Draining, CliError> {
-    Ok(match site {
-        Some(site) => api.post(&["v1", "sites", site, "drain"], &Drain { on }).await?,
-        None => api.post(&["v1", "drain"], &Drain { on }).await?,
-    })
+    let (path, drain) = (site.map_or(vec!["v1", "drain"], |site| vec!["v1", "sites", site, "drain"]), Drain { on });
+    Ok(api.idempotent(|| api.post(&path, &drain)).await?)
 }
 
 pub async fn site_id(api: &ApiClient, site: Option<&str>) -> Result<Option<SiteId>, CliError> {

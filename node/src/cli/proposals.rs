@@ -53,6 +53,7 @@ pub async fn settled(
     out: Out,
 ) -> Result<ProposalView, CliError> {
     let (bar, deadline) = (out.progress(without_count(&proposal.what)), Instant::now() + wait);
+    let api = api.retrying();
     let mut explain_at = Some(Instant::now() + scaled(ANSWER_WAIT) * 4);
     while proposal.state == ProposalState::Pending && Instant::now() < deadline {
         sleep(Duration::from_millis(100)).await;

@@ -10,6 +10,8 @@ use serde_json::{Value, json};
 
 use super::{Cli, run};
 use crate::api::error::{ApiProblem, Kind};
+use crate::api::fake;
+use crate::api::view::{ContainerView, OfferState, OfferView};
 
 /// The body of a success, or the kind of a refusal. A text is sent as it is, and any other value as JSON.
 type Answer = Result<Value, Kind>;
@@ -73,4 +75,65 @@ async fn rm_removes_the_containers_after_one_that_is_refused() {
     let outcome = typed("rm a b", script).await;
     assert_eq!(outcome.count("DELETE /v1/containers/b"), 1);
     assert_eq!(outcome.error.unwrap(), r#"{"error":"refused DELETE /v1/containers/a","remedy":null}"#);
+}
+
+/// A site with the project `shop`, of two containers, whose handoffs succeed. Its stream of events ends at once.
+fn shop(request: &str) -> Answer {
+    let done = OfferView { state: OfferState::Done, ..fake::offers().remove(0) };
+    let in_shop = |one| ContainerView { project: Some("shop".to_owned()), ..one };
+    match request {
+        "POST /v1/containers/shop/migrate" => Err(Kind::NotFound),
+        "GET /v1/containers" => Ok(json!(Vec::from_iter(fake::containers().into_iter().take(2).map(in_shop)))),
+        "GET /v1/events" => Ok(json!("")),
+        _ if request.ends_with("/migrate") => Ok(json!({ "offer": done.offer })),
+        _ => Ok(json!(done)),
+    }
+}
+
+fn handoffs(outcome: &Outcome) -> usize {
+    fake::containers().iter().map(|one| outcome.count(&format!("POST /v1/containers/{}/migrate", one.container))).sum()
+}
+
+#[tokio::test]
+async fn a_project_moves_whole_although_its_events_end_and_a_poll_fails() {
+    let script = |request: &str, before| match (request, before) {
+        ("GET /v1/events", 1) => Err(Kind::Unavailable),
+        (_, 0 | 2) if request.starts_with("GET /v1/offers/") => Err(Kind::Timeout),
+        _ => shop(request),
+    };
+    let outcome = typed("migrate shop --wait", script).await;
+    assert_eq!((handoffs(&outcome), outcome.error), (2, None));
+}
+
+#[tokio::test]
+async fn a_handoff_whose_outcome_is_unknown_does_not_keep_the_rest_of_its_project() {
+    let script = |request: &str, before| match before {
+        0 if request.starts_with("GET /v1/offers/") => Err(Kind::NotFound),
+        _ => shop(request),
+    };
+    let outcome = typed("migrate shop --wait", script).await;
+    assert_eq!(handoffs(&outcome), 2);
+    assert!(outcome.error.unwrap().contains("1 handoff(s) of the project failed"));
+}
+
+#[tokio::test]
+async fn a_drain_waits_on_after_each_kind_of_poll_has_failed_once() {
+    let script = |request: &str, before| match (request, before) {
+        ("POST /v1/drain", 1) => Err(Kind::Unavailable),
+        ("POST /v1/drain", _) => Ok(json!({ "on": true, "containers": [] })),
+        (_, 0) => Err(Kind::Timeout),
+        ("GET /v1/status", _) => Ok(json!(fake::status())),
+        _ => Ok(json!([])),
+    };
+    assert_eq!(typed("drain --wait", script).await.error, None);
+}
+
+#[tokio::test]
+async fn stats_are_followed_beyond_a_failed_poll_but_not_beyond_a_refusal() {
+    let script = |_: &str, before| match before {
+        0 => Ok(json!([])),
+        1 => Err(Kind::Unavailable),
+        _ => Err(Kind::Unauthorized),
+    };
+    assert_eq!(typed("stats --follow --json", script).await.count("GET /v1/containers"), 3);
 }

@@ -12,7 +12,7 @@ pub mod volumes;
 
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::{Stream, StreamExt, TryStreamExt};
 use godwit_deadline::scaled;
@@ -31,14 +31,22 @@ use login::{Pin, SavedLogin};
 /// A site that is alive accepts at once.
 const CONNECT_WAIT: Duration = Duration::from_secs(5);
 
+/// How long a waiting command repeats a request that keeps failing: a site has restarted by then.
+const RETRY_WAIT: Duration = Duration::from_secs(30);
+
+/// The pause before a request is repeated.
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
+
 /// A line of a stream is one event or one log line.
 const LINE_MAX: usize = 4 * 1024 * 1024;
 
 /// A site's API.
+#[derive(Clone)]
 pub struct ApiClient {
     http: reqwest::Client,
     endpoint: Endpoint,
     token: Option<String>,
+    retries: bool,
 }
 
 impl ApiClient {
@@ -106,13 +114,32 @@ impl ApiClient {
             Endpoint::Http(_) => builder,
         };
         let http = builder.build().map_err(|error| failed(error.into()))?;
-        Ok(Self { http, endpoint, token })
+        Ok(Self { http, endpoint, token, retries: false })
+    }
+
+    /// The client for a command that waits. Its `get`, `notices` and `idempotent` outlast a site that is busy or restarts.
+    pub fn retrying(&self) -> Self {
+        Self { retries: true, ..self.clone() }
+    }
+
+    /// Makes a request that is safe to repeat. A [retrying](Self::retrying) client repeats it after a transient error.
+    pub async fn idempotent<T, F>(&self, request: impl Fn() -> F) -> Result<T, ApiError>
+    where
+        F: Future<Output = Result<T, ApiError>>,
+    {
+        let until = Instant::now() + scaled(RETRY_WAIT);
+        loop {
+            match request().await {
+                Err(error) if self.retries && error.is_transient() && Instant::now() < until => {}
+                answer => return answer,
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
     }
 
     /// Asks for what is at a path.
     pub async fn get<T: DeserializeOwned>(&self, path: &[&str], query: &[(&str, String)]) -> Result<T, ApiError> {
-        let response = self.send(Method::GET, path, query, None::<&()>).await?;
-        read(response, path).await
+        self.idempotent(|| async { read(self.send(Method::GET, path, query, None::<&()>).await?, path).await }).await
     }
 
     /// The site's health. An unhealthy site sends the same body with status 503.
@@ -177,7 +204,7 @@ impl ApiClient {
     /// Subscribes to the site's events; none after the return is missed.
     pub async fn notices(&self) -> Result<impl Stream<Item = Result<Notice, ApiError>> + Unpin + use<>, ApiError> {
         let query = [("endings", "true".to_owned())];
-        let response = self.send(Method::GET, &["v1", "events"], &query, None::<&()>).await?;
+        let response = self.idempotent(|| self.send(Method::GET, &["v1", "events"], &query, None::<&()>)).await?;
         let data = |line: Result<String, ApiError>| async move {
             match line {
                 // An event is the line `event: KIND` and the line `data: JSON`; comments keep the stream alive.

@@ -239,6 +239,7 @@ async fn await_condition(
 ) -> Result<(), CliError> {
     let (until, bar) =
         (Instant::now() + Duration::from_millis(flags.timeout.0), out.progress(&format!("wait for {name}")));
+    let api = &api.retrying();
     let failure = loop {
         let all = containers_of(api, project, flags.tenant.as_deref()).await?;
         let Some(found) = all.into_iter().find(|one| one.name == name) else {

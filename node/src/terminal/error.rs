@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use godwit_protocol::Malformed;
 
 use super::endpoint::Endpoint;
-use crate::api::error::ApiProblem;
+use crate::api::error::{ApiProblem, Kind};
 use crate::config::BadConfig;
 use crate::error::chain;
 use crate::storage::genesis::BadGenesisFile;
@@ -164,6 +164,14 @@ pub enum ApiError {
 }
 
 impl ApiError {
+    /// Whether the same request may succeed soon.
+    pub(crate) fn is_transient(&self) -> bool {
+        match self {
+            Self::Refused(problem) => matches!(problem.kind, Kind::Unavailable | Kind::Timeout | Kind::TooMany),
+            Self::Unreachable { .. } | Self::Answer { .. } | Self::Stream { .. } => true,
+        }
+    }
+
     /// What to do about it.
     #[must_use]
     pub fn remedy(&self) -> Option<String> {

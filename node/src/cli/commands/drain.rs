@@ -51,6 +51,7 @@ pub async fn drain(api: &ApiClient, args: &DrainArgs, out: Out) -> Result<(), Cl
         return out.show(&draining, |_| "the site accepts containers again\n".to_owned());
     }
     let waits = args.wait || out.is_terminal() && !args.no_wait;
+    let api = &if waits { api.retrying() } else { api.clone() };
     let remaining =
         if waits { follow(api, args, &mut draining, out).await? } else { Remaining::of(api, &draining).await? };
     let copies = copies_at(api, site).await;

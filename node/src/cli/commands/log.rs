@@ -51,7 +51,7 @@ pub async fn log(api: &ApiClient, args: &LogArgs, out: Out) -> Result<(), CliErr
             _ => false,
         };
         if new {
-            next = catch_up(api, next, out).await?;
+            next = catch_up(&api.retrying(), next, out).await?;
         }
     }
     Err(CliError::Verdict("the site stopped".to_owned()))

@@ -39,7 +39,8 @@ pub struct StatsArgs {
 pub async fn stats(api: &ApiClient, args: &StatsArgs, out: Out) -> Result<(), CliError> {
     let mut is_first = true;
     loop {
-        let (rows, problems) = measure(api, &args.containers).await?;
+        let client = if is_first { api.clone() } else { api.retrying() };
+        let (rows, problems) = client.idempotent(|| measure(api, &args.containers)).await?;
         // A container that was named must answer once. Later its site may be away for a while.
         if std::mem::take(&mut is_first) && !args.containers.is_empty() && !problems.is_empty() {
             if !args.follow && !rows.is_empty() {

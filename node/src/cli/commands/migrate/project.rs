@@ -3,17 +3,22 @@
 //! Non-goal: atomicity. Each handoff has its own auction, and one that fails leaves the others as they are.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-use godwit_protocol::{OfferId, SiteId};
+use godwit_protocol::{ContainerId, OfferId, SiteId};
 use serde::Serialize;
 
 use super::{MigrateArgs, follow, offer};
 use crate::api::resolve::{Candidate, one};
-use crate::api::view::{ContainerState, ContainerView, OfferView, SiteView};
+use crate::api::view::{ContainerState, ContainerView, OfferState, OfferView, SiteView};
 use crate::client::ApiClient;
+use crate::error::chain;
 use crate::terminal::error::{ApiError, CliError};
 use crate::terminal::output::Out;
 use crate::terminal::output::table::{short, table};
+
+/// The interval at which an offer is polled once the stream of events has ended.
+const POLL: Duration = Duration::from_millis(250);
 
 /// The result for one container, or one group.
 #[derive(Debug, Serialize)]
@@ -23,6 +28,9 @@ struct ProjectMove {
     offer: Option<OfferId>,
     /// The reason why it has not moved.
     stayed: Option<String>,
+    /// Whether `stayed` is an error that hides the outcome.
+    #[serde(skip)]
+    is_unknown: bool,
 }
 
 /// The containers of the project with this name.
@@ -59,25 +67,17 @@ pub(super) async fn migrate(
     let mut units = Vec::from_iter(units.into_values());
     units.sort_by_key(|unit| unit[0].name.clone());
     let (mut moves, mut failures, waits) = (Vec::new(), 0, args.wait || out.is_terminal());
+    let (api, mut is_site_away) = (&api.retrying(), false);
     for unit in units {
         let (containers, site) = (unit.iter().map(|one| one.name.clone()).collect(), unit[0].owner_name.clone());
-        let mut result = ProjectMove { containers, site, offer: None, stayed: reason_to_skip(&unit, prefer) };
+        let stayed = reason_to_skip(&unit, prefer);
+        let mut result = ProjectMove { containers, site, offer: None, stayed, is_unknown: false };
         if result.stayed.is_none() {
-            let mut notices = api.notices().await?;
-            match offer(api, &unit[0].leader().to_string(), prefer.map(|site| site.to_string()), args.force).await {
-                Err(ApiError::Refused(problem)) => result.stayed = Some(problem.error),
-                offered => result.offer = Some(offered?.offer),
-            }
-            if let Some(offer) = result.offer.filter(|_| waits) {
-                let bar = out.progress(&result.containers.join(", "));
-                let ended = follow(api, &mut notices, offer, &bar).await;
-                bar.finish_and_clear();
-                result.stayed = ended?;
-                if result.stayed.is_none() {
-                    let done: OfferView = api.get(&["v1", "offers", &offer.to_string()], &[]).await?;
-                    (prefer, result.site) = (prefer.or(done.winner), done.winner_name.unwrap_or_default());
-                    out.remark(&format!("{}: now at {}", result.containers.join(", "), result.site));
-                }
+            if is_site_away {
+                result.stayed = Some("it was not offered, because the site does not answer".to_owned());
+            } else if let Err(error) = result.run(api, unit[0].leader(), &mut prefer, args, out).await {
+                is_site_away = !matches!(error, ApiError::Refused(_));
+                (result.stayed, result.is_unknown) = (Some(chain(&error)), is_site_away || result.offer.is_some());
             }
             failures += usize::from(result.stayed.is_some());
         }
@@ -88,6 +88,51 @@ pub(super) async fn migrate(
         0 => Ok(()),
         _ => {
             Err(CliError::Verdict(format!("{failures} handoff(s) of the project failed; `godwit offers` has remedies")))
+        }
+    }
+}
+
+impl ProjectMove {
+    /// Offers a container or a group, and follows its handoff if the command waits. The first winner becomes the preferred site.
+    async fn run(
+        &mut self,
+        api: &ApiClient,
+        leader: ContainerId,
+        prefer: &mut Option<SiteId>,
+        args: &MigrateArgs,
+        out: Out,
+    ) -> Result<(), ApiError> {
+        let mut notices = api.notices().await?;
+        let offer = offer(api, &leader.to_string(), prefer.map(|site| site.to_string()), args.force).await?.offer;
+        self.offer = Some(offer);
+        if !args.wait && !out.is_terminal() {
+            return Ok(());
+        }
+        let bar = out.progress(&self.containers.join(", "));
+        let ended = match follow(api, &mut notices, offer, &bar).await {
+            Ok(stayed) => Ok(stayed),
+            // The handoff goes on without the stream of events.
+            Err(_) => poll_end(api, offer).await,
+        };
+        bar.finish_and_clear();
+        self.stayed = ended?;
+        if self.stayed.is_none() {
+            let done: OfferView = api.get(&["v1", "offers", &offer.to_string()], &[]).await?;
+            (*prefer, self.site) = (prefer.or(done.winner), done.winner_name.unwrap_or_default());
+            out.remark(&format!("{}: now at {}", self.containers.join(", "), self.site));
+        }
+        Ok(())
+    }
+}
+
+/// Polls an offer until it has ended. Returns why the container stayed, if it did.
+async fn poll_end(api: &ApiClient, offer: OfferId) -> Result<Option<String>, ApiError> {
+    loop {
+        let now: OfferView = api.get(&["v1", "offers", &offer.to_string()], &[]).await?;
+        match now.state {
+            OfferState::Done => return Ok(None),
+            OfferState::Ended => return Ok(Some(now.ended.unwrap_or_default())),
+            _ => tokio::time::sleep(POLL).await,
         }
     }
 }
@@ -111,6 +156,7 @@ fn reason_to_skip(unit: &[&ContainerView], prefer: Option<SiteId>) -> Option<Str
 fn moves_table(moves: &[ProjectMove], has_waited: bool) -> String {
     let row = |one: &ProjectMove| {
         let result = match (&one.stayed, one.offer) {
+            (Some(why), _) if one.is_unknown => format!("unknown: {why}"),
             (Some(why), _) => format!("stays: {why}"),
             (None, Some(offer)) if !has_waited => format!("offered as {}", short(&offer)),
             (None, _) => "moved".to_owned(),

@@ -269,6 +269,7 @@ async fn run_one(
         )
     };
     let (address, begun) = (SocketAddr::new(container.address.0.into(), args.port), Instant::now());
+    let api = api.retrying();
     let current = async || api.get::<ContainerView>(&["v1", "containers", &container.container.to_string()], &[]).await;
     while !matches!(timeout(Duration::from_secs(1), TcpStream::connect(address)).await, Ok(Ok(_))) {
         if begun.elapsed() > scaled(RESPONSE_TIMEOUT)

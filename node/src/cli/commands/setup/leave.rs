@@ -57,7 +57,7 @@ pub async fn leave(args: &LeaveArgs, file: Option<&Path>, out: Out) -> Result<()
         return Err(stays(format!("protected containers need {VALIDATORS_MIN} validators"), remedy));
     }
     if status.role.is_some() {
-        let mut interrupt = Interrupt::listen()?;
+        let (api, mut interrupt) = (api.retrying(), Interrupt::listen()?);
         let left = async {
             drain(&api, wait, &mut interrupt, out).await?;
             hand_copies_over(&api, wait, &mut interrupt, out).await?;
