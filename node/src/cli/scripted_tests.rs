@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::{Cli, run};
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::fake;
-use crate::api::view::{ContainerView, OfferState, OfferView};
+use crate::api::view::{ContainerView, OfferState, OfferView, VolumeList};
 
 /// The body of a success, or the kind of a refusal. A text is sent as it is, and any other value as JSON.
 type Answer = Result<Value, Kind>;
@@ -136,4 +136,37 @@ async fn stats_are_followed_beyond_a_failed_poll_but_not_beyond_a_refusal() {
         _ => Err(Kind::Unauthorized),
     };
     assert_eq!(typed("stats --follow --json", script).await.count("GET /v1/containers"), 3);
+}
+
+/// A site without containers, at which the client `car-7` is enrolled. It refuses every deployment.
+fn with_car(request: &str, _: usize) -> Answer {
+    let (client, home) = ("c7".repeat(32), fake::status().site);
+    let car = json!({ "client": client, "name": "car-7", "address": "10.77.3.9", "home": home, "home_name": "porto", "containers": [] });
+    match request {
+        "GET /v1/clients" => Ok(json!([car])),
+        "GET /v1/status" => Ok(json!(fake::status())),
+        "GET /v1/containers" => Ok(json!([])),
+        "GET /v1/volumes" => Ok(json!(VolumeList::default())),
+        "GET /v1/auth/me" | "GET /v1/events" => Ok(json!({})),
+        _ => Err(Kind::Conflict),
+    }
+}
+
+#[tokio::test]
+async fn deploy_and_apply_take_clients_by_name_or_id() {
+    let (dir, stranger) = (tempfile::tempdir().unwrap(), "5f".repeat(32));
+    let file = dir.path().join("compose.yaml");
+    std::fs::write(&file, format!("services: {{ a: {{ image: a, x-godwit: {{ clients: [car-7, {stranger}] }} }} }}"))
+        .unwrap();
+    for line in [format!("deploy --client car-7 --client {stranger} a"), format!("apply -p shop -f {}", file.display())]
+    {
+        let Outcome { requests, error } = typed(&line, with_car).await;
+        let sent = requests.last().map(|(_, body)| &body["clients"]);
+        assert_eq!(sent, Some(&json!(["c7".repeat(32), stranger])), "{line}: {}", error.unwrap_or_default());
+    }
+    let unknown = typed("deploy --client car-8 a", with_car).await;
+    assert_eq!(unknown.count("POST /v1/containers"), 0);
+    assert!(unknown.error.unwrap().contains("no client has the name or id prefix `car-8`"));
+    // Only those who may see the whole site can list the clients.
+    assert_eq!(typed(&format!("deploy --client {stranger} a"), with_car).await.count("GET /v1/clients"), 0);
 }

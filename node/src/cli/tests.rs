@@ -114,7 +114,6 @@ fn what_makes_no_sense_is_refused() {
         ("godwit deploy --cpus many a", ErrorKind::ValueValidation),
         ("godwit deploy --memory lots a", ErrorKind::ValueValidation),
         ("godwit deploy -p 80:x a", ErrorKind::ValueValidation),
-        ("godwit deploy --client abc a", ErrorKind::ValueValidation),
         ("godwit start", ErrorKind::MissingRequiredArgument),
         ("godwit drain --off --wait", ErrorKind::ArgumentConflict),
         ("godwit stop", ErrorKind::MissingRequiredArgument),

@@ -8,6 +8,7 @@ pub mod images;
 pub mod login;
 pub mod profiles;
 pub mod stream;
+pub mod vehicles;
 pub mod volumes;
 
 use std::path::Path;

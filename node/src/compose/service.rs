@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use clap::ValueEnum;
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::container::Kind;
-use godwit_protocol::{Bytes, ClientId, MilliCpu, Millis};
+use godwit_protocol::{Bytes, MilliCpu, Millis};
 
 use super::build::ImageBuild;
 use super::keys::Keys;
@@ -56,6 +56,8 @@ pub struct Service {
     pub cpus: Option<MilliCpu>,
     /// The memory limit that the file gives.
     pub memory: Option<Bytes>,
+    /// Its clients, by id or enrolled name. Only a site can resolve them, so the deployment has none.
+    pub clients: List<String, 16>,
     /// Whether it asks for all GPUs of its first site.
     pub wants_all_gpus: bool,
     /// The containers that it waits for. Until the project is arranged, these are services.
@@ -109,6 +111,7 @@ impl Service {
             deploy,
             cpus: None,
             memory: None,
+            clients: List::default(),
             wants_all_gpus: false,
             depends_on,
             paths: ProjectPaths::default(),
@@ -186,9 +189,8 @@ impl Service {
         deploy.max_delay_ms = own.parse("max_delay", input::duration).unwrap_or(deploy.max_delay_ms);
         deploy.max_downtime_ms = own.parse("max_downtime", input::duration).unwrap_or_default();
         deploy.max_dependency_ms = own.parse("max_dependency", input::duration).unwrap_or_default();
-        let clients =
-            own.texts("clients").iter().filter_map(|key| own.ok("clients", key.parse::<ClientId>())).collect();
-        deploy.clients = own.ok("clients", List::new(clients)).unwrap_or_default();
+        let clients = own.texts("clients");
+        self.clients = own.ok("clients", List::new(clients)).unwrap_or_default();
     }
 
     fn read_deployment(&mut self, keys: &mut Keys<'_>) {

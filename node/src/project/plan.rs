@@ -1,6 +1,7 @@
 //! Decides what becomes of each container of a project, and has the sites check that.
 
 use godwit_protocol::ImageId;
+use godwit_protocol::bounded::List;
 
 use super::conflicts::{group_of, joins};
 use super::containers::{spec_of, tenants_containers};
@@ -8,7 +9,7 @@ use super::request::{self, IMAGE};
 use super::{Action, ApplyFlags, images, of_service};
 use crate::api::view::{ChangeOutcome, ContainerState, ContainerView, Deploy, ProjectChange, SiteView, SpecView};
 use crate::client::defaults::SiteDefaults;
-use crate::client::{ApiClient, volumes};
+use crate::client::{ApiClient, vehicles, volumes};
 use crate::compose::{Condition, Project, REPLICA_OF, Service};
 use crate::deployment::text;
 use crate::files::fill::{self, Fill};
@@ -114,7 +115,9 @@ impl<'a> Plan<'a> {
         let mut plan = Self { tenant, strangers, recreates_all, ..Self::default() };
         for service in &project.services {
             let tenant = flags.tenant.as_deref().map(|name| text::plain(name, "--tenant")).transpose()?;
-            let wanted = Deploy { tenant, ..service.deploy.clone() };
+            let clients = vehicles::resolve(api, &service.clients).await;
+            let clients = List::first(clients.map_err(|error| of_service(service, error.into()))?);
+            let wanted = Deploy { tenant, clients, ..service.deploy.clone() };
             let old = match own.iter().position(|one| one.name == service.container_name()).map(|at| own.remove(at)) {
                 Some(view) => Some(Deployed { spec: spec_of(api, &view).await?, view }),
                 None => None,

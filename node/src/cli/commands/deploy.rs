@@ -11,7 +11,7 @@ use godwit_protocol::{Bytes, ClientId, MilliCpu, Millis};
 use crate::api::view::{Deploy, OnSiteLoss, ProfileView, ReservationView};
 use crate::client::containers::{self, all_gpus, warn_if_too_large};
 use crate::client::defaults::SiteDefaults;
-use crate::client::{ApiClient, profiles, volumes};
+use crate::client::{ApiClient, profiles, vehicles, volumes};
 use crate::deployment::constraints::ConstraintArgs;
 use crate::deployment::limits::{self, Limit, LimitParser};
 use crate::deployment::mode::MoveMode;
@@ -37,7 +37,7 @@ Examples:
   godwit deploy --operators own --require region=north redis:7
   godwit deploy --profile camera registry.example/cam:2
   godwit deploy --stateless --memory 64m nginx:1.29
-  godwit deploy --client 5f0c...e1 --max-delay 50ms driving-assistant:1")]
+  godwit deploy --client car-7 --max-delay 50ms driving-assistant:1")]
 pub struct DeployArgs {
     /// The image reference
     pub image: String,
@@ -123,9 +123,9 @@ pub struct DeployArgs {
     /// The delay that the container's users tolerate; an overloaded site offers the most tolerant container first
     #[arg(long, default_value = "100ms", default_value_if("profile", IsPresent, None), value_name = "TIME", value_parser = input::span)]
     pub max_delay: Option<Millis>,
-    /// Id of a client whose signal reports may trigger a migration; repeatable; `godwit update` changes the clients later
-    #[arg(long = "client", value_name = "KEY")]
-    pub clients: Vec<ClientId>,
+    /// A client whose signal reports may trigger a migration, by id or enrolled name; repeatable; `godwit update` changes the clients later
+    #[arg(long = "client", value_name = "CLIENT")]
+    pub clients: Vec<String>,
     /// Further options
     #[command(flatten)]
     pub run: RunArgs,
@@ -146,7 +146,8 @@ pub async fn deploy(api: &ApiClient, args: DeployArgs, out: Out) -> Result<(), C
     };
     let wants_all_gpus = args.gpus == Some(Gpus::All);
     let volumes = args.volumes.clone();
-    let mut deploy = request(args, profile.as_ref(), &SiteDefaults::of(api).await?)?;
+    let clients = vehicles::resolve(api, &args.clients).await?;
+    let mut deploy = request(args, clients, profile.as_ref(), &SiteDefaults::of(api).await?)?;
     let paths = add_mounts(&volumes, &mut deploy, out)?;
     volumes::follow_volumes(api, &mut deploy, |_| false, out).await?;
     if wants_all_gpus {
@@ -196,7 +197,12 @@ fn add_mounts(volumes: &[String], deploy: &mut Deploy, out: Out) -> Result<Proje
     Ok(list.paths)
 }
 
-fn request(args: DeployArgs, profile: Option<&ProfileView>, defaults: &SiteDefaults) -> Result<Deploy, CliError> {
+fn request(
+    args: DeployArgs,
+    clients: Vec<ClientId>,
+    profile: Option<&ProfileView>,
+    defaults: &SiteDefaults,
+) -> Result<Deploy, CliError> {
     let stateless = args.stateless || profile.is_some_and(|profile| profile.kind == Kind::Stateless);
     let options = args.run.options()?;
     let cpu = args.cpus.map(|limit| defaults.resolve(limit, args.cpu_reservation));
@@ -229,7 +235,7 @@ fn request(args: DeployArgs, profile: Option<&ProfileView>, defaults: &SiteDefau
         max_delay_ms: args.max_delay.or(profile.map(|profile| profile.deadline_ms)).unwrap_or_default(),
         max_downtime_ms: args.max_downtime,
         max_dependency_ms: args.max_dependency,
-        clients: List::new(args.clients).map_err(|long| too_long("--client", long))?,
+        clients: List::new(clients).map_err(|long| too_long("--client", long))?,
         hostname: args.hostname,
         options,
         multiline_env: Vec::new(),
