@@ -125,6 +125,8 @@ fn a_service_is_updated_at_another_operators_site_and_an_unhealthy_version_is_ro
     ensure!(["container", "address"].iter().all(|field| after[field] == before[field]), "{after}");
     ensure!(log == "started 1\nstarted 2b\nstarted 3b\nstarted 2b\n", "{log}");
     let history: Vec<Value> = home.ask(&["history", "web"])?;
+    let times: Vec<_> = history.iter().map(|revision| revision["time_ms"].as_u64()).collect();
+    ensure!(times[0].is_some() && times.is_sorted(), "{times:?}");
     let history: Value = history.iter().map(|revision| json!([revision["state"], revision["changes"]])).collect();
     let expected = json!([
         ["earlier", []],

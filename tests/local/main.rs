@@ -6,6 +6,7 @@ mod campaign;
 mod clients;
 mod compose;
 mod docs;
+mod history;
 mod joining;
 mod large;
 mod layout;

@@ -1,12 +1,21 @@
 //! `godwit history`: lists a container's revisions.
 
-use clap::Args;
+use std::time::Duration;
 
-use crate::api::view::{RevisionState, RevisionView};
+use clap::Args;
+use godwit_deadline::scaled;
+use godwit_protocol::Time;
+use godwit_protocol::record::revision::FIRST_REVISION;
+use tokio::time::timeout;
+
+use crate::api::view::{ContainerView, RecordPage, RevisionState, RevisionView};
 use crate::client::ApiClient;
-use crate::terminal::error::CliError;
+use crate::terminal::error::{ApiError, CliError};
 use crate::terminal::output::Out;
 use crate::terminal::output::table::{moment, or_dash, short, table};
+
+/// The longest search for a registration. The site has no index for it, and reads its blocks backwards.
+const SEARCH_WAIT: Duration = Duration::from_secs(3);
 
 /// Arguments of `godwit history`.
 #[derive(Args, Debug)]
@@ -18,13 +27,37 @@ pub struct HistoryArgs {
 
 /// `godwit history`.
 pub async fn history(api: &ApiClient, args: &HistoryArgs, out: Out) -> Result<(), CliError> {
-    let revisions: Vec<RevisionView> = api.get(&["v1", "containers", &args.container, "revisions"], &[]).await?;
+    let revisions = revisions(api, &args.container).await?;
     let headings = ["REVISION", "STATE", "IMAGE", "IMAGE ID", "TIME", "BY", "CHANGES"];
     out.show(&revisions, |revisions| table(&headings, &revisions.iter().map(row).collect::<Vec<_>>()))?;
     for (number, reason) in revisions.iter().filter_map(|one| Some((one.revision, one.reason.as_ref()?))) {
         out.remark(&format!("revision {number} was rolled back: {reason}"));
     }
     Ok(())
+}
+
+/// A container's revisions. The ledger's state has no time for the first, which is that of the container's registration.
+async fn revisions(api: &ApiClient, name: &str) -> Result<Vec<RevisionView>, ApiError> {
+    let mut revisions: Vec<RevisionView> = api.get(&["v1", "containers", name, "revisions"], &[]).await?;
+    if let Some(first) = revisions.iter_mut().find(|one| one.revision == FIRST_REVISION && one.time_ms.is_none()) {
+        first.time_ms = timeout(scaled(SEARCH_WAIT), registered_at(api, name)).await.unwrap_or_default();
+    }
+    Ok(revisions)
+}
+
+/// The time of the block that has registered a container; none if the site no longer has that block.
+async fn registered_at(api: &ApiClient, name: &str) -> Option<Time> {
+    let container = api.get::<ContainerView>(&["v1", "containers", name], &[]).await.ok()?.container;
+    let mut cursor = None;
+    loop {
+        let mut query = vec![("container", container.to_string()), ("kind", "register".into()), ("most", "1".into())];
+        query.extend(cursor.map(|cursor| ("cursor", cursor)));
+        let page: RecordPage = api.get(&["v1", "records"], &query).await.ok()?;
+        match page.records.first() {
+            Some(found) => return Some(found.time_ms),
+            None => cursor = Some(page.next?),
+        }
+    }
 }
 
 fn row(revision: &RevisionView) -> Vec<String> {
