@@ -49,6 +49,7 @@ fn a_connection_outlives_a_wrong_prediction_and_faults_and_a_vehicle_is_confined
         ("another's address", a_vehicle_cannot_send_as_another),
         ("restarted client", the_connection_outlives_a_restart_of_the_client),
         ("no coverage", the_connection_outlives_half_a_minute_without_coverage),
+        ("stopped service", the_status_shows_whether_the_service_runs),
         // Last, because it destroys a site.
         ("killed site", the_connection_outlives_a_serving_site_that_does_not_own_the_container),
     ])
@@ -224,6 +225,18 @@ fn the_connection_outlives_half_a_minute_without_coverage(Scene { car, service, 
     ensure!(after.samples <= before.samples + 1, "samples passed without coverage: {before:?}, then {after:?}");
     car.hand_over("s1", &[])?;
     driver.goes_on().map(drop)
+}
+
+fn the_status_shows_whether_the_service_runs(Scene { mesh, car, .. }: &Scene) -> Result<()> {
+    for (command, is_stopped) in [("stop", true), ("start", false)] {
+        mesh.node(1).say(&[command, SERVICE])?;
+        until("the client's status follows", LONG, || {
+            let status = car.status()?;
+            ensure!(status["containers"][0]["stopped"] == is_stopped, "after {command}: {status}");
+            Ok(())
+        })?;
+    }
+    Ok(())
 }
 
 fn the_connection_outlives_a_serving_site_that_does_not_own_the_container(scene: &Scene) -> Result<()> {

@@ -1,8 +1,9 @@
 //! The messages of the link. Each travels in one datagram, and its sender repeats or replaces it if it is lost.
 
-use godwit_protocol::Signed;
+use godwit_protocol::bounded::List;
 use godwit_protocol::report::Report;
 use godwit_protocol::vehicle::{Attachment, Fix};
+use godwit_protocol::{ContainerId, Signed};
 use serde::{Deserialize, Serialize};
 
 /// The QUIC error code with which a site closes the connection of a client that is not enrolled.
@@ -43,4 +44,31 @@ pub enum Downlink {
         /// Changes whenever the part of the site's directory does that concerns the client.
         version: u64,
     },
+}
+
+/// Precedes a [`Downlink::Pong`] while some of the client's containers do not run. The ledger does not know that, so it has no
+/// proof.
+///
+/// It is encoded as a third variant of [`Downlink`] would be. A client of an earlier release cannot read it, and drops it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoppedContainers {
+    variant: u8,
+    /// The ping's value.
+    pub echo: u64,
+    /// As many as fit in a datagram.
+    pub containers: List<ContainerId, 64>,
+}
+
+impl StoppedContainers {
+    const VARIANT: u8 = 2;
+
+    pub(crate) fn new(echo: u64, containers: Vec<ContainerId>) -> Self {
+        Self { variant: Self::VARIANT, echo, containers: List::first(containers) }
+    }
+
+    /// Whether it was sent as this message, and is not a later release's that has the same shape.
+    #[must_use]
+    pub const fn is_genuine(&self) -> bool {
+        self.variant == Self::VARIANT
+    }
 }

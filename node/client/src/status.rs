@@ -55,6 +55,9 @@ pub struct Container {
     pub address: Ipv4Addr,
     /// The name of its owner.
     pub site: String,
+    /// Whether the serving site has last said that it does not run. A site before 0.3.0 never says so.
+    #[serde(default)]
+    pub stopped: bool,
 }
 
 impl fmt::Display for Status {
@@ -71,7 +74,10 @@ impl fmt::Display for Status {
         for Signal { site, dbm } in &self.signals {
             writeln!(f, "signal     {site} {dbm} dBm")?;
         }
-        self.containers.iter().try_for_each(|c| writeln!(f, "container  {} {} at {}", c.name, c.address, c.site))
+        for Container { name, address, site, stopped, .. } in &self.containers {
+            writeln!(f, "container  {name} {address} at {site}{}", if *stopped { " (stopped)" } else { "" })?;
+        }
+        Ok(())
     }
 }
 

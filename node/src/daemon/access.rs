@@ -8,7 +8,7 @@ use godwit_access::directory::Proof;
 use godwit_access::gateway::{self, Gateway, Listener, Refusal};
 use godwit_ledger::block::Certificate;
 use godwit_ledger::light::validator_chain::ValidatorChain;
-use godwit_ledger::state::State;
+use godwit_ledger::state::{Container, State};
 use godwit_net::Endpoint;
 use godwit_protocol::handoff::direct::DirectMessage;
 use godwit_protocol::record::membership::Role;
@@ -20,6 +20,8 @@ use tracing::{debug, info, warn};
 use super::gossip::send_direct;
 use super::loop_core::LoopCore;
 use super::metrics::Metrics;
+use super::states::States;
+use crate::api::view::ContainerState;
 use crate::error::chain;
 use crate::runtime::network::tunnel::Tunnel;
 
@@ -41,7 +43,13 @@ pub struct Access {
 
 impl Access {
     /// Starts the gateway without a socket. Returns it with the inputs for the site's state machine.
-    pub fn start(net: &Endpoint, state: State, tunnel: &Tunnel, metrics: Metrics) -> (Self, mpsc::Receiver<Input>) {
+    pub(super) fn start(
+        net: &Endpoint,
+        state: State,
+        tunnel: &Tunnel,
+        metrics: Metrics,
+        states: States,
+    ) -> (Self, mpsc::Receiver<Input>) {
         let (local, mut arriving) = mpsc::channel::<Bytes>(QUEUE_MAX);
         let mut entrance = tunnel.entrance();
         tokio::spawn(async move {
@@ -52,7 +60,8 @@ impl Access {
             }
         });
         let (inputs, received) = mpsc::channel(QUEUE_MAX);
-        let gateway = Gateway::start(net.site(), state, Arc::new(Outlets { net: net.clone(), local, inputs, metrics }));
+        let gateway =
+            Gateway::start(net.site(), state, Arc::new(Outlets { net: net.clone(), local, inputs, metrics, states }));
         (Self { gateway, listener: None, has_warned: false, chain: None }, received)
     }
 
@@ -104,6 +113,7 @@ struct Outlets {
     local: mpsc::Sender<Bytes>,
     inputs: mpsc::Sender<Input>,
     metrics: Metrics,
+    states: States,
 }
 
 impl gateway::Site for Outlets {
@@ -127,5 +137,10 @@ impl gateway::Site for Outlets {
 
     fn refused(&self, refusal: Refusal) {
         self.metrics.refuse_client(refusal.name());
+    }
+
+    fn is_stopped(&self, container: &Container) -> bool {
+        let (state, _) = self.states.table().state(&container.register.container, container, true);
+        matches!(state, ContainerState::Stopped | ContainerState::Failed)
     }
 }

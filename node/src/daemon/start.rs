@@ -146,7 +146,8 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
     let failures = Failures::start(&context.config.data_dir, me, site_config.stale);
     let site = site_machine(&context, site_config, node.as_ref());
     let history = admit_members(&context, &mut ledger)?;
-    let (access, vehicles) = Access::start(&context.net, ledger.state().clone(), &tunnel, context.metrics.clone());
+    let (access, vehicles) =
+        Access::start(&context.net, ledger.state().clone(), &tunnel, context.metrics.clone(), states.clone());
     access.gateway.serve_whole_state(context.config.access_whole_state);
     let packets = Packets::start(&context.net, range, &tunnel, leaving, access.gateway.clone());
     let routes = recover_routes(&context, packets, &history);

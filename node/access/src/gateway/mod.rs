@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ed25519_dalek::SigningKey;
-use godwit_ledger::state::State;
+use godwit_ledger::state::{Container, State};
 use godwit_protocol::handoff::direct::DirectMessage;
 use godwit_protocol::site::Input;
 use godwit_protocol::vehicle::Attachment;
@@ -42,6 +42,10 @@ pub trait Site: Send + Sync + 'static {
     fn input(&self, input: Input);
     /// Counts a refusal.
     fn refused(&self, refusal: Refusal);
+    /// Whether a container's owner has reported that it does not run.
+    fn is_stopped(&self, _container: &Container) -> bool {
+        false
+    }
 }
 
 /// The reason why a connection, message or packet is refused.

@@ -21,7 +21,7 @@ use super::{Refusal, Site};
 use crate::backlog::Backlog;
 use crate::channel::{Channel, Received};
 use crate::directory::{Directory, Proof};
-use crate::message::{Downlink, NOT_ENROLLED, Uplink};
+use crate::message::{Downlink, NOT_ENROLLED, StoppedContainers, Uplink};
 use crate::packet;
 
 /// The serving site repeats an attachment at this interval, for sites that have restarted or missed it.
@@ -84,7 +84,7 @@ impl Vehicle {
         }
     }
 
-    fn reply(&self, message: Downlink) {
+    fn reply(&self, message: impl serde::Serialize) {
         if let Some(channel) = &self.channel {
             channel.send_message(&message);
         }
@@ -291,6 +291,11 @@ impl Table {
                 self.site.input(Input::Fix(fix));
             }
             Uplink::Ping(echo) => {
+                let mut stopped = self.containers(client);
+                stopped.retain(|id| self.state.container(id).is_some_and(|its| self.site.is_stopped(its)));
+                if !stopped.is_empty() {
+                    self.vehicle(client).reply(StoppedContainers::new(echo, stopped));
+                }
                 let pong =
                     Downlink::Pong { echo, height: self.directory.state().height().0, version: self.version(client) };
                 self.vehicle(client).reply(pong);

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use ed25519_dalek::SigningKey;
 use godwit_access::channel::Channel;
-use godwit_access::message::{NOT_ENROLLED, Uplink};
+use godwit_access::message::{NOT_ENROLLED, StoppedContainers, Uplink};
 use godwit_access::transport::{SERVER_NAME, client_config, peer_key};
 use godwit_protocol::SiteId;
 use quinn::{Connection, ConnectionError, Endpoint};
@@ -50,6 +50,8 @@ pub struct Link {
     pub fetched: Option<u64>,
     /// When the directory was last requested from it.
     pub asked: Option<Instant>,
+    /// The client's containers that do not run, while the site keeps saying so.
+    pub stopped: Option<StoppedContainers>,
 }
 
 impl Link {
@@ -227,7 +229,8 @@ impl Session {
         self.drop_link(site);
         let (opened, rtt, channel) = (Instant::now(), connection.rtt(), Channel::new(connection.clone()));
         let (heard, pinged, offered, fetched, asked) = (None, None, None, None, None);
-        let link = Link { channel, opened, heard, pinged, rtt, has_confirmed: false, offered, fetched, asked };
+        let link =
+            Link { channel, opened, heard, pinged, rtt, has_confirmed: false, offered, fetched, asked, stopped: None };
         self.links.insert(site, link);
         let events = self.events.clone();
         tokio::spawn(async move {

@@ -16,10 +16,10 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use godwit_access::backlog::Backlog;
 use godwit_access::channel::Received;
-use godwit_access::message::Downlink;
+use godwit_access::message::{Downlink, StoppedContainers};
 use godwit_access::packet;
 use godwit_access::view::View;
-use godwit_protocol::{ClientId, MeshId, Signable, Signed, SiteId};
+use godwit_protocol::{ClientId, ContainerId, MeshId, Signable, Signed, SiteId};
 use godwit_signals::Sample;
 use quinn::{Connection, ConnectionError};
 use tokio::sync::{Notify, mpsc, watch};
@@ -35,6 +35,9 @@ use refresh::Refresh;
 
 /// The interval of the loop's timers.
 const TICK: Duration = Duration::from_millis(50);
+
+/// How long a site must answer pings without naming stopped containers until they count as running. It outlasts lost datagrams.
+const STOPPED_LIFE: Duration = Duration::from_secs(2);
 
 /// Events that wait for the loop. The connections' readers pause while it is full.
 const EVENTS_MAX: usize = 256;
@@ -61,6 +64,8 @@ pub struct Session {
     sites: Sites,
     former: Former,
     refresh: Refresh,
+    /// The containers that do not run, as the serving site has last said.
+    stopped: Vec<ContainerId>,
     dialer: Dialer,
     links: BTreeMap<SiteId, Link>,
     attachments: Attachments,
@@ -90,6 +95,7 @@ impl Session {
             mesh: config.genesis.mesh(),
             view,
             refresh: Refresh::default(),
+            stopped: Vec::new(),
             dialer: Dialer::new(&config.key)?,
             links: BTreeMap::new(),
             attachments: Attachments::default(),
@@ -156,6 +162,11 @@ impl Session {
             status.rtt_ms = serving.map(|(_, link)| link.rtt.as_secs_f64() * 1000.0);
             status.signals = signals.collect();
         });
+        let stopped = serving.map(|(_, link)| link.stopped.as_ref().map_or(&[][..], |its| &its.containers));
+        if let Some(stopped) = stopped.filter(|stopped| *stopped != self.stopped) {
+            self.stopped = stopped.to_vec();
+            self.publish_view();
+        }
     }
 
     fn handle(&mut self, event: Event) {
@@ -182,7 +193,7 @@ impl Session {
         let serving = self.serving();
         let Some(link) = self.links.get_mut(&site).filter(|link| link.id() == id) else { return };
         let was_silent = link.heard.replace(Instant::now()).is_some_and(|heard| heard.elapsed() > links::SILENCE);
-        match link.channel.receive(datagram) {
+        match link.channel.receive(datagram.clone()) {
             Received::Packet(packet) => {
                 if self.sites.all.contains_key(&site) && self.is_from_mesh(&packet) {
                     drop(self.to_device.try_send(packet));
@@ -192,8 +203,13 @@ impl Session {
             Received::Message(Downlink::Pong { echo, height, version }) => {
                 link.measured(self.started.elapsed().saturating_sub(Duration::from_micros(echo)));
                 link.offered = Some((height, version));
+                link.stopped.take_if(|its| Duration::from_micros(echo.saturating_sub(its.echo)) > STOPPED_LIFE);
             }
-            Received::Nothing | Received::Malformed => {}
+            Received::Malformed => match link.channel.receive::<StoppedContainers>(datagram) {
+                Received::Message(stopped) if stopped.is_genuine() => link.stopped = Some(stopped),
+                _ => {}
+            },
+            Received::Nothing => {}
         }
         if was_silent && serving == Some(site) {
             self.start_round();

@@ -172,6 +172,7 @@ impl Session {
             name: known.register.name.to_string(),
             address: known.register.address.0,
             site: self.sites.name(&known.owner),
+            stopped: self.stopped.contains(&known.register.container),
         });
         self.status.send_modify(|status| {
             status.address = excerpt.enrollment(&self.client).map(|enrollment| enrollment.address.0);

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,6 +16,7 @@ use godwit_access::transport::{SERVER_NAME, client_config};
 use godwit_client::{Client, Config};
 use godwit_ledger::genesis::VersionedGenesis;
 use godwit_ledger::light::validator_chain::ValidatorChain;
+use godwit_ledger::state::Container;
 use godwit_ledger::testing::{Mesh, client_key, key, register, site};
 use godwit_protocol::attributes::Attributes;
 use godwit_protocol::bounded::{List, Text};
@@ -95,6 +97,7 @@ struct Outlets {
     me: SiteId,
     overlay: mpsc::UnboundedSender<(SiteId, SiteId, Sent)>,
     seen: watch::Sender<Seen>,
+    is_stopped: Arc<AtomicBool>,
 }
 
 impl gateway::Site for Outlets {
@@ -113,6 +116,10 @@ impl gateway::Site for Outlets {
     fn refused(&self, refusal: Refusal) {
         self.seen.send_modify(|seen| *seen.refusals.entry(refusal).or_default() += 1);
     }
+
+    fn is_stopped(&self, _: &Container) -> bool {
+        self.is_stopped.load(Ordering::Relaxed)
+    }
 }
 
 /// Sites 0 to 2. Site 0 owns the containers and serves no vehicles.
@@ -126,6 +133,8 @@ pub struct Sites {
     /// Packets that have reached the containers.
     pub arrived: mpsc::UnboundedReceiver<Bytes>,
     pub seen: watch::Receiver<Seen>,
+    /// Whether the containers are stopped.
+    pub is_stopped: Arc<AtomicBool>,
 }
 
 impl Sites {
@@ -134,8 +143,10 @@ impl Sites {
         let mesh_id = mesh.state.mesh();
         let (overlay, mut carried) = mpsc::unbounded_channel();
         let (note, seen) = watch::channel(Seen::default());
+        let is_stopped = Arc::<AtomicBool>::default();
         let start = |me| {
-            let outlets = Outlets { me, overlay: overlay.clone(), seen: note.clone() };
+            let outlets =
+                Outlets { me, overlay: overlay.clone(), seen: note.clone(), is_stopped: Arc::clone(&is_stopped) };
             (me, Gateway::start(me, mesh.state.clone(), Arc::new(outlets)))
         };
         let gateways: BTreeMap<_, _> = (0..3).map(site).map(start).collect();
@@ -173,7 +184,7 @@ impl Sites {
                 }
             }
         });
-        let sites = Self { mesh, gateways, listeners, radio, first: relays[0], arrived, seen };
+        let sites = Self { mesh, gateways, listeners, radio, first: relays[0], arrived, seen, is_stopped };
         sites.follow();
         sites
     }

@@ -3,11 +3,13 @@
 mod harness;
 
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use godwit_access::channel::Received;
 use godwit_access::directory::{BadDirectory, Directory, Proof};
 use godwit_access::gateway::Refusal;
-use godwit_access::message::{NOT_ENROLLED, Uplink};
+use godwit_access::message::{Downlink, NOT_ENROLLED, Uplink};
 use godwit_client::forward::{self, Device};
 use godwit_client::tun::Tun;
 use godwit_ledger::state::State;
@@ -69,6 +71,35 @@ async fn packets_sent_in_a_radio_gap_arrive_after_a_new_address_and_after_a_hand
     let status = client.status.borrow();
     assert_eq!((status.address, status.containers.len()), (Some(VEHICLE), 1));
     assert_eq!((status.containers[0].address, status.containers[0].site.as_str()), (CONTAINER, "site-0"));
+}
+
+#[tokio::test]
+async fn the_status_shows_a_container_as_stopped_while_it_is() {
+    let (sites, dir) = (Sites::start().await, tempfile::tempdir().unwrap());
+    let mut client = sites.client(dir.path(), true);
+    enter(&mut client, 1).await;
+    for (is_stopped, end) in [(false, "at site-0\n"), (true, "at site-0 (stopped)\n"), (false, "at site-0\n")] {
+        sites.is_stopped.store(is_stopped, Ordering::Relaxed);
+        soon(client.status.wait_for(|status| status.to_string().ends_with(end))).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_client_of_an_earlier_release_drops_the_list_of_stopped_containers_and_gets_its_pong() {
+    let sites = Sites::start().await;
+    sites.is_stopped.store(true, Ordering::Relaxed);
+    let mut channel = sites.connect(&client_key(0)).await;
+    channel.send_message(&Uplink::Ping(7));
+    let mut dropped = 0;
+    loop {
+        let datagram = soon(channel.connection().read_datagram()).await.unwrap();
+        match channel.receive(datagram) {
+            Received::Message(Downlink::Pong { echo: 7, .. }) => break,
+            Received::Malformed => dropped += 1,
+            other => panic!("{other:?}"),
+        }
+    }
+    assert_eq!(dropped, 1);
 }
 
 #[tokio::test]
