@@ -18,14 +18,14 @@ use super::fit::{Fits, fit};
 use super::samples::{self, Samples};
 use super::{ProfileArgs, plot};
 use crate::api::view::{AddProfile, ContainerState, ContainerView, DelayPoint, Deploy, ProfileView, ServiceView};
-use crate::cli::client::ApiClient;
-use crate::cli::commands::deploy::{plain, too_long};
-use crate::cli::constraints::ConstraintArgs;
-use crate::cli::error::CliError;
-use crate::cli::input;
-use crate::cli::output::Out;
-use crate::cli::output::table::{cores, table};
+use crate::client::ApiClient;
+use crate::deployment::constraints::ConstraintArgs;
+use crate::deployment::text::{plain, too_long};
 use crate::error::chain;
+use crate::terminal::error::CliError;
+use crate::terminal::input;
+use crate::terminal::output::Out;
+use crate::terminal::output::table::{cores, table};
 
 /// How long a container may take to listen, and to answer one request.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(300);
@@ -269,6 +269,7 @@ async fn run_one(
         )
     };
     let (address, begun) = (SocketAddr::new(container.address.0.into(), args.port), Instant::now());
+    let api = api.retrying();
     let current = async || api.get::<ContainerView>(&["v1", "containers", &container.container.to_string()], &[]).await;
     while !matches!(timeout(Duration::from_secs(1), TcpStream::connect(address)).await, Ok(Ok(_))) {
         if begun.elapsed() > scaled(RESPONSE_TIMEOUT)

@@ -1,0 +1,172 @@
+//! Tests of commands against a site whose answers are scripted, so that chosen requests fail.
+
+use std::sync::Arc;
+
+use axum::extract::Request;
+use axum::http::StatusCode;
+use clap::Parser;
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+
+use super::{Cli, run};
+use crate::api::error::{ApiProblem, Kind};
+use crate::api::fake;
+use crate::api::view::{ContainerView, OfferState, OfferView, VolumeList};
+
+/// The body of a success, or the kind of a refusal. A text is sent as it is, and any other value as JSON.
+type Answer = Result<Value, Kind>;
+
+/// What a command has done.
+struct Outcome {
+    /// Its requests, each as `METHOD PATH`, with their bodies.
+    requests: Vec<(String, Value)>,
+    error: Option<String>,
+}
+
+impl Outcome {
+    fn count(&self, request: &str) -> usize {
+        self.requests.iter().filter(|(sent, _)| sent == request).count()
+    }
+}
+
+/// Runs a command. The script gets each request as `METHOD PATH`, and the number of equal ones before it.
+async fn typed(line: &str, script: impl Fn(&str, usize) -> Answer + Send + Sync + 'static) -> Outcome {
+    let (dir, requests, script) = (tempfile::tempdir().unwrap(), Arc::new(Mutex::new(Vec::new())), Arc::new(script));
+    let (socket, seen) = (dir.path().join("api.sock"), Arc::clone(&requests));
+    let handler = move |request: Request| async move {
+        let name = format!("{} {}", request.method(), request.uri().path());
+        let body = axum::body::to_bytes(request.into_body(), usize::MAX).await.unwrap();
+        let before = seen.lock().iter().filter(|(sent, _)| *sent == name).count();
+        seen.lock().push((name.clone(), serde_json::from_slice(&body).unwrap_or_default()));
+        match script(&name, before) {
+            Ok(Value::String(text)) => (StatusCode::OK, text),
+            Ok(body) => (StatusCode::OK, body.to_string()),
+            Err(kind) => (StatusCode::CONFLICT, json!(ApiProblem::new(kind, format!("refused {name}"))).to_string()),
+        }
+    };
+    let listener = tokio::net::UnixListener::bind(&socket).unwrap();
+    tokio::spawn(axum::serve(listener, axum::Router::new().fallback(handler)).into_future());
+    let line = format!("godwit --api {} {line}", socket.display());
+    let error = match Cli::try_parse_from(line.split(' ')) {
+        Ok(cli) => run(cli).await.err().map(|error| error.text(true)),
+        Err(usage) => Some(usage.to_string()),
+    };
+    let requests = requests.lock().clone();
+    Outcome { requests, error }
+}
+
+#[tokio::test]
+async fn a_command_with_several_names_tries_all_and_names_each_failure() {
+    let enroll = format!("client enroll {} --name car --container a --container b --container c", "c7".repeat(32));
+    let commands = ["rm", "start", "stop", "restart", "inspect", "stats", "volume rm", "image rm"];
+    for line in commands.map(|command| format!("{command} a b c")).into_iter().chain([enroll]) {
+        let script = |request: &str, _| match request {
+            "POST /v1/clients" => Ok(json!({ "client": "c7".repeat(32), "name": "car", "address": "10.77.3.9" })),
+            _ => Err(Kind::NotFound),
+        };
+        let error = typed(&line, script).await.error.unwrap();
+        assert!(["a", "b", "c"].iter().all(|name| error.contains(&format!("  {name}: refused"))), "{line}: {error}");
+    }
+}
+
+#[tokio::test]
+async fn rm_removes_the_containers_after_one_that_is_refused() {
+    let script = |request: &str, _| if request.ends_with("/a") { Err(Kind::Conflict) } else { Ok(Value::Null) };
+    let outcome = typed("rm a b", script).await;
+    assert_eq!(outcome.count("DELETE /v1/containers/b"), 1);
+    assert_eq!(outcome.error.unwrap(), r#"{"error":"refused DELETE /v1/containers/a","remedy":null}"#);
+}
+
+/// A site with the project `shop`, of two containers, whose handoffs succeed. Its stream of events ends at once.
+fn shop(request: &str) -> Answer {
+    let done = OfferView { state: OfferState::Done, ..fake::offers().remove(0) };
+    let in_shop = |one| ContainerView { project: Some("shop".to_owned()), ..one };
+    match request {
+        "POST /v1/containers/shop/migrate" => Err(Kind::NotFound),
+        "GET /v1/containers" => Ok(json!(Vec::from_iter(fake::containers().into_iter().take(2).map(in_shop)))),
+        "GET /v1/events" => Ok(json!("")),
+        _ if request.ends_with("/migrate") => Ok(json!({ "offer": done.offer })),
+        _ => Ok(json!(done)),
+    }
+}
+
+fn handoffs(outcome: &Outcome) -> usize {
+    fake::containers().iter().map(|one| outcome.count(&format!("POST /v1/containers/{}/migrate", one.container))).sum()
+}
+
+#[tokio::test]
+async fn a_project_moves_whole_although_its_events_end_and_a_poll_fails() {
+    let script = |request: &str, before| match (request, before) {
+        ("GET /v1/events", 1) => Err(Kind::Unavailable),
+        (_, 0 | 2) if request.starts_with("GET /v1/offers/") => Err(Kind::Timeout),
+        _ => shop(request),
+    };
+    let outcome = typed("migrate shop --wait", script).await;
+    assert_eq!((handoffs(&outcome), outcome.error), (2, None));
+}
+
+#[tokio::test]
+async fn a_handoff_whose_outcome_is_unknown_does_not_keep_the_rest_of_its_project() {
+    let script = |request: &str, before| match before {
+        0 if request.starts_with("GET /v1/offers/") => Err(Kind::NotFound),
+        _ => shop(request),
+    };
+    let outcome = typed("migrate shop --wait", script).await;
+    assert_eq!(handoffs(&outcome), 2);
+    assert!(outcome.error.unwrap().contains("1 handoff(s) of the project failed"));
+}
+
+#[tokio::test]
+async fn a_drain_waits_on_after_each_kind_of_poll_has_failed_once() {
+    let script = |request: &str, before| match (request, before) {
+        ("POST /v1/drain", 1) => Err(Kind::Unavailable),
+        ("POST /v1/drain", _) => Ok(json!({ "on": true, "containers": [] })),
+        (_, 0) => Err(Kind::Timeout),
+        ("GET /v1/status", _) => Ok(json!(fake::status())),
+        _ => Ok(json!([])),
+    };
+    assert_eq!(typed("drain --wait", script).await.error, None);
+}
+
+#[tokio::test]
+async fn stats_are_followed_beyond_a_failed_poll_but_not_beyond_a_refusal() {
+    let script = |_: &str, before| match before {
+        0 => Ok(json!([])),
+        1 => Err(Kind::Unavailable),
+        _ => Err(Kind::Unauthorized),
+    };
+    assert_eq!(typed("stats --follow --json", script).await.count("GET /v1/containers"), 3);
+}
+
+/// A site without containers, at which the client `car-7` is enrolled. It refuses every deployment.
+fn with_car(request: &str, _: usize) -> Answer {
+    let (client, home) = ("c7".repeat(32), fake::status().site);
+    let car = json!({ "client": client, "name": "car-7", "address": "10.77.3.9", "home": home, "home_name": "porto", "containers": [] });
+    match request {
+        "GET /v1/clients" => Ok(json!([car])),
+        "GET /v1/status" => Ok(json!(fake::status())),
+        "GET /v1/containers" => Ok(json!([])),
+        "GET /v1/volumes" => Ok(json!(VolumeList::default())),
+        "GET /v1/auth/me" | "GET /v1/events" => Ok(json!({})),
+        _ => Err(Kind::Conflict),
+    }
+}
+
+#[tokio::test]
+async fn deploy_and_apply_take_clients_by_name_or_id() {
+    let (dir, stranger) = (tempfile::tempdir().unwrap(), "5f".repeat(32));
+    let file = dir.path().join("compose.yaml");
+    std::fs::write(&file, format!("services: {{ a: {{ image: a, x-godwit: {{ clients: [car-7, {stranger}] }} }} }}"))
+        .unwrap();
+    for line in [format!("deploy --client car-7 --client {stranger} a"), format!("apply -p shop -f {}", file.display())]
+    {
+        let Outcome { requests, error } = typed(&line, with_car).await;
+        let sent = requests.last().map(|(_, body)| &body["clients"]);
+        assert_eq!(sent, Some(&json!(["c7".repeat(32), stranger])), "{line}: {}", error.unwrap_or_default());
+    }
+    let unknown = typed("deploy --client car-8 a", with_car).await;
+    assert_eq!(unknown.count("POST /v1/containers"), 0);
+    assert!(unknown.error.unwrap().contains("no client has the name or id prefix `car-8`"));
+    // Only those who may see the whole site can list the clients.
+    assert_eq!(typed(&format!("deploy --client {stranger} a"), with_car).await.count("GET /v1/clients"), 0);
+}
