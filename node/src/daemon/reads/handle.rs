@@ -31,7 +31,7 @@ impl ReadApi for Reads {
     }
 
     fn sites(&self) -> Pending<Vec<SiteView>> {
-        self.view(|snapshot, _| Ok(snapshot.sites(now())))
+        self.view(|snapshot, parts| Ok(snapshot.sites(now(), &parts.context.net)))
     }
 
     fn members(&self) -> Pending<MembersView> {
