@@ -6,6 +6,7 @@ use anyhow::{Context, Result, ensure};
 use godwit_tests::artifacts::run;
 use godwit_tests::genesis::Settings;
 use godwit_tests::mesh::Load;
+use godwit_tests::upgrade::refusal;
 use godwit_tests::wait::LONG;
 use godwit_tests::workload;
 use godwit_tests::{Mesh, Node, Site, Workload, inspect};
@@ -289,4 +290,37 @@ impl<'a> Client<'a> {
         command.args(signals.iter().flat_map(|signal| ["--signal", signal]));
         run(&mut command).map(drop)
     }
+}
+
+/// No command here waits for the sites, or is repeated.
+pub fn a_container_moves_to_the_named_site_or_not_at_all(mesh: &Mesh) -> Result<()> {
+    let [s1, s3, s4] = [1, 3, 4].map(|number| mesh.node(number));
+    let (_, workload) = mesh.deploy(s1, s4, &Load::new("aimed", 16))?;
+    let before = workload.remember()?;
+    let is_at = |site: &str, epoch| {
+        let now = s1.container("aimed")?;
+        ensure!(now.owner_name == site && now.epoch == epoch, "it is not at {site} in epoch {epoch}: {now:?}");
+        Ok(())
+    };
+    for flag in ["--prefer", "--to"] {
+        let text = s1.show(&["migrate", "aimed", flag, "s1", "--wait"])?;
+        ensure!(text == "aimed is at s1 already\n", "{text}");
+    }
+    s3.say(&["drain"])?;
+    let text = refusal(s1, &["migrate", "aimed", "--to", "s3", "--wait"])?;
+    ensure!(text.contains("s3 has declined: it is being drained"), "{text}");
+    s3.say(&["drain", "--off"])?;
+    is_at("s1", 1)?;
+
+    // The site that it has just left still deletes its copy.
+    for (epoch, (flag, site)) in (2..).zip([("--to", "s2"), ("--prefer", "s1"), ("--to", "s2"), ("--to", "s1")]) {
+        s1.say(&["migrate", "aimed", flag, site, "--wait"])?;
+        is_at(site, epoch).map_err(|why| mesh.explained(why))?;
+    }
+    // The second command finds the first one's offer open.
+    s1.say(&["migrate", "aimed", "--to", "s2"])?;
+    s1.say(&["migrate", "aimed", "--to", "s3", "--wait"])?;
+    is_at("s3", 7)?;
+    mesh.one_copy("aimed")?;
+    workload.check(&before)
 }

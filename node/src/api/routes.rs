@@ -55,7 +55,7 @@ use super::request::{Notice, SiteHandle};
 use super::tenancy::Tenancy;
 use super::view::{
     Appended, BlockView, ContainerView, Deploy, Drain, Draining, HealthView, ImageView, LoadImage, LogItem,
-    MembersView, MeshView, Migrate, OfferView, Offered, SiteView, StatusView, TimelineView,
+    MembersView, MeshView, MigrateRequest, OfferView, Offered, SiteView, StatusView, TimelineView,
 };
 use super::{raw, stream};
 use lookup::{NoticeFilter, container_named};
@@ -389,21 +389,24 @@ struct Forcing {
 }
 
 /// Offer a container for migration.
-#[utoipa::path(post, path = "/v1/containers/{container}/migrate", params(Forcing, ("container" = String, Path, description = "Container name, id or unique id prefix.")), request_body = Migrate,
+///
+/// The answer is 409 if the container is at the preferred or only target already.
+#[utoipa::path(post, path = "/v1/containers/{container}/migrate", params(Forcing, ("container" = String, Path, description = "Container name, id or unique id prefix.")), request_body = MigrateRequest,
     responses((status = ACCEPTED, body = Offered), (status = "default", body = ApiProblem)))]
 async fn migrate(
     State(api): State<Api>,
     PathParam(name): PathParam,
     Params(Forcing { force }): Params<Forcing>,
-    Body(Migrate { prefer }): Body<Migrate>,
+    Body(MigrateRequest { prefer, to }): Body<MigrateRequest>,
 ) -> Result<(StatusCode, Json<Offered>), ApiProblem> {
     let container = api.container(&name).await?;
-    let prefer = match prefer {
-        Some(name) => Some(api.site_named(&name).await?),
-        None => None,
+    let operation = match (prefer, to) {
+        (None, None) => Operation::Migrate { prefer: None, force },
+        (Some(name), None) => Operation::Migrate { prefer: Some(api.site_named(&name).await?), force },
+        (None, Some(name)) => Operation::MigrateTo { site: api.site_named(&name).await?, force },
+        (Some(_), Some(_)) => return Err(ApiProblem::new(Kind::Invalid, "give either `prefer` or `to`")),
     };
-    let offer =
-        api.site.command(ANSWER_WAIT, Target::Container(container), Operation::Migrate { prefer, force }).await?;
+    let offer = api.site.command(ANSWER_WAIT, Target::Container(container), operation).await?;
     Ok((StatusCode::ACCEPTED, Json(Offered { offer })))
 }
 

@@ -129,6 +129,8 @@ async fn each_request_has_its_status_and_each_refusal_its_reason() {
         (Method::POST, "/v1/containers/cam/migrate".into(), Some(json!({})), 202),
         (Method::POST, "/v1/containers/cam/migrate".into(), Some(json!({ "prefer": "faro" })), 202),
         (Method::POST, "/v1/containers/cam/migrate".into(), Some(json!({ "prefer": "lagos" })), 404),
+        (Method::POST, "/v1/containers/cam/migrate".into(), Some(json!({ "to": "faro" })), 202),
+        (Method::POST, "/v1/containers/cam/migrate".into(), Some(json!({ "to": "faro", "prefer": "faro" })), 400),
         (Method::POST, "/v1/drain".into(), Some(json!({ "on": true })), 200),
         (Method::POST, "/v1/drain".into(), Some(json!({ "on": "yes" })), 400),
         (Method::GET, "/v1/offers".into(), None, 200),

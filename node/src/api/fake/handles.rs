@@ -141,12 +141,12 @@ impl ContainerApi for FakeSite {
             (Target::Container(container), Operation::Bind { add, .. }) => {
                 elsewhere(container, "update").map(|()| json!(Updated { container, clients: add.into_inner() }))
             }
-            (_, Operation::Migrate { prefer, .. }) => {
+            (_, migration @ (Operation::Migrate { .. } | Operation::MigrateTo { .. })) => {
                 let offer = offers().remove(0).offer;
-                // A preference makes this one fail.
-                let event = match prefer {
-                    None => Event::Closed { offer, done: done(offer) },
-                    Some(_) => Event::Ended { offer, reason: EndReason::NoBids },
+                // A named site makes this one fail.
+                let event = match migration {
+                    Operation::Migrate { prefer: None, .. } => Event::Closed { offer, done: done(offer) },
+                    _ => Event::Ended { offer, reason: EndReason::NoBids },
                 };
                 drop(self.notices.send(Notice::Committed { height: TIP, time: Time(5), event: Box::new(event) }));
                 Ok(json!(offer))

@@ -150,6 +150,13 @@ pub enum Operation {
         /// As in [`Self::Follow`].
         after: Option<(SiteId, Cursor)>,
     },
+    /// Offer the container to one site alone. It is no field of [`Self::Migrate`], which an earlier release would ignore.
+    MigrateTo {
+        /// The only target.
+        site: SiteId,
+        /// Whether it moves in spite of losses.
+        force: bool,
+    },
     /// Apply a patch to the container's present revision, sign the result, and order it with [`Self::Revise`].
     #[serde(skip)]
     Update(Box<Revise>, Local<Tenancy>),
@@ -206,7 +213,7 @@ impl Operation {
             Self::Stop | Self::TerminatePod { .. } => ("stop", Scope::Container),
             Self::PodReport => ("read a Pod's state", Scope::Container),
             Self::Remove { .. } => ("rm", Scope::Container),
-            Self::Migrate { .. } => ("migrate", Scope::Container),
+            Self::Migrate { .. } | Self::MigrateTo { .. } => ("migrate", Scope::Container),
             Self::Bind { .. } | Self::Protect { .. } | Self::Revise(_) => ("update", Scope::Container),
             Self::Restart => ("restart", Scope::Container),
             Self::CancelUpdate => ("rollback", Scope::Container),

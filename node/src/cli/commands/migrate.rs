@@ -1,16 +1,19 @@
 //! `godwit offers`, `migrate` and `timeline`: start migrations and show their progress.
 
 mod project;
+mod request;
 
 use clap::Args;
 use futures::{Stream, StreamExt};
 use godwit_protocol::event::EndReason;
 use godwit_protocol::{Event, Millis, OfferId};
 use indicatif::ProgressBar;
+use serde_json::json;
 
+use self::request::{EndedOffer, offer_when_settled};
 use crate::api::error::Kind;
 use crate::api::request::Notice;
-use crate::api::view::{Migrate, OfferState, OfferView, Offered, TimelineView};
+use crate::api::view::{MigrateRequest, OfferState, OfferView, Offered, TimelineView};
 use crate::cli::offers::{offers_table, remedies, state, stayed};
 use crate::client::ApiClient;
 use crate::daemon::say;
@@ -34,13 +37,18 @@ pub async fn offers(api: &ApiClient, out: Out) -> Result<(), CliError> {
 #[command(after_help = "\
 Examples:
   godwit migrate cam
-  godwit migrate cam --prefer faro --wait
+  godwit migrate cam --to faro --wait
+  godwit migrate cam --prefer faro
 
-The bids decide the target. `--prefer` raises a site's score, but weighs less than a moving client's signal.
+The bids decide the target. With `--prefer` it is that site if it bids, and else another. Neither flag moves a container that is there already.
+With `--wait` or on a terminal, the command first waits for a move that is under way.
 A member moves with its whole group. A project moves part by part, and on a terminal the command waits for that.")]
 pub struct MigrateArgs {
     /// Container name, id or unique id prefix; or else the name of a Compose project
     pub container: String,
+    /// Move it to this site, or not at all: site name, id or unique id prefix
+    #[arg(long, value_name = "SITE", conflicts_with = "prefer")]
+    pub to: Option<String>,
     /// The preferred target: site name, id or unique id prefix
     #[arg(long, value_name = "SITE")]
     pub prefer: Option<String>,
@@ -52,11 +60,26 @@ pub struct MigrateArgs {
     pub force: bool,
 }
 
+impl MigrateArgs {
+    fn request(&self) -> MigrateRequest {
+        MigrateRequest { prefer: self.prefer.clone(), to: self.to.clone() }
+    }
+
+    /// The name of the preferred or only target.
+    fn site(&self) -> Option<&str> {
+        self.to.as_deref().or(self.prefer.as_deref())
+    }
+
+    fn may_wait(&self, out: Out) -> bool {
+        self.wait || out.is_terminal()
+    }
+}
+
 /// `godwit migrate`.
 pub async fn migrate(api: &ApiClient, args: MigrateArgs, out: Out) -> Result<(), CliError> {
     // Listening first: the handoff may be over before the answer is read.
     let mut notices = api.notices().await?;
-    let offered = match offer(api, &args.container, args.prefer.clone(), args.force).await {
+    let offer = match offer_when_settled(api, &args.container, &args.request(), &args, out).await {
         Err(ApiError::Refused(problem)) if problem.kind == Kind::NotFound => {
             let project = project::containers(api, &args.container).await?;
             if project.is_empty() {
@@ -65,30 +88,38 @@ pub async fn migrate(api: &ApiClient, args: MigrateArgs, out: Out) -> Result<(),
             drop(notices);
             return project::migrate(api, &project, &args, out).await;
         }
-        offered => offered?,
+        offer => offer?,
+    };
+    let Some(offer) = offer else {
+        let text = format!("{} is at {} already\n", args.container, args.site().unwrap_or_default());
+        return out.show(&json!({ "offer": null }), |_| text);
     };
     if !args.wait {
-        return out.show(&offered, |offered| {
-            format!("offered as {}; `godwit timeline {}` shows the progress\n", offered.offer, short(&offered.offer))
+        return out.show(&Offered { offer }, |_| {
+            format!("offered as {offer}; `godwit timeline {}` shows the progress\n", short(&offer))
         });
     }
-    let bar = out.progress(&format!("offer {}", short(&offered.offer)));
-    let ended = follow(api, &mut notices, offered.offer, &bar).await;
+    let bar = out.progress(&format!("offer {}", short(&offer)));
+    let stayed = follow(api, &mut notices, offer, &bar).await;
     bar.finish_and_clear();
-    let ended = ended?;
-    timeline(api, &offered.offer.to_string(), out).await?;
-    match ended {
-        None => Ok(()),
-        Some(why) => {
-            let offer = api.get::<OfferView>(&["v1", "offers", &offered.offer.to_string()], &[]).await;
-            Err(CliError::Stayed { why, remedy: offer.ok().as_ref().and_then(remedies) })
+    let stayed = stayed?;
+    timeline(api, &offer.to_string(), out).await?;
+    let ended = EndedOffer::read(api, offer, args.site()).await.ok();
+    let refusal = ended.as_ref().and_then(EndedOffer::refusal);
+    match (stayed, refusal) {
+        (None, None) => Ok(()),
+        (None, Some(refusal)) => {
+            out.remark(&format!("it went to another site, since {refusal}; with `--to` it would have stayed"));
+            Ok(())
+        }
+        (Some(why), refusal) => {
+            let (why, ended) = match args.to {
+                Some(_) => (refusal.unwrap_or(why), ended.map(EndedOffer::of_named_site)),
+                None => (why, ended.map(|ended| ended.offer)),
+            };
+            Err(CliError::Stayed { why, remedy: ended.as_ref().and_then(remedies) })
         }
     }
-}
-
-async fn offer(api: &ApiClient, container: &str, prefer: Option<String>, force: bool) -> Result<Offered, ApiError> {
-    let query = Vec::from_iter(force.then(|| ("force", true.to_string())));
-    api.post_with(&["v1", "containers", container, "migrate"], &query, &Migrate { prefer }).await
 }
 
 /// Waits for the end of a handoff; why the container stayed, if it did.

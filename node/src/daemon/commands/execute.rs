@@ -11,6 +11,7 @@ use crate::api::error::{ApiProblem, Kind};
 use crate::api::operation::{Local, Operation};
 use crate::daemon::admission::{Principal, Way};
 use crate::daemon::images::StoredImages;
+use crate::daemon::lifecycle::Destination;
 use crate::daemon::problem::engine;
 use crate::daemon::reads::Reception;
 use crate::daemon::remote::Execution;
@@ -58,7 +59,12 @@ impl Commands {
             Operation::Start => self.answer(self.lifecycle.start(named?).await),
             Operation::Stop => self.answer(self.lifecycle.stop(named?).await),
             Operation::Remove { force } => self.answer(self.lifecycle.remove(named?, force).await),
-            Operation::Migrate { prefer, force } => self.answer(self.lifecycle.migrate(named?, prefer, force).await),
+            Operation::Migrate { prefer, force } => {
+                self.answer(self.lifecycle.migrate(named?, Destination::Best { prefer }, force).await)
+            }
+            Operation::MigrateTo { site, force } => {
+                self.answer(self.lifecycle.migrate(named?, Destination::Only(site), force).await)
+            }
             Operation::Bind { add, remove } => self.answer(self.bind(named?, add, remove).await),
             Operation::Protect { on_site_loss, every } => {
                 self.answer(self.protector.protect(named?, on_site_loss, every).await)
@@ -145,6 +151,7 @@ fn way_into(operation: &Operation, by: &Principal) -> Option<Way> {
         | Operation::LendImage(..)
         | Operation::Remove { .. }
         | Operation::Migrate { .. }
+        | Operation::MigrateTo { .. }
         | Operation::PodReport
         | Operation::TerminatePod { .. }
         | Operation::Stats

@@ -1,20 +1,16 @@
-//! Starts, stops, removes and offers a local container at an operator's request.
+//! Starts, stops and removes a local container at an operator's request.
 
 use std::sync::Arc;
 
-use godwit_protocol::constraints::HostBound;
-use godwit_protocol::container::Kind as ContainerKind;
 use godwit_protocol::record::register::Retire;
-use godwit_protocol::site::OperatorCommand;
-use godwit_protocol::{ContainerId, Message, Millis, OfferId, SiteId};
+use godwit_protocol::{ContainerId, Message, Millis};
 use tracing::warn;
 
 use super::Lifecycle;
 use crate::api::error::{ApiProblem, Kind};
-use crate::api::view::ConstraintsView;
 use crate::clock::now;
 use crate::daemon::loop_core::{Completion, LoopCore, Step, TICK};
-use crate::daemon::problem::{engine, stopping, unsaved};
+use crate::daemon::problem::{engine, unsaved};
 use crate::daemon::routing::tenants;
 use crate::runtime::containers::pod::{PodOps, PodRun};
 use crate::runtime::{Error, State};
@@ -53,42 +49,6 @@ impl Lifecycle {
             .await?
             .wait()
             .await
-    }
-
-    /// Offers a container with its group, and returns the offer once it is committed.
-    pub async fn migrate(
-        &self,
-        container: ContainerId,
-        prefer: Option<SiteId>,
-        force: bool,
-    ) -> Result<OfferId, ApiProblem> {
-        self.refuse_stateless_obstacle(container).await?;
-        let offered = self.after_withdrawal(container, move |_, core| {
-            let container = core.ledger.state().leader(&container);
-            check_allowed_to_move(core, &container, prefer)?;
-            check_movable(core, &container)?;
-            core.forced.remove(&container);
-            core.forced.extend(force.then_some(container));
-            Ok(core.enqueue_operator(OperatorCommand::Migrate { container, prefer }))
-        });
-        let offer = offered.await?.await.map_err(|_| stopping())?.ok_or_else(|| {
-            ApiProblem::new(Kind::Conflict, "an offer for the container is already pending")
-                .remedy("watch it with `godwit offers`")
-        })?;
-        offer.committed().await.map(OfferId::from)
-    }
-
-    /// Refuses a stateless container with an obstacle, such as a named volume, without an auction: none of those passes. If the
-    /// engine gives no answer, the handoff checks it again.
-    async fn refuse_stateless_obstacle(&self, container: ContainerId) -> Result<(), ApiProblem> {
-        let kind = self.context.ledger.borrow().container(&container).map(|known| known.register.profile.kind);
-        if kind != Some(ContainerKind::Stateless) {
-            return Ok(());
-        }
-        let found = self.context.runtime.movability(container, false).await.unwrap_or_default();
-        let Some(obstacle) = found.obstacles.into_iter().next() else { return Ok(()) };
-        let error = format!("{} {}", obstacle.process.as_deref().unwrap_or("the container"), obstacle.object);
-        Err(ApiProblem::new(Kind::Conflict, error).remedy(obstacle.remedy))
     }
 
     /// Withdraws the container's offer ahead of time, if it has one, and then runs `act` on the loop. After [`WITHDRAWAL_WAIT`]
@@ -255,54 +215,4 @@ impl Lifecycle {
         };
         unsettled.carry_out(container, taken).await
     }
-}
-
-fn check_allowed_to_move(core: &LoopCore, id: &ContainerId, prefer: Option<SiteId>) -> Result<(), ApiProblem> {
-    let state = core.ledger.state();
-    let is_bound = |member: &ContainerId| state.container_attributes(member).has::<HostBound>();
-    if let Some(name) = state.group_members(id).into_iter().find(is_bound).map(|id| core.history.container(&id)) {
-        let with = if state.group(id).is_some() { " with its group" } else { "" };
-        return Err(ApiProblem::new(Kind::Conflict, format!("{name} uses its host, and so stays pinned{with}"))
-            .remedy(format!("deploy it again without that access, which `godwit inspect {name}` shows")));
-    }
-    let excluded = prefer.and_then(|site| Some((core.history.site(&site), state.exclusion(id, &site)?)));
-    let error = match (excluded, state.constraints(id).filter(|_| state.must_stay(id))) {
-        _ if state.group(id).is_some() && state.must_stay(id) => {
-            format!("the constraints of its group allow no other site: {}", core.history.group_constraints(state, id))
-        }
-        (Some((site, exclusion)), _) => format!("the container may not move to {site}: {exclusion}"),
-        (None, Some(its)) => {
-            format!(
-                "the container's constraints allow no other site: {}",
-                ConstraintsView::describe(&its, |site| core.history.site(site))
-            )
-        }
-        (None, None) => return Ok(()),
-    };
-    Err(ApiProblem::new(Kind::Conflict, error).remedy("its home can change them: `godwit update --help`"))
-}
-
-fn check_movable(core: &LoopCore, container: &ContainerId) -> Result<(), ApiProblem> {
-    core.check_awake()?;
-    core.is_ours_and_at_rest(container)?;
-    if let Some(name) = core.ledger.state().member_on_trial(container).map(|id| core.history.container(&id)) {
-        return Err(ApiProblem::new(Kind::Conflict, format!("{name} is being updated"))
-            .remedy(format!("wait for it, or cancel it: `godwit rollback {name}`")));
-    }
-    if !core.ledger.state().is_eligible(&core.context.me) {
-        return Err(ApiProblem::new(
-            Kind::Conflict,
-            "this site may not offer containers: see its role in `godwit status`",
-        ));
-    }
-    if core.site.is_movable(container) {
-        return Ok(());
-    }
-    let why = if core.site.has_criu() {
-        "this site cannot checkpoint the container's GPU state"
-    } else {
-        "this site cannot checkpoint a stateful container: its CRIU is missing, too old, or fails on this kernel"
-    };
-    Err(ApiProblem::new(Kind::Conflict, why)
-        .remedy("`godwit doctor` says what is missing; restart godwit once that is fixed"))
 }

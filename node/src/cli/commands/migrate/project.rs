@@ -3,22 +3,20 @@
 //! Non-goal: atomicity. Each handoff has its own auction, and one that fails leaves the others as they are.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use godwit_protocol::{ContainerId, OfferId, SiteId};
 use serde::Serialize;
 
-use super::{MigrateArgs, follow, offer};
-use crate::api::resolve::{Candidate, one};
-use crate::api::view::{ContainerState, ContainerView, OfferState, OfferView, SiteView};
+use super::request::{EndedOffer, offer_when_settled, poll_end, site_named};
+use super::{MigrateArgs, follow};
+use crate::api::view::{ContainerState, ContainerView, MigrateRequest, OfferView};
 use crate::client::ApiClient;
 use crate::error::chain;
 use crate::terminal::error::{ApiError, CliError};
 use crate::terminal::output::Out;
 use crate::terminal::output::table::{short, table};
 
-/// The interval at which an offer is polled once the stream of events has ended.
-const POLL: Duration = Duration::from_millis(250);
+const IS_THERE: &str = "it is there already";
 
 /// The result for one container, or one group.
 #[derive(Debug, Serialize)]
@@ -58,7 +56,7 @@ pub(super) async fn migrate(
     args: &MigrateArgs,
     out: Out,
 ) -> Result<(), CliError> {
-    let mut prefer = match &args.prefer {
+    let mut prefer = match args.site() {
         Some(name) => Some(site_named(api, name).await?),
         None => None,
     };
@@ -66,7 +64,7 @@ pub(super) async fn migrate(
     project.iter().for_each(|one| units.entry(one.leader()).or_default().push(one));
     let mut units = Vec::from_iter(units.into_values());
     units.sort_by_key(|unit| unit[0].name.clone());
-    let (mut moves, mut failures, waits) = (Vec::new(), 0, args.wait || out.is_terminal());
+    let (mut moves, mut failures, waits) = (Vec::new(), 0, args.may_wait(out));
     let (api, mut is_site_away) = (&api.retrying(), false);
     for unit in units {
         let (containers, site) = (unit.iter().map(|one| one.name.clone()).collect(), unit[0].owner_name.clone());
@@ -79,7 +77,7 @@ pub(super) async fn migrate(
                 is_site_away = !matches!(error, ApiError::Refused(_));
                 (result.stayed, result.is_unknown) = (Some(chain(&error)), is_site_away || result.offer.is_some());
             }
-            failures += usize::from(result.stayed.is_some());
+            failures += usize::from(result.stayed.as_deref().is_some_and(|why| why != IS_THERE));
         }
         moves.push(result);
     }
@@ -103,9 +101,18 @@ impl ProjectMove {
         out: Out,
     ) -> Result<(), ApiError> {
         let mut notices = api.notices().await?;
-        let offer = offer(api, &leader.to_string(), prefer.map(|site| site.to_string()), args.force).await?.offer;
-        self.offer = Some(offer);
-        if !args.wait && !out.is_terminal() {
+        let site = prefer.map(|site| site.to_string());
+        let request = match args.to {
+            Some(_) => MigrateRequest { prefer: None, to: site },
+            None => MigrateRequest { prefer: site, to: None },
+        };
+        self.offer = offer_when_settled(api, &leader.to_string(), &request, args, out).await?;
+        let Some(offer) = self.offer else {
+            let now: ContainerView = api.get(&["v1", "containers", &leader.to_string()], &[]).await?;
+            (self.site, self.stayed) = (now.owner_name, Some(IS_THERE.to_owned()));
+            return Ok(());
+        };
+        if !args.may_wait(out) {
             return Ok(());
         }
         let bar = out.progress(&self.containers.join(", "));
@@ -120,32 +127,16 @@ impl ProjectMove {
             let done: OfferView = api.get(&["v1", "offers", &offer.to_string()], &[]).await?;
             (*prefer, self.site) = (prefer.or(done.winner), done.winner_name.unwrap_or_default());
             out.remark(&format!("{}: now at {}", self.containers.join(", "), self.site));
+        } else if let Some(refusal) = EndedOffer::read(api, offer, request.to.as_deref()).await?.refusal() {
+            self.stayed = Some(refusal);
         }
         Ok(())
     }
 }
 
-/// Polls an offer until it has ended. Returns why the container stayed, if it did.
-async fn poll_end(api: &ApiClient, offer: OfferId) -> Result<Option<String>, ApiError> {
-    loop {
-        let now: OfferView = api.get(&["v1", "offers", &offer.to_string()], &[]).await?;
-        match now.state {
-            OfferState::Done => return Ok(None),
-            OfferState::Ended => return Ok(Some(now.ended.unwrap_or_default())),
-            _ => tokio::time::sleep(POLL).await,
-        }
-    }
-}
-
-async fn site_named(api: &ApiClient, name: &str) -> Result<SiteId, ApiError> {
-    let sites: Vec<SiteView> = api.get(&["v1", "sites"], &[]).await?;
-    let sites: Vec<_> = sites.into_iter().map(|site| Candidate { id: site.site, name: site.name }).collect();
-    one("site", name, &sites).map_err(ApiError::Refused)
-}
-
 fn reason_to_skip(unit: &[&ContainerView], prefer: Option<SiteId>) -> Option<String> {
-    if Some(unit[0].owner) == prefer {
-        Some("it is there already".to_owned())
+    if Some(unit[0].owner) == prefer && unit[0].offer.is_none() {
+        Some(IS_THERE.to_owned())
     } else if unit.iter().all(|one| one.state == ContainerState::Stopped) {
         Some("it is stopped".to_owned())
     } else {

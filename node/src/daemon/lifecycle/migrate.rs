@@ -1,0 +1,158 @@
+//! Offers a local container at an operator's request, after the checks that need no auction.
+
+use godwit_protocol::constraints::HostBound;
+use godwit_protocol::container::Kind as ContainerKind;
+use godwit_protocol::site::OperatorCommand;
+use godwit_protocol::version::TAGGED_RULES;
+use godwit_protocol::{ContainerId, Millis, OfferId, SiteId};
+
+use super::Lifecycle;
+use crate::api::error::{ApiProblem, Kind};
+use crate::api::view::ConstraintsView;
+use crate::clock::now;
+use crate::daemon::loop_core::{LoopCore, TICK};
+use crate::daemon::problem::stopping;
+
+/// The longest wait for the end of a handoff that is already decided. It is below the API's deadline.
+const SETTLE_WAIT: Millis = Millis(4_000);
+
+/// The sites to which an operator lets a container move.
+#[derive(Clone, Copy, Debug)]
+pub enum Destination {
+    Best { prefer: Option<SiteId> },
+    Only(SiteId),
+}
+
+impl Destination {
+    const fn site(self) -> Option<SiteId> {
+        match self {
+            Self::Best { prefer } => prefer,
+            Self::Only(site) => Some(site),
+        }
+    }
+}
+
+impl Lifecycle {
+    /// Offers a container with its group, and returns the offer once it is committed.
+    pub async fn migrate(
+        &self,
+        container: ContainerId,
+        destination: Destination,
+        force: bool,
+    ) -> Result<OfferId, ApiProblem> {
+        self.await_settled(container).await?;
+        self.refuse_stateless_obstacle(container).await?;
+        let offered = self.after_withdrawal(container, move |_, core| {
+            let container = core.ledger.state().leader(&container);
+            check_allowed_to_move(core, &container, destination.site())?;
+            check_movable(core, &container)?;
+            check_destination(core, destination)?;
+            core.forced.remove(&container);
+            core.forced.extend(force.then_some(container));
+            Ok(core.enqueue_operator(match destination {
+                Destination::Best { prefer } => OperatorCommand::Migrate { container, prefer },
+                Destination::Only(target) => OperatorCommand::MigrateTo { container, target },
+            }))
+        });
+        let offer = offered.await?.await.map_err(|_| stopping())?.ok_or_else(|| {
+            ApiProblem::new(Kind::Conflict, "an offer for the container is already pending")
+                .remedy("watch it with `godwit offers`")
+        })?;
+        offer.committed().await.map(OfferId::from)
+    }
+
+    /// Refuses a stateless container with an obstacle, such as a named volume, without an auction: none of those passes. If the
+    /// engine gives no answer, the handoff checks it again.
+    async fn refuse_stateless_obstacle(&self, container: ContainerId) -> Result<(), ApiProblem> {
+        let kind = self.context.ledger.borrow().container(&container).map(|known| known.register.profile.kind);
+        if kind != Some(ContainerKind::Stateless) {
+            return Ok(());
+        }
+        let found = self.context.runtime.movability(container, false).await.unwrap_or_default();
+        let Some(obstacle) = found.obstacles.into_iter().next() else { return Ok(()) };
+        let error = format!("{} {}", obstacle.process.as_deref().unwrap_or("the container"), obstacle.object);
+        Err(ApiProblem::new(Kind::Conflict, error).remedy(obstacle.remedy))
+    }
+
+    /// Waits while a container that has arrived gets its last pages, or one that has stayed is thawed.
+    async fn await_settled(&self, container: ContainerId) -> Result<(), ApiProblem> {
+        let until = now().after(SETTLE_WAIT);
+        while now() < until && self.event_loop.core(move |core| is_settling(core, &container)).await? {
+            tokio::time::sleep(TICK).await;
+        }
+        Ok(())
+    }
+}
+
+fn is_settling(core: &LoopCore, container: &ContainerId) -> bool {
+    let state = core.ledger.state();
+    let open = state.container(container).and_then(|known| state.offer(&known.open?));
+    core.owns(container)
+        && open.map_or_else(|| core.site.is_busy(&state.leader(container)), |open| open.receiver().is_some())
+}
+
+fn check_destination(core: &LoopCore, destination: Destination) -> Result<(), ApiProblem> {
+    let (state, Some(site)) = (core.ledger.state(), destination.site()) else { return Ok(()) };
+    let name = core.history.site(&site);
+    let (error, remedy) = match destination {
+        _ if site == core.context.me => (format!("the container is at {name} already"), "name another site, or none"),
+        Destination::Only(_) if state.rules() < TAGGED_RULES => {
+            (format!("a move to one site alone needs rules {TAGGED_RULES}"), "run `godwit upgrade`, or use `--prefer`")
+        }
+        Destination::Only(_) if !state.is_eligible(&site) => {
+            (format!("{name} may not run containers"), "`godwit sites` shows each site's role")
+        }
+        _ => return Ok(()),
+    };
+    Err(ApiProblem::new(Kind::Conflict, error).remedy(remedy))
+}
+
+fn check_allowed_to_move(core: &LoopCore, id: &ContainerId, prefer: Option<SiteId>) -> Result<(), ApiProblem> {
+    let state = core.ledger.state();
+    let is_bound = |member: &ContainerId| state.container_attributes(member).has::<HostBound>();
+    if let Some(name) = state.group_members(id).into_iter().find(is_bound).map(|id| core.history.container(&id)) {
+        let with = if state.group(id).is_some() { " with its group" } else { "" };
+        return Err(ApiProblem::new(Kind::Conflict, format!("{name} uses its host, and so stays pinned{with}"))
+            .remedy(format!("deploy it again without that access, which `godwit inspect {name}` shows")));
+    }
+    let excluded = prefer.and_then(|site| Some((core.history.site(&site), state.exclusion(id, &site)?)));
+    let error = match (excluded, state.constraints(id).filter(|_| state.must_stay(id))) {
+        _ if state.group(id).is_some() && state.must_stay(id) => {
+            format!("the constraints of its group allow no other site: {}", core.history.group_constraints(state, id))
+        }
+        (Some((site, exclusion)), _) => format!("the container may not move to {site}: {exclusion}"),
+        (None, Some(its)) => {
+            format!(
+                "the container's constraints allow no other site: {}",
+                ConstraintsView::describe(&its, |site| core.history.site(site))
+            )
+        }
+        (None, None) => return Ok(()),
+    };
+    Err(ApiProblem::new(Kind::Conflict, error).remedy("its home can change them: `godwit update --help`"))
+}
+
+fn check_movable(core: &LoopCore, container: &ContainerId) -> Result<(), ApiProblem> {
+    core.check_awake()?;
+    core.is_ours_and_at_rest(container)?;
+    if let Some(name) = core.ledger.state().member_on_trial(container).map(|id| core.history.container(&id)) {
+        return Err(ApiProblem::new(Kind::Conflict, format!("{name} is being updated"))
+            .remedy(format!("wait for it, or cancel it: `godwit rollback {name}`")));
+    }
+    if !core.ledger.state().is_eligible(&core.context.me) {
+        return Err(ApiProblem::new(
+            Kind::Conflict,
+            "this site may not offer containers: see its role in `godwit status`",
+        ));
+    }
+    if core.site.is_movable(container) {
+        return Ok(());
+    }
+    let why = if core.site.has_criu() {
+        "this site cannot checkpoint the container's GPU state"
+    } else {
+        "this site cannot checkpoint a stateful container: its CRIU is missing, too old, or fails on this kernel"
+    };
+    Err(ApiProblem::new(Kind::Conflict, why)
+        .remedy("`godwit doctor` says what is missing; restart godwit once that is fixed"))
+}
