@@ -128,7 +128,7 @@ pub struct RunOptions {
     /// The group with which it moves.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub group: Option<GroupOptions>,
-    /// Its place in `pod`. Absent for a `MobilePod` that a site without rules 3 can run.
+    /// Its place in `pod`. Absent for a `MobilePod` that a site of 0.1.0 can run.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pod_member: Option<Box<PodMember>>,
 }

@@ -8,7 +8,7 @@ use crate::bounded::{List, Text};
 /// The most aliases of a container.
 pub const MAX_ALIASES: usize = 4;
 
-/// The most named volumes of a container.
+/// The most named volumes in [`Naming`]. A further attribute holds the others.
 pub const MAX_NAMED_VOLUMES: usize = 8;
 
 /// The names of a container beside its own.

@@ -21,7 +21,7 @@ pub const NEIGHBOURS: Definition = Definition::number(
     16,
     2,
     1_024,
-    "Other members up to which all pairs of sites connect; in a larger mesh a site keeps about this many connections (rules 3)",
+    "Other members up to which all pairs of sites connect; in a larger mesh a site keeps about this many connections",
 );
 
 /// The shortest interval between regular summaries. Validators always have it, because their heights and absence matter to all.

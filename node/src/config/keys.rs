@@ -196,7 +196,7 @@ pub const KEYS: &[Key] = &[
         "mobility",
         "\"predictive\"",
         "How this site's containers follow their clients. \"predictive\": ahead of time, and to the site that a client \
-         attaches to; this needs rules 2 (`godwit upgrade`). \"reactive\": only after a report of a weak signal. \"off\": \
+         attaches to. \"reactive\": only after a report of a weak signal. \"off\": \
          not at all.",
     ),
     key(
@@ -337,8 +337,8 @@ pub const KEYS: &[Key] = &[
     key(
         "default_limits",
         r#""fixed""#,
-        "The limits of a container that is deployed through this site and names none: `none`, as with Docker, which needs \
-         rules 3; or `fixed`: 1 core and 256 MiB, and 0.5 cores and 512 MiB in a Compose file.",
+        "The limits of a container that is deployed through this site and names none: `none`, as with Docker; \
+         or `fixed`: 1 core and 256 MiB, and 0.5 cores and 512 MiB in a Compose file.",
     ),
     key(
         "guest_cpu_m",

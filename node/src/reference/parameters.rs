@@ -7,8 +7,8 @@ use super::Page;
 pub fn page() -> Page {
     let mut page = Page::new("Mesh parameters", "protocol/src/parameters.rs");
     page.block(
-        "A parameter holds for the whole mesh, and a [setting](settings.md) for one site. Parameters are kept in the ledger\n\
-         and need rules 2. The validators [approve each change](../compatibility.md#mesh-parameters).",
+        "A parameter holds for the whole mesh, and a [setting](settings.md) for one site. Parameters are kept in the ledger,\n\
+         and the validators [approve each change](../compatibility.md#mesh-parameters).",
     );
     page.code("sh", "godwit mesh show\ngodwit mesh set policy=eco\ngodwit mesh unset policy    # restores the default");
     let rows = DEFINITIONS.iter().map(|parameter| {

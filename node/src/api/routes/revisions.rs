@@ -37,7 +37,6 @@ async fn revisions(State(api): State<Api>, PathParam(name): PathParam) -> Answer
 /// Update a container in place.
 ///
 /// The answer comes once the new revision has passed its trial or was rolled back. The update goes on without the client.
-/// Needs rules 3.
 #[utoipa::path(post, path = "/v1/containers/{container}/revisions", params(("container" = String, Path, description = "Container name, id or unique id prefix.")), request_body = Revise,
     responses((status = OK, body = Revised), (status = "default", body = ApiProblem)))]
 async fn revise(

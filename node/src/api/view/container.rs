@@ -11,7 +11,7 @@ use crate::api::error::ApiProblem;
 
 /// The state of a container.
 ///
-/// - `running`: it runs at its owner. If the owner runs the first release, this is inferred from the ledger.
+/// - `running`: it runs at its owner. If the owner is too old to report states, this is inferred from the ledger.
 /// - `moving`: it runs and has an open offer.
 /// - `frozen`: it is frozen in a handoff, or is being brought up after a takeover.
 /// - `stopped`: it was stopped, or has exited or crashed; see `ending`.
@@ -103,7 +103,7 @@ pub struct ContainerView {
     /// Id of the container's open offer, if any.
     #[schema(value_type = Option<String>)]
     pub offer: Option<OfferId>,
-    /// Id of the site that registered the container; null if it was registered under rules 1.
+    /// Id of the site that registered the container; null if the mesh's rules then recorded none.
     #[serde(default)]
     #[schema(value_type = Option<String>)]
     pub home: Option<SiteId>,

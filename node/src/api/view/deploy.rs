@@ -37,10 +37,10 @@ pub struct Deploy {
     #[serde(default)]
     #[schema(value_type = Option<String>)]
     pub name: Option<Text<63>>,
-    /// CPU limit, in thousandths of a core; 0 for none, which needs rules 3.
+    /// CPU limit, in thousandths of a core; 0 for none.
     #[schema(value_type = u32, example = 500)]
     pub cpu_m: MilliCpu,
-    /// Memory limit; 0 for none, which needs rules 3.
+    /// Memory limit; 0 for none.
     #[schema(value_type = u64, example = 268_435_456)]
     pub memory_bytes: Bytes,
     /// The resources that sites count in place of the limits.

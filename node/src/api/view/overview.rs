@@ -179,7 +179,7 @@ pub struct OverviewSite {
     /// The Kubernetes cluster of which it is a node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster: Option<String>,
-    /// The public key of its operator; null if it has none, and before rules 3.
+    /// The public key of its operator; null if it has none, or the mesh's rules record none.
     #[serde(default)]
     #[schema(value_type = Option<String>)]
     pub operator: Option<godwit_protocol::OperatorId>,
@@ -190,7 +190,7 @@ pub struct OverviewSite {
     pub containers: u32,
     /// Its last gossiped resources; null while it is away.
     pub load: Option<OverviewLoad>,
-    /// Whether it is not of this site's operator; false before rules 3.
+    /// Whether it is not of this site's operator; false if the mesh's rules record no operators.
     #[serde(default)]
     pub foreign: bool,
 }

@@ -5,7 +5,7 @@ use godwit_protocol::{Bytes, MilliCpu};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// The resources that sites count for a container in place of its limits. Needs rules 3.
+/// The resources that sites count for a container in place of its limits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, default)]
 #[non_exhaustive]
@@ -40,7 +40,7 @@ impl From<ReservationView> for Reservation {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[non_exhaustive]
 pub struct DefaultLimitsView {
-    /// Whether they are to be deployed with limits of 0: `default_limits` is `none`, and the mesh follows rules 3.
+    /// Whether they are to be deployed with limits of 0: `default_limits` is `none`, and the mesh's rules allow that.
     pub none: bool,
     /// The CPU limit of a guest's container that has none, in thousandths of a core.
     #[schema(value_type = u32)]

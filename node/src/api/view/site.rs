@@ -155,13 +155,13 @@ pub struct SiteView {
     pub height: Option<u64>,
     /// The member's last gossiped capacity; null without gossip.
     pub capacity: Option<CapacityView>,
-    /// Its versions and host; absent if it is silent or runs the first release.
+    /// Its versions and host; absent if it is silent or too old to announce them.
     #[serde(default)]
     pub announced: Option<AnnouncedView>,
     /// Its inputs to placement; null if it has announced none.
     #[serde(default)]
     pub placement: Option<super::PlacementView>,
-    /// The public key of its operator; null if it has none, and before rules 3.
+    /// The public key of its operator; null if it has none, or the mesh's rules record none.
     #[serde(default)]
     #[schema(value_type = Option<String>)]
     pub operator: Option<OperatorId>,
@@ -179,7 +179,7 @@ pub struct SiteView {
     #[serde(default)]
     #[schema(value_type = Vec<String>)]
     pub replaced_operators: Vec<OperatorId>,
-    /// Whether it is not of this site's operator; false before rules 3.
+    /// Whether it is not of this site's operator; false if the mesh's rules record no operators.
     #[serde(default)]
     pub foreign: bool,
 }

@@ -57,7 +57,7 @@ pub struct CreateArgs {
     /// The largest clock skew between validators, in milliseconds
     #[arg(long, value_name = "MS", default_value_t = DEFAULT_CLOCK_BOUND_MS, value_parser = clap::value_parser!(u64).range(1..=60_000))]
     pub clock_bound_ms: u64,
-    /// The rules version that the mesh begins at; sites of the first release need 1
+    /// The rules version that the mesh begins at; lower it if sites of an older release are to join
     #[arg(long, value_name = "VERSION", default_value_t = NEWEST_RULES,
         value_parser = clap::value_parser!(u16).range(i64::from(FIRST_RULES)..=i64::from(NEWEST_RULES)))]
     pub rules: u16,
