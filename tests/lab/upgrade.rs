@@ -123,6 +123,22 @@ fn mixed_mesh(commit: &str, version: &str, rules: u64) -> Result<()> {
 }
 
 #[test]
+fn a_validator_approves_the_upgrade_that_a_site_of_the_last_release_proposes() -> Result<()> {
+    let lab = Lab::up(2, &["--no-engine"])?;
+    let mesh = Mesh { nodes: [2, 1].map(|number| Node::in_lab(&lab.site(number))).into() };
+    install_release(&mesh.nodes[..1], LAST_RELEASE)?;
+    genesis::found_with(&mesh.nodes, &[], &["--rules", "2"], &Settings::for_tests())?;
+    mesh.nodes.iter().try_for_each(Node::start)?;
+    mesh.until("the sites have heard each other's versions", LONG, |mesh| {
+        mesh.nodes[0].say(&["upgrade", "--check"])?;
+        ensure!(refusal(&mesh.nodes[1], &["upgrade", "--check"])?.contains("0.2.0"), "no version yet");
+        Ok(())
+    })?;
+    amend(&mesh, &mesh.nodes, &["upgrade"], &["upgrade"])?;
+    follows_rules(&mesh, 3)
+}
+
+#[test]
 fn a_mesh_of_the_first_release_is_upgraded_site_by_site_under_a_connection() -> Result<()> {
     let lab = Lab::up(4, &[])?;
     let nodes: Vec<Node> = (1..=4).map(|number| Node::in_lab(&lab.site(number))).collect();

@@ -108,6 +108,13 @@ pub async fn upgrade(api: &ApiClient, args: &UpgradeArgs, out: Out) -> Result<()
     if mesh.rules >= mesh.newest_rules {
         return out.show(&mesh, |mesh| format!("the mesh follows rules {}, the newest of this godwit\n", mesh.rules));
     }
+    let received = received.transpose()?;
+    // A site of an earlier release proposes its own newest rules. The validator checks the sites for those.
+    let is_lower = |pending: &PendingApproval<MeshProposal>| matches!(pending.proposal.change, MeshChange::Upgrade { rules } if rules < mesh.newest_rules);
+    let received = match received {
+        Some(pending) if is_lower(&pending) => return advance(api, &mesh, pending, args.force, out).await,
+        other => other,
+    };
     let (blocking, idle): (Vec<_>, Vec<_>) = mesh.outdated.iter().cloned().partition(|site| site.needed);
     for site in idle.iter().chain(blocking.iter().filter(|_| args.force)) {
         out.remark(&format!(
@@ -129,7 +136,7 @@ pub async fn upgrade(api: &ApiClient, args: &UpgradeArgs, out: Out) -> Result<()
     if received.is_none() && args.delivery.is_sent(api).await? {
         return proposals::send(api, ProposedChange::Mesh(change), args.force, out).await;
     }
-    let pending = received.transpose()?.unwrap_or_else(|| propose(&mesh, change));
+    let pending = received.unwrap_or_else(|| propose(&mesh, change));
     if !matches!(pending.proposal.change, MeshChange::Upgrade { .. }) {
         return Err(bad("FILE", "it proposes no upgrade: `godwit mesh approve` takes it".to_owned()));
     }
