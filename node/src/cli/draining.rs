@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use godwit_protocol::container::LOSES_VOLUME;
 use godwit_protocol::{OfferId, SiteId};
 use indicatif::{ProgressBar, ProgressFinish};
 
@@ -89,13 +90,21 @@ impl Remaining {
 
     /// The pending containers whose constraints allow another site, or that are still in a handoff.
     fn movable(&self) -> impl Iterator<Item = &ContainerView> {
-        self.pending().filter(|one| one.reason_to_stay().is_none())
+        self.pending().filter(|one| self.reason_to_stay(one).is_none())
+    }
+
+    /// A container's constraints, or the volume for which its site has refused the last move.
+    fn reason_to_stay<'a>(&'a self, one: &'a ContainerView) -> Option<&'a str> {
+        let ended =
+            self.failed().find(|offer| offer.container == one.leader()).and_then(|offer| offer.ended.as_deref());
+        let volume = ended.and_then(|text| Some(&text[text.find(LOSES_VOLUME)?..]));
+        one.reason_to_stay().or(volume)
     }
 
     /// Names the pending containers that must stay, with their constraints.
     pub fn staying(&self) -> Option<String> {
         let named: Vec<_> =
-            self.pending().filter_map(|one| Some(format!("{} ({})", one.name, one.reason_to_stay()?))).collect();
+            self.pending().filter_map(|one| Some(format!("{} ({})", one.name, self.reason_to_stay(one)?))).collect();
         (!named.is_empty()).then(|| format!("must stay, because no other site is allowed: {}", named.join(", ")))
     }
 
@@ -206,6 +215,14 @@ mod tests {
 
     fn cam(state: OfferState) -> Remaining {
         Remaining::new(fake::containers()[..1].to_vec(), vec![offer(state)])
+    }
+
+    #[test]
+    fn nobody_waits_for_a_container_that_would_lose_a_volume() {
+        let mut remaining = cam(OfferState::Ended);
+        assert!(!remaining.is_stuck());
+        remaining.offers[0].ended = Some(format!("the source aborted: cam {LOSES_VOLUME} data"));
+        assert!(remaining.is_stuck() && remaining.staying().unwrap().ends_with(&format!("cam ({LOSES_VOLUME} data)")));
     }
 
     #[test]

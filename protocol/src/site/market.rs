@@ -102,12 +102,14 @@ impl Site {
     pub(super) fn wished(&mut self, now: Time, wish: OperatorCommand) -> Vec<Effect> {
         match wish {
             OperatorCommand::Drain(on) => {
-                self.draining = on;
+                // A waiting command repeats its request, and must not have these containers offered again each time.
+                if !core::mem::replace(&mut self.draining, on) {
+                    self.owned.clone().iter().for_each(|container| self.allow_offers(container));
+                }
                 // Reset the backoffs: an operator who repeats the command may have made room elsewhere.
                 for tried in self.containers.values_mut().filter_map(|known| known.tried.as_mut()) {
                     tried.rest = self.config.limits.retry;
                 }
-                self.owned.clone().iter().for_each(|container| self.allow_offers(container));
                 let mut effects = self.empty(now);
                 effects.extend(self.announce(now));
                 effects.extend(self.gossip(now));
