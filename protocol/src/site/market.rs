@@ -332,7 +332,11 @@ impl Site {
         if heard.len() < least {
             return List::default();
         }
-        List::first(heard.into_iter().map(|(.., site)| site).take(able.max(least)))
+        // The preferred site answers for itself, even if its gossip still shows it as unable.
+        let preferred = heard.iter().position(|(unable, _, site)| *unable && offer.preferred() == Some(*site));
+        heard[..preferred.map_or(0, |index| index + 1)].rotate_right(usize::from(preferred.is_some()));
+        let count = (able + usize::from(preferred.is_some())).max(least);
+        List::first(heard.into_iter().map(|(.., site)| site).take(count))
     }
 
     /// Some of the sites with fresh gossip, each with whether it is unable and with its expected score; the best first.

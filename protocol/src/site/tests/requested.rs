@@ -47,6 +47,15 @@ fn a_container_moves_to_the_named_site_or_not_at_all() {
     assert_eq!(mesh.run(2).targets(), [2]);
 }
 
+#[test]
+fn under_classic_an_offer_names_the_preferred_site_although_it_seems_full() {
+    let mut bench = Bench::owning(6, &[1]);
+    bench.loaded(1, &[1]);
+    (1..=5).for_each(|n| bench.hears(n, if n == 5 { 10 } else { 1 }));
+    let effects = bench.on(Input::Operator(OperatorCommand::Migrate { container: id(1), prefer: Some(site(5)) }));
+    assert_eq!((offers(&effects)[0].named.len(), offers(&effects)[0].named[0]), (5, site(5)));
+}
+
 /// A site of an earlier release does not know the attribute, and bids.
 #[test]
 fn the_source_serves_no_other_winner_also_after_a_restart() {

@@ -70,15 +70,18 @@ pub(super) async fn migrate(
         let (containers, site) = (unit.iter().map(|one| one.name.clone()).collect(), unit[0].owner_name.clone());
         let stayed = reason_to_skip(&unit, prefer);
         let mut result = ProjectMove { containers, site, offer: None, stayed, is_unknown: false };
-        if result.stayed.is_none() {
+        let is_skipped = result.stayed.is_some();
+        if !is_skipped {
             if is_site_away {
                 result.stayed = Some("it was not offered, because the site does not answer".to_owned());
             } else if let Err(error) = result.run(api, unit[0].leader(), &mut prefer, args, out).await {
                 is_site_away = !matches!(error, ApiError::Refused(_));
                 (result.stayed, result.is_unknown) = (Some(chain(&error)), is_site_away || result.offer.is_some());
             }
-            failures += usize::from(result.stayed.as_deref().is_some_and(|why| why != IS_THERE));
         }
+        // With `--to`, the project is not where it should be if any part has stayed.
+        let counts = !is_skipped || args.to.is_some();
+        failures += usize::from(counts && result.stayed.as_deref().is_some_and(|why| why != IS_THERE));
         moves.push(result);
     }
     out.show(&moves, |moves| moves_table(moves, waits))?;

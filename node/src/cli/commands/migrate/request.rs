@@ -17,6 +17,9 @@ use crate::terminal::output::table::short;
 /// The interval at which an offer is polled.
 const POLL: Duration = Duration::from_millis(250);
 
+/// The longest wait for a move that is under way. One whose source or target is lost ends only by an operator's command.
+const EARLIER_MOVE_WAIT: Duration = Duration::from_secs(600);
+
 /// Offers a container; none if it is at the named site already. A command that may wait outwaits a move that is under way.
 pub(super) async fn offer_when_settled(
     api: &ApiClient,
@@ -39,9 +42,9 @@ pub(super) async fn offer_when_settled(
             _ if !std::mem::take(&mut tries_again) => return Err(ApiError::Refused(conflict)),
             (Some(open), _) => {
                 let bar = out.progress(&format!("{} is moving already: offer {}", now.name, short(&open)));
-                let ended = poll_end(api, open).await;
+                let ended = tokio::time::timeout(EARLIER_MOVE_WAIT, poll_end(api, open)).await;
                 bar.finish_and_clear();
-                ended?;
+                ended.map_err(|_| ApiError::Refused(conflict))??;
             }
             (None, _) => {}
         }
