@@ -24,7 +24,7 @@ build() {
   # In a shared directory cargo would overwrite the programs under test.
   [[ ! -d $target/debug/deps ]] || copy_dependencies "$target/debug" "$work/target/debug"
   # Cargo runs in this checkout and so reads its .cargo/config.toml alone. The release's file would change the compiler's
-  # flags and HOST_CXX, and so compile every dependency again. These two crates take long to optimise.
+  # flags and the path in HOST_CXX, and so compile every dependency again. These two crates take long to optimise.
   GODWIT_DASHBOARD=prebuilt CARGO_INCREMENTAL=0 cargo build --locked --manifest-path "$work/source/Cargo.toml" \
     --target-dir "$work/target" --config=profile.dev.package.godwit-{protocol,ledger}.opt-level=0 \
     --config=profile.dev.codegen-units=1 --config=profile.dev.package.godwit.codegen-units=16 \
@@ -46,6 +46,7 @@ case $#:${1:-} in
     ;;
 esac
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
+is_cache_writable || CACHE=$target
 work=$(realpath -m "$CACHE")/release-$commit
 mkdir -p "$work"
 exec 8>"$work/lock"

@@ -100,7 +100,7 @@ prepare_browser() {
 }
 
 prepare_applications() {
-  tests/applications/images.sh "$CACHE/applications" nginx python mariadb jvm go onnx >/dev/null
+  tests/applications/images.sh "$target/e2e/applications" nginx python mariadb jvm go onnx >/dev/null
 }
 
 prepare_services() {
@@ -113,7 +113,7 @@ prepare_lab() {
   deploy/criu/build.sh >/dev/null
   deploy/lab/lab base
   deploy/lab/lab base --newest-docker
-  tests/applications/images.sh "$CACHE/applications" redis cases postgresql web mosquitto php proxy >/dev/null
+  tests/applications/images.sh "$target/e2e/applications" redis cases postgresql web mosquitto php proxy >/dev/null
 }
 
 has_compose() { [[ -x ${GODWIT_COMPOSE:-$target/compose/bin/docker-compose} ]]; }

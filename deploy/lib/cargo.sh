@@ -14,6 +14,8 @@ PROGRAMS=(--bin godwit --bin godwit-runtime --bin godwit-client --bin godwit-lin
 # Built programs and images that all clones on this machine share. Anything in it may be deleted while no build runs.
 CACHE=${GODWIT_CACHE:-/var/cache/godwit-build}
 
+is_cache_writable() { mkdir -p "$CACHE" 2>/dev/null && [[ -w $CACHE ]]; }
+
 # build_programs [TARGET...]: builds the lab's programs and further targets, exactly as the tests' build makes them.
 # shellcheck disable=SC2120 # most callers need no further target
 build_programs() {
@@ -52,7 +54,7 @@ restore_dependencies() {
 save_dependencies() {
   local saved=$CACHE/dependencies key
   key=$({ rustc -V && cat Cargo.lock Cargo.toml .cargo/*; } | sha256sum)
-  [[ $(cat "$saved/key" 2>/dev/null) != "$key" ]] && mkdir -p "$CACHE" 2>/dev/null && [[ -w $CACHE ]] || return 0
+  [[ $(cat "$saved/key" 2>/dev/null) != "$key" ]] && is_cache_writable || return 0
   (
     flock 7
     rm -rf "$saved"

@@ -6,6 +6,7 @@
 #
 # As root; needs debootstrap and Debian's mirror. Prints DIR/KEY, which has a directory for each application; by default
 # for those of the default suite. The key is a hash of this script. A second run only brings the applications' own files up to date.
+# The roots with Debian's packages alone stay in $GODWIT_CACHE (default /var/cache/godwit-build), for other clones to copy.
 set -euo pipefail
 export LC_ALL=C
 umask 022
@@ -49,8 +50,14 @@ exec 8>"$folder/lock"
 flock 8
 find "$folder" -mindepth 1 -maxdepth 1 -type d ! -name "$key" -exec rm -rf --one-file-system {} + # of other keys, or unfinished
 mkdir -p "$folder/$key"
-root=$folder/.build
 log=$folder/build.log
+
+cache=$(realpath -m "${GODWIT_CACHE:-/var/cache/godwit-build}")/applications
+mkdir -p "$cache/$key"
+exec 7>"$cache/lock"
+flock 7
+touch "$cache/$key"
+find "$cache" -mindepth 1 -maxdepth 1 -type d -mtime +30 -exec rm -rf --one-file-system {} +
 
 # in_root COMMAND: in a mount namespace of its own, so that no mount is left in the machine's table.
 in_root() {
@@ -69,7 +76,20 @@ make_debian() {
   echo force-unsafe-io >>"$root/etc/dpkg/dpkg.cfg.d/small"
   rm -rf "$root"/usr/share/{doc,locale,info} "$root"/var/cache/apt/archives/*.deb
   in_root 'apt-get -q -o Acquire::Languages=none update'
-  mv "$root" "$folder/$key/debian"
+  mv "$root" "$cache/$key/debian"
+}
+
+# install_packages APPLICATION: makes its root in the cache, without its own files.
+install_packages() {
+  local root=$cache/.build
+  rm -rf --one-file-system "$root"
+  [ -d "$cache/$key/debian" ] || make_debian
+  cp -a --reflink=auto -- "$cache/$key/debian" "$root"
+  in_root "apt-get -q -y --no-install-recommends install ${PACKAGES[$1]}; apt-get clean"
+  rm -rf "${root:?}"/var/lib/apt/lists/* "$root"/var/cache/{apt,debconf}/* "$root"/var/log/* "$root"/usr/share/man
+  # It takes more room than all the rest, and is for PostgreSQL's JIT, which is off.
+  rm -f "$root"/usr/lib/*/lib{LLVM,z3}.so*
+  mv "$root" "$cache/$key/$1"
 }
 
 # is_current APPLICATION: whether its root has its present files. If it has no build step, they are copied again.
@@ -88,12 +108,9 @@ for application in "${applications[@]}"; do
   if [ -d "$folder/$key/$application" ] && is_current "$application"; then continue; fi
   rm -rf --one-file-system "${folder:?}/$key/$application"
   say "building the root file system of $application in $folder (log: $log)"
-  [ -d "$folder/$key/debian" ] || make_debian
-  cp -a --reflink=auto -- "$folder/$key/debian" "$root"
-  in_root "apt-get -q -y --no-install-recommends install ${PACKAGES[$application]}; apt-get clean"
-  rm -rf "${root:?}"/var/lib/apt/lists/* "$root"/var/cache/{apt,debconf}/* "$root"/var/log/* "$root"/usr/share/man
-  # It takes more room than all the rest, and is for PostgreSQL's JIT, which is off.
-  rm -f "$root"/usr/lib/*/lib{LLVM,z3}.so*
+  [ -d "$cache/$key/$application" ] || install_packages "$application"
+  root=$folder/.build
+  cp -a --reflink=auto -- "$cache/$key/$application" "$root"
   if [ -d "$here/$application" ]; then cp -RL -- "$here/$application/." "$root/"; fi
   [ -z "${BUILD[$application]:-}" ] || in_root "${BUILD[$application]}"
   mv "$root" "$folder/$key/$application"

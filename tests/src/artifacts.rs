@@ -20,11 +20,6 @@ pub fn target() -> Result<PathBuf> {
     Ok(profile()?.parent().context("no folder above the profile's")?.to_owned())
 }
 
-/// The directory of the built programs and images that all clones on this machine share.
-pub(crate) fn cache() -> PathBuf {
-    std::env::var_os("GODWIT_CACHE").map_or("/var/cache/godwit-build".into(), PathBuf::from)
-}
-
 /// The `godwit` binary of the same profile, unless `GODWIT_BIN` names another, as it does for the lab.
 ///
 /// # Errors

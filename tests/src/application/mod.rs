@@ -83,7 +83,7 @@ pub fn root(name: &str) -> Result<PathBuf> {
 
 fn build(names: &[&str]) -> Result<PathBuf> {
     let script = artifacts::root().join("tests/applications/images.sh");
-    let said = run(Command::new(script).arg(artifacts::cache().join("applications")).args(names))?;
+    let said = run(Command::new(script).arg(artifacts::target()?.join("e2e/applications")).args(names))?;
     Ok(said.trim().into())
 }
 
