@@ -90,6 +90,12 @@ build() {
   CARGO_TERM_QUIET=true build_programs --tests --examples
 }
 
+# nextest runs none. The other two packages enable the workspace's features.
+doc_tests() {
+  step "examples in the documentation"
+  cargo test --doc --quiet -p godwit -p godwit-client -p godwit-tests -p godwit-released --features godwit-sim/planted
+}
+
 build_earlier_releases() {
   for commit in "${EARLIER_RELEASES[@]}"; do tests/release.sh "$commit"; done
 }
@@ -188,6 +194,7 @@ default_suite() {
     restore_dependencies
     lint_crates
     build
+    doc_tests
     save_dependencies
     step "tests, LEAVING OUT those with real sites"
     tests "$filter and not $LAB"
@@ -203,6 +210,7 @@ default_suite() {
   [[ $has_history == no ]] || in_background release tests/release.sh "$LAST_RELEASE"
   lint_crates
   build
+  doc_tests
   save_dependencies
   build_images
   [[ $has_history == no ]] || await release
