@@ -6,7 +6,7 @@
 use clap::{Args, Subcommand};
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::parameters::{Parameters, Setting};
-use godwit_protocol::record::amendment::MeshChange;
+use godwit_protocol::record::amendment::{MeshChange, MeshProposal};
 
 use crate::api::view::{MeshView, OutdatedView, ParameterView, ProposedChange};
 use crate::cli::amendments::{advance, amend, propose, view};
@@ -103,18 +103,17 @@ fn removal(key: &str) -> Result<Setting, String> {
 /// `godwit upgrade`.
 pub async fn upgrade(api: &ApiClient, args: &UpgradeArgs, out: Out) -> Result<(), CliError> {
     // Reads first: in a pipeline the validator before this one may complete the upgrade.
-    let received = (!args.files.is_empty()).then(|| PendingApproval::read(&args.files));
+    let received = (!args.files.is_empty()).then(|| PendingApproval::<MeshProposal>::read(&args.files));
     let mesh = view(api).await?;
     if mesh.rules >= mesh.newest_rules {
         return out.show(&mesh, |mesh| format!("the mesh follows rules {}, the newest of this godwit\n", mesh.rules));
     }
-    let received = received.transpose()?;
+    let mut received = received.transpose()?;
     // A site of an earlier release proposes its own newest rules. The validator checks the sites for those.
-    let is_lower = |pending: &PendingApproval<MeshProposal>| matches!(pending.proposal.change, MeshChange::Upgrade { rules } if rules < mesh.newest_rules);
-    let received = match received {
-        Some(pending) if is_lower(&pending) => return advance(api, &mesh, pending, args.force, out).await,
-        other => other,
-    };
+    let is_lower = |change: &MeshChange| matches!(change, MeshChange::Upgrade { rules } if *rules < mesh.newest_rules);
+    if let Some(pending) = received.take_if(|pending| is_lower(&pending.proposal.change)) {
+        return advance(api, &mesh, pending, args.force, out).await;
+    }
     let (blocking, idle): (Vec<_>, Vec<_>) = mesh.outdated.iter().cloned().partition(|site| site.needed);
     for site in idle.iter().chain(blocking.iter().filter(|_| args.force)) {
         out.remark(&format!(
