@@ -124,6 +124,8 @@ fn check_lists(mesh: &Mesh, lists: &Value) -> Result<()> {
         rows.as_object_mut().and_then(|list| list.remove("silent"));
         for row in rows.as_array_mut().into_iter().flatten().filter_map(Value::as_object_mut) {
             row.retain(|key, _| !key.starts_with("expires") && key != "approved_by");
+            // The third release did not know the time of a first revision.
+            row.retain(|key, value| key != "time_ms" || !value.is_null());
         }
         let arguments: Vec<&str> = command.split(' ').collect();
         mesh.until(command, LONG, |mesh| ensure_same(command, &rows, &mesh.node(1).ask(&arguments)?))?;

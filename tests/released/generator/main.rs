@@ -34,6 +34,7 @@ fn main() -> anyhow::Result<()> {
             let text = fs::read_to_string(out.join("golden.jsonl"))?;
             let mut spec = text.lines().map(|line| from_str::<Value>(line).unwrap()).find(|one| one["type"] == "Spec");
             write("files/spec.json", from_value::<Spec>(spec.as_mut().unwrap()["value"].take())?.to_json()?.as_bytes());
+            Spec::from_json(&fs::read_to_string(out.join("files/spec.json"))?)?;
         }
         _ => {
             write("derived.txt", lines(describe::rules_3()?).as_bytes());

@@ -61,7 +61,7 @@ put("oci::PreparedTmpfs", {"mount_point": "/tmp", "dir": "/run/godwit/tmpfs", "d
 
 spec = second("Spec")
 options = {
-    **spec["deploy"]["options"], "pod": None, "stop_timeout_s": 20,
+    **spec["deploy"]["options"], "pod": None, "stop_timeout_s": 20, "named_volumes": {"data": "/dev/volumes/data"},
     "volume_mounts": [{"volume": "data", "path": "/srv/again", "read_only": True, "file": False}],
     "host": {
         "binds": [{"source": "/srv/in", "target": "/in", "read_only": True, "propagation": "rslave", "create": False}],
@@ -70,7 +70,7 @@ options = {
     },
     "network": {
         "port_addresses": {}, "any_ports": [{"container": 53, "udp": True, "among": [5000, 5010], "address": "127.0.0.1"}],
-        "entry_sites": ["porto"], "extra_hosts": ["db:192.0.2.9"], "dns_search": ["example.org"], "dns_options": ["ndots:2"],
+        "entry_sites": ["porto"], "extra_hosts": ["db=192.0.2.9"], "dns_search": ["example.org"], "dns_options": ["ndots:2"],
         "address": "10.77.1.2", "address_needed_by": "web", "former_address": "10.77.1.3", "disabled": False,
     },
     "sysctls": {"net.core.somaxconn": "1024"}, "group_add": ["video"],

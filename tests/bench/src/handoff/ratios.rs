@@ -9,7 +9,7 @@ use crate::journal::{Journal, Run};
 use crate::report::Figures;
 
 /// The document whose table holds the recorded ratios. `--markdown` rewrites it.
-const RECORD: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/performance/handoff.md");
+const RECORD: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/performance/handoff.md");
 
 /// How much worse than the recorded one a ratio may be.
 const TOLERANCE: f64 = 1.25;
