@@ -105,7 +105,12 @@ impl Remaining {
     pub fn staying(&self) -> Option<String> {
         let named: Vec<_> =
             self.pending().filter_map(|one| Some(format!("{} ({})", one.name, self.reason_to_stay(one)?))).collect();
-        (!named.is_empty()).then(|| format!("must stay, because no other site is allowed: {}", named.join(", ")))
+        let because = if self.has_constrained() { ", because no other site is allowed" } else { "" };
+        (!named.is_empty()).then(|| format!("must stay{because}: {}", named.join(", ")))
+    }
+
+    fn has_constrained(&self) -> bool {
+        self.pending().any(|one| one.reason_to_stay().is_some())
     }
 
     /// Whether only containers that must stay are left, so that waiting is futile.
@@ -135,7 +140,8 @@ impl Remaining {
         if self.is_done() {
             return format!("{DONE}; still at the site: {}\n", with_states(self.containers.iter()));
         }
-        let staying = self.staying().map(|staying| format!("{staying}\n{STAY_REMEDY}\n")).unwrap_or_default();
+        let remedy = if self.has_constrained() { format!("{STAY_REMEDY}\n") } else { String::new() };
+        let staying = self.staying().map(|staying| format!("{staying}\n{remedy}")).unwrap_or_default();
         let text = format!("draining: not done yet: {}\n{staying}", with_states(self.pending()));
         if self.offers.is_empty() { text } else { format!("{text}\n{}", offers_table(&self.offers)) }
     }
@@ -222,7 +228,8 @@ mod tests {
         let mut remaining = cam(OfferState::Ended);
         assert!(!remaining.is_stuck());
         remaining.offers[0].ended = Some(format!("the source aborted: cam {LOSES_VOLUME} data"));
-        assert!(remaining.is_stuck() && remaining.staying().unwrap().ends_with(&format!("cam ({LOSES_VOLUME} data)")));
+        assert!(remaining.is_stuck() && !remaining.text().contains("constraints"));
+        assert_eq!(remaining.staying().unwrap(), format!("must stay: cam ({LOSES_VOLUME} data)"));
     }
 
     #[test]
