@@ -46,6 +46,7 @@ use placement::PlacementState;
 pub use placement::{Observation, PlacementConfig};
 use predict::Pace;
 pub use predict::{page_scan, standstill};
+pub use requested::OperatorCommand;
 pub use sightings::Sighting;
 use summaries::Summaries;
 use tracks::Track;
@@ -256,28 +257,6 @@ pub enum Input {
     Displace(ContainerId),
     /// The site is about to stop as planned.
     Stopping,
-}
-
-/// An operator's request to a site. No request makes another site take a container: that site must bid.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum OperatorCommand {
-    /// Offer one container to other sites.
-    Migrate {
-        /// The container to migrate.
-        container: ContainerId,
-        /// The preferred target, which gets a bonus in the score.
-        prefer: Option<SiteId>,
-    },
-    /// Start or stop draining. A draining site offers all its containers and accepts none.
-    Drain(bool),
-    /// Offer one container to one site. It stays if that site does not take it. Needs rules 2.
-    MigrateTo {
-        /// The container to migrate.
-        container: ContainerId,
-        /// The only site that may get it.
-        target: SiteId,
-    },
 }
 
 /// The capacity that this site last gossiped, and its sequence number.

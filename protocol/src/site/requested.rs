@@ -1,7 +1,9 @@
-//! Migrations that an operator requests: to the best bidder, with a preferred site, or to one site alone.
+//! An operator's commands, and the migrations that they request: to the best bidder, with a preferred site, or to one site alone.
 
 use alloc::vec;
 use alloc::vec::Vec;
+
+use serde::{Deserialize, Serialize};
 
 use super::Site;
 use crate::effect::Effect;
@@ -10,6 +12,28 @@ use crate::id::{ContainerId, OfferId, SiteId};
 use crate::record::offer::{Offer, OfferReason, PreferredOnly};
 use crate::units::Time;
 use crate::version::TAGGED_RULES;
+
+/// An operator's request to a site. No request makes another site take a container: that site must bid.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum OperatorCommand {
+    /// Offer one container to other sites.
+    Migrate {
+        /// The container to migrate.
+        container: ContainerId,
+        /// The preferred target, which gets a bonus in the score.
+        prefer: Option<SiteId>,
+    },
+    /// Start or stop draining. A draining site offers all its containers and accepts none.
+    Drain(bool),
+    /// Offer one container to one site. It stays if that site does not take it. Needs rules 2.
+    MigrateTo {
+        /// The container to migrate.
+        container: ContainerId,
+        /// The only site that may get it.
+        target: SiteId,
+    },
+}
 
 /// The sites to which an operator lets a container move.
 #[derive(Clone, Copy, Debug)]
