@@ -20,6 +20,11 @@ const NAMED: &str = "find /var/lib/godwit/standby /run/godwit/containers /run/go
 /// Prints the path of each listening UNIX socket below Godwit's directories, once for each listener.
 const LISTENERS: &str = r#"awk '$4 == "00010000" && $8 ~ "^/(run|var/lib)/godwit/" { print $8 }' /proc/net/unix"#;
 
+/// Docker keeps the directory of a container that it was creating when it was killed, and never lists or removes it. Without its
+/// configuration nothing shows whose it was, so it is not Godwit's to delete.
+const REMOVE_DOCKERS_DEBRIS: &str = r#"for id in $(grep 'failed to load container.*config.v2.json: no such file' /var/log/dockerd.log |
+    grep -oE 'container=[0-9a-f]{64}' | cut -d= -f2); do rm -rf "/var/lib/docker/containers/$id"; done"#;
+
 /// Removes all containers, and returns what stayed at the sites before and after that.
 pub fn find(sites: &[ChaosSite], stranded: &[String]) -> Vec<SiteNote> {
     let mut found = lasting(sites, "after `godwit stop`", |site| end_moves(site, stranded));
@@ -33,6 +38,7 @@ pub fn find(sites: &[ChaosSite], stranded: &[String]) -> Vec<SiteNote> {
         }
     }
     found.extend(lasting(sites, "after all containers were removed", |site| {
+        site.node.site().shell(REMOVE_DOCKERS_DEBRIS)?;
         inspect::quiet(std::slice::from_ref(&site.node), "no site")?;
         unneeded(site, &[])
     }));
