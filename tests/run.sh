@@ -78,6 +78,8 @@ lint_sources() {
 }
 
 lint_crates() {
+  # Incremental compilation slows a first check of the node, and spares a later one no lint.
+  local -x CARGO_INCREMENTAL=0
   step "lints"
   cargo clippy "${SELECTION[@]}" --all-targets --quiet -- -D warnings
   # With the same features as clippy, it reuses the metadata of all dependencies.
