@@ -8,6 +8,7 @@ mod amendment;
 mod attributes;
 mod bidding;
 mod clients;
+mod clock;
 mod constraints;
 mod containers;
 mod evidence;
@@ -16,7 +17,10 @@ mod handoff;
 mod membership;
 mod operators;
 mod profiles;
+mod provisional;
+mod quorum_recovery;
 mod revisions;
+mod seats;
 mod standby;
 mod succession;
 mod takeover;
@@ -31,6 +35,7 @@ use godwit_protocol::record::amendment::MeshChange;
 use godwit_protocol::record::bid::Reason;
 use godwit_protocol::record::evidence::Penalty;
 use godwit_protocol::record::membership::{Change, Role};
+use godwit_protocol::record::quorum_recovery::QuorumRecovery;
 use godwit_protocol::{Event, Hash, Message, Millis, OfferId, RecordId, Signable, Signed, SiteId, Time};
 
 use crate::block::Height;
@@ -40,6 +45,7 @@ use crate::state::{Auction, Author, Phase, State};
 
 pub(crate) use containers::MAX_CONTAINERS;
 pub(crate) use evidence::{EVIDENCE_WINDOW, sentence};
+pub(crate) use seats::MAX_SEAT_CHANGES;
 
 /// A state on its way through one block.
 pub(crate) struct Work {
@@ -51,6 +57,8 @@ pub(crate) struct Work {
     events: Vec<Event>,
     /// Whether a certificate stands in for the signatures of the report or `Yield` in the next record.
     pub(crate) is_certified: bool,
+    /// Whether the block is a recovery's, which no consensus decides.
+    pub(crate) is_recovery: bool,
 }
 
 /// What becomes of the membership after a block. One block brings one: approvals are of a change of one membership.
@@ -58,13 +66,19 @@ pub(crate) struct Work {
 enum Turn {
     Change(Change),
     Amendment(RecordId, MeshChange),
+    Recovery(Box<QuorumRecovery>),
     Punishment { site: SiteId, height: Height, sentence: Penalty },
 }
 
 impl Work {
+    /// Begins to change a state at this time, outside any block.
+    pub(crate) fn on(state: &State, at: Time) -> Self {
+        Self { state: state.clone(), at, turn: None, events: Vec::new(), is_certified: false, is_recovery: false }
+    }
+
     /// Begins a block with this time: ends the bidding that is due.
     pub(crate) fn begin(state: &State, at: Time) -> Self {
-        let mut work = Self { state: state.clone(), at, turn: None, events: Vec::new(), is_certified: false };
+        let mut work = Self::on(state, at);
         while let Some((_, offer)) = work.state.closing.first().copied().filter(|(closes, _)| *closes <= at) {
             work.close(offer);
         }
@@ -74,10 +88,15 @@ impl Work {
     /// Applies one record, or refuses it without effect.
     pub(crate) fn record(&mut self, record: &SignedRecord, id: &RecordId) -> Result<(), Refusal> {
         self.check(record)?;
-        let (author, body) = (record.author, &record.body);
-        self.keep_attributes(author, id, &body.message);
-        self.keep_track(&body.message);
-        match body.message.untagged() {
+        self.apply(record.author, id, &record.body.message);
+        self.author(record.author).mark(record.body.sequence);
+        Ok(())
+    }
+
+    fn apply(&mut self, author: SiteId, id: &RecordId, message: &Message) {
+        self.keep_attributes(author, id, message);
+        self.keep_track(message);
+        match message.untagged() {
             Message::Register(register) => self.register(author, register),
             Message::Retire(retire) => self.retire(author, retire),
             Message::Offer(offer) => self.offer(author, OfferId::from(*id), offer),
@@ -96,41 +115,48 @@ impl Work {
             Message::Profile(record) => self.profile_record(record),
             Message::Trust(record) => self.trust(author, &record.change),
             Message::Revision(record) => self.revision_change(&record.change),
+            Message::Recover(recovery) => self.turn = Some(Turn::Recovery(recovery.clone())),
             Message::Tagged(_) => unreachable!("attributes do not nest"),
         }
-        self.author(author).mark(body.sequence);
-        Ok(())
     }
 
     /// Every precondition of a record. Without effect, so that the mempool can judge many by one and the same state.
     pub(crate) fn check(&self, record: &SignedRecord) -> Result<(), Refusal> {
         let (author, body) = (record.author, &record.body);
-        self.check_lifetime(body.expires)?;
+        // The block time is wrong when it is set back, and the approvals bind that record to one membership epoch.
+        if !body.message.sets_time_back() {
+            self.check_lifetime(body.expires)?;
+        }
         self.check_author(&author, &body.message)?;
         match self.state.authors.get(&author) {
             Some(known) => known.check(body.sequence)?,
             None => Author::default().check(body.sequence)?,
         }
-        self.check_rules(&body.message)?;
-        match body.message.untagged() {
-            Message::Register(register) => self.check_register(&author, register, body.message.attributes()),
-            Message::Retire(retire) => self.check_retire(&author, retire),
-            Message::Offer(offer) => self.check_offer(&author, offer, body.message.attributes()),
-            Message::Bid(bid) => self.check_bid(&author, bid),
-            Message::Decline(decline) => self.check_decline(&author, decline),
-            Message::Ready(ready) => self.check_ready(&author, ready),
-            Message::Receipt(receipt) => self.check_receipt(&author, receipt),
-            Message::Abort(abort) => self.check_abort(&author, abort),
-            Message::Done(done) => self.check_done(&author, done),
-            Message::Reclaim(reclaim) => self.check_reclaim(&author, reclaim),
-            Message::Membership(membership) => self.check_membership(&author, membership),
+        self.check_message(&author, &body.message)
+    }
+
+    fn check_message(&self, author: &SiteId, message: &Message) -> Result<(), Refusal> {
+        self.check_rules(message)?;
+        match message.untagged() {
+            Message::Register(register) => self.check_register(author, register, message.attributes()),
+            Message::Retire(retire) => self.check_retire(author, retire),
+            Message::Offer(offer) => self.check_offer(author, offer, message.attributes()),
+            Message::Bid(bid) => self.check_bid(author, bid),
+            Message::Decline(decline) => self.check_decline(author, decline),
+            Message::Ready(ready) => self.check_ready(author, ready),
+            Message::Receipt(receipt) => self.check_receipt(author, receipt),
+            Message::Abort(abort) => self.check_abort(author, abort, message.attributes()),
+            Message::Done(done) => self.check_done(author, done),
+            Message::Reclaim(reclaim) => self.check_reclaim(author, reclaim),
+            Message::Membership(membership) => self.check_membership(author, membership),
             Message::Evidence(evidence) => self.check_evidence(evidence),
-            Message::Amend(amendment) => self.check_amendment(&author, amendment),
-            Message::Client(record) => self.check_client(&author, &record.change),
-            Message::Failover(record) => self.check_failover(&author, &record.change),
-            Message::Profile(record) => self.check_profile_record(&author, record),
-            Message::Trust(record) => self.check_trust(&author, &record.change),
-            Message::Revision(record) => self.check_revision_change(&author, &record.change),
+            Message::Amend(amendment) => self.check_amendment(author, amendment),
+            Message::Client(record) => self.check_client(author, &record.change),
+            Message::Failover(record) => self.check_failover(author, &record.change),
+            Message::Profile(record) => self.check_profile_record(author, record),
+            Message::Trust(record) => self.check_trust(author, &record.change),
+            Message::Revision(record) => self.check_revision_change(author, &record.change),
+            Message::Recover(recovery) => self.check_recovery(author, recovery),
             Message::Tagged(_) => unreachable!("attributes do not nest"),
         }
     }
@@ -141,6 +167,7 @@ impl Work {
             None => {}
             Some(Turn::Change(change)) => self.change(change),
             Some(Turn::Amendment(record, change)) => self.amend(record, change),
+            Some(Turn::Recovery(recovery)) => self.recover_quorum(&recovery),
             Some(Turn::Punishment { site, height, sentence }) => {
                 self.events.push(Event::Punished { site, height, sentence });
                 match sentence {

@@ -22,6 +22,8 @@ use serde::Serialize;
 
 use crate::block::{BadCertificate, Block, Committed, Height};
 use crate::genesis::{BadGenesis, Genesis, VersionedGenesis};
+use crate::quorum::Quorum;
+use crate::recover::{Accepted, Break, recovery_in};
 use crate::rules::{Applied, BadBlock, validate};
 use crate::state::State;
 use pipeline::{Judged, Pipeline};
@@ -50,6 +52,9 @@ pub struct Report {
     /// Signatures of records and certificates that were verified; those inside of records (yields, approvals, reports) are
     /// verified too, and not counted.
     pub signatures: u64,
+    /// The recoveries that the ledger continues through.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub recoveries: Vec<Break>,
 }
 
 /// The progress of a running audit.
@@ -120,6 +125,9 @@ pub enum Fault {
     /// The trusted block is not there.
     #[error("the ledger ends before this checkpoint")]
     Ends,
+    /// It is a valid recovery, and is not accepted.
+    #[error(transparent)]
+    Recovery(Break),
 }
 
 /// A block as input to the audit, which decodes raw bytes on all cores.
@@ -162,6 +170,8 @@ pub struct Auditor {
     checkpoint: Option<Checkpoint>,
     records: BTreeMap<&'static str, u64>,
     signatures: u64,
+    accepted: Accepted,
+    recoveries: Vec<Break>,
 }
 
 impl Auditor {
@@ -185,7 +195,14 @@ impl Auditor {
     /// Trusts a state: the blocks begin behind it.
     #[must_use]
     pub fn since(state: State) -> Self {
-        Self { state, checkpoint: None, records: BTreeMap::new(), signatures: 0 }
+        let (records, accepted, recoveries) = Default::default();
+        Self { state, checkpoint: None, records, signatures: 0, accepted, recoveries }
+    }
+
+    /// Continues through these recoveries. Any other ends the audit.
+    #[must_use]
+    pub fn accepting(self, accepted: Accepted) -> Self {
+        Self { accepted, ..self }
     }
 
     /// Trusts a block's hash as well.
@@ -264,15 +281,26 @@ impl Auditor {
         if header.mesh != state.mesh() {
             return Err(Fault::Block(BadBlock::Mesh(header.mesh)));
         }
+        let recovery = recovery_in(block);
         if header.height > self.trusted() {
+            let (signers, quorum) = match recovery {
+                Some(recovery) => (&recovery.plan.validators[..], Quorum::all(recovery.plan.validators.len())),
+                None => (state.validators(), state.quorum()),
+            };
             let holds = |index: usize| votes.get(index).is_some_and(|holds| *holds);
-            certificate.check_by(header, state.validators(), holds).map_err(Fault::Certificate)?;
+            certificate.check_by(header, signers, quorum, holds).map_err(Fault::Certificate)?;
         }
         let records = records.as_ref().map_err(|bad| Fault::Block(bad.clone()))?;
         let applied = validate(state, block, records).map_err(Fault::Block)?;
         let after = &applied.state;
         if self.checkpoint.is_some_and(|trusted| trusted.height == header.height && trusted.hash != after.tip()) {
             return Err(Fault::Checkpoint(after.tip()));
+        }
+        if let Some(recovery) = recovery {
+            if header.height > self.trusted() && !self.accepted.has(header, recovery) {
+                return Err(Fault::Recovery(Break::at(header)));
+            }
+            self.recoveries.push(Break::at(header));
         }
         observe(block, &applied);
         self.state = applied.state;
@@ -296,6 +324,7 @@ impl Auditor {
             containers: state.container_count(),
             open_offers: state.offers().count(),
             signatures: self.signatures,
+            recoveries: self.recoveries,
         }
     }
 }

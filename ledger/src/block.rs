@@ -8,6 +8,7 @@ pub use godwit_protocol::vote::{Height, Vote, VoteKind};
 use godwit_protocol::{Hash, MeshId, Signature, SiteId, Time, encode};
 use serde::{Deserialize, Serialize};
 
+use crate::quorum::Quorum;
 use crate::record::SignedRecord;
 
 /// Records in one block: at 1 KB each they make 4 MiB, the codec's limit.
@@ -64,7 +65,7 @@ pub struct Block {
     pub records: List<SignedRecord, MAX_RECORDS>,
 }
 
-/// More than two thirds of the validators' precommits for a block. Not canonical: two sites may hold different signers.
+/// A quorum of the validators' precommits for a block. Not canonical: two sites may hold different signers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Certificate {
     /// The height decided.
@@ -96,7 +97,7 @@ pub fn precommit_bytes(mesh: &MeshId, height: Height, round: u32, block: Hash, v
     signing_bytes(mesh, &vote).expect("a vote is far below the codec's limit")
 }
 
-/// Whether `votes` of `of` equal validators are more than two thirds.
+/// Whether `votes` of `of` equal validators are more than two thirds. A mesh counts by its [`Quorum`], which may be lower.
 #[must_use]
 pub const fn is_quorum(votes: usize, of: usize) -> bool {
     votes * 3 > of * 2
@@ -149,8 +150,8 @@ pub enum BadCertificate {
     /// The signature is not over this precommit.
     #[error("the signature is not {0}'s over this precommit")]
     Forged(SiteId),
-    /// Not more than two thirds.
-    #[error("{votes} of {of} validators signed; it takes more than two thirds")]
+    /// No quorum.
+    #[error("{votes} of {of} validators signed, which is no quorum")]
     TooFew {
         /// Valid signatures.
         votes: usize,
@@ -160,13 +161,23 @@ pub enum BadCertificate {
 }
 
 impl Certificate {
-    /// Whether more than two thirds of `validators`, those of the header's height, precommitted this header. Every
+    /// Whether a quorum of `validators`, those of the header's height, precommitted this header. Every
     /// signature must hold, also those beyond the quorum.
     ///
     /// # Errors
     /// [`BadCertificate`] names what is wrong.
     pub fn check(&self, header: &Header, validators: &[SiteId]) -> Result<(), BadCertificate> {
-        self.check_by(header, validators, |index| {
+        self.check_for(header, validators, Quorum::claimed_by(header, validators))
+    }
+
+    /// As [`Certificate::check`], with a given quorum.
+    pub(crate) fn check_for(
+        &self,
+        header: &Header,
+        validators: &[SiteId],
+        quorum: Quorum,
+    ) -> Result<(), BadCertificate> {
+        self.check_by(header, validators, quorum, |index| {
             let (site, bytes, signature) = self.vote(&header.mesh, index);
             verify_bytes(&site.0, &bytes, signature)
         })
@@ -177,6 +188,7 @@ impl Certificate {
         &self,
         header: &Header,
         validators: &[SiteId],
+        quorum: Quorum,
         holds: impl Fn(usize) -> bool,
     ) -> Result<(), BadCertificate> {
         if self.height != header.height {
@@ -198,7 +210,7 @@ impl Certificate {
             }
         }
         let (votes, of) = (self.signatures.len(), validators.len());
-        let enough = is_quorum(votes + usize::from(planted::is(Bug::QuorumOffByOne)), of);
+        let enough = quorum.is_met(votes + usize::from(planted::is(Bug::QuorumOffByOne)));
         if enough { Ok(()) } else { Err(BadCertificate::TooFew { votes, of }) }
     }
 

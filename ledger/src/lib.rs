@@ -7,6 +7,7 @@
 // Some private helpers serve only the replica.
 #![cfg_attr(not(feature = "replica"), allow(dead_code))]
 
+pub mod alone;
 pub mod audit;
 pub mod author;
 pub mod block;
@@ -20,11 +21,15 @@ pub mod light;
 pub mod merkle;
 #[cfg(feature = "replica")]
 pub mod neighbourhood;
+pub mod pending;
+pub mod quorum;
 pub mod record;
+pub mod recover;
 pub mod refusal;
 #[cfg(feature = "replica")]
 pub mod replica;
 pub mod rules;
+pub mod seats;
 pub mod state;
 #[cfg(feature = "replica")]
 pub mod store;

@@ -148,7 +148,7 @@ pub enum Refusal {
     ApprovedOther(SiteId),
     #[error("the approval by {0} has an invalid signature")]
     ApprovalForged(SiteId),
-    #[error("{votes} of {of} validators approve; more than two thirds are required")]
+    #[error("{votes} of {of} validators approve, which is no quorum")]
     TooFewApprovals { votes: usize, of: usize },
     #[error("the membership is at epoch {current}, not {got}")]
     WrongMembership { current: u64, got: u64 },
@@ -240,7 +240,7 @@ pub enum Refusal {
     NameTaken(Text<63>),
 
     // Protection and takeovers.
-    #[error("protection needs 4 validators, and the mesh has {0}")]
+    #[error("protection needs validators that survive a loss, and the mesh has {0}")]
     TooFewToProtect(usize),
     #[error("the time between two checkpoints must be from {least} to {most}")]
     CheckpointInterval { least: Millis, most: Millis },
@@ -268,7 +268,9 @@ pub enum Refusal {
     HasLeftover,
     #[error("container {0} is being brought up after the loss of its site")]
     Recovering(ContainerId),
-    #[error("it would leave {0} validators, and protected containers need 4: promote another site first")]
+    #[error(
+        "it would leave {0} validators, and protected containers need some that survive a loss: promote another site first"
+    )]
     TooFewForProtected(usize),
 
     // Operators and constraints.
@@ -334,6 +336,20 @@ pub enum Refusal {
     NotRestorable(u32),
     #[error("no standby has a copy of its last revisions: see `godwit health`, or set `--on-site-loss wait`")]
     StandbyBehind,
+
+    // Seats and recoveries.
+    #[error("the validators cannot make this change by themselves: {0}")]
+    Seating(&'static str),
+    #[error("the recovery is invalid: {0}")]
+    Recovery(&'static str),
+    #[error("a recovery has banned the key {0}: the machine must join with a new one")]
+    Banned(SiteId),
+    #[error("{0} may have received the container before the recovery: `godwit reclaim` ends the handoff")]
+    InDoubt(SiteId),
+    #[error("no recovery has left the container in doubt")]
+    NotInDoubt,
+    #[error("only `godwit recover` puts a recovery into a block")]
+    NotByConsensus,
 }
 
 impl Refusal {

@@ -2,7 +2,7 @@
 //!
 //! A block applies the deadlines that are due at its time, then its offers, then all other records. So a bid can share
 //! a block with its offer, and a late bid loses. One record that violates its precondition invalidates the whole block:
-//! the proposer should have left it out.
+//! the proposer should have left it out. A recovery, and a record that sets the time back, each have a block to themselves.
 
 use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
@@ -17,6 +17,7 @@ use crate::apply::Work;
 use crate::block::{Block, Header, Height, MAX_BLOCK, MAX_RECORDS};
 use crate::merkle::records_root;
 use crate::record::{MAX_RECORD, Measured, SignedRecord, VerifiedRecord};
+use crate::recover::recovery_in;
 use crate::refusal::Refusal;
 use crate::state::State;
 
@@ -90,6 +91,8 @@ pub enum BadBlock {
     State { want: Hash, got: Hash },
     #[error("it follows rules {got}, and the mesh follows rules {want} at its height")]
     WrongRules { want: u16, got: u16 },
+    #[error("record {0} needs a block to itself")]
+    NotAlone(usize),
 }
 
 impl BadBlock {
@@ -127,10 +130,38 @@ pub(crate) fn build_of<'a>(
     time: Time,
     candidates: impl Iterator<Item = Measured<'a>>,
 ) -> (Block, Applied, Vec<(RecordId, Refusal)>) {
-    let mesh = state.mesh();
+    let (back, others): (Vec<_>, Vec<_>) = candidates.partition(|it| it.record.body.message.sets_time_back());
+    let mut left_out = Vec::new();
+    for candidate in back {
+        match state.judge_at(time).check(candidate.record) {
+            Ok(()) => return fill(Work::begin(state, time), state, proposer, time, vec![candidate]),
+            Err(refusal) => left_out.push((candidate.id, refusal)),
+        }
+    }
+    let time = time.max(Time(state.time().0.saturating_add(1)));
+    let (block, applied, refused) = fill(Work::begin(state, time), state, proposer, time, others);
+    left_out.extend(refused);
+    (block, applied, left_out)
+}
+
+/// Builds the block of a recovery. Its time is `time`, or just after the last block's.
+pub(crate) fn build_recovery(state: &State, time: Time, record: Measured<'_>) -> Result<Block, Refusal> {
     let time = time.max(Time(state.time().0.saturating_add(1)));
     let mut work = Work::begin(state, time);
-    let (offers, others): (Vec<_>, Vec<_>) = candidates.partition(|candidate| is_offer(candidate.record));
+    work.is_recovery = true;
+    let (block, _, refused) = fill(work, state, record.record.author, time, vec![record]);
+    refused.into_iter().next().map_or(Ok(block), |(_, refusal)| Err(refusal))
+}
+
+fn fill(
+    mut work: Work,
+    state: &State,
+    proposer: SiteId,
+    time: Time,
+    candidates: Vec<Measured<'_>>,
+) -> (Block, Applied, Vec<(RecordId, Refusal)>) {
+    let mesh = state.mesh();
+    let (offers, others): (Vec<_>, Vec<_>) = candidates.into_iter().partition(|candidate| is_offer(candidate.record));
     let (mut records, mut ids, mut left_out) = (Vec::new(), Vec::new(), Vec::new());
     let mut room = MAX_BLOCK - HEADER_ROOM;
     for Measured { record, id, size, .. } in offers.into_iter().chain(others) {
@@ -243,10 +274,12 @@ pub(crate) fn validate_of(state: &State, block: &Block, verified: &[Measured<'_>
 
 fn validate_records(state: &State, block: &Block, verified: &[Measured<'_>]) -> Result<Applied, BadBlock> {
     let ids = check_records(block, verified)?;
+    check_origin(state, block)?;
     if ids.is_empty() && state.due().is_none_or(|due| block.header.time < due) {
         return Err(BadBlock::Empty);
     }
     let mut work = Work::begin(state, block.header.time);
+    work.is_recovery = recovery_in(block).is_some();
     for (index, Measured { record, id, is_certified, .. }) in verified.iter().enumerate() {
         work.is_certified = *is_certified;
         work.record(record, id).map_err(|source| match source {
@@ -282,16 +315,25 @@ fn check_header(state: &State, header: &Header) -> Result<(), BadBlock> {
     if header.parent != state.tip() {
         return Err(BadBlock::Parent { want: state.tip(), got: header.parent });
     }
-    if header.time <= state.time() {
-        return Err(BadBlock::Time { parent: state.time(), got: header.time });
-    }
     if header.validators != state.validators_hash() {
         return Err(BadBlock::Validators { want: state.validators_hash(), got: header.validators });
     }
-    if !state.validators().contains(&header.proposer) {
-        return Err(BadBlock::Proposer(header.proposer));
-    }
     Ok(())
+}
+
+/// Checks the header's time and proposer, which depend on the records. So those must be known to be the header's.
+fn check_origin(state: &State, block: &Block) -> Result<(), BadBlock> {
+    let Block { header, records } = block;
+    let sets_time_back = records.iter().position(|record| record.body.message.sets_time_back());
+    if let Some(index) = sets_time_back.filter(|_| records.len() > 1) {
+        return Err(BadBlock::NotAlone(index));
+    }
+    if header.time <= state.time() && sets_time_back.is_none() {
+        return Err(BadBlock::Time { parent: state.time(), got: header.time });
+    }
+    let may_propose = recovery_in(block)
+        .map_or(state.validators().contains(&header.proposer), |recovery| recovery.plan.initiator == header.proposer);
+    if may_propose { Ok(()) } else { Err(BadBlock::Proposer(header.proposer)) }
 }
 
 /// The records' ids, if the records are those verified, under the header's root, in order, unique and within limits.

@@ -1,11 +1,13 @@
 //! The replicated state: members, containers with their owners and epochs, open offers.
 //!
 //! Invariant: two states with the same root behave the same. The indexes are outside the root and derived from it.
-//! Invariant: a [`State`] is always sealed: its root is that of its content.
+//! Invariant: a [`State`] is always sealed: its root is that of its content. Only one with [pending changes](crate::pending) keeps
+//! the root of its last block.
 
 mod auction;
 mod author;
 mod by_site;
+mod charter;
 mod extensions;
 mod failover;
 mod groups;
@@ -25,7 +27,11 @@ mod work;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use godwit_protocol::bounded::Text;
+use godwit_protocol::parameters::Setting;
 use godwit_protocol::record::membership::{Member, Role};
+use godwit_protocol::seats::VALIDATORS;
+use godwit_protocol::version::SEAT_RULES;
 use godwit_protocol::{Address, ContainerId, Hash, MeshId, Millis, OfferId, SiteId, Time};
 
 use crate::apply::Work;
@@ -37,6 +43,7 @@ use crate::refusal::Refusal;
 pub use auction::{Auction, Container, Phase};
 pub use author::Author;
 use by_site::SiteIndexes;
+pub(crate) use charter::{Charter, Doubtful, PastRecovery};
 pub(crate) use extensions::Extensions;
 pub use extensions::{Enrollment, OfferAttributes, StoredProfile};
 pub use failover::{FormerValidators, Leftover, Protected, Standby, StandbyAuction, Standing, TakenOver};
@@ -55,6 +62,7 @@ pub use work::operations;
 #[derive(Clone, Debug)]
 pub struct State {
     genesis: Arc<Genesis>,
+    founding_rules: u16,
     mesh: MeshId,
     /// Of the last applied block.
     header: Option<Arc<Header>>,
@@ -95,6 +103,7 @@ impl State {
         let mut state = Self {
             mesh: versioned.mesh(),
             genesis: Arc::new(genesis.clone()),
+            founding_rules: versioned.rules,
             header: None,
             tip: Hash::ZERO,
             root: Hash::ZERO,
@@ -111,6 +120,10 @@ impl State {
             validators: Arc::default(),
             validators_hash: Hash::ZERO,
         };
+        if versioned.rules >= SEAT_RULES && genesis.members.len() == 1 {
+            let setting = Setting { key: Text::clipped(VALIDATORS.key), value: Some(Text::clipped("4")) };
+            state.extensions.parameters = Arc::new(state.parameters().changed(&[setting]).expect("a valid setting"));
+        }
         state.elect();
         state.assign_seats(Height(0));
         state.seal();
@@ -250,6 +263,20 @@ impl State {
         self.addresses.get(address).copied()
     }
 
+    /// An address of the mesh's range that no container and no client has, and that `is_reserved` does not hold back. The search
+    /// begins at a place that `seed` gives, so two sites that choose at the same moment rarely choose the same.
+    #[must_use]
+    pub fn free_address(&self, seed: &[u8], is_reserved: impl Fn(&Address) -> bool) -> Option<Address> {
+        let size = 1_u32 << (32 - u32::from(self.genesis.prefix));
+        let [a, b, c, d, ..] = Hash::of_parts("godwit/address", &[seed]).0;
+        let start = u32::from_le_bytes([a, b, c, d]) % size;
+        let is_free =
+            |it: &Address| self.container_at(it).is_none() && self.client_at(it).is_none() && !is_reserved(it);
+        (0..size)
+            .map(|step| Address((self.genesis.network.0.to_bits() + (start + step) % size).into()))
+            .find(|address| self.genesis.admits(*address) && is_free(address))
+    }
+
     /// All offers that have not ended, sorted by id.
     pub fn offers(&self) -> impl Iterator<Item = (&OfferId, &Auction)> {
         self.auctions.iter()
@@ -310,6 +337,13 @@ impl State {
     /// The entries of the largest tables, as a measure of a snapshot's size.
     pub(crate) fn size(&self) -> usize {
         self.members.len() + self.containers.len() + self.extensions.clients.len()
+    }
+
+    /// Brings the indexes up to date with changes that are in no block.
+    pub(crate) fn seal_provisionally(&mut self) {
+        let root = self.root;
+        self.seal();
+        self.root = root;
     }
 
     /// Makes a block's header the last one.

@@ -369,6 +369,17 @@ impl CatchUp {
         silent.iter().for_each(|site| self.rest(site, now));
     }
 
+    /// A site has valid blocks that this one does not follow now. It is asked again soon, and nothing later is kept.
+    pub fn put_off(&mut self, site: &SiteId, now: Time) {
+        self.batches.clear();
+        self.peers.entry(*site).or_default().resting = now.after(QUIET);
+    }
+
+    /// Lets all sites be asked again that have served nothing invalid.
+    pub fn wake_all(&mut self) {
+        self.peers.values_mut().filter(|peer| peer.offences == 0).for_each(|peer| peer.resting = Time(0));
+    }
+
     /// Who gave nothing is left alone for a while.
     pub fn rest(&mut self, site: &SiteId, now: Time) {
         if let Some(peer) = self.peers.get_mut(site) {

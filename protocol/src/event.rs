@@ -19,6 +19,7 @@ use crate::record::done::Done;
 use crate::record::evidence::Penalty;
 use crate::record::membership::Change;
 use crate::record::offer::Offer;
+use crate::record::quorum_recovery::RecoveryPlan;
 use crate::record::recovery::{Explanation, RecoveryOutcome};
 use crate::record::register::Register;
 use crate::record::revision::RevisionOutcome;
@@ -304,6 +305,11 @@ pub enum Event {
         /// Its present outcome.
         outcome: RevisionOutcome,
     },
+    /// A recovery has replaced a lost quorum. Each changed role follows as a [`Event::MembershipChanged`].
+    QuorumRecovered {
+        /// Its lost and its new validators.
+        plan: RecoveryPlan,
+    },
 }
 
 /// The reason why an offer ended without a completed handoff.
@@ -342,6 +348,7 @@ impl Event {
             | Self::Followed { .. }
             | Self::Revised { .. }
             | Self::RevisionStatus { .. }
+            | Self::QuorumRecovered { .. }
             | Self::ContainerTagged { .. } => None,
             Self::BidPlaced { bid, .. } => Some(bid.offer),
             Self::OfferTagged { offer, .. }

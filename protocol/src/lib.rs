@@ -19,6 +19,7 @@ pub mod bounded;
 pub mod codec;
 pub mod id;
 pub mod planted;
+pub mod seats;
 pub mod signed;
 pub mod units;
 

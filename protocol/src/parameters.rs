@@ -11,8 +11,9 @@ use serde::{Deserialize, Serialize};
 use crate::bounded::{List, Text};
 use crate::neighbourhood::NEIGHBOURS;
 use crate::policy::{eco, placement, weighted};
+use crate::seats;
 use crate::units::Millis;
-use crate::version::{SCALE_RULES, TAGGED_RULES};
+use crate::version::{SCALE_RULES, SEAT_RULES, TAGGED_RULES};
 
 /// The most parameters that a mesh has set, and that one record changes.
 pub const MAX_PARAMETERS: usize = 64;
@@ -75,6 +76,8 @@ pub const DEFINITIONS: &[Definition] = &[
     eco::IDLE,
     crate::protection::LEASE,
     NEIGHBOURS,
+    seats::VALIDATORS,
+    seats::SILENCE,
 ];
 
 impl Definition {
@@ -106,6 +109,16 @@ impl Definition {
     #[must_use]
     pub fn of(key: &str) -> Option<&'static Self> {
         DEFINITIONS.iter().find(|definition| definition.key == key)
+    }
+
+    /// The first rules version that interprets it.
+    #[must_use]
+    pub fn since_rules(&self) -> u16 {
+        match *self {
+            seats::VALIDATORS | seats::SILENCE => SEAT_RULES,
+            NEIGHBOURS => SCALE_RULES,
+            _ => crate::version::FIRST_RULES,
+        }
     }
 
     fn parse(&self, value: &Value) -> Result<u64, BadParameter> {
@@ -162,7 +175,7 @@ impl Parameters {
     /// # Errors
     /// [`BadParameter`] names the first invalid change.
     pub fn changed_under(&self, rules: u16, settings: &[Setting]) -> Result<Self, BadParameter> {
-        let is_known = |known: &&Definition| known.key != NEIGHBOURS.key || rules >= SCALE_RULES;
+        let is_known = |known: &&Definition| rules >= known.since_rules();
         let mut all: BTreeMap<Key, Value> = self.0.iter().cloned().collect();
         for (index, Setting { key, value }) in settings.iter().enumerate() {
             let is_name = key.as_str().bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_' | b'.'));

@@ -42,11 +42,13 @@ pub enum Bug {
     EvictEarly,
     /// The ledger accepts the bids of sites that a container's constraints exclude.
     IgnoreConstraints,
+    /// After a reboot, a site without a quorum starts a container for which it has journaled a `Yield`.
+    ReviveAfterYield,
 }
 
 impl Bug {
     /// All of them.
-    pub const ALL: [Self; 18] = [
+    pub const ALL: [Self; 19] = [
         Self::SpeakBeforeSync,
         Self::ReceiptTwice,
         Self::QuorumOffByOne,
@@ -65,6 +67,7 @@ impl Bug {
         Self::DropFormerStandby,
         Self::EvictEarly,
         Self::IgnoreConstraints,
+        Self::ReviveAfterYield,
     ];
 }
 

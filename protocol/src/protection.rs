@@ -23,7 +23,7 @@ use crate::vote::Height;
 /// No lease lasts longer. It is a constant of the rules.
 pub const LEASE_MAX: Millis = Millis(120_000);
 
-/// A smaller validator set cannot decide without the site that is lost.
+/// A smaller validator set cannot decide without the site that is lost, unless two of three are its quorum.
 pub const VALIDATORS_MIN: usize = 4;
 
 /// The least, the default and the greatest time between two checkpoints.

@@ -1,9 +1,9 @@
-//! `Amendment`: an upgrade of the rules, a change of the mesh parameters, or the decision to give up a lost site's containers.
+//! Applies `Amendment`: a change of the whole mesh that the validators have approved.
 
 use std::sync::Arc;
 
 use godwit_protocol::record::amendment::{Amendment, MeshChange};
-use godwit_protocol::version::{TAGGED_RULES, supports};
+use godwit_protocol::version::supports;
 use godwit_protocol::{Event, RecordId, SiteId};
 
 use super::{Turn, Work};
@@ -21,7 +21,11 @@ impl State {
             MeshChange::Upgrade { rules: to } if *to <= rules => Err(Refusal::NoUpgrade { rules }),
             MeshChange::Upgrade { rules: to } if !supports(*to) => Err(Refusal::UnknownRules(*to)),
             MeshChange::Upgrade { .. } => Ok(()),
-            _ if rules < TAGGED_RULES => Err(Refusal::NeedsRules { needed: TAGGED_RULES, rules }),
+            _ if rules < change.since_rules() => Err(Refusal::NeedsRules { needed: change.since_rules(), rules }),
+            MeshChange::Seats(seating) => self.check_seating(seating),
+            MeshChange::SetTimeBack => Ok(()),
+            MeshChange::Reclaim { container } if self.in_doubt().any(|(id, _)| id == *container) => Ok(()),
+            MeshChange::Reclaim { .. } => Err(Refusal::NotInDoubt),
             MeshChange::Abandon { site, restart } if self.abandoned(*site, *restart).is_empty() => {
                 Err(Refusal::NoChange)
             }
@@ -40,6 +44,9 @@ impl Work {
         self.check_turn(author, proposal.epoch)?;
         // Approvals come first, so that only the validators can make a site report that it is too old.
         self.check_approvals(&amendment.approvals, |approval| approval.body == *proposal)?;
+        if let MeshChange::Seats(_) = proposal.change {
+            self.state.check_seat_allowance(self.at)?;
+        }
         self.state.check_mesh_change(&proposal.change)
     }
 
@@ -49,7 +56,11 @@ impl Work {
 
     /// Puts a change into force, at the end of its block.
     pub(super) fn amend(&mut self, record: RecordId, change: MeshChange) {
+        let epoch = self.state.membership_epoch;
         match &change {
+            MeshChange::Seats(seating) => self.seat(seating),
+            MeshChange::SetTimeBack => self.set_time_back(),
+            MeshChange::Reclaim { container } => self.reclaim_in_doubt(container),
             MeshChange::Upgrade { rules } => {
                 self.drop_unchecked_groups();
                 self.state.extensions.rules = *rules;
@@ -60,7 +71,7 @@ impl Work {
                 extensions.parameters = Arc::new(extensions.parameters.changed(settings).expect("it was checked"));
             }
         }
-        self.state.membership_epoch = self.state.membership_epoch.saturating_add(1);
+        self.state.membership_epoch = epoch.saturating_add(1);
         self.events.push(Event::Amended { change });
     }
 }

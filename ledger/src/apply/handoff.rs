@@ -1,7 +1,9 @@
 //! Applies the records from the award to the end of a handoff: `Ready`, `Receipt`, `Abort`, `Done`, `Reclaim`.
 
+use godwit_protocol::attributes::Attributes;
 use godwit_protocol::event::EndReason;
 use godwit_protocol::planted::{self, Bug};
+use godwit_protocol::record::abort::NeverYielded;
 use godwit_protocol::record::abort::{Abort, Reclaim, ReclaimApproval, Then};
 use godwit_protocol::record::done::Done;
 use godwit_protocol::record::receipt::{Ready, Receipt};
@@ -59,7 +61,7 @@ impl Work {
         self.bring_followers(container, author);
     }
 
-    pub(super) fn check_abort(&self, author: &SiteId, abort: &Abort) -> Result<(), Refusal> {
+    pub(super) fn check_abort(&self, author: &SiteId, abort: &Abort, attributes: &Attributes) -> Result<(), Refusal> {
         let auction = self.auction(&abort.offer)?;
         let is_source = auction.source == *author;
         if !is_source && auction.winner() != Some(*author) {
@@ -73,7 +75,11 @@ impl Work {
             (Phase::Received, _) => Ok(()),
             _ if !is_source => Err(Refusal::WinnerDeclines),
             (Phase::Bidding, Then::Next) => Err(Refusal::NotAwarded),
-            _ => Ok(()),
+            _ if attributes.has::<NeverYielded>() => Ok(()),
+            _ => {
+                let doubt = self.state.open_doubts().find(|doubt| doubt.handoff == Some((abort.offer, abort.attempt)));
+                doubt.map_or(Ok(()), |doubt| Err(Refusal::InDoubt(doubt.site)))
+            }
         }
     }
 

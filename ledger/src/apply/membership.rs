@@ -1,11 +1,9 @@
 //! Applies `Membership`, and checks the validators' approvals.
 
-use godwit_protocol::protection::VALIDATORS_MIN;
 use godwit_protocol::record::membership::{Change, MAX_VALIDATORS, Member, Membership, Role, Rotation};
 use godwit_protocol::{Signable, Signed, SiteId};
 
 use super::{Turn, Work};
-use crate::block::is_quorum;
 use crate::genesis::is_key;
 use crate::light::validator_chain::elect;
 use crate::refusal::Refusal;
@@ -24,13 +22,19 @@ impl State {
         self.check_keeps_protection(change)
     }
 
-    /// With fewer than four validators, the loss of one would pause every protected container. Before rules 3 only the
-    /// validators check this, when they approve.
     fn check_keeps_protection(&self, change: &Change) -> Result<(), Refusal> {
-        let left = elect(self.validators(), change).len();
-        let is_too_few = left < VALIDATORS_MIN && left < self.validators().len();
-        if is_too_few && self.all_protected().next().is_some() {
-            Err(Refusal::TooFewForProtected(left))
+        if matches!(change, Change::Rotate(_)) {
+            return Ok(());
+        }
+        self.check_may_protect_with(&elect(self.validators(), change))
+    }
+
+    /// With validators that survive no loss, the loss of one would pause every protected container. Before rules 3 only the
+    /// validators check this, when they approve.
+    pub(super) fn check_may_protect_with(&self, left: &[SiteId]) -> Result<(), Refusal> {
+        let is_worse = left.len() < self.validators().len() || (left != self.validators() && self.quorum().spare() > 0);
+        if is_worse && self.quorum_of(left).spare() == 0 && self.all_protected().next().is_some() {
+            Err(Refusal::TooFewForProtected(left.len()))
         } else {
             Ok(())
         }
@@ -77,6 +81,9 @@ impl Work {
 
     fn check_put(&self, member: &Member) -> Result<(), Refusal> {
         let known = self.state.member(&member.site);
+        if self.state.is_banned(&member.site) {
+            return Err(Refusal::Banned(member.site));
+        }
         // To put back a member that is suspended is a change, even if it stays as it was.
         if known == Some(member) && !self.state.is_suspended(&member.site) {
             return Err(Refusal::NoChange);
@@ -108,6 +115,9 @@ impl Work {
         if self.state.is_suspended(&old) {
             return Err(Refusal::Suspended(old));
         }
+        if let Some(banned) = [old, new].into_iter().find(|key| self.state.is_banned(key)) {
+            return Err(Refusal::Banned(banned));
+        }
         if !is_key(&new) {
             return Err(Refusal::NotAKey(new));
         }
@@ -123,7 +133,7 @@ impl Work {
         rotation.clone().verify(&self.state.mesh()).map(|_| ()).map_err(|_| Refusal::RotationForged)
     }
 
-    /// More than two thirds of the validators signed what `is_meant`. All signatures must hold: a wrong one is somebody's
+    /// A quorum of the validators signed what `is_meant`. All signatures must hold: a wrong one is somebody's
     /// doing.
     pub(super) fn check_approvals<T>(
         &self,
@@ -147,7 +157,7 @@ impl Work {
             }
         }
         let (votes, of) = (approvals.len(), validators.len());
-        if !is_quorum(votes, of) {
+        if !self.state.quorum().is_met(votes) {
             return Err(Refusal::TooFewApprovals { votes, of });
         }
         let mesh = self.state.mesh();

@@ -3,7 +3,7 @@
 use godwit_protocol::application::AddedCapabilities;
 use godwit_protocol::attributes::Attributes;
 use godwit_protocol::container::{Kind, Needs};
-use godwit_protocol::protection::{INTERVALS, Protection, Recovery, VALIDATORS_MIN};
+use godwit_protocol::protection::{INTERVALS, Protection, Recovery};
 use godwit_protocol::record::failover::StandbyBid;
 use godwit_protocol::record::offer::DEFAULT_WINDOW;
 use godwit_protocol::{ContainerId, Event, Hash, SiteId};
@@ -36,7 +36,7 @@ impl State {
         added: AddedCapabilities,
     ) -> Result<(), Refusal> {
         let [least, _, most] = INTERVALS;
-        if self.validators().len() < VALIDATORS_MIN {
+        if self.quorum().spare() == 0 {
             Err(Refusal::TooFewToProtect(self.validators().len()))
         } else if !(least..=most).contains(&protection.every) {
             Err(Refusal::CheckpointInterval { least, most })

@@ -16,7 +16,7 @@ use godwit_protocol::record::register::Retire;
 use godwit_protocol::{ContainerId, Epoch, Event, Hash, RecordId, Signed, SiteId};
 
 use super::Work;
-use crate::block::is_quorum;
+use crate::quorum::Quorum;
 use crate::refusal::Refusal;
 use crate::state::{FormerValidators, Leftover, Phase, Standing, State, TakenOver};
 
@@ -253,16 +253,17 @@ impl Work {
     }
 
     fn leases_ended(&mut self, author: SiteId, membership: u64) {
+        // Two thirds of a set share a correct validator with each of its quorums, whichever size those had.
+        let quorum = if self.state.may_lower_quorum() { Quorum::two_thirds } else { Quorum::above_two_thirds };
         let sets = Arc::make_mut(&mut self.state.extensions.failover.former_validators);
         let theirs = sets.iter_mut().filter(|set| set.membership == membership).flat_map(|set| &mut set.validators);
         theirs.filter(|(site, _)| *site == author).for_each(|(_, ended)| *ended = true);
         let ended = |set: &FormerValidators| set.validators.iter().filter(|(_, ended)| *ended).count();
-        sets.retain(|set| set.validators.is_empty() || !is_quorum(ended(set), set.validators.len()));
+        sets.retain(|set| set.validators.is_empty() || !quorum(set.validators.len()).is_met(ended(set)));
     }
 
     /// Runs before a change of the membership takes effect.
     pub(super) fn follow_membership(&mut self, change: &Change) {
-        let (validators, membership) = (self.state.validators().to_vec(), self.state.membership_epoch);
         match change {
             // A site is the same validator under its new key.
             Change::Rotate(rotation) => return self.follow_rotation(rotation.body.old, rotation.author),
@@ -272,8 +273,16 @@ impl Work {
             }
             Change::Put(_) => {}
         }
-        let tables = &mut self.state.extensions.failover;
-        if tables.protected.len() > 0 && crate::light::validator_chain::elect(&validators, change) != validators {
+        if crate::light::validator_chain::elect(self.state.validators(), change) != self.state.validators() {
+            let validators = self.state.validators().to_vec();
+            self.await_leases_of(&validators);
+        }
+    }
+
+    /// Holds takeovers back until these sites have recorded that the leases of the present membership epoch have ended.
+    pub(super) fn await_leases_of(&mut self, validators: &[SiteId]) {
+        let (membership, tables) = (self.state.membership_epoch, &mut self.state.extensions.failover);
+        if tables.protected.len() > 0 {
             let sets = Arc::make_mut(&mut tables.former_validators);
             sets.push(FormerValidators {
                 membership,

@@ -10,7 +10,6 @@ use godwit_protocol::record::recovery::TakeBack;
 use godwit_protocol::{ContainerId, Millis, Signed, SiteId, Time};
 
 use super::{Effect, Step};
-use crate::block::is_quorum;
 use crate::state::{Holder, Tried};
 
 /// The interval of the requests for approvals.
@@ -174,6 +173,6 @@ fn held<'a>(step: &Step<'_>, copies: &'a Copies, id: &ContainerId) -> Option<Hel
 
 impl Claim {
     fn is_approved(&self, step: &Step<'_>) -> bool {
-        is_quorum(self.approvals.len(), step.state.validators().len())
+        step.state.quorum().is_met(self.approvals.len())
     }
 }

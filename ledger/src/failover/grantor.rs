@@ -21,6 +21,10 @@ pub(super) struct Grantor {
     forgotten: Time,
     /// The longest duration on disk.
     kept: Option<Millis>,
+    /// Whether its site takes part in a recovery, and so answers no request.
+    pub is_pledged: bool,
+    /// The last membership epoch before a recovery, and the end of any lease that lost validators may have granted.
+    lost_leases: Option<(u64, Time)>,
 }
 
 /// A duration with the margin for clocks whose rates differ by 5 %, and for a packet on its way.
@@ -33,14 +37,21 @@ impl Grantor {
     pub fn new(now: Time, kept: Option<Millis>, usual: Millis) -> Self {
         let forgotten =
             if planted::is(Bug::ForgetGrants) { now } else { now.after(with_margin(kept.unwrap_or(usual))) };
-        Self { granted: BTreeMap::new(), by_membership: BTreeMap::new(), forgotten, kept }
+        Self {
+            granted: BTreeMap::new(),
+            by_membership: BTreeMap::new(),
+            forgotten,
+            kept,
+            is_pledged: false,
+            lost_leases: None,
+        }
     }
 
     pub fn grant(&mut self, step: &mut Step<'_>, site: SiteId, request: LeaseRequest) {
         let LeaseRequest { nonce, height, membership, duration } = request;
         let is_barred =
             step.state.standing(&site).is_some_and(|its| its.suspicion.is_some() || height < its.last_takeover);
-        if !step.is_validator() {
+        if !step.is_validator() || self.is_pledged {
             return;
         }
         if is_barred || membership != step.state.membership_epoch() || duration > LEASE_MAX {
@@ -61,6 +72,7 @@ impl Grantor {
     pub fn approve(&self, step: &mut Step<'_>, standby: SiteId, wanted: TakeoverApproval) {
         let until = self.granted.get(&wanted.site).map_or(self.forgotten, |until| self.forgotten.max(*until));
         if step.is_validator()
+            && !self.is_pledged
             && step.state.suspicion(&wanted.site) == Some(wanted.suspicion)
             && step.state.membership_epoch() == wanted.membership
             && (step.now.uptime > until || planted::is(Bug::ApproveWithoutWaiting))
@@ -79,7 +91,12 @@ impl Grantor {
             self.keep(step, usual);
         }
         for set in state.former_validators() {
-            let have_ended = now > self.forgotten && self.by_membership.range(..=set.membership).next().is_none();
+            let is_lost = state.charter().recovery.is_some_and(|recovery| recovery.membership == set.membership);
+            if is_lost && self.lost_leases.is_none_or(|(membership, _)| membership != set.membership) {
+                self.lost_leases = Some((set.membership, now.after(with_margin(LEASE_MAX))));
+            }
+            let unknown = self.lost_leases.filter(|_| is_lost).map_or(self.forgotten, |(_, end)| end);
+            let have_ended = now > unknown && self.by_membership.range(..=set.membership).next().is_none();
             if have_ended && set.validators.contains(&(step.me, false)) && state.is_eligible(&step.me) {
                 step.append(FailoverChange::LeasesEnded { membership: set.membership });
             }

@@ -13,7 +13,6 @@ use godwit_protocol::version::RECOVERY_RULES;
 use godwit_protocol::{ContainerId, Epoch, Millis, Signed, SiteId, Time};
 
 use super::{Effect, Lease, Now, Step};
-use crate::block::is_quorum;
 
 /// The requests whose grants are still awaited: those of one lease time.
 const PENDING_MAX: usize = 12;
@@ -127,7 +126,7 @@ impl Lessee {
             return;
         }
         pending.answers.insert(grant.author);
-        if is_quorum(pending.answers.len(), state.validators().len()) {
+        if state.quorum().is_met(pending.answers.len()) {
             self.answered = self.answered.max(Some(pending.asked.uptime));
         }
         // A shorter grant is ignored, so that one validator cannot shorten the lease.
@@ -136,7 +135,7 @@ impl Lessee {
             return;
         }
         pending.grants.insert(grant.author);
-        if !is_quorum(pending.grants.len(), state.validators().len()) {
+        if !state.quorum().is_met(pending.grants.len()) {
             return;
         }
         let from = if planted::is(Bug::LeaseFromAnswer) { step.now } else { pending.asked };
@@ -146,7 +145,8 @@ impl Lessee {
             let known = state.container(id).filter(|_| state.protected(id).is_some());
             known.is_some_and(|known| (known.owner, known.epoch) == (owner, *epoch))
         };
-        let opened = pending.terms.containers.iter().filter(is_ours).filter(|_| !self.is_stopping);
+        let opened = pending.terms.containers.iter().filter(is_ours);
+        let opened = opened.filter(|(id, _)| !self.is_stopping && !state.may_be_taken_over(id));
         step.effects.extend(opened.map(|(id, epoch)| Effect::Fence(*id, *epoch, lease)));
         self.pending.drain(..=index);
         self.granted = self.pending.is_empty().then_some(membership);

@@ -54,7 +54,7 @@ impl Now {
     }
 }
 
-/// A lease that more than two thirds of the validators have granted.
+/// A lease that a quorum of the validators has granted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lease {
     /// A fence is open only before both of these times.
@@ -240,6 +240,11 @@ impl Failover {
     /// and its containers are taken over.
     pub fn set_awaits_engine(&mut self, awaits_engine: bool) {
         self.lessee.is_silent = awaits_engine;
+    }
+
+    /// Sets whether this site takes part in a recovery. It then grants no lease, and approves no takeover.
+    pub const fn set_pledged(&mut self, is_pledged: bool) {
+        self.grantor.is_pledged = is_pledged;
     }
 
     /// The effects of an input. It also sets the room that `site` keeps as a standby.

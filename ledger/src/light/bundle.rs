@@ -16,6 +16,7 @@ use super::certified_record::{BadAttested, CertifiedRecord};
 use super::validator_chain::{BadLineage, ValidatorChain};
 use crate::block::Height;
 use crate::genesis::{Genesis, VersionedGenesis};
+use crate::recover::{Accepted, Break};
 
 /// With what a proof begins.
 pub const MAGIC: [u8; 8] = *b"GDWPROOF";
@@ -84,6 +85,9 @@ pub struct Proved {
     pub changes: usize,
     /// The record, without its attributes.
     pub message: Message,
+    /// The accepted recoveries up to its block.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub recoveries: Vec<Break>,
 }
 
 impl Bundle {
@@ -112,9 +116,18 @@ impl Bundle {
     /// # Errors
     /// [`BadBundle`] says what is wrong with it.
     pub fn check(&self) -> Result<Proved, BadBundle> {
+        self.check_accepting(&Accepted::default())
+    }
+
+    /// As [`Bundle::check`], also through accepted recoveries.
+    ///
+    /// # Errors
+    /// [`BadBundle`] says what is wrong with it.
+    pub fn check_accepting(&self, accepted: &Accepted) -> Result<Proved, BadBundle> {
         // A header of another mesh is refused below.
         let genesis = VersionedGenesis::of_mesh(&self.genesis, &self.attested.header.mesh);
-        let validators = self.lineage.follow_from(&genesis.unwrap_or_else(|| self.genesis.clone().into()))?;
+        let validators =
+            self.lineage.follow_accepting(&genesis.unwrap_or_else(|| self.genesis.clone().into()), accepted)?;
         let (id, record) = self.attested.check(&validators)?;
         let CertifiedRecord { inclusion, header, certificate, .. } = &self.attested;
         Ok(Proved {
@@ -130,6 +143,7 @@ impl Bundle {
             validators: validators.sites().len(),
             changes: self.lineage.links.len(),
             message: record.body.message.untagged().clone(),
+            recoveries: validators.recoveries().to_vec(),
         })
     }
 }

@@ -55,6 +55,14 @@ impl CertifiedRecord {
     /// [`BadAttested`] says what is wrong.
     pub fn check(&self, validators: &Validators) -> Result<(RecordId, VerifiedRecord), BadAttested> {
         validators.check(&self.header, &self.certificate).map_err(BadAttested::Undecided)?;
+        self.check_included()
+    }
+
+    /// The record and its id, if it is its author's and the header covers it. The certificate is not looked at.
+    ///
+    /// # Errors
+    /// [`BadAttested`] says what is wrong.
+    pub fn check_included(&self) -> Result<(RecordId, VerifiedRecord), BadAttested> {
         let mesh = self.header.mesh;
         // The header's root covers author and content; the signature has to hold by itself.
         let record = self.record.clone().verify(&mesh).map_err(BadAttested::Forged)?;

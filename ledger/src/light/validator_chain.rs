@@ -16,19 +16,24 @@
 //!   leaves, and a verifier pins the hash of a later block (`godwit audit --checkpoint`);
 //! - that the validators checked the records against the rules. A light client replays nothing; `audit` does.
 //!
-//! A change that is decided at one height takes effect at the next.
+//! A change that is decided at one height takes effect at the next. A [recovery](crate::recover) is a link that the former
+//! validators have not signed, and the chain ends there unless the client has accepted it.
 
 use godwit_protocol::bounded::List;
+use godwit_protocol::record::amendment::MeshChange;
 use godwit_protocol::record::evidence::Penalty;
 use godwit_protocol::record::membership::{Change, Role};
-use godwit_protocol::version::{NEWEST_RULES, supports};
+use godwit_protocol::seats::Seating;
+use godwit_protocol::version::{NEWEST_RULES, SEAT_RULES, supports};
 use godwit_protocol::{Hash, MeshId, Message, SiteId};
 use serde::{Deserialize, Serialize};
 
 use super::certified_record::{BadAttested, CertifiedRecord};
 use crate::apply::sentence;
-use crate::block::{BadCertificate, Certificate, Committed, Header, Height, validators_hash};
+use crate::block::{BadCertificate, Certificate, Committed, Header, Height};
 use crate::genesis::{BadGenesis, Genesis, VersionedGenesis};
+use crate::quorum::Quorum;
+use crate::recover::{self, Accepted, Break, recovery_in, recovery_of};
 use crate::state::State;
 
 /// Changes of the validators in one lineage. At 4 validators a link has some 2 KB, at 31 some 8: so many fit into what the
@@ -47,6 +52,11 @@ pub fn after(validators: &[SiteId], message: &Message) -> Vec<SiteId> {
             Penalty::Removed => elect(validators, &Change::Remove(evidence.culprit())),
             Penalty::Suspended => validators.to_vec(),
         },
+        Message::Amend(amendment) => match &amendment.proposal.change {
+            MeshChange::Seats(seating) => reseat(validators, seating),
+            _ => validators.to_vec(),
+        },
+        Message::Recover(recovery) => recovery.plan.validators.to_vec(),
         Message::Register(_)
         | Message::Retire(_)
         | Message::Offer(_)
@@ -57,7 +67,6 @@ pub fn after(validators: &[SiteId], message: &Message) -> Vec<SiteId> {
         | Message::Abort(_)
         | Message::Done(_)
         | Message::Reclaim(_)
-        | Message::Amend(_)
         | Message::Tagged(_)
         | Message::Client(_)
         | Message::Failover(_)
@@ -89,14 +98,30 @@ pub(crate) fn elect(validators: &[SiteId], change: &Change) -> Vec<SiteId> {
     elected
 }
 
-/// The link that a block adds, if the validators `after` it, by their hash, are others than those who decided it.
+/// The sorted validators after a change of seats.
+pub(crate) fn reseat(validators: &[SiteId], seating: &Seating) -> Vec<SiteId> {
+    let kept = validators.iter().filter(|site| !seating.unseated.contains(site));
+    let mut elected: Vec<SiteId> = kept.chain(seating.seated.iter()).copied().collect();
+    elected.sort_unstable();
+    elected
+}
+
+/// Whether a link is needed to verify a block of this height: it is below, or is that very block's recovery.
+#[must_use]
+pub fn leads_to(link: &CertifiedRecord, height: Height) -> bool {
+    link.header.height < height || (link.header.height == height && recovery_of(&link.record.body.message).is_some())
+}
+
+/// The link that a block adds, if it is a recovery's, or if the validators `after` it, by their hash, are others than those who decided it.
 #[must_use]
 pub fn link(committed: &Committed, after: Hash) -> Option<CertifiedRecord> {
     let block = &committed.block;
-    if block.header.validators == after {
+    if block.header.validators == after && recovery_in(block).is_none() {
         return None;
     }
-    let turns = |message: &Message| matches!(message, Message::Membership(_) | Message::Evidence(_));
+    let turns = |message: &Message| {
+        matches!(message, Message::Membership(_) | Message::Evidence(_) | Message::Amend(_) | Message::Recover(_))
+    };
     let index = block.records.iter().position(|record| turns(&record.body.message))?;
     CertifiedRecord::of(committed, index)
 }
@@ -109,6 +134,9 @@ pub struct Validators {
     since: Height,
     /// Sorted.
     sites: Vec<SiteId>,
+    may_lower_quorum: bool,
+    /// The recoveries that were followed, the oldest first.
+    recoveries: Vec<Break>,
 }
 
 /// The reason why a header and its certificate are rejected.
@@ -150,6 +178,9 @@ pub enum BadLink {
     /// Its record leaves the validators as they are.
     #[error("its record does not change the validators")]
     Idle,
+    /// It is a recovery that is not accepted.
+    #[error(transparent)]
+    Recovery(Break),
 }
 
 /// The reason why a [`ValidatorChain`] is rejected.
@@ -187,13 +218,15 @@ impl Validators {
     pub fn founded(genesis: &VersionedGenesis) -> Result<Self, BadGenesis> {
         genesis.check()?;
         let votes = genesis.body.members.iter().filter(|member| member.role == Role::Validator);
-        Ok(Self { mesh: genesis.mesh(), since: Height(0), sites: votes.map(|member| member.site).collect() })
+        let (sites, may_lower_quorum) = (votes.map(|member| member.site).collect(), genesis.rules >= SEAT_RULES);
+        Ok(Self { mesh: genesis.mesh(), since: Height(0), sites, may_lower_quorum, recoveries: Vec::new() })
     }
 
     /// Who decides the heights after a state's, for whoever has followed the ledger to it.
     #[must_use]
     pub fn of(state: &State) -> Self {
-        Self { mesh: state.mesh(), since: state.height(), sites: state.validators().to_vec() }
+        let (sites, may_lower_quorum) = (state.validators().to_vec(), state.may_lower_quorum());
+        Self { mesh: state.mesh(), since: state.height(), sites, may_lower_quorum, recoveries: Vec::new() }
     }
 
     /// The mesh.
@@ -214,11 +247,27 @@ impl Validators {
         &self.sites
     }
 
-    /// Whether they decided on this header.
+    /// The recoveries on the way to these validators, the oldest first.
+    #[must_use]
+    pub fn recoveries(&self) -> &[Break] {
+        &self.recoveries
+    }
+
+    /// Whether they decided on this header, or it is that of the recovery which made them.
     ///
     /// # Errors
     /// [`Undecided`] says what is wrong.
     pub fn check(&self, header: &Header, certificate: &Certificate) -> Result<(), Undecided> {
+        if self.recoveries.last().is_some_and(|last| last.height == self.since && *last == Break::at(header)) {
+            let all = Quorum::all(self.sites.len());
+            return certificate.check_for(header, &self.sites, all).map_err(Undecided::Certificate);
+        }
+        self.check_header(header)?;
+        certificate.check(header, &self.sites).map_err(Undecided::Certificate)
+    }
+
+    /// Checks that these are the validators of a header's height.
+    fn check_header(&self, header: &Header) -> Result<(), Undecided> {
         if !supports(header.rules) {
             return Err(Undecided::Rules(header.rules));
         }
@@ -228,11 +277,10 @@ impl Validators {
         if header.height <= self.since {
             return Err(Undecided::Height { since: self.since, got: header.height });
         }
-        let want = validators_hash(&self.sites);
-        if header.validators != want {
-            return Err(Undecided::Validators { want, got: header.validators });
-        }
-        certificate.check(header, &self.sites).map_err(Undecided::Certificate)
+        let usual = Quorum::above_two_thirds(self.sites.len());
+        let want =
+            if self.may_lower_quorum { Quorum::claimed_by(header, &self.sites) } else { usual }.hash(&self.sites);
+        if header.validators == want { Ok(()) } else { Err(Undecided::Validators { want, got: header.validators }) }
     }
 
     /// Who decides the heights after a link, which these validators decided.
@@ -240,12 +288,29 @@ impl Validators {
     /// # Errors
     /// [`BadLink`] says what is wrong with it.
     pub fn follow(&self, link: &CertifiedRecord) -> Result<Self, BadLink> {
-        let (_, record) = link.check(self)?;
-        let sites = after(&self.sites, &record.body.message);
-        if sites == self.sites {
-            return Err(BadLink::Idle);
+        self.follow_accepting(link, &Accepted::default())
+    }
+
+    /// As [`Validators::follow`], also through an accepted recovery.
+    ///
+    /// # Errors
+    /// [`BadLink`] says what is wrong with it.
+    pub fn follow_accepting(&self, link: &CertifiedRecord, accepted: &Accepted) -> Result<Self, BadLink> {
+        let (header, message) = (&link.header, &link.record.body.message);
+        let mut next = Self { since: header.height, sites: after(&self.sites, message), ..self.clone() };
+        let Some(recovery) = recovery_of(message) else {
+            link.check(self)?;
+            return if next.sites == self.sites { Err(BadLink::Idle) } else { Ok(next) };
+        };
+        self.check_header(header).map_err(BadAttested::Undecided)?;
+        let signed = recover::check_signed(header, &link.certificate, &recovery.plan);
+        signed.map_err(|bad| BadAttested::Undecided(Undecided::Certificate(bad)))?;
+        link.check_included()?;
+        if !accepted.has(header, recovery) {
+            return Err(BadLink::Recovery(Break::at(header)));
         }
-        Ok(Self { mesh: self.mesh, since: link.header.height, sites })
+        next.recoveries.push(Break::at(header));
+        Ok(next)
     }
 }
 
@@ -271,10 +336,19 @@ impl ValidatorChain {
     /// # Errors
     /// [`BadLineage`] names the first invalid link.
     pub fn follow_from(&self, genesis: &VersionedGenesis) -> Result<Validators, BadLineage> {
+        self.follow_accepting(genesis, &Accepted::default())
+    }
+
+    /// As [`ValidatorChain::follow_from`], also through accepted recoveries.
+    ///
+    /// # Errors
+    /// [`BadLineage`] names the first invalid link.
+    pub fn follow_accepting(&self, genesis: &VersionedGenesis, accepted: &Accepted) -> Result<Validators, BadLineage> {
         let mut validators = Validators::founded(genesis).map_err(BadLineage::Genesis)?;
         for (index, link) in (1..).zip(self.links.iter()) {
             let height = link.header.height;
-            validators = validators.follow(link).map_err(|source| BadLineage::Link { index, height, source })?;
+            let next = validators.follow_accepting(link, accepted);
+            validators = next.map_err(|source| BadLineage::Link { index, height, source })?;
         }
         Ok(validators)
     }

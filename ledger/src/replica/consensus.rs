@@ -8,8 +8,7 @@ use godwit_protocol::record::evidence::Evidence;
 use godwit_protocol::{Millis, Signed, SiteId, Time};
 use malachitebft_core_consensus::{Error, Input as Feed, LocallyProposedValue, ProposedValue, process};
 use malachitebft_core_types::{
-    NilOrVal, Round, RoundCertificate, ThresholdParams, Timeout, TimeoutKind, Validity, ValueOrigin,
-    VoteExtensionPolicy,
+    NilOrVal, Round, RoundCertificate, Timeout, TimeoutKind, Validity, ValueOrigin, VoteExtensionPolicy,
 };
 
 use super::context::{Ctx, Level, Value, Voter};
@@ -17,7 +16,7 @@ use super::entry::Entry;
 use super::follow::push;
 use super::host::{Held, certificate};
 use super::message::{Proposal, Proposed, number_of, proposal_in, proposal_out, round_of, vote_in, vote_out};
-use super::{Commit, Effect, LedgerMessage, Offence, Replica, proposer};
+use super::{Commit, Effect, LedgerMessage, Offence, Replica, new_core, proposer, thresholds};
 use crate::block::{Block, Committed, Height, VoteKind};
 use crate::record::{Measured, SignedRecord};
 use crate::rules::{self, Applied, BadBlock};
@@ -44,7 +43,7 @@ impl Replica {
     /// then build values.
     pub(super) fn recover(&mut self) {
         let log = std::mem::take(&mut self.log);
-        if log.is_empty() || !self.has_seat() {
+        if log.is_empty() || !self.has_seat() || self.is_pledged() {
             return;
         }
         let feeds: Vec<Feed<Ctx>> = log.iter().map(Entry::input).collect();
@@ -219,6 +218,11 @@ impl Replica {
             self.host.accused.clear();
         }
         self.committee = proposer::committee(&self.state);
+        if self.core.params.threshold_params != thresholds(&self.state) {
+            self.core = new_core(self.host.me, &self.state, &self.committee);
+        }
+        self.outlive_the_loss();
+        self.leave_the_recovery();
         self.host.outbox.commit(effect);
         self.stop_height();
     }
@@ -237,7 +241,7 @@ impl Replica {
     }
 
     /// Gotcha 2: cancels the timers and clears the state of a finished height, which the core would keep rebroadcasting.
-    fn stop_height(&mut self) {
+    pub(super) fn stop_height(&mut self) {
         self.running = false;
         self.stirred = None;
         self.paused.clear();
@@ -311,7 +315,7 @@ impl Replica {
     }
 
     fn on_present(&mut self, from: SiteId, message: LedgerMessage) {
-        if !self.has_seat() || self.barred == Some(self.next()) || self.host.decided.is_some() {
+        if !self.has_seat() || self.is_pledged() || self.barred == Some(self.next()) || self.host.decided.is_some() {
             return;
         }
         if let Err(what) = self.vet(&message) {
@@ -340,8 +344,8 @@ impl Replica {
 
     /// Gotcha 6: verifies a message's round, author and signatures, so that no forgery reaches the core or starts a height.
     fn vet(&mut self, message: &LedgerMessage) -> Result<(), Offence> {
+        let thresholds = thresholds(&self.state);
         let Self { host, committee, core, running, .. } = self;
-        let thresholds = ThresholdParams::default();
         match message {
             LedgerMessage::Vote { vote, .. } => {
                 if vote.body.round > ABSURD_ROUND {

@@ -2,12 +2,13 @@
 
 use godwit_protocol::{SiteId, Time};
 
-use super::{Adopted, Effect, LedgerMessage, Offence, Replica};
+use super::{Adopted, Effect, LedgerMessage, Offence, Replica, Unfollowed};
 use crate::block::{Committed, Height};
+use crate::light::validator_chain::BadLink;
 use crate::rules::{self, Applied, BadBlock};
 use crate::state::State;
 use crate::sync::Answer;
-use crate::sync::snapshot::{Arrived, Offer, Whole};
+use crate::sync::snapshot::{Arrived, BadOffer, Offer, Whole};
 use crate::sync::verify::{self, Checked};
 
 impl Replica {
@@ -22,6 +23,17 @@ impl Replica {
         }
         self.catch_up.is_fed = self.feed.is_subscribed();
         self.catch_up.next_at(own, now)
+    }
+
+    /// Whether this site keeps all blocks, and waits because no connected site has the next one.
+    #[must_use]
+    pub fn lacks_archive(&self) -> bool {
+        self.archives && self.catch_up.is_cut_off(self.state.height())
+    }
+
+    /// Lets a site that would keep all blocks fetch a snapshot in their place.
+    pub const fn give_up_archive(&mut self) {
+        self.archives = false;
     }
 
     /// Requests missing blocks, or a snapshot and its chunks.
@@ -64,8 +76,10 @@ impl Replica {
     pub(super) fn follow_ready(&mut self) -> bool {
         let before = self.state.height();
         while let Some((site, blocks)) = self.catch_up.ready(self.state.height()) {
-            if let Err(what) = self.apply_in_order(blocks) {
-                self.distrust(site, what);
+            match self.apply_in_order(blocks) {
+                Ok(true) => {}
+                Ok(false) => self.catch_up.put_off(&site, self.host.now),
+                Err(what) => self.distrust(site, what),
             }
         }
         let further = self.state.height() > before;
@@ -88,8 +102,8 @@ impl Replica {
         }
     }
 
-    /// Applies a batch of blocks, stopping at the first invalid one.
-    fn apply_in_order(&mut self, mut blocks: Vec<Committed>) -> Result<(), Offence> {
+    /// Applies a batch of blocks, stopping at the first invalid one. Returns false if a recovery holds this replica back.
+    fn apply_in_order(&mut self, mut blocks: Vec<Committed>) -> Result<bool, Offence> {
         blocks.retain(|committed| committed.block.header.height > self.state.height());
         let deciders = self.state.validators().to_vec();
         for checked in verify::check(&self.state.mesh(), blocks, &deciders) {
@@ -98,14 +112,15 @@ impl Replica {
             let height = header.height;
             let bad = |source| Offence::BadCommitted { height, source };
             let applied = rules::validate(&self.state, &committed.block, &records.map_err(bad)?).map_err(bad)?;
-            let certified = match self.state.validators() {
-                same if same == deciders => certificate,
-                changed => committed.certificate.check(header, changed),
+            let certified = |validators: &[SiteId]| {
+                if validators == deciders { certificate } else { committed.certificate.check(header, validators) }
             };
-            certified.map_err(|source| Offence::BadCertificate { height, source })?;
+            if !self.follows(&committed, certified)? {
+                return Ok(false);
+            }
             self.pass(committed, applied);
         }
-        Ok(())
+        Ok(true)
     }
 
     /// Handles unrequested blocks, which validators push to followers after each decision.
@@ -120,7 +135,8 @@ impl Replica {
                 continue;
             }
             match self.verify_committed(&from, &committed) {
-                Ok(applied) => {
+                Ok(None) => return self.catch_up.learn(from, height, self.host.now),
+                Ok(Some(applied)) => {
                     self.feed.pushed(&from);
                     self.advance(committed, applied);
                 }
@@ -129,21 +145,20 @@ impl Replica {
         }
     }
 
-    fn verify_committed(&self, from: &SiteId, committed: &Committed) -> Result<Applied, Offence> {
+    /// The result of the next block; none if a recovery holds this replica back.
+    fn verify_committed(&mut self, from: &SiteId, committed: &Committed) -> Result<Option<Applied>, Offence> {
         let header = &committed.block.header;
         let height = header.height;
         // Validate the block before its certificate: the rules bind the header to this mesh and to its parent.
         let applied =
             self.apply_certified(from, &committed.block).map_err(|source| Offence::BadCommitted { height, source })?;
-        let validators = self.state.validators();
-        committed.certificate.check(header, validators).map_err(|source| Offence::BadCertificate { height, source })?;
-        Ok(applied)
+        Ok(self.follows(committed, |validators| committed.certificate.check(header, validators))?.then_some(applied))
     }
 
     /// Handles a peer's answer that it has pruned the requested blocks.
     pub(super) fn on_pruned(&mut self, from: SiteId, base: Height) {
         if self.catch_up.pruned(&from, base) {
-            if self.archives && self.catch_up.is_cut_off(self.state.height()) {
+            if self.lacks_archive() {
                 tracing::warn!(
                     next = %self.next(), site = %from.short(), %base,
                     "no connected site has the next block; this site keeps all blocks (`retain`), so it waits for one that does"
@@ -158,8 +173,13 @@ impl Replica {
 
     /// Handles a peer's answer to a snapshot request.
     pub(super) fn on_snapshot(&mut self, from: SiteId, offer: Option<Box<Offer>>) {
-        if let Err(bad) = self.download.offered(from, offer.map(|offer| *offer), &self.state, self.host.now) {
-            self.distrust(from, Offence::BadOffer(bad));
+        let (accepted, offer) = (self.recovering.accepted.under(&self.state), offer.filter(|_| !self.is_pledged()));
+        match self.download.offered(from, offer.map(|offer| *offer), (&self.state, &accepted), self.host.now) {
+            Ok(()) => {}
+            Err(BadOffer::Link { source: BadLink::Recovery(at), .. }) => {
+                self.recovering.unfollowed = Some(Unfollowed::Unaccepted(at));
+            }
+            Err(bad) => self.distrust(from, Offence::BadOffer(bad)),
         }
         self.ask();
     }
@@ -188,7 +208,7 @@ impl Replica {
     /// Verifies a completely downloaded snapshot and switches to its state.
     fn adopt(&mut self) {
         let Some(Whole { offer, chunks, sources }) = self.download.whole() else { return };
-        if offer.header.height <= self.state.height() {
+        if offer.header.height <= self.state.height() || self.is_pledged() {
             return self.host.outbox.say(Effect::DropDownload);
         }
         let state = State::from_chunks(self.state.founding(), &chunks);

@@ -4,36 +4,51 @@ use godwit_protocol::planted::{self, Bug};
 use godwit_protocol::{Millis, SiteId};
 
 use super::Replica;
-use crate::block::{is_quorum, may_decide};
 
 impl Replica {
     /// Whether this validator withholds its votes, because it may have voted at this height before it lost its write-ahead log.
-    ///
-    /// A block carries its proposer's time. A correct validator accepts a time at most one clock bound ahead of its own
-    /// clock, which is at most one bound ahead of this site's. So a block whose time is more than twice the bound after
-    /// the loss was decided after it, and this site cannot have voted above that block's height.
     #[must_use]
     pub fn abstains(&self) -> bool {
-        self.has_seat() && !self.is_past_the_loss()
+        self.has_seat() && self.has_forgotten()
     }
 
-    /// Whether the local ledger is recent enough for this site to act on. Two cases need confirmation by other validators:
-    ///
-    /// - The site lost its ledger, and may have acted on blocks that it lacks. A block built after the loss settles this, but an
-    ///   idle mesh builds none. Then more than two thirds of the validators must report that they are not ahead. As many signed
-    ///   each block, so a correct one among them has it. This site does not count: it may have signed and forgotten.
-    /// - The site has taken over a container and its `Done` is not committed, so a later block may have returned the container.
-    ///   So many validators must report that they are not ahead that the rest, even with all faulty ones, form no quorum.
+    /// Whether this site has lost its ledger, and has yet to follow a block that was built since. Once that is false, the host
+    /// should drop [`Config::forgot`](super::Config::forgot), so that a wrong clock cannot make the site abstain again.
+    #[must_use]
+    pub const fn has_forgotten(&self) -> bool {
+        self.forgot.is_some()
+    }
+
+    /// Whether the local ledger has every block that this site may have acted on before it lost its ledger. A block built after the
+    /// loss settles this, but an idle mesh builds none. Then a quorum of the validators must report that they are not ahead. As many
+    /// signed each block, so a correct one among them has it. This site does not count: it may have signed and forgotten.
+    #[must_use]
+    pub fn has_its_past(&self) -> bool {
+        let no_further = self.other_validators().filter(|site| self.is_no_further(site)).count();
+        !self.has_forgotten() || planted::is(Bug::ActOnLostLedger) || self.state.quorum().is_met(no_further)
+    }
+
+    /// Whether the site [has its past](Self::has_its_past), and may also act on the containers that it has received without a
+    /// committed `Done`. A later block may have returned those, so so many validators must report that they are not ahead that
+    /// the rest, even with all faulty ones, form no quorum.
     #[must_use]
     pub fn is_current(&self) -> bool {
-        let (validators, height) = (self.state.validators(), self.state.height());
-        let (no_further, unheard): (Vec<&SiteId>, Vec<&SiteId>) = validators
-            .iter()
-            .filter(|site| **site != self.host.me)
-            .partition(|site| self.catch_up.is_no_further(site, height));
-        let remembers = self.is_past_the_loss() || planted::is(Bug::ActOnLostLedger);
-        (remembers || is_quorum(no_further.len(), validators.len()))
-            && (!self.is_taking_over() || !may_decide(unheard.len(), validators.len()))
+        let unheard = self.other_validators().filter(|site| !self.is_no_further(site)).count();
+        self.has_its_past() && !(self.is_taking_over() && self.state.quorum().may_decide(unheard))
+    }
+
+    /// Whether a connected site claims a later block, which this one may yet get.
+    #[must_use]
+    pub fn is_behind(&self) -> bool {
+        self.catch_up.reach() > self.state.height()
+    }
+
+    fn other_validators(&self) -> impl Iterator<Item = &SiteId> {
+        self.state.validators().iter().filter(|site| **site != self.host.me)
+    }
+
+    fn is_no_further(&self, site: &SiteId) -> bool {
+        self.catch_up.is_no_further(site, self.state.height())
     }
 
     /// Whether this site owns a container by a `Receipt` that can still be reverted.
@@ -41,8 +56,16 @@ impl Replica {
         self.state.offers_of(&self.host.me).any(|(_, auction)| auction.receiver() == Some(self.host.me))
     }
 
-    fn is_past_the_loss(&self) -> bool {
-        let bound = Millis(self.state.founding().clock_bound_ms);
-        self.forgot.is_none_or(|forgot| self.state.time() > forgot.after(bound).after(bound))
+    /// Ends the abstention if the last block was built after the loss.
+    ///
+    /// A block carries its proposer's time. A correct validator accepts a time at most one clock bound ahead of its own
+    /// clock, which is at most one bound ahead of this site's. So a block whose time is more than twice the bound after
+    /// the loss was decided after it, and this site cannot have voted above that block's height. A block whose time is in the future
+    /// proves nothing, unless it is a recovery: this site has signed that after the loss.
+    pub(super) fn outlive_the_loss(&mut self) {
+        let slack = Millis(self.state.founding().clock_bound_ms.saturating_mul(2));
+        let (time, now) = (self.state.time(), self.host.now);
+        let has_recovered = self.has_signed_last_block();
+        self.forgot.take_if(|forgot| has_recovered || (time > forgot.after(slack) && time <= now.after(slack)));
     }
 }

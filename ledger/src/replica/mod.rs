@@ -38,6 +38,7 @@ mod outbox;
 mod past;
 mod proposer;
 mod records;
+mod recovering;
 mod timers;
 
 #[cfg(test)]
@@ -49,7 +50,7 @@ use ed25519_dalek::SigningKey;
 use godwit_protocol::record::evidence::Evidence;
 use godwit_protocol::{Event, Millis, RecordId, SiteId, Time};
 use malachitebft_core_consensus::{Params, State as Core};
-use malachitebft_core_types::{Timeout, ValuePayload};
+use malachitebft_core_types::{ThresholdParam, ThresholdParams, Timeout, ValuePayload};
 
 use crate::block::{Committed, Height};
 use crate::record::{SignedRecord, VerifiedRecord};
@@ -64,6 +65,7 @@ use feed::Feed;
 use host::Host;
 use mempool::Mempool;
 use past::Past;
+use recovering::Recovering;
 use timers::{Purpose, Standing};
 
 #[cfg(any(test, feature = "harness"))]
@@ -74,6 +76,7 @@ pub use mempool::Full;
 pub use message::{
     LedgerMessage, MAX_BLOCKS, MAX_RECORDS_SENT, Mention, Polka, Proposal, Proposed, Rounds, SignedVote,
 };
+pub use recovering::Unfollowed;
 
 /// An input to the replica.
 #[derive(Clone, Debug)]
@@ -287,6 +290,7 @@ pub struct Replica {
     serving: Serving,
     feed: Feed,
     forgot: Option<Time>,
+    recovering: Recovering,
     archives: bool,
     connected: BTreeSet<SiteId>,
     /// Buffered consensus messages for the height after the one being decided, by sender.
@@ -318,14 +322,7 @@ impl Replica {
         let log = Entry::decode_all(log, state.height())?;
         let host = Host::new(state.mesh(), config.key);
         let committee = proposer::committee(&state);
-        let params = Params {
-            address: Voter(host.me),
-            threshold_params: malachitebft_core_consensus::ThresholdParams::default(),
-            value_payload: ValuePayload::ProposalAndParts, // Gotcha 1: the replica validates blocks itself.
-            enabled: true,
-        };
-        // The core's own queue for later heights stays empty: `ahead` bounds it by sender.
-        let core = Core::new(Ctx, Level(state.height().next()), committee.clone(), params, 1, 1);
+        let core = new_core(host.me, &state, &committee);
         let download = config.kept.map(Download::resume).unwrap_or_default();
         let mut replica = Self {
             core,
@@ -338,6 +335,7 @@ impl Replica {
             serving: Serving::default(),
             feed: Feed::default(),
             forgot: config.forgot,
+            recovering: Recovering::default(),
             archives: config.archives,
             connected: BTreeSet::new(),
             ahead: BTreeMap::new(),
@@ -372,6 +370,7 @@ impl Replica {
             return Vec::new();
         }
         self.host.now = now;
+        self.outlive_the_loss();
         self.expire();
         self.host.eager = self.has_reason();
         match input {
@@ -468,6 +467,26 @@ impl Replica {
 
     /// Whether this site votes on the next height.
     fn votes(&self) -> bool {
-        self.has_seat() && !self.abstains()
+        self.has_seat() && !self.abstains() && !self.is_pledged()
     }
+}
+
+/// A core for the height after a state's. It keeps its thresholds for life.
+fn new_core(me: SiteId, state: &State, committee: &Committee) -> Core<Ctx> {
+    let params = Params {
+        address: Voter(me),
+        threshold_params: thresholds(state),
+        value_payload: ValuePayload::ProposalAndParts, // Gotcha 1: the replica validates blocks itself.
+        enabled: true,
+    };
+    // The core's own queue for later heights stays empty: `ahead` bounds it by sender.
+    Core::new(Ctx, Level(state.height().next()), committee.clone(), params, 1, 1)
+}
+
+/// A state's quorum for the core, which knows only "more than". With exactly two thirds, a third has a correct validator too.
+fn thresholds(state: &State) -> ThresholdParams {
+    if state.quorum().is_lowered() {
+        return ThresholdParams { quorum: ThresholdParam::new(1999, 3000), honest: ThresholdParam::new(999, 3000) };
+    }
+    ThresholdParams::default()
 }

@@ -48,6 +48,11 @@ impl Author {
         Ok(())
     }
 
+    /// Uses every number that [`Author::check`] admits now, so that no record which was signed so far can be committed.
+    pub(crate) const fn void_all(&mut self) {
+        (self.top, self.used) = (self.top.saturating_add(SEQUENCE_WINDOW), [u64::MAX; WORDS]);
+    }
+
     /// Uses a number that [`Author::check`] admitted.
     pub(crate) fn mark(&mut self, sequence: u64) {
         // The window slides over numbers that nobody used: their places still hold what was a window ago.

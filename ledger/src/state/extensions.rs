@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use super::failover::FailoverTables;
 use super::trust::TrustTables;
-use super::{RevisionHistory, State, Table, Trie};
+use super::{Charter, RevisionHistory, State, Table, Trie};
 
 #[derive(Clone, Debug)]
 pub(crate) struct Extensions {
@@ -41,6 +41,7 @@ pub(crate) struct Extensions {
     pub failover: FailoverTables,
     pub trust: TrustTables,
     pub revisions: Table<ContainerId, RevisionHistory>,
+    pub charter: Arc<Charter>,
 }
 
 /// A named profile in the state.
@@ -93,6 +94,7 @@ impl Extensions {
             failover: FailoverTables::new(),
             trust: TrustTables::new(),
             revisions: Table::new(),
+            charter: Arc::default(),
         }
     }
 
@@ -197,7 +199,7 @@ impl State {
         let owners = self.containers().map(|(_, container)| container.owner);
         let parties =
             self.offers().flat_map(|(_, auction)| auction.bids.iter().map(|(site, _)| *site).chain([auction.source]));
-        let others = owners.chain(parties).filter(|site| self.member(site).is_some());
+        let others = owners.chain(parties).filter(|site| self.member(site).is_some() && !self.is_banned(site));
         self.validators().iter().copied().chain(others).collect()
     }
 }

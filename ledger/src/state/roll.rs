@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 
 use godwit_protocol::record::membership::{Change, Member, Role};
+use godwit_protocol::version::SEAT_RULES;
 use godwit_protocol::{ContainerId, SiteId};
 
 use super::{Seat, State};
 use crate::apply::EVIDENCE_WINDOW;
-use crate::block::{Height, validators_hash};
+use crate::block::Height;
 use crate::light::validator_chain;
 
 impl State {
@@ -34,6 +35,9 @@ impl State {
     pub(crate) fn change(&mut self, change: Change) {
         // By what light clients go by as well.
         let elected = validator_chain::elect(&self.validators, &change);
+        if self.rules() >= SEAT_RULES {
+            self.note_manual_change(&change, &elected);
+        }
         match change {
             Change::Put(member) => {
                 // More than two thirds of the validators put it back: that lifts a suspension.
@@ -50,6 +54,36 @@ impl State {
         assert_eq!(*self.validators, *elected, "a change has one effect on the validators");
         let decided = self.height().next();
         self.assign_seats(decided);
+    }
+
+    /// Remembers the promotions and demotions that the mesh must not undo, and chooses the quorum of changed validators.
+    fn note_manual_change(&mut self, change: &Change, elected: &[SiteId]) {
+        let is_changed = *self.validators != *elected;
+        if is_changed && !matches!(change, Change::Rotate(_)) {
+            self.charter_mut().has_lowered_quorum = self.quorum_of(elected).is_lowered();
+        }
+        let by_hand = &mut self.charter_mut().by_hand;
+        match change {
+            Change::Put(member) => by_hand.extend(is_changed.then_some(member.site)),
+            Change::Remove(site) => drop(by_hand.remove(site)),
+            Change::Rotate(rotation) => {
+                let was_by_hand = by_hand.remove(&rotation.body.old);
+                by_hand.extend(was_by_hand.then_some(rotation.author));
+            }
+        }
+    }
+
+    /// Gives several members other roles, in one membership epoch.
+    pub(crate) fn set_roles(&mut self, members: &[Member]) {
+        for member in members {
+            self.members.insert(member.site, member.clone());
+            self.charter_mut().by_hand.remove(&member.site);
+        }
+        self.membership_epoch = self.membership_epoch.saturating_add(1);
+        self.elect();
+        self.charter_mut().has_lowered_quorum = self.quorum_of(&self.validators).is_lowered();
+        self.elect();
+        self.assign_seats(self.height().next());
     }
 
     /// Takes all rights from a validator but its vote.
@@ -83,7 +117,7 @@ impl State {
     /// Derives the validators from the members.
     pub(super) fn elect(&mut self) {
         self.validators = self.members().filter(|m| m.role == Role::Validator).map(|m| m.site).collect();
-        self.validators_hash = validators_hash(&self.validators);
+        self.validators_hash = self.quorum().hash(&self.validators);
     }
 
     /// Who has got a vote has it from the height after `decided`, who has lost it had it until `decided`. Seats of former

@@ -105,7 +105,7 @@ impl State {
             authors: self.authors.root(),
             containers: self.containers.root(),
             auctions: self.auctions.root(),
-            seats: self.seats.root(),
+            seats: self.charter().fold_into(self.seats.root()),
             extensions: self.extensions.is_in_force().then(|| self.extension_roots()),
         }
     }

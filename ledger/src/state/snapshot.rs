@@ -17,7 +17,7 @@ use godwit_protocol::{
 use serde::{Deserialize, Serialize};
 
 use super::revisions::RevisionHistory;
-use super::{Auction, Author, Container, Enrollment, OfferAttributes, Phase, Seat, State, StoredProfile};
+use super::{Auction, Author, Charter, Container, Enrollment, OfferAttributes, Phase, Seat, State, StoredProfile};
 use super::{DeclaredSite, FormerValidators, Leftover, Protected, Standing, Succession, TakenOver, VoidMandates};
 use crate::block::Header;
 use crate::genesis::{Genesis, VersionedGenesis};
@@ -56,6 +56,7 @@ enum Entry {
     VoidMandates(VoidMandates),
     FirstOperator(ContainerId, OperatorId),
     Revisions(ContainerId, RevisionHistory),
+    Charter(Box<Charter>),
 }
 
 /// The reason why bytes are not a valid snapshot.
@@ -224,6 +225,7 @@ impl State {
             .chain(trust.void.iter().map(|(_, void)| Entry::VoidMandates(*void)))
             .chain(trust.first_operators.iter().map(|(id, operator)| Entry::FirstOperator(*id, *operator)))
             .chain(self.extensions.revisions.iter().map(|(id, history)| Entry::Revisions(*id, history.clone())))
+            .chain((*self.charter() != Charter::default()).then(|| Entry::Charter(Box::new(self.charter().clone()))))
     }
 
     fn put(&mut self, entry: Entry) {
@@ -251,6 +253,7 @@ impl State {
             Entry::VoidMandates(void) => self.extensions.trust.void.insert(void.key(), void),
             Entry::FirstOperator(id, operator) => self.extensions.trust.first_operators.insert(id, operator),
             Entry::Revisions(id, history) => self.extensions.revisions.insert(id, history),
+            Entry::Charter(charter) => *self.charter_mut() = *charter,
         }
     }
 

@@ -45,7 +45,7 @@ impl Store for Memory {
     }
 
     fn lineage(&self, below: Height) -> Result<ValidatorChain, StoreError> {
-        let links = self.links.iter().filter(|link| link.header.height < below).cloned();
+        let links = self.links.iter().filter(|link| validator_chain::leads_to(link, below)).cloned();
         Ok(ValidatorChain { links: List::first(links) })
     }
 }

@@ -13,7 +13,7 @@ use crate::block::{Committed, Height};
 use crate::genesis::Genesis;
 use crate::light::bundle::Bundle;
 use crate::light::certified_record::CertifiedRecord;
-use crate::light::validator_chain::ValidatorChain;
+use crate::light::validator_chain::{ValidatorChain, leads_to};
 
 /// An open database and its directory.
 #[derive(Clone, Copy)]
@@ -107,11 +107,12 @@ impl<'a> Tables<'a> {
         let entries = self.db.iterator_cf(self.column(LINKS), IteratorMode::From(&from, Direction::Forward));
         let mut links = Vec::new();
         for entry in entries {
-            let (height, link) = entry.map_err(|source| self.failed("read", source))?;
-            if *height >= below.0.to_be_bytes()[..] {
+            let (_, link) = entry.map_err(|source| self.failed("read", source))?;
+            let link = decode(&link).map_err(|bad| self.damaged("a change of the validators", Some(bad.into())))?;
+            if !leads_to(&link, below) {
                 break;
             }
-            links.push(decode(&link).map_err(|bad| self.damaged("a change of the validators", Some(bad.into())))?);
+            links.push(link);
         }
         Ok(links)
     }

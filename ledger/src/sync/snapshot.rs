@@ -24,6 +24,7 @@ use serde::{Deserialize, Serialize};
 use super::ANSWER;
 use crate::block::{Certificate, Header, Height};
 use crate::light::validator_chain::{BadLink, Undecided, ValidatorChain, Validators};
+use crate::recover::Accepted;
 use crate::state::State;
 
 /// Chunks of one snapshot: 8 GiB of state. Their hashes take 1 MiB of a message.
@@ -95,6 +96,10 @@ impl Offer {
     /// # Errors
     /// [`BadOffer`] says what is wrong.
     pub fn check(&self, state: &State) -> Result<(), BadOffer> {
+        self.check_accepting(state, &Accepted::default())
+    }
+
+    fn check_accepting(&self, state: &State, accepted: &Accepted) -> Result<(), BadOffer> {
         if self.chunks.is_empty() {
             return Err(BadOffer::Empty);
         }
@@ -104,7 +109,8 @@ impl Offer {
         let mut validators = Validators::of(state);
         for link in self.lineage.links.iter() {
             let height = link.header.height;
-            validators = validators.follow(link).map_err(|source| BadOffer::Link { height, source })?;
+            validators =
+                validators.follow_accepting(link, accepted).map_err(|source| BadOffer::Link { height, source })?;
         }
         Ok(validators.check(&self.header, &self.certificate)?)
     }
@@ -218,11 +224,17 @@ impl Download {
     ///
     /// # Errors
     /// [`BadOffer`] if its offer proves nothing.
-    pub fn offered(&mut self, site: SiteId, offer: Option<Offer>, state: &State, now: Time) -> Result<(), BadOffer> {
+    pub fn offered(
+        &mut self,
+        site: SiteId,
+        offer: Option<Offer>,
+        (state, accepted): (&State, &Accepted),
+        now: Time,
+    ) -> Result<(), BadOffer> {
         if self.asked.remove(&site).is_none() {
             return Ok(());
         }
-        let checked = offer.map(|offer| offer.check(state).map(|()| offer)).transpose();
+        let checked = offer.map(|offer| offer.check_accepting(state, accepted).map(|()| offer)).transpose();
         if let Ok(Some(offer)) = checked {
             self.offers.insert(site, offer);
             return Ok(());

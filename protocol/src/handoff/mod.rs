@@ -98,6 +98,13 @@ pub enum JournalEntry {
         /// The offer.
         offer: OfferId,
     },
+    /// Source: it yields in no further attempt of this offer, so the container is at rest although the offer is open.
+    Renounce {
+        /// The offer.
+        offer: OfferId,
+        /// The container: after a restart the ledger may have forgotten the offer.
+        container: ContainerId,
+    },
 }
 
 impl JournalEntry {
@@ -109,9 +116,21 @@ impl JournalEntry {
             | Self::Freeze { offer, .. }
             | Self::Resume { offer }
             | Self::Abort { offer }
+            | Self::Renounce { offer, .. }
             | Self::Closed { offer } => *offer,
             Self::Yield(body) => body.offer,
             Self::Receipt { yielded, .. } => yielded.body.offer,
+        }
+    }
+
+    /// The container that this entry names. The first entry of each handoff names one.
+    #[must_use]
+    pub const fn container(&self) -> Option<ContainerId> {
+        match self {
+            Self::Bid { container, .. } | Self::Freeze { container, .. } | Self::Renounce { container, .. } => {
+                Some(*container)
+            }
+            _ => None,
         }
     }
 }

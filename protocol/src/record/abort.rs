@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::bid::Reason;
 use super::membership::MAX_VALIDATORS;
+use crate::attributes::Tag;
 use crate::bounded::List;
 use crate::id::{OfferId, SiteId};
 use crate::signed::{Signable, Signed};
@@ -55,4 +56,13 @@ pub struct ReclaimApproval {
 impl Signable for ReclaimApproval {
     const DOMAIN: &'static str = "godwit/reclaim";
     type Author = SiteId;
+}
+
+/// The attribute of a source's `Abort` which states that it has not yielded in that attempt, and never will.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NeverYielded;
+
+impl Tag for NeverYielded {
+    const TAG: u16 = 62;
+    const CRITICAL: bool = false;
 }

@@ -10,6 +10,7 @@ pub mod failover;
 pub mod membership;
 pub mod offer;
 pub mod profile;
+pub mod quorum_recovery;
 pub mod receipt;
 pub mod recovery;
 pub mod register;
@@ -23,7 +24,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::attributes::Attributes;
 use crate::id::OfferId;
-use crate::version::{CONSTRAINT_RULES, FIRST_RULES, REVISION_RULES, TAGGED_RULES};
+use crate::version::{CONSTRAINT_RULES, FIRST_RULES, REVISION_RULES, SEAT_RULES, TAGGED_RULES};
 use abort::{Abort, Reclaim};
 use amendment::{Amendment, MeshChange};
 use bid::{Bid, Decline};
@@ -34,6 +35,7 @@ use failover::FailoverRecord;
 use membership::Membership;
 use offer::Offer;
 use profile::{ProfileChange, ProfileRecord};
+use quorum_recovery::QuorumRecovery;
 use receipt::{Ready, Receipt};
 use register::{Register, Retire};
 use revision::RevisionRecord;
@@ -64,6 +66,7 @@ pub enum Message {
     Failover(Box<FailoverRecord>),
     Trust(Box<TrustRecord>),
     Revision(Box<RevisionRecord>),
+    Recover(Box<QuorumRecovery>),
 }
 
 impl Message {
@@ -87,7 +90,11 @@ impl Message {
                 MeshChange::Upgrade { .. } => "upgrade",
                 MeshChange::Parameters(_) => "parameters",
                 MeshChange::Abandon { .. } => "abandon",
+                MeshChange::Seats(_) => "seats",
+                MeshChange::SetTimeBack => "set-time-back",
+                MeshChange::Reclaim { .. } => "reclaim-in-doubt",
             },
+            Self::Recover(_) => "recover",
             Self::Failover(record) => record.change.name(),
             Self::Trust(record) => record.change.name(),
             Self::Revision(record) => record.change.name(),
@@ -109,11 +116,12 @@ impl Message {
     #[must_use]
     pub fn since_rules(&self) -> u16 {
         match self {
-            Self::Amend(amendment) if matches!(amendment.proposal.change, MeshChange::Upgrade { .. }) => FIRST_RULES,
+            Self::Amend(amendment) => amendment.proposal.change.since_rules(),
+            Self::Recover(_) => SEAT_RULES,
             Self::Failover(record) => record.change.since_rules(),
             Self::Trust(_) => CONSTRAINT_RULES,
             Self::Revision(_) => REVISION_RULES,
-            Self::Amend(_) | Self::Tagged(_) | Self::Client(_) | Self::Profile(_) => TAGGED_RULES,
+            Self::Tagged(_) | Self::Client(_) | Self::Profile(_) => TAGGED_RULES,
             Self::Offer(offer) if offer.approached().is_some() || offer.why.is_elective() => TAGGED_RULES,
             _ => FIRST_RULES,
         }
@@ -139,6 +147,7 @@ impl Message {
             Self::Failover(record) => &record.attributes,
             Self::Trust(record) => &record.attributes,
             Self::Revision(record) => &record.attributes,
+            Self::Recover(record) => &record.attributes,
             _ => Attributes::NONE,
         }
     }
@@ -148,7 +157,7 @@ impl Message {
     pub fn with_attributes(self, attributes: Attributes) -> Self {
         match self {
             Self::Tagged(tagged) => tagged.message.with_attributes(attributes),
-            Self::Reclaim(_) | Self::Membership(_) | Self::Evidence(_) | Self::Amend(_) => self,
+            Self::Reclaim(_) | Self::Membership(_) | Self::Evidence(_) | Self::Amend(_) | Self::Recover(_) => self,
             Self::Client(record) => Self::Client(ClientRecord { attributes, ..record }),
             Self::Profile(record) => Self::Profile(Box::new(ProfileRecord { attributes, ..*record })),
             Self::Failover(record) => Self::Failover(Box::new(FailoverRecord { attributes, ..*record })),
@@ -181,7 +190,14 @@ impl Message {
             | Self::Profile(_)
             | Self::Failover(_)
             | Self::Revision(_)
+            | Self::Recover(_)
             | Self::Trust(_) => None,
         }
+    }
+
+    /// Whether it sets the block time back.
+    #[must_use]
+    pub const fn sets_time_back(&self) -> bool {
+        matches!(self, Self::Amend(amendment) if matches!(amendment.proposal.change, MeshChange::SetTimeBack))
     }
 }

@@ -2,10 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::attributes::Tag;
 use crate::bounded::{List, Text};
 use crate::container::{Image, Profile};
 use crate::id::{ClientId, ContainerId};
-use crate::units::Address;
+use crate::units::{Address, Time};
 
 /// Adds a container to the mesh. The record's author owns it from epoch 1.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,4 +30,13 @@ pub struct Register {
 pub struct Retire {
     /// The container, with no open offer.
     pub container: ContainerId,
+}
+
+/// The attribute of a record whose change its site made while cut off, with the time at which it acted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ActedAt(pub Time);
+
+impl Tag for ActedAt {
+    const TAG: u16 = 61;
+    const CRITICAL: bool = false;
 }

@@ -367,6 +367,7 @@ impl Site {
             | Event::StandbyAppointed { .. }
             | Event::Recovered { .. }
             | Event::MemoryLost { .. }
+            | Event::QuorumRecovered { .. }
             | Event::Suspicion { .. } => {}
         }
     }

@@ -276,6 +276,7 @@ impl Site {
     pub fn is_busy(&self, container: &ContainerId) -> bool {
         self.sources.values().any(|source| self.may_concern(&source.container(), container))
             || self.targets.values().any(|target| self.may_concern(&target.container(), container))
+            || self.is_deferred(container)
     }
 
     /// An offer for a local container that names no site yet.
@@ -386,6 +387,7 @@ impl Site {
             && !self.is_busy(&known.register.container)
             && !self.is_follower(&known.register.container)
             && !self.is_on_trial(&known.register.container)
+            && !self.is_kept_here(&known.register.container)
             && self.is_movable(&known.register.container)
             && !self.must_stay(&known.register.container)
             && !self.loses_volume(&known.register.container)

@@ -6,6 +6,7 @@
 
 mod admission;
 mod ahead;
+mod alone;
 mod constraints;
 mod departures;
 mod early;
@@ -19,6 +20,7 @@ mod power;
 mod predict;
 mod requested;
 mod resources;
+mod restart;
 mod round_trips;
 mod sightings;
 mod standby;
@@ -38,6 +40,7 @@ use serde::{Deserialize, Serialize};
 
 pub use admission::Admission;
 use ahead::Following;
+use alone::Alone;
 use early::Early;
 pub use footprint::Footprint;
 use knowledge::Peer;
@@ -61,7 +64,7 @@ use crate::constraints::SiteIdentity;
 use crate::effect::Effect;
 use crate::event::Event;
 use crate::handoff::yield_::Yield;
-use crate::handoff::{self, Action, JournalEntry, Open, Outcome, Source, Target, Timeouts};
+use crate::handoff::{self, Action, Open, Outcome, Source, Target, Timeouts};
 use crate::id::{ClientId, ContainerId, OfferId, SiteId};
 use crate::policy::Limits;
 use crate::policy::mobility::Mobility;
@@ -122,6 +125,7 @@ pub struct Site {
     gossip: Gossip,
     versions: Versions,
     placement: PlacementState,
+    alone: Alone,
     /// Whether [`Site::recover`] has loaded the ledger's state.
     awake: bool,
 }
@@ -302,86 +306,9 @@ impl Site {
             gossip: Gossip { sequence: gossiped, last: None },
             versions: Versions::new(gossiped),
             placement: PlacementState::default(),
+            alone: Alone::default(),
             awake: false,
         }
-    }
-
-    /// Rebuilds the site's state after a restart, from the ledger's members, containers and open offers, and from the journal.
-    ///
-    /// The ledger must be at least as recent as the journal: a journaled offer that is not open counts as ended, and is
-    /// cleaned up. A site that has lost its ledger must catch up before this call, without acting on the old events.
-    pub fn recover(
-        &mut self,
-        now: Time,
-        members: BTreeMap<SiteId, Role>,
-        containers: BTreeMap<ContainerId, Known>,
-        offers: Vec<Open>,
-        promises: &[JournalEntry],
-    ) -> Vec<Effect> {
-        (self.members, self.containers, self.awake) = (members, containers, true);
-        self.index_owned();
-        self.index_followers();
-        self.clients = self.containers.values().flat_map(Known::clients).collect();
-        let bounded = |open: Open| (open.id, Open { body: self.as_registered(open.body), ..open });
-        self.offers = offers.into_iter().map(bounded).collect();
-        // Clean up after ended handoffs first, before another handoff of the same container starts here.
-        let mut effects = self.settle(now, promises);
-        for open in self.offers.values() {
-            let mut ours: Vec<JournalEntry> =
-                promises.iter().filter(|promise| promise.offer() == open.id).cloned().collect();
-            let closed = matches!(ours.last(), Some(JournalEntry::Closed { .. }));
-            if closed {
-                ours.clear();
-            }
-            let has_bid = open.bidders.contains(&self.config.me);
-            if open.source == self.config.me && !closed {
-                let (source, wanted) = self.source_for(now, open.id, &open.body).resume(now, open, &ours);
-                self.sources.insert(open.id, source);
-                effects.extend(wanted);
-            } else if open.source != self.config.me
-                && (has_bid || !ours.is_empty())
-                && !self.is_busy(&open.body.container)
-            {
-                // A journaled bid may still be committed, and an abandoned bid may have been committed already.
-                let Some(profile) = self.profile(&open.body.container) else { continue };
-                let (target, wanted) =
-                    Target::recover(now, self.config.me, open, &profile, &ours, self.config.patience);
-                self.targets.insert(open.id, target);
-                effects.extend(wanted);
-            }
-        }
-        effects
-    }
-
-    /// Cleans up the journaled handoffs whose offers ended while this site was down.
-    fn settle(&mut self, now: Time, promises: &[JournalEntry]) -> Vec<Effect> {
-        let mut effects = vec![];
-        let last = |offer| promises.iter().rev().find(|promise| promise.offer() == offer);
-        let closed = |offer| matches!(last(offer), Some(JournalEntry::Closed { .. }));
-        let binds = |promise: &&JournalEntry| !self.offers.contains_key(&promise.offer()) && !closed(promise.offer());
-        let ended: Vec<JournalEntry> = promises.iter().filter(binds).cloned().collect();
-        for promise in &ended {
-            match promise {
-                JournalEntry::Freeze { offer, container, .. } if !self.sources.contains_key(offer) => {
-                    let (source, wanted) =
-                        Source::settle(now, *offer, *container, self.owns(container), self.config.patience);
-                    self.sources.insert(*offer, source);
-                    effects.extend(wanted);
-                }
-                JournalEntry::Bid { offer, container } if !self.owns(container) => {
-                    let (target, wanted) =
-                        Target::settle(now, self.config.me, *offer, *container, self.config.patience);
-                    self.targets.insert(*offer, target);
-                    effects.extend(wanted);
-                }
-                // This site owns the container, so the handoff ended with its `Done`.
-                JournalEntry::Bid { offer, .. } => {
-                    effects.push(Effect::Journal(JournalEntry::Closed { offer: *offer }))
-                }
-                _ => {}
-            }
-        }
-        effects
     }
 
     fn owns(&self, container: &ContainerId) -> bool {
@@ -513,9 +440,14 @@ impl Site {
 
     /// Passes an input to this site's state machine for a handoff. A site is never both its source and its target.
     fn handoff(&mut self, now: Time, offer: OfferId, input: handoff::Input) -> Vec<Effect> {
+        let is_kept = self.sources.get(&offer).is_some_and(|source| self.is_kept_here(&source.container()));
+        let mut renounced = if is_kept { self.renounce(now, offer) } else { vec![] };
         let (mut effects, over) = if let Some(source) = self.sources.get_mut(&offer) {
-            let effects = source.step(now, input);
-            (effects, source.is_over().then(|| source.container()))
+            let mut effects = source.step(now, input);
+            let over = source.is_over().then(|| source.container());
+            self.mark_aborts(&offer, &mut effects);
+            renounced.append(&mut effects);
+            (renounced, over)
         } else {
             // Check capacity only as a bidder: most handoffs are between other sites.
             let open = self.offers.get(&offer).filter(|_| self.targets.contains_key(&offer));

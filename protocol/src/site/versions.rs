@@ -50,6 +50,8 @@ pub(super) struct Versions {
     /// This site's capabilities. If the host has set none, the site behaves like the first release.
     own: Option<Capabilities>,
     coverage: Option<Coverage>,
+    /// The attributes that the host adds to announcements.
+    further: Attributes,
     pub(super) admission: super::Admission,
     /// The last announcement of each peer, and when it arrived.
     peers: BTreeMap<SiteId, (Announcement, Time)>,
@@ -76,6 +78,7 @@ impl Versions {
             trials: BTreeSet::new(),
             own: None,
             coverage: None,
+            further: Attributes::default(),
             admission: super::Admission::default(),
             peers: BTreeMap::new(),
             positions: BTreeMap::new(),
@@ -129,6 +132,14 @@ impl Site {
     pub fn with_coverage(mut self, coverage: Coverage) -> Self {
         self.versions.coverage = Some(coverage);
         self
+    }
+
+    /// Sets further attributes of this site's announcements. A change is announced at the next tick.
+    pub fn announce_also(&mut self, attributes: Attributes) {
+        if self.versions.further != attributes {
+            (self.versions.further, self.versions.last) = (attributes, None);
+            self.repeat_summary();
+        }
     }
 
     /// Takes the containers that have a revision on trial from the state that [`Site::recover`] is about to be given.
@@ -272,7 +283,7 @@ impl Site {
     }
 
     pub(super) fn own_announcement(&self) -> Option<Attributes> {
-        let attributes = self.versions.own.as_ref()?.announced(self.status());
+        let attributes = self.versions.own.as_ref()?.announced(self.status()).merged(&self.versions.further);
         let placement = Attributes::default().with(&self.own_traits(None)).with(&self.announced_round_trips());
         Some(self.with_node(self.versions.coverage.iter().fold(attributes, Attributes::with)).merged(&placement))
     }

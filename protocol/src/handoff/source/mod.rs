@@ -1,10 +1,12 @@
 //! The source's state machine for one handoff.
 
+mod recovery;
+
 use alloc::vec;
 use alloc::vec::Vec;
 
 use super::yield_::Yield;
-use super::{Action, Effect, Input, JournalEntry, Notice, Open, Outcome, Stage, Step, Task, Timeouts, What};
+use super::{Action, Effect, Input, JournalEntry, Notice, Outcome, Step, Task, Timeouts, What};
 use crate::auction::award::Award;
 use crate::bounded::Text;
 use crate::event::{EndReason, Event};
@@ -50,6 +52,8 @@ pub struct Source {
     withdrawn: Option<Reason>,
     /// The only winner that the operator accepts.
     only: Option<SiteId>,
+    /// Whether [`JournalEntry::Renounce`] is journaled.
+    has_renounced: bool,
 }
 
 /// The source's phase. A frozen container resumes only if the ledger has ended the attempt, or no `Yield` was journaled.
@@ -119,6 +123,7 @@ impl Source {
             arrived: false,
             withdrawn: None,
             only: None,
+            has_renounced: false,
         }
     }
 
@@ -147,73 +152,6 @@ impl Source {
         self.is_ahead() && !self.arrived
     }
 
-    /// Rebuilds the state machine after a restart, from the ledger's open offer and the journal.
-    #[must_use]
-    pub fn recover(
-        now: Time,
-        open: &Open,
-        promises: &[JournalEntry],
-        memory: Bytes,
-        timeouts: Timeouts,
-    ) -> (Self, Vec<Effect>) {
-        let this = Self::open(now, open.id, open.body.container, open.body.epoch, memory, timeouts);
-        this.ahead_of_time(open.body.approached().is_some()).resume(now, open, promises)
-    }
-
-    /// As [`Self::recover`], for a state machine that was just opened.
-    pub(crate) fn resume(self, now: Time, open: &Open, promises: &[JournalEntry]) -> (Self, Vec<Effect>) {
-        let mut this = self;
-        this.award.clone_from(&open.award);
-        this.attempt = open.attempt;
-        this.target = open.award.as_ref().and_then(|award| award.winner(open.attempt));
-        let yielded = promises.iter().rev().find_map(|promise| match promise {
-            JournalEntry::Yield(body) if body.offer == open.id && body.attempt == open.attempt => Some(*body),
-            _ => None,
-        });
-        let froze =
-            promises.iter().any(|promise| matches!(promise, JournalEntry::Freeze { offer, .. } if *offer == open.id));
-        let effects = match (open.stage, yielded) {
-            (Stage::Received, _) => {
-                this.phase = Phase::Handed;
-                this.serve_frozen()
-            }
-            (_, Some(body)) => {
-                this.phase = Phase::Yielded { body, until: this.latest(now, Bytes(0)) };
-                this.serve_frozen()
-            }
-            (Stage::Bidding, None) => vec![],
-            // The restart interrupted a freeze, or left a stale `Ready`: resume the container and pass to the runner-up.
-            (Stage::Awarded | Stage::Ready, None) if froze || open.stage == Stage::Ready => {
-                let mut effects = vec![this.act(Action::Thaw)];
-                let reason = Reason::Failed(Text::clipped("the source was restarted"));
-                effects.extend(this.abort(now, Standing::Thaws, Then::Next, reason));
-                effects
-            }
-            (Stage::Awarded | Stage::Ready, None) => this.serve(now),
-        };
-        (this, effects)
-    }
-
-    /// Cleans up after an offer that ended while this site was down with the container frozen. Resumes the container if
-    /// this site owns it, and deletes the copy otherwise.
-    #[must_use]
-    pub fn settle(
-        now: Time,
-        offer: OfferId,
-        container: ContainerId,
-        ours: bool,
-        timeouts: Timeouts,
-    ) -> (Self, Vec<Effect>) {
-        let mut this = Self::open(now, offer, container, Epoch(0), Bytes(0), timeouts);
-        let effects = if ours {
-            this.thaw(now, true)
-        } else {
-            this.enter(now, Phase::Releasing);
-            vec![this.act(Action::Release)]
-        };
-        (this, effects)
-    }
-
     /// The container on offer.
     #[must_use]
     pub fn container(&self) -> ContainerId {
@@ -236,6 +174,35 @@ impl Source {
     #[must_use]
     pub fn is_frozen(&self) -> bool {
         Self::stopped(self.phase)
+    }
+
+    /// Whether the source never yields for this offer.
+    pub(crate) const fn has_renounced(&self) -> bool {
+        self.has_renounced
+    }
+
+    /// Whether the source is aborting an attempt in which it has not yielded.
+    pub(crate) fn aborts_without_yield(&self) -> bool {
+        matches!(self.phase, Phase::Aborting { copy, .. } if copy != Standing::Kept)
+    }
+
+    /// Journals that the source never yields for this offer, and ends it. Does nothing while the container may be frozen.
+    pub(crate) fn renounce(&mut self, now: Time) -> Vec<Effect> {
+        use Phase::{Aborting, Bidding, Serving, Waiting};
+        let runs = matches!(self.phase, Bidding | Serving | Waiting { .. } | Aborting { copy: Standing::Runs, .. });
+        if self.has_renounced || !runs {
+            return vec![];
+        }
+        let mut effects =
+            vec![Effect::Journal(JournalEntry::Renounce { offer: self.offer, container: self.container })];
+        effects.extend(self.end_renounced(now));
+        effects
+    }
+
+    fn end_renounced(&mut self, now: Time) -> Vec<Effect> {
+        let reason = Reason::Failed(Text::clipped("the source was cut off from the validators"));
+        (self.has_renounced, self.withdrawn) = (true, Some(reason.clone()));
+        self.abort(now, Standing::Runs, Then::End, reason)
     }
 
     /// Handles one input, and returns the effects to perform in order.
@@ -372,7 +339,7 @@ impl Source {
             }
             (Phase::Aborting { copy, then }, Input::Tick) if now.since(self.last_sent) > self.timeouts.again => {
                 let mut effects = self.abort(now, copy, then, self.withdrawn.clone().unwrap_or(Reason::Silent));
-                effects.push(self.tell(What::Undecided));
+                effects.extend((!self.has_renounced).then(|| self.tell(What::Undecided)));
                 effects
             }
 
@@ -463,6 +430,9 @@ impl Source {
     }
 
     fn serve(&mut self, now: Time) -> Vec<Effect> {
+        if self.has_renounced {
+            return self.end_renounced(now);
+        }
         if self.only.is_some_and(|only| only != self.peer()) {
             let reason = Reason::Failed(Text::clipped("the site that the operator has named does not take it"));
             self.withdrawn = Some(reason.clone());

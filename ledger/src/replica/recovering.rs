@@ -1,0 +1,107 @@
+//! A replica's part in a [recovery](crate::recover): it stops following the former validators, and follows the recovery's block
+//! only if its site has accepted it.
+
+use godwit_protocol::{Hash, SiteId};
+
+use super::{Offence, Replica};
+use crate::block::{BadCertificate, Committed, Height};
+use crate::recover::{self, Accepted, Break, recovery_in};
+
+#[derive(Debug, Default)]
+pub(super) struct Recovering {
+    pub accepted: Accepted,
+    pledge: Option<Pledge>,
+    pub unfollowed: Option<Unfollowed>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Pledge {
+    plan: Hash,
+    /// The last height at which it follows the former validators.
+    until: Height,
+}
+
+/// A recovery that a replica has seen, and does not follow.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Unfollowed {
+    /// Its site has not accepted it.
+    Unaccepted(Break),
+    /// The former validators still have a quorum, with one that the recovery calls lost.
+    QuorumHeard(Break),
+}
+
+impl Replica {
+    /// Sets the recoveries that this replica follows.
+    pub fn accept(&mut self, accepted: Accepted) {
+        if self.recovering.accepted != accepted {
+            self.recovering.accepted = accepted;
+            self.catch_up.wake_all();
+        }
+    }
+
+    /// Stops voting for a recovery with this plan, and follows the former validators no further than `until`. The host has stored
+    /// that, and repeats this call before [`Input::Start`](super::Input::Start). The pledge ends with a recovery's block.
+    pub fn pledge(&mut self, plan: Hash, until: Height) {
+        self.recovering.pledge = Some(Pledge { plan, until });
+        self.catch_up.wake_all();
+        self.stop_height();
+    }
+
+    /// Whether this replica takes part in a recovery. Its site grants no lease meanwhile.
+    #[must_use]
+    pub const fn is_pledged(&self) -> bool {
+        self.recovering.pledge.is_some()
+    }
+
+    /// The recovery that holds this replica back.
+    #[must_use]
+    pub const fn unfollowed(&self) -> Option<Unfollowed> {
+        self.recovering.unfollowed
+    }
+
+    /// Whether the last block is that of the recovery to which this replica is pledged.
+    pub(super) fn has_signed_last_block(&self) -> bool {
+        let last = self.state.last_recovery().zip(self.recovering.pledge);
+        last.is_some_and(|(last, pledge)| last.plan == pledge.plan && last.height == self.state.height())
+    }
+
+    pub(super) fn leave_the_recovery(&mut self) {
+        if self.state.last_recovery().is_some_and(|last| last.height == self.state.height()) {
+            self.recovering.pledge = None;
+        }
+        let height = self.state.height();
+        self.recovering
+            .unfollowed
+            .take_if(|(Unfollowed::Unaccepted(it) | Unfollowed::QuorumHeard(it))| it.height <= height);
+    }
+
+    /// Checks the certificate of a valid next block, and returns whether this replica follows it now. `ordinary` judges any
+    /// certificate but a recovery's.
+    pub(super) fn follows(
+        &mut self,
+        committed: &Committed,
+        ordinary: impl FnOnce(&[SiteId]) -> Result<(), BadCertificate>,
+    ) -> Result<bool, Offence> {
+        let (header, pledge) = (&committed.block.header, self.recovering.pledge);
+        let bad = |source| Offence::BadCertificate { height: header.height, source };
+        let Some(recovery) = recovery_in(&committed.block) else {
+            ordinary(self.state.validators()).map_err(bad)?;
+            return Ok(pledge.is_none_or(|pledge| header.height <= pledge.until));
+        };
+        let plan = &recovery.plan;
+        recover::check_signed(header, &committed.certificate, plan).map_err(bad)?;
+        if let Some(pledge) = pledge {
+            return Ok(pledge.plan == plan.id(&header.mesh));
+        }
+        let is_heard = |site: &&SiteId| **site == self.host.me || self.connected.contains(site);
+        let hears_quorum = self.state.quorum().is_met(self.state.validators().iter().filter(is_heard).count())
+            && plan.lost.iter().any(|site| is_heard(&site));
+        self.recovering.unfollowed = if !self.recovering.accepted.under(&self.state).has(header, recovery) {
+            Some(Unfollowed::Unaccepted(Break::at(header)))
+        } else {
+            hears_quorum.then(|| Unfollowed::QuorumHeard(Break::at(header)))
+        };
+        Ok(self.recovering.unfollowed.is_none())
+    }
+}
