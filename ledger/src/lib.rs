@@ -18,6 +18,7 @@ pub mod genesis;
 pub mod harness;
 pub mod light;
 pub mod merkle;
+pub mod mesh_time;
 #[cfg(feature = "replica")]
 pub mod neighbourhood;
 pub mod record;
