@@ -18,6 +18,7 @@
 mod admission;
 mod buffers;
 pub mod client;
+mod clock;
 mod direct;
 mod gossip;
 pub mod identity;
@@ -63,10 +64,11 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+pub use self::clock::ClockAnswer;
 pub use self::direct::{Frame, PACKET_BYTES_MAX, SendError};
 pub use self::peers::{MemberInfo, MemberSet, Standing};
 pub use self::reach::{ALONE_PROBLEM, ALONE_REMEDY, Reach, Settings as ReachSettings};
-pub use self::refusal::Refusal;
+pub use self::refusal::{Refusal, Refusals};
 pub use self::stream::{OpenError, PeerStream, Protocol, framing, greet};
 pub use self::summaries::SUMMARY_REPORT_MAX;
 pub use self::transport::BuildError;
@@ -186,28 +188,6 @@ pub enum PublishError {
     /// The network is shutting down.
     #[error("the network is shut down")]
     Closed,
-}
-
-/// Counts refusals and tells of them, without keeping the network alive.
-#[derive(Clone)]
-pub struct Refusals {
-    metrics: Metrics,
-    events: mpsc::Sender<NetEvent>,
-}
-
-impl Refusals {
-    /// Counts and tells of something refused.
-    pub fn refuse(&self, peer: SiteId, what: Refusal) {
-        self.metrics.refuse(what);
-        // If the consumer is behind, the metric still has it.
-        let _ = self.events.try_send(NetEvent::Refused { peer: Some(peer), what });
-    }
-
-    /// What the network counts.
-    #[must_use]
-    pub fn metrics(&self) -> &Metrics {
-        &self.metrics
-    }
 }
 
 /// A site's hold on the network. Clones are the same endpoint.

@@ -1,5 +1,11 @@
 //! The reasons for which the network refuses input. The log and the metric use the same names.
 
+use godwit_protocol::SiteId;
+use tokio::sync::mpsc;
+
+use crate::NetEvent;
+use crate::metrics::Metrics;
+
 /// Why something from outside was refused. Its [`name`](Refusal::name) is the label of the metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Refusal {
@@ -93,5 +99,27 @@ impl Refusal {
 impl std::fmt::Display for Refusal {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(self.name())
+    }
+}
+
+/// Counts refusals and tells of them, without keeping the network alive.
+#[derive(Clone)]
+pub struct Refusals {
+    pub(crate) metrics: Metrics,
+    pub(crate) events: mpsc::Sender<NetEvent>,
+}
+
+impl Refusals {
+    /// Counts and tells of something refused.
+    pub fn refuse(&self, peer: SiteId, what: Refusal) {
+        self.metrics.refuse(what);
+        // If the consumer is behind, the metric still has it.
+        let _ = self.events.try_send(NetEvent::Refused { peer: Some(peer), what });
+    }
+
+    /// What the network counts.
+    #[must_use]
+    pub fn metrics(&self) -> &Metrics {
+        &self.metrics
     }
 }

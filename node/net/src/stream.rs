@@ -76,6 +76,8 @@ pub enum Protocol {
     Keep,
     /// The last summaries of all members.
     Summaries,
+    /// A comparison of two sites' system clocks.
+    Clock,
 }
 
 /// The version of every protocol.
@@ -146,13 +148,14 @@ impl Protocol {
             Self::Endings => "endings",
             Self::Keep => "keep",
             Self::Summaries => "summaries",
+            Self::Clock => "clock",
         }
     }
 
     /// Why an incoming stream keeps its connection. Those that stay open for good do not: their messages count as use.
     const fn purpose(self) -> Option<Purpose> {
         match self {
-            Self::Ledger | Self::Word | Self::Packet | Self::Report | Self::Join => None,
+            Self::Ledger | Self::Word | Self::Packet | Self::Report | Self::Join | Self::Clock => None,
             Self::Keep => Some(Purpose::Keep),
             _ => Some(Purpose::Work),
         }
@@ -167,7 +170,7 @@ impl Protocol {
             Self::Pull => 24,
             // Followed logs and exec sessions hold theirs.
             Self::Command => 64,
-            Self::States | Self::Endings | Self::Proposal | Self::Keep => 4,
+            Self::States | Self::Endings | Self::Proposal | Self::Keep | Self::Clock => 4,
             Self::Join | Self::Summaries => 2,
             // Each protected container holds one.
             Self::Standby => 192,
