@@ -3,7 +3,7 @@
 use godwit_protocol::bounded::List;
 use godwit_protocol::report::Report;
 use godwit_protocol::vehicle::{Attachment, Fix};
-use godwit_protocol::{ContainerId, Signed};
+use godwit_protocol::{ContainerId, Signed, Time};
 use serde::{Deserialize, Serialize};
 
 /// The QUIC error code with which a site closes the connection of a client that is not enrolled.
@@ -67,6 +67,32 @@ impl StoppedContainers {
     }
 
     /// Whether it was sent as this message, and is not a later release's that has the same shape.
+    #[must_use]
+    pub const fn is_genuine(&self) -> bool {
+        self.variant == Self::VARIANT
+    }
+}
+
+/// Precedes a [`Downlink::Pong`], and gives the mesh's time, by which the client dates its messages.
+///
+/// It is encoded as a fourth variant of [`Downlink`] would be. A client of an earlier release cannot read it, and drops it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MeshTime {
+    variant: u8,
+    /// The ping's value.
+    pub echo: u64,
+    /// The time at which the site answered.
+    pub time: Time,
+}
+
+impl MeshTime {
+    const VARIANT: u8 = 3;
+
+    pub(crate) const fn new(echo: u64, time: Time) -> Self {
+        Self { variant: Self::VARIANT, echo, time }
+    }
+
+    /// Whether it was sent as this message, and is not another that has the same shape.
     #[must_use]
     pub const fn is_genuine(&self) -> bool {
         self.variant == Self::VARIANT

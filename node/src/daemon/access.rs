@@ -13,7 +13,7 @@ use godwit_net::Endpoint;
 use godwit_protocol::handoff::direct::DirectMessage;
 use godwit_protocol::record::membership::Role;
 use godwit_protocol::site::Input;
-use godwit_protocol::{Hash, SiteId};
+use godwit_protocol::{Hash, SiteId, Time};
 use tokio::sync::mpsc;
 use tracing::{debug, info, warn};
 
@@ -142,5 +142,9 @@ impl gateway::Site for Outlets {
     fn is_stopped(&self, container: &Container) -> bool {
         let (state, _) = self.states.table().state(&container.register.container, container, true);
         matches!(state, ContainerState::Stopped | ContainerState::Failed)
+    }
+
+    fn now(&self) -> Option<Time> {
+        Some(crate::clock::now())
     }
 }

@@ -23,7 +23,7 @@ use godwit_protocol::handoff::direct::DirectMessage;
 use godwit_protocol::site::Input;
 use godwit_protocol::vehicle::Attachment;
 use godwit_protocol::version::Announcement;
-use godwit_protocol::{Address, SiteId, Verified};
+use godwit_protocol::{Address, SiteId, Time, Verified};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::directory::Proof;
@@ -46,6 +46,10 @@ pub trait Site: Send + Sync + 'static {
     /// Whether a container's owner has reported that it does not run.
     fn is_stopped(&self, _container: &Container) -> bool {
         false
+    }
+    /// The mesh's time, if the site gives it to its clients.
+    fn now(&self) -> Option<Time> {
+        None
     }
 }
 

@@ -21,7 +21,7 @@ use super::{Refusal, Site};
 use crate::backlog::Backlog;
 use crate::channel::{Channel, Received};
 use crate::directory::{Directory, Proof};
-use crate::message::{Downlink, NOT_ENROLLED, StoppedContainers, Uplink};
+use crate::message::{Downlink, MeshTime, NOT_ENROLLED, StoppedContainers, Uplink};
 use crate::packet;
 
 /// The serving site repeats an attachment at this interval, for sites that have restarted or missed it.
@@ -291,6 +291,9 @@ impl Table {
                 self.site.input(Input::Fix(fix));
             }
             Uplink::Ping(echo) => {
+                if let Some(time) = self.site.now() {
+                    self.vehicle(client).reply(MeshTime::new(echo, time));
+                }
                 let mut stopped = self.containers(client);
                 stopped.retain(|id| self.state.container(id).is_some_and(|its| self.site.is_stopped(its)));
                 if !stopped.is_empty() {

@@ -13,7 +13,6 @@ use tracing::info;
 
 use super::Session;
 use super::links::{Link, SILENCE};
-use crate::store::now;
 
 /// The interval at which an attachment is repeated, and so the most that the client adds to a radio gap whose end
 /// nothing signals.
@@ -91,7 +90,7 @@ impl Session {
                 self.held.push((), packet);
             }
         }
-        let attachment = Attachment { sequence: self.sequence.next(), at: now(), site };
+        let attachment = Attachment { sequence: self.sequence.next(), at: self.clock.now(), site };
         self.attachments.present = Some(self.sign(attachment));
         self.attachments.challenger = None;
         self.start_round();

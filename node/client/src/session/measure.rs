@@ -8,11 +8,10 @@ use godwit_access::view::Query;
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::report::{Report, Signal};
 use godwit_protocol::vehicle::{Fix, Position};
-use godwit_protocol::{Dbm, SiteId, Time};
+use godwit_protocol::{Dbm, SiteId};
 use godwit_signals::Sample;
 
 use super::Session;
-use crate::store::now;
 
 /// The shortest interval between two reports, or two fixes.
 const SPACING: Duration = Duration::from_millis(200);
@@ -36,7 +35,7 @@ pub struct Measurements {
     /// When the radio last changed its transmitter.
     pub named_at: Option<Instant>,
     /// The position that is not yet sent.
-    position: Option<(Time, Position)>,
+    position: Option<(Instant, Position)>,
     last_position: Option<Position>,
     reported: Option<Instant>,
     fixed: Option<Instant>,
@@ -54,7 +53,7 @@ impl Session {
             signals.truncate(TRANSMITTERS_MAX);
             (known.heard, known.heard_at) = (signals, Some(Instant::now()));
         }
-        known.position = position.map(|position| (now(), position)).or(known.position);
+        known.position = position.map(|position| (Instant::now(), position)).or(known.position);
         known.last_position = position.or(known.last_position);
         self.choose();
         self.report();
@@ -97,14 +96,14 @@ impl Session {
             && let Some((at, position)) = self.measurements.position.take()
         {
             self.measurements.fixed = Some(Instant::now());
-            let fix = Fix { sequence: self.sequence.next(), at, position };
+            let fix = Fix { sequence: self.sequence.next(), at: self.clock.at(at), position };
             self.links[&serving].channel.send_message(&Uplink::Fix(self.sign(fix)));
         }
         let is_new = self.config.probes || heard_at > reported;
         if is_new && has_passed(reported, SPACING) || has_passed(reported, REPEAT) && !has_passed(heard_at, STALE) {
             self.measurements.reported = Some(Instant::now());
             let signals = List::first(self.signals().into_iter().map(|(site, dbm)| Signal { site, dbm }));
-            let report = Report { sequence: self.sequence.next(), at: now(), signals };
+            let report = Report { sequence: self.sequence.next(), at: self.clock.now(), signals };
             self.links[&serving].channel.send_message(&Uplink::Report(self.sign(report)));
         }
     }

@@ -1,9 +1,10 @@
 //! The client's event loop, which passes packets between the device and the serving site.
 //!
 //! `links` keeps connections to the sites that may serve next, `attach` chooses among them, `measure` reports signals
-//! and position, and `refresh` follows the view.
+//! and position, `clock` keeps the mesh's time, and `refresh` follows the view.
 
 mod attach;
+mod clock;
 mod links;
 mod measure;
 mod refresh;
@@ -16,7 +17,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use godwit_access::backlog::Backlog;
 use godwit_access::channel::Received;
-use godwit_access::message::{Downlink, StoppedContainers};
+use godwit_access::message::{Downlink, MeshTime, StoppedContainers};
 use godwit_access::packet;
 use godwit_access::view::View;
 use godwit_protocol::{ClientId, ContainerId, MeshId, Signable, Signed, SiteId};
@@ -29,6 +30,7 @@ use crate::sites::{Former, Sites};
 use crate::status::{Signal, Status};
 use crate::store::{Cache, Sequence};
 use attach::Attachments;
+use clock::Clock;
 use links::{Dialer, Link, Target};
 use measure::Measurements;
 use refresh::Refresh;
@@ -57,6 +59,7 @@ pub struct Session {
     config: Arc<Config>,
     client: ClientId,
     started: Instant,
+    clock: Clock,
     sequence: Sequence,
     cache: Cache,
     mesh: MeshId,
@@ -88,6 +91,7 @@ impl Session {
         let mut session = Self {
             client,
             started: Instant::now(),
+            clock: Clock::default(),
             sequence: Sequence::open(&config.state_dir, client),
             cache,
             sites: Sites::of(&view),
@@ -205,10 +209,20 @@ impl Session {
                 link.offered = Some((height, version));
                 link.stopped.take_if(|its| Duration::from_micros(echo.saturating_sub(its.echo)) > STOPPED_LIFE);
             }
-            Received::Malformed => match link.channel.receive::<StoppedContainers>(datagram) {
-                Received::Message(stopped) if stopped.is_genuine() => link.stopped = Some(stopped),
-                _ => {}
-            },
+            Received::Malformed => {
+                if let Received::Message(stopped) = link.channel.receive::<StoppedContainers>(datagram.clone())
+                    && stopped.is_genuine()
+                {
+                    link.stopped = Some(stopped);
+                } else if let Received::Message(told) = link.channel.receive::<MeshTime>(datagram)
+                    && told.is_genuine()
+                    // Before the first attachment, any member gives the time for it.
+                    && serving.map_or(self.sites.all.contains_key(&site), |serving| serving == site)
+                {
+                    let round_trip = self.started.elapsed().saturating_sub(Duration::from_micros(told.echo));
+                    self.clock.heard(told.time, round_trip);
+                }
+            }
             Received::Nothing => {}
         }
         if was_silent && serving == Some(site) {

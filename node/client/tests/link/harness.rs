@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -26,7 +26,7 @@ use godwit_protocol::record::register::Register;
 use godwit_protocol::site::Input;
 use godwit_protocol::vehicle::Coverage;
 use godwit_protocol::version::Announcement;
-use godwit_protocol::{Address, ClientId, Message, Signed, SiteId};
+use godwit_protocol::{Address, ClientId, Message, Signed, SiteId, Time};
 use godwit_signals::Sample;
 use tokio::net::UdpSocket;
 use tokio::sync::{mpsc, watch};
@@ -98,6 +98,7 @@ struct Outlets {
     overlay: mpsc::UnboundedSender<(SiteId, SiteId, Sent)>,
     seen: watch::Sender<Seen>,
     is_stopped: Arc<AtomicBool>,
+    time: Arc<AtomicU64>,
 }
 
 impl gateway::Site for Outlets {
@@ -120,6 +121,10 @@ impl gateway::Site for Outlets {
     fn is_stopped(&self, _: &Container) -> bool {
         self.is_stopped.load(Ordering::Relaxed)
     }
+
+    fn now(&self) -> Option<Time> {
+        Some(Time(self.time.load(Ordering::Relaxed))).filter(|time| time.0 > 0)
+    }
 }
 
 /// Sites 0 to 2. Site 0 owns the containers and serves no vehicles.
@@ -135,6 +140,8 @@ pub struct Sites {
     pub seen: watch::Receiver<Seen>,
     /// Whether the containers are stopped.
     pub is_stopped: Arc<AtomicBool>,
+    /// The mesh's time. While it is 0 the sites give none, as those of earlier releases.
+    pub time: Arc<AtomicU64>,
 }
 
 impl Sites {
@@ -143,10 +150,15 @@ impl Sites {
         let mesh_id = mesh.state.mesh();
         let (overlay, mut carried) = mpsc::unbounded_channel();
         let (note, seen) = watch::channel(Seen::default());
-        let is_stopped = Arc::<AtomicBool>::default();
+        let (is_stopped, time) = (Arc::<AtomicBool>::default(), Arc::<AtomicU64>::default());
         let start = |me| {
-            let outlets =
-                Outlets { me, overlay: overlay.clone(), seen: note.clone(), is_stopped: Arc::clone(&is_stopped) };
+            let outlets = Outlets {
+                me,
+                overlay: overlay.clone(),
+                seen: note.clone(),
+                is_stopped: Arc::clone(&is_stopped),
+                time: Arc::clone(&time),
+            };
             (me, Gateway::start(me, mesh.state.clone(), Arc::new(outlets)))
         };
         let gateways: BTreeMap<_, _> = (0..3).map(site).map(start).collect();
@@ -184,7 +196,7 @@ impl Sites {
                 }
             }
         });
-        let sites = Self { mesh, gateways, listeners, radio, first: relays[0], arrived, seen, is_stopped };
+        let sites = Self { mesh, gateways, listeners, radio, first: relays[0], arrived, seen, is_stopped, time };
         sites.follow();
         sites
     }

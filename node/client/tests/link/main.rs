@@ -85,9 +85,10 @@ async fn the_status_shows_a_container_as_stopped_while_it_is() {
 }
 
 #[tokio::test]
-async fn a_client_of_an_earlier_release_drops_the_list_of_stopped_containers_and_gets_its_pong() {
+async fn a_client_of_an_earlier_release_drops_the_time_and_the_list_of_stopped_containers_and_gets_its_pong() {
     let sites = Sites::start().await;
     sites.is_stopped.store(true, Ordering::Relaxed);
+    sites.time.store(1, Ordering::Relaxed);
     let mut channel = sites.connect(&client_key(0)).await;
     channel.send_message(&Uplink::Ping(7));
     let mut dropped = 0;
@@ -99,7 +100,36 @@ async fn a_client_of_an_earlier_release_drops_the_list_of_stopped_containers_and
             other => panic!("{other:?}"),
         }
     }
-    assert_eq!(dropped, 1);
+    assert_eq!(dropped, 2);
+}
+
+#[tokio::test]
+async fn a_client_dates_its_reports_and_fixes_by_the_time_of_its_site() {
+    let (mut sites, dir) = (Sites::start().await, tempfile::tempdir().unwrap());
+    let mut client = sites.client(dir.path(), true);
+    enter(&mut client, 1).await;
+    // Far behind this machine's clock, and then far ahead.
+    for time in [1_000_000_000_000_u64, 9_000_000_000_000] {
+        sites.time.store(time, Ordering::Relaxed);
+        let is_right = |at: Time| at.0.abs_diff(time) < 120_000;
+        let has_both = |seen: &Seen| {
+            let inputs = || seen.inputs.iter().map(|(_, input)| input);
+            inputs().any(|input| matches!(input, Input::Report(report) if is_right(report.body.at)))
+                && inputs().any(|input| matches!(input, Input::Fix(fix) if is_right(fix.body.at)))
+        };
+        soon(async {
+            while !has_both(&sites.seen.borrow_and_update()) {
+                let signals = Some(vec![("cell-1".to_owned(), Dbm(-70))]);
+                client
+                    .samples
+                    .send(Sample { signals, serving: None, position: Some(Position { lat_e7: 1, lon_e7: 2 }) })
+                    .await
+                    .unwrap();
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+        })
+        .await;
+    }
 }
 
 #[tokio::test]
