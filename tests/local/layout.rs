@@ -69,7 +69,7 @@ const DAEMON: Layers = &[
     &["constraints", "handoff", "remote", "replica", "states", "images"],
     &["ports"],
     &["context", "routing", "history", "clients"],
-    &["disk"],
+    &["disk", "mesh_clock"],
     &[
         "admission",
         "problem",

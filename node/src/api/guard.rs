@@ -32,6 +32,9 @@ use crate::clock::now;
 /// A page of another origin cannot send this header, because the API answers no preflight request.
 const CSRF_HEADER: &str = "x-godwit-csrf";
 
+/// The site's time in ms since 1970, with which a command compares the times in a response.
+pub(crate) const TIME_HEADER: &str = "x-godwit-time";
+
 /// The UI library writes its theme into a style element, so styles may be inline. Scripts may not.
 const POLICY: &str = "default-src 'self'; style-src 'self' 'unsafe-inline'; img-src 'self' data:; object-src 'none'; \
     base-uri 'none'; form-action 'self'; frame-ancestors 'none'";
@@ -151,6 +154,7 @@ pub(super) async fn guard(request: Request, next: Next) -> Response {
     };
     let headers = response.headers_mut();
     HEADERS.into_iter().for_each(|(name, value)| drop(headers.insert(name, HeaderValue::from_static(value))));
+    headers.insert(TIME_HEADER, HeaderValue::from(now().0));
     headers.entry(CACHE_CONTROL).or_insert(HeaderValue::from_static("no-store"));
     response
 }

@@ -37,6 +37,7 @@ mod stream;
 pub(crate) mod tenancy;
 
 pub use error::{ApiProblem, Kind};
+pub(crate) use guard::TIME_HEADER;
 pub use request::{Notice, SiteHandle};
 pub use serve::{Listeners, ServeError};
 

@@ -17,10 +17,13 @@ use std::time::{Duration, Instant};
 
 use futures::{Stream, StreamExt, TryStreamExt};
 use godwit_deadline::scaled;
+use godwit_protocol::Time;
+use parking_lot::Mutex;
 use reqwest::{Method, Response, Url};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::api::TIME_HEADER;
 use crate::api::error::ApiProblem;
 use crate::api::request::Notice;
 use crate::api::view::HealthView;
@@ -48,6 +51,8 @@ pub struct ApiClient {
     endpoint: Endpoint,
     token: Option<String>,
     retries: bool,
+    /// The site's time in its last response. An older release sends none.
+    site_time: Arc<Mutex<Option<Time>>>,
 }
 
 impl ApiClient {
@@ -115,7 +120,12 @@ impl ApiClient {
             Endpoint::Http(_) => builder,
         };
         let http = builder.build().map_err(|error| failed(error.into()))?;
-        Ok(Self { http, endpoint, token, retries: false })
+        Ok(Self { http, endpoint, token, retries: false, site_time: Arc::default() })
+    }
+
+    /// The time of the last response by the site's clock, which may differ from this machine's.
+    pub fn answered_at(&self) -> Time {
+        self.site_time.lock().unwrap_or_else(crate::clock::now)
     }
 
     /// The client for a command that waits. Its `get`, `notices` and `idempotent` outlast a site that is busy or restarts.
@@ -310,11 +320,14 @@ impl ApiClient {
         if let Some(token) = &self.token {
             request = request.bearer_auth(token);
         }
-        request.header("x-godwit-csrf", "1").send().await.map_err(|source| ApiError::Unreachable {
+        let response = request.header("x-godwit-csrf", "1").send().await.map_err(|source| ApiError::Unreachable {
             endpoint: self.endpoint.clone(),
             io: io_kind(&source),
             source,
-        })
+        })?;
+        let time = response.headers().get(TIME_HEADER).and_then(|value| value.to_str().ok()?.parse().ok());
+        *self.site_time.lock() = time.map(Time);
+        Ok(response)
     }
 
     fn url(&self, path: &[&str]) -> Url {

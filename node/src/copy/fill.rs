@@ -206,7 +206,7 @@ pub fn fill(volume: &FileRoot, input: &mut dyn BufRead, bytes_max: u64, budget: 
     }
     steps.carry_out(&volume.entry(CONTENT, budget)?.locked(), input)?;
     let (record, json) = (volume.entry(APPLIED, budget)?.locked(), serde_json::to_vec(&host)?);
-    let attributes = FileAttributes { mode: 0o600, owner: (0, 0), modified: crate::clock::now().0 / 1000 };
+    let attributes = FileAttributes { mode: 0o600, owner: (0, 0), modified: crate::clock::system().0 / 1000 };
     record.put_file(Path::new(""), (&mut &json[..], json.len() as u64), attributes, |_| record.sync())?;
     volume.directory.sync_all().map(|()| steps.plan)
 }

@@ -16,6 +16,7 @@ use tracing::warn;
 use super::admission::Admission;
 use super::disk::DiskKeeper;
 use super::gossip::send_direct;
+use super::mesh_clock::MeshClock;
 use super::metrics::Metrics;
 use crate::api::error::ApiProblem;
 use crate::api::request::Notice;
@@ -39,6 +40,7 @@ pub(super) struct SiteContext {
     /// The time at which this process started.
     pub started: Time,
     pub net: Endpoint,
+    pub mesh_clock: MeshClock,
     /// The ledger's state after the last committed block.
     pub ledger: watch::Receiver<State>,
     pub runtime: Arc<dyn ContainerRuntime>,

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
 use godwit_forecast::{Condition, DAY, Detector, Failure, Forecast, Forecaster, Kind, Log};
 use godwit_protocol::event::EndReason;
@@ -186,6 +186,8 @@ fn last_alive(running: &Path) -> Option<Time> {
 }
 
 fn touch(running: &Path) {
+    // The next process compares the file's time with the mesh's, not with the system clock.
+    let modified = UNIX_EPOCH + Duration::from_millis(now().0);
     // Without the file, a crash is merely missing from this site's own log.
-    drop(File::create(running).and_then(|file| file.set_modified(SystemTime::now())));
+    drop(File::create(running).and_then(|file| file.set_modified(modified)));
 }

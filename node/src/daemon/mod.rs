@@ -24,6 +24,7 @@ mod lifecycle;
 mod load;
 mod loop_core;
 mod membership;
+mod mesh_clock;
 pub(crate) mod metrics;
 pub mod observer;
 mod ports;

@@ -41,6 +41,7 @@ use super::images::NamedImages;
 use super::lifecycle::{self, Lifecycle, LifecycleHost, autostart};
 use super::loop_core::{LoopCore, Records, Step};
 use super::membership::{Governance, Validator};
+use super::mesh_clock::MeshClock;
 use super::metrics::Metrics;
 use super::power::Hooks;
 use super::reads::{self, Reads};
@@ -60,7 +61,7 @@ use crate::api::request::NOTICES_MAX;
 use crate::api::serve::Tcp;
 use crate::api::tls::Identity;
 use crate::api::users::Users;
-use crate::clock::now;
+use crate::clock::{BaseFile, now};
 use crate::config::Config;
 use crate::runtime::Range;
 use crate::runtime::admission::Gate;
@@ -107,6 +108,8 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
     let failover_events = net.failover_events();
     let notices = broadcast::Sender::new(NOTICES_MAX);
     let committed_state = watch::Sender::new(ledger.state().clone());
+    let base_file = BaseFile::new(&config.run_dir, &founding.mesh());
+    let mesh_clock = MeshClock::start(&net, committed_state.subscribe(), base_file);
     let metrics = Metrics::default();
     let disk_parts = |context: Weak<SiteContext>| DiskParts {
         me,
@@ -127,6 +130,7 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
         range,
         started: now(),
         net,
+        mesh_clock,
         ledger: committed_state.subscribe(),
         runtime: runtime.clone(),
         gate,

@@ -61,7 +61,7 @@ pub async fn ps(api: &ApiClient, args: &PsArgs, out: Out) -> Result<(), CliError
             out.remark(&format!(
                 "{} lost its memory {} ago at {site_name}: {}; `godwit timeline {}`",
                 container.name,
-                span(crate::clock::now().since(*at_ms)),
+                span(api.answered_at().since(*at_ms)),
                 reason.replace(char::is_control, " "),
                 short(record)
             ));

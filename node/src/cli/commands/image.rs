@@ -1,13 +1,12 @@
 //! `godwit image`: lists, removes and prunes the images of the operator's sites.
 
 use clap::{Args, Subcommand};
-use godwit_protocol::{Bytes, Millis};
+use godwit_protocol::{Bytes, Millis, Time};
 
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::view::{ImageOrigin, PruneImages, RemoveImage, SiteImages, StoredImage, StoredImageList};
 use crate::cli::several::Failures;
 use crate::client::ApiClient;
-use crate::clock::now;
 use crate::terminal::error::{ApiError, CliError};
 use crate::terminal::output::Out;
 use crate::terminal::output::table::{bytes, or_dash, short, span, table};
@@ -64,7 +63,7 @@ pub async fn run(api: &ApiClient, command: ImageCommand, out: Out) -> Result<(),
             let mut query = vec![("all_sites", all_sites.to_string())];
             query.extend(site.map(|site| ("site", site)));
             let list: StoredImageList = api.get(&["v1", "images", "stored"], &query).await?;
-            out.show(&list, listing)?;
+            out.show(&list, |list| listing(list, api.answered_at()))?;
             list.sites.iter().filter_map(summary).for_each(|line| out.remark(&line));
             notes(&list).chain(failures(&list)).for_each(|line| out.remark(&line));
             Ok(())
@@ -136,7 +135,7 @@ fn name(image: &StoredImage) -> String {
     }
 }
 
-fn listing(list: &StoredImageList) -> String {
+fn listing(list: &StoredImageList, now: Time) -> String {
     let row = |(site, image): (&String, &StoredImage)| {
         let origin = match image.origin {
             ImageOrigin::Pulled => "pulled",
@@ -146,7 +145,7 @@ fn listing(list: &StoredImageList) -> String {
         };
         let mut needs: Vec<_> = image.needed_by.iter().take(NEEDS_SHOWN).map(ToString::to_string).collect();
         needs.extend((image.needed_by.len() > NEEDS_SHOWN).then(|| "and more".to_owned()));
-        let unused = image.last_used_ms.filter(|_| needs.is_empty()).map(|ms| span(Millis(now().0.saturating_sub(ms))));
+        let unused = image.last_used_ms.filter(|_| needs.is_empty()).map(|ms| span(Millis(now.0.saturating_sub(ms))));
         let needs = or_dash((!needs.is_empty()).then(|| needs.join(", ")));
         let size = bytes(Bytes(image.size_bytes));
         vec![site.clone(), short(&image.image), name(image), size, origin.to_owned(), or_dash(unused), needs]

@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use crate::cli::checks;
 use crate::cli::checks::check::Verdict;
-use crate::clock::now;
+use crate::clock::{BaseFile, now};
 use crate::config::Config;
 use crate::storage::genesis;
 use crate::storage::rebuild::Rebuilt;
@@ -48,7 +48,10 @@ struct RebuildSummary {
 /// `godwit rebuild`.
 pub async fn rebuild(args: &RebuildArgs, config: Option<&Path>, out: Out) -> Result<(), CliError> {
     let config = Config::load(config, std::env::vars(), &[])?;
-    let founded = genesis::load(&config.genesis)?.body.founded;
+    let founding = genesis::load(&config.genesis)?;
+    let founded = founding.body.founded;
+    // The daemon may have voted by the mesh's time, with a system clock that is behind.
+    BaseFile::new(&config.run_dir, &founding.mesh()).restore();
     // The clock decides on which blocks this site does not vote.
     let clock = checks::site::clock().await;
     let wrong = if now() < founded { "it shows a time before the mesh's genesis".to_owned() } else { clock.found };

@@ -6,6 +6,7 @@
 
 mod backup;
 mod copy;
+mod deadline;
 mod evict;
 mod farewell;
 mod freshness;
@@ -29,7 +30,7 @@ use futures::future::BoxFuture;
 use godwit_file::WriteOptions;
 use godwit_ledger::block::Height;
 use godwit_ledger::failover::{Effect, Failover, Input, Lease, Now, Stored};
-use godwit_oci::fence::{self, Deadline};
+use godwit_oci::fence;
 use godwit_protocol::handoff::direct::DirectMessage;
 use godwit_protocol::record::failover::FailoverChange;
 use godwit_protocol::{ContainerId, Epoch, Message, Millis, SiteId, Time, decode, encode};
@@ -194,7 +195,7 @@ impl Protector {
             let is_renewal = matches!(job, FenceJob::Renew(..));
             let done = match job {
                 FenceJob::Renew(epoch, lease) => {
-                    let until = Deadline { wall_ms: lease.until.wall.0, uptime_ms: lease.until.uptime.0 };
+                    let until = deadline::for_kernel(lease.until);
                     self.runtime.fence(container, until).await.map(|()| self.note_lease(container, epoch, lease))
                 }
                 FenceJob::Suspend => self.runtime.suspend(container).await,

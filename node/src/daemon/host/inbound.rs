@@ -21,6 +21,7 @@ impl Host {
         match event {
             NetEvent::Connected(site) => {
                 self.subscriptions.connected(site);
+                self.context.mesh_clock.connected(&site);
                 self.neighbours.machine.set_connected(site, true);
                 self.core.queue.push_back(Step::Replica(replica::Input::Connected(site)));
             }

@@ -137,6 +137,8 @@ impl Snapshot {
         problems.extend(closed.into_iter().chain(parts.lan_names.problems()));
         let (reserve, guests) = parts.context.disk.health();
         problems.extend(reserve);
+        let (disputed, clocks) = self.judge_clocks(&parts.context.mesh_clock.differences());
+        problems.extend(disputed);
         let validators = self.validators(|site| parts.context.net.is_reachable(site));
         let (problem, notes) = judge(&validators);
         problems.extend(problem);
@@ -169,6 +171,7 @@ impl Snapshot {
             .chain(filling)
             .chain(self.judge_archives())
             .chain(guests)
+            .chain(clocks)
             .chain(excluded)
             .chain(notes)
             .collect();
