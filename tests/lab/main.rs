@@ -8,6 +8,7 @@ mod backup;
 mod cases;
 mod chaos;
 mod cleanup;
+mod clocks;
 mod compose;
 mod dashboard;
 mod defaults;
