@@ -29,6 +29,13 @@ impl Endpoint {
         self.is_connected(site) || self.0.peers.may_dial(site)
     }
 
+    /// Whether a request should not wait for a dial: the member is not connected, and its gossip has stopped or this site is cut
+    /// off from all others. A member of a large mesh that has not been heard yet is neither silent nor reachable.
+    #[must_use]
+    pub fn is_silent(&self, site: &SiteId) -> bool {
+        self.0.peers.is_silent(site)
+    }
+
     /// The connected members.
     #[must_use]
     pub fn connected(&self) -> Vec<SiteId> {

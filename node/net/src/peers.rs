@@ -113,6 +113,8 @@ struct Pages {
     is_bounded: bool,
     /// The members that are up, by what the site has heard of them.
     heard: HashSet<SiteId>,
+    /// The members that were up, and no longer are.
+    fallen_silent: HashSet<SiteId>,
     /// The members whose last dial has failed, the latest last.
     undialled: VecDeque<PeerId>,
 }
@@ -160,7 +162,17 @@ impl PeerTable {
     }
 
     pub(crate) fn set_heard(&self, heard: HashSet<SiteId>) {
-        self.write().heard = heard;
+        let pages = &mut *self.write();
+        let before = std::mem::replace(&mut pages.heard, heard);
+        pages.fallen_silent.extend(before);
+        pages.fallen_silent.retain(|site| !pages.heard.contains(site) && pages.peers.contains_key(site));
+    }
+
+    /// Whether a member is not connected, and either its gossip has stopped or no member is connected at all.
+    pub(crate) fn is_silent(&self, site: &SiteId) -> bool {
+        let is_connected = self.peer(site).is_some_and(|peer| self.is_connected(&peer));
+        let has_stopped = self.read().fallen_silent.contains(site);
+        !is_connected && (has_stopped || self.connected().is_empty())
     }
 
     /// Whether a member is up, and would be dialled on demand.
@@ -370,6 +382,22 @@ mod tests {
         assert_eq!(peers.standing(&peer_of(&site(1)).unwrap()), Some(Standing::Member(site(1))));
         assert_eq!(peers.standing(&peer_of(&site(2)).unwrap()), Some(Standing::Client(ClientId(site(2).0))));
         assert_eq!(peers.standing(&peer_of(&site(3)).unwrap()), None);
+    }
+
+    #[test]
+    fn an_unconnected_member_is_silent_once_its_gossip_stops_or_no_member_is_connected() {
+        let (peers, near) = (PeerTable::default(), peer_of(&site(1)).unwrap());
+        let info = MemberInfo { role: Role::Member, addresses: Vec::new() };
+        peers.set_members(&MemberSet::from([1, 2, 3].map(|n| (site(n), info.clone()))), &peer_of(&site(9)).unwrap());
+        let silent = || [1, 2, 3].map(|n| peers.is_silent(&site(n)));
+        peers.set_heard(HashSet::from([site(1), site(2)]));
+        assert_eq!(silent(), [true; 3], "this site is cut off");
+        peers.set_way(&near, Some(Way::Direct));
+        assert_eq!(silent(), [false; 3]);
+        peers.set_heard(HashSet::new());
+        assert_eq!(silent(), [false, true, false], "the third has not been heard yet");
+        peers.set_heard(HashSet::from([site(2)]));
+        assert_eq!(silent(), [false; 3]);
     }
 
     #[test]

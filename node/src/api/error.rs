@@ -22,6 +22,9 @@ pub struct ApiProblem {
     pub remedy: Option<String>,
 }
 
+/// The end of the error of a command for a site that cannot be reached. That site's name comes before it.
+pub(crate) const UNREACHABLE: &str = "is not reachable from this site";
+
 /// The class of an error.
 ///
 /// - `invalid` (400): the request is malformed.

@@ -15,6 +15,7 @@ use tracing::debug;
 use super::Commands;
 use crate::api::error::ApiProblem;
 use crate::api::view::ConstraintsView;
+use crate::clock::now;
 use crate::daemon::admission::{Principal, Way};
 use crate::daemon::constraints;
 use crate::daemon::loop_core::{Step, TICK};
@@ -60,10 +61,17 @@ impl Commands {
         (differs && state.rules() >= CONSTRAINT_RULES && state.is_eligible(&context.me)).then_some(declaration)
     }
 
-    /// Waits a short time for the ledger to show this site's operator and labels.
+    /// Waits a short time for the ledger to show this site's operator and labels. A site that is cut off from the other
+    /// validators waits only just after its start, when its connections may still come.
     pub(super) async fn await_declaration(&self) {
-        let mut ledger = self.context.ledger.clone();
-        drop(timeout(scaled(DECLARATION_WAIT), ledger.wait_for(|state| self.undeclared(state).is_none())).await);
+        let (context, mut wait) = (&self.context, scaled(DECLARATION_WAIT));
+        let mut ledger = context.ledger.clone();
+        let mut validators = ledger.borrow().validators().to_vec();
+        validators.retain(|site| *site != context.me);
+        if !validators.is_empty() && validators.iter().all(|site| context.net.is_silent(site)) {
+            wait = wait.saturating_sub(Duration::from_millis(now().since(context.started).0));
+        }
+        drop(timeout(wait, ledger.wait_for(|state| self.undeclared(state).is_none())).await);
     }
 
     /// Replaces the given fields of a container's constraints. The container's owner need not be reachable.

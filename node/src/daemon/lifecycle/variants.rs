@@ -34,14 +34,16 @@ pub(super) struct VariantSearch {
 }
 
 impl VariantSearch {
-    /// Prepares a search; `None` if no site of another architecture accepts containers.
+    /// Prepares a search; `None` if no site of another architecture answers and accepts containers.
     pub fn new(core: &LoopCore, remote: &Arc<Remote>) -> Option<Self> {
         let own = core.site.capacity(now())?.platform.architecture;
         let mut others: BTreeMap<Architecture, Vec<SiteId>> = BTreeMap::new();
         for (site, capacity) in
             core.site.heard(now()).filter(|(_, has)| has.accepting && has.platform.architecture != own)
         {
-            others.entry(capacity.platform.architecture.clone()).or_default().push(*site);
+            if !core.context.net.is_silent(site) {
+                others.entry(capacity.platform.architecture.clone()).or_default().push(*site);
+            }
         }
         (!others.is_empty()).then(|| Self {
             context: Arc::clone(&core.context),

@@ -22,7 +22,7 @@ use tracing::{debug, warn};
 use super::wire::{self, BadCommand, Command, FRAME_MAX, Frame, REQUEST_MAX};
 use super::{QUEUE_MAX, Remote, Session};
 use crate::api::caller::Caller;
-use crate::api::error::{ApiProblem, Kind};
+use crate::api::error::{ApiProblem, Kind, UNREACHABLE};
 use crate::api::operation::{Operation, unexpected};
 use crate::api::view::{ExecInput, ExecOutput};
 use crate::daemon::admission::command_user;
@@ -57,6 +57,9 @@ impl Remote {
             let error = format!("the command is for {name}, and commands between sites need rules {TAGGED_RULES}");
             return Err(ApiProblem::new(Kind::Conflict, error)
                 .remedy("run the command at that site, or run `godwit upgrade` first"));
+        }
+        if self.context.net.is_silent(&site) {
+            return Err(unreachable(&name));
         }
         let too_large = |_| ApiProblem::new(Kind::TooLarge, "the command is too large to be sent to another site");
         let operation = List::new(json(operation).into()).map_err(too_large)?;
@@ -233,7 +236,7 @@ fn unopened(name: &str, error: &OpenError) -> ApiProblem {
 }
 
 fn unreachable(name: &str) -> ApiProblem {
-    ApiProblem::new(Kind::Unavailable, format!("{name} is not reachable from this site"))
+    ApiProblem::new(Kind::Unavailable, format!("{name} {UNREACHABLE}"))
         .remedy("`godwit sites` shows which sites are connected")
 }
 
