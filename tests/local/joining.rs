@@ -177,6 +177,34 @@ fn an_interrupted_leave_withdraws_its_proposal_and_ends_only_its_own_drain() -> 
 }
 
 #[test]
+fn a_site_that_has_left_is_told_so_until_it_joins_again() -> Result<()> {
+    let mesh = joined(&artifacts::scratch("left")?, 2)?;
+    let (founder, site, alone) = (mesh.node(1), mesh.node(2), Mesh { nodes: mesh.nodes[1..].to_vec() });
+    let up = || run(site.godwit()?.args(["--config", &site.config(), "up", "--no-fix", "--no-start"]));
+    mesh.until("the site has caught up", LONG, |_| site.say(&["drain", "--wait"]))?;
+    run(site.godwit()?.args(["--config", &site.config(), "leave"])).map_err(|why| mesh.explained(why))?;
+    // Collects the process that `leave` has ended.
+    site.stop()?;
+    let refusal = format!("{:#}", up().err().context("`up` has succeeded")?);
+    ensure!(["has left the mesh", "godwit join", "new mesh"].iter().all(|text| refusal.contains(text)), "{refusal}");
+    site.start()?;
+    alone.until("health has noticed", LONG, |_| site.complains("has left the mesh"))?;
+    site.stop()?;
+
+    run(&mut command(site, &["join", &invite(founder, &[])?], &Settings::usual())?)?;
+    // Without the founder, the site's ledger still ends with its removal.
+    founder.stop()?;
+    up()?;
+    site.start()?;
+    alone.until("health says what the site lacks", LONG, |_| site.complains("is no member"))?;
+    ensure!(site.complains("has left").is_err(), "it is told that it has left");
+    founder.start()?;
+    mesh.until("the site is a member again", LONG, |mesh| mesh.agree(&mesh.nodes))?;
+    ensure!(site.complains("is no member").is_err(), "it is told that it is no member");
+    Ok(())
+}
+
+#[test]
 fn only_a_terminal_without_wide_gets_narrow_tables() -> Result<()> {
     let mesh = joined(&artifacts::scratch("narrow-tables")?, 1)?;
     let on_terminal = |line: &str| {

@@ -15,6 +15,9 @@ pub(crate) const JOURNAL: &str = "journal";
 /// Exists while the site is being drained, so that a drain survives a restart.
 pub(crate) const DRAINED: &str = "drained";
 
+/// Exists from `godwit leave` until the site is admitted again.
+pub(crate) const LEFT: &str = "left";
+
 /// The time of the latest start, in ms since 1970.
 pub(crate) const BEGUN: &str = "begun";
 

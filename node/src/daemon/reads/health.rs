@@ -124,6 +124,7 @@ impl Snapshot {
         };
         let absent = names(|state| *state == State::Absent);
         problems.extend(common("the engine no longer has", &absent, "to deploy them again, first run: godwit rm"));
+        problems.extend(super::standing::no_member(self, &parts.context.config.data_dir));
         problems.extend(self.too_old());
         problems.extend(self.judge_constraints(parts.context.mandate().as_ref()));
         let defaults = crate::daemon::constraints::with_defaults(&parts.context, &Default::default());

@@ -9,6 +9,7 @@ mod health;
 mod ledger;
 mod overview;
 mod search;
+mod standing;
 #[cfg(test)]
 mod tests;
 mod usage;

@@ -13,7 +13,7 @@ use libp2p::Multiaddr;
 use tokio::time::{Instant, sleep};
 
 use super::files::SiteFiles;
-use super::{POLL, SiteArgs, launch};
+use super::{POLL, SiteArgs, departure, launch};
 use crate::cli::proposals::pending_text;
 use crate::clock::now;
 use crate::daemon::membership_wire::{ADMISSION_MAX, Admission, Application, Invitation, Token, Welcome, ask};
@@ -70,6 +70,7 @@ pub async fn join(args: &JoinArgs, config: Option<&Path>, out: Out) -> Result<()
         files.create_operator_key(out)?;
     }
     install(&mut files, invitation, &welcome, !independent && role != Role::Observer)?;
+    departure::forget(&files.config);
     launch(&files.file, &files.config, &args.site, role != Role::Observer, out).await
 }
 

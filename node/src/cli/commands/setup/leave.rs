@@ -11,7 +11,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-use super::service;
+use super::{departure, service};
 use crate::api::view::{ContainerState, ContainerView, ProposalState, ProposalView, ProposedChange, StatusView};
 use crate::cli::draining::{DrainProgress, POLL, Remaining, copies_at, request};
 use crate::cli::proposals;
@@ -71,6 +71,7 @@ pub async fn leave(args: &LeaveArgs, file: Option<&Path>, out: Out) -> Result<()
             out.remark("the site accepts containers again");
         }
         left?;
+        departure::record(&config, out);
     }
     service::stop(file.unwrap_or(Path::new(DEFAULT_FILE)), &config).await?;
     drop(std::fs::remove_file(config.data_dir.join(DRAINED)));

@@ -1,5 +1,6 @@
 //! `godwit up`, `invite`, `join` and `leave`: a machine's way into a mesh and out of it.
 
+mod departure;
 mod files;
 pub mod invite;
 pub mod join;
@@ -33,6 +34,9 @@ const POLL: Duration = Duration::from_millis(200);
 
 /// How long a new site may take to answer, and to find itself in the ledger.
 const START_WAIT: Duration = Duration::from_secs(120);
+
+/// After this long without its admission, the command says what it waits for.
+const SILENT_WAIT: Duration = Duration::from_secs(10);
 
 /// The arguments that `up` and `join` share.
 #[derive(Args, Debug)]
@@ -96,6 +100,7 @@ async fn launch(
     }
     let api = ApiClient::local(config)?;
     let status = admitted(&api, config, out).await?;
+    departure::forget(config);
     let auth: AuthView = api.get(&["v1", "auth"], &[]).await?;
     let mut first: Option<NewUserInvitation> = None;
     if !auth.has_admin && status.dashboard.is_some() {
@@ -133,6 +138,7 @@ async fn check_machine(config: &Config, runs_containers: bool, fix: bool, out: O
 async fn admitted(api: &ApiClient, config: &Config, out: Out) -> Result<StatusView, CliError> {
     let bar = out.progress("start the site");
     let (mut height, mut deadline) = (0, tokio::time::Instant::now() + scaled(START_WAIT));
+    let mut remark_at = Some(tokio::time::Instant::now() + scaled(SILENT_WAIT));
     loop {
         let reason = match api.get::<StatusView>(&["v1", "status"], &[]).await {
             Ok(status) if status.role.is_some() => {
@@ -142,6 +148,11 @@ async fn admitted(api: &ApiClient, config: &Config, out: Out) -> Result<StatusVi
             Ok(status) => {
                 if std::mem::replace(&mut height, status.height) != status.height {
                     deadline = tokio::time::Instant::now() + scaled(START_WAIT);
+                }
+                if remark_at.take_if(|at| *at < tokio::time::Instant::now()).is_some() {
+                    let text =
+                        "waiting for this site's admission in the ledger; after a removal it needs `godwit join`";
+                    bar.suspend(|| out.remark(text));
                 }
                 bar.set_message(format!("fetch the ledger: block {height}"));
                 "it runs, and the ledger that it has does not list it as a member"

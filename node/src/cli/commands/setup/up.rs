@@ -10,7 +10,7 @@ use godwit_protocol::record::membership::Role;
 use godwit_protocol::version::NEWEST_RULES;
 
 use super::files::SiteFiles;
-use super::{SiteArgs, launch};
+use super::{SiteArgs, departure, launch};
 use crate::cli::founding::{DEFAULT_CLOCK_BOUND_MS, DEFAULT_RANGE};
 use crate::clock::now;
 use crate::deployment::text::plain;
@@ -44,7 +44,9 @@ pub struct UpArgs {
 pub async fn up(args: &UpArgs, config: Option<&Path>, out: Out) -> Result<(), CliError> {
     let files = SiteFiles::configure(&args.site, config, out)?;
     if files.config.genesis.exists() {
-        out.remark(&format!("this machine has a site of the mesh {}", genesis::load(&files.config.genesis)?.body.name));
+        let mesh = genesis::load(&files.config.genesis)?.body.name.to_string();
+        departure::check(&files, &mesh).await?;
+        out.remark(&format!("this machine has a site of the mesh {mesh}"));
     } else {
         found(args, &files, out)?;
     }
