@@ -182,6 +182,8 @@ pub fn containers() -> Vec<ContainerView> {
         revision: 1,
         updating: false,
         fallback_limits: None,
+        pending_since_ms: None,
+        waits_for: None,
         ports: Vec::new(),
         home: None,
         tenant: None,

@@ -32,6 +32,18 @@ pub async fn deploy(api: &ApiClient, deploy: &Deploy, out: Out) -> Result<Contai
     Ok(container)
 }
 
+/// The note on those of the containers that have a change which the ledger does not have yet.
+pub fn pending_note(containers: &[ContainerView]) -> Option<String> {
+    let pending = containers.iter().filter(|one| one.pending_since_ms.is_some());
+    let names: Vec<&str> = pending.map(|one| one.name.as_str()).collect();
+    (!names.is_empty()).then(|| {
+        format!(
+            "note: the change to {} is pending: it is in force at its site, and the ledger gets it when a quorum is back",
+            names.join(", ")
+        )
+    })
+}
+
 /// The number of GPUs of a site, or of this one.
 pub async fn all_gpus(api: &ApiClient, site: Option<&str>) -> Result<u16, CliError> {
     let sites: Vec<SiteView> = api.get(&["v1", "sites"], &[]).await?;

@@ -24,6 +24,7 @@ export function ContainersTable({ rows, empty, withoutSite }: ContainersProps) {
       columns={[
         { title: "Name", cell: (row) => <ContainerLink id={row.container} /> },
         { title: "State", cell: (row) => <ContainerStatus of={row} /> },
+        rows.some((row) => row.waits_for) && { title: "Waits for", cell: (row) => row.waits_for ?? NONE },
         !withoutSite && { title: "Site", cell: (row) => <SiteLink id={row.owner} /> },
         { title: "Image", cell: (row) => row.image, optional: true },
         rows.some((row) => row.tenant) && { title: "Tenant", cell: (row) => row.tenant ?? NONE, optional: true },

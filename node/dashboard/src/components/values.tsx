@@ -5,7 +5,7 @@ import { Link } from "wouter";
 import { useMesh } from "../api/live";
 import type { Schemas, Site } from "../api/types";
 import { fromNow, NONE, percent, shortId, time } from "../format";
-import { badgeOf, type Stateful, type Tone } from "../logic/state";
+import { badgeOf, stateText, type Stateful, type Tone } from "../logic/state";
 
 export function Status({ tone, children }: { tone: Tone; children: string }) {
   return <span className={`status ${tone}`}>{children}</span>;
@@ -20,8 +20,7 @@ export function SiteStatus({ site }: { site: Site }) {
 }
 
 export function ContainerStatus({ of }: { of: Stateful }) {
-  const { tone, label } = badgeOf(of);
-  return <Status tone={tone}>{label}</Status>;
+  return <Status tone={badgeOf(of).tone}>{stateText(of)}</Status>;
 }
 
 export function OfferStatus({ state }: { state: Schemas["OfferState"] }) {

@@ -1,5 +1,5 @@
 import { expect, test } from "vitest";
-import { badgeOf, tallyStates } from "./state";
+import { badgeOf, stateText, tallyStates, waitingText } from "./state";
 
 const CRASH = {
   cause: "crashed",
@@ -22,4 +22,16 @@ test("a container that has recovered is green", () => {
 test("crashes are counted apart from stops", () => {
   const stopped = { state: "stopped" } as const;
   expect(tallyStates([{ ...stopped, ending: CRASH }, stopped, stopped])).toBe("2 stopped, 1 crash loop");
+});
+
+test("a pending change shows with the state", () => {
+  expect(stateText({ state: "running", pending_since_ms: 1 })).toBe("running (pending)");
+  expect(stateText({ state: "running" })).toBe("running");
+});
+
+test("a container that waits is not promised a restart", () => {
+  const ending = { ...CRASH, summary: "was ended by a reboot of its site, and will be restarted" };
+  const waiting = { state: "stopped", ending, waits_for: "the ledger" } as const;
+  expect(badgeOf(waiting)).toEqual({ label: "waiting", tone: "warn" });
+  expect(waitingText(waiting)).toBe("was ended by a reboot of its site, and waits for the ledger");
 });

@@ -5,7 +5,7 @@ import { count } from "../format";
 
 export type Tone = "good" | "bad" | "busy" | "warn" | "idle";
 
-export type Stateful = Pick<Container, "state" | "ending">;
+export type Stateful = Pick<Container, "state" | "ending" | "pending_since_ms" | "waits_for">;
 
 const TONES: Record<Schemas["ContainerState"], Tone> = {
   running: "good",
@@ -16,10 +16,20 @@ const TONES: Record<Schemas["ContainerState"], Tone> = {
   unknown: "warn",
 };
 
-export function badgeOf({ state, ending }: Stateful): { label: string; tone: Tone } {
+export function badgeOf({ state, ending, waits_for }: Stateful): { label: string; tone: Tone } {
+  if (waits_for) return { label: "waiting", tone: "warn" };
   if (ending?.is_problem) return { label: ending.label, tone: "bad" };
   const hasCompleted = state === "stopped" && ending?.cause === "completed";
   return { label: hasCompleted ? ending.label : state, tone: TONES[state] };
+}
+
+/** The badge's word, with the mark of a change that the ledger does not have yet. */
+export const stateText = (of: Stateful) => badgeOf(of).label + (of.pending_since_ms == null ? "" : " (pending)");
+
+/** Why a container that a reboot has stopped is not started, in words that follow its name. */
+export function waitingText({ ending, waits_for }: Stateful): string {
+  const event = ending?.summary.replace(/, and will be restarted$/, "");
+  return `${event ? `${event}, and ` : ""}waits for ${waits_for}`;
 }
 
 /** "3 green, 1 red": how often each label occurs, the most frequent first. */

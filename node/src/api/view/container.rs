@@ -3,7 +3,7 @@
 use std::net::Ipv6Addr;
 
 use godwit_protocol::container::{Kind, Mode};
-use godwit_protocol::{Address, Bytes, ClientId, ContainerId, Epoch, ImageId, MilliCpu, Millis, OfferId, SiteId};
+use godwit_protocol::{Address, Bytes, ClientId, ContainerId, Epoch, ImageId, MilliCpu, Millis, OfferId, SiteId, Time};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -158,6 +158,14 @@ pub struct ContainerView {
     /// During a trial, the limits of the revision to which it may return.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fallback_limits: Option<super::LimitsView>,
+    /// The time of a change that its site has made while it was cut off, and that the ledger does not have yet, in ms since the
+    /// Unix epoch.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<u64>)]
+    pub pending_since_ms: Option<Time>,
+    /// Why it has not been started since a reboot stopped it, as free text that follows "waits for".
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub waits_for: Option<String>,
 }
 
 const fn first_revision() -> u32 {

@@ -215,6 +215,14 @@ pub struct OverviewContainer {
     /// The reason why it does not run or is unhealthy, or its failure of the last hour.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ending: Option<super::EndingView>,
+    /// The time of a change that its site has made while it was cut off, and that the ledger does not have yet, in ms since the
+    /// Unix epoch.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<u64>)]
+    pub pending_since_ms: Option<Time>,
+    /// Why it has not been started since a reboot stopped it, as free text that follows "waits for".
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub waits_for: Option<String>,
 }
 
 /// A client in an `Overview`. A site hears the clients that it serves, and those of its containers.

@@ -73,6 +73,11 @@ pub async fn ps(api: &ApiClient, args: &PsArgs, out: Out) -> Result<(), CliError
 /// The reason for a container's failure, with the remedy. A site of an earlier release reports only the exit code.
 fn ending_line(container: &ContainerView) -> Option<String> {
     match container {
+        ContainerView { name, waits_for: Some(awaited), ending: Some(ending), .. } => {
+            let event = ending.summary.trim_end_matches(", and will be restarted");
+            Some(format!("{name} {event}, and waits for {awaited}"))
+        }
+        ContainerView { name, waits_for: Some(awaited), .. } => Some(format!("{name} waits for {awaited}")),
         ContainerView { name, ending: Some(ending), .. } => {
             let remedy = ending.remedy.as_ref().map(|remedy| format!(": {remedy}")).unwrap_or_default();
             ending.is_failure().then(|| format!("{name} {}{remedy}", ending.summary))
@@ -99,12 +104,13 @@ pub(in crate::cli) fn containers_table(containers: &[ContainerView], layout: Lay
     containers.sort_by_key(|one| (&one.name, &one.tenant, one.container));
     let row = |container: &ContainerView| {
         let usage = container.usage.as_ref();
+        let word = if layout == Layout::Piped { state(container.state).to_owned() } else { state_with_exit(container) };
         vec![
             container.name.clone(),
             short(&container.container),
             container.image.clone(),
             container.owner_name.clone(),
-            if layout == Layout::Piped { state(container.state).to_owned() } else { state_with_exit(container) },
+            if container.pending_since_ms.is_some() { format!("{word} (pending)") } else { word },
             container.mode.name().to_owned(),
             container.address.to_string(),
             or_dash(container.address_v6.map(|address| address.to_string())),
@@ -287,4 +293,37 @@ pub async fn stop(api: &ApiClient, args: &StopArgs, out: Out) -> Result<(), CliE
         }
     }
     failures.finish()
+}
+
+#[cfg(test)]
+mod tests {
+    use godwit_protocol::Time;
+    use serde_json::json;
+
+    use super::*;
+    use crate::api::fake;
+    use crate::client::containers::pending_note;
+
+    #[test]
+    fn a_pending_change_shows_with_the_state_and_in_one_note() {
+        let mut all = fake::containers();
+        assert_eq!(pending_note(&all), None);
+        (all[0].pending_since_ms, all[1].pending_since_ms) = (Some(Time(1)), Some(Time(2)));
+        for layout in [Layout::Narrow, Layout::Wide, Layout::Piped] {
+            assert_eq!(containers_table(&all, layout).matches("running (pending)").count(), 2);
+        }
+        assert!(pending_note(&all).unwrap().contains("cam, redis is pending"));
+    }
+
+    #[test]
+    fn a_container_that_waits_is_not_promised_a_restart() {
+        let mut cam = ContainerView { waits_for: Some("the ledger".to_owned()), ..fake::containers().remove(0) };
+        assert_eq!(ending_line(&cam).unwrap(), "cam waits for the ledger");
+        let ending = json!({
+            "cause": "interrupted", "label": "interrupted", "is_problem": true, "crash_loop": false, "failures": 0,
+            "summary": "was ended by a reboot of its site, and will be restarted",
+        });
+        cam.ending = Some(serde_json::from_value(ending).unwrap());
+        assert_eq!(ending_line(&cam).unwrap(), "cam was ended by a reboot of its site, and waits for the ledger");
+    }
 }

@@ -9,7 +9,7 @@ use godwit_protocol::container::{Kind, Mode};
 use godwit_protocol::{Bytes, ClientId, MilliCpu, Millis};
 
 use crate::api::view::{Deploy, OnSiteLoss, ProfileView, ReservationView};
-use crate::client::containers::{self, all_gpus, warn_if_too_large};
+use crate::client::containers::{self, all_gpus, pending_note, warn_if_too_large};
 use crate::client::defaults::SiteDefaults;
 use crate::client::{ApiClient, profiles, vehicles, volumes};
 use crate::deployment::constraints::ConstraintArgs;
@@ -159,6 +159,9 @@ pub async fn deploy(api: &ApiClient, args: DeployArgs, out: Out) -> Result<(), C
         fill.copy(api, &mut deploy, out).await?;
     }
     let container = containers::deploy(api, &deploy, out).await?;
+    if let Some(note) = pending_note(std::slice::from_ref(&container)) {
+        out.remark(&note);
+    }
     if !deploy.options.network.entry_sites.is_empty() {
         out.remark("note: `godwit ps` shows which entry sites have opened its ports");
     }

@@ -161,7 +161,14 @@ impl Census {
                 census.bound.entry(*client).or_default().push(*id);
             }
             if audience.lists_containers {
+                // A whole view is costly, and no other container can be pending or waiting.
+                let may_wait = known.owner == snapshot.me || state == ContainerState::Stopped;
+                let view = may_wait.then(|| snapshot.container(id, known, states));
+                let (pending_since_ms, waits_for) =
+                    view.map(|view| (view.pending_since_ms, view.waits_for)).unwrap_or_default();
                 census.containers.push(OverviewContainer {
+                    pending_since_ms,
+                    waits_for,
                     container: *id,
                     name: known.register.name.to_string(),
                     image: known.register.image.reference.to_string(),

@@ -138,6 +138,8 @@ impl Snapshot {
             updating: self.state.trial(id).is_some(),
             fallback_limits: crate::daemon::admission::fallback_of(&self.state, id)
                 .map(|its| crate::api::view::LimitsView { cpu_m: its.profile.cpu, memory_bytes: its.profile.memory }),
+            pending_since_ms: None,
+            waits_for: None,
             owner: known.owner,
             owner_name: self.history.site(&known.owner),
             local,

@@ -7,7 +7,19 @@ import { ActionButton } from "../../components/actions";
 import { Notice } from "../../components/feedback";
 import { isOpen } from "../../components/values";
 import { bytes, fromNow } from "../../format";
+import { waitingText } from "../../logic/state";
 import { cancelUpdate, revise, useRights, type View } from "./shared";
+
+export function Pending({ view }: { view: View }) {
+  if (view.pending_since_ms == null) return null;
+  return (
+    <Notice
+      tone="info"
+      title={`A change is pending (${fromNow(view.pending_since_ms)})`}
+      remedy="Its site made it while cut off. It is in force there, and the ledger gets it when a quorum is back."
+    />
+  );
+}
 
 export function Condition({ view }: { view: View }) {
   const { ending, state, confinement } = view;
@@ -40,6 +52,7 @@ export function Condition({ view }: { view: View }) {
       <Notice tone="warning" title="Its site or that site's engine does not answer" remedy="It may still be running." />
     );
   }
+  if (view.waits_for) return <Notice tone="warning" title={`It ${waitingText(view)}`} />;
   if (ending && ending.cause !== "stopped") return <Ending view={view} ending={ending} />;
   if (state === "failed") {
     return <Notice tone="error" title="Its site cannot run it" remedy="`godwit health` at that site says why." />;

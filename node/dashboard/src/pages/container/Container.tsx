@@ -7,7 +7,7 @@ import { Loaded, Loading } from "../../components/feedback";
 import { Page, Subpages } from "../../components/layout";
 import { ContainerStatus, SiteLink } from "../../components/values";
 import { shortId } from "../../format";
-import { Condition } from "./Condition";
+import { Condition, Pending } from "./Condition";
 import { Configuration } from "./Configuration";
 import { Controls } from "./Controls";
 import { Edit } from "./Edit";
@@ -33,7 +33,15 @@ export default function Container({ id, tab }: { id: string; tab: string | undef
     );
   }
   // The stream of changes is ahead of the query, except just after the deployment.
-  const view = live ? { ...details.data, ...live, ending: live.ending } : details.data;
+  const view = live
+    ? {
+        ...details.data,
+        ...live,
+        ending: live.ending,
+        pending_since_ms: live.pending_since_ms,
+        waits_for: live.waits_for,
+      }
+    : details.data;
   const lead = (
     <>
       <bdi>{view.image}</bdi> at <SiteLink id={view.owner} />
@@ -47,6 +55,7 @@ export default function Container({ id, tab }: { id: string; tab: string | undef
       lead={lead}
       actions={<Controls container={view} />}
     >
+      <Pending view={view} />
       <Condition view={view} />
       <Sections view={view} tab={tab} />
     </Page>

@@ -12,7 +12,7 @@ use crate::api::view::{ContainerView, OnSiteLoss, Revise, Revised, RevisionOutco
 use crate::cli::container_text::{done, warn_if_excluded};
 use crate::cli::several::Failures;
 use crate::client::ApiClient;
-use crate::client::containers::revise;
+use crate::client::containers::{pending_note, revise};
 use crate::deployment::constraints::ConstraintArgs;
 use crate::terminal::error::CliError;
 use crate::terminal::input;
@@ -89,7 +89,10 @@ pub async fn update(api: &ApiClient, args: UpdateArgs, out: Out) -> Result<(), C
         revise(api, name, "revisions", &Revise { dry_run: true, ..request.clone() }, out).await?;
         out.remark(&update_placement(api, name, &update, out).await?.1);
     }
-    report(name, &revise(api, name, "revisions", &request, out).await?, out)
+    let revised = revise(api, name, "revisions", &request, out).await?;
+    report(name, &revised, out)?;
+    note_if_pending(api, &revised, out).await;
+    Ok(())
 }
 
 /// Changes clients, constraints and protection, and describes the result.
@@ -115,6 +118,16 @@ async fn update_placement(
         format!("clients of {name}: {}", updated.clients.iter().map(short).collect::<Vec<_>>().join(", "))
     };
     Ok((updated, summary))
+}
+
+async fn note_if_pending(api: &ApiClient, revised: &Revised, out: Out) {
+    if revised.outcome != RevisionOutcome::Updated || out.json {
+        return;
+    }
+    let found = api.get::<ContainerView>(&["v1", "containers", &revised.container.to_string()], &[]).await.ok();
+    if let Some(note) = pending_note(found.as_slice()) {
+        out.remark(&note);
+    }
 }
 
 /// Prints an outcome, and fails if the revision has.
@@ -155,7 +168,10 @@ pub struct RollbackArgs {
 
 /// `godwit rollback`.
 pub async fn rollback(api: &ApiClient, args: &RollbackArgs, out: Out) -> Result<(), CliError> {
-    report(&args.container, &revise(api, &args.container, "rollback", &Rollback { to: args.to }, out).await?, out)
+    let revised = revise(api, &args.container, "rollback", &Rollback { to: args.to }, out).await?;
+    report(&args.container, &revised, out)?;
+    note_if_pending(api, &revised, out).await;
+    Ok(())
 }
 
 /// Arguments of `godwit restart`.
