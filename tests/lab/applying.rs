@@ -128,3 +128,43 @@ fn a_project_from_the_api_has_its_callers_rights() -> Result<()> {
     let admins = admin.post("/v1/projects/plan", &file("").to_string())?;
     says(&mesh, &format!("{curl}/project-runs/{}", admins["run"]), "not-found")
 }
+
+const SPREAD: &str = "
+name: shop
+x-base: &base { image: shell, user: root, entrypoint: [sleep, infinity], stop_signal: SIGKILL, mem_limit: '${MEMORY:-32m}' }
+services:
+  db: { <<: *base, volumes: [data:/data], healthcheck: { test: 'test 1', interval: 1s }, x-godwit: { site: s2 } }
+  web: { <<: *base, depends_on: [db] }
+  report: { <<: *base, depends_on: { db: { condition: service_healthy } } }
+volumes: { data: }
+";
+
+#[test]
+fn services_at_a_silent_site_are_skipped() -> Result<()> {
+    let mesh = Mesh::joined_in_lab(&[], &[Settings::default(), Settings::default()])?;
+    let (home, says) = (mesh.node(1), |script: &str, expected: &str| says(&mesh, script, expected));
+    says(MAKE_IMAGE, "sha256")?;
+    home.put("/tmp/compose.yaml", SPREAD.as_bytes())?;
+    says("godwit apply; godwit exec shop-db -- sh -c 'echo kept >/data/x'", "shop-db created s2")?;
+    let before = home.container("shop-db")?.container;
+    home.site().lab().cut_off(mesh.node(2).site())?;
+
+    says("! MEMORY=48m godwit apply", "it is at s2, which does not answer")?;
+    says(
+        "MEMORY=48m godwit apply --skip-unreachable",
+        "shop-web revised s1 - shop-db skipped s2 s2 does not answer shop-report skipped s1 it waits for shop-db",
+    )?;
+    for (name, mib) in [("shop-web", 48_u64), ("shop-db", 32), ("shop-report", 32)] {
+        ensure!(home.line(name)?["memory_bytes"] == mib << 20, "{name} does not have {mib} MiB");
+    }
+    let file = json!({ "compose": SPREAD, "skip_unreachable": true });
+    let run = ended(&mesh, &home.post("/v1/projects/apply", &file.to_string())?)?;
+    ensure!(run["state"] == "done" && run["changes"][1]["action"] == "skipped", "{run}");
+    says("! godwit down --volumes", "shop-db remove s2 not done")?;
+    ensure!(home.container("shop-web").is_err() && home.container("shop-report").is_err(), "they are left");
+
+    home.site().lab().heal()?;
+    mesh.until("the site answers again", LONG, |_| says("godwit exec shop-db cat /data/x", "kept"))?;
+    ensure!(home.container("shop-db")?.container == before, "it was created again");
+    says("godwit down --volumes", "shop-db removed s2")
+}

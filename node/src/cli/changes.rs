@@ -5,7 +5,7 @@ use crate::project::summary;
 use crate::terminal::output::Out;
 use crate::terminal::output::table::{or_dash, table};
 
-/// A script gets three columns from a run that succeeds.
+/// A script gets three columns from a run that succeeds and skips nothing.
 pub fn changes_table(changes: &[ProjectChange], out: Out) -> String {
     let result = |change: &ProjectChange| match change.outcome {
         None | Some(ChangeOutcome::Done) => None,
@@ -13,16 +13,19 @@ pub fn changes_table(changes: &[ProjectChange], out: Out) -> String {
         Some(ChangeOutcome::RolledBack) => Some("rolled back"),
         Some(ChangeOutcome::NotDone) => Some("not done"),
     };
-    let has_results = changes.iter().any(|change| result(change).is_some());
+    let has_results = changes.iter().any(|change| change.action != Action::Skipped && result(change).is_some());
+    let has_reasons = changes.iter().any(|change| change.reason.is_some());
     let has_summaries = out.is_terminal() && changes.iter().any(|change| change.action == Action::Revised);
     let row = |change: &ProjectChange| {
         let mut row = vec![change.container.clone(), action(change), or_dash(change.site.clone())];
         row.extend(has_results.then(|| result(change).unwrap_or("done").to_owned()));
         row.extend(has_summaries.then(|| or_dash((change.action == Action::Revised).then(|| summary(change)))));
+        row.extend(has_reasons.then(|| or_dash(change.reason.clone())));
         row
     };
     let mut header = vec!["CONTAINER", "ACTION", "SITE"];
     header.extend(has_results.then_some("RESULT").into_iter().chain(has_summaries.then_some("CHANGES")));
+    header.extend(has_reasons.then_some("REASON"));
     table(&header, &changes.iter().map(row).collect::<Vec<_>>())
 }
 
@@ -59,9 +62,12 @@ mod tests {
             (Action::Created, ChangeOutcome::RolledBack, "web create - rolled back"),
             (Action::Removed, ChangeOutcome::NotDone, "web remove - not done"),
             (Action::Revised, ChangeOutcome::RolledBack, "web revised - rolled back"),
+            (Action::Skipped, ChangeOutcome::NotDone, "web skipped - faro does not answer"),
         ] {
             let (container, outcome) = ("web".to_owned(), Some(outcome));
-            let change = ProjectChange { container, action, site: None, changes: Vec::new(), restarts: false, outcome };
+            let reason = (action == Action::Skipped).then(|| "faro does not answer".to_owned());
+            let change =
+                ProjectChange { container, action, site: None, changes: Vec::new(), restarts: false, outcome, reason };
             let text = changes_table(&[change], Out { json: true });
             assert_eq!(text.lines().nth(1).unwrap().split_whitespace().collect::<Vec<_>>().join(" "), expected);
         }

@@ -170,3 +170,37 @@ async fn deploy_and_apply_take_clients_by_name_or_id() {
     // Only those who may see the whole site can list the clients.
     assert_eq!(typed(&format!("deploy --client {stranger} a"), with_car).await.count("GET /v1/clients"), 0);
 }
+
+/// The project `shop`, with `cam` at this site and `cam2` at faro, which does not answer. Every deployment is refused.
+fn shop_without_faro(request: &str, _: usize) -> Answer {
+    let mut own = fake::containers();
+    own.retain(|one| one.name != "redis");
+    own.iter_mut().for_each(|one| one.project = Some("shop".to_owned()));
+    match request {
+        _ if request.contains(&own[1].container.to_string()) => Err(Kind::Unavailable),
+        "GET /v1/containers" => Ok(json!(own)),
+        "GET /v1/sites" => Ok(json!(fake::sites())),
+        _ if request.ends_with("/stop") || request.starts_with("DELETE") => Ok(Value::Null),
+        _ => with_car(request, 0),
+    }
+}
+
+#[tokio::test]
+async fn apply_names_a_silent_site_and_the_flag_that_skips_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("compose.yaml");
+    std::fs::write(&file, "services: { far: { image: a, container_name: cam2 } }").unwrap();
+    let line = format!("apply -p shop -f {}", file.display());
+    let error = typed(&line, shop_without_faro).await.error.unwrap();
+    assert!(error.contains("faro") && error.contains("--skip-unreachable"), "{error}");
+    let Outcome { requests, error } = typed(&format!("{line} --skip-unreachable"), shop_without_faro).await;
+    assert_eq!(error, None);
+    assert!(requests.iter().all(|(request, _)| request.starts_with("GET")), "it has changed something");
+}
+
+#[tokio::test]
+async fn down_goes_on_past_a_silent_site_and_fails_at_the_end() {
+    let outcome = typed("down -p shop", shop_without_faro).await;
+    assert_eq!(outcome.count(&format!("DELETE /v1/containers/{}", fake::containers()[0].container)), 1);
+    assert!(outcome.error.unwrap().contains("cam2 at faro"));
+}

@@ -23,7 +23,7 @@ impl Plan<'_> {
             |name: &String| self.steps.iter().any(|step| step.wanted.options.named_volumes.contains_key(name));
         volumes::warn_of_namesakes(&list, is_mounted);
         for VolumeView { name, container, .. } in &list.volumes {
-            if container.is_none() && is_written_by(project, name) && !is_mounted(name) {
+            if container.is_none() && is_written_by(project, name) && !is_mounted(name) && !self.skipped.mounts(name) {
                 eprintln!("note: no service sees the volume {name}; `godwit cp --volume` fetches its files");
             }
         }
@@ -53,7 +53,8 @@ impl Step<'_> {
                 return Err(self.refusal(
                     name,
                     reason,
-                    "bring that site back, or start without the data: `--leave-volumes`",
+                    "bring that site back, leave the service out with `--skip-unreachable`, or start without the data: \
+                     `--leave-volumes`",
                 ));
             }
             let is_chosen = self.service.deploy.site.is_some() || found.iter().any(|one| one.container.is_some());

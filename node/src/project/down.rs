@@ -1,8 +1,9 @@
 //! Removes a project's containers, and those of its volumes that are to go with them.
 
 use super::containers::{containers_of, joiners_first, remove, spec_of};
-use super::removal;
-use crate::api::view::{ChangeOutcome, ProjectChange, SpecView};
+use super::unreachable::{is_silence, no_answer, silent_owners};
+use super::{Report, removal};
+use crate::api::view::{ChangeOutcome, ContainerView, ProjectChange, SpecView};
 use crate::client::{ApiClient, volumes};
 use crate::compose::Project;
 use crate::deployment::mounts::{is_private_copy, is_written_by};
@@ -10,13 +11,14 @@ use crate::options::is_unnamed_of;
 use crate::terminal::error::CliError;
 use crate::terminal::output::Out;
 
+/// A container whose site does not answer stays, with its volumes, and makes the run fail at its end.
 pub async fn down(
     api: &ApiClient,
     project: Project,
     tenant: Option<&str>,
     with_volumes: bool,
     out: Out,
-) -> Result<Vec<ProjectChange>, CliError> {
+) -> Result<Report, CliError> {
     volumes::warn_of_namesakes(&volumes::list(api, tenant, out).await?, |name| {
         is_written_by(&project.name, name)
             || name.starts_with(&format!("{}_", project.name))
@@ -25,6 +27,10 @@ pub async fn down(
     let mut existing = containers_of(api, &project.name, tenant).await?;
     // A service goes before those that it depends on.
     existing.sort_by_key(|one| std::cmp::Reverse(project.container_names.iter().position(|name| *name == one.name)));
+    let (silent, mut left) = (silent_owners(api, &existing).await, Vec::<ProjectChange>::new());
+    for away in existing.extract_if(.., |one| silent.contains(&one.owner)) {
+        left.push(left_over(&away, ChangeOutcome::NotDone, no_answer(&away.owner_name)));
+    }
     joiners_first(api, &mut existing).await;
     let (mut changes, mut prefixes, mut named) = (Vec::new(), Vec::new(), project.volumes);
     for container in &existing {
@@ -34,29 +40,48 @@ pub async fn down(
                 options.named_volumes.into_keys().filter(|name| name.starts_with(&format!("{}_", project.name))),
             );
         }
-        remove(api, container).await?;
-        changes.push(removal(container, Some(ChangeOutcome::Done)));
+        match remove(api, container).await {
+            Ok(()) => changes.push(removal(container, Some(ChangeOutcome::Done))),
+            Err(error) if is_silence(container, &error) => {
+                left.push(left_over(container, ChangeOutcome::Failed, error.to_string()));
+            }
+            Err(error) => return Err(error.into()),
+        }
     }
     named.retain(|name| !project.external_volumes.contains(name));
     let is_due = |name: &String| {
         prefixes.iter().any(|prefix| is_unnamed_of(prefix, name)) || with_volumes && named.contains(name)
     };
-    let mut kept: Vec<String> = volumes::list(api, tenant, out)
-        .await?
-        .volumes
-        .into_iter()
-        .filter(|one| one.container.is_none())
-        .map(|one| one.name)
-        .collect();
+    let all = volumes::list(api, tenant, out).await?.volumes;
+    let is_left = |user: &String| left.iter().any(|change| change.container == *user);
+    let is_held = |name: &String| all.iter().any(|one| one.name == *name && one.container.iter().any(is_left));
+    let mut kept: Vec<String> =
+        all.iter().filter(|one| one.container.is_none() && !is_held(&one.name)).map(|one| one.name.clone()).collect();
     kept.dedup();
     for name in kept.into_iter().filter(is_due) {
         volumes::remove(api, tenant, &name).await?;
     }
     remove_copies(api, &project.name, tenant, out).await?;
+    let failure = (!left.is_empty()).then(|| incomplete(&project.name, &left));
+    changes.append(&mut left);
     if changes.is_empty() {
         out.remark(&format!("the project `{}` has no containers", project.name));
     }
-    Ok(changes)
+    Ok(Report { changes, failure })
+}
+
+fn left_over(container: &ContainerView, outcome: ChangeOutcome, reason: String) -> ProjectChange {
+    ProjectChange { reason: Some(reason), ..removal(container, Some(outcome)) }
+}
+
+fn incomplete(project: &str, left: &[ProjectChange]) -> CliError {
+    let place = |one: &ProjectChange| format!("{} at {}", one.container, one.site.as_deref().unwrap_or_default());
+    let places: Vec<String> = left.iter().map(place).collect();
+    CliError::Input {
+        what: format!("the project `{project}`"),
+        reason: format!("these containers are left, with their volumes: {}", places.join(", ")),
+        remedy: "remove the project again when their sites answer; `godwit abandon` gives up a lost site".to_owned(),
+    }
 }
 
 /// Deletes a project's read-only copies, and names the volumes with its containers' writes. Docker deletes no bound path either.

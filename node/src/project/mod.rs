@@ -13,6 +13,7 @@ mod plan;
 mod request;
 mod restore;
 mod revise;
+mod unreachable;
 
 use std::collections::BTreeSet;
 
@@ -20,6 +21,7 @@ use godwit_protocol::Millis;
 
 use crate::api::view::{ChangeOutcome, ContainerView, ProjectAction as Action, ProjectChange};
 use crate::client::ApiClient;
+use crate::client::containers::pending_note;
 use crate::compose::{Project, Service};
 use crate::terminal::error::CliError;
 use crate::terminal::output::Out;
@@ -37,6 +39,7 @@ pub struct ApplyFlags {
     pub remove_orphans: bool,
     pub force_recreate: bool,
     pub leave_volumes: bool,
+    pub skip_unreachable: bool,
     pub dry_run: bool,
     pub skip_images: bool,
     pub build: bool,
@@ -60,7 +63,15 @@ pub struct Report {
 
 fn removal(container: &ContainerView, outcome: Option<ChangeOutcome>) -> ProjectChange {
     let (container, site) = (container.name.clone(), Some(container.owner_name.clone()));
-    ProjectChange { container, action: Action::Removed, site, changes: Vec::new(), restarts: false, outcome }
+    ProjectChange {
+        container,
+        action: Action::Removed,
+        site,
+        changes: Vec::new(),
+        restarts: false,
+        outcome,
+        reason: None,
+    }
 }
 
 /// Checks a project, and applies it unless this is a dry run. After an error nothing has changed.
@@ -77,11 +88,25 @@ pub async fn apply(api: &ApiClient, project: &Project, flags: &ApplyFlags, out: 
     let orphans = plan.orphans.iter().enumerate();
     let removals =
         orphans.map(|(index, one)| removal(one, (index < plan.orphans_removed).then_some(ChangeOutcome::Done)));
-    let mut changes: Vec<_> = removals.chain(plan.steps.iter().map(Step::change)).collect();
+    let mut changes: Vec<_> =
+        removals.chain(plan.steps.iter().map(Step::change)).chain(plan.skipped.changes()).collect();
     for ProjectChange { action, outcome, .. } in changes.iter_mut().filter(|_| !flags.dry_run) {
         outcome.get_or_insert(if *action == Action::Unchanged { ChangeOutcome::Done } else { ChangeOutcome::NotDone });
     }
+    if !flags.dry_run {
+        note_pending(api, &project.name, &changes, flags).await;
+    }
     Ok(Report { changes, failure })
+}
+
+/// Prints one note for all containers whose changes of this run the ledger does not have yet.
+async fn note_pending(api: &ApiClient, project: &str, changes: &[ProjectChange], flags: &ApplyFlags) {
+    let is_changed = |name: &str| changes.iter().any(|change| change.container == name && change.action.deploys());
+    let mut all = containers::containers_of(api, project, flags.tenant.as_deref()).await.unwrap_or_default();
+    all.retain(|one| is_changed(&one.name));
+    if let Some(note) = pending_note(&all) {
+        eprintln!("{note}");
+    }
 }
 
 fn of_service(service: &Service, error: CliError) -> CliError {

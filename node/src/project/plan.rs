@@ -6,6 +6,7 @@ use godwit_protocol::bounded::List;
 use super::conflicts::{group_of, joins};
 use super::containers::{spec_of, tenants_containers};
 use super::request::{self, IMAGE};
+use super::unreachable::{Skipped, suggest_flag};
 use super::{Action, ApplyFlags, images, of_service};
 use crate::api::view::{ChangeOutcome, ContainerState, ContainerView, Deploy, ProjectChange, SiteView, SpecView};
 use crate::client::defaults::SiteDefaults;
@@ -67,6 +68,8 @@ pub(super) struct Plan<'a> {
     pub spared: Vec<Deployed>,
     /// The tenant's containers outside the project.
     pub strangers: Vec<ContainerView>,
+    /// The services and orphans that stay as they are, because a site does not answer.
+    pub skipped: Skipped,
 }
 
 impl<'a> Plan<'a> {
@@ -77,7 +80,7 @@ impl<'a> Plan<'a> {
         flags: &ApplyFlags,
         out: Out,
     ) -> Result<Self, CliError> {
-        let mut plan = Self::survey(api, project, flags).await?;
+        let mut plan = Self::survey(api, project, flags, out).await?;
         plan.add_deployments(api, out).await?;
         plan.check_data(api, &project.name, flags, out).await?;
         for step in &mut plan.steps {
@@ -105,15 +108,19 @@ impl<'a> Plan<'a> {
     }
 
     /// Matches the services with the present containers. No step deploys yet.
-    async fn survey(api: &ApiClient, project: &'a Project, flags: &ApplyFlags) -> Result<Self, CliError> {
+    async fn survey(api: &ApiClient, project: &'a Project, flags: &ApplyFlags, out: Out) -> Result<Self, CliError> {
         let (tenant, all) = tenants_containers(api, flags.tenant.as_deref()).await?;
-        let (mut own, strangers): (Vec<_>, _) =
+        let (mut own, strangers): (Vec<ContainerView>, _) =
             all.into_iter().partition(|one| one.project.as_ref() == Some(&project.name));
         let (images, defaults) = (images::list(api).await, SiteDefaults::of(api).await?);
         let forced = flags.force_recreate.then_some("`--force-recreate` is given");
         let recreates_all = forced.or((!defaults.has_rules_3).then_some("a change in place needs `godwit upgrade`"));
-        let mut plan = Self { tenant, strangers, recreates_all, ..Self::default() };
+        let skipped = Skipped::find(api, project, &own, tenant.as_deref(), flags, out).await?;
+        let mut plan = Self { tenant, strangers, recreates_all, skipped, ..Self::default() };
         for service in &project.services {
+            if plan.skipped.has(&service.container_name()) {
+                continue;
+            }
             let tenant = flags.tenant.as_deref().map(|name| text::plain(name, "--tenant")).transpose()?;
             let clients = vehicles::resolve(api, &service.clients).await;
             let clients = List::first(clients.map_err(|error| of_service(service, error.into()))?);
@@ -148,23 +155,26 @@ impl<'a> Plan<'a> {
             });
         }
         for view in own {
-            let spec = spec_of(api, &view).await;
-            let first = spec.as_ref().ok().and_then(|spec| spec.options.labels.get(REPLICA_OF)).unwrap_or(&view.name);
+            let spec = if plan.skipped.is_silent(&view) { None } else { Some(spec_of(api, &view).await) };
+            let known = spec.as_ref().and_then(|spec| spec.as_ref().ok());
+            let first = known.and_then(|spec| spec.options.labels.get(REPLICA_OF)).unwrap_or(&view.name);
             let (is_surplus, is_orphan) =
                 (project.first_replicas.contains(first), !project.container_names.contains(first));
-            if is_surplus || is_orphan && (flags.remove_orphans || project.removes_orphans) {
-                // Its site must answer, and obey this one.
-                if view.state != ContainerState::Failed {
+            let is_due = is_surplus || is_orphan && (flags.remove_orphans || project.removes_orphans);
+            let is_skipped = plan.skipped.has(&view.name) || is_due && plan.skipped.spare(&view, known, flags)?;
+            if is_due && !is_skipped {
+                // Its site must obey this one.
+                if let Some(spec) = spec.filter(|_| view.state != ContainerState::Failed) {
                     plan.leaving.push(Deployed { view: view.clone(), spec: spec? });
                 }
                 plan.orphans.push(view);
                 continue;
             }
-            if is_orphan && !project.ignores_orphans {
+            if is_orphan && !is_skipped && !project.ignores_orphans {
                 eprintln!("note: {} is no longer in the file; `--remove-orphans` removes it", view.name);
             }
             // Its site may be away, which does not concern the services.
-            plan.spared.extend(spec.ok().map(|spec| Deployed { view, spec }));
+            plan.spared.extend(spec.and_then(Result::ok).map(|spec| Deployed { view, spec }));
         }
         plan.keep_groups();
         for Step { service, wanted, old, has_settings, .. } in &mut plan.steps {
@@ -218,6 +228,7 @@ impl<'a> Plan<'a> {
             renewed
                 .extend((step.action == Action::Created || step.change().restarts).then(|| step.service.name.clone()));
         }
+        self.skipped.note_missed_restarts(&renewed);
     }
 
     /// Whether a step's container is in the network namespace of one that this run replaces.
@@ -253,7 +264,8 @@ impl<'a> Plan<'a> {
         if let Some(group) = group_of(&self.steps[index].wanted.options) {
             self.steps[index].wanted.site = self.site_of_group(api, group, &self.steps[index]).await?;
         }
-        Ok(api.post_empty_with(CHECK, &[("skip_image", true.to_string())], &self.steps[index].wanted).await?)
+        let query = [("skip_image", true.to_string())];
+        Ok(api.post_empty_with(CHECK, &query, &self.steps[index].wanted).await.map_err(suggest_flag)?)
     }
 
     /// The site to which a member's container, volume or setting ties the whole group.
@@ -287,6 +299,7 @@ impl Step<'_> {
             changes: self.changes.clone(),
             restarts: self.restarts || action == Action::Recreated,
             outcome: self.outcome,
+            reason: None,
         }
     }
 

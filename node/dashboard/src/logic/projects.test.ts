@@ -10,3 +10,7 @@ test("a step reads as done only if it was done", () => {
     "not done",
   ]);
 });
+
+test("a skipped step reads the same in the plan and after the run", () => {
+  expect(stepOf({ action: "skipped", outcome: "not-done" })).toEqual(stepOf({ action: "skipped" }));
+});

@@ -18,6 +18,7 @@ export function stepOf({ action, outcome }: Pick<Schemas["ProjectChange"], "acti
   label: string;
   tone: Tone;
 } {
+  if (action === "skipped") return { label: action, tone: "warn" };
   if (!outcome || action === "unchanged") return PLANNED[action] ?? { label: action, tone: "idle" };
   if (outcome === "done") return { label: action, tone: "good" };
   return { label: outcome.replace("-", " "), tone: outcome === "not-done" ? "idle" : "bad" };

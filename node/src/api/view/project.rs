@@ -35,6 +35,9 @@ pub(crate) struct ProjectFile {
     /// Whether to remove the project's containers that are no longer in the file.
     #[serde(default)]
     pub remove_orphans: bool,
+    /// Whether to leave the services at sites that do not answer as they are, and change the others.
+    #[serde(default)]
+    pub skip_unreachable: bool,
 }
 
 /// A request to remove a project's containers. Its named volumes stay.
@@ -107,6 +110,9 @@ pub(crate) struct ProjectChange {
     /// The result of the action; absent in a plan.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outcome: Option<ChangeOutcome>,
+    /// Why it is skipped, or was not removed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
 }
 
 /// The action on one container of a project.
@@ -127,6 +133,8 @@ pub(crate) enum ProjectAction {
     Updated,
     Unchanged,
     Removed,
+    /// It is left as it is, because a site does not answer.
+    Skipped,
 }
 
 /// The result of an action. After `rolled-back` the container has its former settings.

@@ -33,6 +33,9 @@ pub struct ApplyArgs {
     /// Start services even without their data: that of a changed bind, or at a site that does not answer
     #[arg(long)]
     pub leave_volumes: bool,
+    /// Change the services at the sites that answer, and list the others and those that need them
+    #[arg(long)]
+    pub skip_unreachable: bool,
     /// No effect: services always run in the background
     #[arg(long, short)]
     pub detach: bool,
@@ -59,7 +62,16 @@ pub struct ApplyArgs {
 impl ApplyArgs {
     fn flags(&self) -> ApplyFlags {
         let Self {
-            remove_orphans, force_recreate, leave_volumes, dry_run, skip_images, build, no_build, timeout, ..
+            remove_orphans,
+            force_recreate,
+            leave_volumes,
+            skip_unreachable,
+            dry_run,
+            skip_images,
+            build,
+            no_build,
+            timeout,
+            ..
         } = *self;
         let tenant = self.project.tenant.clone();
         ApplyFlags {
@@ -67,6 +79,7 @@ impl ApplyArgs {
             remove_orphans,
             force_recreate,
             leave_volumes,
+            skip_unreachable,
             dry_run,
             skip_images,
             build,

@@ -5,13 +5,14 @@ use clap::Args;
 use crate::cli::changes::changes_table;
 use crate::client::ApiClient;
 use crate::compose::ProjectArgs;
-use crate::project;
+use crate::project::{self, Report};
 use crate::terminal::error::CliError;
 use crate::terminal::output::Out;
 
 /// Arguments of `godwit down`.
 #[derive(Args, Debug)]
-#[command(after_help = "Examples:\n  godwit down\n  godwit down -p shop --volumes")]
+#[command(after_help = "Examples:\n  godwit down\n  godwit down -p shop --volumes\n\n\
+    A container whose site does not answer stays, with its volumes. The others are removed, and the command then fails.")]
 pub struct DownArgs {
     /// The project
     #[command(flatten)]
@@ -26,6 +27,8 @@ pub async fn down(api: &ApiClient, args: &DownArgs, out: Out) -> Result<(), CliE
     // Only the file says which volumes are external.
     let project =
         args.project.outline().or_else(|error| args.project.named().filter(|_| !args.volumes).ok_or(error))?;
-    let changes = project::down(api, project, args.project.tenant.as_deref(), args.volumes, out).await?;
-    out.show(&changes, |changes| changes_table(changes, out))
+    let Report { changes, failure } =
+        project::down(api, project, args.project.tenant.as_deref(), args.volumes, out).await?;
+    let shown = out.show(&changes, |changes| changes_table(changes, out));
+    failure.map_or(shown, Err)
 }

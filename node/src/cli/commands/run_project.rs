@@ -28,6 +28,7 @@ pub async fn run() -> Result<(), CliError> {
     let flags = ApplyFlags {
         tenant: file.tenant.clone(),
         remove_orphans: file.remove_orphans,
+        skip_unreachable: file.skip_unreachable,
         dry_run: kind == ProjectRunKind::Plan,
         no_build: true,
         timeout: project::TIMEOUT,
@@ -39,9 +40,7 @@ pub async fn run() -> Result<(), CliError> {
     out.json_line(&project.as_ref().map(|project| &project.name).map_err(problem))?;
     let report = match kind {
         ProjectRunKind::Plan | ProjectRunKind::Apply => project::apply(&api, &project?, &flags, out).await,
-        ProjectRunKind::Down => project::down(&api, project?, flags.tenant.as_deref(), false, out)
-            .await
-            .map(|changes| Report { changes, failure: None }),
+        ProjectRunKind::Down => project::down(&api, project?, flags.tenant.as_deref(), false, out).await,
     };
     let Report { changes, failure } =
         report.unwrap_or_else(|error| Report { changes: Vec::new(), failure: Some(error) });

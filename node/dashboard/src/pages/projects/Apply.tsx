@@ -40,6 +40,7 @@ const fileOf = (fields: Fields): Schemas["ProjectFile"] => ({
   tenant: fields.optional("tenant"),
   profiles: wordsOf(fields.text("profiles")),
   remove_orphans: fields.text("remove_orphans") !== "",
+  skip_unreachable: fields.text("skip_unreachable") !== "",
 });
 
 function Steps() {
@@ -119,6 +120,7 @@ function Inputs() {
             <TenantInput initial={address.get("tenant")} />
           </div>
           <Checkbox name="remove_orphans" label="Remove the project's containers that the file no longer has" />
+          <Checkbox name="skip_unreachable" label="Skip the services at sites that do not answer" />
         </div>
       </Card>
     </>

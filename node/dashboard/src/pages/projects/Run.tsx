@@ -81,6 +81,7 @@ function Steps({ run }: { run: Run }) {
           cell: ({ changes, restarts }) =>
             changes.length > 0 ? `${changesText(changes)} (${restarts ? "with" : "without"} a restart)` : NONE,
         },
+        run.changes.some((row) => row.reason) && { title: "Reason", cell: (row) => row.reason ?? NONE },
       ]}
     />
   );
