@@ -267,7 +267,32 @@ impl Site {
         Ok(format!("/proc/{}/root/proc", self.init()?).into())
     }
 
-    /// Its address on the network between the sites.
+    /// Gives it another address in `10.99.0.0/24`, at once and for its later starts.
+    ///
+    /// # Errors
+    /// When another site has that address.
+    pub fn change_address(&self, address: &str) -> Result<()> {
+        run(self.lab.command().args(["address", &self.name, address])).map(drop)
+    }
+
+    /// Shifts the wall clock of `godwit` in this site from the true time. A daemon that was started before the site's first
+    /// shift, which may be 0, keeps the true time until it is restarted.
+    ///
+    /// # Errors
+    /// When the lab refuses.
+    pub fn shift_clock(&self, seconds: i64) -> Result<()> {
+        run(self.lab.command().args(["clock", &self.name, &seconds.to_string()])).map(drop)
+    }
+
+    /// Replaces its `/etc/godwit` and `/var/lib/godwit` by a copy of another site's. Neither daemon may be running.
+    ///
+    /// # Errors
+    /// When either site is off.
+    pub fn clone_disk_of(&self, original: &Self) -> Result<()> {
+        run(self.lab.command().args(["clone", &original.name, &self.name])).map(drop)
+    }
+
+    /// Its address on the network between the sites, before any [`Site::change_address`].
     #[must_use]
     pub fn address(&self) -> String {
         format!("10.99.0.{}", &self.name[1..])

@@ -3,7 +3,31 @@
 
 BACKBONE_IP=10.99.0.254
 
-site_ip() { echo "10.99.0.${1#s}"; }
+site_ip() { cat "$RUN/sites/$1/address" 2>/dev/null || echo "10.99.0.${1#s}"; }
+
+# As a new DHCP lease would: the old address goes, and with it the routes that needed it.
+address_command() {
+  [ $# -eq 2 ] || die "address: SITE and ADDRESS"
+  check_root
+  check_site "$1"
+  [[ $2 =~ ^10\.99\.0\.([1-9][0-9]{0,2})$ ]] && [ "${BASH_REMATCH[1]}" -le 253 ] || die "address '$2': from 10.99.0.1 to 10.99.0.253"
+  take_lock
+  local site pid old prefix
+  for site in $(sites); do
+    [ "$site" = "$1" ] || [ "$(site_ip "$site")" != "$2" ] || die "address: $site has $2"
+  done
+  old=$(site_ip "$1")
+  echo "$2" >"$RUN/sites/$1/address"
+  pid=$(site_pid "$1") && [ "$old" != "$2" ] || return 0
+  prefix=$(nsenter --target "$pid" --net -- ip -o -4 addr show dev eth0 to "$old" | sed 's|.*/\([0-9]*\) .*|\1|')
+  {
+    echo "addr del $old/$prefix dev eth0"
+    echo "addr add $2/$prefix dev eth0"
+    [ "$prefix" != 32 ] || printf '%s\n' "route replace $BACKBONE_IP dev eth0" "route replace default via $BACKBONE_IP"
+  } | nsenter --target "$pid" --net -- ip -batch -
+  access_unplug "$1"
+  access_plug "$1" "$pid"
+}
 
 backbone_make() {
   [ ! -e "/run/netns/$NETNS" ] || return 0

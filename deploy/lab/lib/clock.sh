@@ -1,0 +1,27 @@
+# shellcheck shell=bash
+# Shifts the wall clock of `godwit` in one site. All sites share the kernel's clock, so `lab exec` preloads clock.c there.
+
+clock_command() {
+  [ $# -eq 2 ] || die "clock: SITE and OFFSET"
+  check_root
+  check_site "$1"
+  [[ $2 =~ ^([+-]?)(0|[1-9][0-9]{0,9})([smhd]?)$ ]] || die "clock: offset '$2': for example +90, -10m or +1d"
+  local seconds=${BASH_REMATCH[1]}${BASH_REMATCH[2]}
+  case ${BASH_REMATCH[3]} in
+    m) seconds=$((seconds * 60)) ;;
+    h) seconds=$((seconds * 3600)) ;;
+    d) seconds=$((seconds * 86400)) ;;
+  esac
+  take_lock
+  if [ ! -e "$RUN/bin/clock.so" ]; then
+    command -v cc >/dev/null || die "missing command; install it: apt-get install gcc libc6-dev"
+    cc -O2 -shared -fPIC -o "$RUN/bin/clock.so" "$LAB_HOME/clock.c" -ldl -lpthread || die "clock.c does not compile"
+  fi
+  # In place and at a fixed width, because running daemons have the file mapped.
+  printf '%20d\n' "$seconds" 1<>"$RUN/bin/clock-$1"
+}
+
+# clock_environment SITE: the variables for its commands, one on each line; none if its clock was never shifted.
+clock_environment() {
+  [ ! -e "$RUN/bin/clock-$1" ] || printf '%s\n' LD_PRELOAD=/opt/godwit/clock.so "GODWIT_LAB_CLOCK=/opt/godwit/clock-$1"
+}
