@@ -6,7 +6,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::attributes::Tag;
-use crate::bounded::List;
+use crate::bounded::{List, Text};
 use crate::capacity::Capacity;
 use crate::id::{Hash, SiteId};
 use crate::parameters::{Definition, Parameters};
@@ -80,6 +80,15 @@ pub struct Summary {
 
 impl Tag for Summary {
     const TAG: u16 = 57;
+    const CRITICAL: bool = false;
+}
+
+/// The multiaddresses at which a site listens now. Its announcements and summaries have them if the ledger lacks any.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct PresentAddresses(pub List<Text<80>, 6>);
+
+impl Tag for PresentAddresses {
+    const TAG: u16 = 63;
     const CRITICAL: bool = false;
 }
 

@@ -20,6 +20,7 @@ use tokio_util::task::TaskTracker;
 use tracing::debug;
 
 use super::NetEvent;
+use super::addresses::learn_announced;
 use super::metrics::{Channel, Metrics};
 use super::peers::PeerTable;
 use super::refusal::Refusal;
@@ -179,7 +180,7 @@ pub(super) struct Verdict {
     pub(super) id: MessageId,
     pub(super) from: PeerId,
     pub(super) acceptance: MessageAcceptance,
-    /// Who is reached through other relays than before, by this message.
+    /// Who is reached through other relays or at other addresses than before, by this message.
     pub(super) moved: Option<PeerId>,
 }
 
@@ -235,7 +236,11 @@ impl Verifier {
                         (MessageAcceptance::Accept, moved)
                     }
                     Ok(Passed::Summary(checked)) => (MessageAcceptance::Accept, checked.moved),
-                    Ok(Passed::Record(_) | Passed::Announcement(_)) => (MessageAcceptance::Accept, None),
+                    Ok(Passed::Announcement(announcement)) => (
+                        MessageAcceptance::Accept,
+                        learn_announced(&self.peers, &announcement.author, &announcement.body),
+                    ),
+                    Ok(Passed::Record(_)) => (MessageAcceptance::Accept, None),
                     Err(what) => (acceptance(*what), None),
                 };
                 let verdict = Verdict { id, from, acceptance, moved };

@@ -15,12 +15,14 @@
 //! Members connect directly or, behind NAT, through one other member as a relay: see `reach.rs`. In a large mesh a site keeps
 //! only some connections: see [`Endpoint::keep`].
 
+mod addresses;
 mod admission;
 mod buffers;
 pub mod client;
 mod direct;
 mod gossip;
 pub mod identity;
+mod instances;
 pub mod invited;
 pub mod metrics;
 mod neighbours;
@@ -39,6 +41,7 @@ pub mod testing;
 #[cfg(test)]
 mod tests;
 mod transport;
+mod twins;
 mod usage;
 
 use std::collections::{BTreeSet, HashMap};
@@ -56,13 +59,13 @@ use godwit_protocol::report::Report;
 use godwit_protocol::version::Announcement;
 use godwit_protocol::{ClientId, Malformed, MeshId, SiteId, Verified, encode};
 use libp2p::gossipsub::PublishError as GossipError;
-use libp2p::multiaddr::Protocol as AddressPart;
-use libp2p::{Multiaddr, PeerId, TransportError, identify, identity as keys, mdns};
+use libp2p::{Multiaddr, PeerId, TransportError, identify, mdns};
 use tokio::io::AsyncReadExt;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+pub use self::addresses::AddressBook;
 pub use self::direct::{Frame, PACKET_BYTES_MAX, SendError};
 pub use self::peers::{MemberInfo, MemberSet, Standing};
 pub use self::reach::{ALONE_PROBLEM, ALONE_REMEDY, Reach, Settings as ReachSettings};
@@ -70,6 +73,7 @@ pub use self::refusal::Refusal;
 pub use self::stream::{OpenError, PeerStream, Protocol, framing, greet};
 pub use self::summaries::SUMMARY_REPORT_MAX;
 pub use self::transport::BuildError;
+pub use self::twins::{TwinOutcome, TwinReport};
 
 use self::direct::{Inbound, Links};
 use self::gossip::{Kind, Topics, Verifier};
@@ -80,6 +84,7 @@ use self::report::Reports;
 use self::stream::Acceptor;
 use self::summaries::Summaries;
 use self::swarm::{Behaviour, Command, Dialler, Parts, State, Task, Wires};
+use self::twins::Twins;
 
 /// Events waiting for the consumer; the bytes of ledger frames among them are bounded per peer.
 const EVENTS_MAX: usize = 1024;
@@ -223,6 +228,7 @@ struct Inner {
     members: watch::Sender<MemberSet>,
     kept: watch::Sender<Option<BTreeSet<SiteId>>>,
     summaries: Summaries,
+    twins: Arc<Twins>,
     failover: Arc<OnceLock<mpsc::Sender<NetEvent>>>,
     clients: Arc<ClientChanges>,
     listening: watch::Receiver<Vec<Multiaddr>>,
@@ -254,12 +260,14 @@ impl Endpoint {
         let own = keys.public().to_peer_id();
         let (peers, metrics, topics) = (PeerTable::default(), Metrics::default(), Topics::of(&config.mesh));
         let protocol_version = format!("godwit/1/{}", config.mesh);
+        let twins = Arc::new(Twins::new(config.key.clone(), config.mesh));
+        let identify = identify::Config::new(protocol_version.clone(), keys.public()).with_cache_size(0);
         let (transport, relayed) = transport::relayed(&keys)?;
         let behaviour = Behaviour::new(Parts {
             own,
             peers: peers.clone(),
             metrics: metrics.clone(),
-            identify: identify_config(&protocol_version, &keys),
+            identify: identify.with_agent_version(twins.incarnation()),
             gossip: gossip::behaviour(&topics)?,
             mdns: config
                 .mdns
@@ -303,7 +311,7 @@ impl Endpoint {
             tasks.clone(),
             cancel.clone(),
         ));
-        let seeds = known_seeds(&peers, config.peers);
+        let seeds = addresses::known_seeds(&peers, config.peers);
         let task = Task {
             own,
             swarm,
@@ -313,6 +321,7 @@ impl Endpoint {
             protocol_version,
             seeds,
             links: Arc::clone(&links),
+            twins: Arc::clone(&twins),
             wires: Wires {
                 commands: obeyed,
                 members: members_seen,
@@ -339,6 +348,7 @@ impl Endpoint {
             members,
             kept,
             summaries,
+            twins,
             failover: Arc::default(),
             clients,
             listening: addresses,
@@ -379,6 +389,8 @@ impl Endpoint {
         });
         let summaries = inner.summaries.clone();
         self.serve(Protocol::Summaries, move |_, stream| summaries.clone().serve(stream));
+        let twins = Arc::clone(&inner.twins);
+        self.serve(Protocol::Twin, move |_, stream| Arc::clone(&twins).serve(stream));
         let reports = Reports {
             mesh: inner.mesh,
             metrics: inner.metrics.clone(),
@@ -577,26 +589,4 @@ impl Endpoint {
         self.0.tasks.close();
         self.0.tasks.wait().await;
     }
-}
-
-/// The protocol version carries the mesh; the agent version is drawn anew by each process, so that peers notice a
-/// restart that the transport has not noticed yet.
-fn identify_config(protocol_version: &str, keys: &keys::Keypair) -> identify::Config {
-    let incarnation: u128 = rand::random();
-    identify::Config::new(protocol_version.to_owned(), keys.public())
-        .with_agent_version(format!("godwit/{} {incarnation:032x}", env!("CARGO_PKG_VERSION")))
-        .with_cache_size(0)
-}
-
-/// Addresses that name their peer go into the peer table; the others have to be dialled to learn who is there.
-fn known_seeds(peers: &PeerTable, addresses: Vec<Multiaddr>) -> Vec<Multiaddr> {
-    let mut seeds = Vec::new();
-    for mut address in addresses {
-        match address.pop() {
-            Some(AddressPart::P2p(peer)) => peers.learn(peer, address),
-            Some(part) => seeds.push(address.with(part)),
-            None => {}
-        }
-    }
-    seeds
 }

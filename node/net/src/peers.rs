@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use godwit_protocol::record::membership::Role;
 use godwit_protocol::{ClientId, SiteId};
@@ -22,6 +22,9 @@ use super::usage::Usage;
 
 /// Addresses kept for a peer: the ledger's, at most 8, and as many that were configured.
 const ADDRESSES_MAX: usize = 16;
+
+/// For how long an address is left out of a member's dials after another key has answered there.
+const MISLED: Duration = Duration::from_secs(60);
 
 /// What the ledger says of a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -104,6 +107,12 @@ struct Pages {
     /// Each member's last round trip, until it is taken.
     round_trips: HashMap<SiteId, Duration>,
     configured: HashMap<PeerId, Vec<Multiaddr>>,
+    /// The present addresses that members have signed.
+    announced: HashMap<PeerId, Vec<Multiaddr>>,
+    /// The members' addresses at which another key has answered, and when.
+    misled: HashMap<(PeerId, Multiaddr), Instant>,
+    /// This site's own present addresses.
+    present: Vec<Multiaddr>,
     connected: HashMap<PeerId, Way>,
     /// From which IPv4 addresses each member is connected, or was last: its kernel goes on forwarding while it is away.
     reached: HashMap<PeerId, Vec<Ipv4Addr>>,
@@ -142,9 +151,13 @@ impl PeerTable {
         let mut pages = self.write();
         pages.peers = members.iter().map(|(peer, (site, _))| (*site, *peer)).collect();
         pages.members = members;
-        let Pages { members, reached, relays, .. } = &mut *pages;
+        let Pages { members, reached, relays, announced, .. } = &mut *pages;
         reached.retain(|peer, _| members.contains_key(peer));
-        relays.retain(|peer, _| members.contains_key(peer));
+        // The table starts without members, and what was recalled must last until they are admitted.
+        if !members.is_empty() {
+            relays.retain(|peer, _| members.contains_key(peer));
+            announced.retain(|peer, _| members.contains_key(peer));
+        }
     }
 
     pub(crate) const fn usage(&self) -> &Usage {
@@ -259,19 +272,64 @@ impl PeerTable {
         self.read().members.keys().copied().collect()
     }
 
-    /// Where a member may be reached: the ledger's addresses, then configured ones.
+    /// Where a member may be reached: the addresses that it has announced, the ledger's, then configured ones.
     #[must_use]
     pub fn addresses(&self, peer: &PeerId) -> Vec<Multiaddr> {
         let pages = self.read();
         let Some((_, info)) = pages.members.get(peer) else { return Vec::new() };
-        let mut addresses = info.addresses.clone();
-        for address in pages.configured.get(peer).into_iter().flatten() {
+        let mut addresses = pages.announced.get(peer).cloned().unwrap_or_default();
+        for address in info.addresses.iter().chain(pages.configured.get(peer).into_iter().flatten()) {
             if !addresses.contains(address) {
                 addresses.push(address.clone());
             }
         }
+        // A dial ends with the first address that answers, also if another site has it by now.
+        let misleads =
+            |address: &Multiaddr| pages.misled.get(&(*peer, address.clone())).is_some_and(|at| at.elapsed() < MISLED);
+        if !addresses.iter().all(misleads) {
+            addresses.retain(|address| !misleads(address));
+        }
         addresses.truncate(ADDRESSES_MAX);
         addresses
+    }
+
+    /// Notes that another key has answered a member's dial at an address.
+    pub(crate) fn note_misled(&self, peer: PeerId, address: &Multiaddr) {
+        let address: Multiaddr = address.iter().filter(|part| !matches!(part, Protocol::P2p(_))).collect();
+        let mut pages = self.write();
+        pages.misled.retain(|_, at| at.elapsed() < MISLED);
+        pages.misled.insert((peer, address), Instant::now());
+    }
+
+    /// Replaces the addresses that a member has announced. False if they are the same.
+    pub(crate) fn set_announced(&self, peer: PeerId, addresses: Vec<Multiaddr>) -> bool {
+        self.write().announced.insert(peer, addresses.clone()) != Some(addresses)
+    }
+
+    pub(crate) fn set_present(&self, addresses: Vec<Multiaddr>) {
+        self.write().present = addresses;
+    }
+
+    pub(crate) fn present(&self) -> Vec<Multiaddr> {
+        self.read().present.clone()
+    }
+
+    /// The addresses and the relays of the members that have announced any.
+    pub(crate) fn announced_ways(&self) -> BTreeMap<SiteId, (Vec<Multiaddr>, Vec<SiteId>)> {
+        let pages = self.read();
+        let ways = pages.peers.iter().map(|(site, peer)| {
+            let relays = pages.relays.get(peer).into_iter().flatten();
+            let relays: Vec<SiteId> = relays.filter_map(|relay| site_of(relay).ok()).collect();
+            (*site, (pages.announced.get(peer).cloned().unwrap_or_default(), relays))
+        });
+        ways.filter(|(_, (addresses, relays))| !addresses.is_empty() || !relays.is_empty()).collect()
+    }
+
+    /// Restores what a member announced to an earlier process.
+    pub(crate) fn recall(&self, peer: PeerId, addresses: Vec<Multiaddr>, relays: Vec<PeerId>) {
+        let mut pages = self.write();
+        pages.announced.insert(peer, addresses);
+        pages.relays.insert(peer, relays);
     }
 
     /// Notes by whom a member says that it is relayed; gives the peer if that is news.

@@ -28,6 +28,10 @@ pub(super) const ATTEND: Duration = Duration::from_secs(2);
 const SETTLING: Duration = Duration::from_secs(6);
 /// A relay that refused, or was lost, is not asked again for so long: others may do better.
 const REFUSED: Duration = Duration::from_secs(30);
+/// The same pause for a site that has no other relay, and is cut off from the hidden sites meanwhile.
+const REFUSED_WITHOUT_OTHER: Duration = Duration::from_secs(3);
+/// For how long after its start a site dials the relays of its previous process.
+const RECALLED: Duration = Duration::from_secs(60);
 /// So often in a row nobody relays for a hidden site before its operator is told.
 const ALONE: u32 = 15;
 
@@ -93,6 +97,8 @@ pub(super) fn probing(settings: Settings) -> autonat::Config {
         throttle_server_period: Duration::from_secs(2),
         refresh_interval: Duration::from_secs(15 * 60),
         confidence_max: 1,
+        // `swarm/vantage.rs` chooses who probes.
+        use_connected: false,
         // Many a mesh lies in private networks altogether.
         only_global_ips: false,
         ..autonat::Config::default()
@@ -115,7 +121,8 @@ struct Reservation {
 impl Reservations {
     /// Which of those who offer to relay are to be asked now.
     fn choose(&mut self, offering: impl Iterator<Item = PeerId>, now: Instant) -> Vec<PeerId> {
-        self.refused.retain(|_, at| now.duration_since(*at) < REFUSED);
+        let pause = if self.held.is_empty() { REFUSED_WITHOUT_OTHER } else { REFUSED };
+        self.refused.retain(|_, at| now.duration_since(*at) < pause);
         let asked = |relay: &PeerId| self.held.values().any(|held| held.relay == *relay);
         let fresh = offering.filter(|relay| !asked(relay) && !self.refused.contains_key(relay));
         fresh.take(MAX_RELAYS.saturating_sub(self.held.len())).collect()
@@ -149,6 +156,8 @@ pub(super) struct Reaching {
     started: Instant,
     found: Option<bool>,
     reservations: Reservations,
+    /// The relays of the previous process, through which other sites still dial this one.
+    pub(super) recalled: Vec<PeerId>,
     alone: u32,
     told: watch::Sender<Reach>,
 }
@@ -156,20 +165,29 @@ pub(super) struct Reaching {
 impl Reaching {
     pub(super) fn new(settings: Settings, told: watch::Sender<Reach>) -> Self {
         let started = Instant::now();
-        Self { settings, started, found: None, reservations: Reservations::default(), alone: 0, told }
+        Self {
+            settings,
+            started,
+            found: None,
+            reservations: Reservations::default(),
+            recalled: Vec::new(),
+            alone: 0,
+            told,
+        }
     }
 
-    /// The members that relay for this site, or were asked to.
+    /// The members that relay for this site, were asked to, or did before its restart.
     pub(super) fn asked_relays(&self) -> impl Iterator<Item = PeerId> {
-        self.reservations.held.values().map(|held| held.relay)
+        self.reservations.held.values().map(|held| held.relay).chain(self.recalled.iter().copied())
     }
 
-    fn directly(&self) -> Option<bool> {
+    pub(super) fn directly(&self) -> Option<bool> {
         self.settings.reachable.or(self.found)
     }
 
     fn is_hidden(&self, now: Instant) -> bool {
-        self.directly().map_or(now.duration_since(self.started) > SETTLING, |directly| !directly)
+        let supposed = now.duration_since(self.started) > SETTLING || !self.recalled.is_empty();
+        self.directly().map_or(supposed, |directly| !directly)
     }
 }
 
@@ -179,9 +197,19 @@ impl Task {
         let now = Instant::now();
         let relays = self.reach.settings.relay_mbit > 0 && self.reach.directly() == Some(true);
         self.swarm.behaviour_mut().mesh.inner.relay.offer(relays);
+        let age = now.duration_since(self.reach.started);
+        if age > RECALLED || self.reach.directly() == Some(true) {
+            self.reach.recalled.clear();
+        }
         if self.reach.is_hidden(now) {
             let offering: HashMap<PeerId, Multiaddr> = self.state.offering().collect();
-            for relay in self.reach.reservations.choose(offering.keys().copied(), now) {
+            // The former relays come first, and get a moment to connect.
+            let (mut order, others): (Vec<PeerId>, Vec<PeerId>) =
+                offering.keys().copied().partition(|relay| self.reach.recalled.contains(relay));
+            if age > SETTLING || order.len() == self.reach.recalled.len() {
+                order.extend(others);
+            }
+            for relay in self.reach.reservations.choose(order.into_iter(), now) {
                 self.reserve(relay, offering[&relay].clone());
             }
         }
@@ -283,5 +311,15 @@ mod tests {
         assert_eq!(reservations.choose(relays.into_iter(), start), [relays[2]]);
         assert!(reservations.choose([relays[0]].into_iter(), start).is_empty());
         assert_eq!(reservations.choose([relays[0]].into_iter(), start + REFUSED), [relays[0]]);
+    }
+
+    #[test]
+    fn a_site_without_any_relay_soon_asks_a_lost_one_again() {
+        let (mut reservations, start) = (Reservations::default(), Instant::now());
+        let (relay, listener) = (PeerId::random(), ListenerId::next());
+        reservations.asked(listener, relay);
+        assert!(reservations.ended(listener, start));
+        assert!(reservations.choose([relay].into_iter(), start).is_empty());
+        assert_eq!(reservations.choose([relay].into_iter(), start + REFUSED_WITHOUT_OTHER), [relay]);
     }
 }

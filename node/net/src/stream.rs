@@ -76,6 +76,8 @@ pub enum Protocol {
     Keep,
     /// The last summaries of all members.
     Summaries,
+    /// One notice that two instances run with a key, and the answer of one of them.
+    Twin,
 }
 
 /// The version of every protocol.
@@ -146,6 +148,7 @@ impl Protocol {
             Self::Endings => "endings",
             Self::Keep => "keep",
             Self::Summaries => "summaries",
+            Self::Twin => "twin",
         }
     }
 
@@ -167,7 +170,7 @@ impl Protocol {
             Self::Pull => 24,
             // Followed logs and exec sessions hold theirs.
             Self::Command => 64,
-            Self::States | Self::Endings | Self::Proposal | Self::Keep => 4,
+            Self::States | Self::Endings | Self::Proposal | Self::Keep | Self::Twin => 4,
             Self::Join | Self::Summaries => 2,
             // Each protected container holds one.
             Self::Standby => 192,

@@ -16,6 +16,7 @@ use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tokio_util::codec::{FramedRead, FramedWrite};
 
+use crate::addresses::learn_announced;
 use crate::gossip::Kind;
 use crate::metrics::Channel;
 use crate::peers::PeerTable;
@@ -79,6 +80,7 @@ impl Summaries {
         let mut moved = None;
         if is_new {
             last.insert(site, (sequence, Bytes::copy_from_slice(bytes)));
+            learn_announced(&self.peers, &site, &announcement.body);
             moved = self.peers.set_relays(&site, &summary.capacity.relays).or_else(|| self.peers.peer(&site));
         }
         Ok(Checked { event: NetEvent::Summary { announcement, report: report.into_inner() }, is_new, moved })

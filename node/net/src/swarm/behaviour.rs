@@ -42,7 +42,7 @@ pub(crate) struct MeshBehaviour {
     identify: identify::Behaviour,
     pub(super) gossip: gossipsub::Behaviour,
     streams: libp2p_stream::Behaviour,
-    autonat: autonat::Behaviour,
+    pub(super) autonat: autonat::Behaviour,
     pub(crate) relay: Relay,
     relayed: relay::client::Behaviour,
     punch: dcutr::Behaviour,

@@ -1,6 +1,7 @@
 //! Tracks each peer's connections, direct and relayed, from establishment through identify to close, and detects restarts.
 
 use std::collections::HashMap;
+use std::net::IpAddr;
 use std::time::Instant;
 
 use libp2p::core::ConnectedPoint;
@@ -13,18 +14,17 @@ use tracing::warn;
 
 use super::{Target, Task, jitter};
 use crate::NetEvent;
+use crate::addresses::ip_of;
 use crate::peers::Way;
 use crate::refusal::Refusal;
-
-/// What identify tells us about a peer is compared, never shown; more than this is not kept.
-const AGENT_MAX: usize = 128;
+use crate::twins::INCARNATION_MAX;
 
 /// A connected peer, from its first connection to its last.
 #[derive(Default)]
 pub(super) struct Peer {
-    connections: HashMap<ConnectionId, Connection>,
+    pub(super) connections: HashMap<ConnectionId, Connection>,
     /// The incarnation that was announced as connected.
-    announced: Option<String>,
+    pub(super) announced: Option<String>,
     /// Whether it offers to relay for others.
     pub(super) relays: bool,
 }
@@ -33,14 +33,20 @@ pub(super) struct Connection {
     /// Where it leads to.
     pub(super) remote: Multiaddr,
     /// Who relays it; none if it is direct.
-    relay: Option<PeerId>,
-    /// The incarnation that identified itself on it.
-    incarnation: Option<String>,
+    pub(super) relay: Option<PeerId>,
+    /// When it was established.
+    pub(super) since: Instant,
+    /// The address at which the peer sees this site on it, if it is direct.
+    observed: Option<IpAddr>,
 }
 
 impl Peer {
     pub(super) fn direct(&self) -> Option<&Connection> {
         self.connections.values().find(|connection| connection.relay.is_none())
+    }
+
+    pub(super) fn sees_us_at(&self) -> impl Iterator<Item = IpAddr> {
+        self.connections.values().filter_map(|connection| connection.observed)
     }
 
     fn way(&self) -> Option<Way> {
@@ -72,7 +78,7 @@ impl Task {
             .entry(peer)
             .or_default()
             .connections
-            .insert(id, Connection { remote, relay, incarnation: None });
+            .insert(id, Connection { remote, relay, since: Instant::now(), observed: None });
         self.note_reached(&peer);
     }
 
@@ -91,7 +97,7 @@ impl Task {
 
     /// A peer is announced when it has said which mesh it is of. If it says that it is another incarnation than before,
     /// its process was restarted: connections of the old one are dead, whatever the transport believes, and the new one has not
-    /// been greeted. All of them end, and the next is the first again.
+    /// been greeted. All of them end, and the next is the first again. If the old one connects again, it is no restart: see `rivals.rs`.
     pub(super) fn identified(&mut self, peer: PeerId, connection: ConnectionId, info: &identify::Info) {
         let Some(site) = self.peers.member(&peer) else { return };
         if info.protocol_version != self.protocol_version {
@@ -103,11 +109,14 @@ impl Task {
             return;
         }
         self.suppose(&info.observed_addr);
-        let incarnation: String = info.agent_version.chars().take(AGENT_MAX).collect();
+        let incarnation: String = info.agent_version.chars().take(INCARNATION_MAX).collect();
+        if !self.accepts_instance(site, peer, connection, &incarnation) {
+            return;
+        }
         let Some(state) = self.state.peers.get_mut(&peer) else { return };
         let Some(slot) = state.connections.get_mut(&connection) else { return };
-        slot.incarnation = Some(incarnation.clone());
         if slot.relay.is_none() {
+            slot.observed = ip_of(&info.observed_addr);
             state.relays = info.protocols.contains(&relay::HOP_PROTOCOL_NAME);
             self.state.redial.connected(&Target::Member(peer));
             // Both ends have this one now; what ran through a relay begins anew on it.
@@ -129,6 +138,7 @@ impl Task {
         self.note_way(&peer);
         self.state.bounded.connected(&peer);
         self.tell(NetEvent::Connected(site));
+        self.survey_if_alone();
     }
 
     /// A router that keeps ports keeps them for UDP and TCP alike, but a peer sees only the one that its connection uses. Two

@@ -4,6 +4,8 @@
 mod behaviour;
 mod bounded;
 mod connections;
+mod rivals;
+mod vantage;
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
@@ -32,10 +34,13 @@ use super::peers::{ClientChanges, MemberSet, PeerTable};
 use super::reach::{self, Reaching};
 use super::redial::Redial;
 use super::refusal::Refusal;
+use super::twins::Twins;
 use super::{NetEvent, direct::Links};
 use behaviour::{BehaviourEvent, MeshBehaviourEvent, make_room};
 use bounded::Bounded;
 use connections::Peer;
+use rivals::Rivals;
+use vantage::Vantage;
 
 pub(super) use behaviour::{Behaviour, Parts};
 pub(super) use bounded::Dialler;
@@ -55,6 +60,7 @@ const DIALS_MAX: usize = 96;
 pub(super) enum Command {
     Publish { kind: Kind, data: Vec<u8>, done: oneshot::Sender<Result<(), PublishError>> },
     Demand { peer: PeerId, waiting: oneshot::Sender<()> },
+    RecallRelays(Vec<PeerId>),
 }
 
 /// The channels between the task and the rest.
@@ -92,6 +98,7 @@ pub(super) struct Task {
     pub(super) protocol_version: String,
     pub(super) seeds: Vec<Multiaddr>,
     pub(super) links: Arc<Links>,
+    pub(super) twins: Arc<Twins>,
     pub(super) wires: Wires,
     pub(super) reach: Reaching,
     pub(super) state: State,
@@ -106,6 +113,8 @@ pub(super) struct State {
     outbox: VecDeque<NetEvent>,
     pace: Pace,
     bounded: Bounded,
+    rivals: Rivals,
+    vantage: Vantage,
 }
 
 impl State {
@@ -146,6 +155,8 @@ impl Task {
                 Some(verdict) = self.wires.verdicts.recv() => self.judge(&verdict),
                 () = tokio::time::sleep_until(wake.into()) => self.dial_due(),
                 _ = attend.tick() => {
+                    self.survey();
+                    self.review_rivals();
                     self.attend();
                     self.trim_connections();
                 }
@@ -178,6 +189,10 @@ impl Task {
                 let _ = done.send(published);
             }
             Command::Demand { peer, waiting } => self.demand(peer, waiting),
+            Command::RecallRelays(relays) => {
+                self.reach.recalled = relays;
+                self.retarget();
+            }
         }
     }
 
@@ -200,7 +215,8 @@ impl Task {
     /// Dials the members that are wanted, and no others.
     fn retarget(&mut self) {
         self.state.bounded.keep(self.wires.kept.borrow_and_update().as_ref(), &self.peers);
-        let members = self.state.bounded.wanted(&self.peers);
+        let mut members = self.state.bounded.wanted(&self.peers);
+        members.extend(self.reach.recalled.iter().copied().filter(|relay| self.peers.member(relay).is_some()));
         let targets = members.iter().flat_map(|peer| [Target::Member(*peer), Target::Relayed(*peer)]);
         let wanted = |target: &Target| match target {
             Target::Member(peer) | Target::Relayed(peer) => members.contains(peer),
@@ -380,6 +396,10 @@ impl Task {
         debug!(peer = ?peer, %error, "dial failed");
         if let DialError::Denied { cause } = error {
             self.denied(peer, cause);
+        }
+        if let (Some(peer), DialError::WrongPeerId { address, .. } | DialError::LocalPeerId { address }) = (peer, error)
+        {
+            self.peers.note_misled(peer, address);
         }
         // Others than ours are AutoNAT's and those of relays and of DCUtR, which see to them themselves.
         if let Some(target) = self.state.dialling.remove(&connection) {
