@@ -55,6 +55,7 @@ const RUNTIME: Layers = &[
 
 /// `docs/architecture.md` describes these floors.
 const DAEMON: Layers = &[
+    &["offline"],
     &["start"],
     &["host", "observer"],
     &["requests"],
@@ -67,7 +68,7 @@ const DAEMON: Layers = &[
     &["access", "failures", "power", "warm"],
     &["loop_core"],
     &["constraints", "handoff", "remote", "replica", "states", "images"],
-    &["ports"],
+    &["ports", "identity"],
     &["context", "routing", "history", "clients"],
     &["disk"],
     &[

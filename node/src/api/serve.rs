@@ -155,6 +155,12 @@ impl Listeners {
         self.tcp.as_ref().map(|(_, entrance, _)| entrance.url.as_str())
     }
 
+    /// Answers on the UNIX socket with other routes than a running site's, until `stopping` is cancelled.
+    pub(crate) async fn serve_on_socket(self, routes: Router, stopping: CancellationToken) {
+        accept(self.socket, routes, stopping, |_| None, |stream| ready(Ok(stream))).await;
+        drop(std::fs::remove_file(&self.path));
+    }
+
     /// Answers requests until `api.stopping` is cancelled.
     pub async fn serve(self, api: Api) {
         let (stopping, site) = (api.stopping.clone(), api.site.clone());

@@ -25,7 +25,7 @@ pub fn groups() -> Vec<CommandGroup> {
         ("Move and place containers", "check offers timeline explain availability profile client"),
         ("Operate a site", "status health doctor events drain leave teardown"),
         ("Manage the mesh", "member operator mesh upgrade clusters"),
-        ("Recover from a failure", "reclaim abandon rebuild"),
+        ("Recover from a failure", "reclaim abandon rebuild disk-moved"),
         ("Control access", "login logout whoami user token tenant"),
         ("Audit the ledger", "log audit custody prove verify export follow"),
         ("Set up by hand", "init genesis config run completions man"),
@@ -221,4 +221,7 @@ pub enum Command {
     Completions(host::CompletionsArgs),
     /// Write a man page for each command
     Man(host::ManArgs),
+    /// Let this site run on this machine, after its disk has moved here from another
+    #[command(after_help = super::commands::disk_moved::EXAMPLES)]
+    DiskMoved(SettingArgs),
 }

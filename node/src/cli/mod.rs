@@ -146,6 +146,7 @@ pub async fn run(cli: Cli) -> Result<(), CliError> {
         Command::Run(settings) => commands::run::run(config, &settings).await,
         Command::Doctor(args) => doctor::doctor(&args, config, out).await,
         Command::Teardown(settings) => host::teardown(config, &settings, out).await,
+        Command::DiskMoved(settings) => commands::disk_moved::disk_moved(config, &settings, out),
         Command::RunProject => commands::run_project::run().await,
         Command::EnableForwarding => host::enable_forwarding(),
         Command::Man(args) => host::man(&args, Cli::command()),

@@ -18,6 +18,7 @@ mod gossip;
 mod handoff;
 mod history;
 mod host;
+mod identity;
 mod images;
 mod kubernetes;
 mod lifecycle;
@@ -26,6 +27,7 @@ mod loop_core;
 mod membership;
 pub(crate) mod metrics;
 pub mod observer;
+mod offline;
 mod ports;
 mod power;
 mod problem;
@@ -58,6 +60,7 @@ use tracing::{info, warn};
 use crate::config::Config;
 use crate::runtime::migration::helpers;
 use crate::runtime::{systemd, teardown};
+use crate::storage::machine::{self, Board};
 pub(crate) use membership::wire as membership_wire;
 pub use remote::wire as command_wire;
 pub use states::report as state_report;
@@ -75,6 +78,9 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     // A re-execution through `/proc/self/exe` changes the process name, so set it.
     helpers::take_name(c"godwit");
     reap_inherited();
+    if let Some(hold) = machine::hold(&config.data_dir, &Board::here()) {
+        return if offline::wait(&config, hold).await? { reexec() } else { Ok(()) };
+    }
     let (mut host, mut sources, api) = start::start(config).await?;
     let exit = match host.run(&mut sources).await {
         Err(error) if host.context.disk.can_recover_from(&error) => {

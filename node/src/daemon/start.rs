@@ -71,6 +71,7 @@ use crate::runtime::network::tunnel::Tunnel;
 use crate::storage::genesis;
 use crate::storage::journal::Journal;
 use crate::storage::layout::{API_IDENTITY, ENGINE, HANDOFFS, IMAGES, JOURNAL, ORIGINS, UPLOADS, USERS};
+use crate::storage::machine::{self, Board};
 use crate::storage::operator::Credentials;
 use crate::{api, chunks, monitor};
 
@@ -145,6 +146,7 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
     let subscriptions = Subscriptions::start(&context.net, &states);
     let failures = Failures::start(&context.config.data_dir, me, site_config.stale);
     let site = site_machine(&context, site_config, node.as_ref());
+    super::identity::keep_address_book(&context);
     let history = admit_members(&context, &mut ledger)?;
     let (access, vehicles) =
         Access::start(&context.net, ledger.state().clone(), &tunnel, context.metrics.clone(), states.clone());
@@ -252,6 +254,9 @@ fn prepare_directories(config: &Config) -> anyhow::Result<()> {
     }
     for (dir, own) in [(&config.data_dir, &[ENGINE, IMAGES, HANDOFFS][..]), (&config.run_dir, &[HANDOFFS][..])] {
         make_private(dir, own).with_context(|| format!("create {} with owner-only permissions", dir.display()))?;
+    }
+    if let Err(error) = machine::record(&config.data_dir, &Board::here()) {
+        warn!(%error, "cannot record the board's serial number: a copy of this disk would start on another machine");
     }
     Ok(())
 }

@@ -18,6 +18,12 @@ pub(crate) const DRAINED: &str = "drained";
 /// The time of the latest start, in ms since 1970.
 pub(crate) const BEGUN: &str = "begun";
 
+/// The serial numbers of the site's board, and whether another machine runs with its key.
+pub(crate) const MACHINE: &str = "machine.json";
+
+/// The site's relays, and the addresses and relays that its peers have announced.
+pub(crate) const ADDRESS_BOOK: &str = "addresses.json";
+
 /// The files that hold the ledger's reserve of disk space.
 pub(crate) const RESERVE: &str = "reserve";
 

@@ -5,6 +5,7 @@ pub mod journal;
 pub(crate) mod json;
 pub mod key;
 pub mod layout;
+pub(crate) mod machine;
 pub(crate) mod markers;
 pub mod operator;
 pub mod rebuild;

@@ -20,6 +20,7 @@ use crate::config::Config;
 use crate::daemon::checkpoint_space;
 use crate::error::chain;
 use crate::runtime::containers::CHECKPOINT_SPACE;
+use crate::storage::machine::{self, Board};
 use crate::storage::{genesis, key};
 use crate::terminal::endpoint::Endpoint;
 use crate::terminal::error::CliError;
@@ -42,6 +43,8 @@ pub async fn checks(config: &Config) -> Vec<CheckResult> {
         writable("data folder", &config.data_dir),
         checkpoints(&config.run_dir),
     ];
+    let hold = machine::hold(&config.data_dir, &Board::here());
+    checks.extend(hold.map(|hold| CheckResult::new("machine", false, hold.problem(), hold.remedy())));
     let held = held(&config.api.socket).await;
     checks.extend(config.net.listen.iter().map(|listen| port(listen, &held)));
     checks.push(clock().await);

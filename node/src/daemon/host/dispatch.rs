@@ -59,6 +59,7 @@ impl Host {
                 self.lifecycle.observe(&mut self.core);
                 self.report();
                 self.note_summary_facts();
+                self.restart_requested |= crate::daemon::identity::must_restart(&self.context);
                 self.observe_for_placement(observed);
                 self.core.enqueue_site_input(site::Input::Load(load));
             }

@@ -78,7 +78,7 @@ pub(super) struct Host {
     /// The latest time that the clock has shown.
     pub latest: Time,
     /// The process must re-execute itself: its key or its operator's was replaced, it fetched a ledger state, its clock was set
-    /// back, or it learnt late that a container is its own.
+    /// back, it learnt late that a container is its own, or another machine has run with its key.
     pub restart_requested: bool,
 }
 

@@ -1,6 +1,7 @@
 //! Hosts the choice of neighbours in a large mesh: connections, news for neighbours, and summaries for everybody.
 
 use std::collections::HashMap;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::time::{Duration, Instant};
 
 use godwit_ledger::neighbourhood::{Effect, Neighbourhood};
@@ -70,6 +71,8 @@ impl Host {
     pub(super) fn note_summary_facts(&mut self) {
         if self.core.ledger.state().neighbourhood_bound().is_some() {
             let digest = self.core.states.digest(&self.context.net.reach().hidden_behind());
+            let addresses = self.context.net.present_addresses();
+            let digest = BuildHasherDefault::<DefaultHasher>::default().hash_one((digest, addresses));
             self.core.enqueue_site_input(site::Input::Observed(Observation::SummaryFacts(digest)));
         }
     }
@@ -104,6 +107,11 @@ impl Host {
     fn sign_announcement(&self, mut announcement: Announcement) -> Result<Verified<Announcement>, Fatal> {
         if !self.core.ledger.is_archive() {
             announcement.attributes = announcement.attributes.with(&BoundedHistory);
+        }
+        if let Some(addresses) = self.context.net.present_addresses()
+            && let Ok(attributes) = announcement.attributes.clone().try_with(&addresses)
+        {
+            announcement.attributes = attributes;
         }
         Ok(Signed::sign(&self.context.net.mesh(), &self.context.key, announcement)?)
     }

@@ -133,6 +133,8 @@ impl Snapshot {
         problems.extend(exited.into_iter().chain(unprotected));
         problems.extend(self.judge_ports(&parts.context.config.data_dir));
         problems.extend(parts.names.problem());
+        let (twins, former_twins) = crate::daemon::identity::twins(&parts.context);
+        problems.extend(twins);
         let (closed, excluded) = self.judge_entry_ports(&parts.states.table());
         problems.extend(closed.into_iter().chain(parts.lan_names.problems()));
         let (reserve, guests) = parts.context.disk.health();
@@ -169,6 +171,7 @@ impl Snapshot {
             .chain(filling)
             .chain(self.judge_archives())
             .chain(guests)
+            .chain(former_twins)
             .chain(excluded)
             .chain(notes)
             .collect();

@@ -13,7 +13,7 @@ use libp2p::Multiaddr;
 use tokio::time::{Instant, sleep};
 
 use super::files::SiteFiles;
-use super::{POLL, SiteArgs, launch};
+use super::{POLL, SiteArgs, check_not_held, launch};
 use crate::cli::proposals::pending_text;
 use crate::clock::now;
 use crate::daemon::membership_wire::{ADMISSION_MAX, Admission, Application, Invitation, Token, Welcome, ask};
@@ -59,6 +59,7 @@ pub async fn join(args: &JoinArgs, config: Option<&Path>, out: Out) -> Result<()
     let (invitation, role) = (&signed.body, args.role.unwrap_or(signed.body.role));
     let mut files = SiteFiles::configure(&args.site, config, out)?;
     check_machine_is_free(&files, invitation)?;
+    check_not_held(&files.config)?;
     let (key, member) = files.identity(&args.site, role, out)?;
     let secret = SigningKey::from_bytes(&invitation.secret.0);
     let independent = args.independent || operator::key_path(&files.config.key).exists();

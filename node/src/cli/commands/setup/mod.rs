@@ -24,6 +24,7 @@ use crate::cli::checks;
 use crate::cli::checks::check::{Verdict, checks_table};
 use crate::client::ApiClient;
 use crate::config::Config;
+use crate::storage::machine::{self, Board};
 use crate::terminal::error::CliError;
 use crate::terminal::input;
 use crate::terminal::output::Out;
@@ -78,6 +79,13 @@ struct Started {
     fingerprint: Option<String>,
 }
 
+/// Fails if the site's key belongs to another machine.
+fn check_not_held(config: &Config) -> Result<(), CliError> {
+    let Some(hold) = machine::hold(&config.data_dir, &Board::here()) else { return Ok(()) };
+    let (reason, remedy) = (hold.problem().to_owned(), hold.remedy().to_owned());
+    Err(CliError::Input { what: "start the site".to_owned(), reason, remedy })
+}
+
 /// Checks the machine, starts the site unless it runs, and prints how to reach it.
 async fn launch(
     file: &Path,
@@ -86,6 +94,7 @@ async fn launch(
     runs_containers: bool,
     out: Out,
 ) -> Result<(), CliError> {
+    check_not_held(config)?;
     if !service::is_running(config) {
         check_machine(config, runs_containers, !args.no_fix, out).await;
         if args.no_start {
