@@ -22,6 +22,7 @@ mod groups;
 mod guests;
 mod guide;
 mod host;
+mod identity;
 mod images;
 mod itself;
 mod joining;
