@@ -78,6 +78,8 @@ pub enum Protocol {
     Summaries,
     /// A comparison of two sites' system clocks.
     Clock,
+    /// One notice that two instances run with a key, and the answer of one of them.
+    Twin,
 }
 
 /// The version of every protocol.
@@ -149,6 +151,7 @@ impl Protocol {
             Self::Keep => "keep",
             Self::Summaries => "summaries",
             Self::Clock => "clock",
+            Self::Twin => "twin",
         }
     }
 
@@ -170,7 +173,7 @@ impl Protocol {
             Self::Pull => 24,
             // Followed logs and exec sessions hold theirs.
             Self::Command => 64,
-            Self::States | Self::Endings | Self::Proposal | Self::Keep | Self::Clock => 4,
+            Self::States | Self::Endings | Self::Proposal | Self::Keep | Self::Clock | Self::Twin => 4,
             Self::Join | Self::Summaries => 2,
             // Each protected container holds one.
             Self::Standby => 192,
