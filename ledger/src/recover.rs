@@ -73,7 +73,9 @@ pub struct Break {
 }
 
 impl Break {
-    pub(crate) fn at(header: &Header) -> Self {
+    /// The break at a recovery's header.
+    #[must_use]
+    pub fn at(header: &Header) -> Self {
         Self { height: header.height, block: header.hash() }
     }
 }

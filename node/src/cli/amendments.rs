@@ -3,7 +3,6 @@
 use godwit_protocol::Signed;
 use godwit_protocol::attributes::Attributes;
 use godwit_protocol::record::amendment::{Amendment, MeshChange, MeshProposal};
-use godwit_protocol::version::TAGGED_RULES;
 
 use super::approvals::{PendingApproval, bad};
 use super::proposals::{self, Delivery};
@@ -21,11 +20,11 @@ pub async fn amend(
     delivery: Delivery,
     out: Out,
 ) -> Result<(), CliError> {
-    let mesh = view(api).await?;
-    if mesh.rules < TAGGED_RULES {
+    let (mesh, needed) = (view(api).await?, change.since_rules());
+    if mesh.rules < needed {
         return Err(CliError::Input {
             what: if matches!(change, MeshChange::Parameters(_)) { "mesh parameters" } else { "amendments" }.to_owned(),
-            reason: format!("they need rules {TAGGED_RULES}, and the mesh follows rules {}", mesh.rules),
+            reason: format!("they need rules {needed}, and the mesh follows rules {}", mesh.rules),
             remedy: "run `godwit upgrade` first".to_owned(),
         });
     }
@@ -71,7 +70,11 @@ pub async fn advance(
     if has < needed as usize || !mesh.validator {
         let next = match pending.proposal.change {
             MeshChange::Upgrade { .. } => "godwit upgrade FILE",
-            MeshChange::Parameters(_) | MeshChange::Abandon { .. } => "godwit mesh approve FILE",
+            MeshChange::Parameters(_)
+            | MeshChange::Abandon { .. }
+            | MeshChange::Seats(_)
+            | MeshChange::SetTimeBack
+            | MeshChange::Reclaim { .. } => "godwit mesh approve FILE",
         };
         out.remark(&format!(
             "proposed: {what}\nit has {has} of {needed} approvals: pass it to `{next}` at another validator"

@@ -1,5 +1,7 @@
 //! Reads a ledger's blocks from a directory on disk or from a running site's API.
 
+pub(in crate::cli) mod recoveries;
+
 use std::path::{Path, PathBuf};
 
 use clap::Args;

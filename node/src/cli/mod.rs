@@ -178,7 +178,7 @@ pub async fn run(cli: Cli) -> Result<(), CliError> {
         Command::Audit(args) => audit::audit(args, config, api, out).await,
         Command::Custody(args) => commands::custody::custody(args, config, api, out).await,
         Command::Operator(command) => commands::operator::run(command, config, out).await,
-        Command::Prove(args) => proof::prove(&args, config, api).await,
+        Command::Prove(args) => proof::prove(&args, config, api, out).await,
         Command::Verify(args) => proof::verify(&args, out),
         Command::Export(args) => export::export(args, api, out).await,
         Command::Follow(args) => follow::follow(&args, config, out).await,

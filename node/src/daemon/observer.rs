@@ -7,7 +7,8 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use godwit_ledger::replica::{Input, LedgerMessage};
+use godwit_ledger::recover::Accepted;
+use godwit_ledger::replica::{Input, LedgerMessage, Unfollowed};
 use godwit_net::{Endpoint, NetConfig, NetEvent};
 use godwit_protocol::attributes::Attributes;
 use godwit_protocol::neighbourhood::summary_period;
@@ -35,6 +36,9 @@ pub struct Followed {
     pub tip: Hash,
     /// The number of connected members.
     pub peers: usize,
+    /// The height of the last recovery of a lost quorum that the ledger continues through.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_recovery: Option<u64>,
 }
 
 struct Follower {
@@ -47,10 +51,21 @@ struct Follower {
 /// Follows the ledger until SIGINT, SIGTERM or the height `until`. Calls `told` at the start and whenever the progress changes.
 ///
 /// # Errors
-/// Fails if the follower cannot start, if the replica meets a fatal error, or if the site is or becomes a validator.
+/// Fails if the follower cannot start, if the replica meets a fatal error, if the site is or becomes a validator, or at a
+/// recovery of a lost quorum.
 pub async fn follow(
+    config: Config,
+    until: Option<u64>,
+    told: &mut (dyn FnMut(&Followed) + Send),
+) -> anyhow::Result<Followed> {
+    follow_accepting(config, until, Accepted::default(), told).await
+}
+
+/// As [`follow`], also through accepted recoveries. The error at any other is its `Break`.
+pub(crate) async fn follow_accepting(
     mut config: Config,
     until: Option<u64>,
+    accepted: Accepted,
     told: &mut (dyn FnMut(&Followed) + Send),
 ) -> anyhow::Result<Followed> {
     let mut interrupted = signal(SignalKind::interrupt()).context("listen for SIGINT")?;
@@ -58,7 +73,8 @@ pub async fn follow(
     let founding = genesis::load(&config.genesis)?;
     // A follower exists to be audited, so `retain = "auto"` keeps all blocks.
     config.retain.take_if(|_| config.validators_retain_all);
-    let (ledger, key) = Ledger::open(&config, &founding)?;
+    let (mut ledger, key) = Ledger::open(&config, &founding)?;
+    ledger.accept(accepted);
     let (net, mut heard) = Endpoint::start(NetConfig {
         key: key.clone(),
         mesh: founding.mesh(),
@@ -80,6 +96,7 @@ pub async fn follow(
     let mut announcing = tokio::time::interval(config.net.gossip);
     let mut sequence = first_sequence(&config.data_dir, now());
     let (mut announced, mut last) = (None, follower.progress());
+    let mut unfollowed = None;
     told(&last);
     while until.is_none_or(|until| last.height < until) {
         let input = tokio::select! {
@@ -104,6 +121,17 @@ pub async fn follow(
         if progress != last {
             told(&progress);
             last = progress;
+        }
+        let before = std::mem::replace(&mut unfollowed, follower.ledger.replica().unfollowed());
+        match unfollowed {
+            Some(Unfollowed::Unaccepted(at)) if until.is_none_or(|until| last.height < until) => {
+                follower.net.shutdown().await;
+                return Err(at.into());
+            }
+            Some(Unfollowed::QuorumHeard(at)) if unfollowed != before => {
+                warn!(height = %at.height, "not following a recovery while a quorum of the former validators is connected");
+            }
+            _ => {}
         }
     }
     info!(height = last.height, "stopping");
@@ -174,6 +202,7 @@ impl Follower {
     fn progress(&self) -> Followed {
         let state = self.ledger.state();
         let peers = self.net.connected().iter().filter(|site| state.member(site).is_some()).count();
-        Followed { height: state.height().0, time: state.time(), tip: state.tip(), peers }
+        let last_recovery = state.last_recovery().map(|last| last.height.0);
+        Followed { height: state.height().0, time: state.time(), tip: state.tip(), peers, last_recovery }
     }
 }

@@ -36,9 +36,10 @@ use godwit_protocol::record::evidence::Evidence;
 use godwit_protocol::record::membership::{Change, Member, Membership, Proposal, Role, Rotation};
 use godwit_protocol::record::offer::{self as offers, OfferReason};
 use godwit_protocol::record::receipt::{Ready, Receipt};
-use godwit_protocol::record::register::Retire;
+use godwit_protocol::record::register::{ActedAt, Retire};
 use godwit_protocol::record::trust::{Declaration, TrustChange};
 use godwit_protocol::report::{Report, Signal};
+use godwit_protocol::seats::Seating;
 use godwit_protocol::vehicle::{Attachment, Coverage, Fix, Position};
 use godwit_protocol::version::{Announcement, RestoreHost};
 use godwit_protocol::vote::{Vote, VoteKind};
@@ -206,7 +207,27 @@ fn all_messages() -> Vec<Message> {
         }
         .into(),
         revision(),
+        amend(MeshChange::Seats(Seating { seated: List::first([site(4)]), unseated: List::first([site(3)]) })),
+        amend(MeshChange::SetTimeBack),
+        amend(MeshChange::Reclaim { container: register(1).container }),
+        Message::Register(register(4)).with_attributes(Attributes::default().with(&ActedAt(Time(1)))),
+        recovery(),
     ]
+}
+
+fn recovery() -> Message {
+    use godwit_protocol::record::quorum_recovery::{Consent, QuorumRecovery, RecoveryPlan};
+
+    let (mesh, lost, validators) = (MESH.genesis().mesh(), List::first([site(0)]), List::first([site(1)]));
+    let plan = RecoveryPlan { epoch: 0, initiator: site(1), lost, validators };
+    let consent = Signed::sign(&mesh, &key(9), Consent { plan: plan.id(&mesh) }).expect("small").into_signed();
+    let tips = List::first([godwit_ledger::recover::sign_tip(MESH.state(), &key(1), &plan)]);
+    Message::Recover(Box::new(QuorumRecovery {
+        plan,
+        consents: List::first([consent]),
+        tips,
+        attributes: attributes(),
+    }))
 }
 
 fn revision() -> Message {

@@ -1,15 +1,20 @@
 //! `godwit custody`: verifies a ledger, and lists the sites that were given a container's memory or files.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use godwit_ledger::audit::Auditor;
-use godwit_ledger::custody::{Boundary, Custody, CustodyTracker, Period};
-use godwit_protocol::record::register::Register;
-use godwit_protocol::{Hash, Time};
+use godwit_ledger::audit::{Auditor, Fault};
+use godwit_ledger::block::Block;
+use godwit_ledger::custody::{Boundary, CitedRecord, Custody, CustodyTracker, Period};
+use godwit_ledger::recover::{Break, recovery_in};
+use godwit_ledger::rules::Applied;
+use godwit_protocol::record::register::{ActedAt, Register};
+use godwit_protocol::{ContainerId, Hash, RecordId, SiteId, Time};
 use serde::Serialize;
 
 use crate::api::resolve::SHORT_ID_LEN;
+use crate::cli::ledger_source::recoveries::{self, AcceptArgs};
 use crate::cli::ledger_source::{LedgerSource, SourceArgs, trusted_genesis};
 use crate::client::ApiClient;
 use crate::error::chain;
@@ -43,6 +48,8 @@ pub struct CustodyArgs {
     /// The trusted genesis file [default: the configured one]
     #[arg(long, value_name = "FILE")]
     genesis: Option<PathBuf>,
+    #[command(flatten)]
+    accept: AcceptArgs,
 }
 
 /// The containers' histories, up to the ledger's last block.
@@ -52,6 +59,50 @@ struct CustodyReport {
     time_ms: Time,
     tip: Hash,
     containers: Vec<Custody>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    recoveries: Vec<Break>,
+    #[serde(flatten)]
+    notes: Notes,
+}
+
+/// The facts that qualify the periods.
+#[derive(Default, Serialize)]
+struct Notes {
+    /// The times of the changes that sites made while cut off, by their records.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    acted_at_ms: BTreeMap<RecordId, Time>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    doubts: Vec<Doubt>,
+}
+
+/// A site that the lost validators may have given a container to.
+#[derive(Serialize)]
+struct Doubt {
+    /// The height of the recovery.
+    height: u64,
+    container: ContainerId,
+    site: SiteId,
+}
+
+impl Notes {
+    fn follow(&mut self, block: &Block, applied: &Applied) {
+        for (record, id) in block.records.iter().zip(&applied.records) {
+            self.acted_at_ms.extend(record.body.message.attributes().get::<ActedAt>().map(|at| (*id, at.0)));
+        }
+        if recovery_in(block).is_some() {
+            let height = block.header.height.0;
+            self.doubts.extend(applied.state.in_doubt().map(|(container, site)| Doubt { height, container, site }));
+        }
+    }
+
+    /// Keeps only the notes about these containers.
+    fn retain(&mut self, containers: &[Custody]) {
+        let periods = containers.iter().flat_map(|custody| &custody.periods);
+        let boundaries = periods.flat_map(|period| std::iter::once(&period.from).chain(&period.to));
+        let cited: Vec<RecordId> = boundaries.flat_map(|boundary| &boundary.records).map(|one| one.record).collect();
+        self.acted_at_ms.retain(|record, _| cited.contains(record));
+        self.doubts.retain(|doubt| containers.iter().any(|custody| custody.container == doubt.container));
+    }
 }
 
 /// `godwit custody`.
@@ -68,18 +119,24 @@ pub async fn custody(
     let mut tracker = CustodyTracker::new(|register: &Register| {
         register.name.as_str() == name || name.len() >= SHORT_ID_LEN && register.container.to_string().starts_with(name)
     });
+    let (accepted, mut notes) = (args.accept.accepted(), Notes::default());
     let audited = tokio::task::block_in_place(|| {
         source.blocks(0, |blocks| {
-            Auditor::founded(&genesis)?.replay(
+            Auditor::founded(&genesis)?.accepting(accepted).replay(
                 blocks,
                 &mut |at| bar.set_message(format!("custody: block {}", at.height)),
-                &mut |block, applied| tracker.follow(block, applied),
+                &mut |block, applied| {
+                    tracker.follow(block, applied);
+                    notes.follow(block, applied);
+                },
             )
         })
     });
     bar.finish_and_clear();
-    let ledger =
-        audited.map_err(|finding| CliError::Verdict(format!("the ledger does not verify: {}", chain(&finding))))?;
+    let ledger = audited.map_err(|finding| match &finding.fault {
+        Fault::Recovery(at) => recoveries::stopped("custody", *at),
+        _ => CliError::Verdict(format!("the ledger does not verify: {}", chain(&finding))),
+    })?;
     let mut containers = tracker.finish();
     containers.retain(|custody| args.tenant.is_none() || custody.tenant == args.tenant);
     if containers.is_empty() {
@@ -89,13 +146,19 @@ pub async fn custody(
             remedy: "check the name and the tenant; `godwit export` lists all records".to_owned(),
         });
     }
-    out.show(&CustodyReport { height: ledger.height.0, time_ms: ledger.time, tip: ledger.tip, containers }, report_text)
+    notes.retain(&containers);
+    let (height, time_ms, tip) = (ledger.height.0, ledger.time, ledger.tip);
+    out.show(&CustodyReport { height, time_ms, tip, containers, recoveries: ledger.recoveries, notes }, report_text)
 }
 
 fn report_text(report: &CustodyReport) -> String {
+    let record = |one: &CitedRecord| {
+        let acted = report.notes.acted_at_ms.get(&one.record);
+        let acted = acted.map(|at| format!(" (done at {} while cut off)", moment(*at))).unwrap_or_default();
+        format!("{} {}{acted}", one.kind, short(&one.record))
+    };
     let cited = |boundary: &Boundary| {
-        let records: Vec<_> =
-            boundary.records.iter().map(|one| format!("{} {}", one.kind, short(&one.record))).collect();
+        let records: Vec<_> = boundary.records.iter().map(record).collect();
         if records.is_empty() { format!("block {}", boundary.height) } else { records.join(", ") }
     };
     let row = |period: &Period| {
@@ -114,8 +177,16 @@ fn report_text(report: &CustodyReport) -> String {
         let tenant = custody.tenant.as_ref().map(|tenant| format!(" of the tenant {tenant}")).unwrap_or_default();
         let headings = ["NAME", "SITE", "OPERATOR", "ROLE", "FROM (UTC)", "TO (UTC)", "BEGUN BY", "ENDED BY"];
         let periods = table(&headings, &custody.periods.iter().map(row).collect::<Vec<_>>());
-        format!("{} ({}){tenant}\n{periods}\n", custody.name, custody.container)
+        let mut text = format!("{} ({}){tenant}\n{periods}", custody.name, custody.container);
+        for Doubt { height, site, .. } in report.notes.doubts.iter().filter(|its| its.container == custody.container) {
+            text.push_str(&format!(
+                "in doubt at the recovery in block {height}: site {} may have run it\n",
+                short(site)
+            ));
+        }
+        text + "\n"
     };
-    let sections: String = report.containers.iter().map(section).collect();
+    let passed = report.recoveries.iter().map(|at| format!("recovery: {}\n", recoveries::passed(at)));
+    let sections: String = report.containers.iter().map(section).chain(passed).collect();
     format!("{sections}verified up to block {}, of {} UTC\n", report.height, moment(report.time_ms))
 }

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
 
+use crate::cli::ledger_source::recoveries::{self, AcceptArgs};
 use crate::cli::ledger_source::{LedgerSource, SourceArgs};
 use crate::client::ApiClient;
 use crate::terminal::error::CliError;
@@ -25,7 +26,8 @@ Examples:
   godwit export --from 1000 --to 2000 --out records.csv /var/lib/godwit
   godwit export --format parquet --out records.parquet ./copy-of-faro
 
-The export is not verified: run `godwit audit` first.")]
+The export is not verified: run `godwit audit` first. It ends with an error at a recovery of a lost quorum, unless
+`--accept-recovery` has the hash that it prints.")]
 #[allow(missing_docs)] // flattened fields have no help
 pub struct ExportArgs {
     #[command(flatten)]
@@ -42,6 +44,8 @@ pub struct ExportArgs {
     /// The file to write or replace [default: standard output]
     #[arg(long, short, value_name = "FILE")]
     pub out: Option<PathBuf>,
+    #[command(flatten)]
+    pub accept: AcceptArgs,
 }
 
 /// What is written.
@@ -49,9 +53,9 @@ pub struct ExportArgs {
 pub enum Format {
     /// JSON Lines: one object per record, with its whole message
     Jsonl,
-    /// CSV with a header row, and the message as JSON in the last column
+    /// CSV with a header row, and the message as JSON in one column
     Csv,
-    /// Apache Parquet, with the message as JSON in the last column
+    /// Apache Parquet, with the message as JSON in one column
     Parquet,
 }
 
@@ -93,6 +97,7 @@ pub async fn export(
     let bar = out.progress("export");
     let shown = bar.clone();
     let wanted = args.from.max(1)..=args.to.unwrap_or(u64::MAX);
+    let accepted = args.accept.accepted();
     let written = tokio::task::spawn_blocking(move || {
         let sink: Box<dyn Sink> = match format {
             Format::Jsonl => Box::new(JsonLinesSink::new(target)),
@@ -101,13 +106,15 @@ pub async fn export(
         };
         source.blocks(1, |blocks| {
             RowExporter::new(wanted, sink)
+                .accepting(accepted)
                 .write(blocks, &mut |height| shown.set_message(format!("export: block {height}")))
         })
     });
     let written =
         written.await.map_err(|error| CliError::Part { what: "export", source: error.into(), remedy: None })?;
     bar.finish_and_clear();
-    let records = written?;
+    let (records, passed) = written?;
+    recoveries::remark(&passed, out);
     out.remark(&format!("{records} records"));
     Ok(())
 }

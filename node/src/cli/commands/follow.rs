@@ -3,11 +3,13 @@
 use std::path::Path;
 
 use clap::Args;
+use godwit_ledger::recover::Break;
 
+use crate::cli::ledger_source::recoveries::{self, AcceptArgs};
 use crate::cli::logging;
 use crate::cli::settings::{SettingArgs, load};
 use crate::config::Config;
-use crate::daemon::observer::Followed;
+use crate::daemon::observer::{self, Followed};
 use crate::terminal::error::CliError;
 use crate::terminal::output::Out;
 use crate::terminal::output::table::{fields, moment};
@@ -22,12 +24,14 @@ Examples:
   godwit audit ./auditor/data
 
 The validators must admit the observer's member line first: see `godwit member --help`. It needs no container engine.
-Ctrl-C stops it.")]
+Ctrl-C stops it, and so does a recovery of a lost quorum, unless `--accept-recovery` has the hash that it prints.")]
 #[allow(missing_docs)] // flattened fields have no help
 pub struct FollowArgs {
     /// Exit once the block at this height is stored
     #[arg(long, value_name = "HEIGHT")]
     pub until: Option<u64>,
+    #[command(flatten)]
+    pub accept: AcceptArgs,
     #[command(flatten)]
     pub settings: SettingArgs,
 }
@@ -38,9 +42,10 @@ pub async fn follow(args: &FollowArgs, config: Option<&Path>, out: Out) -> Resul
     logging::start(&config.log);
     let bar = out.progress("follow");
     let shown = bar.clone();
-    let followed = follow_ledger(config, args.until, &mut |at| shown.set_message(progress_text(at))).await;
+    let mut on_progress = |at: &Followed| shown.set_message(progress_text(at));
+    let followed = observer::follow_accepting(config, args.until, args.accept.accepted(), &mut on_progress).await;
     bar.finish_and_clear();
-    out.show(&followed?, followed_text)
+    out.show(&followed.map_err(failed)?, followed_text)
 }
 
 /// Follows the ledger until a signal stops it or the block at height `until` is stored.
@@ -52,9 +57,14 @@ pub async fn follow_ledger(
     until: Option<u64>,
     on_progress: &mut (dyn FnMut(&Followed) + Send),
 ) -> Result<Followed, CliError> {
-    let failed =
-        |error: anyhow::Error| CliError::Part { what: "follow the ledger", source: error.into(), remedy: None };
-    crate::daemon::observer::follow(config, until, on_progress).await.map_err(failed)
+    observer::follow(config, until, on_progress).await.map_err(failed)
+}
+
+fn failed(error: anyhow::Error) -> CliError {
+    match error.downcast::<Break>() {
+        Ok(at) => recoveries::stopped("follow", at),
+        Err(error) => CliError::Part { what: "follow the ledger", source: error.into(), remedy: None },
+    }
 }
 
 fn progress_text(at: &Followed) -> String {
@@ -63,8 +73,10 @@ fn progress_text(at: &Followed) -> String {
 }
 
 fn followed_text(followed: &Followed) -> String {
-    fields(&[
+    let mut rows = vec![
         ("blocks", format!("{}, the last at {} UTC", followed.height, moment(followed.time))),
         ("tip", followed.tip.to_string()),
-    ])
+    ];
+    rows.extend(followed.last_recovery.map(|at| ("recovery", format!("block {at} was accepted without a quorum"))));
+    fields(&rows)
 }

@@ -85,6 +85,9 @@ pub(in crate::cli) fn block_text(block: &BlockView) -> String {
     for record in &block.records {
         let (id, kind, author) = (short(&record.record), &record.kind, &record.author_name);
         text.push_str(&format!("  {id}  {kind:<10}  {author:<16}  {}\n", record.summary));
+        if kind == "recover" {
+            text.push_str(&format!("  no quorum vouches for this block; its hash is {}\n", block.hash));
+        }
     }
     text
 }

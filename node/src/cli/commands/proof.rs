@@ -7,11 +7,13 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use godwit_ledger::genesis::Genesis;
 use godwit_ledger::light::bundle::{BadBundle, Bundle, MAX_BUNDLE, Proved, VERSION};
+use godwit_ledger::light::validator_chain::{BadLineage, BadLink};
 use godwit_protocol::{MeshId, Message, RecordId, SiteId};
 use serde::Serialize;
 
 use crate::api::request::FOUND_MAX;
 use crate::api::resolve::{Candidate, one};
+use crate::cli::ledger_source::recoveries::{self, AcceptArgs};
 use crate::cli::ledger_source::{archive, trusted_genesis};
 use crate::client::ApiClient;
 use crate::daemon::History;
@@ -28,6 +30,7 @@ Examples:
   godwit log
   godwit prove 9c1f > receipt.proof
   godwit prove --dir ./copy-of-faro --genesis genesis.toml --out receipt.proof 9c1f")]
+#[allow(missing_docs)] // flattened fields have no help
 pub struct ProveArgs {
     /// Record id or unique id prefix
     pub record: String,
@@ -40,6 +43,8 @@ pub struct ProveArgs {
     /// The file to write [default: standard output]
     #[arg(long, short, value_name = "FILE")]
     pub out: Option<PathBuf>,
+    #[command(flatten)]
+    pub accept: AcceptArgs,
 }
 
 /// `godwit prove`.
@@ -47,6 +52,7 @@ pub async fn prove(
     args: &ProveArgs,
     config: Option<&Path>,
     api: impl FnOnce() -> Result<ApiClient, CliError>,
+    out: Out,
 ) -> Result<(), CliError> {
     if args.out.is_none() && std::io::stdout().is_terminal() {
         return Err(CliError::Input {
@@ -60,8 +66,12 @@ pub async fn prove(
         None => api()?.bytes(&["v1", "records", &args.record, "proof"], &[]).await?,
     };
     // Verify the proof before an auditor has to.
-    let proved = Bundle::from_bytes(&bytes).and_then(|bundle| bundle.check());
-    proved.map_err(|bad| CliError::Verdict(format!("the proof made from this ledger is invalid: {}", chain(&bad))))?;
+    let proved = Bundle::from_bytes(&bytes).and_then(|bundle| bundle.check_accepting(&args.accept.accepted()));
+    let proved = proved.map_err(|bad| {
+        let invalid = || CliError::Verdict(format!("the proof made from this ledger is invalid: {}", chain(&bad)));
+        at_recovery("prove", &bad).unwrap_or_else(invalid)
+    })?;
+    recoveries::remark(&proved.recoveries, out);
     match &args.out {
         Some(file) => std::fs::write(file, &bytes).map_err(CliError::file("write the proof", file)),
         None => {
@@ -69,6 +79,16 @@ pub async fn prove(
             let written = stdout.write_all(&bytes).and_then(|()| stdout.flush());
             written.map_err(|source| CliError::Io { what: "print".to_owned(), source })
         }
+    }
+}
+
+/// The error for a proof that is valid up to a recovery which is not accepted.
+fn at_recovery(command: &str, bad: &BadBundle) -> Option<CliError> {
+    match bad {
+        BadBundle::Lineage(BadLineage::Link { source: BadLink::Recovery(at), .. }) => {
+            Some(recoveries::stopped(command, *at))
+        }
+        _ => None,
     }
 }
 
@@ -105,6 +125,7 @@ Examples:
   godwit verify receipt.proof
 
 Exits with 1 if the proof is invalid. Without `--genesis` or `--mesh`, compare the printed mesh id with one that you trust.")]
+#[allow(missing_docs)] // flattened fields have no help
 pub struct VerifyArgs {
     /// The proof file, or - for standard input
     pub file: PathBuf,
@@ -114,6 +135,8 @@ pub struct VerifyArgs {
     /// The trusted mesh id
     #[arg(long, value_name = "ID")]
     pub mesh: Option<MeshId>,
+    #[command(flatten)]
+    pub accept: AcceptArgs,
 }
 
 /// The output of `godwit verify`.
@@ -140,7 +163,8 @@ pub fn verify(args: &VerifyArgs, out: Out) -> Result<(), CliError> {
         BadBundle::Version(version) if version > VERSION => bad(format!("{error}: upgrade godwit")),
         _ => bad(chain(&error)),
     })?;
-    let proved = bundle.check().map_err(|error| bad(chain(&error)))?;
+    let proved = bundle.check_accepting(&args.accept.accepted());
+    let proved = proved.map_err(|error| at_recovery("verify", &error).unwrap_or_else(|| bad(chain(&error))))?;
     let wanted = match &args.genesis {
         Some(file) => Some(genesis::load(file)?.mesh()),
         None => args.mesh,
@@ -148,7 +172,9 @@ pub fn verify(args: &VerifyArgs, out: Out) -> Result<(), CliError> {
     if let Some(wanted) = wanted.filter(|wanted| *wanted != proved.mesh) {
         return Err(bad(format!("it belongs to mesh {}, not to {wanted}", proved.mesh)));
     }
-    out.show(&describe(&bundle.genesis, proved, wanted), proof_text)
+    // `Proved` lacks the record's attributes, which have the time of a change that was made while cut off.
+    let summary = summary(&bundle.genesis, &bundle.attested.record.body.message);
+    out.show(&VerifiedProof { summary, ..describe(&bundle.genesis, proved, wanted) }, proof_text)
 }
 
 fn read(file: &Path) -> Result<Vec<u8>, CliError> {
@@ -187,7 +213,7 @@ pub(in crate::cli) fn proof_text(proof: &VerifiedProof) -> String {
         times => format!("changed {times} times since the founding"),
     };
     let (signed, of, signers) = (proved.signers.len(), proved.validators, proof.signer_names.join(", "));
-    let mut text = fields(&[
+    let mut rows = vec![
         ("mesh", format!("{} ({})", proved.mesh, proof.mesh_name)),
         ("record", proved.record.to_string()),
         ("author", format!("{}{author}", proved.author)),
@@ -197,7 +223,9 @@ pub(in crate::cli) fn proof_text(proof: &VerifiedProof) -> String {
         ("hash", proved.block.to_string()),
         ("signed by", format!("{signed} of {of} validators: {signers}")),
         ("validators", changed),
-    ]);
+    ];
+    rows.extend(proved.recoveries.iter().map(|at| ("recovery", recoveries::passed(at))));
+    let mut text = fields(&rows);
     let verdict = console::style("verify: OK").green().bold();
     text.push_str(&if proof.trusted {
         format!("{verdict}\n")
@@ -217,4 +245,31 @@ pub fn summary(genesis: &Genesis, message: &Message) -> String {
         names.name_site(member.site, member.name.as_str());
     }
     crate::daemon::summary(message, &names)
+}
+
+#[cfg(test)]
+mod tests {
+    use godwit_ledger::light::certified_record::CertifiedRecord;
+    use godwit_ledger::light::validator_chain::ValidatorChain;
+    use godwit_ledger::recover::Accepted;
+    use godwit_protocol::bounded::List;
+
+    use super::*;
+
+    #[test]
+    fn a_proof_through_a_recovery_needs_its_hash_and_names_it() {
+        let (genesis, chain) = recoveries::testing::recovered();
+        let (hash, attested) = (chain[1].block.header.hash(), CertifiedRecord::of(&chain[1], 0).unwrap());
+        let lineage = ValidatorChain { links: List::first([attested.clone()]) };
+        let bundle = Bundle { genesis: genesis.body, lineage, attested };
+        let stopped = at_recovery("verify", &bundle.check().unwrap_err()).unwrap().text(false);
+        assert!(stopped.contains(&format!("--accept-recovery {hash}")), "{stopped}");
+
+        let proved = bundle.check_accepting(&Accepted::new([hash], [])).unwrap();
+        let text = proof_text(&describe(&bundle.genesis, proved, None));
+        assert!(
+            text.contains("block 2 was accepted without a quorum") && text.contains("Validators: site-0."),
+            "{text}"
+        );
+    }
 }

@@ -11,9 +11,12 @@ use godwit_protocol::record::failover::{FailoverChange, Takeover};
 use godwit_protocol::record::membership::Change;
 use godwit_protocol::record::offer::OfferReason;
 use godwit_protocol::record::profile::ProfileChange;
+use godwit_protocol::record::quorum_recovery::QuorumRecovery;
+use godwit_protocol::record::register::ActedAt;
 use godwit_protocol::record::revision::RevisionChange;
 use godwit_protocol::record::trust::{Declaration, TrustChange};
-use godwit_protocol::{Message, OfferId};
+use godwit_protocol::{Message, OfferId, SiteId, Time};
+use time::UtcDateTime;
 
 use super::History;
 use crate::api::view::ConstraintsView;
@@ -21,6 +24,22 @@ use crate::api::view::ConstraintsView;
 /// A human-readable, one-line summary of a record's message.
 #[must_use]
 pub fn summary(message: &Message, names: &History) -> String {
+    let text = content(message, names);
+    match message.attributes().get::<ActedAt>() {
+        Some(ActedAt(at)) => format!("{text} (done at {} while cut off)", utc(at)),
+        None => text,
+    }
+}
+
+/// `2026-11-22 04:15:07 UTC`. A time beyond the year 9999 is shown as its number.
+fn utc(at: Time) -> String {
+    match UtcDateTime::from_unix_timestamp_nanos(i128::from(at.0) * 1_000_000) {
+        Ok(t) => format!("{} {:02}:{:02}:{:02} UTC", t.date(), t.hour(), t.minute(), t.second()),
+        Err(_) => at.to_string(),
+    }
+}
+
+fn content(message: &Message, names: &History) -> String {
     let about = |offer: &OfferId| match names.container_of(offer) {
         Some(container) => format!("{}, offer {}", names.container(&container), offer.short()),
         None => format!("offer {}", offer.short()),
@@ -57,7 +76,8 @@ pub fn summary(message: &Message, names: &History) -> String {
                 format!("{} is {} from now on", names.site(&rotation.body.old), rotation.author.short())
             }
         },
-        Message::Amend(amendment) => mesh_change(&amendment.proposal.change),
+        Message::Amend(amendment) => named_change(&amendment.proposal.change, names),
+        Message::Recover(record) => recovery(record, names),
         Message::Client(record) => match &record.change {
             ClientChange::Enroll { client, name, address } => format!("{name} ({}) at {address}", client.short()),
             ClientChange::Unenroll { client } => format!("client {}", client.short()),
@@ -72,11 +92,26 @@ pub fn summary(message: &Message, names: &History) -> String {
         Message::Failover(record) => failover(&record.change, names),
         Message::Trust(record) => trust(&record.change, names),
         Message::Revision(record) => revision(&record.change, names),
-        Message::Tagged(_) => summary(message.untagged(), names),
+        Message::Tagged(_) => content(message.untagged(), names),
         Message::Evidence(evidence) => {
             format!("{} equivocated at height {}", names.site(&evidence.culprit()), evidence.height())
         }
     }
+}
+
+fn recovery(QuorumRecovery { plan, tips, .. }: &QuorumRecovery, names: &History) -> String {
+    let (lost, validators) = (site_list(&plan.lost, names), site_list(&plan.validators, names));
+    format!(
+        "recovery without a quorum: lost and banned: {lost}. Validators: {validators}. Sites that signed: {}",
+        tips.len()
+    )
+}
+
+fn site_list(sites: &[SiteId], names: &History) -> String {
+    if sites.is_empty() {
+        return "none".to_owned();
+    }
+    sites.iter().map(|site| names.site(site)).collect::<Vec<_>>().join(", ")
 }
 
 fn revision(change: &RevisionChange, names: &History) -> String {
@@ -220,6 +255,10 @@ pub(super) fn step_name(step: Step) -> &'static str {
 /// A one-line description of an amendment to the mesh.
 #[must_use]
 pub fn mesh_change(change: &MeshChange) -> String {
+    named_change(change, &History::default())
+}
+
+fn named_change(change: &MeshChange, names: &History) -> String {
     let setting = |Setting { key, value }: &Setting| match value {
         Some(value) => format!("set {key}={value}"),
         None => format!("unset {key}"),
@@ -231,5 +270,45 @@ pub fn mesh_change(change: &MeshChange) -> String {
         }
         MeshChange::Upgrade { rules } => format!("upgrade the mesh to rules {rules}"),
         MeshChange::Parameters(settings) => settings.iter().map(setting).collect::<Vec<_>>().join(", "),
+        MeshChange::Seats(seating) => {
+            let (seated, unseated) = (site_list(&seating.seated, names), site_list(&seating.unseated, names));
+            match (seating.seated.is_empty(), seating.unseated.is_empty()) {
+                (false, false) => format!("pass the vote of {unseated} to {seated}"),
+                (false, true) => format!("give a vote to {seated}"),
+                (true, _) => format!("take the vote from {unseated}"),
+            }
+        }
+        MeshChange::SetTimeBack => "set the ledger's time back".to_owned(),
+        MeshChange::Reclaim { container } => {
+            format!("reclaim {}, which a recovery left in doubt: possible second copy", names.container(container))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use godwit_ledger::testing::{Mesh, container, site};
+    use godwit_protocol::attributes::Attributes;
+    use godwit_protocol::bounded::List;
+    use godwit_protocol::record::register::Retire;
+    use godwit_protocol::seats::Seating;
+
+    use super::*;
+
+    #[test]
+    fn a_change_made_while_cut_off_shows_its_time() {
+        let attributes = Attributes::default().with(&ActedAt(Time(86_461_000)));
+        let retire = Message::Retire(Retire { container: container(1) }).with_attributes(attributes);
+        assert_eq!(summary(&retire, &History::default()), "01010101 (done at 1970-01-02 00:01:01 UTC while cut off)");
+    }
+
+    #[test]
+    fn a_change_of_seats_names_its_sites() {
+        let mut names = History::default();
+        names.name_site(site(0), "porto");
+        names.name_site(site(4), "faro");
+        let seating = Seating { seated: List::first([site(4)]), unseated: List::first([site(0)]) };
+        let message = Mesh::new().amendment(MeshChange::Seats(seating), &[]);
+        assert_eq!(summary(&message, &names), "pass the vote of porto to faro");
     }
 }

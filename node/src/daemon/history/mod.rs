@@ -230,6 +230,7 @@ impl History {
             | Event::Followed { .. }
             | Event::Revised { .. }
             | Event::RevisionStatus { .. }
+            | Event::QuorumRecovered { .. }
             | Event::ContainerTagged { .. } => {}
         }
     }

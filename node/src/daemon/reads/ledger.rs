@@ -3,6 +3,7 @@
 use godwit_ledger::block::{Committed, Height};
 use godwit_ledger::light::bundle::Bundle;
 use godwit_ledger::record::{SignedRecord, record_id};
+use godwit_ledger::recover::{Accepted, recovery_of};
 use godwit_ledger::store::{Archive, StoreError};
 use godwit_protocol::record::membership::Role;
 use godwit_protocol::{Event, OfferId, RecordId, SiteId};
@@ -138,8 +139,20 @@ impl Snapshot {
 }
 
 impl Stored<'_> {
+    /// The recoveries in a proof that this site's ledger has too. If its block is pruned, the last one is known by its plan.
+    fn followed(self, bundle: &Bundle) -> Accepted {
+        let last = self.snapshot.state.last_recovery();
+        let links = bundle.lineage.links.iter().filter(|link| recovery_of(&link.record.body.message).is_some());
+        let hashes = links.filter_map(|link| match self.archive.block(link.header.height).ok()? {
+            Some(stored) => Some(stored.block.header.hash()),
+            None => last.filter(|last| last.height == link.header.height).map(|last| last.plan),
+        });
+        Accepted::new(hashes, [])
+    }
+
     pub fn check_proof(self, caller: &Caller, bytes: &[u8]) -> ProofCheck {
-        let proved = match Bundle::from_bytes(bytes).and_then(|bundle| bundle.check()) {
+        let proved = match Bundle::from_bytes(bytes).and_then(|bundle| bundle.check_accepting(&self.followed(&bundle)))
+        {
             Ok(proved) => proved,
             Err(error) => return ProofCheck { valid: false, problem: Some(chain(&error)), proved: None },
         };
@@ -149,6 +162,13 @@ impl Stored<'_> {
         let nameless = History::default();
         let names = if this_mesh { &self.snapshot.history } else { &nameless };
         let problem = (!this_mesh).then(|| format!("the proof is sound, but of another mesh: {}", proved.mesh));
+        let mut text = summary(&proved.message, if caller.tenant.is_none() { names } else { &nameless });
+        for recovery in &proved.recoveries {
+            text.push_str(&format!(
+                " (relies on the recovery in block {}, which no quorum vouches for)",
+                recovery.height
+            ));
+        }
         let proved = ProvedRecord {
             mesh: proved.mesh,
             this_mesh,
@@ -158,7 +178,7 @@ impl Stored<'_> {
             height: proved.height.0,
             time_ms: proved.time,
             kind: proved.message.name().to_owned(),
-            summary: summary(&proved.message, if caller.tenant.is_none() { names } else { &nameless }),
+            summary: text,
             signers: proved.signers.len(),
             validators: proved.validators,
             container,

@@ -6,6 +6,7 @@ use std::fmt::Display;
 use godwit_ledger::block::{Committed, Height};
 use godwit_ledger::record::{SignedRecord, record_id};
 use godwit_ledger::store::StoreError;
+use godwit_protocol::record::amendment::MeshChange;
 use godwit_protocol::record::client::{ClientChange, ClientRecord};
 use godwit_protocol::{ContainerId, Message, OfferId, RecordId};
 
@@ -214,6 +215,10 @@ impl Search<'_> {
             Message::Failover(record) => record.change.container(),
             Message::Trust(record) => record.change.container(),
             Message::Revision(record) => Some(record.change.container()),
+            Message::Amend(amendment) => match amendment.proposal.change {
+                MeshChange::Reclaim { container } => Some(container),
+                _ => None,
+            },
             Message::Client(ClientRecord { change: ClientChange::Bind { container, .. }, .. }) => Some(*container),
             other => other.offer().map(|offer| self.offered(offer)).transpose()?.flatten(),
         })

@@ -29,6 +29,8 @@ message record {
   optional binary offer (STRING);
   optional binary container (STRING);
   required binary message (JSON);
+  optional int64 acted_at (TIMESTAMP(MILLIS,true));
+  optional binary note (STRING);
 }";
 
 /// A file in the making.
@@ -70,6 +72,13 @@ impl<W: Write + Send> ParquetSink<W> {
         texts(&mut group, rows.iter().map(|row| row.container.map(|id| text(id.to_string()))), true)?;
         let messages = rows.iter().map(Row::json).collect::<Result<Vec<_>, _>>()?;
         texts(&mut group, messages.into_iter().map(|json| Some(text(json))), false)?;
+        let levels: Vec<i16> = rows.iter().map(|row| i16::from(row.acted_at.is_some())).collect();
+        let times: Vec<i64> = rows.iter().filter_map(|row| row.acted_at).map(|at| number(at.0)).collect();
+        column(&mut group, |column| match column {
+            ColumnWriter::Int64ColumnWriter(column) => column.write_batch(&times, Some(&levels[..]), None).map(drop),
+            _ => Err(ParquetError::General("the schema has another column here".to_owned())),
+        })?;
+        texts(&mut group, rows.iter().map(|row| row.note.clone().map(text)), true)?;
         group.close()?;
         Ok(())
     }

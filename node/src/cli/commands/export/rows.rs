@@ -6,10 +6,14 @@ use std::ops::RangeInclusive;
 
 use godwit_ledger::block::Committed;
 use godwit_ledger::record::record_id;
+use godwit_ledger::recover::{Accepted, Break, recovery_in};
+use godwit_protocol::record::amendment::MeshChange;
+use godwit_protocol::record::register::ActedAt;
 use godwit_protocol::{ContainerId, Message, OfferId, RecordId, SiteId, Time, decode};
 use serde::Serialize;
 
-use crate::cli::ledger_source::BoxError;
+use crate::cli::ledger_source::{BoxError, recoveries};
+use crate::daemon::{History, summary};
 use crate::terminal::error::CliError;
 
 /// Offers whose container is remembered, the oldest forgotten first: so many later it has ended long ago.
@@ -36,6 +40,10 @@ pub struct Row {
     pub container: Option<ContainerId>,
     /// All that it says.
     pub message: Message,
+    /// The time at which its site made the change while cut off, in ms since the Unix epoch.
+    pub acted_at: Option<Time>,
+    /// A recovery, a change of seats or time, or a reclaim after a recovery, in words. It holds no member's text.
+    pub note: Option<String>,
 }
 
 impl Row {
@@ -46,7 +54,8 @@ impl Row {
 }
 
 /// The heading of the columns.
-pub const COLUMNS: [&str; 9] = ["height", "time", "index", "record", "author", "kind", "offer", "container", "message"];
+pub const COLUMNS: [&str; 11] =
+    ["height", "time", "index", "record", "author", "kind", "offer", "container", "message", "acted_at", "note"];
 
 /// Where rows go.
 pub trait Sink {
@@ -62,20 +71,26 @@ pub struct RowExporter {
     sink: Box<dyn Sink>,
     containers: BTreeMap<OfferId, ContainerId>,
     order: VecDeque<OfferId>,
+    accepted: Accepted,
 }
 
 impl RowExporter {
     pub fn new(wanted: RangeInclusive<u64>, sink: Box<dyn Sink>) -> Self {
-        Self { wanted, sink, containers: BTreeMap::new(), order: VecDeque::new() }
+        Self { wanted, sink, containers: BTreeMap::new(), order: VecDeque::new(), accepted: Accepted::default() }
     }
 
-    /// Writes the records of the wanted blocks; how many there were.
+    /// Continues through these recoveries. Any other ends the export.
+    pub fn accepting(self, accepted: Accepted) -> Self {
+        Self { accepted, ..self }
+    }
+
+    /// Writes the records of the wanted blocks. Returns their number, and the recoveries up to the last of them.
     pub fn write(
         mut self,
         blocks: &mut dyn Iterator<Item = Result<Vec<u8>, BoxError>>,
         progress: &mut dyn FnMut(u64),
-    ) -> Result<u64, CliError> {
-        let mut count = 0;
+    ) -> Result<(u64, Vec<Break>), CliError> {
+        let (mut count, mut passed) = (0, Vec::new());
         for block in blocks {
             let committed: Committed = block.and_then(|bytes| Ok(decode(&bytes)?)).map_err(read_error)?;
             let height = committed.block.header.height.0;
@@ -83,6 +98,15 @@ impl RowExporter {
                 break;
             }
             progress(height);
+            if let Some(recovery) = recovery_in(&committed.block) {
+                let at = Break::at(&committed.block.header);
+                if !self.accepted.has(&committed.block.header, recovery) {
+                    // The rows before it stay readable.
+                    self.sink.finish().map_err(write_error)?;
+                    return Err(recoveries::stopped("export", at));
+                }
+                passed.push(at);
+            }
             for row in self.rows(&committed).map_err(read_error)? {
                 if self.wanted.contains(&height) {
                     self.sink.row(row).map_err(write_error)?;
@@ -91,7 +115,7 @@ impl RowExporter {
             }
         }
         self.sink.finish().map_err(write_error)?;
-        Ok(count)
+        Ok((count, passed))
     }
 
     fn rows(&mut self, committed: &Committed) -> Result<Vec<Row>, BoxError> {
@@ -113,11 +137,16 @@ impl RowExporter {
                 Message::Trust(record) => record.change.container(),
                 Message::Revision(record) => Some(record.change.container()),
                 Message::Failover(record) => record.change.container(),
+                Message::Amend(amendment) => match amendment.proposal.change {
+                    MeshChange::Reclaim { container } => Some(container),
+                    _ => None,
+                },
                 _ => offer.and_then(|offer| self.containers.get(&offer).copied()),
             };
             let (author, kind) = (record.author, message.name());
             let (height, time) = (header.height.0, header.time);
-            rows.push(Row { height, time, index, record: id, author, kind, offer, container, message });
+            let (acted_at, note) = (record.body.message.attributes().get::<ActedAt>().map(|at| at.0), note(&message));
+            rows.push(Row { height, time, index, record: id, author, kind, offer, container, message, acted_at, note });
         }
         Ok(rows)
     }
@@ -131,6 +160,18 @@ impl RowExporter {
         self.order.push_back(offer);
         self.containers.insert(offer, container);
     }
+}
+
+fn note(message: &Message) -> Option<String> {
+    let has_note = match message {
+        Message::Recover(_) => true,
+        Message::Amend(amendment) => matches!(
+            amendment.proposal.change,
+            MeshChange::Seats(_) | MeshChange::SetTimeBack | MeshChange::Reclaim { .. }
+        ),
+        _ => false,
+    };
+    has_note.then(|| summary(message, &History::default()))
 }
 
 fn read_error(source: BoxError) -> CliError {
@@ -193,6 +234,8 @@ impl<W: Write> Sink for CsvSink<W> {
             optional(row.offer.map(|id| id.to_string())),
             optional(row.container.map(|id| id.to_string())),
             message,
+            optional(row.acted_at.map(|at| at.0.to_string())),
+            optional(row.note),
         ]);
         written.map_err(cause)
     }

@@ -5,15 +5,18 @@ use std::sync::Arc;
 
 use godwit_ledger::block::{Block, Committed};
 use godwit_ledger::light::bundle::Bundle;
+use godwit_ledger::recover::Accepted;
 use godwit_ledger::testing::{Mesh, register};
+use godwit_protocol::attributes::Attributes;
 use godwit_protocol::bounded::{List, Text};
-use godwit_protocol::record::register::Register;
-use godwit_protocol::{Message, encode};
+use godwit_protocol::record::register::{ActedAt, Register};
+use godwit_protocol::{Message, Time, encode};
 use parking_lot::Mutex;
 use parquet::file::reader::{FileReader, SerializedFileReader};
 
 use super::columns::ParquetSink;
 use super::rows::{COLUMNS, CsvSink, JsonLinesSink, RowExporter, Sink};
+use crate::cli::ledger_source::recoveries::testing::recovered;
 
 /// What was written, after the sink has gone.
 #[derive(Clone, Default)]
@@ -43,7 +46,7 @@ fn blocks() -> Vec<Vec<u8>> {
 fn exported(make: impl FnOnce(Kept) -> Box<dyn Sink>, from: u64, to: u64) -> (u64, Vec<u8>) {
     let kept = Kept::default();
     let exporter = RowExporter::new(from..=to, make(kept.clone()));
-    let count = exporter.write(&mut blocks().into_iter().map(Ok), &mut |_| ()).unwrap();
+    let (count, _) = exporter.write(&mut blocks().into_iter().map(Ok), &mut |_| ()).unwrap();
     let bytes = kept.0.lock().clone();
     (count, bytes)
 }
@@ -108,4 +111,32 @@ fn a_members_text_begins_no_cell_of_the_csv_even_if_semicolons_separate_cells() 
     let row = csv::Reader::from_reader(text.as_bytes()).records().next().unwrap().unwrap();
     assert!(row.iter().all(|cell| !cell.starts_with(['=', '+', '-', '@'])), "{text}");
     assert_eq!(serde_json::from_str::<Message>(&row[8]).unwrap(), message);
+}
+
+/// Exports a chain as CSV. Returns the error's text, if any, and the file.
+fn csv_of(chain: &[Committed], accepted: Accepted) -> (Option<String>, String) {
+    let kept = Kept::default();
+    let exporter = RowExporter::new(1..=u64::MAX, Box::new(CsvSink::new(kept.clone()).unwrap())).accepting(accepted);
+    let written = exporter.write(&mut chain.iter().map(|block| Ok(encode(block).unwrap())), &mut |_| ());
+    let text = String::from_utf8(kept.0.lock().clone()).unwrap();
+    (written.err().map(|error| error.text(false)), text)
+}
+
+#[test]
+fn an_export_ends_before_a_recovery_until_it_has_its_hash() {
+    let (_, chain) = recovered();
+    let hash = chain[1].block.header.hash();
+    let (error, text) = csv_of(&chain, Accepted::default());
+    assert!(error.unwrap().contains(&format!("--accept-recovery {hash}")));
+    assert_eq!(text.lines().count(), 2);
+    let (error, text) = csv_of(&chain, Accepted::new([hash], []));
+    assert!(error.is_none() && text.contains("recovery without a quorum"), "{text}");
+}
+
+#[test]
+fn a_row_has_the_time_of_a_change_that_was_made_while_cut_off() {
+    let mut mesh = Mesh::founded_at(3);
+    mesh.say(0, Message::Register(register(1)).with_attributes(Attributes::default().with(&ActedAt(Time(4711)))));
+    let (_, text) = csv_of(&mesh.chain, Accepted::default());
+    assert!(text.ends_with(",4711,\n"), "{text}");
 }
