@@ -6,7 +6,8 @@
 //!  response:  length (4) │ announcements, validator chain, certificate │ snapshot of the state, if it is newer
 //! ```
 //!
-//! Invariant: a site can withhold news from a client, but cannot forge any or take the client back to an older state.
+//! Invariant: a site can withhold news from a client, but cannot forge any or take the client back to an older state. Only a recovery
+//! that the client accepts does, because the lost validators may have had later blocks.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,12 +15,15 @@ use std::sync::Arc;
 
 use godwit_ledger::block::{Certificate, Header};
 use godwit_ledger::genesis::VersionedGenesis;
-use godwit_ledger::light::validator_chain::{BadLineage, Undecided, ValidatorChain};
+use godwit_ledger::light::certified_record::CertifiedRecord;
+use godwit_ledger::light::validator_chain::{BadLineage, BadLink, Undecided, ValidatorChain};
+use godwit_ledger::recover::{Accepted, Break, recovery_of};
 use godwit_ledger::state::{BadSnapshot, State};
 use godwit_protocol::bounded::List;
+use godwit_protocol::record::quorum_recovery::QuorumRecovery;
 use godwit_protocol::vehicle::Coverage;
 use godwit_protocol::version::Announcement;
-use godwit_protocol::{Forged, Malformed, Signed, SiteId, Verified, decode, encode};
+use godwit_protocol::{Forged, Hash, Malformed, Signed, SiteId, Verified, decode, encode};
 use quinn::Connection;
 use serde::{Deserialize, Serialize};
 
@@ -32,26 +36,37 @@ const ANNOUNCEMENTS_MAX: usize = 1024;
 /// The proof that the validators decided a state's last block.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Proof {
-    /// The changes of the validators before that block.
+    /// The changes of the validators before that block, and its recovery if it is one.
     pub chain: ValidatorChain,
     /// The block's certificate.
     pub certificate: Certificate,
 }
 
 impl Proof {
-    /// Checks that the validators decided a header, and that the chain continues the one that is `known`.
+    /// Checks that the validators decided a header, and that the chain continues the one that is `known`. An accepted
+    /// recovery may take the place of known changes, but not of another recovery.
     pub(crate) fn check(
         &self,
         genesis: &VersionedGenesis,
         header: &Header,
         known: Option<&Self>,
+        accepted: &Accepted,
     ) -> Result<(), BadDirectory> {
         // Former validators could otherwise certify a state at any height.
-        let headers = |proof: &Self| proof.chain.links.iter().map(|link| link.header.hash()).collect::<Vec<_>>();
-        if known.is_some_and(|known| !headers(self).starts_with(&headers(known))) {
+        let (links, known) = (&self.chain.links[..], known.map_or(&[][..], |known| &known.chain.links[..]));
+        let shared = links.iter().zip(known).take_while(|(one, other)| one.header == other.header).count();
+        let is_recovery = |link: &CertifiedRecord| recovery_of(&link.record.body.message).is_some();
+        let may_drop = links.get(shared).is_some_and(is_recovery) && !known[shared..].iter().any(is_recovery);
+        if shared < known.len() && !may_drop {
             return Err(BadDirectory::Fork);
         }
-        Ok(self.chain.follow_from(genesis)?.check(header, &self.certificate)?)
+        Ok(self.chain.follow_accepting(genesis, accepted)?.check(header, &self.certificate)?)
+    }
+
+    /// The recoveries in the chain, each with its block's hash.
+    pub(crate) fn recoveries(&self) -> impl Iterator<Item = (Hash, &QuorumRecovery)> {
+        let links = self.chain.links.iter();
+        links.filter_map(|link| recovery_of(&link.record.body.message).map(|recovery| (link.header.hash(), recovery)))
     }
 }
 
@@ -81,6 +96,17 @@ pub enum BadDirectory {
     Announcement(#[from] Forged),
     #[error("it has an entry that is not in the certified state")]
     Unproved,
+}
+
+impl BadDirectory {
+    /// The recovery that the client has not accepted, if that is the reason.
+    #[must_use]
+    pub const fn recovery(&self) -> Option<Break> {
+        match self {
+            Self::Chain(BadLineage::Link { source: BadLink::Recovery(at), .. }) => Some(*at),
+            _ => None,
+        }
+    }
 }
 
 /// A state with its proof, and the announcements of its members. Clones share the state.
@@ -167,6 +193,15 @@ impl Directory {
     /// # Errors
     /// [`BadDirectory`] if any part of it is not proved.
     pub fn updated(&self, genesis: &VersionedGenesis, response: &[u8]) -> Result<Self, BadDirectory> {
+        self.updated_accepting(genesis, response, &Accepted::default())
+    }
+
+    pub(crate) fn updated_accepting(
+        &self,
+        genesis: &VersionedGenesis,
+        response: &[u8],
+        accepted: &Accepted,
+    ) -> Result<Self, BadDirectory> {
         let (head, snapshot) = response
             .split_first_chunk()
             .and_then(|(length, rest)| rest.split_at_checked(u32::from_be_bytes(*length) as usize))
@@ -175,7 +210,7 @@ impl Directory {
         let mut updated = self.clone();
         if let Some(proof) = head.proof.filter(|proof| proof.certificate.height > self.state.height()) {
             let state = State::decode(&genesis.body, snapshot)?;
-            proof.check(genesis, state.header().ok_or(BadDirectory::Truncated)?, self.proof.as_ref())?;
+            proof.check(genesis, state.header().ok_or(BadDirectory::Truncated)?, self.proof.as_ref(), accepted)?;
             updated.advance(state, proof);
         }
         for announcement in head.announcements.into_inner() {

@@ -13,6 +13,7 @@
 pub mod backlog;
 pub mod channel;
 pub mod directory;
+pub mod enrolment;
 pub mod gateway;
 pub mod message;
 pub mod packet;

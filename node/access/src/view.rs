@@ -8,7 +8,8 @@
 //! A site of the second release reads the request as one for the [directory]. The client then fetches that, and
 //! derives its view.
 //!
-//! Invariant: a site can withhold entries from a client, but cannot forge any or take the client back to an older state.
+//! Invariant: a site can withhold entries from a client, but cannot forge any or take the client back to an older state. Only a
+//! recovery that the client accepts does.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -17,17 +18,19 @@ use std::io;
 use godwit_ledger::block::{Header, Height};
 use godwit_ledger::genesis::VersionedGenesis;
 use godwit_ledger::light::excerpt::{Excerpt, MEMBERS_MAX};
+use godwit_ledger::recover::Accepted;
 use godwit_ledger::state::State;
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::policy::facts::{RoundTrips, SitePrefix};
 use godwit_protocol::record::membership::{Member, Role};
 use godwit_protocol::vehicle::{Coverage, Position};
 use godwit_protocol::version::Announcement;
-use godwit_protocol::{ClientId, ContainerId, Malformed, Signed, SiteId, Verified, decode, encode};
+use godwit_protocol::{ClientId, ContainerId, Hash, Malformed, OperatorId, Signed, SiteId, Verified, decode, encode};
 use quinn::Connection;
 use serde::{Deserialize, Serialize};
 
 use crate::directory::{self, BadDirectory, Directory, Proof, RESPONSE_MAX};
+use crate::enrolment::EnrolledBy;
 
 /// The beginning of a request. As a height it is beyond any ledger's.
 pub(crate) const MARK: [u8; 8] = [0xff; 8];
@@ -105,6 +108,17 @@ impl View {
         self.is_whole
     }
 
+    /// The operator that has enrolled the client, if the enrolment names one.
+    #[must_use]
+    pub fn operator(&self) -> Option<OperatorId> {
+        self.excerpt.enrollment(&self.client)?.attributes.get::<EnrolledBy>().map(|by| by.0)
+    }
+
+    /// The hashes of the recoveries that lead to its state.
+    pub fn recoveries(&self) -> impl Iterator<Item = Hash> {
+        self.certified.iter().flat_map(|(_, proof)| proof.recoveries()).map(|(hash, _)| hash)
+    }
+
     /// The coverage that a member has announced.
     #[must_use]
     pub fn coverage(&self, site: &SiteId) -> Option<Coverage> {
@@ -131,22 +145,46 @@ impl View {
         query: &Query,
         response: &[u8],
     ) -> Result<Option<Self>, BadDirectory> {
+        self.updated_accepting(genesis, query, response, &Accepted::default())
+    }
+
+    /// As [`View::updated`], also through accepted recoveries. The view after a new one may have a lower height.
+    ///
+    /// An operator's consent does not count for a recovery from an earlier membership than this view's: it may be that of an
+    /// attempt which was given up.
+    ///
+    /// # Errors
+    /// [`BadDirectory`] if any part of it is not proved.
+    pub fn updated_accepting(
+        &self,
+        genesis: &VersionedGenesis,
+        query: &Query,
+        response: &[u8],
+        accepted: &Accepted,
+    ) -> Result<Option<Self>, BadDirectory> {
+        let (followed, mut accepted): (Vec<Hash>, _) = (self.recoveries().collect(), accepted.clone());
+        accepted.hashes.extend(followed.iter().copied());
         let Answer { certified, excerpt, announcements, is_whole } = match response.strip_prefix(MAGIC) {
             Some([]) => return Ok(Some(self.clone())),
             Some(answer) => decode(answer)?,
             None => {
-                let directory = Directory::new(State::founded(genesis), None).updated(genesis, response)?;
+                let directory =
+                    Directory::new(State::founded(genesis), None).updated_accepting(genesis, response, &accepted)?;
                 let own = directory.state().containers().filter(|(_, its)| its.register.clients.contains(&self.client));
                 directory.answer(None, self.client, &own.map(|(id, _)| *id).collect::<Vec<_>>(), query)
             }
         };
         let mut view = Self { client: self.client, certified, excerpt, announcements: BTreeMap::new(), is_whole };
-        if view.height() < self.height() {
+        if view.height() < self.height() && view.recoveries().all(|hash| followed.contains(&hash)) {
             return Ok(None);
         }
         let root = match &view.certified {
             Some((header, proof)) => {
-                proof.check(genesis, header, self.certified.as_ref().map(|(_, known)| known))?;
+                let epoch = self.excerpt.membership_epoch();
+                if proof.recoveries().any(|(hash, its)| its.plan.epoch < epoch && !accepted.hashes.contains(&hash)) {
+                    accepted.operators.clear();
+                }
+                proof.check(genesis, header, self.certified.as_ref().map(|(_, known)| known), &accepted)?;
                 header.state
             }
             None => State::founded(genesis).root(),
@@ -264,5 +302,7 @@ pub async fn request(connection: &Connection, query: &Query) -> io::Result<Vec<u
     }
 }
 
+#[cfg(test)]
+mod recovery_tests;
 #[cfg(test)]
 mod tests;

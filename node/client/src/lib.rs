@@ -28,6 +28,7 @@ pub mod forward;
 pub mod names;
 pub mod netlink;
 pub mod offload;
+pub mod recovery;
 pub mod status;
 pub mod tun;
 

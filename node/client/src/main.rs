@@ -10,8 +10,8 @@ use clap::{Args, Parser};
 use godwit_client::forward::{self, Forward};
 use godwit_client::offload::Application;
 use godwit_client::tun::Tun;
-use godwit_client::{Client, Config, files, names, netlink, status};
-use godwit_protocol::ClientId;
+use godwit_client::{Client, Config, files, names, netlink, recovery, status};
+use godwit_protocol::{ClientId, Hash};
 use godwit_signals::{Sample, Source};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
@@ -44,6 +44,19 @@ enum Command {
         /// Print JSON.
         #[arg(long)]
         json: bool,
+        /// The socket of the running client.
+        #[arg(long, value_name = "PATH", default_value = SOCKET)]
+        socket: PathBuf,
+    },
+    /// Follow the mesh through the recovery of a lost quorum, once its operator has confirmed the hash.
+    #[command(after_help = "Examples:\n  godwit-client accept-recovery 0f3c...9a\n  \
+        godwit-client accept-recovery --state-dir /var/lib/godwit-client 0f3c...9a")]
+    AcceptRecovery {
+        /// The hash of the recovery's block, as `godwit-client status` shows it.
+        hash: Hash,
+        /// The client's state directory. Default: that of the running client.
+        #[arg(long, value_name = "DIR")]
+        state_dir: Option<PathBuf>,
         /// The socket of the running client.
         #[arg(long, value_name = "PATH", default_value = SOCKET)]
         socket: PathBuf,
@@ -113,6 +126,7 @@ fn main() -> ExitCode {
         Command::Init { key } => init(&key),
         Command::Run(arguments) => block_on(*arguments),
         Command::Status { json, socket } => show_status(json, &socket),
+        Command::AcceptRecovery { hash, state_dir, socket } => accept_recovery(hash, state_dir, &socket),
         Command::Offload { file, plan, outputs, json } => offload(&file, plan, outputs.as_deref(), json),
     };
     result.map_or_else(
@@ -134,6 +148,19 @@ fn show_status(json: bool, socket: &Path) -> anyhow::Result<()> {
         .with_context(|| format!("ask the client at {} (is `godwit-client run` running?)", socket.display()))?;
     let text = if json { serde_json::to_string(&status)? + "\n" } else { status.to_string() };
     Ok(std::io::stdout().write_all(text.as_bytes())?)
+}
+
+fn accept_recovery(hash: Hash, state_dir: Option<PathBuf>, socket: &Path) -> anyhow::Result<()> {
+    let dir = match state_dir {
+        Some(dir) => dir,
+        None => {
+            let asking = || format!("ask the client at {} (if none runs, pass `--state-dir`)", socket.display());
+            let dir = status::read(socket).with_context(asking)?.state_dir;
+            PathBuf::from(dir.context("the running client names no state directory: pass `--state-dir`")?)
+        }
+    };
+    recovery::accept(&dir, hash).with_context(|| format!("write to {}", dir.display()))?;
+    Ok(writeln!(std::io::stdout(), "accepted the recovery {hash}")?)
 }
 
 fn offload(file: &Path, only_plan: bool, outputs: Option<&Path>, json: bool) -> anyhow::Result<()> {

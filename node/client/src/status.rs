@@ -8,7 +8,7 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Duration;
 
-use godwit_protocol::ClientId;
+use godwit_protocol::{ClientId, Hash};
 use serde::{Deserialize, Serialize};
 use tokio::io::AsyncWriteExt;
 use tokio::net::UnixListener;
@@ -32,6 +32,33 @@ pub struct Status {
     pub signals: Vec<Signal>,
     /// The containers that name it.
     pub containers: Vec<Container>,
+    /// The recovery of a lost quorum that a site has shown, and that the client does not follow until it is accepted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub recovery: Option<WaitingRecovery>,
+    /// The absolute path of its state directory.
+    #[serde(default)]
+    pub state_dir: Option<String>,
+}
+
+/// A recovery that the client has not accepted. Its text says what to do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct WaitingRecovery {
+    /// The height of its block.
+    pub height: u64,
+    /// The hash of its block.
+    pub block: Hash,
+}
+
+impl fmt::Display for WaitingRecovery {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { height, block } = self;
+        write!(
+            f,
+            "not following the recovery in block {height}, which no quorum vouches for. If the mesh's operator confirms \
+             its hash, run `godwit-client accept-recovery {block}`"
+        )
+    }
 }
 
 /// The signal of a site.
@@ -70,6 +97,9 @@ impl fmt::Display for Status {
         match (&self.serving, self.rtt_ms) {
             (Some(site), Some(rtt)) => writeln!(f, "serving    {site}, round trip {rtt:.1} ms")?,
             (site, _) => writeln!(f, "serving    {}", site.as_deref().unwrap_or("none"))?,
+        }
+        if let Some(recovery) = &self.recovery {
+            writeln!(f, "recovery   {recovery}")?;
         }
         for Signal { site, dbm } in &self.signals {
             writeln!(f, "signal     {site} {dbm} dBm")?;

@@ -6,10 +6,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use godwit_access::directory::RESPONSE_MAX;
+use godwit_access::directory::{BadDirectory, RESPONSE_MAX};
 use godwit_access::view::{Query, View};
 use godwit_file::WriteOptions;
 use godwit_ledger::genesis::VersionedGenesis;
+use godwit_ledger::recover::Accepted;
 use godwit_protocol::{ClientId, Time};
 use parking_lot::Mutex;
 use tracing::warn;
@@ -79,7 +80,16 @@ impl Cache {
         if File::open(&self.path).and_then(|file| file.take(RESPONSE_MAX as u64).read_to_end(&mut bytes)).is_err() {
             return founding;
         }
-        let saved = founding.updated(genesis, &Query::default(), &bytes).unwrap_or_else(|error| {
+        // The client had accepted each recovery in the file when it wrote it.
+        let mut accepted = Accepted::default();
+        let saved = loop {
+            let saved = founding.updated_accepting(genesis, &Query::default(), &bytes, &accepted);
+            let recovery = saved.as_ref().err().and_then(BadDirectory::recovery);
+            if recovery.is_none_or(|at| !accepted.hashes.insert(at.block)) {
+                break saved;
+            }
+        };
+        let saved = saved.unwrap_or_else(|error| {
             warn!(%error, "ignoring {}: starting from the genesis", self.path.display());
             None
         });
@@ -98,7 +108,7 @@ impl Cache {
     }
 }
 
-fn save(path: &Path, bytes: &[u8]) {
+pub fn save(path: &Path, bytes: &[u8]) {
     let created = path.parent().map_or(Ok(()), fs::create_dir_all);
     if let Err(error) = created.and_then(|()| godwit_file::write(path, bytes, WriteOptions::DURABLE)) {
         warn!(%error, "cannot write {}: name a writable directory with `--state-dir`", path.display());

@@ -12,6 +12,7 @@ use godwit_ledger::state::{Container, State};
 use godwit_net::Endpoint;
 use godwit_protocol::handoff::direct::DirectMessage;
 use godwit_protocol::record::membership::Role;
+use godwit_protocol::record::quorum_recovery::LastRecovery;
 use godwit_protocol::site::Input;
 use godwit_protocol::{Hash, SiteId, Time};
 use tokio::sync::mpsc;
@@ -37,9 +38,12 @@ pub struct Access {
     listener: Option<Listener>,
     /// Whether the operator was told that the address cannot be bound.
     has_warned: bool,
-    /// The hash of the validators that decided the last block, and the changes that led to them.
-    chain: Option<(Hash, ValidatorChain)>,
+    /// The validators of the last block, and the changes that led to them.
+    chain: Option<(Deciders, ValidatorChain)>,
 }
+
+/// The hash of a block's validators, and the last recovery: its block has the former validators' hash, and needs its own link.
+type Deciders = (Hash, Option<LastRecovery>);
 
 impl Access {
     /// Starts the gateway without a socket. Returns it with the inputs for the site's state machine.
@@ -68,7 +72,7 @@ impl Access {
     /// Gives the gateway a stored state, with its proof if any client may ask for it. With the certificate of the state's last block
     /// that mostly needs no read of the store.
     pub(super) fn follow_ledger(&mut self, core: &LoopCore, state: &State, certificate: Option<&Certificate>) {
-        let deciders = state.header().map(|header| header.validators);
+        let deciders = state.header().map(|header| (header.validators, state.last_recovery()));
         let known = self.chain.take().filter(|(of, _)| Some(*of) == deciders).zip(certificate);
         let proof = match known {
             _ if state.clients().next().is_none() => None,

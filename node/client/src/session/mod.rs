@@ -26,6 +26,7 @@ use quinn::{Connection, ConnectionError};
 use tokio::sync::{Notify, mpsc, watch};
 
 use crate::Config;
+use crate::recovery::Recoveries;
 use crate::sites::{Former, Sites};
 use crate::status::{Signal, Status};
 use crate::store::{Cache, Sequence};
@@ -62,6 +63,7 @@ pub struct Session {
     clock: Clock,
     sequence: Sequence,
     cache: Cache,
+    recoveries: Recoveries,
     mesh: MeshId,
     view: View,
     sites: Sites,
@@ -86,14 +88,27 @@ impl Session {
         let cache = Cache::new(&config.state_dir, &config.genesis, client);
         let view = cache.load(&config.genesis, client);
         let (events, received) = mpsc::channel(EVENTS_MAX);
-        let status =
-            Status { client, address: None, serving: None, rtt_ms: None, signals: Vec::new(), containers: Vec::new() };
+        let mut recoveries = Recoveries::open(&config.state_dir, config.genesis.mesh(), client);
+        recoveries.learn(view.operator());
+        // The directory of a key in the working directory is the empty path.
+        let state_dir = std::path::absolute(config.state_dir.join(".")).ok();
+        let status = Status {
+            client,
+            address: None,
+            serving: None,
+            rtt_ms: None,
+            signals: Vec::new(),
+            containers: Vec::new(),
+            recovery: None,
+            state_dir: state_dir.and_then(|dir| dir.into_os_string().into_string().ok()),
+        };
         let mut session = Self {
             client,
             started: Instant::now(),
             clock: Clock::default(),
             sequence: Sequence::open(&config.state_dir, client),
             cache,
+            recoveries,
             sites: Sites::of(&view),
             former: Former::new(Sites::of(&View::founded(&config.genesis, client))),
             mesh: config.genesis.mesh(),
@@ -157,6 +172,7 @@ impl Session {
         self.maintain_links();
         self.choose();
         self.report();
+        self.look_for_acceptance();
         self.fetch_if_due();
         let serving = self.serving().and_then(|site| self.links.get_key_value(&site));
         let serving = serving.filter(|(_, link)| link.has_confirmed && link.is_reachable());

@@ -5,16 +5,18 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use godwit_access::directory::BadDirectory;
 use godwit_access::view::{self, Query, View};
+use godwit_ledger::recover::Break;
 use godwit_protocol::SiteId;
 use godwit_protocol::application::Naming;
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::policy::facts::SitePrefix;
-use tracing::{debug, warn};
+use tracing::{debug, info, warn};
 
 use super::{Event, Session};
 use crate::sites::Sites;
-use crate::status::Container;
+use crate::status::{Container, WaitingRecovery};
 
 /// The shortest interval between two requests to one site.
 const SPACING: Duration = Duration::from_millis(300);
@@ -31,6 +33,9 @@ const PAUSE_PER_BYTE: Duration = Duration::from_micros(20);
 /// The shortest interval at which a view is saved only because the client has moved on. Flash memory wears.
 const SAVE_ON_THE_ROAD: Duration = Duration::from_secs(60);
 
+/// The interval at which a client that waits at a recovery reads the accepted hashes.
+const REREAD: Duration = Duration::from_secs(1);
+
 const DEADLINE: Duration = Duration::from_secs(30);
 
 #[derive(Default)]
@@ -42,6 +47,8 @@ pub struct Refresh {
     answered: Query,
     second_opinion: Option<Instant>,
     saved: Option<Instant>,
+    /// When the accepted hashes were last read.
+    reread: Option<Instant>,
     /// The owners of the client's containers.
     pub owners: BTreeSet<SiteId>,
 }
@@ -70,11 +77,12 @@ impl Session {
         link.asked = Some(Instant::now());
         let (connection, events) = (link.channel.connection().clone(), self.events.clone());
         let (before, config) = (self.view.clone(), Arc::clone(&self.config));
+        let accepted = self.recoveries.accepted();
         let fetch = async move {
             let response = tokio::time::timeout(DEADLINE, view::request(&connection, &query)).await??;
             let verify = move || {
                 let invalid = |error| io::Error::new(io::ErrorKind::InvalidData, error);
-                let view = before.updated(&config.genesis, &query, &response).map_err(invalid)?;
+                let view = before.updated_accepting(&config.genesis, &query, &response, &accepted).map_err(invalid)?;
                 Ok(Box::new(Fetched { query, view, bytes: response.len() }))
             };
             tokio::task::spawn_blocking(verify).await?
@@ -138,7 +146,15 @@ impl Session {
                 self.take_view(view);
             }
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-                warn!(site = %self.sites.name(&site), %error, "refusing a site's directory: check the genesis file");
+                let bad = error.get_ref().and_then(|inner| inner.downcast_ref::<BadDirectory>());
+                match bad.and_then(BadDirectory::recovery) {
+                    // The next request verifies with the new hashes.
+                    Some(_) if self.reload_accepted() => return,
+                    Some(at) => self.wait_at(site, at),
+                    None => {
+                        warn!(site = %self.sites.name(&site), %error, "refusing a site's directory: check the genesis file");
+                    }
+                }
                 self.refresh.answered = self.query();
             }
             Err(error) => return debug!(site = %self.sites.name(&site), %error, "cannot fetch the directory"),
@@ -148,7 +164,45 @@ impl Session {
         }
     }
 
+    fn wait_at(&self, site: SiteId, at: Break) {
+        let waiting = WaitingRecovery { height: at.height.0, block: at.block };
+        if self.status.borrow().recovery != Some(waiting) {
+            warn!(site = %self.sites.name(&site), "{waiting}");
+            self.status.send_modify(|status| status.recovery = Some(waiting));
+        }
+    }
+
+    /// Notices `godwit-client accept-recovery` while the client waits at a recovery.
+    pub(super) fn look_for_acceptance(&mut self) {
+        let is_waiting = self.status.borrow().recovery.is_some();
+        if is_waiting && self.refresh.reread.is_none_or(|reread| reread.elapsed() >= REREAD) {
+            self.reload_accepted();
+        }
+    }
+
+    /// Reads the accepted hashes, and has all sites asked again if they have changed. Returns whether they have.
+    fn reload_accepted(&mut self) -> bool {
+        self.refresh.reread = Some(Instant::now());
+        let has_changed = self.recoveries.reload();
+        if has_changed {
+            self.links.values_mut().for_each(|link| link.fetched = None);
+        }
+        has_changed
+    }
+
     fn take_view(&mut self, view: View) {
+        self.recoveries.learn(view.operator());
+        for block in view.recoveries().filter(|block| self.view.recoveries().all(|known| known != *block)) {
+            info!(%block, "following a recovery of the mesh's lost quorum");
+        }
+        self.status.send_if_modified(|status| {
+            status
+                .recovery
+                .take_if(|waiting| {
+                    view.recoveries().any(|block| block == waiting.block) || view.height().0 > waiting.height
+                })
+                .is_some()
+        });
         let sites = Sites::of(&view);
         // Most blocks change nothing that a start needs.
         let essence = |of: &View| (of.excerpt().membership_epoch(), of.excerpt().enrollment(&self.client).cloned());

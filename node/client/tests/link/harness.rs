@@ -62,7 +62,11 @@ pub fn change(change: ClientChange) -> Message {
 
 /// A ledger with two vehicles and two containers.
 pub fn ledger() -> Mesh {
-    let mut mesh = Mesh::founded_at(2);
+    ledger_at(2)
+}
+
+pub fn ledger_at(rules: u16) -> Mesh {
+    let mut mesh = Mesh::founded_at(rules);
     mesh.say(0, Message::Register(register(1)));
     mesh.say(0, Message::Register(Register { clients: List::default(), ..register(2) }));
     for (client, address) in [(id(0), Address(VEHICLE)), (id(1), Address(OTHER_VEHICLE))] {
@@ -72,7 +76,7 @@ pub fn ledger() -> Mesh {
 }
 
 pub fn genesis(mesh: &Mesh) -> VersionedGenesis {
-    VersionedGenesis { rules: 2, body: mesh.genesis.clone() }
+    VersionedGenesis { rules: mesh.state.rules(), body: mesh.genesis.clone() }
 }
 
 pub fn proof(mesh: &Mesh) -> Proof {
@@ -146,7 +150,11 @@ pub struct Sites {
 
 impl Sites {
     pub async fn start() -> Self {
-        let (mesh, radio) = (ledger(), Radio::new(Some(0)));
+        Self::with(ledger()).await
+    }
+
+    pub async fn with(mesh: Mesh) -> Self {
+        let radio = Radio::new(Some(0));
         let mesh_id = mesh.state.mesh();
         let (overlay, mut carried) = mpsc::unbounded_channel();
         let (note, seen) = watch::channel(Seen::default());

@@ -1,6 +1,7 @@
 //! The client and the sites' gateways, in one process on loopback.
 
 mod harness;
+mod recovery;
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;

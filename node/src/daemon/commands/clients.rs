@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use godwit_access::enrolment::EnrolledBy;
 use godwit_protocol::attributes::Attributes;
 use godwit_protocol::bounded::List;
 use godwit_protocol::record::client::{ClientChange, ClientRecord};
@@ -45,8 +46,7 @@ impl Commands {
             check_client_rules(core.ledger.state())?;
             core.check_awake()?;
             let (change, answer) = plan(core)?;
-            let record =
-                change.map(|change| Message::Client(ClientRecord { change, attributes: Attributes::default() }));
+            let record = change.map(|change| record(core, change));
             Ok::<_, ApiProblem>((record.map(|record| core.submit(record)).transpose()?, answer))
         };
         let (pending, answer) = self.event_loop.core(submit).await??;
@@ -55,6 +55,15 @@ impl Commands {
         }
         Ok(answer)
     }
+}
+
+/// The record of a change. An enrolment names this site's operator, whose consent to a recovery the client then follows.
+fn record(core: &LoopCore, change: ClientChange) -> Message {
+    let attributes = match (&change, core.ledger.state().operator_of(&core.context.me)) {
+        (ClientChange::Enroll { .. }, Some(operator)) => Attributes::default().with(&EnrolledBy(operator)),
+        _ => Attributes::default(),
+    };
+    Message::Client(ClientRecord { change, attributes })
 }
 
 fn plan_enroll(core: &LoopCore, Enroll { client, name }: Enroll) -> Plan<Enrolled> {
