@@ -5,6 +5,7 @@
 //!
 //! Invariant: a header's hash of the validators says which of the two holds. A correct validator signs no header with the wrong one.
 
+use godwit_protocol::version::SEAT_RULES;
 use godwit_protocol::{Hash, SiteId};
 
 use crate::block::{Header, tolerated, validators_hash};
@@ -33,7 +34,7 @@ impl Quorum {
     #[must_use]
     pub fn claimed_by(header: &Header, validators: &[SiteId]) -> Self {
         let lower = Self::two_thirds(validators.len());
-        if lower.is_lowered() && header.validators == lower.hash(validators) {
+        if header.rules >= SEAT_RULES && lower.is_lowered() && header.validators == lower.hash(validators) {
             return lower;
         }
         Self::above_two_thirds(validators.len())

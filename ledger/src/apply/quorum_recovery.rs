@@ -43,18 +43,19 @@ impl State {
         ])
     }
 
-    /// The containers that the former validators may have given to a site that takes no part in a recovery.
+    /// The containers that the former validators may have given, or given back, to a site that takes no part in a recovery.
     pub(crate) fn doubts_without(&self, takes_part: impl Fn(&SiteId) -> bool) -> Vec<Doubtful> {
-        let handoffs =
-            self.offers().filter(|(_, auction)| auction.phase == Phase::Ready).filter_map(|(id, auction)| {
-                let (container, site) = (auction.body.container, auction.winner().filter(|site| !takes_part(site))?);
-                Some(Doubtful {
-                    container,
-                    epoch: self.container(&container)?.epoch,
-                    site,
-                    handoff: Some((*id, auction.attempt)),
-                })
-            });
+        let parties = self.offers().flat_map(|(id, auction)| {
+            let winner = auction.winner().filter(|_| auction.phase == Phase::Ready);
+            // The former validators may have ended the attempt, and the source have resumed its copy. A winner can have the
+            // `Yield` before it has the block with its `Ready`.
+            let source = Some(auction.source).filter(|_| matches!(auction.phase, Phase::Awarded | Phase::Ready));
+            winner.into_iter().chain(source).map(move |site| (*id, auction, site))
+        });
+        let handoffs = parties.filter(|(.., site)| !takes_part(site)).filter_map(|(id, auction, site)| {
+            let (container, handoff) = (auction.body.container, Some((id, auction.attempt)));
+            Some(Doubtful { container, epoch: self.container(&container)?.epoch, site, handoff })
+        });
         // A validator approves a takeover only once its ledger has the suspicion.
         let absent = self.validators().iter().filter(|site| !takes_part(site)).count();
         let takeovers = self.all_protected().filter_map(|(container, known, _)| {
@@ -96,7 +97,9 @@ impl Work {
     pub(super) fn recover_quorum(&mut self, recovery: &QuorumRecovery) {
         let (plan, height) = (&recovery.plan, self.height());
         let mut doubts: Vec<Doubtful> = self.state.open_doubts().copied().collect();
-        doubts.extend(self.state.doubts_without(|site| recovery.has_signed(site)));
+        let mut new = self.state.doubts_without(|site| recovery.has_signed(site));
+        new.retain(|doubt| !doubts.contains(doubt));
+        doubts.extend(new);
         let past = PastRecovery { height, plan: plan.id(&self.state.mesh()), membership: self.state.membership_epoch };
         let charter = self.state.charter_mut();
         (charter.doubts, charter.recovery) = (doubts, Some(past));

@@ -16,6 +16,7 @@ use super::entry::Entry;
 use super::follow::push;
 use super::host::{Held, certificate};
 use super::message::{Proposal, Proposed, number_of, proposal_in, proposal_out, round_of, vote_in, vote_out};
+use super::recovering::refuse_recovery;
 use super::{Commit, Effect, LedgerMessage, Offence, Replica, new_core, proposer, thresholds};
 use crate::block::{Block, Committed, Height, VoteKind};
 use crate::record::{Measured, SignedRecord};
@@ -463,7 +464,7 @@ impl Replica {
         if self.host.held.values().filter(|held| held.round == round).count() >= 2 {
             return None;
         }
-        let (applied, bad) = match self.apply(&block) {
+        let (applied, bad) = match self.apply(&block).and_then(|applied| refuse_recovery(&block, applied)) {
             Ok(applied) => (Some(applied), None),
             Err(bad) if !bad.is_by_its_hash() => return Some(bad),
             Err(bad) => (None, Some(bad)),

@@ -105,6 +105,7 @@ impl Replica {
     /// Applies a batch of blocks, stopping at the first invalid one. Returns false if a recovery holds this replica back.
     fn apply_in_order(&mut self, mut blocks: Vec<Committed>) -> Result<bool, Offence> {
         blocks.retain(|committed| committed.block.header.height > self.state.height());
+        self.extend_pledge(&blocks);
         let deciders = self.state.validators().to_vec();
         for checked in verify::check(&self.state.mesh(), blocks, &deciders) {
             let Checked { committed, records, certificate } = checked;

@@ -7,7 +7,7 @@ use godwit_protocol::{Event, SiteId};
 
 use super::message::MAX_BLOCKS;
 use super::{Commit, Effect, LedgerMessage, Replica};
-use crate::block::{Committed, Height, tolerated};
+use crate::block::{Committed, Height};
 use crate::state::State;
 use crate::sync::serve::Wanted;
 
@@ -91,7 +91,7 @@ impl Replica {
     }
 
     /// The messages that tell followers of a new block, built before it is committed here. For each follower one
-    /// validator, rotating by height, sends the block. As many others as may be faulty send their height, so that the
+    /// validator, rotating by height, sends the block. As many others as may be down send their height, so that the
     /// follower can fetch a withheld block without every validator sending to every follower.
     ///
     /// In a large mesh only the parties of the block's handoffs count as followers here. All others get it along [the tree](super::feed).
@@ -108,7 +108,8 @@ impl Replica {
         };
         let is_follower = |site: &SiteId| !decided_by.contains(site) && self.connected.contains(site);
         served.extend(waiting.into_iter().filter(|site| is_follower(site) && place(site) == 0));
-        let is_told = |site: &SiteId| is_follower(site) && !served.contains(site) && place(site) <= tolerated(n);
+        let spare = self.state.quorum().spare();
+        let is_told = |site: &SiteId| is_follower(site) && !served.contains(site) && place(site) <= spare;
         let told: Vec<_> = interested.into_iter().filter(is_told).collect();
         let mut news = Vec::from_iter(push(served, committed));
         if !told.is_empty() {
@@ -156,6 +157,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::block::tolerated;
 
     proptest! {
         #[test]

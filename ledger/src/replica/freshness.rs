@@ -61,11 +61,19 @@ impl Replica {
     /// A block carries its proposer's time. A correct validator accepts a time at most one clock bound ahead of its own
     /// clock, which is at most one bound ahead of this site's. So a block whose time is more than twice the bound after
     /// the loss was decided after it, and this site cannot have voted above that block's height. A block whose time is in the future
-    /// proves nothing, unless it is a recovery: this site has signed that after the loss.
+    /// proves nothing, not even once that time has come, unless it is a recovery: this site has signed that after the loss.
     pub(super) fn outlive_the_loss(&mut self) {
         let slack = Millis(self.state.founding().clock_bound_ms.saturating_mul(2));
         let (time, now) = (self.state.time(), self.host.now);
-        let has_recovered = self.has_signed_last_block();
-        self.forgot.take_if(|forgot| has_recovered || (time > forgot.after(slack) && time <= now.after(slack)));
+        let Some(forgot) = self.forgot else { return };
+        let is_future = time > now.after(slack);
+        // A clock that shows a time before the loss is wrong itself.
+        if is_future && now >= forgot {
+            self.postdated = Some(self.state.height());
+        }
+        let is_later = time > forgot.after(slack) && !is_future && self.postdated != Some(self.state.height());
+        if is_later || self.has_signed_last_block() {
+            self.forgot = None;
+        }
     }
 }

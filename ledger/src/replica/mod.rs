@@ -290,6 +290,8 @@ pub struct Replica {
     serving: Serving,
     feed: Feed,
     forgot: Option<Time>,
+    /// The last block whose time was in the future when this site, with its votes lost, saw it.
+    postdated: Option<Height>,
     recovering: Recovering,
     archives: bool,
     connected: BTreeSet<SiteId>,
@@ -335,6 +337,7 @@ impl Replica {
             serving: Serving::default(),
             feed: Feed::default(),
             forgot: config.forgot,
+            postdated: None,
             recovering: Recovering::default(),
             archives: config.archives,
             connected: BTreeSet::new(),

@@ -4,8 +4,11 @@
 use godwit_protocol::{Hash, SiteId};
 
 use super::{Offence, Replica};
-use crate::block::{BadCertificate, Committed, Height};
+use crate::block::{BadCertificate, Block, Committed, Height};
+use crate::light::certified_record::CertifiedRecord;
 use crate::recover::{self, Accepted, Break, recovery_in};
+use crate::refusal::Refusal;
+use crate::rules::{Applied, BadBlock};
 
 #[derive(Debug, Default)]
 pub(super) struct Recovering {
@@ -27,8 +30,16 @@ struct Pledge {
 pub enum Unfollowed {
     /// Its site has not accepted it.
     Unaccepted(Break),
-    /// The former validators still have a quorum, with one that the recovery calls lost.
+    /// It hears a quorum of the former validators among those that the recovery calls lost. The others have signed the recovery.
     QuorumHeard(Break),
+}
+
+/// Makes a recovery's block invalid as a proposal. Any member can build one, and votes for it would bypass its acceptance.
+pub(super) fn refuse_recovery(block: &Block, applied: Applied) -> Result<Applied, BadBlock> {
+    match (recovery_in(block), applied.records.first()) {
+        (Some(_), Some(id)) => Err(BadBlock::Refused { index: 0, id: *id, source: Refusal::NotByConsensus }),
+        _ => Ok(applied),
+    }
 }
 
 impl Replica {
@@ -44,6 +55,12 @@ impl Replica {
     /// that, and repeats this call before [`Input::Start`](super::Input::Start). The pledge ends with a recovery's block.
     pub fn pledge(&mut self, plan: Hash, until: Height) {
         self.recovering.pledge = Some(Pledge { plan, until });
+        // The host may have stopped after it stored the block, and before it dropped the pledge.
+        if self.state.last_recovery().is_some_and(|last| last.plan == plan) {
+            self.forgot = self.forgot.filter(|_| !self.has_signed_last_block());
+            self.recovering.pledge = None;
+            return;
+        }
         self.catch_up.wake_all();
         self.stop_height();
     }
@@ -64,6 +81,20 @@ impl Replica {
     pub(super) fn has_signed_last_block(&self) -> bool {
         let last = self.state.last_recovery().zip(self.recovering.pledge);
         last.is_some_and(|(last, pledge)| last.plan == pledge.plan && last.height == self.state.height())
+    }
+
+    /// Extends the pledge up to its recovery, if that is among these blocks: another site may have signed a higher tip.
+    pub(super) fn extend_pledge(&mut self, blocks: &[Committed]) {
+        let (mesh, Some(pledge)) = (self.state.mesh(), &mut self.recovering.pledge) else { return };
+        let is_its = |it: &&Committed| {
+            let plan =
+                recovery_in(&it.block).map(|recovery| &recovery.plan).filter(|plan| plan.id(&mesh) == pledge.plan);
+            plan.is_some_and(|plan| recover::check_signed(&it.block.header, &it.certificate, plan).is_ok())
+                && CertifiedRecord::of(it, 0).is_some_and(|record| record.check_included().is_ok())
+        };
+        if let Some(recovery) = blocks.iter().find(is_its) {
+            pledge.until = pledge.until.max(Height(recovery.block.header.height.0.saturating_sub(1)));
+        }
     }
 
     pub(super) fn leave_the_recovery(&mut self) {
@@ -95,8 +126,7 @@ impl Replica {
             return Ok(pledge.plan == plan.id(&header.mesh));
         }
         let is_heard = |site: &&SiteId| **site == self.host.me || self.connected.contains(site);
-        let hears_quorum = self.state.quorum().is_met(self.state.validators().iter().filter(is_heard).count())
-            && plan.lost.iter().any(|site| is_heard(&site));
+        let hears_quorum = self.state.quorum().is_met(plan.lost.iter().filter(is_heard).count());
         self.recovering.unfollowed = if !self.recovering.accepted.under(&self.state).has(header, recovery) {
             Some(Unfollowed::Unaccepted(Break::at(header)))
         } else {
