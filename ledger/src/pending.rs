@@ -64,7 +64,7 @@ pub enum Resolution {
     Renamed(Text<63>),
     /// The address was taken. The host restarts the container with this one, and calls [`PendingChanges::restarted`].
     Readdressed(Address),
-    /// All its changes are dropped. The host stops the container, and keeps its files.
+    /// This change and its later ones are dropped, but for a removal. The host stops the container, and keeps its files.
     Refused(Refusal),
 }
 
@@ -124,15 +124,24 @@ impl PendingChanges {
         Ok(events)
     }
 
-    /// Derives the provisional state from a committed one, in which `me` never yields for the `renounced` offers.
+    /// Derives the provisional state from a committed one, in which `me` never yields for the `renounced` offers, nor for
+    /// one of a container with a pending change.
     pub fn project(&mut self, committed: &State, me: SiteId, renounced: &[OfferId]) -> (State, Vec<Conflict>) {
         let mut work = Work::on(committed, committed.time());
-        renounced.iter().for_each(|offer| work.suppose_ended(*offer));
+        let kept = self.0.iter().filter_map(|one| committed.container(&committed.leader(&one.container)));
+        let kept = kept.filter(|known| known.owner == me).filter_map(|known| known.open);
+        renounced.iter().copied().chain(kept).for_each(|offer| work.suppose_ended(offer));
         let (mut conflicts, mut refused) = (Vec::new(), BTreeSet::new());
         let is_retire = |one: &&Pending| matches!(one.message.untagged(), Message::Retire(_));
         let removed: BTreeSet<ContainerId> = self.0.iter().filter(is_retire).map(|one| one.container).collect();
         for mut one in std::mem::take(&mut self.0) {
-            if refused.contains(&one.container) || is_done(work.state(), &me, &one.message) {
+            if is_done(work.state(), &me, &one.message) {
+                continue;
+            }
+            if refused.contains(&one.container) {
+                // A container that was removed after a refused update has to leave the ledger all the same.
+                let is_removed = is_retire(&&one) && work.suppose(me, one.acted, &one.message).is_ok();
+                self.0.extend(is_removed.then_some(one));
                 continue;
             }
             let (container, name) = (one.container, one.register().map(|register| register.name.clone()));
