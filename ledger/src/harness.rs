@@ -11,7 +11,7 @@ use godwit_protocol::record::evidence::Evidence;
 use godwit_protocol::{Event, Hash, Millis, SiteId, Time, decode, encode};
 
 use crate::block::{Committed, Height, VoteKind};
-use crate::genesis::Genesis;
+use crate::genesis::{Genesis, VersionedGenesis};
 use crate::record::VerifiedRecord;
 use crate::replica::{Commit, Config, Effect, Input, LedgerMessage, NotAppended, Offence, Replica, TimerToken};
 use crate::state::State;
@@ -139,14 +139,24 @@ impl Network {
     /// Sites with these keys, all connected, started.
     #[must_use]
     pub fn new(genesis: &Genesis, keys: Vec<SigningKey>, weather: Weather, seed: u64) -> Self {
+        Self::continuing(&State::genesis(genesis), &[], keys, weather, seed)
+    }
+
+    /// As [`Network::new`], with these blocks and the state after them on every disk.
+    pub(crate) fn continuing(
+        state: &State,
+        chain: &[Committed],
+        keys: Vec<SigningKey>,
+        weather: Weather,
+        seed: u64,
+    ) -> Self {
         let mut chance = Chance::new(seed);
-        let state = State::genesis(genesis);
         let mut site = |key: SigningKey| {
             let off = i64::try_from(chance.below(2 * weather.skew.0 + 1)).expect("small");
             Site {
                 id: key.verifying_key().into(),
                 key,
-                disk: Disk { state: state.clone(), chain: Vec::new(), log: Vec::new(), unsynced: Vec::new() },
+                disk: Disk { state: state.clone(), chain: chain.to_vec(), log: Vec::new(), unsynced: Vec::new() },
                 replica: None,
                 forgot: None,
                 timers: BTreeSet::new(),
@@ -162,7 +172,7 @@ impl Network {
             sites,
             weather,
             chance,
-            now: genesis.founded.after(Millis(1000)),
+            now: state.time().after(Millis(1000)),
             sequence: 0,
             agenda: BTreeMap::new(),
             cut: BTreeSet::new(),
@@ -269,7 +279,8 @@ impl Network {
         self.crash(site);
         let clock = self.clock(site);
         let one = &mut self.sites[site];
-        let state = State::genesis(one.disk.state.founding());
+        let genesis = VersionedGenesis::of_mesh(one.disk.state.founding(), &one.disk.state.mesh());
+        let state = State::founded(&genesis.expect("the state's own genesis"));
         one.disk = Disk { state, chain: Vec::new(), log: Vec::new(), unsynced: Vec::new() };
         one.forgot = told.then_some(clock);
     }

@@ -344,7 +344,7 @@ pub enum Refusal {
     Recovery(&'static str),
     #[error("a recovery has banned the key {0}: the machine must join with a new one")]
     Banned(SiteId),
-    #[error("{0} may have received the container before the recovery: `godwit reclaim` ends the handoff")]
+    #[error("{0} took no part in the recovery, and may be running the container: `godwit reclaim` ends the handoff")]
     InDoubt(SiteId),
     #[error("no recovery has left the container in doubt")]
     NotInDoubt,

@@ -1,6 +1,8 @@
 //! A mesh for tests: members with keys, and the messages of a handoff with every precondition met.
 
 pub mod failover;
+#[cfg(test)]
+pub(crate) mod seats;
 
 use ed25519_dalek::SigningKey;
 use godwit_protocol::attributes::Attributes;

@@ -36,6 +36,7 @@ impl Work {
             checked => checked?,
         };
         self.state.check_allowed(&auction.body.container, author)?;
+        self.check_no_doubt(author, offer, attempt)?;
         let current = self.offered(auction).epoch;
         let yielded = &receipt.yielded;
         let checks = [
@@ -76,11 +77,14 @@ impl Work {
             _ if !is_source => Err(Refusal::WinnerDeclines),
             (Phase::Bidding, Then::Next) => Err(Refusal::NotAwarded),
             _ if attributes.has::<NeverYielded>() => Ok(()),
-            _ => {
-                let doubt = self.state.open_doubts().find(|doubt| doubt.handoff == Some((abort.offer, abort.attempt)));
-                doubt.map_or(Ok(()), |doubt| Err(Refusal::InDoubt(doubt.site)))
-            }
+            _ => self.check_no_doubt(author, abort.offer, abort.attempt),
         }
+    }
+
+    /// Checks that no recovery has left open whether the other party of an attempt runs the container.
+    fn check_no_doubt(&self, author: &SiteId, offer: OfferId, attempt: u32) -> Result<(), Refusal> {
+        let mut doubts = self.state.open_doubts().filter(|doubt| doubt.handoff == Some((offer, attempt)));
+        doubts.find(|doubt| doubt.site != *author).map_or(Ok(()), |doubt| Err(Refusal::InDoubt(doubt.site)))
     }
 
     pub(super) fn abort(&mut self, abort: &Abort) {

@@ -6,6 +6,7 @@ mod amendment;
 mod approaching;
 mod bidding;
 mod clients;
+mod clock;
 mod clusters;
 mod constraints;
 mod containers;

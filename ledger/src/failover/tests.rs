@@ -1,5 +1,7 @@
 //! Four validators' state machines on one ledger, whose links a test cuts. Site 0 owns a container, and site 1 is its standby.
 
+mod quorum;
+
 use std::collections::{BTreeSet, VecDeque};
 
 use godwit_protocol::bounded::{List, Text};
@@ -31,7 +33,10 @@ struct Bench {
 
 impl Bench {
     fn new() -> Self {
-        let mesh = protected_at(3);
+        Self::on(protected_at(3))
+    }
+
+    fn on(mesh: Mesh) -> Self {
         let now = Now { wall: mesh.now, uptime: Time(1_000_000) };
         let machine = |n: u8| {
             let copies = (n == 1).then(|| checkpoint(&mesh, 0)).into_iter().collect();
@@ -108,7 +113,10 @@ impl Bench {
             self.now = self.now.after(TICK);
             (0..4).for_each(|at| self.step(at, Input::Tick));
             for (by, message) in std::mem::take(&mut self.unsent) {
-                let has_quorum = |at: u8| (0..4).filter(|to| self.reaches(at, *to)).count() >= 3;
+                let has_quorum = |at: u8| {
+                    let reached = self.mesh.numbers().into_iter().filter(|to| self.reaches(at, *to));
+                    self.mesh.state.quorum().is_met(reached.count())
+                };
                 if (0..4).any(|over| self.reaches(by, over) && has_quorum(over)) {
                     let record = self.mesh.sign(by, message);
                     self.mesh.commit_what_holds(self.mesh.now.after(Millis(1)).max(self.now.wall), vec![record]);

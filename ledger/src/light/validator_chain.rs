@@ -361,6 +361,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::block::validators_hash;
     use crate::testing::{Mesh, member, register, site};
 
     /// Site 0 stays, since it builds the blocks.

@@ -13,6 +13,8 @@ mod absence;
 mod certified;
 mod fetching;
 mod forgetting;
+mod recovering;
+mod two_of_three;
 
 use super::*;
 use crate::block::{Vote, VoteKind};

@@ -47,7 +47,7 @@ pub(crate) struct Doubtful {
     pub epoch: Epoch,
     /// That site.
     pub site: SiteId,
-    /// The attempt in which that site may have received it; none for a takeover.
+    /// The attempt in which that site may have received it or, as the source, resumed it; none for a takeover.
     pub handoff: Option<(OfferId, u32)>,
 }
 
@@ -137,7 +137,7 @@ impl State {
     pub(crate) fn open_doubts(&self) -> impl Iterator<Item = &Doubtful> {
         self.charter().doubts.iter().filter(|doubt| {
             let is_open = |(offer, attempt)| {
-                self.offer(&offer).is_some_and(|auction| auction.attempt == attempt && auction.phase == Phase::Ready)
+                self.offer(&offer).is_some_and(|auction| auction.attempt == attempt && auction.phase != Phase::Received)
             };
             self.container(&doubt.container).is_some_and(|known| known.epoch == doubt.epoch)
                 && doubt.handoff.map_or(self.protected(&doubt.container).is_some(), is_open)

@@ -195,6 +195,7 @@ fn short(effect: &Effect) -> Option<String> {
             JournalEntry::Resume { .. } => "journal resume",
             JournalEntry::Abort { .. } => "journal abort",
             JournalEntry::Closed { .. } => "journal closed",
+            JournalEntry::Renounce { .. } => "journal renounce",
         }
         .into(),
         Effect::Append(Message::Abort(abort)) => {

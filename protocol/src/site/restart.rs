@@ -51,7 +51,13 @@ impl Site {
             if closed {
                 return vec![];
             }
-            let (source, mut effects) = self.source_for(now, offer, &open.body).resume(now, open, &ours);
+            // A source that thaws first could not renounce until then, and might freeze for the next attempt.
+            let container = open.body.container;
+            let renounces = ours.is_empty() && self.is_kept_here(&container);
+            let renunciation = renounces.then_some(JournalEntry::Renounce { offer, container });
+            ours.extend(renunciation.clone());
+            let (source, resumed) = self.source_for(now, offer, &open.body).resume(now, open, &ours);
+            let mut effects: Vec<Effect> = renunciation.map(Effect::Journal).into_iter().chain(resumed).collect();
             self.sources.insert(offer, source);
             self.mark_aborts(&offer, &mut effects);
             return effects;

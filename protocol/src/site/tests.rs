@@ -1,6 +1,7 @@
 //! Tests of the site state machine: offers, bids and reservations.
 
 mod ahead;
+mod alone;
 mod groups;
 mod mesh;
 mod neighbours;
@@ -19,8 +20,8 @@ use crate::auction::award::{Award, Ranked};
 use crate::bounded::List;
 use crate::container::{Image, Kind, Mode, Needs, Profile};
 use crate::event::EndReason;
-use crate::handoff::Stage;
 use crate::handoff::direct::DirectMessage;
+use crate::handoff::{JournalEntry, Stage};
 use crate::id::{Hash, ImageId, MeshId};
 use crate::record::bid::{Bid, Decline, Reason};
 use crate::record::done::{Done, Spans};

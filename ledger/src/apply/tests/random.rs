@@ -181,7 +181,7 @@ impl Reader {
             Event::Recovered { .. } | Event::MemoryLost { .. } => {}
             Event::Revised { .. } | Event::RevisionStatus { .. } => {}
             Event::Protected { .. } | Event::StandbyAppointed { .. } | Event::Suspicion { .. } => {}
-            Event::MembershipChanged { .. } | Event::Punished { .. } => {}
+            Event::MembershipChanged { .. } | Event::Punished { .. } | Event::QuorumRecovered { .. } => {}
             Event::Amended { .. }
             | Event::ClientChanged { .. }
             | Event::ContainerTagged { .. }
@@ -298,6 +298,7 @@ fn kind(event: &Event) -> &'static str {
         | Event::PassedOn { .. }
         | Event::Recovered { .. }
         | Event::MemoryLost { .. }
+        | Event::QuorumRecovered { .. }
         | Event::Scored { .. }
         | Event::OfferTagged { .. } => "of later rules",
     }

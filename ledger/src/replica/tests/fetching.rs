@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use super::*;
 use crate::light::validator_chain::ValidatorChain;
+use crate::recover::Accepted;
 use crate::sync::snapshot::{Kept, Offer, chunk_hash};
 
 /// A serving peer's behaviour: its answer to a request. Votes play no part in these tests.
@@ -125,7 +126,7 @@ fn server(place: usize) -> SiteId {
 impl World {
     fn new(source: Source, habits: &[Habit], archives: bool, kept: Option<Kept>) -> Self {
         let config = Config { archives, kept: kept.clone(), ..Config::new(key(0)) };
-        let replica = Replica::new(config, State::genesis(&source.mesh.genesis), &[]).expect("an empty log");
+        let replica = Replica::new(config, State::founded(&source.mesh.versioned()), &[]).expect("an empty log");
         let mut world = Self {
             now: source.mesh.now,
             source,
@@ -293,6 +294,59 @@ fn an_archive_waits_for_the_blocks_instead() {
     world.inbox.push_back((2, world.status()));
     world.run();
     assert!(world.is_level());
+}
+
+#[test]
+fn an_archive_that_is_given_up_fetches_a_state_where_all_others_have_pruned() {
+    for (habit, lacks, adopted) in [(pruned as Habit, true, &[50][..]), (archive, false, &[])] {
+        let mut world = World::new(source(60, 10), &[pruned, habit], true, None);
+        world.run();
+        assert_eq!((world.replica.lacks_archive(), world.is_level()), (lacks, !lacks));
+        world.replica.give_up_archive();
+        world.input(Input::Tick);
+        world.run();
+        assert_eq!((world.replica.lacks_archive(), world.is_level(), &world.adopted[..]), (false, true, adopted));
+    }
+}
+
+#[test]
+fn a_state_beyond_a_recovery_is_adopted_once_that_is_accepted_and_its_server_is_not_blamed() {
+    let mut mesh = Mesh::founded_at(4);
+    mesh.say(1, Message::Register(register(1)));
+    let plan = mesh.recover(&[1, 2, 3], &[0]);
+    let (chunks, last) = (mesh.state.chunks(), mesh.chain.last().unwrap().clone());
+    let (lineage, hashes) = (mesh.lineage(), List::first(chunks.iter().map(|chunk| chunk_hash(chunk))));
+    let offer = Offer { header: last.block.header, certificate: last.certificate, lineage, chunks: hashes };
+    mesh.say(0, Message::Register(register(2)));
+    let mut world = World::new(Source { mesh, base: 3, offer, chunks }, &[pruned], false, None);
+    for _ in 0..50 {
+        world.happen();
+    }
+    assert!(world.adopted.is_empty() && matches!(world.replica.unfollowed(), Some(Unfollowed::Unaccepted(_))));
+    world.replica.accept(Accepted::new([plan], []));
+    world.run();
+    assert_eq!((world.is_level(), world.replica.unfollowed(), world.blamed()), (true, None, BTreeSet::new()));
+}
+
+#[test]
+fn a_pledged_site_fetches_the_higher_tip_of_another_once_a_recovery_is_built_on_it() {
+    for (is_built, height) in [(false, 0), (true, 3)] {
+        let mut source = source(2, 1);
+        source.mesh = Mesh::founded_at(4);
+        source.mesh.say(1, Message::Register(register(1)));
+        source.mesh.say(1, Message::Register(register(2)));
+        let plan = source.mesh.plan(&[1, 2, 3]).id(&source.mesh.state.mesh());
+        if is_built {
+            source.mesh.recover(&[1, 2, 3], &[0]);
+        }
+        let mut world = World::new(source, &[archive], true, None);
+        world.replica.pledge(plan, Height(0));
+        for _ in 0..50 {
+            world.happen();
+        }
+        assert_eq!((world.replica.state().height(), world.replica.is_pledged()), (Height(height), !is_built));
+        assert_eq!(world.blamed(), BTreeSet::new());
+    }
 }
 
 #[test]

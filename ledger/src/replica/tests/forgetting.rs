@@ -25,6 +25,13 @@ fn losses(seed: u64, told: bool) -> (Mesh, Network) {
     (mesh, network)
 }
 
+/// A replica that has seen its clock, by which it judges the time of its last block.
+pub(super) fn started(mesh: &Mesh, config: Config) -> Replica {
+    let mut replica = Replica::new(config, mesh.state.clone(), &[]).expect("an empty log");
+    replica.step(mesh.now, Input::Start);
+    replica
+}
+
 #[test]
 fn validators_that_lost_their_disks_never_contradict_what_they_said() {
     for seed in 200..240 {
@@ -87,7 +94,7 @@ fn only_a_validator_abstains_and_only_for_as_long_as_it_must() {
     let bound = mesh.genesis.clock_bound_ms;
     let abstains = |mesh: &Mesh, by: u8, forgot: u64| {
         let config = Config { forgot: Some(Time(forgot)), ..Config::new(key(by)) };
-        Replica::new(config, mesh.state.clone(), &[]).expect("an empty log").abstains()
+        started(mesh, config).abstains()
     };
     let founded = mesh.genesis.founded.0;
     assert!(abstains(&mesh, 0, founded) && !abstains(&mesh, 4, founded), "a member has no vote to withhold");
@@ -98,13 +105,49 @@ fn only_a_validator_abstains_and_only_for_as_long_as_it_must() {
 }
 
 #[test]
+fn a_block_that_was_dated_in_the_future_never_ends_the_abstention() {
+    let mut mesh = Mesh::new();
+    let forgot = mesh.now.after(Millis(1_000));
+    let later = |ms| forgot.after(Millis(ms));
+    let mut replica =
+        Replica::new(Config { forgot: Some(forgot), ..Config::new(key(1)) }, mesh.state.clone(), &[]).unwrap();
+    for (n, dated, now, abstains) in [
+        (1, Some(600_000), 1_000, true),
+        (2, None, 600_000, true),
+        (3, None, 700_000, true),
+        (4, Some(700_000), 700_000, false),
+        (5, Some(86_400_000), 700_100, false),
+    ] {
+        let block = dated.map(|dated| {
+            mesh.now = later(dated);
+            mesh.say(0, Message::Register(register(n)));
+            LedgerMessage::Blocks(List::first(mesh.chain.last().cloned()))
+        });
+        replica.step(later(now), block.map_or(Input::Tick, |message| Input::Message { from: site(0), message }));
+        assert_eq!((replica.state().height(), replica.abstains()), (mesh.state.height(), abstains), "step {n}");
+    }
+}
+
+#[test]
+fn a_boot_with_the_clock_in_1970_prolongs_the_abstention_only_until_the_clock_is_set() {
+    let mut mesh = Mesh::new();
+    mesh.say(0, Message::Register(register(1)));
+    let config = Config { forgot: Some(mesh.genesis.founded), ..Config::new(key(1)) };
+    let mut replica = Replica::new(config, mesh.state.clone(), &[]).unwrap();
+    for (now, input, abstains) in [(Time(0), Input::Start, true), (mesh.now, Input::Tick, false)] {
+        replica.step(now, input);
+        assert_eq!(replica.abstains(), abstains, "at {now}");
+    }
+}
+
+#[test]
 fn a_site_that_lost_its_ledger_knows_what_it_acted_on_by_a_later_block_or_by_what_enough_others_say() {
     let mut mesh = Mesh::new();
     mesh.say(0, Message::Register(register(1)));
     let (height, tip, bound) = (mesh.state.height(), mesh.state.tip(), mesh.genesis.clock_bound_ms);
     let lost = |forgot: Option<Time>| {
         let config = Config { forgot, ..Config::new(key(1)) };
-        Replica::new(config, mesh.state.clone(), &[]).expect("an empty log")
+        started(&mesh, config)
     };
     assert!(lost(None).is_current(), "it has lost nothing");
     let time = mesh.state.time().0;

@@ -40,7 +40,7 @@ fn begun(download: &mut Download, offer: &Offer, state: &State, sites: &[SiteId]
     assert_eq!(download.search(sites, Time(0)), sites);
     for site in sites {
         assert_eq!(download.begin(Time(1)), None, "{site:?} has not answered");
-        assert_eq!(download.offered(*site, Some(offer.clone()), state, Time(1)), Ok(()));
+        assert_eq!(download.offered(*site, Some(offer.clone()), (state, &Accepted::default()), Time(1)), Ok(()));
     }
     assert_eq!(download.begin(Time(1)).as_deref(), Some(offer));
 }
@@ -115,7 +115,7 @@ fn a_download_goes_on_after_a_restart_with_what_is_on_disk() {
     let mut download = Download::resume(kept);
     assert!(!download.is_under_way(), "somebody has to be found first");
     assert_eq!(download.search(&[A], Time(0)), [A]);
-    assert_eq!(download.offered(A, Some(offer.clone()), &founding, Time(1)), Ok(()));
+    assert_eq!(download.offered(A, Some(offer.clone()), (&founding, &Accepted::default()), Time(1)), Ok(()));
     assert_eq!(download.begin(Time(1)), None, "it is on disk already");
     assert_eq!(download.ask(Time(2)), [(A, offer.header.height, 1)], "the first is here");
 }
@@ -136,7 +136,7 @@ fn what_is_here_of_an_older_snapshot_serves_for_a_newer_one() {
         lineage: older.lineage,
     };
     download.search(&[A], Time(0));
-    assert_eq!(download.offered(A, Some(newer.clone()), &founding, Time(1)), Ok(()));
+    assert_eq!(download.offered(A, Some(newer.clone()), (&founding, &Accepted::default()), Time(1)), Ok(()));
     assert_eq!(download.begin(Time(1)).as_deref(), Some(&newer));
     assert_eq!(download.known().map(|(index, _)| index).collect::<Vec<_>>(), [0]);
     assert_eq!(download.ask(Time(2)), [(A, newer.header.height, 1)]);
@@ -149,14 +149,14 @@ fn without_a_snapshot_anywhere_blocks_are_fetched_for_a_while() {
     let mut download = Download::default();
     assert_eq!(download.search(&[A, B], Time(0)), [A, B]);
     assert_eq!(download.search(&[A, B], Time(1)), [], "both are asked");
-    assert_eq!(download.offered(A, None, &founding, Time(2)), Ok(()));
+    assert_eq!(download.offered(A, None, (&founding, &Accepted::default()), Time(2)), Ok(()));
     assert!(download.is_under_way(), "B has not said no");
     assert_eq!(download.begin(Time(0).after(ANSWER)), None);
     assert!(!download.is_under_way());
     let again = Time(0).after(ANSWER).after(RETRY);
     assert_eq!((download.search(&[A], Time(again.0 - 1)), download.again_at(Time(0))), (vec![], again));
     assert_eq!(download.search(&[A], again), [A]);
-    assert_eq!(download.offered(B, Some(offer), &founding, again), Ok(()));
+    assert_eq!(download.offered(B, Some(offer), (&founding, &Accepted::default()), again), Ok(()));
     assert_eq!(download.begin(again.after(ANSWER)), None, "nobody asked it");
 }
 
@@ -174,7 +174,10 @@ fn who_has_the_chunk_no_more_or_is_silent_is_replaced() {
     assert!(!download.is_under_way(), "nobody is left; somebody else may offer the same");
     let now = Time(2).after(ANSWER);
     assert_eq!(download.search(&[A], now), [A]);
-    assert_eq!((download.offered(A, Some(offer), &founding, now), download.begin(now)), (Ok(()), None));
+    assert_eq!(
+        (download.offered(A, Some(offer), (&founding, &Accepted::default()), now), download.begin(now)),
+        (Ok(()), None)
+    );
     assert_eq!(download.ask(now).len(), 1);
     assert_eq!(download.arrived(&A, height, 0, chunks[0].clone()), Arrived::Here(chunks[0].clone()));
 }
@@ -189,7 +192,7 @@ fn chunks_that_all_come_too_late_lead_to_the_state_all_the_same() {
     assert_eq!(download.ask(Time(2)), [(A, height, 0), (B, height, 1)]);
     assert_eq!(download.ask(late), []);
     assert_eq!(download.search(&[A, B], late), [A, B], "both were given up");
-    assert_eq!(download.offered(A, Some(offer), &founding, late), Ok(()));
+    assert_eq!(download.offered(A, Some(offer), (&founding, &Accepted::default()), late), Ok(()));
     assert_eq!(download.arrived(&A, height, 0, chunks[0].clone()), Arrived::Here(chunks[0].clone()));
     assert_eq!(download.arrived(&A, height, 0, chunks[0].clone()), Arrived::Unasked, "it is here");
     assert_eq!(download.arrived(&B, height, 1, chunks[1].clone()), Arrived::Here(chunks[1].clone()));
@@ -206,7 +209,7 @@ fn what_most_offer_is_fetched_whoever_answers_first() {
     let mut download = Download::default();
     assert_eq!(download.search(&[A, B, C], Time(0)), [A, B, C]);
     for (site, offer) in [(A, &made_up), (B, &offer), (C, &offer)] {
-        assert_eq!(download.offered(site, Some(offer.clone()), &founding, Time(1)), Ok(()));
+        assert_eq!(download.offered(site, Some(offer.clone()), (&founding, &Accepted::default()), Time(1)), Ok(()));
     }
     assert_eq!(download.begin(Time(1)).as_deref(), Some(&offer));
     assert_eq!(download.ask(Time(1)).iter().map(|(site, ..)| *site).collect::<Vec<_>>(), [B, C]);
@@ -218,7 +221,7 @@ fn who_never_answers_keeps_nobody_waiting_for_long() {
     let founding = State::genesis(&mesh.genesis);
     let mut download = Download::default();
     download.search(&[A, B], Time(0));
-    assert_eq!(download.offered(A, Some(offer.clone()), &founding, Time(1)), Ok(()));
+    assert_eq!(download.offered(A, Some(offer.clone()), (&founding, &Accepted::default()), Time(1)), Ok(()));
     let late = Time(0).after(ANSWER);
     assert_eq!((download.begin(Time(2)), download.next_at()), (None, Some(late)));
     assert_eq!(download.begin(late).as_deref(), Some(&offer));
