@@ -107,6 +107,10 @@ pub struct Config {
     pub deadline_scale: u32,
     /// Whether containers are started again after a reboot.
     pub revive: bool,
+    /// Whether that happens without a quorum too.
+    pub(crate) revive_alone: bool,
+    /// Whether the mesh may give this site a validator's seat by itself.
+    pub(crate) vote: bool,
     /// The operators whose proposals and commands this site obeys, beside the author of its own mandate.
     pub operators: Vec<OperatorId>,
     /// The sites whose checkpoints this site restores; all if absent.
@@ -277,6 +281,8 @@ impl Config {
             criu: layers.get("criu", parse::auto_or_path)?.unwrap_or_else(default_criu),
             deadline_scale,
             revive: layers.get("revive", parse::boolean)?,
+            revive_alone: layers.get("revive_alone", parse::boolean)?,
+            vote: layers.get("vote", parse::boolean)?,
             operators: layers.get("operators", parse::operators)?,
             restore_from: layers.get("restore_from", parse::sites_or_all)?,
             guest_capabilities: layers.get("guest_capabilities", parse::capabilities)?,

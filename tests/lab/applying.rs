@@ -7,7 +7,7 @@ use godwit_tests::{Lab, Mesh, Node};
 use serde_json::{Value, json};
 
 /// An image of a few of the site's programs, which moves in a moment.
-const MAKE_IMAGE: &str = "p=$(echo /bin/sh; which cat chmod chown seq sleep stat tail); \
+pub const MAKE_IMAGE: &str = "p=$(echo /bin/sh; which cat chmod chown seq sleep stat tail); \
     tar -ch /etc/passwd /etc/group $p $(ldd $p | grep -o '/[^ ]*[.]so[^ ]*' | sort -u) | docker import - shell";
 
 const PROJECT: &str = "

@@ -46,3 +46,21 @@ fn a_member_ten_minutes_behind_or_ahead_deploys_and_receives_containers() -> Res
     ensure!(restarts == 1, "it has restarted {restarts} times");
     Ok(())
 }
+
+#[test]
+fn a_block_that_is_dated_a_day_ahead_is_named_and_its_time_is_set_back() -> Result<()> {
+    let (lab, settings) = (Lab::up(1, &[])?, Settings::usual());
+    lab.site(1).shift_clock(86_400)?;
+    let mesh = Mesh::up(Node::in_lab(&lab.site(1)), &settings)?;
+    let node = mesh.node(1);
+    mesh.deploy(node, node, &Load::new("db", 8))?;
+    node.stop()?;
+    node.site().shift_clock(0)?;
+    node.site().shell("rm -f /run/godwit/clock-*")?;
+    node.start()?;
+    mesh.until("health names the block's time", LONG, |_| node.complains("godwit mesh set-time-back"))?;
+    node.say(&["mesh", "set-time-back"]).map_err(|why| mesh.explained(why))?;
+    mesh.deploy(node, node, &Load::new("cam", 8))?;
+    node.say(&["health"])?;
+    node.site().shell("godwit audit").map(drop)
+}

@@ -1,4 +1,4 @@
-//! A takeover as a new user meets it: sites made by `up` and `join`, with Docker and no setting changed.
+//! A takeover as a new user meets it: three sites made by `up` and `join`, with Docker and no setting changed.
 
 use anyhow::{Result, ensure};
 use godwit_tests::Mesh;
@@ -8,13 +8,8 @@ use godwit_tests::wait::LONG;
 
 #[test]
 fn a_container_that_has_never_moved_resumes_with_its_memory_after_a_loss_of_power() -> Result<()> {
-    let mesh = Mesh::joined_in_lab(&[], &[(); 4].map(|()| Settings::default()))?;
-    let (owner, gateway) = (mesh.node(1), mesh.node(4));
-    owner.say(&["member", "promote", "--auto"])?;
-    mesh.until("all four sites validate", LONG, |mesh| {
-        ensure!(mesh.agree(&mesh.nodes)?.validators == 4, "there are fewer validators");
-        Ok(())
-    })?;
+    let mesh = Mesh::joined_in_lab(&[], &[(); 3].map(|()| Settings::default()))?;
+    let (owner, gateway) = (mesh.node(1), mesh.node(3));
     let load = Load::new("counter", 16).with("--on-site-loss", "resume").with("--memory-reservation", "1m");
     let (_, workload) = mesh.deploy(owner, gateway, &load)?;
     workload.acknowledge(7)?;
@@ -31,6 +26,11 @@ fn a_container_that_has_never_moved_resumes_with_its_memory_after_a_loss_of_powe
     mesh.until("the workload answers", LONG, |_| workload.count())?;
     workload.check(&before).map_err(|why| mesh.explained(why))?;
     mesh.fresh_standby(gateway, "counter")?;
+
+    // The first site was no centre: the other two deploy and move.
+    let rest = Mesh { nodes: mesh.others(owner) };
+    rest.deploy(mesh.node(2), gateway, &Load::new("cam", 8))?;
+    rest.moves("cam", "s2", "s3")?;
 
     owner.power_on()?;
     mesh.until("the former owner is back", LONG, |mesh| mesh.agree(&mesh.nodes))?;

@@ -2,6 +2,7 @@
 //! link the whole harness.
 
 mod admission;
+mod alone;
 mod applications;
 mod applying;
 mod backup;

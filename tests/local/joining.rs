@@ -66,7 +66,10 @@ fn a_used_expired_revoked_or_altered_invitation_is_refused_by_name() -> Result<(
 #[test]
 fn one_operator_changes_the_mesh_with_one_command_and_sites_join_after_the_founder_has_left() -> Result<()> {
     let (dir, settings) = (artifacts::scratch("promotion")?, Settings::usual());
-    let mut mesh = joined(&dir, 5)?;
+    let mut mesh = joined(&dir, 1)?;
+    for number in 2..=5 {
+        mesh.join(node(&dir, &format!("n{number}"))?, &["--no-vote"], &settings)?;
+    }
     let founder = mesh.node(1).clone();
     ensure!(
         founder.show(&["health"]).unwrap_or_else(|ill| format!("{ill:#}")).contains("promote --auto")

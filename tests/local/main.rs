@@ -19,6 +19,7 @@ mod reads;
 mod rebuild;
 mod requests;
 mod routers;
+mod seats;
 mod syscalls;
 mod tracked;
 mod upgrade;

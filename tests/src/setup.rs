@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use crate::artifacts::run;
@@ -60,7 +60,7 @@ impl Mesh {
         mesh.add(node).map(|()| mesh)
     }
 
-    /// A lab in which the first site is the only validator, and the others have joined it.
+    /// A lab in which the others have joined the first site, and the mesh has given them their seats in that order.
     ///
     /// # Errors
     /// Whatever fails first.
@@ -69,8 +69,21 @@ impl Mesh {
         let mut mesh = Self::up(Node::in_lab(&lab.site(1)), &settings[0])?;
         for (number, settings) in (2..).zip(&settings[1..]) {
             mesh.join(Node::in_lab(&lab.site(number)), &[], settings)?;
+            mesh.has_validators(if number < 3 { 1 } else { number.min(4) })?;
         }
         Ok(mesh)
+    }
+
+    /// Waits until all sites agree on this number of validators.
+    ///
+    /// # Errors
+    /// When they do not.
+    pub fn has_validators(&self, count: usize) -> Result<()> {
+        self.until(&format!("{count} site(s) validate"), LONG, |mesh| {
+            let validators = mesh.agree(&mesh.nodes)?.validators;
+            ensure!(validators as usize == count, "{validators} do");
+            Ok(())
+        })
     }
 
     /// Adds a site by an invitation of the first.

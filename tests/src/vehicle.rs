@@ -135,6 +135,15 @@ impl Vehicle {
         Ok(line.trim().trim_end_matches(" kB").parse()?)
     }
 
+    /// Has the running client follow a recovery.
+    ///
+    /// # Errors
+    /// When the command fails.
+    pub fn accept_recovery(&self, hash: &str) -> Result<()> {
+        let socket = self.directory.path().join("client.sock");
+        run(self.command("godwit-client").args(["accept-recovery", hash, "--socket"]).arg(socket)).map(drop)
+    }
+
     /// `godwit-client status --json`.
     ///
     /// # Errors

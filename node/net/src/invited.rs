@@ -13,6 +13,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::Endpoint;
 use super::client::{ConnectError, Dialled};
+use super::identity::peer_of;
 use super::peers::{PeerTable, Standing};
 use super::stream::{self, OpenError, PeerStream, Protocol};
 
@@ -65,6 +66,16 @@ impl Endpoint {
     /// Replaces the public keys of the invitations whose holders may connect.
     pub fn admit_invited(&self, keys: HashSet<SiteId>) {
         self.0.peers.set_invitations(keys);
+    }
+
+    /// Opens a `join` stream under this site's own key, to a member that may no longer take it for one.
+    ///
+    /// # Errors
+    /// [`OpenError`]. A site that does take it for a member refuses the stream.
+    pub async fn open_as_outsider(&self, site: SiteId) -> Result<PeerStream, OpenError> {
+        let protocol = Protocol::Join;
+        let peer = peer_of(&site).map_err(|_| OpenError::Refused { site, protocol })?;
+        stream::open(&mut self.0.control.clone(), &self.0.mesh, site, peer, protocol).await
     }
 
     /// Serves the `join` streams, each with the public key of its invitation.

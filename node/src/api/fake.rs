@@ -96,6 +96,7 @@ pub fn mesh() -> MeshView {
         epoch: 0,
         approvals_needed: 2,
         validator: true,
+        hands_seat_on: false,
         parameters: Vec::new(),
         outdated: Vec::new(),
     }
@@ -174,7 +175,7 @@ pub fn members() -> MembersView {
         addresses: List::first([Text::clipped("/ip4/192.0.2.7/tcp/4101")]),
     };
     let members = sites().into_iter().map(member).collect();
-    MembersView { epoch: 0, approvals_needed: 2, members, suspended: Vec::new() }
+    MembersView { epoch: 0, approvals_needed: 2, two_thirds_suffice: false, members, suspended: Vec::new() }
 }
 
 pub fn containers() -> Vec<ContainerView> {
@@ -184,6 +185,7 @@ pub fn containers() -> Vec<ContainerView> {
         fallback_limits: None,
         pending_since_ms: None,
         waits_for: None,
+        in_doubt_at: None,
         ports: Vec::new(),
         home: None,
         tenant: None,

@@ -237,6 +237,11 @@ handles! {
         fn candidates(&self) -> Pending<Vec<SiteView>>;
         /// Proposes the promotions that give the mesh four validators.
         fn promote(&self) -> Pending<Vec<ProposalView>>;
+        /// Continues the ledger without the lost validators, or says what that would do.
+        fn recover(&self, recover: Recover) -> Pending<RecoveryView>;
+        /// Has this site take part in a recovery, or follow it.
+        fn accept_recovery(&self, hash: Hash) -> Pending<()>;
+        fn cancel_recovery(&self) -> Pending<()>;
         /// This site's invitations, newest first.
         fn invitations(&self) -> Pending<Vec<InvitationView>>;
         fn invite(&self, invite: Invite) -> Pending<Invited>;

@@ -16,6 +16,8 @@ pub enum Access {
     Any(UserRole),
     /// Users of at least this role who have no tenant.
     Site(UserRole),
+    /// Only the machine's root, on the UNIX socket.
+    Root,
 }
 
 const VIEWER: Access = Access::Any(UserRole::Viewer);
@@ -134,6 +136,7 @@ const ROUTES: &[(Access, &[&str])] = &[
         ],
     ),
     (SITE_DEPLOYER, &["POST /v1/assignments"]),
+    (Access::Root, &["POST /v1/recovery", "DELETE /v1/recovery", "POST /v1/recovery/accept"]),
     (
         ADMIN,
         &[
@@ -194,6 +197,10 @@ impl Access {
             (Self::Any(role) | Self::Site(role), _) if caller.role < role => {
                 let error = format!("this needs the role {role}, and `{}` has the role {}", caller.name, caller.role);
                 Err(ApiProblem::new(Kind::Forbidden, error).remedy("ask an admin of this site"))
+            }
+            (Self::Root, _) if *caller != Caller::local() => {
+                Err(ApiProblem::new(Kind::Forbidden, "only the root of this site's machine may do this")
+                    .remedy("run the command on that machine, without a login"))
             }
             (Self::Site(_), Some(tenant)) => {
                 let error = format!("this concerns all tenants, and `{}` is confined to `{tenant}`", caller.name);

@@ -17,6 +17,7 @@ mod overview;
 mod placement;
 mod projects;
 mod records;
+mod recovery;
 mod remote;
 mod revisions;
 mod stored_images;
@@ -141,6 +142,7 @@ fn described() -> OpenApiRouter<Api> {
         .merge(auth::described())
         .merge(users::described())
         .merge(membership::described())
+        .merge(recovery::described())
         .merge(placement::described())
         .merge(projects::described())
 }

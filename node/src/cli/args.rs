@@ -25,7 +25,7 @@ pub fn groups() -> Vec<CommandGroup> {
         ("Move and place containers", "check offers timeline explain availability profile client"),
         ("Operate a site", "status health doctor events drain leave teardown"),
         ("Manage the mesh", "member operator mesh upgrade clusters"),
-        ("Recover from a failure", "reclaim abandon rebuild disk-moved"),
+        ("Recover from a failure", "recover reclaim abandon rebuild disk-moved"),
         ("Control access", "login logout whoami user token tenant"),
         ("Audit the ledger", "log audit custody prove verify export follow"),
         ("Set up by hand", "init genesis config run completions man"),
@@ -224,4 +224,6 @@ pub enum Command {
     /// Let this site run on this machine, after its disk has moved here from another
     #[command(after_help = super::commands::disk_moved::EXAMPLES)]
     DiskMoved(SettingArgs),
+    /// Continue the ledger at the surviving sites, when its quorum is lost for good
+    Recover(super::commands::recover::RecoverArgs),
 }

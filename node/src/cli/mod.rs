@@ -161,6 +161,7 @@ pub async fn run(cli: Cli) -> Result<(), CliError> {
         Command::Clusters => commands::clusters::clusters(&api()?, out).await,
         Command::Sites(args) => status::sites(&api()?, &args, out).await,
         Command::Deploy(args) => deploy::deploy(&api()?, *args, out).await,
+        Command::Recover(args) => commands::recover::recover(&api()?, args, out).await,
         Command::Abandon(args) => commands::abandon::abandon(&api()?, args, out).await,
         Command::Check(args) => commands::check::check(&api()?, &args, out).await,
         Command::Ps(args) => containers::ps(&api()?, &args, out).await,

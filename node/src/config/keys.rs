@@ -316,6 +316,17 @@ pub const KEYS: &[Key] = &[
          stop`.",
     ),
     key(
+        "revive_alone",
+        "true",
+        "Whether a site that hears no quorum for 15 s after a reboot starts the containers that only it can be running. \
+         Otherwise it waits for the ledger.",
+    ),
+    key(
+        "vote",
+        "true",
+        "Whether the mesh may make this site a validator by itself. Turn it off on a machine that is often switched off.",
+    ),
+    key(
         "restore_from",
         r#""all""#,
         "The sites whose checkpoints this site restores: \"all\", or a list of their ids. It declines stateful containers from others.",

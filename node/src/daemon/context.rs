@@ -1,5 +1,6 @@
 //! The identity, settings and handles that all parts of a running site share, on any thread.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use ed25519_dalek::SigningKey;
@@ -8,7 +9,8 @@ use godwit_net::Endpoint;
 use godwit_protocol::handoff::direct::DirectMessage;
 use godwit_protocol::operator::{Home, Mandate, Realm, TenantName};
 use godwit_protocol::record::trust::KeyReplacement;
-use godwit_protocol::{OperatorId, Signed, SiteId, Time, Verified};
+use godwit_protocol::{ContainerId, OperatorId, Signed, SiteId, Time, Verified};
+use parking_lot::Mutex;
 use tokio::sync::{broadcast, watch};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
@@ -41,7 +43,7 @@ pub(super) struct SiteContext {
     pub started: Time,
     pub net: Endpoint,
     pub mesh_clock: MeshClock,
-    /// The ledger's state after the last committed block.
+    /// The ledger's state after the last committed block, with this site's pending changes.
     pub ledger: watch::Receiver<State>,
     pub runtime: Arc<dyn ContainerRuntime>,
     pub gate: Gate,
@@ -50,6 +52,8 @@ pub(super) struct SiteContext {
     pub notices: broadcast::Sender<Notice>,
     pub metrics: Metrics,
     pub disk: Arc<DiskKeeper>,
+    /// The containers that a task of this process is deploying or removing.
+    pub changing: Arc<Mutex<BTreeSet<ContainerId>>>,
     /// Cancelled when the site stops.
     pub stopping: CancellationToken,
 }

@@ -4,14 +4,17 @@ use std::time::Duration;
 
 use godwit_deadline::scaled;
 use godwit_ledger::state::State;
-use godwit_protocol::ContainerId;
 use godwit_protocol::version::TAGGED_RULES;
+use godwit_protocol::{ContainerId, Millis, Time};
 
 use crate::api::error::{ApiProblem, Kind};
 use crate::runtime::{self, ErrorKind};
 
 /// The deadline of a query to the engine. It is below the API's 10 s, so that the ledger's part of an answer still arrives.
 const ENGINE_WAIT: Duration = Duration::from_secs(7);
+
+/// A block time that is less far ahead passes before an operator could act, and no record expires by it.
+const FUTURE_MIN: Millis = Millis(15_000);
 
 pub const UNAWARE_REMEDY: &str = "wait a moment; if this persists, check the other sites and the network between them";
 
@@ -72,6 +75,12 @@ pub fn check_client_rules(state: &State) -> Result<(), ApiProblem> {
         }
         _ => Ok(()),
     }
+}
+
+/// The time by which the last block is dated ahead of `now`, if no two correct clocks can explain that.
+pub fn future_lead(state: &State, now: Time) -> Option<Millis> {
+    let slack = state.founding().clock_bound_ms.saturating_mul(2).max(FUTURE_MIN.0);
+    Some(state.time().since(now)).filter(|lead| lead.0 > slack)
 }
 
 /// The problem for a failed write to the data directory.

@@ -11,6 +11,7 @@ use anyhow::Context;
 use ed25519_dalek::SigningKey;
 use godwit_ledger::author::Author;
 use godwit_ledger::genesis::VersionedGenesis;
+use godwit_ledger::recover::Accepted;
 use godwit_ledger::replica;
 use godwit_net::{Endpoint, NetConfig, NetEvent, Protocol};
 use godwit_protocol::handoff::{JournalEntry, Timeouts};
@@ -39,7 +40,7 @@ use super::history::History;
 use super::host::{Calls, Host, Neighbours, Sources};
 use super::images::NamedImages;
 use super::lifecycle::{self, Lifecycle, LifecycleHost, autostart};
-use super::loop_core::{LoopCore, Records, Step};
+use super::loop_core::{Contact, LoopCore, Records, Step};
 use super::membership::{Governance, Validator};
 use super::mesh_clock::MeshClock;
 use super::metrics::Metrics;
@@ -90,6 +91,8 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
     let reserve = open_reserve(&config);
     let Files { mut ledger, key, operator, journal, journaled } = open_files(&config, &founding)?;
     config.operators.iter_mut().for_each(|key| *key = KeyReplacement::follow(&operator.replaced, *key));
+    let own_operator = operator.mandate.as_ref().map(|mandate| mandate.author);
+    ledger.accept(Accepted::new([], config.operators.iter().copied().chain(own_operator)));
 
     // Set up the engine and the load monitor.
     let (tunnel, leaving) = Tunnel::new();
@@ -108,15 +111,15 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
     let (net, heard) = start_endpoint(&config, &founding, &key)?;
     let failover_events = net.failover_events();
     let notices = broadcast::Sender::new(NOTICES_MAX);
-    let committed_state = watch::Sender::new(ledger.state().clone());
+    let shared_state = watch::Sender::new(ledger.state().clone());
     let base_file = BaseFile::new(&config.run_dir, &founding.mesh());
-    let mesh_clock = MeshClock::start(&net, committed_state.subscribe(), base_file);
+    let mesh_clock = MeshClock::start(&net, shared_state.subscribe(), base_file);
     let metrics = Metrics::default();
     let disk_parts = |context: Weak<SiteContext>| DiskParts {
         me,
         warm: warm.clone(),
         runtime: runtime.clone(),
-        ledger: committed_state.subscribe(),
+        ledger: shared_state.subscribe(),
         notices: notices.clone(),
         metrics: metrics.clone(),
         reserve,
@@ -132,12 +135,13 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
         started: now(),
         net,
         mesh_clock,
-        ledger: committed_state.subscribe(),
+        ledger: shared_state.subscribe(),
         runtime: runtime.clone(),
         gate,
         terms,
         notices: notices.clone(),
         metrics: metrics.clone(),
+        changing: Arc::default(),
         stopping: CancellationToken::new(),
     });
     runtime.set_port_owners(LedgerPortOwners {
@@ -153,7 +157,7 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
     super::identity::keep_address_book(&context);
     let history = admit_members(&context, &mut ledger)?;
     let (access, vehicles) =
-        Access::start(&context.net, ledger.state().clone(), &tunnel, context.metrics.clone(), states.clone());
+        Access::start(&context.net, ledger.committed().clone(), &tunnel, context.metrics.clone(), states.clone());
     access.gateway.serve_whole_state(context.config.access_whole_state);
     let packets = Packets::start(&context.net, range, &tunnel, leaving, access.gateway.clone());
     let routes = recover_routes(&context, packets, &history);
@@ -173,7 +177,7 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
     let protector = Arc::clone(&failover.protector);
     let lifecycle =
         Lifecycle::new(Arc::clone(&context), calls.lifecycle(), Arc::clone(&protector), Arc::clone(&remote));
-    let publisher = Publisher::new(ledger.archive(), ledger.state().clone());
+    let publisher = Publisher::new(ledger.archive(), ledger.committed().clone());
     let core = LoopCore {
         context: Arc::clone(&context),
         records: Records::new(Author::new(ledger.state(), context.key.clone())),
@@ -181,6 +185,8 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
         failover: machine,
         load: Load::default(),
         forced: Default::default(),
+        contact: Contact::new(me, std::time::Instant::now()),
+        alone: Default::default(),
         site,
         ledger,
         journaled,
@@ -239,7 +245,7 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
         governance,
         journal,
         publisher,
-        committed_state,
+        shared_state,
         verified,
     };
     tokio::spawn(host.context.stopping.clone().run_until_cancelled_owned(Arc::clone(&host.context.disk).watch()));

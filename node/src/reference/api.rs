@@ -52,6 +52,7 @@ fn role(title: &str) -> String {
     let (method, path) = title.trim_matches('`').split_once(' ').unwrap();
     match Access::of(&method.parse().unwrap(), path) {
         Access::Public => "anyone".to_owned(),
+        Access::Root => "root, on the socket".to_owned(),
         Access::Any(role) | Access::Site(role @ UserRole::Admin) => role.to_string(),
         Access::Site(role) => format!("{role} without a tenant"),
     }

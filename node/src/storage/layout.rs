@@ -112,3 +112,9 @@ pub(crate) const DETACHED_PID: &str = "godwit.pid";
 
 /// Exists while the site is drained because its Kubernetes node is cordoned.
 pub const CORDONED: &str = "cordoned";
+
+/// The changes that the site has made while it was cut off, until the ledger has them, and their conflicts.
+pub(crate) const PENDING: &str = "pending.json";
+
+/// The recovery in which the site takes part.
+pub(crate) const PLEDGE: &str = "pledge.json";

@@ -9,3 +9,4 @@ pub(crate) mod machine;
 pub(crate) mod markers;
 pub mod operator;
 pub mod rebuild;
+pub(crate) mod recoveries;

@@ -9,7 +9,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use godwit_file::WriteOptions;
-use godwit_protocol::Time;
+use godwit_protocol::{MeshId, SiteId, Time};
 use nix::fcntl::{FcntlArg, fcntl};
 use nix::libc;
 
@@ -99,6 +99,42 @@ pub fn rebuild(data: &Path, now: Time) -> Result<Rebuilt, Error> {
     Ok(Rebuilt { aside: Some(aside), since })
 }
 
+/// The file beside a site's key which says that the key has had a ledger. It outlives the data directory.
+///
+/// Its lines are the mesh's id and the ids of some members. A founder's genesis may name no other site to fetch the ledger from.
+pub(crate) struct UsedMark {
+    pub path: PathBuf,
+    mesh: String,
+}
+
+impl UsedMark {
+    pub fn of(site_key: &Path, mesh: &MeshId) -> Self {
+        let mut path = site_key.as_os_str().to_owned();
+        path.push(".used");
+        Self { path: path.into(), mesh: mesh.to_string() }
+    }
+
+    /// The members that it names; none if the key has had no ledger of this mesh.
+    pub fn members(&self) -> Option<Vec<SiteId>> {
+        let text = std::fs::read_to_string(&self.path).ok()?;
+        let mut words = text.split_whitespace();
+        (words.next()? == self.mesh).then(|| words.filter_map(|word| word.parse().ok()).collect())
+    }
+
+    /// Treats a missing ledger as a lost one if the key has had one before.
+    pub fn notice_loss(&self, data: &Path, now: Time) -> Result<(), Error> {
+        if data.join(LEDGER).exists() || self.members().is_none() { Ok(()) } else { rebuild(data, now).map(drop) }
+    }
+
+    /// A key on a read-only mount gets no mark.
+    pub fn write(&self, members: Vec<SiteId>) {
+        let text = members.iter().fold(format!("{}\n", self.mesh), |text, site| format!("{text}{site}\n"));
+        if self.members() != Some(members) {
+            drop(godwit_file::write(&self.path, text, WriteOptions::DURABLE));
+        }
+    }
+}
+
 /// Whether another process holds the database's lock.
 fn is_locked(lock: &Path) -> io::Result<bool> {
     let file = match std::fs::File::options().read(true).write(true).open(lock) {
@@ -147,6 +183,22 @@ mod tests {
             assert_eq!(rebuilt, Rebuilt { aside: None, since: Time(since) });
             assert_eq!(forgot(data.path()).unwrap(), Some(Time(since)));
         }
+    }
+
+    #[test]
+    fn an_empty_data_directory_is_a_loss_once_the_key_has_had_a_ledger_of_that_mesh() {
+        let (keys, mesh) = (tempfile::tempdir().unwrap(), MeshId([1; 32]));
+        let key = keys.path().join("site.key");
+        let since = |data: &Path, mesh| {
+            UsedMark::of(&key, &mesh).notice_loss(data, Time(7)).unwrap();
+            forgot(data).unwrap()
+        };
+        let (empty, whole) = (tempfile::tempdir().unwrap(), filled());
+        assert_eq!(since(empty.path(), mesh), None, "the founding");
+        UsedMark::of(&key, &mesh).write(vec![SiteId([3; 32])]);
+        assert_eq!(UsedMark::of(&key, &mesh).members(), Some(vec![SiteId([3; 32])]));
+        assert_eq!([since(whole.path(), mesh), since(empty.path(), MeshId([2; 32]))], [None, None]);
+        assert_eq!(since(empty.path(), mesh), Some(Time(7)));
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 
@@ -72,6 +72,19 @@ fn act(step: &Step, site: &ChaosSite) -> Result<String> {
             hold();
             node.power_on()?;
             site.init.store(host.init()?, Relaxed);
+        }
+        Action::RebootCutOff => {
+            let until = Instant::now() + Duration::from_millis(step.lasts_ms);
+            lab.cut_off(host)?;
+            {
+                let _down = lock(&site.daemon);
+                site.init.store(0, Relaxed);
+                node.power_off()?;
+                node.power_on()?;
+                site.init.store(host.init()?, Relaxed);
+            }
+            thread::sleep(until.saturating_duration_since(Instant::now()));
+            run(lab.command().args(["heal", &host.name]))?;
         }
         Action::Isolate => {
             lab.cut_off(host)?;

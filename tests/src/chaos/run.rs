@@ -66,7 +66,6 @@ impl Stage {
         workload::build()?;
         // A disk in memory can be full without filling the machine's.
         let mesh = Mesh::joined_in_lab(&["--tmpfs"], &vec![Settings::default(); SITES])?;
-        mesh.node(1).say(&["member", "promote", "--auto"]).map_err(|why| mesh.explained(why))?;
         let vehicle = Vehicle::enroll(&mesh, "car")?;
         for node in &mesh.nodes {
             node.site().shell(inject::FREE_DISK)?;

@@ -17,6 +17,9 @@ const FAULT_AFTER_MS: (u64, u64) = (200, 3_000);
 /// The length of a fault or a drain: some end within a lease of 6 s, and most outlast a takeover.
 const LASTS_MS: (u64, u64) = (3_000, 20_000);
 
+/// The length of a cut with a reboot: the site boots, listens for 15 s, and runs its containers alone for a while.
+const ALONE_MS: u64 = 30_000;
+
 /// One episode in so many drains its site, so two drains never overlap.
 const DRAIN_EVERY: usize = 3;
 
@@ -41,6 +44,8 @@ pub enum Action {
     Cut(Vec<usize>),
     PruneImages,
     FillDisk,
+    /// Cuts the site off, kills its host, and boots it while the cut lasts.
+    RebootCutOff,
 }
 
 /// An action with its time, counted from the start of the schedule.
@@ -63,6 +68,10 @@ impl Step {
         }
     }
 
+    pub fn kills_host(&self) -> bool {
+        matches!(self.action, Action::KillHost | Action::RebootCutOff)
+    }
+
     pub fn is_fault(&self) -> bool {
         !matches!(self.action, Action::Move { .. } | Action::Drain)
     }
@@ -76,6 +85,7 @@ impl Step {
             Action::KillDaemon => format!("kill the daemon of s{site}"),
             Action::KillEngine => format!("kill the engine of s{site}"),
             Action::KillHost => format!("kill the host s{site}"),
+            Action::RebootCutOff => format!("cut s{site} from all, and reboot it"),
             Action::Isolate => format!("cut s{site} from all"),
             Action::Cut(peers) => {
                 let peers: Vec<String> = peers.iter().map(|peer| format!("s{peer}")).collect();
@@ -124,6 +134,11 @@ pub fn draw(seed: u64, length_ms: u64) -> Vec<Step> {
         let site = sites.remove(chance.index(2));
         let action = fault(kinds.pop().unwrap_or_default(), &sites[..=chance.index(2)]);
         let lasts_ms = if action == Action::PruneImages { 0 } else { lasts_ms(&mut chance) };
+        let is_reboots_turn = steps.iter().filter(|step| step.kills_host()).count() % 2 == 0;
+        let (action, lasts_ms) = match action {
+            Action::KillHost if is_reboots_turn => (Action::RebootCutOff, ALONE_MS.min(length_ms - fault_ms)),
+            action => (action, lasts_ms),
+        };
         steps.push(Step { at_ms: fault_ms, lasts_ms, site, action });
         at_ms += between(&mut chance, EPISODE_MS);
     }
@@ -165,7 +180,7 @@ mod tests {
         for seed in 0..500 {
             let steps = draw(seed, 120_000);
             let kinds: HashSet<_> = steps.iter().map(|step| discriminant(&step.action)).collect();
-            assert_eq!(kinds.len(), KINDS + 2, "seed {seed}");
+            assert!(kinds.len() >= KINDS + 2 && kinds.contains(&discriminant(&Action::RebootCutOff)), "seed {seed}");
             assert!(steps.is_sorted_by_key(|step| step.at_ms), "seed {seed}");
             assert!(steps.iter().all(|step| step.at_ms + step.lasts_ms <= 120_000), "seed {seed}");
             for site in 1..=SITES {

@@ -166,6 +166,9 @@ pub struct ContainerView {
     /// Why it has not been started since a reboot stopped it, as free text that follows "waits for".
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waits_for: Option<String>,
+    /// The name of a site that may have got it before a recovery, and took no part in that. It stays frozen until a reclaim.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub in_doubt_at: Option<String>,
 }
 
 const fn first_revision() -> u32 {

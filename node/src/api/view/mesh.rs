@@ -24,6 +24,9 @@ pub struct MeshView {
     pub approvals_needed: u32,
     /// Whether the answering site is a validator.
     pub validator: bool,
+    /// Whether the mesh would take the answering site's seat by itself, if that site left now.
+    #[serde(default)]
+    pub hands_seat_on: bool,
     /// All parameters that are known or set.
     pub parameters: Vec<ParameterView>,
     /// The members that are not known to support `newest_rules`.

@@ -234,8 +234,11 @@ pub struct ShareView {
 pub struct MembersView {
     /// Number of membership changes so far. An approval is valid for one epoch.
     pub epoch: u64,
-    /// Signatures that a change needs: more than two thirds of the validators.
+    /// Signatures that a change needs: a quorum of the validators.
     pub approvals_needed: u32,
+    /// Whether exactly two thirds of the validators are a quorum while they have one operator. Otherwise it takes more.
+    #[serde(default)]
+    pub two_thirds_suffice: bool,
     /// All members, each with `site`, `role`, `name` and `addresses`.
     #[schema(value_type = Vec<Object>)]
     pub members: Vec<Member>,

@@ -19,7 +19,7 @@ Examples:
   godwit abandon faro
 
 Nothing proves that the containers have ended at that site, so a second copy is possible until it returns and ends its own.
-Their memory and files are lost.")]
+A site that is only switched off starts its copies when it boots without an uplink. Their memory and files are lost.")]
 pub struct AbandonArgs {
     /// The lost site: name, id or unique id prefix
     pub site: String,
@@ -69,5 +69,9 @@ pub async fn abandon(api: &ApiClient, args: AbandonArgs, out: Out) -> Result<(),
         )));
     }
     out.remark(&format!("{}: {}", if args.restart { "starting anew" } else { "giving up" }, names(&taken)));
+    out.remark(&format!(
+        "warning: if {} is only switched off, it starts its own copies when it boots without an uplink",
+        args.site
+    ));
     amendments::amend(api, MeshChange::Abandon { site, restart: args.restart }, args.force, args.delivery, out).await
 }

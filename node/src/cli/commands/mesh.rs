@@ -25,7 +25,7 @@ Examples:
   godwit upgrade --send
   godwit upgrade --print | ssh faro godwit upgrade - | ssh lagos godwit upgrade -
 
-Install the new release on every site first. More than two thirds of the validators must approve. A mesh cannot go back to older rules.")]
+Install the new release on every site first. A quorum of the validators must approve. A mesh cannot go back to older rules.")]
 pub struct UpgradeArgs {
     /// Proposals that other validators printed, or - for standard input
     #[arg(value_name = "FILE")]
@@ -82,6 +82,17 @@ Examples:
         /// Accept a parameter that this release does not know
         #[arg(long)]
         force: bool,
+    },
+    /// Propose to set the ledger's time back, after a wrong clock has dated a block in the future
+    #[command(after_help = "\
+Examples:
+  godwit mesh set-time-back
+
+Correct the validators' clocks first. Records that wait for a block become void, and their sites repeat them.")]
+    SetTimeBack {
+        #[command(flatten)]
+        #[allow(missing_docs)]
+        delivery: Delivery,
     },
 }
 
@@ -149,6 +160,9 @@ pub async fn run(api: &ApiClient, command: MeshCommand, out: Out) -> Result<(), 
         MeshCommand::Approve { files, force } => {
             let pending = PendingApproval::read(&files)?;
             return advance(api, &view(api).await?, pending, force, out).await;
+        }
+        MeshCommand::SetTimeBack { delivery } => {
+            return amend(api, MeshChange::SetTimeBack, false, delivery, out).await;
         }
         MeshCommand::Set { settings, force, delivery } => (settings, force, delivery),
         MeshCommand::Unset { keys, delivery } => (keys, false, delivery),

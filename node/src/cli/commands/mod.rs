@@ -35,6 +35,7 @@ pub mod profile;
 pub mod proof;
 pub mod rebuild;
 pub mod reclaim;
+pub mod recover;
 pub mod run;
 pub mod run_project;
 pub mod setup;

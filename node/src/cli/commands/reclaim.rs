@@ -2,10 +2,13 @@
 
 use clap::{Args, Subcommand};
 use godwit_protocol::record::abort::{Reclaim, ReclaimApproval};
+use godwit_protocol::record::amendment::MeshChange;
 
 use crate::api::view::{Appended, ContainerView, OfferState, OfferView, SiteView, StatusView};
+use crate::cli::amendments;
 use crate::cli::approvals::{PendingApproval, bad};
 use crate::cli::members::members;
+use crate::cli::proposals::Delivery;
 use crate::client::ApiClient;
 use crate::terminal::error::CliError;
 use crate::terminal::output::Out;
@@ -21,7 +24,7 @@ Examples:
 
 Use it when the target was lost after its receipt and before it reported the handoff done. If the target may return,
 wait for it: the handoff then continues. Prints a proposal, on which the operator of each validator runs
-`godwit reclaim approve`.")]
+`godwit reclaim approve`. For a container that `godwit recover` has left in doubt, the proposal is sent through the mesh.")]
     Propose {
         /// Container name, id or unique id prefix
         container: String,
@@ -69,6 +72,14 @@ pub async fn run(api: &ApiClient, command: ReclaimCommand, out: Out) -> Result<(
 /// `godwit reclaim propose`.
 async fn propose(api: &ApiClient, container: &str, force: bool, out: Out) -> Result<(), CliError> {
     let found: ContainerView = api.get(&["v1", "containers", container], &[]).await?;
+    if let Some(site) = &found.in_doubt_at {
+        out.remark(&format!(
+            "make sure that {} does not run at {site}: nothing proves it, so a second copy is possible",
+            found.name
+        ));
+        let container = found.group.map_or(found.container, |group| group.leader);
+        return amendments::amend(api, MeshChange::Reclaim { container }, force, Delivery::default(), out).await;
+    }
     let offer = found.offer.ok_or_else(|| bad(container, "it has no handoff in progress".to_owned()))?;
     let proposal = ReclaimApproval { offer, epoch: found.epoch };
     let (what, source) = review(api, &proposal, force, out).await?;

@@ -53,6 +53,12 @@ impl Commands {
         if let Some((way, container)) = way_into(&operation, &principal).zip(container) {
             self.context.admission().check(&way, &container).map_err(privileged)?;
         }
+        if sender != self.context.me
+            && matches!(operation, Operation::Deploy { .. } | Operation::Remove { .. } | Operation::Revise(_))
+        {
+            // The sender's ledger would not show a pending change.
+            self.event_loop.core(|core| core.check_ledger("a change from another site")).await??;
+        }
         let named = container.ok_or_else(|| ApiProblem::new(Kind::Invalid, "the command names no container"));
         let runtime = &self.context.runtime;
         match operation {

@@ -47,6 +47,14 @@ impl Protector {
         self.evict_one(container).await
     }
 
+    /// Kills a container that the ledger does not have here, and returns the directory in which its files are set aside.
+    pub(in crate::daemon) async fn set_aside(
+        &self,
+        container: ContainerId,
+    ) -> Result<Option<std::path::PathBuf>, Error> {
+        self.runtime.evict(container).await
+    }
+
     async fn group_key(&self, container: ContainerId) -> Option<String> {
         self.context.runtime.inspect(container).await.ok()?.deploy.group_key()
     }

@@ -223,13 +223,14 @@ impl FailoverHost {
         if !core.site.is_awake() {
             return Ok(());
         }
+        core.failover.set_pledged(core.ledger.replica().is_pledged());
         if !matches!(input, Input::Message(..)) {
             let (doubts, awaits_engine) =
                 (status::standby_doubts(core), core.load.engine_absent && core.context.has_rebooted());
             core.failover.set_standby_doubts(doubts);
             core.failover.set_awaits_engine(awaits_engine);
         }
-        for effect in core.failover.step(clocks(), core.ledger.state(), &mut core.site, input) {
+        for effect in core.failover.step(clocks(), core.ledger.committed(), &mut core.site, input) {
             match effect {
                 Effect::KeepLongestLease(duration) => {
                     let path = core.context.config.data_dir.join(LONGEST_LEASE);

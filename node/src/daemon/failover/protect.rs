@@ -34,8 +34,12 @@ fn check_protection(
         let problem = ApiProblem::new(Kind::Conflict, format!("protection needs rules {TAGGED_RULES}"));
         return Err(problem.remedy("run `godwit upgrade` first"));
     }
+    core.check_ledger("protection")?;
     state.check_protection(&wanted, kind, added).map_err(|refusal| {
         let (kind, remedy) = match refusal {
+            Refusal::TooFewToProtect(_) if state.may_lower_quorum() && state.wanted_validators() > 2 => {
+                (Kind::Conflict, "add sites until there are three that vote: godwit invite")
+            }
             Refusal::TooFewToProtect(_) => (
                 Kind::Conflict,
                 "add sites until there are four (godwit invite), then run: godwit member promote --auto",

@@ -15,12 +15,12 @@ use crate::daemon::failover::forget_home;
 use crate::daemon::lifecycle::left_volumes;
 use crate::daemon::loop_core::Fate;
 use crate::daemon::problem::{LOSS_REMEDY, suspended_remedy};
-use crate::daemon::snapshot::quorum;
 
 impl Host {
     /// Applies a committed block: settles this site's records in it, and delivers its events in order.
     pub(super) fn committed(&mut self, height: u64, time: Time, ids: &[RecordId], changes: Vec<Change>) {
-        let before = self.committed_state.send_replace(self.core.ledger.state().clone());
+        self.core.contact.committed(std::time::Instant::now());
+        let before = self.shared_state.send_replace(self.core.ledger.state().clone());
         for event in &changes {
             self.core.history.committed(time, event);
             self.context.metrics.committed(event);
@@ -69,7 +69,10 @@ impl Host {
         let gauge = |n: usize| i64::try_from(n).unwrap_or(i64::MAX);
         self.context.metrics.validators.set(gauge(validators.len()));
         self.context.metrics.validators_down.set(gauge(down));
-        self.context.metrics.validator_margin.set(gauge(validators.len() - down) - gauge(quorum(validators.len())));
+        self.context
+            .metrics
+            .validator_margin
+            .set(gauge(validators.len() - down) - gauge(self.core.ledger.state().quorum().needed()));
         self.context.metrics.proposals_pending.set(gauge(self.governance.pending()));
     }
 
@@ -155,6 +158,14 @@ impl Host {
                     self.rotated(rotation.body.old, rotation.author);
                 }
                 self.core.ledger.admit(&self.context.net, &mut self.core.history);
+            }
+            Change::QuorumRecovered { plan } => {
+                self.core.ledger.admit(&self.context.net, &mut self.core.history);
+                let initiator = self.core.history.site(&plan.initiator);
+                self.context.alert(
+                    format!("the ledger continues by a recovery that {initiator} began"),
+                    "`godwit health` lists what is left to do".to_owned(),
+                );
             }
             Change::Punished { site, height, sentence } => {
                 let name = self.core.history.site(site);

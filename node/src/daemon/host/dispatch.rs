@@ -1,6 +1,5 @@
 //! Turns each event into inputs of the state machines, and steps them until no input is left.
 
-use godwit_ledger::block::may_decide;
 use godwit_ledger::replica;
 use godwit_protocol::handoff::{Action, JournalEntry};
 use godwit_protocol::site::{self, Observation};
@@ -117,6 +116,20 @@ impl Host {
 
     /// Runs queued steps until the queue is empty or a restart is requested.
     pub(super) fn drain(&mut self) -> Result<(), Fatal> {
+        // A closure may have stored a pending change, and its container must be kept here before the next step.
+        self.follow_provisional()?;
+        loop {
+            self.run_queue()?;
+            if !self.restart_requested {
+                self.settle_alone()?;
+            }
+            if self.core.queue.is_empty() || self.restart_requested {
+                return Ok(());
+            }
+        }
+    }
+
+    fn run_queue(&mut self) -> Result<(), Fatal> {
         while let Some(step) = self.core.queue.pop_front().filter(|_| !self.restart_requested) {
             match step {
                 Step::Failover(input) => self.failover.step(&mut self.core, input)?,
@@ -138,6 +151,7 @@ impl Host {
                     for effect in effects {
                         self.perform(effect)?;
                     }
+                    self.follow_provisional()?;
                     self.wake()?;
                 }
             }
@@ -148,11 +162,16 @@ impl Host {
     /// Recovers the site state machine from the ledger and the journal, once the replica has every block that this site
     /// may have acted on.
     pub(super) fn wake(&mut self) -> Result<(), Fatal> {
-        if self.core.site.is_awake() || self.restart_requested || !self.core.ledger.is_current() {
+        if self.core.site.is_awake() || self.restart_requested || !self.core.ledger.replica().has_its_past() {
             return Ok(());
         }
+        self.core.ledger.begin_projecting();
+        self.follow_provisional()?;
+        if !self.core.ledger.replica().is_current() {
+            self.core.site.defer_arrivals();
+        }
         self.core.tasks.clear(&self.core.journaled.iter().map(JournalEntry::offer).collect());
-        let (state, now) = (self.core.ledger.state(), now());
+        let (state, now) = (self.core.ledger.committed(), now());
         let (roles, containers, open) = (state.roles(), state.known(now), state.open());
         self.core.site.recover_extensions(state.site_extensions());
         self.core.site.recover_identities(state.identities());
@@ -185,6 +204,8 @@ impl Host {
         if self.core.ledger.has_ended(now()) {
             self.core.ledger.admit(&self.context.net, &mut self.core.history);
         }
+        self.review_contact();
+        self.governance.announce(&mut self.core);
         self.tend_neighbours();
         self.access.listen_for_vehicles(&self.core);
         warm::evict(&self.warm, &self.core);
@@ -209,6 +230,6 @@ impl Host {
     /// tolerated. Otherwise the restarted site could not continue its incoming handoffs, and a container whose
     /// post-copy stalls for long is killed.
     pub(super) fn may_restart(&self) -> bool {
-        !may_decide(self.core.validators_down(), self.core.ledger.state().validators().len())
+        !self.core.ledger.state().quorum().may_decide(self.core.validators_down())
     }
 }

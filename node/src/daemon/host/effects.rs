@@ -13,7 +13,7 @@ use crate::api::request::Notice;
 use crate::clock::now;
 use crate::daemon::gossip::publish;
 use crate::daemon::history::describe::say;
-use crate::daemon::loop_core::{Fatal, container_of};
+use crate::daemon::loop_core::Fatal;
 use crate::daemon::replica::Left;
 use crate::error::chain;
 
@@ -111,7 +111,8 @@ impl Host {
             self.core.journaled.push(entry);
             return Ok(());
         };
-        let journaled = self.core.journaled.iter().filter(|entry| entry.offer() == offer).find_map(container_of);
+        let journaled =
+            self.core.journaled.iter().filter(|entry| entry.offer() == offer).find_map(JournalEntry::container);
         // Compact the journal, so that it holds only the entries of open handoffs.
         self.core.journaled.retain(|entry| entry.offer() != offer);
         self.journal.rewrite(&self.core.journaled)?;

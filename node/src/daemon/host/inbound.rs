@@ -4,6 +4,7 @@ use std::time::Instant;
 
 use godwit_ledger::record::{SignedRecord, VerifiedRecord};
 use godwit_ledger::replica::{self, LedgerMessage};
+use godwit_ledger::state::Phase;
 use godwit_net::{Frame, NetEvent, Refusal};
 use godwit_protocol::capacity::Capacity;
 use godwit_protocol::handoff::direct::DirectMessage;
@@ -32,7 +33,10 @@ impl Host {
             }
             NetEvent::Ledger { from, bytes } => match LedgerMessage::decode(&bytes) {
                 Ok(LedgerMessage::Records(records)) => self.verify(from, bytes, records.into_inner()),
-                Ok(message) => self.core.queue.push_back(Step::Replica(replica::Input::Message { from, message })),
+                Ok(message) => {
+                    self.core.contact.heard(from, Instant::now());
+                    self.core.queue.push_back(Step::Replica(replica::Input::Message { from, message }));
+                }
                 Err(error) => {
                     debug!(from = %from.short(), %error, "a malformed ledger message");
                     self.context.net.metrics().refuse(Refusal::Malformed);
@@ -44,7 +48,10 @@ impl Host {
             }
             NetEvent::Capacity(capacity) => self.receive_capacity(*capacity),
             NetEvent::Word { from, word: message } => self.handle_direct_message(from, message),
-            NetEvent::Announcement(announcement) => self.receive_announcement(*announcement),
+            NetEvent::Announcement(announcement) => {
+                self.core.contact.heard(announcement.author, Instant::now());
+                self.receive_announcement(*announcement);
+            }
             NetEvent::Summary { announcement, report } => self.receive_summary(*announcement, &report),
             NetEvent::Report(report) => self.core.enqueue_site_input(site::Input::Report(*report)),
             NetEvent::Refused { peer, what } => debug!(peer = ?peer.map(|peer| peer.short()), %what, "refused"),
@@ -52,15 +59,20 @@ impl Host {
     }
 
     pub(super) fn receive_capacity(&mut self, capacity: Verified<Capacity>) {
+        self.core.contact.heard(capacity.author, Instant::now());
         self.follow_capacity(capacity.author, &capacity.body);
         self.core.enqueue_site_input(site::Input::Capacity(capacity));
     }
 
     /// Takes a site's address for the routes, and its height for the replica.
     pub(super) fn follow_capacity(&mut self, site: SiteId, &Capacity { address, height, .. }: &Capacity) {
-        let state = self.core.ledger.state();
+        let state = self.core.ledger.committed();
         let moves = |id: &ContainerId| state.container(id).is_some_and(|known| known.open.is_some());
-        self.core.routes.site_at(site, address, self.context.net.is_reached_at(&site, address.0));
+        let is_awaited = |id: &ContainerId| {
+            let open = state.container(&state.leader(id)).and_then(|known| state.offer(&known.open?));
+            open.is_some_and(|open| open.phase == Phase::Ready && open.winner() == Some(self.context.me))
+        };
+        self.core.routes.site_at(site, address, self.context.net.is_reached_at(&site, address.0), is_awaited);
         self.core.routes.set_again(Instant::now(), moves);
         self.core.queue.push_back(Step::Replica(replica::Input::Reach { site, height }));
     }
@@ -73,13 +85,13 @@ impl Host {
     /// Verifies directly sent records on a blocking thread. Their frame counts against the sender's memory quota until
     /// then, which bounds the backlog.
     fn verify(&self, from: SiteId, frame: Frame, mut records: Vec<SignedRecord>) {
-        let votes = self.core.ledger.state().validators().contains(&self.context.me);
+        let votes = self.core.ledger.committed().validators().contains(&self.context.me);
         records.retain(|record| if votes { !self.core.ledger.knows(record) } else { self.is_named_directly(record) });
         if records.is_empty() {
             return;
         }
         let (mesh, verified, metrics) =
-            (self.core.ledger.state().mesh(), self.verified.clone(), self.context.net.metrics().clone());
+            (self.core.ledger.committed().mesh(), self.verified.clone(), self.context.net.metrics().clone());
         tokio::task::spawn_blocking(move || {
             let (mut keys, mut good) = (Keys::default(), Vec::with_capacity(records.len()));
             for record in records {
@@ -103,7 +115,7 @@ impl Host {
     /// Whether a record is an offer of a large mesh that names this site. Its source sends it here in place of gossiping it.
     fn is_named_directly(&self, record: &SignedRecord) -> bool {
         matches!(record.body.message.untagged(), Message::Offer(offer) if offer.named.contains(&self.context.me))
-            && self.core.ledger.state().neighbourhood_bound().is_some()
+            && self.core.ledger.committed().neighbourhood_bound().is_some()
     }
 
     pub(super) fn receive_verified(&mut self, records: Vec<VerifiedRecord>) {
@@ -118,7 +130,7 @@ impl Host {
     /// Passes a valid but uncommitted offer to the site state machine, so that its bid can share the offer's block.
     fn answer_uncommitted_offer(&mut self, record: &VerifiedRecord) {
         let Message::Offer(body) = record.body.message.untagged() else { return };
-        let state = self.core.ledger.state();
+        let state = self.core.ledger.committed();
         if let (Ok(()), Some(id)) = (state.check(record, now()), self.id_of(record)) {
             let (source, expires) = (record.author, record.body.expires);
             let (offer, body, attributes) = (id.into(), body.clone(), record.body.message.attributes().clone());
@@ -127,7 +139,7 @@ impl Host {
     }
 
     fn handle_direct_message(&mut self, from: SiteId, message: DirectMessage) {
-        let mesh = self.core.ledger.state().mesh();
+        let mesh = self.core.ledger.committed().mesh();
         match message {
             DirectMessage::Yield(yielded) => match yielded.verify(&mesh) {
                 Ok(yielded) => self.core.enqueue_site_input(site::Input::Yielded(yielded)),
@@ -163,7 +175,7 @@ impl Host {
                 self.core.enqueue_site_input(site::Input::Preparing { from, offer, attempt })
             }
             DirectMessage::ImageWanted { offer } => {
-                let state = self.core.ledger.state();
+                let state = self.core.ledger.committed();
                 let Some(auction) = state.offer(&offer) else { return self.core.tasks.serve_member_image(offer, from) };
                 let image = self.core.site.image_of(&auction.body.container).map(|image| image.id);
                 match image {

@@ -8,6 +8,7 @@
 //!
 //! Invariant: effects are performed in order, and a write that must be durable is synced before the next effect.
 
+mod alone;
 mod committed;
 mod dispatch;
 mod effects;
@@ -72,7 +73,7 @@ pub(super) struct Host {
     pub journal: Journal<JournalEntry>,
     pub publisher: Publisher,
     /// The sender of [`SiteContext::ledger`].
-    pub committed_state: watch::Sender<State>,
+    pub shared_state: watch::Sender<State>,
     /// Returns records to the loop once a worker has verified their signatures.
     pub verified: mpsc::UnboundedSender<Vec<VerifiedRecord>>,
     /// The latest time that the clock has shown.
@@ -167,10 +168,13 @@ impl Host {
     pub fn recover(&mut self) -> Result<(), Fatal> {
         // The previous process may have ended while the site was asleep.
         self.hooks.run_own_hook(self.context.config.hooks.wake.clone());
-        self.access.follow_ledger(&self.core, self.core.ledger.state(), None);
+        self.access.follow_ledger(&self.core, self.core.ledger.committed(), None);
         self.tend_neighbours();
         self.wake()?;
         self.drain()?;
+        if self.core.ledger.abstains() {
+            warn!("{}", super::replica::ABSTAINS);
+        }
         if !self.core.site.is_awake() {
             warn!("{}", super::replica::UNAWARE);
         }

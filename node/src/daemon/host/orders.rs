@@ -14,7 +14,7 @@ use crate::daemon::warm::accepts_warm_pages;
 
 /// The order for a task that the site state machine has just requested.
 pub(super) fn of(core: &LoopCore, task: &Task, guard: Arc<dyn Guard>) -> Order {
-    let (state, members) = (core.ledger.state(), core.with_followers(&task.container));
+    let (state, members) = (core.ledger.committed(), core.with_followers(&task.container));
     let profile = |id: &ContainerId| state.container(id).map(|known| known.register.profile);
     let mode = profile(&task.container).map(|profile| profile.mode).unwrap_or_default();
     let (source, elsewhere) = (state.offer(&task.offer).map(|auction| auction.source), !core.owns(&task.container));
@@ -37,7 +37,7 @@ pub(super) fn of(core: &LoopCore, task: &Task, guard: Arc<dyn Guard>) -> Order {
 }
 
 fn preparation(core: &LoopCore, task: &Task, source: SiteId) -> Preparation {
-    let (state, context) = (core.ledger.state(), &core.context);
+    let (state, context) = (core.ledger.committed(), &core.context);
     let offered = state.offer(&task.offer).map(|auction| auction.body.needs.image);
     let variant = core.site.image_of(&task.container).filter(|image| offered.is_some_and(|id| id != image.id));
     let incoming = |arrival: Arrival| Incoming {
@@ -52,7 +52,7 @@ fn preparation(core: &LoopCore, task: &Task, source: SiteId) -> Preparation {
 
 /// The terms of an attempt, by the winner's bid. Under rules 1 a bid has no attributes, and its announcement counts.
 fn terms_with(core: &LoopCore, target: &SiteId, task: &Task) -> Terms {
-    let state = core.ledger.state();
+    let state = core.ledger.committed();
     let mut bids = state.offer_attributes(&task.offer).into_iter().flat_map(|tagged| &tagged.bids);
     let bid = bids.find(|(site, _)| site == target).map(|(_, attributes)| attributes.clone());
     let theirs = terms::announced(&bid.or_else(|| core.site.announced(now(), target)).unwrap_or_default());

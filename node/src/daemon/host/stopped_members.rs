@@ -23,7 +23,7 @@ impl Tag for StoppedMembers {
 impl Host {
     /// Adds the stopped members to a group's offer. Any other record stays as it is.
     pub(super) fn with_stopped_members(&self, message: Message) -> Message {
-        let state = self.core.ledger.state();
+        let state = self.core.ledger.committed();
         let members = match message.untagged() {
             Message::Offer(offer) if state.group(&offer.container).is_some() => state.group_members(&offer.container),
             _ => return message,
@@ -35,7 +35,7 @@ impl Host {
 
     /// Sets the markers of an incoming group's members as its offer says.
     pub(super) fn mark_stopped_members(&self, task: &Task) {
-        let (state, markers) = (self.core.ledger.state(), self.context.stopped());
+        let (state, markers) = (self.core.ledger.committed(), self.context.stopped());
         let Some(tagged) = state.group(&task.container).and(state.offer_attributes(&task.offer)) else { return };
         let StoppedMembers(bits) = tagged.offer.get().unwrap_or_default();
         for (index, container) in state.group_members(&task.container).iter().enumerate() {

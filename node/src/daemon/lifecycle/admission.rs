@@ -1,7 +1,9 @@
 //! Decides whether this site takes a deployment, and chooses the new container's home, name and priority.
 
+use godwit_ledger::pending::with_suffix;
 use godwit_ledger::state::State;
 use godwit_protocol::application::Naming;
+use godwit_protocol::attributes::Attributes;
 use godwit_protocol::bounded::Text;
 use godwit_protocol::cluster::PodHome;
 use godwit_protocol::operator::Home;
@@ -17,7 +19,7 @@ use crate::daemon::failover::protection_for;
 use crate::daemon::loop_core::LoopCore;
 use crate::daemon::problem::unknown_profile;
 use crate::daemon::spec::{Assigned, naming, split};
-use crate::daemon::volume_names;
+use crate::daemon::{constraints, volume_names};
 
 /// The maximum length of a container's name, in bytes.
 const NAME_MAX: usize = 63;
@@ -36,7 +38,28 @@ pub(in crate::daemon) fn admit_deploy(
     super::group::check_join(core, deploy, way)?;
     check_volumes(core, deploy, home.as_ref(), super::group::leader(&core.context, core.ledger.state(), deploy))?;
     protection_for(core, deploy)?;
+    check_cut_off(core, deploy, way, home.as_ref())?;
     Ok((name, home))
+}
+
+/// Refuses a deployment that cannot be a pending change, while this site is cut off.
+fn check_cut_off(core: &LoopCore, deploy: &Deploy, way: &Way, home: Option<&Home>) -> Result<(), ApiProblem> {
+    if !core.is_cut_off() {
+        return Ok(());
+    }
+    let attributes = home.into_iter().fold(Attributes::default(), Attributes::with);
+    let attributes = pod_home(core, deploy).iter().fold(attributes, Attributes::with);
+    let leader = super::group::leader(&core.context, core.ledger.state(), deploy);
+    let usual = constraints::with_defaults(&core.context, &Default::default())?;
+    let mut wanted = constraints::with_defaults(&core.context, &deploy.constraints)?;
+    // Access to the host pins a container by itself.
+    wanted.pinned &= deploy.options.pinned_because().is_none();
+    let obstacle = match way {
+        Way::Service(..) => Some("a service's container"),
+        _ if wanted != usual && !wanted.is_empty() => Some("a container with constraints"),
+        _ => core.obstacle(&attributes, leader.as_ref()),
+    };
+    obstacle.map_or(Ok(()), |what| core.check_ledger(what))
 }
 
 /// Checks that this site takes new containers of this kind now.
@@ -184,13 +207,6 @@ fn derived(image: &str, is_taken: impl Fn(&str) -> bool) -> Text<NAME_MAX> {
         name = with_suffix(&base, &number.to_string());
     }
     name
-}
-
-/// Appends `-suffix` to a name, truncating the name if necessary.
-pub(super) fn with_suffix(name: &Text<NAME_MAX>, suffix: &str) -> Text<NAME_MAX> {
-    let mut name = name.to_string();
-    while name.len() + 1 + suffix.len() > NAME_MAX && name.pop().is_some() {}
-    Text::clipped(&format!("{name}-{suffix}"))
 }
 
 #[cfg(test)]

@@ -1,16 +1,17 @@
 //! Starts a site's containers after a reboot, once each and with fresh processes, because a site may be unattended.
 //! Containers that an operator stopped stay stopped, and those that are to resume are passed on to their standbys.
 //!
-//! Invariant: a container that may run elsewhere is never started. Its ownership must be certain and it must have no
-//! open handoff. A later handoff waits for the start, as it waits for any operator command.
+//! Invariant: a container that may run elsewhere is never started. Either a quorum has confirmed the ledger and the container
+//! has no open handoff, or only this site can be running it ([`godwit_ledger::alone`]). A later handoff waits for the start, as it waits for any operator command.
 
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::future::{FutureExt, join_all};
+use godwit_ledger::alone::LISTEN;
 use godwit_ledger::failover::{may_pass_on, yields_after_reboot};
 use godwit_protocol::ContainerId;
 use tokio::sync::oneshot;
@@ -24,7 +25,7 @@ use crate::storage::layout::{BEGUN, HANDOFFS, RESTARTED};
 use crate::storage::markers::Markers;
 
 /// The retry interval while a container's ownership is uncertain or the engine is not up.
-const AGAIN: Duration = Duration::from_secs(3);
+const AGAIN: Duration = Duration::from_secs(2);
 
 /// The additional delay after a failure that may be transient, such as a full disk or a port in use.
 const AFTER_FAILURE: Duration = Duration::from_secs(7);
@@ -127,8 +128,9 @@ impl Lifecycle {
     /// Starts a container that a reboot stopped, if it should run here. Sends `true` on `tell` if no retry is needed.
     fn revive(&self, core: &mut LoopCore, container: ContainerId, tell: oneshot::Sender<bool>) {
         let is_to_run = is_to_run(core, &container);
-        if is_to_run != Some(true) {
-            let _ = tell.send(is_to_run.is_some());
+        core.alone.set_waiting(container, is_to_run.clone().err());
+        if is_to_run != Ok(true) {
+            let _ = tell.send(is_to_run.is_ok());
             return;
         }
         let leader = core.ledger.state().leader(&container);
@@ -167,21 +169,40 @@ impl Lifecycle {
     }
 }
 
-/// Whether a container that a reboot stopped should run here; `None` while its ownership is uncertain, or its handoff,
-/// deployment or removal is unfinished.
-fn is_to_run(core: &LoopCore, container: &ContainerId) -> Option<bool> {
+/// Whether a container that a reboot stopped should run here. The error names the thing that it waits for.
+fn is_to_run(core: &LoopCore, container: &ContainerId) -> Result<bool, String> {
     // An operator has started the container already, so any exit since then is not due to the reboot.
-    if !core.context.ended().has(container) {
-        return Some(false);
+    if !core.context.ended().has(container) || core.context.stopped().has(container) && core.doubt(container).is_none()
+    {
+        return Ok(false);
     }
-    if core.context.unsettled().has(container) {
-        return None;
+    if core.context.changing.lock().contains(container) {
+        return Err("the end of its deployment or removal".to_owned());
     }
-    if !core.is_named(container)? || !core.owns(container) {
-        return Some(false);
+    match core.is_named(container) {
+        Some(is_named) if !is_named || !core.owns(container) => return Ok(false),
+        Some(_) => {}
+        None => check_alone(core, container)?,
     }
-    core.is_ours_and_at_rest(container).ok()?;
-    Some(!core.context.stopped().has(container))
+    core.is_ours_and_at_rest(container).map_err(|_| "the end of its handoff or takeover".to_owned())?;
+    Ok(!core.context.stopped().has(container))
+}
+
+/// Fails unless this site may start a container although no quorum has confirmed its ledger.
+fn check_alone(core: &LoopCore, container: &ContainerId) -> Result<(), String> {
+    let replica = core.ledger.replica();
+    let awaited = match core.doubt(container) {
+        Some(doubt) => format!("the ledger, because {doubt}"),
+        None if !core.context.config.revive_alone => "the ledger, because the setting `revive_alone` is off".to_owned(),
+        None if !core.contact.listening_left(Instant::now()).is_zero() => {
+            format!("the other sites, for at most {} s", LISTEN.0 / 1000)
+        }
+        None if replica.is_behind() && replica.unfollowed().is_none() && !replica.is_pledged() => {
+            "the later blocks that another site has".to_owned()
+        }
+        None => return Ok(()),
+    };
+    Err(awaited)
 }
 
 #[cfg(test)]

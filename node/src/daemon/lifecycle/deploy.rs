@@ -1,6 +1,7 @@
 //! Deploys a container: starts it in the engine, and then registers it in the ledger.
 
 use futures::future::OptionFuture;
+use godwit_ledger::pending::with_suffix;
 use godwit_ledger::state::State;
 use godwit_protocol::application::Naming;
 use godwit_protocol::attributes::Attributes;
@@ -176,18 +177,23 @@ impl Lifecycle {
         let register =
             Register { container, name, image: deployed.image, profile, address, clients: deploy.clients.clone() };
         let message = |register| Message::Register(register).with_attributes(attributes.clone());
-        let mut registered = self.event_loop.append(message(register.clone())).await;
+        let mut registered = self.event_loop.record_change(message(register.clone())).await;
         // A concurrent deployment may have derived the same name.
         if deploy.name.is_none()
             && attributes.has::<Home>()
             && registered.as_ref().is_err_and(|fault| fault.kind == Kind::Conflict)
         {
-            let name = admission::with_suffix(&register.name, &container.short());
-            registered = self.event_loop.append(message(Register { name, ..register })).await;
+            let name = with_suffix(&register.name, &container.short());
+            registered = self.event_loop.record_change(message(Register { name, ..register })).await;
         }
-        if registered.as_ref().is_err_and(|fault| fault.kind == Kind::Conflict) {
-            // The ledger refused the container, which must not run unregistered. After a timeout the record may still commit.
-            runtime.remove(container).await.map_err(engine)?;
+        // The container must not run unregistered. Without an answer of the ledger, the record may still be committed.
+        match &registered {
+            Ok(()) => {}
+            Err(fault) if fault.kind == Kind::Conflict && !self.event_loop.core(|core| core.is_cut_off()).await? => {
+                runtime.remove(container).await.map_err(engine)?;
+            }
+            Err(_) if self.context.stopping.is_cancelled() => {}
+            Err(_) => runtime.stop(container).await.map_err(engine)?,
         }
         registered?;
         if attributes.has::<Home>() {

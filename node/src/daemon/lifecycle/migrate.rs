@@ -135,6 +135,11 @@ fn check_allowed_to_move(core: &LoopCore, id: &ContainerId, prefer: Option<SiteI
 fn check_movable(core: &LoopCore, container: &ContainerId) -> Result<(), ApiProblem> {
     core.check_awake()?;
     core.is_ours_and_at_rest(container)?;
+    core.check_ledger("a move")?;
+    if core.ledger.kept_here().contains(container) {
+        return Err(ApiProblem::new(Kind::Conflict, "the container has a change that the ledger does not have yet")
+            .remedy("try again once `godwit ps` no longer shows it as pending"));
+    }
     if let Some(name) = core.ledger.state().member_on_trial(container).map(|id| core.history.container(&id)) {
         return Err(ApiProblem::new(Kind::Conflict, format!("{name} is being updated"))
             .remedy(format!("wait for it, or cancel it: `godwit rollback {name}`")));

@@ -3,6 +3,7 @@
 pub mod address;
 pub mod admission;
 pub mod autostart;
+mod clashes;
 mod deploy;
 mod ending_book;
 mod endings;
@@ -39,6 +40,8 @@ pub(super) struct LifecycleHost {
     pub endings: Endings,
     pub supervisor: Supervisor,
     updates: update::Updates,
+    /// The containers that are being stopped because the ledger has refused their pending changes.
+    stopping: std::collections::BTreeSet<godwit_protocol::ContainerId>,
     /// The failover's part of this site's report, as of the last [`Self::report`].
     protection: ProtectionReport,
 }
@@ -54,8 +57,8 @@ pub(super) struct Lifecycle {
 
 impl LifecycleHost {
     pub fn new(handle: Lifecycle) -> Self {
-        let (observed, supervisor, updates, protection) = Default::default();
-        Self { endings: Endings::open(&handle.context), handle, observed, supervisor, updates, protection }
+        let (observed, supervisor, updates, stopping, protection) = Default::default();
+        Self { endings: Endings::open(&handle.context), handle, observed, supervisor, updates, stopping, protection }
     }
 
     /// Reconciles interrupted deployments and removals, and restarts containers after a reboot. Deployments and
@@ -82,7 +85,7 @@ impl Lifecycle {
 
     fn unsettled(&self) -> Unsettled {
         let (runtime, event_loop) = (Arc::clone(&self.context.runtime), self.event_loop.clone());
-        Unsettled { marks: self.context.unsettled(), runtime, event_loop }
+        Unsettled { marks: self.context.unsettled(), changing: Arc::clone(&self.context.changing), runtime, event_loop }
     }
 }
 

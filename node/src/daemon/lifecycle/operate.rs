@@ -68,7 +68,9 @@ impl Lifecycle {
                         let effects = core.site.make_way(now(), &container);
                         core.queue.push_back(Step::Effects(effects));
                     }
-                    let waits = core.site.is_offered_ahead(now(), &container) && now() < until;
+                    let is_open = core.ledger.state().container(&container).is_some_and(|known| known.open.is_some());
+                    let is_awaited = is_open || !core.is_cut_off();
+                    let waits = core.site.is_offered_ahead(now(), &container) && is_awaited && now() < until;
                     (!waits).then(|| act(&host.handle, core))
                 });
                 if let Some(result) = attempt.await? {
@@ -178,6 +180,7 @@ impl Lifecycle {
         if !is_down {
             core.is_ours_and_at_rest(&container)?;
         }
+        core.check_may_change(&container)?;
         let state = core.ledger.state();
         state.check_may_leave(&container).map_err(|refusal| super::group::refused(&refusal))?;
         let attributes = state.container_attributes(&container);
@@ -207,7 +210,7 @@ impl Lifecycle {
                 }
             }
             // Retire the container first, so that no handoff can begin while the engine removes it.
-            self.event_loop.append(Message::Retire(Retire { container })).await?;
+            self.event_loop.record_change(Message::Retire(Retire { container })).await?;
             runtime.remove(container).await.map_err(|error| {
                 engine(error)
                     .remedy("the container has left the mesh; this site removes it from the engine as soon as it can")

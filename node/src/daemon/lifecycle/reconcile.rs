@@ -4,15 +4,17 @@
 //! Invariant: only containers that were marked here beforehand are removed. Any other container that the ledger does
 //! not name may belong to a lost ledger, and may be the only copy.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use godwit_protocol::ContainerId;
+use parking_lot::Mutex;
 use tracing::warn;
 
 use super::LifecycleHost;
 use crate::api::error::ApiProblem;
-use crate::daemon::loop_core::LoopHandle;
+use crate::daemon::loop_core::{LoopCore, LoopHandle};
 use crate::daemon::problem::unsaved;
 use crate::runtime::traits::ContainerRuntime;
 use crate::storage::markers::Markers;
@@ -27,6 +29,7 @@ const SELDOM: Duration = Duration::from_secs(3600);
 #[derive(Clone)]
 pub struct Unsettled {
     pub(super) marks: Markers,
+    pub(super) changing: Arc<Mutex<BTreeSet<ContainerId>>>,
     pub(super) runtime: Arc<dyn ContainerRuntime>,
     pub(super) event_loop: LoopHandle<LifecycleHost>,
 }
@@ -39,7 +42,9 @@ impl Unsettled {
         work: impl Future<Output = Result<(), ApiProblem>>,
     ) -> Result<(), ApiProblem> {
         self.marks.set(&container).map_err(unsaved)?;
+        self.changing.lock().insert(container);
         let done = work.await;
+        self.changing.lock().remove(&container);
         if done.is_ok() {
             self.marks.clear(&container);
         } else {
@@ -71,7 +76,7 @@ impl Unsettled {
         loop {
             tokio::time::sleep(wait).await;
             match self.is_named(container).await {
-                None => {}
+                None => self.stop_if_unregistered(container).await,
                 Some(true) => break,
                 Some(false) => match self.discard(container).await {
                     Ok(()) => break,
@@ -83,6 +88,18 @@ impl Unsettled {
             }
         }
         self.marks.clear(&container);
+    }
+
+    /// Stops a container that a cut-off site has not registered, because no command could reach it.
+    async fn stop_if_unregistered(&self, container: ContainerId) {
+        let is_orphan =
+            move |core: &mut LoopCore| core.is_cut_off() && core.ledger.state().container(&container).is_none();
+        if self.event_loop.core(is_orphan).await == Ok(true)
+            && matches!(self.runtime.state(container).await, Ok(crate::runtime::State::Running))
+            && let Err(error) = self.runtime.stop(container).await
+        {
+            warn!(%container, %error, "cannot stop a container whose deployment was interrupted");
+        }
     }
 
     /// Not `remove`, which would route the address to this site although another container may have it by now.
@@ -98,8 +115,6 @@ impl Unsettled {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
     use godwit_protocol::MeshId;
 
     use super::*;
@@ -124,7 +139,7 @@ mod tests {
         };
         let runtime = Arc::new(LazyRuntime::new(EngineKind::Docker(root.path().join("no-engine.sock")), engine));
         let marks = Markers(root.path().join(UNSETTLED));
-        let unsettled = Unsettled { marks, runtime, event_loop: LoopHandle::new(drop) };
+        let unsettled = Unsettled { marks, changing: Arc::default(), runtime, event_loop: LoopHandle::new(drop) };
         let (done, broken) = (ContainerId([1; 16]), ContainerId([2; 16]));
         let work = async {
             assert!(unsettled.marks.has(&done), "it was begun before it was written down");

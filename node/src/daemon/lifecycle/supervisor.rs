@@ -272,9 +272,8 @@ impl LifecycleHost {
 }
 
 pub(super) fn may_be_restarted(core: &LoopCore, container: &ContainerId) -> bool {
-    let is_marked = [core.context.stopped(), core.context.ended(), core.context.unsettled()]
-        .iter()
-        .any(|marks| marks.has(container))
+    let is_marked = [core.context.stopped(), core.context.ended()].iter().any(|marks| marks.has(container))
+        || core.context.changing.lock().contains(container)
         || core.context.disk.has_stopped(container);
     core.site.is_awake() && core.is_ours_and_at_rest(container).is_ok() && !is_marked && !core.context.has_rebooted()
 }

@@ -1,9 +1,9 @@
 //! The checks that precede an action on a container: who owns it, and whether this site can be certain of that.
 
-use godwit_ledger::block::is_quorum;
+use godwit_protocol::handoff::JournalEntry;
 use godwit_protocol::{ContainerId, SiteId, Time};
 
-use super::{LoopCore, container_of};
+use super::LoopCore;
 use crate::api::error::{ApiProblem, Kind};
 use crate::clock::now;
 use crate::daemon::gossip::SETTLED;
@@ -80,10 +80,12 @@ impl LoopCore {
     }
 
     /// Whether the ledger has a container; `None` while the journal has an open handoff of it, or blocks may be missing.
+    /// A pending removal is final.
     pub fn is_named(&self, container: &ContainerId) -> Option<bool> {
-        let is_journaled = self.journaled.iter().filter_map(container_of).any(|id| id == *container);
-        let is_known = || self.ledger.state().container(container).is_some();
-        (self.has_all_blocks() && !is_journaled).then(is_known)
+        let is_journaled = self.journaled.iter().filter_map(JournalEntry::container).any(|id| id == *container);
+        let is_known = self.ledger.state().container(container).is_some();
+        let is_removed = !is_known && self.alone.standing.pending.contains_key(container);
+        (is_removed || (self.has_all_blocks() && !is_journaled)).then_some(is_known)
     }
 
     /// Whether a quorum of validators gossips a height no greater than this site's, so that the rest cannot be further ahead.
@@ -99,7 +101,7 @@ impl LoopCore {
             .filter_map(|site| self.site.last_heard(site));
         let no_further = heard.filter(|has| has.height <= height && is_recent(has.at));
         let own = usize::from(validators.contains(&self.context.me));
-        self.site.is_awake() && is_quorum(no_further.count() + own, validators.len())
+        self.site.is_awake() && state.quorum().is_met(no_further.count() + own)
     }
 
     /// Fails with the owner's name unless this site owns the container.

@@ -3,7 +3,9 @@
 //! A feature keeps its own state, and gets the [`LoopCore`] as an argument. It reaches a feature above it only by
 //! queueing a [`Step`].
 
+mod alone;
 mod checks;
+mod contact;
 mod handle;
 mod records;
 
@@ -27,6 +29,8 @@ use super::routing::tenants::Tenants;
 use super::states::States;
 use crate::api::error::ApiProblem;
 use crate::storage::journal;
+pub(super) use alone::{Alone, Standing};
+pub(super) use contact::Contact;
 pub(super) use handle::{Completion, LoopHandle};
 pub(super) use records::{Fate, PendingRecord, Records};
 
@@ -52,6 +56,8 @@ pub(super) struct LoopCore {
     pub load: Load,
     /// The containers whose present offer was made by `migrate --force`.
     pub forced: std::collections::BTreeSet<ContainerId>,
+    pub contact: Contact,
+    pub alone: Alone,
 }
 
 /// Work that the loop does before it takes the next event.
@@ -149,13 +155,5 @@ impl LoopCore {
     /// The isolation that must be enforced before a container starts; `None` for one without a home.
     pub fn isolation_of(&self, container: &ContainerId) -> Option<Tenants> {
         self.ledger.state().home(container).map(|_| self.tenants.clone())
-    }
-}
-
-/// The container that a journal entry names. Only the first entry of each handoff names one.
-pub(super) fn container_of(entry: &JournalEntry) -> Option<ContainerId> {
-    match entry {
-        JournalEntry::Bid { container, .. } | JournalEntry::Freeze { container, .. } => Some(*container),
-        _ => None,
     }
 }

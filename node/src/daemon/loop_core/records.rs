@@ -26,6 +26,24 @@ pub enum Fate {
     Refused(String),
     /// The record was not committed in time.
     Expired,
+    /// This site was cut off while it waited. The record may still be committed.
+    CutOff(ApiProblem),
+}
+
+impl Fate {
+    pub(super) fn into_result(self) -> Result<(), ApiProblem> {
+        match self {
+            Self::Committed => Ok(()),
+            Self::Refused(why) => Err(ApiProblem::new(Kind::Conflict, format!("the ledger refused the record: {why}"))),
+            Self::Expired => Err(expired()),
+            Self::CutOff(problem) => Err(problem),
+        }
+    }
+}
+
+pub(super) fn expired() -> ApiProblem {
+    ApiProblem::new(Kind::Unavailable, "the ledger did not commit the record in time")
+        .remedy("a quorum of the validators must be up and connected: see `godwit health`")
 }
 
 /// A record that was submitted to the replica.
@@ -56,12 +74,16 @@ impl Records {
 impl PendingRecord {
     /// Waits for the record's block, and returns the record's id.
     pub async fn committed(self) -> Result<RecordId, ApiProblem> {
-        match self.fate.await.map_err(|_| stopping())? {
-            Fate::Committed => Ok(self.id),
-            Fate::Refused(why) => Err(ApiProblem::new(Kind::Conflict, format!("the ledger refused the record: {why}"))),
-            Fate::Expired => Err(ApiProblem::new(Kind::Unavailable, "the ledger did not commit the record in time")
-                .remedy("more than two thirds of the validators must be up and connected: `godwit sites`")),
-        }
+        let id = self.id;
+        self.fate().await?.into_result().map(|()| id)
+    }
+
+    pub(super) async fn fate(self) -> Result<Fate, ApiProblem> {
+        self.fate.await.map_err(|_| stopping())
+    }
+
+    pub(super) fn try_fate(&mut self) -> Option<Fate> {
+        self.fate.try_recv().ok()
     }
 }
 
@@ -74,8 +96,16 @@ impl LoopCore {
         Ok(id)
     }
 
-    /// As [`Self::append`], for a request that waits for the record.
+    /// Answers all requests that wait for a record, once this site is cut off.
+    pub fn give_up_waiting(&mut self) {
+        for (_, waiting) in std::mem::take(&mut self.records.waiting) {
+            drop(waiting.send(Fate::CutOff(self.needs_ledger("this change"))));
+        }
+    }
+
+    /// As [`Self::append`], for a request that waits for the record. Fails at once while this site is cut off.
     pub fn submit(&mut self, message: Message) -> Result<PendingRecord, ApiProblem> {
+        self.check_ledger("this change")?;
         let id = self.append(message).map_err(|error| ApiProblem::failed(&error))?;
         Ok(self.records.watch(id))
     }

@@ -22,6 +22,8 @@ impl Governance {
         let answer = match request {
             Request::Approve(ask) => self.consider(from, *ask).await,
             Request::Append { message, force } => self.append(*message, force).await.map(|()| Answer::Done),
+            Request::Seat { epoch, seating } => self.approve_seats(from, epoch, seating).await,
+            Request::Recover(step) => self.take_part(from, *step).await,
             Request::Withdraw(id) => self.withdrawn(from, &id).map(|()| Answer::Done),
         };
         answer.unwrap_or_else(|problem| Answer::Blocked(Text::clipped(&problem.error)))

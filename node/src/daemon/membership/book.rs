@@ -4,6 +4,7 @@
 
 use godwit_ledger::state::State;
 use godwit_protocol::operator::Mandate;
+use godwit_protocol::record::amendment::MeshChange;
 use godwit_protocol::record::membership::Change;
 use godwit_protocol::{Hash, Millis, Signed, SiteId, Time};
 use serde::{Deserialize, Serialize};
@@ -120,7 +121,13 @@ impl Book {
     pub fn committed(&mut self, change: &ProposedChange, epoch: u64) -> bool {
         self.epoch = epoch;
         let any = self.pending().next().is_some();
-        for entry in self.pending().filter(|entry| subject(&entry.petition.action) == subject(change)) {
+        // The mesh's own changes of seats decide nothing that an admin has proposed, and a seat that passes on is part of leaving.
+        let is_decided = |entry: &&mut Entry| match change {
+            ProposedChange::Mesh(MeshChange::Seats(_)) => entry.petition.action == *change,
+            ProposedChange::Membership(Change::Put(_)) if entry.is_departure() => false,
+            _ => subject(&entry.petition.action) == subject(change),
+        };
+        for entry in self.pending().filter(is_decided) {
             entry.state =
                 if entry.petition.action == *change { ProposalState::Committed } else { ProposalState::Superseded };
         }
@@ -179,6 +186,15 @@ mod tests {
         assert_eq!(states(&book), [ProposalState::Superseded, ProposalState::Committed, ProposalState::Pending]);
         book.expire(Time(LIFETIME.0 + 1));
         assert_eq!(book.entries[2].state, ProposalState::Expired);
+    }
+
+    #[test]
+    fn a_seat_that_passes_on_ends_neither_an_amendment_nor_its_holders_departure() {
+        let (mut book, leave) = (Book::default(), ProposedChange::Membership(Change::Remove(site(0))));
+        [ProposedChange::Mesh(MeshChange::SetTimeBack), leave].into_iter().for_each(|it| book.add(entry(it)).unwrap());
+        book.committed(&put(0, Role::Member), 1);
+        book.committed(&ProposedChange::Mesh(MeshChange::Seats(Default::default())), 1);
+        assert_eq!(states(&book), [ProposalState::Pending; 2]);
     }
 
     #[test]

@@ -7,7 +7,7 @@ use godwit_protocol::{Hash, SiteId};
 use super::Governance;
 use crate::api::handles::MembershipApi;
 use crate::api::pending::Pending;
-use crate::api::view::{InvitationView, Invite, Invited, ProposalView, Propose, SiteView};
+use crate::api::view::{InvitationView, Invite, Invited, ProposalView, Propose, Recover, RecoveryView, SiteView};
 
 #[deny(clippy::missing_trait_methods)]
 impl MembershipApi for Arc<Governance> {
@@ -33,6 +33,21 @@ impl MembershipApi for Arc<Governance> {
     fn promote(&self) -> Pending<Vec<ProposalView>> {
         let this = Arc::clone(self);
         Pending::detach(async move { Governance::promote(&this).await })
+    }
+
+    fn recover(&self, recover: Recover) -> Pending<RecoveryView> {
+        let this = Arc::clone(self);
+        Pending::detach(async move { Governance::recover(&this, recover).await })
+    }
+
+    fn accept_recovery(&self, hash: Hash) -> Pending<()> {
+        let this = Arc::clone(self);
+        Pending::detach(async move { Governance::accept_recovery(&this, hash).await })
+    }
+
+    fn cancel_recovery(&self) -> Pending<()> {
+        let this = Arc::clone(self);
+        Pending::detach(async move { Governance::cancel_recovery(&this).await })
     }
 
     fn invitations(&self) -> Pending<Vec<InvitationView>> {

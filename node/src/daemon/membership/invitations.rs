@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use ed25519_dalek::SigningKey;
 use godwit_ledger::genesis::VersionedGenesis;
+use godwit_ledger::recover::recovery_of;
 use godwit_ledger::state::State;
 use godwit_net::identity::peer_of;
 use godwit_protocol::record::membership::{Change, Member, Role};
@@ -66,7 +67,7 @@ fn spent(error: &str) -> ApiProblem {
 
 impl Governance {
     pub(super) fn admit_invited(&self, all: &[Issued]) {
-        self.context.net.admit_invited(all.iter().map(|issued| issued.key).collect());
+        self.context.net.admit_invited(all.iter().map(|issued| issued.key).chain(self.state().banned()).collect());
     }
 
     /// Changes the invitations on disk, then in memory.
@@ -163,11 +164,13 @@ impl Governance {
         let (issued, application) = self.claim(&state, key, signed.into_signed().body)?;
         let entry = issued.proposal.and_then(|id| self.with_entry(&id, |entry| entry.clone()));
         if self.state().member(&application.member.site).is_some() {
-            return Ok(Admission::Admitted(Box::new(welcome(
-                &state,
-                self.me(),
-                entry.and_then(|entry| entry.mandate),
-            )?)));
+            let mut welcome = welcome(&state, self.me(), entry.and_then(|entry| entry.mandate))?;
+            if state.last_recovery().is_some() {
+                let links = self.lineage().await.into_iter().flat_map(|chain| chain.links.into_inner());
+                let recoveries = links.filter(|link| recovery_of(&link.record.body.message).is_some());
+                welcome.recoveries = recoveries.map(|link| link.header.hash()).collect();
+            }
+            return Ok(Admission::Admitted(Box::new(welcome)));
         }
         match entry.as_ref().map(|entry| (entry, entry.state)) {
             Some((entry, ProposalState::Pending)) => return Ok(Admission::Pending(Box::new(self.view(&state, entry)))),
@@ -224,6 +227,11 @@ impl Governance {
 }
 
 fn check_applicant(state: &State, invited_as: Role, member: &Member, is_name_taken: bool) -> Result<(), ApiProblem> {
+    if state.is_banned(&member.site) {
+        return Err(
+            conflict("a recovery has banned this site's key").remedy("join with a new key and an empty data directory")
+        );
+    }
     if state.member(&member.site).is_some() {
         return Err(conflict("this site is a member of the mesh already").remedy("start it with `godwit up`"));
     }
@@ -250,5 +258,10 @@ fn welcome(
         std::iter::once(&inviter).chain(others).filter_map(|site| Some((state.member(site)?, peer_of(site).ok()?)));
     let peers =
         members.flat_map(|(member, peer)| member.addresses.iter().map(move |address| format!("{address}/p2p/{peer}")));
-    Ok(Welcome { genesis: genesis::to_text(&founding), mandate, peers: peers.take(PEERS_MAX).collect() })
+    Ok(Welcome {
+        genesis: genesis::to_text(&founding),
+        mandate,
+        peers: peers.take(PEERS_MAX).collect(),
+        recoveries: Vec::new(),
+    })
 }

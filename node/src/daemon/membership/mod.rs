@@ -3,20 +3,24 @@
 //! ```text
 //! admin or invitation ─► proposer ══ `proposal` stream ══► each validator: its admin, or an operator key that it obeys
 //!                           ▲                                   │
-//!                           └── more than two thirds of the approvals ─► a validator appends the record
+//!                           └── a quorum of approvals ─────────────────► a validator appends the record
 //! ```
 //!
 //! This module runs outside the event loop, which only signs approvals and appends records.
 //!
 //! Invariant: a site signs an approval only after its admin's decision, an endorsement by an operator that it obeys, or a
-//! member's request for its own removal.
+//! member's request for its own removal. A change of [`seats`] is the exception: it goes by what the site has seen.
 
 mod approver;
+mod ban;
 mod book;
 mod handle;
 mod invitations;
+mod pledge;
 pub mod preview;
 mod proposer;
+mod recovery;
+mod seats;
 mod validator;
 pub mod wire;
 
@@ -32,7 +36,7 @@ use tracing::{debug, warn};
 
 use super::context::SiteContext;
 use super::problem::unsaved;
-use super::snapshot::{Snapshots, quorum};
+use super::snapshot::Snapshots;
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::view::{ProposalView, ProposedChange};
 use crate::clock::now;
@@ -51,6 +55,8 @@ pub(super) struct Governance {
     invitations: Mutex<Vec<invitations::Issued>>,
     /// Notified when this site makes or withdraws a proposal.
     proposed: Notify,
+    /// Held by the one recovery that this site may lead at a time.
+    recovering: tokio::sync::Mutex<()>,
 }
 
 impl Governance {
@@ -62,7 +68,15 @@ impl Governance {
         book.recover(&context.ledger.borrow());
         let issued = json::read(&invitations).with_context(|| unreadable(&invitations))?.unwrap_or_default();
         let (book, invitations, proposed) = (Mutex::new(book), Mutex::new(issued), Notify::new());
-        let this = Arc::new(Self { context, snapshots, validator, book, invitations, proposed });
+        let this = Arc::new(Self {
+            context,
+            snapshots,
+            validator,
+            book,
+            invitations,
+            proposed,
+            recovering: Default::default(),
+        });
         this.admit_invited(&this.invitations.lock());
         // A weak reference avoids a cycle: the network endpoint owns these closures, and `this` owns the endpoint.
         let weak = Arc::downgrade(&this);
@@ -79,11 +93,17 @@ impl Governance {
             let this = weak.upgrade();
             async move {
                 let Some(this) = this else { return };
-                let served = wire::answer(stream, wire::APPLICATION_MAX, async |asked| this.apply(key, asked).await);
-                served.await.unwrap_or_else(|error| debug!(%error, "the stream of an invitation's holder broke"));
+                let served = if this.state().is_banned(&key) {
+                    wire::answer(stream, wire::APPLICATION_MAX, async |()| this.lineage().await).await
+                } else {
+                    wire::answer(stream, wire::APPLICATION_MAX, async |asked| this.apply(key, asked).await).await
+                };
+                served.unwrap_or_else(|error| debug!(%error, "the stream of an invitation's holder broke"));
             }
         });
         tokio::spawn(this.context.stopping.clone().run_until_cancelled_owned(Arc::clone(&this).collect_approvals()));
+        tokio::spawn(this.context.stopping.clone().run_until_cancelled_owned(Arc::clone(&this).keep_seats()));
+        tokio::spawn(this.context.stopping.clone().run_until_cancelled_owned(Arc::clone(&this).watch_for_ban()));
         Ok(this)
     }
 
@@ -97,6 +117,11 @@ impl Governance {
         let change = match event {
             Event::MembershipChanged { change } => ProposedChange::Membership(change.clone()),
             Event::Amended { change } => ProposedChange::Mesh(change.clone()),
+            Event::QuorumRecovered { .. } => {
+                self.admit_invited(&self.invitations.lock());
+                self.book.lock().epoch = epoch;
+                return None;
+            }
             _ => return None,
         };
         let mut book = self.book.lock();
@@ -147,7 +172,7 @@ impl Governance {
             created: entry.created,
             approved_by: entry.approved_by.iter().map(name).collect(),
             waiting_for: waiting.map(name).collect(),
-            approvals_needed: quorum(validators.len()),
+            approvals_needed: state.quorum().needed(),
             blocked: entry.blocked.clone().filter(|_| entry.is_pending()),
             can_decide: entry.is_pending() && entry.decision.is_none() && is_asked,
         }

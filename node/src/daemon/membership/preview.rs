@@ -1,14 +1,13 @@
 //! Describes a membership change to the operator who approves it, and checks that a quorum remains.
 
-use godwit_ledger::block::is_quorum;
+use godwit_ledger::quorum::Quorum;
 use godwit_protocol::SiteId;
 use godwit_protocol::record::membership::{Change, MAX_VALIDATORS, Member, Role};
 
-use crate::api::view::SiteView;
-use crate::daemon::snapshot::quorum;
+use crate::api::view::{MembersView, SiteView};
 
 /// Number of blocks by which a new validator may lag without a warning: one catch-up batch.
-const LAG_MAX: u64 = 64;
+pub(super) const LAG_MAX: u64 = 64;
 
 /// The consequences of a change, from the local site's view of the mesh.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,7 +24,8 @@ pub struct ChangePreview {
 
 impl ChangePreview {
     /// Previews a change, given the current members and the local view of their connections and heights.
-    pub fn of(change: &Change, members: &[Member], sites: &[SiteView]) -> Self {
+    pub fn of(change: &Change, mesh: &MembersView, sites: &[SiteView]) -> Self {
+        let members = &mesh.members;
         let name = |site: &SiteId| {
             let member = members.iter().find(|member| member.site == *site);
             member.map_or_else(|| site.short(), |member| format!("{} ({})", member.name, site.short()))
@@ -73,26 +73,34 @@ impl ChangePreview {
             sites.iter().any(|view| view.site == seen && (view.local || view.connected))
         };
         let present = after.iter().filter(|site| is_connected(site)).count();
+        let operator_of = |site: &SiteId| sites.iter().find(|view| view.site == *site)?.operator;
+        let has_one_operator =
+            after.iter().all(|site| operator_of(site).is_some() && operator_of(site) == operator_of(&after[0]));
+        let quorum = match after.len() {
+            of if mesh.two_thirds_suffice && has_one_operator => Quorum::two_thirds(of),
+            of => Quorum::above_two_thirds(of),
+        };
         let validators = match after.len() {
             now if now == before => String::new(),
-            now => format!("; then {now} validate, of which {} must agree", quorum(now)),
+            now => format!("; then {now} validate, of which {} must agree", quorum.needed()),
         };
         let mut warnings: Vec<String> = lagging.iter().cloned().collect();
-        if matches!(after.len(), 2 | 3) && after.len() < before {
+        if after.len() > 1 && quorum.spare() == 0 && after.len() < before {
             warnings.push(format!("{} validators commit only while all of them are up", after.len()));
         }
-        Self { what: description + &validators, fatal: fatal(after.len(), present), warnings, lagging }
+        Self { what: description + &validators, fatal: fatal(quorum, present), warnings, lagging }
     }
 }
 
-fn fatal(validators: usize, present: usize) -> Option<String> {
+fn fatal(quorum: Quorum, present: usize) -> Option<String> {
+    let validators = quorum.validators();
     if validators == 0 {
         return Some("it leaves no validator".to_owned());
     }
     if validators > MAX_VALIDATORS {
         return Some(format!("it makes {validators} validators; the limit is {MAX_VALIDATORS}"));
     }
-    (!is_quorum(present, validators))
+    (!quorum.is_met(present))
         .then(|| format!("of the {validators} that would validate, this site sees {present}: too few for a quorum"))
 }
 
@@ -169,7 +177,9 @@ mod tests {
     fn preview(change: Change, adjust: impl FnOnce(&mut Vec<SiteView>)) -> ChangePreview {
         let (members, mut sites) = mesh();
         adjust(&mut sites);
-        ChangePreview::of(&change, &members, &sites)
+        let mesh =
+            MembersView { epoch: 0, approvals_needed: 3, two_thirds_suffice: false, members, suspended: Vec::new() };
+        ChangePreview::of(&change, &mesh, &sites)
     }
 
     #[test]
@@ -210,6 +220,7 @@ mod tests {
         assert!(preview(gone.clone(), |sites| sites[3].connected = false).fatal.is_some(), "2 of 3");
         let calm = preview(gone, |_| {});
         assert!(calm.fatal.is_none() && calm.warnings[0].contains("only while all of them are up"));
+        let fatal = |of, present| fatal(Quorum::above_two_thirds(of), present);
         assert_eq!(fatal(0, 0).as_deref(), Some("it leaves no validator"));
         assert!(fatal(32, 32).is_some() && fatal(31, 21).is_none());
     }

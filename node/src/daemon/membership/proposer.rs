@@ -23,7 +23,6 @@ use crate::api::error::ApiProblem;
 use crate::api::view::{ProposalView, ProposedChange, SiteView};
 use crate::clock::now;
 use crate::daemon::history::describe::mesh_change;
-use crate::daemon::snapshot::quorum;
 
 /// Interval between rounds of approval requests: `EAGER` during a proposal's first `EAGER_FOR`, while a command waits
 /// for the outcome, then `SLOW`, while admins decide.
@@ -31,13 +30,16 @@ const EAGER: Duration = Duration::from_millis(200);
 const EAGER_FOR: Millis = Millis(20_000);
 const SLOW: Duration = Duration::from_secs(2);
 
-/// The fewest validators that tolerate a failure.
+/// The longest time for which a validator's departure waits until the mesh has taken its seat.
+const HANDOVER: Millis = Millis(60_000);
+
+/// The fewest validators that tolerate a failure in any mesh.
 pub const ENOUGH_VALIDATORS: usize = 4;
 
 impl Governance {
     async fn preview(&self, change: &Change) -> Result<ChangePreview, ApiProblem> {
         let snapshot = self.snapshots.latest().await?;
-        Ok(ChangePreview::of(change, &snapshot.members().members, &snapshot.sites(now(), &self.context.net)))
+        Ok(ChangePreview::of(change, &snapshot.members(), &snapshot.sites(now(), &self.context.net)))
     }
 
     /// Describes a proposal for the admin, from this site's own view of the mesh.
@@ -68,7 +70,11 @@ impl Governance {
             ProposedChange::Membership(change) => state.check_change(change),
             ProposedChange::Mesh(change) => state.check_mesh_change(change),
         };
-        refusal.map_err(|why| conflict(format!("the ledger would refuse the change: {why}")))?;
+        if let Err(why) = refusal
+            && !self.hands_seat_on(&action).await
+        {
+            return Err(conflict(format!("the ledger would refuse the change: {why}")));
+        }
         let petition = Petition { nonce: Hash(rand::random()), action, force, mandate };
         let what = self.describe(&petition).await?;
         let mut book = self.book.lock();
@@ -88,12 +94,19 @@ impl Governance {
         Ok(self.view(&state, &entry))
     }
 
+    /// Whether a change is this site's departure, and the mesh would first take its seat.
+    async fn hands_seat_on(&self, action: &ProposedChange) -> bool {
+        *action == ProposedChange::Membership(Change::Remove(self.me()))
+            && self.validator.0.core(|core| super::seats::would_hand_on(core)).await == Ok(true)
+    }
+
     /// The connected members whose promotion would give the mesh four validators.
     pub(super) async fn validator_candidates(&self) -> Result<Vec<SiteView>, ApiProblem> {
         let (state, sites) = (self.state(), self.snapshots.latest().await?.sites(now(), &self.context.net));
         let lacking = ENOUGH_VALIDATORS.saturating_sub(state.validators().len());
         let chosen = candidates(&state, &sites, self.context.own_operator(), lacking);
-        if chosen.len() < lacking {
+        let after: Vec<SiteId> = state.validators().iter().copied().chain(chosen.iter().map(|it| it.site)).collect();
+        if chosen.len() < lacking && state.quorum_of(&after).spare() == 0 {
             let error = format!(
                 "four validators need {} more connected site(s); two or three validators are less \
                  available than one",
@@ -128,6 +141,8 @@ impl Governance {
             for (index, entry) in own.iter().enumerate() {
                 let blocked = if self.would_overtake(entry, &own[..index]) {
                     Some("the promotion of one of this operator's sites comes first".to_owned())
+                } else if now().since(entry.created) < HANDOVER && self.hands_seat_on(&entry.petition.action).await {
+                    Some("this site's seat passes on first".to_owned())
                 } else {
                     self.round(entry).await.err()
                 };
@@ -174,7 +189,7 @@ impl Governance {
         let (message, approvers) = record(&state, &entry.petition.action, &answers);
         self.keep(entry, &approvers, &operators)?;
         let rejections = answers.values().filter(|answer| matches!(answer, Answer::Rejected)).count();
-        if validators.len() - rejections < quorum(validators.len()) {
+        if !state.quorum().is_met(validators.len() - rejections) {
             self.withdraw(&entry.id).await;
             return Ok(());
         }
@@ -183,10 +198,8 @@ impl Governance {
             Answer::Rejected => Some(format!("{} has rejected it", self.context.name_of(site))),
             _ => None,
         };
-        let Some(appender) = approvers
-            .iter()
-            .min_by_key(|site| **site != self.me())
-            .filter(|_| approvers.len() >= quorum(validators.len()))
+        let Some(appender) =
+            approvers.iter().min_by_key(|site| **site != self.me()).filter(|_| state.quorum().is_met(approvers.len()))
         else {
             return answers.iter().find_map(obstacle).map_or(Ok(()), Err);
         };
@@ -238,7 +251,7 @@ impl Governance {
         state.validators().iter().copied().zip(answers).collect()
     }
 
-    async fn ask(&self, site: SiteId, request: Request) -> Answer {
+    pub(super) async fn ask(&self, site: SiteId, request: Request) -> Answer {
         if site == self.me() {
             return self.answer(site, request).await;
         }
@@ -283,7 +296,11 @@ fn candidates(state: &State, sites: &[SiteView], own: Option<OperatorId>, count:
 }
 
 /// Builds the record from the valid approvals, and lists their authors. One bad approval would make the ledger refuse the record.
-fn record(state: &State, action: &ProposedChange, answers: &BTreeMap<SiteId, Answer>) -> (Message, Vec<SiteId>) {
+pub(super) fn record(
+    state: &State,
+    action: &ProposedChange,
+    answers: &BTreeMap<SiteId, Answer>,
+) -> (Message, Vec<SiteId>) {
     fn valid<T: Signable<Author = SiteId> + Clone + PartialEq>(
         state: &State,
         proposal: &T,

@@ -12,7 +12,7 @@ use crate::api::error::{ApiProblem, Kind};
 use crate::api::view::{MeshView, OutdatedView, ParameterView};
 use crate::clock::now;
 use crate::daemon::loop_core::{LoopCore, LoopHandle};
-use crate::daemon::snapshot::quorum;
+use crate::daemon::problem::future_lead;
 
 /// Handle that checks, signs and submits changes of the mesh on the event loop, against the replica's newest state.
 #[derive(Clone)]
@@ -60,7 +60,7 @@ impl Validator {
 }
 
 fn approve(core: &LoopCore, proposal: Proposal) -> Result<Signed<Proposal>, ApiProblem> {
-    let state = core.ledger.state();
+    let state = core.ledger.committed();
     if proposal.epoch != state.membership_epoch() {
         let epoch = state.membership_epoch();
         return Err(ApiProblem::new(Kind::Conflict, format!("the membership is at epoch {epoch}"))
@@ -73,7 +73,7 @@ fn approve(core: &LoopCore, proposal: Proposal) -> Result<Signed<Proposal>, ApiP
 }
 
 fn approve_reclaim(core: &LoopCore, consent: ReclaimApproval) -> Result<Signed<ReclaimApproval>, ApiProblem> {
-    let state = core.ledger.state();
+    let state = core.ledger.committed();
     let taken = state.offer(&consent.offer).filter(|auction| auction.phase == Phase::Received);
     let epoch = taken.and_then(|auction| state.container(&auction.body.container)).map(|known| known.epoch);
     if epoch != Some(consent.epoch) {
@@ -87,7 +87,7 @@ fn approve_reclaim(core: &LoopCore, consent: ReclaimApproval) -> Result<Signed<R
 }
 
 fn sign_as_validator<T: Signable<Author = SiteId>>(core: &LoopCore, body: T) -> Result<Signed<T>, ApiProblem> {
-    let state = core.ledger.state();
+    let state = core.ledger.committed();
     if !state.validators().contains(&core.context.me) {
         return Err(ApiProblem::new(Kind::Conflict, "this site is not a validator, so it cannot approve"));
     }
@@ -97,7 +97,7 @@ fn sign_as_validator<T: Signable<Author = SiteId>>(core: &LoopCore, body: T) -> 
 }
 
 fn mesh(core: &LoopCore) -> MeshView {
-    let state = core.ledger.state();
+    let state = core.ledger.committed();
     let set = state.parameters();
     let known = DEFINITIONS.iter().map(|known| ParameterView {
         key: known.key.to_owned(),
@@ -117,8 +117,9 @@ fn mesh(core: &LoopCore) -> MeshView {
         rules: state.rules(),
         newest_rules: NEWEST_RULES,
         epoch: state.membership_epoch(),
-        approvals_needed: u32::try_from(quorum(state.validators().len())).unwrap_or(u32::MAX),
+        approvals_needed: u32::try_from(state.quorum().needed()).unwrap_or(u32::MAX),
         validator: state.validators().contains(&core.context.me),
+        hands_seat_on: super::seats::would_hand_on(core),
         parameters: known.chain(unknown).collect(),
         outdated: outdated(core, NEWEST_RULES),
     }
@@ -126,7 +127,7 @@ fn mesh(core: &LoopCore) -> MeshView {
 
 /// The members that are not known to support a rules version.
 fn outdated(core: &LoopCore, rules: u16) -> Vec<OutdatedView> {
-    let (state, now) = (core.ledger.state(), now());
+    let (state, now) = (core.ledger.committed(), now());
     let needed = state.needed_for_upgrade();
     let view = |member: &Member| {
         let software = core.site.announced(now, &member.site).and_then(|announced| announced.get::<Software>());
@@ -143,7 +144,7 @@ fn outdated(core: &LoopCore, rules: u16) -> Vec<OutdatedView> {
 }
 
 fn check_amendment(core: &LoopCore, proposal: &MeshProposal, force: bool) -> Result<(), ApiProblem> {
-    let state = core.ledger.state();
+    let state = core.ledger.committed();
     let conflict = |text: String| ApiProblem::new(Kind::Conflict, text);
     state.check_mesh_change(&proposal.change).map_err(|why| conflict(format!("the ledger would refuse it: {why}")))?;
     if proposal.epoch != state.membership_epoch() {
@@ -160,7 +161,11 @@ fn check_amendment(core: &LoopCore, proposal: &MeshProposal, force: bool) -> Res
             Err(conflict(format!("{} is still heard", core.history.site(site)))
                 .remedy("wait until `godwit sites` shows it as away; `godwit drain` empties a site that is up"))
         }
-        MeshChange::Abandon { .. } => Ok(()),
+        MeshChange::Abandon { .. } | MeshChange::Reclaim { .. } => Ok(()),
+        MeshChange::Seats(seating) => super::seats::check(core, seating),
+        MeshChange::SetTimeBack if future_lead(state, now()).is_some() => Ok(()),
+        MeshChange::SetTimeBack => Err(conflict("the time of the last block is not in the future".to_owned())
+            .remedy("if this machine's clock is wrong, correct it first")),
         MeshChange::Upgrade { rules } => {
             let blocking: Vec<OutdatedView> = outdated(core, *rules).into_iter().filter(|site| site.needed).collect();
             if blocking.is_empty() { Ok(()) } else { Err(OutdatedView::problem(&blocking, *rules)) }

@@ -10,12 +10,16 @@ use std::time::Duration;
 use data_encoding::BASE64URL_NOPAD;
 use futures::{SinkExt, StreamExt};
 use godwit_deadline::scaled;
+use godwit_ledger::block::{Block, Height};
+use godwit_ledger::recover::recovery_in;
 use godwit_net::{PeerStream, framing, greet};
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::operator::Mandate;
 use godwit_protocol::record::amendment::MeshProposal;
 use godwit_protocol::record::membership::{MAX_VALIDATORS, Member, Proposal, Role};
-use godwit_protocol::{Hash, MeshId, Message, OperatorId, Signable, Signed, SiteId, Time, decode, encode};
+use godwit_protocol::record::quorum_recovery::{Consent, RecoveryPlan, Tip};
+use godwit_protocol::seats::Seating;
+use godwit_protocol::{Hash, MeshId, Message, OperatorId, Signable, Signature, Signed, SiteId, Time, decode, encode};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
@@ -74,6 +78,40 @@ pub enum Request {
     Append { message: Box<Message>, force: bool },
     /// Withdraw the proposal with this id, which has ended without a record.
     Withdraw(Hash),
+    /// Approve a change of seats, without asking the admin.
+    Seat { epoch: u64, seating: Seating },
+    /// Take a step of a recovery. Any member may be asked.
+    Recover(Box<RecoveryStep>),
+}
+
+/// A request of a recovery's initiator.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum RecoveryStep {
+    /// Say whether you would take part.
+    Survey(RecoveryPlan, Vec<Signed<Consent>>),
+    /// Stop following the former validators, and sign your tip.
+    Pledge(RecoveryPlan, Vec<Signed<Consent>>),
+    Sign(Block),
+    Cancel(RecoveryPlan),
+}
+
+impl RecoveryStep {
+    pub fn plan(&self) -> Option<&RecoveryPlan> {
+        match self {
+            Self::Survey(plan, _) | Self::Pledge(plan, _) | Self::Cancel(plan) => Some(plan),
+            Self::Sign(block) => recovery_in(block).map(|recovery| &recovery.plan),
+        }
+    }
+}
+
+/// A site's standing towards a recovery.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct Survey {
+    pub height: Height,
+    /// Whether it would vote on a block of the present validators.
+    pub votes: bool,
+    pub accepts: bool,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -98,6 +136,10 @@ pub enum Answer {
     /// The validator cannot approve or append at present, for this reason.
     Blocked(Text<512>),
     Done,
+    Surveyed(Survey),
+    Pledged(Box<Signed<Tip>>),
+    /// The signature of a recovery's block.
+    Signed(Signature),
 }
 
 /// A validator's signed approval, as it goes into the ledger record.
@@ -199,6 +241,9 @@ pub struct Welcome {
     pub mandate: Option<Signed<Mandate>>,
     /// Multiaddresses of present members with their keys, because the founders may have left.
     pub peers: Vec<String>,
+    /// The hashes of the recoveries in the inviting site's ledger. The new site accepts them on its word, as it does the genesis.
+    #[serde(default)]
+    pub recoveries: Vec<Hash>,
 }
 
 /// Sends a request, and reads an answer of at most `limit` bytes.

@@ -24,7 +24,7 @@ use crate::daemon::membership::ENOUGH_VALIDATORS;
 use crate::daemon::problem::{UNAWARE_REMEDY, in_time, suspended_remedy};
 use crate::daemon::replica::{ABSTAINS, UNAWARE};
 use crate::daemon::retention::{Retention, too_few_archives};
-use crate::daemon::snapshot::{Snapshot, quorum};
+use crate::daemon::snapshot::Snapshot;
 use crate::daemon::states::StateTable;
 use crate::runtime::disk::free_bytes;
 use crate::runtime::{Check, State};
@@ -142,7 +142,12 @@ impl Snapshot {
         problems.extend(reserve);
         let (disputed, clocks) = self.judge_clocks(&parts.context.mesh_clock.differences());
         problems.extend(disputed);
-        let validators = self.validators(|site| parts.context.net.is_reachable(site));
+        let (standing, pending) = self.judge_standing(now());
+        problems.splice(..0, standing);
+        // A connection outlasts a cut by half a minute, and a banned site's is of no use.
+        let is_up =
+            |site: &SiteId| parts.context.net.is_reachable(site) && (!self.standing.is_cut_off || self.is_heard(site));
+        let validators = self.validators(is_up);
         let (problem, notes) = judge(&validators);
         problems.extend(problem);
         let stalled = now().since(self.observed.at);
@@ -161,14 +166,15 @@ impl Snapshot {
             problems.push(Problem {
                 problem: ABSTAINS.to_owned(),
                 remedy: Some(
-                    "if records wait and no block is committed, too few validators vote: bring them back, or have this \
-                     site's key replaced by the key of a new member"
+                    "if records wait and no block is committed, too few validators vote: bring them back, or see \
+                     `godwit recover --help`"
                         .to_owned(),
                 ),
             });
         }
         let notes = supervised
             .into_iter()
+            .chain(pending)
             .chain(leftovers)
             .chain(evicted(&parts.context.config.data_dir))
             .chain(filling)
@@ -245,7 +251,7 @@ impl Snapshot {
         let all = self.state.validators();
         let down = all.iter().filter(|site| **site != self.me && !is_connected(site));
         let down: Vec<String> = down.map(|site| self.history.site(site)).collect();
-        let (total, up, needed) = (all.len(), all.len() - down.len(), quorum(all.len()));
+        let (total, up, needed) = (all.len(), all.len() - down.len(), self.state.quorum().needed());
         let sites = self.state.members().filter(|member| self.state.is_eligible(&member.site)).count();
         let margin = up.cast_signed() as i64 - needed.cast_signed() as i64;
         ValidatorsView {
@@ -254,7 +260,7 @@ impl Snapshot {
             needed,
             margin,
             down,
-            should_promote: total < ENOUGH_VALIDATORS && sites >= ENOUGH_VALIDATORS,
+            should_promote: total == needed && sites >= ENOUGH_VALIDATORS,
         }
     }
 
@@ -273,7 +279,7 @@ impl Snapshot {
 
 /// Derives a problem and notes from the number of validators that may still fail without losing the quorum.
 fn judge(validators: &ValidatorsView) -> (Option<Problem>, Vec<Problem>) {
-    let ValidatorsView { total, up, margin, .. } = *validators;
+    let ValidatorsView { total, up, needed, margin, .. } = *validators;
     let tell = |problem: String, remedy: &str| Problem { problem, remedy: Some(remedy.to_owned()) };
     let down = |consequence: &str| {
         let problem =
@@ -282,7 +288,11 @@ fn judge(validators: &ValidatorsView) -> (Option<Problem>, Vec<Problem>) {
     };
     let (problem, mut notes) = match margin {
         _ if up == total => (None, Vec::new()),
-        ..0 => (Some(down("the ledger has no quorum")), Vec::new()),
+        ..0 => {
+            let remedy =
+                "check those sites and the network to them; if they are lost for good, see `godwit recover --help`";
+            (Some(Problem { remedy: Some(remedy.to_owned()), ..down("the ledger has no quorum") }), Vec::new())
+        }
         0 => (Some(down("no margin is left, and one more failure stops the ledger")), Vec::new()),
         _ => (None, vec![down(&format!("{margin} more may fail"))]),
     };
@@ -291,7 +301,7 @@ fn judge(validators: &ValidatorsView) -> (Option<Problem>, Vec<Problem>) {
             format!("the mesh should have four validators, and has {total}"),
             "godwit member promote --auto",
         ));
-    } else if matches!(total, 2 | 3) {
+    } else if total > 1 && needed == total {
         let remedy = "add sites until there are four (godwit invite), then run: godwit member promote --auto";
         notes.push(tell(format!("the ledger stops if any of its {total} validators fails"), remedy));
     }
@@ -370,12 +380,13 @@ fn common(problem: &str, names: &[String], remedy: &str) -> Option<Problem> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use godwit_ledger::quorum::Quorum;
     use godwit_ledger::testing::{Mesh, site};
 
     #[test]
     fn a_validator_that_is_down_is_a_problem_only_without_a_margin() {
         let judged = |total: usize, up: usize| {
-            let (needed, down) = (quorum(total), vec!["faro".to_owned(); total - up]);
+            let (needed, down) = (Quorum::above_two_thirds(total).needed(), vec!["faro".to_owned(); total - up]);
             let margin = i64::try_from(up).unwrap() - i64::try_from(needed).unwrap();
             let (problem, notes) = judge(&ValidatorsView { total, up, needed, margin, down, should_promote: false });
             (problem.map(|problem| problem.problem).unwrap_or_default(), notes.len())

@@ -67,6 +67,7 @@ pub(super) struct Watcher {
 /// The part of an overview that takes a pass over all containers. It is kept until one of its inputs changes.
 struct Census {
     height: Height,
+    standing: Arc<crate::daemon::loop_core::Standing>,
     states: Arc<StateTable>,
     heard: BTreeSet<SiteId>,
     containers: Vec<OverviewContainer>,
@@ -112,7 +113,10 @@ impl Watcher {
     fn census(&mut self, snapshot: &Snapshot, states: &Arc<StateTable>) -> Arc<Census> {
         let heard = snapshot.observed.sites.keys().copied().filter(|site| snapshot.is_heard(site)).collect();
         let kept = self.census.take().filter(|kept| {
-            kept.height == snapshot.state.height() && Arc::ptr_eq(&kept.states, states) && kept.heard == heard
+            kept.height == snapshot.state.height()
+                && Arc::ptr_eq(&kept.states, states)
+                && kept.heard == heard
+                && Arc::ptr_eq(&kept.standing, &snapshot.standing)
         });
         let census = kept.unwrap_or_else(|| Arc::new(Census::take(snapshot, states, heard, &self.audience)));
         Arc::clone(self.census.insert(census))
@@ -146,6 +150,7 @@ impl Census {
     fn take(snapshot: &Snapshot, states: &Arc<StateTable>, heard: BTreeSet<SiteId>, audience: &Audience) -> Self {
         let mut census = Self {
             height: snapshot.state.height(),
+            standing: Arc::clone(&snapshot.standing),
             states: Arc::clone(states),
             heard,
             containers: Vec::new(),

@@ -69,6 +69,7 @@ impl Fixture {
             abstains: false,
             is_awake: true,
             frozen: Vec::new(),
+            standing: Arc::default(),
             forecasts: Arc::default(),
             observed: Arc::default(),
         };

@@ -89,15 +89,26 @@ impl Routes {
     }
 
     /// Updates a site's next hop from its announced address. `is_reached` says whether it is connected from that address.
-    pub fn site_at(&mut self, site: SiteId, address: Address, is_reached: bool) {
+    /// A container that `is_awaited` here keeps its route, which may be holding its packets for the restore.
+    pub fn site_at(
+        &mut self,
+        site: SiteId,
+        address: Address,
+        is_reached: bool,
+        is_awaited: impl Fn(&ContainerId) -> bool,
+    ) {
         let is_near = is_reached && self.networks.holds(address.0);
         let way = if is_near { NextHop::Via(address.0) } else { NextHop::Tunnel };
         if self.sites.insert(site, way) == Some(way) {
             return;
         }
         info!(site = %site.short(), ?way, "next hop for a site's containers");
-        let there: Vec<ContainerId> =
-            self.containers.iter().filter(|(_, (_, owner))| *owner == site).map(|(id, _)| *id).collect();
+        let there: Vec<ContainerId> = self
+            .containers
+            .iter()
+            .filter(|(id, (_, owner))| *owner == site && !is_awaited(id))
+            .map(|(id, _)| *id)
+            .collect();
         for container in there {
             self.refresh(container);
         }
@@ -293,8 +304,17 @@ mod tests {
         assert_eq!(wished(), Some((address(2), Some(NextHop::Tunnel))));
         // An address in the loopback network counts as a neighbour.
         let near = Address([127, 0, 0, 2].into());
-        routes.site_at(NEXT, near, true);
+        routes.site_at(NEXT, near, true, |_| false);
         assert_eq!(wished(), Some((address(2), Some(NextHop::Via(near.0)))), "it turns out to be a neighbour");
+    }
+
+    #[test]
+    fn a_source_that_is_first_heard_during_a_restore_does_not_end_the_hold_of_its_packets() {
+        let data = tempfile::tempdir().unwrap();
+        let (mut routes, mut wishes) = routes(data.path());
+        [2, 3].into_iter().for_each(|number| routes.found(id(number), address(number), FIRST, None));
+        routes.site_at(FIRST, Address([192, 0, 2, 2].into()), false, |container| *container == id(2));
+        assert_eq!([wishes.try_recv().ok(), wishes.try_recv().ok()], [Some((address(3), Some(NextHop::Tunnel))), None]);
     }
 
     #[test]
@@ -364,7 +384,7 @@ mod tests {
     fn a_route_through_the_tunnel_is_set_again_too() {
         let data = tempfile::tempdir().unwrap();
         let (mut routes, mut wishes) = routes(data.path());
-        routes.site_at(NEXT, Address([192, 0, 2, 1].into()), false);
+        routes.site_at(NEXT, Address([192, 0, 2, 1].into()), false, |_| false);
         routes.container_at(id(2), address(2), NEXT);
         for _ in ["set", "set again"] {
             assert_eq!(wishes.try_recv(), Ok((address(2), Some(NextHop::Tunnel))));
@@ -379,7 +399,7 @@ mod tests {
         for number in 2..50 {
             let site = SiteId([number; 32]);
             // An address in the loopback network counts as a neighbour.
-            routes.site_at(site, Address([127, 0, 0, number].into()), true);
+            routes.site_at(site, Address([127, 0, 0, number].into()), true, |_| false);
             routes.container_at(id(number), address(number), site);
         }
         let mut set = || std::iter::from_fn(|| wishes.try_recv().ok()).count();
@@ -413,7 +433,7 @@ mod tests {
     fn a_route_that_still_waits_is_not_set_once_its_container_has_moved() {
         let data = tempfile::tempdir().unwrap();
         let (mut routes, changes) = routes(data.path());
-        routes.site_at(FIRST, Address([192, 0, 2, 1].into()), false);
+        routes.site_at(FIRST, Address([192, 0, 2, 1].into()), false, |_| false);
         (2..5).for_each(|number| routes.container_at(id(number), address(number), FIRST));
         routes.set_again(Instant::now(), |_| false);
         routes.moved(id(2), ME);

@@ -24,6 +24,7 @@ use godwit_protocol::{Address, Bytes, ClientId, ContainerId, MilliCpu, SiteId, T
 
 use super::failures::Forecasts;
 use super::history::History;
+use super::loop_core::Standing;
 use crate::api::caller::Caller;
 use crate::api::view::RouteView;
 use crate::runtime::Range;
@@ -36,7 +37,7 @@ pub struct Snapshot {
     pub realm: Realm,
     pub range: Range,
     pub limits: Limits,
-    /// The ledger state after the last block that is both in the block store and in `history`.
+    /// The ledger state after the last block that is both in the block store and in `history`, with the pending changes.
     pub state: State,
     /// The oldest block in the store.
     pub base: Height,
@@ -49,6 +50,7 @@ pub struct Snapshot {
     pub is_awake: bool,
     /// This site's containers that are frozen in a handoff, or still to be brought up after a takeover.
     pub frozen: Vec<ContainerId>,
+    pub standing: Arc<Standing>,
     pub forecasts: Arc<Forecasts>,
     pub observed: Arc<Observed>,
 }
@@ -134,9 +136,4 @@ impl Snapshot {
                 .home(container)
                 .is_some_and(|home| caller.sees_tenant(home.tenant.as_ref().map(Text::as_str), self.is_foreign(&home)))
     }
-}
-
-/// The quorum size: the smallest number that is more than two thirds of `validators`.
-pub(super) const fn quorum(validators: usize) -> usize {
-    validators * 2 / 3 + 1
 }

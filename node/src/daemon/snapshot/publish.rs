@@ -59,7 +59,9 @@ impl Publisher {
 
     /// Publishes the ledger's state and the history. It costs a few microseconds in a mesh of any size.
     pub fn publish(&self, core: &LoopCore, forecasts: Arc<Forecasts>, activating: Vec<ContainerId>) {
-        if self.observed.is_some() {
+        // The provisional state is of the replica's last block, and the loop publishes again once that is stored.
+        let is_ahead = core.ledger.provisional().state().is_some_and(|state| state.height() != self.stored.height());
+        if self.observed.is_some() && !is_ahead {
             self.snapshots.send_replace(Some(Arc::new(self.snapshot(core, forecasts, activating))));
         }
     }
@@ -111,7 +113,8 @@ impl Publisher {
             realm: core.context.operator.realm(core.context.me),
             range: core.context.range,
             limits: core.context.config.limits.clone(),
-            state: self.stored.clone(),
+            state: core.ledger.provisional().state().unwrap_or(&self.stored).clone(),
+            standing: Arc::clone(&core.alone.standing),
             base: core.ledger.base(),
             is_archive: core.ledger.is_archive(),
             history: core.history.clone(),

@@ -16,7 +16,7 @@ use godwit_protocol::version::{RestoreHost, SiteStatus, Software, Streams};
 use godwit_protocol::{Bytes, ClientId, ContainerId, MilliCpu, OfferId, PerMille, SiteId, Time};
 
 use super::Peer;
-use super::{Resources, Snapshot, quorum};
+use super::{Resources, Snapshot};
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::view::{
     AnnouncedView, AvailabilityView, CapacityView, ClientView, ContainerState, ContainerView, FailureView, GroupView,
@@ -138,8 +138,13 @@ impl Snapshot {
             updating: self.state.trial(id).is_some(),
             fallback_limits: crate::daemon::admission::fallback_of(&self.state, id)
                 .map(|its| crate::api::view::LimitsView { cpu_m: its.profile.cpu, memory_bytes: its.profile.memory }),
-            pending_since_ms: None,
-            waits_for: None,
+            pending_since_ms: self.standing.pending.get(id).copied(),
+            waits_for: self.standing.waits.get(id).filter(|_| local && state != ContainerState::Running).cloned(),
+            in_doubt_at: self
+                .state
+                .in_doubt()
+                .find(|(its, _)| *its == leader)
+                .map(|(_, site)| self.history.site(&site)),
             owner: known.owner,
             owner_name: self.history.site(&known.owner),
             local,
@@ -191,10 +196,11 @@ impl Snapshot {
 
     pub fn members(&self) -> MembersView {
         let state = &self.state;
-        let needed = quorum(state.validators().len());
+        let needed = state.quorum().needed();
         MembersView {
             epoch: state.membership_epoch(),
             approvals_needed: u32::try_from(needed).unwrap_or(u32::MAX),
+            two_thirds_suffice: state.may_lower_quorum(),
             members: state.members().cloned().collect(),
             suspended: state.members().map(|member| member.site).filter(|site| state.is_suspended(site)).collect(),
         }

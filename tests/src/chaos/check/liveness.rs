@@ -4,7 +4,7 @@ use super::timeline::Timeline;
 use super::{Kind, RECOVERY_MS, Violation};
 use crate::chaos::SITES;
 use crate::chaos::history::{ClientHistory, Span, site_number};
-use crate::chaos::schedule::{Action, seconds};
+use crate::chaos::schedule::seconds;
 
 /// A container is down for a client that gets no answer for this long. A move on a busy machine takes less.
 const SILENCE_MS: u64 = 10_000;
@@ -16,7 +16,7 @@ pub fn is_stranded(timeline: &Timeline) -> bool {
     let offer = &target.line.offer;
     let is_open = offer.is_some() && timeline.reports.last().is_some_and(|report| report.line.offer == *offer);
     let since_receipt = Span::new(target.span.from_ms, timeline.history.stopped_ms).widened(SILENCE_MS, 0);
-    let mut kills = timeline.steps_during(since_receipt).filter(|it| it.step.action == Action::KillHost);
+    let mut kills = timeline.steps_during(since_receipt).filter(|it| it.step.kills_host());
     let is_lost = timeline.container.post_copy && timeline.container.list.is_none();
     is_lost && is_open && kills.any(|kill| kill.step.site == site_number(&source.line.owner_name))
 }

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use super::{Kind, Violation};
 use crate::chaos::history::{ContainerHistory, History, Performed, Protection, Report, Span, Write, site_number};
-use crate::chaos::schedule::Action;
 
 /// A change shows in some site's report within this time.
 const REPORT_LAG_MS: u64 = 4_000;
@@ -88,7 +87,7 @@ impl<'a> Timeline<'a> {
 
     /// The kills, in this time, of hosts that owned it.
     pub fn host_kills(&self, span: Span) -> impl Iterator<Item = &'a Performed> {
-        self.steps_during(span).filter(|it| it.step.action == Action::KillHost).filter(|kill| {
+        self.steps_during(span).filter(|it| it.step.kills_host()).filter(|kill| {
             self.reports_around(kill.span).iter().any(|report| site_number(&report.line.owner_name) == kill.step.site)
         })
     }

@@ -216,7 +216,7 @@ async fn review(
     out: Out,
 ) -> Result<String, CliError> {
     let sites: Vec<SiteView> = api.get(&["v1", "sites"], &[]).await?;
-    let preview = ChangePreview::of(change, &members.members, &sites);
+    let preview = ChangePreview::of(change, members, &sites);
     for warning in &preview.warnings {
         out.remark(&format!("warning: {warning}"));
     }

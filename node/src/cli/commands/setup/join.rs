@@ -18,7 +18,7 @@ use crate::cli::proposals::pending_text;
 use crate::clock::now;
 use crate::daemon::membership_wire::{ADMISSION_MAX, Admission, Application, Invitation, Token, Welcome, ask};
 use crate::error::chain;
-use crate::storage::{genesis, json, operator};
+use crate::storage::{genesis, json, operator, recoveries};
 use crate::terminal::error::{ApiError, CliError};
 use crate::terminal::input;
 use crate::terminal::output::Out;
@@ -45,6 +45,9 @@ pub struct JoinArgs {
     /// Join with an operator key of this site's own: it then obeys no other operator, and approves changes by itself
     #[arg(long)]
     pub independent: bool,
+    /// Never become a validator without an admin's promotion, as suits a machine that is often off
+    #[arg(long)]
+    pub no_vote: bool,
     /// member, or observer for an auditor [default: as invited]
     #[arg(long, value_parser = input::role)]
     pub role: Option<Role>,
@@ -60,6 +63,9 @@ pub async fn join(args: &JoinArgs, config: Option<&Path>, out: Out) -> Result<()
     let mut files = SiteFiles::configure(&args.site, config, out)?;
     check_machine_is_free(&files, invitation)?;
     check_not_held(&files.config)?;
+    if args.no_vote {
+        files.set(&[("vote", "false".to_owned())])?;
+    }
     let (key, member) = files.identity(&args.site, role, out)?;
     let secret = SigningKey::from_bytes(&invitation.secret.0);
     let independent = args.independent || operator::key_path(&files.config.key).exists();
@@ -146,6 +152,9 @@ fn install(files: &mut SiteFiles, invitation: &Invitation, welcome: &Welcome, ob
         let path = operator::mandate_path(&files.config.key);
         json::write(&path, mandate).map_err(CliError::file("write", &path))?;
     }
+    let key = &files.config.key;
+    recoveries::add(key, welcome.recoveries.iter().copied())
+        .map_err(CliError::file("write", &recoveries::path(key)))?;
     let list = |mut items: Vec<String>| {
         items.sort();
         items.dedup();

@@ -12,7 +12,9 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::{departure, service};
-use crate::api::view::{ContainerState, ContainerView, ProposalState, ProposalView, ProposedChange, StatusView};
+use crate::api::view::{
+    ContainerState, ContainerView, MeshView, ProposalState, ProposalView, ProposedChange, StatusView,
+};
 use crate::cli::draining::{DrainProgress, POLL, Remaining, copies_at, request};
 use crate::cli::proposals;
 use crate::client::ApiClient;
@@ -42,19 +44,22 @@ pub async fn leave(args: &LeaveArgs, file: Option<&Path>, out: Out) -> Result<()
     let config = Config::load(file, std::env::vars(), &[])?;
     let (api, wait) = (ApiClient::local(&config)?, Duration::from_millis(args.timeout.0));
     let status: StatusView = api.get(&["v1", "status"], &[]).await?;
-    if status.role == Some(Role::Validator) && status.validators == 1 {
+    // A site of an earlier release keeps its seat, and may lack the route.
+    let hands_seat_on = api.get::<MeshView>(&["v1", "mesh"], &[]).await.is_ok_and(|mesh| mesh.hands_seat_on);
+    let keeps_seat = status.role == Some(Role::Validator) && !hands_seat_on;
+    if keeps_seat && status.validators == 1 {
         let remedy = match status.members {
             1 => "stop the service, and run `godwit teardown`",
             _ => "promote another site first: `godwit member promote SITE`",
         };
         return Err(stays("it is the mesh's only validator".to_owned(), remedy));
     }
-    if status.role == Some(Role::Validator)
+    if keeps_seat
         && status.validators as usize <= VALIDATORS_MIN
         && containers(&api).await?.iter().any(|one| one.protection.is_some())
     {
         let remedy = "promote another site first (`godwit member promote SITE`), or end their protection";
-        return Err(stays(format!("protected containers need {VALIDATORS_MIN} validators"), remedy));
+        return Err(stays("protected containers need validators that survive a loss".to_owned(), remedy));
     }
     if status.role.is_some() {
         let (api, mut interrupt) = (api.retrying(), Interrupt::listen()?);

@@ -69,7 +69,7 @@ impl Lifecycle {
             } else {
                 RevisionChange::RollBack { container, number, reason }
             };
-            self.event_loop.append(change.into()).await?;
+            self.event_loop.record_change(change.into()).await?;
             info!(%container, number, is_kept, "update: the trial has ended");
         }
         self.step(container, UpdateStep::Close).await.map(|()| is_kept)

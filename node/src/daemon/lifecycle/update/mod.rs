@@ -19,13 +19,14 @@ use std::time::Duration;
 use godwit_deadline::scaled;
 use godwit_ledger::state::State as Ledger;
 use godwit_protocol::record::revision::{Revision, RevisionChange};
-use godwit_protocol::{ContainerId, Signed};
+use godwit_protocol::{Address, ContainerId, Signed};
 use tokio_util::sync::CancellationToken;
 use tracing::info;
 
 use super::{Lifecycle, LifecycleHost};
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::operation::revision::TrialOptions;
+use crate::daemon::admission::Way;
 use crate::daemon::loop_core::{Completion, LoopCore};
 use crate::daemon::problem::engine;
 use crate::runtime::admission::Admitted;
@@ -112,6 +113,24 @@ impl LifecycleHost {
         })
     }
 
+    /// Restarts a container with the address that its pending registration has got, as an update within its revision.
+    pub(super) fn readdress(&mut self, core: &LoopCore, container: ContainerId, address: Address) {
+        if self.is_updating(core, &container) {
+            return;
+        }
+        let (this, number) = (self.handle.clone(), core.ledger.state().revision_of_copy(&container, None));
+        self.spawn_update(container, move |_| async move {
+            let installed = this.install_address(container, address, number).await;
+            this.conclude(container, &mut Failure::default()).await?;
+            if let Err(problem) = &installed {
+                tracing::warn!(%container, %problem, "cannot restart a container with another address");
+                tokio::time::sleep(super::clashes::AGAIN).await;
+            }
+            installed?;
+            this.event_loop.core(move |core| core.ledger.provisional_mut().restarted(container, address)).await
+        });
+    }
+
     fn check_may_update(&self, core: &LoopCore, container: &ContainerId) -> Result<(), ApiProblem> {
         core.check_awake()?;
         core.is_ours_and_at_rest(container)?;
@@ -126,6 +145,7 @@ impl Lifecycle {
         self.after_withdrawal(container, |_, _| Ok(())).await?;
         let begun = self.event_loop.ask(move |host, core| {
             host.check_may_update(core, &container)?;
+            core.check_may_change(&container)?;
             core.ledger.state().check_revision(&revision.signed.body).map_err(|why| attributes::refused(&why))?;
             if revision.signed.body.restarts {
                 core.context.disk.allow_start(&container)?;
@@ -141,7 +161,7 @@ impl Lifecycle {
         cancel: CancellationToken,
     ) -> Result<Option<Failure>, ApiProblem> {
         let Revision { container, number, .. } = revision.signed.body;
-        self.event_loop.append(RevisionChange::Begin(Box::new(revision.signed.clone())).into()).await?;
+        self.event_loop.record_change(RevisionChange::Begin(Box::new(revision.signed.clone())).into()).await?;
         info!(%container, number, "update: the trial has begun");
         let tried = self.try_revision(revision, &cancel).await;
         let mut failure = tried.err().unwrap_or_else(|| Failure::new("its site has lost the container meanwhile"));
@@ -188,6 +208,19 @@ impl Lifecycle {
             if restarts { host.watch_anew(core, container) } else { host.supervisor.set_policy(&container, policy) }
         });
         Ok(before)
+    }
+
+    async fn install_address(&self, container: ContainerId, address: Address, number: u32) -> Result<(), ApiProblem> {
+        let mut spec = self.context.disk.runtime().stored_spec(container).await.map_err(engine)?;
+        if std::mem::replace(&mut spec.deploy.address, address) == address {
+            return Ok(());
+        }
+        let (_admitted, this) = (self.context.admission().admit(&Way::Restart(container), &spec.deploy)?, self.clone());
+        let install = move |_: &LoopCore| async move { this.install(spec, number, true).await };
+        if self.take_turn(container, install).await? == State::Running {
+            self.start_revision(container).await?;
+        }
+        self.step(container, UpdateStep::Pass).await
     }
 
     /// Stops a container and starts it again. With its journal that is an update which is undone at once.

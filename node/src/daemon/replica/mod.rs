@@ -1,5 +1,8 @@
 //! Hosts the replica: its write-ahead log, its store, its timers.
 
+mod provisional;
+mod recovering;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::path::PathBuf;
@@ -13,6 +16,7 @@ use godwit_access::directory::Proof;
 use godwit_ledger::block::{Committed, Height};
 use godwit_ledger::genesis::VersionedGenesis;
 use godwit_ledger::record::SignedRecord;
+use godwit_ledger::recover::Accepted;
 use godwit_ledger::replica::{
     self, Adopted, Commit, Effect, Input, LedgerMessage, NotAppended, Offence, Replica, TimerToken,
 };
@@ -39,7 +43,11 @@ use crate::clock::now;
 use crate::config::Config;
 use crate::error::chain;
 use crate::storage::layout::UNVERIFIED;
+use crate::storage::rebuild::UsedMark;
 use crate::storage::{key, rebuild};
+pub use provisional::{Clash, Outcome, Provisional};
+pub use recovering::Pledge;
+use recovering::PledgeFile;
 
 /// The most blocks that are replayed at startup to rebuild the history: more than its offers span.
 const PAST_MAX: u64 = 10_000;
@@ -47,6 +55,10 @@ const PAST_MAX: u64 = 10_000;
 /// The grace period in which a site may still connect under a retired key. It must suffice for the site to learn of the change,
 /// even across a reboot.
 const FAREWELL: Millis = Millis(600_000);
+
+/// The most members that [`UsedMark`] names.
+const MARKED_MAX: usize = 16;
+
 /// The warning for the operator of a validator that abstains from voting.
 pub const ABSTAINS: &str = "this site follows the ledger and does not vote: its ledger was rebuilt, and it may have voted on \
      the height that is being decided. It votes again by itself after the next block that is built and committed without it";
@@ -65,6 +77,8 @@ pub enum Error {
     Store(#[from] StoreError),
     #[error("the ledger halted: {0}")]
     Halted(String),
+    #[error("store the pending changes")]
+    Pending(#[source] std::io::Error),
     #[error("encode a ledger message")]
     Encode(#[from] Malformed),
 }
@@ -100,7 +114,18 @@ pub struct Ledger {
     /// Sites that have left the mesh, and are parties of handoffs that they may finish.
     guests: BTreeSet<SiteId>,
     /// The sites that the setting `peers` names by key. A new site catches up from them, since the founders may have left.
+    /// So does a site that has lost its ledger, which also knows some former members.
     introducers: Vec<SiteId>,
+    provisional: Provisional,
+    accepted: Accepted,
+    pledge: PledgeFile,
+    /// The path of [`rebuild::FORGOT`], while that file exists.
+    forgot: Option<PathBuf>,
+    used: UsedMark,
+    /// The ledger has just been rebuilt, so the introducers are to be dismissed.
+    has_caught_up: bool,
+    /// Whether this site keeps all blocks only because it votes, and so may fetch a snapshot if nobody has them.
+    may_give_up_archive: bool,
 }
 
 impl Ledger {
@@ -109,6 +134,8 @@ impl Ledger {
         let data = &config.data_dir;
         std::fs::create_dir_all(data).with_context(|| format!("create the data directory {}", data.display()))?;
         let (ledger, wal) = (data.join(crate::storage::layout::LEDGER), data.join(crate::storage::layout::WAL));
+        let used = UsedMark::of(&config.key, &founding.mesh());
+        used.notice_loss(data, now())?;
         // Create the WAL before the store, so that a store without a WAL always means that the WAL was lost.
         if !ledger.exists() {
             Wal::found(&wal)?;
@@ -126,35 +153,39 @@ impl Ledger {
         let kept = if archives { None } else { store.fetched()? };
         let trusts = replica::Config { key: key.clone(), forgot: rebuild::forgot(data)?, archives, kept };
         let replica = Replica::new(trusts, state, &log.entries)?;
-        if replica.abstains() {
-            warn!("{ABSTAINS}");
-        }
+        let forgot = replica.has_forgotten().then(|| data.join(rebuild::FORGOT));
         let (timers, given_up, clients) = (DelayQueue::new(), BTreeMap::new(), Clients::default());
         let named = |address: &Multiaddr| match address.iter().last()? {
             Protocol::P2p(peer) => site_of(&peer).ok(),
             _ => None,
         };
-        let (guests, introducers) = (BTreeSet::new(), config.net.peers.iter().filter_map(named).collect());
-        Ok((
-            Self {
-                replica,
-                wal: log.wal,
-                store,
-                retention,
-                unverified,
-                timers,
-                given_up,
-                clients,
-                guests,
-                introducers,
-            },
-            key,
-        ))
-    }
-
-    /// Whether the replica has caught up with every block that this site may have acted on.
-    pub fn is_current(&self) -> bool {
-        self.replica.is_current()
+        let former_members = used.members().filter(|_| forgot.is_some()).unwrap_or_default();
+        let introducers = config.net.peers.iter().filter_map(named).chain(former_members).collect();
+        let guests = BTreeSet::new();
+        let mut this = Self {
+            replica,
+            wal: log.wal,
+            store,
+            retention,
+            unverified,
+            timers,
+            given_up,
+            clients,
+            guests,
+            introducers,
+            provisional: Provisional::open(data)?,
+            accepted: Accepted::default(),
+            pledge: PledgeFile::open(data)?,
+            forgot,
+            used,
+            has_caught_up: false,
+            may_give_up_archive: config.retain.is_some(),
+        };
+        this.resume_recoveries(&config.key)?;
+        if this.forgot.is_none() {
+            this.begin_projecting();
+        }
+        Ok((this, key))
     }
 
     /// Whether this site abstains from voting, because it may have lost the record of its earlier votes.
@@ -203,7 +234,13 @@ impl Ledger {
         Ok(self.wal.reset()?)
     }
 
+    /// The state that this site acts on: the committed one with its pending changes.
     pub fn state(&self) -> &State {
+        self.provisional.state().unwrap_or(self.replica.state())
+    }
+
+    /// The state after the last block. Handoffs, leases and proofs go by it.
+    pub fn committed(&self) -> &State {
         self.replica.state()
     }
 
@@ -217,7 +254,33 @@ impl Ledger {
     }
 
     pub fn step(&mut self, now: Time, input: Input) -> Vec<Effect> {
-        self.replica.step(now, input)
+        if self.may_give_up_archive && self.replica.lacks_archive() {
+            info!("no connected site has the old blocks: fetching a snapshot, so this site is no archive");
+            self.replica.give_up_archive();
+        }
+        let height = self.committed().height();
+        let effects = self.replica.step(now, input);
+        if self.committed().height() != height {
+            self.provisional.project(self.replica.state(), self.replica.site());
+        }
+        effects
+    }
+
+    /// Brings the files beside the store up to date with the replica. Call it once a step's effects are performed.
+    pub fn save(&mut self) -> Result<(), Error> {
+        let forgot = self.forgot.take_if(|_| !self.replica.has_forgotten());
+        let has_recovered = self.pledge.get().is_some() && !self.replica.is_pledged();
+        if forgot.is_none() && !has_recovered && !self.provisional.is_unsaved() {
+            return Ok(());
+        }
+        // Each of these files may lose an entry only once the block that ends it is durable.
+        self.store.sync()?;
+        self.has_caught_up |= forgot.is_some();
+        drop(forgot.map(std::fs::remove_file));
+        if has_recovered {
+            drop(self.pledge.set(None));
+        }
+        self.provisional.save().map_err(Error::Pending)
     }
 
     /// Whether the record is pending in this replica's mempool.
@@ -252,7 +315,7 @@ impl Ledger {
                 history.committed(committed.block.header.time, &event);
             }
         }
-        for (id, auction) in self.state().offers() {
+        for (id, auction) in self.committed().offers() {
             history.stands(*id, auction);
         }
         for (id, known) in self.state().containers() {
@@ -263,10 +326,14 @@ impl Ledger {
 
     /// Stays connected to these sites of a large mesh, and to the introducers until this site is a member.
     pub fn keep(&self, net: &Endpoint, mut sites: Option<BTreeSet<SiteId>>) {
-        if let Some(sites) = sites.as_mut().filter(|_| self.state().member(&net.site()).is_none()) {
+        if let Some(sites) = sites.as_mut().filter(|_| self.needs_introducers()) {
             sites.extend(&self.introducers);
         }
         net.keep(sites);
+    }
+
+    fn needs_introducers(&self) -> bool {
+        self.replica.has_forgotten() || self.state().member(&self.replica.site()).is_none()
     }
 
     /// As [`Self::keep`], for the sites that the replica needs.
@@ -288,12 +355,21 @@ impl Ledger {
             });
             members.insert(member.site, MemberInfo { role: member.role, addresses: addresses.collect() });
         }
-        let parties = self.state().offers().flat_map(|(_, auction)| [Some(auction.source), auction.winner()]).flatten();
+        let parties =
+            self.committed().offers().flat_map(|(_, auction)| [Some(auction.source), auction.winner()]).flatten();
         self.guests = parties.filter(|site| !members.contains_key(site)).collect();
-        let introducers = if members.contains_key(&net.site()) { &[][..] } else { &self.introducers };
+        let introducers = if self.needs_introducers() { &self.introducers[..] } else { &[] };
+        if !self.replica.has_forgotten() {
+            let others = members.keys().filter(|site| !self.state().validators().contains(site));
+            let known = self.state().validators().iter().chain(others).copied();
+            self.used.write(
+                known.filter(|site| *site != net.site() && !self.state().is_banned(site)).take(MARKED_MAX).collect(),
+            );
+        }
         for guest in self.guests.iter().chain(self.given_up.keys()).chain(introducers) {
             members.entry(*guest).or_insert(MemberInfo { role: Role::Observer, addresses: Vec::new() });
         }
+        members.retain(|site, _| !self.state().is_banned(site));
         net.admit(members);
     }
 
@@ -311,16 +387,16 @@ impl Ledger {
         self.given_up.insert(key, now.after(FAREWELL));
     }
 
-    /// Drops the retired keys whose grace period is over. Returns whether there were any, so that `admit` must run again.
+    /// Drops the retired keys whose grace period is over. Returns whether `admit` must run again.
     pub fn has_ended(&mut self, now: Time) -> bool {
         let before = self.given_up.len();
         self.given_up.retain(|_, until| now < *until);
-        self.given_up.len() < before
+        std::mem::take(&mut self.has_caught_up) || self.given_up.len() < before
     }
 
     /// Admits signal reports from the clients of all registered containers.
     pub fn admit_clients(&mut self, net: &Endpoint) {
-        for (container, known) in self.replica.state().containers() {
+        for (container, known) in self.state().clone().containers() {
             net.admit_clients(self.clients.came(*container, &known.register.clients));
         }
     }

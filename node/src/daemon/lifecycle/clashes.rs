@@ -1,0 +1,70 @@
+//! Stops the containers whose pending changes the ledger has refused, and all of a site that has accepted its ban. Nothing of them
+//! is deleted.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use godwit_protocol::ContainerId;
+use tracing::warn;
+
+use super::{Lifecycle, LifecycleHost};
+use crate::api::error::ApiProblem;
+use crate::daemon::loop_core::LoopCore;
+use crate::daemon::problem::{engine, unsaved};
+use crate::daemon::replica::Outcome;
+use crate::runtime::State;
+
+/// The pause after a failure of the engine.
+pub(super) const AGAIN: Duration = Duration::from_secs(5);
+
+impl LifecycleHost {
+    /// Begins the stops and the restarts that conflicts of pending changes call for.
+    pub fn resolve_clashes(&mut self, core: &LoopCore) {
+        if !core.site.is_awake() {
+            return;
+        }
+        let clashes = core.ledger.provisional().clashes().iter();
+        let refused = clashes.filter(|it| matches!(it.outcome, Outcome::Refused(_))).map(|it| it.container);
+        let is_banned = core.alone.standing.ban.is_some_and(|(_, is_accepted)| is_accepted);
+        let own = is_banned.then(|| core.ledger.state().containers_of(&core.context.me)).into_iter().flatten();
+        let is_up = |id: &ContainerId| core.load.containers.contains_key(id) || !core.context.stopped().has(id);
+        for container in refused.chain(own.map(|(id, _)| *id).filter(is_up)) {
+            if self.stopping.insert(container) {
+                tokio::spawn(self.handle.clone().stop_refused(container, core.owns(&container)));
+            }
+        }
+        if let Some((container, address)) = core.ledger.provisional().changes().restarts().next() {
+            self.readdress(core, container, address);
+        }
+    }
+}
+
+impl Lifecycle {
+    async fn stop_refused(self, container: ContainerId, is_registered: bool) {
+        let stopped = self.stop_and_keep(container, is_registered).await;
+        if let Err(problem) = &stopped {
+            warn!(%container, %problem, "cannot stop a container that must not run here");
+            tokio::time::sleep(AGAIN).await;
+        }
+        self.event_loop.tell(move |host, core| {
+            host.stopping.remove(&container);
+            if let Ok(files) = stopped {
+                core.routes.not_coming(container);
+                core.ledger.provisional_mut().stopped(container, files.as_deref());
+            }
+        });
+    }
+
+    /// Stops a container. If the ledger does not have it here, its files are set aside, which frees its ports.
+    async fn stop_and_keep(&self, container: ContainerId, is_registered: bool) -> Result<Option<PathBuf>, ApiProblem> {
+        let runtime = &self.context.runtime;
+        if is_registered {
+            self.context.stopped().set(&container).map_err(unsaved)?;
+        }
+        self.cancel_update(container).await?;
+        if runtime.state(container).await.map_err(engine)? == State::Running {
+            runtime.stop(container).await.map_err(engine)?;
+        }
+        if is_registered { Ok(None) } else { self.protector.set_aside(container).await.map_err(engine) }
+    }
+}
