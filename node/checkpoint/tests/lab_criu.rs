@@ -758,6 +758,10 @@ fn the_tasks_stand_when_the_holder_is_killed(criu_too: bool) {
     let mut holder = start_holder();
     hold(&mut holder, &container.dump(true));
     let stood_at = beats();
+    if criu_too {
+        // Otherwise CRIU could exit by itself once the holder is dead.
+        find("criu").into_iter().for_each(|criu| kill(criu, Signal::SIGSTOP).unwrap());
+    }
     kill_the("program holder");
     if criu_too {
         kill_the("criu");
