@@ -151,13 +151,18 @@ pub enum BadCertificate {
     #[error("the signature is not {0}'s over this precommit")]
     Forged(SiteId),
     /// No quorum.
-    #[error("{votes} of {of} validators signed, which is no quorum")]
+    #[error("{votes} of {of} validators signed; {}", shortfall(*votes, *of))]
     TooFew {
         /// Valid signatures.
         votes: usize,
         /// Validators.
         of: usize,
     },
+}
+
+/// The end of the message of [`BadCertificate::TooFew`]. Exactly two thirds can be a quorum, and a recovery needs all.
+const fn shortfall(votes: usize, of: usize) -> &'static str {
+    if of.is_multiple_of(3) || is_quorum(votes, of) { "that is no quorum" } else { "it takes more than two thirds" }
 }
 
 impl Certificate {

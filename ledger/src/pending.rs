@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::apply::Work;
 use crate::refusal::Refusal;
-use crate::state::State;
+use crate::state::{State, StoredRevision};
 
 /// The most pending changes. Each block costs the work of all of them.
 pub const MAX_PENDING: usize = 1_024;
@@ -135,7 +135,13 @@ impl PendingChanges {
         let is_retire = |one: &&Pending| matches!(one.message.untagged(), Message::Retire(_));
         let removed: BTreeSet<ContainerId> = self.0.iter().filter(is_retire).map(|one| one.container).collect();
         for mut one in std::mem::take(&mut self.0) {
+            let (container, name) = (one.container, one.register().map(|register| register.name.clone()));
             if is_done(work.state(), &me, &one.message) {
+                if committed.container(&container).is_some_and(|it| it.owner == me) && !removed.contains(&container) {
+                    let resolution = one.take_committed_address(committed);
+                    conflicts.extend(resolution.map(|resolution| Conflict { container, name, resolution }));
+                    self.0.extend(one.awaits_restart.then_some(one));
+                }
                 continue;
             }
             if refused.contains(&one.container) {
@@ -144,7 +150,6 @@ impl PendingChanges {
                 self.0.extend(is_removed.then_some(one));
                 continue;
             }
-            let (container, name) = (one.container, one.register().map(|register| register.name.clone()));
             let mut resolutions = Vec::new();
             while let Err(refusal) = work.suppose(me, one.acted, &one.message) {
                 // A name, then an address: a third objection is final.
@@ -203,6 +208,15 @@ impl Pending {
         if let Message::Register(register) = self.message.untagged() { Some(register) } else { None }
     }
 
+    /// Returns to the ledger's address: a record from before a repair is committed after all if its address has become free.
+    fn take_committed_address(&mut self, committed: &State) -> Option<Resolution> {
+        let address = committed.container(&self.container)?.register.address;
+        let register = Register { address, ..self.register().filter(|it| it.address != address)?.clone() };
+        self.message = Message::Register(register).with_attributes(self.message.attributes().clone());
+        self.awaits_restart = true;
+        Some(Resolution::Readdressed(address))
+    }
+
     /// Gives a new container another name or address, if that answers the objection.
     fn repair(&mut self, state: &State, refusal: &Refusal) -> Option<Resolution> {
         let (mut register, attributes) = (self.register()?.clone(), self.message.attributes().clone());
@@ -240,7 +254,16 @@ fn is_done(state: &State, me: &SiteId, message: &Message) -> bool {
             let id = record.change.container();
             let is_ours = state.container(&id).is_some_and(|known| known.owner == *me);
             match &record.change {
-                RevisionChange::Begin(signed) => is_ours && state.last_revision(&id) >= signed.body.number,
+                RevisionChange::Begin(signed) => {
+                    // The site may have lost the block of another revision with this number.
+                    let Revision { number, image, profile, attributes, .. } = &signed.body;
+                    let is_other = |stored: &StoredRevision| {
+                        stored.number == *number
+                            && (&stored.image, &stored.profile, &stored.attributes)
+                                != (image, profile, &attributes.revisable())
+                    };
+                    is_ours && state.last_revision(&id) >= *number && !state.revisions(&id).iter().any(is_other)
+                }
                 RevisionChange::Keep { number, .. } | RevisionChange::RollBack { number, .. } => {
                     is_ours && state.trial(&id) != Some(*number)
                 }

@@ -8,6 +8,7 @@ use godwit_protocol::container::{Kind, Mode, Profile};
 use godwit_protocol::operator::Home;
 use godwit_protocol::record::membership::Role;
 use godwit_protocol::record::register::{Register, Retire};
+use godwit_protocol::version::SEAT_RULES;
 use godwit_protocol::{Address, ContainerId, Epoch, Event, Millis, SiteId};
 
 use super::Work;
@@ -25,7 +26,9 @@ impl Work {
         attributes: &Attributes,
     ) -> Result<(), Refusal> {
         let id = register.container;
-        if self.state.containers.contains(&id) {
+        // A site that was cut off repeats its registration, and may have missed both that and its abandonment.
+        let was_abandoned = self.state.rules() >= SEAT_RULES && self.state.has_leftover(*author, id);
+        if self.state.containers.contains(&id) || was_abandoned {
             return Err(Refusal::ContainerKnown(id));
         }
         self.check_place(author, register, attributes)?;

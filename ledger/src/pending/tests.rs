@@ -207,6 +207,28 @@ fn a_refused_change_is_reported_once_and_holds_up_no_other_container() {
 }
 
 #[test]
+fn a_container_returns_to_its_first_address_if_the_record_with_that_is_committed_after_all() {
+    let mut cut = Cut::new();
+    cut.push(DEPLOY(&cut));
+    cut.mesh.say(0, cut.deploy(0, 3, "other", 2));
+    let [Resolution::Readdressed(second)] = cut.project()[..] else { panic!("the address is taken") };
+    cut.pending.restarted(container(2), second);
+    cut.mesh.say(0, retire(3));
+    cut.mesh.say(1, DEPLOY(&cut));
+    assert_eq!((cut.project(), cut.project()), (vec![Resolution::Readdressed(address(2))], vec![]));
+    assert_eq!(cut.pending.restarts().collect::<Vec<_>>(), [(container(2), address(2))]);
+    cut.pending.restarted(container(2), address(2));
+    assert_eq!((cut.project(), cut.pending.len()), (vec![], 0));
+}
+
+#[test]
+fn a_repeated_registration_does_not_undo_an_abandonment() {
+    let mut cut = Cut::new();
+    cut.mesh.agree(MeshChange::Abandon { site: site(1), restart: false });
+    assert_eq!(cut.mesh.refusal(1, cut.deploy(1, 1, "old", 1)), Refusal::ContainerKnown(container(1)));
+}
+
+#[test]
 fn a_removal_outlives_a_refused_update() {
     let mut cut = Cut::new();
     let update = cut.update_by(0, 1);
@@ -243,4 +265,16 @@ fn a_suffix_fits_into_the_longest_name() {
     for (name, expected) in [("web".to_owned(), "web-ab".to_owned()), ("x".repeat(63), "x".repeat(60) + "-ab")] {
         assert_eq!(with_suffix(&Text::clipped(&name), "ab").as_str(), expected);
     }
+}
+
+#[test]
+fn another_revision_with_the_same_number_is_no_proof_that_the_ledger_has_a_pending_one() {
+    let mut cut = Cut::new();
+    let mut lost = cut.provisional.next_revision(&container(1), cut.mesh.now.after(Millis(60_000))).unwrap();
+    lost.image.reference = Text::clipped("another");
+    let lost = Signed::sign(&cut.mesh.state.mesh(), &key(1), lost).unwrap().into_signed();
+    cut.mesh.say(1, RevisionChange::Begin(Box::new(lost)).into());
+    cut.push(cut.update(1));
+    cut.push(keep(1));
+    assert!(matches!(cut.project()[..], [Resolution::Refused(_)]) && cut.pending.is_empty());
 }

@@ -223,10 +223,12 @@ fn no_receipt_is_committed_while_a_source_that_did_not_sign_may_have_resumed_its
         }
         mesh.recover(&[0, 2, 3], &[1]);
         if !is_ready {
-            mesh.say(1, ready(offer, 1));
+            let record = mesh.sign(1, ready(offer, 1));
+            assert_eq!(mesh.commit_what_holds(mesh.now.after(Millis(10)), vec![record]).1, []);
         }
         assert_eq!(mesh.state.in_doubt().collect::<Vec<_>>(), [(container(1), site(0))]);
-        assert_eq!(mesh.refusal(1, mesh.receipt(offer, 1, 1)), Refusal::InDoubt(site(0)));
+        let receipt = mesh.sign(1, mesh.receipt(offer, 1, 1));
+        assert_eq!(mesh.state.check(&receipt, mesh.now), Err(Refusal::InDoubt(site(0))));
     }
 }
 

@@ -1,6 +1,7 @@
 //! Decides whether a replica's ledger is recent enough to vote or to act on, after data loss or in the middle of a handoff.
 
 use godwit_protocol::planted::{self, Bug};
+use godwit_protocol::version::SEAT_RULES;
 use godwit_protocol::{Millis, SiteId};
 
 use super::Replica;
@@ -68,7 +69,11 @@ impl Replica {
         let Some(forgot) = self.forgot else { return };
         let is_future = time > now.after(slack);
         // A clock that shows a time before the loss is wrong itself.
-        if is_future && now >= forgot {
+        let is_postdated = is_future && now >= forgot;
+        // A later block may set the time back. This one's time was then in the future when it was built, however long ago.
+        let may_be_set_back =
+            self.state.rules() >= SEAT_RULES && !self.catch_up.further(self.state.height(), now).is_empty();
+        if is_postdated || may_be_set_back {
             self.postdated = Some(self.state.height());
         }
         let is_later = time > forgot.after(slack) && !is_future && self.postdated != Some(self.state.height());

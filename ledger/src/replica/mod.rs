@@ -290,7 +290,7 @@ pub struct Replica {
     serving: Serving,
     feed: Feed,
     forgot: Option<Time>,
-    /// The last block whose time was in the future when this site, with its votes lost, saw it.
+    /// The last block whose time was in the future, or may have been, when this site saw it with its votes lost.
     postdated: Option<Height>,
     recovering: Recovering,
     archives: bool,

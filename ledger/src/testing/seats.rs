@@ -1,4 +1,4 @@
-//! Meshes under rules 4: sites with operators, three validators, and recoveries that site 0 initiates.
+//! Meshes under rules 4: sites with operators, three validators, and recoveries that the first survivor initiates.
 
 use std::collections::BTreeSet;
 
@@ -113,7 +113,8 @@ impl Mesh {
     }
 
     pub fn plan(&self, lost: &[u8]) -> RecoveryPlan {
-        recover::plan(&self.state, site(0), &sites(lost)).unwrap()
+        let initiator = self.numbers().into_iter().find(|n| !lost.contains(n)).unwrap();
+        recover::plan(&self.state, site(initiator), &sites(lost)).unwrap()
     }
 
     /// The certified block of a recovery with these sites' tips, to which the operator [`OURS`] has consented.
@@ -122,7 +123,8 @@ impl Mesh {
         let consent = Signed::sign(&state.mesh(), &key(OURS), Consent { plan: plan.id(&state.mesh()) }).unwrap();
         let tips = taking_part.iter().map(|n| recover::sign_tip(state, &key(*n), &plan)).collect();
         let signers: Vec<_> = taking_part.iter().filter(|n| plan.validators.contains(&site(**n))).collect();
-        let block = recover::build(state, &key(0), self.now, (plan, vec![consent.into_signed()]), tips).unwrap();
+        let block =
+            recover::build(state, &key(taking_part[0]), self.now, (plan, vec![consent.into_signed()]), tips).unwrap();
         let signatures = signers.iter().map(|n| recover::sign(state, &key(**n), &block).unwrap()).collect();
         recover::certify(block, signatures).unwrap()
     }
@@ -133,7 +135,8 @@ impl Mesh {
         self.append(committed.block.clone(), self.judge(&committed.block).unwrap());
         *self.chain.last_mut().unwrap() = committed;
         self.signers = self.numbers();
-        self.sequence = self.sequence.max(self.state.next_sequence(&site(0)));
+        self.proposer = taking_part[0];
+        self.sequence = self.sequence.max(self.state.next_sequence(&site(self.proposer)));
         self.state.last_recovery().unwrap().plan
     }
 }

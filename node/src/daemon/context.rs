@@ -27,7 +27,7 @@ use crate::runtime::Range;
 use crate::runtime::admission::Gate;
 use crate::runtime::containers::merge_kept_volumes;
 use crate::runtime::traits::ContainerRuntime;
-use crate::storage::layout::{ENDED, ENGINE, RESTARTED, STOPPED, UNSETTLED};
+use crate::storage::layout::{ENDED, ENGINE, RESTARTED, STARTED_ALONE, STOPPED, UNSETTLED};
 use crate::storage::markers::Markers;
 use crate::storage::operator::Credentials;
 
@@ -138,6 +138,11 @@ impl SiteContext {
     /// Markers of the containers that a reboot has stopped, and that are still to be restarted.
     pub fn ended(&self) -> Markers {
         Markers(self.config.data_dir.join(ENDED))
+    }
+
+    /// Markers of the containers that were started without a quorum, until one has confirmed that they are this site's.
+    pub fn started_alone(&self) -> Markers {
+        Markers(self.config.data_dir.join(STARTED_ALONE))
     }
 
     /// Markers of the containers whose deployment or removal is unfinished.

@@ -19,6 +19,7 @@ use crate::runtime::lazy::LazyRuntime;
 use crate::runtime::network::tunnel::Tunnel;
 use crate::runtime::teardown;
 use crate::storage::genesis;
+use crate::storage::layout::RESTARTED;
 use crate::storage::machine::{self, Board, Hold};
 
 /// The interval at which the hold is read again.
@@ -66,6 +67,8 @@ fn is_held(config: &Config) -> bool {
 }
 
 async fn stop_containers(config: &Config) -> anyhow::Result<()> {
+    // As after a reboot, the site starts them again if `godwit disk-moved` lets it run.
+    godwit_file::write(&config.data_dir.join(RESTARTED), "", godwit_file::WriteOptions::DURABLE)?;
     let engine = engine_config(config, &genesis::load(&config.genesis)?, Tunnel::new().0);
     let containers = teardown::stop_containers(&LazyRuntime::new(config.engine.clone(), engine)).await?;
     info!(containers, "stopped the containers, because another machine runs this site");

@@ -116,5 +116,8 @@ pub const CORDONED: &str = "cordoned";
 /// The changes that the site has made while it was cut off, until the ledger has them, and their conflicts.
 pub(crate) const PENDING: &str = "pending.json";
 
+/// Markers of containers that were started without a quorum, and that none has confirmed as this site's since.
+pub(crate) const STARTED_ALONE: &str = "started-alone";
+
 /// The recovery in which the site takes part.
 pub(crate) const PLEDGE: &str = "pledge.json";

@@ -174,6 +174,26 @@ fn a_site_that_lost_its_ledger_knows_what_it_acted_on_by_a_later_block_or_by_wha
 }
 
 #[test]
+fn a_block_whose_time_was_set_back_later_does_not_end_the_loss_when_that_time_has_come() {
+    let mut mesh = Mesh::founded_at(4);
+    let (right, hour) = (mesh.now, Millis(3_600_000));
+    let config = Config { forgot: Some(right.after(Millis(60_000))), ..Config::new(key(1)) };
+    let mut replica = started(&mesh, config);
+    mesh.now = right.after(hour);
+    mesh.say(0, Message::Register(register(1)));
+    let (later, postdated) = (mesh.now.after(hour), LedgerMessage::Blocks(List::first(mesh.chain.last().cloned())));
+    mesh.now = right;
+    mesh.agree(godwit_protocol::record::amendment::MeshChange::SetTimeBack);
+    let status = LedgerMessage::Status { height: mesh.state.height(), tip: mesh.state.tip() };
+    let hears = |message| Input::Message { from: site(0), message };
+    for input in [Input::Connected(site(0)), hears(status), hears(postdated), Input::Disconnected(site(0)), Input::Tick]
+    {
+        replica.step(later, input);
+    }
+    assert_eq!((replica.state().height(), replica.has_forgotten()), (Height(1), true));
+}
+
+#[test]
 fn a_site_that_is_taking_a_container_over_asks_the_others_whether_it_still_is() {
     let mut mesh = Mesh::new();
     let offer = mesh.received(1);

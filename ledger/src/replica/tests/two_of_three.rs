@@ -100,8 +100,10 @@ fn crashes_and_lost_disks_among_three_neither_fork_nor_contradict() {
         }
         network.clear_up();
         network.run(Millis(1_000));
-        (2..12).for_each(|n| submit(&mut mesh, &mut network, n));
-        assert!(network.run_until(Millis(60_000), |network| all_know(network, 0..4, 10)), "seed {seed}");
+        // A new record shows a follower the blocks whose announcements were lost.
+        (2..13).for_each(|n| submit(&mut mesh, &mut network, n));
+        network.run_until(Millis(60_000), |network| all_know(network, 0..4, 11));
+        assert_eq!([0, 1, 2, 3].map(|site| containers(&network, site)), [11; 4], "seed {seed}");
     }
 }
 

@@ -9,12 +9,14 @@ use std::time::Duration;
 use godwit_deadline::program::within;
 use godwit_deadline::scaled;
 use godwit_protocol::SiteId;
+use godwit_protocol::seats::VALIDATORS;
+use godwit_protocol::version::SEAT_RULES;
 use libp2p::Multiaddr;
 use libp2p::multiaddr::Protocol;
 use tokio::process::Command;
 
 use super::check::{CheckResult, Verdict};
-use crate::api::view::StatusView;
+use crate::api::view::{MeshView, StatusView};
 use crate::client::ApiClient;
 use crate::config::Config;
 use crate::daemon::checkpoint_space;
@@ -56,6 +58,7 @@ pub async fn checks(config: &Config) -> Vec<CheckResult> {
             remedy: Some("install Godwit's package, or build CRIU with deploy/criu/build.sh".to_owned()),
         });
     }
+    checks.extend(kept_validators(&config.api.socket).await);
     let runs_pods = matches!(config.engine, crate::runtime::config::EngineKind::Kubernetes(_));
     let recommended = config.recommended.iter().filter(|better| runs_pods || better.key != "prefix_guest_labels");
     checks.extend(recommended.map(|better| CheckResult {
@@ -65,6 +68,20 @@ pub async fn checks(config: &Config) -> Vec<CheckResult> {
         remedy: Some(format!("set `{} = {}`, as `godwit up` does for a new site", better.key, better.value)),
     }));
     checks
+}
+
+/// A warning if a running site's mesh could keep its own validators, and has never been told whether to.
+async fn kept_validators(socket: &Path) -> Option<CheckResult> {
+    let api = ApiClient::new(Some(Endpoint::Socket(socket.to_owned())), None, None).ok()?;
+    api.get::<StatusView>(&["v1", "status"], &[]).await.ok()?.operator?;
+    let mesh: MeshView = api.get(&["v1", "mesh"], &[]).await.ok()?;
+    let is_set = mesh.parameters.iter().any(|parameter| parameter.key == VALIDATORS.key && parameter.set);
+    (mesh.rules >= SEAT_RULES && !is_set).then(|| CheckResult {
+        name: "parameter validators".to_owned(),
+        verdict: Verdict::Warn,
+        found: "by default, a validator that is lost keeps its seat".to_owned(),
+        remedy: Some("run `godwit mesh set validators=4`, as `godwit up` does for a new mesh".to_owned()),
+    })
 }
 
 fn check_genesis(config: &Config, site: Option<SiteId>) -> CheckResult {

@@ -56,6 +56,7 @@ impl Host {
                 self.measure_protection();
                 self.core.load = load.clone();
                 self.lifecycle.observe(&mut self.core);
+                self.lifecycle.judge_started_alone(&mut self.core);
                 self.report();
                 self.note_summary_facts();
                 self.restart_requested |= crate::daemon::identity::must_restart(&self.context);

@@ -188,19 +188,22 @@ fn is_to_run(core: &LoopCore, container: &ContainerId) -> Result<bool, String> {
     Ok(!core.context.stopped().has(container))
 }
 
-/// Fails unless this site may start a container although no quorum has confirmed its ledger.
+/// Fails unless this site may start a container although no quorum has confirmed its ledger. Marks it as started alone.
 fn check_alone(core: &LoopCore, container: &ContainerId) -> Result<(), String> {
-    let replica = core.ledger.replica();
     let awaited = match core.doubt(container) {
         Some(doubt) => format!("the ledger, because {doubt}"),
         None if !core.context.config.revive_alone => "the ledger, because the setting `revive_alone` is off".to_owned(),
         None if !core.contact.listening_left(Instant::now()).is_zero() => {
             format!("the other sites, for at most {} s", LISTEN.0 / 1000)
         }
-        None if replica.is_behind() && replica.unfollowed().is_none() && !replica.is_pledged() => {
+        // A member's claim to more blocks counts only while they come.
+        None if core.ledger.replica().is_behind() && !core.contact.is_quiet(Instant::now()) => {
             "the later blocks that another site has".to_owned()
         }
-        None => return Ok(()),
+        None => {
+            let marked = core.context.started_alone().set(container);
+            return marked.map_err(|error| format!("room for a marker on the data directory's disk: {error}"));
+        }
     };
     Err(awaited)
 }

@@ -1,5 +1,5 @@
-//! Stops the containers whose pending changes the ledger has refused, and all of a site that has accepted its ban. Nothing of them
-//! is deleted.
+//! Stops the containers that the ledger turns out not to allow: those whose pending changes it has refused, those that were started
+//! alone and are another site's, and all of a site that has accepted its ban. Nothing of them is deleted.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -18,6 +18,22 @@ use crate::runtime::State;
 pub(super) const AGAIN: Duration = Duration::from_secs(5);
 
 impl LifecycleHost {
+    /// Sets aside each copy that was started alone, and that the ledger does not give this site after all.
+    pub fn judge_started_alone(&mut self, core: &mut LoopCore) {
+        let marks = core.context.started_alone();
+        for container in marks.all() {
+            if core.is_named(&container).is_none() || core.context.changing.lock().contains(&container) {
+                continue;
+            }
+            if core.owns(&container) {
+                marks.clear(&container);
+            } else if self.stopping.insert(container) {
+                // In the container's queue, where the release after an old handoff cannot delete its files meanwhile.
+                core.queue_for(container, self.handle.clone().end_superseded(container));
+            }
+        }
+    }
+
     /// Begins the stops and the restarts that conflicts of pending changes call for.
     pub fn resolve_clashes(&mut self, core: &LoopCore) {
         if !core.site.is_awake() {
@@ -40,6 +56,27 @@ impl LifecycleHost {
 }
 
 impl Lifecycle {
+    async fn end_superseded(self, container: ContainerId) {
+        let ended = self.protector.set_aside(container).await;
+        match &ended {
+            Ok(_) => self.context.started_alone().clear(&container),
+            Err(error) => warn!(%container, %error, "cannot stop a copy that another has superseded"),
+        }
+        self.event_loop.tell(move |host, core| {
+            host.stopping.remove(&container);
+            core.routes.not_coming(container);
+            if let Ok(Some(files)) = ended {
+                core.context.alert(
+                    format!(
+                        "{} was started here without a quorum, and is not this site's",
+                        core.history.container(&container)
+                    ),
+                    format!("that copy is stopped, and its files are in {}", files.display()),
+                );
+            }
+        });
+    }
+
     async fn stop_refused(self, container: ContainerId, is_registered: bool) {
         let stopped = self.stop_and_keep(container, is_registered).await;
         if let Err(problem) = &stopped {

@@ -14,6 +14,7 @@ use godwit_protocol::attributes::Attributes;
 use godwit_protocol::cluster::PodHome;
 use godwit_protocol::group::GroupMember;
 use godwit_protocol::operator::Home;
+use godwit_protocol::record::revision::RevisionChange;
 use godwit_protocol::{ContainerId, Malformed, Message, RecordId, Time};
 
 use super::{Fate, LoopCore, LoopHandle, PendingRecord, TICK};
@@ -126,6 +127,12 @@ impl LoopCore {
 
     fn obstacle_to(&self, message: &Message) -> Option<&'static str> {
         let Some(container) = subject(message) else { return Some("this change") };
+        // A pending revision is signed anew when it is submitted.
+        if let Message::Revision(record) = message.untagged()
+            && matches!(&record.change, RevisionChange::Begin(signed) if signed.author != self.context.me)
+        {
+            return Some("a change from another site");
+        }
         if let Message::Register(_) = message.untagged() {
             let leader = message.attributes().get::<GroupMember>().map(|group| group.leader);
             return self.obstacle(message.attributes(), leader.as_ref());
@@ -153,8 +160,7 @@ impl LoopCore {
             self.alone.edit().objection = if let Fate::Refused(why) = fate { Some(why) } else { None };
         }
         let is_due = self.alone.not_before.is_none_or(|at| at <= Instant::now());
-        let is_current = self.site.is_awake() && !self.is_cut_off() && !self.ledger.replica().is_behind();
-        if self.ledger.provisional().changes().is_empty() || !is_due || !is_current {
+        if self.ledger.provisional().changes().is_empty() || !is_due || !self.site.is_awake() || self.is_cut_off() {
             return Ok(());
         }
         let next = self.ledger.provisional().changes().next(self.ledger.committed(), &self.context.key, now());

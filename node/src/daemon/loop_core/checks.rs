@@ -8,7 +8,7 @@ use crate::api::error::{ApiProblem, Kind};
 use crate::clock::now;
 use crate::daemon::gossip::SETTLED;
 use crate::daemon::problem::{UNAWARE_REMEDY, unknown};
-use crate::daemon::replica::UNAWARE;
+use crate::daemon::replica::{Outcome, UNAWARE};
 
 impl LoopCore {
     /// Whether the ledger names this site as the container's owner.
@@ -85,7 +85,10 @@ impl LoopCore {
         let is_journaled = self.journaled.iter().filter_map(JournalEntry::container).any(|id| id == *container);
         let is_known = self.ledger.state().container(container).is_some();
         let is_removed = !is_known && self.alone.standing.pending.contains_key(container);
-        (is_removed || (self.has_all_blocks() && !is_journaled)).then_some(is_known)
+        // Its files are about to be set aside.
+        let mut clashes = self.ledger.provisional().clashes().iter();
+        let is_refused = clashes.any(|it| it.container == *container && matches!(it.outcome, Outcome::Refused(_)));
+        (!is_refused && (is_removed || (self.has_all_blocks() && !is_journaled))).then_some(is_known)
     }
 
     /// Whether a quorum of validators gossips a height no greater than this site's, so that the rest cannot be further ahead.

@@ -57,6 +57,11 @@ impl Contact {
         since.map_or(Duration::ZERO, |since| now - self.heard.get(site).map_or(since, |at| since.max(*at)))
     }
 
+    /// Whether no block has come for a while.
+    pub fn is_quiet(&self, now: Instant) -> bool {
+        now - self.committed.unwrap_or(self.began) >= listen()
+    }
+
     /// Whether no record of this site can be committed, as of the last [`Self::review`].
     pub const fn is_cut_off(&self) -> bool {
         self.is_cut_off
@@ -66,8 +71,7 @@ impl Contact {
     pub fn review(&mut self, state: &State, is_pledged: bool, now: Instant) {
         let hears_quorum = self.hears_quorum(state, now);
         self.quorum_since = hears_quorum.then(|| self.quorum_since.unwrap_or(now));
-        let is_quiet = now - self.committed.unwrap_or(self.began) >= listen();
-        self.is_cut_off = is_pledged || (is_quiet && !hears_quorum);
+        self.is_cut_off = is_pledged || (self.is_quiet(now) && !hears_quorum);
     }
 }
 

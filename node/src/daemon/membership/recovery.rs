@@ -99,15 +99,19 @@ impl Governance {
             return Err(conflict("the validators still have a quorum, so the ledger needs no recovery")
                 .remedy("a lost validator's seat passes on by itself, or by `godwit member demote`"));
         }
-        match surveys.iter().find(|(_, survey)| survey.height > state.height()) {
-            Some((site, survey)) => {
-                let (name, height) = (self.context.name_of(site), survey.height);
-                self.validator.0.core(move |core| follow_unless_built(core, height)).await?;
-                Err(conflict(format!("{name} has blocks up to {height}, and this site only up to {}", state.height()))
-                    .remedy("wait until this site has fetched them, and run the command again"))
-            }
-            None => Ok(surveys),
+        let highest = surveys.values().map(|survey| survey.height).max().unwrap_or_default();
+        self.validator.0.core(move |core| follow_unless_built(core, highest)).await?;
+        self.await_height(highest).await;
+        // A member that claims blocks and gives none must not prevent the recovery.
+        surveys.retain(|site, survey| survey.height <= state.height() || plan.validators.contains(site));
+        if self.state().height() > state.height() || surveys.values().any(|survey| survey.height > state.height()) {
+            return Err(conflict(format!(
+                "another site has blocks up to {highest}, and this site had only {}",
+                state.height()
+            ))
+            .remedy("run the command again, once this site has fetched them"));
         }
+        Ok(surveys)
     }
 
     fn preview_recovery(
@@ -158,10 +162,13 @@ impl Governance {
         surveys: &BTreeMap<SiteId, Survey>,
     ) -> Result<Vec<Signed<Tip>>, ApiProblem> {
         let sites: Vec<SiteId> = surveys.iter().filter(|(_, survey)| survey.accepts).map(|(site, _)| *site).collect();
-        let mut tips = Vec::new();
+        let (mut tips, mesh) = (Vec::new(), self.context.net.mesh());
+        let is_its = |tip: &Signed<Tip>, site| {
+            (tip.author, tip.body.plan) == (site, plan.id(&mesh)) && tip.clone().verify(&mesh).is_ok()
+        };
         for (site, answer) in self.ask_each(&sites, &RecoveryStep::Pledge(plan.clone(), consents.to_vec())).await {
             match answer {
-                Answer::Pledged(tip) if tip.author == site => tips.push(*tip),
+                Answer::Pledged(tip) if is_its(&tip, site) => tips.push(*tip),
                 answer if plan.validators.contains(&site) => return Err(self.failed_at(&site, &answer).remedy(AGAIN)),
                 _ => {}
             }
@@ -169,6 +176,10 @@ impl Governance {
         let highest = tips.iter().map(|tip| tip.body.height).max().unwrap_or_default();
         self.validator.0.core(move |core| follow_unless_built(core, highest)).await?;
         self.await_height(highest).await;
+        let state = self.state();
+        let is_held =
+            |tip: &Tip| tip.height < state.height() || (tip.height, tip.block) == (state.height(), state.tip());
+        tips.retain(|tip| is_held(&tip.body) || plan.validators.contains(&tip.author));
         Ok(tips)
     }
 

@@ -66,7 +66,7 @@ pub(super) fn would_hand_on(core: &LoopCore) -> bool {
 /// The change that this validator would propose, and the number of connected validators whose turn comes first.
 fn next_change(core: &LoopCore) -> Option<(Seating, u32)> {
     let (state, me) = (core.ledger.committed(), core.context.me);
-    if !state.validators().contains(&me) || core.is_cut_off() || core.ledger.replica().is_behind() {
+    if !state.validators().contains(&me) || core.is_cut_off() {
         return None;
     }
     let change = Seats::new(state, |site: &SiteId| sighting(core, site)).next_change(now())?;

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 use godwit_ledger::pending::{Conflict, MAX_PENDING, PendingChanges, Resolution};
 use godwit_ledger::state::State;
+use godwit_protocol::record::register::Retire;
 use godwit_protocol::{Address, ContainerId, Message, Millis, OfferId, SiteId, Time};
 use serde::{Deserialize, Serialize};
 
@@ -104,12 +105,7 @@ impl Provisional {
             return;
         }
         let (before, earlier) = (self.stored.changes.clone(), self.state.take());
-        let leaders = leaders(committed, earlier.as_ref().unwrap_or(committed), &before);
-        // The site never yields a container with a pending change, though its offer may be committed only now.
-        let offers = leaders.iter().filter_map(|id| committed.container(id)?.open);
-        let offers = offers.filter(|offer| committed.offer(offer).is_some_and(|auction| auction.source == me));
-        let renounced: Vec<OfferId> = offers.chain(self.renounced.iter().copied()).collect();
-        let (state, conflicts) = self.stored.changes.project(committed, me, &renounced);
+        let (state, conflicts) = self.stored.changes.project(committed, me, &self.renounced);
         for Conflict { container, name, resolution, .. } in conflicts {
             let known = earlier.as_ref().unwrap_or(committed).container(&container).map(|known| &known.register.name);
             let name = name.as_ref().or(known).map_or_else(|| container.short(), ToString::to_string);
@@ -157,11 +153,6 @@ impl Provisional {
     }
 }
 
-/// The containers with a pending change, and the leaders of their groups in either state.
-fn leaders(committed: &State, provisional: &State, changes: &PendingChanges) -> BTreeSet<ContainerId> {
-    changes.iter().flat_map(|(id, _)| [id, committed.leader(&id), provisional.leader(&id)]).collect()
-}
-
 impl Ledger {
     pub const fn provisional(&self) -> &Provisional {
         &self.provisional
@@ -188,7 +179,8 @@ impl Ledger {
 
     /// The containers that must not move until the ledger has their changes.
     pub fn kept_here(&self) -> BTreeSet<ContainerId> {
-        leaders(self.committed(), self.state(), self.provisional.changes())
+        let changed = self.provisional.changes().iter();
+        changed.flat_map(|(id, _)| [id, self.committed().leader(&id), self.state().leader(&id)]).collect()
     }
 
     /// Stores a change as pending, and applies it to the provisional state.
@@ -209,6 +201,18 @@ impl Ledger {
         json::write(&self.provisional.path, &stored).map_err(unsaved)?;
         self.provisional.touched.get_or_insert_default().extend(stored.changes.containers());
         (self.provisional.stored, self.provisional.state) = (stored, Some(state));
+        Ok(())
+    }
+
+    /// Withdraws a pending registration, so that the changes behind it go on. Its container is then stopped as a refused one.
+    pub fn give_up_pending(&mut self, container: ContainerId, why: String) -> Result<(), ApiProblem> {
+        let Some(name) = self.state().container(&container).map(|known| known.register.name.to_string()) else {
+            return Ok(());
+        };
+        self.pend(Message::Retire(Retire { container }))?;
+        self.provisional
+            .edit(|stored| stored.clashes.push(Clash { container, name, at: now(), outcome: Outcome::Refused(why) }));
+        self.provisional.project(self.replica.state(), self.replica.site());
         Ok(())
     }
 

@@ -38,6 +38,9 @@ pub(in crate::daemon) use trial::Failure;
 /// The longest wait for the rollback of a cancelled update. It is below the API's deadline for a removal.
 const CANCEL_WAIT: Duration = Duration::from_secs(45);
 
+/// The attempts to give a container another address, over about a minute, in which an engine may still be starting.
+const READDRESS_ATTEMPTS: u32 = 12;
+
 /// The containers whose update or restart has a task.
 #[derive(Default)]
 pub(super) struct Updates(BTreeMap<ContainerId, Signals>);
@@ -120,14 +123,21 @@ impl LifecycleHost {
         }
         let (this, number) = (self.handle.clone(), core.ledger.state().revision_of_copy(&container, None));
         self.spawn_update(container, move |_| async move {
-            let installed = this.install_address(container, address, number).await;
-            this.conclude(container, &mut Failure::default()).await?;
-            if let Err(problem) = &installed {
+            let mut why = String::new();
+            for _ in 0..READDRESS_ATTEMPTS {
+                let installed = this.install_address(container, address, number).await;
+                this.conclude(container, &mut Failure::default()).await?;
+                let Err(problem) = installed else {
+                    return this
+                        .event_loop
+                        .core(move |core| core.ledger.provisional_mut().restarted(container, address))
+                        .await;
+                };
                 tracing::warn!(%container, %problem, "cannot restart a container with another address");
+                why = format!("its address is taken, and it cannot get another: {}", problem.error);
                 tokio::time::sleep(super::clashes::AGAIN).await;
             }
-            installed?;
-            this.event_loop.core(move |core| core.ledger.provisional_mut().restarted(container, address)).await
+            this.event_loop.core(move |core| core.ledger.give_up_pending(container, why)).await?
         });
     }
 
@@ -217,8 +227,10 @@ impl Lifecycle {
         }
         let (_admitted, this) = (self.context.admission().admit(&Way::Restart(container), &spec.deploy)?, self.clone());
         let install = move |_: &LoopCore| async move { this.install(spec, number, true).await };
-        if self.take_turn(container, install).await? == State::Running {
-            self.start_revision(container).await?;
+        if self.take_turn(container, install).await? == State::Running
+            && let Err(problem) = self.start_revision(container).await
+        {
+            tracing::warn!(%container, %problem, "a container does not start with its new address");
         }
         self.step(container, UpdateStep::Pass).await
     }
