@@ -87,6 +87,11 @@ impl Site {
         !self.alone.deferred.is_empty()
     }
 
+    /// Whether this offer is such a handoff. Its container needs its room all the same.
+    pub(super) fn awaits_confirmation(&self, offer: &OfferId) -> bool {
+        self.alone.deferred.contains_key(offer)
+    }
+
     pub(super) fn is_deferred(&self, container: &ContainerId) -> bool {
         self.alone.deferred.values().any(|deferred| self.may_concern(deferred, container))
     }

@@ -143,7 +143,8 @@ impl Site {
         };
         let reserving = self.targets.iter().filter(|(id, target)| Some(*id) != offer && target.is_reserving());
         let open = |id| self.offers.get(id).or_else(|| self.early.get(id).map(|early| &early.open));
-        let waiting = self.offers.values().filter(|open| Some(&open.id) != offer && self.awaits_cleanup(open));
+        let waits = |open: &Open| self.awaits_cleanup(open) || self.awaits_confirmation(&open.id);
+        let waiting = self.offers.values().filter(|open| Some(&open.id) != offer && waits(open));
         for body in reserving.filter_map(|(id, _)| open(id)).chain(waiting).map(|open| &open.body) {
             // The measured use of a container that has arrived is not counted twice.
             let Use { cpu, memory, .. } = self

@@ -191,6 +191,15 @@ fn a_deferred_arrival_blocks_only_its_own_container_until_the_ledger_is_current(
 }
 
 #[test]
+fn a_deferred_arrival_keeps_its_room() {
+    let mut bench = asleep();
+    bench.site.defer_arrivals();
+    restart(&mut bench, Some(open(1, ME, Stage::Received)), &[]);
+    bench.loaded(1, &[8]);
+    assert_eq!(bench.site.capacity(bench.now).map(|capacity| capacity.memory.reserved), Some(Bytes(GIB)));
+}
+
+#[test]
 fn only_a_committed_receipt_of_this_site_is_deferred() {
     for (open, is_deferred) in [
         (open(1, ME, Stage::Received), true),
