@@ -203,6 +203,21 @@ impl Checker {
         Ok(())
     }
 
+    /// Forgets the blocks after this state, which a recovery has dropped.
+    pub(crate) fn rewind(&mut self, state: &State) {
+        let is_kept = |id: &ContainerId, epoch: Epoch| state.container(id).is_some_and(|known| epoch <= known.epoch);
+        self.owners.retain(|(id, epoch), _| is_kept(id, *epoch));
+        self.owners.extend(state.containers().map(|(id, known)| ((*id, known.epoch), known.owner)));
+        self.received.retain(|offer| state.offer(offer).is_some_and(|auction| auction.receiver().is_some()));
+        self.signed.retain(|(height, ..), _| *height <= state.height());
+        self.acknowledged.clear();
+    }
+
+    /// Whether the ledger has ever had a container.
+    pub(crate) fn has_known(&self, container: ContainerId) -> bool {
+        self.owners.contains_key(&(container, Epoch(1)))
+    }
+
     /// What a client saw of a container may be lost: so its profile's mode, and an operator, have it.
     pub fn lost(&mut self, container: &ContainerId) {
         self.acknowledged.remove(container);
@@ -361,7 +376,7 @@ fn group_memory(state: &State, leader: &ContainerId) -> Bytes {
     state.group_members(leader).iter().skip(1).fold(CONTAINER_MEMORY, |sum, _| sum.plus(FOLLOWER_MEMORY))
 }
 
-/// Whatever an event did, no container runs twice without a fence.
+/// Whatever an event did, no container runs twice without a fence, unless an operator has given up one of the copies.
 ///
 /// # Errors
 /// Which one does.
@@ -369,6 +384,7 @@ pub fn one_copy(hosts: &[Host], container: ContainerId) -> Check {
     let runs = |host: &&Host| {
         matches!(host.engine.copies.get(&container), Some(Copy::Running { .. }))
             && !host.protection.fences.contains_key(&container)
+            && !host.alone.written_off.contains(&container)
     };
     let running = hosts.iter().filter(|host| host.is_sound()).filter(runs).count();
     if running > 1 { refuse(format!("two copies of {container:?} run")) } else { Ok(()) }

@@ -21,6 +21,7 @@ use godwit_protocol::vehicle::Coverage;
 use godwit_protocol::version::Capabilities;
 use godwit_protocol::{Address, Bytes, ContainerId, MilliCpu, Millis, SiteId, Time};
 
+use crate::alone::{Alone, Memory};
 use crate::byzantine::Byzantine;
 use crate::disk::Disk;
 use crate::engine::{Copy, Engine};
@@ -92,6 +93,7 @@ pub struct Host {
     pub forged: u64,
     /// What it announces for vehicles.
     pub coverage: Coverage,
+    pub(crate) alone: Alone,
     /// The highest sequence number of its gossip. A node continues above it too, even if its clock was set back.
     gossiped: u64,
     config: Config,
@@ -142,6 +144,7 @@ impl Host {
             retain: None,
             forged: 0,
             coverage: Coverage::default(),
+            alone: Alone::default(),
             gossiped: 0,
             config,
             installed: None,
@@ -160,10 +163,10 @@ impl Host {
         self.running.as_ref()
     }
 
-    /// What its clock says.
+    /// The time that it uses: its system clock, or the mesh's time.
     #[must_use]
     pub fn clock(&self, now: Time) -> Time {
-        Time(now.0.saturating_add_signed(self.skew + self.jump))
+        Time(now.0.saturating_add_signed(self.skew + self.jump + self.alone.correction))
     }
 
     /// Its wall clock and its uptime.
@@ -185,7 +188,13 @@ impl Host {
         }
         let (forgot, archives) = (self.disk.forgot, self.retain.is_none());
         let config = replica::Config { forgot, archives, ..replica::Config::new(self.key.clone()) };
-        let replica = Replica::new(config, state.clone(), &self.disk.log)?;
+        let mut replica = Replica::new(config, state.clone(), &self.disk.log)?;
+        replica.accept(self.alone.accepted.clone());
+        if let Some((plan, until)) = self.alone.pledge {
+            replica.pledge(plan, until);
+        }
+        site.keep_here(self.alone.pending.containers());
+        self.alone.memory = Memory { heard: now, ..Memory::default() };
         let author = Author::new(state, self.key.clone());
         self.life += 1;
         let nonce = u64::from(self.life) << 32;
@@ -207,13 +216,21 @@ impl Host {
 
     /// Recovers the site state machine once the replica is current, and returns its first effects.
     pub fn wake(&mut self, now: Time) -> Vec<Effect> {
-        let may_wake = |process: &Process| !process.brain.is_awake() && process.replica.is_current();
+        self.wake_if(now, Replica::is_current)
+    }
+
+    /// As [`Host::wake`], once the replica is `ready`. One that is not current leaves the arrivals for later.
+    pub(crate) fn wake_if(&mut self, now: Time, ready: fn(&Replica) -> bool) -> Vec<Effect> {
+        let may_wake = |process: &Process| !process.brain.is_awake() && ready(&process.replica);
         // Asked after every step of the replica: the journal is read only when the site state machine needs it.
         if !self.process.as_ref().is_some_and(may_wake) {
             return Vec::new();
         }
         let (clock, binding) = (self.clock(now), self.binding());
         let Some(Process { brain: site, replica, .. }) = &mut self.process else { return Vec::new() };
+        if !replica.is_current() {
+            site.defer_arrivals();
+        }
         let state = replica.state();
         site.recover_extensions(state.site_extensions());
         site.recover_identities(state.identities());

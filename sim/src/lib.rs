@@ -6,6 +6,7 @@
 //! proves. Safety is checked after each event, and liveness some time after the faults end. [`marks`] count the rare
 //! paths that runs have reached.
 
+mod alone;
 pub mod byzantine;
 pub mod campaign;
 pub mod check;

@@ -1,6 +1,6 @@
 //! The simulated links: which sites can reach each other, and which consider themselves connected.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use godwit_protocol::{Millis, Time};
 
@@ -19,6 +19,8 @@ pub struct Links {
     believed: Vec<bool>,
     /// Those that carry little.
     thin: BTreeMap<usize, Thin>,
+    /// These sites reach only each other, whatever is opened.
+    behind_wall: BTreeSet<usize>,
 }
 
 #[derive(Debug)]
@@ -33,7 +35,7 @@ impl Links {
     #[must_use]
     pub fn new(sites: usize) -> Self {
         let none = vec![false; sites * sites];
-        Self { sites, blocked: none.clone(), believed: none, thin: BTreeMap::new() }
+        Self { sites, blocked: none.clone(), believed: none, thin: BTreeMap::new(), behind_wall: BTreeSet::new() }
     }
 
     /// So many of ten thousand links carry 160 kbit/s to 1.6 Mbit/s.
@@ -66,7 +68,16 @@ impl Links {
     /// Whether something that is sent now can arrive.
     #[must_use]
     pub fn reaches(&self, from: usize, to: usize) -> bool {
-        !self.blocked[self.index(from, to)]
+        !self.blocked[self.index(from, to)] && self.is_behind_wall(from) == self.is_behind_wall(to)
+    }
+
+    /// Parts these sites from all others, until the next call.
+    pub(crate) fn set_wall(&mut self, behind: BTreeSet<usize>) {
+        self.behind_wall = behind;
+    }
+
+    pub(crate) fn is_behind_wall(&self, site: usize) -> bool {
+        self.behind_wall.contains(&site)
     }
 
     /// Blocks a direction, or opens it.

@@ -36,6 +36,7 @@ Examples:
   godwit-sim --sites 4 --validators 4 --faults none --liars none --delay 20   a mesh with 20 ms of latency
   godwit-sim --seed 9 --shrink                          find a smaller plan that also fails
   godwit-sim --seed 1000000000 --runs 100               seeds from this one on have bounded neighbourhoods
+  godwit-sim --seed 2000000000 --runs 100               from this one on, sites work alone and recover a lost quorum
   godwit-sim compare --scenario FILE                    compare the placement policies
   godwit-sim traffic --sites 64                         count what each site receives
 
@@ -57,7 +58,7 @@ struct Arguments {
     #[arg(long)]
     threads: Option<usize>,
     /// Number of sites [default: drawn, 4 to 7]
-    #[arg(long, value_parser = clap::value_parser!(u16).range(4..=2000))]
+    #[arg(long, value_parser = clap::value_parser!(u16).range(2..=2000))]
     sites: Option<u16>,
     /// Number of initial validators [default: drawn]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=31))]
@@ -155,7 +156,7 @@ impl Arguments {
             sites,
             validators,
             containers: self.containers.map_or(drawn.containers, usize::from),
-            protected: self.protected,
+            protected: self.protected || drawn.protected,
             faults: match self.faults {
                 Choice::Drawn => drawn.faults,
                 Choice::All => Faults::ALL,

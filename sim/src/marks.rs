@@ -185,6 +185,48 @@ marks! {
     DialledOnDemand = "dialled-on-demand",
     /// An honest site reported that a neighbour had fallen silent.
     SilenceReported = "silence-reported",
+
+    // Sites alone.
+    /// A site without a quorum started a container after a power cut.
+    RevivedAlone = "revived-alone",
+    /// It did not start one whose handoff was in doubt.
+    RevivalWaits = "revival-waits-for-handoff",
+    /// A site woke without a container that it had received, and took that handoff up later.
+    ArrivalDeferred = "arrival-deferred",
+    /// A source journaled that it never yields for an offer.
+    OfferRenounced = "offer-renounced",
+    /// A container was deployed, updated or removed without a quorum.
+    ChangedAlone = "changed-alone",
+    /// A pending container's name was taken elsewhere.
+    PendingRenamed = "pending-renamed",
+    /// A pending container's address was taken elsewhere.
+    PendingReaddressed = "pending-readdressed",
+    /// A container with a pending change was abandoned.
+    PendingRefused = "pending-refused",
+    /// An operator abandoned a container at a site that was only off or cut off.
+    LiveSiteAbandoned = "live-site-abandoned",
+
+    // Seats, recoveries and clocks.
+    /// The mesh added validators by itself.
+    SeatsAdded = "seats-added",
+    /// A validator's seat passed to another site.
+    SeatPassed = "seat-passed",
+    /// The mesh went on with fewer validators.
+    SeatsDropped = "seats-dropped",
+    /// Exactly two thirds of the validators certified a block.
+    TwoThirdsDecide = "two-thirds-decide",
+    /// A recovery's block was committed.
+    QuorumRecovered = "quorum-recovered",
+    /// The former validators had blocks that the recovery dropped.
+    RecoveryDropsBlocks = "recovery-drops-blocks",
+    /// A recovery left a live site behind.
+    SiteStranded = "site-stranded",
+    /// An operator reclaimed a container that a recovery had left in doubt.
+    ReclaimedInDoubt = "reclaimed-in-doubt",
+    /// A site with a wrong clock took the mesh's time.
+    ClockCorrected = "clock-corrected",
+    /// A block time in the future was set back.
+    TimeSetBack = "time-set-back",
 }
 
 /// How often each was reached.

@@ -20,8 +20,11 @@ pub const PATIENCE: u64 = 12;
 /// Handoffs of a run as its seed draws it.
 pub const HANDOFFS: u64 = 5;
 
-/// From this seed on, a mesh sets its `neighbours` so low that it has outgrown them.
+/// From this seed up to the [`ALONE_SEEDS`], a mesh sets its `neighbours` so low that it has outgrown them.
 pub const BOUNDED_SEEDS: u64 = 1_000_000_000;
+
+/// From this seed on, a mesh is small and has one operator. Its sites work alone, pass their seats on, and recover a lost quorum.
+pub const ALONE_SEEDS: u64 = 2_000_000_000;
 
 /// One run.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,7 +33,7 @@ pub struct Plan {
     pub seed: u64,
     /// How many sites.
     pub sites: usize,
-    /// How many of them are validators at first.
+    /// How many of them are validators at first. For the [`ALONE_SEEDS`], how many the mesh keeps by itself: it begins with one.
     pub validators: usize,
     /// How many containers.
     pub containers: usize,
@@ -236,7 +239,7 @@ impl Plan {
     #[must_use]
     pub const fn rollout(&self) -> Rollout {
         match self.seed % 3 {
-            _ if self.protected => Rollout::Newest,
+            _ if self.protected || self.works_alone() => Rollout::Newest,
             0 if self.seed < BOUNDED_SEEDS => Rollout::FirstRelease,
             0 | 1 => Rollout::Newest,
             _ => Rollout::Upgrade,
@@ -245,7 +248,12 @@ impl Plan {
 
     /// The value that operators give the mesh's `neighbours`, for one of the [`BOUNDED_SEEDS`].
     pub(crate) const fn neighbours(&self) -> Option<u64> {
-        if self.seed < BOUNDED_SEEDS { None } else { Some(2 + self.seed / 3 % 3) }
+        if self.seed < BOUNDED_SEEDS || self.works_alone() { None } else { Some(2 + self.seed / 3 % 3) }
+    }
+
+    /// Whether its seed is one of the [`ALONE_SEEDS`].
+    pub(crate) const fn works_alone(&self) -> bool {
+        self.seed >= ALONE_SEEDS
     }
 
     /// Of a seed, with all else at its usual and nobody lying.
@@ -270,6 +278,9 @@ impl Plan {
     #[must_use]
     pub fn drawn(seed: u64) -> Self {
         let mut dice = Dice::new(seed ^ 0x9_1a45);
+        if seed >= ALONE_SEEDS {
+            return Self::drawn_alone(seed, &mut dice);
+        }
         let sites = FEWEST + dice.index(4);
         let validators = FEWEST + dice.index(sites - FEWEST + 1);
         let (sites, validators) =
@@ -284,6 +295,17 @@ impl Plan {
             ..Self::new(seed, Faults::drawn(seed))
         };
         if dice.chance(5_000) { plan.with_liars(&mut dice) } else { plan }
+    }
+
+    /// 2 to 6 sites, of which none lies: three validators tolerate no liar. One run in seven has protected containers.
+    fn drawn_alone(seed: u64, dice: &mut Dice) -> Self {
+        let sites = *dice.pick(&[2, 3, 3, 3, 4, 4, 5, 5, 6]);
+        let (validators, protected) = (sites.min(3 + dice.index(2)), sites > 2 && seed.is_multiple_of(7));
+        // Blackouts and wrong clocks come on top, and the ledger must go on between them.
+        let mut faults = Faults::drawn(seed);
+        faults.named().into_iter().for_each(|(_, chance)| *chance /= 3);
+        let faults = Faults { crash: faults.crash.max(1), lose: 3 * faults.lose, change: 0, rotate: 0, ..faults };
+        Self { sites, validators, containers: 2 + dice.index(3), protected, ..Self::new(seed, faults) }
     }
 
     /// Fewer than a third of the validators lie, and any number of the others.

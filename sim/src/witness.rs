@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use godwit_ledger::block::{Certificate, Committed, Header, Height, precommit_bytes};
 use godwit_ledger::genesis::{Genesis, VersionedGenesis};
 use godwit_ledger::light::validator_chain::{self, ValidatorChain};
+use godwit_ledger::recover::recovery_in;
 use godwit_ledger::replica::Commit;
 use godwit_ledger::state::State;
 use godwit_ledger::sync::snapshot::{Offer, chunk_hash};
@@ -79,10 +80,11 @@ impl Witness {
     pub fn offer(&self, trusted: Height, height: Height) -> Option<Offer> {
         let committed =
             index(height).filter(|_| height > trusted).and_then(|at| self.blocks.get(at))?.committed.clone();
-        let before = trusted.0..height.0.saturating_sub(1);
+        let before = trusted.0..height.0;
         let links = before
             .filter_map(|at| self.blocks.get(usize::try_from(at).ok()?))
-            .filter_map(|sealed| validator_chain::link(&sealed.committed, sealed.state.validators_hash()));
+            .filter_map(|sealed| validator_chain::link(&sealed.committed, sealed.state.validators_hash()))
+            .filter(|link| validator_chain::leads_to(link, height));
         let lineage = ValidatorChain { links: List::first(links) };
         let chunks = List::first(self.state_at(height).chunks().iter().map(|chunk| chunk_hash(chunk)));
         Some(Offer { header: committed.block.header, certificate: committed.certificate, lineage, chunks })
@@ -96,6 +98,11 @@ impl Witness {
         self.state_at(height).chunks().into_iter().nth(place)
     }
 
+    /// Drops the blocks after a height, which is the parent of a recovery's block.
+    pub(crate) fn rewind(&mut self, height: Height) {
+        self.blocks.truncate(index(height).map_or(0, |at| at + 1));
+    }
+
     /// A site commits a block; true if it is the first to do so.
     ///
     /// # Errors
@@ -103,7 +110,7 @@ impl Witness {
     pub fn commit(&mut self, site: SiteId, commit: &Commit) -> Result<bool, Violation> {
         let (committed, height) = (&commit.committed, commit.committed.certificate.height);
         let before = height.0.checked_sub(1).filter(|before| *before <= self.height().0);
-        let Some(validators) = before.map(|before| self.state_at(Height(before)).validators().to_vec()) else {
+        let Some((validators, needed)) = before.map(|before| signers(self.state_at(Height(before)), committed)) else {
             return Err(Violation(format!(
                 "{site:?} commits a block at height {height} before that height can be decided"
             )));
@@ -113,7 +120,7 @@ impl Witness {
                 && known.committed.block.header == committed.block.header
         });
         // In a large mesh most sites commit a block by the very certificate that the first did.
-        if !same && !self.proves(&committed.certificate, &committed.block.header, &validators) {
+        if !same && !self.proves(&committed.certificate, &committed.block.header, &validators, needed) {
             return Err(Violation(format!("{site:?} commits a block at height {height} with an invalid certificate")));
         }
         let Some(known) = index(height).and_then(|at| self.blocks.get(at)) else {
@@ -131,8 +138,8 @@ impl Witness {
         Ok(false)
     }
 
-    /// Whether more than two thirds signed this header: by an arithmetic of its own, so that a fault in the ledger's is seen.
-    fn proves(&mut self, certificate: &Certificate, header: &Header, validators: &[SiteId]) -> bool {
+    /// Whether so many of these validators signed this header.
+    fn proves(&mut self, certificate: &Certificate, header: &Header, validators: &[SiteId], needed: usize) -> bool {
         let block = header.hash();
         let mut signers = BTreeSet::new();
         for (site, signature) in certificate.signatures.iter() {
@@ -148,8 +155,21 @@ impl Witness {
                 signers.insert(*site);
             }
         }
-        certificate.block == block && signers.len() > validators.len() * 2 / 3
+        certificate.block == block && signers.len() >= needed
     }
+}
+
+/// The sites that certify the block after a state, and how many of them must: by an arithmetic of its own, so that a fault in the
+/// ledger's is seen.
+fn signers(before: &State, committed: &Committed) -> (Vec<SiteId>, usize) {
+    if let Some(recovery) = recovery_in(&committed.block) {
+        return (recovery.plan.validators.to_vec(), recovery.plan.validators.len());
+    }
+    let validators = before.validators();
+    let operator = before.operator_of(&validators[0]);
+    let has_one_operator = operator.is_some() && validators.iter().all(|site| before.operator_of(site) == operator);
+    let twice = validators.len() * 2;
+    (validators.to_vec(), if has_one_operator && before.may_lower_quorum() { twice.div_ceil(3) } else { twice / 3 + 1 })
 }
 
 /// Where the block of a height is; none before the first.

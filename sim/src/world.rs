@@ -22,6 +22,8 @@ use crate::marks::{Mark, Marks};
 use crate::plan::{Dice, Faults, PATIENCE, Plan, Rollout};
 use crate::witness::Witness;
 
+mod alone;
+mod clocks;
 mod constraints;
 mod engines;
 mod failover;
@@ -30,16 +32,20 @@ mod found;
 mod groups;
 mod ledger;
 mod liars;
+mod lost_quorum;
+mod lost_sites;
 mod marking;
 mod neighbours;
 mod network;
 mod operators;
 mod outages;
+mod pending;
 mod process;
 mod promises;
 mod recoveries;
 mod revisions;
 mod rollout;
+mod seats;
 mod traffic;
 mod vehicle;
 mod warm;
@@ -116,6 +122,12 @@ enum Happening {
     Drive,
     /// A site completes something for a protected container, if its process is in this life.
     Completes(usize, u32, Box<failover::Pending>),
+    /// Once a second in a mesh whose sites work alone: its faults, and its operator's answers.
+    Operate,
+    /// A site loses its uplink and its power.
+    Blackout(usize),
+    /// A host is lost for good.
+    Destroy(usize),
 }
 
 /// A replica's message as it came off the wire, once for all who hear it.
@@ -235,6 +247,11 @@ pub struct World {
     promises: promises::Promises,
     last_outage: Time,
     entrusted: warm::Entrusted,
+    deployments: pending::Deployments,
+    lost_quorum: lost_quorum::LostQuorum,
+    lost_sites: lost_sites::LostSites,
+    /// The changes of validators that the mesh has made by itself.
+    seat_changes: u32,
     hasher: blake3::Hasher,
     trace: Option<Vec<String>>,
     summary: Summary,
@@ -277,6 +294,7 @@ impl World {
             return Err(Violation("the mesh was never upgraded".to_owned()));
         }
         self.check_heard()?;
+        self.check_alone()?;
         self.check_protected()?;
         self.check_promises()?;
         self.checker.settled(self.now, &self.hosts, &self.witness)
@@ -304,6 +322,7 @@ impl World {
             self.summary.events += 1;
             self.happen(happening)?;
             self.check_reachable()?;
+            self.check_stranded()?;
         }
         self.now = end;
         Ok(())
@@ -330,6 +349,7 @@ impl World {
                 self.tend_constraints(at)?;
                 self.tend_groups(at)?;
                 self.tend_revisions(at)?;
+                self.tend_alone(at)?;
                 let load = self.hosts[at].load();
                 self.step_site(at, site::Input::Load(load))
             }
@@ -359,10 +379,7 @@ impl World {
                 self.hosts[at].is_full = full;
                 Ok(())
             }
-            Happening::Clock(at, off) => {
-                self.hosts[at].jump = off;
-                Ok(())
-            }
+            Happening::Clock(at, off) => self.step_clock(at, off),
             Happening::Rebuild(at) => self.rebuild(at),
             Happening::Reclaim(offer) => self.reclaim(offer),
             Happening::Reform(change) => self.reform(change),
@@ -375,6 +392,12 @@ impl World {
             Happening::Install(at) => self.install(at),
             Happening::Amend => self.amend(),
             Happening::Completes(at, life, pending) => self.completes(at, life, *pending),
+            Happening::Operate => self.operate(),
+            Happening::Blackout(at) => self.black_out(at),
+            Happening::Destroy(at) => {
+                self.destroy(at);
+                Ok(())
+            }
             Happening::Drive => {
                 self.drive_vehicle();
                 Ok(())
@@ -470,6 +493,9 @@ impl Happening {
             Self::Summarised(at, announcement) => put(26, &[*at], &announcement.signature.0),
             Self::Drive => put(40, &[], &[]),
             Self::Completes(at, life, _) => put(41, &[*at], &life.to_le_bytes()),
+            Self::Operate => put(42, &[], &[]),
+            Self::Blackout(at) => put(43, &[*at], &[]),
+            Self::Destroy(at) => put(44, &[*at], &[]),
         }
     }
 }

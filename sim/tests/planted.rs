@@ -7,6 +7,7 @@ use godwit_protocol::Millis;
 use godwit_protocol::planted::{Bug, plant};
 use godwit_sim::byzantine::Behaviour;
 use godwit_sim::campaign::run;
+use godwit_sim::plan::ALONE_SEEDS;
 use godwit_sim::shrink::shrink;
 use godwit_sim::{Faults, Plan};
 use parking_lot::Mutex;
@@ -32,6 +33,7 @@ const fn known_seed(bug: Bug) -> u64 {
         Bug::QuorumOffByOne => 82,
         Bug::LeaseFromAnswer => 85,
         Bug::ActOnLostLedger => 96,
+        Bug::ReviveAfterYield => ALONE_SEEDS + 6,
         _ => 0,
     }
 }
@@ -58,6 +60,8 @@ fn every_planted_bug_is_caught() {
                 Plan { protected, sites: 4, active: Millis(40_000), ..Plan::new(seed, faults) }
             } else if bug == Bug::IgnoreConstraints {
                 Plan { liars: vec![(4, Behaviour::Trespasser)], ..Plan::new(seed, Faults::NONE) }
+            } else if bug == Bug::ReviveAfterYield {
+                Plan::drawn(seed)
             } else {
                 Plan { faults: if seed % 2 == 0 { Faults::ALL } else { Faults::drawn(seed) }, ..Plan::drawn(seed) }
             };

@@ -4,7 +4,7 @@ use godwit_protocol::Millis;
 use godwit_sim::byzantine::Behaviour;
 use godwit_sim::campaign::{Total, Until, campaign};
 use godwit_sim::marks::Mark;
-use godwit_sim::plan::{BOUNDED_SEEDS, Rollout};
+use godwit_sim::plan::{ALONE_SEEDS, BOUNDED_SEEDS, Rollout};
 use godwit_sim::world::Traffic;
 use godwit_sim::{Faults, Plan, Summary, World};
 
@@ -51,6 +51,27 @@ fn promises_hold_with_bounded_neighbourhoods() {
     let liars: Vec<_> = [0, 4, 5, 6].map(|site| (site, Behaviour::LyingNeighbour)).into();
     let total = all(BOUNDED_SEEDS, 2, |seed| Plan { sites: 10, liars: liars.clone(), ..Plan::new(seed, Faults::NONE) });
     assert!(total.received > 5, "{total:?}");
+}
+
+#[test]
+fn no_container_runs_twice_while_sites_work_alone_pass_seats_on_and_recover() {
+    let total = all(ALONE_SEEDS, 8, Plan::drawn);
+    let common = [
+        Mark::RevivedAlone,
+        Mark::RevivalWaits,
+        Mark::OfferRenounced,
+        Mark::ChangedAlone,
+        Mark::PendingRenamed,
+        Mark::PendingReaddressed,
+        Mark::SeatPassed,
+        Mark::TwoThirdsDecide,
+        Mark::QuorumRecovered,
+        Mark::ClockCorrected,
+        Mark::TimeSetBack,
+    ];
+    for mark in common {
+        assert!(total.marks.count(mark) > 0, "{} was never reached", mark.name());
+    }
 }
 
 #[test]
@@ -171,6 +192,11 @@ fn the_same_seed_gives_the_same_events() {
 #[test]
 fn a_removal_and_a_demotion_of_one_site_do_not_undo_each_other_for_ever() {
     all(BOUNDED_SEEDS + 171, 1, Plan::drawn);
+}
+
+#[test]
+fn a_bid_is_judged_without_the_room_that_its_step_reserves_for_a_requested_one() {
+    all(BOUNDED_SEEDS + 1_408, 1, Plan::drawn);
 }
 
 #[test]

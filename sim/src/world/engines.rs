@@ -121,12 +121,13 @@ impl World {
     }
 
     /// Whether what a copy lacks is gone for good: its source's host is lost, or lies and yielded a state that it does not
-    /// keep. An operator gives it up.
+    /// keep, or has lost its power. An operator gives it up.
     fn has_lost(&self, source: usize, container: &ContainerId, copy: Option<Copy>) -> bool {
         let host = &self.hosts[source];
         let keeps =
             |lacks| matches!(host.engine.copies.get(container), Some(Copy::Frozen { root, .. }) if *root == lacks);
-        host.is_lost || (host.lies && copy.as_ref().and_then(Copy::lacks).is_some_and(|lacks| !keeps(lacks)))
+        let may_lack = host.lies || self.plan.works_alone();
+        host.is_lost || (may_lack && copy.as_ref().and_then(Copy::lacks).is_some_and(|lacks| !keeps(lacks)))
     }
 
     /// From where a task pulls.

@@ -47,6 +47,7 @@ impl World {
         let now = self.hosts[at].clocks(self.now);
         let process = self.hosts[at].process.as_mut().filter(|process| self.plan.protected && process.brain.is_awake());
         let Some(process) = process else { return Ok(()) };
+        process.failover.set_pledged(process.replica.is_pledged());
         for effect in process.failover.step(now, process.replica.state(), &mut process.brain, input) {
             // Most effects are heartbeats: a crash at each would leave no process alive for long.
             let writes = matches!(effect, Effect::KeepLongestLease(_) | Effect::KeepVerdict(_));
@@ -225,7 +226,7 @@ impl World {
                 exited.push(*id);
             }
         }
-        unprotected.retain(|(id, _)| !self.awaits_follower(id));
+        unprotected.retain(|(id, _)| !self.awaits_follower(id) && !super::pending::is_deployed(id));
         for container in rebooted {
             self.failover(at, Input::Rebooted { container, are_copies_stale: false })?;
         }

@@ -1,5 +1,6 @@
 //! Generates client activity and random faults, once per simulated second.
 
+use godwit_ledger::block::Height;
 use godwit_protocol::bounded::List;
 use godwit_protocol::report::{Report, Signal};
 use godwit_protocol::site::OperatorCommand;
@@ -121,11 +122,17 @@ impl World {
             return;
         }
         self.mark(Mark::HostLost);
+        self.destroy(at);
+    }
+
+    pub(super) fn destroy(&mut self, at: usize) {
         self.say(|| format!("         site {at} is lost for good"));
         let host = &mut self.hosts[at];
         host.is_lost = true;
         host.engine = crate::engine::Engine::default();
-        host.disk = crate::disk::Disk { height: host.disk.height, ..crate::disk::Disk::default() };
+        // A recovery may drop the blocks that it had.
+        let height = if self.plan.works_alone() { Height(0) } else { host.disk.height };
+        host.disk = crate::disk::Disk { height, ..crate::disk::Disk::default() };
         if host.process.take().is_some() {
             self.links.forget(at);
             for other in self.others(at) {
@@ -137,7 +144,9 @@ impl World {
     fn may_lose(&self, site: &Option<godwit_protocol::SiteId>) -> bool {
         let Some(at) = site.and_then(|site| self.place(&site)) else { return false };
         let lost = self.hosts.iter().filter(|host| host.is_lost).count();
-        self.hosts[at].is_sound() && lost == 0 && !self.is_one_forgetful() && self.bears_loss_of(at)
+        // A mesh that passes its seats on survives one loss after another.
+        let is_early = if self.plan.works_alone() { lost + 2 < self.hosts.len() } else { lost == 0 };
+        self.hosts[at].is_sound() && is_early && !self.is_one_forgetful() && self.bears_loss_of(at)
     }
 
     /// How many of these sites lie or are lost.

@@ -2,6 +2,7 @@
 
 use ed25519_dalek::SigningKey;
 use godwit_ledger::genesis::{Genesis, MAX_FOUNDERS, VersionedGenesis};
+use godwit_ledger::recover::Accepted;
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::container::{Image, Kind, Mode, Profile};
 use godwit_protocol::record::membership::{Change, Member, Role};
@@ -60,18 +61,20 @@ impl World {
         for host in hosts.iter_mut().filter(|_| plan.protected && plan.faults != Faults::NONE) {
             host.protection.drift = dice.below(41).cast_signed() - 20;
         }
+        let founders = if plan.works_alone() { 1 } else { plan.validators };
         let body = Genesis {
             name: Text::clipped("simulated"),
             founded: FOUNDED,
             network: Address([10, 77, 0, 0].into()),
             prefix: 16,
             clock_bound_ms: CLOCK_BOUND.0,
-            members: List::first(hosts.iter().enumerate().map(|(at, host)| member(host, at < plan.validators))),
+            members: List::first(hosts.iter().enumerate().map(|(at, host)| member(host, at < founders))),
         };
         let rules = if plan.rollout() == Rollout::Newest { NEWEST_RULES } else { FIRST_RULES };
         let genesis = VersionedGenesis { rules, body };
         let mut world = Self {
-            faults: plan.faults,
+            // The seats of such a mesh are its own, and its operator's mandates name keys.
+            faults: if plan.works_alone() { Faults { change: 0, rotate: 0, ..plan.faults } } else { plan.faults },
             dice,
             now: FOUNDED,
             until: FOUNDED.after(plan.active),
@@ -97,6 +100,10 @@ impl World {
             promises: super::promises::Promises::default(),
             last_outage: FOUNDED,
             entrusted: super::warm::Entrusted::default(),
+            deployments: super::pending::Deployments::default(),
+            lost_quorum: super::lost_quorum::LostQuorum::default(),
+            lost_sites: super::lost_sites::LostSites::default(),
+            seat_changes: 0,
             hasher: blake3::Hasher::new(),
             trace: with_trace.then(Vec::new),
             summary: Summary { seed: plan.seed, ..Summary::default() },
@@ -138,6 +145,11 @@ impl World {
             self.put(Millis(10), Happening::Register(at, Box::new(register)));
         }
         self.put(Millis(1_000), Happening::Fate);
+        if self.plan.works_alone() {
+            let operator = key(b"operator", 0).verifying_key().into();
+            self.hosts.iter_mut().for_each(|host| host.alone.accepted = Accepted::new([], [operator]));
+            self.put(Millis(1_000), Happening::Operate);
+        }
     }
 
     /// Everything that went wrong is made whole, and nobody wants anything any more. Who lies goes on lying.
@@ -196,7 +208,13 @@ pub(super) fn member(host: &Host, votes: bool) -> Member {
 /// In turn.
 const MODES: [Mode; 4] = [Mode::StopAndCopy, Mode::PostCopy, Mode::PreCopy, Mode::Hybrid];
 
-fn register(container: ContainerId, kind: Kind, mode: Mode, address: Address, max_delay_ms: Millis) -> Register {
+pub(super) fn register(
+    container: ContainerId,
+    kind: Kind,
+    mode: Mode,
+    address: Address,
+    max_delay_ms: Millis,
+) -> Register {
     let (cpu, memory) = (CONTAINER_CPU, CONTAINER_MEMORY);
     Register {
         container,

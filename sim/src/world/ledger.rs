@@ -24,7 +24,8 @@ const OLD: Millis = Millis(5_000);
 
 impl World {
     pub(super) fn register(&mut self, at: usize, register: Box<Register>) -> Result<(), Violation> {
-        if self.witness.state().container(&register.container).is_some() {
+        let was_abandoned = self.plan.works_alone() && self.checker.has_known(register.container);
+        if self.witness.state().container(&register.container).is_some() || was_abandoned {
             return Ok(());
         }
         let group = self.led_group(&register.container);
@@ -71,6 +72,10 @@ impl World {
     }
 
     pub(super) fn heard(&mut self, from: usize, at: usize, sent: Arc<Sent>) -> Result<(), Violation> {
+        // A lost site's last messages may carry blocks that a recovery has dropped.
+        if self.plan.works_alone() && self.hosts[from].is_lost {
+            return Ok(());
+        }
         // What comes shows that there is a connection; what comes after its end is lost with it.
         if !self.links.believes(at, from) {
             self.notice(at, from)?;
@@ -276,8 +281,10 @@ impl World {
             let before = self.hosts[at].disk.height;
             return Err(Violation(format!("site {at} commits block {height} on block {before}")));
         }
+        self.follow_recovery(at, &commit)?;
         if self.witness.commit(self.hosts[at].id, &commit)? {
             self.mark_commit(&commit);
+            self.check_alone_commit(&commit)?;
             self.check_takeovers(&commit)?;
             self.check_groups(&commit)?;
             self.check_revisions(&commit)?;

@@ -86,6 +86,10 @@ impl World {
     /// Whether the mesh goes on with these validators, whatever its faulty sites do, and one more that would be lost.
     fn bears(&self, validators: &[SiteId], lost: Option<usize>) -> bool {
         let more = lost.is_some_and(|lost| validators.iter().any(|site| self.hosts[lost].is_known_as(*site)));
+        if self.plan.works_alone() {
+            let spare = self.witness.state().quorum().spare();
+            return !self.lost_quorum.is_under_way() && self.faulty_among(validators) + usize::from(more) <= spare;
+        }
         validators.len() >= FEWEST && self.faulty_among(validators) + usize::from(more) <= tolerated(validators.len())
     }
 

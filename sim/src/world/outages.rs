@@ -206,7 +206,8 @@ impl World {
     pub(super) fn is_leftover(&self, at: usize, container: &ContainerId) -> bool {
         let host = &self.hosts[at];
         let owner = self.witness.state().container(container).map(|known| known.owner);
-        host.protection.fences.contains_key(container) && owner.is_some_and(|owner| !host.is_known_as(owner))
+        let is_taken = owner.is_some_and(|owner| !host.is_known_as(owner));
+        (host.protection.fences.contains_key(container) && is_taken) || host.alone.written_off.contains(container)
     }
 
     /// A takeover commits only after the lease of an honest owner has ended: a site that renews in time loses nothing.

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use godwit_ledger::replica;
+use godwit_ledger::replica::{self, Replica};
 use godwit_protocol::effect::{Effect, What};
 use godwit_protocol::handoff::direct::DirectMessage;
 use godwit_protocol::handoff::{Action, JournalEntry};
@@ -12,6 +12,7 @@ use super::neighbours::Near;
 use super::{Happening, Step, World};
 use crate::check::{Checker, Violation, one_copy};
 use crate::engine::Asked;
+use crate::host::Host;
 use crate::marks::Mark;
 
 /// How many times as likely a process dies right after a promise: between the promise and what follows from it most can go
@@ -81,6 +82,9 @@ impl World {
         {
             return Ok(());
         }
+        if self.plan.works_alone() && !self.are_clocks_right() {
+            return Ok(());
+        }
         if !self.hosts[at].binding().is_empty() {
             self.mark(Mark::Rebuilt);
         }
@@ -95,7 +99,10 @@ impl World {
 
     /// Whether a site's ledger was lost and no block was built since by which it could vote again.
     pub(super) fn is_one_forgetful(&self) -> bool {
-        self.hosts.iter().any(|host| host.has_forgotten(self.witness.state()))
+        let is_forgetful = |host: &Host| {
+            if self.plan.works_alone() { host.disk.forgot.is_some() } else { host.has_forgotten(self.witness.state()) }
+        };
+        self.hosts.iter().any(is_forgetful)
     }
 
     /// The process dies.
@@ -153,9 +160,10 @@ impl World {
         Ok(())
     }
 
-    /// Recovers the site state machine as soon as the replica is current.
-    fn wake(&mut self, at: usize, queue: &mut VecDeque<Step>) -> Result<(), Violation> {
-        let effects = self.hosts[at].wake(self.now);
+    /// Recovers the site state machine as soon as the replica is current, or the site is alone.
+    pub(super) fn wake(&mut self, at: usize, queue: &mut VecDeque<Step>) -> Result<(), Violation> {
+        let ready = if self.is_alone(at) { Replica::has_its_past } else { Replica::is_current };
+        let effects = self.hosts[at].wake_if(self.now, ready);
         self.obey(at, effects, queue)
     }
 
@@ -179,7 +187,12 @@ impl World {
     }
 
     /// Performs the site state machine's effects, in order.
-    fn obey(&mut self, at: usize, effects: Vec<Effect>, queue: &mut VecDeque<Step>) -> Result<(), Violation> {
+    pub(super) fn obey(
+        &mut self,
+        at: usize,
+        effects: Vec<Effect>,
+        queue: &mut VecDeque<Step>,
+    ) -> Result<(), Violation> {
         let bid_on = |effect: &Effect| match effect {
             Effect::Journal(JournalEntry::Bid { container, .. }) => Some(*container),
             _ => None,
@@ -215,6 +228,7 @@ impl World {
         match effect {
             Effect::Journal(promise) => {
                 self.check_arrival(at, &promise)?;
+                self.after_journal(at, &promise)?;
                 self.hosts[at].disk.journal.push(promise);
             }
             Effect::Append(message) => {

@@ -86,7 +86,8 @@ impl World {
             self.mark(Mark::EvictedRunning);
         }
         let has_memory = matches!(copy, Some(Copy::Running { .. } | Copy::Frozen { .. }));
-        if has_memory { self.check_eviction(at, container) } else { Ok(()) }
+        let was_written_off = self.hosts[at].alone.written_off.remove(&container);
+        if has_memory && !was_written_off { self.check_eviction(at, container) } else { Ok(()) }
     }
 
     /// The work that a host does before a handoff's task.

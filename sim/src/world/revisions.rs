@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use godwit_ledger::failover::{CopyOrder, RecoveryOrder};
 use godwit_ledger::replica::Commit;
+use godwit_ledger::state::State;
 use godwit_protocol::bounded::Text;
 use godwit_protocol::record::revision::{FIRST_REVISION, RevisionChange, RevisionOutcome};
 use godwit_protocol::{ContainerId, Event, Millis, Signed};
@@ -21,10 +22,18 @@ pub(super) struct Revisions {
     on_trial: BTreeSet<ContainerId>,
 }
 
+impl Revisions {
+    /// The revisions of a state to which a recovery has returned.
+    pub fn of(state: &State) -> Self {
+        let in_force = state.containers().map(|(id, _)| (*id, state.revision(id)));
+        Self { in_force: in_force.filter(|(_, number)| *number != FIRST_REVISION).collect(), on_trial: state.trials() }
+    }
+}
+
 impl World {
     /// Runs each second, in half of the runs: a site begins and ends trials of its containers, whether or not they are moving.
     pub(super) fn tend_revisions(&mut self, at: usize) -> Result<(), Violation> {
-        if self.plan.seed % 1_000 < 500 {
+        if self.plan.seed % 1_000 < 500 || self.plan.works_alone() {
             return Ok(());
         }
         let (state, site) = (self.witness.state().clone(), self.hosts[at].id);
