@@ -196,7 +196,8 @@ fn a_container_is_in_doubt_if_a_site_that_did_not_sign_may_have_got_it() {
     awarded.awarded(1);
     let mut suspected = protected_at(4);
     suspected.say(1, FailoverChange::Suspect { site: site(0) }.into());
-    let cases: [(&str, Mesh, &[u8], &[u8], bool); 7] = [
+    type Sites<'a> = &'a [u8];
+    let cases: [(_, _, Sites<'_>, Sites<'_>, _); 7] = [
         ("no `Ready` allows a freeze", awarded, &[1, 2, 3], &[0], false),
         ("the winner is lost", readied().0, &[1, 2, 3], &[0], true),
         ("the winner signs", readied().0, &[2, 3], &[0, 1], false),

@@ -196,7 +196,7 @@ fn a_deferred_arrival_keeps_its_room() {
     bench.site.defer_arrivals();
     restart(&mut bench, Some(open(1, ME, Stage::Received)), &[]);
     bench.loaded(1, &[8]);
-    assert_eq!(bench.site.capacity(bench.now).map(|capacity| capacity.memory.reserved), Some(Bytes(GIB)));
+    assert_eq!(bench.site.capacity(bench.now).map(|capacity| capacity.memory.reserved), Some(Bytes(2 * GIB)));
 }
 
 #[test]
