@@ -63,7 +63,7 @@ fn cut_off_and_back(mesh: &Mesh) -> Result<()> {
     says(shop, &apply("new", 3), "shop-db revised s2")?;
     says(shop, "godwit rollback shop-db", "")?;
     says(shop, &deploy("till", &format!("--ip {address} --volume cash:/cash")), "")?;
-    says(shop, "godwit exec till -- sh -c 'echo 42 >/cash/x'; godwit ps", "pending")?;
+    says(shop, "godwit exec till -- sh -c 'echo 42 >/cash/x; echo 43 >/x'; godwit ps", "pending")?;
     says(shop, "! godwit migrate till", "a move needs the ledger, and this site hears no quorum")?;
     says(shop, &format!("! {}", deploy("pinned", "--pin")), "a container with constraints needs the ledger")?;
     says(first, &deploy("till", &format!("--ip {address}")), "")?;
@@ -96,10 +96,10 @@ fn cut_off_and_back(mesh: &Mesh) -> Result<()> {
     ensure!(first.container("shop-db")?.container == db.container && first.container("till")?.local);
     shop.complains(&format!("its container is called {}", renamed.name))?;
     shop.complains(&format!("restarted with {}", renamed.address))?;
-    says(first, &format!("godwit exec {till} cat /cash/x /proc/net/fib_trie"), "42 ")?;
+    says(first, &format!("godwit exec {till} cat /cash/x /x"), "42 43")?;
     says(first, &format!("godwit exec {till} cat /proc/net/fib_trie"), &renamed.address)?;
     says(first, "godwit log", "while cut off")?;
-    says(first, "godwit audit", "")?;
+    says(first, "godwit audit --live", "audit: OK")?;
     says(first, "godwit migrate shop-db --wait; godwit exec shop-db cat /data/x", "kept").map(drop)
 }
 
@@ -112,7 +112,7 @@ fn the_second_of_two_sites_recovers_and_the_first_is_shut_out_when_it_returns() 
     let car = Vehicle::enroll(&mesh, "car")?;
     mesh.deploy(&first, &first, &Load::new("db", 8))?;
     let (cam, workload) = mesh.deploy(&second, &second, &Load::new("cam", 8))?;
-    second.say(&["client", "bind", "cam", "car"])?;
+    second.say(&["update", "cam", "--client", "car"])?;
     let memory = workload.remember()?;
     car.start_client()?;
     car.hand_over("s2", &[])?;
@@ -131,8 +131,8 @@ fn the_second_of_two_sites_recovers_and_the_first_is_shut_out_when_it_returns() 
     mesh.until("the workload answers with its memory", LONG, |_| workload.check(&memory))?;
     ensure!(mesh.node(2).container("cam")?.container == cam.container);
 
-    says(&second, "! godwit audit", &format!("is a recovery, which no quorum vouches for; its hash is {hash}"))?;
-    says(mesh.node(2), &format!("godwit audit --accept-recovery {hash}"), "was accepted without a quorum")?;
+    says(&second, "! godwit audit --live", &format!("is a recovery, which no quorum vouches for; its hash is {hash}"))?;
+    says(mesh.node(2), &format!("godwit audit --live --accept-recovery {hash}"), "was accepted without a quorum")?;
     mesh.until("the vehicle names the recovery", LONG, |_| {
         ensure!(car.status()?["recovery"]["block"] == hash, "{}", car.status()?);
         Ok(())

@@ -62,5 +62,5 @@ fn a_block_that_is_dated_a_day_ahead_is_named_and_its_time_is_set_back() -> Resu
     node.say(&["mesh", "set-time-back"]).map_err(|why| mesh.explained(why))?;
     mesh.deploy(node, node, &Load::new("cam", 8))?;
     node.say(&["health"])?;
-    node.site().shell("godwit audit").map(drop)
+    node.site().shell("godwit audit --live").map(drop)
 }

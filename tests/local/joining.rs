@@ -96,17 +96,13 @@ fn one_operator_changes_the_mesh_with_one_command_and_sites_join_after_the_found
     mesh.nodes.remove(0);
     ensure!(founder.status().is_err(), "the founder still runs");
 
-    // Without the operator key, the validators' admins approve.
+    // Without the operator key, the admins of two of the three validators approve.
     let (late, token) = (node(&dir, "late")?, invite(mesh.node(1), &["--role", "observer"])?);
     let mut joining = command(&late, &["join", &token], &settings)?;
     let joining = std::thread::spawn(move || run(&mut joining));
-    for validator in &mesh.nodes {
-        if validator.ask::<Value>(&["status"])?["role"] == "validator"
-            && validator.status()?.members == 4
-            && !joining.is_finished()
-        {
-            validator.post(&format!("/v1/proposals/{}/approve", pending(&mesh, validator)?), "")?;
-        }
+    let is_validator = |node: &&Node| node.ask::<Value>(&["status"]).is_ok_and(|status| status["role"] == "validator");
+    for validator in mesh.nodes.iter().filter(is_validator).take(2) {
+        validator.post(&format!("/v1/proposals/{}/approve", pending(&mesh, validator)?), "")?;
     }
     joining.join().ok().context("a panic")??;
     mesh.add(late)?;

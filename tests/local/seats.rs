@@ -132,7 +132,7 @@ fn a_sole_validator_with_an_empty_data_directory_abstains_until_it_recovers() ->
         sole.complains("godwit recover")
     })?;
     ensure!(sole.ask::<Value>(&["recover"])?["signed_by_operator"] == true);
-    sole.say(&["mesh", "set", "policy=latency"])?;
+    sole.say(&["mesh", "set", "policy=balance"])?;
     mesh.until("the member follows by the operator's signature", LONG, |mesh| {
         ensure!(mesh.agree(&mesh.nodes)?.height > before.height + 1 && !sole.abstains()?, "no block has followed");
         Ok(())

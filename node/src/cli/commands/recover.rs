@@ -86,7 +86,7 @@ fn text(view: &RecoveryView) -> String {
         lines.push(format!("run as root at {}: godwit recover --accept {}", list(&must_accept), view.plan));
     }
     if let Some(block) = view.block {
-        lines.push(format!("auditors need: godwit audit --accept-recovery {block}"));
+        lines.push(format!("auditors need: godwit audit --live --accept-recovery {block}"));
         lines.extend(
             (!view.signed_by_operator).then(|| format!("each vehicle needs: godwit-client accept-recovery {block}")),
         );

@@ -85,7 +85,7 @@ impl Governance {
         for (site, answer) in self.ask_each(&asked, &step).await {
             match answer {
                 Answer::Surveyed(survey) => {
-                    drop(surveys.insert(site, Survey { accepts: survey.accepts || site == self.me(), ..survey }))
+                    surveys.insert(site, Survey { accepts: survey.accepts || site == self.me(), ..survey });
                 }
                 answer if plan.validators.contains(&site) => {
                     let remedy = "every surviving validator takes part: bring it back, or name it with `--lost`";

@@ -207,7 +207,7 @@ pub(super) async fn rename(from: &Path, to: &Path) -> Result<(), ErrorKind> {
     .await
 }
 
-fn copy(from: &Path, to: &Path) -> Result<(), ErrorKind> {
+pub(super) fn copy(from: &Path, to: &Path) -> Result<(), ErrorKind> {
     let disk = to.parent().unwrap_or(to);
     let (needed, free) = (tree_size(from), free_bytes(disk)?);
     if free < needed {

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! `Install` changes limits in place. For anything else it sets the stopped container aside with its writable layer, creates the
-//! new one, and passes it the volumes and the log. The site stops and starts the processes between these steps.
+//! new one, and passes it the volumes and the log. One that only gets another address also gets a copy of the layer. The site stops and starts the processes between these steps.
 //!
 //! Invariant: the engine lists at most one of the two containers, and one that is set aside never runs.
 
@@ -20,7 +20,7 @@ use godwit_protocol::{ContainerId, ImageId};
 use tokio::sync::Mutex;
 use tracing::info;
 
-use super::kept_volumes::rename;
+use super::kept_volumes::{copy, rename};
 use super::{Containers, config_files};
 use crate::runtime::blocking::{QUICK, TRANSFER, on_thread, within};
 use crate::runtime::disk::{read_json, remove_tree, sync, write_json_synced};
@@ -139,6 +139,8 @@ impl<E: Engine> Containers<E> {
         let container = spec.deploy.container;
         let (old, kept_files) = (self.expect(container).await?, self.update_journal(container).files());
         let State::Ended { code } = old.state else { return Err(ErrorKind::StillRunning) };
+        let keeps_layer = old.spec()?.deploy.address != spec.deploy.address;
+        let old_layer = if keeps_layer { self.stopped_layer(container).await? } else { None };
         // The files come first: their new place tells `undo` that the engine may have been changed.
         let files = self.config.files_dir(container);
         fs::create_dir_all(&files)
@@ -151,11 +153,27 @@ impl<E: Engine> Containers<E> {
         info!(%container, "update: the new revision is created");
         let previous = self.engine.find_aside(container).await?.unwrap_or(old);
         self.inherit(container, &mut entry, &previous, &id).await?;
+        // An engine may have moved the old layer with its container.
+        if let Some(from) = previous.upper().or(old_layer).filter(|_| keeps_layer)
+            && let Some(to) = self.stopped_layer(container).await?
+        {
+            on_thread(move || copy(&from, &to)).await?;
+        }
         if !entry.intent.revives {
             self.note_member_layer(spec).await?;
         }
         self.set_stopped_flag(container, code)?;
         self.republish_shared(&spec.deploy).await
+    }
+
+    /// The directory of the writable layer of a container that does not run.
+    async fn stopped_layer(&self, container: ContainerId) -> Result<Option<PathBuf>, ErrorKind> {
+        let pending = self.locate_upper(container).await?;
+        let upper = self.expect(container).await.map(|found| found.upper());
+        if let Some(pending) = pending {
+            self.cancel_start(container, &pending).await;
+        }
+        upper
     }
 
     /// Has our OCI runtime note the layer of a member that may move with its group before it has run.
