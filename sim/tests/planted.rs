@@ -23,16 +23,15 @@ const MAX_SEEDS: usize = 2_000;
 const fn known_seed(bug: Bug) -> u64 {
     match bug {
         Bug::ApproveWithoutWaiting | Bug::IgnoreConstraints => 1,
-        Bug::ResumeWithoutAbort | Bug::ClockOfReproposals => 4,
         Bug::CrashThaws => 5,
-        Bug::DoneBeforeFilled => 6,
-        Bug::EvictEarly => 10,
-        Bug::ForgetGrants => 11,
-        Bug::StaleYield => 27,
-        Bug::TakeoverAfterAlive => 65,
-        Bug::QuorumOffByOne => 82,
-        Bug::LeaseFromAnswer => 85,
+        Bug::ResumeWithoutAbort | Bug::ClockOfReproposals | Bug::DoneBeforeFilled => 6,
+        Bug::EvictEarly => 23,
+        Bug::StaleYield => 30,
+        Bug::ForgetGrants => 42,
+        Bug::LeaseFromAnswer => 95,
         Bug::ActOnLostLedger => 96,
+        Bug::TakeoverAfterAlive => 107,
+        Bug::QuorumOffByOne => 143,
         Bug::ReviveAfterYield => ALONE_SEEDS + 6,
         _ => 0,
     }

@@ -30,7 +30,8 @@ fn a_container_that_has_never_moved_resumes_with_its_memory_after_a_loss_of_powe
     // The first site was no centre: the other two deploy and move.
     let rest = Mesh { nodes: mesh.others(owner) };
     rest.deploy(mesh.node(2), gateway, &Load::new("cam", 8))?;
-    rest.moves("cam", "s2", "s3")?;
+    rest.moves_and_settles("cam", "s2", "s3")?;
+    gateway.say(&["rm", "--force", "cam"])?;
 
     owner.power_on()?;
     mesh.until("the former owner is back", LONG, |mesh| mesh.agree(&mesh.nodes))?;

@@ -44,7 +44,11 @@ fn a_cloned_disk_stays_offline_and_the_original_is_found_at_a_new_address() -> R
     mesh.until("the peer has stored the new address", LONG, |_| {
         peer.site().shell("grep -q 10.99.0.33 /var/lib/godwit/addresses.json")
     })?;
-    mesh.until("all are connected", LONG, |mesh| mesh.agree(&mesh.nodes))?;
+    // A connection to the former address counts until its ping fails.
+    mesh.until("both peers reach it", LONG, |mesh| {
+        mesh.others(original).iter().try_for_each(|other| other.show(&["logs", "cam"]).map(drop))?;
+        mesh.agree(&mesh.nodes)
+    })?;
     mesh.moves("cam", "s3", "s2")?;
     mesh.until("the workload answers with its memory", LONG, |_| workload.check(&before))
 }

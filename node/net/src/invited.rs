@@ -68,6 +68,12 @@ impl Endpoint {
         self.0.peers.set_invitations(keys);
     }
 
+    /// The members that accept a connection and do not identify themselves on it, as they would to an outsider.
+    #[must_use]
+    pub fn unidentified(&self) -> Vec<SiteId> {
+        self.0.peers.unidentified()
+    }
+
     /// Opens a `join` stream under this site's own key, to a member that may no longer take it for one.
     ///
     /// # Errors

@@ -114,6 +114,8 @@ struct Pages {
     /// This site's own present addresses.
     present: Vec<Multiaddr>,
     connected: HashMap<PeerId, Way>,
+    /// The peers with an open connection, also those that have not said which mesh they are of.
+    linked: HashSet<PeerId>,
     /// From which IPv4 addresses each member is connected, or was last: its kernel goes on forwarding while it is away.
     reached: HashMap<PeerId, Vec<Ipv4Addr>>,
     /// By whom members are relayed that cannot be dialled, as they say.
@@ -386,6 +388,22 @@ impl PeerTable {
     #[must_use]
     pub fn way(&self, peer: &PeerId) -> Option<Way> {
         self.read().connected.get(peer).copied()
+    }
+
+    pub(crate) fn set_linked(&self, peer: PeerId, is_linked: bool) {
+        let linked = &mut self.write().linked;
+        if is_linked {
+            linked.insert(peer);
+        } else {
+            linked.remove(&peer);
+        }
+    }
+
+    /// The members that have an open connection, and have not identified themselves on it.
+    pub(crate) fn unidentified(&self) -> Vec<SiteId> {
+        let pages = self.read();
+        let peers = pages.linked.iter().filter(|peer| !pages.connected.contains_key(peer));
+        peers.filter_map(|peer| Some(pages.members.get(peer)?.0)).collect()
     }
 
     /// Notes at which addresses a peer is connected now, and whether through a relay. There it is at none: whoever

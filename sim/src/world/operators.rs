@@ -142,12 +142,15 @@ impl World {
         self.submit_as_validator(Message::Membership(Membership { proposal, approvals }))
     }
 
-    /// An archive waits for a block that nobody keeps any more: its operator lets it keep fewer.
+    /// An archive waits for a block that no site on its side of a wall keeps any more: its operator lets it keep fewer.
     pub(super) fn look_after_archives(&mut self) -> Result<(), Violation> {
         for at in 0..self.hosts.len() {
             let next = self.hosts[at].disk.height.next();
             let waits = self.hosts[at].retain.is_none() && next <= self.witness.height();
-            if waits && !self.hosts.iter().any(|host| host.keeps(next)) {
+            let serves = |other: usize| {
+                self.hosts[other].keeps(next) && self.links.is_behind_wall(other) == self.links.is_behind_wall(at)
+            };
+            if waits && !(0..self.hosts.len()).any(serves) {
                 self.hosts[at].retain = Some(RETAINED);
                 if self.hosts[at].is_up() {
                     self.restart(at)?;

@@ -79,6 +79,7 @@ impl Task {
             .or_default()
             .connections
             .insert(id, Connection { remote, relay, since: Instant::now(), observed: None });
+        self.peers.set_linked(peer, true);
         self.note_reached(&peer);
     }
 
@@ -198,6 +199,7 @@ impl Task {
         }
         self.state.redial.failed(&Target::Relayed(peer), now, jitter());
         self.peers.usage().closed(&peer);
+        self.peers.set_linked(peer, false);
         let announced = self.state.peers.remove(&peer).is_some_and(|state| state.announced.is_some());
         if announced {
             self.metrics.peers.dec();

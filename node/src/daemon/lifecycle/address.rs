@@ -92,7 +92,7 @@ mod tests {
             assert!(genesis.admits(address));
             assert!(taken.insert(address), "{address} was given twice");
         }
-        let at = |offset| Address((genesis.network.0.to_bits() + offset).into());
+        let at = |offset: u32| Address((genesis.network.0.to_bits() + offset).into());
         assert_eq!(taken.len(), (0..256).filter(|offset| genesis.admits(at(*offset))).count());
     }
 }

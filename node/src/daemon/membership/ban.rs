@@ -1,6 +1,6 @@
 //! Tells a validator that a recovery has banned why the other sites shut it out.
 //!
-//! The members admit a banned key only as they do an invitation's. Its site asks each member that is connected and says nothing.
+//! The members admit a banned key only as they do an invitation's. Its site asks those that accept a connection and say nothing.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,7 +15,6 @@ use godwit_protocol::SiteId;
 use tracing::error;
 
 use super::{Governance, wire};
-use crate::clock::now;
 use crate::daemon::loop_core::LoopCore;
 
 const POLL: Duration = Duration::from_secs(2);
@@ -34,7 +33,8 @@ impl Governance {
         let (mut before, mut ban) = (BTreeSet::new(), None);
         loop {
             tokio::time::sleep(POLL).await;
-            let mute = self.validator.0.core(|core| mute_members(core)).await.unwrap_or_default();
+            let is_validator = self.context.ledger.borrow().validators().contains(&self.me());
+            let mute: BTreeSet<SiteId> = self.context.net.unidentified().into_iter().filter(|_| is_validator).collect();
             for site in mute.intersection(&before).take(if ban.is_none() { ASKED_MAX } else { 0 }) {
                 ban = ban.or(self.ask_for_ban(*site).await.map(|link| (*site, link)));
             }
@@ -52,17 +52,6 @@ impl Governance {
         let chain: Option<ValidatorChain> = wire::ask(&mut stream, wire::ADMISSION_MAX, &()).await.ok()?;
         ban_in(&chain?, &self.state(), &self.me())
     }
-}
-
-/// The connected members that this validator does not hear.
-fn mute_members(core: &LoopCore) -> BTreeSet<SiteId> {
-    let (state, at) = (core.ledger.committed(), Instant::now());
-    let mut connected =
-        if state.validators().contains(&core.context.me) { core.context.net.connected() } else { Vec::new() };
-    connected.retain(|site| {
-        state.member(site).is_some() && !core.contact.hears(site, at) && !core.site.is_heard(now(), site)
-    });
-    connected.into_iter().collect()
 }
 
 /// The recovery that bans a site, if the chain is a valid one of its mesh.
