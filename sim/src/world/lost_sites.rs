@@ -36,6 +36,10 @@ impl World {
         self.destroy(at);
         self.hosts[at].engine.copies = engine.copies;
         self.lost_sites.stranded.push(at);
+        // The recovery may drop an `Abandon` of a live site, whose copy then counts again, and this one does not.
+        let survivors = self.hosts.iter().filter(|host| host.is_sound());
+        let abandoned: Vec<ContainerId> = survivors.flat_map(|host| &host.alone.written_off).copied().collect();
+        self.hosts[at].alone.written_off.extend(abandoned);
     }
 
     /// Runs each second: the operator reclaims what a recovery has left in doubt, and abandons sites that do not answer.
