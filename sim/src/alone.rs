@@ -34,4 +34,6 @@ pub(crate) struct Memory {
     pub silence: BTreeMap<SiteId, Millis>,
     /// Before this time it does not submit its oldest pending change again.
     pub submits: Time,
+    /// The time at which the registrations of the process before have expired.
+    pub registrations_expire: Option<Time>,
 }

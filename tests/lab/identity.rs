@@ -46,7 +46,7 @@ fn a_cloned_disk_stays_offline_and_the_original_is_found_at_a_new_address() -> R
     })?;
     // A connection to the former address counts until its ping fails.
     mesh.until("both peers reach it", LONG, |mesh| {
-        mesh.others(original).iter().try_for_each(|other| other.show(&["logs", "cam"]).map(drop))?;
+        mesh.others(original).iter().try_for_each(|other| other.get("/v1/containers/cam/stats").map(drop))?;
         mesh.agree(&mesh.nodes)
     })?;
     mesh.moves("cam", "s3", "s2")?;

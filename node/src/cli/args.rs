@@ -37,7 +37,6 @@ const EXAMPLES: &str = "\
 Create a mesh:
   first machine:   godwit up; godwit invite          prints the command for the next machine
   next machine:    godwit join TOKEN
-  with four:       godwit member promote --auto
 Run a container and migrate it:
   godwit deploy --memory 128m --cpus 0.5 redis:7
   godwit ps

@@ -179,6 +179,8 @@ fn every_bad_value_is_refused_by_the_name_of_its_key() {
         ("docker", "'tcp://192.0.2.1:2375'"),
         ("engine", "'podman'"),
         ("revive", "'perhaps'"),
+        ("revive_alone", "'perhaps'"),
+        ("vote", "'perhaps'"),
         ("kubeconfig", "'kubeconfig'"),
         ("kubernetes_node", "'Node 1'"),
         ("containerd", "'containerd.sock'"),

@@ -184,10 +184,15 @@ impl World {
     /// Submits the oldest pending change, also while the site is cut off: such a record may be committed after all.
     pub(super) fn submit_pending(&mut self, at: usize) -> Result<(), Violation> {
         let (clock, host) = (self.hosts[at].clock(self.now), &mut self.hosts[at]);
+        let registrations_expire = *host.alone.memory.registrations_expire.get_or_insert(self.now.after(AGAIN));
         let Some(process) = host.process.as_ref().filter(|_| self.now >= host.alone.memory.submits) else {
             return Ok(());
         };
         let Some(message) = host.alone.pending.next(process.replica.state(), &host.key, clock) else { return Ok(()) };
+        // A registration that was submitted twice could be committed again after its container's removal.
+        if matches!(message.untagged(), Message::Retire(_)) && self.now < registrations_expire {
+            return Ok(());
+        }
         host.alone.memory.submits = self.now.after(AGAIN);
         self.write(at, message)
     }

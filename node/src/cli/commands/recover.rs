@@ -17,7 +17,7 @@ use crate::terminal::output::table::fields;
 Examples:
   godwit recover --lost porto --dry-run
   godwit recover --lost porto
-  godwit recover --accept 5d41402a...c592
+  godwit recover --accept 0f3c...9a
 
 Run it as root on a surviving site. The lost validators' keys are banned for good, so wait if they may return: each site runs its
 own containers meanwhile. Containers keep running through a recovery. If it is interrupted, run the same command again.")]

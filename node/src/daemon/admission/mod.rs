@@ -88,6 +88,12 @@ pub(super) enum Way {
     Restart(ContainerId),
 }
 
+impl Way {
+    pub const fn is_service(&self) -> bool {
+        matches!(self, Self::Service(..))
+    }
+}
+
 /// This site's identity, settings and ledger, from which it derives an asker.
 #[derive(Clone, Debug)]
 pub(super) struct Admission {

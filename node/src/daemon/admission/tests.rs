@@ -56,7 +56,7 @@ const TABLE: &[Row] = &[
     ("service", "Service", &["services/hosting"], "DD- DD- G G-", |it| it.deploy(&it.service("app:1", false))),
     ("exec", "Exec", &["commands/exec", "commands/execute"], "ADG LDG D GG", |it| it.enter(Way::Exec)),
     ("update", "Update", &["commands/execute", "commands/trust", "commands/revise/mod"], "ADG LDG D GG", |it| it.enter(Way::Update)),
-    ("revision", "Update", &["commands/execute", "commands/revise/mod"], "ADG LDG D GG", |it| it.deploy(&Way::Update(it.principal()))),
+    ("revision", "Update", &["commands/execute", "commands/revise/mod", "lifecycle/update/mod"], "ADG LDG D GG", |it| it.deploy(&Way::Update(it.principal()))),
     ("handoff", "Handoff", &["handoff/target"], "ADG LDG D GG", |it| it.arrive(Way::Handoff)),
     ("standby's bid", "Standby", &["failover/readiness"], "ADG LDG D GG", |it| it.registered().judge().check(&Way::Standby(container(1)), &container(1))),
     ("standby's store", "Standby", &["failover/readiness"], "ADG LDG D GG", |it| it.arrive(Way::Standby)),

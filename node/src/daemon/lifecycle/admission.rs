@@ -54,10 +54,12 @@ fn check_cut_off(core: &LoopCore, deploy: &Deploy, way: &Way, home: Option<&Home
     let mut wanted = constraints::with_defaults(&core.context, &deploy.constraints)?;
     // Access to the host pins a container by itself.
     wanted.pinned &= deploy.options.pinned_because().is_none();
-    let obstacle = match way {
-        Way::Service(..) => Some("a service's container"),
-        _ if wanted != usual && !wanted.is_empty() => Some("a container with constraints"),
-        _ => core.obstacle(&attributes, leader.as_ref()),
+    let obstacle = if way.is_service() {
+        Some("a service's container")
+    } else if wanted != usual && !wanted.is_empty() {
+        Some("a container with constraints")
+    } else {
+        core.obstacle(&attributes, leader.as_ref())
     };
     obstacle.map_or(Ok(()), |what| core.check_ledger(what))
 }

@@ -41,7 +41,7 @@ impl LifecycleHost {
         }
         let clashes = core.ledger.provisional().clashes().iter();
         let refused = clashes.filter(|it| matches!(it.outcome, Outcome::Refused(_))).map(|it| it.container);
-        let is_banned = core.alone.standing.ban.is_some_and(|(_, is_accepted)| is_accepted);
+        let is_banned = core.alone.standing.has_accepted_ban();
         let own = is_banned.then(|| core.ledger.state().containers_of(&core.context.me)).into_iter().flatten();
         let is_up = |id: &ContainerId| core.load.containers.contains_key(id) || !core.context.stopped().has(id);
         for container in refused.chain(own.map(|(id, _)| *id).filter(is_up)) {

@@ -26,6 +26,10 @@ use crate::daemon::replica::Clash;
 /// The pause before a pending change is submitted again.
 const AGAIN: Duration = Duration::from_secs(1);
 
+/// A record's lifetime, with room for the clocks' bound. A registration that was submitted twice could otherwise be committed
+/// again after its container's removal.
+const RECORD_LIFE: Duration = Duration::from_secs(35);
+
 /// The longest wait of a command for the changes that are ahead of its own, while the ledger takes them.
 const DRAIN_WAIT: Duration = Duration::from_secs(5);
 
@@ -34,6 +38,8 @@ const DRAIN_WAIT: Duration = Duration::from_secs(5);
 pub struct Alone {
     submitted: Option<PendingRecord>,
     not_before: Option<Instant>,
+    /// The time at which the last record of a registration whose outcome is unknown has expired, if that is after the start.
+    registrations_expire: Option<Instant>,
     /// The part that snapshots show. It is replaced whenever the provisional state changes.
     pub standing: Arc<Standing>,
 }
@@ -55,6 +61,12 @@ pub struct Standing {
     pub pledged: Option<godwit_protocol::Hash>,
     /// The recovery that has banned this site, and whether this site has accepted it.
     pub ban: Option<(godwit_ledger::recover::Break, bool)>,
+}
+
+impl Standing {
+    pub fn has_accepted_ban(&self) -> bool {
+        self.ban.is_some_and(|(_, is_accepted)| is_accepted)
+    }
 }
 
 impl Alone {
@@ -143,6 +155,9 @@ impl LoopCore {
     /// Submits a change, or stores it as pending. `has_failed` says that a record of it was not committed in time.
     fn begin_change(&mut self, message: Message, has_failed: bool) -> Result<Option<PendingRecord>, ApiProblem> {
         let must_wait = has_failed || self.is_cut_off() || !self.ledger.provisional().changes().is_empty();
+        if has_failed && matches!(message.untagged(), Message::Register(_)) {
+            self.alone.registrations_expire = Some(Instant::now() + RECORD_LIFE);
+        }
         match self.obstacle_to(&message) {
             None if must_wait => self.ledger.pend(message).map(|()| None),
             Some(what) if has_failed => Err(self.check_ledger(what).err().unwrap_or_else(super::records::expired)),
@@ -157,6 +172,9 @@ impl LoopCore {
             let Some(fate) = record.try_fate() else { return Ok(()) };
             self.alone.submitted = None;
             self.alone.not_before = (!matches!(fate, Fate::Committed)).then(|| Instant::now() + AGAIN);
+            if matches!(fate, Fate::CutOff(_)) {
+                self.alone.registrations_expire = Some(Instant::now() + RECORD_LIFE);
+            }
             self.alone.edit().objection = if let Fate::Refused(why) = fate { Some(why) } else { None };
         }
         let is_due = self.alone.not_before.is_none_or(|at| at <= Instant::now());
@@ -164,6 +182,8 @@ impl LoopCore {
             return Ok(());
         }
         let next = self.ledger.provisional().changes().next(self.ledger.committed(), &self.context.key, now());
+        let expire = self.alone.registrations_expire.unwrap_or(self.contact.began() + RECORD_LIFE);
+        let next = next.filter(|next| !matches!(next.untagged(), Message::Retire(_)) || expire <= Instant::now());
         let id: Option<RecordId> = next.map(|message| self.append(message)).transpose()?;
         self.alone.submitted = id.map(|id| self.records.watch(id));
         Ok(())

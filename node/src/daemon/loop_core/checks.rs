@@ -39,6 +39,10 @@ impl LoopCore {
 
     /// Fails until the site has caught up and recovered. Before that, it cannot know which containers it owns or has frozen.
     pub fn check_awake(&self) -> Result<(), ApiProblem> {
+        if self.alone.standing.has_accepted_ban() {
+            return Err(ApiProblem::new(Kind::Conflict, "a recovery has banned this site, so it runs no containers")
+                .remedy("`godwit health` says how to use this machine again"));
+        }
         if self.site.is_awake() {
             return Ok(());
         }

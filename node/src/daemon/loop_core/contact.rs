@@ -30,6 +30,10 @@ impl Contact {
         Self { me, began: now, heard: HashMap::new(), committed: None, quorum_since: None, is_cut_off: false }
     }
 
+    pub const fn began(&self) -> Instant {
+        self.began
+    }
+
     pub fn heard(&mut self, site: SiteId, now: Instant) {
         self.heard.insert(site, now);
     }

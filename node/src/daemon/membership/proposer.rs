@@ -201,7 +201,10 @@ impl Governance {
         let Some(appender) =
             approvers.iter().min_by_key(|site| **site != self.me()).filter(|_| state.quorum().is_met(approvers.len()))
         else {
-            return answers.iter().find_map(obstacle).map_or(Ok(()), Err);
+            // A validator that is down blocks nothing while enough admins can still approve.
+            let waiting = answers.values().filter(|answer| matches!(answer, Answer::Waiting)).count();
+            let is_blocked = !state.quorum().is_met(approvers.len() + waiting);
+            return answers.iter().find_map(obstacle).filter(|_| is_blocked).map_or(Ok(()), Err);
         };
         if let (ProposedChange::Membership(change), false) = (&entry.petition.action, entry.petition.force) {
             let preview = self.preview(change).await.map_err(|problem| problem.error)?;

@@ -35,7 +35,9 @@ impl Snapshot {
         problems.extend(self.state.in_doubt().map(|(id, site)| {
             let (name, site) = (self.history.container(&id), self.history.site(&site));
             tell(
-                format!("{name} is frozen: {site} may have got it before the recovery, and took no part in that"),
+                format!(
+                    "{name} is frozen: it was changing sites, and may run at {site}, which took no part in the recovery"
+                ),
                 format!("make sure that it does not run at {site}, then: godwit reclaim propose {name}"),
             )
         }));
@@ -94,7 +96,7 @@ impl Snapshot {
             tell(
                 format!("{name} was lost in a recovery, with {count} container(s)"),
                 format!(
-                    "`godwit abandon {name} --restart` starts them anew, and `godwit abandon {name}` gives them up"
+                    "`godwit abandon {name}` gives them up; with `--restart`, those that another site has deployed start anew there"
                 ),
             )
         })
@@ -114,8 +116,8 @@ impl Snapshot {
     }
 
     fn judge_quorum_recovery(&self) -> Option<Problem> {
-        const AFRESH: &str =
-            "to use this machine again, run `godwit teardown`, move its key and data away, and `godwit join`";
+        const AFRESH: &str = "to use this machine again, stop godwit, run `godwit teardown`, move its key and data away, and \
+             `godwit join` under another `--name`";
         if let Some((at, is_accepted)) = self.standing.ban {
             let problem = format!(
                 "this site is shut out: the recovery in block {} has declared it lost, and banned its key",
@@ -125,7 +127,8 @@ impl Snapshot {
                 tell(problem + "; it keeps its containers stopped", AFRESH)
             } else {
                 let remedy = format!(
-                    "its containers may run elsewhere too; `godwit recover --accept {}` stops them; {AFRESH}",
+                    "the mesh learns of nothing that happens here, and its containers may run elsewhere too; \
+                     `godwit recover --accept {}` stops them; {AFRESH}",
                     at.block
                 );
                 tell(problem, remedy)
@@ -188,7 +191,9 @@ fn clash(Clash { name, outcome, .. }: &Clash) -> Problem {
     match outcome {
         Outcome::Renamed(new) => tell(
             format!("the name `{name}` was taken while this site was cut off, so its container is called {new}"),
-            format!("tell its clients, or remove one of the two containers; {SHOWN}"),
+            format!(
+                "its clients now reach the other container by that name: tell them, or remove one of the two containers; {SHOWN}"
+            ),
         ),
         Outcome::Readdressed(address) => tell(
             format!("the address of {name} was taken while this site was cut off, so it is restarted with {address}"),
@@ -204,7 +209,10 @@ fn clash(Clash { name, outcome, .. }: &Clash) -> Problem {
             format!(
                 "{name} is stopped: the ledger has refused a change that this site made while it was cut off: {why}"
             ),
-            format!("its files are in {}: delete them when they are not needed", files.display()),
+            format!(
+                "its files and volumes are in {}: deploy it again, copy in what you need with `godwit cp`, and delete them",
+                files.display()
+            ),
         ),
     }
 }

@@ -200,7 +200,8 @@ impl Snapshot {
             let has_failed = failures.iter().any(|one| one.container == Some(**id));
             // A Pod's member has done its work, or waits for its turn.
             let is_expected = || context.disk.runtime().pod_runs().get(**id).is_some() && !context.stopped().has(id);
-            matches!(state, State::Ended { .. }) && self.is_at_rest(id) && !has_failed && !is_expected()
+            let is_explained = has_failed || context.ended().has(id) || self.standing.has_accepted_ban();
+            matches!(state, State::Ended { .. }) && self.is_at_rest(id) && !is_explained && !is_expected()
         };
         let stopped: Vec<_> = states.iter().filter(is_stopped).map(|(id, _)| self.history.container(id)).collect();
         let failures = failures.into_iter().map(|one| Problem { problem: one.problem, remedy: one.remedy });

@@ -24,9 +24,10 @@ use tokio_util::sync::CancellationToken;
 use tracing::info;
 
 use super::{Lifecycle, LifecycleHost};
+use crate::api::caller::{Caller, UserRole};
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::operation::revision::TrialOptions;
-use crate::daemon::admission::Way;
+use crate::daemon::admission::{Principal, Way};
 use crate::daemon::loop_core::{Completion, LoopCore};
 use crate::daemon::problem::engine;
 use crate::runtime::admission::Admitted;
@@ -225,7 +226,11 @@ impl Lifecycle {
         if std::mem::replace(&mut spec.deploy.address, address) == address {
             return Ok(());
         }
-        let (_admitted, this) = (self.context.admission().admit(&Way::Restart(container), &spec.deploy)?, self.clone());
+        // Only this site's own users make pending changes.
+        let (admission, this) = (self.context.admission(), self.clone());
+        let role = if admission.is_admins(&container) { UserRole::Admin } else { UserRole::Deployer };
+        let _admitted =
+            admission.admit(&Way::Update(Principal::Local(Caller { role, ..Caller::local() })), &spec.deploy)?;
         let install = move |_: &LoopCore| async move { this.install(spec, number, true).await };
         if self.take_turn(container, install).await? == State::Running
             && let Err(problem) = self.start_revision(container).await
