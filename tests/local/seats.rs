@@ -125,7 +125,7 @@ fn a_sole_validator_with_an_empty_data_directory_abstains_until_it_recovers() ->
     sole.say(&["mesh", "set", "policy=eco"])?;
     let before = mesh.until("all agree", LONG, |mesh| mesh.agree(&mesh.nodes))?;
     sole.stop()?;
-    std::fs::remove_dir_all(sole.data())?;
+    godwit_disk::remove_tree(Path::new(&sole.data()))?;
     sole.start()?;
     mesh.until("it has fetched its ledger, and does not vote", LONG, |mesh| {
         ensure!(mesh.agree(&mesh.nodes)?.height == before.height, "it has another ledger");

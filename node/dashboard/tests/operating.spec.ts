@@ -144,6 +144,7 @@ test("an admin sees a kill for memory and a vehicle, cleans up, and changes role
 
   await visit(page, "Members");
   for (const [step, role] of [
+    ["Demote", "member"],
     ["Demote", "observer"],
     ["Promote", "member"],
   ] as const) {

@@ -23,7 +23,7 @@ impl Host {
                 core.contact.heard(*site, at);
             }
         }
-        core.contact.review(state, core.ledger.replica().is_pledged(), at);
+        core.contact.review(state, at);
         let (is_cut_off, unfollowed) = (core.is_cut_off(), core.ledger.replica().unfollowed());
         let (pledged, before) = (core.ledger.pledge().and(core.ledger.pledged_plan()), &core.alone.standing);
         match (before.is_cut_off, is_cut_off) {

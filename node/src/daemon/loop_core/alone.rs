@@ -85,8 +85,9 @@ impl Alone {
 }
 
 impl LoopCore {
-    pub const fn is_cut_off(&self) -> bool {
-        self.contact.is_cut_off()
+    /// Whether no record of this site can be committed. A site that takes part in a recovery follows no quorum.
+    pub fn is_cut_off(&self) -> bool {
+        self.ledger.replica().is_pledged() || self.contact.is_cut_off(self.ledger.committed(), Instant::now())
     }
 
     /// Fails if this site is cut off. `what` names the thing that needs the ledger.

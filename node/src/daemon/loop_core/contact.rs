@@ -18,7 +18,6 @@ pub struct Contact {
     committed: Option<Instant>,
     /// The time since which a quorum has been heard without a break.
     quorum_since: Option<Instant>,
-    is_cut_off: bool,
 }
 
 fn listen() -> Duration {
@@ -27,7 +26,7 @@ fn listen() -> Duration {
 
 impl Contact {
     pub fn new(me: SiteId, now: Instant) -> Self {
-        Self { me, began: now, heard: HashMap::new(), committed: None, quorum_since: None, is_cut_off: false }
+        Self { me, began: now, heard: HashMap::new(), committed: None, quorum_since: None }
     }
 
     pub const fn began(&self) -> Instant {
@@ -66,16 +65,14 @@ impl Contact {
         now - self.committed.unwrap_or(self.began) >= listen()
     }
 
-    /// Whether no record of this site can be committed, as of the last [`Self::review`].
-    pub const fn is_cut_off(&self) -> bool {
-        self.is_cut_off
+    /// Whether neither a quorum nor a block has been heard for a while.
+    pub fn is_cut_off(&self, state: &State, now: Instant) -> bool {
+        self.is_quiet(now) && !self.hears_quorum(state, now)
     }
 
-    /// Judges the contact anew. A site that takes part in a recovery follows no quorum.
-    pub fn review(&mut self, state: &State, is_pledged: bool, now: Instant) {
-        let hears_quorum = self.hears_quorum(state, now);
-        self.quorum_since = hears_quorum.then(|| self.quorum_since.unwrap_or(now));
-        self.is_cut_off = is_pledged || (self.is_quiet(now) && !hears_quorum);
+    /// Notes whether a quorum is heard, for [`Self::silence`].
+    pub fn review(&mut self, state: &State, now: Instant) {
+        self.quorum_since = self.hears_quorum(state, now).then(|| self.quorum_since.unwrap_or(now));
     }
 }
 
@@ -93,8 +90,8 @@ mod tests {
             let now = began + listen().mul_f64(listens);
             heard.iter().for_each(|n| contact.heard(site(*n), now));
             has_block.then(|| contact.committed(now));
-            contact.review(&state, false, now);
-            (contact.is_cut_off(), contact.silence(&site(3), now) > listen())
+            contact.review(&state, now);
+            (contact.is_cut_off(&state, now), contact.silence(&site(3), now) > listen())
         };
         assert_eq!(after(0.9, &[], false), (false, false), "it still listens");
         assert_eq!(after(1.1, &[1], false), (true, false), "two of four, and its own silence blames nobody");
