@@ -40,7 +40,8 @@ pub(super) struct Deployments {
     count: u64,
     /// Those that nobody has removed or given up.
     pub wanted: BTreeSet<ContainerId>,
-    removed: BTreeSet<ContainerId>,
+    /// Each with the site that has removed it. A recovery that bans that site may drop the removal.
+    removed: BTreeSet<(usize, ContainerId)>,
 }
 
 /// Whether a user has deployed a container during the run. Such a container is never protected.
@@ -121,7 +122,9 @@ impl World {
                 let host = &mut self.hosts[at];
                 host.engine.copies.remove(&container);
                 self.deployments.wanted.remove(&container);
-                self.deployments.removed.extend((!host.alone.written_off.contains(&container)).then_some(container));
+                self.deployments
+                    .removed
+                    .extend((!host.alone.written_off.contains(&container)).then_some((at, container)));
             }
             _ => {}
         }
@@ -216,7 +219,12 @@ impl World {
                 return Err(Violation(format!("{id:?} runs with {address}, and the ledger has another address")));
             }
             let is_its = |id: &&ContainerId| state.container(id).is_some_and(|known| known.owner == host.id);
-            let mut removed = self.deployments.removed.iter().filter(|id| !self.lost_sites.abandoned.contains(id));
+            let mut removed = self
+                .deployments
+                .removed
+                .iter()
+                .filter(|(by, id)| *by == at && !self.lost_sites.abandoned.contains(id))
+                .map(|(_, id)| id);
             if let Some(id) = removed.find(is_its) {
                 return Err(Violation(format!("{id:?} was removed at site {at}, and is still in the ledger")));
             }

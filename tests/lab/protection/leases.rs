@@ -76,29 +76,20 @@ fn a_site_takes_a_checkpoint_before_a_restart() -> Result<()> {
 }
 
 #[test]
-fn the_fourth_validator_stays_while_a_container_is_protected() -> Result<()> {
-    let mesh = Mesh::joined_in_lab(&["--no-engine"], &vec![runc_settings(); 4])?;
-    let (admin, fourth) = (mesh.node(1), mesh.node(4));
-    let has_validators = |count| {
-        mesh.until("all sites count the validators", LONG, |mesh| {
-            let status = mesh.agree(&mesh.nodes)?;
-            ensure!(status.validators == count, "{status:?}");
-            Ok(())
-        })
-    };
-    admin.say(&["member", "promote", "--auto"])?;
-    has_validators(4)?;
+fn the_third_validator_stays_while_a_container_is_protected() -> Result<()> {
+    let mesh = Mesh::joined_in_lab(&["--no-engine"], &vec![runc_settings(); 3])?;
+    let (admin, third) = (mesh.node(1), mesh.node(3));
     Scene::new(&mesh, &small(), RARELY)?;
 
-    for (node, command) in [(admin, "member demote s4"), (admin, "member remove s4"), (fourth, "leave --timeout 1m")] {
+    for (node, command) in [(admin, "member demote s3"), (admin, "member remove s3"), (third, "leave --timeout 1m")] {
         let outcome = node.site().shell(&format!("godwit {command}"));
         let refusal = format!("{:#}", outcome.err().with_context(|| format!("`godwit {command}` is not refused"))?);
         ensure!(refusal.contains("protected"), "{refusal}");
     }
-    has_validators(4)?;
+    mesh.has_validators(3)?;
 
     admin.say(&["update", NAME, "--on-site-loss", "wait"])?;
-    has_validators(4)?;
-    admin.say(&["member", "demote", "s4"])?;
-    has_validators(3)
+    mesh.has_validators(3)?;
+    admin.say(&["member", "demote", "s3"])?;
+    mesh.has_validators(2)
 }
