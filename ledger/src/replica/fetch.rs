@@ -174,7 +174,8 @@ impl Replica {
 
     /// Handles a peer's answer to a snapshot request.
     pub(super) fn on_snapshot(&mut self, from: SiteId, offer: Option<Box<Offer>>) {
-        let (accepted, offer) = (self.recovering.accepted.under(&self.state), offer.filter(|_| !self.is_pledged()));
+        let (accepted, offer) =
+            (self.recovering.accepted.under(&self.state), offer.filter(|it| self.keeps_pledge(&it.lineage)));
         match self.download.offered(from, offer.map(|offer| *offer), (&self.state, &accepted), self.host.now) {
             Ok(()) => {}
             Err(BadOffer::Link { source: BadLink::Recovery(at), .. }) => {
@@ -209,12 +210,13 @@ impl Replica {
     /// Verifies a completely downloaded snapshot and switches to its state.
     fn adopt(&mut self) {
         let Some(Whole { offer, chunks, sources }) = self.download.whole() else { return };
-        if offer.header.height <= self.state.height() || self.is_pledged() {
+        if offer.header.height <= self.state.height() || !self.keeps_pledge(&offer.lineage) {
             return self.host.outbox.say(Effect::DropDownload);
         }
         let state = State::from_chunks(self.state.founding(), &chunks);
         match state.ok().filter(|state| state.header() == Some(&offer.header)) {
             Some(state) => {
+                self.recovering.pledge = None;
                 self.take_over(Effect::Adopt(Box::new(Adopted { offer, chunks, state: state.clone() })), state);
                 self.revalidate();
                 self.resume_words();

@@ -6,6 +6,7 @@ use godwit_protocol::{Hash, SiteId};
 use super::{Offence, Replica};
 use crate::block::{BadCertificate, Block, Committed, Height};
 use crate::light::certified_record::CertifiedRecord;
+use crate::light::validator_chain::ValidatorChain;
 use crate::recover::{self, Accepted, Break, recovery_in};
 use crate::refusal::Refusal;
 use crate::rules::{Applied, BadBlock};
@@ -13,12 +14,12 @@ use crate::rules::{Applied, BadBlock};
 #[derive(Debug, Default)]
 pub(super) struct Recovering {
     pub accepted: Accepted,
-    pledge: Option<Pledge>,
+    pub pledge: Option<Pledge>,
     pub unfollowed: Option<Unfollowed>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Pledge {
+pub(super) struct Pledge {
     plan: Hash,
     /// The last height at which it follows the former validators.
     until: Height,
@@ -95,6 +96,13 @@ impl Replica {
         if let Some(recovery) = blocks.iter().find(is_its) {
             pledge.until = pledge.until.max(Height(recovery.block.header.height.0.saturating_sub(1)));
         }
+    }
+
+    /// Whether this replica may take a snapshot with this lineage. A pledged one takes only one that comes after its recovery.
+    pub(super) fn keeps_pledge(&self, lineage: &ValidatorChain) -> bool {
+        let mut recoveries = lineage.links.iter().filter_map(|link| recover::recovery_of(&link.record.body.message));
+        let mesh = self.state.mesh();
+        self.recovering.pledge.is_none_or(|pledge| recoveries.any(|recovery| recovery.plan.id(&mesh) == pledge.plan))
     }
 
     pub(super) fn leave_the_recovery(&mut self) {

@@ -102,7 +102,8 @@ impl Governance {
 
     /// The connected members whose promotion would give the mesh four validators.
     pub(super) async fn validator_candidates(&self) -> Result<Vec<SiteView>, ApiProblem> {
-        let (state, sites) = (self.state(), self.snapshots.latest().await?.sites(now(), &self.context.net));
+        let snapshot = self.snapshots.latest().await?;
+        let (state, sites) = (snapshot.state.clone(), snapshot.sites(now(), &self.context.net));
         let lacking = ENOUGH_VALIDATORS.saturating_sub(state.validators().len());
         let chosen = candidates(&state, &sites, self.context.own_operator(), lacking);
         let after: Vec<SiteId> = state.validators().iter().copied().chain(chosen.iter().map(|it| it.site)).collect();
