@@ -203,3 +203,13 @@ fn a_bid_is_judged_without_the_room_that_its_step_reserves_for_a_requested_one()
 fn a_validator_that_withholds_blocks_keeps_no_site_from_catching_up() {
     all(BOUNDED_SEEDS + 399, 1, Plan::drawn);
 }
+
+#[test]
+fn a_registration_that_was_submitted_twice_is_not_committed_after_its_removal() {
+    all(ALONE_SEEDS + 1_888, 1, Plan::drawn);
+}
+
+#[test]
+fn a_pledged_site_catches_up_although_the_others_have_pruned_its_recovery() {
+    all(ALONE_SEEDS + 1_048, 1, Plan::drawn);
+}

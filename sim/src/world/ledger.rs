@@ -246,7 +246,10 @@ impl World {
                 let bytes = List::first(self.witness.chunk(height, index).unwrap_or_default());
                 self.post(at, &[to], &LedgerMessage::Chunk { height, index, bytes })?;
             }
-            Effect::Adopt(adopted) => self.adopt(at, &adopted)?,
+            Effect::Adopt(adopted) => {
+                self.hosts[at].alone.pledge = None;
+                self.adopt(at, &adopted)?;
+            }
             // What was committed is on disk at once, and a download begins anew after a crash.
             Effect::KeepOffer(_) | Effect::KeepChunk { .. } | Effect::DropDownload => {}
         }

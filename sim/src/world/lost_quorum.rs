@@ -179,7 +179,7 @@ impl World {
     fn collect_tips(&mut self, attempt: &mut Attempt) {
         let (id, furthest) = (attempt.plan.id(&self.mesh), self.survivors_state().height());
         for &at in attempt.taking_part.iter().filter(|_| attempt.block.is_none()) {
-            // A pledged site adopts no snapshot, so it first catches up with the blocks that another survivor keeps.
+            // A pledged site adopts no snapshot from before the recovery, so it first catches up with the blocks that another survivor keeps.
             let next = self.hosts[at].disk.height.next();
             let keeps = |other: usize| attempt.taking_part.contains(&other) && self.hosts[other].keeps(next);
             let is_near = next > furthest || (0..self.hosts.len()).any(keeps);

@@ -55,7 +55,8 @@ impl Ledger {
         let hashes = recoveries::read(site_key);
         let hashes = hashes.with_context(|| format!("read {}", recoveries::path(site_key).display()))?;
         self.accept(Accepted::new(hashes, []));
-        if self.pledged_plan() != self.committed().last_recovery().map(|last| last.plan) {
+        // A later epoch shows that the recovery is over, or can no longer be built.
+        if self.pledge.get().is_some_and(|pledge| pledge.plan.epoch >= self.committed().membership_epoch()) {
             self.follow_until(self.committed().height());
         }
         Ok(())
