@@ -46,7 +46,11 @@ fn a_cloned_disk_stays_offline_and_the_original_is_found_at_a_new_address() -> R
     })?;
     // A connection to the former address counts until its ping fails.
     mesh.until("both peers reach it", LONG, |mesh| {
-        mesh.others(original).iter().try_for_each(|other| other.get("/v1/containers/cam/stats").map(drop))?;
+        for other in mesh.others(original) {
+            // The sites have no common operator, so its refusal is its answer.
+            let refusal = format!("{:#}", other.show(&["logs", "cam"]).err().context("it shows the log")?);
+            ensure!(refusal.contains("at s3: the sending site may not"), "{refusal}");
+        }
         mesh.agree(&mesh.nodes)
     })?;
     mesh.moves("cam", "s3", "s2")?;
