@@ -47,7 +47,7 @@ const RUNTIME: Layers = &[
     &["config"],
     &["migration"],
     &["admission"],
-    &["exec", "image", "logs", "network"],
+    &["exec", "image", "logs", "network", "tree_move"],
     &["blocking", "disk", "oci_runtime", "systemd", "types"],
     &["error"],
     &["spec"],

@@ -7,7 +7,6 @@ use std::io::{self, Read, Write};
 use std::mem::ManuallyDrop;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Component, Path, PathBuf};
-use std::sync::LazyLock;
 
 use flate2::read::MultiGzDecoder;
 use godwit_oci::remount::CONTENT;
@@ -22,12 +21,6 @@ const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 
 /// The attributes of a directory that has no entry of its own.
 const IMPLIED: FileAttributes = FileAttributes { mode: 0o755, owner: (0, 0), modified: 0 };
-
-/// The beginning of the name of an import's directory. No volume's name begins with a dot.
-const STAGING: &str = ".import-";
-
-/// The same for the imports of this process.
-static OWN_STAGING: LazyLock<String> = LazyLock::new(|| format!("{STAGING}{:016x}-", rand::random::<u64>()));
 
 /// Turns a site's archive into one whose names are relative to the volume's top.
 pub fn to_user(input: &mut dyn Read, output: &mut dyn Write) -> io::Result<()> {
@@ -133,19 +126,9 @@ pub struct StagedVolume {
 impl StagedVolume {
     /// Begins the volume that is to be kept at a path.
     pub fn create(kept: &Path) -> io::Result<Self> {
-        let directory = kept.with_file_name(format!("{}{:016x}~", *OWN_STAGING, rand::random::<u64>()));
+        let directory = super::scratch::beside(kept);
         DirBuilder::new().recursive(true).mode(0o700).create(&directory)?;
         Ok(Self { directory, name: kept.file_name().unwrap_or_default().to_string_lossy().into_owned() })
-    }
-
-    /// Whether an entry among the kept volumes is such a directory.
-    pub fn is_staging(name: &str) -> bool {
-        name.starts_with(STAGING)
-    }
-
-    /// Whether it is one that an earlier process has left.
-    pub fn is_abandoned(name: &str) -> bool {
-        Self::is_staging(name) && !name.starts_with(&*OWN_STAGING)
     }
 
     /// Unpacks a site's archive, and gives the volume its name. If it `replaces` another, that one becomes `NAME.TIME`.
@@ -159,10 +142,15 @@ impl StagedVolume {
         tree.sync()?;
         let rename = |from: &Path, to: &Path| renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE);
         let kept = self.directory.with_file_name(&self.name);
+        let new = if is_path_volume(&self.name) { self.directory.clone() } else { self.directory.join(CONTENT) };
         if replaces && kept.exists() {
-            rename(&kept, &kept.with_file_name(format!("{}.{}", self.name, crate::clock::now().0)))?;
+            // The name has a whole volume at every instant.
+            let aside = kept.with_file_name(format!("{}.{}", self.name, crate::clock::now().0));
+            rename(&new, &aside)?;
+            renameat_with(CWD, &aside, CWD, &kept, RenameFlags::EXCHANGE)?;
+        } else {
+            rename(&new, &kept)?;
         }
-        rename(&if is_path_volume(&self.name) { self.directory.clone() } else { self.directory.join(CONTENT) }, &kept)?;
         File::open(kept.join(".."))?.sync_all()
     }
 }

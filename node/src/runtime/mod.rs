@@ -51,6 +51,7 @@ pub(crate) mod teardown;
 #[cfg(test)]
 pub mod testing;
 pub mod traits;
+pub(crate) mod tree_move;
 mod types;
 
 #[doc(hidden)]

@@ -63,6 +63,9 @@ pub(crate) const STOPPED: &str = "stopped";
 /// Markers of containers whose deployment or removal may be incomplete.
 pub(crate) const UNSETTLED: &str = "unsettled";
 
+/// Markers of those among them that are being removed.
+pub(crate) const REMOVALS: &str = "removals";
+
 /// One store for each container of which this site is the standby.
 pub(crate) const STANDBY: &str = "standby";
 

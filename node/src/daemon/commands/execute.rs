@@ -59,6 +59,9 @@ impl Commands {
             // The sender's ledger would not show a pending change.
             self.event_loop.core(|core| core.check_ledger("a change from another site")).await??;
         }
+        if let Operation::CopyKept(_, name, _) | Operation::RemoveVolume(_, name) = &operation {
+            self.lifecycle.free_volumes(std::slice::from_ref(name)).await?;
+        }
         let named = container.ok_or_else(|| ApiProblem::new(Kind::Invalid, "the command names no container"));
         let runtime = &self.context.runtime;
         match operation {
@@ -110,7 +113,11 @@ impl Commands {
                 self.answer(StoredImages { context: &self.context, tenant, is_local }.act(action).await)
             }
             Operation::Serve(serve) => self.answer(Arc::clone(&self.services).host_request(serve).await),
-            Operation::Volumes(of) => self.answer(self.kept_volumes(&of).await),
+            Operation::Volumes(of) => {
+                let mut names = std::collections::BTreeSet::from_iter(self.lifecycle.held_volumes(of.scope).await?);
+                names.extend(self.kept_volumes(&of).await?);
+                self.answer(Ok(names))
+            }
             Operation::RemoveVolume(of, name) => {
                 self.answer(runtime.remove_volume(of.scope, name).await.map_err(engine))
             }

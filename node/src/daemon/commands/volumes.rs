@@ -15,7 +15,6 @@ use crate::api::caller::Caller;
 use crate::api::error::ApiProblem;
 use crate::api::operation::{Operation, Target, VolumeScope};
 use crate::api::view::{VolumeList, VolumeView};
-use crate::copy::volume::StagedVolume;
 use crate::daemon::lifecycle::admission::volumes_in_use;
 use crate::daemon::lifecycle::left_volumes::LeftVolumes;
 use crate::daemon::problem::engine;
@@ -66,17 +65,10 @@ impl Commands {
         Ok(list)
     }
 
-    /// The names of the volumes that this site keeps in a scope. Deletes the imports that a crash has cut off.
+    /// The names of the volumes that this site keeps in a scope.
     pub(super) async fn kept_volumes(&self, of: &VolumeScope) -> Result<Vec<String>, ApiProblem> {
         self.context.carry_kept_volumes(of.tenant.as_ref())?;
-        let mut names = self.context.runtime.kept_volumes(of.scope).await.map_err(engine)?;
-        for name in names.extract_if(.., |name| StagedVolume::is_staging(name)) {
-            if StagedVolume::is_abandoned(&name) {
-                let (runtime, scope) = (Arc::clone(&self.context.runtime), of.scope);
-                tokio::spawn(async move { drop(runtime.remove_volume(scope, name).await) });
-            }
-        }
-        Ok(names)
+        self.context.runtime.kept_volumes(of.scope).await.map_err(engine)
     }
 
     /// Whether a site has a mandate of this site's operator. One of an earlier release shows it only as a container's home.

@@ -15,6 +15,7 @@ use godwit_protocol::record::register::Register;
 use godwit_protocol::{ContainerId, ImageId, Message};
 use tokio::sync::oneshot;
 
+use super::held_volumes::lasting_names;
 use super::variants::VariantSearch;
 use super::{Lifecycle, address, admission};
 use crate::api::error::{ApiProblem, Kind};
@@ -69,10 +70,13 @@ impl Lifecycle {
         origin: Origin,
         further: Attributes,
     ) -> Result<ContainerId, ApiProblem> {
+        let scope = State::name_scope(Some(&self.context.home(deploy.tenant.clone())));
+        let volumes = self.lock_volumes(scope, &lasting_names(&deploy.options)).await?;
         let plan = self.event_loop.ask(move |host, core| host.handle.plan(core, deploy, &way, further)).await??;
         let (this, container, (mut reply, answer)) = (self.clone(), plan.wanted.container, oneshot::channel());
         tokio::spawn(async move {
             let deployed = this.unsettled().carry_out(container, this.bring_up(plan, origin, &mut reply)).await;
+            drop(volumes);
             drop(reply.send(deployed.map(|()| container)));
         });
         answer.await.map_err(|_| stopping())?
@@ -131,6 +135,8 @@ impl Lifecycle {
             chosen: _chosen,
         } = plan;
         let (runtime, container, address) = (self.context.runtime.as_ref(), wanted.container, wanted.address);
+        // A container may have been retired just before the plan was made.
+        self.free_volumes(&lasting_names(&deploy.options)).await?;
         self.context.carry_kept_volumes(deploy.tenant.as_ref())?;
         let _images = self.context.disk.runtime().image_book.hold_arrivals();
         let guest = self.context.disk.guest_at(attributes.get().as_ref());

@@ -9,6 +9,7 @@ mod ending_book;
 mod endings;
 pub mod group;
 mod health_check;
+pub(super) mod held_volumes;
 pub(super) mod left_volumes;
 mod migrate;
 mod observe;
@@ -26,6 +27,8 @@ use super::context::SiteContext;
 use super::failover::{ProtectionReport, Protector, StaysStopped};
 use super::loop_core::{LoopCore, LoopHandle};
 use super::remote::Remote;
+use crate::storage::layout::REMOVALS;
+use crate::storage::markers::Markers;
 pub(super) use deploy::Origin;
 use endings::Endings;
 pub use migrate::Destination;
@@ -53,6 +56,8 @@ pub(super) struct Lifecycle {
     event_loop: LoopHandle<LifecycleHost>,
     protector: Arc<Protector>,
     remote: Arc<Remote>,
+    volume_locks: held_volumes::VolumeLocks,
+    failures: reconcile::LastFailures,
 }
 
 impl LifecycleHost {
@@ -66,6 +71,8 @@ impl LifecycleHost {
     pub fn wake(&mut self, core: &LoopCore) {
         self.resume_updates(core);
         self.handle.unsettled().begin();
+        let handle = self.handle.clone();
+        tokio::spawn(async move { handle.finish_removals().await });
         let Lifecycle { protector, remote, context, .. } = self.handle.clone();
         let following = protector.follow_revisions(remote, update::attributes::covers);
         tokio::spawn(context.stopping.clone().run_until_cancelled_owned(following));
@@ -74,18 +81,25 @@ impl LifecycleHost {
 }
 
 impl Lifecycle {
-    pub const fn new(
+    pub fn new(
         context: Arc<SiteContext>,
         event_loop: LoopHandle<LifecycleHost>,
         protector: Arc<Protector>,
         remote: Arc<Remote>,
     ) -> Self {
-        Self { context, event_loop, protector, remote }
+        Self { context, event_loop, protector, remote, volume_locks: Arc::default(), failures: Arc::default() }
     }
 
     fn unsettled(&self) -> Unsettled {
         let (runtime, event_loop) = (Arc::clone(&self.context.runtime), self.event_loop.clone());
-        Unsettled { marks: self.context.unsettled(), changing: Arc::clone(&self.context.changing), runtime, event_loop }
+        Unsettled {
+            marks: self.context.unsettled(),
+            removals: Markers(self.context.config.data_dir.join(REMOVALS)),
+            failures: Arc::clone(&self.failures),
+            changing: Arc::clone(&self.context.changing),
+            runtime,
+            event_loop,
+        }
     }
 }
 

@@ -200,7 +200,7 @@ impl Lifecycle {
             return Err(ApiProblem::new(Kind::Conflict, "the container is running")
                 .remedy("`godwit stop` it first, or `godwit rm --force`"));
         }
-        let marks = unsettled.marks.clone();
+        let (marks, removals) = (unsettled.marks.clone(), unsettled.removals.clone());
         let taken = async {
             // The container stays isolated until it is gone from the engine. A full disk must not prevent its removal.
             if let Some(Err(error)) = note.map(|note| marks.annotate(&container, &note)) {
@@ -209,6 +209,7 @@ impl Lifecycle {
                     runtime.stop(container).await.map_err(engine)?;
                 }
             }
+            removals.set(&container).map_err(unsaved)?;
             // Retire the container first, so that no handoff can begin while the engine removes it.
             self.event_loop.record_change(Message::Retire(Retire { container })).await?;
             runtime.remove(container).await.map_err(|error| {

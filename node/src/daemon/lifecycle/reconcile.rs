@@ -4,9 +4,9 @@
 //! Invariant: only containers that were marked here beforehand are removed. Any other container that the ledger does
 //! not name may belong to a lost ledger, and may be the only copy.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use godwit_protocol::ContainerId;
 use parking_lot::Mutex;
@@ -15,20 +15,46 @@ use tracing::warn;
 use super::LifecycleHost;
 use crate::api::error::ApiProblem;
 use crate::daemon::loop_core::{LoopCore, LoopHandle};
-use crate::daemon::problem::unsaved;
+use crate::daemon::problem::{engine, unsaved};
+use crate::runtime::State;
 use crate::runtime::traits::ContainerRuntime;
 use crate::storage::markers::Markers;
 
 /// The delay before reconciling. By then a submitted record has committed or expired: it lives 30 s (`ledger/src/author.rs`).
-const SOON: Duration = Duration::from_secs(60);
+pub(super) const SOON: Duration = Duration::from_secs(60);
 
 /// The longest retry interval while the engine fails to remove a container.
 const SELDOM: Duration = Duration::from_secs(3600);
+
+/// The interval at which a task looks whether another has ended.
+pub(super) const POLL: Duration = Duration::from_millis(50);
+
+/// For each marked container, the time at which this process last failed to deploy or remove it.
+pub(super) type LastFailures = Arc<Mutex<BTreeMap<ContainerId, Instant>>>;
+
+/// The result of [`Unsettled::finish`].
+pub(super) enum Progress {
+    Done,
+    /// The ledger may yet turn out to have the container.
+    InDoubt,
+}
+
+/// A task's exclusive right to deploy or remove a container.
+struct Changing<'a>(&'a Unsettled, ContainerId);
+
+impl Drop for Changing<'_> {
+    fn drop(&mut self) {
+        self.0.changing.lock().remove(&self.1);
+    }
+}
 
 /// The markers of unfinished deployments and removals, and the handles needed to reconcile them.
 #[derive(Clone)]
 pub struct Unsettled {
     pub(super) marks: Markers,
+    /// The marked containers that were registered, so that no `Register` of theirs is under way.
+    pub(super) removals: Markers,
+    pub(super) failures: LastFailures,
     pub(super) changing: Arc<Mutex<BTreeSet<ContainerId>>>,
     pub(super) runtime: Arc<dyn ContainerRuntime>,
     pub(super) event_loop: LoopHandle<LifecycleHost>,
@@ -41,16 +67,49 @@ impl Unsettled {
         container: ContainerId,
         work: impl Future<Output = Result<(), ApiProblem>>,
     ) -> Result<(), ApiProblem> {
+        let _changing = self.exclusively(container).await;
         self.marks.set(&container).map_err(unsaved)?;
-        self.changing.lock().insert(container);
         let done = work.await;
-        self.changing.lock().remove(&container);
         if done.is_ok() {
-            self.marks.clear(&container);
+            self.clear(&container);
         } else {
-            tokio::spawn(self.settle(container));
+            self.failures.lock().insert(container, Instant::now());
+            tokio::spawn(self.clone().settle(container));
         }
         done
+    }
+
+    async fn exclusively(&self, container: ContainerId) -> Changing<'_> {
+        while !self.changing.lock().insert(container) {
+            tokio::time::sleep(POLL).await;
+        }
+        Changing(self, container)
+    }
+
+    fn clear(&self, container: &ContainerId) {
+        self.removals.clear(container);
+        self.marks.clear(container);
+        self.failures.lock().remove(container);
+    }
+
+    /// Removes a marked container now, if the ledger lacks it for good: it was retired, or has never started.
+    pub(super) async fn finish(self, container: ContainerId) -> Result<Progress, ApiProblem> {
+        let _changing = self.exclusively(container).await;
+        if !self.marks.has(&container) {
+            return Ok(Progress::Done);
+        }
+        let is_removal = self.removals.has(&container);
+        let is_absent = move |core: &mut LoopCore| match core.is_named(&container) {
+            Some(is_named) => !is_named,
+            None => is_removal && core.is_cut_off() && core.ledger.state().container(&container).is_none(),
+        };
+        let is_final = is_removal || self.runtime.state(container).await.map_err(engine)? == State::Prepared;
+        if !is_final || !self.event_loop.core(is_absent).await? {
+            return Ok(Progress::InDoubt);
+        }
+        self.discard(container).await.map_err(engine)?;
+        self.clear(&container);
+        Ok(Progress::Done)
     }
 
     /// Reconciles the markers of an earlier process, and warns of containers that the engine has and the ledger lacks.
@@ -75,11 +134,17 @@ impl Unsettled {
         let mut wait = SOON;
         loop {
             tokio::time::sleep(wait).await;
+            let _changing = self.exclusively(container).await;
+            // A later failure has a task of its own.
+            let is_recent = self.failures.lock().get(&container).is_some_and(|at| at.elapsed() < SOON);
+            if is_recent || !self.marks.has(&container) {
+                return;
+            }
             match self.is_named(container).await {
                 None => self.stop_if_unregistered(container).await,
-                Some(true) => break,
+                Some(true) => return self.clear(&container),
                 Some(false) => match self.discard(container).await {
-                    Ok(()) => break,
+                    Ok(()) => return self.clear(&container),
                     Err(error) => {
                         warn!(%container, %error, "the engine may still have a container that is not in the ledger");
                         wait = SELDOM.min(wait * 2);
@@ -87,7 +152,6 @@ impl Unsettled {
                 },
             }
         }
-        self.marks.clear(&container);
     }
 
     /// Stops a container that a cut-off site has not registered, because no command could reach it.
@@ -95,7 +159,7 @@ impl Unsettled {
         let is_orphan =
             move |core: &mut LoopCore| core.is_cut_off() && core.ledger.state().container(&container).is_none();
         if self.event_loop.core(is_orphan).await == Ok(true)
-            && matches!(self.runtime.state(container).await, Ok(crate::runtime::State::Running))
+            && matches!(self.runtime.state(container).await, Ok(State::Running))
             && let Err(error) = self.runtime.stop(container).await
         {
             warn!(%container, %error, "cannot stop a container whose deployment was interrupted");
@@ -139,7 +203,14 @@ mod tests {
         };
         let runtime = Arc::new(LazyRuntime::new(EngineKind::Docker(root.path().join("no-engine.sock")), engine));
         let marks = Markers(root.path().join(UNSETTLED));
-        let unsettled = Unsettled { marks, changing: Arc::default(), runtime, event_loop: LoopHandle::new(drop) };
+        let unsettled = Unsettled {
+            marks,
+            removals: Markers(root.path().join("removals")),
+            failures: Arc::default(),
+            changing: Arc::default(),
+            runtime,
+            event_loop: LoopHandle::new(drop),
+        };
         let (done, broken) = (ContainerId([1; 16]), ContainerId([2; 16]));
         let work = async {
             assert!(unsettled.marks.has(&done), "it was begun before it was written down");

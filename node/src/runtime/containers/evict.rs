@@ -14,7 +14,6 @@ use godwit_protocol::ContainerId;
 use godwit_protocol::container::Kind;
 
 use super::Containers;
-use super::kept_volumes::rename;
 use crate::clock::now;
 use crate::runtime::blocking::on_thread;
 use crate::runtime::engine::{Container, Engine};
@@ -22,6 +21,7 @@ use crate::runtime::migration::dump;
 use crate::runtime::migration::file_sync::SyncRoot;
 use crate::runtime::migration::process::Init;
 use crate::runtime::migration::saved::Unpacked;
+use crate::runtime::tree_move::move_tree;
 use crate::runtime::{Deploy, ErrorKind, State};
 
 /// The directory of the files of evicted containers, in the runtime's state directory.
@@ -83,7 +83,7 @@ async fn set_aside(upper: Option<PathBuf>, volumes: &[(String, PathBuf)], direct
     trees.retain(|(_, path)| fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_some()));
     for (number, (name, path)) in trees.iter().enumerate() {
         DirBuilder::new().recursive(true).mode(0o700).create(directory).map_err(ErrorKind::io("create", directory))?;
-        rename(path, &directory.join(format!("{number}-{name}"))).await?;
+        move_tree(path, &directory.join(format!("{number}-{name}"))).await?;
         fs::create_dir(path).map_err(ErrorKind::io("create", path))?;
     }
     Ok(!trees.is_empty())

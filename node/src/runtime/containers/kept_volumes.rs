@@ -9,7 +9,6 @@ use std::fs::{self, DirBuilder};
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use godwit_checkpoint::inventory::Obstacle;
 use godwit_oci::remount::CONTENT;
@@ -18,14 +17,19 @@ use godwit_protocol::{ContainerId, Hash};
 use tokio::sync::Mutex;
 
 use super::Containers;
+use super::volume_dirs::VolumeDirs;
 use crate::clock::now;
+use crate::copy::scratch;
 use crate::runtime::blocking::on_thread;
-use crate::runtime::disk::{free_bytes, sync, tree_size};
 use crate::runtime::engine::{Container, Engine};
+use crate::runtime::tree_move::{delete_tree, rename_synced};
 use crate::runtime::{Deploy, ErrorKind, State};
 
 /// Held while a member with named volumes is removed. Two at once would each leave a shared volume to the other.
 static LEAVING: Mutex<()> = Mutex::const_new(());
+
+/// Held by the thread that moves a container's volumes, which outlives a cancelled deployment. The id's first byte selects one.
+static MOVING: [Mutex<()>; 256] = [const { Mutex::const_new(()) }; 256];
 
 /// The directory of all kept volumes, in the runtime's state directory.
 pub(super) const KEPT: &str = "volumes";
@@ -64,14 +68,16 @@ pub(super) fn refuse_lost_volume(deploy: &Deploy, mounted: &[(String, PathBuf)])
 /// Moves one scope's kept volumes into another's. A volume whose name is taken there gets the present time as a suffix.
 pub(crate) fn merge_kept_volumes(state: &Path, from: Hash, to: Hash) -> Result<(), ErrorKind> {
     let (entries, to) = (fs::read_dir(kept_volumes_dir(state, from)), kept_volumes_dir(state, to));
-    // A name with `~` is a copy in progress.
-    for entry in
-        entries.into_iter().flatten().flatten().filter(|entry| !entry.file_name().to_string_lossy().ends_with('~'))
+    for entry in entries
+        .into_iter()
+        .flatten()
+        .flatten()
+        .filter(|entry| !scratch::is_scratch(&entry.file_name().to_string_lossy()))
     {
         let kept = to.join(entry.file_name());
         let kept = if kept.exists() { format!("{}.{}", kept.display(), now().0).into() } else { kept };
         let created = DirBuilder::new().recursive(true).mode(0o700).create(&to);
-        match created.and_then(|()| fs::rename(entry.path(), kept)) {
+        match created.and_then(|()| rename_synced(&entry.path(), &kept)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             moved => moved.map_err(ErrorKind::io("move", &entry.path()))?,
         }
@@ -84,10 +90,11 @@ impl<E: Engine> Containers<E> {
         kept_volumes_dir(&self.config.state, scope)
     }
 
-    /// Each volume that outlives a container: its directory in the engine, and the one in which it is kept.
-    pub(super) fn lasting(&self, found: &Container, deploy: &Deploy) -> Vec<(PathBuf, PathBuf)> {
-        let kept = |(at, directory): &(String, PathBuf)| {
-            Some((directory.clone(), self.kept_dir(deploy.volume_scope?).join(kept_name(deploy, at)?)))
+    /// Each volume that outlives a container.
+    pub(super) fn lasting(&self, found: &Container, deploy: &Deploy) -> Vec<VolumeDirs> {
+        let kept = |(at, own): &(String, PathBuf)| {
+            let kept = self.kept_dir(deploy.volume_scope?).join(kept_name(deploy, at)?);
+            Some(VolumeDirs { own: own.clone(), kept, is_named: deploy.volume_named_at(at).is_some() })
         };
         // The first member that names a volume adopts it, and the last keeps it.
         found.volumes.iter().filter(|(at, _)| !self.is_shared_volume(deploy, at)).filter_map(kept).collect()
@@ -95,10 +102,8 @@ impl<E: Engine> Containers<E> {
 
     /// Puts kept volumes in the place of those of a container that has not started.
     pub(super) async fn adopt_volumes(&self, found: &Container, deploy: &Deploy) -> Result<(), ErrorKind> {
-        for (directory, kept) in self.lasting(found, deploy).into_iter().filter(|(_, kept)| kept.exists()) {
-            crate::runtime::disk::remove_tree(&directory).await.map_err(ErrorKind::io("empty", &directory))?;
-            rename(&kept, &directory).await?;
-        }
+        let adopt = |volume: &VolumeDirs| volume.make_way().and_then(|()| volume.adopt());
+        each_volume(deploy.container, self.lasting(found, deploy), adopt).await?;
         check_claims_present(found, deploy)?;
         self.enclose(deploy.container, &found.id).await
     }
@@ -109,7 +114,14 @@ impl<E: Engine> Containers<E> {
         let may_share = options.is_some_and(|options| options.group.is_some() && !options.named_volumes.is_empty());
         let _turn = if may_share { Some(LEAVING.lock().await) } else { None };
         self.unpause(container).await?;
-        self.keep_volumes(found).await?;
+        match found.spec() {
+            // The image's files must not displace a volume that it had yet to adopt.
+            Ok(spec) if found.state == State::Prepared => {
+                let keep = |volume: &VolumeDirs| if volume.kept.exists() { Ok(()) } else { volume.keep() };
+                each_volume(container, self.lasting(found, &spec.deploy), keep).await?;
+            }
+            _ => self.keep_volumes(found).await?,
+        }
         self.settle_staged(container, found.state).await?;
         self.remove_found(container).await
     }
@@ -117,45 +129,56 @@ impl<E: Engine> Containers<E> {
     pub(super) async fn salvage_found(&self, container: ContainerId) -> Result<(), ErrorKind> {
         // A restore from a backup or a checkpoint has adopted nothing.
         let found = if self.pending_start(container).await?.is_some() { None } else { self.find(container).await? };
-        let Some(mut found) = found else { return self.settle_staged(container, State::Absent).await };
+        let Some(found) = found else { return self.settle_staged(container, State::Absent).await };
         let deploy = found.spec().ok().map(|spec| spec.deploy);
         let Some(deploy) = deploy.filter(|deploy| deploy.volume_scope.is_some()) else { return Ok(()) };
         self.forget_absent_members(&deploy).await?;
-        if found.state == State::Prepared {
-            // The image's files must not displace a volume that it had yet to adopt.
-            let lasting = self.lasting(&found, &deploy);
-            found.volumes.retain(|(_, own)| !lasting.iter().any(|(directory, kept)| directory == own && kept.exists()));
-        }
         self.remove_keeping(container, &found).await
     }
 
     /// Stops a container that is about to be removed, and keeps its volumes. Idempotent.
     pub(super) async fn keep_volumes(&self, found: &Container) -> Result<(), ErrorKind> {
-        let lasting = found.spec().map(|spec| self.lasting(found, &spec.deploy)).unwrap_or_default();
+        let Ok(spec) = found.spec() else { return Ok(()) };
+        let lasting = self.lasting(found, &spec.deploy);
         if !lasting.is_empty() && found.state == State::Running {
             self.engine.stop(&found.with_short_stop()?).await?;
         }
-        for (directory, kept) in lasting {
-            if keep_if_filled(&directory, &kept).await? {
-                fs::create_dir(&directory).map_err(ErrorKind::io("create", &directory))?;
-            }
-        }
-        Ok(())
+        each_volume(spec.deploy.container, lasting, VolumeDirs::keep).await
     }
 
+    /// Also begins to delete the partial trees that a crash has left.
     pub(super) async fn list_kept(&self, scope: Hash) -> Result<Vec<String>, ErrorKind> {
-        let entries = fs::read_dir(self.kept_dir(scope)).into_iter().flatten().flatten();
-        Ok(entries.filter_map(|entry| entry.file_name().into_string().ok()).collect())
+        let directory = self.kept_dir(scope);
+        let entries = fs::read_dir(&directory).into_iter().flatten().flatten();
+        let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
+        let (partial, whole): (Vec<_>, Vec<_>) = names.partition(|name| scratch::is_scratch(name));
+        if !partial.is_empty() {
+            tokio::task::spawn_blocking(move || scratch::sweep(&directory));
+        }
+        Ok(whole)
     }
 
     pub(super) async fn remove_kept(&self, scope: Hash, name: String) -> Result<(), ErrorKind> {
         let is_kept = self.list_kept(scope).await?.contains(&name);
-        let path = self.kept_dir(scope).join(name);
-        on_thread(move || {
-            if is_kept { godwit_disk::remove_tree(&path).map_err(ErrorKind::io("remove", &path)) } else { Ok(()) }
-        })
-        .await
+        if is_kept { delete_tree(&self.kept_dir(scope).join(name)).await } else { Ok(()) }
     }
+}
+
+/// Takes a blocking step for each of a container's volumes, after its earlier steps have ended.
+pub(super) async fn each_volume(
+    container: ContainerId,
+    volumes: Vec<VolumeDirs>,
+    step: fn(&VolumeDirs) -> Result<(), ErrorKind>,
+) -> Result<(), ErrorKind> {
+    if volumes.is_empty() {
+        return Ok(());
+    }
+    let turn = MOVING[usize::from(container.0[0])].lock().await;
+    on_thread(move || {
+        let _turn = turn;
+        volumes.iter().try_for_each(step)
+    })
+    .await
 }
 
 /// Refuses a new container that would start without the data of a claim.
@@ -168,59 +191,6 @@ fn check_claims_present(found: &Container, deploy: &Deploy) -> Result<(), ErrorK
         }
     }
     Ok(())
-}
-
-/// Moves a volume to the directory in which it is kept, unless it is empty. Returns whether it has moved.
-pub(super) async fn keep_if_filled(volume: &Path, kept: &Path) -> Result<bool, ErrorKind> {
-    if !fs::read_dir(volume).is_ok_and(|mut entries| entries.next().is_some()) {
-        return Ok(false);
-    }
-    make_room(kept).map_err(ErrorKind::io("make room for", kept))?;
-    rename(volume, kept).await.map(|()| true)
-}
-
-/// An older volume of the same name gets the present time as a suffix.
-fn make_room(kept: &Path) -> io::Result<()> {
-    kept.parent().map_or(Ok(()), |scope| DirBuilder::new().recursive(true).mode(0o700).create(scope))?;
-    if !kept.exists() {
-        return Ok(());
-    }
-    let renamed = format!("{}.{}", kept.display(), now().0);
-    tracing::warn!(%renamed, "a kept volume is renamed, because a removed container leaves another of its name");
-    fs::rename(kept, renamed)
-}
-
-/// Moves a tree. Between mounts it is copied with all attributes: the original goes last, and a failure leaves no partial copy.
-pub(super) async fn rename(from: &Path, to: &Path) -> Result<(), ErrorKind> {
-    let (from, to) = (from.to_owned(), to.to_owned());
-    on_thread(move || match fs::rename(&from, &to) {
-        Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {
-            let partial = PathBuf::from(format!("{}~", to.display()));
-            drop(godwit_disk::remove_tree(&partial));
-            copy(&from, &partial).inspect_err(|_| drop(godwit_disk::remove_tree(&partial)))?;
-            fs::rename(&partial, &to).map_err(ErrorKind::io("move", &partial))?;
-            sync(&[to])?;
-            godwit_disk::remove_tree(&from).map_err(ErrorKind::io("remove", &from))
-        }
-        renamed => renamed.map_err(ErrorKind::io("move", &from)),
-    })
-    .await
-}
-
-pub(super) fn copy(from: &Path, to: &Path) -> Result<(), ErrorKind> {
-    let disk = to.parent().unwrap_or(to);
-    let (needed, free) = (tree_size(from), free_bytes(disk)?);
-    if free < needed {
-        return Err(ErrorKind::DiskFull { path: disk.to_owned(), needed, free });
-    }
-    let failed = |reason: String| ErrorKind::Program { program: "cp", reason };
-    let output = Command::new("cp").args(["--archive", "-T"]).args([from, to]).output();
-    let output = output.map_err(|error| failed(error.to_string()))?;
-    if output.status.success() {
-        Ok(())
-    } else {
-        Err(failed(String::from_utf8_lossy(&output.stderr).trim().to_owned()))
-    }
 }
 
 #[cfg(test)]

@@ -34,6 +34,7 @@ mod target;
 mod testing;
 mod tmpfs;
 mod update;
+mod volume_dirs;
 mod warm;
 
 use std::collections::{HashMap, HashSet};

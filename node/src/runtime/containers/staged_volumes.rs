@@ -12,10 +12,13 @@ use std::sync::Arc;
 use godwit_protocol::ContainerId;
 
 use super::Containers;
-use super::kept_volumes::{KEPT, keep_if_filled, kept_name};
-use crate::runtime::disk::{remove_tree, sync};
+use super::kept_volumes::{KEPT, each_volume, kept_name};
+use super::volume_dirs::VolumeDirs;
+use crate::copy::scratch;
+use crate::runtime::disk::sync;
 use crate::runtime::engine::Engine;
 use crate::runtime::migration::saved::Unpacked;
+use crate::runtime::tree_move::{delete_blocking, delete_tree, rename_synced};
 use crate::runtime::{ErrorKind, State};
 
 fn staged_dir(state: &Path, container: ContainerId) -> PathBuf {
@@ -52,8 +55,14 @@ pub(crate) fn stage_volumes(
         return Ok(());
     }
     own.lay_out_volumes(&volumes).inspect_err(|_| drop(clear(&partial)))?;
-    clear(&staged).and_then(|()| fs::rename(&partial, &staged)).map_err(ErrorKind::io("move", &partial))?;
-    sync(&[staged])
+    // An empty volume is kept only if it has a name.
+    for (_, path) in volumes.iter().filter(|(at, _)| deploy.volume_named_at(at).is_none()) {
+        drop(fs::remove_dir(path));
+    }
+    sync(std::slice::from_ref(&partial))?;
+    staged.parent().into_iter().for_each(scratch::sweep);
+    delete_blocking(&staged)?;
+    rename_synced(&partial, &staged).map_err(ErrorKind::io("move", &partial))
 }
 
 fn entries(directory: &Path) -> io::Result<Vec<std::ffi::OsString>> {
@@ -70,11 +79,13 @@ impl<E: Engine> Containers<E> {
         if matches!(found, State::Absent | State::Prepared) {
             for scope in entries(&staged).map_err(ErrorKind::io("read", &staged))? {
                 let (from, to) = (staged.join(&scope), self.config.state.join(KEPT).join(&scope));
-                for name in entries(&from).map_err(ErrorKind::io("read", &from))? {
-                    keep_if_filled(&from.join(&name), &to.join(name)).await?;
-                }
+                let mut names = entries(&from).map_err(ErrorKind::io("read", &from))?;
+                names.retain(|name| !scratch::is_scratch(&name.to_string_lossy()));
+                let volumes =
+                    names.iter().map(|name| VolumeDirs { own: from.join(name), kept: to.join(name), is_named: true });
+                each_volume(container, volumes.collect(), VolumeDirs::keep).await?;
             }
         }
-        remove_tree(&staged).await.map_err(ErrorKind::io("remove", &staged))
+        delete_tree(&staged).await
     }
 }

@@ -20,6 +20,7 @@ use crate::api::operation::unexpected;
 use crate::api::view::{Deploy, MAX_PORTS, Port, Revised, RevisionOutcome};
 use crate::clock::now;
 use crate::daemon::admission::Way;
+use crate::daemon::lifecycle::held_volumes::lasting_names;
 use crate::daemon::lifecycle::update::{AdmittedRevision, Failure, attributes};
 use crate::daemon::loop_core::LoopCore;
 use crate::daemon::problem::{engine, unknown};
@@ -126,6 +127,9 @@ impl Commands {
     ) -> Result<Revised, ApiProblem> {
         let (runtime, home) = (&self.context.runtime, self.context.ledger.borrow().home(&revised.container));
         let scope = revision.spec.deploy.volume_scope.unwrap_or_else(|| State::name_scope(home.as_ref()));
+        let [mut added, had] = [&revision.spec.deploy, &old].map(|deploy| lasting_names(&deploy.options));
+        added.retain(|name| !had.contains(name));
+        let _volumes = self.lifecycle.lock_volumes(scope, &added).await?;
         let (before, starts) = (runtime.kept_volumes(scope).await.map_err(engine)?, revision.trial.start);
         let (container, both) = (revised.container, [old, revision.spec.deploy.clone()]);
         let was_down = matches!(runtime.state(container).await, Ok(runtime::State::Ended { .. }));

@@ -7,6 +7,7 @@ use godwit_protocol::Hash;
 
 use super::journal::unless_absent;
 use crate::runtime::engine::Container;
+use crate::runtime::tree_move::rename_synced;
 use crate::runtime::{Deploy, ErrorKind};
 
 /// The suffixes of a log's files, with both engines.
@@ -42,7 +43,7 @@ pub(super) fn return_volumes(moves: &[(PathBuf, PathBuf)]) -> Result<(), ErrorKi
     let has_content = |directory: &Path| fs::read_dir(directory).is_ok_and(|mut entries| entries.next().is_some());
     for (old, new) in moves.iter().filter(|(old, new)| new.exists() && !has_content(old)) {
         let made = old.parent().map_or(Ok(()), fs::create_dir_all);
-        made.and_then(|()| fs::rename(new, old)).map_err(ErrorKind::io("move", new))?;
+        made.and_then(|()| rename_synced(new, old)).map_err(ErrorKind::io("move", new))?;
     }
     Ok(())
 }

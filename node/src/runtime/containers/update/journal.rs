@@ -54,6 +54,11 @@ pub(crate) struct UpdateEntry {
 }
 
 impl UpdateEntry {
+    /// The specification of the container that is set aside, once its successor has passed.
+    pub fn replaced(&self) -> Option<Spec> {
+        self.old.spec().ok().filter(|_| self.intent.restarts && self.phase == UpdatePhase::Passed)
+    }
+
     /// Whether this is the specification from before the update.
     pub fn had(&self, spec: &Spec) -> bool {
         self.old.spec().is_ok_and(|old| old == *spec)

@@ -20,14 +20,16 @@ use godwit_protocol::{ContainerId, ImageId};
 use tokio::sync::Mutex;
 use tracing::info;
 
-use super::kept_volumes::{copy, rename};
+use super::kept_volumes::each_volume;
+use super::volume_dirs::VolumeDirs;
 use super::{Containers, config_files};
 use crate::runtime::blocking::{QUICK, TRANSFER, on_thread, within};
-use crate::runtime::disk::{read_json, remove_tree, sync, write_json_synced};
+use crate::runtime::disk::{read_json, sync, write_json_synced};
 use crate::runtime::engine::{Container, Engine};
+use crate::runtime::tree_move::{copy, delete_tree, rename_synced};
 use crate::runtime::{Answer, ErrorKind, Spec, State};
 use carry::{common_volumes, link_log, return_volumes, with_own_volumes};
-use journal::{UpdateEntry, unless_absent};
+use journal::UpdateEntry;
 pub(crate) use journal::{UpdateIntent, UpdateJournal, UpdatePhase};
 
 /// Held during a step, because an eviction or a removal may meet an update. The first byte of a container's id selects one.
@@ -200,19 +202,16 @@ impl<E: Engine> Containers<E> {
         let own = with_own_volumes(&new, previous, entry.intent.scope)?;
         let (mut moves, mut adopted) = (common_volumes(previous, &new)?, self.lasting(&own, &own.spec()?.deploy));
         moves.retain(|(from, to)| from != to && from.exists());
-        adopted.retain(|(_, kept)| kept.exists());
-        let replaced: Vec<PathBuf> =
-            moves.iter().map(|(_, to)| to).chain(adopted.iter().map(|(to, _)| to)).cloned().collect();
-        for directory in replaced {
-            unless_absent(remove_tree(&directory).await).map_err(ErrorKind::io("empty", &directory))?;
+        adopted.retain(|volume| volume.kept.exists());
+        for (_, replaced) in &moves {
+            delete_tree(replaced).await?;
         }
+        each_volume(container, adopted.clone(), VolumeDirs::make_way).await?;
         link_log(&previous.log, &new.log)?;
         entry.moves = Some(moves.clone());
         self.update_journal(container).write(entry)?;
-        moves.iter().try_for_each(|(from, to)| fs::rename(from, to).map_err(ErrorKind::io("move", from)))?;
-        for (directory, kept) in &adopted {
-            rename(kept, directory).await?;
-        }
+        moves.iter().try_for_each(|(from, to)| rename_synced(from, to).map_err(ErrorKind::io("move", from)))?;
+        each_volume(container, adopted.clone(), VolumeDirs::adopt).await?;
         if adopted.is_empty() { Ok(()) } else { self.enclose(container, id).await }
     }
 
