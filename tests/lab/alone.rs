@@ -22,14 +22,14 @@ volumes: { data: }
 ";
 
 /// Runs a script at a site. Its output must contain the text.
-fn says(node: &Node, script: &str, expected: &str) -> Result<String> {
+pub fn says(node: &Node, script: &str, expected: &str) -> Result<String> {
     let said = node.site().shell(&format!("set +e; cd /tmp; (set -e; {script}) 2>&1; echo status $?"));
     let said = said?.split_whitespace().collect::<Vec<_>>().join(" ");
     ensure!(said.contains(expected) && said.ends_with("status 0"), "`{script}` printed {said}");
     Ok(said)
 }
 
-fn deploy(name: &str, options: &str) -> String {
+pub fn deploy(name: &str, options: &str) -> String {
     format!(
         "godwit deploy --name {name} --memory 32m --stop-signal SIGKILL {options} --entrypoint sleep shell -- infinity"
     )

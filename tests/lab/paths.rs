@@ -135,6 +135,7 @@ volumes: { v: { name: shop-app.files }, lent: { name: shop_lent, external: true 
 #[test]
 fn data_at_another_site_outlives_a_failed_start_a_rename_a_profile_and_down() -> Result<()> {
     let project = Project::new(&Settings::default(), CHANGING)?;
+    project.says("docker volume create shop_lent", "")?;
     project.says("godwit apply; app 'echo kept >/data/x'; godwit exec shop-old touch /v/x /lent/x", "")?;
     ["shop-app", "shop-old"].iter().try_for_each(|name| project.0.moves_and_settles(name, "s1", "s2").map(drop))?;
     let edited = |script: &str| format!("sed '{script}' compose.yaml | godwit apply -f -");

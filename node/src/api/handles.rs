@@ -182,6 +182,8 @@ handles! {
 
     /// A tenant's named volumes, at all sites.
     trait VolumeApi {
+        /// Makes a volume at a site from the one of this site's Docker.
+        fn copy_from_docker(&self, name: String, site: Option<SiteId>) -> Pending<Receiver<ExecOutput>>;
         fn list(&self, tenant: Option<TenantName>) -> Pending<VolumeList>;
         /// Deletes a volume that a site keeps.
         fn remove(&self, tenant: Option<TenantName>, site: SiteId, name: String) -> Pending<()>;

@@ -135,7 +135,7 @@ const ROUTES: &[(Access, &[&str])] = &[
             "POST /v1/volumes/{volume}/files",
         ],
     ),
-    (SITE_DEPLOYER, &["POST /v1/assignments"]),
+    (SITE_DEPLOYER, &["POST /v1/assignments", "GET /v1/volumes/{volume}/docker"]),
     (Access::Root, &["POST /v1/recovery", "DELETE /v1/recovery", "POST /v1/recovery/accept"]),
     (
         ADMIN,
@@ -146,6 +146,7 @@ const ROUTES: &[(Access, &[&str])] = &[
             "POST /v1/clients",
             "DELETE /v1/clients/{client}",
             "POST /v1/drain",
+            "POST /v1/volumes/{volume}/docker",
             "POST /v1/images",
             "GET /v1/invitations",
             "POST /v1/invitations",

@@ -6,6 +6,7 @@ mod application;
 mod auth;
 mod backup;
 mod clients;
+mod docker_volumes;
 mod export;
 mod files;
 mod images;
@@ -133,6 +134,7 @@ fn described() -> OpenApiRouter<Api> {
         .merge(records::described())
         .merge(export::described())
         .merge(files::described())
+        .merge(docker_volumes::described())
         .merge(images::described())
         .merge(stored_images::described())
         .merge(remote::described())

@@ -1,8 +1,10 @@
 //! Packs a tree into a tar stream, and unpacks one. The first component of each name stands for the tree's top.
 
 use std::cell::Cell;
+use std::collections::HashMap;
 use std::io::{self, Read, Write};
 use std::mem::ManuallyDrop;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use godwit_oci::remount::CONTENT;
@@ -13,9 +15,17 @@ use super::tree::{FileAttributes, FileTree, naming};
 /// The most bytes of an entry's headers, which `tar` holds in memory.
 const HEADERS_MAX: u64 = 64 << 10;
 
+/// The end marker of an archive.
+pub const END: [u8; 1024] = [0; 1024];
+
 /// Returns the first few entries that are left out: devices, sockets, FIFOs, and the kernel's files.
 pub fn pack(tree: &FileTree<'_>, output: &mut dyn Write) -> io::Result<Vec<PathBuf>> {
-    let top = Path::new("");
+    pack_entries(tree, output, false).and_then(|skipped| output.write_all(&END).map(|()| skipped))
+}
+
+/// As [`pack`], without the end marker. Only an import reads hard links.
+pub fn pack_entries(tree: &FileTree<'_>, output: &mut dyn Write, keeps_hard_links: bool) -> io::Result<Vec<PathBuf>> {
+    let (top, mut first_names) = (Path::new(""), HashMap::new());
     tree.find(top)?.ok_or(rustix::io::Errno::NOENT)?;
     // A builder that is dropped ends its archive, which would then pass as complete.
     let mut builder = ManuallyDrop::new(Builder::new(output));
@@ -29,13 +39,21 @@ pub fn pack(tree: &FileTree<'_>, output: &mut dyn Write) -> io::Result<Vec<PathB
         if entry.metadata.is_dir() {
             return builder.append_data(&mut header, name, io::empty());
         }
+        if keeps_hard_links && entry.metadata.nlink() > 1 {
+            let first = first_names.entry((entry.metadata.dev(), entry.metadata.ino())).or_insert_with(|| name.clone());
+            if *first != name {
+                header.set_entry_type(EntryType::Link);
+                header.set_size(0);
+                return builder.append_link(&mut header, name, first);
+            }
+        }
         let mut content = entry.open(false)?.take(entry.metadata.len());
         builder.append_data(&mut header, name, Whole(&mut content))
     })?;
     if skipped.iter().any(|path| path == top) {
         return Err(io::Error::other("devices, sockets, FIFOs and the files of /proc and /sys are not copied"));
     }
-    builder.finish().map(|()| skipped)
+    Ok(skipped)
 }
 
 /// `append_link` alone would drop `.` and repeated slashes from a target that fits into the header.

@@ -37,7 +37,7 @@ impl Plan<'_> {
 }
 
 impl Step<'_> {
-    fn refusal(&self, volume: &str, reason: String, remedy: &str) -> CliError {
+    pub(super) fn refusal(&self, volume: &str, reason: String, remedy: &str) -> CliError {
         of_service(
             self.service,
             CliError::Input { what: format!("the volume `{volume}`"), reason, remedy: remedy.to_owned() },

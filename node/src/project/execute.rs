@@ -85,6 +85,7 @@ async fn change_all(
 /// Copies all files before any container changes, because a full disk or a guest's limit shows only here.
 async fn fill_all(api: &ApiClient, steps: &mut [Step<'_>], out: Out) -> Result<(), CliError> {
     for index in 0..steps.len() {
+        steps[index].copy_from_docker(api, out).await?;
         let Step { service, wanted, fill, action, outcome, .. } = &mut steps[index];
         fill.copy(api, wanted, out).await.map_err(|error| of_service(service, error))?;
         *outcome = (*action == Action::Unchanged).then_some(ChangeOutcome::Done);

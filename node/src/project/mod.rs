@@ -6,6 +6,7 @@ mod addresses;
 mod conflicts;
 mod containers;
 mod data;
+mod docker_volumes;
 mod down;
 mod execute;
 mod images;

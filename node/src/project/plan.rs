@@ -49,6 +49,8 @@ pub(super) struct Step<'a> {
     /// The image that the command's site has under the service's name for it.
     pub image: Option<ImageId>,
     pub fill: Fill,
+    /// The volumes that are to be copied from Docker.
+    pub from_docker: Vec<String>,
     /// Whether the present container has the wanted settings.
     has_settings: bool,
 }
@@ -83,6 +85,7 @@ impl<'a> Plan<'a> {
         let mut plan = Self::survey(api, project, flags, out).await?;
         plan.add_deployments(api, out).await?;
         plan.check_data(api, &project.name, flags, out).await?;
+        plan.find_docker_volumes(api, project, flags, out).await?;
         for step in &mut plan.steps {
             let placed = Deploy { site: step.site(), ..step.wanted.clone() };
             let fill = fill::check(api, &step.service.paths, &placed, out).await;
@@ -151,6 +154,7 @@ impl<'a> Plan<'a> {
                 is_job: project.is_job(service),
                 is_built: false,
                 fill: Fill::default(),
+                from_docker: Vec::new(),
                 has_settings: false,
             });
         }

@@ -91,6 +91,9 @@ pub(crate) const REVISIONS: &str = "revisions";
 /// Markers of the volumes that removed containers have left at other sites.
 pub(crate) const LEFT_VOLUMES: &str = "left-volumes";
 
+/// Markers of the Docker volumes that this site has copied into the mesh.
+pub(crate) const FROM_DOCKER: &str = "from-docker";
+
 /// The RocksDB store of users and tenants.
 pub(crate) const USERS: &str = "users";
 

@@ -157,6 +157,8 @@ pub enum Operation {
         /// Whether it moves in spite of losses.
         force: bool,
     },
+    /// Describe the volume that the site's Docker has under this name.
+    DockerVolume(String),
     /// Apply a patch to the container's present revision, sign the result, and order it with [`Self::Revise`].
     #[serde(skip)]
     Update(Box<Revise>, Local<Tenancy>),
@@ -225,6 +227,7 @@ impl Operation {
             Self::Exec(_) => ("exec", Scope::Container),
             Self::Deploy { .. } => ("deploy", Scope::Site),
             Self::Admit(_) => ("check a deployment", Scope::Site),
+            Self::DockerVolume(_) => ("find a Docker volume", Scope::Site),
             Self::Mandate => ("mandate", Scope::Member),
             Self::Drain { .. } => ("drain", Scope::Site),
             Self::Usage(_) => ("usage", Scope::Member),

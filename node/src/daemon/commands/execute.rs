@@ -104,6 +104,7 @@ impl Commands {
                 self.answer(self.deploy_here(*deploy, Way::Deploy(principal), image, sender, nonce, &out).await)
             }
             Operation::Admit(deploy) => self.answer(self.admit_here(&deploy, Way::Check(principal)).await),
+            Operation::DockerVolume(name) => self.answer(self.docker_volume(&name).await),
             Operation::Mandate => self.answer(Ok(self.context.mandate())),
             Operation::Drain { on } => self.answer(self.drain(on).await),
             Operation::Usage(container) => self.answer(Ok(self.reads.usage.container(&container))),
@@ -177,6 +178,7 @@ fn way_into(operation: &Operation, by: &Principal) -> Option<Way> {
         | Operation::Deploy { .. }
         | Operation::Restore { .. }
         | Operation::Admit(_)
+        | Operation::DockerVolume(_)
         | Operation::Mandate
         | Operation::Drain { .. }
         | Operation::Usage(_)

@@ -10,6 +10,7 @@ mod authority;
 mod clients;
 mod copy;
 mod deploy;
+mod docker_volumes;
 mod drain;
 mod exec;
 mod execute;

@@ -88,6 +88,10 @@ impl ContainerApi for Requests {
 
 #[deny(clippy::missing_trait_methods)]
 impl VolumeApi for Requests {
+    fn copy_from_docker(&self, name: String, site: Option<SiteId>) -> Pending<Receiver<ExecOutput>> {
+        self.run(|commands, caller| commands.copy_from_docker(name, site, caller))
+    }
+
     fn list(&self, tenant: Option<TenantName>) -> Pending<VolumeList> {
         self.run(|commands, caller| commands.volumes(tenant, caller))
     }

@@ -15,6 +15,7 @@ mod image;
 mod inspect;
 mod load;
 mod login;
+mod named_volume;
 mod names;
 mod options;
 mod store;
@@ -52,6 +53,7 @@ use crate::runtime::{ErrorKind, Layered, LogLine, Logs, NamedImage, Spec};
 pub use create::RUNTIME;
 pub(in crate::runtime) use create::{GATEWAY_MODE, NETWORK, routes_directly};
 pub(crate) use login::has_login;
+pub(crate) use named_volume::NamedVolume;
 pub use store::Store;
 
 /// The mesh that a container belongs to.
