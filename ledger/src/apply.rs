@@ -27,6 +27,7 @@ mod takeover;
 #[cfg(test)]
 mod tests;
 mod track_records;
+mod volumes;
 
 use std::sync::Arc;
 
@@ -46,6 +47,7 @@ use crate::state::{Auction, Author, Phase, State};
 pub(crate) use containers::MAX_CONTAINERS;
 pub(crate) use evidence::{EVIDENCE_WINDOW, sentence};
 pub(crate) use seats::MAX_SEAT_CHANGES;
+pub(crate) use volumes::MAX_KEPT;
 
 /// A state on its way through one block.
 pub(crate) struct Work {
@@ -59,6 +61,8 @@ pub(crate) struct Work {
     pub(crate) is_certified: bool,
     /// Whether the block is a recovery's, which no consensus decides.
     pub(crate) is_recovery: bool,
+    /// Whether the changes are a site's pending ones. That site signs a revision anew when it submits it.
+    is_provisional: bool,
 }
 
 /// What becomes of the membership after a block. One block brings one: approvals are of a change of one membership.
@@ -73,7 +77,15 @@ enum Turn {
 impl Work {
     /// Begins to change a state at this time, outside any block.
     pub(crate) fn on(state: &State, at: Time) -> Self {
-        Self { state: state.clone(), at, turn: None, events: Vec::new(), is_certified: false, is_recovery: false }
+        Self {
+            state: state.clone(),
+            at,
+            turn: None,
+            events: Vec::new(),
+            is_certified: false,
+            is_recovery: false,
+            is_provisional: false,
+        }
     }
 
     /// Begins a block with this time: ends the bidding that is due.
@@ -115,6 +127,7 @@ impl Work {
             Message::Profile(record) => self.profile_record(record),
             Message::Trust(record) => self.trust(author, &record.change),
             Message::Revision(record) => self.revision_change(&record.change),
+            Message::Volume(record) => self.volume_change(author, &record.change),
             Message::Recover(recovery) => self.turn = Some(Turn::Recovery(recovery.clone())),
             Message::Tagged(_) => unreachable!("attributes do not nest"),
         }
@@ -156,6 +169,7 @@ impl Work {
             Message::Profile(record) => self.check_profile_record(author, record),
             Message::Trust(record) => self.check_trust(author, &record.change),
             Message::Revision(record) => self.check_revision_change(author, &record.change),
+            Message::Volume(record) => self.check_volume_change(author, &record.change),
             Message::Recover(recovery) => self.check_recovery(author, recovery),
             Message::Tagged(_) => unreachable!("attributes do not nest"),
         }
@@ -197,6 +211,7 @@ impl Work {
         self.follow_membership(&change);
         self.state.change(change.clone());
         self.follow_identities(&change);
+        self.follow_keepers(&change);
     }
 
     fn check_lifetime(&self, expires: Time) -> Result<(), Refusal> {

@@ -12,11 +12,13 @@
 use std::collections::BTreeSet;
 
 use ed25519_dalek::SigningKey;
+use godwit_protocol::attributes::Attributes;
 use godwit_protocol::bounded::Text;
 use godwit_protocol::group::GroupMember;
 use godwit_protocol::record::register::{ActedAt, Register};
 use godwit_protocol::record::revision::{Revision, RevisionChange};
 use godwit_protocol::version::TAGGED_RULES;
+use godwit_protocol::volume::{MAX_VOLUMES, names_in, with_names};
 use godwit_protocol::{Address, ContainerId, Event, Message, Millis, OfferId, Signed, SiteId, Time};
 use serde::{Deserialize, Serialize};
 
@@ -40,9 +42,12 @@ struct Pending {
     container: ContainerId,
     message: Message,
     acted: Time,
-    /// The container still runs with another address than the message has.
+    /// The container still runs with another address, or another name of a volume, than the message has.
     #[serde(default)]
     awaits_restart: bool,
+    /// The container's address, if the message is a revision that awaits a restart.
+    #[serde(default)]
+    address: Option<Address>,
 }
 
 /// A pending change that the ledger would have refused.
@@ -64,6 +69,8 @@ pub enum Resolution {
     Renamed(Text<63>),
     /// The address was taken. The host restarts the container with this one, and calls [`PendingChanges::restarted`].
     Readdressed(Address),
+    /// The name of this volume was taken. The host restarts the container with the [`renamed_volume`], as for an address.
+    VolumeRenamed(String),
     /// This change and its later ones are dropped, but for a removal. The host stops the container, and keeps its files.
     Refused(Refusal),
 }
@@ -120,7 +127,7 @@ impl PendingChanges {
         let mut work = Work::on(state, now);
         let events = work.suppose(me, now, &message)?;
         *state = work.into_state();
-        self.0.push(Pending { container, message, acted: now, awaits_restart: false });
+        self.0.push(Pending { container, message, acted: now, awaits_restart: false, address: None });
         Ok(events)
     }
 
@@ -152,8 +159,14 @@ impl PendingChanges {
             }
             let mut resolutions = Vec::new();
             while let Err(refusal) = work.suppose(me, one.acted, &one.message) {
-                // A name, then an address: a third objection is final.
-                match one.repair(work.state(), &refusal).filter(|_| resolutions.len() < 2) {
+                // A name, an address and each volume: a further objection is final.
+                let repaired = match &refusal {
+                    Refusal::Volume(name, _) => {
+                        one.rename_volume(work.state(), name.as_str(), removed.contains(&container))
+                    }
+                    _ => one.repair(work.state(), &refusal),
+                };
+                match repaired.filter(|_| resolutions.len() < 2 + MAX_VOLUMES) {
                     Some(resolution) => resolutions.push(resolution),
                     None => {
                         resolutions = vec![Resolution::Refused(refusal)];
@@ -164,7 +177,7 @@ impl PendingChanges {
             }
             // A container that has come and gone while the site was cut off concerns nobody.
             let has_gone = removed.contains(&container) && name.is_some();
-            one.awaits_restart &= !has_gone;
+            one.awaits_restart &= !removed.contains(&container);
             let conflict = |resolution| Conflict { container, name: name.clone(), resolution };
             conflicts.extend(resolutions.into_iter().filter(|_| !has_gone).map(conflict));
             self.0.extend((!refused.contains(&container)).then_some(one));
@@ -172,15 +185,14 @@ impl PendingChanges {
         (work.into_state(), conflicts)
     }
 
-    /// The containers that are still to be restarted with another address, each with that address.
+    /// The containers that are still to be restarted with another address or volume, each with its address.
     pub fn restarts(&self) -> impl Iterator<Item = (ContainerId, Address)> {
-        self.0.iter().filter(|one| one.awaits_restart).filter_map(|one| Some((one.container, one.register()?.address)))
+        self.0.iter().filter(|one| one.awaits_restart).filter_map(|one| Some((one.container, one.address()?)))
     }
 
     /// Notes that a container has this address now.
     pub fn restarted(&mut self, container: ContainerId, address: Address) {
-        let has_it =
-            |one: &&mut Pending| one.register().is_some_and(|it| (it.container, it.address) == (container, address));
+        let has_it = |one: &&mut Pending| one.container == container && one.address() == Some(address);
         self.0.iter_mut().filter(has_it).for_each(|one| one.awaits_restart = false);
     }
 
@@ -206,6 +218,31 @@ impl PendingChanges {
 impl Pending {
     fn register(&self) -> Option<&Register> {
         if let Message::Register(register) = self.message.untagged() { Some(register) } else { None }
+    }
+
+    fn address(&self) -> Option<Address> {
+        self.register().map(|register| register.address).or(self.address)
+    }
+
+    /// Gives a volume whose name is taken a suffix. The volume of a container that `is_removed` since is left out: its site declares
+    /// the files. The members of a group would have to change at once, so theirs stay.
+    fn rename_volume(&mut self, state: &State, taken: &str, is_removed: bool) -> Option<Resolution> {
+        let renamed = |attributes: &Attributes| {
+            let mut names = names_in(attributes);
+            names.retain(|name| name != taken);
+            names.extend((!is_removed).then(|| renamed_volume(taken, &self.container)));
+            names.sort_unstable();
+            with_names(attributes.clone(), &names).ok().filter(|new| is_removed || !new.has::<GroupMember>())
+        };
+        if let Message::Revision(record) = &mut self.message
+            && let RevisionChange::Begin(signed) = &mut record.change
+        {
+            signed.body.attributes = renamed(&signed.body.attributes)?;
+        } else {
+            self.message = self.message.clone().with_attributes(renamed(self.message.attributes())?);
+        }
+        (self.awaits_restart, self.address) = (true, state.container(&self.container).map(|it| it.register.address));
+        Some(Resolution::VolumeRenamed(taken.to_owned()))
     }
 
     /// Returns to the ledger's address: a record from before a repair is committed after all if its address has become free.
@@ -272,6 +309,12 @@ fn is_done(state: &State, me: &SiteId, message: &Message) -> bool {
         }
         _ => false,
     }
+}
+
+/// The name that a container's volume gets if another site has taken its own.
+#[must_use]
+pub fn renamed_volume(name: &str, container: &ContainerId) -> String {
+    with_suffix(&Text::clipped(name), &container.short()).to_string()
 }
 
 /// Appends `-suffix` to a container's name, and shortens the name if necessary.

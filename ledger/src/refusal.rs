@@ -11,6 +11,7 @@ use godwit_protocol::record::offer::MAX_WINDOW;
 use godwit_protocol::vote::Height;
 use godwit_protocol::{Address, ClientId, ContainerId, Epoch, Millis, OfferId, SiteId, Time};
 
+use crate::apply::MAX_KEPT;
 use crate::record::{MAX_LIFETIME_MS, MAX_RECORD, SEQUENCE_WINDOW};
 
 /// The precondition that a record violates.
@@ -350,6 +351,33 @@ pub enum Refusal {
     NotInDoubt,
     #[error("only `godwit recover` puts a recovery into a block")]
     NotByConsensus,
+
+    // Volumes.
+    #[error("the volume `{0}` {1}")]
+    Volume(Text<127>, VolumeObstacle),
+}
+
+/// The reason why a volume cannot be mounted or changed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs)] // the fields are what the messages say
+#[non_exhaustive]
+pub enum VolumeObstacle {
+    #[error("is used by the container {0}")]
+    UsedBy(ContainerId),
+    #[error("is kept at the site {0}")]
+    KeptAt(SiteId),
+    #[error("was lost with the site {0}")]
+    LostAt(SiteId),
+    #[error("has a namesake at the site {0}")]
+    AlsoAt(SiteId),
+    #[error("is not this site's to use or change")]
+    NotAllowed,
+    #[error("has changed meanwhile")]
+    Changed,
+    #[error("has an invalid name")]
+    BadName,
+    #[error("does not fit: the site keeps {MAX_KEPT} volumes without a container")]
+    TooMany,
 }
 
 impl Refusal {

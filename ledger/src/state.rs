@@ -22,6 +22,7 @@ mod succession;
 mod table;
 mod trie;
 mod trust;
+mod volumes;
 mod work;
 
 use std::collections::BTreeSet;
@@ -56,6 +57,7 @@ pub use succession::{Holder, MemoryLoss, OpenRecovery, Succession, Tried};
 pub(crate) use table::{EntryPath, Table};
 use trie::Trie;
 pub(crate) use trust::{DeclaredSite, VoidMandates};
+pub use volumes::{KeptVolume, VolumeOrigin, VolumeStatus, VolumeUser};
 pub use work::operations;
 
 /// The ledger's state after a block. A clone costs microseconds, because it shares unchanged data.

@@ -42,6 +42,7 @@ pub mod version;
 
 pub mod event;
 pub mod record;
+pub mod volume;
 pub mod vote;
 
 pub mod auction;

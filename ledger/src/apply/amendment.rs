@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use godwit_protocol::record::amendment::{Amendment, MeshChange};
-use godwit_protocol::version::supports;
+use godwit_protocol::version::{VOLUME_RULES, supports};
 use godwit_protocol::{Event, RecordId, SiteId};
 
 use super::{Turn, Work};
@@ -63,6 +63,9 @@ impl Work {
             MeshChange::Reclaim { container } => self.reclaim_in_doubt(container),
             MeshChange::Upgrade { rules } => {
                 self.drop_unchecked_groups();
+                if !self.state.records_volumes() && *rules >= VOLUME_RULES {
+                    self.await_declarations();
+                }
                 self.state.extensions.rules = *rules;
             }
             MeshChange::Abandon { site, restart } => self.abandon(record, *site, *restart),

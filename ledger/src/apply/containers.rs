@@ -13,7 +13,7 @@ use godwit_protocol::{Address, ContainerId, Epoch, Event, Millis, SiteId};
 
 use super::Work;
 use crate::refusal::Refusal;
-use crate::state::Container;
+use crate::state::{Container, VolumeStatus};
 
 /// Live containers of a mesh: what a range of 16 bits addresses.
 pub const MAX_CONTAINERS: usize = 65_536;
@@ -38,6 +38,7 @@ impl Work {
         }
         self.check_home(author, register, attributes)?;
         self.check_first_site(author, attributes)?;
+        self.check_first_volumes(author, attributes)?;
         if self.state.containers.len() >= MAX_CONTAINERS {
             return Err(Refusal::MeshFull(MAX_CONTAINERS));
         }
@@ -99,6 +100,7 @@ impl Work {
         }
         self.join_group(&id);
         self.state.index_name(&id);
+        self.follow_volumes(id);
         self.author(author).containers += 1;
         self.events.push(Event::Registered { owner: author, register: register.clone() });
     }
@@ -113,6 +115,7 @@ impl Work {
     pub(super) fn retire(&mut self, author: SiteId, retire: &Retire) {
         let id = retire.container;
         let address = self.state.container(&id).expect("its owner was checked").register.address;
+        self.leave_volumes(id, VolumeStatus::Kept);
         self.leave_group(id);
         self.state.unindex_name(&id);
         self.state.containers.remove(&id);

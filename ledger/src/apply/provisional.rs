@@ -15,7 +15,7 @@ impl Work {
 
     /// Applies a message as if a block of this time had it, or refuses it without effect. Returns its events.
     pub(crate) fn suppose(&mut self, author: SiteId, at: Time, message: &Message) -> Result<Vec<Event>, Refusal> {
-        self.at = at;
+        (self.at, self.is_provisional) = (at, true);
         self.check_author(&author, message)?;
         self.check_message(&author, message)?;
         self.events.clear();

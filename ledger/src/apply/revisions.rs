@@ -111,7 +111,9 @@ impl Work {
                     return Err(Refusal::Expired { expires: signed.body.expires, at: self.at });
                 }
                 self.state.check_revision(&signed.body)?;
-                (**signed).clone().verify(&self.state.mesh()).map(drop).map_err(|_| Refusal::RevisionForged)
+                self.check_revised_volumes(author, signed)?;
+                let is_signed = self.is_provisional || (**signed).clone().verify(&self.state.mesh()).is_ok();
+                if is_signed { Ok(()) } else { Err(Refusal::RevisionForged) }
             }
             RevisionChange::Keep { number, .. } | RevisionChange::RollBack { number, .. } => {
                 if self.state.trial(id) == Some(*number) { Ok(()) } else { Err(Refusal::NotOnTrial(*number)) }
@@ -153,6 +155,7 @@ impl Work {
                 }
             }
         }
+        self.follow_volumes(id);
     }
 
     fn begin_trial(&mut self, Signed { body, author, .. }: &Signed<Revision>) {
@@ -190,6 +193,7 @@ impl Work {
     /// Runs before a container leaves a lost owner, for a checkpoint of this term or for a former owner's own copy.
     pub(super) fn follow_copy(&mut self, id: ContainerId, term: Option<Height>) {
         self.return_to_copy(id, term, &Text::clipped("its site was lost or has rebooted during the update"));
+        self.follow_volumes(id);
     }
 
     /// Puts a copy's revision in force, and ends an open trial for this reason.

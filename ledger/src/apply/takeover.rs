@@ -18,7 +18,7 @@ use godwit_protocol::{ContainerId, Epoch, Event, Hash, RecordId, Signed, SiteId}
 use super::Work;
 use crate::quorum::Quorum;
 use crate::refusal::Refusal;
-use crate::state::{FormerValidators, Leftover, Phase, Standing, State, TakenOver};
+use crate::state::{FormerValidators, Leftover, Phase, Standing, State, TakenOver, VolumeStatus};
 
 /// Older sets are merged into one that no record can end.
 const FORMER_SETS_MAX: usize = 16;
@@ -80,6 +80,7 @@ impl State {
                 |home: &SiteId| *home != site && self.is_eligible(home) && !self.has_group_leftover(*home, id);
             // Only its home has a container's specification, so a group needs the same home for all members.
             let is_common = |home: &SiteId| self.group_members(id).iter().all(|member| home_of(member) == Some(*home));
+            let restart = restart && !self.group_members(id).iter().any(|member| self.needs_volumes(member));
             home_of(id).filter(|home| restart && is_able(home) && is_common(home) && self.allows(id, home))
         };
         let owned = self.containers().filter(|(_, known)| known.owner == site && !known.open.is_some_and(is_received));
@@ -235,6 +236,7 @@ impl Work {
             self.end(offer, EndReason::OwnerLost);
         }
         if heir.is_none() {
+            self.leave_volumes(id, VolumeStatus::Lost);
             self.retire(from, &Retire { container: id });
         }
         let is_member = self.state.member(&from).is_some();

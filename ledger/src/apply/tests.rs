@@ -25,6 +25,7 @@ mod rotation;
 mod succession;
 mod takeover;
 mod time;
+mod volumes;
 
 use godwit_protocol::Message;
 

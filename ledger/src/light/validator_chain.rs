@@ -72,6 +72,7 @@ pub fn after(validators: &[SiteId], message: &Message) -> Vec<SiteId> {
         | Message::Failover(_)
         | Message::Trust(_)
         | Message::Revision(_)
+        | Message::Volume(_)
         | Message::Profile(_) => validators.to_vec(),
     }
 }

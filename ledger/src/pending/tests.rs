@@ -278,3 +278,21 @@ fn another_revision_with_the_same_number_is_no_proof_that_the_ledger_has_a_pendi
     cut.push(keep(1));
     assert!(matches!(cut.project()[..], [Resolution::Refused(_)]) && cut.pending.is_empty());
 }
+
+#[test]
+fn a_volume_whose_name_was_taken_gets_a_suffix_in_all_revisions() {
+    let with_data = |message: Message| {
+        let attributes = with_names(message.attributes().clone(), &["data".to_owned()]).unwrap();
+        message.with_attributes(attributes)
+    };
+    let mut cut = Cut::new();
+    cut.push(with_data(cut.deploy(1, 4, "gone", 4)));
+    cut.push(retire(4));
+    cut.push(with_data(DEPLOY(&cut)));
+    cut.push(cut.update(2));
+    cut.push(keep(2));
+    cut.mesh.say(0, with_data(cut.deploy(0, 3, "other", 3)));
+    assert_eq!(cut.heal(), vec![Resolution::VolumeRenamed("data".into()); 2]);
+    assert!(cut.mesh.state.volumes_of(&container(2)).eq([&renamed_volume("data", &container(2))]));
+    assert_eq!(cut.mesh.state.volumes_kept_at(&site(1)).count(), 0);
+}

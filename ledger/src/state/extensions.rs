@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use super::failover::FailoverTables;
 use super::trust::TrustTables;
+use super::volumes::VolumeTables;
 use super::{Charter, RevisionHistory, State, Table, Trie};
 
 #[derive(Clone, Debug)]
@@ -42,6 +43,7 @@ pub(crate) struct Extensions {
     pub trust: TrustTables,
     pub revisions: Table<ContainerId, RevisionHistory>,
     pub charter: Arc<Charter>,
+    pub volumes: VolumeTables,
 }
 
 /// A named profile in the state.
@@ -95,6 +97,7 @@ impl Extensions {
             trust: TrustTables::new(),
             revisions: Table::new(),
             charter: Arc::default(),
+            volumes: VolumeTables::new(),
         }
     }
 

@@ -92,6 +92,7 @@ impl State {
         seal!(self.extensions => containers, offers, track_records, clients, profiles, revisions);
         seal!(self.extensions.failover => protected, standings, takeovers, leftovers, successions);
         seal!(self.extensions.trust => sites, void, first_operators);
+        seal!(self.extensions.volumes => kept, undeclared);
         self.root = self.roots().hash();
         self.index_sites();
     }
@@ -105,7 +106,7 @@ impl State {
             authors: self.authors.root(),
             containers: self.containers.root(),
             auctions: self.auctions.root(),
-            seats: self.charter().fold_into(self.seats.root()),
+            seats: self.extensions.volumes.fold_into(self.charter().fold_into(self.seats.root())),
             extensions: self.extensions.is_in_force().then(|| self.extension_roots()),
         }
     }

@@ -17,6 +17,7 @@ use godwit_protocol::{
 use serde::{Deserialize, Serialize};
 
 use super::revisions::RevisionHistory;
+use super::volumes::KeptVolume;
 use super::{Auction, Author, Charter, Container, Enrollment, OfferAttributes, Phase, Seat, State, StoredProfile};
 use super::{DeclaredSite, FormerValidators, Leftover, Protected, Standing, Succession, TakenOver, VoidMandates};
 use crate::block::Header;
@@ -57,6 +58,8 @@ enum Entry {
     FirstOperator(ContainerId, OperatorId),
     Revisions(ContainerId, RevisionHistory),
     Charter(Box<Charter>),
+    Volume(Box<KeptVolume>),
+    UndeclaredVolumes(SiteId),
 }
 
 /// The reason why bytes are not a valid snapshot.
@@ -226,6 +229,8 @@ impl State {
             .chain(trust.first_operators.iter().map(|(id, operator)| Entry::FirstOperator(*id, *operator)))
             .chain(self.extensions.revisions.iter().map(|(id, history)| Entry::Revisions(*id, history.clone())))
             .chain((*self.charter() != Charter::default()).then(|| Entry::Charter(Box::new(self.charter().clone()))))
+            .chain(self.extensions.volumes.kept.iter().map(|(_, kept)| Entry::Volume(Box::new(kept.clone()))))
+            .chain(self.extensions.volumes.undeclared.iter().map(|(site, ())| Entry::UndeclaredVolumes(*site)))
     }
 
     fn put(&mut self, entry: Entry) {
@@ -254,6 +259,8 @@ impl State {
             Entry::FirstOperator(id, operator) => self.extensions.trust.first_operators.insert(id, operator),
             Entry::Revisions(id, history) => self.extensions.revisions.insert(id, history),
             Entry::Charter(charter) => *self.charter_mut() = *charter,
+            Entry::Volume(kept) => self.extensions.volumes.put(*kept),
+            Entry::UndeclaredVolumes(site) => self.extensions.volumes.undeclared.insert(site, ()),
         }
     }
 
@@ -265,6 +272,8 @@ impl State {
             }
             self.index_name(&id);
             self.index_group(&id);
+            let volumes = self.named_by(&id);
+            self.extensions.volumes.index(id, &volumes);
         }
         for (id, client) in self.extensions.clients.iter() {
             self.extensions.client_addresses.insert(client.address, *id);

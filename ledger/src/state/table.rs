@@ -76,6 +76,11 @@ impl<K: Key + Serialize, V: Clone + Serialize> Table<K, V> {
         self.entries.leaves().map(|leaf| (&leaf.key, &leaf.value))
     }
 
+    /// The values whose keys share their first `bits` with this one.
+    pub fn like<'a>(&'a self, key: &K, bits: usize) -> impl Iterator<Item = &'a V> + use<'a, K, V> {
+        self.entries.leaves_like(key, bits).map(|leaf| &leaf.value)
+    }
+
     /// Puts a value, in place of the one before.
     pub fn insert(&mut self, key: K, value: V) {
         self.touch(&key);

@@ -80,6 +80,8 @@ pub enum Protocol {
     Clock,
     /// One notice that two instances run with a key, and the answer of one of them.
     Twin,
+    /// The files of a volume that moves without a container.
+    Volume,
 }
 
 /// The version of every protocol.
@@ -152,6 +154,7 @@ impl Protocol {
             Self::Summaries => "summaries",
             Self::Clock => "clock",
             Self::Twin => "twin",
+            Self::Volume => "volume",
         }
     }
 
@@ -170,7 +173,7 @@ impl Protocol {
     const fn streams_max(self) -> usize {
         match self {
             Self::Ledger | Self::Word | Self::Report | Self::Packet => 4,
-            Self::Pull => 24,
+            Self::Pull | Self::Volume => 24,
             // Followed logs and exec sessions hold theirs.
             Self::Command => 64,
             Self::States | Self::Endings | Self::Proposal | Self::Keep | Self::Clock | Self::Twin => 4,

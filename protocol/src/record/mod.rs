@@ -17,6 +17,7 @@ pub mod register;
 pub mod revision;
 pub mod tagged;
 pub mod trust;
+pub mod volume;
 
 use alloc::boxed::Box;
 
@@ -24,7 +25,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::attributes::Attributes;
 use crate::id::OfferId;
-use crate::version::{CONSTRAINT_RULES, FIRST_RULES, REVISION_RULES, SEAT_RULES, TAGGED_RULES};
+use crate::version::{CONSTRAINT_RULES, FIRST_RULES, REVISION_RULES, SEAT_RULES, TAGGED_RULES, VOLUME_RULES};
 use abort::{Abort, Reclaim};
 use amendment::{Amendment, MeshChange};
 use bid::{Bid, Decline};
@@ -41,6 +42,7 @@ use register::{Register, Retire};
 use revision::RevisionRecord;
 use tagged::Tagged;
 use trust::TrustRecord;
+use volume::VolumeRecord;
 
 /// The payload of a ledger record. The variants are in pipeline order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -67,6 +69,7 @@ pub enum Message {
     Trust(Box<TrustRecord>),
     Revision(Box<RevisionRecord>),
     Recover(Box<QuorumRecovery>),
+    Volume(Box<VolumeRecord>),
 }
 
 impl Message {
@@ -95,6 +98,7 @@ impl Message {
                 MeshChange::Reclaim { .. } => "reclaim-in-doubt",
             },
             Self::Recover(_) => "recover",
+            Self::Volume(record) => record.change.name(),
             Self::Failover(record) => record.change.name(),
             Self::Trust(record) => record.change.name(),
             Self::Revision(record) => record.change.name(),
@@ -118,6 +122,7 @@ impl Message {
         match self {
             Self::Amend(amendment) => amendment.proposal.change.since_rules(),
             Self::Recover(_) => SEAT_RULES,
+            Self::Volume(_) => VOLUME_RULES,
             Self::Failover(record) => record.change.since_rules(),
             Self::Trust(_) => CONSTRAINT_RULES,
             Self::Revision(_) => REVISION_RULES,
@@ -148,6 +153,7 @@ impl Message {
             Self::Trust(record) => &record.attributes,
             Self::Revision(record) => &record.attributes,
             Self::Recover(record) => &record.attributes,
+            Self::Volume(record) => &record.attributes,
             _ => Attributes::NONE,
         }
     }
@@ -163,6 +169,7 @@ impl Message {
             Self::Failover(record) => Self::Failover(Box::new(FailoverRecord { attributes, ..*record })),
             Self::Trust(record) => Self::Trust(Box::new(TrustRecord { attributes, ..*record })),
             Self::Revision(record) => Self::Revision(Box::new(RevisionRecord { attributes, ..*record })),
+            Self::Volume(record) => Self::Volume(Box::new(VolumeRecord { attributes, ..*record })),
             _ if attributes.is_empty() => self,
             message => Self::Tagged(Box::new(Tagged { message, attributes })),
         }
@@ -191,6 +198,7 @@ impl Message {
             | Self::Failover(_)
             | Self::Revision(_)
             | Self::Recover(_)
+            | Self::Volume(_)
             | Self::Trust(_) => None,
         }
     }

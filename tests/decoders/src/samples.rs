@@ -212,7 +212,13 @@ fn all_messages() -> Vec<Message> {
         amend(MeshChange::Reclaim { container: register(1).container }),
         Message::Register(register(4)).with_attributes(Attributes::default().with(&ActedAt(Time(1)))),
         recovery(),
+        volumes(),
     ]
+}
+
+fn volumes() -> Message {
+    let volumes = List::first([godwit_protocol::volume::VolumeId::new(Hash::ZERO, "data")]);
+    godwit_protocol::record::volume::VolumeChange::Declare { volumes, is_complete: true }.into()
 }
 
 fn recovery() -> Message {

@@ -15,19 +15,19 @@ use crate::state::State;
 use crate::testing::failover::{checkpoint, protected_at, seek, standby_bid, takeover};
 use crate::testing::{Mesh, bid, container, done, key, offer, register, site};
 
-const OLD: u8 = 20;
-const NEW: u8 = 21;
-const OTHER: u8 = 22;
+pub(super) const OLD: u8 = 20;
+pub(super) const NEW: u8 = 21;
+pub(super) const OTHER: u8 = 22;
 
-fn operator(n: u8) -> OperatorId {
+pub(super) fn operator(n: u8) -> OperatorId {
     key(n).verifying_key().into()
 }
 
-fn mandate(mesh: &Mesh, by: u8, of: u8) -> Option<Signed<Mandate>> {
+pub(super) fn mandate(mesh: &Mesh, by: u8, of: u8) -> Option<Signed<Mandate>> {
     Some(Signed::sign(&mesh.state.mesh(), &key(by), Mandate { site: site(of), commands: true }).ok()?.into_signed())
 }
 
-fn declare(mesh: &Mesh, of: u8, by: u8, replaces: Option<u8>) -> Message {
+pub(super) fn declare(mesh: &Mesh, of: u8, by: u8, replaces: Option<u8>) -> Message {
     let replaced = List::first(replaces.map(|old| KeyReplacement { old: operator(old), new: operator(by) }));
     TrustChange::Declare(Declaration { mandate: mandate(mesh, by, of), labels: List::default(), replaced }).into()
 }
