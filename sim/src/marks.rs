@@ -201,6 +201,10 @@ marks! {
     PendingRenamed = "pending-renamed",
     /// A pending container's address was taken elsewhere.
     PendingReaddressed = "pending-readdressed",
+    /// The name of a pending container's volume was taken elsewhere.
+    PendingVolumeRenamed = "pending-volume-renamed",
+    /// A volume has moved without a container.
+    VolumeMoved = "volume-moved",
     /// A container with a pending change was abandoned.
     PendingRefused = "pending-refused",
     /// An operator abandoned a container at a site that was only off or cut off.

@@ -48,6 +48,7 @@ mod rollout;
 mod seats;
 mod traffic;
 mod vehicle;
+mod volumes;
 mod warm;
 
 pub use traffic::{Received, Traffic};

@@ -63,6 +63,8 @@ fn no_container_runs_twice_while_sites_work_alone_pass_seats_on_and_recover() {
         Mark::ChangedAlone,
         Mark::PendingRenamed,
         Mark::PendingReaddressed,
+        Mark::PendingVolumeRenamed,
+        Mark::VolumeMoved,
         Mark::SeatPassed,
         Mark::TwoThirdsDecide,
         Mark::QuorumRecovered,

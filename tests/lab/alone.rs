@@ -66,7 +66,7 @@ fn cut_off_and_back(mesh: &Mesh) -> Result<()> {
     says(shop, "godwit exec till -- sh -c 'echo 42 >/cash/x; echo 43 >/x'; godwit ps", "pending")?;
     says(shop, "! godwit migrate till", "a move needs the ledger, and this site hears no quorum")?;
     says(shop, &format!("! {}", deploy("pinned", "--pin")), "a container with constraints needs the ledger")?;
-    says(first, &deploy("till", &format!("--ip {address}")), "")?;
+    says(first, &deploy("till", &format!("--ip {address} --volume cash:/cash")), "")?;
     let till = shop.container("till")?.container;
 
     shop.power_off()?;
@@ -98,6 +98,8 @@ fn cut_off_and_back(mesh: &Mesh) -> Result<()> {
     shop.complains(&format!("restarted with {}", renamed.address))?;
     says(first, &format!("godwit exec {till} cat /cash/x /x"), "42 43")?;
     says(first, &format!("godwit exec {till} cat /proc/net/fib_trie"), &renamed.address)?;
+    shop.complains("the volume name `cash` was taken")?;
+    says(first, "godwit volume list", &format!("cash s1 till cash-{} s2 {}", &till[..8], renamed.name))?;
     says(first, "godwit log", "while cut off")?;
     says(first, "godwit audit --live", "audit: OK")?;
     says(first, "godwit migrate shop-db --wait; godwit exec shop-db cat /data/x", "kept").map(drop)

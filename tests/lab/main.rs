@@ -59,4 +59,5 @@ mod upgrade;
 mod vehicles;
 mod volume_crashes;
 mod volume_model;
+mod volumes;
 mod warm;

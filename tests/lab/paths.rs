@@ -178,8 +178,8 @@ fn jobs_and_replicas_follow_edits_and_no_service_starts_without_its_data_unasked
     project.says("! godwit apply", "left at s2, which does not answer")?;
     project.says("godwit apply -p other --dry-run; godwit apply --leave-volumes", "shop-app created")?;
     project.0.node(2).start()?;
-    project.0.until("s2 answers", LONG, |_| {
-        project.says("godwit apply --dry-run", "s2 keeps an earlier volume shop+data")
-    })?;
-    project.says("godwit down; ! godwit apply", "each keep one of that name")
+    project
+        .0
+        .until("s2 has set its volume aside", LONG, |_| project.says("godwit volume list | grep s2", "shop+data."))?;
+    project.says("godwit down; godwit apply", "shop-app created s1")
 }

@@ -13,12 +13,12 @@ use serde_json::Value;
 
 const FIRST_RELEASE: &str = "539b261";
 const SECOND_RELEASE: &str = "bf16ee0";
-const LAST_RELEASE: &str = "78b6a515";
+pub const LAST_RELEASE: &str = "78b6a515";
 
 const PROGRAMS: [&str; 2] = ["godwit", "godwit-runtime"];
 
 /// Keeps a release in the sites' `/srv/release`. They run it until they are upgraded or lose power.
-fn install_release(nodes: &[Node], commit: &str) -> Result<()> {
+pub fn install_release(nodes: &[Node], commit: &str) -> Result<()> {
     let mut build = Command::new(artifacts::root().join("tests/release.sh"));
     let built = artifacts::run(build.arg(commit).env("CARGO_TARGET_DIR", artifacts::target()?))?;
     for program in PROGRAMS {
@@ -30,7 +30,7 @@ fn install_release(nodes: &[Node], commit: &str) -> Result<()> {
     nodes.iter().try_for_each(|node| node.site().shell(link).map(drop))
 }
 
-fn install_this_release(mesh: &Mesh, node: &Node) -> Result<()> {
+pub fn install_this_release(mesh: &Mesh, node: &Node) -> Result<()> {
     node.stop()?;
     node.site().shell("ln -sf /opt/godwit/godwit /opt/godwit/godwit-runtime /usr/local/bin/")?;
     node.start()?;

@@ -25,6 +25,9 @@ pub struct ApiProblem {
 /// The end of the error of a command for a site that cannot be reached. That site's name comes before it.
 pub(crate) const UNREACHABLE: &str = "is not reachable from this site";
 
+/// The refusal of a command that the addressee cannot decode. Every release has these words.
+pub(crate) const UNKNOWN_COMMAND: &str = "this release does not know the command, or one of its options";
+
 /// The class of an error.
 ///
 /// - `invalid` (400): the request is malformed.

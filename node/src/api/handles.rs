@@ -185,6 +185,10 @@ handles! {
         /// Makes a volume at a site from the one of this site's Docker.
         fn copy_from_docker(&self, name: String, site: Option<SiteId>) -> Pending<Receiver<ExecOutput>>;
         fn list(&self, tenant: Option<TenantName>) -> Pending<VolumeList>;
+        /// Moves a volume from the first site to the second.
+        fn move_to(&self, tenant: Option<TenantName>, sites: (SiteId, SiteId), name: String) -> Pending<()>;
+        /// Frees the name of a volume that a site keeps.
+        fn give_up(&self, tenant: Option<TenantName>, site: SiteId, name: String) -> Pending<()>;
         /// Deletes a volume that a site keeps.
         fn remove(&self, tenant: Option<TenantName>, site: SiteId, name: String) -> Pending<()>;
     }

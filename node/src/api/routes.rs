@@ -25,6 +25,7 @@ mod stored_images;
 mod terminal;
 mod users;
 mod vehicles;
+mod volumes;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -127,6 +128,7 @@ fn described() -> OpenApiRouter<Api> {
         .routes(routes!(metrics))
         .routes(routes!(openapi))
         .merge(application::described())
+        .merge(volumes::described())
         .merge(backup::described())
         .merge(clients::described())
         .merge(operator::described())

@@ -15,6 +15,7 @@ mod changes;
 pub(crate) mod checks;
 pub(crate) mod commands;
 mod container_text;
+mod drained_volumes;
 mod draining;
 mod founding;
 mod help;

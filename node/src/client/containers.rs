@@ -7,29 +7,44 @@ use serde::Serialize;
 use super::ApiClient;
 use crate::api::request::Notice;
 use crate::api::view::{ContainerView, Deploy, Revised, SiteView};
-use crate::terminal::error::CliError;
+use crate::terminal::error::{ApiError, CliError};
 use crate::terminal::output::{Out, measure_bytes};
 
 /// Deploys a container, and shows the progress of its image.
 pub async fn deploy(api: &ApiClient, deploy: &Deploy, out: Out) -> Result<ContainerView, CliError> {
-    let bar = out.progress(&format!("deploy {}", deploy.image));
-    // Listening first: the pull may begin at once.
-    let mut notices = api.notices().await?;
-    let answered = api.post::<_, ContainerView>(&["v1", "containers"], deploy);
-    tokio::pin!(answered);
-    let container = loop {
-        tokio::select! {
-            answer = &mut answered => break answer?,
-            Some(Ok(Notice::Progress { subject, task, done, total })) = notices.next() => {
-                if subject == deploy.image.as_str() {
-                    measure_bytes(&bar, &task, done, total);
+    let (image, answer) = (deploy.image.as_str(), api.post(&["v1", "containers"], deploy));
+    Ok(with_progress(api, image, &format!("deploy {image}"), answer, out).await?)
+}
+
+/// Awaits a request, and meanwhile shows the site's progress on a subject.
+pub async fn with_progress<T>(
+    api: &ApiClient,
+    about: &str,
+    title: &str,
+    request: impl Future<Output = Result<T, ApiError>>,
+    out: Out,
+) -> Result<T, ApiError> {
+    // Listening first: the work may begin at once.
+    let (mut notices, bar) = (api.notices().await?, out.progress(title));
+    let show_progress = async {
+        while let Some(Ok(notice)) = notices.next().await {
+            if let Notice::Progress { subject, task, done, total } = notice
+                && subject == about
+            {
+                if total == 0 {
+                    bar.set_style(indicatif::ProgressStyle::default_spinner());
                 }
+                measure_bytes(&bar, &task, done, total);
             }
-            else => break answered.await?,
         }
+        std::future::pending().await
+    };
+    let answer = tokio::select! {
+        answer = request => answer,
+        never = show_progress => never,
     };
     bar.finish_and_clear();
-    Ok(container)
+    answer
 }
 
 /// The note on those of the containers that have a change which the ledger does not have yet.
@@ -88,25 +103,6 @@ pub async fn revise(
     out: Out,
 ) -> Result<Revised, CliError> {
     let container: ContainerView = api.get(&["v1", "containers", name], &[]).await?;
-    let (id, bar) = (container.container.to_string(), out.progress(&format!("update {}", container.name)));
-    let (mut notices, path) = (api.notices().await?, ["v1", "containers", &id, route]);
-    let show_progress = async {
-        while let Some(Ok(notice)) = notices.next().await {
-            if let Notice::Progress { subject, task, done, total } = notice
-                && subject == id
-            {
-                if total == 0 {
-                    bar.set_style(indicatif::ProgressStyle::default_spinner());
-                }
-                measure_bytes(&bar, &task, done, total);
-            }
-        }
-        std::future::pending().await
-    };
-    let answer = tokio::select! {
-        answer = api.post(&path, request) => answer,
-        never = show_progress => never,
-    };
-    bar.finish_and_clear();
-    Ok(answer?)
+    let (id, title) = (container.container.to_string(), format!("update {}", container.name));
+    Ok(with_progress(api, &id, &title, api.post(&["v1", "containers", &id, route], request), out).await?)
 }

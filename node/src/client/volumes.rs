@@ -6,10 +6,10 @@ use godwit_protocol::SiteId;
 use reqwest::Method;
 
 use super::ApiClient;
-use crate::api::view::{ContainerView, Deploy, SiteView, VolumeList, VolumeView};
+use crate::api::view::{ContainerView, Deploy, SiteView, VolumeList, VolumeState, VolumeView};
 use crate::deployment::mounts::is_read_only_copy;
 use crate::options::is_unnamed_of;
-use crate::terminal::error::CliError;
+use crate::terminal::error::{ApiError, CliError};
 use crate::terminal::output::Out;
 
 const UNPROVED: &str = "which has not proved to be your operator's, and would get the deployment with its secrets";
@@ -30,7 +30,7 @@ pub fn query_at(tenant: Option<&str>, site: Option<String>) -> Vec<(&'static str
 pub async fn list(api: &ApiClient, tenant: Option<&str>, out: Out) -> Result<VolumeList, CliError> {
     static WARNING: Once = Once::new();
     let found: VolumeList = api.get(&["v1", "volumes"], &query(tenant)).await?;
-    if !found.silent.is_empty() {
+    if !found.silent.is_empty() && !found.complete {
         let sites = found.silent.join(", ");
         WARNING.call_once(|| {
             out.remark(&format!("warning: these sites or their engines did not answer, and may keep volumes: {sites}"))
@@ -49,6 +49,7 @@ pub async fn find(
 ) -> Result<VolumeView, CliError> {
     let list = list(api, tenant, out).await?;
     let found: Vec<_> = list.volumes.iter().filter(|one| one.name == name).collect();
+    check_reachable(&list, name)?;
     // Any member can claim to keep a volume.
     let mut chosen = found.iter().filter(|one| match site {
         Some(site) => is_at(one, site),
@@ -87,6 +88,77 @@ pub fn warn_of_namesakes(list: &VolumeList, matters: impl Fn(&String) -> bool) {
 
 pub async fn remove(api: &ApiClient, tenant: Option<&str>, name: &str) -> Result<(), CliError> {
     Ok(api.act(Method::DELETE, &["v1", "volumes", name], &query(tenant)).await?)
+}
+
+/// Frees the name of a volume. Its site keeps the files under another.
+pub async fn give_up(api: &ApiClient, tenant: Option<&str>, name: &str, site: Option<String>) -> Result<(), ApiError> {
+    api.act(Method::POST, &["v1", "volumes", name, "give-up"], &query_at(tenant, site)).await
+}
+
+/// Gives up a volume in favour of another of its name, and says so.
+pub async fn supersede(api: &ApiClient, tenant: Option<&str>, volume: &VolumeView) -> Result<(), CliError> {
+    let VolumeView { name, site, site_name, .. } = volume;
+    give_up(api, tenant, name, Some(site.to_string())).await?;
+    eprintln!("note: the volume {name} at {site_name} is given up; that site keeps its files as {name}.TIME");
+    Ok(())
+}
+
+/// Refuses a volume that only a silent or lost site keeps.
+fn check_reachable(list: &VolumeList, name: &str) -> Result<(), CliError> {
+    let away = list.named(name).next().filter(|_| list.volumes.iter().all(|one| one.name != name));
+    away.map(VolumeView::absence).map_or(Ok(()), |(reason, remedy)| {
+        Err(CliError::Input { what: format!("the volume `{name}`"), reason, remedy })
+    })
+}
+
+/// Refuses a deployment with a volume that is out of reach, or that several sites keep unless the user has named a site.
+pub fn check_whereabouts(list: &VolumeList, deploy: &Deploy, has_named_site: bool) -> Result<(), CliError> {
+    for name in deploy.options.named_volumes.keys().filter(|name| !is_read_only_copy(name)) {
+        check_reachable(list, name)?;
+        let is_chosen = has_named_site || list.named(name).any(|one| one.container.is_some());
+        let counts =
+            |one: &&VolumeView| one.state.map_or(!list.foreign.contains(&one.site), |it| it != VolumeState::Kept);
+        if let [one, other, ..] = list.named(name).filter(|_| !is_chosen).filter(counts).collect::<Vec<_>>()[..] {
+            let choice = match one.state {
+                Some(_) => format!("run `godwit volume choose {name} --site SITE`"),
+                None => "choose one with `--site` or `x-godwit.site`".to_owned(),
+            };
+            return Err(CliError::Input {
+                what: format!("the volume `{name}`"),
+                reason: format!("{} and {} each keep one of that name", one.site_name, other.site_name),
+                remedy: format!("look at them with `godwit cp --volume --site`, and {choice}"),
+            });
+        }
+    }
+    Ok(())
+}
+
+/// Gives up the volumes in the ledger that a checked deployment has passed over: the namesakes of those at its site, and with
+/// `leaves_unreachable` those that are out of reach.
+pub async fn supersede_others(
+    api: &ApiClient,
+    deploy: &Deploy,
+    leaves_unreachable: bool,
+    out: Out,
+) -> Result<(), CliError> {
+    if deploy.options.named_volumes.is_empty() {
+        return Ok(());
+    }
+    let tenant = deploy.tenant.as_ref().map(|tenant| tenant.as_str());
+    let list = list(api, tenant, out).await?;
+    let is_there = |one: &VolumeView| deploy.site.as_ref().is_some_and(|site| is_at(one, site));
+    for name in deploy.options.named_volumes.keys().filter(|name| !is_read_only_copy(name)) {
+        let is_chosen = list.named(name).any(|one| is_there(one) && one.state == Some(VolumeState::Duplicate));
+        for one in list.named(name) {
+            if one.state.is_some()
+                && !is_there(one)
+                && (is_chosen || leaves_unreachable && list.unreachable.contains(one))
+            {
+                supersede(api, tenant, one).await?;
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Whether a site is known to be another operator's. A container that is created there is that operator's.
@@ -133,12 +205,13 @@ pub async fn follow_volumes(
     }
 }
 
-fn left_behind(VolumeView { name, site_name, .. }: &VolumeView) -> CliError {
+fn left_behind(VolumeView { name, site_name, state, .. }: &VolumeView) -> CliError {
+    let moving = state.map(|_| format!("`godwit volume move {name} --to SITE`, or ")).unwrap_or_default();
     CliError::Input {
         what: format!("the volume `{name}`"),
         reason: format!("it is claimed by {site_name}, {UNPROVED}"),
         remedy: format!(
-            "fetch it: `godwit volume export {name} --site {site_name} | godwit volume import {name}`; or delete it: \
+            "fetch it: {moving}`godwit volume export {name} --site {site_name} | godwit volume import {name}`; or delete it: \
              `godwit volume rm {name} --site {site_name}`"
         ),
     }
@@ -185,6 +258,9 @@ pub async fn locate_volumes(
             reason: format!("it is kept at {}, and the container would run at {site}", elsewhere.site_name),
             remedy: match &elsewhere.container {
                 Some(user) => format!("bring it there first: `godwit migrate {user} --prefer {site}`"),
+                None if elsewhere.state.is_some() => {
+                    format!("bring it there first: `godwit volume move {} --to {site}`", elsewhere.name)
+                }
                 None => format!(
                     "deploy it at {} and migrate it, or delete the data: `godwit volume rm {}`",
                     elsewhere.site_name, elsewhere.name

@@ -1,15 +1,16 @@
 //! The identity, settings and handles that all parts of a running site share, on any thread.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use ed25519_dalek::SigningKey;
-use godwit_ledger::state::State;
+use godwit_ledger::state::{KeptVolume, State};
 use godwit_net::Endpoint;
 use godwit_protocol::handoff::direct::DirectMessage;
 use godwit_protocol::operator::{Home, Mandate, Realm, TenantName};
 use godwit_protocol::record::trust::KeyReplacement;
-use godwit_protocol::{ContainerId, OperatorId, Signed, SiteId, Time, Verified};
+use godwit_protocol::volume::VolumeId;
+use godwit_protocol::{ContainerId, Hash, OperatorId, Signed, SiteId, Time, Verified};
 use parking_lot::Mutex;
 use tokio::sync::{broadcast, watch};
 use tokio_util::sync::CancellationToken;
@@ -20,6 +21,7 @@ use super::disk::DiskKeeper;
 use super::gossip::send_direct;
 use super::mesh_clock::MeshClock;
 use super::metrics::Metrics;
+use super::volume_store::VolumeStore;
 use crate::api::error::ApiProblem;
 use crate::api::request::Notice;
 use crate::config::Config;
@@ -96,12 +98,38 @@ impl SiteContext {
 
     /// Moves the volumes that are kept for a tenant under replaced operator keys to their successors' scopes.
     pub fn carry_kept_volumes(&self, tenant: Option<&TenantName>) -> Result<(), ApiProblem> {
-        let (engine, replaced) = (self.config.data_dir.join(ENGINE), &self.operator.replaced);
-        replaced.iter().try_for_each(|one| {
-            let [from, to] =
-                [one.old, KeyReplacement::follow(replaced, one.old)].map(|key| State::operator_scope(key, tenant));
-            merge_kept_volumes(&engine, from, to).map_err(|error| ApiProblem::failed(&error))
-        })
+        let engine = self.config.data_dir.join(ENGINE);
+        let merged =
+            self.replaced_scopes(tenant).into_iter().try_for_each(|(from, to)| merge_kept_volumes(&engine, from, to));
+        merged.map_err(|error| ApiProblem::failed(&error))
+    }
+
+    /// A tenant's scope under each replaced operator key, with the one under its successor. A site that has joined after a
+    /// replacement knows of it from the ledger.
+    pub fn replaced_scopes(&self, tenant: Option<&TenantName>) -> BTreeMap<Hash, Hash> {
+        let (state, replaced) = (self.ledger.borrow().clone(), &self.operator.replaced);
+        let scope = |key| State::operator_scope(key, tenant);
+        let own = self.own_operator().filter(|key| !state.is_replaced(*key)).into_iter();
+        let recorded =
+            own.flat_map(|own| state.operator_scopes(own, tenant).into_iter().map(move |from| (from, scope(own))));
+        let accepted = replaced.iter().map(|one| (scope(one.old), scope(KeyReplacement::follow(replaced, one.old))));
+        recorded.chain(accepted).filter(|(from, to)| from != to).collect()
+    }
+
+    /// The scope in which this site keeps a home's volumes.
+    pub fn kept_scope(&self, home: Option<&Home>) -> Hash {
+        let scope = State::name_scope(home);
+        self.replaced_scopes(home.and_then(|home| home.tenant.as_ref())).remove(&scope).unwrap_or(scope)
+    }
+
+    /// This site's entries in the ledger for a home's volume.
+    pub fn entries_here<'a>(&self, state: &'a State, home: Option<&Home>, name: &str) -> Vec<&'a KeptVolume> {
+        let scopes = state.volume_scopes(home).into_iter();
+        scopes.filter_map(|scope| state.kept_volume(&VolumeId::new(scope, name), &self.me)).collect()
+    }
+
+    pub fn volume_store(&self) -> VolumeStore {
+        VolumeStore(self.config.data_dir.join(ENGINE))
     }
 
     /// This site's admission, by the last committed block.

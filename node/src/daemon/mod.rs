@@ -45,6 +45,8 @@ mod spec;
 mod start;
 mod states;
 mod volume_names;
+mod volume_store;
+mod volumes;
 mod warm;
 
 use std::sync::Arc;

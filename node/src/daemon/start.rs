@@ -57,6 +57,7 @@ use super::routing::tenants::Tenants;
 use super::services::Services;
 use super::snapshot::Publisher;
 use super::states::{States, Subscriptions};
+use super::volumes::Volumes;
 use super::{checkpoint_space, kubernetes, load};
 use crate::api::request::NOTICES_MAX;
 use crate::api::serve::Tcp;
@@ -210,6 +211,7 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
     let commands = Arc::new(Commands {
         context: Arc::clone(&context),
         event_loop: calls.execs(),
+        volumes: Volumes::start(Arc::clone(&context), calls.core(), Arc::clone(&remote), lifecycle.clone()),
         remote,
         lifecycle: lifecycle.clone(),
         protector,

@@ -1,45 +1,22 @@
-//! Records the names of a container's volumes in the ledger, beyond those that `Naming` has room for.
+//! Puts the names of a container's volumes into its attributes, and words the ledger's objections to them.
 
+use godwit_ledger::refusal::VolumeObstacle;
 use godwit_ledger::state::State;
-use godwit_protocol::application::{MAX_NAMED_VOLUMES, Naming};
-use godwit_protocol::attributes::{Attributes, Tag};
-use godwit_protocol::bounded::{List, Text};
+use godwit_protocol::SiteId;
+use godwit_protocol::application::MAX_NAMED_VOLUMES;
+use godwit_protocol::attributes::Attributes;
 use godwit_protocol::version::RECOVERY_RULES;
-use serde::{Deserialize, Serialize};
+pub use godwit_protocol::volume::names_in as of;
+use godwit_protocol::volume::{stored_bytes, with_names};
 
 use crate::api::error::{ApiProblem, Kind};
-use crate::options::{RunOptions, VOLUMES_MAX};
+use crate::options::RunOptions;
 
 /// The most bytes of all names as they are stored, which leaves room for the container's other attributes.
 const NAMES_MAX: usize = 1280;
 
-/// The named volumes of a container after the eighth. An attribute of its `Register`.
-///
-/// Each is the number of bytes that it shares with the one before, and the rest.
-#[derive(Debug, Default, Serialize, Deserialize)]
-struct FurtherVolumes(List<(u8, Text<63>), VOLUMES_MAX>);
-
-impl FurtherVolumes {
-    fn of(options: &RunOptions) -> Self {
-        let mut last = "";
-        Self(List::first(options.named_volumes.keys().skip(MAX_NAMED_VOLUMES).map(|name| {
-            let pairs = std::mem::replace(&mut last, name).bytes().zip(name.bytes());
-            let shared = u8::try_from(pairs.take_while(|(a, b)| a == b && a.is_ascii()).count()).unwrap_or(0);
-            (shared, Text::clipped(&name[usize::from(shared)..]))
-        })))
-    }
-
-    fn names(&self) -> impl Iterator<Item = String> {
-        self.0.iter().scan(String::new(), |name, (shared, rest)| {
-            *name = format!("{}{rest}", name.get(..usize::from(*shared))?);
-            Some(name.clone())
-        })
-    }
-}
-
-impl Tag for FurtherVolumes {
-    const TAG: u16 = 48;
-    const CRITICAL: bool = false;
+fn names(options: &RunOptions) -> Vec<String> {
+    options.named_volumes.keys().cloned().collect()
 }
 
 /// Refuses mounts that a site of an earlier release could not make, while the mesh may have one.
@@ -51,25 +28,11 @@ pub fn check(state: &State, options: &RunOptions) -> Result<(), ApiProblem> {
         );
         return Err(ApiProblem::new(Kind::Conflict, error).remedy("run `godwit upgrade` first"));
     }
-    let first: usize = options.named_volumes.keys().take(MAX_NAMED_VOLUMES).map(String::len).sum();
-    let further: usize = FurtherVolumes::of(options).0.iter().map(|(_, rest)| 2 + rest.as_str().len()).sum();
-    if first + further > NAMES_MAX { Err(too_long()) } else { Ok(()) }
+    if stored_bytes(&names(options)) > NAMES_MAX { Err(too_long()) } else { Ok(()) }
 }
 
 pub fn attach(attributes: Attributes, options: &RunOptions) -> Result<Attributes, ApiProblem> {
-    let names = FurtherVolumes::of(options);
-    if names.0.is_empty() {
-        Ok(attributes.without::<FurtherVolumes>())
-    } else {
-        attributes.try_with(&names).map_err(|_| too_long())
-    }
-}
-
-/// All named volumes of a container with these attributes.
-pub fn of(attributes: &Attributes) -> Vec<String> {
-    let (naming, further): (Naming, FurtherVolumes) =
-        (attributes.get().unwrap_or_default(), attributes.get().unwrap_or_default());
-    naming.volumes.iter().map(ToString::to_string).chain(further.names()).collect()
+    with_names(attributes, &names(options)).map_err(|_| too_long())
 }
 
 fn too_long() -> ApiProblem {
@@ -77,15 +40,39 @@ fn too_long() -> ApiProblem {
         .remedy("give the project a shorter name, or mount fewer paths")
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_most_volumes_fit_if_their_long_names_begin_alike() {
-        let named_volumes = (0..VOLUMES_MAX).map(|number| (format!("shop+{number:050}"), String::new())).collect();
-        let options = RunOptions { named_volumes, ..RunOptions::default() };
-        let stored = of(&attach(Attributes::default(), &options).unwrap());
-        assert!(stored.iter().eq(options.named_volumes.keys().skip(MAX_NAMED_VOLUMES)));
-    }
+/// The problem of a volume that cannot be used at a site.
+pub fn refused(state: &State, site: &SiteId, name: &str, obstacle: VolumeObstacle) -> ApiProblem {
+    let name_of = |site: &SiteId| state.member(site).map_or_else(|| site.short(), |member| member.name.to_string());
+    let here = name_of(site);
+    let (error, remedy) = match obstacle {
+        VolumeObstacle::UsedBy(user) => {
+            let user = state.container(&user).map_or_else(|| user.short(), |known| known.register.name.to_string());
+            (
+                format!("the container {user} uses the volume `{name}`"),
+                "give each its own, or deploy both with the same `--group`, so that they move together".to_owned(),
+            )
+        }
+        VolumeObstacle::KeptAt(other) => (
+            format!("the volume `{name}` is at {}, and the container would run at {here}", name_of(&other)),
+            format!(
+                "bring it there: `godwit volume move {name} --to {here}`; or start without its data: `godwit volume give-up {name}`"
+            ),
+        ),
+        VolumeObstacle::LostAt(other) => (
+            format!("the volume `{name}` was lost with {}", name_of(&other)),
+            format!(
+                "restore it with `godwit backup restore`, or start without its data: `godwit volume give-up {name}`"
+            ),
+        ),
+        VolumeObstacle::AlsoAt(other) => (
+            format!("{here} and {} each keep a volume `{name}`", name_of(&other)),
+            format!("look at them with `godwit cp --volume --site`, and run `godwit volume choose {name} --site SITE`"),
+        ),
+        VolumeObstacle::NotAllowed => (
+            format!("the sending site may not use the volume `{name}` at {here}"),
+            format!("run the command at {here}, or at a site that gives its operator's commands"),
+        ),
+        other => (format!("the volume `{name}` {other}"), "see `godwit volume list`".to_owned()),
+    };
+    ApiProblem::new(Kind::Conflict, error).remedy(remedy)
 }

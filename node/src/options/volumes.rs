@@ -5,19 +5,14 @@
 
 use godwit_oci::remount::{Remount, VolumePart};
 use godwit_protocol::ContainerId;
+pub(crate) use godwit_protocol::volume::{MAX_VOLUMES as VOLUMES_MAX, PATH_MARK};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::{RunOptions, is_name};
 
-/// The most named volumes of a container.
-pub(crate) const VOLUMES_MAX: usize = 64;
-
 /// A volume may be mounted at several paths.
 const VOLUME_MOUNTS_MAX: usize = 2 * VOLUMES_MAX;
-
-/// The character that marks a path volume's name.
-pub(crate) const PATH_MARK: char = '+';
 
 /// The engine mounts a volume below this path if the image must not fill it. No image has a file below `/dev`.
 pub(super) const UNFILLED: &str = "/dev/volumes/";
@@ -105,6 +100,14 @@ impl RunOptions {
             self.named_volumes.insert(new, at);
         }
         plain.into_iter().map(|(_, path)| path).collect()
+    }
+
+    /// Gives a named volume another name, with the same mounts.
+    pub(crate) fn rename_volume(&mut self, old: &str, new: &str) {
+        if let Some(at) = self.named_volumes.remove(old) {
+            self.named_volumes.insert(new.to_owned(), at);
+        }
+        self.volume_mounts.iter_mut().filter(|one| one.volume == old).for_each(|one| new.clone_into(&mut one.volume));
     }
 
     /// The list for the OCI runtime.

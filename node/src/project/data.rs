@@ -28,7 +28,8 @@ impl Plan<'_> {
             }
         }
         for step in self.steps.iter().filter(|step| step.action.deploys() && !flags.leave_volumes) {
-            step.check_whereabouts(&list)?;
+            let checked = volumes::check_whereabouts(&list, &step.wanted, step.service.deploy.site.is_some());
+            checked.map_err(|error| of_service(step.service, error))?;
             step.check_operator(&list)?;
             step.check_unmounted(api, out).await?;
         }
@@ -42,30 +43,6 @@ impl Step<'_> {
             self.service,
             CliError::Input { what: format!("the volume `{volume}`"), reason, remedy: remedy.to_owned() },
         )
-    }
-
-    /// Refuses a volume that only a silent site keeps, or that several sites keep.
-    fn check_whereabouts(&self, list: &VolumeList) -> Result<(), CliError> {
-        for name in self.wanted.options.named_volumes.keys().filter(|name| !is_read_only_copy(name)) {
-            let mut found: Vec<_> = list.volumes.iter().filter(|one| one.name == *name).collect();
-            if let Some(away) = list.unreachable.iter().find(|one| one.name == *name && found.is_empty()) {
-                let reason = format!("it was left at {}, which does not answer", away.site_name);
-                return Err(self.refusal(
-                    name,
-                    reason,
-                    "bring that site back, leave the service out with `--skip-unreachable`, or start without the data: \
-                     `--leave-volumes`",
-                ));
-            }
-            let is_chosen = self.service.deploy.site.is_some() || found.iter().any(|one| one.container.is_some());
-            found.retain(|one| !is_chosen && !list.foreign.contains(&one.site));
-            if let [one, other, ..] = found[..] {
-                let reason = format!("{} and {} each keep one of that name", one.site_name, other.site_name);
-                let remedy = "look at them with `godwit cp --volume --site`, and choose one with `x-godwit.site`";
-                return Err(self.refusal(name, reason, remedy));
-            }
-        }
-        Ok(())
     }
 
     /// A site keeps each operator's volumes apart, and makes new ones only for its own.

@@ -3,7 +3,7 @@
 use super::containers::{containers_of, joiners_first, remove, spec_of};
 use super::unreachable::{is_silence, no_answer, silent_owners};
 use super::{Report, removal};
-use crate::api::view::{ChangeOutcome, ContainerView, ProjectChange, SpecView};
+use crate::api::view::{ChangeOutcome, ContainerView, ProjectChange, SpecView, VolumeList};
 use crate::client::{ApiClient, volumes};
 use crate::compose::Project;
 use crate::deployment::mounts::{is_private_copy, is_written_by};
@@ -52,7 +52,11 @@ pub async fn down(
     let is_due = |name: &String| {
         prefixes.iter().any(|prefix| is_unnamed_of(prefix, name)) || with_volumes && named.contains(name)
     };
-    let all = volumes::list(api, tenant, out).await?.volumes;
+    let VolumeList { volumes: all, unreachable, .. } = volumes::list(api, tenant, out).await?;
+    for away in unreachable.iter().filter(|one| is_due(&one.name)) {
+        let (reason, remedy) = away.absence();
+        eprintln!("warning: the volume {} is not deleted: {reason}; {remedy}", away.name);
+    }
     let is_left = |user: &String| left.iter().any(|change| change.container == *user);
     let is_held = |name: &String| all.iter().any(|one| one.name == *name && one.container.iter().any(is_left));
     let mut kept: Vec<String> =

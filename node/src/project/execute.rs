@@ -28,6 +28,11 @@ pub(super) async fn execute(
     flags: &ApplyFlags,
     out: Out,
 ) -> Result<(), CliError> {
+    for step in &plan.steps {
+        if step.action.deploys() && (flags.leave_volumes || step.service.deploy.site.is_some()) {
+            volumes::supersede_others(api, &step.wanted, flags.leave_volumes, out).await?;
+        }
+    }
     fill_all(api, &mut plan.steps, out).await?;
     let changed = change_all(api, project, plan, flags, out).await;
     restore::bring_back_all(api, &mut plan.steps, out).await;

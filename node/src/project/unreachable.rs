@@ -268,7 +268,7 @@ mod tests {
 
     fn data_at_faro(container: Option<&str>) -> Vec<VolumeView> {
         let (faro, container) = (fake::sites().remove(1), container.map(str::to_owned));
-        vec![VolumeView { name: "shop_data".to_owned(), site: faro.site, site_name: faro.name, container }]
+        vec![VolumeView { name: "shop_data".to_owned(), site: faro.site, site_name: faro.name, container, state: None }]
     }
 
     fn skipped(services: &[&str], own: &[ContainerView], volumes: VolumeList) -> Skipped {

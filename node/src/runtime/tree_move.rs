@@ -51,13 +51,13 @@ pub(super) fn delete_blocking(path: &Path) -> Result<(), ErrorKind> {
 }
 
 /// Renames within one mount, and syncs both directories. Blocks.
-pub(super) fn rename_synced(from: &Path, to: &Path) -> io::Result<()> {
+pub(crate) fn rename_synced(from: &Path, to: &Path) -> io::Result<()> {
     fs::rename(from, to)?;
     sync_name(to).and_then(|()| sync_name(from))
 }
 
 /// Makes the presence or absence of a path durable. Blocks.
-pub(super) fn sync_name(path: &Path) -> io::Result<()> {
+pub(crate) fn sync_name(path: &Path) -> io::Result<()> {
     path.parent().map_or(Ok(()), |directory| File::open(directory)?.sync_all())
 }
 

@@ -67,7 +67,8 @@ impl World {
         let Some(state) = self.project(at)? else { return Ok(()) };
         self.revive(at, &state)?;
         self.start_inherited(at, &state)?;
-        self.change_containers(at, state)?;
+        self.change_containers(at, state.clone())?;
+        self.tend_volumes(at, &state)?;
         self.submit_pending(at)
     }
 

@@ -69,6 +69,7 @@ impl World {
         if !self.plan.works_alone() {
             return Ok(());
         }
+        self.check_volumes(commit)?;
         let validators = self.witness.state_at(Height(commit.state.height().0 - 1)).validators().len();
         if commit.committed.certificate.signatures.len() * 3 == validators * 2 {
             self.mark(Mark::TwoThirdsDecide);

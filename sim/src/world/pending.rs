@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 use godwit_ledger::alone::doubt;
 use godwit_ledger::pending::{Conflict, Resolution, subject};
 use godwit_ledger::state::State;
-use godwit_protocol::attributes::Attributes;
 use godwit_protocol::bounded::Text;
 use godwit_protocol::container::{Kind, Mode};
 use godwit_protocol::operator::Home;
@@ -78,6 +77,7 @@ impl World {
         match conflict.resolution {
             Resolution::Renamed(_) => self.mark(Mark::PendingRenamed),
             Resolution::Readdressed(_) => self.mark(Mark::PendingReaddressed),
+            Resolution::VolumeRenamed(_) => self.mark(Mark::PendingVolumeRenamed),
             // Nothing else takes a container with a pending change from its site.
             Resolution::Refused(_) if self.lost_sites.abandoned.contains(&conflict.container) => {
                 self.mark(Mark::PendingRefused);
@@ -141,7 +141,7 @@ impl World {
         };
         let at_rest: Vec<ContainerId> = host.engine.copies.iter().filter(is_at_rest).map(|(id, _)| *id).collect();
         if host.engine.copies.len() < CROWDED && self.dice.chance(4_000) {
-            return Some(self.deployment(at));
+            return Some(self.deployment(at, state));
         }
         let container = *at_rest.get(self.dice.index(at_rest.len()))?;
         match self.dice.below(3) {
@@ -161,7 +161,7 @@ impl World {
         }
     }
 
-    fn deployment(&mut self, at: usize) -> Message {
+    fn deployment(&mut self, at: usize, state: &State) -> Message {
         self.deployments.count += 1;
         let mut id = [DEPLOYED; 16];
         // A suffix is made of the first bytes.
@@ -172,7 +172,7 @@ impl World {
         let site = self.hosts[at].id;
         let home = Home { site, mandate: Some(self.mandate(site)), tenant: None };
         let register = Register { name: Text::clipped(&format!("app{name}")), ..plain };
-        Message::Register(register).with_attributes(Attributes::default().with(&home))
+        Message::Register(register).with_attributes(super::volumes::with_volume(state, &home))
     }
 
     fn end_trial(&mut self, state: &State, container: ContainerId) -> Option<Message> {

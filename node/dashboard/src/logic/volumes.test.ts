@@ -35,3 +35,8 @@ test("a volume with listed mounts is mounted only as listed", () => {
   const options = { named_volumes: { db: "/db" }, volume_mounts: [{ volume: "db", path: "/a", read_only: true }] };
   expect(mountsOf({ volumes: ["/b"], options })).toMatchObject([{ path: "/a", isReadOnly: true }, { path: "/b" }]);
 });
+
+test("of two own volumes of one name neither is taken", () => {
+  const list = { ...LIST, volumes: [kept("db", "faro"), kept("db", "porto")] };
+  expect(() => siteOfVolumes(["db"], list)).toThrow("Several sites");
+});

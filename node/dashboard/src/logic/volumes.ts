@@ -28,12 +28,17 @@ export function parseVolumes(text: string) {
 export function siteOfVolumes(names: string[], list: Schemas["VolumeList"], chosen?: string): string | undefined {
   const known = [...list.volumes, ...(list.unreachable ?? [])];
   const kept = known.filter(({ name, container }) => names.includes(name) && !container);
-  const site = chosen ?? kept.find((volume) => !list.foreign?.includes(volume.site))?.site;
+  const own = kept.filter((volume) => !list.foreign?.includes(volume.site));
+  const twin = own.find((one) => own.some((other) => other.name === one.name && other.site !== one.site));
+  if (twin && !chosen) {
+    throw new ApiError(`Several sites keep a volume \`${twin.name}\``, "Give up all but one on the page Volumes.");
+  }
+  const site = chosen ?? own[0]?.site;
   const elsewhere = kept.find(({ name }) => !kept.some((copy) => copy.name === name && copy.site === site));
   if (!elsewhere) return site;
   throw new ApiError(
     `The volume \`${elsewhere.name}\` is kept at ${elsewhere.site_name}, and the container would get an empty one`,
-    "Choose that site if it is yours, move the data with `godwit volume export` and `import`, or use another name.",
+    "Choose that site if it is yours, move the volume on the page Volumes, or use another name.",
   );
 }
 

@@ -1,12 +1,13 @@
 // The named volumes: those in use, and those that removed containers have left.
 
+import { NativeSelect } from "@mantine/core";
 import { HardDrive } from "lucide-react";
 import { useState } from "react";
 import { api, http } from "../api/client";
 import { useMesh } from "../api/live";
 import { useHasRole, useIdentity } from "../api/session";
 import type { Schemas } from "../api/types";
-import { DialogButton, IN_ROW, SearchInput } from "../components/actions";
+import { DialogButton, type Fields, IN_ROW, SearchInput } from "../components/actions";
 import { DataTable } from "../components/DataTable";
 import { Empty, Loaded, Notice } from "../components/feedback";
 import { Card, Page } from "../components/layout";
@@ -20,7 +21,7 @@ type Volume = Schemas["VolumeView"];
 export default function Volumes() {
   const [search, setSearch] = useState("");
   const [tenant, setTenant] = useState(useIdentity().tenant ?? undefined);
-  // Each answer costs a request to every site.
+  // Until all sites have declared their volumes, each answer costs a request to those.
   const volumes = api.useQuery("get", "/v1/volumes", { params: { query: { tenant } } }, { refetchInterval: 15_000 });
   return (
     <Page title="Volumes" lead="A named volume moves with its container, and stays when that is removed.">
@@ -44,12 +45,14 @@ function List({ list, search, tenant }: { list: Schemas["VolumeList"]; search: s
     return found ? <ContainerLink id={found.container} /> : (container ?? NONE);
   };
   const state = (volume: Volume) => {
+    if (volume.state === "lost") return <Status tone="bad">lost</Status>;
     if (unreachable.includes(volume)) return <Status tone="warn">unreachable</Status>;
+    if (volume.state && volume.state !== "kept") return <Status tone="warn">{volume.state}</Status>;
     return volume.container ? <Status tone="good">in use</Status> : <Status tone="idle">kept</Status>;
   };
   return (
     <>
-      {silent.length > 0 && (
+      {silent.length > 0 && !list.complete && (
         <Notice
           tone="warning"
           title={`No answer from ${silent.join(", ")}`}
@@ -72,14 +75,47 @@ function List({ list, search, tenant }: { list: Schemas["VolumeList"]; search: s
             { title: "Container", cell: user, optional: true },
             useHasRole("deployer") && {
               title: "",
-              cell: ({ name }) => (
-                <Delete name={name} copies={volumes.filter((copy) => copy.name === name)} tenant={tenant} />
-              ),
+              cell: (row) =>
+                row.state && (row.state === "duplicate" || unreachable.includes(row)) ? (
+                  <GiveUp volume={row} tenant={tenant} />
+                ) : (
+                  <>
+                    {row.state === "kept" && <Move volume={row} tenant={tenant} />}{" "}
+                    <Delete name={row.name} copies={volumes.filter(({ name }) => name === row.name)} tenant={tenant} />
+                  </>
+                ),
             },
           ]}
         />
       </Card>
     </>
+  );
+}
+
+function Move({ volume: { name, site }, tenant }: { volume: Volume; tenant?: string }) {
+  const others = [...useMesh().sites.values()].filter((one) => one.site !== site && !one.foreign);
+  if (others.length === 0) return null;
+  const move = async (fields: Fields) => {
+    const body = { to: fields.text("to"), tenant };
+    await http.POST("/v1/volumes/{volume}/move", { params: { path: { volume: name } }, body });
+    toast(`Moved ${name}`);
+  };
+  return (
+    <DialogButton label="Move" title={`Move ${name}`} button={IN_ROW} action={move}>
+      <NativeSelect name="to" label="To" data={others.map((one) => ({ value: one.site, label: one.name }))} />
+    </DialogButton>
+  );
+}
+
+function GiveUp({ volume: { name, site, site_name }, tenant }: { volume: Volume; tenant?: string }) {
+  const giveUp = async () => {
+    await http.POST("/v1/volumes/{volume}/give-up", { params: { path: { volume: name }, query: { tenant, site } } });
+    toast(`Gave up ${name} at ${site_name}`);
+  };
+  return (
+    <DialogButton label="Give up" title={`Give up ${name} at ${site_name}?`} danger button={IN_ROW} action={giveUp}>
+      <p>No container gets this data any more. The site keeps the files under another name.</p>
+    </DialogButton>
   );
 }
 

@@ -11,6 +11,7 @@ pub(crate) mod revision;
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::operator::TenantName;
 use godwit_protocol::profile::ProfileName;
+use godwit_protocol::record::volume::VolumeEntry;
 use godwit_protocol::{ClientId, ContainerId, Hash, ImageId, Millis, ProfileId, SiteId};
 use serde::{Deserialize, Serialize};
 
@@ -105,6 +106,19 @@ pub enum Operation {
     Volumes(VolumeScope),
     /// Delete a volume that a removed container has left.
     RemoveVolume(VolumeScope, String),
+    /// Send a volume that no container uses to this site.
+    MoveVolume(VolumeScope, String, SiteId),
+    /// Pull a volume that the sender has yielded to the addressee.
+    FetchVolume {
+        /// The sender's entry in the ledger.
+        entry: VolumeEntry,
+        /// The tenant whose disk limit it counts for.
+        tenant: Option<TenantName>,
+        /// The size of its data.
+        bytes: u64,
+    },
+    /// List the volumes of all tenants that the site keeps without a container.
+    RemainingVolumes,
     /// Change the container's protection. An absent field stays as it is.
     Protect {
         /// The action to take when the container's site is lost.
@@ -240,6 +254,8 @@ impl Operation {
             Self::CopyKept(.., action) => ("cp", if action.is_read() { Scope::Member } else { Scope::Site }),
             Self::Inspect => ("inspect", Scope::Container),
             Self::Volumes(_) => ("volume list", Scope::Member),
+            Self::MoveVolume(..) | Self::FetchVolume { .. } => ("volume move", Scope::Member),
+            Self::RemainingVolumes => ("volume list", Scope::Site),
             Self::RemoveVolume(..) => ("volume rm", Scope::Member),
             Self::Update(..) | Self::Constrain(_) => ("update", Scope::Local),
             Self::RollBack(..) => ("rollback", Scope::Local),

@@ -1,10 +1,9 @@
-//! The routes for a container's specification, for whether it can move, and for named volumes.
+//! The routes for a container's specification, and for whether it can move.
 
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use godwit_protocol::bounded::Text;
-use godwit_protocol::operator::TenantName;
 use serde::Deserialize;
 use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
@@ -12,15 +11,14 @@ use utoipa_axum::routes;
 
 use super::{Answer, Api, DEPLOY_WAIT, STOP_WAIT};
 use crate::api::body::{LargeBody, Params, PathParam};
-use crate::api::caller::Caller;
-use crate::api::error::{ApiProblem, Kind};
+use crate::api::error::ApiProblem;
 use crate::api::operation::{Operation, Target};
 use crate::api::tenancy::Tenancy;
-use crate::api::view::{CheckView, Deploy, SpecView, VolumeList};
+use crate::api::view::{CheckView, Deploy, SpecView};
 
 pub(super) fn described() -> OpenApiRouter<Api> {
     let router = OpenApiRouter::new().routes(routes!(check_container)).routes(routes!(inspect));
-    router.routes(routes!(check_deployment)).routes(routes!(volumes)).routes(routes!(remove_volume))
+    router.routes(routes!(check_deployment))
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -38,30 +36,6 @@ struct CheckScope {
     /// Neither look for the image nor pull it.
     #[serde(default)]
     skip_image: bool,
-}
-
-#[derive(Deserialize, IntoParams)]
-#[serde(deny_unknown_fields)]
-#[into_params(parameter_in = Query)]
-struct OfTenant {
-    /// The tenant; the caller's if absent.
-    tenant: Option<String>,
-}
-
-#[derive(Deserialize, IntoParams)]
-#[serde(deny_unknown_fields)]
-#[into_params(parameter_in = Query)]
-struct KeptAt {
-    /// The tenant; the caller's if absent.
-    tenant: Option<String>,
-    /// The site whose volume of that name is deleted; every site's if absent.
-    site: Option<String>,
-}
-
-impl OfTenant {
-    fn of(&self, caller: &Caller) -> Result<Option<TenantName>, ApiProblem> {
-        Ok(caller.tenant_for(self.tenant.as_deref())?.map(|tenant| Text::clipped(&tenant)))
-    }
 }
 
 /// Check whether a container can move now, and predict its downtime.
@@ -102,43 +76,5 @@ async fn check_deployment(
         deploy.image = Text::default();
     }
     api.site.containers.check_deployment(deploy).within(DEPLOY_WAIT).await?;
-    Ok(StatusCode::NO_CONTENT)
-}
-
-/// List a tenant's named volumes: those in use, and those that removed containers have left.
-#[utoipa::path(get, path = "/v1/volumes", params(OfTenant),
-    responses((status = OK, body = VolumeList), (status = "default", body = ApiProblem)))]
-async fn volumes(State(api): State<Api>, caller: Caller, Params(tenant): Params<OfTenant>) -> Answer<VolumeList> {
-    let tenant = tenant.of(&caller)?;
-    api.site.volumes.list(tenant).within(STOP_WAIT).await.map(Json)
-}
-
-/// Delete a named volume that no container uses, with its data.
-#[utoipa::path(delete, path = "/v1/volumes/{volume}", params(("volume" = String, Path, description = "The volume's name."), KeptAt),
-    responses((status = NO_CONTENT), (status = "default", body = ApiProblem)))]
-async fn remove_volume(
-    State(api): State<Api>,
-    caller: Caller,
-    PathParam(name): PathParam,
-    Params(KeptAt { tenant, site }): Params<KeptAt>,
-) -> Result<StatusCode, ApiProblem> {
-    let tenant = OfTenant { tenant }.of(&caller)?;
-    let mut found = api.site.volumes.list(tenant.clone()).within(STOP_WAIT).await?.volumes;
-    found.retain(|volume| volume.name == name);
-    if let Some(site) = site {
-        let site = api.site_named(&site).await?;
-        found.retain(|volume| volume.site == site);
-    }
-    if let Some(container) = found.iter().find_map(|volume| volume.container.as_ref()) {
-        return Err(ApiProblem::new(Kind::Conflict, format!("the container {container} uses the volume"))
-            .remedy(format!("remove it first: `godwit rm --force {container}`")));
-    }
-    if found.is_empty() {
-        return Err(ApiProblem::new(Kind::NotFound, format!("no site that answers has the volume `{name}`"))
-            .remedy("`godwit volume list` lists the volumes"));
-    }
-    for volume in found {
-        api.site.volumes.remove(tenant.clone(), volume.site, volume.name).within(DEPLOY_WAIT).await?;
-    }
     Ok(StatusCode::NO_CONTENT)
 }

@@ -22,8 +22,14 @@ impl Api {
         let (has_containers, mut unknown) = (!found.is_empty(), Vec::new());
         match volumes {
             Ok(list) => {
-                found.extend(list.volumes.iter().map(|one| format!("the volume {} at {}", one.name, one.site_name)));
-                unknown.extend(list.silent.iter().map(|site| format!("the volumes at {site}")));
+                found.extend(
+                    list.volumes
+                        .iter()
+                        .chain(&list.unreachable)
+                        .map(|one| format!("the volume {} at {}", one.name, one.site_name)),
+                );
+                unknown
+                    .extend(list.silent.iter().filter(|_| !list.complete).map(|site| format!("the volumes at {site}")));
             }
             Err(_) => unknown.push("the volumes".to_owned()),
         }

@@ -1,4 +1,4 @@
-//! A container's specification, whether it can move, and named volumes.
+//! A container's specification, and whether it can move.
 
 use godwit_protocol::{Bytes, ContainerId, Millis, OperatorId, SiteId};
 use serde::{Deserialize, Serialize};
@@ -74,34 +74,4 @@ pub struct SpecView {
     /// The reason why it does not run or is unhealthy, or its failure of the last hour.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ending: Option<super::EndingView>,
-}
-
-/// The named volumes of a tenant.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct VolumeList {
-    /// The volumes, sorted by name.
-    pub volumes: Vec<VolumeView>,
-    /// The names of the sites that did not answer. They may keep further volumes.
-    pub silent: Vec<String>,
-    /// The volumes that removed containers have left at those sites, as far as this site has seen.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub unreachable: Vec<VolumeView>,
-    /// The ids of the sites that have not proved to be this site's operator's. Their volumes are only their own claims.
-    #[serde(default)]
-    #[schema(value_type = Vec<String>)]
-    pub foreign: Vec<SiteId>,
-}
-
-/// A named volume.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
-pub struct VolumeView {
-    /// Its name.
-    pub name: String,
-    /// The id of the site that has it.
-    #[schema(value_type = String)]
-    pub site: SiteId,
-    /// That site's name.
-    pub site_name: String,
-    /// The name of the container that uses it; null if it is kept for the next one.
-    pub container: Option<String>,
 }

@@ -33,6 +33,7 @@ mod stored_image;
 mod usage;
 mod user;
 mod vehicle;
+mod volumes;
 
 pub use application::*;
 pub use client::*;
@@ -64,3 +65,4 @@ pub use stored_image::*;
 pub use usage::*;
 pub use user::*;
 pub use vehicle::*;
+pub use volumes::*;

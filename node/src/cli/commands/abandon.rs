@@ -1,13 +1,16 @@
 //! `godwit abandon`: gives up a lost site's containers, or starts them anew at their homes, with the validators' approval.
 
+use std::collections::BTreeSet;
+
 use clap::Args;
 use godwit_protocol::record::amendment::MeshChange;
+use godwit_protocol::version::VOLUME_RULES;
 
 use crate::api::resolve::{Candidate, one};
-use crate::api::view::{ContainerView, SiteView};
+use crate::api::view::{ContainerView, MeshView, SiteView};
 use crate::cli::amendments;
 use crate::cli::proposals::Delivery;
-use crate::client::ApiClient;
+use crate::client::{ApiClient, volumes};
 use crate::terminal::error::{ApiError, CliError};
 use crate::terminal::output::Out;
 
@@ -19,11 +22,12 @@ Examples:
   godwit abandon faro
 
 Nothing proves that the containers have ended at that site, so a second copy is possible until it returns and ends its own.
-A site that is only switched off starts its copies when it boots without an uplink. Their memory and files are lost.")]
+A site that is only switched off starts its copies when it boots without an uplink. Their memory and files are lost.
+Their named volumes stay listed as lost, until a backup is restored or `godwit volume give-up` frees their names.")]
 pub struct AbandonArgs {
     /// The lost site: name, id or unique id prefix
     pub site: String,
-    /// Start each container anew at its home, the site at which it was deployed; those whose home is lost too stay
+    /// Start each container anew at its home, the site at which it was deployed; those with named volumes, or whose home is lost too, stay
     #[arg(long)]
     pub restart: bool,
     /// Go ahead although the site is still heard, or a standby can take a container over
@@ -41,12 +45,15 @@ pub async fn abandon(api: &ApiClient, args: AbandonArgs, out: Out) -> Result<(),
     // A site that has left the mesh may still own containers.
     let owners = containers.iter().filter(|one| sites.iter().all(|site| site.site != one.owner));
     let mut named: Vec<_> = sites.iter().map(|site| (site.site, site.name.clone())).collect();
-    named.extend(owners.map(|one| (one.owner, one.owner_name.clone())).collect::<std::collections::BTreeSet<_>>());
+    named.extend(owners.map(|one| (one.owner, one.owner_name.clone())).collect::<BTreeSet<_>>());
     let named: Vec<_> = named.into_iter().map(|(id, name)| Candidate { id, name }).collect();
     let site = one("site", &args.site, &named).map_err(ApiError::Refused)?;
     containers.retain(|one| one.owner == site);
     if args.restart && containers.iter().any(|one| one.confinement.is_some()) {
         out.remark("a container whose constraints exclude its home stays; `godwit update` changes them");
+    }
+    if args.restart {
+        leave_out_volume_users(api, &mut containers, &args.site, out).await?;
     }
     let (taken, left): (Vec<_>, Vec<_>) =
         containers.iter().partition(|one| !args.restart || one.home.is_some_and(|home| home != site));
@@ -74,4 +81,38 @@ pub async fn abandon(api: &ApiClient, args: AbandonArgs, out: Out) -> Result<(),
         args.site
     ));
     amendments::amend(api, MeshChange::Abandon { site, restart: args.restart }, args.force, args.delivery, out).await
+}
+
+/// The ledger starts no group anew that would get empty volumes. One of earlier rules does, and the user is warned.
+async fn leave_out_volume_users(
+    api: &ApiClient,
+    containers: &mut Vec<ContainerView>,
+    site: &str,
+    out: Out,
+) -> Result<(), CliError> {
+    let (mut leaders, mut names) = (BTreeSet::new(), BTreeSet::new());
+    for tenant in containers.iter().map(|one| one.tenant.as_deref()).collect::<BTreeSet<_>>() {
+        for volume in volumes::list(api, tenant, out).await?.volumes {
+            let is_user =
+                |one: &&ContainerView| one.tenant.as_deref() == tenant && volume.container.as_ref() == Some(&one.name);
+            if let Some(user) = containers.iter().find(is_user) {
+                leaders.insert(user.leader());
+                names.insert(user.name.clone());
+            }
+        }
+    }
+    let names = Vec::from_iter(names).join(", ");
+    if names.is_empty() {
+        return Ok(());
+    }
+    if api.get::<MeshView>(&["v1", "mesh"], &[]).await?.rules < VOLUME_RULES {
+        out.remark(&format!("warning: these start with empty volumes: {names}"));
+        return Ok(());
+    }
+    out.remark(&format!(
+        "these would start with empty volumes, and stay: {names}; after `godwit abandon {site}`, restore them from a backup, or \
+         give up their volumes and deploy them again"
+    ));
+    containers.retain(|one| !leaders.contains(&one.leader()));
+    Ok(())
 }

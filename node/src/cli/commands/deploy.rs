@@ -149,7 +149,15 @@ pub async fn deploy(api: &ApiClient, args: DeployArgs, out: Out) -> Result<(), C
     let clients = vehicles::resolve(api, &args.clients).await?;
     let mut deploy = request(args, clients, profile.as_ref(), &SiteDefaults::of(api).await?)?;
     let paths = add_mounts(&volumes, &mut deploy, out)?;
+    let has_named_site = deploy.site.is_some();
+    if !deploy.options.named_volumes.is_empty() {
+        let list = volumes::list(api, deploy.tenant.as_ref().map(|tenant| tenant.as_str()), out).await?;
+        volumes::check_whereabouts(&list, &deploy, has_named_site)?;
+    }
     volumes::follow_volumes(api, &mut deploy, |_| false, out).await?;
+    if has_named_site {
+        volumes::supersede_others(api, &deploy, false, out).await?;
+    }
     if wants_all_gpus {
         deploy.gpu = all_gpus(api, deploy.site.as_deref()).await?;
     }

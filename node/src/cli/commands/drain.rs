@@ -6,11 +6,11 @@ use clap::Args;
 use godwit_protocol::{Millis, SiteId};
 use tokio::time::{Instant, sleep};
 
-use crate::api::view::{Draining, SiteView, VolumeList};
+use crate::api::view::{Draining, SiteView};
+use crate::cli::drained_volumes;
 use crate::cli::draining::{DrainProgress, POLL, Remaining, copies_at, request, site_id};
 use crate::cli::offers::stayed;
 use crate::client::ApiClient;
-use crate::deployment::mounts::is_read_only_copy;
 use crate::terminal::error::CliError;
 use crate::terminal::input;
 use crate::terminal::output::Out;
@@ -45,7 +45,7 @@ pub struct DrainArgs {
 
 /// `godwit drain`.
 pub async fn drain(api: &ApiClient, args: &DrainArgs, out: Out) -> Result<(), CliError> {
-    let site = args.site.as_deref();
+    let (site, begun) = (args.site.as_deref(), Instant::now());
     let mut draining = request(api, site, !args.off).await?;
     if args.off {
         return out.show(&draining, |_| "the site accepts containers again\n".to_owned());
@@ -61,16 +61,13 @@ pub async fn drain(api: &ApiClient, args: &DrainArgs, out: Out) -> Result<(), Cl
     }
     out.show(&draining, |_| remaining.text())?;
     stayed(&remaining.offers).iter().for_each(|stayed| out.remark(stayed));
-    // The list waits for all sites, so a command that must return at once omits it.
-    let kept = if waits { kept_volumes_at(api, site).await.unwrap_or_default() } else { Vec::new() };
-    if !kept.is_empty() {
-        out.remark(&format!(
-            "these volumes have no container, and stay at the site: {}; to move them, end the drain, deploy their \
-             containers, and drain again",
-            kept.join(", ")
-        ));
+    let wait = Duration::from_millis(if waits { args.timeout.0 } else { 0 }).saturating_sub(begun.elapsed());
+    let kept = drained_volumes::remaining(api, site, (wait, args.wait), out).await;
+    let kept = if args.wait { kept? } else { kept.unwrap_or_default() };
+    if let Some(kept) = &kept {
+        out.remark(&format!("these volumes have no container, and are still at the site: {kept}"));
     }
-    if args.wait && !(remaining.is_done() && copies.is_empty()) {
+    if args.wait && !(remaining.is_done() && copies.is_empty() && kept.is_none()) {
         return Err(CliError::Verdict("the site is not empty yet; it keeps draining".to_owned()));
     }
     Ok(())
@@ -121,11 +118,4 @@ async fn follow(api: &ApiClient, args: &DrainArgs, draining: &mut Draining, out:
 async fn announced_drain(api: &ApiClient, site: Option<SiteId>) -> Result<Option<bool>, CliError> {
     let sites: Vec<SiteView> = api.get(&["v1", "sites"], &[]).await?;
     Ok(sites.into_iter().find(|one| Some(one.site) == site).and_then(|one| Some(one.announced?.draining)))
-}
-
-/// The names of the volumes with data that a site keeps for their next containers.
-async fn kept_volumes_at(api: &ApiClient, site: Option<&str>) -> Result<Vec<String>, CliError> {
-    let (site, all) = (site_id(api, site).await?, api.get::<VolumeList>(&["v1", "volumes"], &[]).await?);
-    let kept = all.volumes.into_iter().filter(|one| Some(one.site) == site && one.container.is_none());
-    Ok(kept.map(|one| one.name).filter(|name| !is_read_only_copy(name)).collect())
 }

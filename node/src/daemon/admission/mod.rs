@@ -62,6 +62,16 @@ pub(super) enum Principal {
     Remote(Box<Home>, Text<128>),
 }
 
+impl Principal {
+    /// Whether the user is confined to a tenant.
+    pub const fn is_tenant(&self) -> bool {
+        match self {
+            Self::Local(caller) => caller.tenant.is_some(),
+            Self::Remote(sender, _) => sender.tenant.is_some(),
+        }
+    }
+}
+
 /// The `user` of a command that this site sends.
 pub(super) fn command_user(caller: &Caller) -> Text<128> {
     let mark = if caller.role == UserRole::Admin { ADMIN_MARK } else { "" };

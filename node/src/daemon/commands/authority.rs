@@ -1,6 +1,6 @@
 //! Decides whether a site takes a command from another.
 
-use godwit_ledger::state::State;
+use godwit_ledger::state::{State, VolumeUser};
 use godwit_protocol::operator::{Home, Realm};
 use godwit_protocol::record::trust::KeyReplacement;
 use godwit_protocol::{ContainerId, OperatorId, SiteId, Verified};
@@ -40,7 +40,13 @@ pub(super) fn admit(
     // Log at debug level the commands that dashboards and `stats --follow` poll with.
     if scope == Scope::Member
         || *operation == Operation::PodReport
-        || matches!(operation, Operation::Stats | Operation::Vehicle(_) | Operation::Images(_, ImageAction::List))
+        || matches!(
+            operation,
+            Operation::Stats
+                | Operation::RemainingVolumes
+                | Operation::Vehicle(_)
+                | Operation::Images(_, ImageAction::List)
+        )
     {
         debug!(%from, user, command = name, container, "a command from another site");
     } else {
@@ -85,15 +91,17 @@ impl Authority<'_> {
             realm: mandate.as_ref().map_or(Realm::Site(site), |mandate| Realm::Operator(mandate.author)),
             speaks_for: mandate.as_ref().filter(|mandate| mandate.body.commands).map(|mandate| mandate.author),
         };
-        if let Operation::Volumes(wanted) | Operation::RemoveVolume(wanted, _) | Operation::CopyKept(wanted, ..) =
-            operation
+        if let Operation::Volumes(wanted)
+        | Operation::RemoveVolume(wanted, _)
+        | Operation::MoveVolume(wanted, ..)
+        | Operation::CopyKept(wanted, ..) = operation
         {
             let home = Home { site, mandate: mandate.map(Verified::into_signed), tenant: wanted.tenant.clone() };
             let is_senders = wanted.scope == State::name_scope(Some(&home))
                 && (command.tenant.is_none() || command.tenant == wanted.tenant);
-            // Sites without an operator share one scope, in which none may delete another's volumes.
-            let may_remove = sender.speaks_for.is_some() || matches!(operation, Operation::Volumes(_));
-            if !is_senders || !may_remove {
+            let user = VolumeUser { site, commands_for: sender.speaks_for };
+            let may_use = user.may_use(&command.addressee, wanted.scope, wanted.tenant.as_ref());
+            if !is_senders || !(may_use || matches!(operation, Operation::Volumes(_))) {
                 return Err(self.refusal("the sending site may not give commands for these volumes", Vec::new()));
             }
         }

@@ -29,9 +29,10 @@ use crate::api::view::{Base64, ExecInput, ExecOutput, FileAction};
 use crate::copy::volume::StagedVolume;
 use crate::copy::{Budget, FileRoot, archive, fill};
 use crate::daemon::disk::GuestDisk;
-use crate::daemon::lifecycle::admission::volumes_in_use;
+use crate::daemon::lifecycle::held_volumes::VolumeLock;
 use crate::daemon::problem::{engine, stopping};
 use crate::daemon::remote::wire::Frame;
+use crate::daemon::volumes::not_kept;
 use crate::options::{is_path_volume, is_volume_name};
 use crate::runtime::ErrorKind;
 use crate::runtime::containers::{DiskOps, kept_volumes_dir};
@@ -58,6 +59,8 @@ struct CopyJob {
     /// The home whose account is charged.
     home: Option<Home>,
     ticket: Option<Ticket>,
+    /// Keeps containers and moves from a kept volume while it is written.
+    _lock: Option<VolumeLock>,
 }
 
 fn path_of(action: &FileAction) -> PathBuf {
@@ -97,8 +100,8 @@ impl Commands {
         let (target, operation) = match target {
             CopyTarget::Container(id) => (Target::Container(id), Operation::Copy(None, action)),
             CopyTarget::Volume { name, tenant, site } => {
-                let (scope, state) = (self.volume_scope(tenant), self.context.ledger.borrow().clone());
-                match volumes_in_use(&state, scope.scope).find(|(used, _)| *used == name) {
+                let (scope, state) = (self.volumes.scope(tenant), self.context.ledger.borrow().clone());
+                match state.volumes_in_use(scope.scope).find(|(used, _)| *used == name) {
                     Some((_, id)) => (Target::Container(id), Operation::Copy(Some(name), action)),
                     None => (site.map_or(Target::ThisSite, Target::Site), Operation::CopyKept(scope, name, action)),
                 }
@@ -130,7 +133,7 @@ impl Commands {
             _ => engine(error),
         })?;
         let home = self.context.ledger.borrow().home(&container);
-        self.run_copy(CopyJob { root, path, action, home, ticket }, inputs, out).await
+        self.run_copy(CopyJob { root, path, action, home, ticket, _lock: None }, inputs, out).await
     }
 
     /// The side of the site that keeps a volume, or is to.
@@ -143,7 +146,7 @@ impl Commands {
     ) -> Result<Frame, ApiProblem> {
         check_fill(&action, Some(&name))?;
         // A deployment has this site as its home, whoever sends it.
-        let (own, home) = (self.volume_scope(of.tenant.clone()), self.context.home(of.tenant.clone()));
+        let (own, home) = (self.volumes.scope(of.tenant.clone()), self.context.home(of.tenant.clone()));
         if !action.is_fill() && !action.is_read() && of != own {
             return Err(ApiProblem::new(
                 Kind::Conflict,
@@ -151,7 +154,13 @@ impl Commands {
             ));
         }
         let of = if action.is_read() { of } else { own };
-        let is_kept = self.kept_volumes(&of).await?.contains(&name);
+        let _lock = if action.is_read() || action == FileAction::Compare {
+            self.lifecycle.free_volumes(std::slice::from_ref(&name)).await?;
+            None
+        } else {
+            Some(self.volumes.lock(&of, &name).await?)
+        };
+        let is_kept = self.volumes.names_here(&of).await?.contains(&name);
         let directory = kept_volumes_dir(&self.context.config.data_dir.join(ENGINE), of.scope).join(&name);
         let failed = |error: io::Error| ApiProblem::failed(&error);
         if let FileAction::Import { replace } = action {
@@ -159,21 +168,21 @@ impl Commands {
             let scope = directory.with_file_name("");
             DirBuilder::new().recursive(true).mode(0o700).create(&scope).map_err(failed)?;
             let root = FileRoot::open(&scope, false).map_err(failed)?;
-            let job = CopyJob { root, path: directory, action, home: Some(home), ticket: None };
+            let job = CopyJob { root, path: directory, action, home: Some(home), ticket: None, _lock };
             return self.run_copy(job, inputs, out).await;
         }
         if !is_kept && action != FileAction::Fill {
-            return Err(ApiProblem::new(Kind::NotFound, format!("the site keeps no volume `{name}`"))
-                .remedy("`godwit volume list` lists the volumes"));
+            return Err(not_kept(&name));
         }
         if !is_kept {
+            self.volumes.check_new(&of, &name)?;
             if let Some(guest) = self.context.disk.guest_at(Some(&home)) {
                 guest.admit(CHARGE_MIN).await?;
             }
             DirBuilder::new().recursive(true).mode(0o700).create(&directory).map_err(failed)?;
         }
         let root = FileRoot::open(&directory, is_path_volume(&name)).map_err(failed)?;
-        let job = CopyJob { root, path: path_of(&action), action, home: Some(home), ticket: None };
+        let job = CopyJob { root, path: path_of(&action), action, home: Some(home), ticket: None, _lock };
         self.run_copy(job, inputs, out).await
     }
 

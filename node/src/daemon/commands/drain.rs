@@ -29,6 +29,7 @@ impl Commands {
         };
         let (published, left) = self.event_loop.core(begin).await??;
         published.await.map_err(|_| stopping())?;
+        self.volumes.note_drain();
         left
     }
 }

@@ -95,12 +95,12 @@ impl Commands {
         if first != Frame::Started {
             return Err(unexpected());
         }
-        let (output, receiver) = mpsc::channel(QUEUE_MAX);
+        let ((output, receiver), remote) = (mpsc::channel(QUEUE_MAX), Arc::clone(&self.remote));
         tokio::spawn(async move {
             tokio::select! {
                 () = output.closed() => {}
                 () = pass_input(input, session.input.clone()) => {}
-                last = pass_output(session, &output) => drop(output.send(last).await),
+                last = pass_output(&remote, session, &output) => drop(output.send(last).await),
             }
         });
         Ok(receiver)
@@ -143,10 +143,16 @@ async fn pass_input(mut from: mpsc::Receiver<ExecInput>, to: mpsc::Sender<ExecIn
 }
 
 /// Forwards a session's output to the caller, and returns the final item: the exit code or an error.
-async fn pass_output(mut session: Session, output: &mpsc::Sender<ExecOutput>) -> ExecOutput {
+async fn pass_output(
+    remote: &crate::daemon::remote::Remote,
+    mut session: Session,
+    output: &mpsc::Sender<ExecOutput>,
+) -> ExecOutput {
     loop {
         match session.next().await {
             Ok(Frame::Exec(last @ (ExecOutput::Exit { .. } | ExecOutput::Error { .. }))) => return last,
+            // The session has changed the ledger, and ends once this site sees that.
+            Ok(answer @ Frame::Answer { .. }) => drop(remote.answer_in::<()>(answer).await),
             Ok(Frame::Exec(item)) => drop(output.send(item).await),
             Ok(_) => return ExecOutput::Error { problem: unexpected() },
             Err(problem) => return ExecOutput::Error { problem },

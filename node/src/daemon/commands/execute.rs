@@ -9,10 +9,10 @@ use tokio::sync::mpsc;
 use super::{Commands, authority};
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::operation::{Local, Operation};
+use crate::api::view::FileAction;
 use crate::daemon::admission::{Principal, Way};
 use crate::daemon::images::StoredImages;
 use crate::daemon::lifecycle::Destination;
-use crate::daemon::problem::engine;
 use crate::daemon::reads::Reception;
 use crate::daemon::remote::Execution;
 use crate::daemon::remote::wire::Frame;
@@ -40,7 +40,19 @@ impl Commands {
             return Ok(Frame::Moved);
         }
         let followed = execution.container.filter(|_| !self.remote.is_never_forwarded(&execution.operation));
-        match self.execute(execution).await {
+        let (is_about_volumes, out) = (changes_volumes(&execution.operation), execution.out.clone());
+        let mut last = self.execute(execution).await;
+        if is_about_volumes {
+            self.volumes.settle().await;
+            let state = self.context.ledger.borrow().clone();
+            match &mut last {
+                Ok(Frame::Answer { height, .. }) => *height = state.height().0,
+                // A session ends without an answer, and a site of an earlier release expects none.
+                Ok(Frame::Exec(_)) if state.records_volumes() => drop(out.send(self.answer(Ok(()))?).await),
+                _ => {}
+            }
+        }
+        match last {
             Err(ApiProblem { kind: Kind::Conflict, .. }) if followed.is_some_and(|id| self.is_elsewhere(&id)) => {
                 Ok(Frame::Moved)
             }
@@ -59,11 +71,7 @@ impl Commands {
             // The sender's ledger would not show a pending change.
             self.event_loop.core(|core| core.check_ledger("a change from another site")).await??;
         }
-        if let Operation::CopyKept(_, name, _) | Operation::RemoveVolume(_, name) = &operation {
-            self.lifecycle.free_volumes(std::slice::from_ref(name)).await?;
-        }
         let named = container.ok_or_else(|| ApiProblem::new(Kind::Invalid, "the command names no container"));
-        let runtime = &self.context.runtime;
         match operation {
             Operation::Start => self.answer(self.lifecycle.start(named?).await),
             Operation::Stop => self.answer(self.lifecycle.stop(named?).await),
@@ -114,14 +122,15 @@ impl Commands {
                 self.answer(StoredImages { context: &self.context, tenant, is_local }.act(action).await)
             }
             Operation::Serve(serve) => self.answer(Arc::clone(&self.services).host_request(serve).await),
-            Operation::Volumes(of) => {
-                let mut names = std::collections::BTreeSet::from_iter(self.lifecycle.held_volumes(of.scope).await?);
-                names.extend(self.kept_volumes(&of).await?);
-                self.answer(Ok(names))
+            Operation::Volumes(of) => self.answer(self.volumes.names_here(&of).await),
+            Operation::RemoveVolume(of, name) => self.answer(self.volumes.remove(&of, &name).await),
+            Operation::MoveVolume(of, name, to) => {
+                self.answer(Box::pin(self.volumes.send((&of, &name), (to, principal.is_tenant()), Some(&out))).await)
             }
-            Operation::RemoveVolume(of, name) => {
-                self.answer(runtime.remove_volume(of.scope, name).await.map_err(engine))
+            Operation::FetchVolume { entry, tenant, bytes } => {
+                self.answer(Box::pin(self.volumes.fetch(sender, (entry, tenant, bytes), &out)).await)
             }
+            Operation::RemainingVolumes => self.answer(self.volumes.remaining().await),
             Operation::Update(patch, tenancy) => {
                 self.answer(Box::pin(self.update(named?, *patch, tenancy.take()?)).await)
             }
@@ -145,6 +154,19 @@ impl Commands {
 
     fn is_elsewhere(&self, container: &ContainerId) -> bool {
         self.context.ledger.borrow().container(container).is_some_and(|known| known.owner != self.context.me)
+    }
+}
+
+/// Whether an operation may make, take or delete a kept volume. Its caller expects the ledger to show that.
+fn changes_volumes(operation: &Operation) -> bool {
+    match operation {
+        Operation::Deploy { .. }
+        | Operation::Remove { .. }
+        | Operation::RemoveVolume(..)
+        | Operation::FetchVolume { .. } => true,
+        Operation::Revise(order) => order.signed.is_some(),
+        Operation::CopyKept(.., action) => matches!(action, FileAction::Fill | FileAction::Import { .. }),
+        _ => false,
     }
 }
 
@@ -186,6 +208,9 @@ fn way_into(operation: &Operation, by: &Principal) -> Option<Way> {
         | Operation::Images(..)
         | Operation::Serve(_)
         | Operation::Volumes(_)
+        | Operation::MoveVolume(..)
+        | Operation::FetchVolume { .. }
+        | Operation::RemainingVolumes
         | Operation::CopyKept(..)
         | Operation::RemoveVolume(..) => None,
     }

@@ -54,7 +54,7 @@ impl Commands {
         action: &ImageAction,
         caller: &Caller,
     ) -> Result<Option<SiteImages>, ApiProblem> {
-        let is_own = self.is_operators(site, caller).await;
+        let is_own = self.volumes.is_operators(site, caller).await;
         // Under rules 2 only the site itself can name its operator.
         let may_be_own = is_own || self.context.ledger.borrow().operator_of(&site).is_none();
         if may_be_own && site != self.context.me && !self.context.net.is_reachable(&site) {

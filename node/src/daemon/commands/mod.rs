@@ -33,6 +33,7 @@ use super::loop_core::LoopHandle;
 use super::reads::Reads;
 use super::remote::Remote;
 use super::services::Services;
+use super::volumes::Volumes;
 pub(super) use exec::ExecSessions;
 #[cfg(test)]
 pub(super) use revise::Prepared;
@@ -45,6 +46,7 @@ pub(super) struct Commands {
     pub lifecycle: Lifecycle,
     pub protector: Arc<Protector>,
     pub services: Arc<Services>,
+    pub volumes: Arc<Volumes>,
     pub reads: Reads,
     pub images: ImageTransfers,
     /// Serialises changes of clients and of constraints. Their records replace a container's whole list, so concurrent

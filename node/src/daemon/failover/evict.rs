@@ -5,16 +5,18 @@ use std::io;
 use std::sync::Arc;
 
 use godwit_ledger::failover::Input;
-use godwit_ledger::state::State;
+use godwit_ledger::state::{KeptVolume, State};
 use godwit_protocol::ContainerId;
+use godwit_protocol::volume::VolumeId;
 use tokio::task::spawn_blocking;
 use tracing::warn;
 
 use super::{FailoverHost, Protector, standby};
 use crate::daemon::loop_core::LoopCore;
 use crate::daemon::volume_names;
-use crate::runtime::containers::{set_aside_checkpoint, stage_volumes};
-use crate::runtime::{Error, ErrorKind, State as EngineState};
+use crate::runtime::containers::{UpdateOps, evicted_volume, set_aside_checkpoint, stage_volumes};
+use crate::runtime::tree_move::move_tree;
+use crate::runtime::{Deploy, Error, ErrorKind, State as EngineState};
 use crate::storage::layout::{ENGINE, STANDBY};
 
 impl FailoverHost {
@@ -52,7 +54,28 @@ impl Protector {
         &self,
         container: ContainerId,
     ) -> Result<Option<std::path::PathBuf>, Error> {
-        self.runtime.evict(container).await
+        let spec = self.context.disk.runtime().stored_spec(container).await;
+        let evicted = self.runtime.evict(container).await?;
+        if let (Ok(spec), Some(directory)) = (spec, &evicted) {
+            self.keep_evicted_volumes(&spec.deploy, directory).await;
+        }
+        Ok(evicted)
+    }
+
+    /// Keeps those volumes of an evicted container that the ledger still puts here, as after an abandoned site's return.
+    async fn keep_evicted_volumes(&self, deploy: &Deploy, evicted: &std::path::Path) {
+        let (state, store) = (self.context.ledger.borrow().clone(), self.context.volume_store());
+        let Some(scope) = deploy.volume_scope else { return };
+        for (name, at) in &deploy.options.named_volumes {
+            let id = VolumeId::new(scope, name);
+            if state.kept_volume(&id, &self.context.me).is_some_and(KeptVolume::is_live)
+                && let Some(tree) = evicted_volume(evicted, at).filter(|_| !store.has(&id))
+                && store.make_room(&id).is_ok()
+                && let Err(cause) = move_tree(&tree, &store.directory(&id)).await
+            {
+                warn!(volume = name, %cause, "cannot keep an evicted container's volume");
+            }
+        }
     }
 
     async fn group_key(&self, container: ContainerId) -> Option<String> {
@@ -60,7 +83,7 @@ impl Protector {
     }
 
     async fn evict_one(&self, container: ContainerId) -> Result<(), Error> {
-        if let Some(kept) = self.runtime.evict(container).await? {
+        if let Some(kept) = self.set_aside(container).await? {
             self.event_loop.tell(move |_, core| {
                 let problem = format!("{} continues from another copy", core.history.container(&container));
                 core.context.alert(

@@ -15,6 +15,7 @@ use godwit_protocol::record::quorum_recovery::QuorumRecovery;
 use godwit_protocol::record::register::ActedAt;
 use godwit_protocol::record::revision::RevisionChange;
 use godwit_protocol::record::trust::{Declaration, TrustChange};
+use godwit_protocol::record::volume::{VolumeChange, VolumeStep};
 use godwit_protocol::{Message, OfferId, SiteId, Time};
 use time::UtcDateTime;
 
@@ -92,6 +93,7 @@ fn content(message: &Message, names: &History) -> String {
         Message::Failover(record) => failover(&record.change, names),
         Message::Trust(record) => trust(&record.change, names),
         Message::Revision(record) => revision(&record.change, names),
+        Message::Volume(record) => volume(&record.change, names),
         Message::Tagged(_) => content(message.untagged(), names),
         Message::Evidence(evidence) => {
             format!("{} equivocated at height {}", names.site(&evidence.culprit()), evidence.height())
@@ -112,6 +114,19 @@ fn site_list(sites: &[SiteId], names: &History) -> String {
         return "none".to_owned();
     }
     sites.iter().map(|site| names.site(site)).collect::<Vec<_>>().join(", ")
+}
+
+fn volume(change: &VolumeChange, names: &History) -> String {
+    match change {
+        VolumeChange::Declare { volumes, .. } => match &volumes[..] {
+            [one] => one.name.to_string(),
+            all => format!("{} volumes", all.len()),
+        },
+        VolumeChange::Rescope { .. } => "under the operator's new key".to_owned(),
+        VolumeChange::Step(entry, VolumeStep::Yield(target)) => format!("{} to {}", entry.id.name, names.site(target)),
+        VolumeChange::Step(entry, VolumeStep::Receipt) => format!("{} from {}", entry.id.name, names.site(&entry.site)),
+        VolumeChange::Step(entry, _) => format!("{} at {}", entry.id.name, names.site(&entry.site)),
+    }
 }
 
 fn revision(change: &RevisionChange, names: &History) -> String {

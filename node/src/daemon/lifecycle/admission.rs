@@ -1,7 +1,6 @@
 //! Decides whether this site takes a deployment, and chooses the new container's home, name and priority.
 
 use godwit_ledger::pending::with_suffix;
-use godwit_ledger::state::State;
 use godwit_protocol::application::Naming;
 use godwit_protocol::attributes::Attributes;
 use godwit_protocol::bounded::Text;
@@ -10,11 +9,11 @@ use godwit_protocol::operator::Home;
 use godwit_protocol::profile::{Urgency, profile_id};
 use godwit_protocol::record::membership::Role;
 use godwit_protocol::version::{CONSTRAINT_RULES, TAGGED_RULES};
-use godwit_protocol::{ContainerId, Hash};
+use godwit_protocol::{ContainerId, SiteId};
 
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::view::Deploy;
-use crate::daemon::admission::{Way, fallback_of};
+use crate::daemon::admission::Way;
 use crate::daemon::failover::protection_for;
 use crate::daemon::loop_core::LoopCore;
 use crate::daemon::problem::unknown_profile;
@@ -36,7 +35,12 @@ pub(in crate::daemon) fn admit_deploy(
     check_rules(core, deploy)?;
     core.context.admission_at(core.ledger.state()).check_new(way, deploy)?;
     super::group::check_join(core, deploy, way)?;
-    check_volumes(core, deploy, home.as_ref(), super::group::leader(&core.context, core.ledger.state(), deploy))?;
+    check_volumes(
+        core,
+        (deploy, &core.context.me),
+        home.as_ref(),
+        super::group::leader(&core.context, core.ledger.state(), deploy),
+    )?;
     protection_for(core, deploy)?;
     check_cut_off(core, deploy, way, home.as_ref())?;
     Ok((name, home))
@@ -75,7 +79,7 @@ pub(in crate::daemon) fn check_site(core: &LoopCore, deploy: &Deploy) -> Result<
         return Err(fault.remedy(if deploy.options.named_volumes.is_empty() {
             "`godwit drain --off`, or deploy at another site"
         } else {
-            "`godwit drain --off`, or deploy at another site if its volumes are not here; they move only with a container"
+            "`godwit drain --off`, or deploy at another site once `godwit volume list` shows its volumes there"
         }));
     }
     core.site.admission().check_pod(pod_home(core, deploy).as_ref()).map_err(|why| {
@@ -152,23 +156,17 @@ pub(in crate::daemon) fn check_rules(core: &LoopCore, deploy: &Deploy) -> Result
     Ok(())
 }
 
-/// Refuses a named volume that a container outside the deployment's group uses, and would take along to another site.
+/// Refuses a named volume that is not at the deployment's site, or that a container outside its group would take along.
 pub(super) fn check_volumes(
     core: &LoopCore,
-    deploy: &Deploy,
+    (deploy, site): (&Deploy, &SiteId),
     home: Option<&Home>,
     leader: Option<ContainerId>,
 ) -> Result<(), ApiProblem> {
-    let (state, wanted) = (core.ledger.state(), &deploy.options.named_volumes);
-    let mut used = (!wanted.is_empty()).then(|| volumes_in_use(state, State::name_scope(home))).into_iter().flatten();
-    match used.find(|(name, user)| wanted.contains_key(name) && Some(state.leader(user)) != leader) {
-        Some((name, user)) => {
-            let error = format!("the container {} uses the volume `{name}`", core.history.container(&user));
-            Err(ApiProblem::new(Kind::Conflict, error)
-                .remedy("give each its own, or deploy both with the same `--group`, so that they move together"))
-        }
-        None => Ok(()),
-    }
+    let state = core.ledger.state();
+    deploy.options.named_volumes.keys().try_for_each(|name| {
+        state.check_volume(site, home, leader, name).map_err(|why| volume_names::refused(state, site, name, why))
+    })
 }
 
 fn name_for(core: &LoopCore, deploy: &Deploy, home: Option<&Home>) -> Result<Text<NAME_MAX>, ApiProblem> {
@@ -181,22 +179,6 @@ fn name_for(core: &LoopCore, deploy: &Deploy, home: Option<&Home>) -> Result<Tex
         Some(name) => Ok(name.clone()),
         None => Ok(derived(deploy.image.as_str(), is_taken)),
     }
-}
-
-/// Each named volume that a container of the scope uses, with that container.
-pub(in crate::daemon) fn volumes_in_use(state: &State, scope: Hash) -> impl Iterator<Item = (String, ContainerId)> {
-    state.containers().flat_map(move |(id, _)| {
-        let mut names = volume_names::of(state.container_attributes(id));
-        if let Some(fallback) = fallback_of(state, id) {
-            names.extend(volume_names::of(&fallback.attributes));
-            names.sort_unstable();
-            names.dedup();
-        }
-        if !names.is_empty() && State::name_scope(state.home(id).as_ref()) != scope {
-            names.clear();
-        }
-        names.into_iter().map(|name| (name, *id))
-    })
 }
 
 /// Derives a container name from the last part of an image reference, adding a numeric suffix if the name is taken.

@@ -137,7 +137,7 @@ impl Lifecycle {
         let (runtime, container, address) = (self.context.runtime.as_ref(), wanted.container, wanted.address);
         // A container may have been retired just before the plan was made.
         self.free_volumes(&lasting_names(&deploy.options)).await?;
-        self.context.carry_kept_volumes(deploy.tenant.as_ref())?;
+        super::adoption::prepare(&self.context, attributes.get().as_ref(), &wanted)?;
         let _images = self.context.disk.runtime().image_book.hold_arrivals();
         let guest = self.context.disk.guest_at(attributes.get().as_ref());
         let _charged = guest.as_ref().map(|guest| guest.deploying(container));

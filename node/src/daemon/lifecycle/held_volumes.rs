@@ -69,16 +69,26 @@ impl Holder {
 impl Lifecycle {
     /// Waits for the other deployments and updates that take these volumes, and then frees them.
     pub async fn lock_volumes(&self, scope: Hash, names: &[String]) -> Result<VolumeLock, ApiProblem> {
-        let wanted: BTreeSet<_> = names.iter().map(|name| (scope, name.clone())).collect();
-        let try_lock = || {
-            let mut locked = self.volume_locks.lock();
-            locked.is_disjoint(&wanted).then(|| locked.extend(wanted.iter().cloned()))
-        };
-        while try_lock().is_none() {
+        loop {
+            if let Some(lock) = self.try_lock_volumes(scope, names) {
+                return self.free_volumes(names).await.map(|()| lock);
+            }
             tokio::time::sleep(POLL).await;
         }
-        let lock = VolumeLock(Arc::clone(&self.volume_locks), wanted);
-        self.free_volumes(names).await.map(|()| lock)
+    }
+
+    /// Locks volumes unless another task has one of them, by its name or its prefix.
+    pub fn try_lock_volumes(&self, scope: Hash, names: &[String]) -> Option<VolumeLock> {
+        let mut locked = self.volume_locks.lock();
+        let overlaps = |held: &String| {
+            names.iter().any(|name| name == held || is_unnamed_of(held, name) || is_unnamed_of(name, held))
+        };
+        if locked.iter().any(|(its, held)| *its == scope && overlaps(held)) {
+            return None;
+        }
+        let wanted: BTreeSet<_> = names.iter().map(|name| (scope, name.clone())).collect();
+        locked.extend(wanted.iter().cloned());
+        Some(VolumeLock(Arc::clone(&self.volume_locks), wanted))
     }
 
     /// Awaits or finishes each removal, interrupted deployment and ended update that holds one of these volumes.
@@ -101,7 +111,7 @@ impl Lifecycle {
         let own = deploys.filter(|deploy| deploy.volume_scope == Some(scope));
         let mut names: Vec<String> = own.flat_map(|deploy| deploy.options.named_volumes.into_keys()).collect();
         let state = self.context.ledger.borrow().clone();
-        names.retain(|name| super::admission::volumes_in_use(&state, scope).all(|(used, _)| used != *name));
+        names.retain(|name| state.volumes_in_use(scope).all(|(used, _)| used != *name));
         Ok(names)
     }
 

@@ -1,6 +1,6 @@
-//! Remembers the volumes that this operator's removed containers have left at other sites, for when those do not answer.
+//! Remembers the volumes that this operator's removed containers and revisions have left at other sites, for when those do not answer.
 //!
-//! Non-goal: completeness. The ledger's state has no kept volumes, so a site that catches up may miss a removal.
+//! The notes count until a site has declared its volumes in the ledger. They are not complete: a site that catches up may miss a removal.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -10,7 +10,6 @@ use godwit_protocol::{Event, Hash, SiteId};
 use tracing::warn;
 
 use crate::daemon::context::SiteContext;
-use crate::daemon::volume_names;
 use crate::options::is_volume_name;
 use crate::storage::layout::LEFT_VOLUMES;
 
@@ -47,20 +46,28 @@ pub(in crate::daemon) fn follow(context: &SiteContext, before: &State, after: &S
     let (state, owner, container, is_left) = match event {
         Event::Registered { owner, register } => (after, *owner, register.container, false),
         Event::Retired { owner, container } => (before, *owner, *container, true),
+        Event::RevisionStatus { container, .. } => match before.container(container) {
+            Some(known) => (before, known.owner, *container, true),
+            None => return,
+        },
         _ => return,
     };
-    let (names, home) = (volume_names::of(state.container_attributes(&container)), state.home(&container));
-    if names.is_empty() || owner == context.me || !home.as_ref().is_some_and(|home| context.admission().is_own(home)) {
+    let (names, home) = (Vec::from_iter(state.volumes_of(&container).cloned()), state.home(&container));
+    if names.is_empty()
+        || after.has_volumes_of(&owner)
+        || owner == context.me
+        || !home.as_ref().is_some_and(|home| context.admission().is_own(home))
+    {
         return;
     }
     let scope = State::name_scope(home.as_ref());
     let left = LeftVolumes::at(&context.config.data_dir, scope, owner);
     // The other members of a group may use a volume on, and take it elsewhere.
-    let used: Vec<_> = super::admission::volumes_in_use(after, scope).map(|(name, _)| name).collect();
+    let used: Vec<_> = after.volumes_in_use(scope).map(|(name, _)| name).collect();
     for name in names {
-        if !is_left {
+        if !is_left || used.contains(&name) {
             left.forget(&name);
-        } else if !used.contains(&name) {
+        } else {
             left.remember(&name);
         }
     }

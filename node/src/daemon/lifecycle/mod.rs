@@ -2,6 +2,7 @@
 
 pub mod address;
 pub mod admission;
+pub(super) mod adoption;
 pub mod autostart;
 mod clashes;
 mod deploy;

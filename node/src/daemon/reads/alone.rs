@@ -1,22 +1,18 @@
 //! The problems of a site that is cut off, of its pending changes, and of recoveries.
 
-use std::collections::{BTreeMap, BTreeSet};
-
+use godwit_ledger::pending::renamed_volume;
 use godwit_ledger::replica::Unfollowed;
 use godwit_ledger::seats;
-use godwit_ledger::state::State;
 use godwit_protocol::record::quorum_recovery::LastRecovery;
 use godwit_protocol::version::SEAT_RULES;
 use godwit_protocol::{ContainerId, Time};
 
 use crate::api::view::Problem;
-use crate::daemon::lifecycle::admission::volumes_in_use;
 use crate::daemon::problem::future_lead;
 use crate::daemon::replica::{Clash, Outcome};
 use crate::daemon::snapshot::Snapshot;
-use crate::daemon::volume_names;
 
-fn tell(problem: impl Into<String>, remedy: impl Into<String>) -> Problem {
+pub(super) fn tell(problem: impl Into<String>, remedy: impl Into<String>) -> Problem {
     Problem { problem: problem.into(), remedy: Some(remedy.into()) }
 }
 
@@ -41,7 +37,7 @@ impl Snapshot {
                 format!("make sure that it does not run at {site}, then: godwit reclaim propose {name}"),
             )
         }));
-        problems.extend(self.twin_volumes());
+        problems.extend(self.judge_volumes());
         if seats::are_used_up(&self.state) {
             problems.push(tell(
                 "the mesh has changed its validators as often as it may by itself",
@@ -51,32 +47,8 @@ impl Snapshot {
         (problems, self.pending_note().into_iter().chain(self.stranded_notes()).collect())
     }
 
-    fn is_own(&self, id: &ContainerId) -> bool {
+    pub(super) fn is_own(&self, id: &ContainerId) -> bool {
         self.state.container(id).is_some_and(|known| known.owner == self.me)
-    }
-
-    /// A problem for each volume here whose name a container at another site uses, as after two deployments during a cut.
-    fn twin_volumes(&self) -> Vec<Problem> {
-        let state = &self.state;
-        let own = state
-            .containers_of(&self.me)
-            .filter(|(id, _)| !volume_names::of(state.container_attributes(id)).is_empty());
-        let scopes: BTreeSet<_> = own.map(|(id, _)| State::name_scope(state.home(id).as_ref())).collect();
-        let mut problems = Vec::new();
-        for scope in scopes {
-            let (here, elsewhere): (Vec<_>, Vec<_>) = volumes_in_use(state, scope).partition(|(_, id)| self.is_own(id));
-            let elsewhere: BTreeMap<String, ContainerId> = elsewhere.into_iter().collect();
-            problems.extend(here.iter().filter_map(|(volume, own)| {
-                let (own, other) = (self.history.container(own), self.history.container(elsewhere.get(volume)?));
-                Some(tell(
-                    format!(
-                        "{own} here and {other} at another site each have a volume `{volume}`, with different data"
-                    ),
-                    "copy one's data out with `godwit cp`, and deploy that container again with another volume",
-                ))
-            }));
-        }
-        problems
     }
 
     fn pending_note(&self) -> Option<Problem> {
@@ -186,7 +158,7 @@ impl Snapshot {
     }
 }
 
-fn clash(Clash { name, outcome, .. }: &Clash) -> Problem {
+fn clash(Clash { name, outcome, container, .. }: &Clash) -> Problem {
     const SHOWN: &str = "this is shown for a day";
     match outcome {
         Outcome::Renamed(new) => tell(
@@ -194,6 +166,13 @@ fn clash(Clash { name, outcome, .. }: &Clash) -> Problem {
             format!(
                 "its clients now reach the other container by that name: tell them, or remove one of the two containers; {SHOWN}"
             ),
+        ),
+        Outcome::VolumeRenamed(volume) => tell(
+            format!(
+                "the volume name `{volume}` was taken while this site was cut off, so {name} is restarted with its data as `{}`",
+                renamed_volume(volume, container)
+            ),
+            format!("use that name when you update it or deploy it again; {SHOWN}"),
         ),
         Outcome::Readdressed(address) => tell(
             format!("the address of {name} was taken while this site was cut off, so it is restarted with {address}"),

@@ -16,6 +16,7 @@ mod standing;
 mod tests;
 mod usage;
 mod vehicles;
+mod volumes;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};

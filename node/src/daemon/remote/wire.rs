@@ -18,6 +18,7 @@ use godwit_protocol::{ContainerId, Hash, MeshId, Signable, Signed, SiteId, Verif
 use serde::{Deserialize, Serialize};
 
 use crate::api::error::ApiProblem;
+pub(crate) use crate::api::error::UNKNOWN_COMMAND;
 use crate::api::operation::Local;
 pub use crate::api::operation::{Cursor, Intent, Operation, Scope, Serve, VolumeScope};
 use crate::api::view::{ExecOutput, LogLine};
@@ -142,9 +143,6 @@ pub fn verify(
     }
     if command.body.nonce == nonce { Ok(command) } else { Err(BadCommand::Replayed) }
 }
-
-/// The refusal of a command that the addressee cannot decode. Every release has these words.
-pub const UNKNOWN_COMMAND: &str = "this release does not know the command, or one of its options";
 
 #[cfg(test)]
 mod released;

@@ -58,6 +58,8 @@ pub struct Clash {
 pub enum Outcome {
     Renamed(String),
     Readdressed(Address),
+    /// The name of this volume was taken.
+    VolumeRenamed(String),
     /// The ledger has refused it for this reason, and the container is yet to be stopped.
     Refused(String),
     /// The container is stopped. Its files are in the engine, or have been set aside.
@@ -112,8 +114,11 @@ impl Provisional {
             let outcome = match resolution {
                 Resolution::Renamed(name) => Outcome::Renamed(name.to_string()),
                 Resolution::Readdressed(address) => Outcome::Readdressed(address),
+                Resolution::VolumeRenamed(name) => Outcome::VolumeRenamed(name),
                 Resolution::Refused(why) => Outcome::Refused(why.to_string()),
             };
+            // Each pending revision of a container repeats the conflict of its volume.
+            self.stored.clashes.retain(|clash| (clash.container, &clash.outcome) != (container, &outcome));
             self.stored.clashes.push(Clash { container, name, at: now(), outcome });
         }
         self.is_unsaved |= self.stored.changes != before;

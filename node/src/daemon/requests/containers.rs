@@ -93,7 +93,15 @@ impl VolumeApi for Requests {
     }
 
     fn list(&self, tenant: Option<TenantName>) -> Pending<VolumeList> {
-        self.run(|commands, caller| commands.volumes(tenant, caller))
+        self.run(|commands, caller| std::sync::Arc::clone(&commands.volumes).list(tenant, caller))
+    }
+
+    fn move_to(&self, tenant: Option<TenantName>, sites: (SiteId, SiteId), name: String) -> Pending<()> {
+        self.run(|commands, caller| commands.move_volume(tenant, sites, name, caller))
+    }
+
+    fn give_up(&self, tenant: Option<TenantName>, site: SiteId, name: String) -> Pending<()> {
+        self.run(|commands, _| std::sync::Arc::clone(&commands.volumes).give_up(tenant, site, name))
     }
 
     fn remove(&self, tenant: Option<TenantName>, site: SiteId, name: String) -> Pending<()> {

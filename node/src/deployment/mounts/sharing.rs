@@ -7,6 +7,8 @@ use std::collections::BTreeSet;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
+pub use godwit_protocol::volume::is_read_only_copy;
+
 use super::{ProjectBind, ProjectPaths};
 use crate::api::view::Deploy;
 use crate::options::{PATH_MARK, VolumeMount};
@@ -135,9 +137,4 @@ pub fn is_written_by(project: &str, volume: &str) -> bool {
 /// Whether a volume is a service's read-only copy of a project's path.
 pub fn is_private_copy(project: &str, volume: &str) -> bool {
     volume.starts_with(&format!("{}.", prefix(project))) && volume.contains(PATH_MARK)
-}
-
-/// The same for any project. Such a volume can be made again at any site.
-pub fn is_read_only_copy(volume: &str) -> bool {
-    volume.split_once(PATH_MARK).is_some_and(|(owner, _)| owner.contains('.'))
 }

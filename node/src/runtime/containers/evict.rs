@@ -118,3 +118,11 @@ fn directory_for(state: &Path, deploy: &Deploy) -> PathBuf {
 fn volume_name(mount_point: &str) -> String {
     format!("volume{}", mount_point.replace('/', "-")).chars().take(60).collect()
 }
+
+/// The tree of the volume at a mount point, in the directory of an evicted container.
+pub(crate) fn evicted_volume(directory: &Path, mount_point: &str) -> Option<PathBuf> {
+    let is_it = |name: &str| name.split_once('-').is_some_and(|(_, rest)| rest == volume_name(mount_point));
+    let mut found =
+        fs::read_dir(directory).ok()?.flatten().filter(|entry| entry.file_name().to_str().is_some_and(is_it));
+    found.next().filter(|_| found.next().is_none()).map(|entry| entry.path())
+}

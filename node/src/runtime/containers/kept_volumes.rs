@@ -32,7 +32,7 @@ static LEAVING: Mutex<()> = Mutex::const_new(());
 static MOVING: [Mutex<()>; 256] = [const { Mutex::const_new(()) }; 256];
 
 /// The directory of all kept volumes, in the runtime's state directory.
-pub(super) const KEPT: &str = "volumes";
+pub(crate) const KEPT: &str = "volumes";
 
 /// The directory of a scope's kept volumes.
 pub(crate) fn kept_volumes_dir(state: &Path, scope: Hash) -> PathBuf {
@@ -86,7 +86,7 @@ pub(crate) fn merge_kept_volumes(state: &Path, from: Hash, to: Hash) -> Result<(
 }
 
 impl<E: Engine> Containers<E> {
-    fn kept_dir(&self, scope: Hash) -> PathBuf {
+    pub(super) fn kept_dir(&self, scope: Hash) -> PathBuf {
         kept_volumes_dir(&self.config.state, scope)
     }
 

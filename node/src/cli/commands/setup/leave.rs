@@ -16,7 +16,7 @@ use crate::api::view::{
     ContainerState, ContainerView, MeshView, ProposalState, ProposalView, ProposedChange, StatusView,
 };
 use crate::cli::draining::{DrainProgress, POLL, Remaining, copies_at, request};
-use crate::cli::proposals;
+use crate::cli::{drained_volumes, proposals};
 use crate::client::ApiClient;
 use crate::config::{Config, DEFAULT_FILE};
 use crate::storage::layout::DRAINED;
@@ -68,6 +68,9 @@ pub async fn leave(args: &LeaveArgs, file: Option<&Path>, out: Out) -> Result<()
             hand_copies_over(&api, wait, &mut interrupt, out).await?;
             // The site may have taken a container over meanwhile.
             drain(&api, wait, &mut interrupt, out).await?;
+            if let Some(kept) = interrupt.or(drained_volumes::remaining(&api, None, (wait, true), out)).await?? {
+                return Err(stays(format!("it has the only copy of the volumes {kept}"), drained_volumes::REMEDY));
+            }
             remove(&api, status.site, wait, &mut interrupt, out).await
         }
         .await;

@@ -150,6 +150,7 @@ impl VolumeImportArgs {
     fn site(&self, list: &VolumeList) -> Result<Option<String>, CliError> {
         let is_rival = |one: &&VolumeView| one.name == self.volume && !list.foreign.contains(&one.site);
         let mut rivals: Vec<_> = list.volumes.iter().chain(&list.unreachable).filter(is_rival).collect();
+        rivals.retain(|one| one.state != Some(crate::api::view::VolumeState::Lost));
         // A shared volume is listed for each of its containers.
         rivals.dedup_by_key(|one| one.site);
         match (&self.site, &rivals[..]) {
@@ -165,8 +166,11 @@ fn note_namesakes(name: &str, before: &VolumeList, after: &VolumeList) {
     for former in after.volumes.iter().filter(is_former) {
         eprintln!("note: the former volume is now {0}; `godwit volume rm {0}` deletes it", former.name);
     }
-    let sites: Vec<_> = after.volumes.iter().filter(|one| one.name == name).map(|one| one.site_name.as_str()).collect();
+    let sites: Vec<_> = after.named(name).map(|one| one.site_name.as_str()).collect();
     if sites.len() > 1 {
-        eprintln!("note: {} each have a volume {name}; `godwit volume rm --site` deletes one", sites.join(" and "));
+        eprintln!(
+            "note: {} each have a volume {name}; `godwit volume choose` picks one, and `godwit volume rm --site` deletes one",
+            sites.join(" and ")
+        );
     }
 }

@@ -1,11 +1,12 @@
-//! `godwit volume`: lists, deletes, exports and imports named volumes.
+//! `godwit volume`: lists, deletes, moves, exports and imports named volumes.
 
 mod archive;
+mod placing;
 
 use clap::{Args, Subcommand};
 use reqwest::Method;
 
-use crate::api::view::VolumeView;
+use crate::api::view::{VolumeList, VolumeState, VolumeView};
 use crate::cli::several::Failures;
 use crate::client::ApiClient;
 use crate::client::volumes::{list, query_at, warn_of_namesakes};
@@ -37,6 +38,12 @@ pub enum VolumeCommand {
     Export(VolumeExportArgs),
     /// Make a volume from a tar archive, for the next container that names it
     Import(VolumeImportArgs),
+    /// Move volumes that no container uses to another site
+    Move(placing::VolumeMoveArgs),
+    /// Free the names of volumes whose site is lost or does not answer
+    GiveUp(placing::VolumeGiveUpArgs),
+    /// Choose between volumes of one name at several sites
+    Choose(placing::VolumeChooseArgs),
 }
 
 /// The tenant of the volumes.
@@ -51,13 +58,13 @@ pub struct Tenant {
 pub async fn run(api: &ApiClient, command: VolumeCommand, out: Out) -> Result<(), CliError> {
     match command {
         VolumeCommand::List(Tenant { tenant }) => {
-            let row = |one: &VolumeView| vec![one.name.clone(), one.site_name.clone(), or_dash(one.container.clone())];
             let found = list(api, tenant.as_deref(), out).await?;
             warn_of_namesakes(&found, |_| true);
-            out.show(&found, |found| {
-                table(&["NAME", "SITE", "CONTAINER"], &found.volumes.iter().map(row).collect::<Vec<_>>())
-            })
+            out.show(&found, volume_table)
         }
+        VolumeCommand::Move(args) => placing::move_to(api, args, out).await,
+        VolumeCommand::GiveUp(args) => placing::give_up(api, args, out).await,
+        VolumeCommand::Choose(args) => placing::choose(api, args, out).await,
         VolumeCommand::Export(args) => archive::export(api, &args, out).await,
         VolumeCommand::Import(args) => archive::import(api, &args, out).await,
         VolumeCommand::Rm { volumes, site, tenant } => {
@@ -73,4 +80,28 @@ pub async fn run(api: &ApiClient, command: VolumeCommand, out: Out) -> Result<()
             failures.finish()
         }
     }
+}
+
+/// The column of states appears only if a volume needs attention.
+fn volume_table(list: &VolumeList) -> String {
+    let state = |one: &VolumeView| match one.state {
+        Some(VolumeState::Lost) => Some("lost"),
+        _ if list.unreachable.contains(one) => Some("unreachable"),
+        Some(VolumeState::Moving) => Some("moving"),
+        Some(VolumeState::Duplicate) => Some("duplicate"),
+        Some(VolumeState::Kept) | None => None,
+    };
+    let mut all: Vec<_> = list.volumes.iter().chain(&list.unreachable).collect();
+    all.sort();
+    let columns = 3 + usize::from(all.iter().any(|one| state(one).is_some()));
+    let row = |one: &VolumeView| {
+        [
+            one.name.clone(),
+            one.site_name.clone(),
+            or_dash(one.container.clone()),
+            or_dash(state(one).map(str::to_owned)),
+        ][..columns]
+            .to_vec()
+    };
+    table(&["NAME", "SITE", "CONTAINER", "STATE"][..columns], &all.into_iter().map(row).collect::<Vec<_>>())
 }

@@ -254,7 +254,7 @@ impl Commands {
     ) -> Option<Vec<String>> {
         let known = state.container(&draft.container)?;
         let prefix = draft.deploy.options.unnamed_prefix(known.register.name.as_str(), draft.container);
-        let list = self.volumes(draft.deploy.tenant.clone(), caller).await.ok()?;
+        let list = Arc::clone(&self.volumes).list(draft.deploy.tenant.clone(), caller).await.ok()?;
         let all = list.volumes.iter().chain(&list.unreachable);
         let left = all.filter(|one| one.site != known.owner && is_unnamed_of(&prefix, &one.name));
         let note = |VolumeView { name, site_name, .. }: &VolumeView| {
@@ -265,7 +265,7 @@ impl Commands {
         Some(left.map(note).collect())
     }
 
-    /// Refuses to mount a named volume empty whose data another site keeps.
+    /// Refuses to mount a named volume empty whose data another site keeps, and has not declared in the ledger.
     async fn check_new_volumes(
         self: Arc<Self>,
         state: &State,
@@ -274,12 +274,20 @@ impl Commands {
     ) -> Result<(), ApiProblem> {
         let (wanted, present) = (&draft.deploy.options.named_volumes, &draft.present.options.named_volumes);
         let is_new = |name: &String| wanted.contains_key(name) && !present.contains_key(name);
-        if !wanted.keys().any(is_new) {
+        if !wanted.keys().any(is_new) || state.members().all(|member| state.has_volumes_of(&member.site)) {
             return Ok(());
         }
         let owner = state.container(&draft.container).map(|known| known.owner);
-        let list = self.volumes(draft.deploy.tenant.clone(), caller.clone()).await?;
+        let list = Arc::clone(&self.volumes).list(draft.deploy.tenant.clone(), caller.clone()).await?;
         let is_there = |name: &String| list.volumes.iter().any(|one| one.name == *name && Some(one.site) == owner);
+        let earlier = state.revisions(&draft.container).into_iter().filter(|its| its.outcome == Outcome::Kept);
+        let mut dropped = earlier.flat_map(|its| crate::daemon::volume_names::of(&its.attributes));
+        let unfound = dropped.find(|name| is_new(name) && list.named(name).next().is_none());
+        if let Some(name) = unfound.filter(|_| !list.complete && !list.silent.is_empty()) {
+            let error =
+                format!("an earlier revision may have left the volume `{name}` at {}", list.silent.join(" or "));
+            return Err(ApiProblem::new(Kind::Conflict, error).remedy("try again when all sites answer"));
+        }
         match list.volumes.iter().chain(&list.unreachable).find(|one| is_new(&one.name) && !is_there(&one.name)) {
             Some(kept) => {
                 Err(ApiProblem::new(Kind::Conflict, format!("the volume `{}` is at {}", kept.name, kept.site_name))

@@ -4,11 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::env::consts::ARCH;
 use std::net::IpAddr;
 
-use godwit_ledger::refusal::Refusal;
-use godwit_ledger::state::State;
+use godwit_ledger::refusal::{Refusal, VolumeObstacle};
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::container::Image;
-use godwit_protocol::{ContainerId, ImageId, MilliCpu};
+use godwit_protocol::{ContainerId, ImageId, MilliCpu, SiteId};
 use serde::{Deserialize, Serialize};
 
 use super::changes::{Changes, check_fixed};
@@ -20,12 +19,14 @@ use crate::api::operation::unexpected;
 use crate::api::view::{Deploy, MAX_PORTS, Port, Revised, RevisionOutcome};
 use crate::clock::now;
 use crate::daemon::admission::Way;
+use crate::daemon::lifecycle::adoption;
 use crate::daemon::lifecycle::held_volumes::lasting_names;
 use crate::daemon::lifecycle::update::{AdmittedRevision, Failure, attributes};
 use crate::daemon::loop_core::LoopCore;
 use crate::daemon::problem::{engine, unknown};
 use crate::daemon::remote::wire::Frame;
 use crate::daemon::spec::{Assigned, split};
+use crate::daemon::volume_names;
 use crate::options::is_unnamed_of;
 use crate::runtime::{self, ErrorKind, Spec};
 
@@ -126,10 +127,13 @@ impl Commands {
         old: runtime::Deploy,
     ) -> Result<Revised, ApiProblem> {
         let (runtime, home) = (&self.context.runtime, self.context.ledger.borrow().home(&revised.container));
-        let scope = revision.spec.deploy.volume_scope.unwrap_or_else(|| State::name_scope(home.as_ref()));
+        let (scope, new) = (self.context.kept_scope(home.as_ref()), &revision.spec.deploy);
         let [mut added, had] = [&revision.spec.deploy, &old].map(|deploy| lasting_names(&deploy.options));
         added.retain(|name| !had.contains(name));
+        added.push(new.options.unnamed_prefix(&new.name, new.container));
         let _volumes = self.lifecycle.lock_volumes(scope, &added).await?;
+        adoption::prepare(&self.context, home.as_ref(), new)?;
+        self.check_may_adopt(revision.signed.author, new, &old)?;
         let (before, starts) = (runtime.kept_volumes(scope).await.map_err(engine)?, revision.trial.start);
         let (container, both) = (revised.container, [old, revision.spec.deploy.clone()]);
         let was_down = matches!(runtime.state(container).await, Ok(runtime::State::Ended { .. }));
@@ -151,6 +155,7 @@ impl Commands {
                     || is_unnamed_of(&one.options.unnamed_prefix(&one.name, container), name)
             })
         };
+        drop(self.context.carry_kept_volumes(home.as_ref().and_then(|home| home.tenant.as_ref())));
         let kept = runtime.kept_volumes(scope).await.unwrap_or_default();
         let left = kept.into_iter().filter(|name| !before.contains(name) && is_its_own(name));
         let site = self.context.name_of(&self.context.me);
@@ -158,6 +163,27 @@ impl Commands {
             .notes
             .extend(left.map(|name| format!("a volume is no longer mounted; {site} keeps its data as `{name}`")));
         Ok(revised)
+    }
+
+    /// Refuses a revision that would mount a kept volume which its signer may not use.
+    fn check_may_adopt(&self, signer: SiteId, new: &runtime::Deploy, old: &runtime::Deploy) -> Result<(), ApiProblem> {
+        let (state, me) = (self.context.ledger.borrow().clone(), &self.context.me);
+        let home = state.home(&new.container);
+        let (scope, tenant) =
+            (self.context.kept_scope(home.as_ref()), home.as_ref().and_then(|home| home.tenant.as_ref()));
+        if state.volume_user(signer).may_use(me, scope, tenant) {
+            return Ok(());
+        }
+        let is_adopted = |name: &str| {
+            new.options.named_volumes.contains_key(name) && !old.options.named_volumes.contains_key(name)
+                || new.options.volume_prefix.as_ref().is_some_and(|prefix| is_unnamed_of(prefix, name))
+        };
+        let mut kept =
+            new.volume_scope.into_iter().chain([scope]).flat_map(|it| self.context.volume_store().in_scope(it));
+        match kept.find(|id| is_adopted(id.name.as_str())) {
+            Some(id) => Err(volume_names::refused(&state, me, id.name.as_str(), VolumeObstacle::NotAllowed)),
+            None => Ok(()),
+        }
     }
 
     /// Cancels a container's update, and reports how that has ended.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use godwit_kube::claims::ClaimVolume;
-use godwit_ledger::state::State;
+use godwit_ledger::state::{State, VolumeOrigin};
 use godwit_protocol::cluster::PodHome;
 use godwit_protocol::{ContainerId, SiteId};
 
@@ -15,7 +15,6 @@ use crate::api::operation::{Operation, Target, VolumeScope};
 use crate::api::resolve::{Candidate, one};
 use crate::api::{ApiProblem, Kind};
 use crate::daemon::kubernetes::Controller;
-use crate::daemon::lifecycle::admission::volumes_in_use;
 use crate::daemon::lifecycle::left_volumes::LeftVolumes;
 use crate::options::is_claim_volume;
 
@@ -45,7 +44,7 @@ impl Controller {
 
     /// The copies that containers have, by name.
     pub(super) fn copies_in_use(&self, state: &State) -> BTreeMap<String, CopyUser> {
-        let used = volumes_in_use(state, self.claim_scope().scope).filter(|(copy, _)| is_claim_volume(copy));
+        let used = state.volumes_in_use(self.claim_scope().scope).filter(|(copy, _)| is_claim_volume(copy));
         used.filter_map(|(copy, container)| {
             let (known, is_pod) =
                 (state.container(&container)?, state.container_attributes(&container).has::<PodHome>());
@@ -73,6 +72,24 @@ impl Controller {
             return Err(ApiProblem::new(Kind::Invalid, why).remedy("set it to the name in `godwit volume list`"));
         };
         let state = context.ledger.borrow().clone();
+        let mut entries = state.volumes_kept_in(&state.volume_scopes(Some(&context.home(None))), Some(&copy));
+        let is_own = |site: &SiteId| state.operator_of(site) == context.own_operator();
+        entries
+            .retain(|it| it.is_live() && (matches!(it.origin, VolumeOrigin::Container(..)) || is_own(&it.entry.site)));
+        if let Some(lost) = entries.iter().find(|it| state.is_volume_lost(it)) {
+            return Err(missing(
+                &format!("its data, {copy}, was lost with {}", context.name_of(&lost.entry.site)),
+                volume.name(),
+            ));
+        }
+        if !entries.is_empty() {
+            let answer = |site: SiteId| {
+                let keeps = (site == context.me || context.net.is_reachable(&site)).then_some(true);
+                SiteAnswer { site, name: context.name_of(&site), keeps }
+            };
+            return sole_site(&Vec::from_iter(entries.iter().map(|it| answer(it.entry.site))), &copy, volume.name());
+        }
+        // The site of the data may have yet to declare it.
         let members: Vec<_> = state.members().map(|it| Candidate { id: it.site, name: it.name.to_string() }).collect();
         let recorded = one("site", &record.site, &members)
             .map_err(|_| missing(&format!("the site that had its data, {copy}, has left the mesh"), volume.name()))?;

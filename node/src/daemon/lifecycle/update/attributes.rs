@@ -23,7 +23,8 @@ pub(in crate::daemon) fn of_draft(core: &LoopCore, draft: &RevisionDraft, way: &
     let (home, mut attributes) = (state.home(container), state.container_attributes(container).clone());
     admission::check_spec(deploy.clone())?;
     admission::check_rules(core, &Deploy { profile: None, ..deploy.clone() })?;
-    admission::check_volumes(core, deploy, home.as_ref(), Some(state.leader(container)))?;
+    let owner = state.container(container).map_or(core.context.me, |known| known.owner);
+    admission::check_volumes(core, (deploy, &owner), home.as_ref(), Some(state.leader(container)))?;
     // A profile that has been removed or lowered since does not block other changes.
     if (&deploy.profile, deploy.cpu_m, deploy.memory_bytes) != (&present.profile, present.cpu_m, present.memory_bytes) {
         attributes = replaced(attributes, admission::urgency(core, deploy, home.as_ref())?)?;

@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use godwit_deadline::scaled;
-use godwit_ledger::state::State as Ledger;
+use godwit_ledger::pending::renamed_volume;
 use godwit_protocol::record::revision::{Revision, RevisionChange};
 use godwit_protocol::{Address, ContainerId, Signed};
 use tokio_util::sync::CancellationToken;
@@ -117,7 +117,7 @@ impl LifecycleHost {
         })
     }
 
-    /// Restarts a container with the address that its pending registration has got, as an update within its revision.
+    /// Restarts a container with the address and the volumes' names that its pending changes have got, as an update within its revision.
     pub(super) fn readdress(&mut self, core: &LoopCore, container: ContainerId, address: Address) {
         if self.is_updating(core, &container) {
             return;
@@ -126,16 +126,22 @@ impl LifecycleHost {
         self.spawn_update(container, move |_| async move {
             let mut why = String::new();
             for _ in 0..READDRESS_ATTEMPTS {
+                let volumes =
+                    move |core: &mut LoopCore| Vec::from_iter(core.ledger.state().volumes_of(&container).cloned());
+                let before = this.event_loop.core(volumes).await?;
                 let installed = this.install_address(container, address, number).await;
                 this.conclude(container, &mut Failure::default()).await?;
                 let Err(problem) = installed else {
-                    return this
-                        .event_loop
-                        .core(move |core| core.ledger.provisional_mut().restarted(container, address))
-                        .await;
+                    // A name that was taken meanwhile needs another restart.
+                    let note = move |core: &mut LoopCore| {
+                        if volumes(core) == before {
+                            core.ledger.provisional_mut().restarted(container, address);
+                        }
+                    };
+                    return this.event_loop.core(note).await;
                 };
                 tracing::warn!(%container, %problem, "cannot restart a container with another address");
-                why = format!("its address is taken, and it cannot get another: {}", problem.error);
+                why = format!("its address or a volume's name is taken, and it cannot get another: {}", problem.error);
                 tokio::time::sleep(super::clashes::AGAIN).await;
             }
             this.event_loop.core(move |core| core.ledger.give_up_pending(container, why)).await?
@@ -223,7 +229,14 @@ impl Lifecycle {
 
     async fn install_address(&self, container: ContainerId, address: Address, number: u32) -> Result<(), ApiProblem> {
         let mut spec = self.context.disk.runtime().stored_spec(container).await.map_err(engine)?;
-        if std::mem::replace(&mut spec.deploy.address, address) == address {
+        let (old, state) = (spec.clone(), self.event_loop.core(|core| core.ledger.state().clone()).await?);
+        spec.deploy.address = address;
+        for name in old.deploy.options.named_volumes.keys() {
+            if let Some(new) = state.volumes_of(&container).find(|its| **its == renamed_volume(name, &container)) {
+                spec.deploy.options.rename_volume(name, new);
+            }
+        }
+        if spec == old {
             return Ok(());
         }
         // Only this site's own users make pending changes.
@@ -281,7 +294,8 @@ impl Lifecycle {
         restarts: bool,
         revives: bool,
     ) -> Result<(), ApiProblem> {
-        let scope = Ledger::name_scope(self.context.ledger.borrow().home(&container).as_ref());
+        let home = self.context.ledger.borrow().home(&container);
+        let scope = self.context.kept_scope(home.as_ref());
         self.step(container, UpdateStep::Begin(UpdateIntent { revision, restarts, revives, scope })).await
     }
 

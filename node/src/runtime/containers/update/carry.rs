@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use godwit_ledger::pending::renamed_volume;
 use godwit_protocol::Hash;
 
 use super::journal::unless_absent;
@@ -22,10 +23,21 @@ fn identity<'a>(deploy: &'a Deploy, at: &'a str) -> &'a str {
 pub(super) fn common_volumes(one: &Container, other: &Container) -> Result<Vec<(PathBuf, PathBuf)>, ErrorKind> {
     let (ones, others) = (one.spec()?.deploy, other.spec()?.deploy);
     let pair = |(at, from): &(String, PathBuf)| {
-        let (_, to) = other.volumes.iter().find(|(its, _)| identity(&others, its) == identity(&ones, at))?;
+        let is_renamed = |old: &str, new: &str| renamed_volume(old, &ones.container) == new;
+        let is_same = |its: &String| {
+            let (one, other) = (identity(&ones, at), identity(&others, its));
+            one == other || its == at && (is_renamed(one, other) || is_renamed(other, one))
+        };
+        let (_, to) = other.volumes.iter().find(|(its, _)| is_same(its))?;
         Some((from.clone(), to.clone()))
     };
     Ok(one.volumes.iter().filter_map(pair).collect())
+}
+
+/// Whether a container only gets another address, or another name for a volume, because its own was taken during a cut.
+pub(super) fn is_repair(old: &Deploy, new: &Deploy) -> bool {
+    let is_renamed = |name: &String| new.options.named_volumes.contains_key(&renamed_volume(name, &old.container));
+    old.address != new.address || old.options.named_volumes.keys().any(is_renamed)
 }
 
 /// A container with only the volumes that the other lacks, all of which outlive it.

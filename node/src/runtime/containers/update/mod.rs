@@ -28,7 +28,7 @@ use crate::runtime::disk::{read_json, sync, write_json_synced};
 use crate::runtime::engine::{Container, Engine};
 use crate::runtime::tree_move::{copy, delete_tree, rename_synced};
 use crate::runtime::{Answer, ErrorKind, Spec, State};
-use carry::{common_volumes, link_log, return_volumes, with_own_volumes};
+use carry::{common_volumes, is_repair, link_log, return_volumes, with_own_volumes};
 use journal::UpdateEntry;
 pub(crate) use journal::{UpdateIntent, UpdateJournal, UpdatePhase};
 
@@ -141,7 +141,7 @@ impl<E: Engine> Containers<E> {
         let container = spec.deploy.container;
         let (old, kept_files) = (self.expect(container).await?, self.update_journal(container).files());
         let State::Ended { code } = old.state else { return Err(ErrorKind::StillRunning) };
-        let keeps_layer = old.spec()?.deploy.address != spec.deploy.address;
+        let keeps_layer = is_repair(&old.spec()?.deploy, &spec.deploy);
         let old_layer = if keeps_layer { self.stopped_layer(container).await? } else { None };
         // The files come first: their new place tells `undo` that the engine may have been changed.
         let files = self.config.files_dir(container);
@@ -202,6 +202,10 @@ impl<E: Engine> Containers<E> {
         let own = with_own_volumes(&new, previous, entry.intent.scope)?;
         let (mut moves, mut adopted) = (common_volumes(previous, &new)?, self.lasting(&own, &own.spec()?.deploy));
         moves.retain(|(from, to)| from != to && from.exists());
+        // The site keeps volumes under the successor of the operator key that the specification names.
+        for volume in adopted.iter_mut().filter(|volume| !volume.kept.exists()) {
+            volume.kept = self.kept_dir(entry.intent.scope).join(volume.kept.file_name().unwrap_or_default());
+        }
         adopted.retain(|volume| volume.kept.exists());
         for (_, replaced) in &moves {
             delete_tree(replaced).await?;

@@ -1,0 +1,61 @@
+//! Waits until a draining site has moved the volumes that no container uses, for `godwit drain` and `leave`.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use crate::api::error::{Kind, UNKNOWN_COMMAND};
+use crate::api::view::{RemainingVolume, StatusView};
+use crate::client::ApiClient;
+use crate::terminal::error::{ApiError, CliError};
+use crate::terminal::output::Out;
+
+const POLL: Duration = Duration::from_millis(500);
+
+pub const REMEDY: &str = "move them with `godwit volume move`, or fetch them with `godwit volume export` and delete them with `godwit volume rm`";
+
+/// Returns the volumes that are still at a site, which is this one by default, with their problems. It waits while any may yet
+/// move, and unless `outwaits_failures`, only until each has failed once.
+pub async fn remaining(
+    api: &ApiClient,
+    site: Option<&str>,
+    (wait, outwaits_failures): (Duration, bool),
+    out: Out,
+) -> Result<Option<String>, CliError> {
+    let site = match site {
+        Some(site) => site.to_owned(),
+        None => api.get::<StatusView>(&["v1", "status"], &[]).await?.site.to_string(),
+    };
+    let (begun, mut printed) = (Instant::now(), BTreeSet::new());
+    loop {
+        let left: Vec<RemainingVolume> = match api.get(&["v1", "sites", &site, "volumes"], &[]).await {
+            Err(ApiError::Refused(problem))
+                if problem.kind == Kind::NotFound || problem.error.contains(UNKNOWN_COMMAND) =>
+            {
+                out.remark(
+                    "warning: the site runs an earlier release, and keeps its volumes: see `godwit volume list`",
+                );
+                return Ok(None);
+            }
+            answer => answer?,
+        };
+        let texts: Vec<String> = left.iter().map(text).collect();
+        if left.iter().all(|one| one.must_stay || one.problem.is_some() && !outwaits_failures)
+            || begun.elapsed() >= wait
+        {
+            return Ok((!left.is_empty()).then(|| texts.join(", ")));
+        }
+        for text in texts.into_iter().filter(|text| printed.insert(text.clone())) {
+            out.remark(&format!("waiting for a volume to move: {text}"));
+        }
+        sleep(POLL).await;
+    }
+}
+
+fn text(RemainingVolume { name, problem, .. }: &RemainingVolume) -> String {
+    problem
+        .as_ref()
+        .map_or_else(|| name.clone(), |problem| format!("{name} ({problem})"))
+        .replace(char::is_control, " ")
+}

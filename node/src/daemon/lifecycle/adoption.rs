@@ -1,0 +1,67 @@
+//! Checks that a container which is about to take this site's kept volumes gets the files that the ledger puts here.
+
+use godwit_ledger::state::{KeptVolume, VolumeStatus};
+use godwit_protocol::operator::Home;
+use godwit_protocol::volume::VolumeId;
+
+use crate::api::error::{ApiProblem, Kind};
+use crate::daemon::context::SiteContext;
+use crate::daemon::problem::unsaved;
+use crate::options::is_unnamed_of;
+use crate::runtime::Deploy;
+
+/// Refuses a volume whose files here are not to be used or changed.
+pub(in crate::daemon) fn check_at_rest(context: &SiteContext, kept: &KeptVolume) -> Result<(), ApiProblem> {
+    let doing = match kept.status {
+        VolumeStatus::Kept | VolumeStatus::Lost => return Ok(()),
+        VolumeStatus::Yielded(target) => format!("moving to {}", context.name_of(&target)),
+        VolumeStatus::Moved | VolumeStatus::GivenUp => "being taken from this site".to_owned(),
+    };
+    Err(ApiProblem::new(Kind::Conflict, format!("the volume `{}` is {doing}", kept.name()))
+        .remedy("that ends by itself while this site has the ledger: see `godwit volume list`, and try again"))
+}
+
+pub(in crate::daemon) fn missing_files(name: &str) -> ApiProblem {
+    ApiProblem::new(Kind::Conflict, format!("the ledger puts the volume `{name}` at this site, which lacks its files")).remedy(
+        format!("check that the data directory's disk is mounted, or run `godwit backup restore`; `godwit volume rm {name}` frees the name"),
+    )
+}
+
+/// Precedes the creation of a container or a revision. The caller has locked the volumes that are new to it.
+pub(in crate::daemon) fn prepare(
+    context: &SiteContext,
+    home: Option<&Home>,
+    deploy: &Deploy,
+) -> Result<(), ApiProblem> {
+    context.carry_kept_volumes(home.and_then(|home| home.tenant.as_ref()))?;
+    let (state, store) = (context.ledger.borrow().clone(), context.volume_store());
+    if !state.records_volumes() {
+        return Ok(());
+    }
+    let present = context.kept_scope(home);
+    let scopes = [deploy.volume_scope.unwrap_or(present), present];
+    for name in deploy.options.named_volumes.keys() {
+        let ids = scopes.map(|scope| VolumeId::new(scope, name));
+        if state.volume_users(&ids[0]).next().is_some() {
+            continue;
+        }
+        let has_files = ids.iter().any(|id| store.has(id));
+        for kept in context.entries_here(&state, home, name) {
+            check_at_rest(context, kept)?;
+            let is_arriving = kept.came_from.as_ref().is_some_and(|from| store.arrival(from).exists());
+            if is_arriving || !has_files && !store.has_tombstone(&kept.entry.id) {
+                return Err(missing_files(name));
+            }
+        }
+        // A trial that fails early leaves an entry for a new volume, and no directory.
+        if !has_files && state.container(&deploy.container).is_some() {
+            store.set_tombstone(&ids[1]).map_err(unsaved)?;
+        }
+    }
+    // The ledger does not know which volumes without a name a container takes.
+    let prefix = deploy.options.unnamed_prefix(&deploy.name, deploy.container);
+    let kept = scopes.into_iter().flat_map(|scope| store.in_scope(scope));
+    kept.filter(|id| is_unnamed_of(&prefix, id.name.as_str()))
+        .try_for_each(|id| store.set_tombstone(&id))
+        .map_err(unsaved)
+}
