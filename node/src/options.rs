@@ -2,6 +2,7 @@
 
 mod host;
 mod network;
+mod on_drain;
 mod pod_claims;
 mod pod_member;
 mod pod_volumes;
@@ -24,6 +25,7 @@ pub(crate) use host::{DeviceRule, PROPAGATIONS};
 pub use host::{HostAccess, HostBind, HostDevice, HostNamespace, SecurityLayer};
 pub(crate) use network::{ALL_SITES, ENTRY_SITES_MAX, HOST_GATEWAY, port_key};
 pub use network::{AnyPort, NetworkOptions};
+pub(crate) use on_drain::OnDrain;
 pub(crate) use pod_claims::is_claim_volume;
 pub use pod_member::{PodContainer, PodMember};
 pub use pod_volumes::{PodMount, PodVolumes};
@@ -409,6 +411,7 @@ impl RunOptions {
         refuse(!self.pod.iter().flat_map(|pod| [&pod.namespace, &pod.name]).all(|name| is_name(&name)), &|| {
             "a MobilePod's name and namespace have 1 to 63 lower-case letters, digits, `-` and `.`".to_owned()
         })?;
+        self.on_drain()?;
         for key in self.labels.keys() {
             refuse(key.is_empty() || key.starts_with("io.godwit."), &|| {
                 format!("the label `{key}` is empty or Godwit's own")

@@ -17,6 +17,7 @@ use crate::cluster::{ClusterNode, PodHome};
 use crate::codec::{decode, encode};
 use crate::constraints::{Constraints, HostBound};
 use crate::group::GroupMember;
+use crate::handoff::files::FileMove;
 use crate::operator::Home;
 use crate::policy::facts::{ImageVariants, OfferFacts, Omissions, Quote, RoundTrips, SiteTraits};
 use crate::policy::reliable::Fallback;
@@ -78,6 +79,7 @@ impl Attribute {
             || self.read::<Home>().is_some()
             || self.read::<Constraints>().is_some()
             || self.read::<HostBound>().is_some()
+            || self.read::<FileMove>().is_some()
             || self.read::<Naming>().is_some()
             || self.read::<GroupMember>().is_some()
             || self.read::<ClusterNode>().is_some()

@@ -9,15 +9,11 @@ use crate::units::{Bytes, MilliCpu, Millis};
 /// Layers of an image: engines stack no more, as overlayfs takes 128 directories.
 pub const MAX_LAYERS: usize = 128;
 
-/// Part of the reason with which a source refuses to move a stateless container that has a lasting volume.
-#[doc(hidden)]
-pub const LOSES_VOLUME: &str = "is stateless, and a move would delete its volume";
-
 /// A container's kind: stateful, if its state must migrate with it, or stateless.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Kind {
-    /// Nothing of it needs to survive: it is stopped here and started there.
+    /// Only its named volumes need to survive: it is stopped here and started there.
     Stateless,
     /// Memory and writable layer move.
     Stateful,
@@ -121,6 +117,17 @@ pub struct Needs {
     pub criu: u32,
     /// The image.
     pub image: ImageId,
+}
+
+impl Needs {
+    /// These needs for a move without a checkpoint, which asks only for an architecture.
+    pub(crate) fn for_files(self) -> Self {
+        Self { cpu_features: List::default(), kernel: (0, 0), criu: 0, ..self }
+    }
+
+    pub(crate) fn is_for_files(&self) -> bool {
+        self.kernel == (0, 0) && self.criu == 0
+    }
 }
 
 /// Linux names some 250 x86 flags today.

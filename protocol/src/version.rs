@@ -34,6 +34,9 @@ pub const REVISION_RULES: u16 = 3;
 /// The rules whose state root costs a change the logarithm of its table, and whose sites keep bounded neighbourhoods.
 pub const SCALE_RULES: u16 = 3;
 
+/// The rules from which containers move as files: stopped, restarted, or stateless with their volumes.
+pub const FILE_RULES: u16 = 4;
+
 /// The rules whose validators pass their seats on, whose lost quorum can be recovered, and whose block time can be set back.
 pub const SEAT_RULES: u16 = 4;
 

@@ -11,6 +11,7 @@ use godwit_ledger::state::{Auction, State};
 use godwit_protocol::auction::award::Award;
 use godwit_protocol::capacity::Capacity;
 use godwit_protocol::container::Kind;
+use godwit_protocol::handoff::files::FileMove;
 use godwit_protocol::handoff::{Action, JournalEntry, Task};
 use godwit_protocol::policy::Policy;
 use godwit_protocol::record::membership::Change;
@@ -61,7 +62,11 @@ impl Checker {
                     return refuse(format!("offer {offer:?} is received twice"));
                 }
                 was_yielded(before, hosts, offer, *attempt, *owner)?;
-                keeps_cgroup_version(before, hosts, container, *owner)?;
+                if before.offer_attributes(offer).is_some_and(|tagged| tagged.offer.has::<FileMove>()) {
+                    has_all_files(hosts, offer, container, *owner)?;
+                } else {
+                    keeps_cgroup_version(before, hosts, container, *owner)?;
+                }
                 (*container, *owner, *epoch)
             }
             Event::Returned { container, owner, epoch, possible_loss, .. } => {
@@ -402,6 +407,17 @@ fn was_yielded(before: &State, hosts: &[Host], offer: &OfferId, attempt: u32, ta
         return refuse(format!("offer {offer:?} is received by {target:?}, to which its source has not yielded"));
     }
     Ok(())
+}
+
+/// The honest target of a move of files has completed them before its `Receipt`.
+fn has_all_files(hosts: &[Host], offer: &OfferId, container: &ContainerId, target: SiteId) -> Check {
+    let host = hosts.iter().find(|host| host.is_sound() && host.is_known_as(target));
+    match host.and_then(|host| host.engine.copies.get(container)) {
+        Some(Copy::Fetched { offer: its, whole: false, .. }) if its == offer => {
+            refuse(format!("{container:?} is received by {target:?} before its files are complete"))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// A stateful container does not move between honest sites with different cgroup versions.

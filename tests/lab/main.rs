@@ -18,6 +18,7 @@ mod endings;
 mod failover;
 mod failures;
 mod faults;
+mod file_moves;
 mod files;
 mod grouping;
 mod groups;

@@ -114,33 +114,6 @@ pub fn a_stateless_container_starts_anew_at_a_site_that_lacked_its_image(mesh: &
     Ok(())
 }
 
-pub fn a_stateless_container_with_a_named_volume_stays(mesh: &Mesh) -> Result<()> {
-    const WHY: &str = "a move would delete its volume data";
-    let (source, gateway) = (mesh.node(1), mesh.node(4));
-    let mut load = Load::new("keeper", 4).with("--volume", "data:/d");
-    load.options.push("--stateless".to_owned());
-    let (container, workload) = mesh.deploy(source, gateway, &load)?;
-    let before = workload.count()?;
-    let file = r#""$(docker inspect --format '{{range .Mounts}}{{if eq .Destination "/d"}}{{.Source}}{{end}}{{end}}' $(docker ps -q))/file""#;
-    source.site().shell(&format!("echo written >{file}"))?;
-
-    let checked = source.get("/v1/containers/keeper/check")?;
-    ensure!(checked.contains(WHY), "{checked}");
-    for command in [&["migrate", "keeper"][..], &["migrate", "--force", "keeper"]] {
-        let answer = source.say(command).map_err(|error| format!("{error:#}"));
-        ensure!(answer.as_ref().is_err_and(|error| error.contains(WHY) && error.contains("as stateful")), "{answer:?}");
-    }
-    source.say(&["drain"])?;
-    let offer = mesh.handed_over(source, &container.container)?;
-    source.say(&["drain", "--off"])?;
-    ensure!(offer.state == "ended" && format!("{offer:?}").contains(WHY), "{offer:?}\n{}", mesh.explain());
-
-    ensure!(mesh.one_copy("keeper")?.owner_name == source.name, "it has moved");
-    ensure!(workload.count()?.instance == before.instance, "it was stopped");
-    ensure!(source.site().shell(&format!("cat {file}"))?.trim() == "written");
-    Ok(())
-}
-
 /// How many mounts lie over each path that the engine hides. The newer one hides more.
 const COVERS: &str = r#"
 id=$(docker ps -q); pid=$(docker inspect --format '{{.State.Pid}}' "$id")

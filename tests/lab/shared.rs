@@ -10,10 +10,9 @@ use crate::{modes, moves};
 /// A test with its name, for a mesh of four sites without containers.
 type Scenario = (&'static str, fn(&Mesh) -> Result<()>);
 
-const SCENARIOS: [Scenario; 6] = [
+const SCENARIOS: [Scenario; 5] = [
     // First, while no site has the image.
     ("stateless", moves::a_stateless_container_starts_anew_at_a_site_that_lacked_its_image),
-    ("volume", moves::a_stateless_container_with_a_named_volume_stays),
     ("target", moves::a_container_moves_to_the_named_site_or_not_at_all),
     ("mobility", moves::a_container_follows_its_client_to_the_site_with_the_best_signal),
     ("drain", moves::a_drained_site_is_empty_and_takes_nothing_until_that_ends),

@@ -214,6 +214,7 @@ pub fn containers() -> Vec<ContainerView> {
         address: Address([10, 77, 0, n].into()),
         address_v6: Some([0xfd67, 0, 0, 0, 0, 0, 0x0a4d, u16::from(n)].into()),
         kind: ContainerKind::Stateful,
+        moves_as_files: false,
         mode: Mode::Hybrid,
         cpu_m: MilliCpu(500),
         memory_bytes: Bytes(256 << 20),
@@ -240,6 +241,8 @@ pub fn offers() -> Vec<OfferView> {
         predicted_total_ms: Millis(900),
     };
     vec![OfferView {
+        restarts: false,
+        carries_memory: false,
         offer: OfferId([0x9c; 32]),
         container: ContainerId([0x31; 16]),
         container_name: "cam".to_owned(),

@@ -388,6 +388,9 @@ struct Forcing {
     /// Move the container although that changes state which it may rely on.
     #[serde(default)]
     force: bool,
+    /// Stop the container and start it at the target: it keeps its volumes, and loses its memory.
+    #[serde(default)]
+    restart: bool,
 }
 
 /// Offer a container for migration.
@@ -398,15 +401,20 @@ struct Forcing {
 async fn migrate(
     State(api): State<Api>,
     PathParam(name): PathParam,
-    Params(Forcing { force }): Params<Forcing>,
+    Params(Forcing { force, restart }): Params<Forcing>,
     Body(MigrateRequest { prefer, to }): Body<MigrateRequest>,
 ) -> Result<(StatusCode, Json<Offered>), ApiProblem> {
     let container = api.container(&name).await?;
-    let operation = match (prefer, to) {
-        (None, None) => Operation::Migrate { prefer: None, force },
-        (Some(name), None) => Operation::Migrate { prefer: Some(api.site_named(&name).await?), force },
-        (None, Some(name)) => Operation::MigrateTo { site: api.site_named(&name).await?, force },
+    let (prefer, to) = match (prefer, to) {
+        (None, None) => (None, None),
+        (Some(name), None) => (Some(api.site_named(&name).await?), None),
+        (None, Some(name)) => (None, Some(api.site_named(&name).await?)),
         (Some(_), Some(_)) => return Err(ApiProblem::new(Kind::Invalid, "give either `prefer` or `to`")),
+    };
+    let operation = match to {
+        _ if restart => Operation::MigrateRestarting { prefer, to },
+        Some(site) => Operation::MigrateTo { site, force },
+        None => Operation::Migrate { prefer, force },
     };
     let offer = api.site.command(ANSWER_WAIT, Target::Container(container), operation).await?;
     Ok((StatusCode::ACCEPTED, Json(Offered { offer })))

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use godwit_protocol::container::LOSES_VOLUME;
 use godwit_protocol::{OfferId, SiteId};
 use indicatif::{ProgressBar, ProgressFinish};
 
@@ -76,11 +75,12 @@ impl Remaining {
         Ok(Self::new(containers, api.get(&["v1", "offers"], &[]).await?))
     }
 
-    /// The containers that have yet to move. A stopped container has no memory to lose and stays, unless it stopped during
-    /// post-copy: then only its source has its complete state.
+    /// The containers that have yet to move. A stopped one that cannot has no memory to lose and stays, unless it stopped
+    /// during post-copy: then only its source has its complete state.
     fn pending(&self) -> impl Iterator<Item = &ContainerView> {
         self.containers.iter().filter(|one| {
             !matches!(one.state, ContainerState::Stopped | ContainerState::Failed)
+                || one.state == ContainerState::Stopped && one.moves_as_files && one.reason_to_stay().is_none()
                 || self
                     .offers
                     .iter()
@@ -90,27 +90,14 @@ impl Remaining {
 
     /// The pending containers whose constraints allow another site, or that are still in a handoff.
     fn movable(&self) -> impl Iterator<Item = &ContainerView> {
-        self.pending().filter(|one| self.reason_to_stay(one).is_none())
-    }
-
-    /// A container's constraints, or the volume for which its site has refused the last move.
-    fn reason_to_stay<'a>(&'a self, one: &'a ContainerView) -> Option<&'a str> {
-        let ended =
-            self.failed().find(|offer| offer.container == one.leader()).and_then(|offer| offer.ended.as_deref());
-        let volume = ended.and_then(|text| Some(&text[text.find(LOSES_VOLUME)?..]));
-        one.reason_to_stay().or(volume)
+        self.pending().filter(|one| one.reason_to_stay().is_none())
     }
 
     /// Names the pending containers that must stay, with their constraints.
     pub fn staying(&self) -> Option<String> {
         let named: Vec<_> =
-            self.pending().filter_map(|one| Some(format!("{} ({})", one.name, self.reason_to_stay(one)?))).collect();
-        let because = if self.has_constrained() { ", because no other site is allowed" } else { "" };
-        (!named.is_empty()).then(|| format!("must stay{because}: {}", named.join(", ")))
-    }
-
-    fn has_constrained(&self) -> bool {
-        self.pending().any(|one| one.reason_to_stay().is_some())
+            self.pending().filter_map(|one| Some(format!("{} ({})", one.name, one.reason_to_stay()?))).collect();
+        (!named.is_empty()).then(|| format!("must stay, because no other site is allowed: {}", named.join(", ")))
     }
 
     /// Whether only containers that must stay are left, so that waiting is futile.
@@ -140,8 +127,7 @@ impl Remaining {
         if self.is_done() {
             return format!("{DONE}; still at the site: {}\n", with_states(self.containers.iter()));
         }
-        let remedy = if self.has_constrained() { format!("{STAY_REMEDY}\n") } else { String::new() };
-        let staying = self.staying().map(|staying| format!("{staying}\n{remedy}")).unwrap_or_default();
+        let staying = self.staying().map(|staying| format!("{staying}\n{STAY_REMEDY}\n")).unwrap_or_default();
         let text = format!("draining: not done yet: {}\n{staying}", with_states(self.pending()));
         if self.offers.is_empty() { text } else { format!("{text}\n{}", offers_table(&self.offers)) }
     }
@@ -175,6 +161,9 @@ impl DrainProgress {
         let names: Vec<_> = remaining.movable().map(|one| one.name.as_str()).collect();
         if !names.is_empty() {
             self.waits_for(&format!("{} to move", names.join(", ")));
+        }
+        for offer in remaining.offers.iter().filter(|offer| offer.restarts && offer.state != OfferState::Ended) {
+            self.remark(&format!("{} moves with a restart, and loses its memory", offer.container_name), "");
         }
         let earlier = self.earlier.get_or_insert_with(|| remaining.failed().map(|offer| offer.offer).collect());
         let (old, new): (Vec<_>, Vec<_>) =
@@ -224,12 +213,12 @@ mod tests {
     }
 
     #[test]
-    fn nobody_waits_for_a_container_that_would_lose_a_volume() {
-        let mut remaining = cam(OfferState::Ended);
-        assert!(!remaining.is_stuck());
-        remaining.offers[0].ended = Some(format!("the source aborted: cam {LOSES_VOLUME} data"));
-        assert!(remaining.is_stuck() && !remaining.text().contains("constraints"));
-        assert_eq!(remaining.staying().unwrap(), format!("must stay: cam ({LOSES_VOLUME} data)"));
+    fn a_drain_waits_for_a_stopped_container_that_can_move() {
+        let mut remaining = cam(OfferState::Awarded);
+        remaining.containers[0].state = ContainerState::Stopped;
+        assert!(remaining.is_done());
+        remaining.containers[0].moves_as_files = true;
+        assert!(!remaining.is_done() && !remaining.is_stuck());
     }
 
     #[test]

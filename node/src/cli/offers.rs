@@ -19,12 +19,25 @@ pub fn stayed(offers: &[OfferView]) -> Vec<String> {
     by_remedy.into_iter().map(|(advice, names)| format!("{} stayed: {advice}", names.join(", "))).collect()
 }
 
+/// The remedy for a container whose processes cannot move.
+pub const RESTART_REMEDY: &str = "`godwit migrate --restart` moves it with its volumes and without its memory; \
+    `godwit update --on-drain restart` lets a drain do that";
+
 /// The remedies for a failed offer, derived from its declines.
 pub fn remedies(offer: &OfferView) -> Option<String> {
     if offer.bids.is_empty() && offer.declines.is_empty() {
         return Some("no other site answered: `godwit sites` shows which are up".to_owned());
     }
-    let all: BTreeSet<&str> = offer.declines.iter().filter_map(|decline| remedy(&decline.reason)).collect();
+    let mut all: BTreeSet<&str> = offer.declines.iter().filter_map(|decline| remedy(&decline.reason)).collect();
+    let is_unfit = offer.declines.iter().any(|decline| {
+        matches!(
+            decline.reason,
+            Reason::Architecture | Reason::CpuFeature(_) | Reason::Kernel | Reason::Criu | Reason::GpuState
+        )
+    });
+    // If the winner has not declined, the dump or the restore has failed.
+    let has_failed = offer.winner.is_some_and(|winner| offer.declines.iter().all(|one| one.site != winner));
+    all.extend((offer.carries_memory && (is_unfit || has_failed)).then_some(RESTART_REMEDY));
     (!all.is_empty()).then(|| all.into_iter().collect::<Vec<_>>().join("; "))
 }
 
@@ -50,7 +63,7 @@ pub fn offers_table(offers: &[OfferView]) -> String {
             time_of_day(offer.opened),
             offer.container_name.clone(),
             offer.source_name.clone(),
-            offer.why.clone(),
+            if offer.restarts { format!("{} (restart)", offer.why) } else { offer.why.clone() },
             state(offer.state).to_owned(),
             or_dash(offer.winner_name.clone()),
             offer.bids.len().to_string(),

@@ -17,7 +17,7 @@ use crate::deployment::mounts::ProjectPaths;
 use crate::deployment::process::set_process;
 use crate::deployment::run_options;
 use crate::deployment::text::{plain, texts};
-use crate::options::{HealthCheck, RunOptions, Ulimit, is_name};
+use crate::options::{HealthCheck, OnDrain, RunOptions, Ulimit, is_name};
 use crate::terminal::input;
 
 const IGNORED: &[(&str, &str)] = &[
@@ -177,6 +177,7 @@ impl Service {
                 MoveMode::from_str(mode, false).map_err(|_| "expected hybrid, pre-copy, post-copy or stop-and-copy")
             })
             .map(Into::into);
+        deploy.options.labels.extend(own.parse("on_drain", OnDrain::parse).and_then(OnDrain::label));
         if own.flag("stateless") == Some(true) {
             deploy.kind = Kind::Stateless;
             if deploy.mode.is_some() {

@@ -6,7 +6,7 @@ use godwit_protocol::container::{Image, Kind};
 use godwit_protocol::{Address, Bytes, ContainerId, Hash, MilliCpu};
 use serde::{Deserialize, Serialize};
 
-use crate::options::{HostNamespace, NetworkOptions, RunOptions, is_path_volume, port_key};
+use crate::options::{HostNamespace, NetworkOptions, RunOptions, port_key};
 pub use crate::volume::is_volume;
 
 /// The init process of a container with the option `init`. No image has a file below `/dev`.
@@ -290,11 +290,6 @@ impl Deploy {
         }
         Self::check_memory(self.memory)?;
         self.options.check_ports(&self.ports.iter().map(Port::key).collect::<Vec<_>>()).map_err(BadSpec::Options)?;
-        if self.kind == Kind::Stateless && self.options.named_volumes.keys().any(|name| is_path_volume(name)) {
-            let reason = "a stateless container moves without its volumes, and would lose its bound paths: \
-                          make it stateful, or bind single files with `:ro`";
-            return Err(BadSpec::Options(reason.to_owned()));
-        }
         self.options.check(self.volumes.iter().map(String::as_str)).map_err(BadSpec::Options)
     }
 }

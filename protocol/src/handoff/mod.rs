@@ -16,7 +16,7 @@
 //!
 //! In modes that must not depend on the source after the switch
 //! ([`Mode::completes_before_resume`](crate::container::Mode::completes_before_resume)), the target restores the
-//! container and pulls its remaining memory between `Yield` and `Receipt`.
+//! container and pulls its remaining memory between `Yield` and `Receipt`. In a [move of files](files) it verifies and syncs them there.
 //!
 //! An offer ahead of time waits between H4 and H5 until its client is at the winner, which renews its `Ready` meanwhile.
 //!
@@ -26,6 +26,7 @@
 //! Invariant: every commitment of a side is a [`JournalEntry`], which is on disk before the side acts on it.
 
 pub mod direct;
+pub mod files;
 pub mod manifest;
 pub mod source;
 pub mod target;

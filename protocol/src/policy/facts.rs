@@ -209,7 +209,7 @@ impl Tag for Omissions {
 /// The most architectures of one container.
 pub const MAX_VARIANTS: usize = 4;
 
-/// The attribute of a stateless container that names its image for each architecture, as `uname -m` prints it.
+/// The attribute of a container that names its image for each architecture, as `uname -m` prints it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImageVariants(pub List<(Text<16>, Image), MAX_VARIANTS>);
 

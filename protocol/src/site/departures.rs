@@ -4,16 +4,14 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use super::{Arrival, Known, Resident, Site};
-use crate::container::LOSES_VOLUME;
 use crate::effect::Effect;
-use crate::event::{EndReason, Event};
+use crate::event::Event;
 use crate::id::{ContainerId, OfferId, SiteId};
 use crate::policy::cloud::{self, LONGEST_STAY};
 use crate::policy::facts::{OfferFacts, SiteClass};
 use crate::policy::overload::Candidate;
 use crate::policy::room::GpuUse;
 use crate::policy::{Departure, Limits};
-use crate::record::bid::Reason;
 use crate::record::offer::OfferReason;
 use crate::units::{Bytes, Epoch, MilliCpu, Millis, Time};
 
@@ -32,8 +30,10 @@ pub(super) struct Stay {
     returned: Option<Time>,
     /// The container's last offer was part of a batch.
     pub(super) in_batch: bool,
-    /// Its last handoff was refused for [`LOSES_VOLUME`]. Another would be too, until the container or its group changes.
-    loses_volume: bool,
+    /// The operator's `migrate` that awaits its offer asks for a restart.
+    pub(super) is_restart_requested: bool,
+    /// A drain has failed to move the container with its memory, and its next offer allows a restart.
+    pub(super) is_restart_due: bool,
 }
 
 impl Site {
@@ -99,6 +99,12 @@ impl Site {
 
     /// Updates a container's [`Stay`] from a ledger event. Runs before the event changes containers and offers.
     pub(super) fn note_stay(&mut self, now: Time, event: &Event) {
+        if let Event::Retired { container, .. }
+        | Event::Received { container, .. }
+        | Event::Followed { container, .. } = event
+        {
+            self.note_stopped(*container, None);
+        }
         let origin = if let Event::Received { offer, .. } = event { self.origin_after(offer) } else { None };
         let (me, dwell, stays) = (self.config.me, self.config.limits.dwell, &mut self.placement.stays);
         match (event, event.offer().and_then(|offer| self.offers.get(&offer))) {
@@ -115,27 +121,7 @@ impl Site {
                 stays.entry(open.body.container).or_default().returned = Some(now);
             }
             (Event::Closed { .. }, Some(open)) if open.source == me => drop(stays.remove(&open.body.container)),
-            (Event::Ended { reason: EndReason::Aborted(Reason::Failed(text)), .. }, Some(open))
-                if open.source == me && text.as_str().contains(LOSES_VOLUME) =>
-            {
-                stays.entry(open.body.container).or_default().loses_volume = true;
-            }
-            (Event::ContainerTagged { container, .. } | Event::Revised { container, .. }, _) => {
-                self.allow_offers(&self.leader(container));
-            }
             _ => {}
-        }
-    }
-
-    /// Whether a local container is not offered, because its last handoff would have deleted a volume.
-    pub(super) fn loses_volume(&self, container: &ContainerId) -> bool {
-        self.placement.stays.get(container).is_some_and(|stay| stay.loses_volume)
-    }
-
-    /// Forgets that a container's last handoff would have deleted a volume. The next one checks that again.
-    pub(super) fn allow_offers(&mut self, container: &ContainerId) {
-        if let Some(stay) = self.placement.stays.get_mut(container) {
-            stay.loses_volume = false;
         }
     }
 

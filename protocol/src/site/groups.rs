@@ -86,7 +86,6 @@ impl Site {
         if self.followers.remove(&(leader, id)) {
             // A smaller group, or other constraints, may find bidders, so the backoff ends.
             self.known(leader, |known| known.tried = None);
-            self.allow_offers(&leader);
         }
         self.followers.extend(new.filter(|group| group.leader != id).map(|group| (group.leader, id)));
     }

@@ -184,6 +184,7 @@ impl Site {
         }
         self.check_constraints(&open.source, &open.body.container)?;
         self.check_versions(open)?;
+        self.check_layer_fits(open)?;
         self.fits(&open.body, &capacity)?;
         self.check_guest_memory(&open.body.container, open.body.memory)?;
         self.admit(now, open, &capacity)?;
@@ -196,7 +197,7 @@ impl Site {
         if open.body.approached().is_some_and(|site| site != self.config.me) {
             return Err(Reason::Failed(Text::clipped("the client is expected at another site")));
         }
-        let Some(profile) = self.profile(&open.body.container) else { return Ok(()) };
+        let Some(profile) = self.offered_profile(open) else { return Ok(()) };
         if !self.moves(&profile) {
             return Err(Reason::GpuState);
         }
@@ -429,7 +430,8 @@ impl Site {
         // The backoff grows only for offers that repeat automatically. The others answer a client's report or an
         // operator's command.
         let repeats = matches!(open.body.why, OfferReason::Overload { .. } | OfferReason::Drain);
-        if no_bids && self.retries_alone(now, &container) {
+        let is_drain = open.body.why == OfferReason::Drain;
+        if no_bids && self.retries_alone(now, &container) || is_drain && self.falls_back_to_restart(container) {
             return self.known(container, |known| known.open = None);
         }
         self.known(container, |known| {

@@ -102,10 +102,7 @@ impl Site {
     pub(super) fn wished(&mut self, now: Time, wish: OperatorCommand) -> Vec<Effect> {
         match wish {
             OperatorCommand::Drain(on) => {
-                // A waiting command repeats its request, and must not have these containers offered again each time.
-                if !core::mem::replace(&mut self.draining, on) {
-                    self.owned.clone().iter().for_each(|container| self.allow_offers(container));
-                }
+                self.draining = on;
                 // Reset the backoffs: an operator who repeats the command may have made room elsewhere.
                 for tried in self.containers.values_mut().filter_map(|known| known.tried.as_mut()) {
                     tried.rest = self.config.limits.retry;
@@ -116,13 +113,19 @@ impl Site {
                 effects
             }
             OperatorCommand::Migrate { container, prefer } => {
-                self.migrate(now, container, Destination::Best { prefer })
+                self.migrate(now, container, Destination::Best { prefer }, false)
             }
-            OperatorCommand::MigrateTo { container, target } => self.migrate(now, container, Destination::Only(target)),
+            OperatorCommand::MigrateTo { container, target } => {
+                self.migrate(now, container, Destination::Only(target), false)
+            }
+            OperatorCommand::Restart { container, prefer, is_only } => {
+                let only = prefer.filter(|_| is_only).map(Destination::Only);
+                self.migrate(now, container, only.unwrap_or(Destination::Best { prefer }), true)
+            }
         }
     }
 
-    /// While the site drains, offers the next container that is not already leaving.
+    /// While the site drains, offers the next container that is not already leaving. Stopped ones go last.
     pub(super) fn empty(&mut self, now: Time) -> Vec<Effect> {
         let is_preparing = |open: &&Open| {
             open.source == self.config.me && open.body.why == OfferReason::Drain && open.stage != Stage::Received
@@ -131,7 +134,10 @@ impl Site {
         {
             return vec![];
         }
-        let next = self.ours(now, Millis(0), |tried| tried.rest).next();
+        let stopped = self.own_containers().filter(|(id, known)| {
+            self.moves_stopped(id) && is_rested(now, known, Millis(0), |tried| tried.rest) && self.is_free(now, known)
+        });
+        let next = self.ours(now, Millis(0), |tried| tried.rest).chain(stopped.map(|(id, _)| *id)).next();
         next.and_then(|id| self.offer(now, id, OfferReason::Drain)).into_iter().collect()
     }
 
@@ -196,9 +202,9 @@ impl Site {
         }
         let Some(capacity) = self.capacity(now) else { return vec![] };
         let near = self.peers.get(&open.source).is_some_and(|peer| peer.capacity.network == self.config.network);
-        let Some(profile) = self.profile(&open.body.container) else { return vec![] };
+        let Some((offered, profile)) = self.offered_profile(open).zip(self.target_profile(open)) else { return vec![] };
         let (load, attributes) = self.appraise(open, &capacity);
-        let Forecast { downtime_ms, total_ms } = self.forecast(now, profile.mode, open);
+        let Forecast { downtime_ms, total_ms } = self.forecast(now, offered.mode, open);
         let bid = Bid { offer: open.id, same_network: near, load, downtime_ms, total_ms };
         let bid = Effect::Append(self.tag(Message::Bid(bid), &attributes));
         if waits {
@@ -228,7 +234,7 @@ impl Site {
     pub(super) fn stand_by(&mut self, now: Time, container: &ContainerId) -> Vec<Effect> {
         let bid = |open: &&Open| open.body.container == *container && open.bidders.contains(&self.config.me);
         let Some(open) = self.offers.values().find(bid).filter(|_| !self.is_busy(container)) else { return vec![] };
-        let Some(profile) = self.profile(container) else { return vec![] };
+        let Some(profile) = self.target_profile(open) else { return vec![] };
         // The preferred site stands by its bid if the container still fits.
         let renews = open.body.preferred() == Some(self.config.me) && self.judge(now, open).is_ok();
         let promises = Vec::from_iter(renews.then_some(JournalEntry::Bid { offer: open.id, container: *container }));
@@ -317,8 +323,13 @@ impl Site {
         self.known(offer.container, |known| known.asked = Some(now));
         self.following.entry(offer.container).or_default().asked_ahead = offer.approached().is_some();
         let facts = self.downtime_facts(now, &offer.container);
+        let files = self.file_move(&offer.container, &offer.why).iter().fold(Attributes::default(), Attributes::with);
+        self.placement.stays.entry(offer.container).and_modify(|stay| stay.is_restart_requested = false);
         let attributes = attributes.clone().merged(&facts.iter().fold(Attributes::default(), Attributes::with));
-        Effect::Append(self.tag(Message::Offer(offer), &attributes))
+        let offer = self.tag(Message::Offer(offer), &attributes);
+        // `merged` drops what does not fit, which must not be the mark of a move of files.
+        let attributes = files.merged(offer.attributes());
+        Effect::Append(offer.with_attributes(attributes))
     }
 
     /// The sites that an offer names under `classic`: those that gossip shows able, padded with others up to `least`;
@@ -349,7 +360,7 @@ impl Site {
             .map(|(site, has)| {
                 let unable = self.fits(offer, has).is_err()
                     || self.is_no_gain(offer, site)
-                    || self.is_incompatible(now, site, &offer.container);
+                    || self.is_unfit_for(now, site, offer);
                 let load = has.memory.load_with(offer.memory).max(has.cpu.load_with(offer.cpu));
                 let same_network = has.network == self.config.network;
                 // The bid that this site expects from the peer.
@@ -388,9 +399,8 @@ impl Site {
             && !self.is_follower(&known.register.container)
             && !self.is_on_trial(&known.register.container)
             && !self.is_kept_here(&known.register.container)
-            && self.is_movable(&known.register.container)
+            && (self.is_movable(&known.register.container) || self.leaves_as_files(&known.register.container))
             && !self.must_stay(&known.register.container)
-            && !self.loses_volume(&known.register.container)
     }
 
     /// Whether a local container has an open or pending offer, or was handed over and still occupies memory here.

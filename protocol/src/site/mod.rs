@@ -10,6 +10,7 @@ mod alone;
 mod constraints;
 mod departures;
 mod early;
+mod files;
 mod footprint;
 mod groups;
 mod knowledge;

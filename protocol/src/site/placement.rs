@@ -23,7 +23,7 @@ use crate::policy::{Policy, Strategy, fits};
 use crate::record::bid::Reason;
 use crate::record::membership::Role;
 use crate::record::offer::{Offer, OfferReason};
-use crate::units::{Bytes, MilliCpu, PerMille, Time};
+use crate::units::{Bytes, Epoch, MilliCpu, PerMille, Time};
 use crate::version::FIRST_RULES;
 
 /// The operator's settings for placement. The policy `classic` ignores them.
@@ -73,6 +73,8 @@ pub enum Observation {
     DirtyRate(ContainerId, Bytes),
     /// A digest of what the host adds to this site's summaries. A change calls for an early one.
     SummaryFacts(u64),
+    /// The epoch at which a local container was found stopped, and able to move so; none if it is not.
+    Stopped(ContainerId, Option<Epoch>),
 }
 
 #[derive(Clone, Debug)]
@@ -93,6 +95,8 @@ pub(super) struct PlacementState {
     warm: BTreeMap<ContainerId, Bytes>,
     pub(super) outlooks: BTreeMap<SiteId, Outlook>,
     pub(super) stopping: bool,
+    /// The last [`Observation::Stopped`] of each local container.
+    pub(super) stopped: BTreeMap<ContainerId, Epoch>,
 }
 
 #[derive(Clone, Debug)]
@@ -116,6 +120,7 @@ impl Default for PlacementState {
             power: PowerState::default(),
             warm: BTreeMap::new(),
             outlooks: BTreeMap::new(),
+            stopped: BTreeMap::new(),
             stopping: false,
         }
     }
@@ -162,6 +167,7 @@ impl Site {
         match observation {
             Observation::RoundTrip { site, micros } => self.sample_round_trip(site, micros),
             Observation::SummaryFacts(digest) => self.summaries.host_facts = digest,
+            Observation::Stopped(container, epoch) => self.note_stopped(container, epoch),
             Observation::Gpu(gpu) => self.placement.gpu = gpu,
             Observation::Warm(copies) => self.placement.warm = copies,
             Observation::Outlooks(outlooks) => self.placement.outlooks = outlooks,
@@ -257,7 +263,7 @@ impl Site {
             Err(Reason::CpuFeature(_)) if self.neighbours.is_some() && self.lacks_feature_list(has) => {
                 fits::restores(&Needs { cpu_features: List::default(), ..needs.clone() }, has)
             }
-            Err(Reason::Architecture) if self.variant(container, has).is_some() => Ok(()),
+            Err(Reason::Architecture) if needs.is_for_files() && self.has_variants(container, has) => Ok(()),
             verdict => verdict,
         }
     }
@@ -266,8 +272,10 @@ impl Site {
         platform.cpu_features.is_empty() && !self.config.platform.cpu_features.is_empty()
     }
 
-    fn variant(&self, container: &ContainerId, platform: &Platform) -> Option<Image> {
-        self.profile(container).filter(|profile| profile.kind == Kind::Stateless && self.group(container).is_none())?;
+    pub(super) fn variant(&self, container: &ContainerId, platform: &Platform) -> Option<Image> {
+        self.profile(container).filter(|profile| {
+            self.moves_files() || profile.kind == Kind::Stateless && self.group(container).is_none()
+        })?;
         self.container_attributes(container).get::<ImageVariants>()?.of(platform.architecture.as_str()).cloned()
     }
 

@@ -297,7 +297,8 @@ impl Site {
             return;
         };
         let basis = self.pace.arriving.remove(offer);
-        self.pace.learn(now, profile.mode, &open.body, basis.as_ref(), done);
+        let mode = if open.body.needs.is_for_files() { Mode::Restart } else { profile.mode };
+        self.pace.learn(now, mode, &open.body, basis.as_ref(), done);
     }
 }
 

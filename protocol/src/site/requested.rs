@@ -33,6 +33,15 @@ pub enum OperatorCommand {
         /// The only site that may get it.
         target: SiteId,
     },
+    /// Offer one container as files: it is stopped here, and started at its target. Needs rules 4.
+    Restart {
+        /// The container to migrate.
+        container: ContainerId,
+        /// The preferred target.
+        prefer: Option<SiteId>,
+        /// Whether no other site may get it.
+        is_only: bool,
+    },
 }
 
 /// The sites to which an operator lets a container move.
@@ -44,14 +53,24 @@ pub(super) enum Destination {
 
 impl Site {
     /// Offers a container regardless of its dwell time and backoff, after an offer ahead of time has been withdrawn.
-    pub(super) fn migrate(&mut self, now: Time, container: ContainerId, destination: Destination) -> Vec<Effect> {
-        self.allow_offers(&container);
+    pub(super) fn migrate(
+        &mut self,
+        now: Time,
+        container: ContainerId,
+        destination: Destination,
+        restarts: bool,
+    ) -> Vec<Effect> {
+        if !self.owns(&container) || restarts && !self.moves_files() {
+            return vec![];
+        }
+        self.placement.stays.entry(container).or_default().is_restart_requested = restarts;
         if self.may_offer(now, &container) {
             self.offer_for_operator(now, container, destination).into_iter().collect()
         } else if self.is_offered_ahead(now, &container) {
             self.following.entry(container).or_default().migration = Some(destination);
             self.make_way(now, &container)
         } else {
+            self.placement.stays.entry(container).or_default().is_restart_requested = false;
             vec![]
         }
     }

@@ -64,7 +64,7 @@ impl Site {
         }
         // A journaled bid may still be committed, and an abandoned bid may have been committed already.
         let is_party = open.bidders.contains(&self.config.me) || !ours.is_empty();
-        let profile = self.profile(&open.body.container).filter(|_| is_party && !self.is_busy(&open.body.container));
+        let profile = self.target_profile(open).filter(|_| is_party && !self.is_busy(&open.body.container));
         let Some(profile) = profile else { return vec![] };
         let (target, effects) = Target::recover(now, self.config.me, open, &profile, &ours, self.config.patience);
         self.targets.insert(offer, target);

@@ -73,7 +73,7 @@ impl Site {
 
     /// A single offer for a local container.
     pub(super) fn offer(&mut self, now: Time, container: ContainerId, why: OfferReason) -> Option<Effect> {
-        let offer = self.draft(container, why)?;
+        let offer = self.as_carried(self.draft(container, why)?)?;
         if !self.is_classic() {
             return self.ask(now, offer, None);
         }
@@ -179,7 +179,7 @@ impl Site {
         for one in all.iter_mut().filter(|one| one.obstacle.is_none()) {
             let has_place = if one.is_cloud { !has_cloud } else { edges < width && !(one.is_asleep && has_sleeper) };
             // Comparing versions decodes an announcement, so it is left to the sites that would be named.
-            if has_place && self.is_incompatible(now, &one.site, &body.container) {
+            if has_place && self.is_unfit_for(now, &one.site, body) {
                 one.obstacle = Some(Omission::Platform);
             } else if has_place {
                 edges += usize::from(!one.is_cloud);

@@ -2,6 +2,7 @@
 
 mod ahead;
 mod alone;
+mod files;
 mod groups;
 mod mesh;
 mod neighbours;
@@ -526,25 +527,6 @@ fn a_fruitless_offer_is_made_again_only_after_a_while_that_grows_until_somebody_
     bench.keeps(20, offers(&effects)[0], EndReason::NoBids);
     assert!(offered(&bench.on(drain)).is_empty());
     assert_eq!(offered(&bench.later(30_001).on(Input::Tick)), [id(1)]);
-}
-
-#[test]
-fn a_container_that_would_lose_a_volume_is_offered_again_only_after_a_change_or_a_command() {
-    let drain = Input::Operator(OperatorCommand::Drain(true));
-    let migrate = Input::Operator(OperatorCommand::Migrate { container: id(1), prefer: None });
-    let event = Event::ContainerTagged { container: id(1), attributes: Attributes::default() };
-    let reason = Text::clipped(&alloc::format!("the container {} data", crate::container::LOSES_VOLUME));
-    let anew = vec![Input::Operator(OperatorCommand::Drain(false)), drain.clone()];
-    for again in [anew, vec![migrate], vec![Input::Ledger { time: Time(0), event }]] {
-        let mut bench = Bench::owning(3, &[1]);
-        let effects = bench.on(drain.clone());
-        bench.keeps(7, offers(&effects)[0], EndReason::Aborted(Reason::Failed(reason.clone())));
-        assert!(offered(&bench.later(86_400_000).on(Input::Tick)).is_empty());
-        assert!(!bench.site.may_offer(bench.now, &id(1)), "nor by any other policy");
-        assert!(offered(&bench.on(drain.clone())).is_empty(), "nor because a command polls");
-        let effects: Vec<Effect> = again.into_iter().chain([Input::Tick]).flat_map(|input| bench.on(input)).collect();
-        assert_eq!(offered(&effects), [id(1)]);
-    }
 }
 
 #[test]

@@ -23,6 +23,7 @@ use crate::policy::facts::RoundTrips;
 use crate::record::Message;
 use crate::record::amendment::MeshChange;
 use crate::record::bid::Reason;
+use crate::record::offer::Offer;
 use crate::record::revision::RevisionOutcome;
 use crate::signed::Verified;
 use crate::units::Time;
@@ -318,12 +319,21 @@ impl Site {
         // An old announcement still counts here: a host changes only with a restart, which announces again.
         let announced = self.versions.peers.get(&open.source).map(|(announcement, _)| &announcement.attributes);
         let Some(source) = offered.or(announced) else { return Ok(()) };
-        check_handoff(source, &self.handoff_attributes(), self.is_stateful(&open.body.container))
+        let restores = self.is_stateful(&open.body.container) && self.offered_files(open).is_none();
+        check_handoff(source, &self.handoff_attributes(), restores)
     }
 
     /// Whether a peer's announcement or the container's constraints rule it out as the target of a local container.
     pub(super) fn is_incompatible(&self, now: Time, site: &SiteId, container: &ContainerId) -> bool {
-        let stateful = self.is_stateful(container);
+        self.rules_out(now, site, container, self.is_stateful(container))
+    }
+
+    /// As [`Self::is_incompatible`], for an offer that may carry only files.
+    pub(super) fn is_unfit_for(&self, now: Time, site: &SiteId, offer: &Offer) -> bool {
+        self.rules_out(now, site, &offer.container, !offer.needs.is_for_files())
+    }
+
+    fn rules_out(&self, now: Time, site: &SiteId, container: &ContainerId, stateful: bool) -> bool {
         let is_pod = self.container_attributes(container).has::<PodHome>();
         !self.is_ready_for(now, site, self.versions.ledger.rules)
             || !self.may_have(container)(site)

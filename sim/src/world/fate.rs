@@ -4,6 +4,7 @@ use godwit_ledger::block::Height;
 use godwit_protocol::bounded::List;
 use godwit_protocol::report::{Report, Signal};
 use godwit_protocol::site::OperatorCommand;
+use godwit_protocol::version::FILE_RULES;
 use godwit_protocol::{Bytes, Dbm, Millis, Signed};
 
 use super::{Happening, World, container};
@@ -71,7 +72,13 @@ impl World {
             if let Some(place) = owner.and_then(|owner| self.place(&owner))
                 && !self.spares(&container)
             {
-                self.put(Millis(0), Happening::Wished(place, OperatorCommand::Migrate { container, prefer }));
+                // In a move of files, the container's counter stands for the data in its volumes.
+                let wish = if self.witness.state().rules() >= FILE_RULES && (self.now.0 / 1_000).is_multiple_of(5) {
+                    OperatorCommand::Restart { container, prefer, is_only: false }
+                } else {
+                    OperatorCommand::Migrate { container, prefer }
+                };
+                self.put(Millis(0), Happening::Wished(place, wish));
             }
         }
         if self.dice.chance(200) {

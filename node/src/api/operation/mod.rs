@@ -157,6 +157,13 @@ pub enum Operation {
         /// Whether it moves in spite of losses.
         force: bool,
     },
+    /// Offer the container as files: it is stopped here, and started at its target.
+    MigrateRestarting {
+        /// The preferred target.
+        prefer: Option<SiteId>,
+        /// The only target.
+        to: Option<SiteId>,
+    },
     /// Apply a patch to the container's present revision, sign the result, and order it with [`Self::Revise`].
     #[serde(skip)]
     Update(Box<Revise>, Local<Tenancy>),
@@ -213,7 +220,9 @@ impl Operation {
             Self::Stop | Self::TerminatePod { .. } => ("stop", Scope::Container),
             Self::PodReport => ("read a Pod's state", Scope::Container),
             Self::Remove { .. } => ("rm", Scope::Container),
-            Self::Migrate { .. } | Self::MigrateTo { .. } => ("migrate", Scope::Container),
+            Self::Migrate { .. } | Self::MigrateTo { .. } | Self::MigrateRestarting { .. } => {
+                ("migrate", Scope::Container)
+            }
             Self::Bind { .. } | Self::Protect { .. } | Self::Revise(_) => ("update", Scope::Container),
             Self::Restart => ("restart", Scope::Container),
             Self::CancelUpdate => ("rollback", Scope::Container),

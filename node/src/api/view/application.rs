@@ -18,6 +18,12 @@ pub struct CheckView {
     pub movable: bool,
     /// The reasons why it cannot move.
     pub obstacles: Vec<ObstacleView>,
+    /// Whether it is stopped, with its whole group.
+    #[serde(default)]
+    pub stopped: bool,
+    /// Whether a migration with `restart` is open to it, which obstacles in its processes do not hinder.
+    #[serde(default)]
+    pub restartable: bool,
     /// The memory that would move.
     #[schema(value_type = u64)]
     pub memory_bytes: Bytes,

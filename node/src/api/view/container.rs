@@ -75,6 +75,9 @@ pub struct ContainerView {
     /// The migration mode: `hybrid`, `pre-copy`, `post-copy`, `stop-and-copy` or `restart`.
     #[schema(value_type = String)]
     pub mode: Mode,
+    /// Whether it can move while it is stopped, or with a restart.
+    #[serde(default)]
+    pub moves_as_files: bool,
     /// CPU limit, in thousandths of a core; 0 for none.
     #[schema(value_type = u32)]
     pub cpu_m: MilliCpu,

@@ -81,6 +81,12 @@ pub struct OfferView {
     pub source_name: String,
     /// The offer's reason: `overload`, `mobility`, `approaching`, `drain` or `manual`.
     pub why: String,
+    /// Whether the move restarts a running container with its owner's consent, so that it loses its memory.
+    #[serde(default)]
+    pub restarts: bool,
+    /// Whether the container's processes move with their memory.
+    #[serde(default)]
+    pub carries_memory: bool,
     /// The offer's state.
     pub state: OfferState,
     /// Number of the current attempt; 0 before the award.

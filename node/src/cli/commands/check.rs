@@ -3,6 +3,7 @@
 use clap::Args;
 
 use crate::api::view::{CheckView, SpecView};
+use crate::cli::offers::RESTART_REMEDY;
 use crate::cli::several::Failures;
 use crate::client::ApiClient;
 use crate::terminal::error::CliError;
@@ -33,11 +34,13 @@ pub async fn check(api: &ApiClient, args: &CheckArgs, out: Out) -> Result<(), Cl
 fn verdict(view: &CheckView) -> String {
     let (name, downtime) = (&view.name, span(view.predicted_downtime_ms));
     let obstacles = view.obstacles.iter().map(|one| format!("  {}\n    remedy: {}\n", one.problem, one.remedy));
+    let restart = if view.restartable { format!("{RESTART_REMEDY}\n") } else { String::new() };
     match view.processes {
         _ if !view.movable => format!(
-            "{name} cannot move now:\n{}",
+            "{name} cannot move now:\n{}{restart}",
             obstacles.collect::<String>().replace(|c: char| c.is_control() && c != '\n', "?")
         ),
+        _ if view.stopped => format!("{name} can move: it is stopped, and moves with its files\n"),
         0 => format!("{name} can move: it is stateless, and restarts in about {downtime}\n"),
         processes => {
             let noun = if processes == 1 { "process" } else { "processes" };

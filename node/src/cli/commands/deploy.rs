@@ -21,6 +21,7 @@ use crate::deployment::process::set_process;
 use crate::deployment::run_options::{self, Gpus, RunArgs};
 use crate::deployment::text::{plain, texts, too_long};
 use crate::files::fill;
+use crate::options::OnDrain;
 use crate::terminal::error::CliError;
 use crate::terminal::input;
 use crate::terminal::output::Out;
@@ -101,9 +102,12 @@ pub struct DeployArgs {
     /// Also join the network that all operators share [default: reach only the containers of the same operator]
     #[arg(long)]
     pub shared_network: bool,
-    /// Restart the container at the target instead of migrating its state
+    /// Restart the container at each move, with its named volumes and no other state
     #[arg(long, conflicts_with = "mode")]
     pub stateless: bool,
+    /// How a drain may move it [default: move]
+    #[arg(long, value_enum, value_name = "HOW")]
+    on_drain: Option<OnDrain>,
     /// How the container's memory is migrated; a protected container's default is pre-copy
     #[arg(long, value_enum, default_value_t, value_name = "MODE",
         default_value_ifs([("on_site_loss", "restart", "pre-copy"), ("on_site_loss", "resume", "pre-copy")]))]
@@ -249,6 +253,7 @@ fn request(
         on_site_loss: args.on_site_loss,
         checkpoint_every_ms: args.checkpoint_every,
     };
+    deploy.options.labels.extend(args.on_drain.and_then(OnDrain::label));
     deploy.options.network.entry_sites = crate::deployment::ports::entry_sites(args.publish_at);
     args.ports.iter().try_for_each(|port| port.add_to(&mut deploy)).map_err(|reason| CliError::Input {
         what: "--publish".to_owned(),

@@ -32,7 +32,7 @@ pub struct DrainArgs {
     /// Stop draining and accept containers again
     #[arg(long)]
     pub off: bool,
-    /// Wait until nothing runs at the site and no container needs its checkpoints; fail after the timeout
+    /// Wait until the containers have left, and none needs the site's checkpoints; fail after the timeout
     #[arg(long, short, conflicts_with_all = ["off", "no_wait"])]
     pub wait: bool,
     /// Return at once, also on a terminal

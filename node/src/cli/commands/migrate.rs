@@ -39,10 +39,11 @@ Examples:
   godwit migrate cam
   godwit migrate cam --to faro --wait
   godwit migrate cam --prefer faro
+  godwit migrate cam --restart
 
 The bids decide the target. With `--prefer` it is that site if it bids, and else another. Neither flag moves a container that is there already.
 With `--wait` or on a terminal, the command first waits for a move that is under way.
-A member moves with its whole group. A project moves part by part, and on a terminal the command waits for that.")]
+A stopped container stays stopped. A member moves with its whole group. A project moves part by part, and on a terminal the command waits for that.")]
 pub struct MigrateArgs {
     /// Container name, id or unique id prefix; or else the name of a Compose project
     pub container: String,
@@ -58,6 +59,9 @@ pub struct MigrateArgs {
     /// Move it although that changes state which it may rely on; `godwit check` names that state
     #[arg(long)]
     pub force: bool,
+    /// Stop it, and start it at the target: it keeps its volumes, and loses its memory and connections
+    #[arg(long, conflicts_with = "force")]
+    pub restart: bool,
 }
 
 impl MigrateArgs {
@@ -77,6 +81,11 @@ impl MigrateArgs {
 
 /// `godwit migrate`.
 pub async fn migrate(api: &ApiClient, args: MigrateArgs, out: Out) -> Result<(), CliError> {
+    if args.restart {
+        out.remark(
+            "note: a restart loses memory and connections, and on another architecture the files outside volumes",
+        );
+    }
     // Listening first: the handoff may be over before the answer is read.
     let mut notices = api.notices().await?;
     let offer = match offer_when_settled(api, &args.container, &args.request(), &args, out).await {

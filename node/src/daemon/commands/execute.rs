@@ -11,7 +11,7 @@ use crate::api::error::{ApiProblem, Kind};
 use crate::api::operation::{Local, Operation};
 use crate::daemon::admission::{Principal, Way};
 use crate::daemon::images::StoredImages;
-use crate::daemon::lifecycle::Destination;
+use crate::daemon::lifecycle::{Destination, Loss};
 use crate::daemon::problem::engine;
 use crate::daemon::reads::Reception;
 use crate::daemon::remote::Execution;
@@ -66,10 +66,14 @@ impl Commands {
             Operation::Stop => self.answer(self.lifecycle.stop(named?).await),
             Operation::Remove { force } => self.answer(self.lifecycle.remove(named?, force).await),
             Operation::Migrate { prefer, force } => {
-                self.answer(self.lifecycle.migrate(named?, Destination::Best { prefer }, force).await)
+                self.answer(self.lifecycle.migrate(named?, Destination::Best { prefer }, Loss::of_force(force)).await)
             }
             Operation::MigrateTo { site, force } => {
-                self.answer(self.lifecycle.migrate(named?, Destination::Only(site), force).await)
+                self.answer(self.lifecycle.migrate(named?, Destination::Only(site), Loss::of_force(force)).await)
+            }
+            Operation::MigrateRestarting { prefer, to } => {
+                let destination = to.map_or(Destination::Best { prefer }, Destination::Only);
+                self.answer(self.lifecycle.migrate(named?, destination, Loss::Memory).await)
             }
             Operation::Bind { add, remove } => self.answer(self.bind(named?, add, remove).await),
             Operation::Protect { on_site_loss, every } => {
@@ -158,6 +162,7 @@ fn way_into(operation: &Operation, by: &Principal) -> Option<Way> {
         | Operation::Remove { .. }
         | Operation::Migrate { .. }
         | Operation::MigrateTo { .. }
+        | Operation::MigrateRestarting { .. }
         | Operation::PodReport
         | Operation::TerminatePod { .. }
         | Operation::Stats

@@ -2,8 +2,10 @@
 
 use std::sync::Arc;
 
-use godwit_protocol::ContainerId;
+use godwit_protocol::cluster::PodHome;
 use godwit_protocol::site::{Input, Observation};
+use godwit_protocol::version::FILE_RULES;
+use godwit_protocol::{ContainerId, Millis};
 
 use super::Commands;
 use crate::api::caller::Caller;
@@ -14,6 +16,7 @@ use crate::clock::now;
 use crate::daemon::admission::DefinedBy;
 use crate::daemon::problem::{engine, unknown};
 use crate::daemon::routing::zones::zone;
+use crate::runtime::Movability;
 use crate::runtime::network::zone::Zone;
 
 impl Commands {
@@ -44,9 +47,17 @@ impl Commands {
 
     pub(super) async fn check_here(&self, container: ContainerId, inventory: bool) -> Result<CheckView, ApiProblem> {
         self.event_loop.core(move |core| core.is_ours_and_at_rest(&container)).await??;
-        let found = self.context.runtime.movability(container, inventory).await.map_err(engine)?;
-        let register =
-            self.context.ledger.borrow().container(&container).ok_or_else(|| unknown(&container))?.register.clone();
+        let (stopped, obstacle) = self.lifecycle.inspect_for_move(container).await?;
+        let mut found = match stopped {
+            true => Movability::default(),
+            false => self.context.runtime.movability(container, inventory).await.map_err(engine)?,
+        };
+        let state = self.context.ledger.borrow().clone();
+        let restartable = obstacle.is_none()
+            && state.rules() >= FILE_RULES
+            && !state.container_attributes(&container).has::<PodHome>();
+        found.obstacles.extend(obstacle);
+        let register = state.container(&container).ok_or_else(|| unknown(&container))?.register.clone();
         // A member of a group that can move may have exited.
         if let Ok(footprint) = self.context.runtime.footprint(container).await {
             let observed = Input::Observed(Observation::Footprint(container, footprint));
@@ -54,7 +65,7 @@ impl Commands {
         }
         let memory = found.memory;
         let predicted = self.event_loop.core(move |core| core.site.predict_downtime_of(now(), &container, memory));
-        let predicted_downtime_ms = predicted.await?;
+        let predicted_downtime_ms = if stopped { Millis(0) } else { predicted.await? };
         let view = |obstacle: godwit_checkpoint::inventory::Obstacle| ObstacleView {
             problem: format!("{} {}", obstacle.process.as_deref().unwrap_or("the container"), obstacle.object),
             remedy: obstacle.remedy,
@@ -64,6 +75,8 @@ impl Commands {
             name: register.name.to_string(),
             movable: found.obstacles.is_empty(),
             obstacles: found.obstacles.into_iter().map(view).collect(),
+            stopped,
+            restartable,
             memory_bytes: memory,
             processes: found.processes,
             predicted_downtime_ms,

@@ -74,6 +74,8 @@ pub(super) enum Failure {
     DiskLimit(#[from] crate::api::error::ApiProblem),
     #[error("the source relies on repairs or patches of CRIU that this site no longer has")]
     Terms,
+    #[error("a protected container keeps its architecture: first run `godwit update NAME --on-site-loss wait`")]
+    ProtectedArchitecture,
     #[error("the {0} in the source's container spec differs from the ledger's")]
     Other(&'static str),
     #[error("sending the remaining memory would take {left}, more than the maximum downtime of {max_downtime}")]

@@ -19,6 +19,7 @@ use super::streams::Which;
 use super::target::RESUME_TRIES;
 use super::{Order, Preparation, Step};
 use crate::chunks::Part;
+use crate::runtime::containers::FilePlan;
 use crate::runtime::traits::{GroupStep, MemberPaths};
 use crate::runtime::{self, Frozen, Spec};
 
@@ -79,7 +80,7 @@ impl<'a> GroupTask<'a> {
             warn!(offer = %offer.short(), %failure, "cannot open the page streams to the source");
         }
         match *step {
-            Step::Serve { target, mode, terms } => self.serve(target, mode, terms).await,
+            Step::Serve { target, mode, terms, files } => self.serve(target, mode, terms, files).await,
             Step::Prepare(ref preparation) => self.prepare(preparation).await,
             Step::Freeze { target, mode, max_downtime } => self.freeze(target, mode, max_downtime).await,
             Step::Fetch { source, root } => context.fetch(offer, source, root).await,
@@ -143,12 +144,18 @@ impl<'a> GroupTask<'a> {
     }
 
     // H4, source
-    async fn serve(&self, target: SiteId, mode: Mode, terms: Terms) -> Result<Outcome, Failure> {
+    async fn serve(
+        &self,
+        target: SiteId,
+        mode: Mode,
+        terms: Terms,
+        files: Option<FilePlan>,
+    ) -> Result<Outcome, Failure> {
         let (context, dir) = (self.context, self.context.disk(self.offer, "spec"));
         let paths = self.paths(&dir, Which::Files);
         self.store_members().await?;
         for one in &paths {
-            context.begin_attempt(self.offer, one.container, &one.dir, terms).await?;
+            context.begin_attempt(self.offer, one.container, &one.dir, terms, files).await?;
         }
         context.runtime.group_step(GroupStep::Describe, paths).await?;
         self.offer_streams(mode);

@@ -235,7 +235,9 @@ impl Context {
             return group.perform(&order.step).await;
         }
         match order.step {
-            Step::Serve { target, mode, terms } => self.serve(offer, container, mode, terms, target).await,
+            Step::Serve { target, mode, terms, files } => {
+                self.serve(offer, container, mode, terms, files, target).await
+            }
             Step::Prepare(ref preparation) => self.prepare(offer, container, preparation).await,
             Step::Freeze { target, mode, max_downtime } => {
                 self.freeze(offer, container, mode, max_downtime, target).await

@@ -11,6 +11,7 @@ use godwit_protocol::{ContainerId, Hash, ImageId, Millis, SiteId};
 
 use super::arrival::Arrival;
 use crate::daemon::disk::GuestDisk;
+use crate::runtime::containers::FilePlan;
 
 /// A task with all that is needed to perform it.
 pub(in crate::daemon) struct Order {
@@ -31,6 +32,7 @@ pub(in crate::daemon) enum Step {
         target: SiteId,
         mode: Mode,
         terms: Terms,
+        files: Option<FilePlan>,
     },
     Prepare(Preparation),
     /// `max_downtime` is the tightest limit of any member.
@@ -80,6 +82,10 @@ pub(in crate::daemon) struct Preparation {
     pub terms: Terms,
     /// Whether the source can skip pages that this site's warm copy has.
     pub accepts_warm_pages: bool,
+    /// The plan that the source must send, if the container moves as files.
+    pub files: Option<FilePlan>,
+    /// Whether the container has a standby that keeps its files, which only its present architecture can use.
+    pub keeps_architecture: bool,
     /// In the order of [`Order::members`].
     pub members: Vec<Incoming>,
 }

@@ -10,7 +10,7 @@ use godwit_protocol::handoff::Outcome;
 use godwit_protocol::{ContainerId, Millis, OfferId, SiteId};
 
 use crate::chunks::{Part, PartKey};
-use crate::runtime::containers::write_terms;
+use crate::runtime::containers::{FilePlan, write_terms};
 use crate::runtime::{self, ErrorKind};
 
 use super::context::{Context, Failure, make, remove};
@@ -26,10 +26,11 @@ impl Context {
         container: ContainerId,
         mode: Mode,
         terms: Terms,
+        files: Option<FilePlan>,
         target: SiteId,
     ) -> Result<Outcome, Failure> {
         let spec = self.disk(offer, "spec");
-        self.begin_attempt(offer, container, &spec, terms).await?;
+        self.begin_attempt(offer, container, &spec, terms, files).await?;
         self.runtime.describe(container, spec.clone()).await?;
         self.leaving.insert(offer, container, mode);
         self.publish(offer, Part::Spec, spec, target).await?;
@@ -43,17 +44,15 @@ impl Context {
         container: ContainerId,
         spec: &Path,
         terms: Terms,
+        files: Option<FilePlan>,
     ) -> Result<(), Failure> {
         // Drop the cancelled token, so that this attempt's work gets a fresh one.
         self.ends().remove(&offer);
         make(spec).await?;
         // Revoke the access of the previous attempt's winner.
         self.withdraw(offer);
-        write_terms(spec, terms).map_err(|cause| runtime::Error {
-            operation: "describe",
-            container: Some(container),
-            cause,
-        })?;
+        let written = write_terms(spec, terms).and_then(|()| files.map_or(Ok(()), |plan| plan.write(spec)));
+        written.map_err(|cause| runtime::Error { operation: "describe", container: Some(container), cause })?;
         Ok(())
     }
 

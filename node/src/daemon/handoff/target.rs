@@ -1,6 +1,7 @@
 //! The target's tasks in a handoff: prepare, fetch, restore, resume and fill, or discard.
 
 use crate::runtime::Spec;
+use crate::runtime::containers::FilePlan;
 use godwit_protocol::container::Image;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -78,6 +79,12 @@ impl Context {
         if runtime::containers::read_terms(dir).is_ok_and(|terms| terms.common(preparation.terms) != terms) {
             return Err(Failure::Terms);
         }
+        if FilePlan::read(dir).ok() != Some(preparation.files) {
+            return Err(Failure::Other("plan of the move"));
+        }
+        if variant.is_some() && preparation.keeps_architecture {
+            return Err(Failure::ProtectedArchitecture);
+        }
         // The runtime reports a specification that cannot be read.
         let admitted =
             Spec::peek(dir, container).map(|spec| arrival.admit(&Way::Handoff(container), &spec)).transpose()?;
@@ -109,7 +116,8 @@ impl Context {
         dir: &Path,
     ) -> Result<Option<(PathBuf, streams::Bridge)>, Failure> {
         let (source, mode) = (preparation.source, preparation.leader().arrival.expected.profile.mode);
-        let precopy = mode.uses_precopy().then(|| self.open(offer, source, Which::Ahead)).transpose()?;
+        let has_precopy = mode.uses_precopy() && preparation.files.is_none();
+        let precopy = has_precopy.then(|| self.open(offer, source, Which::Ahead)).transpose()?;
         if let Some((socket, _)) = &precopy
             && let Err(error) = self
                 .runtime

@@ -17,6 +17,7 @@ use godwit_protocol::auction::award::Award;
 use godwit_protocol::constraints::Exclusion;
 use godwit_protocol::effect::What;
 use godwit_protocol::event::EndReason;
+use godwit_protocol::handoff::files::FileMove;
 use godwit_protocol::policy::Policy;
 use godwit_protocol::policy::facts::Omissions;
 use godwit_protocol::policy::score::Scorecard;
@@ -45,8 +46,8 @@ pub struct History {
     sites: SharedMap<SiteId, String>,
     /// Names of the containers, past ones too while an offer of theirs is remembered.
     containers: SharedMap<ContainerId, String>,
-    /// The source's reasons for leaving sites out of an offer, held from `OfferTagged` until the `Opened` that follows.
-    opening: Omissions,
+    /// An entry's `omissions` and `restarts`, held from `OfferTagged` until the `Opened` that follows.
+    opening: (Omissions, bool),
     takeovers: Arc<takeovers::Takeovers>,
 }
 
@@ -62,6 +63,8 @@ struct Entry {
     /// The policy that scored the bids, and each bidder's scorecard. `None` under the policy `classic`.
     scores: Option<(Policy, Vec<Scorecard>)>,
     omissions: Omissions,
+    /// Whether the offer restarts a running container.
+    restarts: bool,
     /// The sites that the container's constraints excluded when the offer opened.
     excluded: Vec<(SiteId, Exclusion)>,
     /// The winners that did not take the container.
@@ -152,9 +155,10 @@ impl History {
             }),
             Event::OfferTagged { offer, attributes } => {
                 let omissions = attributes.get().unwrap_or_default();
+                let restarts = attributes.get().is_some_and(|files: FileMove| files.may_restart && !files.is_stopped);
                 match self.offers.get_mut(offer) {
-                    Some(entry) => entry.omissions = omissions,
-                    None => self.opening = omissions,
+                    Some(entry) => (entry.omissions, entry.restarts) = (omissions, restarts),
+                    None => self.opening = (omissions, restarts),
                 }
             }
             Event::Excluded { offer, sites } => self.at(*offer, |entry| entry.excluded.clone_from(sites)),
@@ -339,6 +343,8 @@ impl History {
             source: entry.source,
             source_name: self.site(&entry.source),
             why: why(&entry.body.why).to_owned(),
+            restarts: entry.restarts,
+            carries_memory: entry.body.needs.criu > 0,
             state: entry.state,
             attempt: entry.attempt,
             winner,
@@ -365,7 +371,8 @@ impl History {
             declines: Vec::new(),
             award: None,
             scores: None,
-            omissions: std::mem::take(&mut self.opening),
+            omissions: std::mem::take(&mut self.opening.0),
+            restarts: std::mem::take(&mut self.opening.1),
             failures: Vec::new(),
             excluded: Vec::new(),
             attempt: 0,

@@ -107,11 +107,6 @@ impl Host {
             }
             Change::Received { container, owner, .. } | Change::Returned { container, owner, .. } => {
                 self.core.routes.moved(*container, *owner);
-                // An event that is replayed during catch-up is old: an operator may have stopped the container since.
-                // A group's markers come with its offer.
-                if self.core.site.is_awake() && self.core.ledger.state().group(container).is_none() {
-                    self.context.stopped().clear(container);
-                }
             }
             Change::Followed { container, leader, owner, .. }
                 if self.core.ledger.state().takeover(leader).is_none() =>

@@ -3,14 +3,18 @@
 use std::sync::Arc;
 
 use godwit_checkpoint::inventory::Terms;
+use godwit_protocol::container::Kind;
+use godwit_protocol::handoff::files::FileMove;
 use godwit_protocol::handoff::{Action, Task};
 use godwit_protocol::record::offer::OfferReason;
+use godwit_protocol::version::FILE_RULES;
 use godwit_protocol::{ContainerId, Millis, SiteId};
 
 use crate::clock::now;
 use crate::daemon::handoff::{Arrival, Guard, Incoming, Order, Preparation, Step, image_transfer, terms};
 use crate::daemon::loop_core::LoopCore;
 use crate::daemon::warm::accepts_warm_pages;
+use crate::runtime::containers::FilePlan;
 
 /// The order for a task that the site state machine has just requested.
 pub(super) fn of(core: &LoopCore, task: &Task, guard: Arc<dyn Guard>) -> Order {
@@ -19,7 +23,9 @@ pub(super) fn of(core: &LoopCore, task: &Task, guard: Arc<dyn Guard>) -> Order {
     let mode = profile(&task.container).map(|profile| profile.mode).unwrap_or_default();
     let (source, elsewhere) = (state.offer(&task.offer).map(|auction| auction.source), !core.owns(&task.container));
     let step = match task.action {
-        Action::Serve { target } => Step::Serve { target, mode, terms: terms_with(core, &target, task) },
+        Action::Serve { target } => {
+            Step::Serve { target, mode, terms: terms_with(core, &target, task), files: file_plan(core, task, &target) }
+        }
         Action::Prepare { source } => Step::Prepare(preparation(core, task, source)),
         Action::Freeze { target } => {
             let limits = members.iter().filter_map(|(id, _)| Some(profile(id)?.max_downtime_ms));
@@ -38,16 +44,45 @@ pub(super) fn of(core: &LoopCore, task: &Task, guard: Arc<dyn Guard>) -> Order {
 
 fn preparation(core: &LoopCore, task: &Task, source: SiteId) -> Preparation {
     let (state, context) = (core.ledger.committed(), &core.context);
-    let offered = state.offer(&task.offer).map(|auction| auction.body.needs.image);
-    let variant = core.site.image_of(&task.container).filter(|image| offered.is_some_and(|id| id != image.id));
+    let crosses = changes_architecture(core, task, &context.me);
     let incoming = |arrival: Arrival| Incoming {
-        variant: variant.clone().filter(|_| arrival.container == task.container),
+        variant: core.site.image_of(&arrival.container).filter(|_| crosses),
         image_holders: image_transfer::members_with(arrival.expected.image, source, state, &context.net),
         disk: context.disk.guest_at(state.home(&arrival.container).as_ref()),
         arrival,
     };
     let members = core.arrivals(&task.container).into_iter().map(incoming).collect();
-    Preparation { source, terms: context.terms, accepts_warm_pages: accepts_warm_pages(core, &source), members }
+    Preparation {
+        source,
+        terms: context.terms,
+        accepts_warm_pages: accepts_warm_pages(core, &source),
+        files: file_plan(core, task, &context.me),
+        keeps_architecture: is_stateful(core, task) && state.protected(&task.container).is_some(),
+        members,
+    }
+}
+
+fn is_stateful(core: &LoopCore, task: &Task) -> bool {
+    core.ledger
+        .committed()
+        .container(&task.container)
+        .is_some_and(|known| known.register.profile.kind == Kind::Stateful)
+}
+
+/// Whether a handoff's target is known to have another architecture than its source.
+fn changes_architecture(core: &LoopCore, task: &Task, target: &SiteId) -> bool {
+    let offer = core.ledger.committed().offer(&task.offer);
+    offer
+        .zip(core.site.architecture_of(target))
+        .is_some_and(|(offer, its)| offer.body.needs.architecture.as_str() != its)
+}
+
+/// The plan of a move of files to this target; none for another handoff.
+fn file_plan(core: &LoopCore, task: &Task, target: &SiteId) -> Option<FilePlan> {
+    let state = core.ledger.committed();
+    let files: FileMove = state.offer_attributes(&task.offer).filter(|_| state.rules() >= FILE_RULES)?.offer.get()?;
+    let drops_layer = files.may_restart && changes_architecture(core, task, target);
+    Some(FilePlan { is_stopped: files.is_stopped, has_layer: is_stateful(core, task) && !drops_layer })
 }
 
 /// The terms of an attempt, by the winner's bid. Under rules 1 a bid has no attributes, and its announcement counts.

@@ -1,9 +1,10 @@
-//! Tells a group's next site which members an operator has stopped, so that their restart policies leave them stopped.
+//! Tells a target which of the arriving containers an operator has stopped, so that their restart policies leave them stopped.
 
 use godwit_protocol::Message;
 use godwit_protocol::attributes::{Attributes, Tag};
 use godwit_protocol::group::MAX_GROUP_MEMBERS;
 use godwit_protocol::handoff::Task;
+use godwit_protocol::handoff::files::FileMove;
 use serde::{Deserialize, Serialize};
 use tracing::warn;
 
@@ -21,11 +22,14 @@ impl Tag for StoppedMembers {
 }
 
 impl Host {
-    /// Adds the stopped members to a group's offer. Any other record stays as it is.
+    /// Adds the stopped members to the offer of a group, or of a stopped container. Any other record stays as it is.
     pub(super) fn with_stopped_members(&self, message: Message) -> Message {
         let state = self.core.ledger.committed();
+        let is_stopped = message.attributes().get().is_some_and(|files: FileMove| files.is_stopped);
         let members = match message.untagged() {
-            Message::Offer(offer) if state.group(&offer.container).is_some() => state.group_members(&offer.container),
+            Message::Offer(offer) if is_stopped || state.group(&offer.container).is_some() => {
+                state.group_members(&offer.container)
+            }
             _ => return message,
         };
         let bits = members.iter().rev().fold(0, |bits, id| bits << 1 | u64::from(self.context.stopped().has(id)));
@@ -33,11 +37,14 @@ impl Host {
         message.with_attributes(attributes)
     }
 
-    /// Sets the markers of an incoming group's members as its offer says.
+    /// Sets the markers of the incoming containers as their offer says.
     pub(super) fn mark_stopped_members(&self, task: &Task) {
         let (state, markers) = (self.core.ledger.committed(), self.context.stopped());
-        let Some(tagged) = state.group(&task.container).and(state.offer_attributes(&task.offer)) else { return };
-        let StoppedMembers(bits) = tagged.offer.get().unwrap_or_default();
+        if state.offer(&task.offer).is_none() {
+            return;
+        }
+        let StoppedMembers(bits) =
+            state.offer_attributes(&task.offer).and_then(|tagged| tagged.offer.get()).unwrap_or_default();
         for (index, container) in state.group_members(&task.container).iter().enumerate() {
             if bits >> index & 1 == 0 {
                 markers.clear(container);

@@ -9,6 +9,7 @@ use godwit_protocol::cluster::PodHome;
 use godwit_protocol::operator::Home;
 use godwit_protocol::profile::{Urgency, profile_id};
 use godwit_protocol::record::membership::Role;
+use godwit_protocol::version::FILE_RULES;
 use godwit_protocol::version::{CONSTRAINT_RULES, TAGGED_RULES};
 use godwit_protocol::{ContainerId, Hash};
 
@@ -137,6 +138,10 @@ pub(in crate::daemon) fn check_rules(core: &LoopCore, deploy: &Deploy) -> Result
         let error = format!(
             "host access, sysctls, added groups, stop timeouts, and options for ports and names need rules {CONSTRAINT_RULES}"
         );
+        return Err(ApiProblem::new(Kind::Conflict, error).remedy("run `godwit upgrade` first"));
+    }
+    if deploy.options.restart_on_drain().is_some() && core.ledger.state().rules() < FILE_RULES {
+        let error = format!("a restart on a drain needs rules {FILE_RULES}");
         return Err(ApiProblem::new(Kind::Conflict, error).remedy("run `godwit upgrade` first"));
     }
     super::resources::check(core.ledger.state(), deploy)?;

@@ -12,6 +12,7 @@ use godwit_protocol::operator::Home;
 use godwit_protocol::protection::Protection;
 use godwit_protocol::record::failover::FailoverChange;
 use godwit_protocol::record::register::Register;
+use godwit_protocol::version::FILE_RULES;
 use godwit_protocol::{ContainerId, ImageId, Message};
 use tokio::sync::oneshot;
 
@@ -50,7 +51,7 @@ struct Plan {
     protection: Option<Protection>,
     /// The attributes of the `Register` record.
     attributes: Attributes,
-    /// The search for other architectures' images of a stateless container.
+    /// The search for other architectures' images.
     search: Option<VariantSearch>,
     /// The marker annotation that isolates the container until it is registered, and the handle that enforces it.
     isolation: Option<(String, Tenants)>,
@@ -104,13 +105,15 @@ impl Lifecycle {
         let attributes = group.iter().fold(attributes, Attributes::with);
         let attributes = zones::with_network(core.ledger.state(), attributes, deploy.shared_network);
         let attributes = if deploy.options.pin_reasons().is_empty() { attributes } else { attributes.with(&HostBound) };
+        let attributes = deploy.options.restart_on_drain().iter().fold(attributes, Attributes::with);
         let allowed = constraints::of_deployment(&self.context, &deploy, &self.context.me)?;
         let attributes = volume_names::attach(attributes, &deploy.options)?;
         let attributes = constraints::attach(attributes, &allowed)?;
         let attributes = crate::daemon::ports::attach(&self.context, attributes, &deploy)?;
+        let may_cross = deploy.kind == ContainerKind::Stateless && group.is_none()
+            || core.ledger.state().rules() >= FILE_RULES && deploy.options.pod.is_none() && !allowed.pinned;
         // A tenant's uploaded image has a site-local name, so the search finds no variants of it.
-        let search = VariantSearch::new(core, &self.remote)
-            .filter(|_| deploy.kind == ContainerKind::Stateless && home.is_some() && group.is_none());
+        let search = VariantSearch::new(core, &self.remote).filter(|_| may_cross && home.is_some());
         let isolation = home.map(|_| (tenants::note(core.ledger.state(), address, &attributes), core.tenants.clone()));
         let chosen = address::ChosenAddress::new(address);
         Ok(Plan { deploy, name, wanted, admitted, profile, protection, attributes, search, isolation, chosen })

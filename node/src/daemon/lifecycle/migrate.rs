@@ -1,9 +1,12 @@
 //! Offers a local container at an operator's request, after the checks that need no auction.
 
+use futures::future::join_all;
+use godwit_checkpoint::inventory::Obstacle;
+use godwit_protocol::cluster::PodHome;
 use godwit_protocol::constraints::HostBound;
 use godwit_protocol::container::Kind as ContainerKind;
 use godwit_protocol::site::OperatorCommand;
-use godwit_protocol::version::TAGGED_RULES;
+use godwit_protocol::version::{FILE_RULES, TAGGED_RULES};
 use godwit_protocol::{ContainerId, Millis, OfferId, SiteId};
 
 use super::Lifecycle;
@@ -12,6 +15,8 @@ use crate::api::view::ConstraintsView;
 use crate::clock::now;
 use crate::daemon::loop_core::{LoopCore, TICK};
 use crate::daemon::problem::stopping;
+use crate::daemon::volume_names;
+use crate::runtime::containers::volume_stays;
 
 /// The longest wait for the end of a handoff that is already decided. It is below the API's deadline.
 const SETTLE_WAIT: Millis = Millis(4_000);
@@ -32,24 +37,53 @@ impl Destination {
     }
 }
 
+/// The loss that an operator accepts for a move.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Loss {
+    Nothing,
+    /// `--force`: kernel state that CRIU changes.
+    KernelState,
+    /// `--restart`: the processes with their memory.
+    Memory,
+}
+
+impl Loss {
+    pub const fn of_force(force: bool) -> Self {
+        if force { Self::KernelState } else { Self::Nothing }
+    }
+}
+
 impl Lifecycle {
     /// Offers a container with its group, and returns the offer once it is committed.
     pub async fn migrate(
         &self,
         container: ContainerId,
         destination: Destination,
-        force: bool,
+        loss: Loss,
     ) -> Result<OfferId, ApiProblem> {
         self.await_settled(container).await?;
-        self.refuse_stateless_obstacle(container).await?;
+        let (is_stopped, obstacle) = self.inspect_for_move(container).await?;
+        if let Some(Obstacle { object, remedy, .. }) = obstacle {
+            return Err(ApiProblem::new(Kind::Conflict, format!("the container {object}")).remedy(remedy));
+        }
         let offered = self.after_withdrawal(container, move |_, core| {
             let container = core.ledger.state().leader(&container);
             check_allowed_to_move(core, &container, destination.site())?;
             check_movable(core, &container)?;
+            match loss {
+                Loss::Memory => check_may_restart(core, &container)?,
+                _ if is_stopped => {}
+                _ => check_can_dump(core, &container)?,
+            }
             check_destination(core, destination)?;
             core.forced.remove(&container);
-            core.forced.extend(force.then_some(container));
+            core.forced.extend((loss == Loss::KernelState).then_some(container));
             Ok(core.enqueue_operator(match destination {
+                _ if loss == Loss::Memory => OperatorCommand::Restart {
+                    container,
+                    prefer: destination.site(),
+                    is_only: matches!(destination, Destination::Only(_)),
+                },
                 Destination::Best { prefer } => OperatorCommand::Migrate { container, prefer },
                 Destination::Only(target) => OperatorCommand::MigrateTo { container, target },
             }))
@@ -61,17 +95,28 @@ impl Lifecycle {
         offer.committed().await.map(OfferId::from)
     }
 
-    /// Refuses a stateless container with an obstacle, such as a named volume, without an auction: none of those passes. If the
-    /// engine gives no answer, the handoff checks it again.
-    async fn refuse_stateless_obstacle(&self, container: ContainerId) -> Result<(), ApiProblem> {
-        let kind = self.context.ledger.borrow().container(&container).map(|known| known.register.profile.kind);
-        if kind != Some(ContainerKind::Stateless) {
-            return Ok(());
-        }
-        let found = self.context.runtime.movability(container, false).await.unwrap_or_default();
-        let Some(obstacle) = found.obstacles.into_iter().next() else { return Ok(()) };
-        let error = format!("{} {}", obstacle.process.as_deref().unwrap_or("the container"), obstacle.object);
-        Err(ApiProblem::new(Kind::Conflict, error).remedy(obstacle.remedy))
+    /// Whether a container's whole group is stopped now, and the obstacle to its move as files, if it would need one.
+    pub async fn inspect_for_move(&self, container: ContainerId) -> Result<(bool, Option<Obstacle>), ApiProblem> {
+        let inspections = self.event_loop.ask(move |host, core| {
+            let members = core.ledger.state().group_members(&container).into_iter();
+            join_all(
+                members.filter(|id| core.is_ours_and_at_rest(id).is_ok()).map(|id| host.handle.inspection(core, id)),
+            )
+        });
+        inspections.await?.await;
+        self.event_loop
+            .ask(move |host, core| {
+                if core.is_ours_and_at_rest(&container).is_err() {
+                    return (false, None);
+                }
+                let is_stopped =
+                    core.ledger.state().group_members(&container).iter().all(|id| host.observed.has_ended(id));
+                (
+                    is_stopped,
+                    if is_stopped { stopped_obstacle(core, &container) } else { volume_obstacle(core, &container) },
+                )
+            })
+            .await
     }
 
     /// Waits while a container that has arrived gets its last pages, or one that has stayed is thawed.
@@ -82,6 +127,51 @@ impl Lifecycle {
         }
         Ok(())
     }
+}
+
+fn is_pod(core: &LoopCore, container: &ContainerId) -> bool {
+    core.ledger.state().container_attributes(container).has::<PodHome>()
+}
+
+/// Whether a container that has exited may move so. One that awaits its start after a reboot would never get it at the target.
+pub(super) fn may_move_stopped(core: &LoopCore, container: &ContainerId) -> bool {
+    let awaits_start = core.context.has_rebooted() || core.context.ended().has(container);
+    !is_pod(core, container) && (!awaits_start || core.context.stopped().has(container))
+}
+
+fn stopped_obstacle(core: &LoopCore, container: &ContainerId) -> Option<Obstacle> {
+    let state = core.ledger.state();
+    let (object, remedy) = if is_pod(core, container) {
+        ("is stopped, and a Pod moves only while it runs", "start it first")
+    } else if state.rules() < FILE_RULES {
+        ("is stopped, and this mesh moves only running ones", "start it, or run `godwit upgrade` first")
+    } else if state.group_members(container).iter().all(|member| may_move_stopped(core, member)) {
+        return None;
+    } else {
+        ("awaits its start after a reboot", "wait for that, or `godwit stop` it to move it stopped")
+    };
+    Some(Obstacle::of_container(object, remedy))
+}
+
+/// The obstacle of a stateless container with a named volume, under older rules. The runtime also finds the volumes of its image.
+fn volume_obstacle(core: &LoopCore, container: &ContainerId) -> Option<Obstacle> {
+    let state = core.ledger.state();
+    if state.rules() >= FILE_RULES || state.container(container)?.register.profile.kind != ContainerKind::Stateless {
+        return None;
+    }
+    let first = |member: &ContainerId| volume_names::of(state.container_attributes(member)).into_iter().next();
+    state.group_members(container).iter().find_map(first).map(|volume| volume_stays(&volume))
+}
+
+fn check_may_restart(core: &LoopCore, container: &ContainerId) -> Result<(), ApiProblem> {
+    let (error, remedy) = if core.ledger.state().rules() < FILE_RULES {
+        (format!("a move with a restart needs rules {FILE_RULES}"), "run `godwit upgrade` first")
+    } else if is_pod(core, container) {
+        ("a Pod cannot move with `--restart`".to_owned(), "give it the mode `restart`, or leave the flag out")
+    } else {
+        return Ok(());
+    };
+    Err(ApiProblem::new(Kind::Conflict, error).remedy(remedy))
 }
 
 fn is_settling(core: &LoopCore, container: &ContainerId) -> bool {
@@ -150,6 +240,10 @@ fn check_movable(core: &LoopCore, container: &ContainerId) -> Result<(), ApiProb
             "this site may not offer containers: see its role in `godwit status`",
         ));
     }
+    Ok(())
+}
+
+fn check_can_dump(core: &LoopCore, container: &ContainerId) -> Result<(), ApiProblem> {
     if core.site.is_movable(container) {
         return Ok(());
     }
@@ -159,5 +253,5 @@ fn check_movable(core: &LoopCore, container: &ContainerId) -> Result<(), ApiProb
         "this site cannot checkpoint a stateful container: its CRIU is missing, too old, or fails on this kernel"
     };
     Err(ApiProblem::new(Kind::Conflict, why)
-        .remedy("`godwit doctor` says what is missing; restart godwit once that is fixed"))
+        .remedy("`godwit doctor` says what is missing; restart godwit once that is fixed, or move it without its memory by `--restart`"))
 }

@@ -28,7 +28,7 @@ use super::loop_core::{LoopCore, LoopHandle};
 use super::remote::Remote;
 pub(super) use deploy::Origin;
 use endings::Endings;
-pub use migrate::Destination;
+pub use migrate::{Destination, Loss};
 use observe::Observations;
 use reconcile::Unsettled;
 use supervisor::Supervisor;

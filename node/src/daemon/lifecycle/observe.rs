@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use godwit_deadline::scaled;
 use godwit_protocol::bounded::{List, Text};
-use godwit_protocol::{ContainerId, Epoch};
+use godwit_protocol::{ContainerId, Epoch, site};
 
 use super::{Lifecycle, LifecycleHost};
 use crate::daemon::failover::ProtectionReport;
@@ -141,6 +141,9 @@ impl LifecycleHost {
         {
             core.enqueue_failover(godwit_ledger::failover::Input::Outdated(core.ledger.state().leader(&container)));
         }
+        let stopped = known.as_ref().filter(|seen| matches!(seen.state, Some(State::Ended { .. })));
+        let stopped = stopped.map(|seen| seen.epoch).filter(|_| super::migrate::may_move_stopped(core, &container));
+        core.enqueue_site_input(site::Input::Observed(site::Observation::Stopped(container, stopped)));
         self.judge(core, container);
         // At the start all containers are inspected at once, and the next tick publishes them together.
         if state != Some(State::Running) || !self.observed.inspecting.contains(&container) {

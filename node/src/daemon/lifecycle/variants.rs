@@ -1,4 +1,4 @@
-//! Finds a stateless container's image for the mesh's other architectures, by asking one site of each to resolve its reference.
+//! Finds a container's image for the mesh's other architectures, by asking one site of each to resolve its reference.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -9,9 +9,11 @@ use godwit_protocol::attributes::Attributes;
 use godwit_protocol::availability::Outlook;
 use godwit_protocol::capacity::Share;
 use godwit_protocol::cluster::ClusterNode;
+use godwit_protocol::cluster::PodHome;
 use godwit_protocol::policy::reservation::Reservation;
 use godwit_protocol::profile::Urgency;
 use godwit_protocol::record::membership::Member;
+use godwit_protocol::version::FILE_RULES;
 use godwit_protocol::version::{RestoreHost, SiteStatus, Software, Streams};
 use godwit_protocol::{Bytes, ClientId, ContainerId, MilliCpu, OfferId, PerMille, SiteId, Time};
 
@@ -155,6 +157,7 @@ impl Snapshot {
             ports: self.ports(id, known, states),
             kind: register.profile.kind,
             mode: register.profile.mode,
+            moves_as_files: self.state.rules() >= FILE_RULES && !self.state.container_attributes(id).has::<PodHome>(),
             cpu_m: register.profile.cpu,
             memory_bytes: register.profile.memory,
             reservation: self.state.container_attributes(id).get::<Reservation>().unwrap_or_default().into(),

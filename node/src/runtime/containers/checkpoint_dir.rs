@@ -11,6 +11,7 @@
 //! tmpfs.json     the mount points of the tmpfs mounts that are not in the images
 //! tmpfs-N        the last changes of the Nth of them
 //! log            the log lines that the target does not have yet
+//! exited.json    the exit code of a container that did not run
 //! frozen.json    written last: marks the directory as complete
 //! ```
 
@@ -38,7 +39,8 @@ const PRECOPY_SUMMARY: &str = "ahead";
 /// Pages that go along.
 const PREFETCH: &str = "along";
 const CARRIED: &str = "carried.json";
-const LOG: &str = "log";
+const EXITED: &str = "exited.json";
+pub(super) const LOG: &str = "log";
 const COMPLETE: &str = "frozen.json";
 
 /// Bytes of what a source says as JSON: paths, of which `spec.json` may have as many.
@@ -52,7 +54,7 @@ pub(super) struct CheckpointInfo {
     pub container: ContainerId,
     /// Where its volumes are mounted, in their order.
     pub volumes: Vec<String>,
-    /// Its standard streams at the source, as CRIU names them; none of a stateless container.
+    /// Its standard streams at the source, as CRIU names them; none in a move of files.
     pub stdio: Option<Stdio>,
     /// How it went.
     pub frozen: Frozen,
@@ -62,6 +64,17 @@ impl CheckpointInfo {
     /// Completes a directory.
     pub fn write(&self, dir: &Path) -> Result<(), ErrorKind> {
         write_json_synced(&dir.join(COMPLETE), self)
+    }
+
+    /// Refuses a container whose volumes have other mount points.
+    pub fn check_volumes(&self, volumes: &[(String, PathBuf)]) -> Result<(), ErrorKind> {
+        if volumes.iter().map(|(at, _)| at).eq(&self.volumes) {
+            return Ok(());
+        }
+        Err(ErrorKind::Unsupported(format!(
+            "the checkpoint has the volumes [{}], but the container here has different ones",
+            self.volumes.join(", ")
+        )))
     }
 
     /// Of a complete directory of this container.
@@ -140,10 +153,20 @@ fn valid_precopied_pages(dir: &Path, received: Option<precopy::Receiver>) -> Box
 
 /// Everything but memory into the directory. The container stands.
 pub(super) fn collect(trees: Vec<FinalSync>, log: Follower, dir: &Path) -> Result<(), ErrorKind> {
-    for (index, mut tree) in trees.into_iter().enumerate() {
-        tree.collect(&changes_of(dir, index))?;
-    }
+    collect_trees(trees, dir)?;
     transfer::keep(log, &dir.join(LOG))
+}
+
+pub(super) fn collect_trees(trees: Vec<FinalSync>, dir: &Path) -> Result<(), ErrorKind> {
+    trees.into_iter().enumerate().try_for_each(|(index, mut tree)| tree.collect(&changes_of(dir, index)))
+}
+
+pub(super) fn write_exit_code(dir: &Path, code: i64) -> Result<(), ErrorKind> {
+    write_json(&dir.join(EXITED), &code)
+}
+
+pub(super) fn read_exit_code(dir: &Path) -> Option<i64> {
+    serde_json::from_slice(&read_at_most(&dir.join(EXITED), 32).ok()?).ok()
 }
 
 /// The directory's changes and the rest of the log into a prepared container. What was before that came ahead. The container may run
@@ -155,19 +178,13 @@ pub(super) fn apply(
     ahead: Option<Incoming>,
     replay: &mut Replay,
 ) -> Result<Syncing, ErrorKind> {
-    let volumes = container.volumes.iter().map(|(at, _)| at);
-    if !volumes.eq(&mark.volumes) {
-        return Err(ErrorKind::Unsupported(format!(
-            "the checkpoint has the volumes [{}], but the container here has different ones",
-            mark.volumes.join(", ")
-        )));
-    }
+    mark.check_volumes(&container.volumes)?;
     let syncing = file_sync::apply(ahead, &container.trees()?, container.merged()?, |index| changes_of(dir, index))?;
     replay.rest(&dir.join(LOG))?;
     Ok(syncing)
 }
 
-fn changes_of(dir: &Path, index: usize) -> PathBuf {
+pub(super) fn changes_of(dir: &Path, index: usize) -> PathBuf {
     dir.join(format!("files-{index}"))
 }
 

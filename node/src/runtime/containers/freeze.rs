@@ -9,12 +9,10 @@ use godwit_checkpoint::inventory::{Carried, ConnectionSurvey, Databases, Obstacl
 use godwit_checkpoint::precopy;
 use godwit_oci::external::left_out;
 use godwit_oci::synced::SyncedTmpfs;
-use godwit_protocol::container::Kind;
 use godwit_protocol::{ContainerId, Millis};
 use oci_spec::runtime::Spec as Bundle;
 
 use super::checkpoint_dir::{self, CheckpointInfo, IMAGES};
-use super::kept_volumes::refuse_lost_volume;
 use super::source::{FreezeRecord, Precopy};
 use super::spec_dir::Stdio;
 use super::{Containers, millis};
@@ -44,40 +42,20 @@ impl<E: Engine> Containers<E> {
     pub(super) async fn freeze_into(&self, container: ContainerId, dir: PathBuf) -> Result<Frozen, ErrorKind> {
         let found = self.expect(container).await?;
         let spec = found.spec()?;
+        if self.moves_as_files(&spec.deploy) && !self.is_frozen(container) {
+            let stop_ms = self.stop_for_move(&found).await?;
+            return self.collect_files(&found, dir, stop_ms).await;
+        }
         if found.state != State::Running || FreezeRecord::read(&self.work_dir(container))?.is_some() {
             // Asked once more for what is done already, for example after a restart of godwit.
             return CheckpointInfo::read(&dir, container).map(|mark| mark.frozen).map_err(|_| ErrorKind::NotRunning);
         }
-        match spec.deploy.kind {
-            Kind::Stateless => self.freeze_stateless(&found, &spec, dir).await,
-            // A reboot lost the frozen processes, and the container was restarted through the engine: it is a second copy.
-            Kind::Stateful if self.is_frozen(container) => {
-                self.engine.stop(&found.with_short_stop()?).await?;
-                Err(ErrorKind::NotRunning)
-            }
-            Kind::Stateful => self.freeze_stateful(found, &spec, dir).await,
+        // A reboot lost the frozen processes, and the container was restarted through the engine: it is a second copy.
+        if self.is_frozen(container) {
+            self.engine.stop(&found.with_short_stop()?).await?;
+            return Err(ErrorKind::NotRunning);
         }
-    }
-
-    async fn freeze_stateless(&self, found: &Container, spec: &Spec, dir: PathBuf) -> Result<Frozen, ErrorKind> {
-        // An earlier release may have described it, before an upgrade.
-        refuse_lost_volume(&spec.deploy, &found.volumes)?;
-        if spec.deploy.options.group.is_none() {
-            self.run_pre_stop(&[spec.deploy.container]).await;
-        }
-        let (container, started) = (spec.deploy.container, Instant::now());
-        self.mark_frozen(&spec.deploy)?;
-        self.hold_packets(spec.deploy.address).await?;
-        // The engine forgets them with its last process.
-        self.routes.forward_ports(spec.deploy.address, &self.forwarded_ports(&spec.deploy)).await;
-        self.engine.stop(&found.with_short_stop()?).await?;
-        let frozen = Frozen { stop_ms: millis(started), copy_ms: Millis(0) };
-        on_thread(move || {
-            checkpoint_dir::begin(&dir)?;
-            CheckpointInfo { container, volumes: Vec::new(), stdio: None, frozen }.write(&dir)
-        })
-        .await?;
-        Ok(frozen)
+        self.freeze_stateful(found, &spec, dir).await
     }
 
     async fn freeze_stateful(&self, found: Container, spec: &Spec, dir: PathBuf) -> Result<Frozen, ErrorKind> {

@@ -11,9 +11,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use godwit_checkpoint::inventory::Obstacle;
 use godwit_oci::remount::CONTENT;
-use godwit_protocol::container::{Kind, LOSES_VOLUME};
 use godwit_protocol::{ContainerId, Hash};
 use tokio::sync::Mutex;
 
@@ -39,26 +37,6 @@ pub(crate) fn kept_volumes_dir(state: &Path, scope: Hash) -> PathBuf {
 pub(super) fn kept_name(deploy: &Deploy, at: &str) -> Option<String> {
     let derived = |prefix| format!("{prefix}.{}", Hash::of_parts("godwit/volume", &[at.as_bytes()]).short());
     deploy.volume_named_at(at).cloned().or_else(|| deploy.options.volume_prefix.as_ref().map(derived))
-}
-
-/// The obstacle of a stateless container that has a volume which outlives it. It would start with an empty one at the target, and
-/// the source would delete the data. No move is forced past this. `mounted` is the engine's list, which has the image's volumes.
-pub(super) fn lost_volume(deploy: &Deploy, mounted: &[(String, PathBuf)]) -> Option<Obstacle> {
-    if deploy.kind != Kind::Stateless {
-        return None;
-    }
-    let mut paths = deploy.volumes.iter().chain(mounted.iter().map(|(at, _)| at));
-    let unnamed = || paths.find(|at| kept_name(deploy, at).is_some()).map(|at| format!("at {at}"));
-    let volume = deploy.options.named_volumes.keys().next().cloned().or_else(unnamed)?;
-    Some(Obstacle::of_container(
-        format!("{LOSES_VOLUME} {volume}"),
-        "deploy it again as stateful, which keeps the data",
-    ))
-}
-
-/// Refuses to move a container that has a [`lost_volume`].
-pub(super) fn refuse_lost_volume(deploy: &Deploy, mounted: &[(String, PathBuf)]) -> Result<(), ErrorKind> {
-    lost_volume(deploy, mounted).map_or(Ok(()), |obstacle| Err(obstacle.into()))
 }
 
 /// Moves one scope's kept volumes into another's. A volume whose name is taken there gets the present time as a suffix.
@@ -226,42 +204,8 @@ pub(super) fn copy(from: &Path, to: &Path) -> Result<(), ErrorKind> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::runtime::containers::testing::{Idle, containers};
+    use crate::runtime::containers::testing::containers;
     use crate::runtime::spec::tests::spec;
-
-    /// A running stateless container with a volume at `/d`.
-    fn stateless(root: &Path, adjust: fn(&mut Deploy)) -> Containers<Idle> {
-        let (mut site, mut spec) = (containers(root, State::Running), spec());
-        (spec.deploy.kind, spec.deploy.volumes) = (Kind::Stateless, Vec::new());
-        adjust(&mut spec.deploy);
-        let found = &mut site.engine.found;
-        (found.spec, found.pid) = (Some(spec.to_json().unwrap()), Some(std::process::id()));
-        found.volumes.push(("/d".into(), root.join("d")));
-        site
-    }
-
-    #[tokio::test]
-    async fn a_stateless_container_with_a_lasting_volume_is_refused_before_it_stops() {
-        let named: fn(&mut Deploy) = |deploy| deploy.options.named_volumes = [("data".into(), "/d".into())].into();
-        let of_service: fn(&mut Deploy) = |deploy| deploy.options.volume_prefix = Some("shop-db".into());
-        for (adjust, volume) in [(named, "its volume data:"), (of_service, "its volume at /d:")] {
-            let (root, container) = (tempfile::tempdir().unwrap(), spec().deploy.container);
-            let site = stateless(root.path(), adjust);
-            let checked = site.check_with_group(container, false).await.unwrap().obstacles[0].to_string();
-            assert!(checked.contains(volume) && checked.contains("as stateful"), "{checked}");
-            let described = site.describe_into(container, root.path().join("spec")).await.unwrap_err();
-            let frozen = site.freeze_into(container, root.path().join("frozen")).await.unwrap_err();
-            assert_eq!([described.to_string(), frozen.to_string()], [checked.clone(), checked]);
-            assert!(!site.is_frozen(container));
-        }
-    }
-
-    #[tokio::test]
-    async fn a_stateless_container_may_leave_a_volume_that_its_removal_would_delete() {
-        let root = tempfile::tempdir().unwrap();
-        let checked = stateless(root.path(), |_| ()).check_with_group(spec().deploy.container, false).await;
-        assert_eq!(checked.unwrap().obstacles, []);
-    }
 
     #[tokio::test]
     async fn an_empty_claim_is_adopted_and_a_missing_one_is_refused() {

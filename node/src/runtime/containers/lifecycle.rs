@@ -10,7 +10,6 @@ use godwit_protocol::bounded::Text;
 use godwit_protocol::container::{Image, Kind};
 use godwit_protocol::{ContainerId, ImageId, MilliCpu};
 
-use super::kept_volumes::{lost_volume, refuse_lost_volume};
 use super::spec_dir::Stdio;
 use super::{Containers, config_files, spec_dir};
 use crate::monitor::milli_cpu;
@@ -77,6 +76,7 @@ impl<E: Engine> Containers<E> {
         self.make_headroom().await;
         let admitted = self.gate.as_ref().map(|gate| gate.proof_of(&spec.deploy)).transpose()?;
         self.clear_stopped_flag(spec.deploy.container);
+        self.forget_move(spec.deploy.container)?;
         let (config, deploy) = (self.config.clone(), spec.deploy.clone());
         let written = on_thread(move || {
             admitted.map_or(Ok(()), |admitted| config_files::write_limits(&config, deploy.container, &admitted))?;
@@ -142,7 +142,6 @@ impl<E: Engine> Containers<E> {
                 movability =
                     Movability { obstacles, memory, processes: Tree::of(pid)?.pids().count(), inventory: None };
             }
-            movability.obstacles.extend(lost_volume(&deploy, &found.volumes));
             movability.inventory =
                 with_inventory.then(|| Tree::of(pid).map(|tree| Inventory::of(&tree))).transpose()?;
             Ok(movability)
@@ -222,6 +221,7 @@ impl<E: Engine> Containers<E> {
         }
         config_files::remove(&self.config, container)?;
         self.clear_stopped_flag(container);
+        self.forget_move(container)?;
         self.forget_withheld(container).await?;
         self.forget_member(container).await?;
         self.set_frozen(container, false)?;
@@ -285,34 +285,43 @@ impl<E: Engine> Containers<E> {
     pub(super) async fn describe_into(&self, container: ContainerId, dir: PathBuf) -> Result<Description, ErrorKind> {
         // What an earlier target was sent.
         self.stop_precopy(container).await?;
+        let found = self.expect(container).await?;
+        if self.adopt_plan(&found, &dir).await? {
+            self.check_as_offered(container, found.state == State::Running)?;
+            self.write_spec(found.spec()?, dir).await?;
+            return self.measure_sizes(&found).await;
+        }
         let found = self.expect_carried(container).await?;
         if found.state != State::Running {
             return Err(ErrorKind::NotRunning);
         }
         let (spec, pid) = (found.spec()?, found.pid.ok_or(ErrorKind::NotRunning)?);
-        refuse_lost_volume(&spec.deploy, &found.volumes)?;
-        let (terms, mut has_databases) = (spec_dir::read_terms(&dir)?, false);
+        let (terms, deploy) = (spec_dir::read_terms(&dir)?, spec.deploy.clone());
         self.agreed().insert(container, terms);
-        if spec.deploy.kind == Kind::Stateful {
-            // Else all of it would travel first, again and again.
-            let deploy = spec.deploy.clone();
-            has_databases =
-                !on_thread(move || preflight::refuse_under(Init::of(pid)?, &deploy, terms)).await?.is_empty();
-        }
+        // Else all of it would travel first, again and again.
+        let has_databases =
+            !on_thread(move || preflight::refuse_under(Init::of(pid)?, &deploy, terms)).await?.is_empty();
         let description = self.measure_sizes(&found).await?;
         let mounts = self.synced_tmpfs(container, &found).await?;
-        let (written, engine, config) = (spec, self.engine.clone(), self.config.clone());
+        self.write_spec(spec, dir.clone()).await?;
+        let engine = self.engine.clone();
         on_thread(move || {
-            std::fs::create_dir_all(&dir).map_err(ErrorKind::io("create", &dir))?;
-            if written.deploy.kind == Kind::Stateful {
-                spec_dir::write_stdio(&dir, &Stdio::new(engine.stdio(&found)?, has_databases).under(terms))?;
-                tmpfs::announce(&mounts, 1 + found.volumes.len(), &dir)?;
-            }
-            config_files::send(&config, &written.deploy, &dir)?;
-            written.write(&dir)
+            spec_dir::write_stdio(&dir, &Stdio::new(engine.stdio(&found)?, has_databases).under(terms))?;
+            tmpfs::announce(&mounts, 1 + found.volumes.len(), &dir)
         })
         .await?;
         Ok(description)
+    }
+
+    /// Writes the specification and the configuration files from which a target creates a container.
+    pub(super) async fn write_spec(&self, spec: Spec, dir: PathBuf) -> Result<(), ErrorKind> {
+        let config = self.config.clone();
+        on_thread(move || {
+            std::fs::create_dir_all(&dir).map_err(ErrorKind::io("create", &dir))?;
+            config_files::send(&config, &spec.deploy, &dir)?;
+            spec.write(&dir)
+        })
+        .await
     }
 }
 

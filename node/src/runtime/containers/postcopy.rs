@@ -6,7 +6,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use godwit_oci::external::ContainerView;
-use godwit_protocol::container::Kind;
 use godwit_protocol::{Bytes, ContainerId, Hash};
 
 use super::Containers;
@@ -40,8 +39,8 @@ impl<E: Engine> Containers<E> {
             self.target_work_dir(container).clear();
             return Ok(filled);
         };
-        if found.spec()?.deploy.kind == Kind::Stateless {
-            return Ok(Filled::default());
+        if self.moves_as_files(&found.spec()?.deploy) {
+            return self.files_received(container, found.state);
         }
         if found.state == State::Prepared {
             return self.complete(container).await;

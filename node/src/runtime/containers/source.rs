@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use godwit_checkpoint::precopy;
-use godwit_protocol::container::{Kind, Mode};
+use godwit_protocol::container::Mode;
 use godwit_protocol::{Address, ContainerId, Millis};
 use serde::{Deserialize, Serialize};
 
@@ -85,6 +85,9 @@ impl<E: Engine> Containers<E> {
         if self.is_frozen(container) {
             return Err(ErrorKind::Frozen);
         }
+        if self.moves_as_files(&found.spec()?.deploy) {
+            return self.serve_trees(container, found);
+        }
         let is_exited_member =
             matches!(found.state, State::Ended { .. }) && found.spec()?.deploy.options.group.is_some();
         if found.state != State::Running && !is_exited_member {
@@ -120,6 +123,7 @@ impl<E: Engine> Containers<E> {
         let same_run = |record: &FreezeRecord| record.started_at == found.started_at;
         match (found.state, record) {
             (State::Prepared | State::Absent, _) => return Err(ErrorKind::NotRunning),
+            _ if work_dir.stopping().exists() => self.start_after_abort(container, &found).await?,
             // Held, or about to be; or it was let go already.
             (_, Ok(Some(record))) if same_run(&record) => {
                 let at = work_dir.clone();
@@ -139,14 +143,11 @@ impl<E: Engine> Containers<E> {
                     record?;
                 }
             }
-            (State::Ended { .. }, _) if spec.deploy.kind == Kind::Stateless && self.is_frozen(container) => {
-                self.start_fenced(container, &found).await?;
-            }
             (State::Ended { code }, _) => {
                 // As after a reboot. It may be started from its beginning.
                 self.set_frozen(container, false)?;
-                if spec.deploy.options.group.is_some() {
-                    // Its flag may have held the packets of the members that share its address.
+                if spec.deploy.options.group.is_some() || self.moves_as_files(&spec.deploy) {
+                    // Its flag may have held the packets for its address, which other members may share.
                     let address = spec.deploy.address;
                     self.routes.set_by(address, || self.next_hop(address, NextHop::Here)).await?;
                 }

@@ -14,7 +14,6 @@ use godwit_protocol::container::Kind;
 use godwit_protocol::{ContainerId, Millis};
 
 use super::checkpoint_dir::{self, CheckpointInfo, IMAGES};
-use super::kept_volumes::refuse_lost_volume;
 use super::pending_start::PendingStart;
 use super::{Containers, millis, spec_dir};
 use crate::error::chain;
@@ -47,13 +46,11 @@ impl<E: Engine> Containers<E> {
         files: PathBuf,
     ) -> Result<Spec, ErrorKind> {
         let spec = Spec::read(&dir, container)?;
-        // A source of an earlier release does not refuse this itself.
-        refuse_lost_volume(&spec.deploy, &[])?;
         // First, because this may cancel a start of the previous process, which unmounts the layer.
         self.pending_start(container).await?;
         self.create_if_absent(&spec, &dir).await?;
-        if spec.deploy.kind == Kind::Stateless {
-            return Ok(spec);
+        if self.adopt_plan(&self.expect(container).await?, &dir).await? {
+            return self.receive_trees(container, &files).await.map(|()| spec);
         }
         let stdio = spec_dir::read_stdio(&dir)?;
         self.locate_layer(container, &stdio).await?;
@@ -176,8 +173,8 @@ impl<E: Engine> Containers<E> {
         }
         // Before the source learns that the container is ours: packets that it forwards would otherwise loop until their TTL ends.
         self.hold_packets(spec.deploy.address).await?;
-        if spec.deploy.kind == Kind::Stateless {
-            return Ok(());
+        if self.moves_as_files(&spec.deploy) {
+            return self.complete_files(&found, &dir).await;
         }
         let pending = Arc::downgrade(&self.restore_and_hold(&found, container, dir, pages).await?);
         tokio::spawn(async move {
@@ -242,17 +239,10 @@ impl<E: Engine> Containers<E> {
             State::Ended { code } => return Err(ErrorKind::AlreadyRan { code }),
             State::Prepared | State::Absent => {}
         }
-        match spec.deploy.kind {
-            Kind::Stateless => self.start_stateless(&found, &spec).await,
-            Kind::Stateful => self.start_stateful(container, &found, &spec, dir, pages).await,
+        if self.moves_as_files(&spec.deploy) {
+            return self.resume_files(&found, &spec, &dir).await;
         }
-    }
-
-    async fn start_stateless(&self, found: &Container, spec: &Spec) -> Result<Resumed, ErrorKind> {
-        let started = Instant::now();
-        self.start_fenced(spec.deploy.container, found).await?;
-        self.let_packets_in(spec).await?;
-        Ok(Resumed { start_ms: millis(started), ..Resumed::default() })
+        self.start_stateful(container, &found, &spec, dir, pages).await
     }
 
     async fn start_stateful(

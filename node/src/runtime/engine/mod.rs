@@ -19,6 +19,7 @@ use procfs::process::Process;
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinHandle;
 
+use super::logs::Logged;
 use super::logs::output::Output;
 use super::migration::file_sync::SyncRoot;
 use super::{ErrorKind, Layered, LogLine, Logs, NamedImage, Port, Protocol, Spec, State};
@@ -165,6 +166,18 @@ pub trait Engine: Clone + Send + Sync + 'static {
     /// # Errors
     /// [`ErrorKind::Io`].
     fn replay_to(&self, found: &Container, output: [File; 2]) -> Result<Output, ErrorKind>;
+
+    /// A line as it stands in this engine's logs.
+    #[doc(hidden)]
+    fn log_line(logged: &Logged) -> Vec<u8> {
+        logged.by_conmon()
+    }
+
+    /// The writable layer of a container, which need not run.
+    #[doc(hidden)]
+    fn find_layer(&self, found: &Container) -> impl Future<Output = Result<PathBuf, ErrorKind>> + Send {
+        std::future::ready(found.upper().ok_or_else(not_overlay))
+    }
 
     /// The container that waited runs: returns when the engine knows it as its own.
     fn adopt(&self, id: &str) -> impl Future<Output = ()> + Send;
@@ -330,8 +343,13 @@ impl Container {
 
     /// The same with at most the default stop timeout, so that it cannot hold up a handoff or a forced removal.
     pub(super) fn with_short_stop(&self) -> Result<Self, ErrorKind> {
+        self.with_stop_within(RunOptions::STOP_TIMEOUT_S)
+    }
+
+    /// The same with a stop timeout of at most so many seconds.
+    pub(super) fn with_stop_within(&self, most_s: u16) -> Result<Self, ErrorKind> {
         let mut spec = self.spec()?;
-        spec.deploy.options.stop_timeout_s.take_if(|seconds| *seconds > RunOptions::STOP_TIMEOUT_S);
+        spec.deploy.options.stop_timeout_s = spec.deploy.options.stop_timeout_s.map(|seconds| seconds.min(most_s));
         Ok(Self { spec: Some(spec.to_json()?), ..self.clone() })
     }
 

@@ -72,6 +72,13 @@ impl Logged {
         self.line.bytes.ends_with(b"\n")
     }
 
+    /// As Docker's `json-file` driver writes it.
+    pub(in crate::runtime) fn by_docker(&self) -> Vec<u8> {
+        let (log, stream) =
+            (String::from_utf8_lossy(&self.line.bytes), if self.line.stderr { "stderr" } else { "stdout" });
+        format!("{}\n", serde_json::json!({ "log": log, "stream": stream, "time": self.time })).into_bytes()
+    }
+
     /// As conmon writes it.
     #[must_use]
     pub fn by_conmon(&self) -> Vec<u8> {

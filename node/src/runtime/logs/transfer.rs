@@ -107,6 +107,18 @@ pub fn keep(mut log: Follower, into: &Path) -> Result<(), ErrorKind> {
     write().map_err(ErrorKind::io("save the log to", into))
 }
 
+/// Makes the lines of [`keep`] the log of a container that has never been started, in its engine's format.
+pub(in crate::runtime) fn place(from: &Path, log: &Path, format: fn(&Logged) -> Vec<u8>) -> Result<(), ErrorKind> {
+    let write = || {
+        let mut file = BufWriter::new(File::create(log)?);
+        for line in BufReader::new(File::open(from)?).split(b'\n') {
+            file.write_all(&Logged::parse(&line?).as_ref().map(format).unwrap_or_default())?;
+        }
+        file.flush()
+    };
+    write().map_err(ErrorKind::io("import the log from", from))
+}
+
 fn write_line(to: &mut impl Write, line: &[u8]) -> io::Result<()> {
     to.write_all(line)?;
     to.write_all(b"\n")

@@ -113,6 +113,11 @@ impl WorkDir {
         self.root.join("exited")
     }
 
+    /// Exists once a move of files has begun to stop the container, which an abort must then start. After a reboot the site does.
+    pub(in crate::runtime) fn stopping(&self) -> PathBuf {
+        self.root.join("stopping")
+    }
+
     /// Where CRIU hands over what lacks pages; it knows the name by itself.
     #[must_use]
     pub fn lazy_pages(&self) -> PathBuf {

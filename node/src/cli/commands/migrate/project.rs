@@ -140,7 +140,7 @@ impl ProjectMove {
 fn reason_to_skip(unit: &[&ContainerView], prefer: Option<SiteId>) -> Option<String> {
     if Some(unit[0].owner) == prefer && unit[0].offer.is_none() {
         Some(IS_THERE.to_owned())
-    } else if unit.iter().all(|one| one.state == ContainerState::Stopped) {
+    } else if unit.iter().all(|one| one.state == ContainerState::Stopped && !one.moves_as_files) {
         Some("it is stopped".to_owned())
     } else {
         unit[0].reason_to_stay().map(|constraints| format!("no other site is allowed ({constraints})"))

@@ -28,7 +28,8 @@ pub(super) async fn offer_when_settled(
     args: &MigrateArgs,
     out: Out,
 ) -> Result<Option<OfferId>, ApiError> {
-    let query = Vec::from_iter(args.force.then(|| ("force", true.to_string())));
+    let flag = args.force.then_some("force").or(args.restart.then_some("restart"));
+    let query = Vec::from_iter(flag.map(|flag| (flag, true.to_string())));
     // The offer that was in the way may have ended before the container is read.
     let mut tries_again = args.may_wait(out);
     loop {

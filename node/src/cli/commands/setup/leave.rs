@@ -12,9 +12,7 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::{departure, service};
-use crate::api::view::{
-    ContainerState, ContainerView, MeshView, ProposalState, ProposalView, ProposedChange, StatusView,
-};
+use crate::api::view::{ContainerView, MeshView, ProposalState, ProposalView, ProposedChange, StatusView};
 use crate::cli::draining::{DrainProgress, POLL, Remaining, copies_at, request};
 use crate::cli::proposals;
 use crate::client::ApiClient;
@@ -213,11 +211,12 @@ async fn drain(api: &ApiClient, wait: Duration, interrupt: &mut Interrupt, out: 
         }
         let left = &remaining.containers;
         let names = left.iter().map(|one| one.name.as_str()).collect::<Vec<_>>().join(", ");
-        let is_stopped =
-            |one: &ContainerView| one.local && matches!(one.state, ContainerState::Stopped | ContainerState::Failed);
-        if !left.is_empty() && left.iter().all(is_stopped) && round > 2 {
-            let reason = format!("stopped containers cannot move: {names}");
-            return Err(stays(reason, "`godwit start` or `godwit rm` them, then run `godwit leave` again"));
+        if !left.is_empty() && remaining.is_done() && left.iter().all(|one| one.local) && round > 2 {
+            let reason = format!("it has the only copy of stopped containers that cannot move: {names}");
+            return Err(stays(
+                reason,
+                "`godwit migrate NAME` says why; move or `godwit rm` them, then run `godwit leave` again",
+            ));
         }
         if begun.elapsed() > wait {
             let remedy = "`godwit offers` says why; `godwit drain --off` ends the drain";

@@ -10,7 +10,7 @@ use serde_json::{Map, Value, json};
 use crate::api::view::{Deploy, Revise};
 use crate::deployment::ports::{self, PortMapping};
 use crate::deployment::{limits, run_options};
-use crate::options::{HealthCheck, Restart};
+use crate::options::{HealthCheck, OnDrain, Restart};
 use crate::terminal::error::CliError;
 use crate::terminal::input;
 
@@ -109,6 +109,9 @@ struct LiveArgs {
     /// Restart it when it exits: no, always, unless-stopped or on-failure[:TIMES]
     #[arg(long, value_name = "POLICY", group = "change")]
     restart: Option<Restart>,
+    /// How a drain may move it
+    #[arg(long, value_enum, value_name = "HOW", group = "change")]
+    on_drain: Option<OnDrain>,
     /// Downtime limit for a migration; 0ms for none
     #[arg(long, value_name = "TIME", value_parser = input::span, group = "change")]
     max_downtime: Option<Millis>,
@@ -178,6 +181,9 @@ impl RevisionArgs {
         self.remove_label.iter().for_each(|key| options["labels"][key] = Value::Null);
         for (key, value) in self.labels.iter().map(|label| run_options::split(label, '=')) {
             options["labels"][key] = value.into();
+        }
+        if let Some(how) = live.on_drain {
+            options["labels"][OnDrain::LABEL] = how.label().map(|(_, value)| value).into();
         }
         if self.reset_command {
             (patch["command"], options["entrypoint"]) = (Value::Null, Value::Null);

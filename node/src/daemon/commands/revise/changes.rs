@@ -10,15 +10,16 @@ use serde_json::Value;
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::revision::variable_name;
 use crate::api::view::{Deploy, NOT_REVISABLE};
+use crate::options::OnDrain;
 
 /// The prefix of the labels that only `godwit apply` reads.
 const COMPOSE_LABELS: &str = "godwit.compose.";
 
 /// The fields that change while the container runs. `image` is the reference here: another image needs a restart.
 #[rustfmt::skip]
-const LIVE: [&str; 14] = [
+const LIVE: [&str; 15] = [
     "image", "cpu_m", "memory_bytes", "reservation", "mode", "max_delay_ms", "max_downtime_ms", "max_dependency_ms",
-    "profile", "aliases", "options.restart", "options.volume_prefix", "entry_sites", "compose",
+    "profile", "aliases", "options.restart", "options.volume_prefix", "entry_sites", "compose", "on_drain",
 ];
 
 /// The difference between two revisions.
@@ -59,6 +60,7 @@ fn fields_of(deploy: &Deploy) -> BTreeMap<String, Value> {
     options.labels = labels;
     let apart = serde_json::json!({
         "compose": compose,
+        "on_drain": options.labels.remove(OnDrain::LABEL),
         "command": std::mem::take(&mut rest.multiline_command),
         "entry_sites": std::mem::take(&mut options.network.entry_sites),
         "ports": rest.ports.iter().map(|port| (port.key(), port.container)).collect::<BTreeSet<_>>(),

@@ -33,6 +33,7 @@ pub(in crate::daemon) fn of_draft(core: &LoopCore, draft: &RevisionDraft, way: &
     attributes = replaced(attributes, Some(reservation).filter(|_| !deploy.reservation.is_empty()))?;
     attributes = replaced(attributes, Some(deploy.options.added_capabilities()).filter(|added| added.0 != 0))?;
     attributes = replaced(attributes, (!deploy.options.pin_reasons().is_empty()).then_some(HostBound))?;
+    attributes = replaced(attributes, deploy.options.restart_on_drain())?;
     attributes = replaced(attributes, Some(core.context.admission_at(state).revised_as(way, deploy)?))?;
     ports::attach(&core.context, volume_names::attach(attributes, &deploy.options)?, deploy)
 }

@@ -8,7 +8,6 @@ use godwit_protocol::container::Kind;
 use super::of_member;
 use super::source::find_shared;
 use crate::runtime::containers::Containers;
-use crate::runtime::containers::kept_volumes::lost_volume;
 use crate::runtime::engine::Engine;
 use crate::runtime::{ErrorKind, Movability};
 
@@ -26,12 +25,7 @@ impl<E: Engine> Containers<E> {
             join_all(members.keys().map(|id| self.check_movability(*id, with_inventory && *id == container))).await;
         for ((id, member), checked) in members.into_iter().zip(checks) {
             let its = match checked {
-                Err(ErrorKind::NotRunning) => {
-                    let exited = self.expect(id).await?;
-                    let lost = lost_volume(&exited.spec()?.deploy, &exited.volumes);
-                    whole.obstacles.extend(lost.map(|obstacle| of_member(obstacle, &member.name)));
-                    continue;
-                }
+                Err(ErrorKind::NotRunning) => continue,
                 Err(ErrorKind::Absent) => {
                     let missing = Obstacle::of_container("is missing from its engine", "remove it with `godwit rm`");
                     whole.obstacles.push(of_member(missing, &member.name));

@@ -25,15 +25,16 @@ use crate::runtime::engine::{Container, Engine};
 use crate::runtime::traits::{GroupStep, MemberPaths};
 use crate::runtime::{ErrorKind, Frozen, Spec};
 
-/// The file with the exit code, in the checkpoint directory of a member that has exited.
-const EXITED: &str = "exited.json";
-
 /// A member during one step.
 struct Member<'a> {
     paths: &'a MemberPaths,
     /// The container, with only the volumes that it carries.
     found: Container,
     spec: Spec,
+    /// Whether its handoff is a move of files.
+    as_files: bool,
+    /// At the target: the code with which it had exited at the source.
+    exit_code: Option<i64>,
 }
 
 /// Runs a phase side by side. A failure cancels nothing, so that no work is under way when it is returned.
@@ -87,10 +88,18 @@ impl<E: Engine> Containers<E> {
         Ok(None)
     }
 
+    /// Begins either side of a handoff for all members. Returns whether it is a move of files.
+    async fn adopt_plans(&self, paths: &[MemberPaths]) -> Result<bool, ErrorKind> {
+        let adopted =
+            all(paths.iter().map(|one| async { self.adopt_plan(&self.expect(one.container).await?, &one.dir).await }));
+        Ok(adopted.await?.contains(&true))
+    }
+
     async fn member<'a>(&self, paths: &'a MemberPaths) -> Result<Member<'a>, ErrorKind> {
         // First, because this may end a start of the previous process.
         self.pending_start(paths.container).await?;
         let found = self.expect_carried(paths.container).await?;
-        Ok(Member { paths, spec: found.spec()?, found })
+        let (spec, exit_code) = (found.spec()?, self.exit_at_source(paths.container, &paths.dir));
+        Ok(Member { paths, as_files: self.moves_as_files(&spec.deploy), exit_code, spec, found })
     }
 }

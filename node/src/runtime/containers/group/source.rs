@@ -1,7 +1,6 @@
 //! Describes and freezes a group at its source. A member that has exited leaves as files.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::time::Instant;
 
 use futures::TryFutureExt;
@@ -11,16 +10,14 @@ use godwit_checkpoint::inventory::{ConnectionSurvey, Obstacle, shared_objects};
 use godwit_protocol::Millis;
 use godwit_protocol::container::Kind;
 
-use super::{EXITED, Member, all, by_network, containers};
+use super::{Member, all, by_network, containers};
 use crate::runtime::blocking::on_thread;
 use crate::runtime::containers::checkpoint_dir::{self, CheckpointInfo};
 use crate::runtime::containers::freeze::{ATTEMPTS, Captured, DumpJob, FAILED_SLOWLY, Freeze, may_pass};
-use crate::runtime::containers::kept_volumes::refuse_lost_volume;
 use crate::runtime::containers::recover::NO_STDIO;
 use crate::runtime::containers::source::FreezeRecord;
 use crate::runtime::containers::spec_dir::{self, Stdio};
-use crate::runtime::containers::{Containers, config_files, millis};
-use crate::runtime::disk::write_json;
+use crate::runtime::containers::{Containers, millis};
 use crate::runtime::engine::Engine;
 use crate::runtime::migration::file_sync::tmpfs;
 use crate::runtime::migration::{connections, dump, preflight};
@@ -28,13 +25,10 @@ use crate::runtime::traits::MemberPaths;
 use crate::runtime::{Deploy, ErrorKind, Frozen, NextHop, State};
 
 impl<E: Engine> Containers<E> {
-    /// The members, those that run first. Fails if the move would delete a volume of any of them.
+    /// The members, those that run first.
     async fn leaving<'a>(&self, paths: &'a [MemberPaths]) -> Result<Vec<Member<'a>>, ErrorKind> {
         let mut members = all(paths.iter().map(|paths| self.member(paths))).await?;
         self.check_whole(&deploys(&members))?;
-        for member in &members {
-            refuse_lost_volume(&member.spec.deploy, &member.found.volumes).map_err(|cause| member.blame(cause))?;
-        }
         members.sort_by_key(|member| member.found.state != State::Running);
         Ok(members)
     }
@@ -44,6 +38,13 @@ impl<E: Engine> Containers<E> {
             self.forget_absent_members(&self.expect(first.container).await?.spec()?.deploy).await?;
         }
         let members = self.leaving(paths).await?;
+        if self.adopt_plans(paths).await? {
+            self.check_as_offered(members[0].paths.container, members[0].found.state == State::Running)?;
+            all(paths.iter().map(|one| self.stop_precopy(one.container))).await?;
+            return all(members.iter().map(|one| self.write_spec(one.spec.clone(), one.paths.dir.clone())))
+                .await
+                .map(drop);
+        }
         all(members.iter().map(|member| self.describe_member(member).map_err(|cause| member.blame(cause)))).await?;
         refuse_shared(&members, true).await
     }
@@ -56,15 +57,9 @@ impl<E: Engine> Containers<E> {
         self.stop_precopy(container).await?;
         // Without terms it cannot be dumped if it is started: the target would not know its streams.
         self.agreed().remove(&container);
-        let (config, spec) = (self.config.clone(), member.spec.clone());
-        on_thread(move || {
-            fs::create_dir_all(&dir).map_err(ErrorKind::io("create", &dir))?;
-            spec_dir::write_stdio(&dir, &no_stdio())?;
-            tmpfs::announce(&[], 0, &dir)?;
-            config_files::send(&config, &spec.deploy, &dir)?;
-            spec.write(&dir)
-        })
-        .await
+        self.write_spec(member.spec.clone(), dir.clone()).await?;
+        spec_dir::write_stdio(&dir, &no_stdio())?;
+        tmpfs::announce(&[], 0, &dir)
     }
 
     /// After an error, the members run again.
@@ -87,8 +82,8 @@ impl<E: Engine> Containers<E> {
                 return Err(ErrorKind::NotRunning);
             }
         }
-        let frozen = if members.iter().all(|member| member.spec.deploy.kind == Kind::Stateless) {
-            all(members.iter().map(|member| self.stop_stateless(member))).await
+        let frozen = if members.iter().all(|member| member.as_files) {
+            self.stop_members(&members).await
         } else {
             self.freeze_members(&members).await
         };
@@ -106,14 +101,13 @@ impl<E: Engine> Containers<E> {
         }
     }
 
-    async fn stop_stateless(&self, member: &Member<'_>) -> Result<Frozen, ErrorKind> {
-        let MemberPaths { container, dir, .. } = member.paths.clone();
-        if member.found.state == State::Running {
-            return self.freeze_into(container, dir).await;
-        }
-        note_exit(member)?;
-        let frozen = longest(&[]);
-        CheckpointInfo { container, volumes: Vec::new(), stdio: None, frozen }.write(&dir).map(|()| frozen)
+    async fn stop_members(&self, members: &[Member<'_>]) -> Result<Vec<Frozen>, ErrorKind> {
+        let stops = all(members.iter().map(|member| self.stop_for_move(&member.found))).await?;
+        all(members
+            .iter()
+            .zip(stops)
+            .map(|(one, stop_ms)| self.collect_files(&one.found, one.paths.dir.clone(), stop_ms)))
+        .await
     }
 
     async fn begin_freeze<'a>(&'a self, member: &'a Member<'_>) -> Result<Freeze<'a, E>, ErrorKind> {
@@ -272,7 +266,7 @@ fn no_stdio() -> Stdio {
 fn note_exit(member: &Member<'_>) -> Result<(), ErrorKind> {
     let State::Ended { code } = member.found.state else { return Err(ErrorKind::NotRunning) };
     checkpoint_dir::begin(&member.paths.dir)?;
-    write_json(&member.paths.dir.join(EXITED), &code)
+    checkpoint_dir::write_exit_code(&member.paths.dir, code)
 }
 
 fn longest(times: &[Frozen]) -> Frozen {
@@ -282,11 +276,8 @@ fn longest(times: &[Frozen]) -> Frozen {
 
 /// Refuses members that share a kernel object. If they run, it `waits` for that to pass.
 async fn refuse_shared(members: &[Member<'_>], waits: bool) -> Result<(), ErrorKind> {
-    let roots: Vec<_> = members
-        .iter()
-        .filter(|member| member.spec.deploy.kind == Kind::Stateful)
-        .filter_map(|member| Some((member.spec.deploy.name.clone(), member.found.pid?)))
-        .collect();
+    let roots: Vec<_> =
+        members.iter().filter_map(|member| Some((member.spec.deploy.name.clone(), member.found.pid?))).collect();
     preflight::refuse(find_shared(roots, waits).await?)
 }
 

@@ -9,31 +9,17 @@ use std::time::Instant;
 use futures::TryFutureExt;
 use futures::future::join_all;
 use godwit_protocol::ContainerId;
-use godwit_protocol::container::Kind;
 
 use super::source::deploys;
-use super::{EXITED, Member, all, by_network, containers};
+use super::{Member, all, by_network, containers};
 use crate::runtime::blocking::on_thread;
-use crate::runtime::containers::kept_volumes::refuse_lost_volume;
 use crate::runtime::containers::pending_start::PendingStart;
 use crate::runtime::containers::target::{KILLED, root_cause};
 use crate::runtime::containers::{Containers, spec_dir};
-use crate::runtime::disk::read_at_most;
 use crate::runtime::engine::Engine;
 use crate::runtime::logs::transfer::Replay;
 use crate::runtime::traits::MemberPaths;
 use crate::runtime::{ErrorKind, Spec, State};
-
-impl Member<'_> {
-    /// The code with which it had exited at the source.
-    fn exit_code(&self) -> Option<i64> {
-        serde_json::from_slice(&read_at_most(&self.paths.dir.join(EXITED), 32).ok()?).ok()
-    }
-
-    fn is_stateless(&self) -> bool {
-        self.spec.deploy.kind == Kind::Stateless
-    }
-}
 
 impl<E: Engine> Containers<E> {
     pub(super) async fn prepare_group(&self, paths: &[MemberPaths]) -> Result<(), ErrorKind> {
@@ -42,15 +28,13 @@ impl<E: Engine> Containers<E> {
             self.forget_absent_members(&first.deploy).await?;
         }
         self.check_whole(&specs.iter().map(|spec| &spec.deploy).collect::<Vec<_>>())?;
-        // A source of an earlier release does not refuse this itself.
-        specs.iter().try_for_each(|spec| refuse_lost_volume(&spec.deploy, &[]))?;
         // One after the other, because the engine fills an empty volume from the image.
         for (one, spec) in paths.iter().zip(&specs) {
             self.pending_start(one.container).await?;
             self.create_if_absent(spec, &one.dir).await?;
         }
-        if specs.iter().all(|spec| spec.deploy.kind == Kind::Stateless) {
-            return Ok(());
+        if self.adopt_plans(paths).await? {
+            return all(paths.iter().map(|one| self.receive_trees(one.container, &one.socket))).await.map(drop);
         }
         let stdio = paths.iter().map(|one| spec_dir::read_stdio(&one.dir)).collect::<Result<Vec<_>, _>>()?;
         all(paths.iter().zip(&stdio).map(|(one, stdio)| self.locate_layer(one.container, stdio))).await?;
@@ -86,10 +70,10 @@ impl<E: Engine> Containers<E> {
     /// Restores all members up to their first instruction, or none. Idempotent.
     async fn restore_members(&self, members: &[Member<'_>]) -> Result<(), ErrorKind> {
         all(members.iter().map(|member| self.hold_packets(member.spec.deploy.address))).await?;
-        if members.iter().all(Member::is_stateless) {
-            return Ok(());
+        if members.iter().all(|member| member.as_files) {
+            return all(members.iter().map(|one| self.complete_files(&one.found, &one.paths.dir))).await.map(drop);
         }
-        let (exited, running): (Vec<_>, Vec<_>) = members.iter().partition(|member| member.exit_code().is_some());
+        let (exited, running): (Vec<_>, Vec<_>) = members.iter().partition(|member| member.exit_code.is_some());
         if running.iter().any(|member| self.held(member).is_none()) {
             // After an interrupted restore the files are written again, which no restored member may have open.
             join_all(
@@ -178,12 +162,11 @@ impl<E: Engine> Containers<E> {
             all(members.iter().map(|member| self.await_files(member))).await?;
             self.hold_loopback(&deploys(&members), false).await?;
             self.finish_members(&members).await?;
-            if members.iter().all(Member::is_stateless) {
+            if members.iter().all(|member| member.as_files) {
                 self.pod_runs().rewind(&containers(paths)).await?;
             }
         }
-        let due: Vec<_> =
-            members.iter().filter(|member| !self.has_run(member) && member.exit_code().is_none()).collect();
+        let due: Vec<_> = members.iter().filter(|member| !self.has_run(member) && member.exit_code.is_none()).collect();
         let released = join_all(due.iter().map(|member| self.release_member(member))).await;
         let mut failed: Vec<_> =
             due.iter().zip(released).filter_map(|(member, released)| Some((*member, released.err()?))).collect();
@@ -219,7 +202,7 @@ impl<E: Engine> Containers<E> {
 
     async fn release_member(&self, member: &Member<'_>) -> Result<(), ErrorKind> {
         let container = member.paths.container;
-        if member.is_stateless() {
+        if member.as_files {
             return self.start_fenced(container, &member.found).await;
         }
         let pending = self.held(member).ok_or(ErrorKind::NotRunning)?;
@@ -242,14 +225,14 @@ impl<E: Engine> Containers<E> {
             open().await?;
         }
         for member in members {
-            if let Some(code) = member.exit_code() {
+            if let Some(code) = member.exit_code {
                 self.set_stopped_flag(member.paths.container, code)?;
             }
         }
         join_all(
             members
                 .iter()
-                .filter(|member| member.exit_code().is_none())
+                .filter(|member| member.exit_code.is_none())
                 .map(|member| self.engine.adopt(&member.found.id)),
         )
         .await;

@@ -13,6 +13,7 @@ mod group;
 mod host;
 mod image;
 mod inspect;
+mod layer;
 mod load;
 mod login;
 mod names;
@@ -44,6 +45,7 @@ use super::{Container, Engine, Starting, UsageCounters};
 use crate::options::HealthCheck;
 use crate::runtime::blocking::{TRANSFER, on_thread};
 use crate::runtime::config::Config;
+use crate::runtime::logs::Logged;
 use crate::runtime::logs::flush;
 use crate::runtime::logs::output::Output;
 use crate::runtime::migration::work_dir::WorkDir;
@@ -257,6 +259,17 @@ impl Engine for DockerRuntime {
     fn replay_to(&self, found: &Container, output: [File; 2]) -> Result<Output, ErrorKind> {
         // It shows only as much of a log as it has written itself, so that the file cannot be put in its place.
         Output::streams(output, &found.log).map_err(ErrorKind::io("read", &found.log))
+    }
+
+    fn log_line(logged: &Logged) -> Vec<u8> {
+        logged.by_docker()
+    }
+
+    async fn find_layer(&self, found: &Container) -> Result<PathBuf, ErrorKind> {
+        match found.upper() {
+            Some(upper) => Ok(upper),
+            None => self.find_unmounted_layer(found).await,
+        }
     }
 
     async fn adopt(&self, _: &str) {

@@ -26,6 +26,7 @@ use godwit_layer::Form;
 
 pub(crate) use allocator::serve_allocations;
 pub use source::{FinalSync, Outgoing};
+pub(in crate::runtime) use target::apply_at;
 pub(super) use target::open;
 pub use target::{Incoming, Settling, Syncing, apply, follow_log};
 

@@ -115,13 +115,24 @@ impl Outgoing {
         mounts: &[SyncedTmpfs],
         log: PathBuf,
     ) -> Result<(Vec<FinalSync>, Vec<FinalSync>, Follower), ErrorKind> {
+        self.stop_within(LAST_ROUND, roots, mounts, log)
+    }
+
+    /// As [`Self::stop_with_tmpfs`], with this long for the last round.
+    pub(in crate::runtime) fn stop_within(
+        self,
+        last_round: Duration,
+        roots: Vec<SyncRoot>,
+        mounts: &[SyncedTmpfs],
+        log: PathBuf,
+    ) -> Result<(Vec<FinalSync>, Vec<FinalSync>, Follower), ErrorKind> {
         let mut sent = HashMap::new();
         let mut log = Follower::new(log);
         for sending in &self.0 {
             // One that has ended by itself hears nothing.
             let _ = sending.stop.send(());
         }
-        let until = Instant::now() + scaled(LAST_ROUND);
+        let until = Instant::now() + scaled(last_round);
         for sending in &self.0 {
             match sending.ended.recv_timeout(until.saturating_duration_since(Instant::now())) {
                 // The last one counts: its target is the one that is still there.

@@ -135,6 +135,13 @@ impl Incoming {
         }
     }
 
+    /// Goes on in trees that stay unmounted.
+    pub(in crate::runtime) fn go_on_unmounted(&self) {
+        for coming in &self.0 {
+            let _ = coming.go_on.send(None);
+        }
+    }
+
     /// The bytes that have come.
     #[must_use]
     pub fn bytes(&self) -> u64 {
@@ -274,6 +281,16 @@ pub fn apply(
     merged: &Path,
     from: impl Fn(usize) -> PathBuf,
 ) -> Result<Syncing, ErrorKind> {
+    apply_at(incoming, roots, Some(merged), from)
+}
+
+/// As [`apply`], for a layer that may be unmounted.
+pub(in crate::runtime) fn apply_at(
+    incoming: Option<Incoming>,
+    roots: &[SyncRoot],
+    merged: Option<&Path>,
+    from: impl Fn(usize) -> PathBuf,
+) -> Result<Syncing, ErrorKind> {
     let mut receivers = incoming.map(Incoming::stop).unwrap_or_default();
     if receivers.len() != roots.len() {
         receivers = roots.iter().map(|root| open(root, None)).collect::<Result<_, _>>()?;
@@ -282,7 +299,7 @@ pub fn apply(
     for (index, (mut receiver, root)) in receivers.into_iter().zip(roots).enumerate() {
         let path = from(index);
         let began = Instant::now();
-        if root.form == Form::Overlay {
+        if let Some(merged) = merged.filter(|_| root.form == Form::Overlay) {
             // One that follows its source has heard that it is; one that lost it early has not.
             receiver.mount(merged)?;
         }

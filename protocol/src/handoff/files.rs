@@ -1,0 +1,32 @@
+//! The attributes of a move of files: a handoff that carries no process.
+//!
+//! Its steps are those of any handoff. The freeze stops the container and collects the last changes of its files. The restore verifies
+//! and syncs them, and precedes the `Receipt`. The resume starts the container, or releases it as a stopped one.
+
+use serde::{Deserialize, Serialize};
+
+use crate::attributes::Tag;
+
+/// Marks the offer of a container that moves as files: it is stopped, stateless, or to be restarted.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct FileMove {
+    /// No member of its group runs, and none is started at the target.
+    pub is_stopped: bool,
+    /// Its owner accepts the loss of its memory and, on another architecture, of its writable layer.
+    pub may_restart: bool,
+}
+
+impl Tag for FileMove {
+    const TAG: u16 = 64;
+    const CRITICAL: bool = true;
+}
+
+/// Marks a container that a drain restarts at another site if it cannot move with its memory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestartOnDrain;
+
+impl Tag for RestartOnDrain {
+    const TAG: u16 = 65;
+    const CRITICAL: bool = false;
+}

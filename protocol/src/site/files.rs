@@ -1,0 +1,119 @@
+//! Decides which offers are [moves of files](crate::handoff::files), and how their bidders see the container.
+
+use super::Site;
+use crate::capacity::Platform;
+use crate::container::{Kind, Mode, Profile};
+use crate::handoff::Open;
+use crate::handoff::files::{FileMove, RestartOnDrain};
+use crate::id::{ContainerId, SiteId};
+use crate::record::bid::Reason;
+use crate::record::offer::{Offer, OfferReason};
+use crate::units::{Bytes, Epoch, Millis};
+use crate::version::FILE_RULES;
+
+impl Site {
+    pub(super) const fn moves_files(&self) -> bool {
+        self.versions.ledger.rules >= FILE_RULES
+    }
+
+    pub(super) fn note_stopped(&mut self, container: ContainerId, epoch: Option<Epoch>) {
+        match epoch {
+            Some(epoch) => self.placement.stopped.insert(container, epoch),
+            None => self.placement.stopped.remove(&container),
+        };
+    }
+
+    fn is_member_stopped(&self, member: &ContainerId) -> bool {
+        self.placement.stopped.get(member).is_some_and(|epoch| self.epoch_of(member) == Some(*epoch))
+    }
+
+    /// Whether a local container and all its followers are stopped, and the rules let them move so.
+    pub(super) fn moves_stopped(&self, leader: &ContainerId) -> bool {
+        self.moves_files() && self.group_members(leader).all(|member| self.is_member_stopped(&member))
+    }
+
+    /// Whether a member of a group allows a drain to restart it, and so does each that runs.
+    fn restarts_on_drain(&self, leader: &ContainerId) -> bool {
+        let allows = |member: ContainerId| self.container_attributes(&member).has::<RestartOnDrain>();
+        self.group_members(leader).any(allows)
+            && self.group_members(leader).all(|member| allows(member) || self.is_member_stopped(&member))
+    }
+
+    /// Notes that a drain's offer has failed. Returns whether an offer with a restart follows at once. The two kinds alternate, so
+    /// that a container keeps its memory if a fitting site turns up.
+    pub(super) fn falls_back_to_restart(&mut self, leader: ContainerId) -> bool {
+        if !(self.moves_files() && self.owns(&leader) && self.is_stateful(&leader) && self.is_movable(&leader)) {
+            return false;
+        }
+        let may_follow = self.draining && self.restarts_on_drain(&leader);
+        let stay = self.placement.stays.entry(leader).or_default();
+        stay.is_restart_due = may_follow && !stay.is_restart_due;
+        stay.is_restart_due
+    }
+
+    /// The attribute for an offer of a local container; none if its processes move.
+    pub(super) fn file_move(&self, leader: &ContainerId, why: &OfferReason) -> Option<FileMove> {
+        let stay = self.placement.stays.get(leader).copied().unwrap_or_default();
+        let may_restart = match why {
+            OfferReason::Manual { .. } => stay.is_restart_requested,
+            OfferReason::Drain => (stay.is_restart_due || !self.is_movable(leader)) && self.restarts_on_drain(leader),
+            _ => false,
+        };
+        let is_stopped = self.moves_stopped(leader);
+        (self.moves_files() && (is_stopped || may_restart || !self.is_stateful(leader)))
+            .then_some(FileMove { is_stopped, may_restart })
+    }
+
+    /// Whether a local container is to leave as files, for which this machine needs no CRIU.
+    pub(super) fn leaves_as_files(&self, leader: &ContainerId) -> bool {
+        self.file_move(leader, &OfferReason::Manual { prefer: None }).is_some()
+            || self.draining && self.file_move(leader, &OfferReason::Drain).is_some()
+    }
+
+    /// A draft with the needs of what it carries; none if that is processes, and this machine cannot dump them.
+    pub(super) fn as_carried(&self, offer: Offer) -> Option<Offer> {
+        match self.file_move(&offer.container, &offer.why) {
+            Some(_) => Some(Offer { size: Bytes(0), needs: offer.needs.for_files(), ..offer }),
+            None => self.is_movable(&offer.container).then_some(offer),
+        }
+    }
+
+    pub(super) fn offered_files(&self, open: &Open) -> Option<FileMove> {
+        self.offer_attributes(&open.id).get().filter(|_| self.moves_files())
+    }
+
+    /// The profile by which a bidder judges an offer. No downtime limit holds for a stopped container, or a permitted restart.
+    pub(super) fn offered_profile(&self, open: &Open) -> Option<Profile> {
+        let profile = self.profile(&open.body.container)?;
+        let Some(FileMove { is_stopped, may_restart }) = self.offered_files(open) else { return Some(profile) };
+        let max_downtime_ms = if is_stopped || may_restart { Millis(0) } else { profile.max_downtime_ms };
+        Some(Profile { kind: Kind::Stateless, mode: Mode::Restart, max_downtime_ms, ..profile })
+    }
+
+    /// The profile for the target's state machine. Files are complete before the `Receipt`, as memory is in `stop-and-copy`.
+    pub(super) fn target_profile(&self, open: &Open) -> Option<Profile> {
+        let profile = self.profile(&open.body.container)?;
+        Some(Profile { mode: self.offered_files(open).map_or(profile.mode, |_| Mode::StopAndCopy), ..profile })
+    }
+
+    /// The architecture of this site, or of a peer by its last gossip.
+    #[must_use]
+    pub fn architecture_of(&self, site: &SiteId) -> Option<&str> {
+        let platform =
+            if *site == self.config.me { &self.config.platform } else { &self.peers.get(site)?.capacity.platform };
+        Some(platform.architecture.as_str())
+    }
+
+    /// Whether each member of a container's group has an image for a platform.
+    pub(super) fn has_variants(&self, leader: &ContainerId, platform: &Platform) -> bool {
+        self.group_members(leader).all(|member| self.variant(&member, platform).is_some())
+    }
+
+    /// Refuses a stateful container from another architecture, unless it may lose its writable layer.
+    pub(super) fn check_layer_fits(&self, open: &Open) -> Result<(), Reason> {
+        let fits = open.body.needs.architecture == self.config.platform.architecture
+            || !self.is_stateful(&open.body.container)
+            || self.offered_files(open).is_some_and(|files| files.may_restart);
+        if fits { Ok(()) } else { Err(Reason::Architecture) }
+    }
+}

@@ -1,0 +1,65 @@
+//! Offers of containers that move as files.
+
+use super::*;
+use crate::handoff::files::{FileMove, RestartOnDrain};
+use crate::record::amendment::MeshChange;
+use crate::version::FILE_RULES;
+
+const DRAIN: Input = Input::Operator(OperatorCommand::Drain(true));
+const RESTARTED: Option<FileMove> = Some(FileMove { is_stopped: false, may_restart: true });
+
+fn owner(rules: u16) -> Bench {
+    let mut bench = Bench::owning(3, &[1]);
+    bench.sees(Event::Amended { change: MeshChange::Upgrade { rules } });
+    bench
+}
+
+/// The offer among some effects, with its attribute.
+fn made(effects: &[Effect]) -> Option<(Offer, Option<FileMove>)> {
+    effects.iter().find_map(|effect| {
+        let Effect::Append(message) = effect else { return None };
+        let Message::Offer(offer) = message.untagged() else { return None };
+        Some((offer.clone(), message.attributes().get()))
+    })
+}
+
+#[test]
+fn a_drain_offers_a_stopped_container_if_the_rules_allow_it_and_the_observation_is_current() {
+    let stopped = Some(FileMove { is_stopped: true, may_restart: false });
+    for (rules, epoch, expected) in [(FILE_RULES, 1, Some(stopped)), (FILE_RULES, 0, None), (3, 1, None)] {
+        let mut bench = owner(rules);
+        bench.site.set_load(Load::default());
+        bench.on(Input::Observed(Observation::Stopped(id(1), Some(Epoch(epoch)))));
+        assert_eq!(made(&bench.on(DRAIN)).map(|(_, files)| files), expected);
+    }
+}
+
+#[test]
+fn a_requested_restart_holds_for_one_offer_and_needs_no_criu() {
+    let mut bench = owner(FILE_RULES);
+    bench.site.config.platform.criu = 0;
+    let restart = Input::Operator(OperatorCommand::Restart { container: id(1), prefer: None, is_only: false });
+    let (offer, files) = made(&bench.on(restart.clone())).unwrap();
+    assert!(files == RESTARTED && offer.needs.is_for_files());
+    bench.keeps(7, &offer, EndReason::NoBids);
+    assert_eq!(made(&bench.on(Input::Operator(OperatorCommand::Migrate { container: id(1), prefer: None }))), None);
+    assert_eq!(made(&owner(3).on(restart)), None);
+}
+
+#[test]
+fn a_drain_restarts_only_a_container_that_allows_it_and_only_after_a_live_move_has_failed() {
+    let allowing = Attributes::default().with(&RestartOnDrain);
+    for (attributes, expected) in [(allowing, &[None, RESTARTED][..]), (Attributes::default(), &[None])] {
+        let mut bench = owner(FILE_RULES);
+        bench.sees(Event::ContainerTagged { container: id(1), attributes });
+        let mut effects = bench.on(DRAIN);
+        for (n, expected) in (7..).zip(expected) {
+            let (offer, files) = made(&effects).unwrap();
+            assert_eq!(files, *expected);
+            bench.keeps(n, &offer, EndReason::NoBids);
+            effects = bench.on(Input::Tick);
+        }
+        assert_eq!(made(&effects), None, "it backs off");
+        assert_eq!(made(&bench.later(30_001).on(Input::Tick)).unwrap().1, None);
+    }
+}
