@@ -32,7 +32,7 @@ use crate::storage::layout::REMOVALS;
 use crate::storage::markers::Markers;
 pub(super) use deploy::Origin;
 use endings::Endings;
-pub use migrate::Destination;
+pub use migrate::{Destination, Loss};
 use observe::Observations;
 use reconcile::Unsettled;
 use supervisor::Supervisor;
