@@ -190,6 +190,33 @@ fn a_mesh_of_older_rules_refuses_moves_of_files_without_an_auction() -> Result<(
 }
 
 #[test]
+fn protected_containers_move_as_files_and_their_standbys_have_their_volumes() -> Result<()> {
+    let sites = Sites::of(Mesh::joined_in_lab(&[], &[(); 3].map(|()| Settings::for_tests()))?)?;
+    let mesh = &sites.0;
+    mesh.has_validators(3)?;
+    sites.says("run web --stateless --on-site-loss restart; run db --on-site-loss resume", "")?;
+    sites.says("run idle --on-site-loss restart; godwit stop idle", "")?;
+    for arguments in ["web", "db --restart", "idle"] {
+        sites.moves(&format!("{arguments} --to s2"))?;
+    }
+    for name in ["web", "db"] {
+        sites.shows(&format!("at {name} 'cat /d/runs'"), "up down up")?;
+        mesh.fresh_standby(mesh.node(1), name)?;
+    }
+    sites.shows("shown idle", "s2 stopped 3")?;
+    mesh.node(2).power_off()?;
+    mesh.until("all are taken over", LONG, |mesh| {
+        for name in ["web", "db", "idle"] {
+            ensure!(mesh.node(1).container(name)?.owner_name != "s2", "{name} is not");
+        }
+        Ok(())
+    })?;
+    sites.shows("at web 'cat /d/runs'", "up down up up")?;
+    sites.shows("at db 'cat /d/runs'; echo end", "up down up end")?;
+    sites.shows("shown idle", "stopped")
+}
+
+#[test]
 fn a_restarted_container_survives_the_death_of_either_side_at_any_step() -> Result<()> {
     survives(true, &STEPS[2..], kill)
 }

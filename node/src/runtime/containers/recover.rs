@@ -125,6 +125,7 @@ impl<E: Engine> Containers<E> {
     async fn prepare_volumes(&self, saved: Arc<Unpacked>) -> Result<(), ErrorKind> {
         let volumes = self.expect_carried(saved.spec.deploy.container).await?.volumes;
         match saved.spec.deploy.kind {
+            Kind::Stateless if saved.has_files() => on_thread(move || saved.lay_out_volumes(&volumes)).await,
             Kind::Stateful if has_volumes_first(&saved.spec.deploy) => {
                 on_thread(move || saved.lay_out_volumes(&volumes)).await
             }

@@ -23,6 +23,7 @@ use super::checkpoint_dir::{self, IMAGES};
 use super::fence::Fences;
 use super::freeze::{check_space, dump_of, still_left_out};
 use super::group::all;
+use super::kept_volumes::kept_name;
 use super::{Config, Containers, config_files};
 use crate::clock::now;
 use crate::error::chain;
@@ -174,10 +175,15 @@ impl<E: Engine> SaveJob<E> {
         saver.sender.begin().map_err(ErrorKind::Pack)?;
         self.members.iter().try_for_each(|one| self.describe(one, saver.stopped.contains(&one.container)))?;
         let (taken, frozen, memory) = match self.members[0].spec.deploy.kind {
+            Kind::Stateless if self.has_lasting_volume() => self.capture(saver, false)?,
             Kind::Stateless => (now(), Duration::ZERO, Vec::new()),
             Kind::Stateful => self.capture(saver, with_memory)?,
         };
         Ok(Saved { root: self.assemble(saver, &memory).map_err(ErrorKind::Pack)?, taken, frozen })
+    }
+
+    fn has_lasting_volume(&self) -> bool {
+        self.members.iter().any(|one| one.found.volumes.iter().any(|(at, _)| kept_name(&one.spec.deploy, at).is_some()))
     }
 
     fn running(&self) -> Vec<(&SavedMember, Init)> {

@@ -328,6 +328,11 @@ impl Unpacked {
         self.write_trees(roots, &self.trees, merged)
     }
 
+    /// Whether it has a layer and volumes. That of a stateless container has them only for the sake of a lasting volume.
+    pub(in crate::runtime) fn has_files(&self) -> bool {
+        !self.trees.is_empty()
+    }
+
     /// As [`Self::lay_out`], for volumes by their mount points, whichever member's node has them.
     pub(in crate::runtime) fn lay_out_volumes(&self, volumes: &[(String, PathBuf)]) -> Result<(), ErrorKind> {
         volumes.iter().try_for_each(|(at, path)| {

@@ -1,6 +1,6 @@
 // The buttons in the header of a container's page.
 
-import { Button, NativeSelect } from "@mantine/core";
+import { Button, Checkbox, NativeSelect } from "@mantine/core";
 import { ArrowRightLeft } from "lucide-react";
 import { Link, useLocation } from "wouter";
 import { bodyOf, http } from "../../api/client";
@@ -17,6 +17,7 @@ export function Controls({ container }: { container: View }) {
   const { name, state } = container;
   const path = pathOf(container.container);
   const isDown = state === "stopped" || state === "failed";
+  const mayMove = state === "running" || (state === "stopped" && container.moves_as_files);
   const restart = async () => {
     await http.POST("/v1/containers/{container}/restart", path);
     toast(`Restarted ${name}`);
@@ -28,7 +29,7 @@ export function Controls({ container }: { container: View }) {
   };
   return (
     <>
-      {state === "running" && !container.updating && <Migrate container={container} />}
+      {mayMove && !container.updating && <Migrate container={container} />}
       {may.revise && (
         <Button variant="default" component={Link} href={`/containers/${container.container}/edit`}>
           Edit
@@ -68,7 +69,8 @@ function Migrate({ container }: { container: View }) {
     .filter((site) => site.site !== container.owner && site.role !== "observer" && site.state !== "away")
     .map((site) => ({ value: site.site, label: site.state === "red" ? `${site.name} (red)` : site.name }));
   const migrate = async (fields: Fields) => {
-    const request = { ...pathOf(container.container), body: { prefer: fields.optional("prefer") } };
+    const params = { ...pathOf(container.container).params, query: { restart: fields.raw("restart") !== "" } };
+    const request = { params, body: { prefer: fields.optional("prefer") } };
     const { offer } = await bodyOf(http.POST("/v1/containers/{container}/migrate", request));
     navigate(`/handoffs/${offer}`);
   };
@@ -89,6 +91,9 @@ function Migrate({ container }: { container: View }) {
         data={[{ value: "", label: "The best bidder" }, ...targets]}
         data-autofocus
       />
+      {container.moves_as_files && container.kind === "stateful" && (
+        <Checkbox name="restart" label="Move it without its memory; another architecture gets only its volumes" />
+      )}
     </DialogButton>
   );
 }
