@@ -133,6 +133,13 @@ prepare_compose() {
       docker-compose=5.5.1 >/dev/null
 }
 
+# The S3 server of the tests of backups.
+prepare_s3() {
+  [[ -x $target/seaweedfs/bin/weed ]] ||
+    micromamba create --yes --quiet --prefix "$(realpath -m "$target/seaweedfs")" --override-channels --channel conda-forge \
+      seaweedfs=4.18 >/dev/null
+}
+
 has_kubernetes() { [[ -n ${GODWIT_LAB_KUBERNETES:-} ]] || command -v micromamba >/dev/null; }
 
 # Downloads what `lab up --kubernetes` would, into a lab that has no sites.
@@ -230,7 +237,7 @@ part() {
   step "part $1"
   case $1 in
     slow) build; other_tests "not $LAB" ;;
-    lab) build; prepare_lab; prepare_applications; prepare_services; build_earlier_releases; other_tests "$LAB and not ($FAULTS or $KUBERNETES)" ;;
+    lab) build; prepare_lab; prepare_applications; prepare_services; prepare_s3; build_earlier_releases; other_tests "$LAB and not ($FAULTS or $KUBERNETES)" ;;
     faults) build; prepare_lab; other_tests "$LAB and $FAULTS" ;;
     kubernetes) build; prepare_lab; prepare_kubernetes; other_tests "$LAB and $KUBERNETES" ;;
     zdtm) build; tests/zdtm.sh handoffs; tests/zdtm.sh plain ;;

@@ -10,6 +10,8 @@ die() { say "setup: $*"; exit 1; }
 # fdatasync and send. jq: the scripts' reading of JSON. iputils-ping: the lab's test of vehicles. python3-venv: the
 # lints and the image of the Python example. socat: the demo's dashboard on loopback. musl-tools: the test of names with musl.
 packages=(build-essential clang libclang-dev debootstrap debian-archive-keyring iproute2 iptables nftables procps curl jq strace shellcheck ca-certificates e2fsprogs openssh-client iputils-ping python3-venv socat musl-tools)
+# Reads the backups that sites have written.
+packages+=(restic)
 # For deploy/criu/build.sh.
 packages+=(pkgconf protobuf-c-compiler protobuf-compiler libprotobuf-dev libprotobuf-c-dev libbsd-dev libcap-dev libnet1-dev
   libnftables-dev libnl-3-dev libselinux1-dev uuid-dev xz-utils)

@@ -117,6 +117,14 @@ groups:
         annotations:
           summary: "A container at {{ $labels.instance }} is down or unhealthy: {{ $labels.kind }}"
           description: "`godwit health` there names the container, the cause and the remedy. `godwit stop` ends this alert for one that is to stay down."
+      - alert: GodwitBackupFailing
+        expr: godwit_backup_failing > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The backup of a container at {{ $labels.instance }} has failed or is overdue"
+          description: "`godwit health` there names the container, the cause and the remedy."
       - alert: GodwitProposalWaiting
         expr: max by (job) (godwit_proposals_pending) > 0
         for: 30m

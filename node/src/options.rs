@@ -1,5 +1,6 @@
 //! The options of `docker run` that travel with a container, and the rules that both the API and the runtime enforce for them.
 
+mod backup;
 mod host;
 mod network;
 mod pod_claims;
@@ -20,6 +21,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::volume::is_volume;
+pub use backup::BackupSchedule;
 pub(crate) use host::{DeviceRule, PROPAGATIONS};
 pub use host::{HostAccess, HostBind, HostDevice, HostNamespace, SecurityLayer};
 pub(crate) use network::{ALL_SITES, ENTRY_SITES_MAX, HOST_GATEWAY, port_key};
@@ -442,6 +444,7 @@ impl RunOptions {
             "the size of /dev/shm is out of range".to_owned()
         })?;
         self.pod_member.iter().try_for_each(|member| member.check(self))?;
+        self.host.backup.iter().try_for_each(BackupSchedule::check)?;
         self.check_surroundings()?;
         self.check_mounts(volumes)
     }

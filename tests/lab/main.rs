@@ -52,6 +52,7 @@ mod runtime;
 mod services;
 mod shared;
 mod stock;
+mod stores;
 mod takeovers;
 mod updates;
 mod upgrade;

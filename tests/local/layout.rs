@@ -62,7 +62,7 @@ const DAEMON: Layers = &[
     &["commands"],
     &["reads", "load"],
     &["services", "membership", "kubernetes", "entry"],
-    &["lifecycle"],
+    &["lifecycle", "backups"],
     &["failover"],
     &["snapshot"],
     &["access", "failures", "power", "warm"],

@@ -5,7 +5,7 @@
 # shellcheck source=deploy/lib/debian.sh
 . "$(dirname -- "${BASH_SOURCE[0]}")/../../lib/debian.sh"
 
-BASE_RECIPE=4 # raise when the recipe changes: an older cache is then rebuilt
+BASE_RECIPE=5 # raise when the recipe changes: an older cache is then rebuilt
 BASE_ROOT=$LAB_DIR/base/$BASE_RECIPE
 BASE_NEWEST=$BASE_ROOT-newest
 BASE_PACKAGES=ca-certificates,curl,iproute2,iptables,iputils-ping,jq,nftables,openssh-client,openssh-server,procps,strace
@@ -55,7 +55,7 @@ base_build() {
   rm -rf --one-file-system "$root"
   debian_root "$root" "$log" "$BASE_PACKAGES"
   base_sources "$root"
-  base_install "$root" "$log" criu runc conmon docker.io docker-cli
+  base_install "$root" "$log" criu runc conmon docker.io docker-cli restic
   local criu
   criu=$(chroot "$root" criu --version | awk '/^Version:/ { print $2 }')
   printf '%s\n%s\n' "$CRIU_AT_LEAST" "$criu" | sort -CV || die "the mirror gave CRIU ${criu:-(none)}; $CRIU_AT_LEAST or newer is needed"

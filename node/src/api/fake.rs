@@ -74,7 +74,7 @@ pub fn status() -> StatusView {
 pub fn health() -> HealthView {
     let problem =
         Problem { problem: "the clock is not disciplined".to_owned(), remedy: Some("start chrony".to_owned()) };
-    HealthView { healthy: false, problems: vec![problem], notes: Vec::new(), validators: None }
+    HealthView { healthy: false, problems: vec![problem], notes: Vec::new(), validators: None, backups: Vec::new() }
 }
 
 fn client() -> ClientView {
@@ -196,6 +196,7 @@ pub fn containers() -> Vec<ContainerView> {
         restarts: 0,
         confinement: None,
         protection: None,
+        backup: None,
         takeover: None,
         ending: None,
         stop_reason: None,

@@ -30,6 +30,7 @@ use super::operation::{ImageAction, ImageSites, Operation, Target, unexpected};
 use super::pending::Pending;
 use super::query::{Audience, Upload};
 use super::request::Notice;
+use super::tenancy::Tenancy;
 use super::view::*;
 
 /// The handle through which routes send requests to the site, and subscribe to its notices.
@@ -39,12 +40,18 @@ pub struct SiteHandle {
     pub(crate) containers: Arc<dyn ContainerApi>,
     pub(crate) volumes: Arc<dyn VolumeApi>,
     pub(crate) images: Arc<dyn ImageApi>,
+    pub(crate) backups: Arc<dyn BackupApi>,
     pub(crate) clients: Arc<dyn ClientApi>,
     pub(crate) mesh: Arc<dyn MeshApi>,
     pub(crate) membership: Arc<dyn MembershipApi>,
     pub(crate) services: Arc<dyn ServiceApi>,
     pub(crate) notices: broadcast::Sender<Notice>,
 }
+
+/// The handle of a site that knows no stores of backups.
+struct NoBackups;
+
+impl BackupApi for NoBackups {}
 
 impl SiteHandle {
     /// The handles of a site that implements all of them in one type.
@@ -58,6 +65,7 @@ impl SiteHandle {
             containers: site.clone(),
             volumes: site.clone(),
             images: site.clone(),
+            backups: Arc::new(NoBackups),
             clients: site.clone(),
             mesh: site.clone(),
             membership: site.clone(),
@@ -200,6 +208,17 @@ handles! {
         fn remove(&self, caller: Caller, name: String) -> Pending<()>;
         /// Lists or removes the images that sites store.
         fn stored(&self, sites: ImageSites, action: ImageAction) -> Pending<StoredImageList>;
+    }
+
+    /// The operator's stores, and the backups in them.
+    trait BackupApi {
+        fn stores(&self) -> Pending<Vec<BackupStoreView>>;
+        fn add_store(&self, store: BackupStore) -> Pending<BackupStoreView>;
+        fn remove_store(&self, name: String) -> Pending<()>;
+        fn list(&self, store: Option<String>) -> Pending<BackupList>;
+        fn create(&self, container: ContainerId, request: CreateBackup) -> Pending<CreatedBackup>;
+        fn restore(&self, request: RestoreBackup, tenancy: Tenancy) -> Pending<RestoredBackup>;
+        fn remove(&self, backup: String, store: Option<String>) -> Pending<()>;
     }
 
     /// The enrolment of clients.

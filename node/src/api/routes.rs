@@ -20,6 +20,7 @@ mod records;
 mod recovery;
 mod remote;
 mod revisions;
+mod stored_backups;
 mod stored_images;
 mod terminal;
 mod users;
@@ -135,6 +136,7 @@ fn described() -> OpenApiRouter<Api> {
         .merge(files::described())
         .merge(images::described())
         .merge(stored_images::described())
+        .merge(stored_backups::described())
         .merge(remote::described())
         .merge(revisions::described())
         .merge(terminal::described())

@@ -2,6 +2,7 @@
 
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
+use godwit_protocol::ContainerId;
 use godwit_protocol::bounded::Text;
 
 use super::SiteHandle;
@@ -58,6 +59,17 @@ impl Tenancy {
         }
         let grows = deploy.cpu_m > present.cpu_m || deploy.memory_bytes > present.memory_bytes;
         if grows { self.claim(deploy, |other| other.container != *container).await } else { Ok(None) }
+    }
+
+    /// As [`Self::admit`], for a container from a backup. It brings its image, and has only the clients of one that it replaces.
+    pub(crate) async fn admit_restored(
+        &self,
+        deploy: &mut Deploy,
+        replaced: &[ContainerId],
+    ) -> Result<Option<Claim>, ApiProblem> {
+        deploy.clients = Default::default();
+        self.confine_fields(deploy).await?;
+        self.claim(deploy, |other| !replaced.contains(&other.container)).await
     }
 
     /// Checks a deployment's fields, and gives it the caller's tenant and that tenant's image.

@@ -2,7 +2,9 @@
 
 use clap::Subcommand;
 
-use super::commands::{apply, backup, check, containers, cp, down, image, load, stats, update, volumes};
+use super::commands::{
+    apply, backup, check, containers, cp, down, image, load, stats, stored_backups, update, volumes,
+};
 use crate::client::ApiClient;
 use crate::terminal::error::CliError;
 use crate::terminal::output::Out;
@@ -42,6 +44,9 @@ pub enum ManageCommand {
     /// List, export, import and delete named volumes
     #[command(subcommand)]
     Volume(volumes::VolumeCommand),
+    /// Back containers up to a directory, SFTP or S3, and restore them
+    #[command(subcommand)]
+    Backup(stored_backups::BackupCommand),
     /// Save a running container with its memory and files in an encrypted file
     Checkpoint(backup::CheckpointArgs),
     /// Bring a container back from a file of `checkpoint`, with a new id and address
@@ -66,6 +71,7 @@ pub async fn run(api: &ApiClient, command: ManageCommand, out: Out) -> Result<()
         ManageCommand::Rmi(args) => load::rmi(api, &args, out).await,
         ManageCommand::Image(command) => image::run(api, command, out).await,
         ManageCommand::Volume(command) => volumes::run(api, command, out).await,
+        ManageCommand::Backup(command) => stored_backups::run(api, command, out).await,
         ManageCommand::Checkpoint(args) => backup::checkpoint(api, &args, out).await,
         ManageCommand::Restore(args) => backup::restore(api, &args, out).await,
     }

@@ -212,12 +212,12 @@ fn completions_know_the_commands() {
 fn tables_are_aligned_and_readable() {
     console::set_colors_enabled(false);
     let expected = "\
-NAME   CONTAINER     IMAGE    SITE   STATE    MODE    ADDRESS     IPV6                 CPU             MEMORY  GPU  MAX DELAY  MOVES  EXIT  TENANT  HEALTH  RESTARTS  STANDBY  CONSTRAINTS  PORTS
-cam    313131313131  cam:1    porto  running  hybrid  10.77.0.49  fd67::a4d:31  0.25 / 0.5  100 MiB / 256 MiB    0     100 ms      2     -  -       -              0  -        -            -
-cam2   414141414141  cam2:1   faro   moving   hybrid  10.77.0.65  fd67::a4d:41         0.5            256 MiB    0     100 ms      2     -  -       -              0  -        -            -
-redis  323232323232  redis:1  porto  running  hybrid  10.77.0.50  fd67::a4d:32  0.25 / 0.5  100 MiB / 256 MiB    0     100 ms      2     -  -       -              0  -        -            -
+NAME   CONTAINER     IMAGE    SITE   STATE    MODE    ADDRESS     IPV6                 CPU             MEMORY  GPU  MAX DELAY  MOVES  EXIT  TENANT  HEALTH  RESTARTS  STANDBY  CONSTRAINTS  PORTS  BACKUP
+cam    313131313131  cam:1    porto  running  hybrid  10.77.0.49  fd67::a4d:31  0.25 / 0.5  100 MiB / 256 MiB    0     100 ms      2     -  -       -              0  -        -            -      -
+cam2   414141414141  cam2:1   faro   moving   hybrid  10.77.0.65  fd67::a4d:41         0.5            256 MiB    0     100 ms      2     -  -       -              0  -        -            -      -
+redis  323232323232  redis:1  porto  running  hybrid  10.77.0.50  fd67::a4d:32  0.25 / 0.5  100 MiB / 256 MiB    0     100 ms      2     -  -       -              0  -        -            -      -
 ";
-    assert_eq!(containers::containers_table(&fake::containers(), Layout::Piped), expected);
+    assert_eq!(containers::containers_table(&fake::containers(), Layout::Piped, godwit_protocol::Time(0)), expected);
 
     let expected = "\
 NAME   SITE          ROLE       STATE  ADDRESS    NETWORK  ROUTE       CPU         MEMORY   MEM %  GPU  CONTAINERS    HEARD  VERSION  RULES  CGROUP  PAGES  CRIU   CLASS  RTT  OPERATOR  LABELS  PATCHES
@@ -363,12 +363,14 @@ async fn only_drain_with_wait_fails_while_containers_remain() {
 #[test]
 fn ps_and_sites_fit_a_terminal_with_names_of_any_length() {
     let (mut all, mut sites) = (fake::containers(), fake::sites());
-    let usual = containers::containers_table(&all, Layout::Narrow);
+    let usual = containers::containers_table(&all, Layout::Narrow, godwit_protocol::Time(0));
     assert!(usual.contains("redis:1") && usual.contains("256 MiB") && !usual.contains("STANDBY"), "{usual}");
     for name in (1..=64).flat_map(|length| ["n".repeat(length), "東".repeat(length)]) {
         (all[0].name, all[0].owner_name, all[0].image) = (name.clone(), name.clone(), name.repeat(3));
         (all[0].tenant, sites[0].name, sites[0].relay) = (Some(name.clone()), name.clone(), Some(name.clone()));
-        let both = |layout| containers::containers_table(&all, layout) + &status::sites_table(&sites, layout);
+        let both = |layout| {
+            containers::containers_table(&all, layout, godwit_protocol::Time(0)) + &status::sites_table(&sites, layout)
+        };
         let narrow = both(Layout::Narrow);
         assert!(narrow.lines().all(|line| console::measure_text_width(line) <= 100), "{narrow}");
         assert!(["313131313131", "10.77.0.49", "192.0.2.7"].iter().all(|whole| narrow.contains(whole)), "{narrow}");
@@ -383,9 +385,9 @@ fn a_crash_loop_differs_from_a_stop_except_in_a_pipe() {
         [(3, 5, "crashed (3)"), (137, 5, "exited (137)"), (137, 0, "stopped"), (0, 0, "stopped")]
     {
         (all[0].state, all[0].exit_code, all[0].restarts) = (ContainerState::Stopped, Some(code), restarts);
-        let text = containers::containers_table(&all, Layout::Narrow);
+        let text = containers::containers_table(&all, Layout::Narrow, godwit_protocol::Time(0));
         assert!(text.contains(state) && text.contains("RESTARTS") == (restarts > 0), "{text}");
-        assert!(containers::containers_table(&all, Layout::Piped).contains("stopped"));
+        assert!(containers::containers_table(&all, Layout::Piped, godwit_protocol::Time(0)).contains("stopped"));
     }
 }
 

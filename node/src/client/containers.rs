@@ -89,7 +89,18 @@ pub async fn revise(
 ) -> Result<Revised, CliError> {
     let container: ContainerView = api.get(&["v1", "containers", name], &[]).await?;
     let (id, bar) = (container.container.to_string(), out.progress(&format!("update {}", container.name)));
-    let (mut notices, path) = (api.notices().await?, ["v1", "containers", &id, route]);
+    post_with_progress(api, &["v1", "containers", &id, route], request, &id, &bar).await
+}
+
+/// Posts a request, and shows the progress that the site reports under `id` until the answer comes.
+pub async fn post_with_progress<T: serde::de::DeserializeOwned>(
+    api: &ApiClient,
+    path: &[&str],
+    request: &(impl Serialize + Sync),
+    id: &str,
+    bar: &indicatif::ProgressBar,
+) -> Result<T, CliError> {
+    let mut notices = api.notices().await?;
     let show_progress = async {
         while let Some(Ok(notice)) = notices.next().await {
             if let Notice::Progress { subject, task, done, total } = notice
@@ -98,13 +109,13 @@ pub async fn revise(
                 if total == 0 {
                     bar.set_style(indicatif::ProgressStyle::default_spinner());
                 }
-                measure_bytes(&bar, &task, done, total);
+                measure_bytes(bar, &task, done, total);
             }
         }
         std::future::pending().await
     };
     let answer = tokio::select! {
-        answer = api.post(&path, request) => answer,
+        answer = api.post(path, request) => answer,
         never = show_progress => never,
     };
     bar.finish_and_clear();

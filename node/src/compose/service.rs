@@ -12,6 +12,7 @@ use super::keys::Keys;
 use super::mounts::Declared;
 use super::{groups, host, placement, ports, resources};
 use crate::api::view::{Deploy, MAX_PORTS, Port};
+use crate::deployment::backup::{ScheduleArgs, interval};
 use crate::deployment::mode::MoveMode;
 use crate::deployment::mounts::ProjectPaths;
 use crate::deployment::process::set_process;
@@ -189,6 +190,13 @@ impl Service {
         deploy.max_delay_ms = own.parse("max_delay", input::duration).unwrap_or(deploy.max_delay_ms);
         deploy.max_downtime_ms = own.parse("max_downtime", input::duration).unwrap_or_default();
         deploy.max_dependency_ms = own.parse("max_dependency", input::duration).unwrap_or_default();
+        let backup = ScheduleArgs {
+            backup_every: own.parse("backup_every", interval),
+            backup_keep: own.parse("backup_keep", str::parse),
+            backup_store: own.text("backup_store"),
+            backup_memory: own.flag("backup_memory"),
+        };
+        deploy.options.host.backup = backup.schedule().filter(|schedule| own.ok("", schedule.check()).is_some());
         let clients = own.texts("clients");
         self.clients = own.ok("clients", List::new(clients)).unwrap_or_default();
     }

@@ -1,5 +1,7 @@
 //! The daemon's Prometheus metrics: ledger height, offers, containers, misbehaviour and downtime.
 
+mod backups;
+
 use godwit_protocol::site::Load;
 use godwit_protocol::{ContainerId, Event, Millis, SiteId};
 use prometheus_client::encoding::EncodeLabelSet;
@@ -58,6 +60,7 @@ pub struct Metrics {
     pub ledger_reserve_bytes: Gauge,
     guest_disk_bytes: Family<GuestLabels, Gauge>,
     disk_stops: Family<Kind, Counter>,
+    pub(crate) backups: backups::BackupMetrics,
     container_endings: Family<Kind, Counter>,
     containers_failing: Family<Kind, Gauge>,
     /// The size of the pulled, received and cached images.
@@ -127,6 +130,7 @@ impl Metrics {
         registry.register("warm_copies", "Containers of which this site has a warm copy", self.warm_copies.clone());
         registry.register("warm_bytes", "Memory that this site's warm copies take, in bytes", self.warm_bytes.clone());
         self.register_protection(registry);
+        self.backups.register(registry);
         self.register_disk(registry);
         self.register_endings(registry);
         registry.register("cpu_millicores", "This site's CPU, by kind: used or total", self.cpu_m.clone());
@@ -370,12 +374,14 @@ impl Metrics {
     pub fn create_sample_series(&self) {
         self.set_guest_disk("tenant".to_owned(), 0, 0);
         self.count_disk_stop("limit");
+        self.backups.set(&[(ContainerId([0; 16]), Some(Millis(0)), false)]);
         self.count_removed_image("limit", 0);
         // The pattern has no `..`, so that the compiler points here when a metric is added.
         let Self {
             ledger_reserve_bytes: _,
             guest_disk_bytes: _,
             disk_stops: _,
+            backups: _,
             container_endings: _,
             containers_failing: _,
             image_bytes: _,

@@ -5,6 +5,7 @@
 
 mod access;
 mod admission;
+mod backups;
 pub(crate) mod checkpoint_space;
 mod clients;
 mod commands;

@@ -78,7 +78,13 @@ async fn stop_containers(config: &Config) -> anyhow::Result<()> {
 fn routes(hold: Hold) -> Router {
     let health = move || async move {
         let problem = Problem { problem: hold.problem().to_owned(), remedy: Some(hold.remedy().to_owned()) };
-        let health = HealthView { healthy: false, problems: vec![problem], notes: Vec::new(), validators: None };
+        let health = HealthView {
+            healthy: false,
+            problems: vec![problem],
+            notes: Vec::new(),
+            validators: None,
+            backups: Vec::new(),
+        };
         (StatusCode::SERVICE_UNAVAILABLE, Json(health))
     };
     // Commands would repeat a request that is answered as unavailable.

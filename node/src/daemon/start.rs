@@ -26,6 +26,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use super::access::Access;
+use super::backups::Backups;
 use super::commands::{Commands, ExecSessions};
 use super::context::SiteContext;
 use super::disk::{DiskKeeper, DiskParts, open_reserve};
@@ -210,6 +211,7 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
     let commands = Arc::new(Commands {
         context: Arc::clone(&context),
         event_loop: calls.execs(),
+        backups: Backups::start(&context, calls.core(), &remote, &protector, core.states.clone()),
         remote,
         lifecycle: lifecycle.clone(),
         protector,

@@ -2,6 +2,7 @@
 //!
 //! Invariant: knows no site.
 
+pub mod backup;
 pub mod constraints;
 pub mod host_options;
 pub mod limits;

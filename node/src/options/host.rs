@@ -29,6 +29,9 @@ pub struct HostAccess {
     pub namespaces: BTreeSet<HostNamespace>,
     /// The protections that are turned off.
     pub unconfined: BTreeSet<SecurityLayer>,
+    /// The backups that its site takes. They need no privilege, and do not pin it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backup: Option<super::BackupSchedule>,
 }
 
 /// A bind mount of a path of the container's site.
@@ -183,7 +186,7 @@ impl HostAccess {
 
     /// A noun phrase for each access, such as "the device /dev/ttyUSB0".
     pub(crate) fn reasons(&self) -> Vec<String> {
-        let Self { binds, devices, device_rules, privileged, namespaces, unconfined } = self;
+        let Self { binds, devices, device_rules, privileged, namespaces, unconfined, backup: _ } = self;
         (binds.iter().map(|bind| format!("the host path {}", bind.source)))
             .chain(devices.iter().map(|device| format!("the device {}", device.source)))
             .chain(device_rules.iter().map(|rule| format!("the devices `{rule}`")))

@@ -91,7 +91,8 @@ impl Plan<'_> {
     pub(super) fn can_go_last(&self, orphan: &ContainerView) -> bool {
         let Some(found) = self.leaving.iter().find(|one| one.view.container == orphan.container) else { return false };
         let options = &found.spec.options;
-        let is_apart = options.group.is_none() && options.network.address.is_none() && options.host.is_empty();
+        let is_apart =
+            options.group.is_none() && options.network.address.is_none() && options.host.reasons().is_empty();
         is_apart && self.tenant.is_none() && self.steps.iter().all(|step| found.obstructs(&step.wanted).is_none())
     }
 

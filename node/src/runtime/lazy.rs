@@ -220,6 +220,9 @@ impl ProtectionOps for LazyRuntime {
         recover(checkpoint: Arc<Unpacked>, former: Address, with_memory: bool) -> ();
         save_stopped(container: ContainerId, saver: Saver, dir: PathBuf) -> Saved;
         recover_stopped(checkpoint: Arc<Unpacked>) -> ();
+        create_restored(saved: Arc<Unpacked>, unnamed: Vec<(String, PathBuf)>) -> ();
+        resume_restored(members: Vec<(Arc<Unpacked>, Address)>) -> ();
+        copy_aside(container: ContainerId, to: PathBuf) -> ();
         evict(container: ContainerId) -> Option<PathBuf>;
         measure(container: ContainerId) -> Description;
         storage() -> Vec<PathBuf>;

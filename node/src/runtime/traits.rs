@@ -285,6 +285,25 @@ pub trait ProtectionOps: Send + Sync + Debug {
         Box::pin(std::future::ready(Err(Error { operation: "restore", container, cause })))
     }
 
+    /// Creates a stopped container from a backup in a store. It adopts the kept volumes that it names, and these trees become its
+    /// other volumes, by their mount points.
+    #[doc(hidden)]
+    fn create_restored(&self, _saved: Arc<Unpacked>, _unnamed: Vec<(String, PathBuf)>) -> Answer<'_, ()> {
+        no_restore()
+    }
+
+    /// Resumes such containers together, each with the address that it had. After a failure they can still be started.
+    #[doc(hidden)]
+    fn resume_restored(&self, _members: Vec<(Arc<Unpacked>, Address)>) -> Answer<'_, ()> {
+        no_restore()
+    }
+
+    /// Copies the specification of a stopped container, and the files that would not outlive it, into a new directory.
+    #[doc(hidden)]
+    fn copy_aside(&self, _container: ContainerId, _to: PathBuf) -> Answer<'_, ()> {
+        no_restore()
+    }
+
     /// Kills and removes a container that was taken from this site. Returns the directory in which its files are kept.
     fn evict(&self, container: ContainerId) -> Answer<'_, Option<PathBuf>>;
 
@@ -323,6 +342,11 @@ pub trait ProtectionOps: Send + Sync + Debug {
     fn publish_freed_ports(&self) -> Answer<'_, ()> {
         no_standby()
     }
+}
+
+fn no_restore() -> Answer<'static, ()> {
+    let cause = ErrorKind::Unsupported("this runtime cannot restore a backup".into());
+    Box::pin(std::future::ready(Err(Error { operation: "restore", container: None, cause })))
 }
 
 fn no_standby<T: Send + 'static>() -> Answer<'static, T> {

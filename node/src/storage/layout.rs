@@ -88,6 +88,15 @@ pub(crate) const REVISIONS: &str = "revisions";
 /// Markers of the volumes that removed containers have left at other sites.
 pub(crate) const LEFT_VOLUMES: &str = "left-volumes";
 
+/// The operator's stores of backups with their secrets, and the results of backups.
+pub(crate) const BACKUP_BOOK: &str = "backups.json";
+
+/// restic's cache of the stores' indexes.
+pub(crate) const BACKUP_CACHE: &str = "backup-cache";
+
+/// The writable layers and unnamed volumes of the containers that restores have replaced.
+pub(crate) const REPLACED: &str = "replaced";
+
 /// The RocksDB store of users and tenants.
 pub(crate) const USERS: &str = "users";
 

@@ -5,6 +5,7 @@
 import { ApiError } from "../api/error";
 import type { Schemas } from "../api/types";
 import { linesOf, MIB, wordsOf } from "../format";
+import { scheduleDraftOf, scheduleOf } from "./backups";
 import { parsePorts, portKey, portText } from "./ports";
 import { parseVolumes } from "./volumes";
 
@@ -40,6 +41,7 @@ export function draftOf(view: View, spec: Spec) {
     env: spec.env.filter(isOneLine).join("\n"),
     command: spec.command.join("\n"),
     newVolumes: "",
+...scheduleDraftOf(spec.options.host?.backup),
   };
 }
 
@@ -68,7 +70,9 @@ export function updateOf(view: View, spec: Spec, draft: Draft): Schemas["Revise"
   const before = draftOf(view, spec);
   const differs = (input: keyof Draft) => draft[input] !== before[input];
   const { named, unnamed } = parseVolumes(draft.newVolumes);
-  const options = {
+  const [present, backup] = [before, draft].map((texts) => scheduleOf((input) => texts[input]));
+const options = {
+...(JSON.stringify(backup) !== JSON.stringify(present) && { host: { backup } }),
     ...(differs("entrySites") && { network: { entry_sites: wordsOf(draft.entrySites) } }),
     ...(Object.keys(named).length > 0 && { named_volumes: named }),
   };

@@ -10,6 +10,7 @@ import { readEvents, uploadImage, type Step } from "../api/streams";
 import type { Schemas } from "../api/types";
 import { followVolumes } from "../api/volumes";
 import { Form, useIsShown, type Fields } from "../components/actions";
+import { ScheduleInputs } from "../components/backups";
 import { ConstraintInputs, constraintsOf } from "../components/constraints";
 import { Empty } from "../components/feedback";
 import { ArchiveInputs } from "../components/FileDrop";
@@ -20,6 +21,7 @@ import { DeploymentResources, resourcesOf, TenantInput } from "../components/res
 import { StepProgress } from "../components/StepProgress";
 import { toast } from "../components/Toasts";
 import { linesOf, wordsOf } from "../format";
+import { scheduleOf } from "../logic/backups";
 import { parsePorts } from "../logic/ports";
 import { isOwnHost } from "../logic/rights";
 import { parseVolumes } from "../logic/volumes";
@@ -61,7 +63,7 @@ function requestOf(fields: Fields): Omit<Schemas["Deploy"], "image"> {
     max_downtime_ms: fields.number("downtime") ?? 0,
     ports: parsePorts(fields.text("ports")),
     volumes: unnamed,
-    options: { named_volumes: named, network: { entry_sites: wordsOf(fields.text("entry_sites")) } },
+    options: { named_volumes: named, host: { backup: scheduleOf((input) => fields.text(input)) }, network: { entry_sites: wordsOf(fields.text("entry_sites")) } },
     env: linesOf(fields.raw("env")),
     command: linesOf(fields.raw("command")),
   };
@@ -227,6 +229,7 @@ function ContainerInputs() {
       <input type="hidden" name="profile" value={profile?.name ?? ""} />
       <DeploymentResources profile={profile} />
       <ProtectionInputs />
+<ScheduleInputs />
     </div>
   );
 }

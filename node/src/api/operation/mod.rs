@@ -3,6 +3,7 @@
 //! An operation travels between sites as JSON, so the names of its variants and fields are a released format. Those of
 //! [`Scope::Local`] have no JSON form: the user's own site executes them.
 
+mod backup_book;
 pub(crate) mod cursor;
 mod images;
 mod local;
@@ -17,7 +18,11 @@ use serde::{Deserialize, Serialize};
 use super::application::StagedBackup;
 use super::error::{ApiProblem, Kind};
 use super::tenancy::Tenancy;
-use super::view::{ConstraintsView, Deploy, Exec, FileAction, OnSiteLoss, Revise, Rollback};
+use super::view::{
+    ConstraintsView, CreateBackup, Deploy, Exec, FileAction, OnSiteLoss, RestoreBackup, Revise, Rollback,
+};
+pub use backup_book::BackupBook;
+pub(crate) use backup_book::BackupRecord;
 pub use cursor::Cursor;
 pub use images::{ImageAction, ImageSites};
 pub use local::Local;
@@ -150,6 +155,13 @@ pub enum Operation {
         /// As in [`Self::Follow`].
         after: Option<(SiteId, Cursor)>,
     },
+    /// Back the container's group up into a store.
+    CreateBackup(CreateBackup),
+    /// Restore a backup from a store, as a user of this tenant may.
+    RestoreBackup(Option<TenantName>, Box<RestoreBackup>),
+    /// Take over stores and results of backups, and then try to open the store with this name. The addressee checks that both
+    /// sites command for one operator.
+    ShareBackups(BackupBook, Option<String>),
     /// Offer the container to one site alone. It is no field of [`Self::Migrate`], which an earlier release would ignore.
     MigrateTo {
         /// The only target.
@@ -242,6 +254,9 @@ impl Operation {
             Self::RollBack(..) => ("rollback", Scope::Local),
             Self::BackUp { .. } => ("checkpoint", Scope::Local),
             Self::Restore { .. } => ("restore", Scope::Local),
+            Self::CreateBackup(_) => ("backup create", Scope::Container),
+            Self::RestoreBackup(..) => ("backup restore", Scope::Site),
+            Self::ShareBackups(..) => ("share backup stores", Scope::Member),
         }
     }
 }

@@ -94,8 +94,6 @@ async fn restore(
 fn separate(deploy: &mut Deploy, name: Text<63>) {
     let named = deploy.options.separate_volumes(name.as_str()).into_iter().map(|path| Text::clipped(&path));
     deploy.volumes = List::first(deploy.volumes.iter().cloned().chain(named));
-    (deploy.name, deploy.project, deploy.options.volume_prefix) = (Some(name), None, None);
-    (deploy.ports, deploy.aliases) = Default::default();
-    deploy.options.network.entry_sites.clear();
-    (deploy.options.network.port_addresses, deploy.options.network.address) = Default::default();
+    deploy.name = Some(name);
+    deploy.drop_exclusive_parts();
 }

@@ -140,6 +140,9 @@ pub struct ContainerView {
     /// Its protection against the loss of its site; null if it waits for its site.
     #[serde(default)]
     pub protection: Option<super::ProtectionView>,
+    /// Its schedule of backups, and the last one. Only the sites that have its operator's stores know them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup: Option<super::BackupStatus>,
     /// The takeover with which it came to its present site, if it did.
     #[serde(default)]
     pub takeover: Option<super::TakeoverView>,

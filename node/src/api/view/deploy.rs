@@ -136,6 +136,14 @@ pub struct Deploy {
 }
 
 impl Deploy {
+    /// Removes all but the name and the volumes that a copy must not have in common with its original.
+    pub(crate) fn drop_exclusive_parts(&mut self) {
+        (self.project, self.ports, self.aliases) = Default::default();
+        (self.options.volume_prefix, self.options.host.backup) = (None, None);
+        let network = &mut self.options.network;
+        (network.entry_sites, network.port_addresses, network.address) = Default::default();
+    }
+
     /// A stateful container with these limits, and the defaults of all other fields.
     #[must_use]
     pub fn new(image: Text<255>, cpu_m: MilliCpu, memory_bytes: Bytes, max_delay_ms: Millis) -> Self {

@@ -4,6 +4,7 @@
 //! document.
 
 mod application;
+mod backup;
 mod client;
 mod constraints;
 mod container;
@@ -34,6 +35,7 @@ mod user;
 mod vehicle;
 
 pub use application::*;
+pub use backup::*;
 pub use client::*;
 pub use constraints::*;
 pub use container::*;

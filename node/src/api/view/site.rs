@@ -117,6 +117,9 @@ pub struct HealthView {
     /// The validators that are up, and the margin that is left.
     #[serde(default)]
     pub validators: Option<ValidatorsView>,
+    /// The last backup of each of the site's containers that has one.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub backups: Vec<super::BackupAge>,
 }
 
 /// A condition that needs the operator.

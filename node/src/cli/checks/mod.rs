@@ -3,4 +3,5 @@
 pub mod check;
 pub mod engine;
 mod kubernetes;
+mod restic;
 pub mod site;

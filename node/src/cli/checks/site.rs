@@ -50,6 +50,7 @@ pub async fn checks(config: &Config) -> Vec<CheckResult> {
     let held = held(&config.api.socket).await;
     checks.extend(config.net.listen.iter().map(|listen| port(listen, &held)));
     checks.push(clock().await);
+    checks.push(super::restic::check().await);
     if !crate::monitor::platform::own_terms(&config.criu).await.has_patches() {
         checks.push(CheckResult {
             name: "CRIU's patches".to_owned(),

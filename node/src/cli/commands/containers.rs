@@ -4,9 +4,12 @@ use std::collections::BTreeMap;
 
 use clap::Args;
 use futures::StreamExt;
+use godwit_protocol::Time;
 use reqwest::Method;
 
-use crate::api::view::{ContainerView, EndCause, LogItem, MemoryLossView, ProtectionView, Stream, TakeoverView};
+use crate::api::view::{
+    BackupStatus, ContainerView, EndCause, LogItem, MemoryLossView, ProtectionView, Stream, TakeoverView,
+};
 use crate::cli::container_text::{done, state, warn_if_excluded};
 use crate::cli::several::Failures;
 use crate::client::ApiClient;
@@ -31,7 +34,7 @@ pub struct PsArgs {
 /// `godwit ps`.
 pub async fn ps(api: &ApiClient, args: &PsArgs, out: Out) -> Result<(), CliError> {
     let containers: Vec<ContainerView> = api.get(&["v1", "containers"], &[("local", args.local.to_string())]).await?;
-    out.show(&containers, |containers| containers_table(containers, out.layout(args.wide)))?;
+    out.show(&containers, |containers| containers_table(containers, out.layout(args.wide), api.answered_at()))?;
     if !out.json {
         group_lines(&containers).iter().for_each(|summary| out.remark(summary));
     }
@@ -46,6 +49,10 @@ pub async fn ps(api: &ApiClient, args: &PsArgs, out: Out) -> Result<(), CliError
         }
         if let Some(problem) = container.protection.as_ref().and_then(|protection| protection.problem.as_ref()) {
             out.remark(&format!("{}: {}", container.name, problem.replace(char::is_control, " ")));
+        }
+        if let Some(BackupStatus { problem: Some(problem), remedy, .. }) = &container.backup {
+            let remedy = remedy.as_ref().map(|remedy| format!("; {remedy}")).unwrap_or_default();
+            out.remark(&format!("backup of {}: {problem}{remedy}", container.name).replace(char::is_control, " "));
         }
         warn_if_excluded(container, out);
         ports::refusal_lines(&container.name, &container.ports).iter().for_each(|line| out.remark(line));
@@ -99,7 +106,7 @@ fn group_lines(containers: &[ContainerView]) -> Vec<String> {
     groups.iter().map(|((name, _), members)| format!("group {name}: {}", members.join(", "))).collect()
 }
 
-pub(in crate::cli) fn containers_table(containers: &[ContainerView], layout: Layout) -> String {
+pub(in crate::cli) fn containers_table(containers: &[ContainerView], layout: Layout, now: Time) -> String {
     let mut containers: Vec<_> = containers.iter().collect();
     containers.sort_by_key(|one| (&one.name, &one.tenant, one.container));
     let row = |container: &ContainerView| {
@@ -132,6 +139,7 @@ pub(in crate::cli) fn containers_table(containers: &[ContainerView], layout: Lay
             or_dash(container.protection.as_ref().map(standby)),
             or_dash(container.confinement.as_ref().map(|its| its.summary.clone())),
             or_dash(ports::summary(&container.ports)),
+            or_dash(container.backup.as_ref().map(|status| last_backup(status, now))),
         ]
     };
     let headings = [
@@ -155,10 +163,11 @@ pub(in crate::cli) fn containers_table(containers: &[ContainerView], layout: Lay
         "STANDBY",
         "CONSTRAINTS",
         "PORTS",
+        "BACKUP",
     ];
     let narrow = NarrowColumns {
         required: &["NAME", "CONTAINER", "SITE", "STATE", "ADDRESS"],
-        optional: &["STANDBY", "HEALTH", "RESTARTS", "TENANT", "PORTS", "IMAGE", "MEMORY", "CPU"],
+        optional: &["STANDBY", "BACKUP", "HEALTH", "RESTARTS", "TENANT", "PORTS", "IMAGE", "MEMORY", "CPU"],
     };
     layout.table(&headings, &containers.into_iter().map(row).collect::<Vec<_>>(), &narrow)
 }
@@ -178,6 +187,12 @@ fn state_with_exit(container: &ContainerView) -> String {
         (Some(code @ (0 | 137 | 143)), _) => format!("exited ({code})"),
         (Some(code), _) => format!("crashed ({code})"),
     }
+}
+
+/// The age of the last backup, and whether a later one has failed.
+fn last_backup(status: &BackupStatus, now: Time) -> String {
+    let age = status.last_ms.map_or_else(|| "none yet".to_owned(), |last| format!("{} old", span(now.since(last))));
+    if status.problem.is_some() { format!("failing ({age})") } else { age }
 }
 
 /// The site that has the copy, with the copy's age; or else the standby.
@@ -310,7 +325,7 @@ mod tests {
         assert_eq!(pending_note(&all), None);
         (all[0].pending_since_ms, all[1].pending_since_ms) = (Some(Time(1)), Some(Time(2)));
         for layout in [Layout::Narrow, Layout::Wide, Layout::Piped] {
-            assert_eq!(containers_table(&all, layout).matches("running (pending)").count(), 2);
+            assert_eq!(containers_table(&all, layout, Time(0)).matches("running (pending)").count(), 2);
         }
         assert!(pending_note(&all).unwrap().contains("cam, redis is pending"));
     }

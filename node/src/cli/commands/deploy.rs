@@ -12,6 +12,7 @@ use crate::api::view::{Deploy, OnSiteLoss, ProfileView, ReservationView};
 use crate::client::containers::{self, all_gpus, pending_note, warn_if_too_large};
 use crate::client::defaults::SiteDefaults;
 use crate::client::{ApiClient, profiles, vehicles, volumes};
+use crate::deployment::backup::ScheduleArgs;
 use crate::deployment::constraints::ConstraintArgs;
 use crate::deployment::limits::{self, Limit, LimitParser};
 use crate::deployment::mode::MoveMode;
@@ -126,6 +127,9 @@ pub struct DeployArgs {
     /// A client whose signal reports may trigger a migration, by id or enrolled name; repeatable; `godwit update` changes the clients later
     #[arg(long = "client", value_name = "CLIENT")]
     pub clients: Vec<String>,
+    /// Its schedule of backups
+    #[command(flatten)]
+    backup: ScheduleArgs,
     /// Further options
     #[command(flatten)]
     pub run: RunArgs,
@@ -250,6 +254,7 @@ fn request(
         checkpoint_every_ms: args.checkpoint_every,
     };
     deploy.options.network.entry_sites = crate::deployment::ports::entry_sites(args.publish_at);
+    deploy.options.host.backup = args.backup.schedule();
     args.ports.iter().try_for_each(|port| port.add_to(&mut deploy)).map_err(|reason| CliError::Input {
         what: "--publish".to_owned(),
         reason,

@@ -41,6 +41,7 @@ pub mod run_project;
 pub mod setup;
 pub mod stats;
 pub mod status;
+pub mod stored_backups;
 pub mod tenants;
 pub mod update;
 pub mod users;

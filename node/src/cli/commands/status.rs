@@ -95,7 +95,9 @@ pub(in crate::cli) fn health_text(health: &HealthView) -> String {
         let verdict = if it.margin == 0 && !it.down.is_empty() { Verdict::Warn } else { Verdict::Pass };
         finding(verdict, &format!("{} of {} validators are up; {} more may fail", it.up, it.total, it.margin), None)
     });
-    let findings = margin.unwrap_or_default() + &findings;
+    let ages = health.backups.iter().map(|it| format!("the last backup of {} is {} old", it.name, span(it.age_ms)));
+    let backups: String = ages.map(|age| finding(Verdict::Pass, &age, None)).collect();
+    let findings = margin.unwrap_or_default() + &backups + &findings;
     if health.problems.is_empty() { finding(Verdict::Pass, "the site is healthy", None) + &findings } else { findings }
 }
 

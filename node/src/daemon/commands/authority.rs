@@ -135,7 +135,7 @@ impl Authority<'_> {
             return Err(self.refusal(why, Vec::new()));
         }
         let tenant = match operation {
-            Operation::Images(tenant, _) => tenant.as_ref(),
+            Operation::Images(tenant, _) | Operation::RestoreBackup(tenant, _) => tenant.as_ref(),
             Operation::Deploy { deploy, .. } | Operation::Admit(deploy) => deploy.tenant.as_ref(),
             Operation::CopyKept(of, ..) => of.tenant.as_ref(),
             _ => None,

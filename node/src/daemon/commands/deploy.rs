@@ -148,6 +148,7 @@ impl Commands {
 
     /// Takes the site from a deployment, and resolves its constraints. Nothing is sent to a site that they exclude.
     pub async fn first_site(&self, deploy: &mut Deploy) -> Result<SiteId, ApiProblem> {
+        self.backups.choose_store(deploy, None)?;
         let wanted = constraints::with_defaults(&self.context, &deploy.constraints)?;
         if !wanted.is_empty() {
             self.await_declaration().await;

@@ -121,6 +121,12 @@ impl Commands {
                 self.answer(Box::pin(self.roll_back(named?, to, tenancy.take()?)).await)
             }
             Operation::Constrain(wanted) => self.answer(self.constrain(named?, *wanted, principal).await),
+            Operation::CreateBackup(request) => self.answer(self.create_backup_here(named?, request, &out).await),
+            Operation::RestoreBackup(tenant, request) => {
+                let by = (sender, principal, tenant.map(|name| name.to_string()));
+                self.answer(self.restore_here(*request, by, &out).await)
+            }
+            Operation::ShareBackups(news, probe) => self.answer(Box::pin(self.backups.hear(sender, news, probe)).await),
             Operation::BackUp { files_only } => {
                 Ok(Frame::File(Local::new(self.protector.back_up(named?, files_only).await?)))
             }
@@ -145,7 +151,9 @@ fn way_into(operation: &Operation, by: &Principal) -> Option<Way> {
     // No wildcard: a new operation does not compile until it is judged here.
     match operation {
         // A backup holds the container's memory, files and secrets.
-        Operation::Exec(_) | Operation::Copy(..) | Operation::BackUp { .. } => Some(Way::Exec(by.clone())),
+        Operation::Exec(_) | Operation::Copy(..) | Operation::BackUp { .. } | Operation::CreateBackup(_) => {
+            Some(Way::Exec(by.clone()))
+        }
         Operation::Bind { .. } | Operation::Protect { .. } | Operation::Revise(_) => Some(Way::Update(by.clone())),
         // These first wait until this site's ledger is current, and then make the check of an update.
         Operation::Update(..) | Operation::RollBack(..) | Operation::Constrain(_) => None,
@@ -169,6 +177,8 @@ fn way_into(operation: &Operation, by: &Principal) -> Option<Way> {
         | Operation::TimedLogs { .. }
         | Operation::Deploy { .. }
         | Operation::Restore { .. }
+        | Operation::RestoreBackup(..)
+        | Operation::ShareBackups(..)
         | Operation::Admit(_)
         | Operation::Mandate
         | Operation::Drain { .. }

@@ -7,6 +7,7 @@
 //! Each command runs in a task of its own, which ends when its caller disconnects.
 
 mod authority;
+mod backups;
 mod clients;
 mod copy;
 mod deploy;
@@ -18,12 +19,14 @@ mod images;
 mod inspect;
 mod lines;
 mod logs;
+mod restore;
 mod revise;
 mod trust;
 mod volumes;
 
 use std::sync::Arc;
 
+use super::backups::Backups;
 use super::context::SiteContext;
 use super::failover::Protector;
 use super::handoff::ImageTransfers;
@@ -43,6 +46,7 @@ pub(super) struct Commands {
     pub remote: Arc<Remote>,
     pub lifecycle: Lifecycle,
     pub protector: Arc<Protector>,
+    pub backups: Arc<Backups>,
     pub services: Arc<Services>,
     pub reads: Reads,
     pub images: ImageTransfers,

@@ -70,6 +70,11 @@ impl Protector {
         self.event_loop.core(begin).await??.wait().await
     }
 
+    /// Ends the session with a container's standby until the result is dropped: a page can have only one tracker.
+    pub async fn pause_copies(&self, container: ContainerId) -> Box<dyn Send> {
+        Box::new(self.end_session(container).await)
+    }
+
     /// Receives a backup, and checks every blob of it.
     pub async fn stage_backup(&self, body: Body) -> Result<StagedBackup, ApiProblem> {
         let uploads = self.context.config.data_dir.join(UPLOADS);

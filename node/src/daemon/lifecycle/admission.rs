@@ -24,6 +24,9 @@ use crate::daemon::{constraints, volume_names};
 /// The maximum length of a container's name, in bytes.
 const NAME_MAX: usize = 63;
 
+/// The rules from which every site can follow a schedule of backups.
+const SCHEDULE_RULES: u16 = 4;
+
 /// Checks that this site takes a deployment, before any image is pulled. Returns the container's name and home.
 pub(in crate::daemon) fn admit_deploy(
     core: &LoopCore,
@@ -132,6 +135,10 @@ pub(super) fn urgency(core: &LoopCore, deploy: &Deploy, home: Option<&Home>) -> 
 
 /// Checks that the mesh's rules allow a deployment's options.
 pub(in crate::daemon) fn check_rules(core: &LoopCore, deploy: &Deploy) -> Result<(), ApiProblem> {
+    if deploy.options.host.backup.is_some() && core.ledger.state().rules() < SCHEDULE_RULES {
+        let error = format!("a schedule of backups needs rules {SCHEDULE_RULES}");
+        return Err(ApiProblem::new(Kind::Conflict, error).remedy("run `godwit upgrade` first"));
+    }
     let has_domain = deploy.hostname.as_ref().is_some_and(|name| name.contains(['.', '_']));
     if (has_domain || deploy.options.shapes_surroundings()) && core.ledger.state().rules() < CONSTRAINT_RULES {
         let error = format!(

@@ -37,6 +37,8 @@ pub(in crate::daemon) enum Origin {
     Image(ImageId),
     /// A backup to restore.
     Backup(Box<Restoration>),
+    /// A function that creates the container without starting it, as from a backup in a store.
+    Stopped(Box<dyn FnOnce(runtime::Deploy) -> runtime::Answer<'static, runtime::Deployed> + Send>),
 }
 
 /// The site's decisions about a new container.
@@ -102,6 +104,7 @@ impl Lifecycle {
         let attributes = if added.0 == 0 { attributes } else { attributes.with(&added) };
         let attributes = admission::pod_home(core, &deploy).iter().fold(attributes, Attributes::with);
         let attributes = group.iter().fold(attributes, Attributes::with);
+        let attributes = deploy.options.host.backup.iter().fold(attributes, Attributes::with);
         let attributes = zones::with_network(core.ledger.state(), attributes, deploy.shared_network);
         let attributes = if deploy.options.pin_reasons().is_empty() { attributes } else { attributes.with(&HostBound) };
         let allowed = constraints::of_deployment(&self.context, &deploy, &self.context.me)?;
@@ -148,13 +151,14 @@ impl Lifecycle {
         let hold = attributes.get().map(|group| self.hold_group(group, container));
         let _hold = OptionFuture::from(hold).await.transpose()?;
         // A restore from a backup is not cancellable: the engine's start of the container would be left waiting.
-        let (kept, is_cancellable) = (wanted.clone(), !matches!(origin, Origin::Backup(_)));
+        let (kept, is_cancellable) = (wanted.clone(), !matches!(origin, Origin::Backup(_) | Origin::Stopped(_)));
         let deploying = async {
             let found = OptionFuture::from(search.as_ref().map(|search| search.resolve(&deploy.image))).await;
             let deployed = match origin {
                 Origin::Named => runtime.deploy(wanted).await,
                 Origin::Image(image) => runtime.deploy_image(wanted, image).await,
                 Origin::Backup(backup) => backup.run(runtime, wanted).await,
+                Origin::Stopped(create) => create(wanted).await,
             };
             deployed.map(|deployed| (deployed, found.unwrap_or_default()))
         };

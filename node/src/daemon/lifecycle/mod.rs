@@ -16,6 +16,7 @@ mod operate;
 pub(super) mod pod;
 mod reconcile;
 pub(super) mod resources;
+mod restored;
 mod supervisor;
 pub(super) mod update;
 mod variants;

@@ -140,6 +140,8 @@ impl Snapshot {
         problems.extend(closed.into_iter().chain(parts.lan_names.problems()));
         let (reserve, guests) = parts.context.disk.health();
         problems.extend(reserve);
+        let (failing, backups) = self.judge_backups(&parts.states.table(), &parts.context.config.data_dir);
+        problems.extend(failing);
         let (disputed, clocks) = self.judge_clocks(&parts.context.mesh_clock.differences());
         problems.extend(disputed);
         let (standing, pending) = self.judge_standing(now());
@@ -181,11 +183,18 @@ impl Snapshot {
             .chain(self.judge_archives())
             .chain(guests)
             .chain(clocks)
+            .chain(backups)
             .chain(former_twins)
             .chain(excluded)
             .chain(notes)
             .collect();
-        HealthView { healthy: problems.is_empty(), problems, notes, validators: Some(validators) }
+        HealthView {
+            healthy: problems.is_empty(),
+            problems,
+            notes,
+            validators: Some(validators),
+            backups: self.backup_ages(&parts.states.table()),
+        }
     }
 
     /// Notes on containers that have failed or are stopped. They are no problems, or any guest could make its site unhealthy.

@@ -4,6 +4,7 @@
 //! Invariant: no read waits for the loop, and the loop waits for no read.
 
 mod alone;
+mod backups;
 mod clocks;
 mod endings;
 mod handle;

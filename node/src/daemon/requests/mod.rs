@@ -1,5 +1,6 @@
 //! Builds the API's handles, and implements those that span several of the daemon's parts.
 
+mod backups;
 mod containers;
 mod images;
 mod mesh;
@@ -36,6 +37,7 @@ impl Requests {
             containers: this.clone(),
             volumes: this.clone(),
             images: this.clone(),
+            backups: this.clone(),
             clients: this.clone(),
             mesh: this,
         }

@@ -173,6 +173,7 @@ impl Snapshot {
             confinement: self.confinement(id, &known.owner),
             group: self.group(id),
             protection: self.protection(&leader, self.state.container(&leader).unwrap_or(known), states),
+            backup: states.backups().get(id).cloned(),
             takeover: self.takeover(&leader),
             memory_loss: self.memory_loss(&leader),
             project: self

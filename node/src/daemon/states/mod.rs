@@ -22,7 +22,7 @@ use godwit_protocol::{ContainerId, SiteId, Time};
 use tokio::sync::watch;
 
 use super::history::History;
-use crate::api::view::{ContainerState, EndCause, Health, StepView, TimelineView};
+use crate::api::view::{BackupStatus, ContainerState, EndCause, Health, StepView, TimelineView};
 use ending::Ending;
 pub(super) use exchange::Subscriptions;
 use ports::PortReport;
@@ -89,6 +89,12 @@ impl States {
         });
     }
 
+    pub fn set_backups(&self, statuses: BTreeMap<ContainerId, BackupStatus>) {
+        if *self.table().1 != statuses {
+            self.table.send_modify(|table| Arc::make_mut(table).1 = Arc::new(statuses));
+        }
+    }
+
     pub fn set_own(&self, me: SiteId, report: Report, endings: BTreeMap<ContainerId, Ending>) {
         let ports = Arc::clone(&self.own_ports.borrow());
         let endings = endings.into_iter().take(report::ENTRIES_MAX).collect();
@@ -101,11 +107,16 @@ impl States {
     }
 }
 
-/// The latest report of this site and of each other member that is followed or summarised.
+/// The latest report of this site and of each other member that is followed or summarised, and the state of each
+/// container's backups.
 #[derive(Clone, Debug, Default)]
-pub(super) struct StateTable(BTreeMap<SiteId, Arc<SiteReport>>);
+pub(super) struct StateTable(BTreeMap<SiteId, Arc<SiteReport>>, Arc<BTreeMap<ContainerId, BackupStatus>>);
 
 impl StateTable {
+    pub fn backups(&self) -> &BTreeMap<ContainerId, BackupStatus> {
+        &self.1
+    }
+
     /// A container's health, and the number of its restarts.
     pub fn supervision(&self, id: &ContainerId, known: &Container) -> (Option<Health>, u32) {
         let entry = self.0.get(&known.owner).and_then(|report| report.entry(id, known.epoch));

@@ -227,7 +227,7 @@ impl Policy {
             ulimits,
             pod,
             pod_member,
-            host: HostAccess { binds, devices, device_rules, privileged, namespaces, unconfined },
+            host: HostAccess { binds, devices, device_rules, privileged, namespaces, unconfined, backup: _ },
             sysctls,
             // `added_capabilities` reads these.
             cap_add: _,

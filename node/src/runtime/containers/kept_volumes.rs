@@ -36,7 +36,7 @@ pub(crate) fn kept_volumes_dir(state: &Path, scope: Hash) -> PathBuf {
 }
 
 /// The name under which the volume at a mount point outlives its container, if it does.
-pub(super) fn kept_name(deploy: &Deploy, at: &str) -> Option<String> {
+pub(crate) fn kept_name(deploy: &Deploy, at: &str) -> Option<String> {
     let derived = |prefix| format!("{prefix}.{}", Hash::of_parts("godwit/volume", &[at.as_bytes()]).short());
     deploy.volume_named_at(at).cloned().or_else(|| deploy.options.volume_prefix.as_ref().map(derived))
 }

@@ -287,6 +287,18 @@ impl<E: Engine> ProtectionOps for Containers<E> {
         Box::pin(within("restore", Some(container), TRANSFER, self.create_stopped(checkpoint)))
     }
 
+    fn create_restored(&self, saved: Arc<Unpacked>, unnamed: Vec<(String, PathBuf)>) -> Answer<'_, ()> {
+        Box::pin(within("restore", Some(saved.spec.deploy.container), TRANSFER, self.create_from_files(saved, unnamed)))
+    }
+
+    fn resume_restored(&self, members: Vec<(Arc<Unpacked>, Address)>) -> Answer<'_, ()> {
+        Box::pin(within("resume from a backup", None, TRANSFER, self.resume_created(members)))
+    }
+
+    fn copy_aside(&self, container: ContainerId, to: PathBuf) -> Answer<'_, ()> {
+        Box::pin(within("keep the files of", Some(container), TRANSFER, self.copy_transient_files(container, to)))
+    }
+
     fn evict(&self, container: ContainerId) -> Answer<'_, Option<PathBuf>> {
         Box::pin(within("evict", Some(container), TRANSFER, self.evict_found(container)))
     }

@@ -25,7 +25,7 @@ use crate::runtime::{Deploy, ErrorKind, State};
 pub(super) const NO_STDIO: [&str; 3] = ["/dev/null", "pipe:[1]", "pipe:[2]"];
 
 /// A container that is restored up to its first instruction.
-struct Restored<'a> {
+pub(super) struct Restored<'a> {
     saved: &'a Unpacked,
     found: Container,
     pending: Arc<PendingStart>,
@@ -90,7 +90,7 @@ impl<E: Engine> Containers<E> {
         all(exited.iter().map(|member| self.leave_stopped(member))).await?;
         let resumed = if with_memory {
             // Only a backup gets another address, and it has one container.
-            self.resume_saved(&running, Some(former).filter(|former| *former != members[0].spec.deploy.address)).await?
+            self.resume_saved(&running, Some(former).filter(|_| members.len() == 1).as_slice()).await?
         } else {
             let containers: Vec<_> = members.iter().map(|member| member.spec.deploy.container).collect();
             self.pod_runs().rewind(&containers).await?;
@@ -135,7 +135,7 @@ impl<E: Engine> Containers<E> {
         }
     }
 
-    async fn leave_stopped(&self, saved: &Arc<Unpacked>) -> Result<(), ErrorKind> {
+    pub(super) async fn leave_stopped(&self, saved: &Arc<Unpacked>) -> Result<(), ErrorKind> {
         self.lay_out_unstarted(saved).await?;
         self.work_dir(saved.spec.deploy.container).clear();
         self.set_stopped_flag(saved.spec.deploy.container, saved.info.exit_code.unwrap_or(0))
@@ -154,7 +154,7 @@ impl<E: Engine> Containers<E> {
     /// Gives a new container the checkpoint's files.
     async fn lay_out_unstarted(&self, checkpoint: &Arc<Unpacked>) -> Result<(), ErrorKind> {
         let container = checkpoint.spec.deploy.container;
-        if checkpoint.spec.deploy.kind == Kind::Stateless {
+        if checkpoint.spec.deploy.kind == Kind::Stateless || checkpoint.lacks_layer() {
             return Ok(());
         }
         let pending = self.locate_upper(container).await?;
@@ -190,17 +190,20 @@ impl<E: Engine> Containers<E> {
         [IpAddr::V4(address.0), IpAddr::V6(self.config.range.to_ipv6(address.0))]
     }
 
-    async fn resume_saved<'a>(
+    /// Restores the members, and lets them run. `former` has the address that each had, or is empty if none has changed.
+    pub(super) async fn resume_saved<'a>(
         &self,
         members: &[&'a Arc<Unpacked>],
-        former: Option<Address>,
+        former: &[Address],
     ) -> Result<Vec<Restored<'a>>, ErrorKind> {
         self.engine.can_enter().await?;
         let starts = all(members.iter().map(|member| self.enter_saved(member))).await?;
         let deploys: Vec<_> = members.iter().map(|member| &member.spec.deploy).collect();
         self.hold_loopback(&deploys, true).await?;
-        let restored =
-            all(members.iter().zip(starts).map(|(one, start)| self.restore_saved(one, start, former))).await?;
+        let restored = all(members.iter().zip(starts).enumerate().map(|(index, (one, start))| {
+            self.restore_saved(one, start, former.get(index).copied().filter(|its| *its != one.spec.deploy.address))
+        }))
+        .await?;
         let own: Vec<_> = deploys.iter().flat_map(|deploy| self.both_addresses(deploy.address)).collect();
         let held: Vec<_> = restored.iter().map(|one| (Arc::clone(&one.pending), one.found.clone(), one.init)).collect();
         let mut stale = on_thread(move || {
@@ -278,7 +281,7 @@ impl<E: Engine> Containers<E> {
         Ok(())
     }
 
-    async fn finish_restore(&self, Restored { saved, found, socket, .. }: &Restored<'_>) {
+    pub(super) async fn finish_restore(&self, Restored { saved, found, socket, .. }: &Restored<'_>) {
         let container = saved.spec.deploy.container;
         self.engine.adopt(&found.id).await;
         if let Err(cause) = self.complete_postcopy(container, saved.dir.path().to_owned(), socket.clone()).await {

@@ -172,10 +172,10 @@ type Captured = (Time, Duration, Vec<FrozenMemory>);
 impl<E: Engine> SaveJob<E> {
     fn run(&self, saver: &mut SaverState, with_memory: bool) -> Result<Saved, ErrorKind> {
         saver.sender.begin().map_err(ErrorKind::Pack)?;
-        self.members.iter().try_for_each(|one| self.describe(one, saver.stopped.contains(&one.container)))?;
+        self.members.iter().try_for_each(|one| self.describe(one, saver))?;
         let (taken, frozen, memory) = match self.members[0].spec.deploy.kind {
-            Kind::Stateless => (now(), Duration::ZERO, Vec::new()),
-            Kind::Stateful => self.capture(saver, with_memory)?,
+            Kind::Stateless if !saver.is_backup => (now(), Duration::ZERO, Vec::new()),
+            Kind::Stateless | Kind::Stateful => self.capture(saver, with_memory)?,
         };
         Ok(Saved { root: self.assemble(saver, &memory).map_err(ErrorKind::Pack)?, taken, frozen })
     }
@@ -185,14 +185,15 @@ impl<E: Engine> SaveJob<E> {
     }
 
     /// Writes the files that describe a container into a new directory.
-    fn describe(&self, member: &SavedMember, is_stopped: bool) -> Result<(), ErrorKind> {
+    fn describe(&self, member: &SavedMember, saver: &SaverState) -> Result<(), ErrorKind> {
         let SavedMember { found, spec, init, dir, .. } = member;
         let has_streams = spec.deploy.kind == Kind::Stateful && init.is_some();
         let info = SavedInfo {
             volumes: found.volumes.iter().map(|(at, _)| at.clone()).collect(),
             stdio: has_streams.then(|| self.engine.stdio(found)).transpose()?,
             exit_code: if let State::Ended { code } = found.state { Some(code) } else { None },
-            stays_stopped: is_stopped && init.is_none() && self.members.len() > 1,
+            stays_stopped: saver.stopped.contains(&member.container) && init.is_none() && self.members.len() > 1,
+            lacks_layer: saver.is_backup && found.upper().is_none(),
         };
         checkpoint_dir::begin(dir)?;
         spec.write(dir)?;
@@ -202,7 +203,12 @@ impl<E: Engine> SaveJob<E> {
 
     fn capture(&self, saver: &mut SaverState, with_memory: bool) -> Result<Captured, ErrorKind> {
         for (member, sent) in self.members.iter().zip(&mut saver.members) {
-            sent.follow(member.init, member.found.trees(), with_memory)?;
+            let mut found = member.found.clone();
+            if saver.is_backup && found.upper().is_none() {
+                let empty = found.upper.insert(member.dir.join("layer"));
+                fs::create_dir(&*empty).map_err(ErrorKind::io("create", empty))?;
+            }
+            sent.follow(member.init, found.trees(), with_memory)?;
         }
         if self.running().is_empty() {
             let taken = now();

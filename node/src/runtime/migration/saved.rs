@@ -6,6 +6,8 @@
 //!
 //! All calls block.
 
+pub(crate) mod export;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::os::unix::net::UnixListener;
@@ -60,6 +62,9 @@ pub(in crate::runtime) struct SavedInfo {
     /// Whether an operator has stopped this member of a group.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub stays_stopped: bool,
+    /// Whether an empty tree stands for a writable layer that the engine did not show. Only in a backup.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_layer: bool,
 }
 
 /// A checkpoint whose blobs are sent, and whose root is still to be committed.
@@ -81,6 +86,8 @@ pub(in crate::runtime) struct SaverState {
     pub sender: Sender,
     /// Whether written pages are tracked between checkpoints. Otherwise each freeze reads all memory.
     pub is_tracking: bool,
+    /// Whether the volumes are saved in any case: also of a stateless container, and without a writable layer.
+    pub is_backup: bool,
     /// The other members of the container's group, and the members that an operator has stopped.
     pub followers: Vec<ContainerId>,
     pub stopped: BTreeSet<ContainerId>,
@@ -108,13 +115,26 @@ impl Saver {
     #[must_use]
     pub fn new(sender: Sender) -> Self {
         let (followers, stopped, members) = (Vec::new(), BTreeSet::new(), vec![MemberSaver::default()]);
-        Self(Arc::new(Mutex::new(SaverState { sender, is_tracking: true, followers, stopped, members })))
+        Self(Arc::new(Mutex::new(SaverState {
+            sender,
+            is_tracking: true,
+            is_backup: false,
+            followers,
+            stopped,
+            members,
+        })))
     }
 
     /// Includes the other members of the container's group in each checkpoint.
     pub(crate) fn with_followers(self, followers: &[ContainerId]) -> Self {
         self.state().members.resize_with(1 + followers.len(), MemberSaver::default);
         self.state().followers = followers.to_vec();
+        self
+    }
+
+    /// Saves the volumes of any container, also of one that no standby could take over.
+    pub(crate) fn for_backup(self) -> Self {
+        self.state().is_backup = true;
         self
     }
 

@@ -6,6 +6,7 @@ import { Redirect } from "wouter";
 import type { Schemas } from "../../api/types";
 import { followVolumes } from "../../api/volumes";
 import { Form, type Fields } from "../../components/actions";
+import { ScheduleInputs } from "../../components/backups";
 import { Loaded } from "../../components/feedback";
 import { Card } from "../../components/layout";
 import { PortInputs } from "../../components/ports";
@@ -66,7 +67,10 @@ function EditForm(props: { view: View; spec: Schemas["SpecView"] }) {
             />
           </div>
         </Card>
-        <Card title="Version" actions={<span className="muted">a change restarts it</span>}>
+        <Card title="Backups" actions={<span className="muted">change without a restart</span>}>
+<ScheduleInputs initial={draft} onChange={(change) => setDraft({ ...draft, ...change })} />
+</Card>
+<Card title="Version" actions={<span className="muted">a change restarts it</span>}>
           <div className="form">
             <p className="muted">
               Its address, volumes and log stay; its memory and its other files do not. If the new revision fails, the

@@ -2,6 +2,7 @@
 
 import { Link } from "wouter";
 import { api, FOLLOW_LEDGER } from "../../api/client";
+import { Backups } from "../../components/backups";
 import { Loaded } from "../../components/feedback";
 import { Card, Facts } from "../../components/layout";
 import { Log } from "../../components/Log";
@@ -17,11 +18,13 @@ export function Overview({ container }: { container: View }) {
   const id = container.container;
   const usage = api.useQuery("get", "/v1/containers/{container}/usage", pathOf(id), USAGE_REFRESH);
   const moves = api.useQuery("get", "/v1/containers/{container}/moves", pathOf(id), FOLLOW_LEDGER);
-  const isLive = ["running", "moving", "frozen"].includes(container.state);
+  const { operate } = useRights(container);
+const isLive = ["running", "moving", "frozen"].includes(container.state);
   return (
     <>
       <Details view={container} />
-      <Protection view={container} mayChange={useRights(container).operate} />
+      <Protection view={container} mayChange={operate} />
+<Backups view={container} mayCreate={operate} />
       <Loaded query={usage}>{(series) => <Usage series={series} />}</Loaded>
       <Log
         container={id}

@@ -22,7 +22,8 @@ use revision_args::RevisionArgs;
 
 /// Arguments of `godwit update`.
 #[derive(Args, Debug)]
-#[command(group(ArgGroup::new("change").required(true).multiple(true).args(["sites", "operators", "require", "pin"])),
+#[command(group(ArgGroup::new("change").required(true).multiple(true).args(["sites", "operators", "require", "pin"])
+        .args(["backup_every", "backup_keep", "backup_store", "backup_memory"])),
     override_usage = "godwit update <CONTAINER> <OPTIONS> [-- <CMD>...]", after_help = "\
 Examples:
   godwit update web --image shop:2 -e MODE=fast

@@ -8,6 +8,7 @@ use godwit_protocol::{Bytes, MilliCpu, Millis};
 use serde_json::{Map, Value, json};
 
 use crate::api::view::{Deploy, Revise};
+use crate::deployment::backup::ScheduleArgs;
 use crate::deployment::ports::{self, PortMapping};
 use crate::deployment::{limits, run_options};
 use crate::options::{HealthCheck, Restart};
@@ -89,6 +90,8 @@ pub struct RevisionArgs {
     command: Option<Vec<String>>,
     #[command(flatten)]
     live: LiveArgs,
+    #[command(flatten)]
+    backup: ScheduleArgs,
 }
 
 #[derive(Args, Debug)]
@@ -178,6 +181,9 @@ impl RevisionArgs {
         self.remove_label.iter().for_each(|key| options["labels"][key] = Value::Null);
         for (key, value) in self.labels.iter().map(|label| run_options::split(label, '=')) {
             options["labels"][key] = value.into();
+        }
+        if let Some(schedule) = self.backup.patch() {
+            options["host"]["backup"] = schedule;
         }
         if self.reset_command {
             (patch["command"], options["entrypoint"]) = (Value::Null, Value::Null);

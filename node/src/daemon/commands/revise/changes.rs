@@ -16,9 +16,9 @@ const COMPOSE_LABELS: &str = "godwit.compose.";
 
 /// The fields that change while the container runs. `image` is the reference here: another image needs a restart.
 #[rustfmt::skip]
-const LIVE: [&str; 14] = [
+const LIVE: [&str; 15] = [
     "image", "cpu_m", "memory_bytes", "reservation", "mode", "max_delay_ms", "max_downtime_ms", "max_dependency_ms",
-    "profile", "aliases", "options.restart", "options.volume_prefix", "entry_sites", "compose",
+    "profile", "aliases", "options.restart", "options.volume_prefix", "entry_sites", "compose", "backup",
 ];
 
 /// The difference between two revisions.
@@ -58,6 +58,7 @@ fn fields_of(deploy: &Deploy) -> BTreeMap<String, Value> {
         options.labels.into_iter().partition(|(key, _)| key.starts_with(COMPOSE_LABELS));
     options.labels = labels;
     let apart = serde_json::json!({
+        "backup": options.host.backup.take(),
         "compose": compose,
         "command": std::mem::take(&mut rest.multiline_command),
         "entry_sites": std::mem::take(&mut options.network.entry_sites),

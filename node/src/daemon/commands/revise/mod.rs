@@ -172,6 +172,7 @@ impl Commands {
             // Protection sets these two, and the members of a group have the same mode.
             (draft.deploy.mode, draft.deploy.max_dependency_ms) = (draft.present.mode, draft.present.max_dependency_ms);
         }
+        self.backups.choose_store(&mut draft.deploy, draft.present.options.host.backup.as_ref())?;
         changes::check_fixed(&state, &container, &draft.present, &draft.deploy)?;
         Arc::clone(&self).check_new_volumes(&state, &draft, &caller).await?;
         let (mut draft, _) = self.record_of(draft, &caller).await?;

@@ -200,6 +200,14 @@ impl<E: Engine> Containers<E> {
         Ok(found)
     }
 
+    /// The `/dev/shm` that a member shares, as a volume.
+    pub(in crate::runtime::containers) fn shared_shm(
+        &self,
+        container: ContainerId,
+    ) -> Result<Option<(String, PathBuf)>, ErrorKind> {
+        Ok(self.open_ipc(container)?.map(|(ipc, _)| ipc.as_volume()))
+    }
+
     /// Refuses if this site has a further member: it would use the volumes during their transfer.
     pub(in crate::runtime::containers) fn check_whole(&self, members: &[&Deploy]) -> Result<(), ErrorKind> {
         let group = members.first().and_then(|first| first.group_key());

@@ -1,0 +1,91 @@
+// A container's backups: the inputs of its schedule, and their state.
+
+import { NativeSelect, TextInput } from "@mantine/core";
+import { useState, type ChangeEvent } from "react";
+import { api, bodyOf, http } from "../api/client";
+import type { Schemas } from "../api/types";
+import { bytes, duration } from "../format";
+import { scheduleDraftOf, type ScheduleDraft } from "../logic/backups";
+import { DialogButton, IN_ROW, type Fields } from "./actions";
+import { Notice } from "./feedback";
+import { Card, Facts } from "./layout";
+import { toast } from "./Toasts";
+import { When } from "./values";
+
+const CONTENTS = [
+  { value: "files", label: "Files" },
+  { value: "memory", label: "Files and memory" },
+];
+
+const useStores = () => api.useQuery("get", "/v1/backup-stores").data?.map(({ name }) => name) ?? [];
+
+interface InputProps {
+  initial?: ScheduleDraft;
+  onChange?: (change: Partial<ScheduleDraft>) => void;
+}
+
+export function ScheduleInputs({ initial = scheduleDraftOf(), onChange }: InputProps) {
+  const [draft, setDraft] = useState(initial);
+  const stores = [...new Set([...useStores(), draft.backupStore])].filter(Boolean);
+  const input = (name: keyof ScheduleDraft) => ({
+    name,
+    value: draft[name],
+    onChange: ({ currentTarget: { value } }: ChangeEvent<{ value: string }>) => {
+      setDraft({ ...draft, [name]: value });
+      onChange?.({ [name]: value });
+    },
+  });
+  return (
+    <div className="fields">
+      <NativeSelect
+        label="Back up to"
+        description={stores.length === 0 && "An admin adds a store with godwit backup store add."}
+        data={[{ value: "", label: "No schedule" }, ...stores]}
+        {...input("backupStore")}
+      />
+      {draft.backupStore !== "" && (
+        <>
+          <TextInput label="Back up every (h)" type="number" min={0} step="any" required {...input("backupHours")} />
+          <TextInput label="Backups to keep" type="number" min={1} max={65_535} required {...input("backupKeep")} />
+          <NativeSelect label="A backup holds" data={CONTENTS} {...input("backupContent")} />
+        </>
+      )}
+    </div>
+  );
+}
+
+export function Backups({ view, mayCreate }: { view: Schemas["ContainerView"]; mayCreate: boolean }) {
+  const stores = useStores();
+  const params = { path: { container: view.container } };
+  // A backup changes neither the ledger nor the overview, so nothing else would fetch its outcome.
+  const polling = { enabled: stores.length > 0, refetchInterval: 5000 };
+  const { backup } = api.useQuery("get", "/v1/containers/{container}", { params }, polling).data ?? view;
+  if (view.foreign || (stores.length === 0 && !backup)) return null;
+  const schedule = backup?.schedule;
+  const create = async (fields: Fields) => {
+    const body = { store: fields.text("store"), memory: fields.text("content") === "memory" };
+    const created = await bodyOf(http.POST("/v1/containers/{container}/backups", { params, body }));
+    toast(`Took the backup ${created.backup.backup}, with ${bytes(created.added_bytes)} of new data`, created.notes);
+  };
+  const button = mayCreate && (
+    <DialogButton label="Back up now" title={`Back up ${view.name}`} submit="Back up" button={IN_ROW} action={create}>
+      <NativeSelect name="store" label="Store" data={stores} defaultValue={schedule?.store} />
+      <NativeSelect name="content" label="It holds" data={CONTENTS} />
+    </DialogButton>
+  );
+  return (
+    <>
+      {backup?.problem && <Notice tone="warning" title={`Backup: ${backup.problem}`} remedy={backup.remedy} />}
+      <Card title="Backups" actions={button}>
+        <Facts
+          facts={{
+            "Last backup": backup?.last_ms ? <When ms={backup.last_ms} /> : "None",
+            Schedule: schedule ? `Every ${duration(schedule.every_ms)}${schedule.memory ? ", with memory" : ""}` : "None",
+            Store: schedule?.store,
+            Kept: schedule?.keep,
+          }}
+        />
+      </Card>
+    </>
+  );
+}

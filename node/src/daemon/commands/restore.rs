@@ -1,0 +1,329 @@
+//! Restores a backup from a store at this site.
+//!
+//! Invariant: a present container is stopped only once the backup is complete on this disk, and its successors are admitted.
+//! Invariant: it is removed only once all its files are kept. A restore that is cut short can be repeated.
+
+use std::collections::BTreeMap;
+use std::env::consts::ARCH;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use godwit_ledger::state::State;
+use godwit_protocol::attributes::Attributes;
+use godwit_protocol::record::failover::FailoverChange;
+use godwit_protocol::{Address, ContainerId, ImageId, SiteId};
+use tokio::sync::{mpsc, oneshot};
+use tracing::{info, warn};
+
+use super::Commands;
+use super::backups::{RestorePlan, progress_to};
+use super::execute::privileged;
+use crate::api::error::{ApiProblem, Kind};
+use crate::api::view::{Deploy, RestoreBackup, RestoredBackup, RestoredContainer};
+use crate::clock::now;
+use crate::daemon::admission::{Principal, Way};
+use crate::daemon::backups::manifest::{IMAGES, Member, STATE, VOLUMES};
+use crate::daemon::backups::{Progress, blocking};
+use crate::daemon::disk::GuestDisk;
+use crate::daemon::lifecycle::Origin;
+use crate::daemon::lifecycle::admission::{check_rules, volumes_in_use};
+use crate::daemon::loop_core::{Completion, LoopCore};
+use crate::daemon::problem::{engine, stopping};
+use crate::daemon::remote::wire::Frame;
+use crate::daemon::{constraints, spec};
+use crate::runtime::containers::kept_name;
+use crate::runtime::migration::saved::Unpacked;
+use crate::runtime::traits::ProtectionOps;
+use crate::runtime::{self, Deployed, image};
+use crate::storage::layout::REPLACED;
+
+/// A container that exists, stopped, with the address that it had in the backup.
+type Created = (Arc<Unpacked>, Address);
+
+/// Each volume of a member: its mount point, the name under which it outlives the container, and its downloaded tree.
+fn volumes_of(member: &Member, files: &Path) -> Vec<(String, Option<String>, PathBuf)> {
+    let (deploy, _) = spec::split(member.deploy.clone(), spec::Assigned::placeholder());
+    member
+        .volumes
+        .iter()
+        .map(|(at, tree)| (at.clone(), kept_name(&deploy, at), files.join(VOLUMES).join(tree)))
+        .collect()
+}
+
+/// Reads a download's checkpoint, and checks that all volumes are there. Blocks.
+fn open(files: &Path, members: &[Member]) -> Result<Vec<Unpacked>, ApiProblem> {
+    let saved = Unpacked::open_exported(&files.join(STATE)).map_err(|error| ApiProblem::failed(&error))?;
+    let mut trees = members.iter().flat_map(|member| volumes_of(member, files)).map(|(.., tree)| tree);
+    if saved.len() == members.len()
+        && !files.join(VOLUMES).is_symlink()
+        && trees.all(|it| it.is_dir() && !it.is_symlink())
+    {
+        return Ok(saved);
+    }
+    Err(ApiProblem::new(Kind::Failed, "the backup is incomplete")
+        .remedy("restore an earlier one, and run `restic check`"))
+}
+
+impl Commands {
+    /// Runs a restore for a user of the tenant `viewer`. It goes on if the caller is cut off.
+    pub(super) async fn restore_here(
+        self: &Arc<Self>,
+        request: RestoreBackup,
+        (sender, by, viewer): (SiteId, Principal, Option<String>),
+        out: &mpsc::Sender<Frame>,
+    ) -> Result<RestoredBackup, ApiProblem> {
+        self.backups.check_shares_with(&sender)?;
+        let (this, progress) = (Arc::clone(self), progress_to(out));
+        let restore = async move {
+            let plan = this.plan_restore(&request, viewer.as_deref()).await?;
+            Box::pin(this.carry_out_restore(plan, &by, !request.files_only, &progress)).await
+        };
+        Completion::spawn(restore).wait().await
+    }
+
+    async fn carry_out_restore(
+        &self,
+        plan: RestorePlan,
+        by: &Principal,
+        with_memory: bool,
+        progress: Progress<'_>,
+    ) -> Result<RestoredBackup, ApiProblem> {
+        self.admit_restore(&plan, by).await?;
+        let files = self.backups.download(&plan.found, progress).await?;
+        let (directory, members) = (files.0.clone(), plan.manifest.containers.clone());
+        let saved = blocking(move || open(&directory, &members)).await?;
+        let _images = self.context.disk.runtime().image_book.hold_arrivals();
+        for member in &plan.manifest.containers {
+            self.load_restored_image(&member.deploy, member.image, &files.0).await?;
+        }
+        // The download may have taken hours.
+        self.admit_restore(&plan, by).await?;
+
+        let (backup, site_name) = (plan.found.view.clone(), self.context.name_of(&self.context.me));
+        let (containers, resumed, kept_aside, notes) = Default::default();
+        let mut report = RestoredBackup { backup, site_name, containers, resumed, kept_aside, notes };
+        let state = self.context.ledger.borrow().clone();
+        let protection = plan.replaced.iter().find_map(|id| state.protected(id)).map(|it| it.protection);
+        self.stop_and_copy_aside(&plan.replaced, &mut report).await?;
+        let exchanged = async {
+            self.remove_replaced(&plan.replaced).await?;
+            self.install_volumes(&plan, &files.0, &mut report).await?;
+            let mut members: Vec<_> = plan.manifest.containers.iter().zip(saved).collect();
+            // A member needs the one whose network it joins.
+            members.sort_by_key(|(one, _)| {
+                one.deploy.options.group.as_ref().map(|it| (it.network.is_some(), it.ipc.is_some()))
+            });
+            let mut created = Vec::new();
+            for (member, saved) in members {
+                created.push(self.create_restored(member, saved, &files.0, by).await?);
+            }
+            self.start_restored(created, with_memory, &mut report).await
+        };
+        if let Err(problem) = exchanged.await {
+            warn!(backup = report.backup.backup, %problem, notes = ?report.notes, "a restore has failed");
+            let again = "then restore again, with `--replace`".to_owned();
+            let remedy = problem.remedy.clone().unwrap_or_else(|| "see `godwit health`".to_owned());
+            return Err(problem.remedy([vec![remedy, again], report.notes].concat().join("; ")));
+        }
+        let protect = FailoverChange::Protect { container: report.containers[0].container, protection };
+        if protection.is_some()
+            && let Err(problem) = self.event_loop.append(protect.into()).await
+        {
+            report.notes.push(format!("it has no standby until `godwit update --on-site-loss`: {problem}"));
+        }
+        info!(backup = report.backup.backup, notes = ?report.notes, "restored a backup");
+        Ok(report)
+    }
+
+    /// Makes all checks that are possible while the replaced containers exist.
+    async fn admit_restore(&self, plan: &RestorePlan, by: &Principal) -> Result<(), ApiProblem> {
+        if plan.manifest.architecture != ARCH {
+            return Err(ApiProblem::new(
+                Kind::Conflict,
+                format!("the backup's image is for {:.32}", plan.manifest.architecture),
+            )
+            .remedy("choose such a `--site`, or get the volumes with `restic restore`"));
+        }
+        self.event_loop.core(|core| core.check_ledger("a restore")).await??;
+        for &container in &plan.replaced {
+            self.context.admission().check(&Way::Exec(by.clone()), &container).map_err(privileged)?;
+            let check = move |core: &mut LoopCore| {
+                core.check_owned(&container)
+                    .map_err(|problem| problem.remedy("leave `--site` out, or migrate it first"))
+            };
+            self.event_loop.core(check).await??;
+        }
+        for Member { deploy, .. } in &plan.manifest.containers {
+            constraints::of_deployment(&self.context, deploy, &self.context.me).map_err(|problem| {
+                problem.remedy("restore it at an allowed `--site`, or with `--default-constraints`")
+            })?;
+            self.check_no_bystander(deploy, &plan.replaced)?;
+            self.admit_here(deploy, Way::Check(by.clone())).await?;
+            if let Some(guest) = self.context.disk.guest_at(Some(&self.context.home(deploy.tenant.clone()))) {
+                guest.admit(plan.found.view.size_bytes).await?;
+            }
+            let deploy = deploy.clone();
+            self.event_loop.core(move |core| check_rules(core, &deploy)).await??;
+        }
+        Ok(())
+    }
+
+    /// Refuses if a container that stays has one of the restored volumes, or is in a group with a restored or replaced one.
+    fn check_no_bystander(&self, deploy: &Deploy, replaced: &[ContainerId]) -> Result<(), ApiProblem> {
+        let state = self.context.ledger.borrow().clone();
+        let scope = State::name_scope(Some(&self.context.home(deploy.tenant.clone())));
+        let users = volumes_in_use(&state, scope).filter(|(name, _)| deploy.options.named_volumes.contains_key(name));
+        let leader = deploy.options.group.as_ref().and_then(|group| state.group_named(scope, &group.name));
+        let members = leader.iter().chain(replaced).flat_map(|id| state.group_members(id));
+        let bystander = users.map(|(_, id)| id).chain(members).find(|id| !replaced.contains(id));
+        bystander.and_then(|id| state.container(&id)).map_or(Ok(()), |known| {
+            let error = format!("{} is not in the backup, and shares its volumes or its group", known.register.name);
+            Err(ApiProblem::new(Kind::Conflict, error)
+                .remedy("remove that container first, or restore a copy with another `--name`"))
+        })
+    }
+
+    async fn load_restored_image(&self, deploy: &Deploy, id: ImageId, files: &Path) -> Result<(), ApiProblem> {
+        let (runtime, directory) = (&self.context.runtime, files.join(IMAGES).join(id.to_string()));
+        let guest = self.context.disk.guest_at(Some(&self.context.home(deploy.tenant.clone())));
+        let load = async {
+            if runtime.image_present(id).await.map_err(engine)? {
+                return Ok(());
+            }
+            let checked = directory.clone();
+            let check = move || image::check(id, &image::layers(id, &checked)?.into_iter().collect(), &checked);
+            blocking(move || check().map_err(|error| ApiProblem::failed(&error))).await?;
+            runtime.load_image(id, directory).await.map_err(engine)
+        };
+        GuestDisk::receive(guest.as_ref(), id, load).await
+    }
+
+    /// Stops the containers, and copies the files that their removal would delete. After a failure they run again.
+    async fn stop_and_copy_aside(
+        &self,
+        replaced: &[ContainerId],
+        report: &mut RestoredBackup,
+    ) -> Result<(), ApiProblem> {
+        let (aside, mut ran) = (self.context.config.data_dir.join(REPLACED).join(now().0.to_string()), Vec::new());
+        let copied = async {
+            for &container in replaced.iter().rev() {
+                let state = self.context.runtime.state(container).await.map_err(engine)?;
+                if state != runtime::State::Absent {
+                    self.lifecycle.stop(container).await?;
+                }
+                ran.extend((state == runtime::State::Running).then_some(container));
+                self.context
+                    .disk
+                    .runtime()
+                    .copy_aside(container, aside.join(container.short()))
+                    .await
+                    .map_err(engine)?;
+            }
+            Ok(())
+        };
+        let copied = copied.await;
+        if copied.is_err() {
+            drop(runtime::disk::remove_tree(&aside).await);
+            for container in ran.into_iter().rev() {
+                drop(self.lifecycle.start(container).await);
+            }
+        } else if aside.exists() {
+            report.notes.push(format!(
+                "{} keeps the replaced files outside named volumes in {}",
+                report.site_name,
+                aside.display()
+            ));
+        }
+        copied
+    }
+
+    /// Removes containers, first those that join another's network.
+    async fn remove_replaced(&self, replaced: &[ContainerId]) -> Result<(), ApiProblem> {
+        let mut ordered = replaced.to_vec();
+        ordered.sort_by_key(|id| self.context.ledger.borrow().network_provider(id).is_none());
+        for container in ordered {
+            self.lifecycle.remove(container, true).await?;
+        }
+        Ok(())
+    }
+
+    async fn install_volumes(
+        &self,
+        plan: &RestorePlan,
+        files: &Path,
+        report: &mut RestoredBackup,
+    ) -> Result<(), ApiProblem> {
+        let members = &plan.manifest.containers;
+        let lasting: BTreeMap<_, _> = members
+            .iter()
+            .flat_map(|one| volumes_of(one, files))
+            .filter_map(|(_, name, tree)| Some((name?, tree)))
+            .collect();
+        for (name, tree) in lasting {
+            if let Some(aside) = self.volumes.install(members[0].deploy.tenant.clone(), &name, &tree).await? {
+                report.notes.push(format!("{} keeps the replaced volume `{name}` as `{aside}`", report.site_name));
+                report.kept_aside.insert(name, aside);
+            }
+        }
+        Ok(())
+    }
+
+    /// Deploys a member without starting it.
+    async fn create_restored(
+        &self,
+        member: &Member,
+        mut saved: Unpacked,
+        files: &Path,
+        by: &Principal,
+    ) -> Result<Created, ApiProblem> {
+        let unnamed = volumes_of(member, files)
+            .into_iter()
+            .filter(|(_, name, _)| name.is_none())
+            .map(|(at, _, tree)| (at, tree))
+            .collect();
+        let (context, (sender, created)) = (Arc::clone(&self.context), oneshot::channel());
+        let origin = Origin::Stopped(Box::new(move |wanted| {
+            Box::pin(async move {
+                let (container, image) = (wanted.container, saved.spec.image.clone());
+                let (former, saved) = (std::mem::replace(&mut saved.spec.deploy, wanted).address, Arc::new(saved));
+                context.disk.runtime().create_restored(Arc::clone(&saved), unnamed).await?;
+                if let Err(error) = context.stopped().set(&container) {
+                    warn!(%container, %error, "cannot mark the container as stopped: its restart policy may start it early");
+                }
+                drop(sender.send((saved, former)));
+                Ok(Deployed { engine_id: String::new(), image })
+            })
+        }));
+        self.lifecycle.deploy(member.deploy.clone(), Way::Deploy(by.clone()), origin, Attributes::default()).await?;
+        created.await.map_err(|_| stopping())
+    }
+
+    /// Resumes the members that ran, or else starts them.
+    async fn start_restored(
+        &self,
+        mut created: Vec<Created>,
+        with_memory: bool,
+        report: &mut RestoredBackup,
+    ) -> Result<(), ApiProblem> {
+        for (saved, _) in &created {
+            let runtime::Deploy { container, address, ref name, .. } = saved.spec.deploy;
+            report.containers.push(RestoredContainer { container, name: name.clone(), address });
+            report
+                .notes
+                .extend(saved.has_exited().then(|| format!("{name} is stopped, as it was: `godwit start {name}`")));
+        }
+        created.retain(|(saved, _)| !saved.has_exited());
+        if with_memory && created.iter().any(|(saved, _)| saved.has_memory()) {
+            match self.lifecycle.resume_restored(created.clone()).await {
+                Ok(()) => report.resumed = true,
+                Err(problem) => report.notes.push(format!("its memory cannot be restored here: {problem}")),
+            }
+        }
+        if !report.resumed {
+            for (saved, _) in &created {
+                self.lifecycle.start(saved.spec.deploy.container).await?;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,132 @@
+//! `godwit backup`: backups in restic's format, in a directory, over SFTP and in S3.
+
+mod faults;
+mod kinds;
+mod postgresql;
+
+use anyhow::{Context, Result, ensure};
+use godwit_tests::genesis::Settings;
+use godwit_tests::wait::LONG;
+use godwit_tests::{Mesh, Node};
+use serde_json::Value;
+
+const PASSWORD: &str = "correct-horse-battery";
+
+/// The end of a deployment that does nothing, and stops at once.
+const IDLE: &str = "--stop-timeout 0 busybox sleep 100000";
+
+/// Runs a command line without quotes, and returns its JSON.
+fn godwit(node: &Node, line: &str) -> Result<Value> {
+    node.ask(&line.split_whitespace().collect::<Vec<_>>())
+}
+
+fn inside(node: &Node, container: &str, script: &str) -> Result<String> {
+    Ok(node.show(&["exec", container, "--", "sh", "-ec", script])?.trim().to_owned())
+}
+
+fn refused<T>(result: Result<T>, cause: &str) -> Result<()> {
+    let refusal = format!("{:#}", result.err().with_context(|| format!("it is not refused with `{cause}`"))?);
+    ensure!(refusal.contains(cause) && !refusal.contains(PASSWORD), "`{cause}` is not in: {refusal}");
+    eprintln!("refused: {refusal}");
+    Ok(())
+}
+
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+/// The backups that `godwit backup list` prints with these arguments.
+fn backups(node: &Node, arguments: &str) -> Result<Vec<Value>> {
+    godwit(node, &format!("backup list {arguments}"))?["backups"].as_array().cloned().context("no list")
+}
+
+/// The state of a container's backups, as a site shows it.
+fn status(node: &Node, container: &str) -> Result<Value> {
+    Ok(serde_json::from_str::<Value>(&node.get(&format!("/v1/containers/{container}"))?)?["backup"].take())
+}
+
+/// Waits until a site knows of a backup whose instant is after this call.
+fn await_backup(mesh: &Mesh, node: &Node, container: &str) -> Result<()> {
+    let now = u64::try_from(std::time::UNIX_EPOCH.elapsed()?.as_millis())?;
+    mesh.until("the schedule takes a backup", 2 * LONG, |_| {
+        let status = status(node, container)?;
+        ensure!(status["last_ms"].as_u64() > Some(now), "{status}");
+        Ok(())
+    })
+}
+
+fn import_busybox(node: &Node) -> Result<()> {
+    node.site().lab().add(&["busybox-static"])?;
+    let import = "cd $(mktemp -d); chmod 755 .; mkdir -p usr/bin; cp /usr/bin/busybox usr/bin
+        /usr/bin/busybox --install -s $PWD/usr/bin; tar -c . | docker import - busybox";
+    node.site().shell(import).map(drop)
+}
+
+/// Gives a site this machine's restic, which on Debian 12 is the oldest that works.
+fn use_hosts_restic(node: &Node) -> Result<()> {
+    node.site().put(
+        &std::fs::read("/usr/bin/restic").context("read restic; tests/setup.sh installs it")?,
+        "/usr/bin/restic",
+    )?;
+    node.site().shell("chmod 755 /usr/bin/restic").map(drop)
+}
+
+fn add_store(node: &Node, arguments: &str) -> Result<Value> {
+    node.site().put(format!("{PASSWORD}\n").as_bytes(), "/root/password")?;
+    godwit(node, &format!("backup store add {arguments} --password-file /root/password"))
+}
+
+/// Starts an SSH server, whose repository is `/srv/nas`.
+fn serve_sftp(server: &Node) -> Result<()> {
+    let start = "mkdir -p /run/sshd /root/.ssh; ssh-keygen -q -t ed25519 -N '' -f /root/client
+        cp /root/client.pub /root/.ssh/authorized_keys; ssh-keygen -A; /usr/sbin/sshd -p 2222 >/dev/null 2>&1";
+    server.site().shell(start).map(drop)
+}
+
+fn add_sftp_store(node: &Node, server: &Node) -> Result<Value> {
+    node.site().put(server.site().shell("cat /root/client")?.as_bytes(), "/root/key")?;
+    add_store(node, &format!("nas sftp://root@{}:2222//srv/nas --ssh-key-file /root/key", server.site().address()))
+}
+
+/// Runs restic itself on a directory.
+fn restic(node: &Node, repository: &str, arguments: &str) -> Result<String> {
+    node.site().shell(&format!("RESTIC_PASSWORD={PASSWORD} restic --no-cache -r {repository} {arguments}"))
+}
+
+#[test]
+fn a_service_is_backed_up_from_another_site_and_restored_in_place() -> Result<()> {
+    let mesh = Mesh::joined_in_lab(&[], &[Settings::default(), Settings::default()])?;
+    let (admin, owner) = (mesh.node(1), mesh.node(2));
+    import_busybox(owner)?;
+    serve_sftp(admin)?;
+    add_sftp_store(admin, admin)?;
+    let address = godwit(owner, &format!("deploy --name db -v data:/data -v /unnamed {IDLE}"))?["address"].take();
+    let write = |word: &str| inside(owner, "db", &format!("echo {word} | tee /data/f /unnamed/f /f"));
+    write("good")?;
+    inside(owner, "db", "head -c 20000000 /dev/urandom >/data/large; chown 7:8 /data; chmod 750 /data")?;
+    let first = godwit(admin, "backup create db --store nas")?;
+    write("bad")?;
+    let second = godwit(admin, "backup create db")?;
+    ensure!(
+        first["added_bytes"].as_u64() > Some(20_000_000) && second["added_bytes"].as_u64() < Some(200_000),
+        "{first} {second}"
+    );
+    let id = text(&first["backup"]["backup"]);
+    ensure!(restic(admin, "/srv/nas", &format!("dump {id} /volumes/data/f"))?.trim() == "good");
+
+    refused(godwit(admin, "backup restore db"), "--replace")?;
+    let restored = godwit(admin, &format!("backup restore {id} --replace")).map_err(|why| mesh.explained(why))?;
+    ensure!(restored["site_name"] == "s2" && restored["containers"][0]["address"] == address, "{restored}");
+    let found = inside(admin, "db", "cat /data/f /unnamed/f /f; stat -c %u:%g:%a /data")?;
+    ensure!(found == "good\ngood\ngood\n7:8:750", "{found}");
+    ensure!(godwit(admin, "update db --backup-every 10s")?["restarts"] == false);
+    godwit(owner, &format!("deploy --name aside -v {}:/data {IDLE}", text(&restored["kept_aside"]["data"])))?;
+    ensure!(inside(owner, "aside", "cat /data/f")? == "bad");
+    ensure!(owner.site().shell(&format!("cat {}/replaced/*/*/*/f", owner.data()))?.trim() == "bad\nbad");
+
+    await_backup(&mesh, admin, "db")?;
+    ensure!(admin.show(&["ps"])?.contains(" s old"));
+    mesh.until("the owner shows the backup's age", LONG, |_| owner.complains("age_ms"))?;
+    ensure!(owner.get("/metrics")?.contains("godwit_backup_age_ms{"));
+    Ok(())
+}
