@@ -3,6 +3,7 @@
 use godwit_oci::remount::CONTENT;
 
 use super::Containers;
+use super::volume_dirs::VolumeDirs;
 use crate::runtime::blocking::on_thread;
 use crate::runtime::engine::{Container, Engine};
 use crate::runtime::{Deploy, ErrorKind};
@@ -12,7 +13,7 @@ impl<E: Engine> Containers<E> {
     pub(super) async fn apply_fs_group(&self, found: &Container, deploy: &Deploy) -> Result<(), ErrorKind> {
         let wanted = deploy.options.pod_volumes().and_then(|volumes| Some((volumes.fs_group?, volumes.trusts_root)));
         let Some((group, trusts_root)) = wanted else { return Ok(()) };
-        for (directory, _) in self.lasting(found, deploy) {
+        for VolumeDirs { own: directory, .. } in self.lasting(found, deploy) {
             let root = directory.join(CONTENT);
             on_thread(move || {
                 godwit_disk::give_to_group(&root, group, trusts_root).map_err(ErrorKind::io("apply fsGroup to", &root))
