@@ -2,6 +2,7 @@
 
 pub mod address;
 pub mod admission;
+pub(super) mod adoption;
 pub mod autostart;
 mod clashes;
 mod deploy;
@@ -31,7 +32,7 @@ use crate::storage::layout::REMOVALS;
 use crate::storage::markers::Markers;
 pub(super) use deploy::Origin;
 use endings::Endings;
-pub use migrate::Destination;
+pub use migrate::{Destination, Loss};
 use observe::Observations;
 use reconcile::Unsettled;
 use supervisor::Supervisor;

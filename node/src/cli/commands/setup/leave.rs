@@ -12,11 +12,9 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::{departure, service};
-use crate::api::view::{
-    ContainerState, ContainerView, MeshView, ProposalState, ProposalView, ProposedChange, StatusView,
-};
+use crate::api::view::{ContainerView, MeshView, ProposalState, ProposalView, ProposedChange, StatusView};
 use crate::cli::draining::{DrainProgress, POLL, Remaining, copies_at, request};
-use crate::cli::proposals;
+use crate::cli::{drained_volumes, proposals};
 use crate::client::ApiClient;
 use crate::config::{Config, DEFAULT_FILE};
 use crate::storage::layout::DRAINED;
@@ -68,6 +66,9 @@ pub async fn leave(args: &LeaveArgs, file: Option<&Path>, out: Out) -> Result<()
             hand_copies_over(&api, wait, &mut interrupt, out).await?;
             // The site may have taken a container over meanwhile.
             drain(&api, wait, &mut interrupt, out).await?;
+            if let Some(kept) = interrupt.or(drained_volumes::remaining(&api, None, (wait, true), out)).await?? {
+                return Err(stays(format!("it has the only copy of the volumes {kept}"), drained_volumes::REMEDY));
+            }
             remove(&api, status.site, wait, &mut interrupt, out).await
         }
         .await;
@@ -213,11 +214,12 @@ async fn drain(api: &ApiClient, wait: Duration, interrupt: &mut Interrupt, out: 
         }
         let left = &remaining.containers;
         let names = left.iter().map(|one| one.name.as_str()).collect::<Vec<_>>().join(", ");
-        let is_stopped =
-            |one: &ContainerView| one.local && matches!(one.state, ContainerState::Stopped | ContainerState::Failed);
-        if !left.is_empty() && left.iter().all(is_stopped) && round > 2 {
-            let reason = format!("stopped containers cannot move: {names}");
-            return Err(stays(reason, "`godwit start` or `godwit rm` them, then run `godwit leave` again"));
+        if !left.is_empty() && remaining.is_done() && left.iter().all(|one| one.local) && round > 2 {
+            let reason = format!("it has the only copy of stopped containers that cannot move: {names}");
+            return Err(stays(
+                reason,
+                "`godwit migrate NAME` says why; move or `godwit rm` them, then run `godwit leave` again",
+            ));
         }
         if begun.elapsed() > wait {
             let remedy = "`godwit offers` says why; `godwit drain --off` ends the drain";
