@@ -135,6 +135,7 @@ volumes: { v: { name: shop-app.files }, lent: { name: shop_lent, external: true 
 #[test]
 fn data_at_another_site_outlives_a_failed_start_a_rename_a_profile_and_down() -> Result<()> {
     let project = Project::new(&Settings::default(), CHANGING)?;
+    project.says("docker volume create shop_lent", "")?;
     project.says("godwit apply; app 'echo kept >/data/x'; godwit exec shop-old touch /v/x /lent/x", "")?;
     ["shop-app", "shop-old"].iter().try_for_each(|name| project.0.moves_and_settles(name, "s1", "s2").map(drop))?;
     let edited = |script: &str| format!("sed '{script}' compose.yaml | godwit apply -f -");
@@ -177,8 +178,8 @@ fn jobs_and_replicas_follow_edits_and_no_service_starts_without_its_data_unasked
     project.says("! godwit apply", "left at s2, which does not answer")?;
     project.says("godwit apply -p other --dry-run; godwit apply --leave-volumes", "shop-app created")?;
     project.0.node(2).start()?;
-    project.0.until("s2 answers", LONG, |_| {
-        project.says("godwit apply --dry-run", "s2 keeps an earlier volume shop+data")
-    })?;
-    project.says("godwit down; ! godwit apply", "each keep one of that name")
+    project
+        .0
+        .until("s2 has set its volume aside", LONG, |_| project.says("godwit volume list | grep s2", "shop+data."))?;
+    project.says("godwit down; godwit apply", "shop-app created s1")
 }

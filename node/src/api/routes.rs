@@ -6,6 +6,7 @@ mod application;
 mod auth;
 mod backup;
 mod clients;
+mod docker_volumes;
 mod export;
 mod files;
 mod images;
@@ -25,6 +26,7 @@ mod stored_images;
 mod terminal;
 mod users;
 mod vehicles;
+mod volumes;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -127,6 +129,7 @@ fn described() -> OpenApiRouter<Api> {
         .routes(routes!(metrics))
         .routes(routes!(openapi))
         .merge(application::described())
+        .merge(volumes::described())
         .merge(backup::described())
         .merge(clients::described())
         .merge(operator::described())
@@ -134,6 +137,7 @@ fn described() -> OpenApiRouter<Api> {
         .merge(records::described())
         .merge(export::described())
         .merge(files::described())
+        .merge(docker_volumes::described())
         .merge(images::described())
         .merge(stored_images::described())
         .merge(stored_backups::described())
@@ -390,6 +394,9 @@ struct Forcing {
     /// Move the container although that changes state which it may rely on.
     #[serde(default)]
     force: bool,
+    /// Stop the container and start it at the target: it keeps its volumes, and loses its memory.
+    #[serde(default)]
+    restart: bool,
 }
 
 /// Offer a container for migration.
@@ -400,15 +407,20 @@ struct Forcing {
 async fn migrate(
     State(api): State<Api>,
     PathParam(name): PathParam,
-    Params(Forcing { force }): Params<Forcing>,
+    Params(Forcing { force, restart }): Params<Forcing>,
     Body(MigrateRequest { prefer, to }): Body<MigrateRequest>,
 ) -> Result<(StatusCode, Json<Offered>), ApiProblem> {
     let container = api.container(&name).await?;
-    let operation = match (prefer, to) {
-        (None, None) => Operation::Migrate { prefer: None, force },
-        (Some(name), None) => Operation::Migrate { prefer: Some(api.site_named(&name).await?), force },
-        (None, Some(name)) => Operation::MigrateTo { site: api.site_named(&name).await?, force },
+    let (prefer, to) = match (prefer, to) {
+        (None, None) => (None, None),
+        (Some(name), None) => (Some(api.site_named(&name).await?), None),
+        (None, Some(name)) => (None, Some(api.site_named(&name).await?)),
         (Some(_), Some(_)) => return Err(ApiProblem::new(Kind::Invalid, "give either `prefer` or `to`")),
+    };
+    let operation = match to {
+        _ if restart => Operation::MigrateRestarting { prefer, to },
+        Some(site) => Operation::MigrateTo { site, force },
+        None => Operation::Migrate { prefer, force },
     };
     let offer = api.site.command(ANSWER_WAIT, Target::Container(container), operation).await?;
     Ok((StatusCode::ACCEPTED, Json(Offered { offer })))

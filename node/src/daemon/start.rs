@@ -58,6 +58,7 @@ use super::routing::tenants::Tenants;
 use super::services::Services;
 use super::snapshot::Publisher;
 use super::states::{States, Subscriptions};
+use super::volumes::Volumes;
 use super::{checkpoint_space, kubernetes, load};
 use crate::api::request::NOTICES_MAX;
 use crate::api::serve::Tcp;
@@ -212,6 +213,7 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
         context: Arc::clone(&context),
         event_loop: calls.execs(),
         backups: Backups::start(&context, calls.core(), &remote, &protector, core.states.clone()),
+        volumes: Volumes::start(Arc::clone(&context), calls.core(), Arc::clone(&remote), lifecycle.clone()),
         remote,
         lifecycle: lifecycle.clone(),
         protector,

@@ -28,6 +28,11 @@ pub(super) async fn execute(
     flags: &ApplyFlags,
     out: Out,
 ) -> Result<(), CliError> {
+    for step in &plan.steps {
+        if step.action.deploys() && (flags.leave_volumes || step.service.deploy.site.is_some()) {
+            volumes::supersede_others(api, &step.wanted, flags.leave_volumes, out).await?;
+        }
+    }
     fill_all(api, &mut plan.steps, out).await?;
     let changed = change_all(api, project, plan, flags, out).await;
     restore::bring_back_all(api, &mut plan.steps, out).await;
@@ -85,6 +90,7 @@ async fn change_all(
 /// Copies all files before any container changes, because a full disk or a guest's limit shows only here.
 async fn fill_all(api: &ApiClient, steps: &mut [Step<'_>], out: Out) -> Result<(), CliError> {
     for index in 0..steps.len() {
+        steps[index].copy_from_docker(api, out).await?;
         let Step { service, wanted, fill, action, outcome, .. } = &mut steps[index];
         fill.copy(api, wanted, out).await.map_err(|error| of_service(service, error))?;
         *outcome = (*action == Action::Unchanged).then_some(ChangeOutcome::Done);

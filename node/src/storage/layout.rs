@@ -63,6 +63,9 @@ pub(crate) const STOPPED: &str = "stopped";
 /// Markers of containers whose deployment or removal may be incomplete.
 pub(crate) const UNSETTLED: &str = "unsettled";
 
+/// Markers of those among them that are being removed.
+pub(crate) const REMOVALS: &str = "removals";
+
 /// One store for each container of which this site is the standby.
 pub(crate) const STANDBY: &str = "standby";
 
@@ -96,6 +99,9 @@ pub(crate) const BACKUP_CACHE: &str = "backup-cache";
 
 /// The writable layers and unnamed volumes of the containers that restores have replaced.
 pub(crate) const REPLACED: &str = "replaced";
+
+/// Markers of the Docker volumes that this site has copied into the mesh.
+pub(crate) const FROM_DOCKER: &str = "from-docker";
 
 /// The RocksDB store of users and tenants.
 pub(crate) const USERS: &str = "users";

@@ -60,8 +60,8 @@ fn scenario(prepare: fn(&Node) -> Result<()>) -> Result<()> {
         restic(host, &format!("/srv/{store}"), "check --read-data")?;
     }
     ensure!(backups(owner, "--store nas")?.len() == 2, "a failed backup is listed");
-    ensure!(status(owner, "db")?["problem"].is_null() && inside(owner, "db", "cat /data/f")? == "later");
-    Ok(())
+    ensure!(inside(owner, "db", "cat /data/f")? == "later");
+    mesh.until("the failure is no longer shown", LONG, |_| status(owner, "db")?["problem"].as_null().context("it is"))
 }
 
 fn wrong_password(owner: &Node) -> Result<()> {

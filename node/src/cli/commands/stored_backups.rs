@@ -13,7 +13,7 @@ use crate::api::view::{
 };
 use crate::cli::several::Failures;
 use crate::client::ApiClient;
-use crate::client::containers::post_with_progress;
+use crate::client::containers::with_progress;
 use crate::deployment::run_options::env_file;
 use crate::terminal::error::CliError;
 use crate::terminal::input;
@@ -227,8 +227,8 @@ async fn add_store(api: &ApiClient, args: AddArgs, out: Out) -> Result<(), CliEr
 
 async fn create(api: &ApiClient, name: &str, request: &CreateBackup, out: Out) -> Result<(), CliError> {
     let id = api.get::<ContainerView>(&["v1", "containers", name], &[]).await?.container.to_string();
-    let (path, bar) = (["v1", "containers", &id, "backups"], out.progress(&format!("read the files of {name}")));
-    let created: CreatedBackup = post_with_progress(api, &path, request, &id, &bar).await?;
+    let (path, title) = (["v1", "containers", &id, "backups"], format!("read the files of {name}"));
+    let created: CreatedBackup = with_progress(api, &id, &title, api.post(&path, request), out).await?;
     out.show(&created, |CreatedBackup { backup, added_bytes, frozen_ms, .. }| {
         let [size, added] = [backup.size_bytes, *added_bytes].map(|size| bytes(Bytes(size)));
         let (names, frozen) = (backup.containers.join(", "), span(*frozen_ms));
@@ -240,10 +240,10 @@ async fn create(api: &ApiClient, name: &str, request: &CreateBackup, out: Out) -
 
 async fn restore(api: &ApiClient, args: RestoreArgs, out: Out) -> Result<(), CliError> {
     let RestoreArgs { backup, replace, name, site, store, tenant, files_only, default_constraints } = args;
-    let bar = out.progress(&format!("restore {backup}"));
+    let title = format!("restore {backup}");
     let request = RestoreBackup { backup, store, tenant, name, replace, site, files_only, default_constraints };
     let restored: RestoredBackup =
-        post_with_progress(api, &["v1", "restores"], &request, &request.backup, &bar).await?;
+        with_progress(api, &request.backup, &title, api.post(&["v1", "restores"], &request), out).await?;
     out.show(&restored, |RestoredBackup { backup, site_name, containers, resumed, .. }| {
         let (taken, how) = (moment(backup.taken_ms), if *resumed { "with its memory" } else { "from its files" });
         let lines = containers.iter().map(|one| format!("{}  {}  at {}\n", one.container, one.name, one.address));

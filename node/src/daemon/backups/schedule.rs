@@ -34,6 +34,9 @@ const BUSY: Duration = Duration::from_secs(3);
 /// A backup is overdue this long after two intervals.
 const SLACK: Millis = Millis(600_000);
 
+/// The time for which a failure is shown that no schedule will repair.
+const FAILURE_SHOWN: Millis = Millis(86_400_000);
+
 /// The shortest time between two prunes of a store by one site. A prune locks all other sites out.
 const PRUNE_EVERY: Duration = Duration::from_secs(3600);
 
@@ -74,7 +77,8 @@ impl Backups {
                 if schedule.is_none() && record.is_none() {
                     continue;
                 }
-                let BackupRecord { last, scheduled, mut failure, .. } = record.cloned().unwrap_or_default();
+                let BackupRecord { last, scheduled, failure, changed } = record.cloned().unwrap_or_default();
+                let mut failure = failure.filter(|_| schedule.is_some() || now().since(changed) < FAILURE_SHOWN);
                 if let Some(schedule) = &schedule {
                     let since = *known_since.entry(*id).or_insert(before.get(id).copied().unwrap_or_else(now));
                     if known.owner == self.context.me && is_due(schedule.every_ms, scheduled, since, now()) {

@@ -31,7 +31,11 @@ pub(super) struct RestorePlan {
 /// Reports a transfer to a command's sender, without keeping its stream open.
 pub(super) fn progress_to(out: &mpsc::Sender<Frame>) -> impl Fn(u64, u64) + Send + Sync + use<> {
     let out = out.downgrade();
-    move |done, total| drop(out.upgrade().map(|out| out.try_send(Frame::Progress { done, total }).is_ok()))
+    move |done, total| {
+        if let Some(out) = out.upgrade() {
+            drop(out.try_send(Frame::Progress { done, total }));
+        }
+    }
 }
 
 fn conflict(error: String, remedy: impl Into<String>) -> ApiProblem {

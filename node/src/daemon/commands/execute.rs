@@ -9,10 +9,10 @@ use tokio::sync::mpsc;
 use super::{Commands, authority};
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::operation::{Local, Operation};
+use crate::api::view::FileAction;
 use crate::daemon::admission::{Principal, Way};
 use crate::daemon::images::StoredImages;
-use crate::daemon::lifecycle::Destination;
-use crate::daemon::problem::engine;
+use crate::daemon::lifecycle::{Destination, Loss};
 use crate::daemon::reads::Reception;
 use crate::daemon::remote::Execution;
 use crate::daemon::remote::wire::Frame;
@@ -40,7 +40,19 @@ impl Commands {
             return Ok(Frame::Moved);
         }
         let followed = execution.container.filter(|_| !self.remote.is_never_forwarded(&execution.operation));
-        match self.execute(execution).await {
+        let (is_about_volumes, out) = (changes_volumes(&execution.operation), execution.out.clone());
+        let mut last = self.execute(execution).await;
+        if is_about_volumes {
+            self.volumes.settle().await;
+            let state = self.context.ledger.borrow().clone();
+            match &mut last {
+                Ok(Frame::Answer { height, .. }) => *height = state.height().0,
+                // A session ends without an answer, and a site of an earlier release expects none.
+                Ok(Frame::Exec(_)) if state.records_volumes() => drop(out.send(self.answer(Ok(()))?).await),
+                _ => {}
+            }
+        }
+        match last {
             Err(ApiProblem { kind: Kind::Conflict, .. }) if followed.is_some_and(|id| self.is_elsewhere(&id)) => {
                 Ok(Frame::Moved)
             }
@@ -60,16 +72,19 @@ impl Commands {
             self.event_loop.core(|core| core.check_ledger("a change from another site")).await??;
         }
         let named = container.ok_or_else(|| ApiProblem::new(Kind::Invalid, "the command names no container"));
-        let runtime = &self.context.runtime;
         match operation {
             Operation::Start => self.answer(self.lifecycle.start(named?).await),
             Operation::Stop => self.answer(self.lifecycle.stop(named?).await),
             Operation::Remove { force } => self.answer(self.lifecycle.remove(named?, force).await),
             Operation::Migrate { prefer, force } => {
-                self.answer(self.lifecycle.migrate(named?, Destination::Best { prefer }, force).await)
+                self.answer(self.lifecycle.migrate(named?, Destination::Best { prefer }, Loss::of_force(force)).await)
             }
             Operation::MigrateTo { site, force } => {
-                self.answer(self.lifecycle.migrate(named?, Destination::Only(site), force).await)
+                self.answer(self.lifecycle.migrate(named?, Destination::Only(site), Loss::of_force(force)).await)
+            }
+            Operation::MigrateRestarting { prefer, to } => {
+                let destination = to.map_or(Destination::Best { prefer }, Destination::Only);
+                self.answer(self.lifecycle.migrate(named?, destination, Loss::Memory).await)
             }
             Operation::Bind { add, remove } => self.answer(self.bind(named?, add, remove).await),
             Operation::Protect { on_site_loss, every } => {
@@ -101,6 +116,7 @@ impl Commands {
                 self.answer(self.deploy_here(*deploy, Way::Deploy(principal), image, sender, nonce, &out).await)
             }
             Operation::Admit(deploy) => self.answer(self.admit_here(&deploy, Way::Check(principal)).await),
+            Operation::DockerVolume(name) => self.answer(self.docker_volume(&name).await),
             Operation::Mandate => self.answer(Ok(self.context.mandate())),
             Operation::Drain { on } => self.answer(self.drain(on).await),
             Operation::Usage(container) => self.answer(Ok(self.reads.usage.container(&container))),
@@ -110,10 +126,15 @@ impl Commands {
                 self.answer(StoredImages { context: &self.context, tenant, is_local }.act(action).await)
             }
             Operation::Serve(serve) => self.answer(Arc::clone(&self.services).host_request(serve).await),
-            Operation::Volumes(of) => self.answer(self.kept_volumes(&of).await),
-            Operation::RemoveVolume(of, name) => {
-                self.answer(runtime.remove_volume(of.scope, name).await.map_err(engine))
+            Operation::Volumes(of) => self.answer(self.volumes.names_here(&of).await),
+            Operation::RemoveVolume(of, name) => self.answer(self.volumes.remove(&of, &name).await),
+            Operation::MoveVolume(of, name, to) => {
+                self.answer(Box::pin(self.volumes.send((&of, &name), (to, principal.is_tenant()), Some(&out))).await)
             }
+            Operation::FetchVolume { entry, tenant, bytes } => {
+                self.answer(Box::pin(self.volumes.fetch(sender, (entry, tenant, bytes), &out)).await)
+            }
+            Operation::RemainingVolumes => self.answer(self.volumes.remaining().await),
             Operation::Update(patch, tenancy) => {
                 self.answer(Box::pin(self.update(named?, *patch, tenancy.take()?)).await)
             }
@@ -146,6 +167,19 @@ impl Commands {
     }
 }
 
+/// Whether an operation may make, take or delete a kept volume. Its caller expects the ledger to show that.
+fn changes_volumes(operation: &Operation) -> bool {
+    match operation {
+        Operation::Deploy { .. }
+        | Operation::Remove { .. }
+        | Operation::RemoveVolume(..)
+        | Operation::FetchVolume { .. } => true,
+        Operation::Revise(order) => order.signed.is_some(),
+        Operation::CopyKept(.., action) => matches!(action, FileAction::Fill | FileAction::Import { .. }),
+        _ => false,
+    }
+}
+
 /// The way by which an operation enters or changes a container, and so needs what that container has.
 fn way_into(operation: &Operation, by: &Principal) -> Option<Way> {
     // No wildcard: a new operation does not compile until it is judged here.
@@ -166,6 +200,7 @@ fn way_into(operation: &Operation, by: &Principal) -> Option<Way> {
         | Operation::Remove { .. }
         | Operation::Migrate { .. }
         | Operation::MigrateTo { .. }
+        | Operation::MigrateRestarting { .. }
         | Operation::PodReport
         | Operation::TerminatePod { .. }
         | Operation::Stats
@@ -180,6 +215,7 @@ fn way_into(operation: &Operation, by: &Principal) -> Option<Way> {
         | Operation::RestoreBackup(..)
         | Operation::ShareBackups(..)
         | Operation::Admit(_)
+        | Operation::DockerVolume(_)
         | Operation::Mandate
         | Operation::Drain { .. }
         | Operation::Usage(_)
@@ -187,6 +223,9 @@ fn way_into(operation: &Operation, by: &Principal) -> Option<Way> {
         | Operation::Images(..)
         | Operation::Serve(_)
         | Operation::Volumes(_)
+        | Operation::MoveVolume(..)
+        | Operation::FetchVolume { .. }
+        | Operation::RemainingVolumes
         | Operation::CopyKept(..)
         | Operation::RemoveVolume(..) => None,
     }

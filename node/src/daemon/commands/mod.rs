@@ -11,6 +11,7 @@ mod backups;
 mod clients;
 mod copy;
 mod deploy;
+mod docker_volumes;
 mod drain;
 mod exec;
 mod execute;
@@ -35,6 +36,7 @@ use super::loop_core::LoopHandle;
 use super::reads::Reads;
 use super::remote::Remote;
 use super::services::Services;
+use super::volumes::Volumes;
 pub(super) use exec::ExecSessions;
 #[cfg(test)]
 pub(super) use revise::Prepared;
@@ -48,6 +50,7 @@ pub(super) struct Commands {
     pub protector: Arc<Protector>,
     pub backups: Arc<Backups>,
     pub services: Arc<Services>,
+    pub volumes: Arc<Volumes>,
     pub reads: Reads,
     pub images: ImageTransfers,
     /// Serialises changes of clients and of constraints. Their records replace a container's whole list, so concurrent

@@ -26,7 +26,7 @@ use crate::daemon::backups::manifest::{IMAGES, Member, STATE, VOLUMES};
 use crate::daemon::backups::{Progress, blocking};
 use crate::daemon::disk::GuestDisk;
 use crate::daemon::lifecycle::Origin;
-use crate::daemon::lifecycle::admission::{check_rules, volumes_in_use};
+use crate::daemon::lifecycle::admission::check_rules;
 use crate::daemon::loop_core::{Completion, LoopCore};
 use crate::daemon::problem::{engine, stopping};
 use crate::daemon::remote::wire::Frame;
@@ -172,7 +172,7 @@ impl Commands {
     fn check_no_bystander(&self, deploy: &Deploy, replaced: &[ContainerId]) -> Result<(), ApiProblem> {
         let state = self.context.ledger.borrow().clone();
         let scope = State::name_scope(Some(&self.context.home(deploy.tenant.clone())));
-        let users = volumes_in_use(&state, scope).filter(|(name, _)| deploy.options.named_volumes.contains_key(name));
+        let users = state.volumes_in_use(scope).filter(|(name, _)| deploy.options.named_volumes.contains_key(name));
         let leader = deploy.options.group.as_ref().and_then(|group| state.group_named(scope, &group.name));
         let members = leader.iter().chain(replaced).flat_map(|id| state.group_members(id));
         let bystander = users.map(|(_, id)| id).chain(members).find(|id| !replaced.contains(id));

@@ -12,9 +12,11 @@ use godwit_protocol::operator::Home;
 use godwit_protocol::protection::Protection;
 use godwit_protocol::record::failover::FailoverChange;
 use godwit_protocol::record::register::Register;
+use godwit_protocol::version::FILE_RULES;
 use godwit_protocol::{ContainerId, ImageId, Message};
 use tokio::sync::oneshot;
 
+use super::held_volumes::lasting_names;
 use super::variants::VariantSearch;
 use super::{Lifecycle, address, admission};
 use crate::api::error::{ApiProblem, Kind};
@@ -52,7 +54,7 @@ struct Plan {
     protection: Option<Protection>,
     /// The attributes of the `Register` record.
     attributes: Attributes,
-    /// The search for other architectures' images of a stateless container.
+    /// The search for other architectures' images.
     search: Option<VariantSearch>,
     /// The marker annotation that isolates the container until it is registered, and the handle that enforces it.
     isolation: Option<(String, Tenants)>,
@@ -71,10 +73,13 @@ impl Lifecycle {
         origin: Origin,
         further: Attributes,
     ) -> Result<ContainerId, ApiProblem> {
+        let scope = State::name_scope(Some(&self.context.home(deploy.tenant.clone())));
+        let volumes = self.lock_volumes(scope, &lasting_names(&deploy.options)).await?;
         let plan = self.event_loop.ask(move |host, core| host.handle.plan(core, deploy, &way, further)).await??;
         let (this, container, (mut reply, answer)) = (self.clone(), plan.wanted.container, oneshot::channel());
         tokio::spawn(async move {
             let deployed = this.unsettled().carry_out(container, this.bring_up(plan, origin, &mut reply)).await;
+            drop(volumes);
             drop(reply.send(deployed.map(|()| container)));
         });
         answer.await.map_err(|_| stopping())?
@@ -107,13 +112,15 @@ impl Lifecycle {
         let attributes = deploy.options.host.backup.iter().fold(attributes, Attributes::with);
         let attributes = zones::with_network(core.ledger.state(), attributes, deploy.shared_network);
         let attributes = if deploy.options.pin_reasons().is_empty() { attributes } else { attributes.with(&HostBound) };
+        let attributes = deploy.options.restart_on_drain().iter().fold(attributes, Attributes::with);
         let allowed = constraints::of_deployment(&self.context, &deploy, &self.context.me)?;
         let attributes = volume_names::attach(attributes, &deploy.options)?;
         let attributes = constraints::attach(attributes, &allowed)?;
         let attributes = crate::daemon::ports::attach(&self.context, attributes, &deploy)?;
+        let may_cross = deploy.kind == ContainerKind::Stateless && group.is_none()
+            || core.ledger.state().rules() >= FILE_RULES && deploy.options.pod.is_none() && !allowed.pinned;
         // A tenant's uploaded image has a site-local name, so the search finds no variants of it.
-        let search = VariantSearch::new(core, &self.remote)
-            .filter(|_| deploy.kind == ContainerKind::Stateless && home.is_some() && group.is_none());
+        let search = VariantSearch::new(core, &self.remote).filter(|_| may_cross && home.is_some());
         let isolation = home.map(|_| (tenants::note(core.ledger.state(), address, &attributes), core.tenants.clone()));
         let chosen = address::ChosenAddress::new(address);
         Ok(Plan { deploy, name, wanted, admitted, profile, protection, attributes, search, isolation, chosen })
@@ -134,7 +141,9 @@ impl Lifecycle {
             chosen: _chosen,
         } = plan;
         let (runtime, container, address) = (self.context.runtime.as_ref(), wanted.container, wanted.address);
-        self.context.carry_kept_volumes(deploy.tenant.as_ref())?;
+        // A container may have been retired just before the plan was made.
+        self.free_volumes(&lasting_names(&deploy.options)).await?;
+        super::adoption::prepare(&self.context, attributes.get().as_ref(), &wanted)?;
         let _images = self.context.disk.runtime().image_book.hold_arrivals();
         let guest = self.context.disk.guest_at(attributes.get().as_ref());
         let _charged = guest.as_ref().map(|guest| guest.deploying(container));

@@ -17,6 +17,7 @@ mod standing;
 mod tests;
 mod usage;
 mod vehicles;
+mod volumes;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};

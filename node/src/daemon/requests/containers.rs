@@ -88,8 +88,20 @@ impl ContainerApi for Requests {
 
 #[deny(clippy::missing_trait_methods)]
 impl VolumeApi for Requests {
+    fn copy_from_docker(&self, name: String, site: Option<SiteId>) -> Pending<Receiver<ExecOutput>> {
+        self.run(|commands, caller| commands.copy_from_docker(name, site, caller))
+    }
+
     fn list(&self, tenant: Option<TenantName>) -> Pending<VolumeList> {
-        self.run(|commands, caller| commands.volumes(tenant, caller))
+        self.run(|commands, caller| std::sync::Arc::clone(&commands.volumes).list(tenant, caller))
+    }
+
+    fn move_to(&self, tenant: Option<TenantName>, sites: (SiteId, SiteId), name: String) -> Pending<()> {
+        self.run(|commands, caller| commands.move_volume(tenant, sites, name, caller))
+    }
+
+    fn give_up(&self, tenant: Option<TenantName>, site: SiteId, name: String) -> Pending<()> {
+        self.run(|commands, _| std::sync::Arc::clone(&commands.volumes).give_up(tenant, site, name))
     }
 
     fn remove(&self, tenant: Option<TenantName>, site: SiteId, name: String) -> Pending<()> {

@@ -14,7 +14,6 @@ use godwit_protocol::ContainerId;
 use godwit_protocol::container::Kind;
 
 use super::Containers;
-use super::kept_volumes::rename;
 use crate::clock::now;
 use crate::runtime::blocking::on_thread;
 use crate::runtime::engine::{Container, Engine};
@@ -22,6 +21,7 @@ use crate::runtime::migration::dump;
 use crate::runtime::migration::file_sync::SyncRoot;
 use crate::runtime::migration::process::Init;
 use crate::runtime::migration::saved::Unpacked;
+use crate::runtime::tree_move::move_tree;
 use crate::runtime::{Deploy, ErrorKind, State};
 
 /// The directory of the files of evicted containers, in the runtime's state directory.
@@ -83,7 +83,7 @@ async fn set_aside(upper: Option<PathBuf>, volumes: &[(String, PathBuf)], direct
     trees.retain(|(_, path)| fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_some()));
     for (number, (name, path)) in trees.iter().enumerate() {
         DirBuilder::new().recursive(true).mode(0o700).create(directory).map_err(ErrorKind::io("create", directory))?;
-        rename(path, &directory.join(format!("{number}-{name}"))).await?;
+        move_tree(path, &directory.join(format!("{number}-{name}"))).await?;
         fs::create_dir(path).map_err(ErrorKind::io("create", path))?;
     }
     Ok(!trees.is_empty())
@@ -117,4 +117,12 @@ fn directory_for(state: &Path, deploy: &Deploy) -> PathBuf {
 
 fn volume_name(mount_point: &str) -> String {
     format!("volume{}", mount_point.replace('/', "-")).chars().take(60).collect()
+}
+
+/// The tree of the volume at a mount point, in the directory of an evicted container.
+pub(crate) fn evicted_volume(directory: &Path, mount_point: &str) -> Option<PathBuf> {
+    let is_it = |name: &str| name.split_once('-').is_some_and(|(_, rest)| rest == volume_name(mount_point));
+    let mut found =
+        fs::read_dir(directory).ok()?.flatten().filter(|entry| entry.file_name().to_str().is_some_and(is_it));
+    found.next().filter(|_| found.next().is_none()).map(|entry| entry.path())
 }

@@ -11,12 +11,13 @@ use godwit_protocol::{Address, ContainerId};
 
 use super::Containers;
 use super::group::all;
-use super::kept_volumes::{copy, kept_name, rename};
+use super::kept_volumes::kept_name;
 use crate::runtime::ErrorKind;
 use crate::runtime::blocking::on_thread;
 use crate::runtime::disk::{remove_tree, sync};
 use crate::runtime::engine::Engine;
 use crate::runtime::migration::saved::Unpacked;
+use crate::runtime::tree_move::{copy, move_tree};
 
 impl<E: Engine> Containers<E> {
     pub(super) async fn create_from_files(
@@ -34,7 +35,7 @@ impl<E: Engine> Containers<E> {
                 let lacking = || ErrorKind::Unsupported(format!("the new container has no volume at {at}"));
                 let (_, directory) = found.volumes.iter().find(|(its, _)| its == at).ok_or_else(lacking)?;
                 remove_tree(directory).await.map_err(ErrorKind::io("empty", directory))?;
-                rename(tree, directory).await?;
+                move_tree(tree, directory).await?;
             }
             self.adopt_volumes(&found, deploy).await?;
             self.leave_stopped(&saved).await
@@ -78,12 +79,12 @@ impl<E: Engine> Containers<E> {
 
     pub(super) async fn copy_transient_files(&self, container: ContainerId, to: PathBuf) -> Result<(), ErrorKind> {
         let Some(found) = self.find(container).await? else { return Ok(()) };
-        let found = self.carried(container, found)?;
+        let layer = self.engine.find_layer(&found).await.ok();
         on_thread(move || {
             let spec = found.spec()?;
             DirBuilder::new().recursive(true).mode(0o700).create(&to).map_err(ErrorKind::io("create", &to))?;
             spec.write(&to)?;
-            found.upper().map_or(Ok(()), |layer| copy(&layer, &to.join("layer")))?;
+            layer.map_or(Ok(()), |layer| copy(&layer, &to.join("layer")))?;
             let unnamed = found.volumes.iter().filter(|(at, _)| kept_name(&spec.deploy, at).is_none());
             for (number, (at, volume)) in (1..).zip(unnamed) {
                 copy(volume, &to.join(format!("volume{number}{:.60}", at.replace('/', "-"))))?;

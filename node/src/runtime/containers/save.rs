@@ -80,12 +80,16 @@ impl<E: Engine> Containers<E> {
     async fn save_job(&self, leader: ContainerId, saver: &Saver, dir: PathBuf) -> Result<SaveJob<E>, ErrorKind> {
         let containers = [&[leader][..], &saver.state().followers].concat();
         let members = all(containers.iter().map(|id| self.member_to_save(*id, dir.join(id.to_string())))).await;
-        let members = members.map_err(|cause| match cause {
+        let mut members = members.map_err(|cause| match cause {
             ErrorKind::Absent if containers.len() > 1 => ErrorKind::Unsupported(
                 "the engine has lost a member of its group, which `godwit ps` shows: `godwit rm` that one".into(),
             ),
             cause => cause,
         })?;
+        let is_backup = saver.state().is_backup;
+        for member in members.iter_mut().filter(|_| is_backup) {
+            member.found.upper = self.engine.find_layer(&member.found).await.ok();
+        }
         let (engine, config, routes) = (self.engine.clone(), self.config.clone(), self.routes.clone());
         Ok(SaveJob { engine, config, routes, fences: self.fences.clone(), members, dir })
     }
