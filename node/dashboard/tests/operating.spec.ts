@@ -100,6 +100,16 @@ test("a deployer applies a project, works in its terminal, updates it and rolls 
   await button(page, "Restart").click();
   await confirm(page, "Restart");
   await expect(page.getByText("Restarted web")).toBeVisible();
+
+  await page.getByRole("link", { name: "Edit" }).click();
+  await page.getByLabel("Back up to").selectOption("disk");
+  await button(page, "Update").click();
+  await expect(row(page, /current/)).toContainText("backup");
+  await visit(page, "Containers", "web");
+  await button(page, "Back up now").click();
+  await confirm(page, "Back up");
+  await expect(card(page, "Backups")).toContainText(/just now.*Every 24 h/);
+  await picture(page, "backups");
 });
 
 test("an admin sees a kill for memory and a vehicle, cleans up, and changes roles", async ({ page }) => {

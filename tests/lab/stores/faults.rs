@@ -36,10 +36,14 @@ fn scenario(prepare: fn(&Node) -> Result<()>) -> Result<()> {
     inside(owner, "db", "echo good >/data/f")?;
     let create = |store: &str| godwit(owner, &format!("backup create db --store {store}"));
     let earlier = [create("disk")?, create("nas")?];
+    let spare = create("disk")?;
     inside(owner, "db", "echo later >/data/f; head -c 60000000 /dev/urandom >/data/large")?;
 
-    for (store, host) in [("disk", owner), ("nas", server)] {
+    for store in ["disk", "nas"] {
         refused(create(store), &format!("the store `{store}` is full"))?;
+    }
+    godwit(owner, &format!("backup rm {}", text(&spare["backup"]["backup"])))?;
+    for host in [owner, server] {
         host.site().shell("mount -o remount,size=300m /srv")?;
     }
     mesh.until("the failure is shown", LONG, |_| {

@@ -80,7 +80,9 @@ export function Backups({ view, mayCreate }: { view: Schemas["ContainerView"]; m
         <Facts
           facts={{
             "Last backup": backup?.last_ms ? <When ms={backup.last_ms} /> : "None",
-            Schedule: schedule ? `Every ${duration(schedule.every_ms)}${schedule.memory ? ", with memory" : ""}` : "None",
+            Schedule: schedule
+              ? `Every ${duration(schedule.every_ms)}${schedule.memory ? ", with memory" : ""}`
+              : "None",
             Store: schedule?.store,
             Kept: schedule?.keep,
           }}

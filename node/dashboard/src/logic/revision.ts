@@ -41,7 +41,7 @@ export function draftOf(view: View, spec: Spec) {
     env: spec.env.filter(isOneLine).join("\n"),
     command: spec.command.join("\n"),
     newVolumes: "",
-...scheduleDraftOf(spec.options.host?.backup),
+    ...scheduleDraftOf(spec.options.host?.backup),
   };
 }
 
@@ -71,8 +71,8 @@ export function updateOf(view: View, spec: Spec, draft: Draft): Schemas["Revise"
   const differs = (input: keyof Draft) => draft[input] !== before[input];
   const { named, unnamed } = parseVolumes(draft.newVolumes);
   const [present, backup] = [before, draft].map((texts) => scheduleOf((input) => texts[input]));
-const options = {
-...(JSON.stringify(backup) !== JSON.stringify(present) && { host: { backup } }),
+  const options = {
+    ...(JSON.stringify(backup) !== JSON.stringify(present) && { host: { backup } }),
     ...(differs("entrySites") && { network: { entry_sites: wordsOf(draft.entrySites) } }),
     ...(Object.keys(named).length > 0 && { named_volumes: named }),
   };

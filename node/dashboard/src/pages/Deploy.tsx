@@ -63,7 +63,11 @@ function requestOf(fields: Fields): Omit<Schemas["Deploy"], "image"> {
     max_downtime_ms: fields.number("downtime") ?? 0,
     ports: parsePorts(fields.text("ports")),
     volumes: unnamed,
-    options: { named_volumes: named, host: { backup: scheduleOf((input) => fields.text(input)) }, network: { entry_sites: wordsOf(fields.text("entry_sites")) } },
+    options: {
+      named_volumes: named,
+      host: { backup: scheduleOf((input) => fields.text(input)) },
+      network: { entry_sites: wordsOf(fields.text("entry_sites")) },
+    },
     env: linesOf(fields.raw("env")),
     command: linesOf(fields.raw("command")),
   };
@@ -229,7 +233,7 @@ function ContainerInputs() {
       <input type="hidden" name="profile" value={profile?.name ?? ""} />
       <DeploymentResources profile={profile} />
       <ProtectionInputs />
-<ScheduleInputs />
+      <ScheduleInputs />
     </div>
   );
 }

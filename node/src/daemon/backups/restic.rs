@@ -67,7 +67,9 @@ impl Cause {
     const SIGNS: [(Self, &[&str]); 8] = [
         (Self::NotInstalled, &["failed to execute restic"]),
         (Self::WrongPassword, &["wrong password"]),
-        (Self::Full, &["no space left", "quota exceeded", "insufficient storage", "minimum free d"]),
+        // SFTP has no code for a full disk, and restic 0.14 passes the general one on.
+        (Self::Full, &["no space left", "quota exceeded", "insufficient storage", "minimum free d",
+            "write: sftp: \"failure\""]),
         (Self::Locked, &["already locked"]),
         (Self::Exists, &["already exists", "already initialized"]),
         (Self::Refused, &["permission denied", "access denied", "access key", "signature", "host key verification"]),

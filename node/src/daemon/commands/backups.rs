@@ -163,7 +163,7 @@ impl Commands {
         if is_away {
             let remedy = format!(
                 "if that site is lost for good, run `godwit abandon {}` and restore again; `--name` restores a copy",
-                site.short()
+                if crate::options::is_name(&at) { at.clone() } else { site.short() }
             );
             Err(conflict(format!("{name} is still registered at {at}, which does not answer"), remedy))
         } else if !request.replace {

@@ -19,12 +19,12 @@ export function Overview({ container }: { container: View }) {
   const usage = api.useQuery("get", "/v1/containers/{container}/usage", pathOf(id), USAGE_REFRESH);
   const moves = api.useQuery("get", "/v1/containers/{container}/moves", pathOf(id), FOLLOW_LEDGER);
   const { operate } = useRights(container);
-const isLive = ["running", "moving", "frozen"].includes(container.state);
+  const isLive = ["running", "moving", "frozen"].includes(container.state);
   return (
     <>
       <Details view={container} />
       <Protection view={container} mayChange={operate} />
-<Backups view={container} mayCreate={operate} />
+      <Backups view={container} mayCreate={operate} />
       <Loaded query={usage}>{(series) => <Usage series={series} />}</Loaded>
       <Log
         container={id}
