@@ -164,41 +164,22 @@ impl Volumes {
         Ok(())
     }
 
-    /// Frees a name for a new volume at this site. Returns the name under which this site keeps its former one.
-    pub async fn set_aside(
-        self: &Arc<Self>,
-        tenant: Option<TenantName>,
-        name: &str,
-    ) -> Result<Option<String>, ApiProblem> {
-        self.replace(&self.scope(tenant), name, None).await
-    }
-
-    /// As [`Self::set_aside`], and makes a whole tree the volume.
+    /// Makes a whole tree this site's volume, and gives up those of its name elsewhere. Returns the name under which this site keeps
+    /// its former one.
     pub async fn install(
         self: &Arc<Self>,
         tenant: Option<TenantName>,
         name: &str,
         tree: &Path,
     ) -> Result<Option<String>, ApiProblem> {
-        self.replace(&self.scope(tenant), name, Some(tree)).await
-    }
-
-    async fn replace(
-        self: &Arc<Self>,
-        of: &VolumeScope,
-        name: &str,
-        tree: Option<&Path>,
-    ) -> Result<Option<String>, ApiProblem> {
+        let of = &self.scope(tenant);
         let lock = self.lock(of, name).await?;
         let (state, store, id) = (self.state(), self.context.volume_store(), VolumeId::new(of.scope, name));
         if let Some(user) = state.volume_users(&id).next() {
             return Err(self.in_use(&state, name, user));
         }
         let former = store.make_room(&id).map_err(unsaved)?;
-        match tree {
-            Some(tree) => move_tree(tree, &store.directory(&id)).await.map_err(|error| ApiProblem::failed(&error))?,
-            None => self.set_tombstones(of, name)?,
-        }
+        move_tree(tree, &store.directory(&id)).await.map_err(|error| ApiProblem::failed(&error))?;
         drop(lock);
         // The new volume is declared first, so that its name is never free.
         self.settle().await;
