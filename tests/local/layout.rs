@@ -63,7 +63,7 @@ const DAEMON: Layers = &[
     &["reads", "load"],
     &["services", "membership", "kubernetes", "entry"],
     &["volumes"],
-    &["lifecycle"],
+    &["lifecycle", "backups"],
     &["failover"],
     &["snapshot"],
     &["access", "failures", "power", "warm"],

@@ -21,6 +21,7 @@ mod records;
 mod recovery;
 mod remote;
 mod revisions;
+mod stored_backups;
 mod stored_images;
 mod terminal;
 mod users;
@@ -139,6 +140,7 @@ fn described() -> OpenApiRouter<Api> {
         .merge(docker_volumes::described())
         .merge(images::described())
         .merge(stored_images::described())
+        .merge(stored_backups::described())
         .merge(remote::described())
         .merge(revisions::described())
         .merge(terminal::described())

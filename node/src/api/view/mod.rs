@@ -4,6 +4,7 @@
 //! document.
 
 mod application;
+mod backup;
 mod client;
 mod constraints;
 mod container;
@@ -36,6 +37,7 @@ mod vehicle;
 mod volumes;
 
 pub use application::*;
+pub use backup::*;
 pub use client::*;
 pub use constraints::*;
 pub use container::*;

@@ -7,6 +7,7 @@
 //! Each command runs in a task of its own, which ends when its caller disconnects.
 
 mod authority;
+mod backups;
 mod clients;
 mod copy;
 mod deploy;
@@ -19,12 +20,14 @@ mod images;
 mod inspect;
 mod lines;
 mod logs;
+mod restore;
 mod revise;
 mod trust;
 mod volumes;
 
 use std::sync::Arc;
 
+use super::backups::Backups;
 use super::context::SiteContext;
 use super::failover::Protector;
 use super::handoff::ImageTransfers;
@@ -45,6 +48,7 @@ pub(super) struct Commands {
     pub remote: Arc<Remote>,
     pub lifecycle: Lifecycle,
     pub protector: Arc<Protector>,
+    pub backups: Arc<Backups>,
     pub services: Arc<Services>,
     pub volumes: Arc<Volumes>,
     pub reads: Reads,

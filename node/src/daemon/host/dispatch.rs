@@ -93,7 +93,7 @@ impl Host {
 
     fn resumed(&mut self, container: ContainerId) {
         for member in self.core.ledger.state().group_members(&container) {
-            self.lifecycle.resumed(member);
+            self.lifecycle.resumed(&self.core, member);
         }
         self.report();
     }

@@ -162,9 +162,12 @@ impl LifecycleHost {
         }
     }
 
-    /// Forgets the observation of a container that a handoff has just resumed.
-    pub fn resumed(&mut self, container: ContainerId) {
+    /// Forgets the observation of a container that a handoff has just resumed. It then counts as running, so a stopped one is inspected.
+    pub fn resumed(&mut self, core: &LoopCore, container: ContainerId) {
         self.observed.owned.insert(container, None);
+        if core.context.stopped().has(&container) {
+            tokio::spawn(self.handle.inspection(core, container));
+        }
     }
 
     /// Updates this site's report of container states, which is sent to other sites if it has changed.

@@ -6,6 +6,7 @@ import { Redirect } from "wouter";
 import type { Schemas } from "../../api/types";
 import { followVolumes } from "../../api/volumes";
 import { Form, type Fields } from "../../components/actions";
+import { ScheduleInputs } from "../../components/backups";
 import { Loaded } from "../../components/feedback";
 import { Card } from "../../components/layout";
 import { PortInputs } from "../../components/ports";
@@ -65,6 +66,9 @@ function EditForm(props: { view: View; spec: Schemas["SpecView"] }) {
               {...input("memory")}
             />
           </div>
+        </Card>
+        <Card title="Backups" actions={<span className="muted">change without a restart</span>}>
+          <ScheduleInputs initial={draft} onChange={(change) => setDraft({ ...draft, ...change })} />
         </Card>
         <Card title="Version" actions={<span className="muted">a change restarts it</span>}>
           <div className="form">
