@@ -202,8 +202,10 @@ fn a_name_server_has_port_53_stops_in_its_own_time_and_keeps_its_address() -> Re
 
         echoes(other, &owner.site().address().to_string())?;
         echoes(owner, "127.0.0.1")?;
-        let said = owner.site().shell("cd /root/project; godwit down && godwit drain --wait 2>&1")?;
-        ensure!(said.contains("stay at the site: names_data"), "{said}");
+        let said = owner.site().shell(
+            "cd /root/project; godwit down && godwit drain --wait && godwit drain --off && godwit volume list",
+        )?;
+        ensure!(said.lines().any(|line| line.split_whitespace().eq(["names_data", &other.name, "-"])), "{said}");
         owner.say(&["volume", "rm", "names_data"])?;
     }
     Ok(())

@@ -1,10 +1,11 @@
 //! A volume without a container has one site, moves whole, and is never replaced by an empty one.
 
 use anyhow::{Context, Result, ensure};
+use godwit_tests::artifacts::run;
 use godwit_tests::genesis::Settings;
 use godwit_tests::wait::LONG;
-use godwit_tests::{Lab, Mesh, Node};
-use serde_json::Value;
+use godwit_tests::{Lab, Mesh, Node, setup};
+use serde_json::{Value, json};
 
 use crate::alone::{deploy, says};
 use crate::applying::MAKE_IMAGE;
@@ -21,7 +22,7 @@ const WRITE: &str = "godwit exec shop-db -- sh -c 'echo kept >/data/x'";
 const READ: &str = "godwit exec shop-db cat /data/x";
 const DROP_VOLUME: &str = "sed 's/, volumes: .data:.data.//' compose.yaml | godwit apply -f -";
 
-/// A mesh whose further sites have joined with these options, and all have the project's file and image.
+/// A mesh whose further sites were invited with these options, and all have the project's file and image.
 fn mesh_with(joiners: &[&[&str]], release: Option<&str>) -> Result<Mesh> {
     let lab = Lab::up(1 + joiners.len(), &[])?;
     let nodes: Vec<_> = (1..=1 + joiners.len()).map(|number| Node::in_lab(&lab.site(number))).collect();
@@ -29,7 +30,8 @@ fn mesh_with(joiners: &[&[&str]], release: Option<&str>) -> Result<Mesh> {
     release.map_or(Ok(()), |commit| install_release(&nodes, commit))?;
     let mut mesh = Mesh::up(nodes[0].clone(), &Settings::default())?;
     for (node, options) in nodes[1..].iter().zip(joiners) {
-        mesh.join(node.clone(), options, &Settings::default())?;
+        run(&mut setup::command(node, &["join", &setup::invite(&nodes[0], options)?], &Settings::default())?)?;
+        mesh.add(node.clone())?;
     }
     for node in &mesh.nodes {
         says(node, MAKE_IMAGE, "sha256")?;
@@ -66,7 +68,10 @@ fn a_volume_moves_whole_and_a_site_that_leaves_takes_none_with_it() -> Result<()
     says(s1, &format!("! ls {}", kept(s1, "shop_data")), "No such file")?;
 
     // A program that uses the API has no command line to follow the volume for it.
-    let refusal = s1.post("/v1/containers", r#"{"image": "shell", "options": {"named_volumes": {"shop_data": "/d"}}}"#);
+    let options = json!({ "named_volumes": { "shop_data": "/d" } });
+    let request =
+        json!({ "image": "shell", "cpu_m": 100, "memory_bytes": 32 << 20, "max_delay_ms": 100, "options": options });
+    let refusal = s1.post("/v1/containers", &request.to_string());
     ensure!(format!("{refusal:?}").contains("is at s2"), "{refusal:?}");
     says(s2, &format!("v=$(echo {}); mv $v $v~; ! godwit apply; mv $v~ $v", kept(s2, "shop_data")), "lacks its files")?;
 

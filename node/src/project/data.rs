@@ -18,7 +18,7 @@ impl Plan<'_> {
         flags: &ApplyFlags,
         out: Out,
     ) -> Result<(), CliError> {
-        let list = volumes::list(api, self.tenant.as_deref(), out).await?;
+        let mut list = volumes::list(api, self.tenant.as_deref(), out).await?;
         let is_mounted =
             |name: &String| self.steps.iter().any(|step| step.wanted.options.named_volumes.contains_key(name));
         volumes::warn_of_namesakes(&list, is_mounted);
@@ -27,11 +27,16 @@ impl Plan<'_> {
                 eprintln!("note: no service sees the volume {name}; `godwit cp --volume` fetches its files");
             }
         }
-        for step in self.steps.iter().filter(|step| step.action.deploys() && !flags.leave_volumes) {
+        if flags.leave_volumes {
+            list.unreachable.clear();
+        }
+        for step in self.steps.iter().filter(|step| step.action.deploys()) {
             let checked = volumes::check_whereabouts(&list, &step.wanted, step.service.deploy.site.is_some());
             checked.map_err(|error| of_service(step.service, error))?;
-            step.check_operator(&list)?;
-            step.check_unmounted(api, out).await?;
+            if !flags.leave_volumes {
+                step.check_operator(&list)?;
+                step.check_unmounted(api, out).await?;
+            }
         }
         Ok(())
     }

@@ -9,6 +9,7 @@ use crate::daemon::context::SiteContext;
 use crate::daemon::problem::unsaved;
 use crate::options::is_unnamed_of;
 use crate::runtime::Deploy;
+use crate::runtime::tree_move::rename_synced;
 
 /// Refuses a volume whose files here are not to be used or changed.
 pub(in crate::daemon) fn check_at_rest(context: &SiteContext, kept: &KeptVolume) -> Result<(), ApiProblem> {
@@ -23,8 +24,28 @@ pub(in crate::daemon) fn check_at_rest(context: &SiteContext, kept: &KeptVolume)
 
 pub(in crate::daemon) fn missing_files(name: &str) -> ApiProblem {
     ApiProblem::new(Kind::Conflict, format!("the ledger puts the volume `{name}` at this site, which lacks its files")).remedy(
-        format!("check that the data directory's disk is mounted, or run `godwit backup restore`; `godwit volume rm {name}` frees the name"),
+        format!("check that the data directory's disk is mounted, or run `godwit backup restore`; `godwit volume give-up {name}` frees the name"),
     )
+}
+
+/// Gives a received volume its name, unless it has that already. The caller has locked it.
+pub(in crate::daemon) fn place_arrival(context: &SiteContext, kept: &KeptVolume) -> Result<(), ApiProblem> {
+    let (store, id) = (context.volume_store(), &kept.entry.id);
+    let Some(arrival) = kept.came_from.as_ref().map(|from| store.arrival(from)).filter(|path| path.exists()) else {
+        return Ok(());
+    };
+    report_aside(context, kept.name(), store.make_room(id).map_err(unsaved)?);
+    rename_synced(&arrival, &store.directory(id)).map_err(unsaved)?;
+    context.carry_kept_volumes(kept.tenant())
+}
+
+pub(in crate::daemon) fn report_aside(context: &SiteContext, name: &str, aside: Option<String>) {
+    if let Some(aside) = aside {
+        context.alert(
+            format!("this site's volume {name} was given up or superseded, and is kept as {aside}"),
+            format!("`godwit volume export {aside}` fetches its files, and `godwit volume rm {aside}` deletes it"),
+        );
+    }
 }
 
 /// Precedes the creation of a container or a revision. The caller has locked the volumes that are new to it.
@@ -45,16 +66,16 @@ pub(in crate::daemon) fn prepare(
         if state.volume_users(&ids[0]).next().is_some() {
             continue;
         }
-        let has_files = ids.iter().any(|id| store.has(id));
+        let has_files = || ids.iter().any(|id| store.has(id));
         for kept in context.entries_here(&state, home, name) {
             check_at_rest(context, kept)?;
-            let is_arriving = kept.came_from.as_ref().is_some_and(|from| store.arrival(from).exists());
-            if is_arriving || !has_files && !store.has_tombstone(&kept.entry.id) {
+            place_arrival(context, kept)?;
+            if !has_files() && !store.has_tombstone(&kept.entry.id) {
                 return Err(missing_files(name));
             }
         }
         // A trial that fails early leaves an entry for a new volume, and no directory.
-        if !has_files && state.container(&deploy.container).is_some() {
+        if !has_files() && state.container(&deploy.container).is_some() {
             store.set_tombstone(&ids[1]).map_err(unsaved)?;
         }
     }

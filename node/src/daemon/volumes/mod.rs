@@ -21,7 +21,7 @@ use godwit_protocol::volume::{VolumeId, is_kept_name};
 
 use super::context::SiteContext;
 use super::lifecycle::Lifecycle;
-use super::lifecycle::adoption::{check_at_rest, missing_files};
+use super::lifecycle::adoption::{check_at_rest, missing_files, place_arrival};
 use super::lifecycle::held_volumes::VolumeLock;
 use super::lifecycle::left_volumes::LeftVolumes;
 use super::loop_core::LoopHandle;
@@ -96,7 +96,7 @@ impl Volumes {
         }
         if let Some(kept) = state.kept_volume(&id, &self.context.me) {
             check_at_rest(&self.context, kept)?;
-            self.place_arrival(kept).await?;
+            place_arrival(&self.context, kept)?;
         }
         Ok(lock)
     }

@@ -17,10 +17,11 @@ use tracing::debug;
 
 use super::Volumes;
 use crate::api::error::ApiProblem;
+use crate::daemon::lifecycle::adoption::{place_arrival, report_aside};
 use crate::daemon::loop_core::LoopCore;
 use crate::daemon::problem::unsaved;
 use crate::runtime::disk::remove_tree;
-use crate::runtime::tree_move::{delete_tree, move_tree};
+use crate::runtime::tree_move::delete_tree;
 
 /// The least time between two looks at the ledger.
 const PACE: Duration = Duration::from_millis(200);
@@ -136,14 +137,15 @@ impl Volumes {
                 return Ok(false);
             }
             match (chore, kept) {
-                (Some(Chore::Place), Some(kept)) => self.place_arrival(kept).await?,
+                (Some(Chore::Place), Some(kept)) => place_arrival(&self.context, kept)?,
                 (Some(Chore::Abort), Some(kept)) => drop(self.event_loop.append(kept.step(VolumeStep::Abort)).await?),
                 (Some(Chore::Forget), Some(kept)) => drop(self.event_loop.append(kept.step(VolumeStep::Forget)).await?),
                 (Some(Chore::Delete), _) => {
                     delete_tree(&store.directory(id)).await.map_err(|error| ApiProblem::failed(&error))?
                 }
                 (Some(Chore::SetAside), _) => {
-                    self.report_aside(
+                    report_aside(
+                        &self.context,
                         &name,
                         store.set_tombstone(id).and_then(|()| store.set_aside(id)).map_err(unsaved)?,
                     );
@@ -154,24 +156,6 @@ impl Volumes {
                 }
                 _ => return Ok(true),
             }
-        }
-    }
-
-    pub(super) async fn place_arrival(&self, kept: &KeptVolume) -> Result<(), ApiProblem> {
-        let (store, id) = (self.context.volume_store(), &kept.entry.id);
-        let Some(arrival) = kept.came_from.as_ref().map(|from| store.arrival(from)).filter(|path| path.exists()) else {
-            return Ok(());
-        };
-        self.report_aside(kept.name(), store.make_room(id).map_err(unsaved)?);
-        move_tree(&arrival, &store.directory(id)).await.map_err(|error| ApiProblem::failed(&error))
-    }
-
-    fn report_aside(&self, name: &str, aside: Option<String>) {
-        if let Some(aside) = aside {
-            self.context.alert(
-                format!("this site's volume {name} was given up or superseded, and is kept as {aside}"),
-                format!("`godwit volume export {aside}` fetches its files, and `godwit volume rm {aside}` deletes it"),
-            );
         }
     }
 
