@@ -106,7 +106,8 @@ fn rollback_awaits_a_silent_site(mesh: &Mesh) -> Result<()> {
     let [s1, s2] = [1, 2].map(|number| mesh.node(number));
     says(s2, &format!("godwit apply; {WRITE}"), "")?;
     soon(mesh, s1, READ, "kept")?;
-    says(s1, &format!("{DROP_VOLUME}; godwit migrate shop-db --to s1 --wait"), "")?;
+    // Both revisions have the image of s2, so that only the volume is missing.
+    says(s1, &format!("docker rmi shell; {DROP_VOLUME}; godwit migrate shop-db --to s1 --wait"), "")?;
     s2.stop()?;
     says(s1, "! godwit rollback shop-db", "`shop_data` is at s2")?;
     s2.start()?;
