@@ -1,4 +1,4 @@
-//! A project that ran with Docker Compose gets its data. All settings are the defaults.
+//! A project that ran with Docker Compose gets its data. All settings but the API's address are the defaults.
 
 use anyhow::Result;
 use godwit_tests::Mesh;
@@ -27,7 +27,8 @@ const VOLUMES: &str = "docker volume create orders; docker volume create ext_cac
 
 #[test]
 fn docker_volumes_are_copied_once_and_a_missing_external_one_is_refused() -> Result<()> {
-    let mesh = Mesh::joined_in_lab(&[], &[Settings::default(), Settings::default()])?;
+    let mesh =
+        Mesh::joined_in_lab(&[], &[Settings::default().with("api_listen", "127.0.0.1:4180"), Settings::default()])?;
     let site = mesh.node(1);
     let check = |script: &str, expected: &str| says(site, script, expected).map(drop);
     site.put("/tmp/compose.yaml", PROJECT.as_bytes())?;
@@ -56,5 +57,8 @@ fn docker_volumes_are_copied_once_and_a_missing_external_one_is_refused() -> Res
     check("godwit exec ext-db -- sh -c 'echo 43 >/orders/x'; godwit down; godwit volume list", "ext_fresh")?;
     check("godwit down --volumes; godwit apply", "ext_cache begins empty")?;
     check("godwit exec ext-web -- sh -c 'echo /cache/*'; godwit exec ext-db cat /orders/x", "/cache/* 43")?;
-    check("cd /var/lib/docker/volumes; cat orders/_data/x; tail -n1 ext_cache/_data/x", "42 500000")
+    check("cd /var/lib/docker/volumes; cat orders/_data/x; tail -n1 ext_cache/_data/x", "42 500000")?;
+
+    check("godwit down; echo 44 >/var/lib/docker/volumes/orders/_data/x; ! godwit apply", "has used its own since")?;
+    check("godwit volume rm orders; godwit apply; godwit exec ext-db -- sh -c 'echo is $(cat /orders/x)'", "is 44")
 }

@@ -43,6 +43,11 @@ impl Plan<'_> {
         known.extend(present.flat_map(|old| old.spec.options.named_volumes.keys().cloned()));
         for step in self.steps.iter_mut().filter(|step| step.action.deploys()) {
             let names = step.wanted.options.named_volumes.keys().filter(|name| !is_path_volume(name));
+            for name in names.clone().filter(|_| self.tenant.is_none() && !flags.leave_volumes) {
+                if list.volumes.iter().any(|one| one.name == *name && one.container.is_none()) {
+                    step.check_copy(api, name).await?;
+                }
+            }
             for name in Vec::from_iter(names.filter(|name| known.insert((*name).clone())).cloned()) {
                 // Docker's volumes are the operator's.
                 let found = match self.tenant {
@@ -57,6 +62,21 @@ impl Plan<'_> {
 }
 
 impl Step<'_> {
+    /// Refuses a kept copy whose original Docker has gone on using, as after an `apply` that failed.
+    async fn check_copy(&self, api: &ApiClient, name: &str) -> Result<(), CliError> {
+        match api.get::<DockerVolumeView>(&["v1", "volumes", name, "docker"], &[]).await {
+            Ok(original) if original.has_changed || original.was_copied && !original.users.is_empty() => {
+                let remedy = format!(
+                    "for Docker's data, delete the copy with `godwit volume rm {name}`, and apply again; for the copy's, \
+                     apply with `--leave-volumes`"
+                );
+                Err(self.refusal(name, "it was copied from Docker, which has used its own since".to_owned(), &remedy))
+            }
+            Ok(_) | Err(ApiError::Refused(ApiProblem { kind: Kind::NotFound, .. })) => Ok(()),
+            Err(error) => Err(of_service(self.service, error.into())),
+        }
+    }
+
     async fn look_in_docker(&self, api: &ApiClient, name: &str, foreign: &[SiteId]) -> Result<InDocker, CliError> {
         let obstructed = |reason: String, remedy: &str| {
             Ok(InDocker::Obstructed(ApiProblem::new(Kind::Conflict, reason).remedy(remedy)))
@@ -67,7 +87,7 @@ impl Step<'_> {
                 let Some(site) = self.site() else { return Ok(InDocker::Nothing) };
                 // Another operator's site refuses the question, and so does one of an earlier release.
                 return match api.get::<DockerVolumeView>(&path, &[("site", site.clone())]).await {
-                    Ok(volume) if !volume.was_copied => obstructed(
+                    Ok(volume) if !volume.was_copied || volume.has_changed => obstructed(
                         format!("Docker has a volume of that name at {site}"),
                         "apply the file at that site, which copies it",
                     ),
@@ -77,7 +97,7 @@ impl Step<'_> {
             }
             found => found.map_err(|error| of_service(self.service, error.into()))?,
         };
-        if let Some(directory) = volume.directory.as_ref().filter(|_| volume.was_copied) {
+        if let Some(directory) = volume.directory.as_ref().filter(|_| volume.was_copied && !volume.has_changed) {
             return Ok(InDocker::CopiedBefore(format!("tar -cC {directory} . | godwit volume import {name}")));
         }
         if api.get::<serde_json::Value>(&["v1", "auth", "me"], &[]).await?["role"] != "admin" {

@@ -14,6 +14,8 @@ pub(crate) struct DockerVolumeView {
     pub users: Vec<String>,
     /// Whether the site has copied it into the mesh before.
     pub was_copied: bool,
+    /// Whether any of its files has changed since that copy.
+    pub has_changed: bool,
 }
 
 impl DockerVolumeView {

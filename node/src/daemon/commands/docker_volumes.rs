@@ -39,8 +39,15 @@ impl Commands {
         };
         let NamedVolume { directory, users } = found
             .ok_or_else(|| ApiProblem::new(Kind::NotFound, "the site's engine has no Docker volume of that name"))?;
+        let marker = self.copied_markers().join(name);
+        let has_changed = match &directory {
+            Some(directory) if marker.exists() => {
+                has_changed_since(directory, &marker).await.map_err(|error| ApiProblem::failed(&error))?
+            }
+            _ => false,
+        };
         let directory = directory.map(|directory| directory.display().to_string());
-        Ok(DockerVolumeView { directory, users, was_copied: self.copied_markers().join(name).exists() })
+        Ok(DockerVolumeView { directory, users, was_copied: marker.exists(), has_changed })
     }
 
     fn copied_markers(&self) -> PathBuf {
@@ -87,6 +94,13 @@ impl Commands {
         std::fs::create_dir_all(self.copied_markers())?;
         godwit_file::write(&self.copied_markers().join(name), "", WriteOptions::DURABLE)
     }
+}
+
+/// Whether a tree has changed since a file was written. One that cannot be read to its end counts as changed.
+async fn has_changed_since(tree: &Path, file: &Path) -> io::Result<bool> {
+    let mut find = tokio::process::Command::new("find");
+    let found = find.arg(tree).arg("-cnewer").arg(file).args(["-print", "-quit"]).kill_on_drop(true).output().await?;
+    Ok(!found.status.success() || !found.stdout.is_empty())
 }
 
 async fn ending(mut import: mpsc::Receiver<ExecOutput>) -> Result<(), ApiProblem> {

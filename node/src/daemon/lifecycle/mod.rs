@@ -29,7 +29,8 @@ use super::context::SiteContext;
 use super::failover::{ProtectionReport, Protector, StaysStopped};
 use super::loop_core::{LoopCore, LoopHandle};
 use super::remote::Remote;
-use crate::storage::layout::REMOVALS;
+use crate::runtime::containers::sweep_kept_volumes;
+use crate::storage::layout::{ENGINE, REMOVALS};
 use crate::storage::markers::Markers;
 pub(super) use deploy::Origin;
 use endings::Endings;
@@ -73,7 +74,8 @@ impl LifecycleHost {
     pub fn wake(&mut self, core: &LoopCore) {
         self.resume_updates(core);
         self.handle.unsettled().begin();
-        let handle = self.handle.clone();
+        let (handle, engine) = (self.handle.clone(), core.context.config.data_dir.join(ENGINE));
+        tokio::task::spawn_blocking(move || sweep_kept_volumes(&engine));
         tokio::spawn(async move { handle.finish_removals().await });
         let Lifecycle { protector, remote, context, .. } = self.handle.clone();
         let following = protector.follow_revisions(remote, update::attributes::covers);

@@ -37,6 +37,11 @@ pub(crate) fn kept_volumes_dir(state: &Path, scope: Hash) -> PathBuf {
     state.join(KEPT).join(scope.to_string())
 }
 
+/// Deletes the partial trees that a crash has left among the kept volumes. Blocks.
+pub(crate) fn sweep_kept_volumes(state: &Path) {
+    fs::read_dir(state.join(KEPT)).into_iter().flatten().flatten().for_each(|scope| scratch::sweep(&scope.path()));
+}
+
 /// The name under which the volume at a mount point outlives its container, if it does.
 pub(crate) fn kept_name(deploy: &Deploy, at: &str) -> Option<String> {
     let derived = |prefix| format!("{prefix}.{}", Hash::of_parts("godwit/volume", &[at.as_bytes()]).short());
@@ -124,16 +129,10 @@ impl<E: Engine> Containers<E> {
         each_volume(spec.deploy.container, lasting, VolumeDirs::keep).await
     }
 
-    /// Also begins to delete the partial trees that a crash has left.
     pub(super) async fn list_kept(&self, scope: Hash) -> Result<Vec<String>, ErrorKind> {
-        let directory = self.kept_dir(scope);
-        let entries = fs::read_dir(&directory).into_iter().flatten().flatten();
+        let entries = fs::read_dir(self.kept_dir(scope)).into_iter().flatten().flatten();
         let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
-        let (partial, whole): (Vec<_>, Vec<_>) = names.partition(|name| scratch::is_scratch(name));
-        if !partial.is_empty() {
-            tokio::task::spawn_blocking(move || scratch::sweep(&directory));
-        }
-        Ok(whole)
+        Ok(names.filter(|name| !scratch::is_scratch(name)).collect())
     }
 
     pub(super) async fn remove_kept(&self, scope: Hash, name: String) -> Result<(), ErrorKind> {

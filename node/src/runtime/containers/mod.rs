@@ -71,7 +71,7 @@ pub(crate) use entry_ports::{EntryOps, PortRefusals};
 pub(crate) use evict::{EVICTED, evicted_volume, set_aside_checkpoint};
 pub(crate) use file_move::{FilePlan, volume_stays};
 pub(crate) use freeze::SPACE as CHECKPOINT_SPACE;
-pub(crate) use kept_volumes::{KEPT, kept_name, kept_volumes_dir, merge_kept_volumes};
+pub(crate) use kept_volumes::{KEPT, kept_name, kept_volumes_dir, merge_kept_volumes, sweep_kept_volumes};
 pub(crate) use port_claims::{PortOwner, PortOwners};
 pub(crate) use ports::taken_ports;
 pub(crate) use spec_dir::{read_terms, write_terms};
