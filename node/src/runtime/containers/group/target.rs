@@ -203,7 +203,8 @@ impl<E: Engine> Containers<E> {
     async fn release_member(&self, member: &Member<'_>) -> Result<(), ErrorKind> {
         let container = member.paths.container;
         if member.as_files {
-            return self.start_fenced(container, &member.found).await;
+            // With all its volumes, also those that another member has carried.
+            return self.start_fenced(container, &self.expect(container).await?).await;
         }
         let pending = self.held(member).ok_or(ErrorKind::NotRunning)?;
         self.release_processes(container, &member.found, &pending).await?;
