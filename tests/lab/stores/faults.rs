@@ -64,6 +64,10 @@ fn scenario(prepare: fn(&Node) -> Result<()>) -> Result<()> {
         restic(host, &format!("/srv/{store}"), "check --read-data")?;
     }
     ensure!(backups(owner, "--store nas")?.len() == 2, "a failed backup is listed");
+    owner.site().shell(&format!("seq 99 >/srv/disk/snapshots/{}", "0".repeat(64)))?;
+    for command in ["backup list", "backup restore db --replace"] {
+        refused(godwit(owner, command), "has a damaged backup")?;
+    }
     ensure!(inside(owner, "db", "cat /data/f")? == "later");
     mesh.until("the failure is no longer shown", LONG, |_| status(owner, "db")?["problem"].as_null().context("it is"))
 }

@@ -98,6 +98,7 @@ fn refused_by_criu(mesh: &Mesh, node: &Node) -> Result<()> {
     await_backup(mesh, node, "queue")?;
     node.complains("has only the files")?;
     godwit(node, "rm --force queue")?;
+    refused(godwit(node, "backup restore queue"), "keeps the volume `queue`")?;
     godwit(node, "backup restore queue --name queue2")?;
     ensure!(inside(node, "queue2", "cat /data/f")? == "three");
     Ok(())
@@ -117,10 +118,11 @@ fn project(_: &Mesh, node: &Node) -> Result<()> {
     inside(node, "shop-app", "rm /unnamed/f /site/f")?;
     godwit(node, "backup restore shop-app --replace")?;
     apply()?;
-    godwit(node, "backup restore shop-app --name app2")?;
-    for name in ["shop-app", "app2"] {
+    godwit(node, "backup restore shop-app --name app.2")?;
+    for name in ["shop-app", "app.2"] {
         ensure!(inside(node, name, "cat /site/f /unnamed/f")? == "page\nfour");
     }
+    ensure!(node.show(&["volume", "list"])?.contains("app_2_shop"));
     let schedule = status(node, "shop-app")?["schedule"].take();
     ensure!(schedule == json!({ "store": "disk", "every_ms": 86_400_000, "keep": 3, "memory": false }), "{schedule}");
     Ok(())

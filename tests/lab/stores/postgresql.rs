@@ -93,7 +93,8 @@ fn a_database_is_backed_up_to_s3_across_a_move_and_restored_after_the_loss_of_it
     mesh.until("the restore names the way", LONG, |_| refused(restore(), "godwit abandon s2"))?;
     mesh.until("the lost site can be given up", LONG, |_| first.say(&["abandon", "s2"]))?;
     mesh.until("its container has left the ledger", LONG, |_| last.container(name).err().context("it is there"))?;
-    restore().map_err(|why| mesh.explained(why))?;
+    let notes = restore().map_err(|why| mesh.explained(why))?["notes"].to_string();
+    ensure!(notes.contains("`pgdata` at s2 is given up"), "{notes}");
     ensure!(godwit(last, &format!("update {name} --backup-every off"))?["changes"] == json!(["backup"]));
     let tool = |line: &str| inside(last, name, &format!("/usr/lib/postgresql/17/bin/{line} -h 127.0.0.1 -U postgres"));
     ensure!(mesh.until("PostgreSQL has recovered", LONG, |_| tool(&format!("psql -Atc '{BALANCED}'")))? == "t");

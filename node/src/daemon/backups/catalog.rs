@@ -8,7 +8,7 @@ use godwit_protocol::{ContainerId, Time};
 use serde::Deserialize;
 
 use super::manifest::{MANIFEST, Manifest};
-use super::restic::{Cause, Failure, Restic};
+use super::restic::{Cause, Failure, Restic, UNREADABLE};
 use super::{Backups, Progress, Scratch, blocking, local};
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::view::{BackupList, BackupStore, BackupView};
@@ -21,7 +21,7 @@ const OURS: &str = "godwit";
 pub(super) const SHORT_ID: usize = 8;
 
 /// The time for which a deletion waits until other sites' backups have ended.
-const DELETION_WAIT: Duration = Duration::from_secs(30);
+pub(super) const DELETION_WAIT: Duration = Duration::from_secs(30);
 
 /// The room that a download leaves to the site.
 const SPARE_BYTES: u64 = 128 << 20;
@@ -107,11 +107,21 @@ impl Backups {
         format!("{:.16}", self.context.net.mesh().to_string())
     }
 
-    pub(super) async fn snapshots(&self, store: &BackupStore) -> Result<Vec<Found>, ApiProblem> {
+    /// A store's backups, and the problem of those that cannot be read.
+    pub(super) async fn snapshots(&self, store: &BackupStore) -> Result<(Vec<Found>, Option<ApiProblem>), ApiProblem> {
         let output = Restic::new(&self.context, store)?.read(&["snapshots", "--json", "--tag", OURS]).await?;
         let listed: Option<Vec<Snapshot>> = serde_json::from_str(output.lines().last().unwrap_or_default())
             .map_err(|error| ApiProblem::failed(&error))?;
-        Ok(listed.iter().flatten().filter_map(|one| one.read(&store.name, &self.mesh_tag())).collect())
+        // Another site may have deleted a snapshot during the listing.
+        let is_damaged =
+            |line: &str| line.contains(UNREADABLE) && !line.contains("no such file") && !line.contains("not exist");
+        let damage = output.lines().rev().skip(1).any(is_damaged).then(|| {
+            ApiProblem::new(
+                Kind::Failed,
+                format!("the store `{}` has a damaged backup, which `restic check` names", store.name),
+            )
+        });
+        Ok((listed.iter().flatten().filter_map(|one| one.read(&store.name, &self.mesh_tag())).collect(), damage))
     }
 
     /// The backups that a viewer sees, the oldest first, and the problems of some stores. Fails if none can be read.
@@ -122,14 +132,19 @@ impl Backups {
     ) -> Result<(Vec<Found>, Vec<ApiProblem>), ApiProblem> {
         let _turn = self.readers.acquire().await;
         let (stores, mut found, mut failed) = (self.stores_named(store)?, Vec::new(), Vec::new());
+        let mut is_read = false;
         for listed in join_all(stores.iter().map(|store| self.snapshots(store)).collect::<Vec<_>>()).await {
             match listed {
-                Ok(all) => found.extend(all.into_iter().filter(|one| one.is_shown_to(viewer))),
+                Ok((all, damage)) => {
+                    found.extend(all.into_iter().filter(|one| one.is_shown_to(viewer)));
+                    failed.extend(damage);
+                    is_read = true;
+                }
                 Err(problem) => failed.push(problem),
             }
         }
         found.sort_by_key(|one| one.view.taken_ms);
-        if failed.len() == stores.len() { Err(failed.remove(0)) } else { Ok((found, failed)) }
+        if is_read { Ok((found, failed)) } else { Err(failed.remove(0)) }
     }
 
     pub async fn list(&self, store: Option<&str>, viewer: Option<&str>) -> Result<BackupList, ApiProblem> {
@@ -151,7 +166,7 @@ impl Backups {
             return Ok(found.swap_remove(index));
         }
         if let Some(problem) = failed.pop() {
-            return Err(problem.remedy("it may have the newest backup; to do without it, name another with `--store`"));
+            return Err(problem.remedy("the newest backup may be missing, so give an id from `godwit backup list`"));
         }
         found.retain(|one| one.view.containers.contains(&escaped(name)) && one.view.tenant == tenant.map(escaped));
         found.into_iter().max_by_key(|one| !one.view.other_mesh).ok_or_else(|| not_found(name))
@@ -167,8 +182,11 @@ impl Backups {
         let (store, scratch) = (self.store(Some(&found.view.store))?, Scratch::new(&self.context)?);
         let (total, free) = (found.view.size_bytes, free_bytes(&scratch.0).map_err(local)?);
         let no_room = || {
-            ApiProblem::new(Kind::Conflict, format!("the site has no room for the backup's {} MiB", total >> 20))
-                .remedy("free space in its data directory, or choose another `--site`")
+            ApiProblem::new(
+                Kind::Conflict,
+                format!("the site has no room for the backup's {} MiB or more", total >> 20),
+            )
+            .remedy("free space in its data directory, or choose another `--site`")
         };
         if free < total.saturating_add(SPARE_BYTES) {
             return Err(no_room());
@@ -176,14 +194,15 @@ impl Backups {
         let (restic, target) = (Restic::new(&self.context, &store)?, format!("--target={}", scratch.0.display()));
         let mut arguments = vec!["restore", "--quiet", &found.id, &target];
         arguments.extend(restic.run(&["restore", "--help"]).await?.contains("--sparse").then_some("--sparse"));
-        // restic 0.14 reports no progress of a restore.
+        // restic 0.14 reports no progress of a restore. It also fills the holes of files, and so may need more than `total`.
         let report = async {
-            loop {
-                progress(free.saturating_sub(free_bytes(&scratch.0).unwrap_or(free)).min(total), total);
-                tokio::time::sleep(Duration::from_secs(1)).await;
+            while let left @ SPARE_BYTES.. = free_bytes(&scratch.0).unwrap_or(free) {
+                progress(free.saturating_sub(left).min(total), total);
+                tokio::time::sleep(Duration::from_millis(200)).await;
             }
         };
-        let restored = tokio::select! { restored = restic.read(&arguments) => restored, never = report => never };
+        let restored =
+            tokio::select! { restored = restic.read(&arguments) => restored, () = report => return Err(no_room()) };
         restored.map_err(|failure| if failure.cause == Cause::Full { no_room() } else { failure.into() })?;
         let directory = std::fs::File::open(&scratch.0).map_err(local)?;
         blocking(move || rustix::fs::syncfs(directory).map_err(local)).await.map(|()| scratch)

@@ -14,9 +14,9 @@ use godwit_protocol::{ContainerId, Hash, Millis};
 use serde::Deserialize;
 use tracing::{info, warn};
 
-use super::catalog::{SHORT_ID, escaped, forget, tags};
+use super::catalog::{DELETION_WAIT, SHORT_ID, escaped, forget, tags};
 use super::manifest::{FORMAT, IMAGES, MANIFEST, Manifest, Member, STATE, VOLUMES};
-use super::restic::Restic;
+use super::restic::{Cause, Restic};
 use super::{Backups, Progress, Scratch, Writer, blocking, local};
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::view::{BackupStore, BackupView, CreateBackup, CreatedBackup};
@@ -36,6 +36,9 @@ const LOCK_WAIT: Duration = Duration::from_secs(600);
 /// The remedy of a backup that has failed only for the memory.
 pub(super) const WITHOUT_MEMORY: &str =
     "a backup without the memory saves its files; `godwit check` names the obstacles";
+
+/// The end of the note on a backup that lacks a writable layer.
+pub(super) const WITHOUT_LAYER: &str = "only the volumes are in the backup: the engine hides its other files";
 
 /// The last line of `restic backup --json`.
 #[derive(Deserialize)]
@@ -225,9 +228,7 @@ fn export(pack: &Path, files: &Path, state: &State) -> Result<(Manifest, bool, V
         }
         let binds = deploy.options.host.binds.iter().filter(|bind| !bind.read_only);
         notes.extend(binds.map(|bind| format!("the host path {} is not in the backup", bind.source)));
-        notes.extend(member.lacks_layer().then(|| {
-            format!("of {} only the volumes are in the backup: the engine hides its other files", deploy.name)
-        }));
+        notes.extend(member.lacks_layer().then(|| format!("of {} {WITHOUT_LAYER}", deploy.name)));
         let registered = Registered::of(state, &deploy.container).ok_or_else(|| unknown(&deploy.container))?;
         containers.push(Member {
             deploy: spec::request_of(deploy.clone(), registered),
@@ -262,6 +263,10 @@ async fn upload(
             // restic saves a snapshot even if it could not read every file. Nobody must take that for a backup.
             if let Some(partial) = Summary::of(&failure.output) {
                 drop(forget(restic, &[&partial.snapshot_id], false).await);
+            }
+            if failure.cause == Cause::Full {
+                // Frees what this upload and deleted backups have left, without needing room for that.
+                drop(restic.write(files, &["prune", "--quiet", "--max-repack-size=0"], DELETION_WAIT, progress).await);
             }
             Err(failure.into())
         }

@@ -76,6 +76,8 @@ impl Manifest {
             return Err(ApiProblem::new(Kind::Invalid, "the copy's name is not valid")
                 .remedy("use at most 63 letters, digits, `_`, `.` and `-`"));
         }
+        // A `.` before the mark of a path volume would make it a read-only copy.
+        let prefix = name.replace('.', "_");
         let is_alone = self.containers.len() == 1;
         let renamed = |member: &str| if is_alone { name.to_owned() } else { joined(name, '-', member) };
         for member in &mut self.containers {
@@ -90,8 +92,8 @@ impl Manifest {
                 .remedy("restore it without `--name`, or read its files with `restic restore`"));
             }
             options.named_volumes =
-                options.named_volumes.iter().map(|(old, at)| (joined(name, '_', old), at.clone())).collect();
-            options.volume_mounts.iter_mut().for_each(|mount| mount.volume = joined(name, '_', &mount.volume));
+                options.named_volumes.iter().map(|(old, at)| (joined(&prefix, '_', old), at.clone())).collect();
+            options.volume_mounts.iter_mut().for_each(|mount| mount.volume = joined(&prefix, '_', &mount.volume));
             if let Some(group) = &mut options.group {
                 name.clone_into(&mut group.name);
                 group.network.iter_mut().chain(&mut group.ipc).for_each(|provider| *provider = renamed(provider));

@@ -27,6 +27,7 @@ use super::{Progress, local};
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::view::BackupStore;
 use crate::daemon::context::SiteContext;
+use crate::runtime::disk::free_bytes;
 use crate::storage::layout::{BACKUP_CACHE, UPLOADS};
 
 /// A run has stalled if for this long it moves fewer bytes, and computes for fewer clock ticks, than the two below.
@@ -45,6 +46,12 @@ const MESSAGES_MAX: usize = 64 << 10;
 
 /// The variables of the daemon that restic gets.
 const INHERITED: [&str; 7] = ["PATH", "HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY", "http_proxy", "https_proxy", "no_proxy"];
+
+/// The words of the warning with which restic skips a damaged snapshot. Such lines count as output, since the run succeeds.
+pub const UNREADABLE: &str = "load snapshot";
+
+/// The room for the files that restic writes at a time.
+const PACKS_BYTES: u64 = 32 << 20;
 
 const KNOWN_HOSTS: &str = "known_hosts";
 
@@ -211,6 +218,13 @@ impl<'a> Restic<'a> {
             watched
         };
         let Err(error) = ended.await else { return Ok(output) };
+        // restic 0.14 may crash on a full disk before it has named the cause.
+        if let Ok(Location::Directory(path)) = Location::of(self.store)
+            && messages.contains("panic:")
+            && free_bytes(path).is_ok_and(|free| free < PACKS_BYTES)
+        {
+            messages = "no space left on its disk\n".to_owned();
+        }
         let (cause, problem) = explain(self.store, &format!("{messages}{error}"));
         Err(Failure { cause, output, problem })
     }
@@ -268,40 +282,41 @@ async fn watch(
     let (mut ticks, mut active, mut seen) = (interval(Duration::from_secs(1)), Instant::now(), (0, 0));
     loop {
         tokio::select! {
-            line = out.next_segment(), if has_out => {
-                let Some(line) = line? else { has_out = false; continue };
-                match serde_json::from_slice(&line).ok().filter(|it: &Status| it.message_type == "status") {
-                    Some(status) => progress(status.bytes_done, status.total_bytes),
-                    None => output.extend([&String::from_utf8_lossy(&line), "\n"]),
-                }
-            }
-            line = err.next_segment(), if has_err => {
-                let Some(line) = line? else { has_err = false; continue };
-                let line = String::from_utf8_lossy(&line);
-                if messages.len() > MESSAGES_MAX {
-                    messages.clear();
-                }
-                messages.extend([&line, "\n"]);
-                if let Some((request, _)) = line.split_once(" returned error, retrying") {
-                    let count = *retries.entry(request.to_owned()).and_modify(|count| *count += 1).or_insert(1);
-                    if count >= RETRIES_MAX || Cause::of(&line) == Cause::Full {
-                        return Err(io::Error::other("its retries have failed"));
+                    line = out.next_segment(), if has_out => {
+                        let Some(line) = line? else { has_out = false; continue };
+                        match serde_json::from_slice(&line).ok().filter(|it: &Status| it.message_type == "status") {
+                            Some(status) => progress(status.bytes_done, status.total_bytes),
+                            None => output.extend([&String::from_utf8_lossy(&line), "\n"]),
+                        }
                     }
-                }
-            }
-            status = child.wait(), if !has_out && !has_err => {
-                let status = status?;
-                return if status.success() { Ok(()) } else { Err(io::Error::other(status.to_string())) };
-            }
-            _ = ticks.tick() => match activity(pid) {
-                Some((bytes, cpu)) if bytes < seen.0 + STALL_BYTES && cpu < seen.1 + STALL_TICKS => {
-                    if active.elapsed() > scaled(STALL) {
-                        return Err(io::Error::other(format!("no answer for {} s", scaled(STALL).as_secs())));
+                    line = err.next_segment(), if has_err => {
+                        let Some(line) = line? else { has_err = false; continue };
+                        let line = String::from_utf8_lossy(&line);
+                        if messages.len() > MESSAGES_MAX {
+                            messages.clear();
+                        }
+                        messages.extend([&line, "\n"]);
+        if line.contains(UNREADABLE) { output.insert_str(0, &format!("{line}\n")); }
+                        if let Some((request, _)) = line.split_once(" returned error, retrying") {
+                            let count = *retries.entry(request.to_owned()).and_modify(|count| *count += 1).or_insert(1);
+                            if count >= RETRIES_MAX || Cause::of(&line) == Cause::Full {
+                                return Err(io::Error::other("its retries have failed"));
+                            }
+                        }
                     }
+                    status = child.wait(), if !has_out && !has_err => {
+                        let status = status?;
+                        return if status.success() { Ok(()) } else { Err(io::Error::other(status.to_string())) };
+                    }
+                    _ = ticks.tick() => match activity(pid) {
+                        Some((bytes, cpu)) if bytes < seen.0 + STALL_BYTES && cpu < seen.1 + STALL_TICKS => {
+                            if active.elapsed() > scaled(STALL) {
+                                return Err(io::Error::other(format!("no answer for {} s", scaled(STALL).as_secs())));
+                            }
+                        }
+                        now => (seen, active) = (now.unwrap_or(seen), Instant::now()),
+                    },
                 }
-                now => (seen, active) = (now.unwrap_or(seen), Instant::now()),
-            },
-        }
     }
 }
 

@@ -12,7 +12,7 @@ use godwit_protocol::{ContainerId, Millis, Time};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::catalog::forget;
-use super::create::{WITHOUT_MEMORY, check_at_rest};
+use super::create::{WITHOUT_LAYER, WITHOUT_MEMORY, check_at_rest};
 use super::restic::{Cause, Restic};
 use super::{Backups, Writer};
 use crate::api::error::{ApiProblem, Kind};
@@ -142,6 +142,9 @@ impl Backups {
             }
             taken => (taken?, None),
         };
+        let partial = created.notes.iter().find(|note| note.ends_with(WITHOUT_LAYER));
+        let lack =
+            lack.or(partial.map(|note| ApiProblem::new(Kind::Failed, note).remedy("see `godwit doctor` at its site")));
         self.record(container, &store.name, Some(&created.backup), lack.as_ref()).await;
         let expired = self.expire(container, &created.backup, (&store, &mut writer)).await;
         expired
@@ -155,7 +158,7 @@ impl Backups {
         newest: &BackupView,
         (store, writer): (&BackupStore, &mut Writer),
     ) -> Result<(), ApiProblem> {
-        let mut older = self.snapshots(store).await?;
+        let (mut older, _) = self.snapshots(store).await?;
         // The schedule may have been changed during the upload, to save those very backups.
         let state = self.context.ledger.borrow().clone();
         let Some(schedule) = self.schedule_of(&state, &container).filter(|its| its.store == store.name) else {

@@ -37,6 +37,10 @@ use crate::runtime::traits::ProtectionOps;
 use crate::runtime::{self, Deployed, image};
 use crate::storage::layout::REPLACED;
 
+/// The note on a container that has no predecessor whose settings it could take over.
+const AS_BACKED_UP: &str = "it gets a new address, the backup's constraints and schedule, and neither clients nor a \
+                            standby: `godwit update` sets those";
+
 /// A container that exists, stopped, with the address that it had in the backup.
 type Created = (Arc<Unpacked>, Address);
 
@@ -76,7 +80,7 @@ impl Commands {
         let (this, progress) = (Arc::clone(self), progress_to(out));
         let restore = async move {
             let plan = this.plan_restore(&request, viewer.as_deref()).await?;
-            Box::pin(this.carry_out_restore(plan, &by, !request.files_only, &progress)).await
+            Box::pin(this.carry_out_restore(plan, &by, &request, &progress)).await
         };
         Completion::spawn(restore).wait().await
     }
@@ -85,19 +89,20 @@ impl Commands {
         &self,
         plan: RestorePlan,
         by: &Principal,
-        with_memory: bool,
+        request: &RestoreBackup,
         progress: Progress<'_>,
     ) -> Result<RestoredBackup, ApiProblem> {
-        self.admit_restore(&plan, by).await?;
+        self.admit_restore(&plan, by, request.replace, plan.found.view.size_bytes).await?;
         let files = self.backups.download(&plan.found, progress).await?;
         let (directory, members) = (files.0.clone(), plan.manifest.containers.clone());
-        let saved = blocking(move || open(&directory, &members)).await?;
+        let (saved, size) =
+            blocking(move || Ok((open(&directory, &members)?, godwit_disk::measure_tree(&directory).bytes))).await?;
         let _images = self.context.disk.runtime().image_book.hold_arrivals();
         for member in &plan.manifest.containers {
             self.load_restored_image(&member.deploy, member.image, &files.0).await?;
         }
         // The download may have taken hours.
-        self.admit_restore(&plan, by).await?;
+        self.admit_restore(&plan, by, request.replace, size).await?;
 
         let (backup, site_name) = (plan.found.view.clone(), self.context.name_of(&self.context.me));
         let (containers, resumed, kept_aside, notes) = Default::default();
@@ -117,14 +122,16 @@ impl Commands {
             for (member, saved) in members {
                 created.push(self.create_restored(member, saved, &files.0, by).await?);
             }
-            self.start_restored(created, with_memory, &mut report).await
+            self.start_restored(created, !request.files_only, &mut report).await
         };
         if let Err(problem) = exchanged.await {
             warn!(backup = report.backup.backup, %problem, notes = ?report.notes, "a restore has failed");
-            let again = "then restore again, with `--replace`".to_owned();
+            let again =
+                format!("then restore again, with `--replace` and the `--site` {}; {AS_BACKED_UP}", report.site_name);
             let remedy = problem.remedy.clone().unwrap_or_else(|| "see `godwit health`".to_owned());
             return Err(problem.remedy([vec![remedy, again], report.notes].concat().join("; ")));
         }
+        report.notes.extend((plan.replaced.is_empty() && request.name.is_none()).then(|| AS_BACKED_UP.to_owned()));
         let protect = FailoverChange::Protect { container: report.containers[0].container, protection };
         if protection.is_some()
             && let Err(problem) = self.event_loop.append(protect.into()).await
@@ -136,7 +143,13 @@ impl Commands {
     }
 
     /// Makes all checks that are possible while the replaced containers exist.
-    async fn admit_restore(&self, plan: &RestorePlan, by: &Principal) -> Result<(), ApiProblem> {
+    async fn admit_restore(
+        &self,
+        plan: &RestorePlan,
+        by: &Principal,
+        may_replace: bool,
+        size_bytes: u64,
+    ) -> Result<(), ApiProblem> {
         if plan.manifest.architecture != ARCH {
             return Err(ApiProblem::new(
                 Kind::Conflict,
@@ -158,14 +171,30 @@ impl Commands {
                 problem.remedy("restore it at an allowed `--site`, or with `--default-constraints`")
             })?;
             self.check_no_bystander(deploy, &plan.replaced)?;
+            for name in deploy.options.named_volumes.keys().filter(|_| !may_replace) {
+                if let Some((site, _)) = self.keepers_of(deploy, name).into_iter().find(|(_, is_lost)| !is_lost) {
+                    let error =
+                        format!("{} keeps the volume `{name}`, which may be newer", self.context.name_of(&site));
+                    return Err(ApiProblem::new(Kind::Conflict, error)
+                        .remedy("`--replace` replaces it and keeps its files aside; `--name` restores a copy"));
+                }
+            }
             self.admit_here(deploy, Way::Check(by.clone())).await?;
             if let Some(guest) = self.context.disk.guest_at(Some(&self.context.home(deploy.tenant.clone()))) {
-                guest.admit(plan.found.view.size_bytes).await?;
+                guest.admit(size_bytes).await?;
             }
             let deploy = deploy.clone();
             self.event_loop.core(move |core| check_rules(core, &deploy)).await??;
         }
         Ok(())
+    }
+
+    /// The sites that keep a volume of a deployment's tenant, and whether it is lost with each.
+    fn keepers_of(&self, deploy: &Deploy, name: &str) -> Vec<(SiteId, bool)> {
+        let state = self.context.ledger.borrow().clone();
+        let kept =
+            state.volumes_kept_in(&state.volume_scopes(Some(&self.context.home(deploy.tenant.clone()))), Some(name));
+        kept.into_iter().filter(|one| one.is_live()).map(|one| (one.entry.site, state.is_volume_lost(one))).collect()
     }
 
     /// Refuses if a container that stays has one of the restored volumes, or is in a group with a restored or replaced one.
@@ -260,9 +289,14 @@ impl Commands {
             .filter_map(|(_, name, tree)| Some((name?, tree)))
             .collect();
         for (name, tree) in lasting {
+            let keepers = self.keepers_of(&members[0].deploy, &name);
             if let Some(aside) = self.volumes.install(members[0].deploy.tenant.clone(), &name, &tree).await? {
                 report.notes.push(format!("{} keeps the replaced volume `{name}` as `{aside}`", report.site_name));
-                report.kept_aside.insert(name, aside);
+                report.kept_aside.insert(name.clone(), aside);
+            }
+            for (site, _) in keepers.iter().filter(|(site, _)| *site != self.context.me) {
+                let site = self.context.name_of(site);
+                report.notes.push(format!("the volume `{name}` at {site} is given up, and set aside there"));
             }
         }
         Ok(())
@@ -308,6 +342,7 @@ impl Commands {
         for (saved, _) in &created {
             let runtime::Deploy { container, address, ref name, .. } = saved.spec.deploy;
             report.containers.push(RestoredContainer { container, name: name.clone(), address });
+            report.notes.extend(saved.lacks_layer().then(|| format!("of {name} the backup has only the volumes")));
             report
                 .notes
                 .extend(saved.has_exited().then(|| format!("{name} is stopped, as it was: `godwit start {name}`")));

@@ -79,12 +79,12 @@ impl<E: Engine> Containers<E> {
 
     pub(super) async fn copy_transient_files(&self, container: ContainerId, to: PathBuf) -> Result<(), ErrorKind> {
         let Some(found) = self.find(container).await? else { return Ok(()) };
-        let layer = self.engine.find_layer(&found).await.ok();
+        let layer = self.engine.find_layer(&found).await?;
         on_thread(move || {
             let spec = found.spec()?;
             DirBuilder::new().recursive(true).mode(0o700).create(&to).map_err(ErrorKind::io("create", &to))?;
             spec.write(&to)?;
-            layer.map_or(Ok(()), |layer| copy(&layer, &to.join("layer")))?;
+            copy(&layer, &to.join("layer"))?;
             let unnamed = found.volumes.iter().filter(|(at, _)| kept_name(&spec.deploy, at).is_none());
             for (number, (at, volume)) in (1..).zip(unnamed) {
                 copy(volume, &to.join(format!("volume{number}{:.60}", at.replace('/', "-"))))?;

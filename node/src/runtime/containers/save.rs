@@ -89,7 +89,10 @@ impl<E: Engine> Containers<E> {
         })?;
         let is_backup = saver.state().is_backup;
         for member in members.iter_mut().filter(|_| is_backup) {
-            member.found.upper = self.engine.find_layer(&member.found).await.ok();
+            member.found.upper = match self.engine.find_layer(&member.found).await {
+                Err(ErrorKind::Unsupported(_)) => None,
+                layer => Some(layer?),
+            };
         }
         let (engine, config, routes) = (self.engine.clone(), self.config.clone(), self.routes.clone());
         Ok(SaveJob { engine, config, routes, fences: self.fences.clone(), members, dir })
