@@ -23,6 +23,10 @@ use crate::state::State;
 /// The interval at which the nearest sites are chosen anew. While too few are known it is a tenth.
 const RECHOOSE: Millis = Millis(10_000);
 
+/// That interval doubles up to this while each choice drops a site that is up. A former neighbour's connection stays for a while, so
+/// the noisy round trips of a busy site would otherwise keep it connected to nearly all others.
+const RECHOOSE_MAX: Millis = Millis(160_000);
+
 /// For how long a random neighbour is kept, on average.
 const REDRAW: Millis = Millis(600_000);
 
@@ -63,6 +67,8 @@ pub struct Neighbourhood {
     draws: u64,
     connected: BTreeSet<SiteId>,
     nearest: (BTreeSet<SiteId>, Time),
+    /// The present interval between two choices of the nearest sites.
+    rechoose: Millis,
     random: Vec<Drawn>,
     /// None in a small mesh.
     neighbours: Option<BTreeSet<SiteId>>,
@@ -100,6 +106,7 @@ impl Neighbourhood {
             draws: 0,
             connected,
             nearest,
+            rechoose: RECHOOSE,
             random,
             neighbours: None,
             kept: None,
@@ -201,10 +208,7 @@ impl Neighbourhood {
     fn choose(&mut self, now: Time, state: &State, site: &Site, bound: usize) -> BTreeSet<SiteId> {
         // Other sites choose this one too, so it chooses half of the bound.
         let (near, random) = ((bound * 3 / 8).max(1), (bound / 8).max(1));
-        let pause = if self.nearest.0.len() < near { Millis(RECHOOSE.0 / 10) } else { RECHOOSE };
-        if now.since(self.nearest.1) >= pause || now < self.nearest.1 {
-            self.nearest = (site.nearest(now, near), now);
-        }
+        self.choose_nearest(now, site, near);
         self.redraw(now, state, random);
         let me = &self.me;
         let parties = state.offers_of(me).flat_map(|(_, auction)| auction.winner().into_iter().chain([auction.source]));
@@ -213,6 +217,24 @@ impl Neighbourhood {
             .chain(state.protected_by(me).map(|(_, container, _)| container.owner));
         let chosen = self.nearest.0.iter().copied().chain(self.random.iter().map(|drawn| drawn.site));
         chosen.chain(colleagues).filter(|site| site != me).collect()
+    }
+
+    fn choose_nearest(&mut self, now: Time, site: &Site, count: usize) {
+        let (chosen, at) = &self.nearest;
+        let up: Vec<SiteId> = chosen.iter().copied().filter(|other| site.is_heard(now, other)).collect();
+        let pause = if chosen.len() < count {
+            Millis(RECHOOSE.0 / 10)
+        } else if up.len() < count {
+            RECHOOSE
+        } else {
+            self.rechoose
+        };
+        if now.since(*at) >= pause || now < *at {
+            self.nearest = (site.nearest(now, count), now);
+            let is_stable = up.iter().all(|other| self.nearest.0.contains(other));
+            let next = if is_stable { self.rechoose.0 / 2 } else { self.rechoose.0 * 2 };
+            self.rechoose = Millis(next).clamp(RECHOOSE, RECHOOSE_MAX);
+        }
     }
 
     /// Replaces the random neighbours whose time is over, or that do not connect.
