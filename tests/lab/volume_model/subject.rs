@@ -84,7 +84,7 @@ impl Subject {
         let mut fitting = match found["state"].as_str() {
             None => vec![create, create, create, create, depart],
             Some("stopped") => vec![Start, Start, MoveStopped, MoveStopped, change, back, remove, depart],
-            Some(_) => vec![Move, Move, MoveWithRestart, change, back, Stop, Stop, remove, Remove, depart],
+            Some(_) => vec![Move, Move, MoveWithRestart, change, back, back, back, Stop, Stop, remove, depart],
         };
         if volume["container"].is_null() {
             fitting.extend([MoveVolume; 2]);
