@@ -49,8 +49,11 @@ pub async fn down(
         }
     }
     named.retain(|name| !project.external_volumes.contains(name));
+    // One that was set aside has a further suffix, and stays.
+    let is_anonymous =
+        |name: &str, prefix: &str| is_unnamed_of(prefix, name) && name[prefix.len()..].matches('.').count() == 1;
     let is_due = |name: &String| {
-        prefixes.iter().any(|prefix| is_unnamed_of(prefix, name)) || with_volumes && named.contains(name)
+        prefixes.iter().any(|prefix| is_anonymous(name, prefix)) || with_volumes && named.contains(name)
     };
     let VolumeList { volumes: all, unreachable, .. } = volumes::list(api, tenant, out).await?;
     for away in unreachable.iter().filter(|one| is_due(&one.name)) {

@@ -130,3 +130,20 @@ fn a_service_is_backed_up_from_another_site_and_restored_in_place() -> Result<()
     ensure!(owner.get("/metrics")?.contains("godwit_backup_age_ms{"));
     Ok(())
 }
+
+#[test]
+fn a_restored_service_stays_its_projects_and_its_former_volume_outlasts_down() -> Result<()> {
+    let mesh = Mesh::joined_in_lab(&[], &[Settings::default(), Settings::default()])?;
+    let node = mesh.node(1);
+    let says = |script: &str, expected: &str| crate::alone::says(node, script, expected).map(drop);
+    import_busybox(node)?;
+    add_store(node, "disk /srv/disk")?;
+    refused(add_store(mesh.node(2), "disk /srv/disk"), "for a new repository")?;
+    let service = "{ image: busybox, command: [sleep, '100000'], stop_signal: SIGKILL, volumes: [/unnamed] }";
+    node.put("/tmp/compose.yaml", format!("name: shop\nservices: {{ db: {service} }}").as_bytes())?;
+    says("godwit apply; godwit exec shop-db touch /unnamed/f; godwit backup create shop-db", "")?;
+    says("! godwit backup restore shop-db --name shop-db --replace", "is a service of the project")?;
+    says("godwit backup restore shop-db --replace", "keeps the replaced volume")?;
+    says("godwit update shop-db --backup-every 1h; godwit apply", "backup (no restart)")?;
+    says("godwit down; godwit volume list", "CONTAINER shop-db.")
+}

@@ -41,7 +41,9 @@ fn verdict(view: &CheckView) -> String {
             obstacles.collect::<String>().replace(|c: char| c.is_control() && c != '\n', "?")
         ),
         _ if view.stopped => format!("{name} can move: it is stopped, and moves with its files\n"),
-        0 => format!("{name} can move: it is stateless, and restarts in about {downtime}\n"),
+        0 => format!(
+            "{name} can move: it is stateless, and restarts in about {downtime}; only named volumes, and those of a Compose service, move with it\n"
+        ),
         processes => {
             let noun = if processes == 1 { "process" } else { "processes" };
             format!(

@@ -15,7 +15,7 @@ use crate::cli::several::Failures;
 use crate::client::ApiClient;
 use crate::client::containers::with_progress;
 use crate::deployment::run_options::env_file;
-use crate::terminal::error::CliError;
+use crate::terminal::error::{ApiError, CliError};
 use crate::terminal::input;
 use crate::terminal::output::Out;
 use crate::terminal::output::table::{bytes, moment, or_dash, span, table};
@@ -228,7 +228,12 @@ async fn add_store(api: &ApiClient, args: AddArgs, out: Out) -> Result<(), CliEr
 async fn create(api: &ApiClient, name: &str, request: &CreateBackup, out: Out) -> Result<(), CliError> {
     let id = api.get::<ContainerView>(&["v1", "containers", name], &[]).await?.container.to_string();
     let (path, title) = (["v1", "containers", &id, "backups"], format!("read the files of {name}"));
-    let created: CreatedBackup = with_progress(api, &id, &title, api.post(&path, request), out).await?;
+    let created: CreatedBackup = until_interrupted(
+        with_progress(api, &id, &title, api.post(&path, request), out),
+        "the backup",
+        "`godwit backup list` shows it once it is complete",
+    )
+    .await?;
     out.show(&created, |CreatedBackup { backup, added_bytes, frozen_ms, .. }| {
         let [size, added] = [backup.size_bytes, *added_bytes].map(|size| bytes(Bytes(size)));
         let (names, frozen) = (backup.containers.join(", "), span(*frozen_ms));
@@ -242,8 +247,9 @@ async fn restore(api: &ApiClient, args: RestoreArgs, out: Out) -> Result<(), Cli
     let RestoreArgs { backup, replace, name, site, store, tenant, files_only, default_constraints } = args;
     let title = format!("restore {backup}");
     let request = RestoreBackup { backup, store, tenant, name, replace, site, files_only, default_constraints };
-    let restored: RestoredBackup =
-        with_progress(api, &request.backup, &title, api.post(&["v1", "restores"], &request), out).await?;
+    let answer = with_progress(api, &request.backup, &title, api.post(&["v1", "restores"], &request), out);
+    let remedy = "`godwit ps` shows its result, and `godwit volume list` the replaced volumes, as NAME.TIME";
+    let restored: RestoredBackup = until_interrupted(answer, "the restore", remedy).await?;
     out.show(&restored, |RestoredBackup { backup, site_name, containers, resumed, .. }| {
         let (taken, how) = (moment(backup.taken_ms), if *resumed { "with its memory" } else { "from its files" });
         let lines = containers.iter().map(|one| format!("{}  {}  at {}\n", one.container, one.name, one.address));
@@ -251,6 +257,19 @@ async fn restore(api: &ApiClient, args: RestoreArgs, out: Out) -> Result<(), Cli
     })?;
     remark(&restored.notes, out);
     Ok(())
+}
+
+/// Awaits work that the site finishes without this command, and says so after Ctrl-C.
+async fn until_interrupted<T>(
+    answer: impl Future<Output = Result<T, ApiError>>,
+    what: &str,
+    remedy: &str,
+) -> Result<T, CliError> {
+    let reason = "the wait was interrupted; if the site has begun, it goes on".to_owned();
+    tokio::select! {
+        answer = answer => Ok(answer?),
+        Ok(()) = tokio::signal::ctrl_c() => Err(CliError::Input { what: what.to_owned(), reason, remedy: remedy.to_owned() }),
+    }
 }
 
 fn listing(backups: &[BackupView], now: Time) -> String {

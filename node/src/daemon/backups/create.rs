@@ -19,7 +19,7 @@ use super::manifest::{FORMAT, IMAGES, MANIFEST, Manifest, Member, STATE, VOLUMES
 use super::restic::{Cause, Restic};
 use super::{Backups, Progress, Scratch, Writer, blocking, local};
 use crate::api::error::{ApiProblem, Kind};
-use crate::api::view::{BackupStore, BackupView, CreateBackup, CreatedBackup};
+use crate::api::view::{BackupStore, BackupView, CreateBackup, CreatedBackup, Deploy};
 use crate::clock::now;
 use crate::daemon::loop_core::LoopCore;
 use crate::daemon::problem::{engine, unknown};
@@ -231,7 +231,8 @@ fn export(pack: &Path, files: &Path, state: &State) -> Result<(Manifest, bool, V
         notes.extend(member.lacks_layer().then(|| format!("of {} {WITHOUT_LAYER}", deploy.name)));
         let registered = Registered::of(state, &deploy.container).ok_or_else(|| unknown(&deploy.container))?;
         containers.push(Member {
-            deploy: spec::request_of(deploy.clone(), registered),
+            // A default host name stays one, or the next `apply` would take it for a change.
+            deploy: Deploy { hostname: deploy.hostname.clone(), ..spec::request_of(deploy.clone(), registered) },
             image: member.spec.image.id,
             volumes,
         });

@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::view::Deploy;
+use crate::daemon::spec::{Assigned, split};
 use crate::options::is_name;
 
 pub const MANIFEST: &str = "backup.json";
@@ -81,6 +82,9 @@ impl Manifest {
         let is_alone = self.containers.len() == 1;
         let renamed = |member: &str| if is_alone { name.to_owned() } else { joined(name, '-', member) };
         for member in &mut self.containers {
+            // Some programs find their data by their host name.
+            let original = Assigned { name: Text::clipped(member.name()), ..Assigned::placeholder() };
+            member.deploy.hostname = Some(split(member.deploy.clone(), original).0.hostname());
             member.deploy.name = Some(Text::clipped(&renamed(member.name())));
             member.deploy.drop_exclusive_parts();
             let options = &mut member.deploy.options;

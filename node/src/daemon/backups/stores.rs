@@ -31,7 +31,7 @@ impl Backups {
         }
         let (site, name) = (self.context.name_of(&self.context.me), name.map(|name| format!(" `{name:.63}`")));
         Err(ApiProblem::new(Kind::NotFound, format!("{site} has no backup store{}", name.unwrap_or_default())).remedy(
-            "an admin adds one with `godwit backup store add`; only sites that command for the operator get it",
+            "see `godwit backup store list`. An admin adds one with `godwit backup store add`; only sites that command for the operator get it",
         ))
     }
 
@@ -69,6 +69,11 @@ impl Backups {
                     .remedy(format!("choose another name, or run `godwit backup store rm {name}` first")));
             }
             store.known_hosts = store.known_hosts.or(present.known_hosts);
+            // A site that does not see the repository would otherwise make a second one under the same name.
+            self.probe(&store).await.map_err(|problem| {
+                let first = problem.remedy.clone().unwrap_or_else(|| "correct that".to_owned());
+                problem.remedy(format!("{first}; for a new repository, run `godwit backup store rm {name}` first"))
+            })?;
         }
         let mut notes = self.open_or_create(&mut store).await?;
         self.change(|book| book.set_store(&name, Some(store), now())).await?;

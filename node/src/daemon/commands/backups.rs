@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use godwit_ledger::state::State;
+use godwit_protocol::application::Naming;
 use godwit_protocol::bounded::Text;
 use godwit_protocol::{ContainerId, SiteId};
 use serde::de::DeserializeOwned;
@@ -129,6 +130,11 @@ impl Commands {
                 schedule.store.clone_from(&plan.found.view.store);
             }
             if let Some((container, site)) = self.succeed_namesake(&state, member) {
+                let project = state.container_attributes(&container).get::<Naming>().and_then(|its| its.project);
+                if let Some(project) = project.filter(|_| request.name.is_some()) {
+                    let error = format!("{} is a service of the project {project}, and no copy", member.name());
+                    return Err(conflict(error, "choose another `--name`, or leave it out to restore in place"));
+                }
                 self.check_replaceable(member.name(), site, request).await?;
                 plan.replaced.push(container);
                 plan.site = Some(site);
