@@ -19,7 +19,7 @@ use tokio::sync::mpsc::Receiver;
 use super::requests::*;
 use crate::api::application::{CopyTarget, StagedBackup};
 use crate::api::caller::Caller;
-use crate::api::error::ApiProblem;
+use crate::api::error::{ApiProblem, Kind, UNKNOWN_COMMAND};
 use crate::api::handles::*;
 use crate::api::operation::{ImageAction, ImageSites, Operation, Target, unexpected};
 use crate::api::pending::Pending;
@@ -202,6 +202,8 @@ impl ContainerApi for Adapter {
             },
             (ThisSite, Operation::Drain { on }) => json(self.send(|reply| ApiRequest::Drain { on, reply })),
             (Site(site), Operation::Drain { on }) => json(self.send(|reply| ApiRequest::DrainSite { site, on, reply })),
+            // `godwit drain` goes on after this refusal, as with a site of an earlier release.
+            (_, Operation::RemainingVolumes) => Pending::ready(Err(ApiProblem::new(Kind::Conflict, UNKNOWN_COMMAND))),
             (_, other) => Pending::unsupported(other.scope().0),
         }
     }

@@ -154,7 +154,7 @@ impl ContainerApi for FakeSite {
             (Target::ThisSite, Operation::Drain { on: true }) => {
                 Ok(self.containers.iter().filter(|one| one.local).map(|one| json!(one.container)).collect())
             }
-            (_, Operation::Drain { .. }) => Ok(json!([])),
+            (_, Operation::Drain { .. } | Operation::RemainingVolumes) => Ok(json!([])),
             (_, other) => return Pending::unsupported(other.scope().0),
         })
     }

@@ -48,13 +48,13 @@ type Row = (&'static str, &'static str, &'static [&'static str], &'static str, f
 
 #[rustfmt::skip]
 const TABLE: &[Row] = &[
-    ("API, Compose, command", "Deploy", &["commands/execute"], "ADG LDG D GG", |it| it.deploy(&Way::Deploy(it.principal()))),
+    ("API, Compose, command, restore from a store", "Deploy", &["commands/execute", "commands/restore"], "ADG LDG D GG", |it| it.deploy(&Way::Deploy(it.principal()))),
     ("for a tenant", "Deploy", &[], "GGG GGG G GG", |it| it.for_tenant().deploy(&Way::Deploy(it.principal()))),
     ("MobilePod", "Deploy", &[], "DDX DDX D GG", |it| it.as_pod().deploy(&Way::Deploy(it.principal()))),
-    ("Compose's check", "Check", &["commands/execute"], "ADG LDG D GG", |it| it.judge().check_new(&Way::Check(it.principal()), &it.deploy)),
+    ("Compose's check", "Check", &["commands/execute", "commands/restore"], "ADG LDG D GG", |it| it.judge().check_new(&Way::Check(it.principal()), &it.deploy)),
     ("backup", "Backup", &["commands/deploy"], "ADG --- - --", |it| it.deploy(&Way::Backup(it.caller.clone()))),
     ("service", "Service", &["services/hosting"], "DD- DD- G G-", |it| it.deploy(&it.service("app:1", false))),
-    ("exec", "Exec", &["commands/exec", "commands/execute"], "ADG LDG D GG", |it| it.enter(Way::Exec)),
+    ("exec", "Exec", &["commands/exec", "commands/execute", "commands/restore"], "ADG LDG D GG", |it| it.enter(Way::Exec)),
     ("update", "Update", &["commands/execute", "commands/trust", "commands/revise/mod"], "ADG LDG D GG", |it| it.enter(Way::Update)),
     ("revision", "Update", &["commands/execute", "commands/revise/mod", "lifecycle/update/mod"], "ADG LDG D GG", |it| it.deploy(&Way::Update(it.principal()))),
     ("handoff", "Handoff", &["handoff/target"], "ADG LDG D GG", |it| it.arrive(Way::Handoff)),
