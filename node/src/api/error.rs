@@ -26,7 +26,7 @@ pub struct ApiProblem {
 pub(crate) const UNREACHABLE: &str = "is not reachable from this site";
 
 /// The refusal of a command that the addressee cannot decode. Every release has these words.
-pub(crate) const UNKNOWN_COMMAND: &str = "this release does not know the command, or one of its options";
+pub const UNKNOWN_COMMAND: &str = "this release does not know the command, or one of its options";
 
 /// The class of an error.
 ///

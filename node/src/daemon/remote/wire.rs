@@ -18,7 +18,7 @@ use godwit_protocol::{ContainerId, Hash, MeshId, Signable, Signed, SiteId, Verif
 use serde::{Deserialize, Serialize};
 
 use crate::api::error::ApiProblem;
-pub(crate) use crate::api::error::UNKNOWN_COMMAND;
+pub use crate::api::error::UNKNOWN_COMMAND;
 use crate::api::operation::Local;
 pub use crate::api::operation::{Cursor, Intent, Operation, Scope, Serve, VolumeScope};
 use crate::api::view::{ExecOutput, LogLine};
