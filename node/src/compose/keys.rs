@@ -40,6 +40,11 @@ impl Findings {
         self.notes.borrow_mut().insert(note.replace(char::is_control, "?"));
     }
 
+    /// Reports a key that Compose honours and a mesh does not, so that isolation is weaker or something else runs.
+    pub fn loss(&self, path: &str, lost: &str) {
+        self.note(format!("{path}: {lost}"));
+    }
+
     pub fn error(&self, path: &str, reason: &str) {
         self.errors.borrow_mut().insert(format!("{path}: {reason}"));
     }
@@ -96,6 +101,18 @@ impl<'a> Keys<'a> {
 
     pub fn note(&self, key: &str, note: &str) {
         self.findings.note(format!("{}: {note}", self.path_of(key)));
+    }
+
+    /// Reports the [loss](Findings::loss) of a key that was taken. `lost` says what happens without it.
+    pub fn loss(&self, key: &str, lost: &str) {
+        self.findings.loss(&self.path_of(key), lost);
+    }
+
+    /// Takes a key, and reports its loss if it is there.
+    pub fn lose(&mut self, key: &str, lost: &str) {
+        if self.take(key).is_some() {
+            self.loss(key, lost);
+        }
     }
 
     /// The value, or else reports the error at the key.
