@@ -65,8 +65,8 @@ lint_sources() {
     xargs -0 shellcheck --external-sources
   step "Python"
   local python=$target/python-linters/bin/python example=deploy/examples/recognition
-  "$python" -m ruff check --quiet --no-cache "$example" deploy/examples/proxy tests/{applications,zdtm}
-  "$python" -m ruff format --quiet --no-cache --diff "$example" deploy/examples/proxy tests/{applications,zdtm}
+  "$python" -m ruff check --quiet --no-cache "$example" deploy/examples/proxy tests/{applications,lab/compose_networks,zdtm}
+  "$python" -m ruff format --quiet --no-cache --diff "$example" deploy/examples/proxy tests/{applications,lab/compose_networks,zdtm}
   "$python" -m mypy --config-file "$example/pyproject.toml" --cache-dir "$target/mypy" "$example" deploy/examples/proxy
   step "TypeScript"
   npm --prefix node/dashboard run --silent check
@@ -126,7 +126,7 @@ prepare_lab() {
 
 has_compose() { [[ -x ${GODWIT_COMPOSE:-$target/compose/bin/docker-compose} ]]; }
 
-# tests/local/compose compares Godwit's reading of Compose files with this program's.
+# tests/local/compose and tests/lab/compose_networks compare Godwit with this program.
 prepare_compose() {
   has_compose || ! command -v micromamba >/dev/null ||
     micromamba create --yes --quiet --prefix "$(realpath -m "$target/compose")" --override-channels --channel conda-forge \
@@ -197,7 +197,7 @@ other_tests() { tests "not default() and ($1)" --ignore-default-filter; }
 default_suite() {
   local filter='all()' has_history=yes
   prepare_compose
-  has_compose || filter+=" and not (binary(local) and test(/^compose::/))"
+  has_compose || filter+=" and not (binary(local) and test(/^compose::/)) and not test(/^compose_networks::/)"
   if [[ $lab == no ]]; then
     lint_sources
     restore_dependencies

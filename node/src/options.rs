@@ -2,6 +2,7 @@
 
 mod backup;
 mod host;
+mod named_networks;
 mod network;
 mod on_drain;
 mod pod_claims;
@@ -25,6 +26,8 @@ use crate::volume::is_volume;
 pub use backup::BackupSchedule;
 pub(crate) use host::{DeviceRule, PROPAGATIONS};
 pub use host::{HostAccess, HostBind, HostDevice, HostNamespace, SecurityLayer};
+pub use named_networks::NetworkAttachment;
+pub(crate) use named_networks::{DEFAULT_NETWORK, NETWORK_RULES, project_network};
 pub(crate) use network::{ALL_SITES, ENTRY_SITES_MAX, HOST_GATEWAY, port_key};
 pub use network::{AnyPort, NetworkOptions};
 pub(crate) use on_drain::OnDrain;
@@ -64,7 +67,7 @@ const TMPFS_OPTIONS: [&str; 11] =
     ["exec", "gid", "mode", "nodev", "noexec", "nosuid", "nr_inodes", "ro", "rw", "size", "uid"];
 
 /// How a container is run, beyond its image, command, environment and limits. None of this is in the ledger, except the added
-/// capabilities and the names of volumes.
+/// capabilities, the networks and the names of volumes.
 // Programs build this struct field by field, so it gets no new one. A new option goes into a type that can grow: `host` for
 // what the site provides or does for the container, `network`, `group` or `pod_member`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

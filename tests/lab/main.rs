@@ -11,6 +11,7 @@ mod chaos;
 mod cleanup;
 mod clocks;
 mod compose;
+mod compose_networks;
 mod dashboard;
 mod defaults;
 mod disk;

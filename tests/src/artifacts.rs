@@ -76,3 +76,14 @@ pub fn run(command: &mut Command) -> Result<String> {
 pub fn output(command: &mut Command) -> Result<Output> {
     command.output().with_context(|| format!("start {command:?}"))
 }
+
+/// Docker Compose: the program that `GODWIT_COMPOSE` names, or the one that `tests/run.sh` installs.
+///
+/// # Errors
+/// If it is missing.
+pub fn compose() -> Result<PathBuf> {
+    let installed = target()?.join("compose/bin/docker-compose");
+    let compose = std::env::var_os("GODWIT_COMPOSE").map_or(installed, PathBuf::from);
+    anyhow::ensure!(compose.exists(), "{} is missing: run tests/run.sh, or set GODWIT_COMPOSE", compose.display());
+    Ok(compose)
+}

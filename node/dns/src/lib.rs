@@ -55,6 +55,11 @@ pub trait Names: Send + Sync + 'static {
         None
     }
 
+    /// Whether the asker's queries for other names are passed on.
+    fn forwards_for(&self, _asker: IpAddr) -> bool {
+        true
+    }
+
     /// The servers for all other names.
     fn upstream(&self) -> Vec<SocketAddr>;
 }
@@ -136,7 +141,7 @@ async fn answer(names: &impl Names, asker: IpAddr, bytes: &[u8], by_tcp: bool) -
     let full = full.trim_end_matches('.');
     let name = full.strip_suffix(DOMAIN).unwrap_or(full);
     let addresses = names.resolve(asker, name).await;
-    if addresses.is_empty() && name == full {
+    if addresses.is_empty() && name == full && names.forwards_for(asker) {
         for server in names.upstream() {
             if let Ok(Ok(passed)) = timeout(UPSTREAM, forward(server, bytes, by_tcp)).await {
                 return Some(passed);

@@ -8,6 +8,7 @@ use godwit_protocol::{Bytes, MilliCpu};
 use super::ApiClient;
 use crate::api::view::{Deploy, ReservationView, StatusView};
 use crate::deployment::limits::Limit;
+use crate::options::NETWORK_RULES;
 use crate::terminal::error::CliError;
 
 /// The fixed limits of a Compose service.
@@ -17,6 +18,7 @@ pub const SERVICE_LIMITS: (MilliCpu, Bytes) = (MilliCpu(500), Bytes(512 << 20));
 pub struct SiteDefaults {
     has_fixed_limits: bool,
     pub has_rules_3: bool,
+    pub has_networks: bool,
     limits_note: Once,
     reservations_note: Once,
 }
@@ -27,6 +29,7 @@ impl SiteDefaults {
         Ok(Self {
             has_fixed_limits: !status.default_limits.none,
             has_rules_3: status.rules >= RECOVERY_RULES,
+            has_networks: status.rules >= NETWORK_RULES,
             limits_note: Once::new(),
             reservations_note: Once::new(),
         })

@@ -2,12 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use godwit_protocol::application::MAX_ALIASES;
-use godwit_protocol::bounded::{List, Text};
+use godwit_protocol::bounded::Text;
 
 use super::keys::Findings;
-use super::{Service, groups, host, ports};
-use crate::options::is_name;
+use super::{Service, groups, host, networks, ports};
 
 /// Orders the services by their dependencies, which then name containers.
 pub(super) fn arrange(mut services: Vec<Service>, findings: &Findings) -> Vec<Service> {
@@ -17,6 +15,7 @@ pub(super) fn arrange(mut services: Vec<Service>, findings: &Findings) -> Vec<Se
     let mut services = ordered(services, findings);
     ports::check_conflicts(&mut services, findings);
     host::link_addresses(&mut services, findings);
+    services.iter_mut().for_each(Service::settle_aliases);
     host::note_limits_to_moves(&services, findings);
     groups::form(&mut services, findings);
     for Service { name, deploy, .. } in &services {
@@ -27,39 +26,22 @@ pub(super) fn arrange(mut services: Vec<Service>, findings: &Findings) -> Vec<Se
     services
 }
 
-impl Service {
-    fn is_called(&self, name: &str) -> bool {
-        self.deploy.aliases.iter().chain(&self.deploy.name).any(|its| its.as_str() == name)
-    }
-
-    /// Makes a name resolve to this service, within the project.
-    pub(super) fn add_alias(&mut self, alias: &str) -> Result<(), String> {
-        if !is_name(alias) {
-            return Err(format!("`{alias}` is no name: at most 63 letters, digits, `_`, `.` and `-`"));
-        }
-        if self.deploy.aliases.iter().all(|its| its.as_str() != alias) {
-            let all = self.deploy.aliases.iter().cloned().chain([Text::clipped(alias)]).collect();
-            let full =
-                |_| format!("`{alias}` cannot resolve, because {} has its {MAX_ALIASES} names already", self.name);
-            self.deploy.aliases = List::new(all).map_err(full)?;
-        }
-        Ok(())
-    }
-}
-
-/// A link's alias resolves in the whole project, so it must mean one service.
+/// A link's alias resolves for other services too, so it must mean one service.
 fn add_links(services: &mut [Service], findings: &Findings) {
     for index in 0..services.len() {
         let (path, links) = (format!("services.{}.links", services[index].name), services[index].links.clone());
         for (target, alias) in links.iter().filter_map(|link| link.split_once(':')) {
             let added = match services.iter().find(|other| other.name != target && other.is_called(alias)) {
                 Some(other) => Err(format!("`{alias}` means {} in this project; choose another alias", other.name)),
-                None => {
-                    services.iter_mut().filter(|one| one.name == target && !one.is_called(alias)).try_for_each(|one| {
-                        one.written_aliases.push(alias.to_owned());
-                        one.add_alias(alias)
-                    })
-                }
+                None => (0..services.len()).try_for_each(|one| {
+                    if services[one].name != target || services[one].container_name() == alias {
+                        return Ok(());
+                    }
+                    if !services[one].is_called(alias) {
+                        services[one].written_aliases.push(alias.to_owned());
+                    }
+                    networks::link(services, index, one, alias)
+                }),
             };
             added.unwrap_or_else(|reason| findings.error(&path, &reason));
         }

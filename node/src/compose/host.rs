@@ -3,11 +3,10 @@
 use std::net::Ipv4Addr;
 
 use data_encoding::BASE64;
-use godwit_protocol::bounded::{List, Text};
 use serde_json::json;
 
-use super::Service;
 use super::keys::{Findings, Keys};
+use super::{Service, networks};
 use crate::deployment::host_options::{extra_host, set_namespace, set_security_option};
 use crate::options::{HOST_GATEWAY, HostDevice, HostNamespace, NetworkOptions, RunOptions, is_name};
 
@@ -111,28 +110,23 @@ pub(super) fn link_addresses(services: &mut [Service], findings: &Findings) {
         if let Some(other) = services[..owner].iter().find(|it| it.deploy.options.network.address == Some(address)) {
             findings.error(&path, &format!("{} has the address {address} too", other.name));
         }
-        let mut aliases = services[owner].deploy.aliases.to_vec();
-        for name in services.iter_mut().flat_map(|service| take_names_of(address, service)) {
-            if !aliases.contains(&name) {
-                aliases.push(name);
+        for asker in 0..services.len() {
+            for name in take_names_of(address, &mut services[asker]) {
+                networks::link(services, asker, owner, &name).unwrap_or_else(|reason| findings.error(&path, &reason));
             }
         }
         let user = services.iter().find(|service| mentions(service, address));
         services[owner].deploy.options.network.address_needed_by = user.map(|user| format!("services.{}", user.name));
-        match List::new(aliases) {
-            Ok(aliases) => services[owner].deploy.aliases = aliases,
-            Err(long) => findings.error(&path, &format!("its aliases and names in `extra_hosts`: {long}")),
-        }
     }
 }
 
 /// Removes a service's `extra_hosts` with this address that the site's DNS server can answer instead, and returns their names.
-fn take_names_of(address: Ipv4Addr, service: &mut Service) -> Vec<Text<63>> {
+fn take_names_of(address: Ipv4Addr, service: &mut Service) -> Vec<String> {
     let (options, suffix, mut names) = (&mut service.deploy.options, format!("={address}"), Vec::new());
     if options.has_mesh_network() {
         options.network.extra_hosts.retain(|entry| {
             let name = entry.strip_suffix(&suffix).filter(|name| is_name(name));
-            names.extend(name.map(Text::clipped));
+            names.extend(name.map(str::to_owned));
             name.is_none()
         });
     }

@@ -12,6 +12,7 @@ mod groups;
 mod host;
 mod keys;
 mod mounts;
+mod networks;
 mod placement;
 mod ports;
 mod replicas;
@@ -98,7 +99,6 @@ impl Project {
         let unreported = findings.unreported();
         let mut top = Keys::new(String::new(), tree, findings);
         top.take("name");
-        top.ignore("networks", "all containers of a tenant share the mesh's network");
         let declared = Declared::read(&mut top, &name, &files.directory, variables);
         // The services of other profiles count only for their names, and for the paths that they share.
         let first_active = inactive.len();
@@ -109,6 +109,7 @@ impl Project {
         let read = |(key, mut keys)| Service::read(key, build::read(&mut keys, &secrets, variables), keys, &declared);
         let mut all: Vec<Service> = inactive.chain(top.children("services")).map(read).collect();
         let first_replicas = all[first_active..].iter().map(Service::container_name).collect();
+        networks::attach(&name, top.take("networks"), &mut all[first_active..], findings);
         all.extend(replicas::further(&name, &all[first_active..], findings));
         mounts::share_paths(&name, &mut all, findings);
         let mut active = all.split_off(first_active);

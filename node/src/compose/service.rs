@@ -10,7 +10,7 @@ use godwit_protocol::{Bytes, MilliCpu, Millis};
 use super::build::ImageBuild;
 use super::keys::Keys;
 use super::mounts::Declared;
-use super::{groups, host, placement, ports, resources};
+use super::{groups, host, networks, placement, ports, resources};
 use crate::api::view::{Deploy, MAX_PORTS, Port};
 use crate::deployment::backup::{ScheduleArgs, interval};
 use crate::deployment::mode::MoveMode;
@@ -73,6 +73,10 @@ pub struct Service {
     pub fixed_ports: Option<List<Port, MAX_PORTS>>,
     /// Its aliases as the file has them: with repetitions, and without its host name.
     pub written_aliases: Vec<String>,
+    /// All of its aliases, of which its deployment has the first four.
+    pub(super) aliases: Vec<String>,
+    /// The networks that it names.
+    pub(super) networks: networks::Written,
     /// Its links, as `SERVICE[:ALIAS]`.
     pub(super) links: Vec<String>,
     /// The number of its containers.
@@ -119,6 +123,8 @@ impl Service {
             build,
             fixed_ports: None,
             written_aliases: Vec::new(),
+            aliases: Vec::new(),
+            networks: networks::Written::default(),
             links,
             replicas: 1,
             restarts_with: Vec::new(),
@@ -145,15 +151,7 @@ impl Service {
 
     fn read_names(&mut self, keys: &mut Keys<'_>, project: &str) {
         let container = keys.text("container_name").unwrap_or_else(|| shortened(format!("{project}-{}", self.name)));
-        let mut aliases = vec![self.name.clone()];
-        for (_, mut network) in keys.children("networks") {
-            keys.note(
-                "networks",
-                "only the aliases count, because all containers of a tenant share the mesh's network",
-            );
-            aliases.extend(network.texts("aliases"));
-            host::read_network(self, &mut network);
-        }
+        let aliases = [vec![self.name.clone()], networks::read(self, keys)].concat();
         if !is_name(&container) {
             keys.fail("", format!("`{container}` is no name: at most 63 letters, digits, `_`, `.` and `-`"));
         }

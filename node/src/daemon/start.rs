@@ -410,7 +410,7 @@ fn start_reads(
         warm: warm.clone(),
         states: core.states.clone(),
         lan_names: LanNames::start(context, &publisher.subscribe(), &core.states),
-        names: NameService::start(context.range, context.ledger.clone()),
+        names: NameService::start(context.range, context.ledger.clone(), context.unsettled()),
     };
     Reads::start(publisher, parts)
 }

@@ -4,7 +4,7 @@ use std::net::Ipv4Addr;
 
 use clap::Args;
 
-use crate::options::{GroupOptions, HostDevice, HostNamespace, RunOptions, SecurityLayer};
+use crate::options::{DEFAULT_NETWORK, GroupOptions, HostDevice, HostNamespace, RunOptions, SecurityLayer};
 use crate::terminal::error::CliError;
 use crate::terminal::input;
 
@@ -41,9 +41,9 @@ pub struct HostArgs {
     /// Let it open devices by number, such as `c 189:* rw`; pins it; repeatable
     #[arg(long, value_name = "RULE")]
     device_cgroup_rule: Vec<String>,
-    /// host or none, which pin it; in a group shared, or container:NAME of the member that has that [default: the mesh's]
+    /// A network to join, such as PROJECT_NAME of a Compose file; repeatable. Or host or none, which pin it; in a group shared, or container:NAME of the member that has that [default: bridge]
     #[arg(long, alias = "net", value_name = "MODE")]
-    network: Option<String>,
+    network: Vec<String>,
     /// Found or join a group, whose members share volumes and move together
     #[arg(long, value_name = "NAME")]
     group: Option<String>,
@@ -62,11 +62,6 @@ pub struct HostArgs {
 }
 
 impl HostArgs {
-    /// The container whose network namespace it joins.
-    fn joined(&self) -> Option<String> {
-        self.network.as_ref()?.strip_prefix("container:").map(str::to_owned)
-    }
-
     /// Adds the flags to a container's other options.
     pub fn added_to(self, mut options: RunOptions) -> Result<RunOptions, CliError> {
         let refused = |flag: &str, reason| CliError::Input {
@@ -74,8 +69,19 @@ impl HostArgs {
             reason,
             remedy: "`godwit deploy --help` shows the forms".to_owned(),
         };
-        let provides_network = self.network.as_deref() == Some("shared");
-        let is_shared = provides_network || self.joined().is_some();
+        let is_mode =
+            |it: &&String| matches!(it.as_str(), "" | "default" | "host" | "none" | "shared") || it.contains(':');
+        let (modes, networks): (Vec<_>, Vec<_>) = self.network.iter().partition(is_mode);
+        let mode = modes.first().copied();
+        let provides_network = mode.is_some_and(|mode| mode == "shared");
+        if modes.len() > 1 || mode.is_some() && !provides_network && !networks.is_empty() {
+            return Err(refused("--network", format!("`{}` goes with no other network", modes[modes.len() - 1])));
+        }
+        if networks.iter().any(|name| *name != DEFAULT_NETWORK) {
+            options.network.networks = networks.into_iter().map(|name| (name.clone(), Default::default())).collect();
+        }
+        let joined = mode.and_then(|mode| mode.strip_prefix("container:"));
+        let is_shared = provides_network || joined.is_some();
         if is_shared && self.group.is_none() {
             return Err(refused(
                 "--network",
@@ -85,13 +91,13 @@ impl HostArgs {
         let ipc = self.ipc.as_ref().and_then(|mode| mode.strip_prefix("container:")).filter(|_| self.group.is_some());
         options.group = self.group.clone().map(|name| GroupOptions {
             name,
-            network: self.joined(),
+            network: joined.map(str::to_owned),
             provides_network,
             ipc: ipc.map(str::to_owned),
             provides_ipc: self.ipc.as_deref() == Some("shareable"),
         });
         for (flag, namespace, mode) in [
-            ("--network", HostNamespace::Network, self.network.as_ref().filter(|_| !is_shared)),
+            ("--network", HostNamespace::Network, mode.filter(|_| !is_shared)),
             ("--pid", HostNamespace::Pid, self.pid.as_ref()),
             ("--ipc", HostNamespace::Ipc, self.ipc.as_ref().filter(|_| ipc.is_none())),
             ("--uts", HostNamespace::Uts, self.uts.as_ref()),
@@ -121,7 +127,7 @@ pub fn set_namespace(options: &mut RunOptions, namespace: HostNamespace, mode: &
         (HostNamespace::Network, "none") => options.network.disabled = true,
         (HostNamespace::Network, "" | "bridge" | "default") => {}
         (HostNamespace::Network, _) => {
-            return Err("expected host, none or bridge: the mesh has one network for all containers".to_owned());
+            return Err("expected host, none or bridge; in Compose, name any other network under `networks`".to_owned());
         }
         (_, "" | "private") | (HostNamespace::Ipc, "shareable") => {}
         (HostNamespace::Ipc, _) => {

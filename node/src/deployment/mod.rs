@@ -8,6 +8,7 @@ pub mod host_options;
 pub mod limits;
 pub mod mode;
 pub mod mounts;
+pub mod networks;
 pub mod ports;
 pub mod process;
 pub mod run_options;

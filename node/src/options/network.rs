@@ -6,6 +6,8 @@ use std::net::{IpAddr, Ipv4Addr};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::named_networks::{self, NetworkAttachment};
+
 /// The address in `extra_hosts` that stands for the host on which the container runs.
 pub(crate) const HOST_GATEWAY: &str = "host-gateway";
 
@@ -48,6 +50,10 @@ pub struct NetworkOptions {
     pub former_address: Option<Ipv4Addr>,
     /// Whether it has only a loopback interface.
     pub disabled: bool,
+    /// Its networks by name. It resolves and reaches only the containers that share one. Without any it is on `bridge`, and with
+    /// the deployment's `aliases` on `PROJECT_default`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub networks: BTreeMap<String, NetworkAttachment>,
 }
 
 /// A port to publish at any free host port.
@@ -131,6 +137,7 @@ impl NetworkOptions {
     }
 
     pub(super) fn check(&self) -> Result<(), String> {
+        named_networks::check(&self.networks)?;
         let (addresses, words) = (self.bound_addresses(), self.dns_search.iter().chain(&self.dns_options));
         let lengths = [addresses.len(), self.any_ports.len(), self.extra_hosts.len(), words.clone().count()];
         if lengths.into_iter().any(|length| length > ENTRIES_MAX) {

@@ -81,7 +81,7 @@ impl RunOptions {
             ),
             (
                 is_joiner && (shares_network || !self.network.is_empty()),
-                "it joins another container's network, so give its ports, extra hosts and addresses to that one",
+                "it joins another container's network, so give its ports, networks, extra hosts and addresses to that one",
             ),
             (
                 !self.has_mesh_network() && self.group.as_ref().is_some_and(|group| group.provides_network),

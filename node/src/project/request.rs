@@ -42,6 +42,10 @@ pub(super) async fn complete(
         ..wanted.clone()
     };
     earlier.options.stop_timeout_s = None;
+    earlier.options.network.networks.clear();
+    if !defaults.has_networks {
+        wanted.options.network.networks.clear();
+    }
     if let Some(ports) = &service.fixed_ports {
         (earlier.ports, earlier.options.network.any_ports) = (ports.clone(), Vec::new());
     }
@@ -56,8 +60,8 @@ pub(super) async fn complete(
     if defaults.has_rules_3 {
         if is_earlier && !is_same {
             eprintln!(
-                "note: {} keeps its limits, host ports, names and stop timeout from before `godwit upgrade` until it is \
-                 recreated, as by `--force-recreate`",
+                "note: {} keeps its limits, host ports, names, network and stop timeout from before `godwit upgrade` \
+                 until it is recreated, as by `--force-recreate`",
                 service.container_name()
             );
         }

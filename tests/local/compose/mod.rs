@@ -5,7 +5,7 @@
 mod generate;
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, bail, ensure};
@@ -14,9 +14,7 @@ use serde_json::Value;
 
 #[test]
 fn generated_projects_resolve_as_in_compose() -> Result<()> {
-    let installed = artifacts::target()?.join("compose/bin/docker-compose");
-    let compose = std::env::var_os("GODWIT_COMPOSE").map_or(installed, PathBuf::from);
-    ensure!(compose.exists(), "{} is missing: run tests/run.sh, or set GODWIT_COMPOSE", compose.display());
+    let compose = artifacts::compose()?;
     let seeds = std::env::var("GODWIT_COMPOSE_SEEDS").unwrap_or_else(|_| "0..100".to_owned());
     let (first, end) = seeds.split_once("..").context("expected FIRST..END")?;
     for seed in first.parse()?..end.parse::<u64>()? {

@@ -142,6 +142,7 @@ impl Deploy {
         (self.options.volume_prefix, self.options.host.backup) = (None, None);
         let network = &mut self.options.network;
         (network.entry_sites, network.port_addresses, network.address) = Default::default();
+        network.networks.values_mut().for_each(|attachment| attachment.aliases.clear());
     }
 
     /// A stateful container with these limits, and the defaults of all other fields.

@@ -260,11 +260,14 @@ fn request(
         multiline_env: Vec::new(),
         multiline_command: Vec::new(),
         project: None,
-        aliases: texts(&args.aliases, "--network-alias")?,
+        aliases: List::default(),
         shared_network: args.shared_network,
         on_site_loss: args.on_site_loss,
         checkpoint_every_ms: args.checkpoint_every,
     };
+    args.aliases.iter().try_for_each(|alias| plain::<63>(alias, "--network-alias").map(drop))?;
+    deploy.options.network.networks.values_mut().for_each(|attachment| attachment.aliases.clone_from(&args.aliases));
+    crate::deployment::networks::set_aliases(&mut deploy, &args.aliases);
     deploy.options.labels.extend(args.on_drain.and_then(OnDrain::label));
     deploy.options.network.entry_sites = crate::deployment::ports::entry_sites(args.publish_at);
     deploy.options.host.backup = args.backup.schedule();

@@ -17,7 +17,7 @@ use crate::daemon::admission::DefinedBy;
 use crate::daemon::problem::{engine, unknown};
 use crate::daemon::routing::zones::zone;
 use crate::runtime::Movability;
-use crate::runtime::network::zone::Zone;
+use crate::runtime::network::zone::Reach;
 
 impl Commands {
     /// Combines a container's resource use, as its owner reports it, with its name and limits from the ledger.
@@ -97,7 +97,7 @@ impl Commands {
         let defined_by: Option<DefinedBy> = self.context.ledger.borrow().container_attributes(&container).get();
         let state = self.context.ledger.borrow();
         Ok(SpecView {
-            shared_network: Some(zone(&state, state.container_attributes(&container)).reaches(Zone::UNKNOWN)),
+            shared_network: Some(zone(&state, state.container_attributes(&container)).is_open()),
             hostname: deploy.hostname(),
             ports: deploy.ports.into_iter().map(crate::daemon::spec::request_port).collect(),
             published: Vec::new(),

@@ -26,7 +26,7 @@ use crate::daemon::failover::{Restoration, protection_for, remember_home};
 use crate::daemon::loop_core::LoopCore;
 use crate::daemon::problem::{engine, stopping};
 use crate::daemon::routing::tenants::{self, Tenants};
-use crate::daemon::routing::zones;
+use crate::daemon::routing::{networks, zones};
 use crate::daemon::{constraints, spec, volume_names};
 use crate::runtime;
 use crate::runtime::admission::Admitted;
@@ -116,6 +116,7 @@ impl Lifecycle {
         let allowed = constraints::of_deployment(&self.context, &deploy, &self.context.me)?;
         let attributes = volume_names::attach(attributes, &deploy.options)?;
         let attributes = constraints::attach(attributes, &allowed)?;
+        let attributes = networks::attach(core.ledger.state(), attributes, &deploy)?;
         let attributes = crate::daemon::ports::attach(&self.context, attributes, &deploy)?;
         let may_cross = deploy.kind == ContainerKind::Stateless && group.is_none()
             || core.ledger.state().rules() >= FILE_RULES && deploy.options.pod.is_none() && !allowed.pinned;

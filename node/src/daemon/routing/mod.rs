@@ -2,6 +2,7 @@
 //! otherwise through the [tunnel](overlay). Clients' addresses are always routed into the tunnel.
 
 pub(in crate::daemon) mod names;
+pub(in crate::daemon) mod networks;
 pub(in crate::daemon) mod overlay;
 pub(in crate::daemon) mod port_owners;
 mod queue;

@@ -1,7 +1,7 @@
-//! The site's DNS server, at the gateway's address. It resolves a container's name for the containers of the same tenant, from the
+//! The site's DNS server, at the gateway's address. It resolves a container's name for those that share a network with it, from the
 //! ledger. An address never changes in a move, so neither does an answer.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -12,16 +12,19 @@ use godwit_dns::{Names, PORT, Server, name_servers};
 use godwit_ledger::state::State;
 use godwit_protocol::application::Naming;
 use godwit_protocol::bounded::Text;
-use godwit_protocol::{Address, ContainerId, Hash};
+use godwit_protocol::{Address, Hash};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::zones;
+use super::networks::{self, Interface, NamedNetworks};
+use super::tenants;
 use crate::api::view::Problem;
 use crate::daemon::registry_index::RegistryIndex;
 use crate::runtime::Range;
 use crate::runtime::network::bridge_ports::BridgePorts;
+use crate::runtime::network::zone::{Network, Reach};
+use crate::storage::markers::Markers;
 
 /// The interval between tries to bind the DNS address, which exists only once the engine has created the bridge.
 const BINDING: Duration = Duration::from_millis(250);
@@ -34,7 +37,7 @@ const REGISTERING: Duration = Duration::from_secs(3);
 pub(in crate::daemon) struct NameService(Arc<Mutex<Option<String>>>);
 
 impl NameService {
-    pub fn start(range: Range, ledger: watch::Receiver<State>) -> Self {
+    pub fn start(range: Range, ledger: watch::Receiver<State>, unsettled: Markers) -> Self {
         let (service, address) = (Self::default(), SocketAddr::from((range.gateway(), PORT)));
         let failure = Arc::clone(&service.0);
         tokio::spawn(async move {
@@ -50,7 +53,7 @@ impl NameService {
                     _ => sleep(BINDING).await,
                 }
             };
-            server.run(Directory { range, ledger, index: RegistryIndex::default() }).await;
+            server.run(Directory { range, ledger, unsettled, index: RegistryIndex::default() }).await;
         });
         service
     }
@@ -64,15 +67,32 @@ impl NameService {
     }
 }
 
-/// The scope in which a name resolves: a tenant, and for an alias also the project within that tenant.
-type Scope = (Hash, Option<Option<Text<63>>>);
-
-type Index = HashMap<(Scope, String), Vec<Ipv4Addr>>;
+/// The containers' interfaces, and the addresses of each name on each network of a tenant or an operator.
+#[derive(Default)]
+struct Index {
+    interfaces: BTreeMap<Ipv4Addr, Interface>,
+    names: HashMap<(Hash, Network, String), Vec<Ipv4Addr>>,
+}
 
 struct Directory {
     range: Range,
     ledger: watch::Receiver<State>,
+    unsettled: Markers,
     index: RegistryIndex<Index>,
+}
+
+impl Directory {
+    fn read<R>(&self, read: impl FnOnce(&State, &Index) -> R) -> R {
+        let state = self.ledger.borrow().clone();
+        self.index.read(&state, Index::of, |index| read(&state, index))
+    }
+
+    /// The interface of a container with named networks that runs before its `Register`, or after its `Retire`.
+    fn unregistered(&self, asker: Ipv4Addr) -> Option<Interface> {
+        let state = Some(self.ledger.borrow().clone()).filter(|state| state.container_at(&Address(asker)).is_none())?;
+        let noted = tenants::noted_attributes(&self.unsettled.notes()).into_iter().find(|(its, _)| *its == asker)?;
+        networks::interfaces(&state, &[noted]).remove(&asker)
+    }
 }
 
 impl Names for Directory {
@@ -82,17 +102,11 @@ impl Names for Directory {
 
     async fn resolve(&self, asker: IpAddr, name: &str) -> Vec<Ipv4Addr> {
         let Some(asker) = self.range.to_ipv4(asker).map(Address) else { return Vec::new() };
-        let mut ledger = self.ledger.clone();
-        if self.range.admits(asker.0) && !name.contains('.') {
+        if self.range.admits(asker.0) && (!name.contains('.') || self.unregistered(asker.0).is_some()) {
+            let mut ledger = self.ledger.clone();
             drop(timeout(scaled(REGISTERING), ledger.wait_for(|state| state.container_at(&asker).is_some())).await);
         }
-        let state = ledger.borrow().clone();
-        let Some(container) = state.container_at(&asker) else { return Vec::new() };
-        let ((tenant, project), _) = scope_of(&state, &container);
-        self.index.read(&state, index, |index| {
-            let find = |project| index.get(&((tenant, project), name.to_owned()));
-            [project, None].into_iter().find_map(find).cloned().unwrap_or_default()
-        })
+        self.read(|_, index| index.find(asker.0, name).cloned().unwrap_or_default())
     }
 
     fn is_own(&self, address: IpAddr) -> bool {
@@ -100,11 +114,20 @@ impl Names for Directory {
     }
 
     fn name_at(&self, asker: IpAddr, address: IpAddr) -> Option<String> {
-        let state = self.ledger.borrow();
-        let at = |address| state.container_at(&Address(self.range.to_ipv4(address)?));
-        let (asker, named) = (at(asker)?, at(address)?);
-        let [own, its] = [asker, named].map(|id| zones::scope(&state, state.container_attributes(&id)));
-        state.container(&named).filter(|_| own == its).map(|known| known.register.name.to_string())
+        let (asker, address) = (self.range.to_ipv4(asker)?, self.range.to_ipv4(address)?);
+        self.read(|state, index| {
+            let (own, its) = (index.interfaces.get(&asker)?, index.interfaces.get(&address)?);
+            let known = state.container(&state.container_at(&Address(address))?)?;
+            (own.scope == its.scope && own.networks().reaches(&its.networks())).then(|| known.register.name.to_string())
+        })
+    }
+
+    fn forwards_for(&self, asker: IpAddr) -> bool {
+        let is_open = |interface: &Interface| interface.internal.is_none();
+        self.range.to_ipv4(asker).is_none_or(|asker| {
+            self.unregistered(asker).as_ref().is_none_or(is_open)
+                && self.read(|_, index| index.interfaces.get(&asker).is_none_or(is_open))
+        })
     }
 
     fn upstream(&self) -> Vec<SocketAddr> {
@@ -118,21 +141,50 @@ impl Names for Directory {
     }
 }
 
-/// Returns the scope of a container's aliases, and the aliases.
-fn scope_of(state: &State, container: &ContainerId) -> (Scope, Vec<Text<63>>) {
-    let Naming { project, aliases, .. } = state.container_attributes(container).get().unwrap_or_default();
-    ((zones::scope(state, state.container_attributes(container)), Some(project)), aliases.into_inner())
-}
-
-fn index(state: &State) -> Index {
-    let mut index = Index::new();
-    for (id, known) in state.containers() {
-        let (scope, aliases) = scope_of(state, id);
-        for (scope, name) in
-            aliases.iter().map(|alias| (scope.clone(), alias)).chain([((scope.0, None), &known.register.name)])
-        {
-            index.entry((scope, name.as_str().to_lowercase())).or_default().push(known.register.address.0);
+impl Index {
+    fn of(state: &State) -> Self {
+        let (interfaces, mut names) = (networks::interfaces(state, &[]), HashMap::<_, Vec<_>>::new());
+        let mut own_names = Vec::new();
+        for (id, known) in state.containers() {
+            let (address, name) = (known.register.address, known.register.name.to_string());
+            let Some(Interface { scope, networks, .. }) = interfaces.get(&address.0) else { continue };
+            let Naming { project, aliases, .. } = state.container_attributes(id).get().unwrap_or_default();
+            // Compose numbers a service's first container too.
+            let is_first =
+                project.zip(aliases.first()).is_some_and(|(project, key)| name == format!("{project}-{key}"));
+            // A member that joins another's namespace has aliases only in a project without networks.
+            let has_named = |holder| state.container_attributes(&holder).has::<NamedNetworks>();
+            let keeps_aliases = !state.container_at(&address).is_some_and(has_named);
+            for (network, on_network) in networks {
+                let key = |name: &str| (*scope, network.clone(), name.to_lowercase());
+                let kept = aliases.iter().filter(|_| keeps_aliases && *network != Network::Default);
+                for alias in on_network.iter().map(String::as_str).chain(kept.map(Text::as_str)) {
+                    let addresses = names.entry(key(alias)).or_default();
+                    if !addresses.contains(&address.0) {
+                        addresses.push(address.0);
+                    }
+                }
+                own_names.push((0, key(&name), address.0));
+                own_names.extend(is_first.then(|| (1, key(&format!("{name}-1")), address.0)));
+            }
         }
+        // An alias precedes a container's name, and that precedes a numbered one.
+        own_names.sort_by_key(|(rank, ..)| *rank);
+        for (_, key, address) in own_names {
+            names.entry(key).or_insert_with(|| vec![address]);
+        }
+        Self { interfaces, names }
     }
-    index
+
+    /// The addresses on the asker's first network that has the name. `NAME.NETWORK` asks that network alone.
+    fn find(&self, asker: Ipv4Addr, name: &str) -> Option<&Vec<Ipv4Addr>> {
+        let Interface { scope, networks, .. } = self.interfaces.get(&asker)?;
+        let on = |network: &Network, name: &str| self.names.get(&(*scope, network.clone(), name.to_owned()));
+        let qualified = |network: &Network| match network {
+            Network::Named(_, its) => on(network, name.strip_suffix(&its.to_lowercase())?.strip_suffix('.')?),
+            _ => None,
+        };
+        let mut networks = networks.iter().map(|(network, _)| network);
+        networks.clone().find_map(|network| on(network, name)).or_else(|| networks.find_map(qualified))
+    }
 }

@@ -1,4 +1,4 @@
-//! Keeps the firewall rules against spoofing and between tenants and operators in step with the ledger and with the bridge's ports.
+//! Keeps the firewall rules against spoofing and between tenants, operators and networks in step with the ledger and with the bridge's ports.
 //!
 //! A container runs before its `Register` is committed, and after its `Retire`. For those times its address and zone are noted
 //! in the marker of its unsettled deployment or removal, which outlives a crash.
@@ -17,10 +17,11 @@ use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 use tracing::warn;
 
+use super::networks::{self, NamedNetworks};
 use super::zones::zone;
 use crate::runtime::network::bridge_ports::BridgePorts;
 use crate::runtime::network::isolation::{Isolation, Tenancy};
-use crate::runtime::network::zone::Zone;
+use crate::runtime::network::zone::{Reach, Zone};
 use crate::runtime::{self, ErrorKind, Range};
 use crate::storage::markers::Markers;
 
@@ -78,14 +79,21 @@ impl Tenants {
     }
 }
 
-/// The note for a container's marker file: its address and zone.
+/// The note for a container's marker file: its address and zone, and in a second line its attributes if it names networks.
 pub(in crate::daemon) fn note(state: &State, address: Address, attributes: &Attributes) -> String {
-    format!("{address} {}", zone(state, attributes))
+    let first = format!("{address} {}", zone(state, attributes));
+    if attributes.has::<NamedNetworks>() { format!("{first}\n{}", serde_json::json!(attributes)) } else { first }
 }
 
 pub(super) fn parse_note(note: &str) -> Option<(Ipv4Addr, Zone)> {
-    let (address, zone) = note.split_once(' ')?;
+    let (address, zone) = note.lines().next()?.split_once(' ')?;
     Some((address.parse().ok()?, Zone::parse(zone)?))
+}
+
+/// The address and attributes of each noted container that names networks.
+pub(super) fn noted_attributes(notes: &[String]) -> Vec<(Ipv4Addr, Attributes)> {
+    let read = |note: &String| Some((parse_note(note)?.0, serde_json::from_str(note.lines().nth(1)?).ok()?));
+    notes.iter().filter_map(read).collect()
 }
 
 fn tenancy(state: &State, notes: &[String]) -> Tenancy {
@@ -96,11 +104,14 @@ fn tenancy(state: &State, notes: &[String]) -> Tenancy {
     );
     // Containers without a tenant need no rules while they all reach each other, as in a mesh of one operator.
     let others: BTreeSet<Zone> = zones.values().copied().filter(|zone| !zone.is_tenant()).collect();
-    if others.iter().all(|one| others.iter().all(|other| one.reaches(*other))) {
+    if others.iter().all(|one| others.iter().all(|other| one.reaches(other))) {
         zones.retain(|_, zone| zone.is_tenant());
     }
     let clients = state.clients().map(|(_, client)| client.address.0).filter(|address| !zones.contains_key(address));
-    Tenancy { clients: clients.collect(), zones }
+    let interfaces = networks::interfaces(state, &noted_attributes(notes));
+    let networks = networks::separated(&interfaces);
+    let internal = interfaces.into_iter().filter_map(|(address, its)| Some((address, its.internal?))).collect();
+    Tenancy { clients: clients.collect(), zones, networks, internal }
 }
 
 struct Keeper {

@@ -58,6 +58,7 @@ pub(super) mod tests {
     use godwit_protocol::{Bytes, Message, MilliCpu, Millis, Signed};
 
     use super::*;
+    use crate::runtime::network::zone::Reach;
 
     /// The attributes of a container that site `n` of this operator registers under rules 2.
     pub fn homed(state: &State, n: u8, operator: Option<u8>, tenant: Option<&str>) -> Attributes {
@@ -86,7 +87,7 @@ pub(super) mod tests {
         for (from, expected) in &rows {
             let from = zone(state, from);
             let reached: String =
-                rows.iter().map(|(to, _)| if from.reaches(zone(state, to)) { 'x' } else { '.' }).collect();
+                rows.iter().map(|(to, _)| if from.reaches(&zone(state, to)) { 'x' } else { '.' }).collect();
             assert_eq!((reached.as_str(), Zone::parse(&from.to_string())), (*expected, Some(from)));
         }
         assert_eq!(with_network(&Mesh::founded_at(2).state, old(0, Some(20)), false), old(0, Some(20)));
@@ -112,7 +113,7 @@ pub(super) mod tests {
         let change = ProfileChange::Add(Box::new(profile));
         mesh.say(0, Message::Profile(Box::new(ProfileRecord { home, change, attributes: Attributes::default() })));
         let [own, guest] = [&author, &host].map(|at| with_network(&mesh.state, at.clone().with(&instance), false));
-        let reached = |state, from| [&author, &host].map(|to| zone(state, from).reaches(zone(state, to)));
+        let reached = |state, from| [&author, &host].map(|to| zone(state, from).reaches(&zone(state, to)));
         assert_eq!([reached(&mesh.state, &guest), reached(&without, &own)], [[true, false]; 2]);
         assert_eq!(reached(&without, &guest), [false; 2]);
     }

@@ -1,8 +1,8 @@
-//! The nftables rules that keep containers from using other addresses than their own, and that isolate [zones](Zone) from each other.
-//! Those for zones exist only while the mesh has containers to keep apart.
+//! The nftables rules that keep containers from using other addresses than their own, and that isolate [zones](Zone) and [`Networks`].
+//! Those for isolation exist only while the mesh has containers to keep apart.
 //!
-//! The `inet` table passes a routed packet between two containers only if their zones reach each other. It lists containers of
-//! the whole mesh, so a handoff does not change it. An address that it does not list is on the shared network only, so the
+//! The `inet` table passes a routed packet between two containers only if their zones and networks allow it. It lists containers of
+//! the whole mesh, so a handoff does not change it. An address that it does not list is on the shared and the default network only, so the
 //! rules at a container's own site suffice, whatever other sites know.
 //!
 //! The `bridge` table ties each port to its container's addresses, and marks the frames that it has checked. A packet without
@@ -17,9 +17,10 @@ use godwit_protocol::Address;
 
 use super::bridge_ports::Ports;
 use super::interface::{BRIDGE, mac};
-use super::nft;
+use super::internal::{self, ServedPorts};
+use super::nft::{self, list, set};
 use super::range::Range;
-use super::zone::Zone;
+use super::zone::{Networks, Reach, Zone};
 use crate::runtime::ErrorKind;
 
 const TABLE: &str = "godwit-tenants";
@@ -27,13 +28,26 @@ const TABLE: &str = "godwit-tenants";
 /// The bit of a packet's mark which says that its source address is its port's.
 const CHECKED: u32 = 0x0400_0000;
 
+/// Keeps a frame that the bridge floods from the ports of other containers than its addressee.
+const FLOODED: &str = "oifname @ports ether daddr @macs oifname . ether daddr != @owners drop";
+
 /// The addresses that the rules treat specially.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Tenancy {
-    /// The zone of each container, unless it can count as [`Zone::UNKNOWN`].
+    /// The zone of each container, unless it can count as unknown.
     pub zones: BTreeMap<Ipv4Addr, Zone>,
+    /// Likewise its networks.
+    pub networks: BTreeMap<Ipv4Addr, Networks>,
+    /// The containers whose networks are all internal.
+    pub internal: BTreeMap<Ipv4Addr, ServedPorts>,
     /// Vehicles. Their gateway checks which containers they may reach.
     pub clients: BTreeSet<Ipv4Addr>,
+}
+
+impl Tenancy {
+    fn is_divided(&self) -> bool {
+        !(self.zones.is_empty() && self.networks.is_empty() && self.internal.is_empty())
+    }
 }
 
 /// The rules in the kernel.
@@ -54,7 +68,7 @@ impl Isolation {
 
     /// Whether the mesh has containers to keep apart.
     pub fn is_active(&self) -> bool {
-        !self.tenancy.zones.is_empty()
+        self.tenancy.is_divided()
     }
 
     /// Replaces the addresses for the next [`Self::apply`].
@@ -80,7 +94,12 @@ impl Isolation {
         let script: String = changed.map(|(wanted, _)| wanted.as_str()).collect();
         if !script.is_empty() {
             self.applied = Default::default();
-            nft::apply(&script).await?;
+            match nft::apply(&script).await {
+                Err(_) if script.contains(internal::REJECT) => {
+                    nft::apply(&script.replace(internal::REJECT, "drop")).await?
+                }
+                applied => applied?,
+            }
             self.applied = wanted;
         }
         Ok(())
@@ -88,61 +107,70 @@ impl Isolation {
 }
 
 fn address_rules(range: Range, tenancy: &Tenancy) -> String {
-    if tenancy.zones.is_empty() {
+    if !tenancy.is_divided() {
         return deletion("inet");
     }
-    let (six, to_six) = (format!("{}/64", range.six), |address: &Ipv4Addr| range.to_ipv6(*address));
-    let groups = grouped(tenancy.zones.iter().map(|(address, zone)| (*zone, *address)));
-    let members = || groups.values().enumerate().flat_map(|(number, group)| group.iter().map(move |one| (one, number)));
-    let confined = within(&groups, |zone| !zone.reaches(Zone::UNKNOWN));
     let broadcast = Ipv4Addr::from_bits(range.network.to_bits() | !range.mask());
-    let mut body = [
+    let body = [
         set("set", "neutral", "ipv4_addr", tenancy.clients.iter().chain(&[range.gateway(), broadcast])),
-        set("set", "members4", "ipv4_addr", &confined),
-        set("set", "members6", "ipv6_addr", confined.iter().map(to_six)),
-    ]
-    .concat();
-    for (number, zone) in groups.keys().enumerate() {
-        // A zone on the shared network reaches all but the confined, and lists only its exceptions.
-        let is_shared = zone.reaches(Zone::UNKNOWN);
-        let reached = within(&groups, |other| zone.reaches(other) && !(is_shared && other.reaches(Zone::UNKNOWN)));
-        body += &format!("chain tenant{number} {{\n");
+        address_chains(range, "tenant", &tenancy.zones),
+        address_chains(range, "network", &tenancy.networks),
+        internal::chains(range, &tenancy.internal),
+    ];
+    format!("{}table inet {TABLE} {{\n{}}}\n", deletion("inet"), body.concat())
+}
+
+/// The sets and chains of one division, whose names begin with `name`.
+fn address_chains<R: Reach>(range: Range, name: &str, sides: &BTreeMap<Ipv4Addr, R>) -> String {
+    if sides.is_empty() {
+        return String::new();
+    }
+    let (six, to_six) = (format!("{}/64", range.six), |address: &Ipv4Addr| range.to_ipv6(*address));
+    let groups = grouped(sides.iter().map(|(address, side)| (side, *address)));
+    let members = || groups.values().enumerate().flat_map(|(number, group)| group.iter().map(move |one| (one, number)));
+    let confined = within(&groups, |side| !side.is_open());
+    let [confined4, confined6] = [4, 6].map(|family| format!("{name}-confined{family}"));
+    let mut body = set("set", &confined4, "ipv4_addr", &confined);
+    body += &set("set", &confined6, "ipv6_addr", confined.iter().map(to_six));
+    let all_but_confined = format!("ip daddr @{confined4} drop\nip6 daddr @{confined6} drop\n}}\n");
+    for (number, side) in groups.keys().enumerate() {
+        // An open side reaches all but the confined, and lists only its exceptions.
+        let is_open = side.is_open();
+        let reached = within(&groups, |other| side.reaches(other) && !(is_open && other.is_open()));
+        body += &format!("chain {name}{number} {{\n");
         if !reached.is_empty() {
             body +=
                 &format!("ip daddr {} accept\nip6 daddr {} accept\n", list(&reached), list(reached.iter().map(to_six)));
         }
-        body += if is_shared { "ip daddr @members4 drop\nip6 daddr @members6 drop\n}\n" } else { "drop\n}\n" };
+        body += if is_open { &all_but_confined } else { "drop\n}\n" };
     }
-    let chains = members().map(|(address, number)| format!("{address} : goto tenant{number}"));
-    body += &set("map", "tenants4", "ipv4_addr : verdict", chains);
-    let chains = members().map(|(address, number)| format!("{} : goto tenant{number}", to_six(address)));
-    body += &set("map", "tenants6", "ipv6_addr : verdict", chains);
+    let chains = members().map(|(address, number)| format!("{address} : goto {name}{number}"));
+    body += &set("map", &format!("{name}s4"), "ipv4_addr : verdict", chains);
+    let chains = members().map(|(address, number)| format!("{} : goto {name}{number}", to_six(address)));
+    body += &set("map", &format!("{name}s6"), "ipv6_addr : verdict", chains);
     let gateway = to_six(&range.gateway());
     // A connection through a published port gets the site's address as its source, so that it is an outsider's at every site.
     let published = format!("ct status dnat ip saddr {range} ip daddr {range}");
     format!(
-        "{}table inet {TABLE} {{\n{body}\
-         chain forward {{\ntype filter hook forward priority filter - 10; policy accept;\n\
+        "{body}chain {name}-forward {{\ntype filter hook forward priority filter - 10; policy accept;\n\
          iifname {BRIDGE} ip daddr {range} meta mark & {CHECKED} == 0 drop\n\
          iifname {BRIDGE} ip6 daddr {six} meta mark & {CHECKED} == 0 drop\n\
          ct status dnat accept\n\
          ip saddr @neutral accept\nip daddr @neutral accept\nip6 saddr {gateway} accept\n\
-         ip daddr {range} ip saddr vmap @tenants4\nip6 daddr {six} ip6 saddr vmap @tenants6\n\
-         ip saddr {range} ip daddr @members4 drop\nip6 saddr {six} ip6 daddr @members6 drop\n}}\n\
-         chain published {{\ntype nat hook postrouting priority srcnat - 2; policy accept;\n\
-         {published} ip saddr @members4 snat ip to ct original ip daddr\n\
-         {published} ip daddr @members4 snat ip to ct original ip daddr\n}}\n}}\n",
-        deletion("inet")
+         ip daddr {range} ip saddr vmap @{name}s4\nip6 daddr {six} ip6 saddr vmap @{name}s6\n\
+         ip saddr {range} ip daddr @{confined4} drop\nip6 saddr {six} ip6 daddr @{confined6} drop\n}}\n\
+         chain {name}-published {{\ntype nat hook postrouting priority srcnat - 2; policy accept;\n\
+         {published} ip saddr @{confined4} snat ip to ct original ip daddr\n\
+         {published} ip daddr @{confined4} snat ip to ct original ip daddr\n}}\n"
     )
 }
 
 /// The chain `frames` of the bridge passes every IPv4 frame for a container to the host. So the only such frames between ports
 /// are those that `br_netfilter` bridges after DNAT, and these pass the `inet` table too.
 fn port_rules(range: Range, tenancy: &Tenancy, ports: &Ports) -> String {
-    if tenancy.zones.is_empty() && ports.is_empty() {
+    if !tenancy.is_divided() && ports.is_empty() {
         return deletion("bridge");
     }
-    let quoted = |name: &String| format!("\"{name}\"");
     let with = |value: &dyn Fn(Ipv4Addr) -> String| -> Vec<String> {
         ports.iter().map(|(name, address)| format!("{} . {}", quoted(name), value(*address))).collect()
     };
@@ -165,27 +193,36 @@ fn port_rules(range: Range, tenancy: &Tenancy, ports: &Ports) -> String {
          meta protocol ip6 iifname . ip6 saddr @sources6 accept\n\
          meta protocol ip6 ip6 saddr {{ ::, fe80::/10 }} accept\ndrop\n}}\n"
     );
-    if tenancy.zones.is_empty() {
-        return format!("{}table bridge {TABLE} {{\n{body}}}\n", deletion("bridge"));
+    if tenancy.is_divided() {
+        body += &port_chains("tenant", &tenancy.zones, ports);
+        body += &port_chains("network", &tenancy.networks, ports);
+        body += &format!("chain flooding {{\ntype filter hook output priority filter; policy accept;\n{FLOODED}\n}}\n");
     }
-    let mut chains = Vec::new();
-    let zone_at = |address| tenancy.zones.get(address).copied().unwrap_or(Zone::UNKNOWN);
-    let groups = grouped(ports.iter().map(|(name, address)| (zone_at(address), quoted(name))));
-    for (number, (zone, group)) in groups.iter().enumerate() {
-        let reached = list(within(&groups, |other| zone.reaches(other)));
-        body += &format!("chain tenant{number} {{\noifname {reached} accept\ndrop\n}}\n");
-        chains.extend(group.iter().map(|port| format!("{port} : goto tenant{number}")));
+    format!("{}table bridge {TABLE} {{\n{body}}}\n", deletion("bridge"))
+}
+
+/// The chains of one division for frames between ports.
+fn port_chains<R: Reach>(name: &str, sides: &BTreeMap<Ipv4Addr, R>, ports: &Ports) -> String {
+    if sides.is_empty() {
+        return String::new();
     }
-    body += &set("map", "tenants", "ifname : verdict", chains);
-    let flooded = "oifname @ports ether daddr @macs oifname . ether daddr != @owners drop";
+    let (mut body, mut chains, unknown) = (String::new(), Vec::new(), R::unknown());
+    let groups = grouped(ports.iter().map(|(port, address)| (sides.get(address).unwrap_or(&unknown), quoted(port))));
+    for (number, (side, group)) in groups.iter().enumerate() {
+        let reached = list(within(&groups, |other| *side == other || side.reaches(other)));
+        body += &format!("chain {name}{number} {{\noifname {reached} accept\ndrop\n}}\n");
+        chains.extend(group.iter().map(|port| format!("{port} : goto {name}{number}")));
+    }
+    body += &set("map", &format!("{name}s"), "ifname : verdict", chains);
     format!(
-        "{}table bridge {TABLE} {{\n{body}\
-         chain neighbours {{\ntype filter hook forward priority filter; policy accept;\n\
-         ether type ip oifname . ether daddr @owners accept\n{flooded}\n\
-         iifname vmap @tenants\noifname @ports drop\n}}\n\
-         chain flooding {{\ntype filter hook output priority filter; policy accept;\n{flooded}\n}}\n}}\n",
-        deletion("bridge")
+        "{body}chain {name}-neighbours {{\ntype filter hook forward priority filter; policy accept;\n\
+         ether type ip oifname . ether daddr @owners accept\n{FLOODED}\n\
+         iifname vmap @{name}s\noifname @ports drop\n}}\n"
     )
+}
+
+fn quoted(port: impl Display) -> String {
+    format!("\"{port}\"")
 }
 
 /// Deletes a table. Naming it first creates it, so this succeeds if it is absent.
@@ -200,20 +237,9 @@ fn grouped<K: Ord, V>(pairs: impl Iterator<Item = (K, V)>) -> BTreeMap<K, Vec<V>
     groups
 }
 
-/// The members of the zones that `is_chosen` accepts.
-fn within<V: Clone>(groups: &BTreeMap<Zone, Vec<V>>, is_chosen: impl Fn(Zone) -> bool) -> Vec<V> {
-    groups.iter().filter(|(zone, _)| is_chosen(**zone)).flat_map(|(_, group)| group).cloned().collect()
-}
-
-/// Declares a named set or map, which may be empty.
-fn set(kind: &str, name: &str, types: &str, elements: impl IntoIterator<Item = impl Display>) -> String {
-    let mut elements = elements.into_iter().peekable();
-    let elements = if elements.peek().is_some() { format!("elements = {}\n", list(elements)) } else { String::new() };
-    format!("{kind} {name} {{\ntype {types}\n{elements}}}\n")
-}
-
-fn list(elements: impl IntoIterator<Item = impl Display>) -> String {
-    format!("{{ {} }}", elements.into_iter().map(|element| element.to_string()).collect::<Vec<_>>().join(", "))
+/// The members of the sides that `is_chosen` accepts.
+fn within<R, V: Clone>(groups: &BTreeMap<&R, Vec<V>>, is_chosen: impl Fn(&R) -> bool) -> Vec<V> {
+    groups.iter().filter(|(side, _)| is_chosen(side)).flat_map(|(_, group)| group).cloned().collect()
 }
 
 #[cfg(test)]
@@ -223,6 +249,8 @@ mod tests {
     use godwit_protocol::{Hash, MeshId};
 
     use super::*;
+    use crate::runtime::Protocol;
+    use crate::runtime::network::zone::Network;
 
     /// As root, in a network namespace of its own. `tests/lab/operators/` sends packets through the rules.
     #[test]
@@ -232,7 +260,11 @@ mod tests {
         let [one, two] = [1, 2].map(|n| Hash([n; 32]));
         let zones = [Zone::Tenant(one), Zone::Operator(two), Zone::Shared(two), Zone::Shared(one), Zone::Homeless];
         let zones = (3..8).map(address).zip(zones).collect();
-        let (some, none) = (Tenancy { zones, clients: [address(9)].into() }, Tenancy::default());
+        let named = Network::Named(one, "back".to_owned());
+        let networks = [[named.clone()].into(), [named, Network::Default].into(), [].into()].map(Networks);
+        let networks = (3..6).map(address).zip(networks).collect();
+        let internal = [(address(3), vec![(Protocol::Tcp, 80); 2])].into();
+        let (some, none) = (Tenancy { zones, networks, internal, clients: [address(9)].into() }, Tenancy::default());
         let ports: Ports = [2, 3, 4, 5].map(|n| (format!("veth{n}"), address(n))).into();
         let rules = |tenancy, ports| address_rules(range, tenancy) + &port_rules(range, tenancy, ports);
         let no_ports = Ports::new();

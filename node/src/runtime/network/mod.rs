@@ -26,6 +26,7 @@ pub(crate) mod entry;
 pub(super) mod etc;
 pub(super) mod fin_rst_filter;
 pub(super) mod interface;
+pub(crate) mod internal;
 pub(super) mod iptables;
 pub(super) mod ipv6;
 pub(crate) mod isolation;

@@ -1,5 +1,6 @@
-//! Runs the `nft` program.
+//! Runs the `nft` program, and writes its sets.
 
+use std::fmt::Display;
 use std::time::Duration;
 
 use godwit_deadline::program::{RunError, within};
@@ -38,4 +39,15 @@ async fn output(command: &mut Command, input: &str) -> Result<String, ErrorKind>
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
     Err(ErrorKind::Network(format!("nft: {}", String::from_utf8_lossy(&output.stderr).trim())))
+}
+
+/// Declares a named set or map, which may be empty.
+pub(super) fn set(kind: &str, name: &str, types: &str, elements: impl IntoIterator<Item = impl Display>) -> String {
+    let mut elements = elements.into_iter().peekable();
+    let elements = if elements.peek().is_some() { format!("elements = {}\n", list(elements)) } else { String::new() };
+    format!("{kind} {name} {{\ntype {types}\n{elements}}}\n")
+}
+
+pub(super) fn list(elements: impl IntoIterator<Item = impl Display>) -> String {
+    format!("{{ {} }}", elements.into_iter().map(|element| element.to_string()).collect::<Vec<_>>().join(", "))
 }

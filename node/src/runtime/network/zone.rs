@@ -1,6 +1,8 @@
-//! Decides which containers reach each other.
+//! Decides which containers reach each other: those whose zones and whose networks both allow it.
 
+use std::collections::BTreeSet;
 use std::fmt;
+use std::net::Ipv4Addr;
 
 use godwit_protocol::Hash;
 use godwit_protocol::attributes::Tag;
@@ -20,7 +22,46 @@ impl Tag for OperatorNetwork {
     const CRITICAL: bool = false;
 }
 
-/// The networks that a container is on. Each hash is a name scope: a tenant, or an operator's default tenant.
+/// A container's side in one division of the mesh.
+pub(crate) trait Reach: Ord + Sized {
+    /// The side of an address in the mesh's range that no known container has.
+    fn unknown() -> Self;
+
+    /// Whether packets pass, in both directions.
+    fn reaches(&self, other: &Self) -> bool;
+
+    /// Whether it reaches unknown addresses. All such sides reach each other.
+    fn is_open(&self) -> bool {
+        self.reaches(&Self::unknown())
+    }
+}
+
+/// A network in Compose's sense.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) enum Network {
+    /// That of the containers which name none.
+    Default,
+    /// One of a name scope.
+    Named(Hash, String),
+    /// That of the container at this address, and of those in its project which name none.
+    Link(Ipv4Addr),
+}
+
+/// The networks that a container is on.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Networks(pub BTreeSet<Network>);
+
+impl Reach for Networks {
+    fn unknown() -> Self {
+        Self([Network::Default].into())
+    }
+
+    fn reaches(&self, other: &Self) -> bool {
+        !self.0.is_disjoint(&other.0)
+    }
+}
+
+/// Whose network a container is on. Each hash is a name scope: a tenant, or an operator's default tenant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Zone {
     /// Its tenant's.
@@ -33,15 +74,17 @@ pub(crate) enum Zone {
     Homeless,
 }
 
-impl Zone {
-    /// The zone of an address in the mesh's range that no known container has.
-    pub const UNKNOWN: Self = Self::Shared(Hash::ZERO);
-
-    /// Whether packets pass, in both directions.
-    pub fn reaches(self, other: Self) -> bool {
-        self.has_owner_of(other) || matches!((self, other), (Self::Shared(_), Self::Shared(_)))
+impl Reach for Zone {
+    fn unknown() -> Self {
+        Self::Shared(Hash::ZERO)
     }
 
+    fn reaches(&self, other: &Self) -> bool {
+        self.has_owner_of(*other) || matches!((self, other), (Self::Shared(_), Self::Shared(_)))
+    }
+}
+
+impl Zone {
     /// Whether both have the same tenant, or none and the same operator.
     pub fn has_owner_of(self, other: Self) -> bool {
         match (self, other) {

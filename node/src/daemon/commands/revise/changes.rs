@@ -17,9 +17,10 @@ const COMPOSE_LABELS: &str = "godwit.compose.";
 
 /// The fields that change while the container runs. `image` is the reference here: another image needs a restart.
 #[rustfmt::skip]
-const LIVE: [&str; 16] = [
+const LIVE: [&str; 17] = [
     "image", "cpu_m", "memory_bytes", "reservation", "mode", "max_delay_ms", "max_downtime_ms", "max_dependency_ms",
     "profile", "aliases", "options.restart", "options.volume_prefix", "entry_sites", "compose", "on_drain", "backup",
+    "networks",
 ];
 
 /// The difference between two revisions.
@@ -64,6 +65,7 @@ fn fields_of(deploy: &Deploy) -> BTreeMap<String, Value> {
         "on_drain": options.labels.remove(OnDrain::LABEL),
         "command": std::mem::take(&mut rest.multiline_command),
         "entry_sites": std::mem::take(&mut options.network.entry_sites),
+        "networks": std::mem::take(&mut options.network.networks),
         "ports": rest.ports.iter().map(|port| (port.key(), port.container)).collect::<BTreeSet<_>>(),
     });
     let mut fields = BTreeMap::new();

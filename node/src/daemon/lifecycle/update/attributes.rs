@@ -15,6 +15,7 @@ use crate::daemon::admission::Way;
 use crate::daemon::context::SiteContext;
 use crate::daemon::lifecycle::admission;
 use crate::daemon::loop_core::LoopCore;
+use crate::daemon::routing::networks;
 use crate::daemon::{ports, spec, volume_names};
 
 /// Checks a draft against the mesh, and returns its container's attributes after the update.
@@ -37,6 +38,7 @@ pub(in crate::daemon) fn of_draft(core: &LoopCore, draft: &RevisionDraft, way: &
     attributes = replaced(attributes, (!deploy.options.pin_reasons().is_empty()).then_some(HostBound))?;
     attributes = replaced(attributes, deploy.options.restart_on_drain())?;
     attributes = replaced(attributes, Some(core.context.admission_at(state).revised_as(way, deploy)?))?;
+    attributes = networks::attach(state, attributes, deploy)?;
     ports::attach(&core.context, volume_names::attach(attributes, &deploy.options)?, deploy)
 }
 
@@ -59,6 +61,7 @@ pub(in crate::daemon) fn covers(
     let (volumes, has_entries) = (volume_names::of(&all), !deploy.options.network.entry_sites.is_empty());
     context.admission_at(state).is_recorded(&all, deploy)
         && deploy.options.named_volumes.keys().all(|name| volumes.contains(name))
+        && networks::are_recorded(&all, deploy)
         && (!has_entries || all.get() == Some(ports::PublishedPorts::wanted_by(deploy)))
 }
 
