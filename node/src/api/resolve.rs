@@ -18,6 +18,11 @@ pub struct Candidate<I> {
     pub name: String,
 }
 
+/// Whether `text` is the beginning of an id. An empty text, as from an unset shell variable, names nothing.
+pub(crate) fn is_id_prefix(text: &str, id: &impl Display) -> bool {
+    !text.is_empty() && id.to_string().starts_with(text)
+}
+
 /// The one candidate that `text` names: an exact name goes before the beginning of an id.
 ///
 /// # Errors
@@ -25,7 +30,7 @@ pub struct Candidate<I> {
 pub fn one<I: Display + Copy>(what: &str, text: &str, candidates: &[Candidate<I>]) -> Result<I, ApiProblem> {
     let named: Vec<_> = candidates.iter().filter(|c| !text.is_empty() && c.name == text).collect();
     let fitting = if named.is_empty() {
-        candidates.iter().filter(|c| !text.is_empty() && c.id.to_string().starts_with(text)).collect()
+        candidates.iter().filter(|c| is_id_prefix(text, &c.id)).collect()
     } else {
         named
     };

@@ -8,6 +8,7 @@ use indicatif::{ProgressBar, ProgressFinish};
 
 use super::container_text;
 use super::offers::{offers_table, stayed};
+use crate::api::resolve::is_id_prefix;
 use crate::api::view::{
     ContainerState, ContainerView, Drain, Draining, OfferState, OfferView, ProtectionView, SiteView, StatusView,
 };
@@ -32,7 +33,7 @@ pub async fn request(api: &ApiClient, site: Option<&str>, on: bool) -> Result<Dr
 pub async fn site_id(api: &ApiClient, site: Option<&str>) -> Result<Option<SiteId>, CliError> {
     let Some(text) = site else { return Ok(Some(api.get::<StatusView>(&["v1", "status"], &[]).await?.site)) };
     let sites: Vec<SiteView> = api.get(&["v1", "sites"], &[]).await?;
-    let by_id = || sites.iter().find(|one| one.site.to_string().starts_with(text));
+    let by_id = || sites.iter().find(|one| is_id_prefix(text, &one.site));
     Ok(sites.iter().find(|one| one.name == text).or_else(by_id).map(|one| one.site))
 }
 

@@ -6,6 +6,7 @@ use godwit_protocol::SiteId;
 use reqwest::Method;
 
 use super::ApiClient;
+use crate::api::resolve::is_id_prefix;
 use crate::api::view::{ContainerView, Deploy, SiteView, VolumeList, VolumeState, VolumeView};
 use crate::deployment::mounts::is_read_only_copy;
 use crate::options::is_unnamed_of;
@@ -16,7 +17,7 @@ const UNPROVED: &str = "which has not proved to be your operator's, and would ge
 
 /// Whether a volume is at the site with this name or id prefix.
 pub fn is_at(volume: &VolumeView, site: &str) -> bool {
-    volume.site_name == site || volume.site.to_string().starts_with(site)
+    volume.site_name == site || is_id_prefix(site, &volume.site)
 }
 
 fn query(tenant: Option<&str>) -> Vec<(&'static str, String)> {

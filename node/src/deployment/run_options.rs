@@ -62,7 +62,7 @@ pub struct RunArgs {
     #[arg(long, value_name = "SECONDS")]
     stop_timeout: Option<u16>,
     /// Give it a file of this machine as /run/secrets/NAME; repeatable
-    #[arg(long = "secret", value_name = "NAME=FILE", value_parser = input::setting)]
+    #[arg(long = "secret", value_name = "NAME=FILE", value_parser = input::secret)]
     secrets: Vec<(String, String)>,
     /// A shell command that succeeds while it is healthy [default: the image's]
     #[arg(long, value_name = "COMMAND")]

@@ -10,6 +10,7 @@ use godwit_protocol::SiteId;
 use super::conflicts::group_of;
 use super::containers::spec_of;
 use super::{Action, ApplyFlags};
+use crate::api::resolve::is_id_prefix;
 use crate::api::error::{Kind, UNREACHABLE};
 use crate::api::view::{ContainerView, ProjectChange, SiteView, SpecView, VolumeList, VolumeView};
 use crate::client::{ApiClient, volumes};
@@ -203,7 +204,7 @@ impl Skipped {
             return self.is_silent(old).then(|| no_answer(&old.owner_name));
         }
         let named = service.deploy.site.as_deref()?;
-        let site = outage.sites.iter().find(|one| one.name == named || one.site.to_string().starts_with(named))?;
+        let site = outage.sites.iter().find(|one| one.name == named || is_id_prefix(named, &one.site))?;
         Some(no_answer(&site.name))
     }
 

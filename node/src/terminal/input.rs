@@ -86,8 +86,22 @@ pub fn variable(text: &str) -> Result<String, String> {
 }
 
 pub fn setting(text: &str) -> Result<(String, String), String> {
-    let (key, value) = text.split_once('=').ok_or_else(|| "expected KEY=VALUE".to_owned())?;
+    let (key, value) = text.split_once('=').filter(|(key, _)| !key.trim().is_empty()).ok_or("expected KEY=VALUE")?;
     Ok((key.trim().to_owned(), value.trim().to_owned()))
+}
+
+/// A [`setting`] whose value names something, and so cannot be empty. `what` is that thing.
+fn naming(text: &str, what: &str) -> Result<(String, String), String> {
+    let pair = Some(setting(text)?).filter(|(_, value)| !value.is_empty());
+    pair.ok_or_else(|| format!("it names no {what} after `=`; is a variable not set?"))
+}
+
+pub fn cell(text: &str) -> Result<(String, String), String> {
+    naming(text, "site")
+}
+
+pub fn secret(text: &str) -> Result<(String, String), String> {
+    naming(text, "file")
 }
 
 pub fn role(text: &str) -> Result<Role, String> {

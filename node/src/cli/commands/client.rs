@@ -94,7 +94,7 @@ pub struct ReportArgs {
     #[arg(long, value_name = "FILE", conflicts_with = "signals", required_unless_present = "signals")]
     pub trace: Option<PathBuf>,
     /// Count a cell id or BSSID of the trace as a site, and skip all that are not listed; repeatable
-    #[arg(long = "cell", value_name = "CELL=SITE", value_parser = input::setting, conflicts_with = "signals")]
+    #[arg(long = "cell", value_name = "CELL=SITE", value_parser = input::cell, conflicts_with = "signals")]
     pub cells: Vec<(String, String)>,
 }
 

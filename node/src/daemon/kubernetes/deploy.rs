@@ -8,6 +8,7 @@ use godwit_protocol::container::{Kind, Mode};
 use godwit_protocol::{Bytes, MilliCpu, Millis};
 use serde::de::DeserializeOwned;
 
+use crate::api::resolve::is_id_prefix;
 use crate::api::view::{ConstraintsView, Deploy, OnSiteLoss, ProfileView, SiteView};
 use crate::options::{GroupOptions, PodContainer, PodMember, PodOptions, Restart};
 
@@ -86,7 +87,7 @@ pub(super) fn constraints(object: &MobilePod) -> Result<ConstraintsView, String>
 
 /// Whether constraints name a site and fit its labels. This only picks the node that deploys; the ledger enforces them.
 pub(super) fn selects(wanted: &ConstraintsView, site: &SiteView) -> bool {
-    let is_named = |text: &String| text == "any" || *text == site.name || site.site.to_string().starts_with(text);
+    let is_named = |text: &String| text == "any" || *text == site.name || is_id_prefix(text, &site.site);
     (wanted.sites.is_empty() || wanted.sites.iter().any(is_named)) && meets(&site.labels, &wanted.require)
 }
 

@@ -11,6 +11,7 @@ use godwit_signals::short_cell_id;
 use godwit_signals::trace::Entry;
 
 use super::bad;
+use crate::api::resolve::is_id_prefix;
 use crate::terminal::error::CliError;
 
 /// Sites that a client hears; a report holds no more.
@@ -110,9 +111,9 @@ fn site(name: &str, genesis: &Genesis) -> Result<SiteId, CliError> {
     }
     let tests: [&dyn Fn(&Member) -> bool; 4] = [
         &|member| member.name.as_str() == name,
-        &|member| member.site.to_string().starts_with(name),
+        &|member| is_id_prefix(name, &member.site),
         &|member| member.name.as_str().to_lowercase() == lower,
-        &|member| member.site.to_string().starts_with(&lower),
+        &|member| is_id_prefix(&lower, &member.site),
     ];
     let mut matches = tests.iter().map(|fits| genesis.members.iter().filter(|member| fits(member)).collect::<Vec<_>>());
     let fitting = matches.find(|members| !members.is_empty()).unwrap_or_default();
@@ -133,6 +134,13 @@ fn site(name: &str, genesis: &Genesis) -> Result<SiteId, CliError> {
 mod tests {
     use super::super::tests::genesis;
     use super::*;
+
+    #[test]
+    fn an_empty_name_is_not_the_only_site() {
+        let mut genesis = genesis();
+        genesis.members = godwit_protocol::bounded::List::first(genesis.members.iter().take(1).cloned());
+        assert!(site("", &genesis).is_err());
+    }
 
     #[test]
     fn a_site_that_joined_later_is_named_by_its_whole_id_and_a_client_is_told_so() {

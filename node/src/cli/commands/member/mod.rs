@@ -8,6 +8,7 @@ use std::path::Path;
 use godwit_protocol::record::membership::{Change, Member, Membership, Proposal, Role, Rotation};
 use godwit_protocol::{Signed, SiteId};
 
+use crate::api::resolve::is_id_prefix;
 use crate::api::view::{Appended, MembersView, ProposedChange, SiteView, StatusView};
 use crate::cli::approvals::{PendingApproval, bad};
 use crate::cli::members::{members, members_table, read_members};
@@ -60,7 +61,7 @@ fn is_id(text: &str) -> bool {
 fn find_member(members: &MembersView, name: &str) -> Result<Member, CliError> {
     let named = |member: &&Member| member.name.as_str() == name;
     let is_name = members.members.iter().any(|member| named(&member));
-    let fits = |member: &&Member| if is_name { named(member) } else { member.site.to_string().starts_with(name) };
+    let fits = |member: &&Member| if is_name { named(member) } else { is_id_prefix(name, &member.site) };
     match members.members.iter().filter(fits).collect::<Vec<_>>().as_slice() {
         [one] => Ok((*one).clone()),
         [] => Err(bad(name, "no member has this name or id prefix".to_owned())),

@@ -35,7 +35,7 @@ pub struct RevisionArgs {
     #[arg(long, value_name = "KEY", group = "change")]
     remove_env: Vec<String>,
     /// Add or replace the file /run/secrets/NAME; repeatable
-    #[arg(long = "secret", value_name = "NAME=FILE", value_parser = input::setting, group = "change")]
+    #[arg(long = "secret", value_name = "NAME=FILE", value_parser = input::secret, group = "change")]
     secrets: Vec<(String, String)>,
     /// Publish a further port, or change one, as for `deploy`; repeatable
     #[arg(long = "publish", short = 'p', value_name = "PORT", value_parser = PortMapping::parse, group = "change")]
