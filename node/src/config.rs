@@ -121,6 +121,8 @@ pub struct Config {
     pub admission: crate::runtime::admission::Policy,
     /// Whether a container that names no limits gets fixed ones.
     pub has_default_limits: bool,
+    /// Whether `apply` refuses a Compose file that would lose a key.
+    pub(crate) strict_compose: bool,
     /// The recommended settings that this configuration leaves at their defaults.
     pub recommended: Vec<&'static recommended::Recommended>,
     /// Logging.
@@ -288,6 +290,7 @@ impl Config {
             guest_capabilities: layers.get("guest_capabilities", parse::capabilities)?,
             admission: admission::policy(layers)?,
             has_default_limits: layers.get("default_limits", admission::has_default_limits)?,
+            strict_compose: layers.get("strict_compose", parse::boolean)?,
             recommended: RECOMMENDED.iter().filter(|better| layers.is_default(better.key)).collect(),
             log: Log {
                 format: layers.get("log_format", parse::log_format)?,

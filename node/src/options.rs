@@ -37,6 +37,9 @@ pub(crate) use volumes::{PATH_MARK, VOLUMES_MAX, is_path_volume, is_unnamed_of, 
 /// The most bytes of all of a container's configuration files and secrets.
 pub const FILES_MAX: usize = 512 * 1024;
 
+/// The label of a container whose image no site may ask a registry for.
+pub(crate) const NEVER_PULL: &str = "godwit.compose.never-pull";
+
 /// The most files, and the most tmpfs mounts.
 const MOUNTS_MAX: usize = 64;
 

@@ -24,7 +24,7 @@ volumes: { data: }
 ";
 
 /// Runs a script at s1, whose output must contain the text.
-fn says(mesh: &Mesh, script: &str, expected: &str) -> Result<()> {
+pub fn says(mesh: &Mesh, script: &str, expected: &str) -> Result<()> {
     let said = mesh.node(1).site().shell(&format!("set +e; cd /tmp; (set -e; {script}) 2>&1; echo status $?"));
     let said = said?.split_whitespace().collect::<Vec<_>>().join(" ");
     ensure!(said.contains(expected) && said.ends_with("status 0"), "`{script}` printed {said}");
@@ -32,7 +32,7 @@ fn says(mesh: &Mesh, script: &str, expected: &str) -> Result<()> {
 }
 
 /// The result of a run that the API has accepted.
-fn ended(mesh: &Mesh, accepted: &Value) -> Result<Value> {
+pub fn ended(mesh: &Mesh, accepted: &Value) -> Result<Value> {
     let path = format!("/v1/project-runs/{}", accepted["run"].as_str().with_context(|| accepted.to_string())?);
     mesh.until("the run has ended", LONG, |mesh| {
         let run: Value = serde_json::from_str(&mesh.node(1).get(&path)?)?;

@@ -23,7 +23,7 @@ tar -cf /tmp/$name.tar manifest.json config base top
 "#;
 
 /// A registry on the site itself.
-const REGISTRY: &str = r#"
+pub const REGISTRY: &str = r#"
 printf '[[registry]]\nlocation = "localhost:5000"\ninsecure = true\n' >/etc/containers/registries.conf
 printf 'version: 0.1\nstorage: {filesystem: {rootdirectory: /tmp/registry}}\nhttp: {addr: "localhost:5000"}\n' >/tmp/registry.yml
 setsid docker-registry serve /tmp/registry.yml </dev/null >/tmp/registry.log 2>&1 &"#;

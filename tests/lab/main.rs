@@ -11,6 +11,7 @@ mod chaos;
 mod cleanup;
 mod clocks;
 mod compose;
+mod compose_keys;
 mod dashboard;
 mod defaults;
 mod disk;

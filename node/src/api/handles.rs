@@ -117,6 +117,7 @@ handles! {
     /// Views of the mesh and of the ledger. None waits for the event loop.
     trait ReadApi {
         fn status(&self) -> Pending<StatusView>;
+        fn compose_support(&self) -> Pending<ComposeSupport>;
         fn health(&self) -> Pending<HealthView>;
         /// The problems that concern the caller.
         fn problems(&self, caller: Caller) -> Pending<Vec<ProblemView>>;
@@ -206,6 +207,8 @@ handles! {
         fn list(&self, caller: Caller) -> Pending<ImageList>;
         /// The reference by which a tenant's user may deploy an image.
         fn resolve(&self, caller: Caller, image: String) -> Pending<String>;
+        /// Pulls an image, unless its last pull is recent.
+        fn pull(&self, pull: PullImage) -> Pending<ImageView>;
         /// Loads an archive from the site's machine.
         fn load(&self, load: LoadImage) -> Pending<ImageView>;
         /// Receives an archive, and loads it.

@@ -46,6 +46,7 @@ const ROUTES: &[(Access, &[&str])] = &[
             "POST /v1/auth/password",
             "GET /v1/backup-stores",
             "GET /v1/backups",
+            "GET /v1/compose",
             "GET /v1/containers",
             "GET /v1/containers/{container}",
             "GET /v1/containers/{container}/check",
@@ -141,7 +142,7 @@ const ROUTES: &[(Access, &[&str])] = &[
             "POST /v1/volumes/{volume}/move",
         ],
     ),
-    (SITE_DEPLOYER, &["POST /v1/assignments", "GET /v1/volumes/{volume}/docker"]),
+    (SITE_DEPLOYER, &["POST /v1/assignments", "POST /v1/images/pull", "GET /v1/volumes/{volume}/docker"]),
     (Access::Root, &["POST /v1/recovery", "DELETE /v1/recovery", "POST /v1/recovery/accept"]),
     (
         ADMIN,

@@ -29,11 +29,8 @@ pub(crate) fn is_id_prefix(text: &str, id: &impl Display) -> bool {
 /// [`Kind::NotFound`] if there is none, [`Kind::Conflict`] if there are several.
 pub fn one<I: Display + Copy>(what: &str, text: &str, candidates: &[Candidate<I>]) -> Result<I, ApiProblem> {
     let named: Vec<_> = candidates.iter().filter(|c| !text.is_empty() && c.name == text).collect();
-    let fitting = if named.is_empty() {
-        candidates.iter().filter(|c| is_id_prefix(text, &c.id)).collect()
-    } else {
-        named
-    };
+    let fitting =
+        if named.is_empty() { candidates.iter().filter(|c| is_id_prefix(text, &c.id)).collect() } else { named };
     match fitting.as_slice() {
         [only] => Ok(only.id),
         [] => Err(ApiProblem::new(Kind::NotFound, format!("no {what} has the name or id prefix `{text}`"))

@@ -69,6 +69,9 @@ impl RevisionDraft {
         if !is_whole && deploy != self.present {
             deploy.options.labels.remove(COMPOSE_DIGEST);
         }
+        if names_image && deploy.image != self.present.image {
+            deploy.options.labels.remove(crate::options::NEVER_PULL);
+        }
         self.image = match (request.skip_image && request.dry_run, request.pull) {
             (true, _) => ImageWish::Present,
             (_, true) => ImageWish::Pulled,

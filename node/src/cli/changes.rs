@@ -66,8 +66,16 @@ mod tests {
         ] {
             let (container, outcome) = ("web".to_owned(), Some(outcome));
             let reason = (action == Action::Skipped).then(|| "faro does not answer".to_owned());
-            let change =
-                ProjectChange { container, action, site: None, changes: Vec::new(), restarts: false, outcome, reason };
+            let change = ProjectChange {
+                container,
+                action,
+                site: None,
+                changes: Vec::new(),
+                restarts: false,
+                outcome,
+                reason,
+                losses: Vec::new(),
+            };
             let text = changes_table(&[change], Out { json: true });
             assert_eq!(text.lines().nth(1).unwrap().split_whitespace().collect::<Vec<_>>().join(" "), expected);
         }

@@ -5,8 +5,8 @@ use godwit_protocol::MilliCpu;
 use serde::Serialize;
 
 use super::ApiClient;
-use crate::api::resolve::is_id_prefix;
 use crate::api::request::Notice;
+use crate::api::resolve::is_id_prefix;
 use crate::api::view::{ContainerView, Deploy, Revised, SiteView};
 use crate::terminal::error::{ApiError, CliError};
 use crate::terminal::output::{Out, measure_bytes};
@@ -63,8 +63,7 @@ pub fn pending_note(containers: &[ContainerView]) -> Option<String> {
 /// The number of GPUs of a site, or of this one.
 pub async fn all_gpus(api: &ApiClient, site: Option<&str>) -> Result<u16, CliError> {
     let sites: Vec<SiteView> = api.get(&["v1", "sites"], &[]).await?;
-    let is_it =
-        |one: &&SiteView| site.map_or(one.local, |name| one.name == name || is_id_prefix(name, &one.site));
+    let is_it = |one: &&SiteView| site.map_or(one.local, |name| one.name == name || is_id_prefix(name, &one.site));
     let count = sites.iter().find(is_it).and_then(|one| u16::try_from(one.capacity.as_ref()?.gpu.total).ok());
     count.filter(|count| *count > 0).ok_or_else(|| CliError::Input {
         what: "all GPUs".to_owned(),

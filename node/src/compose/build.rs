@@ -32,7 +32,7 @@ pub struct ImageBuild {
 pub(super) fn read(service: &mut Keys<'_>, secrets: &Value, variables: &Variables) -> Option<ImageBuild> {
     let value = service.take("build")?;
     service.ok("build", service.findings.allow_path("upload the image and name it in `image`"))?;
-    let (mut keys, policy) = (service.nested("build", value), service.text("pull_policy").unwrap_or_default());
+    let (mut keys, policy) = (service.nested("build", value), service.peek("pull_policy").unwrap_or_default());
     let mut build = ImageBuild {
         context: keys.text("context").unwrap_or_default(),
         options: options(&mut keys),
@@ -42,7 +42,10 @@ pub(super) fn read(service: &mut Keys<'_>, secrets: &Value, variables: &Variable
         is_always_built: policy == "build",
         ..ImageBuild::default()
     };
-    build.options.extend(service.text("platform").map(|platform| format!("--platform={platform}")));
+    // Of several platforms, `docker compose up` builds only this machine's.
+    let only = <[String; 1]>::try_from(keys.texts("platforms")).ok().map(|[only]| only);
+    let platform = service.text("platform").filter(|platform| !platform.is_empty()).or(only);
+    build.options.extend(platform.map(|platform| format!("--platform={platform}")));
     if let Some(name) = keys.text("dockerfile") {
         let is_local = build.context.starts_with('/');
         let file = Path::new(if is_local { build.context.as_str() } else { "" }).join(name);
@@ -100,8 +103,8 @@ fn options(keys: &mut Keys<'_>) -> Vec<String> {
     options.extend(keys.texts("extra_hosts").iter().map(|host| format!("--add-host={}", host.replacen('=', ":", 1))));
     let limits = super::service::ulimits(keys);
     options.extend(limits.iter().map(|(name, limit)| format!("--ulimit={name}={}:{}", limit.soft, limit.hard)));
-    for key in ["platforms", "isolation", "provenance", "sbom"] {
-        keys.ignore(key, "a site takes one plain image, for the service's `platform` or this machine's");
+    for key in ["isolation", "provenance", "sbom"] {
+        keys.ignore(key, "a site takes one plain image");
     }
     options
 }

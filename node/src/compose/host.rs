@@ -63,8 +63,6 @@ fn read_names(network: &mut NetworkOptions, keys: &mut Keys<'_>) {
     network.extra_hosts = keys.texts("extra_hosts").iter().map(|entry| extra_host(entry)).collect();
     [network.dns_search, network.dns_options] =
         ["dns_search", "dns_opt"].map(|key| keys.texts(key).into_iter().filter(|word| !word.is_empty()).collect());
-    keys.ignore("dns", "the site answers for the services' names, and asks its host's name servers for all others");
-    keys.ignore("mac_address", DERIVED);
 }
 
 /// Reads one entry of a service's `networks`, except its aliases.

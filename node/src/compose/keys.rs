@@ -7,11 +7,13 @@ use std::fmt::Display;
 use serde_json::{Map, Value};
 
 use super::budget::ExpansionBudget;
+use crate::api::view::KeyLoss;
 
-/// The notes and errors of a project, each once, and its size.
+/// The notes, losses and errors of a project, each once, and its size.
 #[derive(Debug, Default)]
 pub struct Findings {
     notes: RefCell<BTreeSet<String>>,
+    losses: RefCell<BTreeSet<KeyLoss>>,
     errors: RefCell<BTreeSet<String>>,
     pub budget: ExpansionBudget,
     /// Whether the project came through the API, and so may name no path of this machine.
@@ -42,7 +44,28 @@ impl Findings {
 
     /// Reports a key that Compose honours and a mesh does not, so that isolation is weaker or something else runs.
     pub fn loss(&self, path: &str, lost: &str) {
-        self.note(format!("{path}: {lost}"));
+        self.losses.borrow_mut().insert(KeyLoss::new(path, lost));
+    }
+
+    /// Reports a loss that few images notice. It gets a warning, and no refusal.
+    pub fn unlikely_loss(&self, path: &str, lost: &str) {
+        self.losses.borrow_mut().insert(KeyLoss { tolerated: true, ..KeyLoss::new(path, lost) });
+    }
+
+    pub fn take_losses(&self) -> Vec<KeyLoss> {
+        Vec::from_iter(self.losses.take())
+    }
+
+    /// Drops the notes and losses of the entries of a top-level section that are not in use.
+    pub fn keep_used(&self, section: &str, used: &[&str]) {
+        let is_kept = |text: &str| {
+            let Some(rest) = text.strip_prefix(section).and_then(|rest| rest.strip_prefix('.')) else { return true };
+            used.iter()
+                .filter_map(|name| rest.strip_prefix(name))
+                .any(|end| end.is_empty() || end.starts_with(['.', ':']))
+        };
+        self.notes.borrow_mut().retain(|note| is_kept(note));
+        self.losses.borrow_mut().retain(|loss| is_kept(&loss.key));
     }
 
     pub fn error(&self, path: &str, reason: &str) {
@@ -60,6 +83,16 @@ pub(super) fn boolean(text: &str) -> Result<bool, &'static str> {
         "true" | "yes" | "on" | "y" => Ok(true),
         "false" | "no" | "off" | "n" => Ok(false),
         _ => Err("expected true or false"),
+    }
+}
+
+/// Whether Compose treats a value differently from an absent one.
+fn is_set(value: &Value) -> bool {
+    match value {
+        Value::String(text) => !matches!(text.as_str(), "" | "0") && boolean(text) != Ok(false),
+        Value::Array(items) => !items.is_empty(),
+        Value::Object(entries) => !entries.is_empty(),
+        other => !other.is_null(),
     }
 }
 
@@ -91,7 +124,7 @@ impl<'a> Keys<'a> {
         Self { path, entries, findings }
     }
 
-    fn path_of(&self, key: &str) -> String {
+    pub fn path_of(&self, key: &str) -> String {
         [self.path.as_str(), key].into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(".")
     }
 
@@ -108,9 +141,9 @@ impl<'a> Keys<'a> {
         self.findings.loss(&self.path_of(key), lost);
     }
 
-    /// Takes a key, and reports its loss if it is there.
+    /// Takes a key, and reports its loss unless it is false, zero or empty.
     pub fn lose(&mut self, key: &str, lost: &str) {
-        if self.take(key).is_some() {
+        if self.take(key).is_some_and(|value| is_set(&value)) {
             self.loss(key, lost);
         }
     }
@@ -136,12 +169,9 @@ impl<'a> Keys<'a> {
         }
     }
 
-    /// Refuses a key, unless it is false or empty.
+    /// Refuses a key, unless it is false, zero or empty.
     pub fn refuse(&mut self, key: &str, why: &str) {
-        if self
-            .take(key)
-            .is_some_and(|value| value != "false" && value.as_array().is_none_or(|items| !items.is_empty()))
-        {
+        if self.take(key).is_some_and(|value| is_set(&value)) {
             self.fail(key, why);
         }
     }

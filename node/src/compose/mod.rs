@@ -3,7 +3,7 @@
 //! The YAML is read as a tree, because variables must be substituted before a value has a type, and because every key has to be
 //! accounted for.
 //!
-//! Invariant: a key is used, or named in a note because it has no effect in a mesh, or named in the error.
+//! Invariant: a key is used, or named in a note because it is harmless to ignore, or reported as a loss, or named in the error.
 
 mod arrange;
 mod budget;
@@ -14,12 +14,14 @@ mod keys;
 mod mounts;
 mod placement;
 mod ports;
+mod pull_policy;
 mod replicas;
 mod resolve;
 mod resources;
 mod service;
 #[cfg(test)]
 mod tests;
+mod unsupported;
 mod variables;
 mod volumes_from;
 
@@ -28,13 +30,14 @@ use std::path::PathBuf;
 use clap::Args;
 use serde_json::Value;
 
-use crate::api::view::ProjectFile;
+use crate::api::view::{KeyLoss, ProjectFile};
 use crate::terminal::error::CliError;
 use keys::{Findings, Keys};
 use mounts::Declared;
 use resolve::{FILE_NAMES, ResolvedProject};
 
 pub use build::ImageBuild;
+pub use pull_policy::PullPolicy;
 pub use replicas::REPLICA_OF;
 pub use resolve::to_yaml;
 pub use service::{Condition, Service};
@@ -79,6 +82,10 @@ pub struct Project {
     pub external_volumes: Vec<String>,
     /// The keys that have no effect, and the variables that are not set.
     pub notes: Vec<String>,
+    /// The keys without which isolation is weaker or something else runs.
+    pub(crate) losses: Vec<KeyLoss>,
+    /// The keys in `x-godwit.accept_losses`.
+    pub accepted_losses: Vec<String>,
     /// `COMPOSE_REMOVE_ORPHANS`.
     pub removes_orphans: bool,
     /// `COMPOSE_IGNORE_ORPHANS`.
@@ -95,6 +102,7 @@ impl Project {
     fn read(ResolvedProject { name, files, mut tree, inactive }: ResolvedProject, findings: &Findings) -> Self {
         volumes_from::expand(&mut tree, findings);
         let (secrets, variables) = (tree["secrets"].clone(), &files.variables);
+        let definitions = tree["services"].clone();
         let unreported = findings.unreported();
         let mut top = Keys::new(String::new(), tree, findings);
         top.take("name");
@@ -110,10 +118,11 @@ impl Project {
         let mut all: Vec<Service> = inactive.chain(top.children("services")).map(read).collect();
         let first_replicas = all[first_active..].iter().map(Service::container_name).collect();
         all.extend(replicas::further(&name, &all[first_active..], findings));
-        mounts::share_paths(&name, &mut all, findings);
+        mounts::share_paths(&name, &mut all, first_active, findings);
         let mut active = all.split_off(first_active);
         active.retain(|service| service.replicas > 0);
         let services = arrange::arrange(active, findings);
+        forget_unused(&services, &definitions, findings);
         Self {
             container_names: all.iter().chain(&services).map(Service::container_name).collect(),
             volumes: declared.volume_names(false),
@@ -121,10 +130,22 @@ impl Project {
             removes_orphans: variables.is_on("COMPOSE_REMOVE_ORPHANS"),
             ignores_orphans: variables.is_on("COMPOSE_IGNORE_ORPHANS"),
             notes: Vec::new(),
+            losses: findings.take_losses(),
+            accepted_losses: top.child("x-godwit").texts("accept_losses"),
             first_replicas,
             name,
             services,
         }
+    }
+}
+
+/// Drops the notes and losses of the services that do not run, and of the volumes and files that only those use.
+fn forget_unused(running: &[Service], definitions: &Value, findings: &Findings) {
+    let names: Vec<_> = running.iter().map(|service| service.name.as_str()).collect();
+    findings.keep_used("services", &names);
+    for section in ["volumes", "configs", "secrets"] {
+        let mounts = names.iter().filter_map(|name| definitions[name][section].as_array()).flatten();
+        findings.keep_used(section, &mounts.filter_map(|mount| mount["source"].as_str()).collect::<Vec<_>>());
     }
 }
 

@@ -50,6 +50,7 @@ impl<'a> Declared<'a> {
             for (key, mut source) in top.children(section) {
                 source.refuse("external", "the mesh keeps no store of these; give `file` or `environment`");
                 source.take("name");
+                source.ignore("labels", "they are for Swarm");
                 let file = match (source.text("file"), source.text("environment"), source.text("content")) {
                     (Some(path), None, None) => source
                         .findings
@@ -94,8 +95,19 @@ impl<'a> Declared<'a> {
         }
         let mut list = MountList::new(self.base, is_pinned, &files);
         for item in service.items("volumes") {
+            let (bind, true_binds) = (item["bind"].clone(), options.host.binds.len());
             let mount = self.mount(service.nested("volumes", item), options);
             service.ok("volumes", mount.and_then(|mount| mount.map_or(Ok(()), |mount| list.add(mount, options))));
+            let is_true_bind = options.host.binds.len() > true_binds;
+            if is_true_bind && bind["selinux"].is_string() {
+                service.note("volumes", "`z` and `Z` relabel no host path; under SELinux, do that with `chcon`");
+            }
+            if !is_true_bind && bind["propagation"].as_str().is_some_and(|mode| !mode.ends_with("private")) {
+                service.loss(
+                    "volumes.bind.propagation",
+                    "the path is copied, so no mount passes through; pin the service",
+                );
+            }
         }
         options.files.extend(files);
         list.notes.iter().for_each(|note| service.note("volumes", note));
@@ -108,6 +120,10 @@ impl<'a> Declared<'a> {
         let [mut bind, mut volume, mut tmpfs] = ["bind", "volume", "tmpfs"].map(|key| keys.child(key));
         // The engine labels volumes itself, and the other key has no effect on Linux.
         drop((bind.take("selinux"), keys.take("consistency")));
+        volume.ignore("labels", "a volume has none");
+        bind.parse("recursive", |mode| {
+            (mode == "enabled").then_some(()).ok_or("a bind always has the mounts below it")
+        });
         volume.refuse("subpath", "a volume is mounted whole; give that directory a volume of its own");
         let mount = Mount {
             source: MountSource::Anonymous,
@@ -121,7 +137,8 @@ impl<'a> Declared<'a> {
             ("tmpfs", None) => {
                 let size = tmpfs.parse("size", input::bytes).map(|size| format!("size={}", size.0));
                 let mode = tmpfs.parse("mode", mode).map(|mode| format!("mode={mode:o}"));
-                options.tmpfs.insert(mount.target, size.into_iter().chain(mode).collect::<Vec<_>>().join(","));
+                let flags = size.into_iter().chain(mode).chain(mount.read_only.then(|| "ro".to_owned()));
+                options.tmpfs.insert(mount.target, flags.collect::<Vec<_>>().join(","));
                 return Ok(None);
             }
             ("volume", None) => MountSource::Anonymous,
@@ -131,6 +148,14 @@ impl<'a> Declared<'a> {
             ("bind", Some(source)) => MountSource::Path(local_path(&source, self.base)),
             (kind, _) => return Err(format!("a mount of the type `{kind}` with these keys is not supported")),
         };
+        if source == MountSource::Anonymous {
+            if mount.read_only {
+                keys.loss("read_only", "a volume without a name is writable; name it");
+            }
+            if mount.no_copy {
+                volume.loss("nocopy", "a volume without a name begins with the image's files; name it");
+            }
+        }
         if matches!(source, MountSource::Path(_)) {
             keys.findings.allow_path("mount a named volume or a config in place of the bind")?;
         }
@@ -153,10 +178,15 @@ impl<'a> Declared<'a> {
 /// The path that a volume's `driver_opts` bind.
 fn bound_by(mut options: Keys<'_>, base: &Path) -> Option<MountSource> {
     let [kind, flags, device] = ["type", "o", "device"].map(|key| options.text(key));
-    let is_bind = flags.is_some_and(|flags| flags.split(',').any(|flag| ["bind", "rbind"].contains(&flag)));
+    let mut flags: Vec<_> = flags.iter().flat_map(|flags| flags.split(',')).map(str::trim).collect();
+    let is_bind = flags.iter().any(|flag| ["bind", "rbind"].contains(flag));
+    flags.retain(|flag| !["", "bind", "rbind", "rw", "defaults"].contains(flag));
+    if !flags.is_empty() && kind.as_deref() != Some("tmpfs") {
+        options.loss("o", &format!("the volume is mounted without `{}`", flags.join(",")));
+    }
     match (kind.as_deref(), device) {
         (_, Some(device)) if is_bind => return Some(MountSource::Path(local_path(&device, base))),
-        (Some("tmpfs"), _) => options.note("", "the volume is on disk, and keeps its files when its containers stop"),
+        (Some("tmpfs"), _) => options.loss("", "the volume is on disk, has no size limit, and outlasts its containers"),
         (None, None) => {}
         _ => options
             .fail("", "a volume is a directory that moves; mount that file system on the host, and bind its path"),
@@ -165,9 +195,11 @@ fn bound_by(mut options: Keys<'_>, base: &Path) -> Option<MountSource> {
 }
 
 /// Gives the services the volumes for their project paths. Those of inactive profiles count too, so that no name depends on them.
-pub(super) fn share_paths(project: &str, services: &mut [Service], findings: &Findings) {
-    let users =
-        services.iter_mut().map(|Service { replica_name: name, paths, deploy, .. }| PathUser { name, paths, deploy });
+pub(super) fn share_paths(project: &str, services: &mut [Service], first_active: usize, findings: &Findings) {
+    let users = services.iter_mut().enumerate().map(|(index, service)| {
+        let Service { replica_name: name, paths, deploy, replicas, .. } = service;
+        PathUser { name, paths, deploy, runs: index >= first_active && *replicas > 0 }
+    });
     mounts::share(project, &mut users.collect::<Vec<_>>()).into_iter().for_each(|note| findings.note(note));
 }
 

@@ -7,35 +7,33 @@ use super::keys::Keys;
 use crate::deployment::limits::{cpus, memory};
 use crate::deployment::run_options::{self, Gpus};
 
-const NO_SWAP: &str = "a container with a memory limit does not swap";
-const OOM_ORDER: &str = "on a full site, the containers without a memory limit are killed first";
-const PIDS: &str = "only guests have such a limit, by the site's setting `guest_pids_limit`";
-
 /// The kernel's default period of a CPU quota.
 const PERIOD_US: u64 = 100_000;
-
-const IGNORED: [(&str, &str); 10] = [
-    ("blkio_config", "each site has other disks"),
-    ("cpu_count", "it is for Windows; use `cpus`"),
-    ("cpu_percent", "it is for Windows; use `cpus`"),
-    ("cpu_shares", "all containers have the same weight"),
-    ("cpuset", "each site has other CPUs; use `cpus`"),
-    ("mem_swappiness", NO_SWAP),
-    ("memswap_limit", NO_SWAP),
-    ("oom_kill_disable", OOM_ORDER),
-    ("oom_score_adj", OOM_ORDER),
-    ("pids_limit", PIDS),
-];
 
 /// Reads the service's own keys, and its `deploy.resources`. To Compose, a value of 0 is the same as none.
 pub(super) fn read(service: &mut Service, keys: &mut Keys<'_>, mut resources: Keys<'_>) {
     let (mut limits, mut reserved) = (resources.child("limits"), resources.child("reservations"));
-    IGNORED.iter().for_each(|(key, why)| keys.ignore(key, why));
-    limits.ignore("pids", PIDS);
+    for (keys, key) in [(&mut *keys, "pids_limit"), (&mut limits, "pids")] {
+        if keys.text(key).is_some_and(|most| !matches!(most.as_str(), "" | "0" | "-1")) {
+            keys.loss(
+                key,
+                "the service can start any number of processes, or as a guest its site's `guest_pids_limit`",
+            );
+        }
+    }
+    if keys.text("cpu_shares").is_some_and(|weight| !matches!(weight.as_str(), "" | "0" | "1024")) {
+        keys.loss("cpu_shares", "on busy CPUs the service has the same weight as all others; use `cpus`");
+    }
+    reserved.ignore("generic_resources", "it is for Swarm");
     let cores = |keys: &mut Keys<'_>| keys.parse("cpus", cpus).filter(|cpu| cpu.0 > 0);
     let size = |keys: &mut Keys<'_>, key: &str| keys.parse(key, memory).filter(|size| size.0 > 0);
     service.cpus = cores(&mut limits).or(cores(keys)).or(quota(keys));
     service.memory = size(&mut limits, "memory").or(size(keys, "mem_limit"));
+    if let Some((with_swap, limit)) = keys.text("memswap_limit").zip(service.memory)
+        && (with_swap == "-1" || memory(&with_swap).is_ok_and(|size| size > limit))
+    {
+        keys.loss("memswap_limit", "the service does not swap, and is killed at its memory limit");
+    }
     let deploy = &mut service.deploy;
     (deploy.cpu_m, deploy.memory_bytes) = (service.cpus.unwrap_or_default(), service.memory.unwrap_or_default());
     deploy.reservation.cpu_m = cores(&mut reserved);
@@ -44,8 +42,17 @@ pub(super) fn read(service: &mut Service, keys: &mut Keys<'_>, mut resources: Ke
     let mut gpus = keys.parse("gpus", run_options::gpus);
     for device in reserved.items("devices") {
         let mut device = reserved.nested("devices", device);
-        device.take("driver");
-        if !device.texts("capabilities").iter().any(|capability| capability == "gpu") {
+        if gpus.is_some() {
+            device.loss("", "only the last request for GPUs counts");
+        }
+        if device.text("driver").is_some_and(|driver| !matches!(driver.as_str(), "" | "nvidia")) {
+            device.loss("driver", "the service gets NVIDIA's GPUs");
+        }
+        let capabilities = device.texts("capabilities");
+        if capabilities.iter().any(|name| !matches!(name.as_str(), "gpu" | "nvidia" | "compute" | "utility")) {
+            device.loss("capabilities", "they choose no libraries of the driver; set NVIDIA_DRIVER_CAPABILITIES");
+        }
+        if !capabilities.iter().any(|capability| capability == "gpu") {
             device.fail("capabilities", "expected gpu; name other devices in the service's `devices`");
         }
         gpus = Some(device.parse("count", run_options::gpus).unwrap_or(Gpus::All));

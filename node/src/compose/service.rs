@@ -10,7 +10,7 @@ use godwit_protocol::{Bytes, MilliCpu, Millis};
 use super::build::ImageBuild;
 use super::keys::Keys;
 use super::mounts::Declared;
-use super::{groups, host, placement, ports, resources};
+use super::{PullPolicy, groups, host, placement, ports, resources, unsupported};
 use crate::api::view::{Deploy, MAX_PORTS, Port};
 use crate::deployment::backup::{ScheduleArgs, interval};
 use crate::deployment::mode::MoveMode;
@@ -20,20 +20,6 @@ use crate::deployment::run_options;
 use crate::deployment::text::{plain, texts};
 use crate::options::{HealthCheck, OnDrain, RunOptions, Ulimit, is_name};
 use crate::terminal::input;
-
-const IGNORED: &[(&str, &str)] = &[
-    ("annotations", "the sites' runtimes read none"),
-    ("attach", "`godwit logs` shows the output"),
-    ("develop", "`godwit apply` watches no files"),
-    ("domainname", "a container has only a host name"),
-    ("expose", "all ports are open within the tenant"),
-    ("isolation", "Linux has one kind"),
-    ("logging", "the log travels with the container"),
-    ("platform", "the site pulls the image for its own"),
-    ("pull_policy", "an image is pulled if it is absent"),
-    ("stdin_open", "a container has no input; use `godwit exec`"),
-    ("tty", "a container has no terminal; use `godwit exec`"),
-];
 
 /// The state of a service that another waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,12 +49,18 @@ pub struct Service {
     pub wants_all_gpus: bool,
     /// The containers that it waits for. Until the project is arranged, these are services.
     pub depends_on: Vec<(String, Condition)>,
+    /// The services without which it starts if they fail.
+    pub optional_dependencies: Vec<String>,
     /// The services with which it restarts.
     pub restarts_with: Vec<String>,
     /// The paths of the project that it binds.
     pub paths: ProjectPaths,
     /// How its image is built.
     pub build: Option<ImageBuild>,
+    /// When its image is pulled.
+    pub pull_policy: PullPolicy,
+    /// The platform of the image to pull, such as `linux/amd64`.
+    pub platform: Option<String>,
     /// Its ports under rules 2, where one without a host part has its own number there; none if that cannot work.
     pub fixed_ports: Option<List<Port, MAX_PORTS>>,
     /// Its aliases as the file has them: with repetitions, and without its host name.
@@ -103,7 +95,6 @@ impl Service {
         {
             keys.fail("external_links", "a container of another project resolves only by its name");
         }
-        IGNORED.iter().for_each(|(key, why)| keys.ignore(key, why));
         let deploy = Deploy::new(image.unwrap_or_default(), MilliCpu(0), Bytes(0), Millis(100));
         let (depends_on, links) = (Vec::new(), keys.texts("links"));
         let mut service = Self {
@@ -117,6 +108,9 @@ impl Service {
             depends_on,
             paths: ProjectPaths::default(),
             build,
+            pull_policy: keys.parse("pull_policy", PullPolicy::parse).unwrap_or_default(),
+            platform: keys.text("platform").filter(|platform| !platform.is_empty()),
+            optional_dependencies: Vec::new(),
             fixed_ports: None,
             written_aliases: Vec::new(),
             links,
@@ -140,6 +134,7 @@ impl Service {
         ports::read(&mut service, &mut keys);
         groups::read(&mut service, &mut keys);
         host::read(&mut service, &mut keys);
+        unsupported::report(&service, &mut keys);
         service
     }
 
@@ -231,7 +226,7 @@ impl Service {
     fn read_dependencies(&mut self, keys: &mut Keys<'_>) {
         for (name, mut dependency) in keys.children("depends_on") {
             self.restarts_with.extend((dependency.flag("restart") == Some(true)).then(|| name.clone()));
-            dependency.flag("required");
+            self.optional_dependencies.extend((dependency.flag("required") == Some(false)).then(|| name.clone()));
             let condition = dependency.parse("condition", |condition| match condition {
                 "service_started" => Ok(Condition::Started),
                 "service_healthy" => Ok(Condition::Healthy),
@@ -312,7 +307,7 @@ fn stop_timeout_s(keys: &mut Keys<'_>) -> Option<u16> {
     let (wanted, most) = (keys.parse("stop_grace_period", input::duration)?, RunOptions::STOP_TIMEOUT_MAX_S);
     let seconds = u16::try_from(wanted.0.div_ceil(1000)).unwrap_or(u16::MAX);
     if seconds > most {
-        keys.note("stop_grace_period", &format!("a container gets at most {most} s to stop"));
+        keys.loss("stop_grace_period", &format!("a container gets at most {most} s to stop"));
     }
     Some(seconds.min(most))
 }

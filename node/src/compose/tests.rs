@@ -66,7 +66,7 @@ fn anchors_variables_and_short_and_long_forms_are_read() {
     let project = shop(SHOP.as_bytes());
     assert_eq!(project.container_names, ["shop-debug", "shop-db", "shop-web"]);
     assert_eq!(project.services[1].depends_on, [("shop-db".to_owned(), Condition::Healthy)]);
-    assert!(project.notes.iter().any(|note| note.starts_with("services.web.tty: ignored")), "{:?}", project.notes);
+    assert!(matches!(&project.losses[..], [one] if one.key == "services.web.tty" && one.tolerated));
     let all = deployments(&project);
     let expected = [
         ("/0/env", json!(["A=big world", "DEBUG=false", "EMPTY=", "PORT=5432"])),

@@ -13,7 +13,7 @@ pub(super) fn expand(tree: &mut Value, findings: &Findings) {
     for (name, mounts) in expanded {
         let (path, service) = (format!("services.{name}.volumes_from"), &mut tree["services"][&name]);
         service.as_object_mut().and_then(|keys| keys.remove("volumes_from"));
-        findings.note(format!("{path}: a volume that only an image declares is not shared; list it under `volumes`"));
+        findings.unlikely_loss(&path, "a volume that only an image declares is not shared; list it under `volumes`");
         match mounts {
             Ok(mounts) => service["volumes"] = mounts,
             Err(reason) => findings.error(&path, &reason),

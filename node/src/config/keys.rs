@@ -352,6 +352,12 @@ pub const KEYS: &[Key] = &[
          or `fixed`: 1 core and 256 MiB, and 0.5 cores and 512 MiB in a Compose file.",
     ),
     key(
+        "strict_compose",
+        "false",
+        "Whether `apply` through this site refuses a Compose file with a key whose loss weakens isolation or changes \
+         what runs. Otherwise it warns.",
+    ),
+    key(
         "guest_cpu_m",
         "1000",
         "The CPU limit of a guest's container that has none, in thousandths of a core, from 10.",

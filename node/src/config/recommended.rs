@@ -17,6 +17,7 @@ const fn better(key: &'static str, value: &'static str, drawback: &'static str) 
 
 pub const RECOMMENDED: &[Recommended] = &[
     better("default_limits", r#""none""#, "a container without `--memory` is killed at 256 MiB"),
+    better("strict_compose", "true", "a Compose file runs without keys such as `pids_limit`, after only a warning"),
     better("cpu_threshold", "800", "this site sheds containers with half of its CPUs idle"),
     better("memory_threshold", "800", "this site sheds containers with half of its memory free"),
     better("deployer_capabilities", "[]", "a deployer can become root on this host by `--cap-add`"),

@@ -190,6 +190,7 @@ fn every_bad_value_is_refused_by_the_name_of_its_key() {
         ("guest_capabilities", "['FLY']"),
         ("guest_privileges", "['fly']"),
         ("default_limits", "'some'"),
+        ("strict_compose", "'perhaps'"),
         ("guest_cpu_m", "0"),
         ("guest_memory_mb", "5"),
         ("guest_pids_limit", "-1"),

@@ -105,8 +105,11 @@ impl Plan<'_> {
                 None => command(&awaited.wanted.options).is_some_and(|words| words.is_empty()),
             };
             let condition = (awaited.service.container_name(), Condition::Healthy);
-            let waits =
-                |step: &&Step<'_>| step.action != Action::Unchanged && step.service.depends_on.contains(&condition);
+            let waits = |step: &&Step<'_>| {
+                step.action != Action::Unchanged
+                    && step.service.depends_on.contains(&condition)
+                    && !step.service.optional_dependencies.contains(&awaited.service.name)
+            };
             if let Some(step) = self.steps.iter().find(waits).filter(|_| lacks_check) {
                 let reason = format!("it waits until {} is healthy, which has no health check", awaited.service.name);
                 return Err(of_service(step.service, CliError::Verdict(reason)));

@@ -70,7 +70,16 @@ async fn change_all(
             awaited.is_none_or(|step| !step.has_passed) && (action != Action::Unchanged || is_new_job)
         };
         for (container, condition) in Vec::from_iter(service.depends_on.iter().filter(is_due)) {
-            await_condition(api, project, container, *condition, flags, out).await?;
+            let Some(failure) = await_condition(api, project, container, *condition, flags, out).await? else {
+                continue;
+            };
+            let awaited = plan.steps.iter().find(|step| step.service.container_name() == *container);
+            if awaited.is_none_or(|step| !service.optional_dependencies.contains(&step.service.name)) {
+                return Err(CliError::Verdict(format!(
+                    "another service depends on {container}, which {failure}; see `godwit logs {container}`, and apply again"
+                )));
+            }
+            eprintln!("warning: {} goes on without {container}, which {failure}", service.name);
         }
         plan.steps[index].outcome = Some(ChangeOutcome::Failed);
         let changed = match action {
@@ -235,6 +244,7 @@ async fn remove_old(api: &ApiClient, step: &mut Step<'_>, out: Out) -> Result<()
     Ok(())
 }
 
+/// Returns why the container will not meet the condition, if so.
 async fn await_condition(
     api: &ApiClient,
     project: &str,
@@ -242,7 +252,7 @@ async fn await_condition(
     condition: Condition,
     flags: &ApplyFlags,
     out: Out,
-) -> Result<(), CliError> {
+) -> Result<Option<String>, CliError> {
     let (until, bar) =
         (Instant::now() + Duration::from_millis(flags.timeout.0), out.progress(&format!("wait for {name}")));
     let api = &api.retrying();
@@ -271,9 +281,5 @@ async fn await_condition(
         tokio::time::sleep(POLL).await;
     };
     bar.finish_and_clear();
-    failure.map_or(Ok(()), |failure| {
-        Err(CliError::Verdict(format!(
-            "another service depends on {name}, which {failure}; see `godwit logs {name}`, and apply again"
-        )))
-    })
+    Ok(failure)
 }

@@ -10,9 +10,10 @@ use tokio::process::Command;
 
 use super::plan::{CHECK, Step};
 use super::{ApplyFlags, of_service};
-use crate::api::view::{Deploy, ImageList};
+use crate::api::error::Kind;
+use crate::api::view::{Deploy, ImageList, ImageView, KeyLoss, PullImage};
 use crate::client::ApiClient;
-use crate::compose::ImageBuild;
+use crate::compose::{ImageBuild, PullPolicy};
 use crate::terminal::error::{ApiError, CliError};
 use crate::terminal::output::Out;
 
@@ -26,6 +27,38 @@ pub(super) fn find(list: Option<&ImageList>, wanted: &Deploy) -> Option<ImageId>
 /// A site without an engine has no list.
 pub(super) async fn list(api: &ApiClient) -> Option<ImageList> {
     api.get(&["v1", "images"], &[]).await.ok()
+}
+
+/// Has the command's site pull the images whose `pull_policy` is due. Returns the policies that it does not follow.
+pub(super) async fn refresh_all(api: &ApiClient, steps: &mut [Step<'_>], out: Out) -> Result<Vec<KeyLoss>, CliError> {
+    let (mut asked, mut losses) = (BTreeSet::new(), Vec::new());
+    for index in 0..steps.len() {
+        let (service, name) = (steps[index].service, steps[index].wanted.image.clone());
+        let PullPolicy::After(max_age_ms) = service.pull_policy else { continue };
+        // A digest names one image for ever.
+        let can_change = !name.as_str().contains("sha256:") && service.build.as_ref().is_none_or(|its| its.may_pull);
+        if !can_change || asked.contains(&(name.to_string(), max_age_ms)) {
+            continue;
+        }
+        let bar = out.progress(&format!("pull {name}"));
+        let pulled = api.post(&["v1", "images", "pull"], &PullImage { image: name.clone(), max_age_ms }).await;
+        bar.finish_and_clear();
+        let can_build = steps.iter().any(|step| step.wanted.image == name && step.service.build.is_some());
+        match pulled {
+            Ok(ImageView { image, .. }) => {
+                steps.iter_mut().filter(|step| step.wanted.image == name).for_each(|step| step.image = Some(image));
+                asked.insert((name.to_string(), max_age_ms));
+            }
+            // The user is a tenant's, or the site is of a release without the route.
+            Err(ApiError::Refused(problem)) if matches!(problem.kind, Kind::Forbidden | Kind::NotFound) => {
+                let lost = format!("the image is pulled only if it is absent: {}", problem.error);
+                losses.push(KeyLoss::new(&format!("services.{}.pull_policy", service.name), &lost));
+            }
+            Err(error) if can_build => eprintln!("note: {error}"),
+            Err(error) => return Err(of_service(service, error.into())),
+        }
+    }
+    Ok(losses)
 }
 
 /// Builds each image that is absent, or is to be built again. Several services may run one.

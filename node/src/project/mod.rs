@@ -10,6 +10,7 @@ mod docker_volumes;
 mod down;
 mod execute;
 mod images;
+mod losses;
 mod plan;
 mod request;
 mod restore;
@@ -41,6 +42,7 @@ pub struct ApplyFlags {
     pub force_recreate: bool,
     pub leave_volumes: bool,
     pub skip_unreachable: bool,
+    pub accept_losses: bool,
     pub dry_run: bool,
     pub skip_images: bool,
     pub build: bool,
@@ -72,6 +74,7 @@ fn removal(container: &ContainerView, outcome: Option<ChangeOutcome>) -> Project
         restarts: false,
         outcome,
         reason: None,
+        losses: Vec::new(),
     }
 }
 

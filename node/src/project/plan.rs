@@ -8,7 +8,9 @@ use super::containers::{spec_of, tenants_containers};
 use super::request::{self, IMAGE};
 use super::unreachable::{Skipped, suggest_flag};
 use super::{Action, ApplyFlags, images, of_service};
-use crate::api::view::{ChangeOutcome, ContainerState, ContainerView, Deploy, ProjectChange, SiteView, SpecView};
+use crate::api::view::{
+    ChangeOutcome, ContainerState, ContainerView, Deploy, KeyLoss, ProjectChange, SiteView, SpecView,
+};
 use crate::client::defaults::SiteDefaults;
 use crate::client::{ApiClient, vehicles, volumes};
 use crate::compose::{Condition, Project, REPLICA_OF, Service};
@@ -51,6 +53,8 @@ pub(super) struct Step<'a> {
     pub fill: Fill,
     /// The volumes that are to be copied from Docker.
     pub from_docker: Vec<String>,
+    /// The keys that it runs without.
+    pub losses: Vec<KeyLoss>,
     /// Whether the present container has the wanted settings.
     has_settings: bool,
 }
@@ -83,6 +87,8 @@ impl<'a> Plan<'a> {
         out: Out,
     ) -> Result<Self, CliError> {
         let mut plan = Self::survey(api, project, flags, out).await?;
+        let losses = [project.losses.clone(), plan.lost_platforms(api).await?].concat();
+        plan.admit_losses(api, losses, project, flags).await?;
         plan.add_deployments(api, out).await?;
         plan.check_data(api, &project.name, flags, out).await?;
         plan.find_docker_volumes(api, project, flags, out).await?;
@@ -90,6 +96,10 @@ impl<'a> Plan<'a> {
             let placed = Deploy { site: step.site(), ..step.wanted.clone() };
             let fill = fill::check(api, &step.service.paths, &placed, out).await;
             step.fill = fill.map_err(|error| of_service(step.service, error))?;
+        }
+        if !flags.skip_images {
+            let losses = images::refresh_all(api, &mut plan.steps, out).await?;
+            plan.admit_losses(api, losses, project, flags).await?;
         }
         images::build_all(api, &mut plan.steps, flags, out).await?;
         plan.add_deployments(api, out).await?;
@@ -155,6 +165,7 @@ impl<'a> Plan<'a> {
                 is_built: false,
                 fill: Fill::default(),
                 from_docker: Vec::new(),
+                losses: Vec::new(),
                 has_settings: false,
             });
         }
@@ -304,6 +315,7 @@ impl Step<'_> {
             restarts: self.restarts || action == Action::Recreated,
             outcome: self.outcome,
             reason: None,
+            losses: self.losses.clone(),
         }
     }
 

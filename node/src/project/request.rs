@@ -9,8 +9,9 @@ use super::plan::Deployed;
 use crate::api::view::{ConstraintsView, Deploy, ReservationView, SpecView};
 use crate::client::defaults::{SERVICE_LIMITS, SiteDefaults};
 use crate::client::{ApiClient, containers, profiles};
-use crate::compose::Service;
+use crate::compose::{PullPolicy, Service};
 use crate::deployment::process;
+use crate::options::NEVER_PULL;
 use crate::terminal::error::CliError;
 
 /// The label with a hash of the service's settings. It is in the container's specification, and not in the ledger.
@@ -73,6 +74,10 @@ pub(super) async fn complete(
     }
     wanted.options.labels.insert(DIGEST.to_owned(), present_digest);
     wanted.options.labels.insert(IMAGE.to_owned(), wanted.image.to_string());
+    wanted
+        .options
+        .labels
+        .extend((service.pull_policy == PullPolicy::Never).then(|| (NEVER_PULL.to_owned(), String::new())));
     let clients: Vec<_> = wanted.clients.iter().map(ToString::to_string).collect();
     wanted.options.labels.extend((!clients.is_empty()).then(|| (CLIENTS.to_owned(), clients.join(","))));
     wanted.options.labels.extend((!wanted.on_site_loss.is_wait()).then(|| (PROTECTED.to_owned(), String::new())));

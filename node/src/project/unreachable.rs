@@ -10,8 +10,8 @@ use godwit_protocol::SiteId;
 use super::conflicts::group_of;
 use super::containers::spec_of;
 use super::{Action, ApplyFlags};
-use crate::api::resolve::is_id_prefix;
 use crate::api::error::{Kind, UNREACHABLE};
+use crate::api::resolve::is_id_prefix;
 use crate::api::view::{ContainerView, ProjectChange, SiteView, SpecView, VolumeList, VolumeView};
 use crate::client::{ApiClient, volumes};
 use crate::compose::{Condition, Project, Service};
@@ -244,6 +244,7 @@ impl Skipped {
             restarts: false,
             outcome: None,
             reason: Some(reason),
+            losses: Vec::new(),
         };
         self.changes.insert(container, change);
     }

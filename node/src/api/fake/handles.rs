@@ -33,6 +33,10 @@ impl ReadApi for FakeSite {
         Pending::ready(Ok(status()))
     }
 
+    fn compose_support(&self) -> Pending<ComposeSupport> {
+        Pending::ready(Ok(ComposeSupport::default()))
+    }
+
     fn health(&self) -> Pending<HealthView> {
         Pending::ready(Ok(health()))
     }
@@ -206,6 +210,10 @@ impl ImageApi for FakeSite {
 
     fn resolve(&self, _: Caller, image: String) -> Pending<String> {
         Pending::ready(Ok(image))
+    }
+
+    fn pull(&self, pull: PullImage) -> Pending<ImageView> {
+        Pending::ready(Ok(ImageView { image: ImageId([5; 32]), names: vec![pull.image.to_string()] }))
     }
 
     fn load(&self, load: LoadImage) -> Pending<ImageView> {

@@ -1,4 +1,4 @@
-//! The routes that list a site's images, receive one as an upload, and remove one.
+//! The routes that list a site's images, pull one, receive one as an upload, and remove one.
 
 use std::sync::Mutex;
 
@@ -12,20 +12,35 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::{Answer, Api, DEPLOY_WAIT, STOP_WAIT};
-use crate::api::body::Params;
+use crate::api::body::{Body as JsonBody, Params};
 use crate::api::caller::Caller;
-use crate::api::error::ApiProblem;
+use crate::api::error::{ApiProblem, Kind};
 use crate::api::query::Upload;
-use crate::api::view::{ImageList, ImageView};
+use crate::api::view::{ImageList, ImageView, PullImage};
 
 pub(super) fn described() -> OpenApiRouter<Api> {
-    OpenApiRouter::new().routes(routes!(list_images)).routes(routes!(upload_image, remove_image))
+    OpenApiRouter::new()
+        .routes(routes!(list_images))
+        .routes(routes!(pull_image))
+        .routes(routes!(upload_image, remove_image))
 }
 
 /// List this site's named images.
 #[utoipa::path(get, path = "/v1/images", responses((status = OK, body = ImageList), (status = "default", body = ApiProblem)))]
 async fn list_images(State(api): State<Api>, caller: Caller) -> Answer<ImageList> {
     api.site.images.list(caller).within(STOP_WAIT).await.map(Json)
+}
+
+/// Pull an image from its registry, even if this site has one of that name.
+///
+/// A tenant's user cannot, because the name is shared.
+#[utoipa::path(post, path = "/v1/images/pull", request_body = PullImage,
+    responses((status = OK, body = ImageView), (status = "default", body = ApiProblem)))]
+async fn pull_image(State(api): State<Api>, JsonBody(pull): JsonBody<PullImage>) -> Answer<ImageView> {
+    if pull.image.as_str().is_empty() {
+        return Err(ApiProblem::new(Kind::Invalid, "`image` is empty"));
+    }
+    api.site.images.pull(pull).within(DEPLOY_WAIT).await.map(Json)
 }
 
 #[derive(Deserialize, IntoParams)]

@@ -15,12 +15,12 @@ use crate::api::caller::Caller;
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::guard::{Delegation, Visit};
 use crate::api::project_runs::{ProjectJob, ProjectRuns};
-use crate::api::view::{ProjectFile, ProjectRemoval, ProjectRun, ProjectRunKind, ProjectView};
+use crate::api::view::{ComposeSupport, ProjectFile, ProjectRemoval, ProjectRun, ProjectRunKind, ProjectView};
 
 pub(super) fn described() -> OpenApiRouter<Api> {
     let router = OpenApiRouter::new().routes(routes!(projects)).routes(routes!(plan_project));
     let router = router.routes(routes!(apply_project)).routes(routes!(remove_project));
-    router.routes(routes!(project_runs)).routes(routes!(project_run))
+    router.routes(routes!(project_runs)).routes(routes!(project_run)).routes(routes!(compose_support))
 }
 
 impl<S: Sync> FromRequestParts<S> for ProjectRuns {
@@ -112,4 +112,10 @@ async fn project_run(runs: ProjectRuns, caller: Caller, PathParam(id): PathParam
         ApiProblem::new(Kind::NotFound, "the site does not know this run; a restart of the site ends all")
             .remedy("plan the project again to see what is left to do")
     })
+}
+
+/// Get whether this site refuses a Compose file with lost keys, and the sites' architectures.
+#[utoipa::path(get, path = "/v1/compose", responses((status = OK, body = ComposeSupport), (status = "default", body = ApiProblem)))]
+async fn compose_support(State(api): State<Api>) -> Answer<ComposeSupport> {
+    api.site.reads.compose_support().await.map(Json)
 }

@@ -1,6 +1,7 @@
-//! The list of a site's images.
+//! The list of a site's images, and the request for a pull.
 
-use godwit_protocol::ImageId;
+use godwit_protocol::bounded::Text;
+use godwit_protocol::{ImageId, Millis};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -23,4 +24,17 @@ pub struct ListedImage {
     pub names: Vec<String>,
     /// Its size, as the engine counts it.
     pub size_bytes: Option<u64>,
+}
+
+/// The request to pull an image again.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct PullImage {
+    /// The image's name.
+    #[schema(value_type = String)]
+    pub image: Text<255>,
+    /// The registry is not asked if the site's last pull of the image is younger than this.
+    #[serde(default)]
+    #[schema(value_type = u64)]
+    pub max_age_ms: Millis,
 }

@@ -113,6 +113,27 @@ pub(crate) struct ProjectChange {
     /// Why it is skipped, or was not removed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
+    /// The keys of its service, and of the file's top level, that it runs without.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub losses: Vec<KeyLoss>,
+}
+
+/// A key of a Compose file that the mesh does not honour, so that isolation is weaker or something else runs.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+pub(crate) struct KeyLoss {
+    /// Its path, such as `services.web.dns`.
+    pub key: String,
+    /// The consequence.
+    pub lost: String,
+    /// Whether the setting `strict_compose` lets it pass: the user has accepted it, or few images notice it.
+    pub tolerated: bool,
+}
+
+impl KeyLoss {
+    pub fn new(key: &str, lost: &str) -> Self {
+        let [key, lost] = [key, lost].map(|text| text.replace(char::is_control, "?"));
+        Self { key, lost, tolerated: false }
+    }
 }
 
 /// The action on one container of a project.
@@ -145,4 +166,13 @@ pub(crate) enum ChangeOutcome {
     Failed,
     RolledBack,
     NotDone,
+}
+
+/// The facts by which `apply` judges a file's keys.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+pub(crate) struct ComposeSupport {
+    /// This site's setting `strict_compose`.
+    pub strict: bool,
+    /// The architecture of each site that has gossiped one, such as `x86_64`, by the site's id.
+    pub architectures: std::collections::BTreeMap<String, String>,
 }

@@ -36,6 +36,9 @@ pub struct ApplyArgs {
     /// Change the services at the sites that answer, and list the others and those that need them
     #[arg(long)]
     pub skip_unreachable: bool,
+    /// Only warn of the keys that the mesh does not honour, in spite of the setting `strict_compose`
+    #[arg(long)]
+    pub accept_losses: bool,
     /// No effect: services always run in the background
     #[arg(long, short)]
     pub detach: bool,
@@ -76,6 +79,7 @@ impl ApplyArgs {
         let tenant = self.project.tenant.clone();
         ApplyFlags {
             tenant,
+            accept_losses: self.accept_losses,
             remove_orphans,
             force_recreate,
             leave_volumes,

@@ -211,7 +211,10 @@ fn add_mounts(volumes: &[String], deploy: &mut Deploy, out: Out) -> Result<Proje
     }
     deploy.volumes = texts(&list.anonymous, "--volume")?;
     let name = deploy.name.as_ref().map_or_else(|| format!("{:08x}", rand::random::<u32>()), ToString::to_string);
-    let notes = mounts::share(&base.to_string_lossy(), &mut [PathUser { name: &name, paths: &mut list.paths, deploy }]);
+    let notes = mounts::share(
+        &base.to_string_lossy(),
+        &mut [PathUser { name: &name, paths: &mut list.paths, deploy, runs: true }],
+    );
     list.notes.iter().chain(&notes).for_each(|note| out.remark(&format!("note: {note}")));
     Ok(list.paths)
 }

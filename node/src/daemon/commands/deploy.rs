@@ -32,6 +32,7 @@ use crate::daemon::lifecycle::{Origin, group};
 use crate::daemon::loop_core::{Completion, LoopCore};
 use crate::daemon::problem::{engine, in_time, stopping, unknown};
 use crate::daemon::remote::wire::{Frame, UNKNOWN_COMMAND};
+use crate::options::NEVER_PULL;
 
 impl Commands {
     /// Sends a deployment to its site, serves the image if that site lacks it, and returns the new container.
@@ -91,14 +92,18 @@ impl Commands {
         let site = self.event_loop.core(check).await??;
         // The deployment and its image are confined to the caller's tenant already.
         let caller = Caller { tenant: None, ..caller };
+        let image = deploy.image.to_string();
+        let needs_image = !image.is_empty() && !matches!(self.context.runtime.image_named(image).await, Ok(Some(_)));
+        if !needs_image {
+            deploy.options.labels.remove(NEVER_PULL);
+        }
         let admit = Operation::Admit(Box::new(deploy.clone()));
         match self.remote.ask::<()>(Target::Site(site), &caller, admit).await {
             Err(refusal) if !refusal.error.contains(UNKNOWN_COMMAND) => return Err(refusal),
             // A site of an earlier release does not know the question.
             _ => {}
         }
-        let image = deploy.image.to_string();
-        if image.is_empty() || matches!(self.context.runtime.image_named(image).await, Ok(Some(_))) {
+        if !needs_image {
             return Ok(());
         }
         self.remote
@@ -200,6 +205,8 @@ impl Commands {
             self.event_loop.core(move |core| admit_deploy(core, &request, &way)).await??;
             let guest = self.context.disk.guest_at(Some(&self.context.home(deploy.tenant.clone())));
             GuestDisk::receive(guest.as_ref(), image, self.fetch_image(image, sender, nonce, out)).await?;
+        } else {
+            self.check_pull_policy(&deploy).await?;
         }
         self.lifecycle.deploy(deploy, way, image.map_or(Origin::Named, Origin::Image), Attributes::default()).await
     }

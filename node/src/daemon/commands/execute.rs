@@ -115,7 +115,10 @@ impl Commands {
             Operation::Deploy { deploy, image } => {
                 self.answer(self.deploy_here(*deploy, Way::Deploy(principal), image, sender, nonce, &out).await)
             }
-            Operation::Admit(deploy) => self.answer(self.admit_here(&deploy, Way::Check(principal)).await),
+            Operation::Admit(deploy) => {
+                self.admit_here(&deploy, Way::Check(principal)).await?;
+                self.answer(self.check_pull_policy(&deploy).await)
+            }
             Operation::DockerVolume(name) => self.answer(self.docker_volume(&name).await),
             Operation::Mandate => self.answer(Ok(self.context.mandate())),
             Operation::Drain { on } => self.answer(self.drain(on).await),

@@ -20,6 +20,7 @@ mod images;
 mod inspect;
 mod lines;
 mod logs;
+mod pull_policy;
 mod restore;
 mod revise;
 mod trust;

@@ -119,8 +119,9 @@ impl Lifecycle {
         let attributes = crate::daemon::ports::attach(&self.context, attributes, &deploy)?;
         let may_cross = deploy.kind == ContainerKind::Stateless && group.is_none()
             || core.ledger.state().rules() >= FILE_RULES && deploy.options.pod.is_none() && !allowed.pinned;
+        let may_pull = !deploy.options.labels.contains_key(crate::options::NEVER_PULL);
         // A tenant's uploaded image has a site-local name, so the search finds no variants of it.
-        let search = VariantSearch::new(core, &self.remote).filter(|_| may_cross && home.is_some());
+        let search = VariantSearch::new(core, &self.remote).filter(|_| may_cross && may_pull && home.is_some());
         let isolation = home.map(|_| (tenants::note(core.ledger.state(), address, &attributes), core.tenants.clone()));
         let chosen = address::ChosenAddress::new(address);
         Ok(Plan { deploy, name, wanted, admitted, profile, protection, attributes, search, isolation, chosen })

@@ -22,6 +22,12 @@ impl ReadApi for Reads {
         self.view(|snapshot, parts| Ok(parts.status(snapshot)))
     }
 
+    fn compose_support(&self) -> Pending<ComposeSupport> {
+        self.view(|snapshot, parts| {
+            Ok(ComposeSupport { strict: parts.context.config.strict_compose, architectures: snapshot.architectures() })
+        })
+    }
+
     fn health(&self) -> Pending<HealthView> {
         Pending::spawn(self.clone().health(true))
     }

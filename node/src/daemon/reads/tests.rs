@@ -93,6 +93,7 @@ impl Fixture {
 
     fn hear(&mut self, n: u8, memory_used: u64) {
         let resources = Resources {
+            architecture: Default::default(),
             at: self.mesh.now,
             height: Height(0),
             address: Address([192, 0, 2, n].into()),

@@ -8,7 +8,7 @@ use crate::api::handles::ImageApi;
 use crate::api::operation::{ImageAction, ImageSites};
 use crate::api::pending::Pending;
 use crate::api::query::Upload;
-use crate::api::view::{ImageList, ImageView, LoadImage, StoredImageList};
+use crate::api::view::{ImageList, ImageView, LoadImage, PullImage, StoredImageList};
 use crate::daemon::disk::{Account, GuestDisk};
 use crate::daemon::images::StoredImages;
 
@@ -22,6 +22,10 @@ impl ImageApi for Requests {
     fn resolve(&self, caller: Caller, image: String) -> Pending<String> {
         let images = Arc::clone(&self.images);
         Pending::spawn(async move { images.resolve(&caller, &image).await })
+    }
+
+    fn pull(&self, pull: PullImage) -> Pending<ImageView> {
+        self.run(|commands, _| commands.refresh_image(pull))
     }
 
     fn load(&self, load: LoadImage) -> Pending<ImageView> {

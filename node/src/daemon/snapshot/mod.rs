@@ -88,6 +88,7 @@ pub struct Peer {
 /// A [`Capacity`] without its long list of CPU features.
 #[derive(Clone, Debug)]
 pub struct Resources {
+    pub architecture: Text<16>,
     pub at: Time,
     pub height: Height,
     pub address: Address,
@@ -101,7 +102,8 @@ pub struct Resources {
 impl From<&Capacity> for Resources {
     fn from(capacity: &Capacity) -> Self {
         let &Capacity { at, height, address, cpu, memory, gpu, accepting, .. } = capacity;
-        Self { at, height, address, network: capacity.network.clone(), cpu, memory, gpu, accepting }
+        let (architecture, network) = (capacity.platform.architecture.clone(), capacity.network.clone());
+        Self { architecture, at, height, address, network, cpu, memory, gpu, accepting }
     }
 }
 

@@ -42,6 +42,14 @@ impl Snapshot {
         self.state.members().map(view).collect()
     }
 
+    /// The gossiped architectures, by site id.
+    pub fn architectures(&self) -> BTreeMap<String, String> {
+        let sites = self.observed.sites.iter();
+        sites
+            .filter_map(|(site, peer)| Some((site.to_string(), peer.resources.as_ref()?.architecture.to_string())))
+            .collect()
+    }
+
     fn site(&self, member: &Member, containers: u32, now: Time, net: &Endpoint) -> SiteView {
         let (local, unobserved) = (member.site == self.me, Peer::default());
         let peer = self.observed.sites.get(&member.site).unwrap_or(&unobserved);

@@ -33,6 +33,8 @@ pub struct PathUser<'a> {
     pub name: &'a str,
     pub paths: &'a mut ProjectPaths,
     pub deploy: &'a mut Deploy,
+    /// One that does not run counts for the volumes' names, and gets no notes.
+    pub runs: bool,
 }
 
 /// Adds the volumes to the deployments, and returns the notes for the user.
@@ -40,8 +42,9 @@ pub fn share(project: &str, users: &mut [PathUser<'_>]) -> BTreeSet<String> {
     let binds = || users.iter().flat_map(|user| &user.paths.binds);
     let is_written = |path: &PathBuf| binds().any(|bind| !bind.read_only && path.starts_with(&bind.source));
     let written: BTreeSet<PathBuf> = binds().map(|bind| bind.source.clone()).filter(is_written).collect();
-    let mut notes = BTreeSet::new();
+    let mut all_notes = BTreeSet::new();
     for user in users {
+        let mut notes = BTreeSet::new();
         user.paths.named_site.clone_from(&user.deploy.site);
         for bind in user.with_nested(&written) {
             let is_written = written.contains(&bind.source);
@@ -70,8 +73,11 @@ pub fn share(project: &str, users: &mut [PathUser<'_>]) -> BTreeSet<String> {
                 format!("{name} gets ./{path} from the host, and will not see containers' writes to ./{one}")
             }));
         }
+        if user.runs {
+            all_notes.append(&mut notes);
+        }
     }
-    notes
+    all_notes
 }
 
 /// The paths below a directory, relative to it.

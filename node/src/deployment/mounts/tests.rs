@@ -21,7 +21,8 @@ fn outcome(mounts: &str, is_pinned: bool) -> String {
         (list.paths, deploy)
     };
     let mut services: Vec<_> = mounts.split('|').map(read).collect();
-    let users = services.iter_mut().zip(["a", "b"]).map(|((paths, deploy), name)| PathUser { name, paths, deploy });
+    let users =
+        services.iter_mut().zip(["a", "b"]).map(|((paths, deploy), name)| PathUser { name, paths, deploy, runs: true });
     share("shop", &mut users.collect::<Vec<_>>());
     let describe = |(_, Deploy { options, .. }): &(ProjectPaths, Deploy)| {
         options.check(std::iter::empty()).unwrap();

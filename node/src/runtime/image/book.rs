@@ -45,6 +45,9 @@ pub struct BroughtImage {
     /// Its disk space, with the layers that it shares; zero until it is measured.
     pub bytes: u64,
     pub last_used: Time,
+    /// The time at which a registry last named it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_pulled: Option<Time>,
 }
 
 /// The disk space that an operation is about to take.
@@ -119,6 +122,7 @@ impl ImageBook {
         let mut images = self.images();
         let brought = images.entry(image).or_default();
         brought.names.extend(names);
+        brought.last_pulled = (arrival == Arrival::Pulled).then(now).or(brought.last_pulled);
         (brought.arrival, brought.last_used) = (brought.arrival.max(arrival), now());
     }
 

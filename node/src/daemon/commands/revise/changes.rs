@@ -12,7 +12,7 @@ use crate::api::revision::variable_name;
 use crate::api::view::{Deploy, NOT_REVISABLE};
 use crate::options::OnDrain;
 
-/// The prefix of the labels that only `godwit apply` reads.
+/// The prefix of the labels that `godwit apply` sets.
 const COMPOSE_LABELS: &str = "godwit.compose.";
 
 /// The fields that change while the container runs. `image` is the reference here: another image needs a restart.

@@ -12,6 +12,7 @@ use crate::api::error::{ApiProblem, Kind};
 use crate::api::operation::revision::{ImageChoice, RevisionOrder};
 use crate::api::operation::{Operation, Target};
 use crate::api::revision::{ImageWish, RevisionDraft};
+use crate::api::view::Deploy;
 use crate::daemon::admission::Way;
 use crate::daemon::disk::GuestDisk;
 use crate::daemon::problem::{engine, unknown};
@@ -59,7 +60,7 @@ impl Commands {
         let offered = order.offered.as_ref().filter(|(_, architecture)| architecture.as_str() == ARCH);
         match (offered.map(|(image, _)| *image), order.image) {
             (None, ImageChoice::Present) => Ok(None),
-            (None, ImageChoice::Named) => self.pull_named(reference, way, guest.as_ref()).await.map(Some),
+            (None, ImageChoice::Named) => self.pull_named(&order.deploy, way, guest.as_ref()).await.map(Some),
             (Some(image), _) | (None, ImageChoice::Exact(image))
                 if self.context.runtime.image_present(image).await.map_err(engine)? =>
             {
@@ -71,7 +72,7 @@ impl Commands {
             }
             (None, ImageChoice::Exact(image)) => {
                 if self.borrow_image(state, container, image, guest.as_ref()).await?
-                    || self.pull_named(reference, way, guest.as_ref()).await == Ok(image)
+                    || self.pull_named(&order.deploy, way, guest.as_ref()).await == Ok(image)
                 {
                     return Ok(Some(image));
                 }
@@ -81,14 +82,15 @@ impl Commands {
         }
     }
 
-    async fn pull_named(&self, reference: &str, way: &Way, guest: Option<&GuestDisk>) -> Result<ImageId, ApiProblem> {
-        let (reference, name) = (reference.to_owned(), reference.to_owned());
+    async fn pull_named(&self, deploy: &Deploy, way: &Way, guest: Option<&GuestDisk>) -> Result<ImageId, ApiProblem> {
+        let (reference, name) = (deploy.image.to_string(), deploy.image.to_string());
         let has_login = tokio::task::spawn_blocking(move || has_login(&name)).await.unwrap_or(true);
         if !self.context.admission().may_look_up(way, ServiceImage { reference: reference.clone(), has_login }) {
             let error = format!("the container's site does not look up the image {reference} for another operator");
             return Err(ApiProblem::new(Kind::Forbidden, error)
                 .remedy("bring it to your own site, which then sends it: pass `--pull`, or use `godwit load`"));
         }
+        self.check_pull_policy(deploy).await?;
         match guest {
             Some(guest) => guest.pull(reference).await,
             None => self.context.runtime.obtain_image(reference).await.map_err(engine),
