@@ -12,6 +12,7 @@ mod cleanup;
 mod clocks;
 mod compose;
 mod compose_networks;
+mod compose_keys;
 mod dashboard;
 mod defaults;
 mod disk;

@@ -11,6 +11,7 @@ use super::conflicts::group_of;
 use super::containers::spec_of;
 use super::{Action, ApplyFlags};
 use crate::api::error::{Kind, UNREACHABLE};
+use crate::api::resolve::is_id_prefix;
 use crate::api::view::{ContainerView, ProjectChange, SiteView, SpecView, VolumeList, VolumeView};
 use crate::client::{ApiClient, volumes};
 use crate::compose::{Condition, Project, Service};
@@ -203,7 +204,7 @@ impl Skipped {
             return self.is_silent(old).then(|| no_answer(&old.owner_name));
         }
         let named = service.deploy.site.as_deref()?;
-        let site = outage.sites.iter().find(|one| one.name == named || one.site.to_string().starts_with(named))?;
+        let site = outage.sites.iter().find(|one| one.name == named || is_id_prefix(named, &one.site))?;
         Some(no_answer(&site.name))
     }
 
@@ -243,6 +244,7 @@ impl Skipped {
             restarts: false,
             outcome: None,
             reason: Some(reason),
+            losses: Vec::new(),
         };
         self.changes.insert(container, change);
     }
