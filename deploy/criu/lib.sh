@@ -6,8 +6,8 @@ CRIU_VERSION=4.2.1
 CRIU_ARCHIVE=criu_$CRIU_VERSION.orig.tar.xz
 CRIU_SHA256=29ec0ee09e296479fe7048c80980e8ef1d0684d0b0204c2b101dfea19f6725b9
 
-# Sites announce this level. Raise it, with `Terms::NEWEST`, when a release changes what the images may hold.
-CRIU_PATCH_LEVEL=2
+# Sites announce this level. Raise it, with `Terms::NEWEST`, when a release changes what the images may hold, or what can be dumped.
+CRIU_PATCH_LEVEL=3
 
 CRIU_HOME=$(realpath -- "$(dirname -- "${BASH_SOURCE[0]}")")
 

@@ -10,6 +10,7 @@ mod carried;
 mod connections;
 mod descriptors;
 mod failures;
+mod limits;
 mod losses;
 mod multicast;
 mod obstacles;

@@ -26,6 +26,7 @@ use crate::criu::{Tree, inner_pid};
 use accept_queue::Listener;
 use diag::Listed;
 use errors::PendingError;
+pub(super) use errors::is_queued as has_queued_errors;
 use wire::{Flow, Wire};
 
 /// Each connection adds about 0.2 ms to the downtime. A full accept queue of the default `somaxconn` fits twice.

@@ -2,12 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, BorrowedFd};
 
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use procfs::process::Process;
+use rustix::net::{AddressFamily, sockopt};
 
 use super::descriptors::{self, Descriptor};
-use super::{Obstacle, sockets, threads, unix_backlog};
+use super::{Obstacle, limits, sockets, threads, unix_backlog};
 use crate::criu::Tree;
 use crate::dirty::target::status_line;
 
@@ -30,7 +32,7 @@ pub fn failures(tree: &Tree) -> Vec<Obstacle> {
     let open = tree.processes().flat_map(|(pid, process)| descriptors::open_in(pid, process));
     let distinct = open.filter(|one| !one.is_socket() || seen.insert(one.target.clone()));
     let found = distinct.filter_map(|descriptor| in_descriptor(&descriptor)).take(DESCRIPTORS_MAX);
-    found.chain(in_processes(tree)).map(Obstacle::passing).collect()
+    found.chain(in_processes(tree)).chain(limits::failures(tree)).map(Obstacle::passing).collect()
 }
 
 fn in_descriptor(descriptor: &Descriptor<'_>) -> Option<Obstacle> {
@@ -47,7 +49,14 @@ fn in_descriptor(descriptor: &Descriptor<'_>) -> Option<Obstacle> {
     if sockets::get(socket.as_fd(), libc::IPPROTO_UDP, libc::UDP_CORK, &mut cork).is_ok() && cork != [0; 4] {
         return Some(has("has a corked UDP socket", "have it clear UDP_CORK"));
     }
+    if sockopt::socket_domain(&socket) == Ok(AddressFamily::NETLINK) && is_readable(socket.as_fd()) {
+        return Some(has("has a netlink socket with unread messages", "have it read them, or close the socket"));
+    }
     unix_backlog::obstacle(descriptor)
+}
+
+fn is_readable(socket: BorrowedFd<'_>) -> bool {
+    poll(&mut [PollFd::new(socket, PollFlags::POLLIN)], PollTimeout::ZERO) == Ok(1)
 }
 
 fn in_processes(tree: &Tree) -> Vec<Obstacle> {

@@ -10,7 +10,7 @@ mod tmpfs;
 mod unix_sockets;
 mod watches;
 
-use super::{Obstacle, Terms};
+use super::{Obstacle, Terms, limits};
 use crate::criu::Tree;
 pub use directories::open_listing;
 
@@ -33,5 +33,6 @@ pub fn losses(tree: &Tree, terms: Terms) -> Vec<Obstacle> {
     found.extend(watches::losses(tree, terms));
     found.extend(link_local::losses(tree, terms));
     found.extend(settings::losses(tree, terms));
+    found.extend(limits::failures_under(tree, terms));
     found
 }

@@ -19,7 +19,7 @@ impl Terms {
     pub const RELEASED: Self = Self::new(0, 0);
 
     /// The terms of this release with its own CRIU.
-    pub const NEWEST: Self = Self::new(1, 2);
+    pub const NEWEST: Self = Self::new(1, 3);
 
     /// The terms of a site, for a move that is not forced.
     #[must_use]
@@ -58,5 +58,10 @@ impl Terms {
     /// Whether the images may name a task's pages as its parent's.
     pub(crate) const fn has_forked_pages(self) -> bool {
         self.criu_patches >= 2
+    }
+
+    /// Whether CRIU dumps and restores a task that has reached its resource limits.
+    pub(crate) const fn has_lowered_limits(self) -> bool {
+        self.criu_patches >= 3
     }
 }

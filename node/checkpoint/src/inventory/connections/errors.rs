@@ -55,6 +55,14 @@ pub fn is_pending(socket: &OwnedFd) -> bool {
         && !TcpInfo::of(socket).is_ok_and(|info| info.state() != CLOSE)
 }
 
+/// Whether a datagram socket has errors in the queue of `IP_RECVERR`, which cannot be filled again.
+pub fn is_queued(socket: &OwnedFd) -> bool {
+    let is_set = |level, option| number(socket, level, option).is_ok_and(|value| value != 0);
+    is_pending(socket)
+        && !is_tcp(socket)
+        && (is_set(IPPROTO_IP, libc::IP_RECVERR) || is_set(IPPROTO_IPV6, libc::IPV6_RECVERR))
+}
+
 /// Reads the errors, and raises them again.
 pub fn take(wire: &Wire, failed: &[TaskSocket], losses: &mut Losses) -> Vec<PendingError> {
     let take_one = |TaskSocket { place: (pid, descriptor), socket }: &TaskSocket| match number(
@@ -68,8 +76,7 @@ pub fn take(wire: &Wire, failed: &[TaskSocket], losses: &mut Losses) -> Vec<Pend
         errno => raise(wire, socket, errno).map(|()| Some(PendingError { pid: *pid, descriptor: *descriptor, errno })),
     };
     let each = failed.iter().filter_map(|one| {
-        let is_set = |level, option| number(&one.socket, level, option).is_ok_and(|value| value != 0);
-        if !is_tcp(&one.socket) && (is_set(IPPROTO_IP, libc::IP_RECVERR) || is_set(IPPROTO_IPV6, libc::IPV6_RECVERR)) {
+        if is_queued(&one.socket) {
             losses.left(format!("{} (in the queue of IP_RECVERR)", one.describe_error()));
             return None;
         }

@@ -10,6 +10,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use super::{NEEDS_PATCHES, NEEDS_REPAIRS};
 use crate::criu::Tree;
 use crate::dirty::target::status_line;
+use crate::inventory::connections::has_queued_errors;
 use crate::inventory::descriptors::{self, Descriptor, field};
 use crate::inventory::{Obstacle, Terms, segments, sockets, timerfd};
 
@@ -76,6 +77,10 @@ fn in_file(file: &Descriptor<'_>, terms: Terms) -> Option<Obstacle> {
 }
 
 fn in_socket(pid: u32, socket: &OwnedFd, terms: Terms) -> Option<Obstacle> {
+    if has_queued_errors(socket) {
+        let remedy = "have it read them, or use `migrate --force`";
+        return Some(Obstacle::of(pid, "has unread errors in the queue of IP_RECVERR", remedy).passing());
+    }
     let loss = |object: &str, remedy| Some(Obstacle::of(pid, object, remedy));
     let number = |level, option| {
         let mut value = [0; size_of::<c_int>()];
