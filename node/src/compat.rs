@@ -86,13 +86,13 @@ pub mod runtime {
         use godwit_checkpoint::inventory::Databases;
 
         use crate::runtime::ErrorKind;
-        use crate::runtime::migration::preflight::{await_transient, general_obstacles, refuse};
+        use crate::runtime::migration::preflight::{await_transient, own_obstacles, refuse};
 
         pub type Known = std::collections::BTreeSet<(u64, u64)>;
 
         pub fn can_leave(init: Init, memory: godwit_protocol::Bytes) -> Result<Known, ErrorKind> {
-            refuse(await_transient(|| general_obstacles(init, memory, &mut Databases::default()))?)
-                .map(|()| Known::new())
+            alone(init)?;
+            refuse(await_transient(|| own_obstacles(init, memory, &mut Databases::default()))?).map(|()| Known::new())
         }
 
         pub fn databases(init: Init, _: &mut Known) -> Result<(), ErrorKind> {

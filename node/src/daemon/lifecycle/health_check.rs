@@ -1,6 +1,6 @@
 //! Runs a container's health check, on any engine.
 //!
-//! Invariant: no check runs while the container has an open offer, because its process would keep the container from moving.
+//! Invariant: no check runs while the container has an open offer, and one that a handoff has ended does not count.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -116,7 +116,7 @@ impl Checker {
             () = offered => None,
         };
         process.end().await;
-        has_passed
+        self.running_since().await.and(has_passed)
     }
 }
 

@@ -15,6 +15,7 @@ use crate::runtime::{ErrorKind, State};
 
 impl<E: Engine> Containers<E> {
     pub(super) async fn exec_in(&self, container: ContainerId, spec: ExecSpec) -> Result<ExecSession, ErrorKind> {
+        let turn = self.sessions.turn(container).await;
         let found = self.expect(container).await?;
         if self.is_frozen(container) {
             return Err(ErrorKind::Frozen);
@@ -30,7 +31,9 @@ impl<E: Engine> Containers<E> {
         .await?;
         let (records, id) = self.engine.runc_name(&found)?;
         let target = RuncContainer { records, id, init };
-        exec::start(&self.config.run, &target, &process, &spec).await
+        let run = self.config.run.clone();
+        // In a task of its own, because a start that is cancelled midway would leave a process that nobody ends.
+        tokio::spawn(async move { exec::start(&run, &target, &process, &spec, turn).await }).await?
     }
 }
 

@@ -24,6 +24,7 @@ use crate::runtime::logs::Follower;
 use crate::runtime::migration::connections;
 use crate::runtime::migration::dump::{self, PreparedDump};
 use crate::runtime::migration::file_sync::{FinalSync, tmpfs};
+use crate::runtime::migration::foreign::ForeignProcesses;
 use crate::runtime::migration::preflight::{self, GHOST_MAX};
 use crate::runtime::migration::process::Init;
 use crate::runtime::network::{mute, syn_hold};
@@ -64,6 +65,7 @@ impl<E: Engine> Containers<E> {
         let freeze = Freeze { containers: self, found, deploy: &spec.deploy, terms, mounts, dir };
 
         // The container runs. After an error here the handoff is aborted, and the thaw cleans up.
+        let _paused = self.sessions.pause(vec![container]).await;
         let (init, databases) = freeze.preflight().await?;
         let unsent = freeze.finish_file_sync().await?;
         let job = freeze.prepare_dump(init, databases).await?;
@@ -132,9 +134,11 @@ impl<E: Engine> Freeze<'_, E> {
     /// would otherwise be sent during the downtime.
     pub(super) async fn preflight(&self) -> Result<(Init, Databases), ErrorKind> {
         let (pid, deploy, terms) = (self.found.pid.ok_or(ErrorKind::NotRunning)?, self.deploy.clone(), self.terms);
+        let foreign = ForeignProcesses::of(&self.containers.engine, &self.found);
         on_thread(move || {
             let init = Init::of(pid)?;
-            Ok((init, preflight::refuse_under(init, &deploy, terms)?))
+            foreign.end_sessions(init)?;
+            Ok((init, preflight::refuse_under(init, &deploy, terms, &foreign)?))
         })
         .await
     }
@@ -156,7 +160,9 @@ impl<E: Engine> Freeze<'_, E> {
         on_thread(move || {
             checkpoint_dir::begin(&dir)?;
             check_space(&dir)?;
-            preflight::await_no_foreign_processes(init)?;
+            let foreign = ForeignProcesses::of(&engine, &found);
+            preflight::refuse_foreign(init, &foreign)?;
+            foreign.end_sessions(init)?;
             let stdio = engine.stdio(&found)?;
             let output = dump::output_pipes(init, &stdio)?;
             let bundle = Bundle::load(engine.bundle(&found)?).map_err(|error| ErrorKind::Unsupported(chain(&error)))?;

@@ -17,6 +17,7 @@ use crate::monitor::platform::own_terms;
 use crate::runtime::blocking::on_thread;
 use crate::runtime::engine::Engine;
 use crate::runtime::migration::file_sync::tmpfs;
+use crate::runtime::migration::foreign::ForeignProcesses;
 use crate::runtime::migration::preflight;
 use crate::runtime::migration::process::Init;
 use crate::runtime::{
@@ -134,10 +135,11 @@ impl<E: Engine> Containers<E> {
             Kind::Stateful => Some((self.engine.memory_of(&found.id).await?, own_terms(&self.config.criu).await)),
             Kind::Stateless => None,
         };
+        let foreign = ForeignProcesses::of(&self.engine, &found);
         on_thread(move || {
             let mut movability = Movability::default();
             if let Some((memory, terms)) = stateful {
-                let (mut obstacles, _) = preflight::await_obstacles(Init::of(pid)?, &deploy)?;
+                let (mut obstacles, _) = preflight::find_obstacles(Init::of(pid)?, &deploy, &foreign)?;
                 obstacles.extend(preflight::await_losses(Init::of(pid)?, terms)?);
                 movability =
                     Movability { obstacles, memory, processes: Tree::of(pid)?.pids().count(), inventory: None };
@@ -298,9 +300,10 @@ impl<E: Engine> Containers<E> {
         let (spec, pid) = (found.spec()?, found.pid.ok_or(ErrorKind::NotRunning)?);
         let (terms, deploy) = (spec_dir::read_terms(&dir)?, spec.deploy.clone());
         self.agreed().insert(container, terms);
+        let foreign = ForeignProcesses::of(&self.engine, &found);
         // Else all of it would travel first, again and again.
         let has_databases =
-            !on_thread(move || preflight::refuse_under(Init::of(pid)?, &deploy, terms)).await?.is_empty();
+            !on_thread(move || preflight::refuse_under(Init::of(pid)?, &deploy, terms, &foreign)).await?.is_empty();
         let description = self.measure_sizes(&found).await?;
         let mounts = self.synced_tmpfs(container, &found).await?;
         self.write_spec(spec, dir.clone()).await?;

@@ -55,6 +55,7 @@ use parking_lot::{Mutex, MutexGuard};
 use super::admission::Gate;
 use super::config::EngineKind;
 use super::engine::{Container, Engine};
+use super::exec::Pauses;
 use super::image::book::ImageBook;
 use super::migration::file_sync::{Incoming, Outgoing};
 use super::migration::warm::WarmStore;
@@ -106,6 +107,7 @@ pub struct Containers<E> {
     projects: ProjectLookup,
     image_book: ImageBook,
     fences: fence::Fences,
+    sessions: Pauses,
     ports: ports::PortReservations,
     /// The containers that this site is taking over, each with the directory of its image.
     takeovers: Mutex<HashMap<ContainerId, PathBuf>>,
@@ -157,6 +159,7 @@ impl<E: Engine> Containers<E> {
                 projects: Default::default(),
                 image_book: ImageBook::default(),
                 fences,
+                sessions: Pauses::default(),
                 ports: ports::PortReservations::default(),
                 takeovers: Mutex::default(),
                 terms: Mutex::default(),

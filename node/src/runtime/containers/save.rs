@@ -30,6 +30,7 @@ use crate::error::chain;
 use crate::runtime::blocking::{on_thread, side_by_side};
 use crate::runtime::disk::write_json;
 use crate::runtime::engine::{Container, Engine};
+use crate::runtime::exec::Pauses;
 use crate::runtime::migration::dump::BriefDump;
 use crate::runtime::migration::preflight;
 use crate::runtime::migration::process::Init;
@@ -95,7 +96,15 @@ impl<E: Engine> Containers<E> {
             };
         }
         let (engine, config, routes) = (self.engine.clone(), self.config.clone(), self.routes.clone());
-        Ok(SaveJob { engine, config, routes, fences: self.fences.clone(), members, dir })
+        Ok(SaveJob {
+            engine,
+            config,
+            routes,
+            fences: self.fences.clone(),
+            sessions: self.sessions.clone(),
+            members,
+            dir,
+        })
     }
 
     async fn member_to_save(&self, container: ContainerId, dir: PathBuf) -> Result<SavedMember, ErrorKind> {
@@ -149,6 +158,7 @@ struct SaveJob<E> {
     config: Config,
     routes: Routes,
     fences: Fences,
+    sessions: Pauses,
     /// In the order of [`SaverState::members`].
     members: Vec<SavedMember>,
     dir: PathBuf,
@@ -251,6 +261,8 @@ impl<E: Engine> SaveJob<E> {
     }
 
     fn capture_all(&self, saver: &mut SaverState) -> Result<Captured, ErrorKind> {
+        let _paused =
+            Handle::current().block_on(self.sessions.pause(self.members.iter().map(|one| one.container).collect()));
         let checked = self.running().into_iter().map(|(member, init)| self.preflight(member, init));
         let mut checked = checked.collect::<Result<Vec<_>, _>>()?;
         preflight::refuse(preflight::await_transient(|| self.shared_objects())?)?;

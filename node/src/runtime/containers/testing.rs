@@ -68,6 +68,7 @@ pub fn containers(directory: &Path, state: State) -> Containers<Idle> {
         projects: Default::default(),
         image_book: Default::default(),
         ports: Default::default(),
+        sessions: Default::default(),
         takeovers: Mutex::default(),
         terms: Mutex::default(),
         fences: super::fence::Fences::new(Path::new("/nonexistent")),

@@ -101,6 +101,11 @@ pub trait Engine: Clone + Send + Sync + 'static {
         std::future::ready(Ok(None))
     }
 
+    /// The first processes of the health checks that the engine itself is running in a container.
+    fn running_checks(&self, _id: &str) -> impl Future<Output = Result<Vec<i32>, ErrorKind>> + Send {
+        std::future::ready(Ok(Vec::new()))
+    }
+
     /// The health check that an image declares.
     fn image_health(&self, _image: ImageId) -> impl Future<Output = Result<Option<HealthCheck>, ErrorKind>> + Send {
         std::future::ready(Ok(None))

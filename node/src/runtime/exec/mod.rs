@@ -7,6 +7,7 @@
 //! Invariant: no process of a session outlives it, unless it has detached itself with setsid(2). Such a process becomes a child
 //! of the container's first process, and migrates with it.
 
+mod pause;
 mod processes;
 mod terminal;
 
@@ -26,8 +27,10 @@ use tokio::io::{AsyncReadExt, copy, sink};
 use tokio::net::unix::pipe;
 use tokio::process::{Child, Command};
 use tokio::time::{sleep, timeout};
+use tokio_util::task::AbortOnDropHandle;
 
 use super::ErrorKind;
+pub(super) use pause::Pauses;
 use processes::Processes;
 pub use terminal::Terminal;
 
@@ -99,6 +102,8 @@ pub struct ExecProcess {
     runc: Child,
     directory: TempDir,
     has_ended: bool,
+    /// Delays a dump of the container while the session is young.
+    turn: Option<AbortOnDropHandle<()>>,
 }
 
 /// Starts `process` in a container, and returns once its program runs.
@@ -107,6 +112,7 @@ pub(super) async fn start(
     container: &RuncContainer,
     process: &OciProcess,
     spec: &ExecSpec,
+    turn: pause::Turn,
 ) -> Result<ExecSession, ErrorKind> {
     let sessions = run.join(SESSIONS);
     let directory = prepare(&sessions, container, process).map_err(ErrorKind::io("prepare a session in", &sessions))?;
@@ -116,6 +122,7 @@ pub(super) async fn start(
     loop {
         let has_exited = timeout(STARTING, runc.wait()).await.is_ok();
         if directory.path().join(PID).exists() {
+            session.process.turn = Some(turn.expire());
             return Ok(session);
         }
         if has_exited {
@@ -158,7 +165,7 @@ fn spawn(directory: TempDir, container: &RuncContainer, spec: &ExecSpec) -> io::
     };
     let runc = command.spawn()?;
     let terminal = master.zip(runc.id()).map(|(master, runc)| Terminal::new(master, runc));
-    let process = ExecProcess { runc, directory, has_ended: false };
+    let process = ExecProcess { runc, directory, has_ended: false, turn: None };
     Ok(ExecSession { stdin: spec.stdin.then_some(stdin), stdout, stderr, terminal, process })
 }
 
@@ -198,6 +205,7 @@ impl ExecProcess {
         if timeout(scaled(REAPING), self.runc.wait()).await.is_err() {
             drop(self.runc.kill().await);
         }
+        drop(self.turn.take());
         self.has_ended = true;
     }
 }
@@ -235,6 +243,11 @@ pub(super) fn end_leftovers(run: &Path) {
         }
         drop(godwit_disk::remove_tree(directory));
     }
+}
+
+/// Kills the session of a process that runc has started in a container. Blocks.
+pub(super) fn end_session(leader: i32) {
+    Processes::led_by(leader).iter().for_each(Processes::kill);
 }
 
 /// Sends a signal to a process that may have exited.

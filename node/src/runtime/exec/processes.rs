@@ -31,6 +31,11 @@ impl Processes {
         Some(Self { leader, namespace: fs::read_link(directory.join(NAMESPACE)).ok()? })
     }
 
+    /// The session of a running leader.
+    pub fn led_by(leader: i32) -> Option<Self> {
+        Some(Self { leader, namespace: namespace_of(leader).ok()? })
+    }
+
     pub fn leader_runs(&self) -> bool {
         self.is_inside(self.leader) && Process::new(self.leader).and_then(|it| it.stat()).is_ok_and(|it| runs(&it))
     }

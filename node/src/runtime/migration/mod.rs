@@ -4,6 +4,7 @@ pub(crate) mod connections;
 pub mod dump;
 pub mod file_sync;
 pub(crate) mod footprint;
+pub(crate) mod foreign;
 pub mod helpers;
 pub mod preflight;
 pub mod process;

@@ -3,7 +3,6 @@
 //!
 //! All calls block.
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::net::Ipv4Addr;
@@ -20,6 +19,7 @@ use godwit_protocol::Bytes;
 use nix::net::if_::InterfaceFlags;
 use procfs::process::Process;
 
+use super::foreign::ForeignProcesses;
 use super::process::Init;
 use crate::options::capability_names;
 use crate::runtime::blocking::in_namespace;
@@ -32,7 +32,7 @@ pub(crate) const GHOST_MAX: u32 = 256 << 20;
 /// The source of a `/dev/shm` that members share. It marks the containers whose IPC namespace is not their own.
 pub(crate) const SHARED_SHM: &str = "godwit-shm";
 
-/// A health check has ended by then, or is more than that. So has the start of a program.
+/// The start of a program has ended by then, and so has a short `docker exec`.
 const CHECKING: Duration = Duration::from_secs(3);
 
 /// Between two looks at a container.
@@ -43,9 +43,19 @@ const LOOK: Duration = Duration::from_millis(10);
 /// # Errors
 /// If its processes are gone.
 pub fn await_obstacles(init: Init, deploy: &Deploy) -> Result<(Vec<Obstacle>, Databases), ErrorKind> {
+    find_obstacles(init, deploy, &ForeignProcesses::default())
+}
+
+/// As [`await_obstacles`], for a container whose engine may run a health check.
+pub(crate) fn find_obstacles(
+    init: Init,
+    deploy: &Deploy,
+    foreign: &ForeignProcesses,
+) -> Result<(Vec<Obstacle>, Databases), ErrorKind> {
     let mut databases = Databases::default();
     let found = await_transient(|| {
-        let mut found = general_obstacles(init, deploy.memory_bound(), &mut databases)?;
+        let mut found = Vec::from_iter(foreign.obstacle(init)?);
+        found.extend(own_obstacles(init, deploy.memory_bound(), &mut databases)?);
         found.extend(displaced_mount(init, deploy)?);
         if capability_names(deploy.options.capabilities()).contains(&"NET_ADMIN") {
             found.extend(changed_network(init, deploy.address.0)?);
@@ -65,8 +75,14 @@ pub fn refuse_obstacles(init: Init, deploy: &Deploy) -> Result<Databases, ErrorK
 }
 
 /// As [`refuse_obstacles`], and also refuses a container that a move under these terms would damage.
-pub(crate) fn refuse_under(init: Init, deploy: &Deploy, terms: Terms) -> Result<Databases, ErrorKind> {
-    let databases = refuse_obstacles(init, deploy)?;
+pub(crate) fn refuse_under(
+    init: Init,
+    deploy: &Deploy,
+    terms: Terms,
+    foreign: &ForeignProcesses,
+) -> Result<Databases, ErrorKind> {
+    let (found, databases) = find_obstacles(init, deploy, foreign)?;
+    refuse(found)?;
     refuse_losses(await_losses(init, terms)?, terms).map(|()| databases)
 }
 
@@ -105,15 +121,6 @@ pub(crate) fn await_transient(
         }
         std::thread::sleep(LOOK);
     }
-}
-
-/// The obstacles that any container with this memory limit can have.
-pub(crate) fn general_obstacles(
-    init: Init,
-    memory: Bytes,
-    databases: &mut Databases,
-) -> Result<Vec<Obstacle>, ErrorKind> {
-    Ok(foreign_process(init)?.into_iter().chain(own_obstacles(init, memory, databases)?).collect())
 }
 
 /// The obstacles in the container's own process tree. A checkpoint that leaves the container running ignores other processes.
@@ -208,25 +215,16 @@ fn changed_network(init: Init, address: Ipv4Addr) -> Result<Option<Obstacle>, Er
         .map(|object| Obstacle::of_container(object, "deploy it with --stateless, so that it sets that up again")))
 }
 
-/// Waits until all that runs in a container descends from its first process: the rest would neither travel nor be ended before the
-/// container goes on elsewhere. A health check takes a moment.
+/// Waits until a container has no process that somebody other than this site has started from outside.
 ///
 /// # Errors
 /// [`ErrorKind::Obstacle`] names who stays.
 pub fn await_no_foreign_processes(init: Init) -> Result<(), ErrorKind> {
-    refuse(await_transient(|| Ok(Vec::from_iter(foreign_process(init)?)))?)
+    refuse_foreign(init, &ForeignProcesses::default())
 }
 
-fn foreign_process(init: Init) -> Result<Option<Obstacle>, ErrorKind> {
-    let its_own = |pid: i32| fs::read_link(format!("/proc/{pid}/ns/pid"));
-    let inside = ContainerView::by(init.pid.cast_signed()).map_err(|_| ErrorKind::NotRunning)?.inside();
-    // Looked at later: who was born meanwhile is in it alone.
-    let family: BTreeSet<i32> = Tree::of(init.pid)?.pids().map(u32::cast_signed).collect();
-    // What is ours in its cgroups for a moment sees other processes.
-    let space = its_own(init.pid.cast_signed()).map_err(|_| ErrorKind::NotRunning)?;
-    let stranger = inside.difference(&family).find(|pid| its_own(**pid).is_ok_and(|its| its == space));
-    let object = "was started in the container from outside, as by `docker exec`, and would be lost";
-    Ok(stranger.map(|pid| Obstacle::of(pid.unsigned_abs(), object, "end it first").passing()))
+pub(crate) fn refuse_foreign(init: Init, foreign: &ForeignProcesses) -> Result<(), ErrorKind> {
+    refuse(await_transient(|| Ok(Vec::from_iter(foreign.obstacle(init)?)))?)
 }
 
 /// Whether a container has shared memory, semaphores or messages of System V, by any process of it.

@@ -128,6 +128,7 @@ impl<E: Engine> Containers<E> {
         let count = members.partition_point(|member| member.found.state == State::Running);
         let (running, dumped) = (&members[..count], &freezes[..count]);
 
+        let _paused = self.sessions.pause(running.iter().map(|member| member.paths.container).collect()).await;
         refuse_shared(running, true).await?;
         let checked = all(running
             .iter()

@@ -10,6 +10,7 @@
 mod create;
 pub mod daemon_config;
 mod group;
+mod health;
 mod host;
 mod image;
 mod inspect;
@@ -198,6 +199,10 @@ impl Engine for DockerRuntime {
 
     async fn image_named(&self, reference: &str) -> Result<Option<ImageId>, ErrorKind> {
         self.find_named_image(reference).await
+    }
+
+    async fn running_checks(&self, id: &str) -> Result<Vec<i32>, ErrorKind> {
+        self.check_processes(id).await
     }
 
     async fn image_health(&self, image: ImageId) -> Result<Option<HealthCheck>, ErrorKind> {

@@ -22,7 +22,6 @@ pub(super) fn apply(body: &mut ContainerCreateBody, deploy: &Deploy, image: &Ima
         init,
         stop_signal,
         stop_timeout_s,
-        health,
         // `capabilities` and `bound_files` read these.
         cap_add: _,
         cap_drop: _,
@@ -33,6 +32,7 @@ pub(super) fn apply(body: &mut ContainerCreateBody, deploy: &Deploy, image: &Ima
         sysctls: _,
         group_add: _,
         // The site handles these for all engines.
+        health: _,
         restart: _,
         named_volumes: _,
         volume_prefix: _,
@@ -52,9 +52,8 @@ pub(super) fn apply(body: &mut ContainerCreateBody, deploy: &Deploy, image: &Ima
     body.stop_signal.clone_from(stop_signal);
     body.stop_timeout = stop_timeout_s.map(i64::from);
     body.labels.get_or_insert_default().extend(labels.clone());
-    // The site runs the check itself, and not during a handoff.
-    body.healthcheck =
-        health.as_ref().map(|_| HealthConfig { test: Some(vec!["NONE".into()]), ..HealthConfig::default() });
+    // The site runs every check itself, also the image's.
+    body.healthcheck = Some(HealthConfig { test: Some(vec!["NONE".into()]), ..HealthConfig::default() });
 
     let host = body.host_config.get_or_insert_default();
     let (all, usual) = (deploy.options.capabilities(), RunOptions::default().capabilities());
