@@ -20,9 +20,11 @@
 //! Non-goal: guaranteeing that only a client's gateway receives the replies to it. A client may change its gateway at
 //! any time, and a member that spoofs its packets looks the same until the client sends again.
 
-use std::collections::HashMap;
+mod notice;
+
+use std::collections::{HashMap, HashSet};
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddrV4};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -32,12 +34,14 @@ use godwit_net::metrics::Channel;
 use godwit_net::{Endpoint, PACKET_BYTES_MAX, PeerStream, Protocol, Refusal, Refusals, framing, greet};
 use godwit_protocol::{Address, SiteId};
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 use tokio_util::codec::FramedRead;
 use tracing::debug;
 
 use crate::runtime::Range;
+use crate::runtime::network::outbound::{ECHO, ECHO_REPLY};
 use crate::runtime::network::tunnel::Tunnel;
+pub(in crate::daemon) use notice::return_path_notice;
 
 /// Entries in each of the two generations of the table of return paths. Together they take about 4 MB.
 const CONNECTIONS_MAX: usize = 32 * 1024;
@@ -70,6 +74,7 @@ impl Packets {
     ) -> Self {
         let packets = Self(Arc::new(Mutex::new(Places::new(net.site(), range))));
         tokio::spawn(packets.clone().carry(net.clone(), leaving, vehicles.clone()));
+        tokio::spawn(packets.clone().announce_flows(net.clone()));
         let (served, tunnel, refusals) = (packets.clone(), tunnel.clone(), net.refusals());
         net.serve(Protocol::Packet, move |site, stream| {
             let (packets, tunnel, refusals) = (served.clone(), tunnel.clone(), refusals.clone());
@@ -129,7 +134,7 @@ impl Packets {
         let mut packets = FramedRead::new(stream, framing(PACKET_BYTES_MAX)).ready_chunks(AT_ONCE);
         let (mut entrance, mut waited_in_vain) = (tunnel.entrance(), None::<Instant>);
         while let Some(packets) = packets.next().await {
-            let mut admitted = Vec::with_capacity(packets.len());
+            let (mut admitted, mut leases) = (Vec::with_capacity(packets.len()), Vec::new());
             for packet in packets {
                 let packet = packet?;
                 refusals.metrics().receive(Channel::Packet, packet.len());
@@ -146,13 +151,17 @@ impl Packets {
                     waited_in_vain = Some(Instant::now());
                 }
                 if is_genuine && self.places().admit(header, site) {
-                    admitted.extend(Some(packet).filter(|packet| !packet.starts_with(&NOTICE)));
+                    match notice::parse(&packet) {
+                        Some(lease) => leases.push(lease),
+                        None => admitted.push(packet),
+                    }
                 } else {
                     // The drop is not counted as misbehaviour: the peer may know of a container that this site does not know yet.
                     refusals.metrics().drop_frame(Channel::Packet);
                 }
             }
             entrance.arrive(admitted.iter().map(|packet| &packet[..])).await;
+            notice::renew(leases).await;
         }
         Ok(())
     }
@@ -219,11 +228,16 @@ struct Places {
     /// Return paths: the site for a container's reply, by the reply's header. When `younger` is full, it replaces `older`.
     younger: HashMap<Header, SiteId>,
     older: HashMap<Header, SiteId>,
+    /// The containers at other sites that have flows which this site masquerades.
+    masqueraded: HashSet<Ipv4Addr>,
+    /// Signals that one of those has moved, or that a container has left this site.
+    moved: Arc<Notify>,
 }
 
 impl Places {
     fn new(me: SiteId, range: Range) -> Self {
-        Self { me, range, containers: HashMap::new(), younger: HashMap::new(), older: HashMap::new() }
+        let (containers, younger, older, masqueraded, moved) = Default::default();
+        Self { me, range, containers, younger, older, masqueraded, moved }
     }
 
     fn container(&self, address: IpAddr) -> Option<&Place> {
@@ -239,6 +253,9 @@ impl Places {
         }
         if site == self.me && place.at != site {
             place.before = Some(place.at);
+        }
+        if place.at != site && (place.at == self.me || self.masqueraded.contains(&address)) {
+            self.moved.notify_one();
         }
         place.at = site;
     }
@@ -302,7 +319,7 @@ struct Header {
     from: IpAddr,
     to: IpAddr,
     protocol: u8,
-    /// Source and destination port; zeros if the packet has no ports.
+    /// Source and destination port, or twice the identifier of an ICMP echo; zeros if the packet has no ports.
     ports: [u16; 2],
 }
 
@@ -323,8 +340,15 @@ impl Header {
         }
         // Only the first IPv4 fragment has ports. An IPv6 fragment has its own next-header value, so it gets none.
         let is_first = first >> 4 == 6 || short(6)? & 0x1fff == 0;
-        let has_ports = is_first && [TCP, UDP].contains(&protocol);
-        let ports = if has_ports { [short(payload)?, short(payload + 2)?] } else { [0; 2] };
+        let has_ports = is_first && [TCP, UDP].contains(&protocol) || notice::parse(packet).is_some();
+        let is_echo = is_first && protocol == ICMP && matches!(packet.get(payload), Some(&(ECHO | ECHO_REPLY)));
+        let ports = if has_ports {
+            [short(payload)?, short(payload + 2)?]
+        } else if is_echo {
+            [short(payload + 4).unwrap_or(0); 2]
+        } else {
+            [0; 2]
+        };
         Some(Self { from, to, protocol, ports })
     }
 
@@ -334,17 +358,8 @@ impl Header {
     }
 }
 
-/// An IPv4 header up to its addresses, with a length of 24 and no time to live.
-const NOTICE: [u8; 12] = [0x45, 0, 0, 24, 0, 0, 0, 0, 0, TCP, 0, 0];
-
-/// A packet that makes its sender the return path of a TCP connection, and is not delivered.
-pub(in crate::daemon) fn return_path_notice(client: SocketAddrV4, server: SocketAddrV4) -> Vec<u8> {
-    let (addresses, ports) =
-        ([client, server].map(|end| end.ip().octets()), [client, server].map(|end| end.port().to_be_bytes()));
-    [&NOTICE, addresses.as_flattened(), ports.as_flattened()].concat()
-}
-
-/// The IP protocol numbers of TCP (RFC 9293) and UDP (RFC 768), whose headers begin with ports.
+/// The IP protocol numbers of ICMP (RFC 792), TCP (RFC 9293) and UDP (RFC 768).
+const ICMP: u8 = 1;
 const TCP: u8 = 6;
 const UDP: u8 = 17;
 

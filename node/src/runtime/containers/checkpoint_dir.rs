@@ -6,6 +6,7 @@
 //! along          prefetched pages: those that are likely to be touched first
 //! connections    TCP connections without a descriptor, and pending errors
 //! carried.json   the kernel state that CRIU loses
+//! flows.json     the UDP and ICMP flows to the outside, if there are any
 //! files-0        the last changes of the writable layer
 //! files-N        the last changes of the Nth volume
 //! tmpfs.json     the mount points of the tmpfs mounts that are not in the images
@@ -31,6 +32,7 @@ use crate::runtime::engine::Container;
 use crate::runtime::logs::Follower;
 use crate::runtime::logs::transfer::{self, Replay};
 use crate::runtime::migration::file_sync::{self, FinalSync, Incoming, Syncing};
+use crate::runtime::network::outbound::Lease;
 use crate::runtime::{ErrorKind, Frozen};
 
 /// CRIU's images.
@@ -39,6 +41,7 @@ const PRECOPY_SUMMARY: &str = "ahead";
 /// Pages that go along.
 const PREFETCH: &str = "along";
 const CARRIED: &str = "carried.json";
+const FLOWS: &str = "flows.json";
 const EXITED: &str = "exited.json";
 pub(super) const LOG: &str = "log";
 const COMPLETE: &str = "frozen.json";
@@ -114,6 +117,18 @@ pub(super) fn read_carried(dir: &Path) -> Result<Carried, ErrorKind> {
     };
     let skips_timers = cfg!(debug_assertions) && std::env::var_os("TEST_WITHOUT_TIMER_REPAIR").is_some();
     Ok(if skips_timers { carried.without_timers() } else { carried })
+}
+
+pub(super) fn write_flows(dir: &Path, flows: &[Lease]) -> Result<(), ErrorKind> {
+    if flows.is_empty() { Ok(()) } else { write_json(&dir.join(FLOWS), &flows) }
+}
+
+pub(super) fn read_flows(dir: &Path) -> Result<Option<Vec<Lease>>, ErrorKind> {
+    let path = dir.join(FLOWS);
+    match read_at_most(&path, JSON_MAX).and_then(|json| Ok(serde_json::from_slice(&json)?)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        read => read.map_err(ErrorKind::io("read", &path)),
+    }
 }
 
 /// Pages that are likely to be touched first.

@@ -9,7 +9,7 @@ use godwit_checkpoint::inventory::{Carried, ConnectionSurvey, Databases, Obstacl
 use godwit_checkpoint::precopy;
 use godwit_oci::external::left_out;
 use godwit_oci::synced::SyncedTmpfs;
-use godwit_protocol::{ContainerId, Millis};
+use godwit_protocol::{Address, ContainerId, Millis};
 use oci_spec::runtime::Spec as Bundle;
 
 use super::checkpoint_dir::{self, CheckpointInfo, IMAGES};
@@ -27,7 +27,7 @@ use crate::runtime::migration::file_sync::{FinalSync, tmpfs};
 use crate::runtime::migration::foreign::ForeignProcesses;
 use crate::runtime::migration::preflight::{self, GHOST_MAX};
 use crate::runtime::migration::process::Init;
-use crate::runtime::network::{mute, syn_hold};
+use crate::runtime::network::{mute, outbound, syn_hold};
 use crate::runtime::{Deploy, ErrorKind, Frozen, NextHop, Spec, State};
 
 /// How often a dump is tried that fails for a reason that may pass, and for how long the container runs in between.
@@ -109,6 +109,7 @@ pub(super) struct Unsent {
 pub(super) struct DumpJob {
     prepared: PreparedDump,
     pub init: Init,
+    address: Address,
     databases: Databases,
     pub backlogs: UnixBacklogs,
     bundle: Bundle,
@@ -155,7 +156,7 @@ impl<E: Engine> Freeze<'_, E> {
     pub(super) async fn prepare_dump(&self, init: Init, databases: Databases) -> Result<DumpJob, ErrorKind> {
         let (criu, engine) = (self.containers.config.criu.clone(), self.containers.engine.clone());
         let work_dir = self.containers.work_dir(self.deploy.container);
-        let (found, dir, terms) = (self.found.clone(), self.dir.clone(), self.terms);
+        let (found, dir, terms, address) = (self.found.clone(), self.dir.clone(), self.terms, self.deploy.address);
         let synced: Vec<String> = self.mounts.iter().map(SyncedTmpfs::external).collect();
         on_thread(move || {
             checkpoint_dir::begin(&dir)?;
@@ -175,7 +176,7 @@ impl<E: Engine> Freeze<'_, E> {
             let backlogs = UnixBacklogs::of(&Tree::of(init.pid)?);
             let prepared = PreparedDump::ready(&work_dir, &criu, &dump)?;
             FreezeRecord { init, started_at: found.started_at }.write(&work_dir)?;
-            Ok(DumpJob { prepared, init, databases, backlogs, bundle, external, stdio, output, dir })
+            Ok(DumpJob { prepared, init, address, databases, backlogs, bundle, external, stdio, output, dir })
         })
         .await
     }
@@ -316,8 +317,9 @@ impl DumpJob {
 
     /// Dumps the container, and takes the state that CRIU loses. Blocks.
     pub(super) fn run(self, started: Instant, terms: Terms) -> Result<(Captured, ConnectionSurvey), ErrorKind> {
-        let Self { prepared, init, mut databases, backlogs, bundle, external, stdio, output, dir } = self;
+        let Self { prepared, init, address, mut databases, backlogs, bundle, external, stdio, output, dir } = self;
         backlogs.drain();
+        let listing = std::thread::spawn(move || outbound::of(address.0));
         prepared.capture()?;
         let surveying = std::thread::spawn(move || {
             let tree = Tree::of(init.pid)?;
@@ -328,6 +330,12 @@ impl DumpJob {
         });
         let carried = Carried::take(&Tree::of(init.pid)?, &mut databases)?;
         checkpoint_dir::write_carried(&dir, &carried)?;
+        match listing.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)) {
+            Ok(flows) => checkpoint_dir::write_flows(&dir, &flows)?,
+            Err(error) => {
+                tracing::warn!(%address, %error, "cannot list conntrack entries: UDP flows to the outside get a new address")
+            }
+        }
         let survey = surveying.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
         Ok((Captured { init, stdio: Stdio::new(stdio, carried.has_databases()), output, started }, survey))
     }

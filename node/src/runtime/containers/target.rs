@@ -24,6 +24,7 @@ use crate::runtime::logs::transfer::{self, LiveImport, Replay};
 use crate::runtime::migration::file_sync::tmpfs::IncomingTmpfs;
 use crate::runtime::migration::file_sync::{Incoming, follow_log};
 use crate::runtime::migration::work_dir::WorkDir;
+use crate::runtime::network::{Range, outbound};
 use crate::runtime::{ErrorKind, Resumed, Spec, State};
 
 /// The exit code of a container that was removed while it ran: 128 + SIGKILL.
@@ -213,7 +214,7 @@ impl<E: Engine> Containers<E> {
         let limits = self.config.site_limits(container)?;
         let pending = self.begin_start(container, &stdio).await?;
         let (engine, found, work_dir) = (self.engine.clone(), found.clone(), self.work_dir(container));
-        Ok(RestoreJob { engine, found, work_dir, pending, info, limits, dir })
+        Ok(RestoreJob { engine, found, work_dir, pending, info, limits, range: self.config.range, dir })
     }
 
     /// Lets the container run, unless it runs or has run.
@@ -351,6 +352,7 @@ pub(super) struct RestoreJob<E> {
     pending: Arc<PendingStart>,
     info: CheckpointInfo,
     limits: SiteLimits,
+    range: Range,
     /// The checkpoint directory.
     dir: PathBuf,
 }
@@ -389,6 +391,11 @@ impl<E: Engine> RestoreJob<E> {
     }
 
     pub(super) fn rebuild_connections(&self) -> Result<(), ErrorKind> {
+        if let Some(flows) = checkpoint_dir::read_flows(&self.dir)?
+            && let Err(error) = outbound::adopt(self.range, self.found.spec()?.deploy.address.0, &flows)
+        {
+            tracing::warn!(%error, "cannot create conntrack entries: UDP flows to the outside get a new address");
+        }
         self.pending.restore.rebuild_connections(&self.dir)
     }
 

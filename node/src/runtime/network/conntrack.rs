@@ -54,11 +54,18 @@ pub(in crate::runtime) fn translated() -> io::Result<Vec<Connection>> {
 
 /// Passes each flow of this thread's network namespace, with its attributes. Blocks.
 pub(super) fn each_flow(mut each: impl FnMut(Flow, Vec<ConntrackAttribute>)) -> io::Result<()> {
-    netlink::dump(&connect()?, request(ConntrackMessage::Get(Vec::new())), |answer| {
-        if let NetfilterMessageInner::Conntrack(ConntrackMessage::New(attributes)) = answer.inner
-            && let Some(flow) = flow(&attributes)
-        {
+    each_entry(|attributes| {
+        if let Some(flow) = flow(&attributes) {
             each(flow, attributes);
+        }
+    })
+}
+
+/// Passes the attributes of each IPv4 entry, whatever its protocol. Blocks.
+pub(super) fn each_entry(mut each: impl FnMut(Vec<ConntrackAttribute>)) -> io::Result<()> {
+    netlink::dump(&connect()?, request(ConntrackMessage::Get(Vec::new())), |answer| {
+        if let NetfilterMessageInner::Conntrack(ConntrackMessage::New(attributes)) = answer.inner {
+            each(attributes);
         }
     })
 }
@@ -90,14 +97,14 @@ pub(in crate::runtime) async fn forget_closed(container: Ipv4Addr) {
     }
 }
 
-fn connect() -> io::Result<Socket> {
+pub(super) fn connect() -> io::Result<Socket> {
     let mut kernel = Socket::new(NETLINK_NETFILTER)?;
     kernel.bind_auto()?;
     kernel.connect(&SocketAddr::new(0, 0))?;
     Ok(kernel)
 }
 
-fn request(message: ConntrackMessage) -> NetfilterMessage {
+pub(super) fn request(message: ConntrackMessage) -> NetfilterMessage {
     NetfilterMessage::new(NetfilterHeader::new(NetfilterProtoFamily::IPv4, 0, 0), message)
 }
 
@@ -116,7 +123,7 @@ fn flow(attributes: &[ConntrackAttribute]) -> Option<Flow> {
     Some(Flow { protocol, original: [client, dialled], reply: [server, answered], lasts, is_closed })
 }
 
-fn has_closed_state(part: &ProtoInfo) -> bool {
+pub(super) fn has_closed_state(part: &ProtoInfo) -> bool {
     let is_closed = |field: &ProtoInfoTCP| matches!(field, ProtoInfoTCP::State(state) if CLOSED_STATES.contains(state));
     matches!(part, ProtoInfo::TCP(fields) if fields.iter().any(is_closed))
 }

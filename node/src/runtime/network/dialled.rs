@@ -4,7 +4,8 @@
 //! to another site. If the server then sends first, only this record can translate its segment.
 //!
 //! When a container returns, the segments that its last site has held come back, translated already. Conntrack would take them for
-//! a second connection and give them another source port, which ends in a reset. So they are not tracked again.
+//! a second connection and give them another source port, which ends in a reset. So they are not tracked again, and neither are the
+//! answers on a masqueraded UDP flow.
 
 use super::conntrack::Connection;
 use super::interface::BRIDGE;
@@ -22,6 +23,8 @@ const ENDED: &str = "10s";
 /// A connection's key in the sets, by a segment from its client and by one from the container.
 const REQUEST: &str = "ip daddr . tcp dport . ip saddr . tcp sport";
 const REPLY: &str = "ip saddr . tcp sport . ip daddr . tcp dport";
+/// The key of a datagram for the container.
+const DATAGRAM: &str = "ip daddr . udp dport . ip saddr . udp sport";
 const KEY: &str = "type ipv4_addr . inet_service . ipv4_addr . inet_service";
 
 /// Starts the record, or keeps it.
@@ -39,18 +42,19 @@ pub(super) async fn install(range: Range) -> Result<(), ErrorKind> {
              update @dialled-address {{ {key} : ct original ip daddr }} update @dialled-port {{ {key} : ct original proto-dst }}"
         )
     });
-    let left = format!(
-        "oifname {tunnel} ip daddr {range} ct status & (snat | dnat) != 0 update @tunnelled {{ {REQUEST} timeout 10s }}"
-    );
-    let bounced = format!("iifname {tunnel} {REQUEST} @tunnelled notrack");
+    let [left, answered] =
+        [("& (snat | dnat) != 0", REQUEST), ("snat ct direction reply", DATAGRAM)].map(|(status, key)| {
+            format!("oifname {tunnel} ip daddr {range} ct status {status} update @tunnelled {{ {key} timeout 10s }}")
+        });
+    let bounced = [REQUEST, DATAGRAM].map(|key| format!("iifname {tunnel} {key} @tunnelled notrack"));
     // After `returns`, which would send the segment to the container's previous site.
     let direct =
         format!("ct state new {REPLY} @dialled ct mark set ct mark & {0} meta mark set meta mark & {0}", !MARK);
     let translated = format!("tcp flags & syn == 0 snat to {REPLY} map @dialled-address : {REPLY} map @dialled-port");
     let commands = [
         sets,
-        chain("dialled", "filter hook forward priority filter + 1", &[active, ended, left]),
-        chain("dialled-bounce", "filter hook prerouting priority raw", &[bounced]),
+        chain("dialled", "filter hook forward priority filter + 1", &[active, ended, left, answered]),
+        chain("dialled-bounce", "filter hook prerouting priority raw", &bounced),
         chain("dialled-route", "filter hook prerouting priority dstnat + 12", &[direct]),
         chain("dialled-reply", "nat hook postrouting priority srcnat - 4", &[translated]),
     ];

@@ -16,7 +16,7 @@
 //!
 //! Outgoing connections are masqueraded; incoming ones never are. Conntrack first sees a migrated connection in its middle, so only
 //! packets that look like a beginning (a SYN, a datagram to a well-known port) are masqueraded. Otherwise a reply would come from
-//! an address that the client never contacted.
+//! an address that the client never contacted. An outgoing flow keeps the address of the site at which it began (`outbound`).
 
 mod arp;
 pub(crate) mod bridge_ports;
@@ -33,6 +33,7 @@ pub(super) mod link_local;
 pub(super) mod mute;
 pub(super) mod netlink;
 pub(super) mod nft;
+pub(crate) mod outbound;
 pub(super) mod outgoing;
 pub(super) mod packet_buffer;
 pub(super) mod port_forward;
