@@ -62,6 +62,7 @@ fn a_target_whose_disk_is_full_passes_the_container_on() -> Result<()> {
     let (_, workload) = mesh.deploy(source, gateway, &Load::new("heavy", 64))?;
     let before = workload.remember()?;
 
+    full.site().lab().injects_faults();
     // Where the frozen state arrives there is room for a part of it.
     full.site()
         .shell("mkdir -p /run/godwit/handoffs && mount -t tmpfs -o size=48k,mode=700 full /run/godwit/handoffs")?;
@@ -86,6 +87,7 @@ fn a_connection_goes_on_at_the_source_after_a_copy_that_never_ran() -> Result<()
     let events = mesh.events(target)?;
     let offer = mesh.offer(source, "staying", Some(&target.name))?;
     events.until(Moment::Step("restored"), LONG).map_err(|why| mesh.explained(why))?;
+    target.site().lab().injects_faults();
     // The copy becomes the target's, and its last steps are waited for in vain.
     target.site().shell("pkill -STOP -x criu")?;
     mesh.ended(source, &offer.offer)?;

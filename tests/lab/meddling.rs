@@ -127,6 +127,7 @@ fn a_winner_that_was_removed_does_not_get_it(mesh: &Mesh) -> Result<()> {
     events.until(Moment::Committed("awarded"), LONG).map_err(|why| mesh.explained(why))?;
     let awarded = source.offer(&offer.offer)?;
     ensure!(awarded.winner_name.as_ref() == Some(&winner.name), "{awarded:?}");
+    source.site().lab().injects_faults();
     removal.submit(source)?;
 
     let offer = mesh.ended(source, &offer.offer)?;

@@ -52,6 +52,7 @@ fn counts_on(script: &str) -> Result<()> {
     }
     // No room for its images there: it is frozen, runs on, and is frozen for the runner-up.
     let no_room = "mkdir -p /run/godwit/handoffs && mount -t tmpfs -o size=48k,mode=700 full /run/godwit/handoffs";
+    first.site().lab().injects_faults();
     mesh.node(4).site().shell(no_room)?;
     let offer = mesh.migrate(first, "talker", Some("s4"))?;
     ensure!(offer.state == "done" && offer.winner_name.as_deref() != Some("s4"), "{offer:?}\n{}", mesh.explain());

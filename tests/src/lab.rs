@@ -3,13 +3,14 @@
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use anyhow::{Context, Result};
 use clap::ValueEnum;
 use serde::Serialize;
 
 use crate::artifacts::{self, run};
+use crate::unforeseen;
 use crate::watch::Watch;
 
 /// What runs containers at all sites.
@@ -26,6 +27,8 @@ pub enum Engine {
 }
 
 /// A running lab. Taken down when the last handle goes, or with the process.
+///
+/// That last drop panics if a dump or a restore has failed which the test has not [caused](Lab::injects_faults).
 #[derive(Clone)]
 pub struct Lab(Arc<Inner>);
 
@@ -35,6 +38,10 @@ struct Inner {
     keeper: Child,
     /// Of all its sites, once they are up.
     watch: OnceLock<Watch>,
+    /// The failed dumps and restores up to the first injected fault.
+    before_faults: OnceLock<Vec<String>>,
+    /// The failed dumps and restores that the test has asked for.
+    expected: Mutex<Vec<String>>,
 }
 
 /// With a limit of its own a site measures itself; without one, the whole machine and all that runs on it.
@@ -70,7 +77,14 @@ impl Lab {
         let logs = artifacts::scratch(&name)?;
         eprintln!("lab {name}; logs in {}", logs.display());
         let keeper = keep(&name, &logs)?;
-        let lab = Self(Arc::new(Inner { name, logs, keeper, watch: OnceLock::new() }));
+        let lab = Self(Arc::new(Inner {
+            name,
+            logs,
+            keeper,
+            watch: OnceLock::new(),
+            before_faults: OnceLock::new(),
+            expected: Mutex::default(),
+        }));
         lab.run(Path::new("up"), |up| {
             up.arg(sites.to_string()).arg("--bin").arg(artifacts::godwit()?).args(OWN).args(options);
             Ok(())
@@ -104,6 +118,23 @@ impl Lab {
         self.0.watch.get().and_then(Watch::twins)
     }
 
+    /// Lets dumps and restores fail from now on. The harness's own cuts, kills and losses of power call this.
+    pub fn injects_faults(&self) {
+        self.0.failures();
+    }
+
+    /// Excuses only the dumps and restores that have failed with these words so far.
+    ///
+    /// # Errors
+    /// When there is none.
+    pub fn expect_failure(&self, words: &str) -> Result<()> {
+        let mut found = unforeseen::in_logs(&self.0.logs);
+        found.retain(|line| line.contains(words));
+        anyhow::ensure!(!found.is_empty(), "no dump or restore has failed with `{words}`");
+        self.0.expected.lock().unwrap_or_else(PoisonError::into_inner).extend(found);
+        Ok(())
+    }
+
     /// The lab's command for this lab.
     #[must_use]
     pub fn command(&self) -> Command {
@@ -133,6 +164,7 @@ impl Lab {
     /// # Errors
     /// When the lab refuses.
     pub fn cut(&self, a: &Site, b: &Site) -> Result<()> {
+        self.injects_faults();
         run(self.command().args(["cut", &a.name, &b.name])).map(drop)
     }
 
@@ -141,6 +173,7 @@ impl Lab {
     /// # Errors
     /// When the lab refuses.
     pub fn cut_off(&self, site: &Site) -> Result<()> {
+        self.injects_faults();
         run(self.command().args(["cut", &site.name])).map(drop)
     }
 
@@ -149,6 +182,7 @@ impl Lab {
     /// # Errors
     /// When the lab refuses.
     pub fn power_off(&self, site: &Site) -> Result<()> {
+        self.injects_faults();
         run(self.command().args(["kill", &site.name])).map(drop)
     }
 
@@ -203,14 +237,27 @@ fn keep(name: &str, logs: &Path) -> Result<Child> {
         .context("start the lab's keeper")
 }
 
+impl Inner {
+    fn failures(&self) -> &[String] {
+        self.before_faults.get_or_init(|| unforeseen::in_logs(&self.logs))
+    }
+}
+
 impl Drop for Inner {
     fn drop(&mut self) {
+        let mut failures = self.failures().to_vec();
+        failures.retain(|line| !self.expected.get_mut().is_ok_and(|expected| expected.contains(line)));
         // Before its sites go.
         drop(self.watch.take());
         drop(self.keeper.stdin.take());
         if !self.keeper.wait().is_ok_and(|status| status.success()) {
             eprintln!("the lab did not go down cleanly: see {}", self.logs.join("down.log").display());
         }
+        assert!(
+            failures.is_empty() || std::thread::panicking(),
+            "`godwit check` has not foreseen:\n{}",
+            failures.join("\n")
+        );
     }
 }
 
@@ -242,6 +289,7 @@ impl Site {
     /// # Errors
     /// When it does not.
     pub fn trace(&self) -> Result<()> {
+        self.lab.injects_faults();
         self.shell(TRACE).map(drop)
     }
 

@@ -24,6 +24,7 @@ pub mod records;
 pub mod registrar;
 pub mod road;
 pub mod setup;
+mod unforeseen;
 pub mod upgrade;
 pub mod vehicle;
 pub mod view;

@@ -215,6 +215,9 @@ impl Node {
     /// When it does not run.
     pub fn kill(&self) -> Result<()> {
         let mut child = self.process().take().with_context(|| format!("{} does not run", self.name))?;
+        if let Place::Lab(site) = &self.place {
+            site.lab().injects_faults();
+        }
         // In the lab this ends the one who entered the site; the lab has the kernel pass SIGKILL on.
         child.kill().context("kill")?;
         child.wait().context("wait")?;

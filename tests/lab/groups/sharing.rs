@@ -77,6 +77,7 @@ fn a_member_that_fails_last_takes_its_group_back_or_is_shown_as_lost() -> Result
     let (source, target) = (mesh.node(1), mesh.node(2));
     (0..2).try_for_each(|number| sleeper(source, number, &[]).map(drop))?;
     let ids = [source.container("m0")?.container, source.container("m1")?.container];
+    target.site().lab().injects_faults();
     let move_and_kill = |victim: usize| {
         let script =
             format!("ID0={} ID1={} VICTIM={victim} VICTIM_ID={}{KILL_BEFORE_RELEASE}", ids[0], ids[1], ids[victim]);

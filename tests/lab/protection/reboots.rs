@@ -102,6 +102,7 @@ fn docker_starts_again_after_it_was_killed_while_criu_hung_in_a_restore() -> Res
     target.throttle("20mbit")?;
     mesh.offer(source, NAME, Some(&target.name))?;
     // A stopped CRIU stands in for one whose task waits for a page.
+    target.site().lab().injects_faults();
     let stop_criu = "test -p /run/godwit/containers/*/work/images/inventory.img && pkill -STOP -x criu";
     mesh.until("CRIU awaits the images", LONG, |_| target.site().shell(stop_criu))?;
     target.site().shell("kill -KILL $(cat /run/docker.pid)")?;

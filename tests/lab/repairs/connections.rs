@@ -1,11 +1,20 @@
 //! TCP connections without a descriptor, pending errors and link-local addresses survive moves and aborted attempts.
 
 use anyhow::{Context, Result, ensure};
-use godwit_tests::Mesh;
 use godwit_tests::application::{Application, Client, cases, import};
+use godwit_tests::{Mesh, Node};
 
 const NAME: &str = "connections";
 const SCRIPT: &str = "/srv/connections.py";
+
+/// Has CRIU's start put a directory in the place of a checkpoint's last file.
+const OBSTRUCT: &str = r#"cd /opt/lib/godwit; mv criu itself
+cat >criu <<'END'
+#!/bin/sh
+LD_PRELOAD= find /run/godwit/handoffs -name images -exec mkdir -p {}/../frozen.json ';'
+exec /opt/lib/godwit/itself "$@"
+END
+chmod 755 criu"#;
 
 pub fn move_whole(mesh: &Mesh) -> Result<()> {
     let node = mesh.node(1);
@@ -32,8 +41,9 @@ pub fn move_whole(mesh: &Mesh) -> Result<()> {
         Ok(())
     };
 
-    // The second move carries what the first has rebuilt.
+    // Each dump carries what the one before has rebuilt.
     tell("begin")?;
+    abort_after_the_dump(node)?;
     for (from, to) in [("s1", "s3"), ("s3", "s1")] {
         tell("reuse")?;
         mesh.moves_and_settles(NAME, from, to)?;
@@ -42,9 +52,15 @@ pub fn move_whole(mesh: &Mesh) -> Result<()> {
     tell("end").context("after two moves")?;
 
     tell("begin")?;
-    tell("block")?;
-    let refusal = format!("{:#}", node.say(&["migrate", NAME, "--wait"]).err().context("it has moved")?);
-    ensure!(refusal.contains("IP_RECVERR"), "{refusal}");
+    abort_after_the_dump(node)?;
+    tell("stay")?;
     tell("end").context("after an aborted attempt")?;
     node.say(&["rm", "--force", NAME]).map(drop)
+}
+
+fn abort_after_the_dump(source: &Node) -> Result<()> {
+    source.site().shell(OBSTRUCT)?;
+    let refusal = source.say(&["migrate", NAME, "--to", "s3", "--wait"]).err().context("it has moved")?;
+    source.site().shell("cd /opt/lib/godwit; mv itself criu")?;
+    source.site().lab().expect_failure("frozen.json").context(refusal)
 }

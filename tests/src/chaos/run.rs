@@ -66,6 +66,7 @@ impl Stage {
         workload::build()?;
         // A disk in memory can be full without filling the machine's.
         let mesh = Mesh::joined_in_lab(&["--tmpfs"], &vec![Settings::default(); SITES])?;
+        mesh.node(1).site().lab().injects_faults();
         let vehicle = Vehicle::enroll(&mesh, "car")?;
         for node in &mesh.nodes {
             node.site().shell(inject::FREE_DISK)?;

@@ -26,7 +26,6 @@ DATA = hashlib.shake_128().hexdigest(75_000).encode()
 SO_ATTACH_FILTER = 26
 SO_DETACH_FILTER = 27
 SO_MAX_PACING_RATE = 47
-IP_RECVERR = 11
 IP_MINTTL = 21
 IPV6_MINHOPCOUNT = 73
 GLOBAL, LINK = "00", "20"
@@ -98,11 +97,9 @@ class Server:
     def close(self, one):
         kept.pop(one).close()
 
-    def block(self):
-        """A queued ICMP error is found only after the connections were read."""
-        one = kept["block"] = socket.socket(type=socket.SOCK_DGRAM)
-        one.setsockopt(socket.IPPROTO_IP, IP_RECVERR, 1)
-        one.sendto(b"?", ("127.0.0.1", 9))
+    def stay(self):
+        """No move follows the aborted attempt."""
+        kept["stays"] = True
 
     def begin(self):
         for host in "127.0.0.1", "::1":
@@ -345,7 +342,7 @@ def interrupted_connects(_, host):
         accepted.sendall(b"accepted")
         unaccepting.accept()[0].sendall(b"unaccepted")
         # An aborted attempt has replayed the reset on a connected socket (docs/limits.md).
-        after_reset = "EISCONN" if "block" in kept else "ECONNRESET"
+        after_reset = "EISCONN" if "stays" in kept else "ECONNRESET"
         same(json.load(child.stdout), ["accepted", "closed", "unaccepted", "ECONNREFUSED", after_reset, "waiting"])
     same(child.wait(), 0)
 

@@ -174,6 +174,7 @@ fn found(plan: &Plan) -> Result<(Mesh, Workload)> {
         // The engines are of two generations.
         Engine::Docker => Mesh::in_lab(SITES, &[&lab[..], &["--newest-docker", "3"]].concat(), &settings)?,
     };
+    mesh.node(1).site().lab().injects_faults();
     for node in mesh.nodes.iter().filter(|_| plan.engine == Engine::Docker) {
         // An engine that comes back leaves running containers alone, as where its death must not be theirs.
         node.enable_live_restore()?;
