@@ -18,15 +18,26 @@ static GENERATOR: Recipe = Recipe {
 /// Seeds that share a move.
 const BATCH: usize = 20;
 
-struct Generator(Client);
+struct Generator {
+    client: Client,
+    _outside: Client,
+}
 
 impl Generator {
     fn deploy(mesh: &Mesh) -> Result<Self> {
-        Application::deploy(mesh, mesh.node(1), mesh.node(1), &GENERATOR)?.connect().map(Self)
+        Self::deploy_at(mesh, mesh.node(1))
+    }
+
+    /// Its client's way leads through s1.
+    fn deploy_at(mesh: &Mesh, node: &Node) -> Result<Self> {
+        let generator = Application::deploy(mesh, node, mesh.node(1), &GENERATOR)?;
+        let mut outside = Client::start(generator.client(&["python3", "/srv/outside.py"]))?;
+        outside.ask("ready")?;
+        Ok(Self { client: generator.connect()?, _outside: outside })
     }
 
     fn ask(&mut self, question: &str) -> Result<Vec<String>> {
-        Ok(serde_json::from_str(&self.0.ask(question)?)?)
+        Ok(serde_json::from_str(&self.client.ask(question)?)?)
     }
 
     /// The unlisted differences that these moves make. `seeds` has the arguments of the generator's `build`.
@@ -62,6 +73,29 @@ fn five_hundred_seeds_hold() -> Result<()> {
 }
 
 #[test]
+fn flows_need_only_their_first_site_and_begin_anew_without_it() -> Result<()> {
+    let engines = ["docker", "docker", "docker", "runc"].map(|engine| Settings::usual().with("engine", engine));
+    let mesh = Mesh::joined_in_lab(&["--newest-docker", "3"], &engines)?;
+    let mut generator = Generator::deploy_at(&mesh, mesh.node(2))?;
+    let mut found = generator.differences(&mesh, r#"0 8 {"kinds": ["sandbox"]}"#, &MOVES[1..])?;
+    mesh.node(4).stop()?;
+    // Longer than a flow's lease.
+    std::thread::sleep(std::time::Duration::from_secs(35));
+    found.extend(generator.ask("look")?);
+    ensure!(found.is_empty(), "{found:#?}");
+    mesh.node(4).start()?;
+
+    mesh.moves_and_settles("cases", "s1", "s2")?;
+    let datagrams = r#"0 1 {"kinds": ["sandbox"], "sandbox.protocols": ["udp|icmp"]}"#;
+    let found = generator.differences(&mesh, datagrams, &[("s2", "s1")])?;
+    ensure!(found.is_empty(), "{found:#?}");
+    mesh.node(2).power_off()?;
+    let (found, address) = (generator.ask("look")?, format!("{}:", mesh.node(1).site().address()));
+    ensure!(found.len() == 2 && found.iter().all(|line| line.contains(&address)), "{found:#?}");
+    Ok(())
+}
+
+#[test]
 fn it_fails_without_the_repair_of_timers() -> Result<()> {
     let lab = Lab::up(2, &[])?;
     let mut nodes: Vec<Node> = (1..=2).map(|number| Node::in_lab(&lab.site(number))).collect();
@@ -82,6 +116,8 @@ fn the_states_that_seeds_omit_are_refused_and_stay_whole() -> Result<()> {
     for row in generator.ask("refused")? {
         let (cause, seeds) = row.split_once('\t').context("a row without seeds")?;
         ensure!(generator.ask(&format!("build {seeds}"))?.is_empty(), "cannot generate {seeds}");
+        let checked = mesh.node(1).show(&["check", "cases"]).err().context(format!("{seeds} passes the check"))?;
+        ensure!(format!("{checked:#}").contains(cause), "{seeds}: {checked:#}");
         let refusal = mesh.node(1).say(&["migrate", "cases", "--wait"]).err().context(format!("{seeds} has moved"))?;
         ensure!(format!("{refusal:#}").contains(cause), "{seeds}: {refusal:#}");
         let found = [generator.ask("look")?, generator.ask("use")?].concat();

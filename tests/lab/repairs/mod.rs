@@ -4,6 +4,7 @@ mod channels;
 mod connections;
 mod differential;
 mod files;
+mod health_checks;
 mod proxied;
 mod terms;
 
@@ -22,6 +23,7 @@ const SCENARIOS: &[(&str, Scenario)] = &[
     ("channels", channels::move_whole),
     ("differential", differential::a_few_seeds_hold),
     ("files", files::move_whole),
+    ("health_checks", health_checks::a_running_one_is_no_obstacle),
     ("proxied", proxied::no_request_fails),
 ];
 

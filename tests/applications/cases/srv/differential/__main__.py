@@ -15,7 +15,7 @@ import time
 
 import changes
 from kernel import attempt, read
-from tree import Process
+from tree import of_seed
 
 IFA_F_TENTATIVE = 0x40
 
@@ -28,7 +28,7 @@ class Run:
         for question in "use", "look":
             self.clear()
             seeds = range(int(first), int(first) + int(count))
-            self.trees = [Process(str(seed), json.loads(fixed)) for seed in seeds]
+            self.trees = [tree for seed in seeds for tree in of_seed(seed, json.loads(fixed))]
             # Delayed acknowledgements take up to 200 ms.
             time.sleep(0.3)
             self.expected[question] = self.ask(question)

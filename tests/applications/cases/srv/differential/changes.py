@@ -125,6 +125,7 @@ REFUSED = [
     ("IP_TRANSPARENT", "udp", {"state": "new", "transparent": True}),
     ("IP_RECVERR", "udp", {"host": "127.0.0.1", "state": "refused", "error-queue": True}),
     ("connected raw", "raw", {"family": "raw", "connected": True}),
+    ("unread messages", "netlink", {"bound": False, "unread": True}),
     ("has sent or closed", "unix", {"type": "SOCK_STREAM", "state": "unaccepted", "early-data": True}),
     (
         "lose its sender",

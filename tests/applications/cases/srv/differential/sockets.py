@@ -181,6 +181,8 @@ def netlink(case):
         scramble(case, sock)
     case.keep("socket", sock)
     acknowledged_noop = struct.pack("IHHII", 16, 1, 5, 1, 0)
+    if case.pick("unread", False):
+        sock.send(acknowledged_noop)
     case.use("answer", lambda: sock.send(acknowledged_noop) and sock.recv(100)[:12])
 
 

@@ -8,6 +8,7 @@ import sys
 
 import files
 import memory
+import sandbox
 import sockets
 import tasks
 from case import Case
@@ -18,7 +19,7 @@ KINDS = sockets.KINDS + files.KINDS + memory.KINDS + tasks.KINDS
 class Process:
     """A child that generates its objects and its own children, and then answers `look` and `use`."""
 
-    def __init__(self, name, fixed, inherited=()):
+    def __init__(self, serve, name, fixed, inherited=()):
         self.name = name
         (questions, self.questions), (self.answers, answers) = os.pipe(), os.pipe()
         if os.fork() == 0:
@@ -53,6 +54,15 @@ class Process:
         os.close(self.answers)
 
 
+def of_seed(seed, fixed):
+    """The tree and the sandbox of a seed, as far as the fixed kinds allow them."""
+    kinds = fixed.get("kinds")
+    if kinds != ["sandbox"]:
+        yield Process(serve, str(seed), fixed)
+    if kinds is None or "sandbox" in kinds:
+        yield Process(sandbox.serve, f"{seed}-sandbox", fixed)
+
+
 def generate(kind, name, fixed):
     case = Case(kind.__name__, name, fixed)
     kind(case)
@@ -66,7 +76,7 @@ def serve(name, fixed, inherited):
     kinds = [kind for kind in KINDS if kind.__name__ in fixed.get("kinds", [kind.__name__])]
     cases = [generate(chance.choice(kinds), f"{name}-{index}", fixed) for index in range(chance.randint(6, 14))]
     count = chance.choice([0] * 7 + [1, 1, 2]) if name.count(".") < 2 else 0
-    children = [Process(f"{name}.{index}", fixed, cases) for index in range(count)]
+    children = [Process(serve, f"{name}.{index}", fixed, cases) for index in range(count)]
     # A waiting UNIX client whose process has changed its user is refused.
     if any(case.kind == "unix" and case.traits["state"] == "unaccepted" for case in cases):
         fixed = {"process.unprivileged": [False]} | fixed
