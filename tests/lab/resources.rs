@@ -28,6 +28,7 @@ fn a_target_that_fills_up_during_the_pre_copy_declines_and_its_daemon_lives() ->
     let before = mesh.until("the workload answers", LONG, |_| big.remember())?;
     let offer = mesh.offer(source, "big", None)?;
     mesh.until("the target has created the container", LONG, |_| target.site().shell("docker ps -aq | grep ."))?;
+    target.site().lab().injects_faults();
     target.site().shell("mkdir /ballast; mount -t tmpfs none /ballast; fallocate -l 650M /ballast/file")?;
     mesh.ended(source, &offer.offer)?;
     let timeline = source.show(&["timeline", &offer.offer])?;

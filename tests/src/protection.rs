@@ -42,6 +42,7 @@ impl Node {
     /// # Errors
     /// If it does not run.
     pub fn interrupt(&self) -> Result<()> {
+        self.site().lab().injects_faults();
         self.site().shell("kill -INT $(cat /run/godwit.pid)").map(drop)
     }
 

@@ -46,6 +46,7 @@ impl Node {
     /// # Errors
     /// If it does not run.
     pub fn kill_daemon(&self, name: &str) -> Result<()> {
+        self.site().lab().injects_faults();
         let script =
             format!("pid=$(cat /run/kubernetes/{name}); kill -KILL $pid; tail -s 0.01 --pid $pid -f /dev/null");
         self.site().shell(&script).map(drop)
