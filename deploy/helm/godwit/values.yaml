@@ -9,3 +9,6 @@ kubeletPort: 10270
 
 # Whether a Pod may run and move although a NetworkPolicy selects it that the sites cannot enforce.
 acceptUnenforcedNetworkPolicies: false
+
+# The keys of taints that keep no Pod from a site, as on nodes that are reserved for Godwit.
+ignoredTaints: []

@@ -13,8 +13,9 @@ use kube::{Api, Resource, ResourceExt};
 use serde_json::json;
 use tokio::sync::Notify;
 
+use crate::MobilePod;
 use crate::cluster::{Cluster, Error, answer, notify, typed, unless};
-use crate::{MobilePod, VIRTUAL_NODE};
+use crate::virtual_node::MARK;
 
 const PROVISIONER: &str = "godwit.io/volumes";
 const DRIVER: &str = "volumes.godwit.io";
@@ -125,7 +126,7 @@ fn volume_for(claim: &PersistentVolumeClaim, class: &StorageClass) -> Result<Per
         return Err(Error::Refused(why.to_owned()));
     }
     // The scheduler then tells the author of an ordinary Pod that no node fits.
-    let node = json!({ "key": "kubernetes.io/hostname", "operator": "In", "values": [VIRTUAL_NODE] });
+    let node = json!({ "key": MARK, "operator": "Exists" });
     typed(json!({
         "metadata": {
             "name": format!("pvc-{uid}"),

@@ -16,6 +16,7 @@ mod node;
 mod open_ports;
 mod pod;
 mod quantity;
+mod scheduling;
 mod services;
 mod site_mounts;
 mod stand_in;
@@ -29,6 +30,7 @@ pub use mobile_pod::{MobilePod, MobilePodSpec, MobilePodStatus, SharingSpec, Ste
 pub use node::{NodeState, Resources};
 pub use open_ports::{OpenPorts, PortRange};
 pub use pod::{PodName, PodPlan, PodState};
+pub use scheduling::{Scheduling, Taints};
 pub use site_mounts::{MountSource, SiteMount};
 pub use stand_in::{StandIn, StandInStatus};
 pub use template::{Member, PodTemplate, Role, Template};

@@ -10,6 +10,7 @@ use kube::api::ListParams;
 
 use crate::cluster::{Cluster, Error, answer};
 use crate::quantity::{thousandths, units};
+use crate::scheduling::is_drained;
 use crate::{CONTAINER_LABEL, RUNTIME};
 
 pub(crate) const GPU: &str = "nvidia.com/gpu";
@@ -53,14 +54,15 @@ impl Resources {
             spec.init_containers.iter().flatten().partition(|one| one.restart_policy.is_some());
         let running = spec.containers.iter().chain(sidecars).map(requests).fold(Self::default(), Self::plus);
         let most = inits.into_iter().map(requests).fold(running, |most, init| most.join(init, u64::max));
-        most.plus(spec.overhead.as_ref().map(Self::of).unwrap_or_default())
+        let shared = spec.resources.as_ref().and_then(|it| it.requests.as_ref()).map(Self::of).unwrap_or_default();
+        most.join(shared, u64::max).plus(spec.overhead.as_ref().map(Self::of).unwrap_or_default())
     }
 }
 
 /// What the cluster says of this node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct NodeState {
-    /// Whether `kubectl cordon` or `kubectl drain` has marked it.
+    /// Whether `kubectl cordon` or `kubectl drain` has marked it, or an autoscaler is about to remove it.
     pub is_cordoned: bool,
     /// Whether its kubelet reports that it can run Pods.
     pub is_ready: bool,
@@ -79,9 +81,9 @@ impl Cluster {
     /// [`Error::Api`] if the cluster has no such node.
     pub async fn node_state(&self) -> Result<NodeState, Error> {
         let node = answer(self.nodes().get(&self.node)).await?;
-        let status = node.status.unwrap_or_default();
+        let (is_cordoned, status) = (is_drained(&node), node.status.unwrap_or_default());
         Ok(NodeState {
-            is_cordoned: node.spec.and_then(|spec| spec.unschedulable) == Some(true),
+            is_cordoned,
             is_ready: status.conditions.iter().flatten().any(|it| it.type_ == "Ready" && it.status == "True"),
             allocatable: status.allocatable.as_ref().map(Resources::of).unwrap_or_default(),
         })
@@ -140,5 +142,7 @@ mod tests {
         }});
         let requested = Resources::requested_by(&serde_json::from_value(pod["spec"].clone()).unwrap());
         assert_eq!(requested, Resources { cpu_m: 300, memory_bytes: 64 << 20, gpus: 2 });
+        let shared = json!({ "containers": [{ "name": "main" }], "resources": { "requests": { "cpu": "2" } } });
+        assert_eq!(Resources::requested_by(&serde_json::from_value(shared).unwrap()).cpu_m, 2000);
     }
 }

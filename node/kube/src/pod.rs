@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use k8s_openapi::api::core::v1::{ConfigMap, Pod, Secret, Toleration};
+use k8s_openapi::api::core::v1::{ConfigMap, Pod, Secret};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::Api;
@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::cluster::{Cluster, Error, answer, unless};
 use crate::node::{GPU, Resources};
 use crate::quantity::thousandths;
+use crate::scheduling::worker_tolerations;
 use crate::site_mounts::source_of;
 use crate::{CONTAINER_LABEL, MobilePod, RUNTIME, Template};
 
@@ -23,6 +24,9 @@ const HOPELESS: [&str; 5] = [
     "InvalidImageName",
     "RunContainerError",
 ];
+
+const ALWAYS_PULLS: &str = "this cluster's admission forces `imagePullPolicy: Always`, and no registry has a worker's image: \
+    turn off AlwaysPullImages, or exempt the RuntimeClass godwit";
 
 /// Names a Pod.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -93,14 +97,7 @@ impl PodPlan {
         spec.automount_service_account_token.get_or_insert(false);
         // The variables would name the first cluster's addresses for ever.
         spec.enable_service_links.get_or_insert(false);
-        // The ledger decides whether a site is lost.
-        let tolerate = |taint: &str| Toleration {
-            key: Some(format!("node.kubernetes.io/{taint}")),
-            operator: Some("Exists".into()),
-            effect: Some("NoExecute".into()),
-            ..Toleration::default()
-        };
-        spec.tolerations.get_or_insert_default().extend(["not-ready", "unreachable"].map(tolerate));
+        spec.tolerations = Some(worker_tolerations(&spec));
 
         // The site mounts them. In the Pod they would make `kubectl drain` warn of a loss of data.
         let volumes = spec.volumes.get_or_insert_default();
@@ -115,14 +112,13 @@ impl PodPlan {
             Some(self.added_capabilities.clone());
         let Resources { cpu_m, memory_bytes, gpus } = self.limits;
         let resources = container.resources.get_or_insert_default();
-        for (name, limit) in
-            [("cpu", format!("{cpu_m}m")), ("memory", memory_bytes.to_string()), (GPU, gpus.to_string())]
-        {
+        for (name, amount, unit) in [("cpu", cpu_m, "m"), ("memory", memory_bytes, ""), (GPU, gpus, "")] {
+            let limit = format!("{amount}{unit}");
             let requests = resources.requests.get_or_insert_default();
-            let is_below = |request: &Quantity| limit == "0" || thousandths(&request.0) < thousandths(&limit);
+            let is_below = |request: &Quantity| amount == 0 || thousandths(&request.0) < thousandths(&limit);
             requests.retain(|key, request| key != name || is_below(request) && name != GPU);
             let limits: &mut BTreeMap<_, _> = resources.limits.get_or_insert_default();
-            drop(if limit == "0" { limits.remove(name) } else { limits.insert(name.into(), Quantity(limit)) });
+            drop(if amount == 0 { limits.remove(name) } else { limits.insert(name.into(), Quantity(limit)) });
         }
         let metadata = ObjectMeta {
             name: Some(self.name.name.clone()),
@@ -174,7 +170,32 @@ impl Cluster {
         self.post_pod(plan, Some(owner), false).await
     }
 
-    async fn post_pod(&self, plan: &PodPlan, owner: Option<&MobilePod>, dry_run: bool) -> Result<String, Error> {
+    /// Checks that admission lets a worker of this template use an image that is only at its node.
+    ///
+    /// # Errors
+    /// [`Error::Refused`]. Other obstacles are left to [`Self::try_pod`].
+    pub async fn check_pull_admission(&self, namespace: &str, template: &Template) -> Result<(), Error> {
+        let plan = PodPlan {
+            name: PodName { namespace: namespace.to_owned(), name: "godwit-dry-run".to_owned() },
+            container: String::new(),
+            template: template.clone(),
+            image: template.image().to_owned(),
+            hostname: RUNTIME.to_owned(),
+            limits: template.stated_limits(),
+            added_capabilities: Vec::new(),
+        };
+        match self.post_pod(&plan, None, true).await {
+            Err(Error::Refused(why)) if why == ALWAYS_PULLS => Err(Error::Refused(why)),
+            _ => Ok(()),
+        }
+    }
+
+    pub(crate) async fn post_pod(
+        &self,
+        plan: &PodPlan,
+        owner: Option<&MobilePod>,
+        dry_run: bool,
+    ) -> Result<String, Error> {
         let params = PostParams { dry_run, ..PostParams::default() };
         let pod = answer(self.pods(&plan.name.namespace).create(&params, &plan.pod(&self.node, owner))).await?;
         let spec = pod.spec.unwrap_or_default();
@@ -184,6 +205,9 @@ impl Cluster {
                 "this cluster's admission adds the container {}, which cannot move",
                 added.name
             ))),
+            None if spec.containers.iter().any(|one| one.image_pull_policy.as_deref() == Some("Always")) => {
+                Err(Error::Refused(ALWAYS_PULLS.to_owned()))
+            }
             None => Ok(pod.metadata.uid.unwrap_or_default()),
         }
     }
@@ -218,15 +242,18 @@ impl Cluster {
     /// # Errors
     /// [`Error`].
     pub async fn own_pods(&self) -> Result<Vec<(PodName, String)>, Error> {
-        let params = ListParams::default().fields(&format!("spec.nodeName={}", self.node)).labels(CONTAINER_LABEL);
-        let named = |Pod { metadata, spec, .. }| {
-            let container = metadata
-                .labels?
-                .remove(CONTAINER_LABEL)
-                .filter(|_| spec.and_then(|it| it.runtime_class_name).as_deref() == Some(RUNTIME))?;
+        let named = |Pod { metadata, .. }| {
+            let container = metadata.labels?.remove(CONTAINER_LABEL)?;
             Some((PodName { namespace: metadata.namespace?, name: metadata.name? }, container))
         };
-        Ok(answer(Api::<Pod>::all(self.client.clone()).list(&params)).await?.into_iter().filter_map(named).collect())
+        Ok(self.workers().await?.into_iter().filter_map(named).collect())
+    }
+
+    pub(crate) async fn workers(&self) -> Result<Vec<Pod>, Error> {
+        let params = ListParams::default().fields(&format!("spec.nodeName={}", self.node)).labels(CONTAINER_LABEL);
+        let mut pods = answer(Api::<Pod>::all(self.client.clone()).list(&params)).await?.items;
+        pods.retain(|pod| pod.spec.as_ref().is_some_and(|it| it.runtime_class_name.as_deref() == Some(RUNTIME)));
+        Ok(pods)
     }
 
     /// Deletes a Pod whose container has ended, without waiting for the kubelet.
@@ -265,5 +292,9 @@ mod tests {
         assert_eq!(spec["containers"][0]["resources"], resources);
         assert_eq!((&spec["volumes"], &spec["containers"][0]["volumeMounts"]), (&json!([]), &json!([])));
         assert_eq!(spec["containers"][0]["securityContext"]["capabilities"]["add"], json!([]));
+
+        let unlimited = json!(PodPlan { limits: Resources::default(), ..plan }.pod("n1", None).spec);
+        let resources = json!({ "limits": {}, "requests": { "cpu": "100m", "memory": "32Mi" } });
+        assert_eq!(unlimited["containers"][0]["resources"], resources);
     }
 }

@@ -1,4 +1,4 @@
-//! Keeps a `MobilePod` in the Services of its home cluster while it runs in another.
+//! Keeps a `MobilePod` in the Services of its home cluster while it runs in another, and finds those that cannot reach it.
 
 use std::collections::BTreeSet;
 
@@ -16,6 +16,38 @@ use crate::{MobilePod, Template};
 const OWNER_LABEL: &str = "godwit.io/mobile-pod";
 
 impl Cluster {
+    /// Those of `objects` that a Service of this namespace selects with a traffic policy of `Local`, each with a warning.
+    ///
+    /// # Errors
+    /// [`Error`].
+    pub async fn missed_by_local_services<'a>(
+        &self,
+        namespace: &str,
+        objects: &'a [MobilePod],
+    ) -> Result<Vec<(&'a MobilePod, String)>, Error> {
+        let (services, mut missed) = (Api::<Service>::namespaced(self.client.clone(), namespace), Vec::new());
+        for Service { metadata, spec, .. } in answer(services.list(&ListParams::default().match_any())).await? {
+            let (name, spec) = (metadata.name.unwrap_or_default(), spec.unwrap_or_default());
+            let Some(selector) = spec.selector.filter(|selector| !selector.is_empty()) else { continue };
+            let is_selected = |object: &&MobilePod| {
+                let labels = &object.spec.template["metadata"]["labels"];
+                object.namespace() == namespace && selector.iter().all(|(key, value)| labels[key] == *value)
+            };
+            for (kind, policy) in
+                [("internal", spec.internal_traffic_policy), ("external", spec.external_traffic_policy)]
+            {
+                if policy.as_deref() == Some("Local") {
+                    let warning = format!(
+                        "the Service {name} sends it no {kind} traffic, because a Pod that moves is local to no node: \
+                         change `{kind}TrafficPolicy: Local` to `Cluster`"
+                    );
+                    missed.extend(objects.iter().filter(is_selected).map(|object| (object, warning.clone())));
+                }
+            }
+        }
+        Ok(missed)
+    }
+
     /// Gives each Service that selects the template an EndpointSlice with `address`, or removes these if there is none.
     ///
     /// # Errors

@@ -1,5 +1,8 @@
 //! The virtual Node and its Lease. The Lease is the Node's heartbeat, elects the site that keeps the Node, and has an annotation
 //! with the heartbeat of each site of the cluster.
+//!
+//! Invariant: the Node has no room and no topology label, so the scheduler neither puts a Pod on it nor counts it in a spread. The
+//! keeper binds the stand-ins.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,8 +12,8 @@ use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::node::v1::RuntimeClass;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, Time};
 use k8s_openapi::jiff::Timestamp;
-use kube::Api;
 use kube::api::{Patch, PatchParams};
+use kube::{Api, ResourceExt};
 use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, Error, answer};
@@ -20,7 +23,10 @@ use crate::template::short_name;
 use crate::{MOBILE_RUNTIME, VIRTUAL_NODE};
 
 /// The label that the RuntimeClass selects, and the taint that it tolerates.
-const MARK: &str = "godwit.io/virtual-node";
+pub(crate) const MARK: &str = "godwit.io/virtual-node";
+
+/// Sites of 0.2.0 give the Node this label, which makes it an empty domain in every spread over hosts.
+const HOSTNAME: &str = "kubernetes.io/hostname";
 
 /// The prefix of the Lease's annotations.
 const HEARTBEAT: &str = "heartbeat.godwit.io/";
@@ -101,6 +107,10 @@ impl Cluster {
             let patch = finalizer_patch(&node.metadata, !is_held);
             answer(self.nodes().patch(VIRTUAL_NODE, &PatchParams::default(), &patch)).await?;
         }
+        if node.labels().contains_key(HOSTNAME) {
+            let patch = Patch::Merge(json!({ "metadata": { "labels": { HOSTNAME: null } } }));
+            answer(self.nodes().patch(VIRTUAL_NODE, &PatchParams::default(), &patch)).await?;
+        }
         self.report_ready(&node).await?;
         Ok(node.spec.and_then(|spec| spec.unschedulable) == Some(true))
     }
@@ -118,7 +128,6 @@ impl Cluster {
         let mut node = self.of_the_chart("v1", "Node").await?;
         node["metadata"]["labels"] = json!({
             MARK: "true",
-            "kubernetes.io/hostname": VIRTUAL_NODE,
             "node-role.kubernetes.io/virtual": "",
             "node.kubernetes.io/exclude-disruption": "true",
             "node.kubernetes.io/exclude-from-external-load-balancers": "true",
@@ -136,6 +145,7 @@ impl Cluster {
         let ready = present.conditions.iter().flatten().find(|it| it.type_ == "Ready" && it.status == "True");
         if ready.is_some_and(|ready| ready.message.as_ref() == Some(&message))
             && json!(present.addresses.clone().unwrap_or_default()) == status["addresses"]
+            && json!(present.allocatable)["pods"] == "0"
             && json!(present.daemon_endpoints) == status["daemonEndpoints"]
             && present.node_info.as_ref().is_some_and(|its| its.kubelet_version == info.kubelet_version)
         {
@@ -146,9 +156,8 @@ impl Cluster {
             "type": "Ready", "status": "True", "reason": "KeeperReady", "message": message, "lastHeartbeatTime": now,
             "lastTransitionTime": ready.and_then(|ready| ready.last_transition_time.as_ref()).unwrap_or(&now),
         }]);
-        // The sites decide whether there is room.
-        status["capacity"] =
-            json!({ "cpu": "10k", "memory": "100Ti", "ephemeral-storage": "1Pi", "pods": "10k", GPU: "1k" });
+        // Room would draw the Pods that tolerate every taint, and autoscalers would count the cores.
+        status["capacity"] = json!({ "cpu": "0", "memory": "0", "ephemeral-storage": "0", "pods": "0", GPU: null });
         status["allocatable"] = status["capacity"].clone();
         status["nodeInfo"] = json!({ "kubeletVersion": info.kubelet_version, "architecture": info.architecture });
         let patch = Patch::Merge(json!({ "status": status }));

@@ -36,6 +36,10 @@ pub struct PodMember {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<Object>)]
     pub data: Option<godwit_kube::data::PodData>,
+    /// The tolerations and the priority class of its stand-in, for the other clusters that allow them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<Object>)]
+    pub scheduling: Option<godwit_kube::Scheduling>,
 }
 
 /// The names and the role of a Pod's container.

@@ -88,6 +88,11 @@ pub(super) fn sync(dirs: &[PathBuf]) -> Result<(), ErrorKind> {
     })
 }
 
+/// The size of a file system, in bytes.
+pub(crate) fn total_bytes(path: &Path) -> Option<u64> {
+    nix::sys::statvfs::statvfs(path).ok().map(|stat| stat.blocks().saturating_mul(stat.fragment_size()))
+}
+
 /// The free space of a file system, in bytes.
 pub(crate) fn free_bytes(path: &Path) -> Result<u64, ErrorKind> {
     let stat = nix::sys::statvfs::statvfs(path).map_err(|e| ErrorKind::io("read the free space of", path)(e.into()))?;

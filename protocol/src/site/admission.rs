@@ -82,6 +82,9 @@ impl Site {
             return Err(Reason::Failed(Text::clipped("its setting `restore_from` does not list the source")));
         }
         admission.check_pod(attributes.get().as_ref()).map_err(|why| Reason::Failed(Text::clipped(&why)))?;
+        if let Some(why) = self.placement.barred.get(member) {
+            return Err(Reason::Failed(why.clone()));
+        }
         let Some(added) = attributes.get() else { return Ok(()) };
         if admission.refused(self.config.me, attributes.get().as_ref(), added).0 != 0 {
             return Err(Reason::Failed(Text::clipped(

@@ -75,6 +75,8 @@ pub enum Observation {
     SummaryFacts(u64),
     /// The epoch at which a local container was found stopped, and able to move so; none if it is not.
     Stopped(ContainerId, Option<Epoch>),
+    /// The containers that the host would refuse, as for the taints of its node, each with the reason.
+    Barred(BTreeMap<ContainerId, Text<200>>),
 }
 
 #[derive(Clone, Debug)]
@@ -97,6 +99,8 @@ pub(super) struct PlacementState {
     pub(super) stopping: bool,
     /// The last [`Observation::Stopped`] of each local container.
     pub(super) stopped: BTreeMap<ContainerId, Epoch>,
+    /// The last [`Observation::Barred`].
+    pub(super) barred: BTreeMap<ContainerId, Text<200>>,
 }
 
 #[derive(Clone, Debug)]
@@ -121,6 +125,7 @@ impl Default for PlacementState {
             warm: BTreeMap::new(),
             outlooks: BTreeMap::new(),
             stopped: BTreeMap::new(),
+            barred: BTreeMap::new(),
             stopping: false,
         }
     }
@@ -168,6 +173,7 @@ impl Site {
             Observation::RoundTrip { site, micros } => self.sample_round_trip(site, micros),
             Observation::SummaryFacts(digest) => self.summaries.host_facts = digest,
             Observation::Stopped(container, epoch) => self.note_stopped(container, epoch),
+            Observation::Barred(barred) => self.placement.barred = barred,
             Observation::Gpu(gpu) => self.placement.gpu = gpu,
             Observation::Warm(copies) => self.placement.warm = copies,
             Observation::Outlooks(outlooks) => self.placement.outlooks = outlooks,

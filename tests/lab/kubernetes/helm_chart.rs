@@ -28,7 +28,7 @@ fn the_chart_of_helm_create_scales_moves_rolls_out_and_leaves_nothing() -> Resul
     home.import_application(&SERVER, "docker.io/library/web:1")?;
     home.site().shell(
         r"cd /tmp && helm create web && sed -i '/^    spec:$/a\      runtimeClassName: godwit-mobile' web/templates/deployment.yaml &&
-          helm install web ./web --set image.repository=web --set-string image.tag=1",
+          helm install web ./web --set image.repository=web --set-string image.tag=1 --set resources.requests.cpu=10m",
     )?;
     home.kubectl("scale deployment web --replicas 2")?;
     let first = names(&mesh.ready_pods(home, SELECTOR, 2)?);
@@ -60,15 +60,16 @@ fn the_chart_of_helm_create_scales_moves_rolls_out_and_leaves_nothing() -> Resul
     })??;
     goes_on()?;
     mesh.has_event(home, &moved, "s2")?;
-    mesh.sees(abroad, "pods", "the other cluster runs a worker", |list| {
+    let workers = mesh.sees(abroad, "pods", "the other cluster runs a worker", |list| {
         list["items"][0]["status"]["phase"] == "Running"
     })?;
+    ensure!(workers["items"][0]["spec"]["containers"][0]["resources"]["requests"]["cpu"] == "10m", "{workers}");
+    ensure!(super::scheduling::is_closed(&home.api("/api/v1/nodes/godwit")?), "the scheduler counts the virtual Node");
     let stand_in = home.api(&format!("pods/{moved}"))?;
     ensure!(is_ready(&stand_in) && stand_in["status"]["containerStatuses"][0]["restartCount"] == 0, "{stand_in}");
-    ensure!(
-        !stand_in["spec"]["tolerations"].to_string().contains("tolerationSeconds"),
-        "it can be evicted: {stand_in}"
-    );
+    let tolerations = stand_in["spec"]["tolerations"].as_array().context("no tolerations")?;
+    let lasts = |one: &Value| one["tolerationSeconds"].as_i64().is_none_or(|seconds| seconds >= i32::MAX.into());
+    ensure!(tolerations.iter().all(lasts), "it can be evicted: {stand_in}");
     drop(client);
 
     home.kubectl("rollout restart deployment web")?;

@@ -6,6 +6,7 @@ mod data;
 mod helm_chart;
 mod lifecycle;
 mod outages;
+mod scheduling;
 
 mod distributions;
 mod stand_ins;

@@ -26,7 +26,7 @@ fn a_stand_in_has_no_successor_while_its_container_may_run_and_another_site_keep
     a_stray_pod_is_told_why_it_waits_and_can_be_deleted(&mesh)?;
     a_site_writes_no_other_persistent_volume(control_plane)?;
 
-    // The virtual Node lacks this label, so the scheduler does not bind the Pods.
+    // The virtual Node lacks this label.
     let mut selective = spec();
     selective["nodeSelector"] = json!({ "kubernetes.io/os": "linux" });
     let mut set = mobile("StatefulSet", "db", selective);
@@ -61,7 +61,7 @@ fn a_stand_in_has_no_successor_while_its_container_may_run_and_another_site_keep
     mesh.sees(control_plane, VIRTUAL_NODE, "the deleted Node is made anew", is_new).map(drop)
 }
 
-/// A `DaemonSet` that tolerates every taint puts such a Pod on the virtual Node, in a namespace that the chart does not list.
+/// The Pod names the virtual Node, in a namespace that the chart does not list.
 fn a_stray_pod_is_told_why_it_waits_and_can_be_deleted(mesh: &Mesh) -> Result<()> {
     let node = mesh.node(1);
     mesh.sees(node, VIRTUAL_NODE, "the virtual Node is ready", is_ready)?;

@@ -9,8 +9,30 @@ scheduling:
   nodeSelector: { godwit.io/virtual-node: "true" }
   tolerations:
     - { key: godwit.io/virtual-node, operator: Exists, effect: NoSchedule }
-    # Admission drops each toleration that this one covers, so none with `tolerationSeconds` is left to get a stand-in evicted.
-    - { operator: Exists, effect: NoExecute }
+    # Admission drops each toleration that this one covers. Those are the ones with fewer seconds, which would get a stand-in
+    # evicted. The lasting ones stay, for its workers.
+    - { operator: Exists, effect: NoExecute, tolerationSeconds: 2147483647 }
+---
+# A kubelet or a DaemonSet would end these Pods at once, and their controller would create new ones without end.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata: { name: godwit-mobile }
+spec:
+  failurePolicy: Ignore
+  matchConstraints:
+    resourceRules: [{ apiGroups: [""], apiVersions: [v1], operations: [CREATE], resources: [pods] }]
+  matchConditions:
+    - { name: mobile, expression: "has(object.spec.runtimeClassName) && object.spec.runtimeClassName == 'godwit-mobile'" }
+  validations:
+    - expression: "!has(object.spec.nodeName) || object.spec.nodeName == 'godwit'"
+      message: spec.nodeName cannot move (name the first node in the annotation godwit.io/node)
+    - expression: "!has(object.metadata.ownerReferences) || object.metadata.ownerReferences.all(it, it.kind != 'DaemonSet')"
+      message: the Pod of a DaemonSet cannot move (use a Deployment, or remove runtimeClassName)
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata: { name: godwit-mobile }
+spec: { policyName: godwit-mobile, validationActions: [Deny] }
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole

@@ -34,6 +34,13 @@ fn is_mobile(pod: &Pod) -> bool {
     pod.spec.as_ref().is_some_and(|spec| spec.runtime_class_name.as_deref() == Some(MOBILE_RUNTIME))
 }
 
+/// Whether a Pod has the affinity by which a DaemonSet ties it to the virtual Node.
+fn names_virtual_node(pod: &Pod) -> bool {
+    let affinity = json!(pod.spec.as_ref().map(|spec| &spec.affinity));
+    let terms = &affinity["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"]["nodeSelectorTerms"];
+    terms[0]["matchFields"][0] == json!({ "key": "metadata.name", "operator": "In", "values": [VIRTUAL_NODE] })
+}
+
 fn only(uid: &str) -> DeleteParams {
     DeleteParams::default().preconditions(Preconditions { uid: Some(uid.to_owned()), resource_version: None })
 }
@@ -63,7 +70,7 @@ impl StandIn {
         self.pod.metadata.labels.clone().unwrap_or_default()
     }
 
-    /// Whether it has the RuntimeClass. The Pod of a DaemonSet that tolerates every taint comes to the virtual Node without it.
+    /// Whether it has the RuntimeClass. The Pod of a DaemonSet that tolerates every taint waits for the virtual Node without it.
     #[must_use]
     pub fn is_mobile(&self) -> bool {
         is_mobile(&self.pod)
@@ -195,7 +202,7 @@ impl Cluster {
         Ok(answer(self.stand_ins_in(namespace).get_opt(name)).await?.filter(is_mobile).map(|pod| StandIn { pod }))
     }
 
-    /// The stand-ins that the scheduler keeps from the virtual Node, as for their own selectors or anti-affinity.
+    /// The Pods that wait for the virtual Node, and that the scheduler has given up: stand-ins, and those of DaemonSets.
     ///
     /// # Errors
     /// [`Error`].
@@ -203,7 +210,7 @@ impl Cluster {
         let mut pods = self.pods_on("").await?;
         pods.retain(|pod| {
             let reason = pod.condition("PodScheduled").and_then(|condition| condition.reason.as_deref());
-            pod.is_mobile() && !pod.is_deleted() && reason == Some("Unschedulable")
+            (pod.is_mobile() || names_virtual_node(&pod.pod)) && !pod.is_deleted() && reason == Some("Unschedulable")
         });
         Ok(pods)
     }

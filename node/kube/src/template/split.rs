@@ -115,7 +115,7 @@ impl PodTemplate {
     }
 
     /// The template for the `MobilePod` of a stand-in. It lacks the fields that the stand-in's own cluster acts on, which
-    /// another cluster would take only with its operator's consent.
+    /// another cluster would take only with its operator's consent. Workers get their [`Scheduling`](crate::Scheduling) separately.
     #[must_use]
     pub fn of_stand_in(pod: &Pod) -> Value {
         let mut spec = PodSpec {

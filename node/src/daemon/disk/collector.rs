@@ -3,7 +3,7 @@
 //!
 //! Invariant: neither an upload nor an image of the host's owner is collected.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
@@ -16,7 +16,7 @@ use crate::api::view::ImageOrigin;
 use crate::clock::now;
 use crate::config::Config;
 use crate::runtime::config::EngineKind;
-use crate::runtime::disk::free_bytes;
+use crate::runtime::disk::{free_bytes, total_bytes};
 use crate::runtime::image::book::{Arrival, Room};
 use crate::runtime::traits::ProtectionOps;
 
@@ -33,6 +33,9 @@ const SAVE: Duration = Duration::from_secs(600);
 /// The time for which a pulled image waits for its first container: `apply` pulls all images before it deploys any.
 const FIRST_USE: Millis = Millis(600_000);
 
+/// The percentage of a Kubernetes node's disk that does not count as free. By default a kubelet evicts Pods below 15 %.
+const KUBELET_PERCENT: u64 = 20;
+
 /// The copies of images that a site keeps outside its engine, and can make again.
 pub trait ImageCache: Send + Sync {
     fn bytes(&self) -> u64;
@@ -46,6 +49,7 @@ pub(super) struct Collector {
     /// The bound on [`DiskKeeper::image_bytes`].
     limit: Option<u64>,
     min_free: u64,
+    has_kubelet: bool,
     /// Whether the host's owner has images in the same engine.
     pub shares_engine: bool,
     cache: OnceLock<Weak<dyn ImageCache>>,
@@ -58,6 +62,7 @@ impl Collector {
         Self {
             limit: config.image_limit,
             min_free: config.image_min_free,
+            has_kubelet: matches!(config.engine, EngineKind::Kubernetes(_)),
             shares_engine: matches!(config.engine, EngineKind::Docker(_)),
             cache: OnceLock::new(),
             turn: tokio::sync::Mutex::default(),
@@ -66,6 +71,12 @@ impl Collector {
 
     const fn is_configured(&self) -> bool {
         self.limit.is_some() || self.min_free > 0
+    }
+
+    /// Whether a disk has less than so many bytes free, beyond the share that keeps a kubelet from evicting.
+    fn is_short(&self, disk: &Path, bytes: u64) -> bool {
+        let kept = if self.has_kubelet { total_bytes(disk).unwrap_or(0) / 100 * KUBELET_PERCENT } else { 0 };
+        free_bytes(disk).is_ok_and(|free| free < bytes.saturating_add(kept))
     }
 }
 
@@ -115,8 +126,8 @@ impl DiskKeeper {
             drop(state);
             self.measure_new_images().await;
             let began = Instant::now();
-            let has_freed =
-                self.collector.is_configured() && self.collect_images(Room::free(self.collector.min_free)).await;
+            let has_freed = (self.collector.is_configured() || self.collector.has_kubelet)
+                && self.collect_images(Room::free(self.collector.min_free)).await;
             self.parts.metrics.image_bytes.set(self.image_bytes().cast_signed());
             if saved.elapsed() >= SAVE {
                 if book.images().values().any(|brought| brought.bytes == 0) {
@@ -135,7 +146,7 @@ impl DiskKeeper {
     /// anything, or another collection has made the room meanwhile.
     pub async fn collect_images(&self, room: Room) -> bool {
         let Ok(disks) = self.parts.runtime.storage().await else { return false };
-        let is_short = |disks: &[PathBuf]| least_free(disks).is_some_and(|free| free < room.free);
+        let is_short = |disks: &[PathBuf]| disks.iter().any(|disk| self.collector.is_short(disk, room.free));
         let is_over =
             || self.collector.limit.is_some_and(|limit| self.image_bytes().saturating_add(room.arriving) > limit);
         let is_cache_in_the_way = || is_over() || is_short(std::slice::from_ref(&self.data_dir));
@@ -148,7 +159,8 @@ impl DiskKeeper {
         }
         let _turn = self.collector.turn.lock().await;
         // An interrupted transfer would start from zero, so its data goes only for an operation that lacks the space.
-        let with_partial = room.free != self.collector.min_free && is_short(std::slice::from_ref(&self.data_dir));
+        let with_partial =
+            room.free != self.collector.min_free && free_bytes(&self.data_dir).is_ok_and(|free| free < room.free);
         let mut has_freed = is_cache_in_the_way() && self.clear_image_cache(with_partial).await;
         if cause().is_none() {
             return has_freed || !is_cache_in_the_way();

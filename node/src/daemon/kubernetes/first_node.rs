@@ -1,6 +1,6 @@
-//! Chooses the node of its home cluster at which a new Pod starts. Of those with room for it, that is the one with its claim's data,
-//! or else one with the fewest replicas of its owner. All nodes compute the same choice, and any with room takes a Pod that the chosen
-//! one leaves waiting.
+//! Chooses the node of its home cluster at which a new Pod starts. Of those that it tolerates and that have room for it, that is the
+//! one with its claim's data, or else one with the fewest replicas of its owner. All nodes compute the same choice, and any with room
+//! takes a Pod that the chosen one leaves waiting.
 
 use std::time::Duration;
 
@@ -19,6 +19,8 @@ struct CandidateNode<'a> {
     name: &'a str,
     site: &'a SiteView,
     capacity: &'a CapacityView,
+    /// Whether it has a `PreferNoSchedule` taint that the Pod does not tolerate.
+    is_avoided: bool,
 }
 
 impl Controller {
@@ -29,31 +31,37 @@ impl Controller {
         }
         let site = self.site_of_data(object).await;
         let with_data = nodes.iter().find(|node| Some(node.site.site.to_string()) == site).map(|node| node.name);
-        let names: Vec<&str> = nodes.iter().map(|node| node.name).collect();
+        let has_choice = nodes.iter().any(|node| !node.is_avoided);
+        let names: Vec<&str> = nodes.iter().filter(|it| !(has_choice && it.is_avoided)).map(|it| it.name).collect();
         let chosen = with_data.or_else(|| self.apart_from_replicas(object, all, &names));
-        chosen.map_or(are_only_others(&nodes), |it| it != self.cluster.node())
+        chosen.map_or(!names.contains(&self.cluster.node()), |it| it != self.cluster.node())
     }
 
     pub(super) async fn fits_only_other_nodes(&self, object: &MobilePod, sites: &[SiteView]) -> bool {
         are_only_others(&self.candidates(object, sites).await)
     }
 
-    /// The nodes that a Pod selects and that have room for it. If none has, all that it selects: a kubelet then says what is lacking.
+    /// The nodes that a Pod selects and tolerates, and that have room for it. If none has, the full ones: a kubelet then says why.
     async fn candidates<'a>(&self, object: &MobilePod, sites: &'a [SiteView]) -> Vec<CandidateNode<'a>> {
         let (Ok(wanted), Ok(pod)) = (constraints(object), template(object)) else {
             return Vec::new();
         };
         let (architectures, requests, mut nodes) = (&pod.placement().architectures, pod.requests(), Vec::new());
+        let scheduling = self.cluster.scheduling_of(object).await.unwrap_or_default();
         for node in sites
             .iter()
             .filter(|site| selects(&wanted, site))
             .filter_map(|site| self.candidate(site))
             .collect::<Vec<_>>()
         {
+            let taints = self.cluster.taints_of(node.name).await.unwrap_or_default();
+            if taints.refusal(&scheduling).is_some() {
+                continue;
+            }
             if architectures.is_empty()
                 || self.cluster.architecture_of(node.name).await.is_ok_and(|its| architectures.contains(&its))
             {
-                nodes.push(node);
+                nodes.push(CandidateNode { is_avoided: !taints.suit(&scheduling), ..node });
             }
         }
         if nodes.iter().any(|node| has_room(node.capacity, requests)) {
@@ -68,6 +76,7 @@ impl Controller {
             name: node.node.as_deref()?,
             site,
             capacity: site.capacity.as_ref().filter(|it| it.accepting)?,
+            is_avoided: false,
         })
     }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use godwit_kube::{MobilePod, MobilePodStatus, StandIn};
+use godwit_kube::{MobilePod, MobilePodStatus, Scheduling, StandIn};
 use godwit_protocol::ContainerId;
 use godwit_protocol::bounded::List;
 use tokio::sync::oneshot;
@@ -28,6 +28,9 @@ const RETRY_STEPS_MAX: u32 = 15;
 
 /// A removal waits this long for a Pod's end. The next one continues, with the grace period that the stand-in has by then.
 const TERMINATING: Duration = Duration::from_secs(3);
+
+/// From these rules on, every site reads a member's `scheduling`.
+const SCHEDULING_RULES: u16 = 4;
 
 /// The result of a task: after a removal, the Pod's last report.
 type Outcome = Result<Option<PodReport>, Failure>;
@@ -128,6 +131,12 @@ impl Controller {
     }
 
     async fn prepare(&self, object: &mut MobilePod, pod: Option<&StandIn>) -> Result<Vec<Deploy>, Failure> {
+        let scheduling = object.scheduling(pod);
+        if object.status.container.is_none()
+            && let Some(why) = self.cluster.taints_of(self.cluster.node()).await?.refusal(&scheduling)
+        {
+            return Err(invalid(why).into());
+        }
         let open_ports = match pod {
             Some(pod) => self.cluster.open_ports(pod).await?,
             None => None,
@@ -144,8 +153,12 @@ impl Controller {
                 .into());
         }
         let mut deploys = deployments(object, profiles.first()).map_err(invalid)?;
+        let travels = pod.is_some()
+            && scheduling != Scheduling::default()
+            && self.context.ledger.borrow().rules() >= SCHEDULING_RULES;
         for member in deploys.iter_mut().filter_map(|deploy| deploy.options.pod_member.as_mut()) {
             member.open_ports.clone_from(&open_ports);
+            member.scheduling = travels.then(|| scheduling.clone());
         }
         deploys[0].clients = List::first(self.clients(object).await?);
         // Write the template's digest first: the engine uses it to recognize the container as this cluster's own.

@@ -1,5 +1,5 @@
 //! The controller of a site that is a Kubernetes node: reconciles `MobilePod`s and stand-ins, mirrors the ledger in their status,
-//! drains the site while its node is cordoned, and accounts for the resource requests of other Pods.
+//! drains the site while its node is cordoned, follows its taints, and accounts for the resource requests of other Pods.
 //!
 //! Invariant: the ledger decides where a container runs, and Kubernetes only shows it. Each reconcile round reads both afresh.
 
@@ -10,12 +10,14 @@ mod deploy;
 mod election;
 mod first_node;
 mod kubelet;
+mod local_services;
 mod members;
 mod pod_status;
 mod policies;
 mod reconcile;
 mod stand_ins;
 mod status;
+mod taints;
 mod volumes;
 
 use std::collections::BTreeSet;
@@ -155,6 +157,8 @@ impl Node {
                 Box::pin(this.stand_for_election()),
                 Box::pin(this.serve_kubelet()),
                 Box::pin(this.warn_of_policies()),
+                Box::pin(this.warn_of_local_services()),
+                Box::pin(this.follow_taints()),
                 this.keep_claims(),
                 this.follow_node(requests, marker),
                 this.run()

@@ -18,6 +18,9 @@ const UNCLAIMED: Duration = Duration::from_secs(30);
 const STRAY: &str = "the Node godwit is virtual, and runs only Pods with `runtimeClassName: godwit-mobile`: keep this one \
     off it by a required node affinity with the key godwit.io/virtual-node and the operator DoesNotExist";
 
+const BOUND: &str =
+    "assigned to the virtual Node godwit, which is closed to the scheduler: its FailedScheduling is expected";
+
 /// The last refusal that was recorded for each Pod's uid.
 #[derive(Default)]
 pub(super) struct Refusals(HashMap<String, (String, Instant)>);
@@ -46,11 +49,18 @@ impl Controller {
         if self.election.borrow().is_cordoned {
             return;
         }
-        // Their selectors and affinities are meant for the sites.
         for mut pod in self.cluster.unschedulable_stand_ins().await.unwrap_or_default() {
-            let done = self.cluster.bind_stand_in(&pod).await;
+            let done = self.bind(&pod).await;
             self.conclude(&mut pod, done, false, refusals).await;
         }
+    }
+
+    async fn bind(&self, pod: &StandIn) -> Result<(), Error> {
+        if !pod.is_mobile() {
+            return Err(Error::Refused(STRAY.to_owned()));
+        }
+        self.cluster.bind_stand_in(pod).await?;
+        self.cluster.record_for_stand_in(pod, &event("Scheduled", BOUND, false)).await
     }
 
     async fn keep_stand_in(&self, pod: &mut StandIn, object: Option<&MobilePod>) -> Result<(), Error> {

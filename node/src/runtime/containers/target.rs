@@ -92,6 +92,7 @@ impl<E: Engine> Containers<E> {
         if is_new {
             // An earlier takeover may have failed here. A handoff needs all its ports.
             self.takeovers().remove(&spec.deploy.container);
+            self.engine.check_arrival(spec).await?;
             self.create(spec, Some(dir.to_owned())).await?;
         }
         Ok(())

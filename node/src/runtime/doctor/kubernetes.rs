@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use godwit_kube::{Cluster, cluster_name};
+use godwit_kube::{Cluster, Scheduling, cluster_name};
 use godwit_oci::host_programs::HOST_PATH;
 
 use super::{Check, DEADLINE};
@@ -43,6 +43,14 @@ pub(super) async fn checks(settings: &KubernetesSettings) -> Vec<Check> {
         ));
         let chart = cluster.check_chart().await.map(|()| "installed".into());
         checks.push(check("Helm chart", chart, "install or upgrade the chart, as docs/kubernetes.md shows"));
+        if matches!(cluster.has_current_chart().await, Ok(false)) {
+            let found = "of an earlier release: it drops NoExecute tolerations, and admits Pods with nodeName";
+            checks.push(Check::advice("chart version", false, found, "run `helm upgrade` with this version's chart"));
+        }
+        if let Some(why) = cluster.taints_of(&settings.node).await.unwrap_or_default().refusal(&Scheduling::default()) {
+            let remedy = "to take every Pod here, remove the taint or list its key in the chart's `ignoredTaints`";
+            checks.push(Check::advice("taints", false, why.as_str(), remedy));
+        }
     }
     checks
 }

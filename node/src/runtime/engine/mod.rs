@@ -210,6 +210,12 @@ pub trait Engine: Clone + Send + Sync + 'static {
         None
     }
 
+    /// Refuses a container that a handoff may not bring here. A takeover does not ask: its container runs nowhere else.
+    #[doc(hidden)]
+    fn check_arrival(&self, _spec: &Spec) -> impl Future<Output = Result<(), ErrorKind>> + Send {
+        std::future::ready(Ok(()))
+    }
+
     /// Sends a Pod's container its stop signal, or SIGKILL, without waiting for its exit.
     #[doc(hidden)]
     fn signal(&self, _found: &Container, _kills: bool) -> impl Future<Output = Result<(), ErrorKind>> + Send {

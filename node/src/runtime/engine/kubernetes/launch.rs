@@ -100,6 +100,7 @@ impl Kubernetes {
         let (owner, swept, prepared) = tokio::join!(self.owner(&spec, &plan), self.sweep(), prepare_image);
         let (owner, mounts) = (swept.and(prepared).and(owner)?, self.mounts(found, &spec).await?);
         let plan = super::data::with_account(plan, &spec, Some(&owner));
+        let plan = self.scheduled(plan, &spec, Some(&owner)).await?;
         let mut ticket = self.ticket(found, &spec, &plan, mounts)?;
         let mut options = self.ticket_options(&spec)?;
         options.process = self.add_data(&mut ticket, &spec, &plan).await?;

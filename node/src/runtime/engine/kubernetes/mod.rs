@@ -23,6 +23,7 @@ mod memory_volumes;
 mod plan;
 mod port_filter;
 mod pull_policy;
+mod scheduling;
 mod source_nat;
 mod sub_paths;
 mod volumes;
@@ -147,11 +148,16 @@ impl Engine for Kubernetes {
         }
     }
 
+    async fn check_arrival(&self, spec: &Spec) -> Result<(), ErrorKind> {
+        Box::pin(self.check_taints(spec)).await
+    }
+
     async fn create(&self, spec: &Spec) -> Result<String, ErrorKind> {
         let plan = self.plan(spec)?;
         let home = self.home_object(spec, &plan).await?;
         home.iter().try_for_each(|object| self.check_template(spec, object))?;
         let plan = data::with_account(self.labelled(&plan, home.as_ref()), spec, home.as_ref());
+        let plan = self.scheduled(plan, spec, home.as_ref()).await?;
         self.cluster.try_pod(&plan).await?;
         self.cluster.check_worker_policies(&plan, spec.deploy.options.pod_member.is_none()).await?;
         let id = self.store.create(spec).await?;

@@ -19,7 +19,10 @@ impl Kubernetes {
     pub(super) async fn image_by_policy(&self, reference: &str, pod: &PodOptions) -> Result<ImageId, ErrorKind> {
         let template = Template::parse(&pod.template).map_err(refused)?;
         let policy = template.container().image_pull_policy.as_deref();
-        if policy != Some("Always") {
+        if policy == Some("Always") {
+            // Admission may have set the policy, and a failed pull would hide that.
+            self.cluster.check_pull_admission(&pod.namespace, &template).await?;
+        } else {
             if let Some(image) = self.take_from_containerd(reference).await? {
                 return Ok(image);
             }
