@@ -18,7 +18,7 @@ const NAMESPACES: [(&str, HostNamespace); 5] = [
     ("cgroup", HostNamespace::Cgroup),
 ];
 
-const DERIVED: &str = "it follows from the container's IPv4 address";
+const DERIVED: &str = "the service gets another, which follows from its IPv4 address";
 
 /// Reads the keys, and notes why the service is pinned. Follows the readers of mounts and ports.
 pub(super) fn read(service: &mut Service, keys: &mut Keys<'_>) {
@@ -66,7 +66,7 @@ fn read_names(network: &mut NetworkOptions, keys: &mut Keys<'_>) {
 
 /// Reads one entry of a service's `networks`, except its aliases.
 pub(super) fn read_network(service: &mut Service, network: &mut Keys<'_>) {
-    ["ipv6_address", "link_local_ips", "mac_address"].iter().for_each(|key| network.ignore(key, DERIVED));
+    ["ipv6_address", "link_local_ips", "mac_address"].iter().for_each(|key| network.lose(key, DERIVED));
     let own = &mut service.deploy.options.network.address;
     if own.is_some() {
         return network.ignore("ipv4_address", "a container has one address; have its clients use its name");

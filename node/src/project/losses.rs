@@ -42,6 +42,14 @@ impl Plan<'_> {
         Ok(())
     }
 
+    /// The networks of each service, in a mesh whose rules have none.
+    pub(super) fn lost_networks(&self) -> Vec<KeyLoss> {
+        let lost = "until `godwit upgrade` it is open to all of its tenant's containers and to the outside, and has at most 4 aliases";
+        let lacks = |step: &&Step<'_>| step.service.deploy.options.network.networks != step.wanted.options.network.networks;
+        let key = |step: &Step<'_>| format!("services.{}.networks", step.service.name);
+        self.steps.iter().filter(lacks).map(|step| KeyLoss::new(&key(step), lost)).collect()
+    }
+
     /// The `platform` of each service whose site has another.
     pub(super) async fn lost_platforms(&self, api: &ApiClient) -> Result<Vec<KeyLoss>, CliError> {
         if self.steps.iter().all(|step| step.service.platform.is_none()) {

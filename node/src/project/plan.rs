@@ -87,7 +87,7 @@ impl<'a> Plan<'a> {
         out: Out,
     ) -> Result<Self, CliError> {
         let mut plan = Self::survey(api, project, flags, out).await?;
-        let losses = [project.losses.clone(), plan.lost_platforms(api).await?].concat();
+        let losses = [project.losses.clone(), plan.lost_networks(), plan.lost_platforms(api).await?].concat();
         plan.admit_losses(api, losses, project, flags).await?;
         plan.add_deployments(api, out).await?;
         plan.check_data(api, &project.name, flags, out).await?;
