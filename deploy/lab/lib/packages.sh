@@ -6,7 +6,7 @@ add_command() {
   check_machine
   local package
   for package in "$@"; do
-    [[ $package =~ ^[a-z0-9][a-z0-9.+-]+$ ]] || die "add: '$package' is no package's name"
+    [[ $package =~ ^[a-z0-9][a-z0-9.+-]+(/[a-z]+)?$ ]] || die "add: '$package' is no package's name"
   done
   [ -d "$RUN" ] || die "lab '$LAB_NAME' is not up"
   take_lock
@@ -14,17 +14,33 @@ add_command() {
 }
 
 packages_add() {
-  local kept site pid
-  kept=$LAB_DIR/base/packages/$BASE_RECIPE/$(printf '%s\n' "$@" | sort -u | paste -sd _)
-  [ -d "$kept" ] || packages_fetch "$kept" "$@"
+  local kept site
+  kept=$(packages_kept "$@")
   for site in $(sites); do
-    pid=$(site_pid "$site") || continue
-    # Those that are there are left as they are: the engine is one of them.
-    tar -c -C "$kept" . | nsenter --target "$pid" --mount --pid -- env -i PATH="$SITE_PATH" DEBIAN_FRONTEND=noninteractive sh -euc '
-      mkdir -p /tmp/packages && tar -x -C /tmp/packages
-      dpkg --install --skip-same-version /tmp/packages/*.deb && rm -r /tmp/packages' >"$RUN/sites/$site/add.log" 2>&1 ||
-      die "site $site: $(tail -n 2 "$RUN/sites/$site/add.log")"
+    site_dead "$site" || packages_install "$site" "$kept"
   done
+}
+
+# packages_kept PACKAGE...: prints the directory with their files, and downloads them first if necessary. Needs the lock.
+packages_kept() {
+  local kept
+  kept=$LAB_DIR/base/packages/$BASE_RECIPE/$(printf '%s\n' "$@" | sort -u | paste -sd _ | tr / @)
+  [ -d "$kept" ] || packages_fetch "$kept" "$@" >&2
+  echo "$kept"
+}
+
+# packages_install SITE DIRECTORY
+packages_install() {
+  local site=$1 kept=$2 pid
+  pid=$(running "$site")
+  # Those that are there are left as they are: the engine is one of them. The site's network namespace keeps the packages' scripts
+  # from the machine's firewall. dpkg does not sort by Pre-Depends, so a second pass installs those that came too early.
+  tar -c -C "$kept" . | nsenter --target "$pid" --mount --pid --net -- env -i PATH="$SITE_PATH" DEBIAN_FRONTEND=noninteractive sh -euc '
+    mkdir -p /tmp/packages && tar -x -C /tmp/packages
+    pass() { dpkg --install --skip-same-version --force-unsafe-io /tmp/packages/*.deb; }
+    pass || pass
+    rm -r /tmp/packages' >"$RUN/sites/$site/add.log" 2>&1 ||
+    die "site $site: $(tail -n 2 "$RUN/sites/$site/add.log")"
 }
 
 # packages_fetch FOLDER PACKAGE...: with all that they need and the base lacks. In a mount namespace of its own, on a copy
@@ -41,6 +57,9 @@ packages_fetch() {
     mount -t overlay overlay -o "lowerdir=$1,upperdir=/mnt/upper,workdir=/mnt/work" /mnt/root
     mount -t proc proc /mnt/root/proc
     cat /etc/resolv.conf >/mnt/root/etc/resolv.conf
+    for package in "${@:3}"; do
+      [[ $package != */* ]] || sed "s/ sid / ${package#*/} /" /mnt/root/etc/apt/sources.list.d/sid.list >>/mnt/root/etc/apt/sources.list
+    done
     export DEBIAN_FRONTEND=noninteractive LC_ALL=C
     chroot /mnt/root apt-get -q -o Acquire::Check-Valid-Until=false -o Acquire::Languages=none update
     chroot /mnt/root apt-get -q -y --no-install-recommends --download-only install "${@:3}"
