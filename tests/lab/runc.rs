@@ -167,3 +167,23 @@ fn an_image_is_fetched_from_a_registry_without_docker_and_travels_on() -> Result
     ensure!(offer.state == "done", "{offer:?}\n{}", mesh.explain());
     mesh.one_copy("fetched").map(drop)
 }
+
+/// Prints the errno of a new UNIX, IPv4, `AF_ALG` and `AF_VSOCK` socket, and the bytes that `/proc/interrupts` gives.
+const CONFINEMENT: &str = r#"
+cd /tmp
+tar -chf layer /usr/bin/perl $(ldd /usr/bin/perl | grep -o '/[^ ]*')
+printf '{"rootfs":{"diff_ids":["sha256:%s"]}}' $(sha256sum layer | cut -c-64) >config
+echo '[{"Config":"config","RepoTags":["perl:1"],"Layers":["layer"]}]' >manifest.json
+tar -cf perl.tar manifest.json config layer
+godwit load perl.tar >&2
+godwit deploy --name perl --memory 32m perl:1 -- /usr/bin/perl -e sleep >&2
+godwit exec perl -- /usr/bin/perl -e 'print socket(S, $_, 1, 0) ? 0 : $! + 0, " " for 1, 2, 38, 40;
+    open F, "/proc/interrupts"; print read F, $_, 9'"#;
+
+#[test]
+fn a_container_is_denied_the_sockets_and_files_that_docker_denies() -> Result<()> {
+    let mesh = Mesh::in_lab(1, &ALONE, &settings())?;
+    let found = mesh.node(1).site().shell(CONFINEMENT)?;
+    ensure!(found.trim() == "0 0 1 1 0", "{found}");
+    Ok(())
+}

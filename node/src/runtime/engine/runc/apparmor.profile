@@ -11,6 +11,10 @@ profile godwit-default flags=(attach_disconnected, mediate_deleted) {
   umount,
   deny mount,
 
+  # Seccomp denies these sockets too, but cannot read the arguments of a 32-bit socketcall(2).
+  deny network alg,
+  deny network vsock,
+
   # Processes of a container reach each other. Godwit, CRIU and runc reach them from outside.
   ptrace peer=godwit-default,
   signal peer=godwit-default,

@@ -17,6 +17,12 @@ pub const PARSER: &str = "apparmor_parser";
 
 const SECURITYFS: &str = "/sys/kernel/security/apparmor";
 
+/// The directory in which the parser finds includes and ABIs.
+const INCLUDES: &str = "/etc/apparmor.d";
+
+/// The ABI for which the profile is written. In those after 4.0, `network` does not allow UNIX sockets.
+const ABI: &str = "abi/3.0";
+
 /// Whether the kernel runs AppArmor.
 pub fn is_enabled() -> bool {
     Path::new(SECURITYFS).exists()
@@ -39,7 +45,7 @@ pub async fn load() -> Result<(), ErrorKind> {
         parser.args(["--replace", "--skip-cache"]).stdin(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
         let mut parser = parser.spawn()?;
         if let Some(mut stdin) = parser.stdin.take() {
-            stdin.write_all(include_bytes!("apparmor.profile")).await?;
+            stdin.write_all(profile(Path::new(INCLUDES)).as_bytes()).await?;
         }
         parser.wait_with_output().await
     };
@@ -51,8 +57,28 @@ pub async fn load() -> Result<(), ErrorKind> {
     }
 }
 
+/// The profile's text. AppArmor 2 has no ABIs, and refuses a profile that names one.
+fn profile(includes: &Path) -> String {
+    let abi = if includes.join(ABI).exists() { format!("abi <{ABI}>,\n") } else { String::new() };
+    abi + include_str!("apparmor.profile")
+}
+
 /// Removes [`PROFILE`] from the kernel, if it is loaded.
 pub fn unload() -> Result<(), ErrorKind> {
     let remove = Path::new(SECURITYFS).join(".remove");
     if is_loaded() { fs::write(&remove, PROFILE).map_err(ErrorKind::io("write", &remove)) } else { Ok(()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_profile_pins_its_abi_where_the_host_has_that() {
+        let includes = tempfile::tempdir().unwrap();
+        assert!(!profile(includes.path()).contains("abi <"));
+        fs::create_dir(includes.path().join("abi")).unwrap();
+        fs::write(includes.path().join(ABI), "").unwrap();
+        assert!(profile(includes.path()).starts_with("abi <abi/3.0>,\n"));
+    }
 }

@@ -179,6 +179,8 @@ impl Bundle<'_> {
         linux.sysctl_mut().get_or_insert_default().extend(self.deploy.options.sysctls.clone());
         linux.set_cgroups_path(Some(self.cgroup.clone().into()));
         linux.seccomp_mut().as_mut().expect(IN_DEFAULTS).set_architectures(Some(architectures()));
+        let masked = linux.masked_paths().iter().flatten().cloned().chain(throttle_counters()).collect();
+        linux.set_masked_paths(Some(masked));
         self.set_limits(linux.resources_mut().get_or_insert_default());
         if is_unified() {
             let mut cgroup = LinuxNamespace::default();
@@ -256,6 +258,13 @@ pub fn bind(source: PathBuf, destination: PathBuf, options: &[&str]) -> Mount {
     let options = options.iter().map(ToString::to_string).collect();
     mount.set_typ(Some("bind".into())).set_source(Some(source)).set_destination(destination).set_options(Some(options));
     mount
+}
+
+/// The processors' counters of thermal throttling, which Docker masks as a side channel.
+fn throttle_counters() -> impl Iterator<Item = String> {
+    let processors = Path::new("/sys/devices/system/cpu").read_dir().into_iter().flatten().flatten();
+    let counters = processors.map(|processor| processor.path().join("thermal_throttle"));
+    counters.filter(|path| path.exists()).map(|path| path.display().to_string())
 }
 
 fn architectures() -> Vec<Arch> {
