@@ -23,30 +23,30 @@ tar -cf /tmp/$name.tar manifest.json config base top
 "#;
 
 /// A registry on the site itself.
-const REGISTRY: &str = r#"
+pub const REGISTRY: &str = r#"
 printf '[[registry]]\nlocation = "localhost:5000"\ninsecure = true\n' >/etc/containers/registries.conf
 printf 'version: 0.1\nstorage: {filesystem: {rootdirectory: /tmp/registry}}\nhttp: {addr: "localhost:5000"}\n' >/tmp/registry.yml
 setsid docker-registry serve /tmp/registry.yml </dev/null >/tmp/registry.log 2>&1 &"#;
 
-const UPLOAD: &str = "godwit load /tmp/$name.tar; rm /tmp/$name.tar";
-const PUSH: &str = "skopeo copy --retry-times 9 docker-archive:/tmp/$name.tar docker://localhost:5000/$name:1";
+pub const UPLOAD: &str = "godwit load /tmp/$name.tar; rm /tmp/$name.tar";
+pub const PUSH: &str = "skopeo copy --retry-times 9 docker-archive:/tmp/$name.tar docker://localhost:5000/$name:1";
 
 /// The small site's `image_limit_mb`.
 const BOUND_MB: u64 = 64;
 
-fn copy_workload(node: &Node) -> Result<()> {
+pub fn copy_workload(node: &Node) -> Result<()> {
     node.put("/tmp/image/workload", &std::fs::read(workload::build()?.1)?)
 }
 
-fn make_image(node: &Node, name: &str, kb: u32, then: &str) -> Result<()> {
+pub fn make_image(node: &Node, name: &str, kb: u32, then: &str) -> Result<()> {
     node.site().shell(&format!("name={name} kb={kb}{IMAGE}{then}")).map(drop)
 }
 
-fn say(node: &Node, command: &str) -> Result<String> {
+pub fn say(node: &Node, command: &str) -> Result<String> {
     node.say(&command.split_whitespace().collect::<Vec<_>>())
 }
 
-fn deploy(node: &Node, arguments: &str) -> Result<String> {
+pub fn deploy(node: &Node, arguments: &str) -> Result<String> {
     say(node, &format!("deploy --cpus 0.5 --memory 48m {arguments}"))
 }
 
@@ -70,7 +70,7 @@ fn answers(node: &Node, command: &str, expected: &[&str]) -> Result<()> {
     Ok(())
 }
 
-fn is_refused(answer: Result<String>, reason: &str) -> Result<()> {
+pub fn is_refused(answer: Result<String>, reason: &str) -> Result<()> {
     let said = format!("{:#}", answer.err().with_context(|| format!("it was not refused with `{reason}`"))?);
     ensure!(said.contains(reason), "{said}");
     Ok(())
@@ -82,13 +82,13 @@ fn disk_use(node: &Node, paths: &str) -> Result<u64> {
 }
 
 /// Fills a site's disk until so many MiB are free.
-fn leave_free(node: &Node, mb: u64) -> Result<()> {
+pub fn leave_free(node: &Node, mb: u64) -> Result<()> {
     let free = "$(df -m --output=avail . | tail -1)";
     let script = format!("cd {}; sync -f .; fallocate -l $(({free} - {mb}))M filler-{mb}", node.data());
     node.site().shell(&script).map(drop)
 }
 
-fn removals(node: &Node, kind: &str) -> Result<u64> {
+pub fn removals(node: &Node, kind: &str) -> Result<u64> {
     let (metrics, series) = (node.get("/metrics")?, format!("godwit_images_removed_total{{kind=\"{kind}\"}} "));
     Ok(metrics.lines().find_map(|line| line.strip_prefix(&series)).unwrap_or("0").parse()?)
 }

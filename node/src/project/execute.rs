@@ -219,6 +219,7 @@ async fn remove_old(api: &ApiClient, step: &mut Step<'_>, out: Out) -> Result<()
     let removal = async {
         let stopped: ContainerView = api.get(&["v1", "containers", &id], &[]).await?;
         volumes::follow_owner(api, &mut step.wanted, &stopped).await?;
+        restore::reserve_image(api, &stopped, &step.wanted).await;
         api.act(Method::DELETE, &["v1", "containers", &id], &[("force", true.to_string())])
             .await
             .map_err(CliError::from)

@@ -3,12 +3,13 @@
 use std::io::{self, BufRead, Read, Write};
 
 use data_encoding::BASE64;
+use godwit_protocol::bounded::Text;
 
 use super::conflicts::joins;
 use super::containers::remove;
-use super::plan::{Deployed, Step};
+use super::plan::{CHECK, Deployed, Step};
 use super::request;
-use crate::api::view::{ChangeOutcome, FileAction};
+use crate::api::view::{ChangeOutcome, ContainerView, Deploy, FileAction};
 use crate::client::{ApiClient, containers};
 use crate::files::remote::RemoteFiles;
 use crate::options::FILES_MAX;
@@ -27,6 +28,14 @@ pub(super) async fn save_files(api: &ApiClient, Deployed { view, spec }: &mut De
         let (action, what) = (FileAction::Read { path: file.path.clone() }, format!("save {}", file.path));
         file.content = files.exchange(api, &action, &what, first_entry, out).await.unwrap_or_default();
     }
+}
+
+/// Has a container's site keep its image beyond its removal, by checking a deployment that names the image's id.
+pub(super) async fn reserve_image(api: &ApiClient, old: &ContainerView, successor: &Deploy) {
+    let image = Text::clipped(&format!("sha256:{}", old.image_id));
+    let check = Deploy { image, site: Some(old.owner_name.clone()), ..successor.clone() };
+    // The site reserves the image before it looks at ports and disk limits, which the old container may still occupy.
+    drop(api.post_empty(CHECK, &check).await);
 }
 
 /// Runs each service as before whose container was removed and has no successor.

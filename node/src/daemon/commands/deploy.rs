@@ -111,6 +111,10 @@ impl Commands {
     pub(super) async fn admit_here(&self, deploy: &Deploy, way: Way) -> Result<(), ApiProblem> {
         let context = &self.context;
         context.admission().check_new(&way, deploy)?;
+        // No registry gives an image back by its id.
+        if let Some(image) = crate::runtime::image::parse_id(deploy.image.as_str()) {
+            context.disk.runtime().image_book.reserve(image).await;
+        }
         let request = deploy.clone();
         self.event_loop.core(move |core| check_site(core, &request).and_then(|()| check_spec(request))).await??;
         constraints::of_deployment(context, deploy, &context.me)?;

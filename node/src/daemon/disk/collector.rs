@@ -74,6 +74,7 @@ fn is_collectable(image: &SurveyedImage, is_configured: bool, now: Time) -> bool
     let is_awaited = image.reference().is_none()
         && image.brought.as_ref().is_some_and(|brought| now.0.abs_diff(brought.last_used.0) < FIRST_USE.0);
     image.needs.is_empty()
+        && !image.is_reserved(now)
         && match image.origin() {
             ImageOrigin::Received => true,
             ImageOrigin::Pulled => is_configured && !is_awaited,
@@ -212,7 +213,7 @@ mod tests {
 
     use super::*;
     use crate::daemon::disk::Need;
-    use crate::runtime::image::book::BroughtImage;
+    use crate::runtime::image::book::{BroughtImage, RESERVATION};
 
     #[test]
     fn only_unneeded_images_that_can_be_had_again_are_collected() {
@@ -223,7 +224,11 @@ mod tests {
         let (later, received, pulled) = (Time(FIRST_USE.0), image(Arrival::Received), image(Arrival::Pulled));
         assert!(is_collectable(&received, false, Time(0)) && is_collectable(&pulled, true, later));
         assert!(!is_collectable(&pulled, false, later) && !is_collectable(&pulled, true, Time(1)));
+        let brought = Some(BroughtImage { reserved: Some(Time(0)), ..BroughtImage::default() });
+        let reserved = SurveyedImage { brought, ..received.clone() };
+        assert!(is_collectable(&reserved, true, Time(RESERVATION.0)));
         for kept in [
+            reserved,
             image(Arrival::Uploaded),
             SurveyedImage { brought: None, ..received.clone() },
             SurveyedImage { names: vec!["tagged-by-the-owner:1".to_owned()], ..received.clone() },

@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use godwit_protocol::ImageId;
+use godwit_protocol::{ImageId, Time};
 use tracing::info;
 
 use super::DiskKeeper;
@@ -17,7 +17,7 @@ use crate::api::error::{ApiProblem, Kind};
 use crate::api::view::{ImageNeedKind, ImageOrigin};
 use crate::daemon::problem::{engine, stopping};
 use crate::runtime::containers::DiskOps;
-use crate::runtime::image::book::{Arrival, ArrivalHold, BroughtImage};
+use crate::runtime::image::book::{Arrival, ArrivalHold, BroughtImage, RESERVATION};
 use crate::runtime::image::full_name;
 use crate::runtime::traits::ImageOps;
 
@@ -51,6 +51,11 @@ impl SurveyedImage {
     /// The reference by which its last container named it.
     pub fn reference(&self) -> Option<&String> {
         self.brought.as_ref()?.reference.as_ref()
+    }
+
+    pub(super) fn is_reserved(&self, now: Time) -> bool {
+        let reserved = self.brought.as_ref().and_then(|brought| brought.reserved);
+        reserved.is_some_and(|at| now.0.abs_diff(at.0) < RESERVATION.0)
     }
 
     fn is_named_by(&self, reference: &str) -> bool {

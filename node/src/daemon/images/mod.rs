@@ -4,6 +4,7 @@
 //! Invariant: the engine gets one verified image with one name, which for a tenant's user is private to the tenant.
 
 mod names;
+mod own_ids;
 mod stored;
 
 use std::fs::{self, DirBuilder, File};
@@ -59,6 +60,7 @@ pub struct NamedImages {
     runtime: Arc<dyn ImageOps>,
     spool: Spool,
     turns: Semaphore,
+    pub(super) own_ids: own_ids::OwnIds,
 }
 
 /// The directory for uploaded archives, with their size limit.
@@ -82,6 +84,7 @@ impl NamedImages {
             runtime,
             spool: Spool { directory, limit, room: u64::MAX, free: free_bytes },
             turns: Semaphore::new(UPLOADS_MAX),
+            own_ids: own_ids::OwnIds::default(),
         })
     }
 

@@ -20,8 +20,13 @@ impl ImageApi for Requests {
     }
 
     fn resolve(&self, caller: Caller, image: String) -> Pending<String> {
-        let images = Arc::clone(&self.images);
-        Pending::spawn(async move { images.resolve(&caller, &image).await })
+        let (images, context) = (Arc::clone(&self.images), Arc::clone(&self.commands.context));
+        Pending::spawn(async move {
+            if images.own_ids.admits(&context, &caller, &image) {
+                return Ok(image);
+            }
+            images.resolve(&caller, &image).await
+        })
     }
 
     fn load(&self, load: LoadImage) -> Pending<ImageView> {

@@ -1,4 +1,5 @@
-//! Reads one image from a tar file: the format of `docker save`, or an OCI layout as skopeo, buildah and podman write it.
+//! Reads one image from a tar file: the format of `docker save`, or an OCI layout as skopeo, buildah and podman write it. Also
+//! reads the directory that skopeo writes for `dir:`.
 //!
 //! The archive is untrusted: the digest of its configuration identifies the image, and the configuration lists its layers.
 
@@ -13,7 +14,7 @@ use serde::de::DeserializeOwned;
 use sha2::{Digest, Sha256};
 
 use crate::runtime::ErrorKind;
-use crate::runtime::image::manifest::{self, Blob};
+use crate::runtime::image::manifest::{self, Blob, Manifest};
 
 /// An image has at most 127 layers, each with a few entries.
 const ENTRIES_MAX: usize = 4096;
@@ -22,8 +23,8 @@ const ENTRIES_MAX: usize = 4096;
 #[derive(Debug)]
 pub struct Archive {
     path: PathBuf,
-    /// Where each file is, and how long.
-    entries: HashMap<String, (u64, u64)>,
+    /// For each name, the file that holds its content, with the offset and the length.
+    entries: HashMap<String, (PathBuf, u64, u64)>,
     /// The configuration, which decides what the image is.
     pub config: Vec<u8>,
     /// Files of the layers, the lowest first.
@@ -61,7 +62,7 @@ impl Archive {
             let entry = entry.map_err(unreadable)?;
             let name = entry.path().map_err(unreadable)?.to_string_lossy().trim_start_matches("./").to_owned();
             if entry.header().entry_type().is_file() {
-                entries.insert(name, (entry.raw_file_position(), entry.size()));
+                entries.insert(name, (path.to_owned(), entry.raw_file_position(), entry.size()));
             }
             if entries.len() > ENTRIES_MAX {
                 return Err(strange("too many entries"));
@@ -83,6 +84,19 @@ impl Archive {
         };
         archive.config = archive.whole(&config)?;
         Ok(archive)
+    }
+
+    /// Reads a directory with a registry's manifest and the blobs that it names.
+    pub(in crate::runtime) fn open_directory(path: &Path) -> Result<Self, ErrorKind> {
+        let entry = |file: std::fs::DirEntry| {
+            Some((file.file_name().into_string().ok()?, (file.path(), 0, file.metadata().ok()?.len())))
+        };
+        let entries = path.read_dir().map_err(ErrorKind::io("list", path))?.flatten().filter_map(entry).collect();
+        let archive =
+            Self { path: path.to_owned(), entries, config: Vec::new(), layers: Vec::new(), names: Vec::new() };
+        let Manifest { config, layers } = archive.json("manifest.json")?;
+        let name = |blob: &Blob| blob.digest.trim_start_matches("sha256:").to_owned();
+        Ok(Self { config: archive.whole(&name(&config))?, layers: layers.iter().map(name).collect(), ..archive })
     }
 
     /// From `index.json` to the one image for this machine; the file of its configuration.
@@ -113,10 +127,10 @@ impl Archive {
     /// [`ErrorKind::Archive`] if it is not there.
     pub fn file(&self, name: &str) -> Result<Take<File>, ErrorKind> {
         let missing = || self.strange(&format!("{name} is missing"));
-        let (at, size) = *self.entries.get(name.trim_start_matches("./")).ok_or_else(missing)?;
-        let mut file = File::open(&self.path).map_err(ErrorKind::io("open", &self.path))?;
-        file.seek(SeekFrom::Start(at)).map_err(ErrorKind::io("read", &self.path))?;
-        Ok(file.take(size))
+        let (path, at, size) = self.entries.get(name.trim_start_matches("./")).ok_or_else(missing)?;
+        let mut file = File::open(path).map_err(ErrorKind::io("open", path))?;
+        file.seek(SeekFrom::Start(*at)).map_err(ErrorKind::io("read", path))?;
+        Ok(file.take(*size))
     }
 
     fn whole(&self, name: &str) -> Result<Vec<u8>, ErrorKind> {

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
 use futures::future::BoxFuture;
-use godwit_protocol::{ImageId, Time};
+use godwit_protocol::{ImageId, Millis, Time};
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
@@ -23,6 +23,9 @@ use crate::runtime::disk::{read_json, write_json_synced};
 
 /// The book's file in the runtime's state directory.
 const FILE: &str = "image-book.json";
+
+/// The time for which a checked deployment can rely on an image that it names by its id.
+pub const RESERVATION: Millis = Millis(3_600_000);
 
 /// The way by which an image came. Of several ways the last in this order counts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -45,6 +48,8 @@ pub struct BroughtImage {
     /// Its disk space, with the layers that it shares; zero until it is measured.
     pub bytes: u64,
     pub last_used: Time,
+    /// The time of its last [reservation](ImageBook::reserve).
+    pub reserved: Option<Time>,
 }
 
 /// The disk space that an operation is about to take.
@@ -127,6 +132,12 @@ impl ImageBook {
         if let Some(brought) = self.images().get_mut(&image) {
             (brought.reference, brought.last_used) = (Some(reference.to_owned()), now());
         }
+    }
+
+    /// Keeps an image from collection for [`RESERVATION`]. A command can still remove it.
+    pub async fn reserve(&self, image: ImageId) {
+        self.images().entry(image).and_modify(|brought| brought.reserved = Some(now()));
+        self.save().await;
     }
 
     /// Writes the book. A failure is only logged: an image that the file lacks is kept.

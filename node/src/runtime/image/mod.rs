@@ -80,6 +80,11 @@ pub fn layer_id(text: &str) -> Option<LayerId> {
     text.strip_prefix("sha256:")?.parse().ok()
 }
 
+/// The image that a reference names by its whole id.
+pub(crate) fn parse_id(reference: &str) -> Option<ImageId> {
+    reference.strip_prefix("sha256:").unwrap_or(reference).parse().ok()
+}
+
 /// An image's name in Docker's short form, with a tag: `docker.io/library/redis` is `redis:latest`.
 pub(crate) fn full_name(name: &str) -> String {
     let name = name.strip_prefix("docker.io/").unwrap_or(name);
@@ -165,17 +170,14 @@ pub fn pack(image: ImageId, dir: &Path, out: impl Write) -> Result<(), ErrorKind
 pub fn unpack(archive: impl Read, image: ImageId, dir: &Path) -> Result<(), ErrorKind> {
     let unreadable = |error: io::Error| wrong(image, format!("invalid archive: {error}"));
     let mut archive = tar::Archive::new(archive);
-    let (beside, mut found) = (dir.join("new"), BTreeSet::new());
+    let mut found = BTreeSet::new();
     for (count, entry) in archive.entries().map_err(unreadable)?.enumerate() {
         let entry = entry.map_err(unreadable)?;
         if count >= ENTRIES_MAX {
             return Err(wrong(image, "too many entries"));
         }
         if entry.header().entry_type().is_file() {
-            let digest = File::create(&beside).and_then(|file| digest(plain(entry)?, file));
-            let name = ImageId(digest.map_err(ErrorKind::io("unpack", &beside))?).to_string();
-            fs::rename(&beside, dir.join(&name)).map_err(ErrorKind::io("rename", &beside))?;
-            found.insert(name);
+            found.insert(add_file(entry, dir)?);
         }
     }
     // Whoever writes is to come to the end.
@@ -191,6 +193,15 @@ pub fn unpack(archive: impl Read, image: ImageId, dir: &Path) -> Result<(), Erro
         fs::remove_file(&path).map_err(ErrorKind::io("remove", &path))?;
     }
     Ok(())
+}
+
+/// Decompresses a file into an image directory. Returns its name there, which is its digest.
+pub(in crate::runtime) fn add_file(packed: impl Read, dir: &Path) -> Result<String, ErrorKind> {
+    let beside = dir.join("new");
+    let digest = File::create(&beside).and_then(|file| digest(plain(packed)?, file));
+    let name = ImageId(digest.map_err(ErrorKind::io("unpack", &beside))?).to_string();
+    fs::rename(&beside, dir.join(&name)).map_err(ErrorKind::io("rename", &beside))?;
+    Ok(name)
 }
 
 /// Copies all there is; its SHA-256 digest.

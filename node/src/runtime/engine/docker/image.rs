@@ -3,17 +3,18 @@
 use std::fs;
 use std::io::BufWriter;
 use std::os::unix::net::UnixStream;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use bollard::models::{ImageConfig, ImageSummary};
 use bollard::query_parameters::{
     CreateImageOptionsBuilder, ImportImageOptions, ListImagesOptionsBuilder, RemoveImageOptions,
 };
 use futures::{StreamExt, TryStreamExt};
-use godwit_protocol::{ImageId, LayerId};
+use godwit_protocol::ImageId;
 use tokio::io::AsyncWriteExt;
 use tokio_util::io::ReaderStream;
 
+use super::blobs::Blobs;
 use super::{DockerRuntime, Store};
 use crate::runtime::blocking::on_thread;
 use crate::runtime::disk::{free_bytes, tree_size};
@@ -28,15 +29,15 @@ pub(super) struct InspectedImage {
     pub(super) id: String,
     pub(super) config: ImageConfig,
     image: Layered,
-    is_named: bool,
+    names: usize,
     size: u64,
 }
 
 impl DockerRuntime {
     /// The image of that name; pulled if it is absent.
     pub(super) async fn obtain_image(&self, reference: &str) -> Result<ImageId, ErrorKind> {
-        if let Some(seen) = self.inspect_image(reference).await? {
-            return Ok(seen.image.image);
+        if let Some(image) = self.find_named_image(reference).await? {
+            return Ok(image);
         }
         self.pull(reference).await
     }
@@ -54,6 +55,12 @@ impl DockerRuntime {
     }
 
     pub(super) async fn find_named_image(&self, reference: &str) -> Result<Option<ImageId>, ErrorKind> {
+        // Containerd's store does not know an image by the ledger's id for it.
+        if let Some(image) = image::parse_id(reference)
+            && self.has_image(image).await?
+        {
+            return Ok(Some(image));
+        }
         Ok(self.inspect_image(reference).await?.map(|seen| seen.image.image))
     }
 
@@ -69,9 +76,16 @@ impl DockerRuntime {
         // Names may have passed to or from the image since the caller listed them.
         let found = match &name {
             Some(name) => self.inspect_image(name).await?.filter(|found| found.image.image == image),
-            None => self.find_image(image).await?.filter(|found| !found.is_named),
+            None => self.find_image(image).await?.filter(|found| found.names == 0),
         };
         let Some(found) = found else { return Ok(()) };
+        if found.names <= 1
+            && let Some(other) = self.blobs().await?.and_then(|blobs| blobs.dependent_on(&found.id))
+        {
+            let reason =
+                format!("the image {} cannot move without a layer of this one; remove that first", other.short());
+            return Err(ErrorKind::Program { program: "Docker", reason });
+        }
         self.docker.remove_image(&name.unwrap_or(found.id), None::<RemoveImageOptions>, None).await?;
         Ok(())
     }
@@ -119,6 +133,9 @@ impl DockerRuntime {
                 Err(cause) => return Err(cause),
             }
         }
+        if let Some(blobs) = self.blobs().await? {
+            all.iter_mut().for_each(|image| blobs.keep_readable(image));
+        }
         Ok(all)
     }
 
@@ -141,7 +158,7 @@ impl DockerRuntime {
         Ok(Some(InspectedImage {
             id,
             config: found.config.unwrap_or_default(),
-            is_named: found.repo_tags.is_some_and(|names| !names.is_empty()),
+            names: found.repo_tags.map_or(0, |names| names.len()),
             image: Layered { image: parsed, layers },
             size,
         }))
@@ -154,6 +171,9 @@ impl DockerRuntime {
         let free = free_bytes(&dir)?;
         if free < needed {
             return Err(ErrorKind::DiskFull { path: dir, needed, free });
+        }
+        if let Some(blobs) = self.blobs().await? {
+            return on_thread(move || blobs.save(image, &dir)).await;
         }
         let (mut near, far) = pipe().map_err(ErrorKind::io("create a pipe to", &dir))?;
         let mut archive = self.docker.export_image(&found.id).boxed();
@@ -173,8 +193,10 @@ impl DockerRuntime {
         if self.has_image(image).await? {
             return Ok(());
         }
-        if self.store == Store::Containerd {
-            self.complete(image, &dir).await?;
+        // Containerd takes an image only with all of its layers.
+        if let Some(blobs) = self.blobs().await? {
+            let dir = dir.clone();
+            on_thread(move || blobs.complete(image, &dir)).await?;
         }
         // The engine keeps the archive until it has unpacked it.
         let needed = 2 * tree_size(&dir) + ROOM;
@@ -201,24 +223,13 @@ impl DockerRuntime {
         }
     }
 
-    /// Containerd takes an image only with all of its layers: the directory gets those that it lacks from other images here.
-    async fn complete(&self, image: ImageId, dir: &Path) -> Result<(), ErrorKind> {
-        let layers = image::layers(image, dir)?;
-        let beside = dir.join("beside");
-        for other in self.all_images().await? {
-            let lacks = |layer: &&LayerId| !dir.join(layer.to_string()).exists();
-            let has: Vec<&LayerId> = layers.iter().filter(lacks).filter(|layer| other.layers.contains(layer)).collect();
-            if has.is_empty() {
-                continue;
-            }
-            self.save_image_into(other.image, beside.clone()).await?;
-            for layer in has.into_iter().map(ToString::to_string) {
-                fs::rename(beside.join(&layer), dir.join(&layer))
-                    .map_err(ErrorKind::io("take a layer from", &beside))?;
-            }
-            godwit_disk::remove_tree(&beside).map_err(ErrorKind::io("remove", &beside))?;
+    /// The files of containerd's store; none with Docker's own.
+    async fn blobs(&self) -> Result<Option<Blobs>, ErrorKind> {
+        if self.store == Store::Engine {
+            return Ok(None);
         }
-        Ok(())
+        let (listed, root) = (self.list_images().await?, self.store_root.clone());
+        on_thread(move || Ok(Some(Blobs::read(&root, listed.into_iter().map(|summary| summary.id))))).await
     }
 }
 

@@ -7,6 +7,7 @@
 //! must see that directory under the same path, as root. Processes are dumped without Docker, and restored by our OCI runtime,
 //! which must be registered with it.
 
+mod blobs;
 mod create;
 pub mod daemon_config;
 mod group;

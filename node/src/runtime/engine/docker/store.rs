@@ -5,7 +5,7 @@
 //! containerd's files.
 
 use std::fs::{self, File};
-use std::io::Read;
+use std::io::{BufReader, Read};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
@@ -14,7 +14,7 @@ use godwit_protocol::ImageId;
 use nix::sys::socket::getsockopt;
 use nix::sys::socket::sockopt::PeerCredentials;
 
-use crate::runtime::image::manifest::{self, Listed};
+use crate::runtime::image::manifest::{self, Listed, Manifest};
 
 /// Where containerd's root may be, seen from a directory: the directory itself, the place of the containerd that Docker starts
 /// in its data directory, and the default of the machine's containerd.
@@ -62,7 +62,7 @@ impl Store {
     pub fn image(self, root: &Path, id: &str) -> Option<ImageId> {
         let digest = match self {
             Self::Engine => id.to_owned(),
-            Self::Containerd => configuration(root, id)?,
+            Self::Containerd => manifest_of(root, id)?.config.digest,
         };
         digest.strip_prefix("sha256:")?.parse().ok()
     }
@@ -76,19 +76,24 @@ fn containerd_root(socket: &Path) -> Option<PathBuf> {
     open.filter(|file| file.ends_with(DATABASE)).find_map(|file| file.ancestors().nth(2).map(Path::to_owned))
 }
 
-/// The digest of an image's configuration, from that of its manifest or index.
-fn configuration(root: &Path, id: &str) -> Option<String> {
+/// An image's manifest, from its digest or that of its index.
+pub(super) fn manifest_of(root: &Path, id: &str) -> Option<Manifest> {
     // An index may name what the store does not have.
     let read = |manifests: Vec<manifest::Blob>| manifests.iter().find_map(|one| listed(root, &one.digest)).ok_or(());
-    let manifest = manifest::follow(listed(root, id)?, read).ok()??;
-    Some(manifest.config.digest)
+    manifest::follow(listed(root, id)?, read).ok()?
 }
 
 fn listed(root: &Path, digest: &str) -> Option<Listed> {
+    serde_json::from_reader(BufReader::new(File::open(blob(root, digest)?).ok()?).take(manifest::BYTES_MAX)).ok()
+}
+
+/// The file of a blob, if the store has it.
+pub(super) fn blob(root: &Path, digest: &str) -> Option<PathBuf> {
     let name = digest.strip_prefix("sha256:").filter(|name| name.bytes().all(|byte| byte.is_ascii_hexdigit()))?;
-    let path = |dir| root.join(dir).join(CONTENT).join("blobs/sha256").join(name);
-    let file = CONTAINERD.iter().find_map(|dir| File::open(path(dir)).ok())?;
-    serde_json::from_reader(file.take(manifest::BYTES_MAX)).ok()
+    CONTAINERD
+        .iter()
+        .map(|dir| root.join(dir).join(CONTENT).join("blobs/sha256").join(name))
+        .find(|path| path.is_file())
 }
 
 #[cfg(test)]

@@ -112,7 +112,7 @@ impl Images {
     /// # Errors
     /// [`ErrorKind::ImageAbsent`].
     pub fn named(&self, reference: &str) -> Result<ImageId, ErrorKind> {
-        let by_id = reference.strip_prefix("sha256:").unwrap_or(reference).parse().ok().filter(|id| self.has(*id));
+        let by_id = image::parse_id(reference).filter(|id| self.has(*id));
         let named = || self.names().get(&full_name(reference)).copied().filter(|id| self.has(*id));
         by_id.or_else(named).ok_or_else(|| ErrorKind::ImageAbsent(reference.to_owned()))
     }
@@ -297,6 +297,10 @@ impl Images {
         let refused = match layer::unpack(packed, &new, BufWriter::new(kept), (free - SPACE) / 2) {
             Ok(found) if found == layer.0 => None,
             Ok(_) => Some(wrong("its digest differs from the one in the configuration".into())),
+            // A compressed layer does not tell its size in advance.
+            Err(error) if error.kind() == io::ErrorKind::StorageFull => {
+                Some(ErrorKind::io("unpack a layer in", &layers)(nix::errno::Errno::ENOSPC.into()))
+            }
             Err(error) => Some(wrong(error.to_string())),
         };
         if let Some(refused) = refused {

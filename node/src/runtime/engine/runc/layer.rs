@@ -26,6 +26,18 @@ const ENTRIES_MAX: usize = 2_000_000;
 pub fn unpack(packed: impl Read, into: &Path, keep: impl Write, most: u64) -> io::Result<[u8; 32]> {
     let mut keep = zstd::Encoder::new(keep, 1)?;
     let mut read = Tee { from: plain(packed)?.take(most), hash: Sha256::new(), copy: &mut keep };
+    let unpacked = put_all(&mut read, into);
+    // At the limit, the archive seems to end in the middle of an entry.
+    if read.from.limit() == 0 {
+        return Err(io::ErrorKind::StorageFull.into());
+    }
+    unpacked?;
+    let digest = read.hash.finalize().into();
+    keep.finish()?.flush()?;
+    Ok(digest)
+}
+
+fn put_all(mut read: impl Read, into: &Path) -> io::Result<()> {
     let mut archive = tar::Archive::new(&mut read);
     archive.set_preserve_permissions(true);
     archive.set_preserve_ownerships(true);
@@ -37,13 +49,7 @@ pub fn unpack(packed: impl Read, into: &Path, keep: impl Write, most: u64) -> io
         put(entry?, into)?;
     }
     // What follows the last entry belongs to it.
-    io::copy(&mut read, &mut io::sink())?;
-    if read.from.limit() == 0 {
-        return Err(io::ErrorKind::StorageFull.into());
-    }
-    let digest = read.hash.finalize().into();
-    keep.finish()?.flush()?;
-    Ok(digest)
+    io::copy(&mut read, &mut io::sink()).map(drop)
 }
 
 /// A reader that hashes and copies what it reads.
@@ -171,6 +177,8 @@ mod tests {
         let other = tempfile::tempdir().unwrap();
         assert_eq!(unpack(kept.as_slice(), other.path(), io::sink(), MOST).unwrap(), digest);
         assert!(unpack(kept.as_slice(), other.path(), io::sink(), packed.len() as u64).is_err(), "too much");
+        let cut = unpack(kept.as_slice(), other.path(), io::sink(), 100).unwrap_err();
+        assert_eq!(cut.kind(), io::ErrorKind::StorageFull);
     }
 
     #[test]

@@ -10,7 +10,8 @@ use tokio::process::Command;
 
 use super::Runc;
 use crate::runtime::ErrorKind;
-use crate::runtime::engine::Engine;
+use crate::runtime::blocking::on_thread;
+use crate::runtime::image::archive::Archive;
 
 /// A registry that is busy is asked again so many times.
 const RETRIES: &str = "3";
@@ -29,17 +30,28 @@ impl Runc {
         // What holds no container is cleared away there when the site starts.
         let directory =
             tempfile::tempdir_in(&self.containers).map_err(ErrorKind::io("create a directory in", &self.containers))?;
-        let archive = directory.path().join("image.tar");
-        pull(reference, logins, directory.path(), &archive).await?;
-        Ok(self.add_image(archive, Some(reference.to_owned())).await?.0)
+        let [blobs, converted] = ["image", "image.tar"].map(|name| directory.path().join(name));
+        // Only `dir:` takes an image as it is. Before skopeo 1.14 `docker-archive:` refuses zstd layers, and an OCI layout
+        // rewrites Docker's configuration, which changes the image's id.
+        pull(reference, logins, directory.path(), format!("dir:{}", blobs.display())).await?;
+        let archive = match Archive::open_directory(&blobs) {
+            // An image of Docker's first schema has no configuration until skopeo converts it.
+            Err(ErrorKind::Archive { .. }) => {
+                pull(reference, logins, directory.path(), format!("docker-archive:{}", converted.display())).await?;
+                Archive::open(&converted)?
+            }
+            opened => opened?,
+        };
+        let (images, name) = (self.images.clone(), reference.to_owned());
+        on_thread(move || images.take(&archive).and_then(|image| images.call(image, &name).map(|()| image))).await
     }
 }
 
-/// Writes an image into an archive, as Docker saves them. `beside` is where it keeps what is on its way.
+/// Copies an image to a destination of skopeo's. `beside` is where it keeps what is on its way.
 ///
 /// # Errors
 /// [`ErrorKind::Pull`] with skopeo's reason, [`ErrorKind::Program`] without skopeo.
-async fn pull(reference: &str, logins: Option<&Path>, beside: &Path, archive: &Path) -> Result<(), ErrorKind> {
+async fn pull(reference: &str, logins: Option<&Path>, beside: &Path, destination: String) -> Result<(), ErrorKind> {
     let refused = |reason: String| ErrorKind::Pull { reference: reference.to_owned(), reason };
     let mut command = Command::new("skopeo");
     // skopeo finds Docker's stored logins below HOME, which a system service lacks.
@@ -48,7 +60,7 @@ async fn pull(reference: &str, logins: Option<&Path>, beside: &Path, archive: &P
     if let Some(logins) = logins {
         command.arg("--src-authfile").arg(logins);
     }
-    command.arg(format!("docker://{}", without_tag(reference))).arg(format!("docker-archive:{}", archive.display()));
+    command.arg(format!("docker://{}", without_tag(reference))).arg(destination);
     let output =
         command.stdin(Stdio::null()).kill_on_drop(true).output().await.map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => ErrorKind::Program { program: "skopeo", reason: MISSING.into() },
