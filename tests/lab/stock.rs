@@ -57,7 +57,7 @@ fn found(lab: &Lab, settings: &Settings) -> Result<Mesh> {
 }
 
 /// What `godwit doctor` says in the check of this name.
-fn doctor(node: &Node, name: &str) -> Result<serde_json::Value> {
+pub fn doctor(node: &Node, name: &str) -> Result<serde_json::Value> {
     let checks: Vec<serde_json::Value> = serde_json::from_str(&node.site().shell("godwit doctor --json || true")?)?;
     checks.into_iter().find(|check| check["name"] == name).with_context(|| format!("no check {name}"))
 }

@@ -104,6 +104,7 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
     let gate = Gate::new(config.admission.clone());
     let runtime =
         Arc::new(LazyRuntime::new(config.engine.clone(), engine).with_warm(warm.clone()).with_gate(gate.clone()));
+    tokio::spawn(Arc::clone(&runtime).keep_firewall_open());
     let measured = monitor::watch(monitor::Scope::Auto).await.context("start the load monitor")?;
     let me = SiteId::from(key.verifying_key());
     let terms = monitor::platform::own_terms(&config.criu).await;

@@ -13,7 +13,7 @@ use godwit_oci::fence::Deadline;
 use godwit_protocol::container::Mode;
 use godwit_protocol::site::Footprint;
 use godwit_protocol::{Address, ContainerId, Hash, ImageId, Millis};
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, Notify};
 use tracing::{info, warn};
 
 use super::admission::Gate;
@@ -31,6 +31,7 @@ use super::image::book::ImageBook;
 use super::migration::saved::{Saved, Saver, Unpacked};
 use super::migration::warm::WarmStore;
 use super::network::entry::EntryRules;
+use super::network::host_firewall;
 use super::traits::{
     ContainerRuntime, ExitDetails, GroupStep, ImageOps, LifecycleOps, MemberPaths, MigrationOps, NetworkOps,
     ProtectionOps, StateOps,
@@ -50,6 +51,8 @@ pub struct LazyRuntime {
     kind: EngineKind,
     config: Config,
     engine: Mutex<Option<Arc<dyn Connected>>>,
+    /// Notified once, when the engine has set up the network.
+    connected: Notify,
     /// What was asked for while there was no engine to make the network that routes lead to.
     next_hops: Mutex<BTreeMap<Address, NextHop>>,
     warm: WarmStore,
@@ -68,6 +71,7 @@ impl LazyRuntime {
             kind,
             config,
             engine: Mutex::new(None),
+            connected: Notify::new(),
             next_hops: Mutex::default(),
             warm: WarmStore::default(),
             gate: None,
@@ -90,6 +94,12 @@ impl LazyRuntime {
     /// Keeps published ports for their owners. Precedes the first request.
     pub(crate) fn set_port_owners(&self, owners: impl PortOwners + 'static) {
         self.port_owners.get_or_init(|| Arc::new(owners));
+    }
+
+    /// Keeps the host's firewall open for containers, from the first connection to the engine on. Never returns.
+    pub(crate) async fn keep_firewall_open(self: Arc<Self>) {
+        self.connected.notified().await;
+        host_firewall::keep_open(self.config.range, matches!(self.kind, EngineKind::Docker(_))).await;
     }
 
     pub(crate) const fn pod_runs(&self) -> PodRuns<'_> {
@@ -132,6 +142,7 @@ impl LazyRuntime {
             }
         }
         *engine = Some(Arc::clone(&connected));
+        self.connected.notify_one();
         Ok(connected)
     }
 }

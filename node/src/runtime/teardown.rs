@@ -4,7 +4,7 @@ use futures::future::join_all;
 
 use super::config::EngineKind;
 use super::engine::runc::{apparmor, conmon};
-use super::network::{BRIDGE, iptables, netlink, nft};
+use super::network::{BRIDGE, host_firewall, iptables, netlink, nft};
 use super::traits::LifecycleOps;
 use super::{Error, ErrorKind, Range, State};
 
@@ -48,5 +48,5 @@ pub(crate) async fn clear_kernel(engine: &EngineKind, range: Range) -> Result<()
         conmon::cgroups().for_each(|cgroup| cgroup.ancestors().take(2).for_each(|it| drop(std::fs::remove_dir(it))));
         apparmor::unload()?;
     }
-    Ok(())
+    host_firewall::close(range).await
 }

@@ -2,6 +2,7 @@
 
 pub mod check;
 pub mod engine;
+mod firewall;
 mod kubernetes;
 mod restic;
 pub mod site;

@@ -49,6 +49,7 @@ pub async fn checks(config: &Config) -> Vec<CheckResult> {
     checks.extend(hold.map(|hold| CheckResult::new("machine", false, hold.problem(), hold.remedy())));
     let held = held(&config.api.socket).await;
     checks.extend(config.net.listen.iter().map(|listen| port(listen, &held)));
+    checks.extend(super::firewall::checks(config).await);
     checks.push(clock().await);
     checks.push(super::restic::check().await);
     if !crate::monitor::platform::own_terms(&config.criu).await.has_patches() {

@@ -2,6 +2,7 @@
 
 mod criu;
 mod docker;
+mod firewall;
 mod host;
 mod kubernetes;
 mod runc;
@@ -56,6 +57,7 @@ pub async fn checks(kind: &EngineKind, criu: &Path, state: &Path) -> Vec<Check> 
     checks.extend(criu::checks(criu).await);
     checks.push(criu::moves(&checks));
     checks.extend(host::checks().await);
+    checks.extend(firewall::checks().await);
     checks.push(host::disk("disk for godwit", state, full));
     checks
 }

@@ -25,6 +25,7 @@ mod dialled;
 pub(crate) mod entry;
 pub(super) mod etc;
 pub(super) mod fin_rst_filter;
+pub(crate) mod host_firewall;
 pub(super) mod interface;
 pub(super) mod iptables;
 pub(super) mod ipv6;

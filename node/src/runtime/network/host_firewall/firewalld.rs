@@ -1,0 +1,243 @@
+//! Gives firewalld two permanent policies, which accept the mesh's packets also after a reload while Godwit is down.
+//!
+//! The policies match addresses between any zones. A zone of Godwit's own would not do: Docker puts the bridge into its zone, and
+//! packets for a container at a next hop pass none of Godwit's devices.
+//!
+//! Invariant: Godwit reloads firewalld only for new policies, and only if its runtime and permanent rules are the same.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+use std::{fs, io};
+
+use godwit_file::WriteOptions;
+
+use crate::monitor::platform::output_of;
+use crate::runtime::ErrorKind;
+use crate::runtime::network::{BRIDGE, Range, nft};
+
+const PROGRAM: &str = "firewall-cmd";
+const DIRECTORY: &str = "/etc/firewalld";
+
+const FORWARD: &str = "godwit-forward";
+const DNS: &str = "godwit-dns";
+
+/// A reload with large sets takes long.
+const DEADLINE: Duration = Duration::from_secs(60);
+
+/// The pause between attempts to activate the policies. Each runs the slow `firewall-cmd` several times.
+const RETRY: Duration = Duration::from_secs(60);
+
+/// What the operator does if Godwit may not reload firewalld.
+pub(in crate::runtime) const RELOAD: &str = "run `firewall-cmd --reload`, after `firewall-cmd --runtime-to-permanent` if its \
+    runtime rules are to stay; Godwit needs firewalld 0.9 or newer";
+
+/// Maintains the policies of a mesh.
+pub(super) struct Policies {
+    range: Range,
+    next_attempt: Instant,
+    has_own_chains: bool,
+}
+
+impl Policies {
+    pub fn new(range: Range) -> Self {
+        Self { range, next_attempt: Instant::now(), has_own_chains: false }
+    }
+
+    /// Writes the policies if firewalld is installed, and activates them if it filters without them.
+    pub async fn keep(&mut self) -> Result<(), ErrorKind> {
+        if !is_installed() {
+            return Ok(());
+        }
+        let six = format!("{}/64", self.range.six);
+        for (name, policy) in policies(self.range) {
+            // firewalld rewrites the file in its own layout whenever it saves.
+            let saved = fs::read_to_string(file(name)).unwrap_or_default();
+            if !saved.contains(&six) || !saved.contains("<ingress-zone") {
+                fs::create_dir_all(Path::new(DIRECTORY).join("policies"))
+                    .and_then(|()| godwit_file::write(&file(name), policy, WriteOptions::DURABLE.mode(0o644)))
+                    .map_err(ErrorKind::io("write", &file(name)))?;
+            }
+        }
+        if !std::mem::replace(&mut self.has_own_chains, true) {
+            nft::apply(&invalid_rules(self.range)).await?;
+            nft::apply(&resumed_rules(self.range)).await?;
+        }
+        if Instant::now() < self.next_attempt || !self.are_lacking().await {
+            return Ok(());
+        }
+        // While firewalld starts or reloads its table is incomplete, and it answers only afterwards.
+        if run(&["--state"]).await.is_ok() && !self.are_lacking().await {
+            return Ok(());
+        }
+        self.next_attempt = Instant::now() + RETRY;
+        reload().await
+    }
+
+    async fn are_lacking(&self) -> bool {
+        table().await.is_some_and(|table| !has_policies(&table) || !table.contains(&self.range.six.to_string()))
+    }
+}
+
+pub(crate) fn is_installed() -> bool {
+    Path::new(DIRECTORY).join("firewalld.conf").exists()
+}
+
+/// firewalld's nftables table, if it has one that filters.
+pub(in crate::runtime) async fn table() -> Option<String> {
+    let table = nft::run(&["--terse", "list", "table", "inet", "firewalld"], "").await;
+    table.ok().filter(|table| table.contains("hook forward"))
+}
+
+/// Whether firewalld's table jumps to both policies.
+pub(in crate::runtime) fn has_policies(table: &str) -> bool {
+    [FORWARD, DNS].iter().all(|name| table.lines().any(|line| line.contains("jump ") && line.ends_with(name)))
+}
+
+/// Deletes the policies' files, and deactivates them without a reload.
+pub(super) async fn remove() -> Result<(), ErrorKind> {
+    for name in [FORWARD, DNS].into_iter().filter(|name| file(name).exists()) {
+        // This fails if firewalld is stopped, or has never loaded the policy.
+        drop(run(&["--policy", name, "--remove-ingress-zone", "ANY"]).await);
+        for path in [file(name).with_extension("xml.old"), file(name)] {
+            match fs::remove_file(&path) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                removed => removed.map_err(ErrorKind::io("remove", &path))?,
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Runs `firewall-cmd`, and returns its output.
+pub(crate) async fn run(arguments: &[&str]) -> Result<String, ErrorKind> {
+    let output = output_of(Path::new(PROGRAM), arguments, DEADLINE).await;
+    output.map_err(|reason| ErrorKind::Program { program: PROGRAM, reason })
+}
+
+/// The settings of a zone, a policy or a service: the words of each key, and the whole lines of `rich rules`.
+pub(crate) type Section<'a> = BTreeMap<&'a str, Vec<&'a str>>;
+
+/// Parses a listing of `firewall-cmd` into its named sections, with sorted values.
+pub(crate) fn sections(listing: &str) -> BTreeMap<&str, Section<'_>> {
+    let (mut all, mut name, mut key) = (BTreeMap::<_, Section<'_>>::new(), "", "");
+    for line in listing.lines() {
+        let values = if let Some(rule) = line.strip_prefix('\t') {
+            vec![rule]
+        } else if let Some((label, words)) = line.strip_prefix("  ").and_then(|line| line.split_once(':')) {
+            key = label;
+            words.split_whitespace().collect()
+        } else {
+            name = line.split(' ').next().unwrap_or_default();
+            continue;
+        };
+        all.entry(name).or_default().entry(key).or_default().extend(values);
+    }
+    all.values_mut().flat_map(BTreeMap::values_mut).for_each(|values| values.sort_unstable());
+    all
+}
+
+/// Reloads firewalld, and keeps each interface in its zone.
+async fn reload() -> Result<(), ErrorKind> {
+    let sets = run(&["--get-ipsets"]).await?;
+    let mut queries = vec![vec!["--list-all-zones"], vec!["--list-all-policies"], vec!["--direct", "--get-all-rules"]];
+    queries.extend(sets.split_whitespace().map(|set| vec!["--info-ipset", set]));
+    for query in queries {
+        let saved = [&["--permanent"], query.as_slice()].concat();
+        let (runtime, permanent) = tokio::try_join!(run(&query), run(&saved))?;
+        let is_same = if query[0] == "--direct" { runtime == permanent } else { rules(&runtime) == rules(&permanent) };
+        if !is_same {
+            let reason =
+                format!("firewalld's runtime and permanent rules differ, so Godwit does not reload it: {RELOAD}");
+            return Err(ErrorKind::Network(reason));
+        }
+    }
+    let before = run(&["--get-active-zones"]).await?;
+    run(&["--reload"]).await?;
+    tracing::info!("reloaded firewalld for the policies {FORWARD} and {DNS}");
+    // Docker adds its bridges again by itself, and fails if another program does so at the same time.
+    for (zone, settings) in sections(&before) {
+        for interface in settings.get("interfaces").into_iter().flatten() {
+            if zone != "docker" && run(&["--zone", zone, "--query-interface", interface]).await.is_err() {
+                run(&["--zone", zone, "--change-interface", interface]).await?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// A listing without Godwit's policies, and without interfaces, which programs assign at runtime.
+fn rules(listing: &str) -> BTreeMap<&str, Section<'_>> {
+    let mut all = sections(listing);
+    all.retain(|name, _| ![FORWARD, DNS].contains(name));
+    for settings in all.values_mut() {
+        settings.remove("interfaces");
+    }
+    all
+}
+
+fn file(policy: &str) -> PathBuf {
+    Path::new(DIRECTORY).join(format!("policies/{policy}.xml"))
+}
+
+/// The name and the text of each policy, as in firewalld.policy(5).
+fn policies(range: Range) -> [(&'static str, String); 2] {
+    let (six, gateway) = (format!("{}/64", range.six), range.gateway());
+    let rule = |family: &str, matches: String| format!("  <rule family=\"{family}\">{matches}<accept/></rule>\n");
+    let forwarded = [("ipv4", &range.to_string()), ("ipv6", &six)].map(|(family, range)| {
+        ["source", "destination"].map(|end| rule(family, format!("<{end} address=\"{range}\"/>"))).concat()
+    });
+    let queries = ["udp", "tcp"].map(|protocol| {
+        let port = format!("<port port=\"{}\" protocol=\"{protocol}\"/>", godwit_dns::PORT);
+        rule("ipv4", format!("<source address=\"{range}\"/><destination address=\"{gateway}\"/>{port}"))
+    });
+    [(FORWARD, "ANY", forwarded), (DNS, "HOST", queries)].map(|(name, egress, rules)| {
+        let text = format!(
+            "<?xml version=\"1.0\" encoding=\"utf-8\"?>\n<policy target=\"CONTINUE\">\n  \
+             <description>For Godwit's containers in {range} and {six}. godwit teardown removes it.</description>\n  \
+             <ingress-zone name=\"ANY\"/>\n  <egress-zone name=\"{egress}\"/>\n{}</policy>\n",
+            rules.concat()
+        );
+        (name, text)
+    })
+}
+
+/// Turns the mesh's invalid packets into untracked ones, just before firewalld would drop them ahead of all policies. A site sees
+/// only one direction of a connection whose replies take a shorter way, and conntrack calls that invalid.
+fn invalid_rules(range: Range) -> String {
+    let chain = format!("inet {BRIDGE} one-way");
+    let rules = [("ip", range.to_string()), ("ip6", format!("{}/64", range.six))].map(|(ip, range)| {
+        ["saddr", "daddr"].map(|end| format!("add rule {chain} ct state invalid {ip} {end} {range} notrack\n")).concat()
+    });
+    format!(
+        "add table inet {BRIDGE}\nadd chain {chain} {{ type filter hook forward priority filter + 9; }}\n\
+         flush chain {chain}\n{}",
+        rules.concat()
+    )
+}
+
+/// Does for firewalld what [`super::resumed_connections`] does in iptables. No policy can match a socket, so the segment takes
+/// loopback, which firewalld accepts. The socket's acknowledgement then creates the conntrack entry.
+fn resumed_rules(range: Range) -> String {
+    let chain = format!("ip {BRIDGE} resumed");
+    format!(
+        "add table ip {BRIDGE}\nadd chain {chain} {{ type filter hook input priority filter + 9; }}\nflush chain {chain}\n\
+         add rule {chain} ip saddr {range} ct state new tcp flags & (syn | ack) == ack socket wildcard 0 \
+         dup to 127.0.0.1 device lo drop\n"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_owners_rules_count_as_a_difference_that_a_reload_would_lose() {
+        let saved =
+            "public (default)\n  interfaces: \n  ports: 1/tcp 2/tcp\n  rich rules: \n\ngodwit-dns\n  priority: -1";
+        let runtime = "public (default, active)\n  interfaces: eth0\n  ports: 2/tcp 1/tcp\n  rich rules:";
+        assert_eq!(rules(saved), rules(runtime));
+        assert_ne!(rules(saved), rules(&runtime.replace("1/tcp", "3/tcp")));
+        assert_ne!(rules(saved), rules(&format!("{runtime}\n\trule source address=\"2001:db8::1\" drop")));
+    }
+}
