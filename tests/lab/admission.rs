@@ -120,6 +120,25 @@ fn privileges_are_for_a_sites_own_admins_until_a_setting_grants_them() -> Result
 }
 
 #[test]
+fn a_site_without_commands_gets_neither_a_deployers_grants_nor_the_sites_images() -> Result<()> {
+    let lab = Lab::up(2, &[])?;
+    let mut mesh = Mesh::up(Node::in_lab(&lab.site(1)), &settings().with("deployer_capabilities", "SYS_NICE"))?;
+    mesh.join(Node::in_lab(&lab.site(2)), &["--no-commands"], &settings())?;
+    let (kiosk, mut found) = (mesh.node(2), Findings::default());
+    workload::load_image(kiosk.site())?;
+    kiosk.say(&words(&deploy("--name plain")))?;
+    kiosk.say(&words(&deploy("--name strong --cap-add SYS_NICE")))?;
+    mesh.moves_and_settles("plain", "s2", "s1")?;
+
+    let revise = |patch: Value| kiosk.post("/v1/containers/plain/revisions", &json!({ "patch": patch }).to_string());
+    revise(json!({ "memory_bytes": 96 << 20 }))?;
+    found.refused("image", revise(json!({ "image": "127.0.0.1:1/private" })), "does not look up the image");
+    found.refused("update", revise(json!({ "options": { "cap_add": ["SYS_NICE"] } })), "`guest_capabilities`");
+    found.has("handoff", &format!("{:?}", mesh.migrate(kiosk, "strong", None)?), "`guest_capabilities`");
+    found.end()
+}
+
+#[test]
 fn another_operator_gets_no_image_by_a_service_and_no_deployment_by_a_volume() -> Result<()> {
     let lab = Lab::up(2, &[])?;
     let mut mesh = Mesh::up(Node::in_lab(&lab.site(1)), &settings())?;

@@ -250,7 +250,8 @@ impl Admission {
     fn sender(&self, claimed: &Home, is_admin: bool) -> Request {
         let sender = self.verified(claimed);
         match sender.tenant {
-            _ if !self.is_own(&sender) && !self.obeys(&sender) => Asker::OtherOperator.into(),
+            None if self.is_own(&sender) && !self.obeys(&sender) => without_commands(),
+            _ if !self.obeys(&sender) => Asker::OtherOperator.into(),
             Some(_) => Asker::Tenant.into(),
             None if is_admin => self.admin_of(&sender),
             None => Asker::Deployer.into(),
@@ -270,7 +271,7 @@ impl Admission {
         }
     }
 
-    /// Only this operator's sites are believed about who deployed a container.
+    /// Only the sites that command for this operator are believed about who deployed a container.
     fn arrival(&self, container: &ContainerId) -> Request {
         let recorded = self.admitted_as(container);
         let home = self.state.home(container).filter(|home| self.is_own(home));
@@ -279,6 +280,9 @@ impl Admission {
             (None, _) if self.state.rules() < TAGGED_RULES => Asker::Deployer.into(),
             (None, _) => Asker::OtherOperator.into(),
             (Some(Home { tenant: Some(_), .. }), _) => Asker::Tenant.into(),
+            (Some(home), None | Some(Asker::Admin | Asker::Deployer)) if !self.is_commanded(container, home) => {
+                without_commands()
+            }
             (Some(home), Some(Asker::Admin)) => match self.signer_of(container).filter(|site| *site != home.site) {
                 None => self.admin_of(home),
                 // The ledger has checked that this site commands for the home's operator.
@@ -288,7 +292,16 @@ impl Admission {
             (Some(_), asker) => asker.unwrap_or(Asker::Deployer).into(),
         };
         let registered = Some(recorded.map_or(Privileges::RELEASED, |recorded| recorded.privileges));
-        Request { registered, keeps_limits: home.is_some() && recorded.is_none(), ..request }
+        Request { registered, keeps_limits: home.is_some() && recorded.is_none() && !request.lacks_commands, ..request }
+    }
+
+    /// Whether a site with a mandate for commands has made the revision in force of one of this operator's containers.
+    fn is_commanded(&self, container: &ContainerId, home: &Home) -> bool {
+        // The home may have got such a mandate since. The ledger has checked that any other signer has one.
+        let mandate = self.state.declaration(&home.site).and_then(|declared| declared.mandate.clone());
+        self.obeys(home)
+            || self.obeys(&Home { mandate, ..home.clone() })
+            || self.signer_of(container).is_some_and(|site| site != home.site)
     }
 
     /// The site that has signed a container's revision in force; none for the first.
@@ -337,6 +350,11 @@ impl Admission {
 pub(super) fn fallback_of(state: &State, container: &ContainerId) -> Option<StoredRevision> {
     state.trial(container)?;
     state.revisions(container).into_iter().find(|revision| revision.number == state.revision_of_copy(container, None))
+}
+
+/// The request of a site of this operator that joined with `--no-commands`.
+fn without_commands() -> Request {
+    Request { lacks_commands: true, ..Asker::OtherOperator.into() }
 }
 
 const fn user(caller: &Caller) -> Asker {

@@ -48,20 +48,20 @@ type Row = (&'static str, &'static str, &'static [&'static str], &'static str, f
 
 #[rustfmt::skip]
 const TABLE: &[Row] = &[
-    ("API, Compose, command, restore from a store", "Deploy", &["commands/execute", "commands/restore"], "ADG LDG D GG", |it| it.deploy(&Way::Deploy(it.principal()))),
+    ("API, Compose, command, restore from a store", "Deploy", &["commands/execute", "commands/restore"], "ADG LDG G GG", |it| it.deploy(&Way::Deploy(it.principal()))),
     ("for a tenant", "Deploy", &[], "GGG GGG G GG", |it| it.for_tenant().deploy(&Way::Deploy(it.principal()))),
-    ("MobilePod", "Deploy", &[], "DDX DDX D GG", |it| it.as_pod().deploy(&Way::Deploy(it.principal()))),
-    ("Compose's check", "Check", &["commands/execute", "commands/restore"], "ADG LDG D GG", |it| it.judge().check_new(&Way::Check(it.principal()), &it.deploy)),
+    ("MobilePod", "Deploy", &[], "DDX DDX G GG", |it| it.as_pod().deploy(&Way::Deploy(it.principal()))),
+    ("Compose's check", "Check", &["commands/execute", "commands/restore"], "ADG LDG G GG", |it| it.judge().check_new(&Way::Check(it.principal()), &it.deploy)),
     ("backup", "Backup", &["commands/deploy"], "ADG --- - --", |it| it.deploy(&Way::Backup(it.caller.clone()))),
     ("service", "Service", &["services/hosting"], "DD- DD- G G-", |it| it.deploy(&it.service("app:1", false))),
-    ("exec", "Exec", &["commands/exec", "commands/execute", "commands/restore"], "ADG LDG D GG", |it| it.enter(Way::Exec)),
-    ("update", "Update", &["commands/execute", "commands/trust", "commands/revise/mod"], "ADG LDG D GG", |it| it.enter(Way::Update)),
-    ("revision", "Update", &["commands/execute", "commands/revise/mod", "lifecycle/update/mod"], "ADG LDG D GG", |it| it.deploy(&Way::Update(it.principal()))),
-    ("handoff", "Handoff", &["handoff/target"], "ADG LDG D GG", |it| it.arrive(Way::Handoff)),
-    ("standby's bid", "Standby", &["failover/readiness"], "ADG LDG D GG", |it| it.registered().judge().check(&Way::Standby(container(1)), &container(1))),
-    ("standby's store", "Standby", &["failover/readiness"], "ADG LDG D GG", |it| it.arrive(Way::Standby)),
-    ("takeover", "Takeover", &["failover/recover"], "ADG LDG D GG", |it| it.arrive(Way::Takeover)),
-    ("abandon --restart", "Restart", &["failover/recover"], "ADG LDG D GG", |it| it.arrive(Way::Restart)),
+    ("exec", "Exec", &["commands/exec", "commands/execute", "commands/restore"], "ADG LDG G GG", |it| it.enter(Way::Exec)),
+    ("update", "Update", &["commands/execute", "commands/trust", "commands/revise/mod"], "ADG LDG G GG", |it| it.enter(Way::Update)),
+    ("revision", "Update", &["commands/execute", "commands/revise/mod", "lifecycle/update/mod"], "ADG LDG G GG", |it| it.deploy(&Way::Update(it.principal()))),
+    ("handoff", "Handoff", &["handoff/target"], "ADG LDG G GG", |it| it.arrive(Way::Handoff)),
+    ("standby's bid", "Standby", &["failover/readiness"], "ADG LDG G GG", |it| it.registered().judge().check(&Way::Standby(container(1)), &container(1))),
+    ("standby's store", "Standby", &["failover/readiness"], "ADG LDG G GG", |it| it.arrive(Way::Standby)),
+    ("takeover", "Takeover", &["failover/recover"], "ADG LDG G GG", |it| it.arrive(Way::Takeover)),
+    ("abandon --restart", "Restart", &["failover/recover"], "ADG LDG G GG", |it| it.arrive(Way::Restart)),
 ];
 
 /// Options that need a grant, each with the end of the setting's name and the value that grants it.
@@ -336,5 +336,14 @@ fn entering_a_member_needs_the_privileges_of_its_whole_group() {
         case.state = mesh.state.clone();
         let is_refused = case.judge().check(&Way::Exec(case.principal()), &container(1)).is_err();
         assert_eq!([is_refused, case.judge().is_admins(&container(1))], [privilege.is_some(); 2]);
+    }
+}
+
+#[test]
+fn only_a_site_with_commands_has_an_update_use_the_stored_logins() {
+    for (at, tenant) in [SISTER, MUTE, FOREIGN].into_iter().flat_map(|at| [(at, None), (at, Some("acme"))]) {
+        let case = Case::new((at, UserRole::Deployer, tenant), &json!({}));
+        let image = ServiceImage { reference: "r.example/app".into(), has_login: true };
+        assert_eq!(case.judge().may_look_up(&Way::Update(case.principal()), image), at == SISTER, "{at} {tenant:?}");
     }
 }

@@ -138,6 +138,8 @@ pub struct Request {
     pub asker: Asker,
     /// Whether an admin of another site asks, who counts as a deployer only because of the setting `admins_from`.
     pub is_unlisted_admin: bool,
+    /// Whether a site of this operator asks that may give no commands. It has a guest's grants, and chooses its own limits.
+    pub lacks_commands: bool,
     /// Whether a user asks by a command. Otherwise the specification comes from another site, a backup or a profile.
     pub is_command: bool,
     /// The privileges with which an arriving container was registered. A site on its way cannot add any.
@@ -155,6 +157,7 @@ impl From<Asker> for Request {
         Self {
             asker,
             is_unlisted_admin: false,
+            lacks_commands: false,
             is_command: false,
             registered: None,
             keeps_limits: false,
@@ -288,6 +291,7 @@ impl Policy {
             Asker::Admin => return Ok(SiteLimits::default()),
             Asker::Deployer => ("a deployer", "deployer", deployer),
             Asker::Tenant => ("a tenant's container", "guest", guest),
+            Asker::OtherOperator if request.lacks_commands => ("a site without commands", "guest", guest),
             Asker::OtherOperator => ("another operator", "guest", guest),
         };
         // A deployer may deploy for a tenant, and so has at least a guest's grants.
@@ -315,6 +319,7 @@ impl Policy {
                 format!("this site does not run the image {} for another operator's service", image.reference),
                 "its operator can add the image's name to the setting `guest_service_images`",
             )),
+            _ if request.lacks_commands => Ok(SiteLimits { pids: None, ceiling: None, ..self.guest_limits(demands) }),
             (Asker::Tenant | Asker::OtherOperator, _) if !request.keeps_limits => Ok(self.guest_limits(demands)),
             _ => Ok(SiteLimits::default()),
         }

@@ -85,7 +85,9 @@ impl Commands {
         let (reference, name) = (reference.to_owned(), reference.to_owned());
         let has_login = tokio::task::spawn_blocking(move || has_login(&name)).await.unwrap_or(true);
         if !self.context.admission().may_look_up(way, ServiceImage { reference: reference.clone(), has_login }) {
-            let error = format!("the container's site does not look up the image {reference} for another operator");
+            let error = format!(
+                "the container's site does not look up the image {reference} for another operator, or for a site without commands"
+            );
             return Err(ApiProblem::new(Kind::Forbidden, error)
                 .remedy("bring it to your own site, which then sends it: pass `--pull`, or use `godwit load`"));
         }
