@@ -130,6 +130,39 @@ fn a_tenant_that_fills_its_disk_harms_only_itself() -> Result<()> {
 }
 
 #[test]
+fn a_tenants_checkpoint_counts_until_its_download_ends_or_stalls() -> Result<()> {
+    let settings = Settings::usual().with("guest_disk_mb", 64).with("api_listen", "127.0.0.1:4180");
+    let mesh = Mesh::joined_in_lab(&[], &[settings])?;
+    let node = mesh.node(1);
+    node.say(&["load", &make_image(node, "tools", 0)?])?;
+    let (acme, staff) = (User::of(Some("acme"), &mesh, node)?, User::of(None, &mesh, node)?);
+    acme.deploy("db", "tools")?;
+    acme.exec("db", "dd if=/dev/urandom of=/data/rows bs=1M count=24")?;
+    node.put("/tmp/passphrase", b"correct horse")?;
+    let checkpoint = |user: &User<'_>| {
+        user.say(&["checkpoint", "db", "/tmp/saved", "--force", "--passphrase-file", "/tmp/passphrase"])
+    };
+    checkpoint(&acme)?;
+
+    let url = "http://127.0.0.1:4180/v1/containers/db/checkpoint";
+    let download = format!("curl -sf --noproxy '*' --oauth2-bearer {} -X POST {url}", acme.token);
+    node.site().shell(&format!("({download} | (head -c 1 >/tmp/begun; sleep 1000)) >/dev/null 2>&1 &"))?;
+    mesh.until("the download has begun", LONG, |_| node.site().shell("test -s /tmp/begun"))?;
+    is_refused(checkpoint(&acme), "the checkpoint does not fit")?;
+    checkpoint(&staff)?;
+
+    let open = "ls -l /proc/[0-9]*/fd 2>/dev/null | grep -c /uploads/ || true";
+    ensure!(node.site().shell(open)?.trim() != "0", "the site keeps no file for the download");
+    mesh.until("the site has given the download up", LONG * 3, |_| {
+        ensure!(node.site().shell(open)?.trim() == "0");
+        Ok(())
+    })?;
+    checkpoint(&acme)?;
+    ensure!(node.line("db")?["restarts"] == 0);
+    Ok(())
+}
+
+#[test]
 fn deleted_files_inodes_and_kept_volumes_count() -> Result<()> {
     let mesh = limited_mesh()?;
     for node in &mesh.nodes {

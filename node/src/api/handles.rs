@@ -5,7 +5,6 @@
 //!
 //! Invariant: a method that acts on a container builds an [`Operation`], so that its permissions are judged in one place.
 
-use std::fs::File;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,6 +24,7 @@ use tokio::sync::mpsc::Receiver;
 
 use super::application::{CopyTarget, StagedBackup};
 use super::caller::Caller;
+use super::download::Download;
 use super::error::ApiProblem;
 use super::operation::{ImageAction, ImageSites, Operation, Target, unexpected};
 use super::pending::Pending;
@@ -183,7 +183,7 @@ handles! {
         fn copy(&self, target: CopyTarget, action: FileAction, input: Receiver<ExecInput>) -> Pending<Receiver<ExecOutput>>;
         fn revisions(&self, container: ContainerId) -> Pending<Vec<RevisionView>>;
         /// Takes a backup of a container of this site.
-        fn back_up(&self, container: ContainerId, files_only: bool) -> Pending<File>;
+        fn back_up(&self, container: ContainerId, files_only: bool) -> Pending<Download>;
         /// Receives and checks a backup, for [`Operation::Restore`].
         fn stage_backup(&self, body: Body) -> Pending<StagedBackup>;
     }

@@ -25,6 +25,7 @@ pub mod view;
 pub(crate) mod body;
 pub(crate) mod connections;
 mod csv;
+pub(crate) mod download;
 mod guard;
 pub(crate) mod handles;
 pub(crate) mod operation;

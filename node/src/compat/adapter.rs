@@ -1,6 +1,5 @@
 //! Translates the calls of the API's handles into the released requests. A new method or operation needs no entry here.
 
-use std::fs::File;
 use std::ops::Range;
 use std::sync::Mutex;
 
@@ -19,6 +18,7 @@ use tokio::sync::mpsc::Receiver;
 use super::requests::*;
 use crate::api::application::{CopyTarget, StagedBackup};
 use crate::api::caller::Caller;
+use crate::api::download::Download;
 use crate::api::error::{ApiProblem, Kind, UNKNOWN_COMMAND};
 use crate::api::handles::*;
 use crate::api::operation::{ImageAction, ImageSites, Operation, Target, unexpected};
@@ -265,8 +265,9 @@ impl ContainerApi for Adapter {
         self.application(|reply| ApplicationRequest::Revision(container, RevisionRequest::History(reply)))
     }
 
-    fn back_up(&self, container: ContainerId, files_only: bool) -> Pending<File> {
+    fn back_up(&self, container: ContainerId, files_only: bool) -> Pending<Download> {
         self.application(|reply| ApplicationRequest::BackUp(container, files_only, reply))
+            .and_then(|file| Ok(Download { file, charge: Box::new(()) }))
     }
 
     fn stage_backup(&self, body: Body) -> Pending<StagedBackup> {

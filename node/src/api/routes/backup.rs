@@ -7,7 +7,6 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use godwit_protocol::bounded::{List, Text};
 use serde::Deserialize;
-use tokio_util::io::ReaderStream;
 use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
@@ -58,12 +57,11 @@ async fn back_up(
     Params(saving): Params<Saving>,
 ) -> Result<Response, ApiProblem> {
     let container = api.container(&name).await?;
-    let file = api.site.containers.back_up(container, saving.files_only).within(DEPLOY_WAIT).await?;
-    let length = file.metadata().map_err(|error| ApiProblem::failed(&error))?.len();
+    let backup = api.site.containers.back_up(container, saving.files_only).within(DEPLOY_WAIT).await?;
+    let length = backup.file.metadata().map_err(|error| ApiProblem::failed(&error))?.len();
     let headers =
         [(header::CONTENT_TYPE, "application/octet-stream".to_owned()), (header::CONTENT_LENGTH, length.to_string())];
-    Ok((headers, Body::from_stream(ReaderStream::with_capacity(tokio::fs::File::from_std(file), 256 << 10)))
-        .into_response())
+    Ok((headers, backup.into_body()).into_response())
 }
 
 /// Restore a backup at this site, as a container with a new id and address.

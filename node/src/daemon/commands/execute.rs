@@ -149,7 +149,7 @@ impl Commands {
             }
             Operation::ShareBackups(news, probe) => self.answer(Box::pin(self.backups.hear(sender, news, probe)).await),
             Operation::BackUp { files_only } => {
-                Ok(Frame::File(Local::new(self.protector.back_up(named?, files_only).await?)))
+                Ok(Frame::File(Local::new(self.protector.back_up(named?, files_only, principal.is_tenant()).await?)))
             }
             Operation::Restore { backup, files_only } => {
                 self.answer(self.restore(backup.take()?, files_only, principal).await)

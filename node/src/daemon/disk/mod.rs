@@ -12,6 +12,7 @@ mod needs;
 mod reserve;
 mod stop;
 mod survey;
+mod temporary;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -43,6 +44,7 @@ pub use needs::Need;
 pub use reserve::open_reserve;
 pub use stop::STOP_PREFIX;
 pub use survey::SurveyedImage;
+pub use temporary::{ChargedWriter, TemporaryCharge};
 
 const LIMIT_REMEDY: &str = "delete files in its containers, or use `godwit rm`, `godwit volume rm` and `godwit rmi`; the site's \
                             operator can raise `guest_disk_mb`";
@@ -90,6 +92,8 @@ struct Shared {
     stopping: BTreeSet<ContainerId>,
     /// For each account, the lock that admits one arriving image at a time.
     image_turns: BTreeMap<Account, Arc<tokio::sync::Mutex<()>>>,
+    /// For each account, the sum of its [`TemporaryCharge`]s.
+    temporary: BTreeMap<Account, u64>,
     /// Whether a part of the reserve was released, and is not refilled yet.
     is_drawn: bool,
 }
@@ -269,7 +273,7 @@ impl GuestDisk {
     }
 
     fn used(&self) -> DiskUsage {
-        self.keeper.balance(&self.account, |balance| balance.used())
+        self.keeper.balance(&self.account, |balance| balance.used()) + DiskUsage::of_bytes(self.temporary_bytes())
     }
 
     fn check(&self, bytes: u64) -> Result<(), ApiProblem> {

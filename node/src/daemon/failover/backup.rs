@@ -7,16 +7,20 @@ use std::io::{self, BufWriter, Seek};
 use std::sync::Arc;
 
 use axum::body::Body;
-use futures::TryStreamExt;
+use futures::future::OptionFuture;
+use godwit_deadline::scaled;
 use godwit_pack::{Sender, Store};
 use godwit_protocol::ContainerId;
 use godwit_protocol::container::Kind as ContainerKind;
 use tokio::task::spawn_blocking;
+use tokio_stream::StreamExt;
 use tokio_util::io::{StreamReader, SyncIoBridge};
 
 use super::Protector;
 use crate::api::application::StagedBackup;
+use crate::api::download::{Download, STALL};
 use crate::api::error::{ApiProblem, Kind};
+use crate::daemon::disk::{ChargedWriter, GuestDisk, TemporaryCharge};
 use crate::daemon::loop_core::LoopCore;
 use crate::daemon::problem::{engine, unknown};
 use crate::daemon::spec;
@@ -39,8 +43,18 @@ fn disk(error: io::Error) -> ApiProblem {
 
 impl Protector {
     /// Takes a backup of a local container. A handoff that begins meanwhile waits for it.
-    pub async fn back_up(self: &Arc<Self>, container: ContainerId, files_only: bool) -> Result<File, ApiProblem> {
-        let this = Arc::clone(self);
+    ///
+    /// It counts for the disk limit of a tenant who asks for it. The site's own users can so save a tenant that is at its limit.
+    pub async fn back_up(
+        self: &Arc<Self>,
+        container: ContainerId,
+        files_only: bool,
+        is_by_tenant: bool,
+    ) -> Result<Download, ApiProblem> {
+        let home = self.context.ledger.borrow().home(&container).filter(|_| is_by_tenant);
+        let guest = self.context.disk.guest_at(home.as_ref());
+        let charge = OptionFuture::from(guest.map(GuestDisk::temporary)).await.transpose()?;
+        let (this, growing) = (Arc::clone(self), charge.clone());
         let begin = move |core: &mut LoopCore| {
             core.check_awake().and_then(|()| core.is_ours_and_at_rest(&container)).map_err(|problem| {
                 let is_elsewhere = core.ledger.state().container(&container).is_some() && !core.owns(&container);
@@ -64,10 +78,17 @@ impl Protector {
             let registered =
                 spec::Registered::of(core.ledger.state(), &container).ok_or_else(|| unknown(&container))?;
             Ok::<_, ApiProblem>(
-                core.in_turn(container, async move { this.save(container, registered, files_only).await }),
+                core.in_turn(container, async move { this.save(container, registered, files_only, growing).await }),
             )
         };
-        self.event_loop.core(begin).await??.wait().await
+        let saved = self.event_loop.core(begin).await??.wait().await;
+        if let Some(refusal) = charge.as_ref().and_then(|charge| charge.refusal()) {
+            return Err(ApiProblem {
+                error: format!("the checkpoint does not fit: with it {}", refusal.error),
+                ..refusal
+            });
+        }
+        Ok(Download { file: saved?, charge: Box::new(charge) })
     }
 
     /// Ends the session with a container's standby until the result is dropped: a page can have only one tracker.
@@ -78,7 +99,8 @@ impl Protector {
     /// Receives a backup, and checks every blob of it.
     pub async fn stage_backup(&self, body: Body) -> Result<StagedBackup, ApiProblem> {
         let uploads = self.context.config.data_dir.join(UPLOADS);
-        let read = SyncIoBridge::new(StreamReader::new(body.into_data_stream().map_err(io::Error::other)));
+        let chunks = body.into_data_stream().timeout(scaled(STALL)).map(|chunk| chunk?.map_err(io::Error::other));
+        let read = SyncIoBridge::new(StreamReader::new(Box::pin(chunks)));
         let stage = move || {
             let directory = tempfile::tempdir_in(uploads).map_err(disk)?;
             let mut store = Store::open(directory.path()).map_err(disk)?;
@@ -106,6 +128,7 @@ impl Protector {
         container: ContainerId,
         registered: spec::Registered,
         files_only: bool,
+        charge: Option<Arc<TemporaryCharge>>,
     ) -> Result<File, ApiProblem> {
         let spec = self.context.runtime.inspect(container).await.map_err(engine)?.deploy;
         if let Some(reason) = spec.options.pinned_because() {
@@ -117,7 +140,8 @@ impl Protector {
         }
         let deploy = spec::request_of(spec, registered);
         let mut file = tempfile::tempfile_in(self.context.config.data_dir.join(UPLOADS)).map_err(disk)?;
-        let sender = file.try_clone().and_then(|file| Sender::new(Box::new(BufWriter::new(file)), None));
+        let sender =
+            file.try_clone().and_then(|file| Sender::new(Box::new(BufWriter::new(ChargedWriter(file, charge))), None));
         // End the session with the standby first: it tracks dirty pages of the same processes.
         let (saver, _slot) = (Saver::new(sender.map_err(disk)?), self.end_session(container).await);
         let dir = self.context.config.run_dir.join(HANDOFFS).join(format!("saving-{container}"));

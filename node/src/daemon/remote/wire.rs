@@ -105,7 +105,7 @@ pub enum Frame {
     KeepAlive,
     /// The answer to [`Operation::BackUp`], which is never sent to another site.
     #[serde(skip)]
-    File(Local<std::fs::File>),
+    File(Local<crate::api::download::Download>),
 }
 
 /// The reason why a command fails verification.

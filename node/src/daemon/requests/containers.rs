@@ -1,7 +1,5 @@
 //! Implements the API's handles for containers and volumes.
 
-use std::fs::File;
-
 use axum::body::Body;
 use godwit_protocol::operator::TenantName;
 use godwit_protocol::{ContainerId, SiteId};
@@ -9,6 +7,7 @@ use tokio::sync::mpsc::Receiver;
 
 use super::Requests;
 use crate::api::application::{CopyTarget, StagedBackup};
+use crate::api::download::Download;
 use crate::api::handles::{ContainerApi, VolumeApi};
 use crate::api::operation::{Operation, Target, unexpected};
 use crate::api::pending::Pending;
@@ -71,7 +70,7 @@ impl ContainerApi for Requests {
         Pending::ready(self.commands.revisions(&container))
     }
 
-    fn back_up(&self, container: ContainerId, files_only: bool) -> Pending<File> {
+    fn back_up(&self, container: ContainerId, files_only: bool) -> Pending<Download> {
         self.run(|commands, caller| async move {
             match commands.remote.start(Target::Container(container), &caller, Operation::BackUp { files_only }).await?
             {
