@@ -297,3 +297,41 @@ fn a_member_of_a_group_is_updated_alone() -> Result<()> {
     }
     Ok(())
 }
+
+#[test]
+fn a_start_that_fails_after_a_power_cut_in_a_trial_is_tried_again() -> Result<()> {
+    let mesh = sites(&["docker"])?;
+    let (home, plug_in) = (mesh.node(1), "mknod /srv/sensor c 1 3");
+    home.site().shell(plug_in)?;
+    deploy(home, "web", "--device /srv/sensor:/dev/sensor")?;
+    home.post("/v1/containers/web/revisions", r#"{"patch": {"options": {"restart": "no"}}}"#)?;
+    let mut update = begin(&mesh, home, "update web --image app:3 --timeout 10m", "the new revision has started")?;
+    home.site().shell("rm /srv/sensor; sync")?;
+    home.power_off()?;
+    update.kill().and_then(|()| update.wait())?;
+    home.site().lab().power_on(home.site())?;
+    home.start()?;
+    mesh.until("a start by hand has failed too", LONG, |_| fails(home, "start web", "sensor"))?;
+    home.site().shell(plug_in)?;
+    settles(&mesh, home).and_then(|()| runs(home, "web", "1"))
+}
+
+/// A real snapshot needs thousands of blocks, so the test puts back the files that a site has after one.
+#[test]
+fn a_home_that_has_missed_a_removal_deletes_the_specification() -> Result<()> {
+    let mesh = sites(&["docker"])?;
+    let home = mesh.node(1);
+    let in_homes = |script: &str| home.site().shell(&format!("cd {}/homes; {script}", home.data()));
+    for name in ["first", "revised", "stays"] {
+        home.say(&["deploy", "--name", name, "app:1"])?;
+    }
+    home.say(&words("update revised --memory 96m"))?;
+    mesh.until("the home has the revision", LONG, |_| in_homes("ls *.revised && tar -cf /tmp/homes.tar *"))?;
+    home.say(&words("rm --force first revised"))?;
+    in_homes("tar -xf /tmp/homes.tar")?;
+    mesh.until("only one specification is left", LONG, |_| {
+        let left = in_homes("ls")?;
+        ensure!(home.line("stays")?["container"] == left.trim(), "{left}");
+        Ok(())
+    })
+}

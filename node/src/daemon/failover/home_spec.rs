@@ -59,6 +59,12 @@ pub(in crate::daemon) fn forget_home(data: &Path, container: ContainerId) {
     paths(data, container).iter().for_each(|path| drop(fs::remove_file(path)));
 }
 
+/// The containers that have a saved specification.
+pub(in crate::daemon) fn remembered_homes(data: &Path) -> Vec<ContainerId> {
+    let entries = fs::read_dir(data.join(HOMES)).into_iter().flatten().flatten();
+    entries.filter_map(|entry| entry.path().file_stem()?.to_str()?.parse().ok()).collect()
+}
+
 /// A container's saved specification, with the number of its revision.
 pub(super) fn read(data: &Path, container: ContainerId) -> io::Result<(u32, Spec)> {
     let [first, revised] = paths(data, container);

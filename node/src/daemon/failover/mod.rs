@@ -47,7 +47,7 @@ use crate::storage::layout::{ACTIVATED, LONGEST_LEASE, STANDBY, VERDICTS};
 use crate::storage::markers::Markers;
 pub(super) use backup::Restoration;
 use freshness::Freshness;
-pub(super) use home_spec::{forget_home, remember_home};
+pub(super) use home_spec::{forget_home, remember_home, remembered_homes};
 pub(super) use protect::protection_for;
 pub(super) use status::ProtectionReport;
 use turns::Turns;

@@ -19,9 +19,10 @@ use tracing::{info, warn};
 
 use super::{Lifecycle, LifecycleHost};
 use crate::daemon::loop_core::LoopCore;
+use crate::runtime::containers::UpdateJournal;
 use crate::runtime::traits::ContainerRuntime;
 use crate::runtime::{ErrorKind, State};
-use crate::storage::layout::{BEGUN, HANDOFFS, RESTARTED};
+use crate::storage::layout::{BEGUN, ENGINE, HANDOFFS, RESTARTED};
 use crate::storage::markers::Markers;
 
 /// The retry interval while a container's ownership is uncertain or the engine is not up.
@@ -49,9 +50,9 @@ struct Revival<F> {
 }
 
 impl<F: Fn(ContainerId, oneshot::Sender<bool>)> Revival<F> {
-    async fn run(self, runtime: Arc<dyn ContainerRuntime>, protected: Vec<ContainerId>) {
+    async fn run(self, runtime: Arc<dyn ContainerRuntime>, protected: Vec<ContainerId>, updated: Vec<ContainerId>) {
         if self.restarted.exists() {
-            let ended = ended(runtime.as_ref(), protected).await;
+            let ended = [ended(runtime.as_ref(), protected).await, updated].concat();
             while let Err(error) = self.note(&ended) {
                 warn!(%error, "cannot record the containers to start after the reboot: trying again");
                 tokio::time::sleep(AFTER_FAILURE).await;
@@ -98,6 +99,13 @@ async fn ended(runtime: &dyn ContainerRuntime, mut protected: Vec<ContainerId>) 
     }
 }
 
+/// The containers that ran before an interrupted update. The engine may list neither of their revisions as exited.
+fn stopped_by_updates(engine: &Path) -> Vec<ContainerId> {
+    let ran =
+        |id: &ContainerId| matches!(UpdateJournal::of(engine, *id).read(), Ok(Some(entry)) if entry.intent.revives);
+    UpdateJournal::all(engine).into_iter().filter(ran).collect()
+}
+
 impl Lifecycle {
     /// Spawns the task that restarts containers after a reboot, if the setting `revive` is on.
     pub(super) fn revive_all(&self, core: &LoopCore) {
@@ -115,7 +123,11 @@ impl Lifecycle {
             let revival = Revival { restarted, ended, revive };
             let protected = core.ledger.state().all_protected().map(|(id, ..)| id).filter(|id| core.owns(id));
             let protected = protected.flat_map(|id| core.ledger.state().group_members(&id));
-            tokio::spawn(revival.run(Arc::clone(&core.context.runtime), protected.collect()));
+            tokio::spawn(revival.run(
+                Arc::clone(&core.context.runtime),
+                protected.collect(),
+                stopped_by_updates(&core.context.config.data_dir.join(ENGINE)),
+            ));
         } else {
             // Clear the markers, or enabling `revive` later would start the containers of an old reboot.
             ended.all().iter().for_each(|container| ended.clear(container));
@@ -140,7 +152,13 @@ impl Lifecycle {
         }
         let (starting, name) = (self.starting(core, container), core.history.container(&container));
         let (passes_on, event_loop) = (may_pass_on(core.ledger.state(), &leader), self.event_loop.clone());
+        let ended = core.context.ended();
         core.queue_for(container, async move {
+            // An operator's start came first in the queue.
+            if !ended.has(&container) {
+                let _ = tell.send(true);
+                return;
+            }
             let is_settled = match starting.await {
                 Ok(()) => {
                     info!(%container, %name, "started a container after the reboot");

@@ -19,6 +19,7 @@ pub(super) mod pod;
 mod reconcile;
 pub(super) mod resources;
 mod restored;
+mod retired;
 mod supervisor;
 pub(super) mod update;
 mod variants;
@@ -80,6 +81,7 @@ impl LifecycleHost {
         let Lifecycle { protector, remote, context, .. } = self.handle.clone();
         let following = protector.follow_revisions(remote, update::attributes::covers);
         tokio::spawn(context.stopping.clone().run_until_cancelled_owned(following));
+        tokio::spawn(context.stopping.clone().run_until_cancelled_owned(self.handle.clone().forget_retired()));
         self.handle.revive_all(core);
     }
 }

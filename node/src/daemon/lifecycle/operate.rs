@@ -89,9 +89,9 @@ impl Lifecycle {
         self.check_not_done(container)?;
         self.context.disk.allow_start(&container)?;
         self.context.stopped().clear(&container);
-        self.context.ended().clear(&container);
-        let starting = self.starting(core, container);
-        Ok(core.in_turn(container, async move { starting.await.map_err(engine) }))
+        let (starting, ended) = (self.starting(core, container), self.context.ended());
+        // A start that fails does not end the retries after a reboot.
+        Ok(core.in_turn(container, async move { starting.await.map(|()| ended.clear(&container)).map_err(engine) }))
     }
 
     /// Returns a future that isolates a stopped container's tenant, obtains any lease, starts the container and reports

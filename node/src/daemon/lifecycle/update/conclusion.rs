@@ -104,7 +104,10 @@ impl Lifecycle {
                     return Ok(None);
                 }
                 let refusal = refusal_of(starting.await)?;
-                this.context.ended().clear(&container);
+                // After a reboot the marker has a failed start tried again.
+                if refusal.is_none() {
+                    this.context.ended().clear(&container);
+                }
                 info!(%container, has_started = refusal.is_none(), "update: the last revision is back");
                 Ok(refusal)
             }
