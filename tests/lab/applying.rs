@@ -32,7 +32,7 @@ fn says(mesh: &Mesh, script: &str, expected: &str) -> Result<()> {
 }
 
 /// The result of a run that the API has accepted.
-fn ended(mesh: &Mesh, accepted: &Value) -> Result<Value> {
+pub fn ended(mesh: &Mesh, accepted: &Value) -> Result<Value> {
     let path = format!("/v1/project-runs/{}", accepted["run"].as_str().with_context(|| accepted.to_string())?);
     mesh.until("the run has ended", LONG, |mesh| {
         let run: Value = serde_json::from_str(&mesh.node(1).get(&path)?)?;

@@ -43,6 +43,7 @@ mod partition;
 mod paths;
 mod placement;
 mod project;
+mod project_runs;
 mod protection;
 mod reaching;
 mod reads;

@@ -25,7 +25,7 @@ use super::dashboard;
 use super::error::{ApiProblem, Kind};
 use super::permissions::Access;
 use super::shares::{Place, Shares};
-use super::users::{SESSION_LIFETIME, Users};
+use super::users::{DelegatedRights, SESSION_LIFETIME, Users};
 use super::view::ActionView;
 use crate::clock::now;
 
@@ -76,8 +76,8 @@ pub(crate) struct Peer(pub IpAddr);
 #[derive(Clone)]
 pub(super) struct Delegation {
     pub caller: Caller,
-    /// False for the owners of the UNIX socket and of the token file.
-    pub has_account: bool,
+    /// None for the owners of the UNIX socket and of the token file.
+    pub rights: Option<DelegatedRights>,
     pub from: Option<IpAddr>,
 }
 
@@ -247,15 +247,8 @@ fn identify(
     visit: &mut Visit,
 ) -> Result<Option<Caller>, ApiProblem> {
     let (headers, is_public) = (request.headers(), access == Some(Access::Public));
-    if let Some(Delegation { caller, has_account, from }) = request.extensions().get() {
-        if let Some(users) = users.filter(|_| *has_account)
-            && !users.is_unchanged(caller)?
-        {
-            return Err(ApiProblem::new(
-                Kind::Forbidden,
-                format!("`{}` was removed, or has other rights now", caller.name),
-            ));
-        }
+    if let Some(Delegation { caller, rights, from }) = request.extensions().get() {
+        rights.iter().try_for_each(DelegatedRights::check)?;
         visit.from = *from;
         return Ok(Some(caller.clone()));
     }

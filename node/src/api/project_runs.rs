@@ -7,10 +7,10 @@
 //!      ◄─ JobReport ────────────────────────
 //! ```
 //!
-//! Invariant: the daemon parses no Compose file, and the child has neither its environment nor a credential.
+//! Invariant: the daemon parses no Compose file, and the child has neither its environment, its privileges nor a credential.
 
 use std::collections::VecDeque;
-use std::fs::Permissions;
+use std::fs::{self, Permissions};
 use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Stdio;
@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::{Extension, Router};
-use futures::future::ready;
+use futures::future::{OptionFuture, ready};
 use godwit_deadline::scaled;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
@@ -34,6 +34,7 @@ use super::error::{ApiProblem, Kind};
 use super::guard::Delegation;
 use super::serve::accept;
 use super::shares::Shares;
+use super::users::DelegatedRights;
 use super::view::{ProjectChange, ProjectFile, ProjectRun, ProjectRunKind, ProjectRunState};
 use crate::clock::now;
 
@@ -66,6 +67,13 @@ pub(crate) struct ProjectJob {
 pub(crate) struct JobReport {
     pub changes: Vec<ProjectChange>,
     pub problem: Option<ApiProblem>,
+}
+
+impl JobReport {
+    fn cut_off(why: &str) -> Self {
+        let error = format!("the run was cut off, and may have changed some containers: {why}");
+        Self { changes: Vec::new(), problem: Some(ApiProblem::new(Kind::Failed, error).remedy("run it again")) }
+    }
 }
 
 /// The runs since the site's start, the newest first.
@@ -102,12 +110,19 @@ impl ProjectRuns {
         })?;
         let run = self.register(project, job, &delegation.caller)?;
         let (id, ended) = (run.run.clone(), self.stopping.child_token());
-        let routes = self.routes.clone().layer(Extension(delegation));
+        let routes = self.routes.clone().layer(Extension(delegation.clone()));
         tokio::spawn(accept(listener, routes, ended.clone(), |_| None, |stream| ready(Ok(stream))));
         tokio::spawn(async move {
             let _held = (place, ended.drop_guard());
-            let report = timeout(RUN_WAIT, worker.finish(|note| self.add_note(&id, note))).await;
-            self.end(&id, report.ok().flatten());
+            let revoked = OptionFuture::from(delegation.rights.as_ref().map(DelegatedRights::ended));
+            let report = tokio::select! {
+                biased;
+                Some(why) = revoked => JobReport::cut_off(&why.error),
+                report = timeout(RUN_WAIT, worker.finish(|note| self.add_note(&id, note))) => {
+                    report.ok().flatten().unwrap_or_else(|| JobReport::cut_off("its process has died, or took too long"))
+                }
+            };
+            self.end(&id, report);
         });
         Ok(run)
     }
@@ -150,11 +165,7 @@ impl ProjectRuns {
         }
     }
 
-    fn end(&self, id: &str, report: Option<JobReport>) {
-        let JobReport { changes, problem } = report.unwrap_or_else(|| {
-            let problem = ApiProblem::new(Kind::Failed, "the run was cut off, and may have changed some containers");
-            JobReport { changes: Vec::new(), problem: Some(problem.remedy("run it again")) }
-        });
+    fn end(&self, id: &str, JobReport { changes, problem }: JobReport) {
         if let Some(run) = self.runs.lock().iter_mut().find(|run| run.run == id) {
             (run.changes, run.state) = (changes, ProjectRunState::Done);
             if let Some(ApiProblem { error, remedy, .. }) = problem {
@@ -175,9 +186,14 @@ impl Worker {
     /// The child's requests wait until the listener is served.
     fn spawn() -> io::Result<(Self, UnixListener)> {
         let directory = tempfile::Builder::new().permissions(Permissions::from_mode(0o700)).tempdir()?;
-        let listener = UnixListener::bind(directory.path().join(SOCKET))?;
+        // The child reaches its socket without privileges. The outer directory keeps all other users away from it.
+        let root = directory.path().join("root");
+        fs::create_dir(&root)?;
+        let listener = UnixListener::bind(root.join(SOCKET))?;
+        fs::set_permissions(&root, Permissions::from_mode(0o755))?;
+        fs::set_permissions(root.join(SOCKET), Permissions::from_mode(0o666))?;
         let mut command = Command::new("/proc/self/exe");
-        command.arg(SUBCOMMAND).current_dir(&directory).kill_on_drop(true).env_clear();
+        command.arg(SUBCOMMAND).current_dir(&root).kill_on_drop(true).env_clear();
         command.envs(std::env::var_os("LD_LIBRARY_PATH").map(|paths| ("LD_LIBRARY_PATH", paths)));
         command.env(godwit_deadline::VARIABLE, godwit_deadline::scale().to_string()).env("TOKIO_WORKER_THREADS", "1");
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;

@@ -15,6 +15,7 @@ use crate::api::caller::Caller;
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::guard::{Delegation, Visit};
 use crate::api::project_runs::{ProjectJob, ProjectRuns};
+use crate::api::users::{DelegatedRights, Users};
 use crate::api::view::{ProjectFile, ProjectRemoval, ProjectRun, ProjectRunKind, ProjectView};
 
 pub(super) fn described() -> OpenApiRouter<Api> {
@@ -32,19 +33,20 @@ impl<S: Sync> FromRequestParts<S> for ProjectRuns {
 }
 
 /// The extractors of a route that starts a run.
-type Starter = (ProjectRuns, Caller, Visit);
+type Starter = (ProjectRuns, Caller, Visit, Result<Users, ApiProblem>);
 
-async fn start((runs, caller, visit): Starter, kind: ProjectRunKind, mut file: ProjectFile) -> Created<ProjectRun> {
+async fn start(
+    (runs, caller, visit, users): Starter,
+    kind: ProjectRunKind,
+    mut file: ProjectFile,
+) -> Created<ProjectRun> {
     file.tenant = caller.tenant_for(file.tenant.as_deref().filter(|name| !name.is_empty()))?;
     if file.tenant.as_deref().is_some_and(|name| !crate::options::is_name(name)) {
         return Err(ApiProblem::new(Kind::Invalid, "`tenant` is no tenant's name"));
     }
-    let run = runs
-        .start(
-            ProjectJob { kind, file },
-            Delegation { caller, has_account: visit.credential.is_some(), from: visit.from },
-        )
-        .await?;
+    let rights = visit.credential.as_ref().map(|_| DelegatedRights::new(users?, caller.clone(), visit.token_key()));
+    let delegation = Delegation { rights: rights.transpose()?, caller, from: visit.from };
+    let run = runs.start(ProjectJob { kind, file }, delegation).await?;
     visit.describe(&run.project);
     Ok((StatusCode::ACCEPTED, Json(run)))
 }

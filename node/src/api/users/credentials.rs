@@ -56,7 +56,7 @@ impl Users {
         Ok(self.holder(&key)?.map(|(credential, caller)| (key, credential, caller)))
     }
 
-    fn holder(&self, key: &str) -> Result<Option<(Credential, Caller)>, ApiProblem> {
+    pub(super) fn holder(&self, key: &str) -> Result<Option<(Credential, Caller)>, ApiProblem> {
         let Some(credential) = self.0.store.get::<Credential>(key)?.filter(|one| !one.has_expired()) else {
             return Ok(None);
         };
@@ -64,12 +64,6 @@ impl Users {
         let name = credential.user.clone();
         Ok(account
             .map(|Account { rights, .. }| (credential, Caller { name, role: rights.role, tenant: rights.tenant })))
-    }
-
-    /// Whether a caller's account still exists, with the same rights.
-    pub(in crate::api) fn is_unchanged(&self, caller: &Caller) -> Result<bool, ApiProblem> {
-        let account = self.0.store.get::<Account>(&caller.name)?.filter(|account| !account.pending);
-        Ok(account.is_some_and(|Account { rights, .. }| rights.role == caller.role && rights.tenant == caller.tenant))
     }
 
     /// Resolves once a credential has expired or was revoked, or its user's rights have changed.

@@ -7,6 +7,7 @@ mod accounts;
 mod actions;
 mod attempts;
 mod credentials;
+mod delegated;
 mod invitations;
 mod lineage;
 mod passwords;
@@ -25,6 +26,7 @@ use tokio::sync::watch;
 use super::error::{ApiProblem, Kind};
 use super::view::Registration;
 pub(super) use credentials::SESSION_LIFETIME;
+pub(super) use delegated::DelegatedRights;
 use store::Store;
 pub(super) use tenants::{Claim, Leftovers};
 

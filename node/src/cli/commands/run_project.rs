@@ -2,7 +2,8 @@
 
 use std::io;
 
-use rustix::process::{Resource, Rlimit, chroot, setrlimit};
+use nix::unistd::{Gid, Uid, setgid, setgroups, setuid};
+use rustix::process::{DumpableBehavior, Resource, Rlimit, chroot, getrlimit, set_dumpable_behavior, setrlimit};
 
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::project_runs::{JobReport, ProjectJob, SOCKET};
@@ -20,11 +21,19 @@ const MEMORY_MAX: u64 = 512 << 20;
 /// The most characters of an error, which has a line for each wrong key.
 const ERROR_MAX: usize = 16 << 10;
 
+/// The user and group without files or privileges.
+const NOBODY: u32 = 65_534;
+
 pub async fn run() -> Result<(), CliError> {
     let (api, out) = (ApiClient::at(Endpoint::Socket(SOCKET.into()), None, None)?, Out { json: false });
-    confine();
+    let confined = confine();
     let ProjectJob { kind, file } = serde_json::from_reader(io::stdin().lock())
         .map_err(|error| CliError::Io { what: "read the job".to_owned(), source: error.into() })?;
+    if let Err(error) = confined {
+        let problem = ApiProblem::new(Kind::Failed, format!("cannot confine the process that reads the file: {error}"))
+            .remedy("run `godwit apply` with it, or give the site CAP_SYS_CHROOT, CAP_SETUID and CAP_SETGID");
+        return out.json_line(&Err::<(), _>(problem));
+    }
     let flags = ApplyFlags {
         tenant: file.tenant.clone(),
         remove_orphans: file.remove_orphans,
@@ -47,12 +56,21 @@ pub async fn run() -> Result<(), CliError> {
     out.json_line(&JobReport { changes, problem: failure.as_ref().map(problem) })
 }
 
-/// A second line behind the reader's own refusal of paths and large files. A site without root gets only part of it.
-fn confine() {
+/// A second line behind the reader's own refusal of paths and large files. A site without root gets only the limit on memory.
+fn confine() -> io::Result<()> {
     crate::runtime::migration::helpers::take_name(c"godwit-project");
     drop(std::fs::write("/proc/self/oom_score_adj", "500"));
-    let _ = setrlimit(Resource::Data, Rlimit { current: Some(MEMORY_MAX), maximum: Some(MEMORY_MAX) });
-    let _ = chroot(".");
+    let most = Some(getrlimit(Resource::Data).maximum.map_or(MEMORY_MAX, |hard| hard.min(MEMORY_MAX)));
+    setrlimit(Resource::Data, Rlimit { current: most, maximum: most })?;
+    if Uid::effective().is_root() {
+        chroot(".")?;
+        // Unlike the system calls, libc's functions change all threads.
+        setgroups(&[])?;
+        setgid(Gid::from_raw(NOBODY))?;
+        setuid(Uid::from_raw(NOBODY))?;
+    }
+    // Other processes of that user must not read the project's secrets, or reach the socket through `/proc`.
+    Ok(set_dumpable_behavior(DumpableBehavior::NotDumpable)?)
 }
 
 fn problem(error: &CliError) -> ApiProblem {
