@@ -93,3 +93,52 @@ fn a_file_is_read_without_privileges_or_not_at_all() -> Result<()> {
     ensure!(is_confined && said.contains("cannot confine"), "{found}\n{said}");
     Ok(())
 }
+
+#[test]
+fn the_applied_file_is_kept_without_values_for_users_with_its_authors_rights() -> Result<()> {
+    let mesh = site()?;
+    let node = mesh.node(1);
+    for tenant in ["acme", "zenith"] {
+        node.say(&["tenant", "add", tenant])?;
+    }
+    let (ana, zoe) = (deployer(node, "ana", Some("acme"))?.1, deployer(node, "zoe", Some("zenith"))?.1);
+    let (dora, root) = (deployer(node, "dora", None)?.1, format!("--unix-socket {}", node.socket()));
+    let compose =
+        "services: { a: { image: shell, entrypoint: [sleep, infinity], stop_signal: SIGKILL, environment: [KEY] } }";
+    let run = |who: &str, kind: &str, compose: &str, state: &str| {
+        let file =
+            json!({ "name": "shop", "tenant": "acme", "compose": compose, "env": "KEY='a\r\nhush=1'\r\nhush2==" });
+        let run = ended(&mesh, &post(node, who, &format!("/projects/{kind}"), &file)?)?;
+        ensure!(run["state"] == state, "{run}");
+        Ok(())
+    };
+    let file = |who: &str| curl(node, who, "/projects/shop/file?tenant=acme");
+    let stored = || node.site().shell(&format!("find {}/projects -type f -exec cat {{}} +", node.data()));
+    for (author, readers) in [(&root, 1), (&dora, 2), (&ana, 3)] {
+        run(author, "apply", compose, "done")?;
+        for (rank, reader) in [&root, &dora, &ana, &zoe].into_iter().enumerate() {
+            let got = file(reader)?;
+            ensure!(
+                if rank < readers { got["compose"] == compose } else { got["kind"] == "forbidden" },
+                "{rank}: {got}"
+            );
+        }
+    }
+    ensure!(curl(node, &zoe, "/projects/shop/file")?["kind"] == "not-found");
+    ensure!(stored()?.contains("KEY") && !stored()?.contains("hush"));
+
+    run(&ana, "plan", &compose.replace("infinity", "1d"), "done")?;
+    run(&ana, "apply", &compose.replace("sleep", "absent"), "failed")?;
+    node.stop().and_then(|()| node.start())?;
+    let kept = mesh.until("the site is back", LONG, |mesh| mesh.agree(&mesh.nodes).and_then(|_| file(&ana)))?;
+    ensure!(kept["compose"] == compose && kept["variables"] == json!(["KEY"]) && kept["outdated"] == false, "{kept}");
+    node.say(&["update", "shop-a", "--memory", "96m"])?;
+    ensure!(file(&ana)?["outdated"] == true);
+
+    node.say(&["rm", "--force", "shop-a"])?;
+    ensure!(file(&ana)?["kind"] == "not-found");
+    mesh.until("the file is deleted", LONG, |_| {
+        ensure!(stored()?.is_empty());
+        Ok(())
+    })
+}

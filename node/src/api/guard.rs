@@ -51,8 +51,12 @@ const HEADERS: [(&str, &str); 5] = [
 const UNLOGGED: [&str; 4] = ["/v1/assignments", "/v1/auth/invitation", "/v1/proofs/check", "/v1/terminals/{terminal}"];
 
 /// Reads that show the inside of a container, and are logged like changes. Backups and exec sessions are `POST`s.
-const LOGGED_READS: [&str; 3] =
-    ["/v1/containers/{container}/check", "/v1/containers/{container}/logs", "/v1/containers/{container}/spec"];
+const LOGGED_READS: [&str; 4] = [
+    "/v1/containers/{container}/check",
+    "/v1/containers/{container}/logs",
+    "/v1/containers/{container}/spec",
+    "/v1/projects/{project}/file",
+];
 
 /// How long a request may go on after its credential has ended, so that a sign-out gets its response.
 const LAST_RESPONSE: std::time::Duration = std::time::Duration::from_secs(2);

@@ -31,6 +31,7 @@ pub(crate) mod handles;
 pub(crate) mod operation;
 pub(crate) mod pending;
 pub(crate) mod permissions;
+pub(crate) mod project_files;
 pub(crate) mod project_runs;
 pub(crate) mod resolve;
 pub(crate) mod shares;

@@ -133,6 +133,7 @@ const ROUTES: &[(Access, &[&str])] = &[
             "POST /v1/projects/apply",
             "POST /v1/projects/plan",
             "POST /v1/projects/{project}/down",
+            "GET /v1/projects/{project}/file",
             "POST /v1/restores",
             "POST /v1/terminals/{terminal}",
             "DELETE /v1/volumes/{volume}",

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! site ── ProjectJob ─────────────────────► child     lines of JSON on its standard input and output
-//!      ◄─ the project's name, or a problem ─
+//!      ◄─ JobOutline, or a problem ─────────
 //!      ◄─ requests of the API ──────────────          on a private socket, with the caller's rights
 //!      ◄─ JobReport ────────────────────────
 //! ```
@@ -13,6 +13,7 @@ use std::collections::VecDeque;
 use std::fs::{self, Permissions};
 use std::io;
 use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
 use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,13 +30,17 @@ use tokio::process::{Child, ChildStdout, Command};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
+use super::SiteHandle;
 use super::caller::{Caller, UserRole};
 use super::error::{ApiProblem, Kind};
 use super::guard::Delegation;
+use super::project_files::ProjectSlot;
 use super::serve::accept;
 use super::shares::Shares;
 use super::users::DelegatedRights;
-use super::view::{ProjectChange, ProjectFile, ProjectRun, ProjectRunKind, ProjectRunState};
+use super::view::{
+    AppliedFile, ChangeOutcome, ProjectAction, ProjectChange, ProjectFile, ProjectRun, ProjectRunKind, ProjectRunState,
+};
 use crate::clock::now;
 
 /// The child's hidden subcommand.
@@ -62,6 +67,14 @@ pub(crate) struct ProjectJob {
     pub file: ProjectFile,
 }
 
+/// The child's first answer, once it has read the file.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct JobOutline {
+    pub project: String,
+    /// See [`AppliedFile::variables`].
+    pub variables: Vec<String>,
+}
+
 /// The child's result.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct JobReport {
@@ -70,6 +83,13 @@ pub(crate) struct JobReport {
 }
 
 impl JobReport {
+    /// Whether the run has succeeded, or has changed a container before it failed.
+    fn has_effect(&self) -> bool {
+        let is_made =
+            |it: &ProjectChange| it.outcome == Some(ChangeOutcome::Done) && it.action != ProjectAction::Unchanged;
+        self.problem.is_none() || self.changes.iter().any(is_made)
+    }
+
     fn cut_off(why: &str) -> Self {
         let error = format!("the run was cut off, and may have changed some containers: {why}");
         Self { changes: Vec::new(), problem: Some(ApiProblem::new(Kind::Failed, error).remedy("run it again")) }
@@ -82,13 +102,20 @@ pub(super) struct ProjectRuns {
     runs: Arc<Mutex<VecDeque<ProjectRun>>>,
     /// The API that the children get.
     routes: Router,
+    site: SiteHandle,
+    /// The directory of the applied files, if they are kept.
+    files: Option<PathBuf>,
     shares: Shares,
     stopping: CancellationToken,
 }
 
 impl ProjectRuns {
-    pub fn new(routes: Router, stopping: CancellationToken) -> Self {
-        Self { runs: Arc::default(), routes, shares: Shares::default(), stopping }
+    pub fn new(routes: Router, site: SiteHandle, files: Option<PathBuf>, stopping: CancellationToken) -> Self {
+        Self { runs: Arc::default(), routes, site, files, shares: Shares::default(), stopping }
+    }
+
+    pub fn slot(&self, project: &str, tenant: Option<String>) -> Option<ProjectSlot> {
+        Some(ProjectSlot::new(self.site.clone(), self.files.clone()?, project.to_owned(), tenant))
     }
 
     /// The runs that a caller may see; with an id, only that one.
@@ -104,11 +131,19 @@ impl ProjectRuns {
     pub async fn start(self, job: ProjectJob, delegation: Delegation) -> Result<ProjectRun, ApiProblem> {
         let place = self.shares.take_project_run(&delegation.caller)?;
         let (mut worker, listener) = Worker::spawn().map_err(|error| ApiProblem::failed(&error))?;
-        let project = timeout(scaled(PARSE_WAIT), worker.begin(&job)).await.ok().flatten().unwrap_or_else(|| {
-            Err(ApiProblem::new(Kind::Invalid, "the file cannot be read within the site's limits of time and memory")
+        let JobOutline { project, variables } =
+            timeout(scaled(PARSE_WAIT), worker.begin(&job)).await.ok().flatten().unwrap_or_else(|| {
+                Err(ApiProblem::new(
+                    Kind::Invalid,
+                    "the file cannot be read within the site's limits of time and memory",
+                )
                 .remedy("run `godwit apply` with it"))
-        })?;
-        let run = self.register(project, job, &delegation.caller)?;
+            })?;
+        let slot = self.slot(&project, job.file.tenant.clone()).filter(|_| job.kind != ProjectRunKind::Plan);
+        let earlier = OptionFuture::from(slot.as_ref().map(ProjectSlot::load)).await.transpose()?.flatten();
+        let run = self.register(project, &job, &delegation.caller)?;
+        let (ProjectFile { compose, profiles, .. }, user, applied_ms) = (job.file, run.user.clone(), run.started_ms);
+        let applies = job.kind == ProjectRunKind::Apply;
         let (id, ended) = (run.run.clone(), self.stopping.child_token());
         let routes = self.routes.clone().layer(Extension(delegation.clone()));
         tokio::spawn(accept(listener, routes, ended.clone(), |_| None, |stream| ready(Ok(stream))));
@@ -122,13 +157,21 @@ impl ProjectRuns {
                     report.ok().flatten().unwrap_or_else(|| JobReport::cut_off("its process has died, or took too long"))
                 }
             };
+            let file =
+                AppliedFile { compose, variables, profiles, user, applied_ms, outdated: report.problem.is_some() };
+            let applied = (applies && report.has_effect()).then_some(file);
+            if let Some(slot) = slot
+                && let Err(problem) = slot.save(applied, &delegation.caller, earlier).await
+            {
+                self.add_note(&id, &format!("the site cannot keep the project's file: {}", problem.error));
+            }
             self.end(&id, report);
         });
         Ok(run)
     }
 
-    fn register(&self, project: String, job: ProjectJob, caller: &Caller) -> Result<ProjectRun, ApiProblem> {
-        let (mut runs, tenant) = (self.runs.lock(), job.file.tenant);
+    fn register(&self, project: String, job: &ProjectJob, caller: &Caller) -> Result<ProjectRun, ApiProblem> {
+        let (mut runs, tenant) = (self.runs.lock(), job.file.tenant.clone());
         let is_rival = |run: &&ProjectRun| {
             (run.state, &run.project, &run.tenant) == (ProjectRunState::Running, &project, &tenant)
                 && run.kind != ProjectRunKind::Plan
@@ -205,8 +248,8 @@ impl Worker {
         serde_json::from_str(&self.answers.next_line().await.ok()??).ok()
     }
 
-    /// The project's name; none if the child has died.
-    async fn begin(&mut self, job: &ProjectJob) -> Option<Result<String, ApiProblem>> {
+    /// None if the child has died.
+    async fn begin(&mut self, job: &ProjectJob) -> Option<Result<JobOutline, ApiProblem>> {
         self.child.stdin.take()?.write_all(&serde_json::to_vec(job).ok()?).await.ok()?;
         self.answer().await
     }

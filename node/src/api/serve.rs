@@ -108,6 +108,7 @@ pub struct Listeners {
     path: PathBuf,
     tcp: Option<(TcpListener, TcpEntrance, Option<Identity>)>,
     users: Option<Users>,
+    project_files: Option<PathBuf>,
 }
 
 impl std::fmt::Debug for Listeners {
@@ -133,7 +134,7 @@ impl Listeners {
     /// [`ServeError`] says what cannot be bound and what to do.
     pub async fn bind_with(path: &Path, tcp: Option<Tcp<'_>>) -> Result<Self, ServeError> {
         let tcp = OptionFuture::from(tcp.map(bind_tcp)).await.transpose()?;
-        Ok(Self { socket: bind_socket(path).await?, path: path.to_owned(), tcp, users: None })
+        Ok(Self { socket: bind_socket(path).await?, path: path.to_owned(), tcp, users: None, project_files: None })
     }
 
     /// Lets these users call the API, and logs all actions in their store.
@@ -141,6 +142,11 @@ impl Listeners {
     pub fn with_users(mut self, users: Users) -> Self {
         self.users = Some(users);
         self
+    }
+
+    /// Keeps the Compose files that callers apply in this directory.
+    pub(crate) fn with_project_files(self, directory: PathBuf) -> Self {
+        Self { project_files: Some(directory), ..self }
     }
 
     /// Where it listens on TCP.
@@ -166,14 +172,16 @@ impl Listeners {
         let (stopping, site) = (api.stopping.clone(), api.site.clone());
         let mut routes = router(api);
         if let Some(users) = self.users {
-            tokio::spawn(stopping.clone().run_until_cancelled_owned(users.clone().follow_site_invitations(site)));
+            tokio::spawn(
+                stopping.clone().run_until_cancelled_owned(users.clone().follow_site_invitations(site.clone())),
+            );
             routes = routes.layer(Extension(users));
         }
         if let Some((_, entrance, _)) = &self.tcp {
             routes = routes.layer(Extension(entrance.clone()));
         }
         // A run holds one share for all its requests, so that none is refused half-way.
-        let runs = ProjectRuns::new(routes.clone(), stopping.clone());
+        let runs = ProjectRuns::new(routes.clone(), site, self.project_files, stopping.clone());
         let routes = routes.layer(Extension(runs)).layer(Extension(Shares::default()));
         let tcp = self.tcp.map(|(listener, _, tls)| {
             accept(

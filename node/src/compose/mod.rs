@@ -38,6 +38,7 @@ pub use build::ImageBuild;
 pub use replicas::REPLICA_OF;
 pub use resolve::to_yaml;
 pub use service::{Condition, Service};
+pub use variables::used_variables;
 
 /// The arguments that name a project.
 #[derive(Args, Debug, Default)]

@@ -61,6 +61,14 @@ pub(super) fn read_env_file(
     Ok(())
 }
 
+/// The names in an `.env` file that bear on a Compose file. Any other may be a line of a secret that lacks its quotes.
+pub fn used_variables(env: &str, compose: &str) -> Vec<String> {
+    let mut defined = Definitions::new();
+    // Reading the project reports the errors.
+    drop(read_env_file(env.trim_start_matches('\u{feff}'), &[], &mut defined, &Findings::default()));
+    defined.into_keys().filter(|name| name.starts_with("COMPOSE_") || compose.contains(name.as_str())).collect()
+}
+
 fn name_length(text: &str) -> usize {
     let length = text.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(text.len());
     if text.starts_with(|c: char| c.is_ascii_digit()) { 0 } else { length }

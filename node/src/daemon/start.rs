@@ -74,7 +74,7 @@ use crate::runtime::migration::warm::WarmStore;
 use crate::runtime::network::tunnel::Tunnel;
 use crate::storage::genesis;
 use crate::storage::journal::Journal;
-use crate::storage::layout::{API_IDENTITY, ENGINE, HANDOFFS, IMAGES, JOURNAL, ORIGINS, UPLOADS, USERS};
+use crate::storage::layout::{API_IDENTITY, ENGINE, HANDOFFS, IMAGES, JOURNAL, ORIGINS, PROJECTS, UPLOADS, USERS};
 use crate::storage::machine::{self, Board};
 use crate::storage::operator::Credentials;
 use crate::{api, chunks, monitor};
@@ -443,7 +443,7 @@ async fn listen(config: &Config) -> anyhow::Result<api::Listeners> {
     });
     let listeners = api::Listeners::bind_with(&settings.socket, tcp.transpose()?).await?;
     let users = Users::open(&config.data_dir.join(USERS), settings.registration).context("open the store of users")?;
-    Ok(listeners.with_users(users))
+    Ok(listeners.with_users(users).with_project_files(config.data_dir.join(PROJECTS)))
 }
 
 /// Builds the container engine's configuration from the site's settings and the genesis.

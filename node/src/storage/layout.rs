@@ -85,6 +85,9 @@ pub(crate) const LONGEST_LEASE: &str = "longest-lease";
 /// The specification of each container whose home this site is.
 pub(crate) const HOMES: &str = "homes";
 
+/// The Compose files that were applied through the API.
+pub(crate) const PROJECTS: &str = "projects";
+
 /// The specifications of the revisions that this site has replaced, or has had replaced.
 pub(crate) const REVISIONS: &str = "revisions";
 

@@ -6,22 +6,24 @@ use axum::Json;
 use axum::extract::{FromRequestParts, State};
 use axum::http::StatusCode;
 use axum::http::request::Parts;
+use serde::Deserialize;
+use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::{Answer, Api, Created};
-use crate::api::body::{Body, LargeBody, PathParam};
+use crate::api::body::{Body, LargeBody, Params, PathParam};
 use crate::api::caller::Caller;
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::guard::{Delegation, Visit};
 use crate::api::project_runs::{ProjectJob, ProjectRuns};
 use crate::api::users::{DelegatedRights, Users};
-use crate::api::view::{ProjectFile, ProjectRemoval, ProjectRun, ProjectRunKind, ProjectView};
+use crate::api::view::{AppliedFile, ProjectFile, ProjectRemoval, ProjectRun, ProjectRunKind, ProjectView};
 
 pub(super) fn described() -> OpenApiRouter<Api> {
     let router = OpenApiRouter::new().routes(routes!(projects)).routes(routes!(plan_project));
     let router = router.routes(routes!(apply_project)).routes(routes!(remove_project));
-    router.routes(routes!(project_runs)).routes(routes!(project_run))
+    router.routes(routes!(project_runs)).routes(routes!(project_run)).routes(routes!(project_file))
 }
 
 impl<S: Sync> FromRequestParts<S> for ProjectRuns {
@@ -68,6 +70,29 @@ impl Api {
 #[utoipa::path(get, path = "/v1/projects", responses((status = OK, body = Vec<ProjectView>), (status = "default", body = ApiProblem)))]
 async fn projects(State(api): State<Api>) -> Answer<Vec<ProjectView>> {
     api.projects().await.map(Json)
+}
+
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+struct OfTenant {
+    /// The project's tenant; the caller's if absent.
+    tenant: Option<String>,
+}
+
+/// Get the Compose file that was last applied to a project through this site's API.
+///
+/// The caller needs at least the rights of the user who applied it.
+#[utoipa::path(get, path = "/v1/projects/{project}/file", params(("project" = String, Path, description = "The project's name."), OfTenant),
+    responses((status = OK, body = AppliedFile), (status = "default", body = ApiProblem)))]
+async fn project_file(
+    runs: ProjectRuns,
+    caller: Caller,
+    PathParam(name): PathParam,
+    Params(of): Params<OfTenant>,
+) -> Answer<AppliedFile> {
+    let slot = runs.slot(&name, caller.tenant_for(of.tenant.as_deref())?);
+    slot.ok_or_else(|| ApiProblem::new(Kind::NotFound, "this API keeps no files"))?.show(&caller).await.map(Json)
 }
 
 /// Start a run that checks a Compose file and lists what applying it would change.

@@ -223,6 +223,18 @@ pub struct OverviewContainer {
     /// Why it has not been started since a reboot stopped it, as free text that follows "waits for".
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waits_for: Option<String>,
+    /// Whether a new revision is on trial.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub updating: bool,
+    /// Whether another operator's site registered the container.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub foreign: bool,
+    /// The result of its health check; absent if it has none, or does not run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub health: Option<super::Health>,
+    /// Its published ports, and where they answer.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ports: Vec<super::PortView>,
 }
 
 /// A client in an `Overview`. A site hears the clients that it serves, and those of its containers.

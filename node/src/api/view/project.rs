@@ -40,6 +40,24 @@ pub(crate) struct ProjectFile {
     pub skip_unreachable: bool,
 }
 
+/// The Compose file that was last applied to a project through this site's API.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct AppliedFile {
+    /// The file's text.
+    pub compose: String,
+    /// The names of the variables that it took from its `.env` file. Their values are not kept.
+    pub variables: Vec<String>,
+    /// The active Compose profiles.
+    pub profiles: Vec<String>,
+    /// The user who applied it.
+    pub user: String,
+    /// When its run began.
+    #[schema(value_type = u64)]
+    pub applied_ms: Time,
+    /// Whether the containers may differ from it: its run has failed half-way, or they have changed since.
+    pub outdated: bool,
+}
+
 /// A request to remove a project's containers. Its named volumes stay.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]

@@ -6,10 +6,10 @@ use nix::unistd::{Gid, Uid, setgid, setgroups, setuid};
 use rustix::process::{DumpableBehavior, Resource, Rlimit, chroot, getrlimit, set_dumpable_behavior, setrlimit};
 
 use crate::api::error::{ApiProblem, Kind};
-use crate::api::project_runs::{JobReport, ProjectJob, SOCKET};
+use crate::api::project_runs::{JobOutline, JobReport, ProjectJob, SOCKET};
 use crate::api::view::ProjectRunKind;
 use crate::client::ApiClient;
-use crate::compose::ProjectArgs;
+use crate::compose::{ProjectArgs, used_variables};
 use crate::project::{self, ApplyFlags, Report};
 use crate::terminal::endpoint::Endpoint;
 use crate::terminal::error::CliError;
@@ -43,10 +43,13 @@ pub async fn run() -> Result<(), CliError> {
         timeout: project::TIMEOUT,
         ..ApplyFlags::default()
     };
+    let variables = used_variables(file.env.as_deref().unwrap_or_default(), &file.compose);
     let (profiles, args) = (file.profiles.clone(), ProjectArgs::submitted(file));
     let named = args.named().filter(|_| kind == ProjectRunKind::Down);
     let project = named.map_or_else(|| args.load(&profiles), Ok);
-    out.json_line(&project.as_ref().map(|project| &project.name).map_err(problem))?;
+    out.json_line(
+        &project.as_ref().map(|project| JobOutline { project: project.name.clone(), variables }).map_err(problem),
+    )?;
     let report = match kind {
         ProjectRunKind::Plan | ProjectRunKind::Apply => project::apply(&api, &project?, &flags, out).await,
         ProjectRunKind::Down => project::down(&api, project?, flags.tenant.as_deref(), false, out).await,

@@ -4,13 +4,16 @@
 //!
 //! Invariant: nothing is deleted unless a quorum confirms that this site's ledger is current.
 
+use std::fs;
 use std::time::Duration;
 
 use godwit_protocol::ContainerId;
 
 use super::Lifecycle;
+use crate::api::project_files::containers_of;
 use crate::daemon::failover::{forget_home, remembered_homes};
 use crate::daemon::loop_core::LoopCore;
+use crate::storage::layout::PROJECTS;
 
 const INTERVAL: Duration = Duration::from_secs(30);
 
@@ -24,6 +27,17 @@ impl Lifecycle {
                 if self.are_retired(vec![container]).await {
                     forget_home(data, container);
                     self.context.stopped().clear(&container);
+                }
+            }
+            let projects: Vec<_> =
+                fs::read_dir(data.join(PROJECTS)).into_iter().flatten().flatten().map(|it| it.path()).collect();
+            for path in projects {
+                // A run may replace the file meanwhile.
+                if let Some(containers) = containers_of(&path)
+                    && self.are_retired(containers.clone()).await
+                    && containers_of(&path) == Some(containers)
+                {
+                    drop(fs::remove_file(path));
                 }
             }
         }

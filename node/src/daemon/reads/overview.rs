@@ -171,7 +171,12 @@ impl Census {
                 let view = may_wait.then(|| snapshot.container(id, known, states));
                 let (pending_since_ms, waits_for) =
                     view.map(|view| (view.pending_since_ms, view.waits_for)).unwrap_or_default();
+                let home = snapshot.home(id);
                 census.containers.push(OverviewContainer {
+                    updating: snapshot.state.trial(id).is_some(),
+                    foreign: home.as_ref().is_some_and(|home| snapshot.is_foreign(home)),
+                    health: states.supervision(id, known).0.filter(|_| snapshot.is_heard(&known.owner)),
+                    ports: snapshot.ports(id, known, states),
                     pending_since_ms,
                     waits_for,
                     container: *id,
@@ -180,7 +185,7 @@ impl Census {
                     owner: known.owner,
                     state,
                     ending: snapshot.ending(id, known, states),
-                    tenant: snapshot.home(id).and_then(|home| home.tenant).map(|tenant| tenant.to_string()),
+                    tenant: home.and_then(|home| home.tenant).map(|tenant| tenant.to_string()),
                 });
             }
         }

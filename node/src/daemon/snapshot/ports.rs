@@ -19,7 +19,7 @@ struct PortSites {
 }
 
 impl Snapshot {
-    pub(super) fn ports(&self, id: &ContainerId, known: &Container, states: &StateTable) -> Vec<PortView> {
+    pub(in crate::daemon) fn ports(&self, id: &ContainerId, known: &Container, states: &StateTable) -> Vec<PortView> {
         let published = self.published(id, known, states);
         let view = |port: &PublishedPort| {
             let PortSites { open, refused } = self.port_sites(id, known, &published, port, states);
