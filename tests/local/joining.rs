@@ -81,6 +81,8 @@ fn one_operator_changes_the_mesh_with_one_command_and_sites_join_after_the_found
         ensure!(mesh.agree(&mesh.nodes)?.validators == 4, "fewer do");
         Ok(())
     })?;
+    let proposals = founder.get("/v1/proposals")?;
+    ensure!((2..=4).all(|count| proposals.contains(&format!("then {count} validate"))), "{proposals}");
     founder.say(&["mesh", "set", "policy=eco"])?;
     mesh.until("the policy is set", LONG, |mesh| {
         ensure!(

@@ -65,10 +65,11 @@ impl Governance {
         book.expire(now());
         if book.entry(&id).is_none() {
             info!(proposal = %id.short(), from = self.context.name_of(&from), what, "a proposal has arrived");
-            book.add(Entry::new(now(), from, ask.petition.clone(), what))?;
+            book.add(Entry::new(now(), from, ask.petition.clone(), what.clone()))?;
             self.save(&book)?;
         }
         let entry = book.entry(&id).ok_or_else(|| conflict("the proposal has ended there"))?;
+        entry.redescribe(what);
         entry.approved_by = ask.approved_by.iter().copied().filter(|site| *site != self.me()).collect();
         Ok(entry.clone())
     }

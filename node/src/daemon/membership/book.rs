@@ -35,7 +35,7 @@ pub struct Entry {
     pub id: Hash,
     pub proposer: SiteId,
     pub petition: Petition,
-    /// A description of the change for the admin, written when the proposal arrived.
+    /// A description of the change for the admin, as of the last request for approvals.
     pub what: String,
     pub created: Time,
     pub state: ProposalState,
@@ -67,6 +67,13 @@ impl Entry {
 
     pub fn is_pending(&self) -> bool {
         self.state == ProposalState::Pending
+    }
+
+    /// Replaces a pending proposal's description, whose count of validators other changes outdate.
+    pub fn redescribe(&mut self, what: String) {
+        if self.is_pending() {
+            self.what = what;
+        }
     }
 
     /// Whether the proposer asks for its own removal from the mesh.

@@ -189,6 +189,8 @@ impl Governance {
         }
         let (message, approvers) = record(&state, &entry.petition.action, &answers);
         self.keep(entry, &approvers, &operators)?;
+        let what = self.describe(&entry.petition).await.map_err(|problem| problem.error)?;
+        self.with_entry(&entry.id, |entry| entry.redescribe(what));
         let rejections = answers.values().filter(|answer| matches!(answer, Answer::Rejected)).count();
         if !state.quorum().is_met(validators.len() - rejections) {
             self.withdraw(&entry.id).await;
