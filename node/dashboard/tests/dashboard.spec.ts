@@ -2,7 +2,7 @@
 
 import { readFile } from "node:fs/promises";
 import { expect, type Page } from "@playwright/test";
-import { button, confirm, heading, PASSWORD, picture, signIn, test } from "./helpers";
+import { button, confirm, heading, PASSWORD, picture, pictures, signIn, test } from "./helpers";
 
 const SCRIPT = "<script>alert(1)</script>";
 
@@ -76,7 +76,7 @@ test("a deployer uploads an image, migrates its container, and checks a proof of
   ).toBeVisible();
   await expect(page.getByRole("row", { name: /s2.*won/ })).toBeVisible();
   await expect(page.getByRole("row", { name: /s3.*the operator prefers another site/ })).toBeVisible();
-  await picture(page, "handoff");
+  await pictures(page, "handoff");
 
   await page.getByRole("link", { name: "Records and proofs" }).click();
   const download = page.waitForEvent("download");
@@ -140,16 +140,12 @@ test("an admin invites a site, and every page loads, in the dark and on a phone 
   const site = await page.getByRole("link", { name: "s2" }).getAttribute("href");
   const lists = ["sites", "containers", "handoffs", "profiles", "ledger", "ledger/blocks", "members", "account"];
   for (const path of ["", site?.slice(1) ?? "", ...lists, "users", "users/tenants", "users/actions"]) {
-    await page.setViewportSize({ width: 1280, height: 800 });
     await page.goto(`/${path}`);
     await expect(heading(page)).toBeVisible();
     await expect(page.locator(".loading, [role=alert]")).toHaveCount(0);
-    await picture(page, path.replace(/\/[0-9a-f]{64}/, "-one").replace("/", "-") || "mesh");
-    await page.setViewportSize({ width: 390, height: 800 });
-    await expect
-      .poll(() => page.evaluate(() => document.documentElement.scrollWidth), { message: path })
-      .toBeLessThanOrEqual(390);
+    await pictures(page, path.replace(/\/[0-9a-f]{64}/, "-one").replace("/", "-") || "mesh");
   }
+  await page.setViewportSize({ width: 390, height: 800 });
   await page.emulateMedia({ colorScheme: "dark" });
   await page.goto("/");
   await expect(page.locator("html")).toHaveAttribute("data-mantine-color-scheme", "dark");

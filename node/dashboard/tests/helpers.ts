@@ -41,3 +41,33 @@ export async function signIn(page: Page, name: string) {
   await page.keyboard.press("Enter");
   await expect(heading(page)).toHaveText("Mesh");
 }
+
+/** The table cells that are hidden or lie beyond the window, and the words in cells that are broken across lines. */
+function flawsOfTables(): string[] {
+  const flaws: string[] = [];
+  for (const cell of document.querySelectorAll(".scroller td:not(:empty)")) {
+    const { width, right } = cell.getBoundingClientRect();
+    if (width === 0 || right > innerWidth) flaws.push(`hidden: ${cell.textContent}`);
+    const texts = document.createTreeWalker(cell, NodeFilter.SHOW_TEXT);
+    for (let text = texts.nextNode(); text; text = texts.nextNode()) {
+      for (const word of text.textContent?.matchAll(/\b\w{2,20}\b/g) ?? []) {
+        const range = new Range();
+        range.setStart(text, word.index);
+        range.setEnd(text, word.index + word[0].length);
+        // A path may be longer than a line.
+        if (range.getClientRects().length > 1 && !/\S{30}/.test(cell.textContent)) flaws.push(`broken: ${word[0]}`);
+      }
+    }
+  }
+  return flaws;
+}
+
+/** Takes the page's picture, and checks it at the width of a phone. */
+export async function pictures(page: Page, name: string) {
+  await picture(page, name);
+  await page.setViewportSize({ width: 390, height: 800 });
+  await expect.poll(() => page.evaluate(() => document.documentElement.scrollWidth), { message: name }).toBeLessThanOrEqual(390);
+  await picture(page, `phone-${name}`);
+  expect.soft(await page.evaluate(flawsOfTables), name).toEqual([]);
+  await page.setViewportSize({ width: 1280, height: 800 });
+}

@@ -1,7 +1,7 @@
 // The days after the first deployment, with the mesh and the users that dashboard.spec.ts leaves.
 
 import { expect, type Page } from "@playwright/test";
-import { button, confirm, heading, picture, signIn, test } from "./helpers";
+import { button, confirm, heading, picture, pictures, signIn, test } from "./helpers";
 
 /** Once `/go` exists, `report` needs more memory than it may have. */
 const COMPOSE = `name: shop
@@ -66,10 +66,20 @@ test("a deployer applies a project, works in its terminal, updates it and rolls 
   await expect(row(page, /web created/)).toBeVisible();
   await visit(page, "Projects");
   await expect(row(page, /web running/)).toContainText("8088 → 80/tcp at s1");
-  await picture(page, "projects");
+  await pictures(page, "projects");
   await page.getByRole("link", { name: "apply shop" }).click();
   await expect(row(page, /web created/)).toBeVisible();
   await picture(page, "project-run");
+
+  await visit(page, "Projects", "Update");
+  await expect(page.getByRole("textbox", { name: "Compose file" })).toHaveValue(COMPOSE);
+  await expect(page.getByRole("textbox", { name: "Variables" })).toHaveValue("MODE=");
+  await button(page, "Show the plan").click();
+  await expect(page.getByRole("alert")).toContainText("No value is given for MODE");
+  await pictures(page, "project-update");
+  await page.getByRole("textbox", { name: "Variables" }).fill("MODE=blue");
+  await button(page, "Show the plan").click();
+  await expect(row(page, /web unchanged/)).toBeVisible();
 
   await runInTerminal(page, "report", ">/go");
   await runInTerminal(page, "web", "echo 1 >/data/orders; echo $MODE-$((6*7))");
@@ -89,7 +99,8 @@ test("a deployer applies a project, works in its terminal, updates it and rolls 
   await button(row(page, /^1 earlier/), "Roll back").click();
   await confirm(page, "Roll back");
   await expect(row(page, /^4 current/)).toContainText("64 MiB");
-  await picture(page, "revisions");
+  await expect(row(page, /^1 earlier/).locator("time")).toBeVisible();
+  await pictures(page, "revisions");
 
   await page.getByRole("link", { name: "Configuration" }).click();
   await expect(row(page, /MODE/)).not.toContainText("blue");
@@ -110,6 +121,66 @@ test("a deployer applies a project, works in its terminal, updates it and rolls 
   await confirm(page, "Back up");
   await expect(card(page, "Backups")).toContainText(/just now.*Every 24 h/);
   await picture(page, "backups");
+});
+
+test("a deployer sets a health check, watches an update, and acts on several containers", async ({ page }) => {
+  await signIn(page, "ana");
+  await page.goto("/deploy");
+  await page.locator("input[name=image]").fill("tools:1");
+  await page.getByLabel("Name", { exact: true }).fill("probe");
+  await page.locator("select[name=site]").selectOption({ index: 1 });
+  await page.getByLabel("Restart policy").selectOption("always");
+  await page.getByLabel("Health check").selectOption("command");
+  await page.getByLabel("Health command").fill("[ -e /bin/sh ]");
+  await page.getByLabel("Check every").fill("1");
+  await page.getByText("Ports, volumes, environment").click();
+  await page.getByLabel("Published ports").fill("8089:80");
+  await page.getByLabel("Arguments").fill("sh\n-c\ntrap exit TERM; sleep 1d & wait");
+  await pictures(page, "deploy-health");
+  await button(page.getByRole("main"), "Deploy").click();
+  await page.getByRole("link", { name: "Configuration" }).click();
+  await expect(card(page, "Process")).toContainText(/always.*\[ -e \/bin\/sh \], every 1 s/);
+  await visit(page, "Containers");
+  await expect(row(page, /probe running healthy s2/)).toContainText(/8089:80.*cores, .*iB/);
+  await pictures(page, "containers-health");
+
+  await visit(page, "Containers", "probe", "Edit");
+  await page.getByLabel("Restart policy").selectOption("no");
+  await button(page, "Update").click();
+  await expect(row(page, /^2 current/)).toContainText("restart");
+  // Failures do not count in the start period, so this trial stays open.
+  await page.getByRole("link", { name: "Edit" }).click();
+  await page.getByLabel("Health command").fill("exit 1");
+  await page.getByLabel("Start period").fill("600");
+  await button(page, "Update").click();
+  await page.getByRole("link", { name: "Revisions" }).click();
+  await expect(page.locator(".page-title")).toContainText("updating");
+  await expect(button(row(page, /^1 earlier/), "Roll back")).toBeDisabled();
+  await expect(button(page, "Restart")).toHaveCount(0);
+  await picture(page, "updating");
+
+  await visit(page, "Containers");
+  await expect(row(page, /probe updating/)).toBeVisible();
+  const act = async (verb: string, outcome: string) => {
+    await button(page.getByRole("main"), verb).click();
+    await confirm(page, verb);
+    await expect(page.getByText(outcome)).toBeVisible();
+  };
+  await page.getByLabel("Select probe").check();
+  await page.getByLabel("Select web").check();
+  await act("Restart", "Restarted 1 of 2 containers");
+  await expect(page.getByRole("dialog")).toContainText("is being updated");
+  await picture(page, "several");
+  await confirm(page, "Cancel");
+  await expect(page.getByLabel("Select web")).not.toBeChecked();
+  await page.getByLabel("Select web").check();
+  await act("Stop", "Stopped 2 containers");
+  await expect(row(page, /(probe|web) stopped/)).toHaveCount(2);
+  await act("Start", "Started 2 containers");
+  await expect(row(page, /(probe|web) running/)).toHaveCount(2);
+  await page.getByLabel("Select web").uncheck();
+  await act("Remove", "Removed 1 container");
+  await expect(row(page, /probe/)).toHaveCount(0);
 });
 
 test("an admin sees a kill for memory and a vehicle, cleans up, and changes roles", async ({ page }) => {
@@ -135,7 +206,7 @@ test("an admin sees a kill for memory and a vehicle, cleans up, and changes role
 
   await visit(page, "Images");
   await expect(row(page, /tools:1/)).toContainText("web");
-  await picture(page, "images");
+  await pictures(page, "images");
   await expect(button(row(page, /tools:1/), "Remove")).toHaveCount(0);
   await button(row(page, /tools:0/), "Remove").click();
   await confirm(page, "Remove");
@@ -147,7 +218,7 @@ test("an admin sees a kill for memory and a vehicle, cleans up, and changes role
   await expect(row(page, /web removed/)).toBeVisible();
   await visit(page, "Volumes");
   await expect(row(page, /camera-data in use s2 camera/)).toBeVisible();
-  await picture(page, "volumes");
+  await pictures(page, "volumes");
   await button(row(page, /shop_data kept/), "Delete").click();
   await confirm(page, "Delete");
   await expect(row(page, /shop_data/)).toHaveCount(0);
@@ -169,6 +240,9 @@ test("an admin sees a kill for memory and a vehicle, cleans up, and changes role
 
 test("a viewer gets no controls", async ({ page }) => {
   await signIn(page, "ana");
+  await visit(page, "Containers");
+  await expect(row(page, /camera/)).toContainText("iB");
+  await expect(page.getByRole("checkbox")).toHaveCount(0);
   await visit(page, "Containers", "camera", "Configuration");
   await expect(page.getByText("Only its deployers")).toBeVisible();
   await expect(page.getByRole("link", { name: /Edit|Terminal/ })).toHaveCount(0);

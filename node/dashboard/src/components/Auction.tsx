@@ -58,19 +58,16 @@ export function Auction({ handoff }: { handoff: Schemas["HandoffView"] }) {
                   title: "Load after",
                   cell: ofBid((bid) => percent(bid.load_per_mille / 1000)),
                   numeric: true,
-                  optional: true,
                 },
                 {
                   title: "Downtime bid",
                   cell: ofBid((bid) => duration(bid.predicted_downtime_ms)),
                   numeric: true,
-                  optional: true,
                 },
                 {
                   title: "Time bid",
                   cell: ofBid((bid) => duration(bid.predicted_total_ms)),
                   numeric: true,
-                  optional: true,
                 },
               ]}
             />
@@ -95,14 +92,12 @@ function Scores({ bidders }: { bidders: Explained[] }) {
   }));
   return (
     <Card title="Parts of the score" actions={<span className="muted">more points win</span>} flush>
-      <div className="whole-words">
         <DataTable
           rows={parts}
           rowKey={(part) => part}
           empty={null}
           columns={[{ title: "Part", cell: (part) => part }, ...columns]}
         />
-      </div>
     </Card>
   );
 }

@@ -34,16 +34,14 @@ export function Clusters({ sites }: { sites: Site[] }) {
               </span>
             ),
           },
-          { title: "CPU", cell: ({ nodes }) => <Load label="CPU" share={sum(nodes, "cpu_m")} />, optional: true },
+          { title: "CPU", cell: ({ nodes }) => <Load label="CPU" share={sum(nodes, "cpu_m")} /> },
           {
             title: "Memory",
             cell: ({ nodes }) => <Load label="Memory" share={sum(nodes, "memory_bytes")} />,
-            optional: true,
           },
           rows.some(({ nodes }) => sum(nodes, "gpu").total > 0) && {
             title: "GPU",
             cell: ({ nodes }) => <Load label="GPU" share={sum(nodes, "gpu")} />,
-            optional: true,
           },
           {
             title: "Containers",

@@ -7,10 +7,8 @@ export interface Column<T> {
   title: string;
   cell: (row: T) => ReactNode;
   numeric?: boolean;
-  /** For short words, which wider columns would break. */
+  /** Keeps the words of a cell on one line. */
   nowrap?: boolean;
-  /** Hidden on a narrow screen. */
-  optional?: boolean;
 }
 
 interface Props<T> {
@@ -29,8 +27,8 @@ export function DataTable<T>({ rows, rowKey, columns, empty, pageSize = 25 }: Pr
   const page = Math.min(chosen, pages);
   const [first, last] = [(page - 1) * pageSize, Math.min(page * pageSize, rows.length)];
   const shown = columns.filter((column) => column !== false);
-  const classes = ({ title, numeric, nowrap, optional }: Column<T>) =>
-    [numeric && "numeric", nowrap && "nowrap", optional && "optional", !title && "buttons"].filter(Boolean).join(" ");
+  const classes = ({ title, numeric, nowrap }: Column<T>) =>
+    [numeric && "numeric", nowrap && "nowrap", !title && "buttons"].filter(Boolean).join(" ");
   return (
     <>
       <div className="scroller">
@@ -48,7 +46,7 @@ export function DataTable<T>({ rows, rowKey, columns, empty, pageSize = 25 }: Pr
             {rows.slice(first, last).map((row) => (
               <Table.Tr key={rowKey(row)}>
                 {shown.map((column) => (
-                  <Table.Td key={column.title} className={classes(column)}>
+                  <Table.Td key={column.title} data-label={column.title} className={classes(column)}>
                     {column.cell(row)}
                   </Table.Td>
                 ))}

@@ -1,12 +1,12 @@
 // Proposes a member's promotion or demotion by one step.
 
 import { Checkbox } from "@mantine/core";
-import { bodyOf, http } from "../api/client";
+import { api, bodyOf, http } from "../api/client";
 import { ApiError } from "../api/error";
 import { useMesh } from "../api/live";
 import type { Site } from "../api/types";
 import { plural } from "../format";
-import { adjacentRoles } from "../logic/rights";
+import { adjacentRoles, spareValidators } from "../logic/rights";
 import { DialogButton, IN_ROW } from "./actions";
 import { toast } from "./Toasts";
 
@@ -25,10 +25,11 @@ async function propose({ site, name }: Site, role: string) {
 }
 
 export function RoleButtons({ site }: { site: Site }) {
-  const validators = [...useMesh().sites.values()].filter(({ role }) => role === "validator").length;
-  const { higher, lower } = adjacentRoles(site.role, validators);
+  const validators = [...useMesh().sites.values()].filter(({ role }) => role === "validator");
+  const twoThirdsSuffice = api.useQuery("get", "/v1/members", {}).data?.two_thirds_suffice;
+  const { higher, lower } = adjacentRoles(site.role, validators.length);
   const button = (label: string, role: string) => {
-    const after = validators + Number(role === "validator") - Number(site.role === "validator");
+    const after = validators.filter((one) => one.site !== site.site).concat(role === "validator" ? [site] : []);
     return (
       <DialogButton
         key={role}
@@ -38,9 +39,9 @@ export function RoleButtons({ site }: { site: Site }) {
         action={() => propose(site, role)}
       >
         <p>{DUTIES[role]}</p>
-        {after !== validators && (
+        {after.length !== validators.length && (
           <p>
-            The mesh then has {plural(after, "validator")}, of which {Math.floor((after - 1) / 3) || "none"} may fail.
+            The mesh then has {plural(after.length, "validator")}, of which {spareValidators(after, twoThirdsSuffice) || "none"} may fail.
           </p>
         )}
         {role === "validator" && site.foreign && <Checkbox label="Give another operator's site a vote" required />}

@@ -51,11 +51,10 @@ export function Tokens() {
             columns={[
               { title: "Purpose", cell: (token) => token.label },
               isAdmin && { title: "User", cell: (token) => token.user },
-              { title: "Created", cell: (token) => <When ms={token.created_ms} />, optional: true },
+              { title: "Created", cell: (token) => <When ms={token.created_ms} /> },
               {
                 title: "Expires",
                 cell: ({ expires_ms }) => (expires_ms ? <When ms={expires_ms} /> : "never"),
-                optional: true,
               },
               {
                 title: "",

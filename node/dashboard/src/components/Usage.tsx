@@ -2,7 +2,8 @@
 
 import { useCallback, useMemo } from "react";
 import type { Schemas } from "../api/types";
-import { bytes, cores, HOUR_MS, MIB, NONE, plural } from "../format";
+import { bytes, cores, HOUR_MS, NONE, plural } from "../format";
+import { BINARY_STEPS, WHOLE_STEPS } from "../logic/axes";
 import { Chart, type ChartOptions } from "./Chart";
 import { Empty, Notice } from "./feedback";
 import { Card } from "./layout";
@@ -13,10 +14,6 @@ type Series = Schemas["UsageSeries"];
 
 const clock = new Intl.DateTimeFormat(undefined, { hour: "2-digit", minute: "2-digit", hourCycle: "h23" });
 const gpus = (n: number) => plural(n, "GPU");
-
-/** Ticks at powers of two are round in MiB and GiB. */
-const BINARY_STEPS = Array.from({ length: 28 }, (_, power) => (MIB / 16) * 2 ** power);
-const WHOLE_STEPS = [1, 2, 4, 8, 16, 32, 64];
 
 export function Usage({ series }: { series: Series }) {
   const hasGpu = Boolean(series.gpu_limit) || series.points.some((point) => point.gpu > 0);
@@ -40,7 +37,6 @@ export function Usage({ series }: { series: Series }) {
             field="gpu"
             limit={series.gpu_limit}
             format={gpus}
-            steps={WHOLE_STEPS}
           />
         )}
       </div>
@@ -57,18 +53,18 @@ interface ResourceProps {
   steps?: number[];
 }
 
-function Resource({ title, series, field, limit, format, steps }: ResourceProps) {
+function Resource({ title, series, field, limit, format, steps = WHOLE_STEPS }: ResourceProps) {
   const data = useMemo(() => withGaps(series, field), [series, field]);
   const options = useCallback<ChartOptions>(
     ({ line, fill, axis }) => ({
       cursor: { y: false, drag: { x: false } },
       scales: {
         x: { range: (_, __, last) => [last - HOUR_MS / 1000, last] },
-        y: { range: (_, __, most) => [0, Math.max(limit ?? 0, most * 1.05, 1)] },
+        y: { range: (_, __, most) => [0, Math.max(limit ?? 0, most * 1.05, steps[0] ?? 1)] },
       },
       axes: [
         { ...axis, size: 26, space: 70, values: (_, ticks) => ticks.map((tick) => clock.format(tick * 1000)) },
-        { ...axis, size: 80, space: 28, ...(steps && { incrs: steps }), values: (_, ticks) => ticks.map(format) },
+        { ...axis, size: 80, space: 28, incrs: steps, values: (_, ticks) => ticks.map(format) },
       ],
       series: [
         { label: "Time", value: (_, at: number | null) => (at === null ? NONE : clock.format(at * 1000)) },

@@ -1,6 +1,8 @@
-// The words for the steps of a project's plan, before and after it is applied.
+// The words for the steps of a project's plan, before and after it is applied, and the variables of its kept file.
 
+import { ApiError } from "../api/error";
 import type { Schemas } from "../api/types";
+import { linesOf } from "../format";
 import type { Tone } from "./state";
 
 const PLANNED: Record<string, { label: string; tone: Tone }> = {
@@ -22,4 +24,15 @@ export function stepOf({ action, outcome }: Pick<Schemas["ProjectChange"], "acti
   if (!outcome || action === "unchanged") return PLANNED[action] ?? { label: action, tone: "idle" };
   if (outcome === "done") return { label: action, tone: "good" };
   return { label: outcome.replace("-", " "), tone: outcome === "not-done" ? "idle" : "bad" };
+}
+
+/** An `.env` file whose values the user fills in. */
+export const blankVariables = (names: string[]) => names.map((name) => `${name}=`).join("\n");
+
+/** Throws if a blank is left, because the update would empty a value such as a password. */
+export function checkVariables(names: string[], env: string) {
+  const lines = linesOf(env).map((line) => line.trim());
+  const blank = names.filter((name) => lines.findLast((line) => line.startsWith(`${name}=`)) === `${name}=`);
+  if (blank.length === 0) return;
+  throw new ApiError(`No value is given for ${blank.join(", ")}`, 'The site keeps none. Enter it under Variables, write `""` for an empty one, or delete the line.');
 }

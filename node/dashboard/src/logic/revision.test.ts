@@ -84,3 +84,8 @@ test("changed fields lose their units, and variables keep their names", () => {
     "memory, cpu, stop timeout, env.max_bytes",
   );
 });
+
+test("the restart policy and the health check are changed alone", () => {
+  expect(edit({ restart: "always" }).patch).toEqual({ options: { restart: "always" } });
+  expect(edit({ health: "none" }).patch).toEqual({ options: { health: { command: [] } } });
+});

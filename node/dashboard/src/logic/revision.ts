@@ -6,6 +6,7 @@ import { ApiError } from "../api/error";
 import type { Schemas } from "../api/types";
 import { linesOf, MIB, wordsOf } from "../format";
 import { scheduleDraftOf, scheduleOf } from "./backups";
+import { healthDraftOf, healthOf } from "./health";
 import { parsePorts, portKey, portText } from "./ports";
 import { parseVolumes } from "./volumes";
 
@@ -41,6 +42,8 @@ export function draftOf(view: View, spec: Spec) {
     env: spec.env.filter(isOneLine).join("\n"),
     command: spec.command.join("\n"),
     newVolumes: "",
+ restart: spec.options.restart ?? "no",
+ ...healthDraftOf(spec.options.health),
     ...scheduleDraftOf(spec.options.host?.backup),
   };
 }
@@ -71,7 +74,10 @@ export function updateOf(view: View, spec: Spec, draft: Draft): Schemas["Revise"
   const differs = (input: keyof Draft) => draft[input] !== before[input];
   const { named, unnamed } = parseVolumes(draft.newVolumes);
   const [present, backup] = [before, draft].map((texts) => scheduleOf((input) => texts[input]));
+  const [presentHealth, health] = [before, draft].map((texts) => healthOf((input) => texts[input]));
   const options = {
+    ...(differs("restart") && { restart: draft.restart }),
+    ...(JSON.stringify(health) !== JSON.stringify(presentHealth) && { health }),
     ...(JSON.stringify(backup) !== JSON.stringify(present) && { host: { backup } }),
     ...(differs("entrySites") && { network: { entry_sites: wordsOf(draft.entrySites) } }),
     ...(Object.keys(named).length > 0 && { named_volumes: named }),

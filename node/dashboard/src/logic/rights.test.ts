@@ -1,5 +1,5 @@
 import { expect, test } from "vitest";
-import { adjacentRoles, containerRights, isOwnHost } from "./rights";
+import { adjacentRoles, containerRights, isOwnHost, spareValidators } from "./rights";
 
 const [OWN, FOREIGN] = [{ foreign: false }, { foreign: true }];
 
@@ -26,4 +26,12 @@ test("another operator's site and an observer offer no deployment and no drain",
     { ...OWN, role: "observer" },
   ];
   expect(sites.map(isOwnHost)).toEqual([true, false, false]);
+});
+
+test("one of three validators may fail only if all have one operator, and the mesh allows it", () => {
+  const [ours, theirs] = [{ operator: "a" }, { operator: "b" }];
+  expect(spareValidators([ours, ours, ours], true)).toBe(1);
+  expect(spareValidators([ours, ours, ours], false)).toBe(0);
+  expect(spareValidators([ours, ours, theirs], true)).toBe(0);
+  expect(spareValidators([ours, ours, ours, theirs], true)).toBe(1);
 });

@@ -19,3 +19,9 @@ export function adjacentRoles(role: string, validators: number) {
   const isLast = role === "validator" && validators === 1;
   return { higher: MEMBER_ROLES[rank + 1], lower: isLast ? undefined : MEMBER_ROLES[rank - 1] };
 }
+
+/** The number of validators that may fail. Where the mesh allows it, exactly two thirds of one operator's are a quorum. */
+export function spareValidators(validators: Pick<Site, "operator">[], twoThirdsSuffice = false) {
+  const hasOneOperator = validators.every(({ operator }) => operator && operator === validators[0]?.operator);
+  return Math.floor((validators.length - (twoThirdsSuffice && hasOneOperator ? 0 : 1)) / 3);
+}

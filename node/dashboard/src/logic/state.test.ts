@@ -35,3 +35,7 @@ test("a container that waits is not promised a restart", () => {
   expect(badgeOf(waiting)).toEqual({ label: "waiting", tone: "warn" });
   expect(waitingText(waiting)).toBe("was ended by a reboot of its site, and waits for the ledger");
 });
+
+test.each(["unknown", "stopped", "running"] as const)("an update hides the passing state %s", (state) => {
+  expect(badgeOf({ state, updating: true, ending: CRASH })).toEqual({ label: "updating", tone: "busy" });
+});

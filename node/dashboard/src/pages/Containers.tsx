@@ -9,7 +9,7 @@ import { DownloadButton, SearchInput } from "../components/actions";
 import { DeployButton } from "../components/DeployButton";
 import { Empty } from "../components/feedback";
 import { Card, Page } from "../components/layout";
-import { ContainersTable } from "../components/tables";
+import { ContainersTable } from "../components/ContainersTable";
 import { compareNames, matches } from "../format";
 import { badgeOf } from "../logic/state";
 

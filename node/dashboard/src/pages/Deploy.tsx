@@ -19,9 +19,11 @@ import { PortInputs } from "../components/ports";
 import { ProtectionInputs, protectionOf } from "../components/protection";
 import { DeploymentResources, resourcesOf, TenantInput } from "../components/resources";
 import { StepProgress } from "../components/StepProgress";
+import { HealthInputs, RestartInput } from "../components/supervision";
 import { toast } from "../components/Toasts";
 import { linesOf, wordsOf } from "../format";
 import { scheduleOf } from "../logic/backups";
+import { healthOf } from "../logic/health";
 import { parsePorts } from "../logic/ports";
 import { isOwnHost } from "../logic/rights";
 import { parseVolumes } from "../logic/volumes";
@@ -65,6 +67,8 @@ function requestOf(fields: Fields): Omit<Schemas["Deploy"], "image"> {
     volumes: unnamed,
     options: {
       named_volumes: named,
+ restart: fields.text("restart"),
+ health: healthOf((input) => fields.text(input)),
       host: { backup: scheduleOf((input) => fields.text(input)) },
       network: { entry_sites: wordsOf(fields.text("entry_sites")) },
     },
@@ -232,6 +236,8 @@ function ContainerInputs() {
       </div>
       <input type="hidden" name="profile" value={profile?.name ?? ""} />
       <DeploymentResources profile={profile} />
+<RestartInput />
+<HealthInputs />
       <ProtectionInputs />
       <ScheduleInputs />
     </div>

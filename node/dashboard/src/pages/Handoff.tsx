@@ -153,7 +153,7 @@ function Steps({ view: { summary, timeline } }: { view: Schemas["HandoffView"] }
           { title: "At", cell: (step) => duration(Math.max(step.at_ms - summary.opened_ms, 0)), numeric: true },
           { title: "Step", cell: (step) => <span className="nowrap">{step.name}</span> },
           { title: "Site", cell: (step) => step.site },
-          { title: "Details", cell: (step) => step.detail, optional: true },
+          { title: "Details", cell: (step) => step.detail },
         ]}
       />
     </Card>

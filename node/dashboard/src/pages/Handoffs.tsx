@@ -5,7 +5,7 @@ import { api, FOLLOW_LEDGER } from "../api/client";
 import { DownloadButton, SearchInput } from "../components/actions";
 import { Empty, Loaded } from "../components/feedback";
 import { Card, Page } from "../components/layout";
-import { MovesTable } from "../components/tables";
+import { MovesTable } from "../components/MovesTable";
 import { matches } from "../format";
 
 export default function Handoffs() {

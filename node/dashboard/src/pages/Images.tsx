@@ -93,14 +93,13 @@ function Stored({ store, search }: { store: Store; search: string }) {
           empty={<Empty icon={Package} title={search ? "No image matches" : "No images at this site"} />}
           columns={[
             { title: "Name", cell: nameOf },
-            { title: "Id", cell: (row) => <Id id={row.image} />, optional: true, nowrap: true },
+            { title: "Id", cell: (row) => <Id id={row.image} />, nowrap: true },
             { title: "Size", cell: (row) => bytes(row.size_bytes), numeric: true },
-            { title: "Origin", cell: (row) => row.origin, optional: true, nowrap: true },
+            { title: "Origin", cell: (row) => row.origin, nowrap: true },
             { title: "Needed by", cell: (row) => needsOf(row) || <span className="muted">nothing</span> },
             {
               title: "Last used",
               cell: (row) => (row.last_used_ms ? <When ms={row.last_used_ms} /> : NONE),
-              optional: true,
             },
             useHasRole("deployer") && {
               title: "",

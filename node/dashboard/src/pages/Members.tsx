@@ -35,7 +35,7 @@ export default function Members() {
   return (
     <Page
       title="Members"
-      lead="More than two thirds of the validators approve each change."
+      lead="A quorum of the validators approves each change."
       actions={isAdmin && <Invite />}
     >
       <Validators />
@@ -172,14 +172,13 @@ function Proposals() {
             }
             columns={[
               { title: "Change", cell: (row) => <Change proposal={row} /> },
-              { title: "Proposed by", cell: (row) => row.proposer_name, optional: true },
+              { title: "Proposed by", cell: (row) => row.proposer_name },
               { title: "State", cell: (row) => <Status tone={TONES[row.state]}>{row.state}</Status> },
               {
                 title: "Approvals",
                 cell: (row) =>
                   row.state === "pending" ? `${row.approved_by.length} of ${row.approvals_needed}` : NONE,
                 numeric: true,
-                optional: true,
               },
               isAdmin && { title: "", cell: (row) => row.can_decide && <Decision proposal={row} /> },
             ]}
@@ -251,15 +250,14 @@ function MemberList() {
         columns={[
           { title: "Name", cell: (site) => <SiteLink id={site.site} /> },
           { title: "Role", cell: (site) => site.role, nowrap: true },
-          { title: "Operator", cell: (site) => <Operator id={site.operator} />, optional: true },
+          { title: "Operator", cell: (site) => <Operator id={site.operator} /> },
           {
             title: "State",
             cell: (site) =>
               suspended.includes(site.site) ? <Status tone="bad">suspended</Status> : <SiteStatus site={site} />,
-            optional: true,
           },
-          { title: "Containers", cell: (site) => count(site.containers), numeric: true, optional: true },
-          { title: "Id", cell: (site) => <Id id={site.site} />, optional: true },
+          { title: "Containers", cell: (site) => count(site.containers), numeric: true },
+          { title: "Id", cell: (site) => <Id id={site.site} /> },
           isAdmin && {
             title: "",
             cell: (site) => (
@@ -309,14 +307,13 @@ function Invitations() {
               </Empty>
             }
             columns={[
-              { title: "Id", cell: (row) => <Id id={row.invitation} />, optional: true },
+              { title: "Id", cell: (row) => <Id id={row.invitation} /> },
               { title: "Role", cell: (row) => row.role },
               { title: "State", cell: (row) => <Status tone={TONES[row.state]}>{row.state}</Status> },
               { title: "Used by", cell: (row) => row.used_by ?? NONE },
               {
                 title: "Expires",
                 cell: (row) => (row.state === "open" ? <When ms={row.expires} /> : NONE),
-                optional: true,
               },
               {
                 title: "",

@@ -14,6 +14,7 @@ import { Empty, Loaded } from "../components/feedback";
 import { Card, Facts, Page } from "../components/layout";
 import { ResourceInputs, resourcesOf, TenantInput } from "../components/resources";
 import { bytes, cores, duration, NONE } from "../format";
+import { WHOLE_STEPS } from "../logic/axes";
 
 type Profile = Schemas["ProfileView"];
 type Workload = Schemas["WorkloadView"];
@@ -81,11 +82,11 @@ export default function Profiles() {
                 }
                 columns={[
                   { title: "Name", cell: fullName },
-                  { title: "CPU", cell: (profile) => cores(profile.cpu_m), numeric: true, optional: true },
-                  { title: "Memory", cell: (profile) => bytes(profile.memory_bytes), numeric: true, optional: true },
-                  { title: "GPUs", cell: (profile) => profile.gpu, numeric: true, optional: true },
-                  { title: "Kind", cell: (profile) => profile.kind, optional: true },
-                  { title: "Priority", cell: (profile) => profile.priority, numeric: true, optional: true },
+                  { title: "CPU", cell: (profile) => cores(profile.cpu_m), numeric: true },
+                  { title: "Memory", cell: (profile) => bytes(profile.memory_bytes), numeric: true },
+                  { title: "GPUs", cell: (profile) => profile.gpu, numeric: true },
+                  { title: "Kind", cell: (profile) => profile.kind },
+                  { title: "Priority", cell: (profile) => profile.priority, numeric: true },
                   { title: "Deadline", cell: (profile) => duration(profile.deadline_ms), numeric: true },
                   mayDeploy && { title: "", cell: (profile) => <ProfileButtons profile={profile} /> },
                 ]}
@@ -159,8 +160,8 @@ function DelayModel({ workload, deadline }: { workload: Workload; deadline: numb
       cursor: { y: false, drag: { x: false } },
       scales: { x: { time: false }, y: { range: (_, __, most) => [0, most * 1.08] } },
       axes: [
-        { ...axis, size: 26, space: 80, values: (_, ticks) => ticks.map(cores) },
-        { ...axis, size: 60, values: (_, ticks) => ticks.map(duration) },
+        { ...axis, size: 26, space: 80, incrs: WHOLE_STEPS.filter((step) => step >= 10), values: (_, ticks) => ticks.map(cores) },
+        { ...axis, size: 60, incrs: WHOLE_STEPS, values: (_, ticks) => ticks.map(duration) },
       ],
       series: [
         { label: "CPU", value: (_, cpuM: number | null) => (cpuM === null ? NONE : cores(cpuM)) },

@@ -43,36 +43,31 @@ export default function Sites() {
               title: "State",
               cell: (site) => (
                 <>
-                  <SiteStatus site={site} /> <span className="muted optional">{site.reason}</span>
+                  <SiteStatus site={site} /> <span className="muted">{site.reason}</span>
                 </>
               ),
             },
-            { title: "Role", cell: (site) => site.role, optional: true },
+            { title: "Role", cell: (site) => site.role },
             all.some((site) => site.operator) && {
               title: "Operator",
               cell: (site) => <Operator id={site.operator} />,
-              optional: true,
             },
             all.some((site) => site.labels?.length) && {
               title: "Labels",
               cell: (site) => site.labels?.join(", "),
-              optional: true,
             },
             all.some((site) => site.class === "cloud") && {
               title: "Class",
               cell: (site) => site.class ?? NONE,
-              optional: true,
             },
-            { title: "CPU", cell: (site) => <Load label="CPU" share={site.load?.cpu_m} />, optional: true },
+            { title: "CPU", cell: (site) => <Load label="CPU" share={site.load?.cpu_m} /> },
             {
               title: "Memory",
               cell: (site) => <Load label="Memory" share={site.load?.memory_bytes} />,
-              optional: true,
             },
             all.some((site) => site.load?.gpu.total) && {
               title: "GPU",
               cell: (site) => <Load label="GPU" share={site.load?.gpu} />,
-              optional: true,
             },
             { title: "Containers", cell: (site) => count(site.containers), numeric: true },
           ]}

@@ -6,7 +6,7 @@ import type { Schemas } from "../api/types";
 import { DataTable } from "../components/DataTable";
 import { Empty, Loaded, Prose } from "../components/feedback";
 import { Card, Facts, Page } from "../components/layout";
-import { MovesTable } from "../components/tables";
+import { MovesTable } from "../components/MovesTable";
 import { ContainerLink, ContainerStatus, Id, Signal, SiteLink, Status } from "../components/values";
 import { capitalize } from "../format";
 

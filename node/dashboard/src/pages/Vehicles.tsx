@@ -52,7 +52,6 @@ export default function Vehicles() {
                 {
                   title: "Signal",
                   cell: (row) => <Signal dbm={row.signals.find(({ site }) => site === row.serving)?.dbm} />,
-                  optional: true,
                 },
                 {
                   title: "Containers",
@@ -69,9 +68,8 @@ export default function Vehicles() {
                 {
                   title: "Last handover",
                   cell: ({ handovers: [last] }) => (last ? <When ms={last.opened_ms} /> : NONE),
-                  optional: true,
                 },
-                { title: "Address", cell: (row) => row.address ?? NONE, optional: true },
+                { title: "Address", cell: (row) => row.address ?? NONE },
               ]}
             />
           )}

@@ -72,7 +72,7 @@ function List({ list, search, tenant }: { list: Schemas["VolumeList"]; search: s
             { title: "Name", cell: (row) => row.name },
             { title: "State", cell: state },
             { title: "Site", cell: (row) => <SiteLink id={row.site} name={row.site_name} /> },
-            { title: "Container", cell: user, optional: true },
+            { title: "Container", cell: user },
             useHasRole("deployer") && {
               title: "",
               cell: (row) =>

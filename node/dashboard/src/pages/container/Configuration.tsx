@@ -10,6 +10,7 @@ import { Loaded } from "../../components/feedback";
 import { Card, Facts } from "../../components/layout";
 import { Ports } from "../../components/ports";
 import { limits, NONE } from "../../format";
+import { healthText } from "../../logic/health";
 import { splitVariable } from "../../logic/revision";
 import { mountsOf } from "../../logic/volumes";
 import { useRights, useSpec, type View } from "./shared";
@@ -77,6 +78,7 @@ function Process({ view, spec: { command, hostname, options } }: { view: View; s
         facts={{
           Limits: limits(view),
           "Restart policy": options.restart ?? "no",
+"Health check": healthText(options.health),
           "Host name": hostname,
           User: options.user,
           Directory: options.workdir,

@@ -14,9 +14,9 @@ export function Controls({ container }: { container: View }) {
   const [, navigate] = useLocation();
   const may = useRights(container);
   if (!may.operate) return null;
-  const { name, state } = container;
+  const { name, state, updating } = container;
   const path = pathOf(container.container);
-  const isDown = state === "stopped" || state === "failed";
+  const isDown = !updating && (state === "stopped" || state === "failed");
   const mayMove = state === "running" || (state === "stopped" && container.moves_as_files);
   const restart = async () => {
     await http.POST("/v1/containers/{container}/restart", path);
@@ -29,13 +29,13 @@ export function Controls({ container }: { container: View }) {
   };
   return (
     <>
-      {mayMove && !container.updating && <Migrate container={container} />}
-      {may.revise && (
+      {mayMove && !updating && <Migrate container={container} />}
+      {may.revise && !updating && (
         <Button variant="default" component={Link} href={`/containers/${container.container}/edit`}>
           Edit
         </Button>
       )}
-      {state === "running" && (
+      {state === "running" && !updating && (
         <DialogButton label="Restart" title={`Restart ${name}?`} action={restart}>
           <p>Its memory and connections are lost. Its address, files and log stay.</p>
         </DialogButton>

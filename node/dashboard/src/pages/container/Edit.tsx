@@ -11,6 +11,7 @@ import { Loaded } from "../../components/feedback";
 import { Card } from "../../components/layout";
 import { PortInputs } from "../../components/ports";
 import { StepProgress } from "../../components/StepProgress";
+import { HealthInputs, RestartInput } from "../../components/supervision";
 import { draftOf, hasPrivatePorts, isOneLine, updateOf, type Draft } from "../../logic/revision";
 import { parseVolumes } from "../../logic/volumes";
 import { revise, useSpec, type View } from "./shared";
@@ -47,7 +48,7 @@ function EditForm(props: { view: View; spec: Schemas["SpecView"] }) {
         onCancel={() => leaveFor("configuration")}
         progress={<StepProgress step={{ task }} />}
       >
-        <Card title="Limits" actions={<span className="muted">change without a restart</span>}>
+        <Card title="Limits and restarts" actions={<span className="muted">change without a restart</span>}>
           <div className="fields">
             <TextInput
               label="CPU (cores)"
@@ -65,6 +66,7 @@ function EditForm(props: { view: View; spec: Schemas["SpecView"] }) {
               placeholder="No limit"
               {...input("memory")}
             />
+<RestartInput present={spec.options.restart} {...input("restart")} />
           </div>
         </Card>
         <Card title="Backups" actions={<span className="muted">change without a restart</span>}>
@@ -115,6 +117,7 @@ function EditForm(props: { view: View; spec: Schemas["SpecView"] }) {
               {...TEXT}
               {...input("newVolumes")}
             />
+<HealthInputs initial={draft} onChange={(change) => setDraft({ ...draft, ...change })} />
           </div>
         </Card>
         {view.project && (

@@ -8,7 +8,7 @@ import { Card, Facts } from "../../components/layout";
 import { Log } from "../../components/Log";
 import { Ports } from "../../components/ports";
 import { Protection } from "../../components/protection";
-import { MovesTable } from "../../components/tables";
+import { MovesTable } from "../../components/MovesTable";
 import { Usage, USAGE_REFRESH } from "../../components/Usage";
 import { Id, SiteLink, VehicleLink } from "../../components/values";
 import { duration, limits } from "../../format";

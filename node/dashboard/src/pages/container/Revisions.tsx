@@ -37,11 +37,10 @@ export function Revisions({ view }: { view: View }) {
             columns={[
               { title: "Revision", cell: (row) => row.revision },
               { title: "State", cell: (row) => <Status tone={TONES[row.state]}>{row.state.replace("-", " ")}</Status> },
-              { title: "Image", cell: (row) => <span title={row.image_id}>{row.image}</span>, optional: true },
-              { title: "Limits", cell: limits, optional: true, nowrap: true },
+              { title: "Image", cell: (row) => <span title={row.image_id}>{row.image}</span> },
+              { title: "Limits", cell: limits, nowrap: true },
               {
                 title: "Changes",
-                optional: true,
                 cell: (row) => (
                   <>
                     {row.revision === 1 ? "deployed" : changesText(row.changes)}
@@ -51,7 +50,7 @@ export function Revisions({ view }: { view: View }) {
                   </>
                 ),
               },
-              { title: "When", cell: (row) => (row.time_ms ? <When ms={row.time_ms} /> : NONE), optional: true },
+              { title: "When", cell: (row) => (row.time_ms ? <When ms={row.time_ms} /> : NONE) },
               may.revise && {
                 title: "",
                 cell: (row) => row.restorable && row.state === "earlier" && <RollBack view={view} to={row} />,
@@ -69,7 +68,7 @@ function RollBack({ view, to }: { view: View; to: Revision }) {
     <DialogButton
       label="Roll back"
       title={`Roll ${view.name} back to revision ${to.revision}?`}
-      button={IN_ROW}
+      button={{ ...IN_ROW, disabled: Boolean(view.updating) || Boolean(view.offer) }}
       action={() => rollBack(view, to.revision)}
       progress={<StepProgress step={{ task: "Try that revision" }} />}
     >

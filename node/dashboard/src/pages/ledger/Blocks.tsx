@@ -72,10 +72,9 @@ function List() {
                 {
                   title: "Proposer",
                   cell: (block) => <SiteLink id={block.proposer} name={block.proposer_name} />,
-                  optional: true,
                 },
-                { title: "Signers", cell: (block) => block.signers, numeric: true, optional: true },
-                { title: "Hash", cell: (block) => <Id id={block.hash} />, optional: true },
+                { title: "Signers", cell: (block) => block.signers, numeric: true },
+                { title: "Hash", cell: (block) => <Id id={block.hash} /> },
               ]}
             />
             <Older cursor={cursor} next={rows[0] && rows[0].height > base ? rows[0].height : null} />
@@ -116,7 +115,6 @@ function Block({ height }: { height: number }) {
                   {
                     title: "Signed by",
                     cell: (record) => <SiteLink id={record.author} name={record.author_name} />,
-                    optional: true,
                   },
                   { title: "Summary", cell: (record) => record.summary },
                   { title: "", cell: (record) => <RecordButtons record={record} /> },

@@ -119,20 +119,17 @@ function Results({ filter }: { filter: string }) {
                   title: "Block",
                   cell: ({ height }) => <Link href={`/ledger/blocks?height=${height}`}>{count(height)}</Link>,
                   numeric: true,
-                  optional: true,
                 },
-                { title: "When", cell: (row) => <When ms={row.time_ms} />, optional: true },
+                { title: "When", cell: (row) => <When ms={row.time_ms} /> },
                 { title: "Kind", cell: ({ record }) => <span className="nowrap">{record.kind}</span> },
                 {
                   title: "Signed by",
                   cell: ({ record }) => <SiteLink id={record.author} name={record.author_name} />,
-                  optional: true,
                 },
                 {
                   title: "Container",
                   cell: (row) =>
                     row.container ? <ContainerLink id={row.container} name={row.container_name} /> : NONE,
-                  optional: true,
                 },
                 { title: "Summary", cell: ({ record }) => record.summary },
                 { title: "", cell: ({ record }) => <RecordButtons record={record} /> },

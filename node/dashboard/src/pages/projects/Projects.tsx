@@ -80,9 +80,9 @@ function Project({ project: { name, tenant, containers } }: { project: Schemas["
           { title: "Container", cell: (row) => <ContainerLink id={row.container} name={row.name} /> },
           { title: "State", cell: (row) => <ContainerStatus of={live.get(row.container) ?? row} /> },
           { title: "Site", cell: (row) => <SiteLink id={row.owner} name={row.owner_name} /> },
-          { title: "Image", cell: (row) => row.image, optional: true },
-          { title: "Ports", cell: (row) => <Ports view={row} />, optional: true },
-          { title: "Revision", cell: (row) => row.revision, numeric: true, optional: true },
+          { title: "Image", cell: (row) => row.image },
+          { title: "Ports", cell: (row) => <Ports view={row} /> },
+          { title: "Revision", cell: (row) => row.revision, numeric: true },
         ]}
       />
     </Card>
@@ -109,7 +109,7 @@ function Runs() {
             ),
           },
           { title: "State", cell: (row) => <RunStatus run={row} /> },
-          { title: "User", cell: (row) => row.user, optional: true },
+          { title: "User", cell: (row) => row.user },
           { title: "Started", cell: (row) => <When ms={row.started_ms} /> },
         ]}
       />

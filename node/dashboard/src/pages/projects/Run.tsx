@@ -75,7 +75,7 @@ function Steps({ run }: { run: Run }) {
       columns={[
         { title: "Container", cell: (row) => row.container },
         { title: "Step", cell: (row) => <Status tone={stepOf(row).tone}>{stepOf(row).label}</Status> },
-        run.changes.some((row) => row.site) && { title: "Site", cell: (row) => row.site ?? NONE, optional: true },
+        run.changes.some((row) => row.site) && { title: "Site", cell: (row) => row.site ?? NONE },
         run.changes.some((row) => row.changes.length > 0) && {
           title: "Changes",
           cell: ({ changes, restarts }) =>

@@ -93,8 +93,8 @@ export function Accounts() {
                   title: "Role",
                   cell: (user) => (user.pending ? <Status tone="warn">awaits approval</Status> : user.role),
                 },
-                { title: "Tenant", cell: (user) => user.tenant ?? NONE, optional: true },
-                { title: "Added", cell: (user) => <When ms={user.created_ms} />, optional: true },
+                { title: "Tenant", cell: (user) => user.tenant ?? NONE },
+                { title: "Added", cell: (user) => <When ms={user.created_ms} /> },
                 { title: "", cell: (user) => <UserButtons user={user} /> },
               ]}
             />
@@ -172,8 +172,8 @@ function Invitations() {
             }
             columns={[
               { title: "For", cell: (row) => (row.user ? `password of ${row.user}` : `a new ${row.role}`) },
-              { title: "Tenant", cell: (row) => row.tenant ?? NONE, optional: true },
-              { title: "Created by", cell: (row) => row.created_by, optional: true },
+              { title: "Tenant", cell: (row) => row.tenant ?? NONE },
+              { title: "Created by", cell: (row) => row.created_by },
               { title: "Expires", cell: (row) => <When ms={row.expires_ms} /> },
               {
                 title: "",

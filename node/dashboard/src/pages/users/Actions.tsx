@@ -44,7 +44,7 @@ export function Actions() {
                     </>
                   ),
                 },
-                { title: "From", cell: (row) => row.from, optional: true },
+                { title: "From", cell: (row) => row.from },
                 {
                   title: "Status",
                   cell: ({ status }) =>

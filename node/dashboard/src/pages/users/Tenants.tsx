@@ -77,9 +77,8 @@ export function Tenants() {
               ...RESOURCES.map((resource) => ({
                 title: resource.label,
                 cell: (tenant: Tenant) => <QuotaUse tenant={tenant} resource={resource} />,
-                optional: resource.key !== "containers",
               })),
-              { title: "Users", cell: (tenant) => tenant.users, numeric: true, optional: true },
+              { title: "Users", cell: (tenant) => tenant.users, numeric: true },
               { title: "", cell: (tenant) => <TenantButtons tenant={tenant} /> },
             ]}
           />
