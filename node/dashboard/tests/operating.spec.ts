@@ -148,7 +148,10 @@ test("a deployer sets a health check, watches an update, and acts on several con
   await page.getByLabel("Restart policy").selectOption("no");
   await button(page, "Update").click();
   await expect(row(page, /^2 current/)).toContainText("restart");
-  // Failures do not count in the start period, so this trial stays open.
+  // This trial stays open for longer than the test may take.
+  await page.route("**/v1/containers/*/revisions", (route, request) =>
+    route.continue({ postData: request.postData()?.replace("{", '{"timeout_ms":600000,') }),
+  );
   await page.getByRole("link", { name: "Edit" }).click();
   await page.getByLabel("Health command").fill("exit 1");
   await page.getByLabel("Start period").fill("600");

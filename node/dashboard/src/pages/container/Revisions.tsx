@@ -1,6 +1,7 @@
 // A container's revisions, newest first, and the way back to an earlier one.
 
-import { api, FOLLOW_LEDGER } from "../../api/client";
+import { useQuery } from "@tanstack/react-query";
+import { api, bodyOf, FOLLOW_LEDGER, http } from "../../api/client";
 import type { Schemas } from "../../api/types";
 import { DialogButton, IN_ROW } from "../../components/actions";
 import { DataTable } from "../../components/DataTable";
@@ -50,7 +51,7 @@ export function Revisions({ view }: { view: View }) {
                   </>
                 ),
               },
-              { title: "When", cell: (row) => (row.time_ms ? <When ms={row.time_ms} /> : NONE) },
+              { title: "When", cell: (row) => (row.time_ms ? <When ms={row.time_ms} /> : <Deployed container={view.container} />) },
               may.revise && {
                 title: "",
                 cell: (row) => row.restorable && row.state === "earlier" && <RollBack view={view} to={row} />,
@@ -61,6 +62,23 @@ export function Revisions({ view }: { view: View }) {
       </Loaded>
     </Card>
   );
+}
+
+/** The site has no index of registrations, and reads its blocks backwards for as long as the page asks. */
+async function registeredAt(container: string, signal: AbortSignal, cursor?: string): Promise<number | null> {
+  const query = { container, kind: "register", most: 1, cursor };
+  const { records, next } = await bodyOf(http.GET("/v1/records", { params: { query }, signal }));
+  return records[0]?.time_ms ?? (next ? registeredAt(container, signal, next) : null);
+}
+
+/** The time of the first revision, which only its block has. */
+function Deployed({ container }: { container: string }) {
+  const { data } = useQuery({
+    queryKey: ["registered", container],
+    queryFn: ({ signal }) => registeredAt(container, signal),
+    staleTime: "static",
+  });
+  return data ? <When ms={data} /> : NONE;
 }
 
 function RollBack({ view, to }: { view: View; to: Revision }) {
