@@ -25,7 +25,7 @@ use super::dashboard;
 use super::error::{ApiProblem, Kind};
 use super::permissions::Access;
 use super::shares::{Place, Shares};
-use super::users::{SESSION_LIFETIME, Users};
+use super::users::{DelegatedRights, SESSION_LIFETIME, Users};
 use super::view::ActionView;
 use crate::clock::now;
 
@@ -51,8 +51,12 @@ const HEADERS: [(&str, &str); 5] = [
 const UNLOGGED: [&str; 4] = ["/v1/assignments", "/v1/auth/invitation", "/v1/proofs/check", "/v1/terminals/{terminal}"];
 
 /// Reads that show the inside of a container, and are logged like changes. Backups and exec sessions are `POST`s.
-const LOGGED_READS: [&str; 3] =
-    ["/v1/containers/{container}/check", "/v1/containers/{container}/logs", "/v1/containers/{container}/spec"];
+const LOGGED_READS: [&str; 4] = [
+    "/v1/containers/{container}/check",
+    "/v1/containers/{container}/logs",
+    "/v1/containers/{container}/spec",
+    "/v1/projects/{project}/file",
+];
 
 /// How long a request may go on after its credential has ended, so that a sign-out gets its response.
 const LAST_RESPONSE: std::time::Duration = std::time::Duration::from_secs(2);
@@ -76,8 +80,8 @@ pub(crate) struct Peer(pub IpAddr);
 #[derive(Clone)]
 pub(super) struct Delegation {
     pub caller: Caller,
-    /// False for the owners of the UNIX socket and of the token file.
-    pub has_account: bool,
+    /// None for the owners of the UNIX socket and of the token file.
+    pub rights: Option<DelegatedRights>,
     pub from: Option<IpAddr>,
 }
 
@@ -247,15 +251,8 @@ fn identify(
     visit: &mut Visit,
 ) -> Result<Option<Caller>, ApiProblem> {
     let (headers, is_public) = (request.headers(), access == Some(Access::Public));
-    if let Some(Delegation { caller, has_account, from }) = request.extensions().get() {
-        if let Some(users) = users.filter(|_| *has_account)
-            && !users.is_unchanged(caller)?
-        {
-            return Err(ApiProblem::new(
-                Kind::Forbidden,
-                format!("`{}` was removed, or has other rights now", caller.name),
-            ));
-        }
+    if let Some(Delegation { caller, rights, from }) = request.extensions().get() {
+        rights.iter().try_for_each(DelegatedRights::check)?;
         visit.from = *from;
         return Ok(Some(caller.clone()));
     }

@@ -2,23 +2,24 @@
 //!
 //! ```text
 //! site ── ProjectJob ─────────────────────► child     lines of JSON on its standard input and output
-//!      ◄─ the project's name, or a problem ─
+//!      ◄─ JobOutline, or a problem ─────────
 //!      ◄─ requests of the API ──────────────          on a private socket, with the caller's rights
 //!      ◄─ JobReport ────────────────────────
 //! ```
 //!
-//! Invariant: the daemon parses no Compose file, and the child has neither its environment nor a credential.
+//! Invariant: the daemon parses no Compose file, and the child has neither its environment, its privileges nor a credential.
 
 use std::collections::VecDeque;
-use std::fs::Permissions;
+use std::fs::{self, Permissions};
 use std::io;
 use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
 use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::{Extension, Router};
-use futures::future::ready;
+use futures::future::{OptionFuture, ready};
 use godwit_deadline::scaled;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
@@ -29,12 +30,17 @@ use tokio::process::{Child, ChildStdout, Command};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
+use super::SiteHandle;
 use super::caller::{Caller, UserRole};
 use super::error::{ApiProblem, Kind};
 use super::guard::Delegation;
+use super::project_files::ProjectSlot;
 use super::serve::accept;
 use super::shares::Shares;
-use super::view::{ProjectChange, ProjectFile, ProjectRun, ProjectRunKind, ProjectRunState};
+use super::users::DelegatedRights;
+use super::view::{
+    AppliedFile, ChangeOutcome, ProjectAction, ProjectChange, ProjectFile, ProjectRun, ProjectRunKind, ProjectRunState,
+};
 use crate::clock::now;
 
 /// The child's hidden subcommand.
@@ -61,11 +67,33 @@ pub(crate) struct ProjectJob {
     pub file: ProjectFile,
 }
 
+/// The child's first answer, once it has read the file.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct JobOutline {
+    pub project: String,
+    /// See [`AppliedFile::variables`].
+    pub variables: Vec<String>,
+}
+
 /// The child's result.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct JobReport {
     pub changes: Vec<ProjectChange>,
     pub problem: Option<ApiProblem>,
+}
+
+impl JobReport {
+    /// Whether the run has succeeded, or has changed a container before it failed.
+    fn has_effect(&self) -> bool {
+        let is_made =
+            |it: &ProjectChange| it.outcome == Some(ChangeOutcome::Done) && it.action != ProjectAction::Unchanged;
+        self.problem.is_none() || self.changes.iter().any(is_made)
+    }
+
+    fn cut_off(why: &str) -> Self {
+        let error = format!("the run was cut off, and may have changed some containers: {why}");
+        Self { changes: Vec::new(), problem: Some(ApiProblem::new(Kind::Failed, error).remedy("run it again")) }
+    }
 }
 
 /// The runs since the site's start, the newest first.
@@ -74,13 +102,20 @@ pub(super) struct ProjectRuns {
     runs: Arc<Mutex<VecDeque<ProjectRun>>>,
     /// The API that the children get.
     routes: Router,
+    site: SiteHandle,
+    /// The directory of the applied files, if they are kept.
+    files: Option<PathBuf>,
     shares: Shares,
     stopping: CancellationToken,
 }
 
 impl ProjectRuns {
-    pub fn new(routes: Router, stopping: CancellationToken) -> Self {
-        Self { runs: Arc::default(), routes, shares: Shares::default(), stopping }
+    pub fn new(routes: Router, site: SiteHandle, files: Option<PathBuf>, stopping: CancellationToken) -> Self {
+        Self { runs: Arc::default(), routes, site, files, shares: Shares::default(), stopping }
+    }
+
+    pub fn slot(&self, project: &str, tenant: Option<String>) -> Option<ProjectSlot> {
+        Some(ProjectSlot::new(self.site.clone(), self.files.clone()?, project.to_owned(), tenant))
     }
 
     /// The runs that a caller may see; with an id, only that one.
@@ -96,24 +131,47 @@ impl ProjectRuns {
     pub async fn start(self, job: ProjectJob, delegation: Delegation) -> Result<ProjectRun, ApiProblem> {
         let place = self.shares.take_project_run(&delegation.caller)?;
         let (mut worker, listener) = Worker::spawn().map_err(|error| ApiProblem::failed(&error))?;
-        let project = timeout(scaled(PARSE_WAIT), worker.begin(&job)).await.ok().flatten().unwrap_or_else(|| {
-            Err(ApiProblem::new(Kind::Invalid, "the file cannot be read within the site's limits of time and memory")
+        let JobOutline { project, variables } =
+            timeout(scaled(PARSE_WAIT), worker.begin(&job)).await.ok().flatten().unwrap_or_else(|| {
+                Err(ApiProblem::new(
+                    Kind::Invalid,
+                    "the file cannot be read within the site's limits of time and memory",
+                )
                 .remedy("run `godwit apply` with it"))
-        })?;
-        let run = self.register(project, job, &delegation.caller)?;
+            })?;
+        let slot = self.slot(&project, job.file.tenant.clone()).filter(|_| job.kind != ProjectRunKind::Plan);
+        let earlier = OptionFuture::from(slot.as_ref().map(ProjectSlot::load)).await.transpose()?.flatten();
+        let run = self.register(project, &job, &delegation.caller)?;
+        let (ProjectFile { compose, profiles, .. }, user, applied_ms) = (job.file, run.user.clone(), run.started_ms);
+        let applies = job.kind == ProjectRunKind::Apply;
         let (id, ended) = (run.run.clone(), self.stopping.child_token());
-        let routes = self.routes.clone().layer(Extension(delegation));
+        let routes = self.routes.clone().layer(Extension(delegation.clone()));
         tokio::spawn(accept(listener, routes, ended.clone(), |_| None, |stream| ready(Ok(stream))));
         tokio::spawn(async move {
             let _held = (place, ended.drop_guard());
-            let report = timeout(RUN_WAIT, worker.finish(|note| self.add_note(&id, note))).await;
-            self.end(&id, report.ok().flatten());
+            let revoked = OptionFuture::from(delegation.rights.as_ref().map(DelegatedRights::ended));
+            let report = tokio::select! {
+                biased;
+                Some(why) = revoked => JobReport::cut_off(&why.error),
+                report = timeout(RUN_WAIT, worker.finish(|note| self.add_note(&id, note))) => {
+                    report.ok().flatten().unwrap_or_else(|| JobReport::cut_off("its process has died, or took too long"))
+                }
+            };
+            let file =
+                AppliedFile { compose, variables, profiles, user, applied_ms, outdated: report.problem.is_some() };
+            let applied = (applies && report.has_effect()).then_some(file);
+            if let Some(slot) = slot
+                && let Err(problem) = slot.save(applied, &delegation.caller, earlier).await
+            {
+                self.add_note(&id, &format!("the site cannot keep the project's file: {}", problem.error));
+            }
+            self.end(&id, report);
         });
         Ok(run)
     }
 
-    fn register(&self, project: String, job: ProjectJob, caller: &Caller) -> Result<ProjectRun, ApiProblem> {
-        let (mut runs, tenant) = (self.runs.lock(), job.file.tenant);
+    fn register(&self, project: String, job: &ProjectJob, caller: &Caller) -> Result<ProjectRun, ApiProblem> {
+        let (mut runs, tenant) = (self.runs.lock(), job.file.tenant.clone());
         let is_rival = |run: &&ProjectRun| {
             (run.state, &run.project, &run.tenant) == (ProjectRunState::Running, &project, &tenant)
                 && run.kind != ProjectRunKind::Plan
@@ -150,11 +208,7 @@ impl ProjectRuns {
         }
     }
 
-    fn end(&self, id: &str, report: Option<JobReport>) {
-        let JobReport { changes, problem } = report.unwrap_or_else(|| {
-            let problem = ApiProblem::new(Kind::Failed, "the run was cut off, and may have changed some containers");
-            JobReport { changes: Vec::new(), problem: Some(problem.remedy("run it again")) }
-        });
+    fn end(&self, id: &str, JobReport { changes, problem }: JobReport) {
         if let Some(run) = self.runs.lock().iter_mut().find(|run| run.run == id) {
             (run.changes, run.state) = (changes, ProjectRunState::Done);
             if let Some(ApiProblem { error, remedy, .. }) = problem {
@@ -175,9 +229,14 @@ impl Worker {
     /// The child's requests wait until the listener is served.
     fn spawn() -> io::Result<(Self, UnixListener)> {
         let directory = tempfile::Builder::new().permissions(Permissions::from_mode(0o700)).tempdir()?;
-        let listener = UnixListener::bind(directory.path().join(SOCKET))?;
+        // The child reaches its socket without privileges. The outer directory keeps all other users away from it.
+        let root = directory.path().join("root");
+        fs::create_dir(&root)?;
+        let listener = UnixListener::bind(root.join(SOCKET))?;
+        fs::set_permissions(&root, Permissions::from_mode(0o755))?;
+        fs::set_permissions(root.join(SOCKET), Permissions::from_mode(0o666))?;
         let mut command = Command::new("/proc/self/exe");
-        command.arg(SUBCOMMAND).current_dir(&directory).kill_on_drop(true).env_clear();
+        command.arg(SUBCOMMAND).current_dir(&root).kill_on_drop(true).env_clear();
         command.envs(std::env::var_os("LD_LIBRARY_PATH").map(|paths| ("LD_LIBRARY_PATH", paths)));
         command.env(godwit_deadline::VARIABLE, godwit_deadline::scale().to_string()).env("TOKIO_WORKER_THREADS", "1");
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
@@ -189,8 +248,8 @@ impl Worker {
         serde_json::from_str(&self.answers.next_line().await.ok()??).ok()
     }
 
-    /// The project's name; none if the child has died.
-    async fn begin(&mut self, job: &ProjectJob) -> Option<Result<String, ApiProblem>> {
+    /// None if the child has died.
+    async fn begin(&mut self, job: &ProjectJob) -> Option<Result<JobOutline, ApiProblem>> {
         self.child.stdin.take()?.write_all(&serde_json::to_vec(job).ok()?).await.ok()?;
         self.answer().await
     }

@@ -1,6 +1,7 @@
 // A container's revisions, newest first, and the way back to an earlier one.
 
-import { api, FOLLOW_LEDGER } from "../../api/client";
+import { useQuery } from "@tanstack/react-query";
+import { api, bodyOf, FOLLOW_LEDGER, http } from "../../api/client";
 import type { Schemas } from "../../api/types";
 import { DialogButton, IN_ROW } from "../../components/actions";
 import { DataTable } from "../../components/DataTable";
@@ -37,11 +38,10 @@ export function Revisions({ view }: { view: View }) {
             columns={[
               { title: "Revision", cell: (row) => row.revision },
               { title: "State", cell: (row) => <Status tone={TONES[row.state]}>{row.state.replace("-", " ")}</Status> },
-              { title: "Image", cell: (row) => <span title={row.image_id}>{row.image}</span>, optional: true },
-              { title: "Limits", cell: limits, optional: true, nowrap: true },
+              { title: "Image", cell: (row) => <span title={row.image_id}>{row.image}</span> },
+              { title: "Limits", cell: limits, nowrap: true },
               {
                 title: "Changes",
-                optional: true,
                 cell: (row) => (
                   <>
                     {row.revision === 1 ? "deployed" : changesText(row.changes)}
@@ -51,7 +51,7 @@ export function Revisions({ view }: { view: View }) {
                   </>
                 ),
               },
-              { title: "When", cell: (row) => (row.time_ms ? <When ms={row.time_ms} /> : NONE), optional: true },
+              { title: "When", cell: (row) => (row.time_ms ? <When ms={row.time_ms} /> : <Deployed container={view.container} />) },
               may.revise && {
                 title: "",
                 cell: (row) => row.restorable && row.state === "earlier" && <RollBack view={view} to={row} />,
@@ -64,12 +64,29 @@ export function Revisions({ view }: { view: View }) {
   );
 }
 
+/** The site has no index of registrations, and reads its blocks backwards for as long as the page asks. */
+async function registeredAt(container: string, signal: AbortSignal, cursor?: string): Promise<number | null> {
+  const query = { container, kind: "register", most: 1, cursor };
+  const { records, next } = await bodyOf(http.GET("/v1/records", { params: { query }, signal }));
+  return records[0]?.time_ms ?? (next ? registeredAt(container, signal, next) : null);
+}
+
+/** The time of the first revision, which only its block has. */
+function Deployed({ container }: { container: string }) {
+  const { data } = useQuery({
+    queryKey: ["registered", container],
+    queryFn: ({ signal }) => registeredAt(container, signal),
+    staleTime: "static",
+  });
+  return data ? <When ms={data} /> : NONE;
+}
+
 function RollBack({ view, to }: { view: View; to: Revision }) {
   return (
     <DialogButton
       label="Roll back"
       title={`Roll ${view.name} back to revision ${to.revision}?`}
-      button={IN_ROW}
+      button={{ ...IN_ROW, disabled: Boolean(view.updating) || Boolean(view.offer) }}
       action={() => rollBack(view, to.revision)}
       progress={<StepProgress step={{ task: "Try that revision" }} />}
     >
