@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::is_name;
+use super::{NetworkOptions, is_name};
 
 /// The network of the containers that name none. It has the name of Docker's default network.
 pub(crate) const DEFAULT_NETWORK: &str = "bridge";
@@ -32,6 +32,20 @@ pub(crate) fn project_network(project: &str) -> String {
     format!("{project}_default")
 }
 
+impl NetworkOptions {
+    /// Gives a copy networks of its own, so that it does not find the original's database. An external one may have been internal.
+    pub(crate) fn separate_networks(&mut self, copy: &str) {
+        for (name, attachment) in std::mem::take(&mut self.networks) {
+            if name == DEFAULT_NETWORK {
+                self.networks.insert(name, NetworkAttachment::default());
+            } else {
+                let internal = attachment.internal.or(Some(true));
+                self.networks.insert(format!("{copy}_{name}"), NetworkAttachment { internal, ..attachment });
+            }
+        }
+    }
+}
+
 pub(super) fn check(networks: &BTreeMap<String, NetworkAttachment>) -> Result<(), String> {
     let is_network = |name: &str| (1..=128).contains(&name.len()) && !name.contains(char::is_control);
     if !networks.keys().all(|name| is_network(name)) {
@@ -54,4 +68,23 @@ pub(super) fn check(networks: &BTreeMap<String, NetworkAttachment>) -> Result<()
         ));
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_copy_shares_no_named_network_and_no_alias_with_its_original() {
+        let networks = json!({ "bridge": { "aliases": ["db"] }, "back": { "aliases": ["db"] } });
+        let mut options: NetworkOptions = serde_json::from_value(json!({ "networks": networks })).unwrap();
+        options.separate_networks("monday");
+        let expected = json!({
+            "bridge": { "internal": null, "aliases": [] },
+            "monday_back": { "internal": true, "aliases": ["db"] },
+        });
+        assert_eq!(json!(options.networks), expected);
+    }
 }

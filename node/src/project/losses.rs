@@ -42,13 +42,21 @@ impl Plan<'_> {
         Ok(())
     }
 
-    /// The networks of each service, in a mesh whose rules have none.
+    /// The networks of each service in a mesh whose rules have none, and of each whose container keeps its settings of rules 2.
     pub(super) fn lost_networks(&self) -> Vec<KeyLoss> {
-        let lost = "until `godwit upgrade` it is open to all of its tenant's containers and to the outside, and has at most 4 aliases";
-        let lacks =
-            |step: &&Step<'_>| step.service.deploy.options.network.networks != step.wanted.options.network.networks;
-        let key = |step: &Step<'_>| format!("services.{}.networks", step.service.name);
-        self.steps.iter().filter(lacks).map(|step| KeyLoss::new(&key(step), lost)).collect()
+        let loss = |step: &Step<'_>| {
+            let written = &step.service.deploy.options.network.networks;
+            let kept = step.old.as_ref().filter(|_| step.is_current());
+            let until = if *written == step.wanted.options.network.networks {
+                kept.filter(|old| *written != old.spec.options.network.networks).map(|_| "--force-recreate")?
+            } else {
+                "godwit upgrade"
+            };
+            let lost =
+                format!("until `{until}` it is on the default network, reaches the outside, and has at most 4 aliases");
+            Some(KeyLoss::new(&format!("services.{}.networks", step.service.name), &lost))
+        };
+        self.steps.iter().filter_map(loss).collect()
     }
 
     /// The `platform` of each service whose site has another.

@@ -92,6 +92,6 @@ async fn restore(
 fn separate(deploy: &mut Deploy, name: Text<63>) {
     let named = deploy.options.separate_volumes(name.as_str()).into_iter().map(|path| Text::clipped(&path));
     deploy.volumes = List::first(deploy.volumes.iter().cloned().chain(named));
+    deploy.drop_exclusive_parts(name.as_str());
     deploy.name = Some(name);
-    deploy.drop_exclusive_parts();
 }

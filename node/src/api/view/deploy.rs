@@ -137,12 +137,12 @@ pub struct Deploy {
 
 impl Deploy {
     /// Removes all but the name and the volumes that a copy must not have in common with its original.
-    pub(crate) fn drop_exclusive_parts(&mut self) {
+    pub(crate) fn drop_exclusive_parts(&mut self, copy: &str) {
         (self.project, self.ports, self.aliases) = Default::default();
         (self.options.volume_prefix, self.options.host.backup) = (None, None);
         let network = &mut self.options.network;
         (network.entry_sites, network.port_addresses, network.address) = Default::default();
-        network.networks.values_mut().for_each(|attachment| attachment.aliases.clear());
+        network.separate_networks(copy);
     }
 
     /// A stateful container with these limits, and the defaults of all other fields.

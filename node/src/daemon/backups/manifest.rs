@@ -86,7 +86,7 @@ impl Manifest {
             let original = Assigned { name: Text::clipped(member.name()), ..Assigned::placeholder() };
             member.deploy.hostname = Some(split(member.deploy.clone(), original).0.hostname());
             member.deploy.name = Some(Text::clipped(&renamed(member.name())));
-            member.deploy.drop_exclusive_parts();
+            member.deploy.drop_exclusive_parts(name);
             let options = &mut member.deploy.options;
             if let Some(bind) = options.host.binds.iter().find(|bind| !bind.read_only) {
                 return Err(ApiProblem::new(
