@@ -83,7 +83,9 @@ fn each_pull_policy_asks_the_registry_only_when_it_is_due() -> Result<()> {
     says("POLICY=always godwit apply", "p-a unchanged")?;
     push(3)?;
     says("sleep 1; POLICY=every_1s godwit apply", "p-a revised")?;
-    says("! IMAGE=other POLICY=always godwit apply", "cannot pull")?;
+    says("! IMAGE=other POLICY=always godwit apply", "warning: services.a.pull_policy")?;
+    says("! IMAGE=other SITE=s1 POLICY=always godwit apply -p q", "`pull_policy: missing` runs")?;
     // Only the command's site has the name.
-    says("POLICY=never godwit apply --force-recreate", "p-a recreated s2")
+    says("POLICY=never godwit apply --force-recreate", "p-a recreated s2")?;
+    says("POLICY=missing godwit apply", "(no restart)")
 }

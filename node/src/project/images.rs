@@ -8,6 +8,7 @@ use godwit_protocol::ImageId;
 use godwit_protocol::bounded::Text;
 use tokio::process::Command;
 
+use super::losses::Sites;
 use super::plan::{CHECK, Step};
 use super::{ApplyFlags, of_service};
 use crate::api::error::Kind;
@@ -31,12 +32,24 @@ pub(super) async fn list(api: &ApiClient) -> Option<ImageList> {
 
 /// Has the command's site pull the images whose `pull_policy` is due. Returns the policies that it does not follow.
 pub(super) async fn refresh_all(api: &ApiClient, steps: &mut [Step<'_>], out: Out) -> Result<Vec<KeyLoss>, CliError> {
-    let (mut asked, mut losses) = (BTreeSet::new(), Vec::new());
+    if !steps.iter().any(|step| matches!(step.service.pull_policy, PullPolicy::After(_))) {
+        return Ok(Vec::new());
+    }
+    let (sites, mut asked, mut losses) = (Sites::of(api).await?, BTreeSet::new(), Vec::new());
     for index in 0..steps.len() {
         let (service, name) = (steps[index].service, steps[index].wanted.image.clone());
         let PullPolicy::After(max_age_ms) = service.pull_policy else { continue };
         // A digest names one image for ever.
         let can_change = !name.as_str().contains("sha256:") && service.build.as_ref().is_none_or(|its| its.may_pull);
+        let loss = |why: &str| {
+            let lost = format!("the image is pulled only if it is absent: {why}");
+            KeyLoss::new(&format!("services.{}.pull_policy", service.name), &lost)
+        };
+        let elsewhere = sites.find(steps[index].site().as_deref()).filter(|site| !site.local);
+        if let Some(site) = elsewhere.filter(|site| can_change && sites.has_other_architecture(site)) {
+            losses.push(loss(&format!("{} has another architecture; apply the file there", site.name)));
+            continue;
+        }
         if !can_change || asked.contains(&(name.to_string(), max_age_ms)) {
             continue;
         }
@@ -51,10 +64,11 @@ pub(super) async fn refresh_all(api: &ApiClient, steps: &mut [Step<'_>], out: Ou
             }
             // The user is a tenant's, or the site is of a release without the route.
             Err(ApiError::Refused(problem)) if matches!(problem.kind, Kind::Forbidden | Kind::NotFound) => {
-                let lost = format!("the image is pulled only if it is absent: {}", problem.error);
-                losses.push(KeyLoss::new(&format!("services.{}.pull_policy", service.name), &lost));
+                losses.push(loss(&problem.error));
             }
             Err(error) if can_build => eprintln!("note: {error}"),
+            // The service's site may have the login or the engine that this one lacks.
+            Err(ApiError::Refused(problem)) if elsewhere.is_some() => losses.push(loss(&problem.error)),
             Err(error) => return Err(of_service(service, error.into())),
         }
     }

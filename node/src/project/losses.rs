@@ -2,7 +2,7 @@
 //!
 //! The setting guards a user against an oversight, and not the site against a user, who could as well delete the key.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::ApplyFlags;
 use super::plan::{Plan, Step};
@@ -56,19 +56,43 @@ impl Plan<'_> {
         if self.steps.iter().all(|step| step.service.platform.is_none()) {
             return Ok(Vec::new());
         }
-        let sites: Vec<SiteView> = api.get(&["v1", "sites"], &[]).await?;
-        let architectures = support(api).await?.architectures;
+        let sites = Sites::of(api).await?;
         let loss = |step: &Step<'_>| {
-            let (platform, named) = (step.service.platform.as_ref()?, step.site());
-            let by_name = sites.iter().find(|one| named.as_ref().map_or(one.local, |name| one.name == *name));
-            let by_id = sites.iter().find(|one| named.as_ref().is_some_and(|name| is_id_prefix(name, &one.site)));
-            let site = by_name.or(by_id)?;
-            let architecture = architectures.get(&site.site.to_string())?;
+            let (platform, site) = (step.service.platform.as_ref()?, sites.find(step.site().as_deref())?);
+            let architecture = sites.architecture(site)?;
             let lost = format!("{} pulls the image for its own architecture, {architecture}", site.name);
             let key = format!("services.{}.platform", step.service.name);
             (!is_native(platform, architecture)).then(|| KeyLoss::new(&key, &lost))
         };
         Ok(self.steps.iter().filter_map(loss).collect())
+    }
+}
+
+/// The mesh's sites, with their architectures.
+pub(super) struct Sites {
+    views: Vec<SiteView>,
+    architectures: BTreeMap<String, String>,
+}
+
+impl Sites {
+    pub async fn of(api: &ApiClient) -> Result<Self, ApiError> {
+        Ok(Self { views: api.get(&["v1", "sites"], &[]).await?, architectures: support(api).await?.architectures })
+    }
+
+    /// The site with a name or id prefix, or else the command's.
+    pub fn find(&self, name: Option<&str>) -> Option<&SiteView> {
+        let by_id = || self.views.iter().find(|one| name.is_some_and(|name| is_id_prefix(name, &one.site)));
+        self.views.iter().find(|one| name.map_or(one.local, |name| one.name == name)).or_else(by_id)
+    }
+
+    fn architecture(&self, site: &SiteView) -> Option<&String> {
+        self.architectures.get(&site.site.to_string())
+    }
+
+    /// Whether a site cannot run the images of the command's site.
+    pub fn has_other_architecture(&self, site: &SiteView) -> bool {
+        let own = self.find(None).and_then(|own| self.architecture(own));
+        own.zip(self.architecture(site)).is_some_and(|(own, its)| own != its)
     }
 }
 

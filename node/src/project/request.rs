@@ -57,7 +57,9 @@ pub(super) async fn complete(
     let mut present_digest = digest(wanted.clone());
     let old_label = |label: &str| old?.options.labels.get(label);
     let is_earlier = old_label(FORMAT).is_none() && old_label(DIGEST) == Some(&earlier_digest);
-    let is_same = old_label(DIGEST) == Some(&present_digest);
+    // The policy is not in the digest, since earlier releases ignored it. A ban that the file has lifted must still go.
+    let has_stale_ban = old_label(NEVER_PULL).is_some() && service.pull_policy != PullPolicy::Never;
+    let is_same = old_label(DIGEST) == Some(&present_digest) && !has_stale_ban;
     if defaults.has_rules_3 {
         if is_earlier && !is_same {
             eprintln!(
