@@ -80,7 +80,7 @@ fn flows_need_only_their_first_site_and_begin_anew_without_it() -> Result<()> {
     let mut found = generator.differences(&mesh, r#"0 8 {"kinds": ["sandbox"]}"#, &MOVES[1..])?;
     mesh.node(4).stop()?;
     // Longer than a flow's lease.
-    std::thread::sleep(std::time::Duration::from_secs(35));
+    std::thread::sleep(std::time::Duration::from_secs(40));
     found.extend(generator.ask("look")?);
     ensure!(found.is_empty(), "{found:#?}");
     mesh.node(4).start()?;

@@ -50,6 +50,7 @@ fn a_move_that_would_do_damage_goes_elsewhere_or_is_refused_unless_it_is_forced(
 
     // The targets' copies of the image lack a file that the container has open.
     start(&mesh, "reader", "exec 3</etc/debian_version; echo ready; exec sleep 1000")?;
+    first.site().lab().injects_faults();
     for target in [&unpatched, forcing] {
         target.site().shell("rm /var/lib/docker/overlay2/*/diff/etc/debian_version")?;
     }

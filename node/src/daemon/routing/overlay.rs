@@ -39,7 +39,7 @@ use tokio_util::codec::FramedRead;
 use tracing::debug;
 
 use crate::runtime::Range;
-use crate::runtime::network::outbound::{ECHO, ECHO_REPLY};
+use crate::runtime::network::outbound::{ECHO, ECHO_REPLY, Flow};
 use crate::runtime::network::tunnel::Tunnel;
 pub(in crate::daemon) use notice::return_path_notice;
 
@@ -74,7 +74,7 @@ impl Packets {
     ) -> Self {
         let packets = Self(Arc::new(Mutex::new(Places::new(net.site(), range))));
         tokio::spawn(packets.clone().carry(net.clone(), leaving, vehicles.clone()));
-        tokio::spawn(packets.clone().announce_flows(net.clone()));
+        tokio::spawn(packets.clone().keep_flows(net.clone()));
         let (served, tunnel, refusals) = (packets.clone(), tunnel.clone(), net.refusals());
         net.serve(Protocol::Packet, move |site, stream| {
             let (packets, tunnel, refusals) = (served.clone(), tunnel.clone(), refusals.clone());
@@ -161,7 +161,7 @@ impl Packets {
                 }
             }
             entrance.arrive(admitted.iter().map(|packet| &packet[..])).await;
-            notice::renew(leases).await;
+            self.renew(leases).await;
         }
         Ok(())
     }
@@ -230,14 +230,16 @@ struct Places {
     older: HashMap<Header, SiteId>,
     /// The containers at other sites that have flows which this site masquerades.
     masqueraded: HashSet<Ipv4Addr>,
-    /// Signals that one of those has moved, or that a container has left this site.
+    /// Signals that one of those has moved, or that a container has left or reached this site.
     moved: Arc<Notify>,
+    /// The end of each lease that this site has.
+    leases: HashMap<Flow, Instant>,
 }
 
 impl Places {
     fn new(me: SiteId, range: Range) -> Self {
-        let (containers, younger, older, masqueraded, moved) = Default::default();
-        Self { me, range, containers, younger, older, masqueraded, moved }
+        let (containers, younger, older, masqueraded, moved, leases) = Default::default();
+        Self { me, range, containers, younger, older, masqueraded, moved, leases }
     }
 
     fn container(&self, address: IpAddr) -> Option<&Place> {
@@ -254,7 +256,7 @@ impl Places {
         if site == self.me && place.at != site {
             place.before = Some(place.at);
         }
-        if place.at != site && (place.at == self.me || self.masqueraded.contains(&address)) {
+        if place.at != site && ([place.at, site].contains(&self.me) || self.masqueraded.contains(&address)) {
             self.moved.notify_one();
         }
         place.at = site;

@@ -14,8 +14,12 @@ use crate::runtime::exec::{self, ExecSession, ExecSpec, RuncContainer};
 use crate::runtime::{ErrorKind, State};
 
 impl<E: Engine> Containers<E> {
-    pub(super) async fn exec_in(&self, container: ContainerId, spec: ExecSpec) -> Result<ExecSession, ErrorKind> {
-        let turn = self.sessions.turn(container).await;
+    pub(super) async fn exec_in(
+        &self,
+        container: ContainerId,
+        spec: ExecSpec,
+        turn: exec::Turn,
+    ) -> Result<ExecSession, ErrorKind> {
         let found = self.expect(container).await?;
         if self.is_frozen(container) {
             return Err(ErrorKind::Frozen);

@@ -61,7 +61,11 @@ impl<E: Engine> LifecycleOps for Containers<E> {
     }
 
     fn exec(&self, container: ContainerId, spec: ExecSpec) -> Answer<'_, ExecSession> {
-        Box::pin(within("run a command in", Some(container), QUICK, self.exec_in(container, spec)))
+        Box::pin(async move {
+            // A checkpoint may queue behind others for longer than the deadline.
+            let turn = self.sessions.turn(container).await;
+            within("run a command in", Some(container), QUICK, self.exec_in(container, spec, turn)).await
+        })
     }
 
     fn list(&self) -> Answer<'_, Vec<ListedContainer>> {

@@ -30,7 +30,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::ErrorKind;
-pub(super) use pause::Pauses;
+pub(super) use pause::{Pauses, Turn};
 use processes::Processes;
 pub use terminal::Terminal;
 
@@ -112,7 +112,7 @@ pub(super) async fn start(
     container: &RuncContainer,
     process: &OciProcess,
     spec: &ExecSpec,
-    turn: pause::Turn,
+    turn: Turn,
 ) -> Result<ExecSession, ErrorKind> {
     let sessions = run.join(SESSIONS);
     let directory = prepare(&sessions, container, process).map_err(ErrorKind::io("prepare a session in", &sessions))?;

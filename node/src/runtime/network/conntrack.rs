@@ -54,16 +54,19 @@ pub(in crate::runtime) fn translated() -> io::Result<Vec<Connection>> {
 
 /// Passes each flow of this thread's network namespace, with its attributes. Blocks.
 pub(super) fn each_flow(mut each: impl FnMut(Flow, Vec<ConntrackAttribute>)) -> io::Result<()> {
-    each_entry(|attributes| {
+    each_entry(Vec::new(), |attributes| {
         if let Some(flow) = flow(&attributes) {
             each(flow, attributes);
         }
     })
 }
 
-/// Passes the attributes of each IPv4 entry, whatever its protocol. Blocks.
-pub(super) fn each_entry(mut each: impl FnMut(Vec<ConntrackAttribute>)) -> io::Result<()> {
-    netlink::dump(&connect()?, request(ConntrackMessage::Get(Vec::new())), |answer| {
+/// Passes the attributes of each IPv4 entry, whatever its protocol. An old kernel ignores the filter. Blocks.
+pub(super) fn each_entry(
+    filter: Vec<ConntrackAttribute>,
+    mut each: impl FnMut(Vec<ConntrackAttribute>),
+) -> io::Result<()> {
+    netlink::dump(&connect()?, request(ConntrackMessage::Get(filter)), |answer| {
         if let NetfilterMessageInner::Conntrack(ConntrackMessage::New(attributes)) = answer.inner {
             each(attributes);
         }

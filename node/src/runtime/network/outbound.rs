@@ -4,8 +4,8 @@
 //! connection is older than the move, but a datagram does not. So the source lists the UDP and ICMP echo flows, and the target
 //! creates a conntrack entry for each, without NAT and with the mark that leads into the tunnel.
 //!
-//! Such an entry is a lease, which packets do not prolong. The first site renews it for as long as it has the translation. After
-//! that the flow begins anew at the container's present site. All calls block.
+//! Such an entry is a lease, which the first site renews for as long as it has the translation. The daemon deletes one that has run
+//! out, and the flow then begins anew at the container's present site. All calls block.
 
 use std::collections::HashSet;
 use std::io;
@@ -15,7 +15,7 @@ use std::time::Duration;
 use netlink_packet_netfilter::conntrack::{
     ConntrackAttribute, ConntrackMessage, IPTuple, ProtoTuple, Protocol, Status, Tuple,
 };
-use rtnetlink::packet_core::{DefaultNla, NLM_F_CREATE, Nla};
+use rtnetlink::packet_core::{DefaultNla, NLA_F_NESTED, NLM_F_CREATE, Nla};
 use serde::{Deserialize, Serialize};
 
 use super::conntrack::{connect, each_entry, has_closed_state, request};
@@ -34,7 +34,12 @@ const LEASE_MARGIN_S: u8 = 8;
 /// The most flows of one container that a move carries. Each adds some microseconds to the downtime.
 pub const FLOWS_MAX: usize = 4096;
 
-/// `CTA_PROTO_ICMP_*` of `linux/netfilter/nfnetlink_conntrack.h`.
+/// The bit of a connection's mark that identifies a lease.
+const LEASED: u32 = 0x0400_0000;
+
+/// Attributes of `linux/netfilter/nfnetlink_conntrack.h`.
+const MARK_MASK: u16 = 21;
+const FILTER: u16 = 25;
 const ICMP_ID: u16 = 4;
 const ICMP_TYPE: u16 = 5;
 const ICMP_CODE: u16 = 6;
@@ -58,28 +63,41 @@ pub struct Lease {
     pub seconds: u8,
 }
 
+/// The site that masquerades a flow.
+#[derive(PartialEq)]
+enum Exit {
+    Here,
+    Elsewhere,
+}
+
 /// The open flows that this site masquerades, TCP's too, the longest-lived first.
 pub fn masqueraded() -> io::Result<Vec<Lease>> {
-    list(Status::SrcNat)
+    list(vec![ConntrackAttribute::CtaStatus(Status::SrcNat)], &[Exit::Here])
+}
+
+/// The flows whose entries here are leases.
+pub fn leased() -> io::Result<Vec<Lease>> {
+    let mask = ConntrackAttribute::Other(DefaultNla::new(MARK_MASK, LEASED.to_be_bytes().to_vec()));
+    list(vec![ConntrackAttribute::CtaMark(LEASED), mask], &[Exit::Elsewhere])
 }
 
 /// The flows that the target of a container's move must know.
 pub(in crate::runtime) fn of(container: Ipv4Addr) -> io::Result<Vec<Lease>> {
-    let all = list(Status::SrcNat | Status::FixedTimeout)?.into_iter();
+    let all = list(from_source(container), &[Exit::Here, Exit::Elsewhere])?.into_iter();
     Ok(all.filter(|lease| lease.flow.is_leased_by(container)).take(FLOWS_MAX).collect())
 }
 
 /// Creates the entries for an arriving container's flows, except for those that began here. The list comes from another site.
 pub(in crate::runtime) fn adopt(range: Range, container: Ipv4Addr, leases: &[Lease]) -> io::Result<()> {
-    let (kernel, own) = (connect()?, masqueraded()?.into_iter().map(|lease| lease.flow).collect::<HashSet<_>>());
+    let kernel = connect()?;
+    let own: HashSet<_> = list(from_source(container), &[Exit::Here])?.iter().map(|lease| lease.flow).collect();
     let is_wanted =
         |flow: Flow| flow.is_leased_by(container) && !range.holds((*flow.peer.ip()).into()) && !own.contains(&flow);
     leases.iter().take(FLOWS_MAX).filter(|lease| is_wanted(lease.flow)).try_for_each(|lease| {
         // An earlier stay of the container, or an answer that has overtaken it, may have left an entry.
         netlink::send(&kernel, request(ConntrackMessage::Delete(vec![lease.flow.original()])), 0)?;
-        let status = ConntrackAttribute::CtaStatus(Status::Confirmed | Status::FixedTimeout);
-        let entry =
-            vec![lease.flow.original(), lease.flow.reply(), lease.timeout(), status, ConntrackAttribute::CtaMark(MARK)];
+        let mark = ConntrackAttribute::CtaMark(MARK | LEASED);
+        let entry = vec![lease.flow.original(), lease.flow.reply(), lease.timeout(), mark];
         netlink::send(&kernel, request(ConntrackMessage::New(entry)), NLM_F_CREATE)
     })
 }
@@ -92,20 +110,42 @@ pub fn renew(leases: &[Lease]) -> io::Result<()> {
     })
 }
 
-/// The open flows with one of these flags, whose destination is not translated.
-fn list(flags: Status) -> io::Result<Vec<Lease>> {
+/// Deletes the entries of these flows.
+pub fn end(flows: &[Flow]) -> io::Result<()> {
+    let kernel = connect()?;
+    flows
+        .iter()
+        .try_for_each(|flow| netlink::send(&kernel, request(ConntrackMessage::Delete(vec![flow.original()])), 0))
+}
+
+/// A filter by which the kernel lists only the entries with this original source.
+fn from_source(source: Ipv4Addr) -> Vec<ConntrackAttribute> {
+    // One attribute of 8 bytes: `CTA_FILTER_ORIG_FLAGS`, with the flag of `CTA_IP_SRC`.
+    let flags = [&8_u16.to_ne_bytes()[..], &1_u16.to_ne_bytes(), &1_u32.to_ne_bytes()].concat();
+    let tuple = vec![Tuple::Ip(vec![IPTuple::SourceAddress(source.into())])];
+    vec![
+        ConntrackAttribute::CtaTupleOrig(tuple),
+        ConntrackAttribute::Other(DefaultNla::new(FILTER | NLA_F_NESTED, flags)),
+    ]
+}
+
+/// The open flows with one of these exits, whose destination is not translated.
+fn list(filter: Vec<ConntrackAttribute>, exits: &[Exit]) -> io::Result<Vec<Lease>> {
     let mut found = Vec::new();
-    each_entry(|attributes| {
-        let (mut flow, mut left_s) = (None, 0);
+    each_entry(filter, |attributes| {
+        let (mut flow, mut left_s, mut exit) = (None, 0, None);
         for attribute in attributes {
             match attribute {
                 ConntrackAttribute::CtaTupleOrig(tuple) => flow = Flow::parse(&tuple),
                 ConntrackAttribute::CtaTimeout(seconds) => left_s = u8::try_from(seconds).unwrap_or(u8::MAX),
-                ConntrackAttribute::CtaStatus(its) if !its.intersects(flags) || its.contains(Status::DstNat) => return,
+                ConntrackAttribute::CtaStatus(its) if its.contains(Status::DstNat) => return,
+                ConntrackAttribute::CtaStatus(its) if its.contains(Status::SrcNat) => exit = Some(Exit::Here),
+                ConntrackAttribute::CtaMark(mark) if mark & LEASED != 0 => exit = Some(Exit::Elsewhere),
                 ConntrackAttribute::CtaProtoInfo(parts) if parts.iter().any(has_closed_state) => return,
                 _ => {}
             }
         }
+        let flow = flow.filter(|_| exit.is_some_and(|exit| exits.contains(&exit)));
         found.extend(flow.map(|flow| Lease { flow, seconds: left_s.saturating_add(LEASE_MARGIN_S) }));
     })?;
     found.sort_by_key(|lease| std::cmp::Reverse(lease.seconds));
@@ -113,8 +153,13 @@ fn list(flags: Status) -> io::Result<Vec<Lease>> {
 }
 
 impl Lease {
+    /// Its seconds, within the bounds of a lease.
+    pub fn term_s(self) -> u8 {
+        self.seconds.clamp(LEASE_MARGIN_S, LEASE_MAX_S)
+    }
+
     fn timeout(self) -> ConntrackAttribute {
-        ConntrackAttribute::CtaTimeout(self.seconds.clamp(LEASE_MARGIN_S, LEASE_MAX_S).into())
+        ConntrackAttribute::CtaTimeout(self.term_s().into())
     }
 }
 
@@ -196,10 +241,13 @@ mod tests {
                 peer: to.parse().unwrap(),
             });
             let leases = flows.map(|flow| Lease { flow, seconds: 30 });
-            adopt(RANGE, Ipv4Addr::new(10, 50, 0, 2), &leases).unwrap();
+            adopt(RANGE, Ipv4Addr::new(10, 50, 0, 2), &flows.map(|flow| Lease { flow, seconds: 0 })).unwrap();
             renew(&leases).unwrap();
-            let listed: HashSet<_> = list(Status::Confirmed).unwrap().iter().map(|lease| lease.flow).collect();
+            let listed: HashSet<_> = leased().unwrap().iter().map(|lease| lease.flow).collect();
             assert_eq!(listed, HashSet::from([flows[0], flows[1]]));
+            assert!(leased().unwrap().iter().all(|lease| lease.seconds > 2 * LEASE_MARGIN_S), "they are renewed");
+            end(&flows).unwrap();
+            assert_eq!(leased().unwrap(), []);
         })
         .join()
         .unwrap();

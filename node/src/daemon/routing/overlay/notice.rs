@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 use std::net::SocketAddrV4;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use godwit_net::Endpoint;
 use godwit_protocol::SiteId;
@@ -42,22 +42,27 @@ pub(super) fn parse(packet: &[u8]) -> Option<Lease> {
     Some(Lease { flow: Flow { protocol, container: end(16, 22)?, peer: end(12, 20)? }, seconds })
 }
 
-/// Renews the leases in received notices.
-pub(super) async fn renew(mut leases: Vec<Lease>) {
-    leases.retain(|lease| lease.flow.needs_lease());
-    if !leases.is_empty()
-        && let Ok(Err(error)) = spawn_blocking(move || outbound::renew(&leases)).await
-    {
-        debug!(%error, "cannot renew the flows to the outside");
-    }
+fn end_of(lease: Lease) -> Instant {
+    Instant::now() + Duration::from_secs(lease.term_s().into())
 }
 
 impl Packets {
-    /// Tells the owners of containers that have left which of their flows this site masquerades: after each move, and periodically.
-    pub(super) async fn announce_flows(self, net: Endpoint) {
+    /// Renews the leases in received notices. A flow that has begun anew at this site has none.
+    pub(super) async fn renew(&self, mut leases: Vec<Lease>) {
+        leases.retain(|lease| self.places().leases.get_mut(&lease.flow).map(|end| *end = end_of(*lease)).is_some());
+        if !leases.is_empty()
+            && let Ok(Err(error)) = spawn_blocking(move || outbound::renew(&leases)).await
+        {
+            debug!(%error, "cannot renew the flows to the outside");
+        }
+    }
+
+    /// Tells the owners of containers that have left which of their flows this site masquerades, and ends this site's leases that
+    /// have run out: after each move, and periodically.
+    pub(super) async fn keep_flows(self, net: Endpoint) {
         let (moved, mut pause) = (Arc::clone(&self.places().moved), SOON);
         loop {
-            let is_idle = pause == RENEWAL && self.places().masqueraded.is_empty();
+            let is_idle = pause == RENEWAL && !self.places().may_have_flows();
             let has_moved = timeout(if is_idle { Duration::MAX } else { pause }, moved.notified()).await.is_ok();
             pause = if has_moved { SOON } else { (pause * 4).min(RENEWAL) };
             let Ok(Ok(leases)) = spawn_blocking(outbound::masqueraded).await else { continue };
@@ -65,11 +70,29 @@ impl Packets {
             for (owner, lease) in notices {
                 drop(net.send_packet(owner, encode(lease)));
             }
+            let Ok(Ok(leases)) = spawn_blocking(outbound::leased).await else { continue };
+            let due = self.places().run_out(&leases);
+            drop(spawn_blocking(move || outbound::end(&due)).await);
         }
     }
 }
 
 impl Places {
+    fn may_have_flows(&self) -> bool {
+        let has_arrivals = || self.containers.values().any(|place| place.at == self.me && place.before.is_some());
+        !self.masqueraded.is_empty() || !self.leases.is_empty() || has_arrivals()
+    }
+
+    /// Follows the kernel's list of leases, and returns those that have run out.
+    fn run_out(&mut self, listed: &[Lease]) -> Vec<Flow> {
+        let with_end =
+            |lease: &Lease| (lease.flow, self.leases.get(&lease.flow).copied().unwrap_or_else(|| end_of(*lease)));
+        let (due, running): (HashMap<_, _>, _) =
+            listed.iter().map(with_end).partition(|(_, end)| *end <= Instant::now());
+        self.leases = running;
+        due.into_keys().collect()
+    }
+
     /// Selects the flows of containers at other sites, and remembers those containers.
     fn owners_of(&mut self, leases: Vec<Lease>) -> Vec<(SiteId, Lease)> {
         let mut counts = HashMap::new();

@@ -188,7 +188,8 @@ impl<E: Engine> Containers<E> {
         limit: Duration,
     ) -> Result<Verdict, ErrorKind> {
         let spec = ExecSpec { command, env: Vec::new(), user: None, workdir: None, stdin: false, terminal: None };
-        let ExecSession { stdout, stderr, mut process, .. } = match self.exec_in(container, spec).await {
+        let turn = self.sessions.turn(container).await;
+        let ExecSession { stdout, stderr, mut process, .. } = match self.exec_in(container, spec, turn).await {
             Ok(session) => session,
             Err(ErrorKind::Program { reason, .. }) => return Ok(Err(format!("its command does not start: {reason}"))),
             Err(cause) => return Err(cause),
