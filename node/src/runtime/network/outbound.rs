@@ -35,7 +35,7 @@ const LEASE_MARGIN_S: u8 = 8;
 pub const FLOWS_MAX: usize = 4096;
 
 /// The bit of a connection's mark that identifies a lease.
-const LEASED: u32 = 0x0400_0000;
+const LEASED: u32 = 0x1000_0000;
 
 /// Attributes of `linux/netfilter/nfnetlink_conntrack.h`.
 const MARK_MASK: u16 = 21;
