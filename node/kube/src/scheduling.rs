@@ -84,12 +84,15 @@ impl Scheduling {
         Self { tolerations: vec![all], priority_class: None }
     }
 
-    /// Keeps the fields that `allows` accepts, by their names in [`SENSITIVE`](crate::template::SENSITIVE).
+    /// Keeps the fields that `allows` accepts, by their names in [`SENSITIVE`](crate::template::SENSITIVE). Never keeps a
+    /// critical class, for which a kubelet evicts other Pods.
     #[must_use]
     pub fn limited_to(self, allows: impl Fn(&str) -> bool) -> Self {
         Self {
             tolerations: if allows("tolerations") { self.tolerations } else { Vec::new() },
-            priority_class: self.priority_class.filter(|_| allows("priorityClassName")),
+            priority_class: self
+                .priority_class
+                .filter(|name| allows("priorityClassName") && !name.starts_with("system-")),
         }
     }
 
@@ -258,6 +261,15 @@ mod tests {
         ] {
             assert_eq!(judged("team", "NoExecute", &tolerations), (is_admitted, is_admitted), "{tolerations}");
         }
+    }
+
+    #[test]
+    fn a_guest_keeps_no_critical_class() {
+        let keeps = |name: &str| {
+            let pod = Scheduling { priority_class: Some(name.into()), ..Scheduling::default() };
+            pod.limited_to(|_| true).priority_class.is_some()
+        };
+        assert_eq!(["high", "system-node-critical"].map(keeps), [true, false]);
     }
 
     #[test]

@@ -223,9 +223,10 @@ fn an_autoscalers_taint_drains(mesh: &Mesh, home: &Node) -> Result<()> {
     leaves_live(mesh, "drained", "s3")
 }
 
-fn a_guest_keeps_what_its_host_allows(mesh: &Mesh, _: &Node) -> Result<()> {
+fn a_guest_keeps_what_its_host_allows(mesh: &Mesh, home: &Node) -> Result<()> {
     let (host, mut spec) = (mesh.node(1), tolerant("NoSchedule"));
-    spec["priorityClassName"] = "system-cluster-critical".into();
+    [home, host].iter().try_for_each(|node| node.kubectl("create priorityclass both --value 7").map(drop))?;
+    spec["priorityClassName"] = "both".into();
     host.kubectl("taint node s1 team=db:NoSchedule")?;
     start(mesh, "stranger", "s2", json!({}))?;
     declined(mesh, "stranger", "s1", "team=db:NoSchedule")?;

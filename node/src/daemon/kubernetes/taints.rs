@@ -49,15 +49,16 @@ impl Controller {
             self.context.disk.collect_images(Room::ALL).await;
         }
         let evicted = self.cluster.evicted_by(&taints).await?;
-        offered.retain(|_, at| at.elapsed() < OFFERING && !evicted.is_empty());
-        for (container, why) in evicted {
-            // Auctions run one after another, as in a drain: their bidders reserve room.
-            if let Some(leader) = self.resting_leader(&container).filter(|leader| !offered.contains_key(leader)) {
-                offered.insert(leader, Instant::now());
-                return self.move_away(leader, &why).await;
-            }
+        if evicted.is_empty() {
+            offered.clear();
         }
-        Ok(())
+        // One offer in each round, because the bidders of an auction reserve room.
+        let resting = evicted.into_iter().filter_map(|(container, why)| Some((self.resting_leader(&container)?, why)));
+        let next = resting.min_by_key(|(leader, _)| offered.get(leader).copied());
+        let due = next.filter(|(leader, _)| offered.get(leader).is_none_or(|at| at.elapsed() > OFFERING));
+        let Some((leader, why)) = due else { return Ok(()) };
+        offered.insert(leader, Instant::now());
+        self.move_away(leader, &why).await
     }
 
     /// The first container of each Pod that may not come here, with the reason. The engine checks again at an arrival, and only
