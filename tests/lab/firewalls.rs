@@ -157,6 +157,14 @@ fn firewallds_runtime_rules_are_not_lost_and_doctor_names_what_stops_packets() -
     has_verdict(node, "firewall: firewalld", "fail")?;
 
     site.shell("firewall-cmd --query-port=2222/tcp; firewall-cmd --permanent --add-port=2222/tcp")?;
+    site.shell("firewall-cmd --direct --add-chain ipv4 filter own; iptables -A INPUT -s 192.0.2.1 -j DROP")?;
+    node.stop()?;
+    node.start()?;
+    mesh.until("the site spares the rules in iptables", LONG, |_| {
+        ensure!(node.logged("would flush")? > 0);
+        Ok(())
+    })?;
+    site.shell("firewall-cmd --direct --remove-chain ipv4 filter own")?;
     node.stop()?;
     node.start()?;
     let (_, workload) = deploy(&mesh)?;
@@ -164,6 +172,7 @@ fn firewallds_runtime_rules_are_not_lost_and_doctor_names_what_stops_packets() -
     mesh.until("the interface has its zone", LONG, |_| {
         site.shell("firewall-cmd --zone=trusted --query-interface=wg0")
     })?;
+    site.shell("iptables -C INPUT -s 192.0.2.1 -j DROP")?;
     let from_inside = site.shell(&format!("{INSIDE} bash -c ': </dev/tcp/10.99.0.1/4180'"));
     ensure!(from_inside.is_err(), "a container reaches a closed port of the host");
 

@@ -16,7 +16,6 @@ use super::measure::POLL;
 use super::{Account, DiskKeeper, GuestDisk, over_limit};
 use crate::api::error::ApiProblem;
 use crate::api::view::ImageView;
-use crate::clock::now;
 use crate::daemon::problem::{engine, stopping};
 use crate::runtime::containers::DiskOps;
 use crate::runtime::traits::{ImageOps, LifecycleOps, ProtectionOps};
@@ -209,7 +208,7 @@ impl DiskKeeper {
             }
             if users.is_empty() && names.iter().all(|name| charged.pulled_as.contains(name)) {
                 let removed = match surveyed.filter(|_| Some(image) != refused) {
-                    Some(needed) if !needed.needs.is_empty() || needed.is_reserved(now()) => continue,
+                    Some(needed) if !needed.needs.is_empty() => continue,
                     Some(unneeded) => self.remove_surveyed(unneeded, "guest").await,
                     None => self.delete_image(image, names).await.map_err(engine),
                 };

@@ -3,7 +3,7 @@
 //! The policies match addresses between any zones. A zone of Godwit's own would not do: Docker puts the bridge into its zone, and
 //! packets for a container at a next hop pass none of Godwit's devices.
 //!
-//! Invariant: Godwit reloads firewalld only for new policies, and only if its runtime and permanent rules are the same.
+//! Invariant: Godwit reloads firewalld only for new policies, and only if that changes nobody else's rules.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -22,6 +22,9 @@ const DIRECTORY: &str = "/etc/firewalld";
 const FORWARD: &str = "godwit-forward";
 const DNS: &str = "godwit-dns";
 
+/// From this version on, a reload flushes iptables only if firewalld has direct rules.
+const SPARES_IPTABLES: &[u32] = &[2, 1];
+
 /// A reload with large sets takes long.
 const DEADLINE: Duration = Duration::from_secs(60);
 
@@ -30,18 +33,19 @@ const RETRY: Duration = Duration::from_secs(60);
 
 /// What the operator does if Godwit may not reload firewalld.
 pub(in crate::runtime) const RELOAD: &str = "run `firewall-cmd --reload`, after `firewall-cmd --runtime-to-permanent` if its \
-    runtime rules are to stay; Godwit needs firewalld 0.9 or newer";
+    runtime rules are to stay. That may flush iptables. Godwit needs firewalld 0.9 or newer";
 
 /// Maintains the policies of a mesh.
 pub(super) struct Policies {
     range: Range,
-    next_attempt: Instant,
+    /// None after a reload: another would change nothing until a policy is written again.
+    next_attempt: Option<Instant>,
     has_own_chains: bool,
 }
 
 impl Policies {
     pub fn new(range: Range) -> Self {
-        Self { range, next_attempt: Instant::now(), has_own_chains: false }
+        Self { range, next_attempt: Some(Instant::now()), has_own_chains: false }
     }
 
     /// Writes the policies if firewalld is installed, and activates them if it filters without them.
@@ -57,20 +61,35 @@ impl Policies {
                 fs::create_dir_all(Path::new(DIRECTORY).join("policies"))
                     .and_then(|()| godwit_file::write(&file(name), policy, WriteOptions::DURABLE.mode(0o644)))
                     .map_err(ErrorKind::io("write", &file(name)))?;
+                self.next_attempt = Some(Instant::now());
             }
         }
-        if !std::mem::replace(&mut self.has_own_chains, true) {
+        self.add_own_chains().await.and(self.activate().await)
+    }
+
+    async fn add_own_chains(&mut self) -> Result<(), ErrorKind> {
+        if !self.has_own_chains {
             nft::apply(&invalid_rules(self.range)).await?;
+            self.has_own_chains = true;
+            // Not every kernel looks up sockets for its firewall (NFT_SOCKET).
             nft::apply(&resumed_rules(self.range)).await?;
         }
-        if Instant::now() < self.next_attempt || !self.are_lacking().await {
+        Ok(())
+    }
+
+    async fn activate(&mut self) -> Result<(), ErrorKind> {
+        if self.next_attempt.is_none_or(|at| Instant::now() < at) || !self.are_lacking().await {
             return Ok(());
         }
         // While firewalld starts or reloads its table is incomplete, and it answers only afterwards.
         if run(&["--state"]).await.is_ok() && !self.are_lacking().await {
             return Ok(());
         }
-        self.next_attempt = Instant::now() + RETRY;
+        self.next_attempt = Some(Instant::now() + RETRY);
+        if let Some(harm) = harm_of_reload(self.range).await? {
+            return Err(ErrorKind::Network(format!("Godwit does not reload firewalld, because {harm}: {RELOAD}")));
+        }
+        self.next_attempt = None;
         reload().await
     }
 
@@ -137,21 +156,46 @@ pub(crate) fn sections(listing: &str) -> BTreeMap<&str, Section<'_>> {
     all
 }
 
-/// Reloads firewalld, and keeps each interface in its zone.
-async fn reload() -> Result<(), ErrorKind> {
+/// Why a reload would change others' rules, if it would.
+async fn harm_of_reload(range: Range) -> Result<Option<&'static str>, ErrorKind> {
     let sets = run(&["--get-ipsets"]).await?;
-    let mut queries = vec![vec!["--list-all-zones"], vec!["--list-all-policies"], vec!["--direct", "--get-all-rules"]];
+    let mut queries = vec![vec!["--list-all-zones"], vec!["--list-all-policies"]];
     queries.extend(sets.split_whitespace().map(|set| vec!["--info-ipset", set]));
     for query in queries {
         let saved = [&["--permanent"], query.as_slice()].concat();
         let (runtime, permanent) = tokio::try_join!(run(&query), run(&saved))?;
-        let is_same = if query[0] == "--direct" { runtime == permanent } else { rules(&runtime) == rules(&permanent) };
-        if !is_same {
-            let reason =
-                format!("firewalld's runtime and permanent rules differ, so Godwit does not reload it: {RELOAD}");
-            return Err(ErrorKind::Network(reason));
+        if rules(&runtime) != rules(&permanent) {
+            return Ok(Some("its runtime and permanent rules differ"));
         }
     }
+    let version: Vec<u32> = run(&["--version"]).await?.split('.').map_while(|part| part.parse().ok()).collect();
+    let mut flushes = version.as_slice() < SPARES_IPTABLES || Path::new(DIRECTORY).join("direct.xml").exists();
+    for query in ["--get-all-chains", "--get-all-rules", "--get-all-passthroughs"] {
+        flushes = flushes || !run(&["--direct", query]).await?.is_empty();
+    }
+    for program in ["iptables-save", "ip6tables-save"].into_iter().filter(|_| flushes) {
+        let saved = output_of(Path::new(program), &[], DEADLINE).await;
+        if !saved.is_ok_and(|saved| saved.lines().all(|line| returns_after_flush(line, range))) {
+            return Ok(Some("that would flush other programs' iptables rules"));
+        }
+    }
+    Ok(None)
+}
+
+/// Whether a line of `iptables-save` is no rule, or one that the site or Docker adds again.
+fn returns_after_flush(line: &str, range: Range) -> bool {
+    let Some(rule) = line.strip_prefix("-A ") else { return true };
+    let has = |signs: &[&str]| signs.iter().any(|sign| rule.contains(sign));
+    let passes = has(&["-j ACCEPT", "-j MASQUERADE"]);
+    let is_ours = passes && has(&[&range.to_string(), &range.six.to_string(), BRIDGE]);
+    match rule.strip_prefix("DOCKER-USER ") {
+        Some(rest) => is_ours || rest == "-j RETURN",
+        None => is_ours || has(&["DOCKER"]) || (passes && !rule.starts_with("INPUT") && has(&[" docker0 ", " br-"])),
+    }
+}
+
+/// Reloads firewalld, and keeps each interface in its zone.
+async fn reload() -> Result<(), ErrorKind> {
     let before = run(&["--get-active-zones"]).await?;
     run(&["--reload"]).await?;
     tracing::info!("reloaded firewalld for the policies {FORWARD} and {DNS}");
@@ -230,6 +274,17 @@ fn resumed_rules(range: Range) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_flush_loses_all_but_dockers_rules_and_the_sites() {
+        let returns = |line: &str| returns_after_flush(line, crate::runtime::testing::RANGE);
+        assert!(
+            ["*filter", "-A FORWARD -j DOCKER-USER", "-A DOCKER-USER -d 10.50.0.0/16 -j ACCEPT"]
+                .into_iter()
+                .all(returns)
+        );
+        assert!(!["-A INPUT -j f2b-sshd", "-A DOCKER-USER -d 10.50.0.0/16 -j DROP"].into_iter().any(returns));
+    }
 
     #[test]
     fn only_the_owners_rules_count_as_a_difference_that_a_reload_would_lose() {

@@ -54,7 +54,14 @@ pub(in crate::runtime) async fn close(range: Range) -> Result<(), ErrorKind> {
 }
 
 async fn open_iptables(range: Range, has_docker: bool) -> Result<(), ErrorKind> {
-    iptables::open(range, if has_docker { iptables::chain_beside_docker().await? } else { "FORWARD" }).await?;
+    let chain = if has_docker { iptables::chain_beside_docker().await? } else { "FORWARD" };
+    iptables::open(range, chain).await?;
+    if chain == DOCKER_CHAIN {
+        // Those from a time without Docker's chains would let containers into its other networks.
+        for end in ["-s", "-d"] {
+            succeeds("iptables", &format!("-D FORWARD {end} {range} -j ACCEPT")).await;
+        }
+    }
     let mut rules = Vec::from(resumed_connections(range));
     // Before version 27 Docker has no chains for IPv6, which ufw drops all the same.
     if ipv6::is_enabled() && !succeeds("ip6tables", &format!("-C FORWARD -j {DOCKER_CHAIN}")).await {
