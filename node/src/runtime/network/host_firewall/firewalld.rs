@@ -23,7 +23,7 @@ const FORWARD: &str = "godwit-forward";
 const DNS: &str = "godwit-dns";
 
 /// From this version on, a reload flushes iptables only if firewalld has direct rules.
-const SPARES_IPTABLES: &[u32] = &[2, 1];
+const SPARES_IPTABLES: &[u32] = &[2];
 
 /// A reload with large sets takes long.
 const DEADLINE: Duration = Duration::from_secs(60);
