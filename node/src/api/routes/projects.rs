@@ -52,7 +52,10 @@ async fn start(
     if file.tenant.as_deref().is_some_and(|name| !crate::options::is_name(name)) {
         return Err(ApiProblem::new(Kind::Invalid, "`tenant` is no tenant's name"));
     }
-    let rights = visit.credential.as_ref().map(|_| DelegatedRights::new(users?, caller.clone(), visit.token_key()));
+    let rights = visit
+        .credential
+        .as_ref()
+        .map(|(_, expires)| DelegatedRights::new(users?, caller.clone(), visit.token_key().map(|key| (key, *expires))));
     let delegation = Delegation { rights: rights.transpose()?, caller, from: visit.from };
     let run = runs.start(ProjectJob { kind, file }, delegation).await?;
     visit.describe(&run.project);

@@ -1,14 +1,12 @@
 //! The rights of work that outlasts its request, such as a project's run.
 
-use std::time::Duration;
+use godwit_protocol::Time;
 
 use super::Users;
 use super::accounts::{Account, account};
 use crate::api::caller::Caller;
 use crate::api::error::{ApiProblem, Kind};
-
-/// The interval of the checks for a token's expiry, of which nothing notifies.
-const RECHECK: Duration = Duration::from_secs(1);
+use crate::clock::now;
 
 /// A user's rights, for as long as the account and the secret that proved it stay the same.
 #[derive(Clone)]
@@ -20,17 +18,21 @@ pub(in crate::api) struct DelegatedRights {
 
 #[derive(Clone)]
 enum Secret {
-    /// A token's key.
-    Token(String),
+    /// A token's key and expiry. The expiry ends no work that has begun, which could leave a service removed.
+    Token(String, Option<Time>),
     /// The hash of the password behind a session, so that the work outlasts a sign-out.
     Password(Option<String>),
 }
 
 impl DelegatedRights {
-    /// `token` is the key of the caller's token; none for a session.
-    pub fn new(users: Users, caller: Caller, token: Option<String>) -> Result<Self, ApiProblem> {
+    /// `token` is the key and the expiry of the caller's token; none for a session.
+    pub fn new(users: Users, caller: Caller, token: Option<(String, Option<Time>)>) -> Result<Self, ApiProblem> {
         let password = account(&users.0.store, &caller.name)?.password;
-        Ok(Self { users, caller, secret: token.map_or(Secret::Password(password), Secret::Token) })
+        Ok(Self {
+            users,
+            caller,
+            secret: token.map_or(Secret::Password(password), |(key, expires)| Secret::Token(key, expires)),
+        })
     }
 
     pub fn check(&self) -> Result<(), ApiProblem> {
@@ -38,8 +40,10 @@ impl DelegatedRights {
         let is_same = |it: &Account| !it.pending && it.rights.role == *role && it.rights.tenant == *tenant;
         let error = match (self.users.0.store.get::<Account>(name)?.filter(is_same), &self.secret) {
             (None, _) => format!("`{name}` was removed, or has other rights now"),
-            (_, Secret::Token(key)) if self.users.holder(key)?.is_none() => {
-                format!("the token of `{name}` was revoked, or has expired")
+            (_, Secret::Token(key, expires))
+                if self.users.holder(key)?.is_none() && expires.is_none_or(|at| now() < at) =>
+            {
+                format!("the token of `{name}` was revoked")
             }
             (Some(account), Secret::Password(hash)) if account.password != *hash => {
                 format!("the password of `{name}` has changed")
@@ -56,7 +60,8 @@ impl DelegatedRights {
             if let Err(problem) = self.check() {
                 return problem;
             }
-            drop(tokio::time::timeout(RECHECK, revoked.changed()).await);
+            // `self` keeps the sender alive.
+            let _ = revoked.changed().await;
         }
     }
 }
