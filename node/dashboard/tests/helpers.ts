@@ -66,7 +66,9 @@ function flawsOfTables(): string[] {
 export async function pictures(page: Page, name: string) {
   await picture(page, name);
   await page.setViewportSize({ width: 390, height: 800 });
-  await expect.poll(() => page.evaluate(() => document.documentElement.scrollWidth), { message: name }).toBeLessThanOrEqual(390);
+  await expect
+    .poll(() => page.evaluate(() => document.documentElement.scrollWidth), { message: name })
+    .toBeLessThanOrEqual(390);
   await picture(page, `phone-${name}`);
   expect.soft(await page.evaluate(flawsOfTables), name).toEqual([]);
   await page.setViewportSize({ width: 1280, height: 800 });

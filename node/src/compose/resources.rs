@@ -11,7 +11,7 @@ use crate::deployment::run_options::{self, Gpus};
 const PERIOD_US: u64 = 100_000;
 
 /// Reads the service's own keys, and its `deploy.resources`. To Compose, a value of 0 is the same as none.
-pub(super) fn read(service: &mut Service, keys: &mut Keys<'_>, mut resources: Keys<'_>) {
+pub(super) fn read<'a>(service: &mut Service, keys: &mut Keys<'a>, mut resources: Keys<'a>) {
     let (mut limits, mut reserved) = (resources.child("limits"), resources.child("reservations"));
     for (keys, key) in [(&mut *keys, "pids_limit"), (&mut limits, "pids")] {
         if keys.text(key).is_some_and(|most| !matches!(most.as_str(), "" | "0" | "-1")) {

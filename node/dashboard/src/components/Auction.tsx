@@ -92,12 +92,12 @@ function Scores({ bidders }: { bidders: Explained[] }) {
   }));
   return (
     <Card title="Parts of the score" actions={<span className="muted">more points win</span>} flush>
-        <DataTable
-          rows={parts}
-          rowKey={(part) => part}
-          empty={null}
-          columns={[{ title: "Part", cell: (part) => part }, ...columns]}
-        />
+      <DataTable
+        rows={parts}
+        rowKey={(part) => part}
+        empty={null}
+        columns={[{ title: "Part", cell: (part) => part }, ...columns]}
+      />
     </Card>
   );
 }

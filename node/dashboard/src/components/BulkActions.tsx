@@ -31,10 +31,29 @@ interface Action {
 
 const ACTIONS: Action[] = [
   { label: "Start", done: "Started", effect: "Each starts from its files.", fits: isDown, send: post("start") },
-  { label: "Restart", done: "Restarted", effect: "Memory and connections are lost. Addresses, files and logs stay.", fits: (row) => !isDown(row), send: post("restart") },
+  {
+    label: "Restart",
+    done: "Restarted",
+    effect: "Memory and connections are lost. Addresses, files and logs stay.",
+    fits: (row) => !isDown(row),
+    send: post("restart"),
+  },
   // A container that has exited may be waiting for its restart policy.
-  { label: "Stop", done: "Stopped", effect: "Memory and connections are lost. Files stay.", fits: (row) => !isDown(row) || row.ending?.cause !== "stopped", send: post("stop") },
-  { label: "Remove", done: "Removed", effect: "Each is stopped and deleted with its files. Only named volumes stay. This cannot be undone.", danger: true, fits: () => true, send: remove },
+  {
+    label: "Stop",
+    done: "Stopped",
+    effect: "Memory and connections are lost. Files stay.",
+    fits: (row) => !isDown(row) || row.ending?.cause !== "stopped",
+    send: post("stop"),
+  },
+  {
+    label: "Remove",
+    done: "Removed",
+    effect: "Each is stopped and deleted with its files. Only named volumes stay. This cannot be undone.",
+    danger: true,
+    fits: () => true,
+    send: remove,
+  },
 ];
 
 interface Props {
@@ -46,12 +65,18 @@ interface Props {
 export function BulkActions(props: Props) {
   return (
     <span className="actions">
-      {ACTIONS.map((action) => <BulkButton key={action.label} action={action} {...props} />)}
+      {ACTIONS.map((action) => (
+        <BulkButton key={action.label} action={action} {...props} />
+      ))}
     </span>
   );
 }
 
-function BulkButton({ action: { label, done, effect, danger, fits, send }, chosen, onFailures }: Props & { action: Action }) {
+function BulkButton({
+  action: { label, done, effect, danger, fits, send },
+  chosen,
+  onFailures,
+}: Props & { action: Action }) {
   const [task, setTask] = useState("");
   const rows = chosen.filter(fits);
   const run = async () => {
@@ -65,7 +90,10 @@ function BulkButton({ action: { label, done, effect, danger, fits, send }, chose
     }
     if (failures.size === 0) return toast(`${done} ${plural(rows.length, "container")}`);
     onFailures([...failures.keys()]);
-    throw new ApiError(`${done} ${rows.length - failures.size} of ${plural(rows.length, "container")}`, [...failures.values()].join("\n"));
+    throw new ApiError(
+      `${done} ${rows.length - failures.size} of ${plural(rows.length, "container")}`,
+      [...failures.values()].join("\n"),
+    );
   };
   return (
     <DialogButton
@@ -77,7 +105,9 @@ function BulkButton({ action: { label, done, effect, danger, fits, send }, chose
       progress={<StepProgress step={{ task }} />}
     >
       <p className="actions">
-        {rows.slice(0, NAMES_MAX).map((row) => <code key={row.container}>{row.name}</code>)}
+        {rows.slice(0, NAMES_MAX).map((row) => (
+          <code key={row.container}>{row.name}</code>
+        ))}
         {rows.length > NAMES_MAX && `and ${count(rows.length - NAMES_MAX)} more`}
       </p>
       <p>{effect}</p>

@@ -36,7 +36,9 @@ export function ContainersTable({ rows, empty, withoutSite }: Props) {
         aria-label={`Select ${row.name}`}
         disabled={!mayOperate(row)}
         checked={ids.has(row.container)}
-        onChange={(event) => choose(event.currentTarget.checked ? [...chosen, row] : chosen.filter((one) => one !== row))}
+        onChange={(event) =>
+          choose(event.currentTarget.checked ? [...chosen, row] : chosen.filter((one) => one !== row))
+        }
       />
       {link(row)}
     </span>
@@ -69,7 +71,10 @@ export function ContainersTable({ rows, empty, withoutSite }: Props) {
           rows.some((row) => row.waits_for) && { title: "Waits for", cell: (row) => row.waits_for ?? NONE },
           !withoutSite && { title: "Site", cell: (row) => <SiteLink id={row.owner} /> },
           { title: "Image", cell: (row) => row.image },
-          rows.some((row) => row.ports) && { title: "Ports", cell: (row) => row.ports?.map(portText).join(", ") ?? NONE },
+          rows.some((row) => row.ports) && {
+            title: "Ports",
+            cell: (row) => row.ports?.map(portText).join(", ") ?? NONE,
+          },
           rows.some((row) => row.tenant) && { title: "Tenant", cell: (row) => row.tenant ?? NONE },
           { title: "Use", cell: (row) => <Use row={row} />, numeric: true },
         ]}

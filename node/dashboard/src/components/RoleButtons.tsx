@@ -41,7 +41,8 @@ export function RoleButtons({ site }: { site: Site }) {
         <p>{DUTIES[role]}</p>
         {after.length !== validators.length && (
           <p>
-            The mesh then has {plural(after.length, "validator")}, of which {spareValidators(after, twoThirdsSuffice) || "none"} may fail.
+            The mesh then has {plural(after.length, "validator")}, of which{" "}
+            {spareValidators(after, twoThirdsSuffice) || "none"} may fail.
           </p>
         )}
         {role === "validator" && site.foreign && <Checkbox label="Give another operator's site a vote" required />}

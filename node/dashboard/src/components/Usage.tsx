@@ -30,15 +30,7 @@ export function Usage({ series }: { series: Series }) {
           format={bytes}
           steps={BINARY_STEPS}
         />
-        {hasGpu && (
-          <Resource
-            title="GPU"
-            series={series}
-            field="gpu"
-            limit={series.gpu_limit}
-            format={gpus}
-          />
-        )}
+        {hasGpu && <Resource title="GPU" series={series} field="gpu" limit={series.gpu_limit} format={gpus} />}
       </div>
     </>
   );

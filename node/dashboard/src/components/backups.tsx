@@ -68,7 +68,13 @@ export function Backups({ view, mayCreate }: { view: Schemas["ContainerView"]; m
     toast(`Took the backup ${created.backup.backup}, with ${bytes(created.added_bytes)} of new data`, created.notes);
   };
   const button = mayCreate && (
-    <DialogButton label="Back up now" title={`Back up ${view.name}`} submit="Back up" button={{ ...IN_ROW, disabled: view.updating }} action={create}>
+    <DialogButton
+      label="Back up now"
+      title={`Back up ${view.name}`}
+      submit="Back up"
+      button={{ ...IN_ROW, disabled: view.updating }}
+      action={create}
+    >
       <NativeSelect name="store" label="Store" data={stores} defaultValue={schedule?.store} />
       <NativeSelect name="content" label="It holds" data={CONTENTS} />
     </DialogButton>

@@ -34,5 +34,8 @@ export function checkVariables(names: string[], env: string) {
   const lines = linesOf(env).map((line) => line.trim());
   const blank = names.filter((name) => lines.findLast((line) => line.startsWith(`${name}=`)) === `${name}=`);
   if (blank.length === 0) return;
-  throw new ApiError(`No value is given for ${blank.join(", ")}`, 'The site keeps none. Enter it under Variables, write `""` for an empty one, or delete the line.');
+  throw new ApiError(
+    `No value is given for ${blank.join(", ")}`,
+    'The site keeps none. Enter it under Variables, write `""` for an empty one, or delete the line.',
+  );
 }

@@ -42,8 +42,8 @@ export function draftOf(view: View, spec: Spec) {
     env: spec.env.filter(isOneLine).join("\n"),
     command: spec.command.join("\n"),
     newVolumes: "",
- restart: spec.options.restart ?? "no",
- ...healthDraftOf(spec.options.health),
+    restart: spec.options.restart ?? "no",
+    ...healthDraftOf(spec.options.health),
     ...scheduleDraftOf(spec.options.host?.backup),
   };
 }

@@ -67,8 +67,8 @@ function requestOf(fields: Fields): Omit<Schemas["Deploy"], "image"> {
     volumes: unnamed,
     options: {
       named_volumes: named,
- restart: fields.text("restart"),
- health: healthOf((input) => fields.text(input)),
+      restart: fields.text("restart"),
+      health: healthOf((input) => fields.text(input)),
       host: { backup: scheduleOf((input) => fields.text(input)) },
       network: { entry_sites: wordsOf(fields.text("entry_sites")) },
     },
@@ -236,8 +236,8 @@ function ContainerInputs() {
       </div>
       <input type="hidden" name="profile" value={profile?.name ?? ""} />
       <DeploymentResources profile={profile} />
-<RestartInput />
-<HealthInputs />
+      <RestartInput />
+      <HealthInputs />
       <ProtectionInputs />
       <ScheduleInputs />
     </div>

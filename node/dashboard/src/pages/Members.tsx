@@ -33,11 +33,7 @@ const TONES: Record<Schemas["ProposalState"] | Schemas["InvitationState"], Tone>
 export default function Members() {
   const isAdmin = useHasRole("admin");
   return (
-    <Page
-      title="Members"
-      lead="A quorum of the validators approves each change."
-      actions={isAdmin && <Invite />}
-    >
+    <Page title="Members" lead="A quorum of the validators approves each change." actions={isAdmin && <Invite />}>
       <Validators />
       <Proposals />
       <MemberList />

@@ -160,7 +160,13 @@ function DelayModel({ workload, deadline }: { workload: Workload; deadline: numb
       cursor: { y: false, drag: { x: false } },
       scales: { x: { time: false }, y: { range: (_, __, most) => [0, most * 1.08] } },
       axes: [
-        { ...axis, size: 26, space: 80, incrs: WHOLE_STEPS.filter((step) => step >= 10), values: (_, ticks) => ticks.map(cores) },
+        {
+          ...axis,
+          size: 26,
+          space: 80,
+          incrs: WHOLE_STEPS.filter((step) => step >= 10),
+          values: (_, ticks) => ticks.map(cores),
+        },
         { ...axis, size: 60, incrs: WHOLE_STEPS, values: (_, ticks) => ticks.map(duration) },
       ],
       series: [

@@ -78,7 +78,7 @@ function Process({ view, spec: { command, hostname, options } }: { view: View; s
         facts={{
           Limits: limits(view),
           "Restart policy": options.restart ?? "no",
-"Health check": healthText(options.health),
+          "Health check": healthText(options.health),
           "Host name": hostname,
           User: options.user,
           Directory: options.workdir,

@@ -40,8 +40,8 @@ export default function Container({ id, tab }: { id: string; tab: string | undef
         ending: live.ending,
         pending_since_ms: live.pending_since_ms,
         waits_for: live.waits_for,
- updating: live.updating,
- health: live.health,
+        updating: live.updating,
+        health: live.health,
       }
     : details.data;
   const lead = (

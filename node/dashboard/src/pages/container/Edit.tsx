@@ -66,7 +66,7 @@ function EditForm(props: { view: View; spec: Schemas["SpecView"] }) {
               placeholder="No limit"
               {...input("memory")}
             />
-<RestartInput present={spec.options.restart} {...input("restart")} />
+            <RestartInput present={spec.options.restart} {...input("restart")} />
           </div>
         </Card>
         <Card title="Backups" actions={<span className="muted">change without a restart</span>}>
@@ -117,7 +117,7 @@ function EditForm(props: { view: View; spec: Schemas["SpecView"] }) {
               {...TEXT}
               {...input("newVolumes")}
             />
-<HealthInputs initial={draft} onChange={(change) => setDraft({ ...draft, ...change })} />
+            <HealthInputs initial={draft} onChange={(change) => setDraft({ ...draft, ...change })} />
           </div>
         </Card>
         {view.project && (

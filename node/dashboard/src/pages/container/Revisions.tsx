@@ -51,7 +51,10 @@ export function Revisions({ view }: { view: View }) {
                   </>
                 ),
               },
-              { title: "When", cell: (row) => (row.time_ms ? <When ms={row.time_ms} /> : <Deployed container={view.container} />) },
+              {
+                title: "When",
+                cell: (row) => (row.time_ms ? <When ms={row.time_ms} /> : <Deployed container={view.container} />),
+              },
               may.revise && {
                 title: "",
                 cell: (row) => row.restorable && row.state === "earlier" && <RollBack view={view} to={row} />,

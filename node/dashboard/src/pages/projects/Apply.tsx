@@ -29,7 +29,11 @@ export default function Apply() {
   return (
     <Page title={name ? `Update ${name}` : "Apply a Compose file"} parent={PARENT}>
       {useHasRole("deployer") ? (
-name ? <Update key={address.toString()} project={name} tenant={address.get("tenant") ?? undefined} /> : <Steps />
+        name ? (
+          <Update key={address.toString()} project={name} tenant={address.get("tenant") ?? undefined} />
+        ) : (
+          <Steps />
+        )
       ) : (
         <Empty title="A viewer cannot apply">Ask an admin of this site for the role deployer.</Empty>
       )}
@@ -92,7 +96,7 @@ function Steps({ kept, error }: Start) {
       <div hidden={sent !== undefined}>
         <Form submit="Show the plan" action={(fields) => start("plan", fileOf(fields))}>
           <Origin kept={kept} error={error} />
-<Inputs kept={kept} />
+          <Inputs kept={kept} />
         </Form>
       </div>
       {sent && (
@@ -125,7 +129,7 @@ function Steps({ kept, error }: Start) {
 }
 
 function Inputs({ kept }: Start) {
- const variables = kept?.variables ?? [];
+  const variables = kept?.variables ?? [];
   const [address] = useSearchParams();
   return (
     <>
@@ -134,7 +138,7 @@ function Inputs({ kept }: Start) {
         name="compose"
         description="A file that names other files or directories needs godwit apply on the machine that has them."
         placeholder={EXAMPLE}
-initial={kept?.compose}
+        initial={kept?.compose}
         rows={16}
         required
       />
@@ -143,7 +147,8 @@ initial={kept?.compose}
         name="env"
         description="The project's .env file, if it has one. The site does not keep its values for the next update."
         placeholder="KEY=VALUE"
-        initial={blankVariables(variables)} rows={Math.min(variables.length + 2, 12)}
+        initial={blankVariables(variables)}
+        rows={Math.min(variables.length + 2, 12)}
       />
       <Card>
         <div className="form">
@@ -156,7 +161,13 @@ initial={kept?.compose}
               maxLength={63}
               autoCapitalize="none"
             />
-            <TextInput name="profiles" label="Compose profiles" defaultValue={kept?.profiles.join(", ")} placeholder="None" autoCapitalize="none" />
+            <TextInput
+              name="profiles"
+              label="Compose profiles"
+              defaultValue={kept?.profiles.join(", ")}
+              placeholder="None"
+              autoCapitalize="none"
+            />
             <TenantInput initial={address.get("tenant")} />
           </div>
           <Checkbox name="remove_orphans" label="Remove the project's containers that the file no longer has" />
