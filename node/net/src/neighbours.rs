@@ -50,6 +50,28 @@ mod tests {
     use crate::{MemberSet, Protocol};
 
     #[tokio::test]
+    async fn a_stream_opens_to_a_site_that_has_started_since_its_last_dial() {
+        let (a, b) = (Site::start(1, MESH, TCP).await, Site::start(2, MESH, TCP).await);
+        let (members, address): (MemberSet, _) = ([a.as_member(), b.as_member()].into(), b.address.to_string());
+        b.net.shutdown().await;
+        a.net.keep(Some([site(2)].into()));
+        a.net.admit(members.clone());
+        // The pause between its dials grows meanwhile.
+        tokio::time::sleep(std::time::Duration::from_secs(5)).await;
+        let b = Site::start(2, MESH, &address).await;
+        b.net.keep(Some(BTreeSet::new()));
+        b.net.admit(members);
+        soon(async {
+            while b.net.0.peers.peer(&site(1)).is_none() {
+                tokio::task::yield_now().await;
+            }
+        })
+        .await;
+        a.net.set_heard([site(2)]);
+        soon(a.net.open(site(2), Protocol::Word)).await.unwrap();
+    }
+
+    #[tokio::test]
     async fn a_site_that_is_up_and_cannot_be_dialled_is_unreachable_until_it_can() {
         let (mut a, b) = (Site::start(1, MESH, TCP).await, Site::start(2, MESH, TCP).await);
         let (members, address): (MemberSet, _) = ([a.as_member(), b.as_member()].into(), b.address.to_string());

@@ -183,6 +183,11 @@ impl PeerTable {
         pages.fallen_silent.retain(|site| !pages.heard.contains(site) && pages.peers.contains_key(site));
     }
 
+    /// Whether a member is known to be up.
+    pub(crate) fn is_heard(&self, site: &SiteId) -> bool {
+        self.read().heard.contains(site)
+    }
+
     /// Whether a member is not connected, and either its gossip has stopped or no member is connected at all.
     pub(crate) fn is_silent(&self, site: &SiteId) -> bool {
         let is_connected = self.peer(site).is_some_and(|peer| self.is_connected(&peer));

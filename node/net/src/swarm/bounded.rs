@@ -116,6 +116,13 @@ impl Task {
         }
         self.peers.usage().note(peer);
         let now = Instant::now();
+        // The pause may follow a closed connection, or a dial from before the member's start. Further demands respect it.
+        if !self.state.bounded.demanded.contains_key(&peer)
+            && self.peers.member(&peer).is_some_and(|site| self.peers.is_heard(&site))
+        {
+            self.state.redial.hurry(&Target::Member(peer), now);
+            self.state.redial.hurry(&Target::Relayed(peer), now);
+        }
         let (asked, all) = self.state.bounded.demanded.entry(peer).or_insert((now, Vec::new()));
         *asked = now;
         all.retain(|earlier| !earlier.is_closed());
@@ -126,9 +133,11 @@ impl Task {
 
     /// Ends the waits for members whose dials have all failed.
     pub(super) fn end_hopeless_demands(&mut self) {
-        let (now, redial) = (Instant::now(), &self.state.redial);
+        let (now, redial, dialling) = (Instant::now(), &self.state.redial, &self.state.dialling);
+        // The end of another connection, such as AutoNAT's, pauses a target whose dial is still under way.
+        let has_failed = |target: &Target| redial.is_paused(target, now) && !dialling.values().any(|its| its == target);
         for (peer, (_, waiting)) in &mut self.state.bounded.demanded {
-            if [Target::Member(*peer), Target::Relayed(*peer)].iter().all(|target| redial.is_paused(target, now)) {
+            if [Target::Member(*peer), Target::Relayed(*peer)].iter().all(has_failed) {
                 waiting.clear();
             }
         }
