@@ -16,7 +16,7 @@ pub(crate) const STALL: Duration = Duration::from_secs(60);
 const CHUNK_BYTES: usize = 256 << 10;
 
 /// A file without a name, whose space is freed with this value.
-pub(crate) struct Download {
+pub struct Download {
     pub file: File,
     /// Counts the file for a tenant's disk limit until it is dropped.
     pub charge: Box<dyn Send>,

@@ -88,7 +88,10 @@ function BulkButton({
         failures.set(row, `\`${row.name}\`: ${title}${remedy ? `; ${remedy}` : ""}`);
       });
     }
-    if (failures.size === 0) return toast(`${done} ${plural(rows.length, "container")}`);
+    if (failures.size === 0) {
+      toast(`${done} ${plural(rows.length, "container")}`);
+      return;
+    }
     onFailures([...failures.keys()]);
     throw new ApiError(
       `${done} ${rows.length - failures.size} of ${plural(rows.length, "container")}`,
