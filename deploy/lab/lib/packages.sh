@@ -34,11 +34,12 @@ packages_install() {
   local site=$1 kept=$2 pid
   pid=$(running "$site")
   # Those that are there are left as they are: the engine is one of them. The site's network namespace keeps the packages' scripts
-  # from the machine's firewall. dpkg does not sort by Pre-Depends, so a second pass installs those that came too early.
+  # from the machine's firewall. dpkg does not sort by Pre-Depends, so further passes install those that came too early.
   tar -c -C "$kept" . | nsenter --target "$pid" --mount --pid --net -- env -i PATH="$SITE_PATH" DEBIAN_FRONTEND=noninteractive sh -euc '
     mkdir -p /tmp/packages && tar -x -C /tmp/packages
     pass() { dpkg --install --skip-same-version --force-unsafe-io /tmp/packages/*.deb; }
-    pass || pass
+    pass || pass || pass
+    dpkg --configure --pending
     rm -r /tmp/packages' >"$RUN/sites/$site/add.log" 2>&1 ||
     die "site $site: $(tail -n 2 "$RUN/sites/$site/add.log")"
 }

@@ -92,11 +92,18 @@ fn scenario(mesh: &Mesh) -> Result<()> {
     let inside = |name: &str| format!("godwit exec {name} --");
     check(&format!("run='godwit apply' how=; {ALL}"), "")?;
     compare(mesh, "one site", inside)?;
-    says(runc, "setsid -f bash -c 'cat </dev/tcp/10.99.0.1/7001' </dev/null >ticks 2>&1", "")?;
+    let mut client = docker.site().lab().backbone("bash");
+    let ticks = docker.site().lab().logs().join("ticks");
+    let client = client.args(["-c", r#"setsid -f cat </dev/tcp/10.99.0.1/7001 >"$0" 2>/dev/null"#]).arg(&ticks);
+    ensure!(client.status()?.success(), "the database's published port does not answer");
     for (containers, to) in [("shop-db blog-web", "s2"), ("gate-proxy", "s2"), ("shop-db", "s1")] {
         check(&format!("for name in {containers}; do godwit migrate $name --to {to} --wait; done"), "")?;
         compare(mesh, &format!("{containers} at {to}"), inside)?;
-        says(runc, "timeout 60 tail -n0 -f ticks | head -n3", "tick tick tick")?;
+        let before = ticks.metadata()?.len();
+        mesh.until("the connection through the published port goes on", LONG, |_| {
+            ensure!(ticks.metadata()?.len() > before, "it is silent");
+            Ok(())
+        })?;
         for node in &mesh.nodes {
             says(node, "timeout 60 bash -c 'head -n1 </dev/tcp/10.99.0.1/7002'", "tick")?;
         }

@@ -15,7 +15,7 @@ use std::time::Duration;
 use netlink_packet_netfilter::conntrack::{
     ConntrackAttribute, ConntrackMessage, IPTuple, ProtoTuple, Protocol, Status, Tuple,
 };
-use rtnetlink::packet_core::{DefaultNla, NLA_F_NESTED, NLM_F_CREATE, Nla};
+use rtnetlink::packet_core::{DefaultNla, NLM_F_CREATE, Nla};
 use serde::{Deserialize, Serialize};
 
 use super::conntrack::{connect, each_entry, has_closed_state, request};
@@ -39,7 +39,6 @@ const LEASED: u32 = 0x1000_0000;
 
 /// Attributes of `linux/netfilter/nfnetlink_conntrack.h`.
 const MARK_MASK: u16 = 21;
-const FILTER: u16 = 25;
 const ICMP_ID: u16 = 4;
 const ICMP_TYPE: u16 = 5;
 const ICMP_CODE: u16 = 6;
@@ -64,7 +63,7 @@ pub struct Lease {
 }
 
 /// The site that masquerades a flow.
-#[derive(PartialEq)]
+#[derive(Clone, Copy, PartialEq)]
 enum Exit {
     Here,
     Elsewhere,
@@ -72,25 +71,25 @@ enum Exit {
 
 /// The open flows that this site masquerades, TCP's too, the longest-lived first.
 pub fn masqueraded() -> io::Result<Vec<Lease>> {
-    list(vec![ConntrackAttribute::CtaStatus(Status::SrcNat)], &[Exit::Here])
+    list(vec![ConntrackAttribute::CtaStatus(Status::SrcNat)], Exit::Here)
 }
 
 /// The flows whose entries here are leases.
 pub fn leased() -> io::Result<Vec<Lease>> {
     let mask = ConntrackAttribute::Other(DefaultNla::new(MARK_MASK, LEASED.to_be_bytes().to_vec()));
-    list(vec![ConntrackAttribute::CtaMark(LEASED), mask], &[Exit::Elsewhere])
+    list(vec![ConntrackAttribute::CtaMark(LEASED), mask], Exit::Elsewhere)
 }
 
 /// The flows that the target of a container's move must know.
 pub(in crate::runtime) fn of(container: Ipv4Addr) -> io::Result<Vec<Lease>> {
-    let all = list(from_source(container), &[Exit::Here, Exit::Elsewhere])?.into_iter();
+    let all = masqueraded()?.into_iter().chain(leased()?);
     Ok(all.filter(|lease| lease.flow.is_leased_by(container)).take(FLOWS_MAX).collect())
 }
 
 /// Creates the entries for an arriving container's flows, except for those that began here. The list comes from another site.
 pub(in crate::runtime) fn adopt(range: Range, container: Ipv4Addr, leases: &[Lease]) -> io::Result<()> {
     let kernel = connect()?;
-    let own: HashSet<_> = list(from_source(container), &[Exit::Here])?.iter().map(|lease| lease.flow).collect();
+    let own: HashSet<_> = masqueraded()?.iter().map(|lease| lease.flow).collect();
     let is_wanted =
         |flow: Flow| flow.is_leased_by(container) && !range.holds((*flow.peer.ip()).into()) && !own.contains(&flow);
     leases.iter().take(FLOWS_MAX).filter(|lease| is_wanted(lease.flow)).try_for_each(|lease| {
@@ -118,19 +117,8 @@ pub fn end(flows: &[Flow]) -> io::Result<()> {
         .try_for_each(|flow| netlink::send(&kernel, request(ConntrackMessage::Delete(vec![flow.original()])), 0))
 }
 
-/// A filter by which the kernel lists only the entries with this original source.
-fn from_source(source: Ipv4Addr) -> Vec<ConntrackAttribute> {
-    // One attribute of 8 bytes: `CTA_FILTER_ORIG_FLAGS`, with the flag of `CTA_IP_SRC`.
-    let flags = [&8_u16.to_ne_bytes()[..], &1_u16.to_ne_bytes(), &1_u32.to_ne_bytes()].concat();
-    let tuple = vec![Tuple::Ip(vec![IPTuple::SourceAddress(source.into())])];
-    vec![
-        ConntrackAttribute::CtaTupleOrig(tuple),
-        ConntrackAttribute::Other(DefaultNla::new(FILTER | NLA_F_NESTED, flags)),
-    ]
-}
-
-/// The open flows with one of these exits, whose destination is not translated.
-fn list(filter: Vec<ConntrackAttribute>, exits: &[Exit]) -> io::Result<Vec<Lease>> {
+/// The open flows with this exit, whose destination is not translated.
+fn list(filter: Vec<ConntrackAttribute>, wanted: Exit) -> io::Result<Vec<Lease>> {
     let mut found = Vec::new();
     each_entry(filter, |attributes| {
         let (mut flow, mut left_s, mut exit) = (None, 0, None);
@@ -145,7 +133,7 @@ fn list(filter: Vec<ConntrackAttribute>, exits: &[Exit]) -> io::Result<Vec<Lease
                 _ => {}
             }
         }
-        let flow = flow.filter(|_| exit.is_some_and(|exit| exits.contains(&exit)));
+        let flow = flow.filter(|_| exit == Some(wanted));
         found.extend(flow.map(|flow| Lease { flow, seconds: left_s.saturating_add(LEASE_MARGIN_S) }));
     })?;
     found.sort_by_key(|lease| std::cmp::Reverse(lease.seconds));
