@@ -139,7 +139,7 @@ test("a deployer sets a health check, watches an update, and acts on several con
   await pictures(page, "deploy-health");
   await button(page.getByRole("main"), "Deploy").click();
   await page.getByRole("link", { name: "Configuration" }).click();
-  await expect(card(page, "Process")).toContainText(/always.*\[ -e \/bin\/sh \], every 1 s/);
+  await expect(card(page, "Process")).toContainText(/unless-stopped.*\[ -e \/bin\/sh \], every 1 s/);
   await visit(page, "Containers");
   await expect(row(page, /probe running healthy s2/)).toContainText(/8089:80.*cores, .*iB/);
   await pictures(page, "containers-health");

@@ -14,6 +14,11 @@ CHANGES = [
         "new numbers. A program that compares them with earlier ones takes each file for a replaced one",
         r"/(stat|special)/(ino|dev):|/fdinfo/(ino|mnt_id):",
     ),
+    (
+        "seccomp filters",
+        "one more at a site with another profile, as between the runc engine and a Docker that allows `AF_ALG`",
+        r"/Seccomp_filters: ('1' became '2'|'2' became '3')",
+    ),
     ("directories", "they list their names in another order, and an offset from `telldir` is void"),
     (
         "file times",
