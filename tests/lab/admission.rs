@@ -6,7 +6,7 @@ use godwit_tests::artifacts::run;
 use godwit_tests::genesis::Settings;
 use godwit_tests::wait::LONG;
 use godwit_tests::workload::{self, IMAGE};
-use godwit_tests::{Lab, Mesh, Node};
+use godwit_tests::{Lab, Mesh, Node, setup};
 use serde_json::{Value, json};
 
 /// Forks for ever. Its own bound keeps the machine safe if the cgroup has none.
@@ -123,7 +123,9 @@ fn privileges_are_for_a_sites_own_admins_until_a_setting_grants_them() -> Result
 fn a_site_without_commands_gets_neither_a_deployers_grants_nor_the_sites_images() -> Result<()> {
     let lab = Lab::up(2, &[])?;
     let mut mesh = Mesh::up(Node::in_lab(&lab.site(1)), &settings().with("deployer_capabilities", "SYS_NICE"))?;
-    mesh.join(Node::in_lab(&lab.site(2)), &["--no-commands"], &settings())?;
+    let (second, token) = (Node::in_lab(&lab.site(2)), setup::invite(mesh.node(1), &["--no-commands"])?);
+    run(&mut setup::command(&second, &["join", &token], &settings())?)?;
+    mesh.add(second)?;
     let (kiosk, mut found) = (mesh.node(2), Findings::default());
     workload::load_image(kiosk.site())?;
     kiosk.say(&words(&deploy("--name plain")))?;

@@ -46,6 +46,7 @@ export async function signIn(page: Page, name: string) {
 function flawsOfTables(): string[] {
   const flaws: string[] = [];
   for (const cell of document.querySelectorAll(".scroller td:not(:empty)")) {
+    if (cell.childElementCount === 0 && cell.textContent.trim() === "") continue;
     const { width, right } = cell.getBoundingClientRect();
     if (width === 0 || right > innerWidth) flaws.push(`hidden: ${cell.textContent}`);
     const texts = document.createTreeWalker(cell, NodeFilter.SHOW_TEXT);

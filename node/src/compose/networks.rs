@@ -179,7 +179,7 @@ mod tests {
     use super::super::tests::load;
 
     fn networks_of_first(file: &str) -> Result<serde_json::Value, String> {
-        let project = load(&[("compose.yaml", format!("name: p\n{file}").as_bytes())])?;
+        let project = load(&[("compose.yaml", file.as_bytes())])?;
         Ok(json!(project.services[0].deploy.options.network.networks))
     }
 
@@ -190,7 +190,7 @@ services:
   a: { image: i, hostname: h, networks: { back: { aliases: [store] }, edge: } }
   b: { image: i, links: ['a:linked'], networks: [back, edge] }";
         let expected = json!({
-            "p_back": { "internal": true, "aliases": ["a", "h", "store", "linked"] },
+            "shop_back": { "internal": true, "aliases": ["a", "h", "store", "linked"] },
             "edge": { "internal": null, "aliases": ["a", "h"] },
         });
         assert_eq!(networks_of_first(file), Ok(expected));
@@ -205,7 +205,7 @@ services:
         };
         assert_eq!(with("b, c, d"), Ok(json!({})));
         let many = with("b, c, d, e").unwrap();
-        assert!(many["bridge"].is_object() && many["p_default"]["aliases"] == json!(["a", "b", "c", "d", "e"]));
+        assert!(many["bridge"].is_object() && many["shop_default"]["aliases"] == json!(["a", "b", "c", "d", "e"]));
         let too_many: Vec<_> = (0..30).map(|number| format!("n{number:060}")).collect();
         assert!(with(&too_many.join(",")).unwrap_err().contains("use fewer"));
     }

@@ -62,9 +62,15 @@ pub(super) async fn add_mark_rule(
     table: u32,
     mark: u32,
 ) -> Result<(), rtnetlink::Error> {
-    let mut rule = handle.rule().add().table_id(table).priority(table).fw_mark(mark).action(RuleAction::ToTable);
+    let mut rule = handle.rule().add().table_id(table).priority(table).fw_mark(mark);
     rule.message_mut().header.family = family;
-    rule.message_mut().attributes.extend([RuleAttribute::FwMask(mark), RuleAttribute::Protocol(PROTOCOL)]);
+    add_rule(rule, mark).await
+}
+
+/// Adds a policy rule that compares the bits `mask` of the mark, unless it exists.
+pub(super) async fn add_rule<T>(rule: rtnetlink::RuleAddRequest<T>, mask: u32) -> Result<(), rtnetlink::Error> {
+    let mut rule = rule.action(RuleAction::ToTable);
+    rule.message_mut().attributes.extend([RuleAttribute::FwMask(mask), RuleAttribute::Protocol(PROTOCOL)]);
     match rule.execute().await {
         Err(rtnetlink::Error::NetlinkError(error)) if error.raw_code() == -nix::libc::EEXIST => Ok(()),
         other => other,

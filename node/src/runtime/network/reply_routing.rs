@@ -19,9 +19,11 @@ use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::route::RouteType;
 
 use super::interface::BRIDGE;
-use super::netlink::{METRIC_DEVICE, METRIC_PERSISTENT, add_mark_rule, default_route, host_route, remove, replace};
+use super::netlink::{
+    METRIC_DEVICE, METRIC_PERSISTENT, add_mark_rule, add_rule, default_route, host_route, remove, replace,
+};
 use super::range::Range;
-use super::{ipv6, nft, outgoing, packet_buffer, tunnel};
+use super::{ipv6, nft, outgoing, packet_buffer, syn_hold, tunnel};
 use crate::runtime::error::ErrorKind;
 
 /// The bit of a packet's and a connection's mark. Others that mark packets (Docker, Kubernetes, Tailscale) use lower ones.
@@ -49,6 +51,11 @@ pub(in crate::runtime) async fn open(handle: &Handle, range: Range, device: u32)
             replace(handle, route).await.map_err(failed)?;
         }
         add_mark_rule(handle, family, TABLE, MARK).await.map_err(failed)?;
+        if family == AddressFamily::Inet6 {
+            // firewalld's reverse path filter takes an IPv6 throw route for no route, so this rule leads to the main table first.
+            let rule = handle.rule().add().v6().destination_prefix(range.six, prefix).priority(TABLE - 2).fw_mark(MARK);
+            add_rule(rule, MARK | syn_hold::MARK).await.map_err(failed)?;
+        }
     }
     Ok(())
 }

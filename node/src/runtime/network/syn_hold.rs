@@ -26,7 +26,7 @@ use crate::runtime::blocking::in_namespace;
 use crate::runtime::error::ErrorKind;
 
 /// The bit of a packet's mark, beside [that of replies](super::reply_routing).
-const MARK: u32 = 0x0200_0000;
+pub(super) const MARK: u32 = 0x0200_0000;
 
 /// Marked packets have a route of their own, in a table of this number. If its device goes, they go as all others.
 const TABLE: u32 = 102;
