@@ -93,7 +93,10 @@ fn definition(mut keys: Keys<'_>) -> (String, Option<bool>) {
     if matches!(name.as_str(), "host" | "none") {
         keys.fail("name", format!("give the services `network_mode: {name}` instead"));
     } else if is_external && name != DEFAULT_NETWORK {
-        keys.note("external", &format!("`{name}` joins the mesh's containers that name it, and none of Docker's own"));
+        keys.note(
+            "external",
+            &format!("`{name}` is a network of the mesh; containers that Docker alone runs are not on it"),
+        );
     }
     if keys.text("driver").is_some_and(|driver| !matches!(driver.as_str(), "" | "bridge" | "overlay")) {
         keys.loss("driver", "its services get addresses of the mesh, and none on the driver's network");

@@ -17,7 +17,7 @@ pub(super) fn read<'a>(service: &mut Service, keys: &mut Keys<'a>, mut resources
         if keys.text(key).is_some_and(|most| !matches!(most.as_str(), "" | "0" | "-1")) {
             keys.loss(
                 key,
-                "the service can start any number of processes, or as a guest its site's `guest_pids_limit`",
+                "the service can start any number of processes; only a guest has a limit, its site's `guest_pids_limit`",
             );
         }
     }

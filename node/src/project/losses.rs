@@ -127,7 +127,7 @@ fn is_native(platform: &str, architecture: &str) -> bool {
 fn refusal(losses: &[&KeyLoss]) -> CliError {
     let keys: BTreeSet<_> = losses.iter().filter_map(|loss| loss.key.splitn(3, '.').last()).collect();
     CliError::Input {
-        what: "the project would run without these keys, which the site's setting `strict_compose` refuses".to_owned(),
+        what: "Godwit cannot honour these keys, so the site's setting `strict_compose` refuses the project".to_owned(),
         reason: losses.iter().flat_map(|loss| ["\n  ", &loss.key, ": ", &loss.lost]).collect(),
         remedy: format!(
             "remove them, add `x-godwit: {{ accept_losses: [{}] }}` at the file's top level, or run `godwit apply \

@@ -112,7 +112,7 @@ impl<'a> Plan<'a> {
             };
             bar.finish_and_clear();
             if pulled.is_err() && flags.dry_run {
-                eprintln!("note: all but the images has passed; `--skip-images` leaves them out");
+                eprintln!("note: only the check of the images has failed; `--skip-images` leaves it out");
             }
             pulled.map_err(|error| of_service(step.service, error))?;
         }

@@ -235,8 +235,8 @@ impl Site {
         let bid = |open: &&Open| open.body.container == *container && open.bidders.contains(&self.config.me);
         let Some(open) = self.offers.values().find(bid).filter(|_| !self.is_busy(container)) else { return vec![] };
         let Some(profile) = self.target_profile(open) else { return vec![] };
-        // The preferred site stands by its bid if the container still fits.
-        let renews = open.body.preferred() == Some(self.config.me) && self.judge(now, open).is_ok();
+        // For an operator, the site stands by its bid if the container still fits.
+        let renews = self.is_wanted_here(&open.body) && self.judge(now, open).is_ok();
         let promises = Vec::from_iter(renews.then_some(JournalEntry::Bid { offer: open.id, container: *container }));
         let (target, effects) = Target::recover(now, self.config.me, open, &profile, &promises, self.config.patience);
         self.targets.insert(open.id, target);

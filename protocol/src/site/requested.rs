@@ -100,12 +100,16 @@ impl Site {
         offer.preferred().filter(|_| self.offer_attributes(id).has::<PreferredOnly>())
     }
 
-    /// Whether an offer prefers this site, which still cleans up after an earlier handoff of the container. The site then bids
+    /// Whether an operator has asked for an offer, and prefers no other site.
+    pub(super) fn is_wanted_here(&self, offer: &Offer) -> bool {
+        matches!(offer.why, OfferReason::Manual { prefer } if prefer.is_none_or(|site| site == self.config.me))
+    }
+
+    /// Whether this site still cleans up after an earlier handoff of a container that is wanted here. The site then bids
     /// and reserves room, and [`Site::stand_by`] joins the handoff after the cleanup.
     pub(super) fn awaits_cleanup(&self, open: &Open) -> bool {
-        let me = self.config.me;
-        open.body.preferred() == Some(me)
-            && open.source != me
+        self.is_wanted_here(&open.body)
+            && open.source != self.config.me
             && !self.targets.contains_key(&open.id)
             && self.is_busy(&open.body.container)
     }

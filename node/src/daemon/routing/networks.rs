@@ -10,6 +10,7 @@ use godwit_protocol::Hash;
 use godwit_protocol::application::Naming;
 use godwit_protocol::attributes::{Attributes, Tag};
 use godwit_protocol::group::GroupMember;
+use godwit_protocol::operator::Home;
 use serde::{Deserialize, Serialize};
 
 use super::zones;
@@ -44,13 +45,35 @@ pub(in crate::daemon) struct Attachment {
     aliases: Vec<String>,
 }
 
-/// Refuses named networks while a site of an earlier release, which would ignore them, may be in the mesh.
-pub(in crate::daemon) fn check(state: &State, deploy: &Deploy) -> Result<(), ApiProblem> {
-    if deploy.options.network.networks.is_empty() || state.rules() >= NETWORK_RULES {
+/// Refuses named networks that a site of an earlier release would ignore, or about which projects would disagree.
+pub(in crate::daemon) fn check(state: &State, deploy: &Deploy, home: Option<&Home>) -> Result<(), ApiProblem> {
+    let wanted = &deploy.options.network.networks;
+    if wanted.is_empty() {
         return Ok(());
     }
-    let error = format!("named networks and more than four aliases need rules {NETWORK_RULES}");
-    Err(ApiProblem::new(Kind::Conflict, error).remedy("run `godwit upgrade` first"))
+    if state.rules() < NETWORK_RULES {
+        let error = format!("named networks and more than four aliases need rules {NETWORK_RULES}");
+        return Err(ApiProblem::new(Kind::Conflict, error).remedy("run `godwit upgrade` first"));
+    }
+    let scope = zones::scope(state, &home.into_iter().fold(Attributes::default(), Attributes::with));
+    for other in recorded(state, &[]).values().filter(|its| its.scope == scope && its.naming.project != deploy.project)
+    {
+        for its in other.named.iter().flat_map(|named| &named.networks).filter(|its| its.name != DEFAULT_NETWORK) {
+            let (state, remedy) = match wanted.get(&its.name).and_then(|wanted| wanted.internal) {
+                Some(true) if !its.is_internal => {
+                    ("not internal", "take that off the network first, or choose another name")
+                }
+                Some(false) if its.is_internal && !its.is_external => {
+                    ("internal", "declare it as `external` or `internal` here")
+                }
+                _ => continue,
+            };
+            let whom = other.project().map_or("a container".to_owned(), |(_, name)| format!("the project {name}"));
+            let error = format!("the network `{}` is {state} for {whom}", its.name);
+            return Err(ApiProblem::new(Kind::Conflict, error).remedy(remedy));
+        }
+    }
+    Ok(())
 }
 
 /// Sets or removes the attribute of a new or revised container. `attributes` have its home.
@@ -257,6 +280,27 @@ mod tests {
             assert_eq!(reached, *expected);
         }
         assert!(separated(&of(state, [2, 4, 5].map(|row| rows[row].0.clone()))).is_empty());
+    }
+
+    #[test]
+    fn projects_cannot_disagree_about_internal() {
+        for (first, project, second, agree) in [
+            (Some(true), "b", Some(false), false),
+            (Some(false), "b", Some(true), false),
+            (None, "b", Some(true), false),
+            (Some(true), "b", None, true),
+            (Some(true), "b", Some(true), true),
+            (Some(false), "a", Some(true), true),
+        ] {
+            let mut mesh = Mesh::founded_at(4);
+            let attributes = on(&mesh.state, None, "a", json!({ "back": { "internal": first } }));
+            mesh.say(0, Message::Register(register(1)).with_attributes(attributes.clone()));
+            let mut deploy = Deploy::new(Text::clipped("image"), MilliCpu(0), Bytes(0), Millis(100));
+            deploy.project = Some(Text::clipped(project));
+            deploy.options.network.networks =
+                serde_json::from_value(json!({ "back": { "internal": second } })).unwrap();
+            assert_eq!(check(&mesh.state, &deploy, attributes.get().as_ref()).is_ok(), agree, "{first:?} {second:?}");
+        }
     }
 
     #[test]

@@ -81,8 +81,8 @@ fn a_runner_up_that_is_ready_before_the_thaw_gets_no_freeze() {
 }
 
 #[test]
-fn the_preferred_site_bids_during_its_cleanup_and_prepares_after_it() {
-    for is_awarded_first in [true, false] {
+fn a_site_bids_for_an_operator_during_its_cleanup_and_prepares_after_it() {
+    for (is_awarded_first, prefer) in [(true, Some(site(ME))), (false, Some(site(ME))), (true, None)] {
         let mut bench = Bench::owning(3, &[1]);
         bench.loaded(1, &[1]);
         bench.sells(7, &foreign(1, 1, &[1]));
@@ -90,7 +90,7 @@ fn the_preferred_site_bids_during_its_cleanup_and_prepares_after_it() {
         bench.sees(Event::Received { offer: offer_id(7), attempt: 1, container, owner, epoch });
         bench.sees(closed(7));
 
-        let back = Offer { why: OfferReason::Manual { prefer: Some(site(ME)) }, epoch, ..foreign(1, 1, &[ME]) };
+        let back = Offer { why: OfferReason::Manual { prefer }, epoch, ..foreign(1, 1, &[ME]) };
         let effects = bench.opens(8, 1, back);
         let [Effect::Append(Message::Bid(bid))] = effects[..] else { panic!("{effects:?}") };
         assert_eq!(bench.reserved(), 1);
