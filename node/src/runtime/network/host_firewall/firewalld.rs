@@ -1,7 +1,7 @@
 //! Gives firewalld two permanent policies, which accept the mesh's packets also after a reload while Godwit is down.
 //!
-//! The policies match addresses between any zones. A zone of Godwit's own would not do: Docker puts the bridge into its zone, and
-//! packets for a container at a next hop pass none of Godwit's devices.
+//! The policies match addresses between any zones. From version 2 on, firewalld applies no policy between two interfaces that are
+//! in no zone. So a zone of the lowest priority has the mesh's addresses, and takes only the packets that no other zone does.
 //!
 //! Invariant: Godwit reloads firewalld only for new policies, and only if that changes nobody else's rules.
 
@@ -21,9 +21,7 @@ const DIRECTORY: &str = "/etc/firewalld";
 
 const FORWARD: &str = "godwit-forward";
 const DNS: &str = "godwit-dns";
-
-/// From this version on, a reload flushes iptables only if firewalld has direct rules.
-const SPARES_IPTABLES: &[u32] = &[2];
+const ZONE: &str = "godwit-mesh";
 
 /// A reload with large sets takes long.
 const DEADLINE: Duration = Duration::from_secs(60);
@@ -41,11 +39,12 @@ pub(super) struct Policies {
     /// None after a reload: another would change nothing until a policy is written again.
     next_attempt: Option<Instant>,
     has_own_chains: bool,
+    has_checked_zone: bool,
 }
 
 impl Policies {
     pub fn new(range: Range) -> Self {
-        Self { range, next_attempt: Some(Instant::now()), has_own_chains: false }
+        Self { range, next_attempt: Some(Instant::now()), has_own_chains: false, has_checked_zone: false }
     }
 
     /// Writes the policies if firewalld is installed, and activates them if it filters without them.
@@ -58,12 +57,16 @@ impl Policies {
             // firewalld rewrites the file in its own layout whenever it saves.
             let saved = fs::read_to_string(file(name)).unwrap_or_default();
             if !saved.contains(&six) || !saved.contains("<ingress-zone") {
-                fs::create_dir_all(Path::new(DIRECTORY).join("policies"))
-                    .and_then(|()| godwit_file::write(&file(name), policy, WriteOptions::DURABLE.mode(0o644)))
-                    .map_err(ErrorKind::io("write", &file(name)))?;
+                write(name, policy)?;
                 self.next_attempt = Some(Instant::now());
             }
         }
+        let has_zone =
+            || fs::read_to_string(file(ZONE)).is_ok_and(|saved| saved.contains(&six) && saved.contains("<source"));
+        if !self.has_checked_zone && !has_zone() && is_version_2().await? {
+            write(ZONE, zone(self.range))?;
+        }
+        self.has_checked_zone = true;
         self.add_own_chains().await.and(self.activate().await)
     }
 
@@ -113,11 +116,17 @@ pub(in crate::runtime) fn has_policies(table: &str) -> bool {
     [FORWARD, DNS].iter().all(|name| table.lines().any(|line| line.contains("jump ") && line.ends_with(name)))
 }
 
-/// Deletes the policies' files, and deactivates them without a reload.
+/// Deletes the files of the policies and the zone, and deactivates them without a reload.
 pub(super) async fn remove() -> Result<(), ErrorKind> {
-    for name in [FORWARD, DNS].into_iter().filter(|name| file(name).exists()) {
+    for name in [FORWARD, DNS, ZONE].into_iter().filter(|name| file(name).exists()) {
         // This fails if firewalld is stopped, or has never loaded the policy.
-        drop(run(&["--policy", name, "--remove-ingress-zone", "ANY"]).await);
+        if name == ZONE {
+            for source in run(&["--zone", name, "--list-sources"]).await.unwrap_or_default().split_whitespace() {
+                drop(run(&["--zone", name, "--remove-source", source]).await);
+            }
+        } else {
+            drop(run(&["--policy", name, "--remove-ingress-zone", "ANY"]).await);
+        }
         for path in [file(name).with_extension("xml.old"), file(name)] {
             match fs::remove_file(&path) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -168,8 +177,8 @@ async fn harm_of_reload(range: Range) -> Result<Option<&'static str>, ErrorKind>
             return Ok(Some("its runtime and permanent rules differ"));
         }
     }
-    let version: Vec<u32> = run(&["--version"]).await?.split('.').map_while(|part| part.parse().ok()).collect();
-    let mut flushes = version.as_slice() < SPARES_IPTABLES || Path::new(DIRECTORY).join("direct.xml").exists();
+    // From version 2 on, a reload flushes iptables only if firewalld has direct rules.
+    let mut flushes = !is_version_2().await? || Path::new(DIRECTORY).join("direct.xml").exists();
     for query in ["--get-all-chains", "--get-all-rules", "--get-all-passthroughs"] {
         flushes = flushes || !run(&["--direct", query]).await?.is_empty();
     }
@@ -213,15 +222,43 @@ async fn reload() -> Result<(), ErrorKind> {
 /// A listing without Godwit's policies, and without interfaces, which programs assign at runtime.
 fn rules(listing: &str) -> BTreeMap<&str, Section<'_>> {
     let mut all = sections(listing);
-    all.retain(|name, _| ![FORWARD, DNS].contains(name));
+    all.retain(|name, _| ![FORWARD, DNS, ZONE].contains(name));
     for settings in all.values_mut() {
         settings.remove("interfaces");
     }
     all
 }
 
-fn file(policy: &str) -> PathBuf {
-    Path::new(DIRECTORY).join(format!("policies/{policy}.xml"))
+/// Whether firewalld has version 2 or a later one. It need not run.
+async fn is_version_2() -> Result<bool, ErrorKind> {
+    let program = "firewall-offline-cmd";
+    let version = output_of(Path::new(program), &["--version"], DEADLINE).await;
+    let version = version.map_err(|reason| ErrorKind::Program { program, reason })?;
+    Ok(version.split('.').next().and_then(|major| major.parse().ok()) >= Some(2_u32))
+}
+
+fn file(name: &str) -> PathBuf {
+    Path::new(DIRECTORY).join(if name == ZONE { "zones" } else { "policies" }).join(format!("{name}.xml"))
+}
+
+fn write(name: &str, text: String) -> Result<(), ErrorKind> {
+    let path = file(name);
+    fs::create_dir_all(path.with_file_name(""))
+        .and_then(|()| godwit_file::write(&path, text, WriteOptions::DURABLE.mode(0o644)))
+        .map_err(ErrorKind::io("write", &path))
+}
+
+/// The text of the zone, as in firewalld.zone(5). It leaves out a range that another zone has, since firewalld would refuse both.
+fn zone(range: Range) -> String {
+    let others = fs::read_dir(file(ZONE).with_file_name("")).into_iter().flatten().flatten().map(|entry| entry.path());
+    let others = others.filter(|path| *path != file(ZONE) && path.extension().is_some_and(|it| it == "xml"));
+    let others: String = others.filter_map(|path| fs::read_to_string(path).ok()).collect();
+    let sources = [range.to_string(), format!("{}/64", range.six)].map(|it| format!("\n  <source address=\"{it}\"/>"));
+    format!(
+        "<?xml version=\"1.0\" encoding=\"utf-8\"?>\n<zone ingress-priority=\"32000\" egress-priority=\"32000\">\n  \
+         <description>For Godwit's containers. godwit teardown removes it.</description>{}\n</zone>\n",
+        sources.into_iter().filter(|source| !others.contains(source)).collect::<String>()
+    )
 }
 
 /// The name and the text of each policy, as in firewalld.policy(5).
