@@ -116,7 +116,8 @@ fn outlast_restarts(mesh: &Mesh) -> Result<Container> {
         is_connected(mesh, node, &container)?;
         // A client on its host waits for an answer that comes after the move.
         let client = node.site();
-        client.shell(&format!("setsid -f curl -s {}:8080/next </dev/null >/tmp/next 2>&1", container.address))?;
+        let curl = format!("curl -s --interface {} {}:8080/next", client.address(), container.address);
+        client.shell(&format!("setsid -f {curl} </dev/null >/tmp/next 2>&1"))?;
         mesh.until("the client is connected", LONG, |_| client.shell("ss -tnp state established | grep curl"))?;
         mesh.moves_and_settles("guest", &node.name, next)?;
         workload.acknowledge(7)?;

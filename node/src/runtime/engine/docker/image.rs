@@ -5,19 +5,21 @@ use std::io::BufWriter;
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 
-use bollard::models::{ImageConfig, ImageSummary};
+use bollard::models::{ImageConfig, ImageInspect, ImageInspectRootFs, ImageSummary};
 use bollard::query_parameters::{
     CreateImageOptionsBuilder, ImportImageOptions, ListImagesOptionsBuilder, RemoveImageOptions,
 };
 use futures::{StreamExt, TryStreamExt};
 use godwit_protocol::ImageId;
+use serde::Deserialize;
 use tokio::io::AsyncWriteExt;
 use tokio_util::io::ReaderStream;
 
 use super::blobs::Blobs;
+use super::store::{blob, manifest_of};
 use super::{DockerRuntime, Store};
 use crate::runtime::blocking::on_thread;
-use crate::runtime::disk::{free_bytes, tree_size};
+use crate::runtime::disk::{free_bytes, read_json, tree_size};
 use crate::runtime::{ErrorKind, Layered, NamedImage, image};
 
 /// Beside an image's own size, for its configuration and its archives' headers.
@@ -143,6 +145,9 @@ impl DockerRuntime {
         let found = match self.docker.inspect_image(name).await {
             Ok(found) => found,
             Err(bollard::errors::Error::DockerResponseServerError { status_code: 404, .. }) => return Ok(None),
+            Err(bollard::errors::Error::JsonDataError { .. }) if self.store == Store::Containerd => {
+                self.inspect_incomplete(name).await?
+            }
             Err(error) => return Err(error.into()),
         };
         let id = found.id.unwrap_or_default();
@@ -162,6 +167,30 @@ impl DockerRuntime {
             image: Layered { image: parsed, layers },
             size,
         }))
+    }
+
+    /// Docker describes no platform of an image that [lacks a layer's blob](super::blobs), so this reads its configuration.
+    async fn inspect_incomplete(&self, name: &str) -> Result<ImageInspect, ErrorKind> {
+        let name = name.rsplit('@').next().unwrap_or(name);
+        let listed = if name.starts_with("sha256:") {
+            self.list_images().await?.into_iter().find(|summary| summary.id == name)
+        } else {
+            let familiar = name.trim_start_matches("docker.io/").trim_start_matches("library/");
+            let is_it = |tag: &String| tag == familiar || tag.strip_suffix(":latest") == Some(familiar);
+            self.list_images().await?.into_iter().find(|summary| summary.repo_tags.iter().any(is_it))
+        };
+        let summary = listed.ok_or_else(|| ErrorKind::ImageAbsent(name.to_owned()))?;
+        let file = manifest_of(&self.store_root, &summary.id).and_then(|it| blob(&self.store_root, &it.config.digest));
+        let stored: serde_json::Value = file.map(|file| read_json(&file)).transpose()?.flatten().unwrap_or_default();
+        let layers = Vec::deserialize(&stored["rootfs"]["diff_ids"]).ok();
+        Ok(ImageInspect {
+            id: Some(summary.id),
+            repo_tags: Some(summary.repo_tags),
+            size: Some(summary.size),
+            config: ImageConfig::deserialize(&stored["config"]).ok(),
+            root_fs: Some(ImageInspectRootFs { layers, ..ImageInspectRootFs::default() }),
+            ..ImageInspect::default()
+        })
     }
 
     pub(super) async fn save_image_into(&self, image: ImageId, dir: PathBuf) -> Result<(), ErrorKind> {
