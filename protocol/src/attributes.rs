@@ -16,6 +16,7 @@ use crate::bounded::List;
 use crate::cluster::{ClusterNode, PodHome};
 use crate::codec::{decode, encode};
 use crate::constraints::{Constraints, HostBound};
+use crate::device::{DeviceNeeds, Hooked};
 use crate::group::GroupMember;
 use crate::handoff::files::FileMove;
 use crate::operator::Home;
@@ -80,7 +81,7 @@ impl Attribute {
             || self.read::<Constraints>().is_some()
             || self.read::<HostBound>().is_some()
             || self.read::<FileMove>().is_some()
-            || self.read::<Naming>().is_some()
+            || self.read::<DeviceNeeds>().is_some() || self.read::<Hooked>().is_some() || self.read::<Naming>().is_some()
             || self.read::<GroupMember>().is_some()
             || self.read::<ClusterNode>().is_some()
             || self.read::<PodHome>().is_some()

@@ -30,6 +30,8 @@ pub mod cluster;
 pub mod constraints;
 pub mod container;
 pub mod delay;
+#[doc(hidden)]
+pub mod device;
 pub mod group;
 pub mod neighbourhood;
 pub mod operator;

@@ -30,3 +30,12 @@ impl Tag for RestartOnDrain {
     const TAG: u16 = 65;
     const CRITICAL: bool = false;
 }
+
+/// Marks a container that is restarted at another site whenever it has to move and cannot keep its memory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MayRestart;
+
+impl Tag for MayRestart {
+    const TAG: u16 = 87;
+    const CRITICAL: bool = false;
+}

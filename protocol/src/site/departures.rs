@@ -4,6 +4,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use super::{Arrival, Known, Resident, Site};
+use crate::device::{Device, Portion};
 use crate::effect::Effect;
 use crate::event::Event;
 use crate::id::{ContainerId, OfferId, SiteId};
@@ -32,7 +33,7 @@ pub(super) struct Stay {
     pub(super) in_batch: bool,
     /// The operator's `migrate` that awaits its offer asks for a restart.
     pub(super) is_restart_requested: bool,
-    /// A drain has failed to move the container with its memory, and its next offer allows a restart.
+    /// A drain or an overload has failed to move the container with its memory, and its next offer allows a restart.
     pub(super) is_restart_due: bool,
 }
 
@@ -42,11 +43,14 @@ impl Site {
         if self.is_classic() {
             return;
         }
-        let (mut gpu, limits) = (self.placement.gpu, self.gpu_limits());
-        // A total of zero would count as full.
-        gpu.compute.total = gpu.compute.total.max(MilliCpu(1));
-        gpu.memory.total = gpu.memory.total.max(Bytes(1));
-        self.placement.gpu_gauge.measure(now, &gpu.compute, &gpu.memory, &limits);
+        let (uses, limits) = (self.device_uses(), self.gpu_limits());
+        self.placement.gpu_gauges.resize_with(uses.len(), Default::default);
+        for (gauge, mut gpu) in self.placement.gpu_gauges.iter_mut().zip(uses) {
+            // A total of zero would count as full.
+            gpu.compute.total = gpu.compute.total.max(MilliCpu(1));
+            gpu.memory.total = gpu.memory.total.max(Bytes(1));
+            gauge.measure(now, &gpu.compute, &gpu.memory, &limits);
+        }
         // Reservations do not count: a bid that loses must not restart the wait.
         let is_light = self.policy().placement().sleeps()
             && self.view(now).room().is_some_and(|room| room.unreserved().load() < self.placement.strategy.eco.light);
@@ -58,7 +62,9 @@ impl Site {
         if self.is_classic() || self.draining || self.owned.is_empty() {
             return vec![];
         }
-        let mut departures = if self.placement.gpu_gauge.is_red() { self.gpu_overload(now) } else { vec![] };
+        let uses = self.device_uses().into_iter().enumerate();
+        let shed = uses.map(|(device, gpu)| self.gpu_overload(now, device, gpu)).find(|shed| !shed.is_empty());
+        let mut departures = shed.unwrap_or_default();
         if departures.is_empty() {
             departures = self.policy().placement().departures(&self.view(now));
         }
@@ -79,19 +85,37 @@ impl Site {
         Limits { cpu: config.gpu_threshold, memory: config.gpu_memory_threshold, ..self.config.limits.clone() }
     }
 
-    fn gpu_overload(&self, now: Time) -> Vec<Departure> {
-        let (view, GpuUse { mut compute, mut memory }) = (self.view(now), self.placement.gpu);
+    /// The use of each device, or else the sum over the GPUs.
+    fn device_uses(&self) -> Vec<GpuUse> {
+        let each = self.placement.devices.as_ref().map(|host| host.devices.iter().map(Device::usage).collect());
+        each.unwrap_or_else(|| vec![self.placement.gpu])
+    }
+
+    /// The time and memory that a container's group takes of one entry of [`Self::device_uses`].
+    fn use_of_device(&self, one: &Resident<'_>, device: usize) -> (MilliCpu, Bytes) {
+        if self.placement.devices.is_none() {
+            return (one.demand.gpu_compute, one.demand.gpu_memory);
+        }
+        let users = self.group_members(&one.container).filter_map(|member| self.device_user(&member));
+        let users = users.filter(|user| user.devices.contains(&device));
+        let used = users.fold(Portion::default(), |sum, user| sum.plus(user.used));
+        (MilliCpu(used.share.0.into()), used.memory)
+    }
+
+    fn gpu_overload(&self, now: Time, device: usize, GpuUse { mut compute, mut memory }: GpuUse) -> Vec<Departure> {
+        let Some(gauge) = self.placement.gpu_gauges.get(device).filter(|gauge| gauge.is_red()) else { return vec![] };
+        let view = self.view(now);
         let (residents, Some(room)) = (view.residents(), view.room()) else { return vec![] };
-        for leaving in residents.iter().filter(|one| one.is_leaving) {
-            compute.used = compute.used.minus(leaving.demand.gpu_compute);
-            memory.used = memory.used.minus(leaving.demand.gpu_memory);
+        for leaving in residents.iter().filter(|one| one.is_leaving).map(|one| self.use_of_device(one, device)) {
+            compute.used = compute.used.minus(leaving.0);
+            memory.used = memory.used.minus(leaving.1);
         }
         let candidate = |one: &Resident<'_>| {
-            let (cpu, memory) = (one.demand.gpu_compute, one.demand.gpu_memory);
+            let (cpu, memory) = self.use_of_device(one, device);
             Some(Candidate { cpu, memory, ..self.candidate(&one.container)? })
         };
         let candidates = residents.iter().filter(|one| one.may_go).filter_map(candidate).collect();
-        let leaving = self.placement.gpu_gauge.choose(&compute, &memory, candidates, &self.gpu_limits());
+        let leaving = gauge.choose(&compute, &memory, candidates, &self.gpu_limits());
         let why =
             OfferReason::Overload { cpu: room.cpu.load_with(MilliCpu(0)), memory: room.memory.load_with(Bytes(0)) };
         leaving.into_iter().map(|container| Departure { container, why: why.clone() }).collect()

@@ -4,7 +4,7 @@ use super::Site;
 use crate::capacity::Platform;
 use crate::container::{Kind, Mode, Profile};
 use crate::handoff::Open;
-use crate::handoff::files::{FileMove, RestartOnDrain};
+use crate::handoff::files::{FileMove, MayRestart, RestartOnDrain};
 use crate::id::{ContainerId, SiteId};
 use crate::record::bid::Reason;
 use crate::record::offer::{Offer, OfferReason};
@@ -32,20 +32,28 @@ impl Site {
         self.moves_files() && self.group_members(leader).all(|member| self.is_member_stopped(&member))
     }
 
-    /// Whether a member of a group allows a drain to restart it, and so does each that runs.
-    fn restarts_on_drain(&self, leader: &ContainerId) -> bool {
-        let allows = |member: ContainerId| self.container_attributes(&member).has::<RestartOnDrain>();
+    /// The size of the files that would move with a local container's group.
+    pub(super) fn file_bytes(&self, leader: &ContainerId) -> Bytes {
+        self.group_members(leader).filter_map(|id| self.placement.files.get(&id).copied()).fold(Bytes(0), Bytes::plus)
+    }
+
+    /// Whether a member of a group allows a restart, and so does each that runs.
+    fn allows_restart(&self, leader: &ContainerId, is_drain: bool) -> bool {
+        let allows = |member: ContainerId| {
+            let attributes = self.container_attributes(&member);
+            attributes.has::<MayRestart>() || is_drain && attributes.has::<RestartOnDrain>()
+        };
         self.group_members(leader).any(allows)
             && self.group_members(leader).all(|member| allows(member) || self.is_member_stopped(&member))
     }
 
-    /// Notes that a drain's offer has failed. Returns whether an offer with a restart follows at once. The two kinds alternate, so
-    /// that a container keeps its memory if a fitting site turns up.
-    pub(super) fn falls_back_to_restart(&mut self, leader: ContainerId) -> bool {
+    /// Notes that the offer of a drain or an overload has failed. Returns whether an offer with a restart follows at once. The two
+    /// kinds alternate, so that a container keeps its memory if a fitting site turns up.
+    pub(super) fn falls_back_to_restart(&mut self, leader: ContainerId, is_drain: bool) -> bool {
         if !(self.moves_files() && self.owns(&leader) && self.is_stateful(&leader) && self.is_movable(&leader)) {
             return false;
         }
-        let may_follow = self.draining && self.restarts_on_drain(&leader);
+        let may_follow = self.draining == is_drain && self.allows_restart(&leader, is_drain);
         let stay = self.placement.stays.entry(leader).or_default();
         stay.is_restart_due = may_follow && !stay.is_restart_due;
         stay.is_restart_due
@@ -54,18 +62,23 @@ impl Site {
     /// The attribute for an offer of a local container; none if its processes move.
     pub(super) fn file_move(&self, leader: &ContainerId, why: &OfferReason) -> Option<FileMove> {
         let stay = self.placement.stays.get(leader).copied().unwrap_or_default();
-        let may_restart = match why {
-            OfferReason::Manual { .. } => stay.is_restart_requested,
-            OfferReason::Drain => (stay.is_restart_due || !self.is_movable(leader)) && self.restarts_on_drain(leader),
-            _ => false,
+        let loses_memory = || match why {
+            _ if !self.is_movable(leader) => true,
+            OfferReason::Manual { prefer: Some(site) } => self.fits_only_restarted(leader, [site].into_iter()),
+            OfferReason::Drain | OfferReason::Overload { .. } if stay.is_restart_due => true,
+            _ => self.fits_only_restarted(leader, self.destinations(leader)),
         };
+        let may_restart = matches!(why, OfferReason::Manual { .. }) && stay.is_restart_requested
+            || !why.is_elective() && self.allows_restart(leader, *why == OfferReason::Drain) && loses_memory();
         let is_stopped = self.moves_stopped(leader);
         (self.moves_files() && (is_stopped || may_restart || !self.is_stateful(leader)))
             .then_some(FileMove { is_stopped, may_restart })
     }
 
     /// Whether a local container is to leave as files, for which this machine needs no CRIU.
-    pub(super) fn leaves_as_files(&self, leader: &ContainerId) -> bool {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn leaves_as_files(&self, leader: &ContainerId) -> bool {
         self.file_move(leader, &OfferReason::Manual { prefer: None }).is_some()
             || self.draining && self.file_move(leader, &OfferReason::Drain).is_some()
     }
@@ -73,7 +86,7 @@ impl Site {
     /// A draft with the needs of what it carries; none if that is processes, and this machine cannot dump them.
     pub(super) fn as_carried(&self, offer: Offer) -> Option<Offer> {
         match self.file_move(&offer.container, &offer.why) {
-            Some(_) => Some(Offer { size: Bytes(0), needs: offer.needs.for_files(), ..offer }),
+            Some(_) => Some(Offer { size: self.file_bytes(&offer.container), needs: offer.needs.for_files(), ..offer }),
             None => self.is_movable(&offer.container).then_some(offer),
         }
     }

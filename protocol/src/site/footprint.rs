@@ -75,6 +75,15 @@ impl Tag for DowntimeFacts {
     const CRITICAL: bool = false;
 }
 
+/// The attribute of an offer that says how much of its size is files, which move before the freeze.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct FileBytes(pub Bytes);
+
+impl Tag for FileBytes {
+    const TAG: u16 = 88;
+    const CRITICAL: bool = false;
+}
+
 impl DowntimeFacts {
     /// The container's cost on the reference machine, corrected by its last moves. Of two moves the faster counts, because a busy
     /// machine only adds time.

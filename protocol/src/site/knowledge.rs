@@ -157,11 +157,8 @@ impl Site {
         }
         self.reserve_for_standbys(&mut capacity, offer);
         self.keep_reservations(&mut capacity);
-        // A container's GPUs count as used even while idle. Those of an incoming container count as reserved.
+        self.count_devices(&mut capacity, offer.and_then(open).map(|open| open.body.container));
         let arrives = |id: &ContainerId| self.targets.values().any(|target| target.container() == self.leader(id));
-        let ours = self.own_containers().filter(|(id, known)| known.register.profile.gpu > 0 && !arrives(id));
-        let given = ours.fold(0, |sum: u16, (_, known)| sum.saturating_add(known.register.profile.gpu));
-        capacity.gpu.used = capacity.gpu.used.max(given);
         // A service's container meets its deadlines only with its whole limits, so it keeps them while it is idle.
         let is_instance = |id: &ContainerId| self.container_attributes(id).has::<Instance>() && !arrives(id);
         for (id, known) in self.own_containers().filter(|(id, _)| is_instance(id)) {
@@ -201,7 +198,7 @@ impl Site {
         if !self.moves(&profile) {
             return Err(Reason::GpuState);
         }
-        self.check_downtime(now, &profile, open)
+        self.check_downtime(now, &profile, open, self.bid_devices(open, &capacity)?.as_ref())
     }
 
     /// As [`crate::policy::fits()`], for a container that may have images for several architectures.
@@ -222,7 +219,7 @@ impl Site {
 
     /// Whether this machine can migrate a container with this profile.
     pub(super) fn moves(&self, profile: &Profile) -> bool {
-        profile.kind == Kind::Stateless || (self.has_criu() && (profile.gpu == 0 || self.config.gpu_state))
+        profile.kind == Kind::Stateless || self.has_criu()
     }
 
     /// Whether this machine has a CRIU that works on its kernel.
@@ -234,7 +231,12 @@ impl Site {
     /// Whether this machine can migrate the container at all.
     #[must_use]
     pub fn is_movable(&self, container: &ContainerId) -> bool {
-        self.profile(container).is_some_and(|profile| self.moves(&profile))
+        let Some(profile) = self.profile(container).filter(|profile| self.moves(profile)) else { return false };
+        match self.offered_devices(container) {
+            _ if profile.kind == Kind::Stateless => true,
+            Some(offered) => offered.way(true).is_some(),
+            None => profile.gpu == 0 || self.config.gpu_state,
+        }
     }
 
     /// Gossips the capacity at the gossip interval, and when it has changed enough to affect an auction.
@@ -431,7 +433,7 @@ impl Site {
         // operator's command.
         let repeats = matches!(open.body.why, OfferReason::Overload { .. } | OfferReason::Drain);
         let is_drain = open.body.why == OfferReason::Drain;
-        if no_bids && self.retries_alone(now, &container) || is_drain && self.falls_back_to_restart(container) {
+        if no_bids && self.retries_alone(now, &container) || repeats && self.falls_back_to_restart(container, is_drain) {
             return self.known(container, |known| known.open = None);
         }
         self.known(container, |known| {

@@ -4,6 +4,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 
+use super::footprint::FileBytes;
 use super::predict::Forecast;
 use super::requested::Destination;
 use super::{Known, Load, OperatorCommand, Site, Tried};
@@ -203,8 +204,9 @@ impl Site {
         let Some(capacity) = self.capacity(now) else { return vec![] };
         let near = self.peers.get(&open.source).is_some_and(|peer| peer.capacity.network == self.config.network);
         let Some((offered, profile)) = self.offered_profile(open).zip(self.target_profile(open)) else { return vec![] };
-        let (load, attributes) = self.appraise(open, &capacity);
-        let Forecast { downtime_ms, total_ms } = self.forecast(now, offered.mode, open);
+        let devices = self.bid_devices(open, &capacity).ok().flatten();
+ let (load, attributes) = self.appraise(open, &capacity, devices.as_ref());
+        let Forecast { downtime_ms, total_ms } = self.forecast(now, offered.mode, open, devices.as_ref());
         let bid = Bid { offer: open.id, same_network: near, load, downtime_ms, total_ms };
         let bid = Effect::Append(self.tag(Message::Bid(bid), &attributes));
         if waits {
@@ -293,7 +295,7 @@ impl Site {
             container,
             epoch: self.epoch_of(&container)?,
             source_address: self.config.address,
-            size: if profile.kind == Kind::Stateful { usage.memory.plus(usage.layer) } else { Bytes(0) },
+            size: self.file_bytes(&container).plus(if profile.kind == Kind::Stateful { usage.memory.plus(usage.layer) } else { Bytes(0) }),
             cpu: counted.cpu,
             gpu: counted.gpus,
             memory: counted.memory,
@@ -324,12 +326,17 @@ impl Site {
         self.following.entry(offer.container).or_default().asked_ahead = offer.approached().is_some();
         let facts = self.downtime_facts(now, &offer.container);
         let files = self.file_move(&offer.container, &offer.why).iter().fold(Attributes::default(), Attributes::with);
+        let files = self.offered_devices(&offer.container).iter().fold(files, Attributes::with);
+ let size = Some(FileBytes(self.file_bytes(&offer.container))).filter(|size| size.0.0 > 0);
+ let essential = size.iter().fold(files, Attributes::with);
         self.placement.stays.entry(offer.container).and_modify(|stay| stay.is_restart_requested = false);
         let attributes = attributes.clone().merged(&facts.iter().fold(Attributes::default(), Attributes::with));
-        let offer = self.tag(Message::Offer(offer), &attributes);
-        // `merged` drops what does not fit, which must not be the mark of a move of files.
-        let attributes = files.merged(offer.attributes());
-        Effect::Append(offer.with_attributes(attributes))
+        // A draft counts only whole GPUs.
+        let gpu = self.profile(&offer.container).map_or(offer.gpu, |profile| profile.gpu);
+        // `merged` drops what does not fit, so the essential attributes come first.
+        let offer = self.tag(Message::Offer(Offer { gpu, ..offer }), &essential);
+        let further = offer.attributes().clone().merged(&attributes);
+        Effect::Append(self.tag(offer, &further))
     }
 
     /// The sites that an offer names under `classic`: those that gossip shows able, padded with others up to `least`;
@@ -416,7 +423,7 @@ impl Site {
             cpu: usage.cpu,
             memory: usage.memory,
             max_delay: self.policy().placement().tolerance(&profile, self.container_attributes(container)),
-            size: usage.memory.plus(usage.layer),
+            size: usage.memory.plus(usage.layer).plus(self.file_bytes(container)),
         })
     }
 }

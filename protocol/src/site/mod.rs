@@ -9,6 +9,7 @@ mod ahead;
 mod alone;
 mod constraints;
 mod departures;
+mod devices;
 mod early;
 mod files;
 mod footprint;

@@ -1,6 +1,7 @@
 //! A site's state for placement: its class, GPU use and availability, its peers' traits, and its judgement as a bidder.
 
 use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
 
 use super::departures::Stay;
 use super::footprint::Footprint;
@@ -12,6 +13,7 @@ use crate::availability::Outlook;
 use crate::bounded::{List, Text};
 use crate::capacity::{Capacity, Platform};
 use crate::container::{Image, Kind, Needs};
+use crate::device::{BidDevices, HostDevices};
 use crate::handoff::Open;
 use crate::id::{ContainerId, OfferId, SiteId};
 use crate::parameters::Parameters;
@@ -40,7 +42,6 @@ pub struct PlacementConfig {
 }
 
 impl Default for PlacementConfig {
-    /// The GPU thresholds are high because a container gets whole GPUs, and slows no other by using them.
     fn default() -> Self {
         Self {
             class: SiteClass::Edge,
@@ -77,6 +78,11 @@ pub enum Observation {
     Stopped(ContainerId, Option<Epoch>),
     /// The containers that the host would refuse, as for the taints of its node, each with the reason.
     Barred(BTreeMap<ContainerId, Text<200>>),
+    /// The site's devices, and the containers that have them.
+    #[doc(hidden)]
+    Devices(HostDevices),
+    /// The size of the writable layer and the volumes that would move with a local container.
+    Files(ContainerId, Bytes),
 }
 
 #[derive(Clone, Debug)]
@@ -88,7 +94,12 @@ pub(super) struct PlacementState {
     pub(super) peers: BTreeMap<SiteId, PeerFacts>,
     pub(super) round_trips: BTreeMap<SiteId, Samples>,
     pub(super) gpu: GpuUse,
-    pub(super) gpu_gauge: Gauge,
+    /// None if the host reports only the sums of its GPUs.
+    pub(super) devices: Option<HostDevices>,
+    /// A gauge for each device.
+    pub(super) gpu_gauges: Vec<Gauge>,
+    /// The last [`Observation::Files`] of each local container.
+    pub(super) files: BTreeMap<ContainerId, Bytes>,
     pub(super) light_since: Option<Time>,
     pub(super) stays: BTreeMap<ContainerId, Stay>,
     /// No batch of offers is made before this time.
@@ -117,7 +128,7 @@ impl Default for PlacementState {
             peers: BTreeMap::new(),
             round_trips: BTreeMap::new(),
             gpu: GpuUse::default(),
-            gpu_gauge: Gauge::default(),
+            devices: None, gpu_gauges: Vec::new(), files: BTreeMap::new(),
             light_since: None,
             stays: BTreeMap::new(),
             single_until: Time(0),
@@ -175,6 +186,8 @@ impl Site {
             Observation::Stopped(container, epoch) => self.note_stopped(container, epoch),
             Observation::Barred(barred) => self.placement.barred = barred,
             Observation::Gpu(gpu) => self.placement.gpu = gpu,
+            Observation::Devices(devices) => self.placement.devices = Some(devices),
+            Observation::Files(container, size) => drop(self.placement.files.insert(container, size)),
             Observation::Warm(copies) => self.placement.warm = copies,
             Observation::Outlooks(outlooks) => self.placement.outlooks = outlooks,
             Observation::Footprint(container, footprint) => {
@@ -330,7 +343,7 @@ impl Site {
     }
 
     /// The load and the attributes of this site's bid.
-    pub(super) fn appraise(&self, open: &Open, has: &Capacity) -> (PerMille, Attributes) {
+    pub(super) fn appraise(&self, open: &Open, has: &Capacity, devices: Option<&BidDevices>) -> (PerMille, Attributes) {
         let (offer, me) = (self.context(open), self.own_prospect(&open.id, has));
         let facts: OfferFacts = offer.attributes.get().unwrap_or_default();
         let mut demand = facts.demand.as_offered(&open.body);
@@ -340,7 +353,9 @@ impl Site {
         let kept = self.placement.warm.get(&open.body.container).filter(|_| open.body.size > Bytes(0));
         let warm = kept.map_or(PerMille(0), |kept| PerMille::of(kept.0, open.body.size.0).min(PerMille(1_000)));
         let quote = Quote { warm, ..self.quote(&me, &facts, &demand) };
-        (me.room.load_with(&demand), Attributes::default().with(&quote))
+        let loads = devices.into_iter().flat_map(|bid| bid.devices.iter()).filter_map(|device| device.load);
+        let attributes = devices.into_iter().fold(Attributes::default().with(&quote), Attributes::with);
+        (loads.fold(me.room.load_with(&demand), PerMille::max), attributes)
     }
 
     /// A site's quote as derived from gossip, which does not include warm copies.

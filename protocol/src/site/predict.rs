@@ -8,9 +8,10 @@ use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
 use super::Site;
-use super::footprint::{DowntimeFacts, Footprint, LocalFacts, UNIT, factor};
+use super::footprint::{DowntimeFacts, FileBytes, Footprint, LocalFacts, UNIT, factor};
 use crate::Event;
 use crate::container::{Mode, Profile};
+use crate::device::{BidDevices, MoveWay, OfferedDevices};
 use crate::handoff::Open;
 use crate::id::{ContainerId, OfferId, SiteId};
 use crate::record::bid::Reason;
@@ -75,6 +76,7 @@ pub(super) struct Pace {
 #[derive(Clone, Debug)]
 pub(super) struct Basis {
     facts: DowntimeFacts,
+    files: FileBytes,
     /// The round trip between source and target.
     source_us: u64,
     /// The round trip from the target to the farthest of the nearest validators that make a quorum.
@@ -124,7 +126,7 @@ impl Pace {
         let spans = &done.spans;
         if mode != Mode::Restart && spans.standstill() > Millis(0) {
             let waited = basis.map_or(0, |basis| basis.wait_us(mode, self.work_us(now, Some(basis))));
-            let transfer = self.transfer_ms(now, mode, offer.size.min(offer.memory), basis);
+            let transfer = self.transfer_ms(now, mode, memory_of(offer, basis), basis);
             let work_us = spans.standstill().0.saturating_sub(transfer).saturating_mul(1_000).saturating_sub(waited);
             if mode.uses_postcopy() {
                 let cost_us = basis.map_or(STANDSTILL_MS * 1_000, |basis| basis.facts.cost_us());
@@ -183,7 +185,7 @@ impl Pace {
             _ => (work_us.saturating_add(delay_us) / 1_000).saturating_add(self.transfer_ms(now, mode, memory, basis)),
         };
         let beside = match mode {
-            Mode::Restart => 0,
+            Mode::Restart => basis.map_or(0, |basis| basis.files.0.0) / self.link(now),
             Mode::StopAndCopy => size.minus(memory).0 / self.link(now),
             Mode::PreCopy | Mode::PostCopy | Mode::Hybrid => size.0 / self.link(now),
         };
@@ -193,13 +195,18 @@ impl Pace {
 
     /// As [`Pace::forecast`], plus the [`page_scan`] time of the source's kernel, as far as measured downtimes do not include it.
     pub(super) fn forecast_offer(&self, now: Time, mode: Mode, offer: &Offer, basis: Option<&Basis>) -> Forecast {
-        let usual = self.forecast(now, mode, offer.size, offer.memory, basis);
+        let usual = self.forecast(now, mode, offer.size, memory_of(offer, basis), basis);
         let unmeasured = basis.map_or(STANDSTILL_MS * 1_000, |basis| basis.facts.footprint.cost_us());
         let measured = self.work_us(now, basis).saturating_sub(unmeasured) / 1_000;
-        let scan = page_scan(mode, offer.needs.kernel, offer.size.min(offer.memory));
+        let scan = page_scan(mode, offer.needs.kernel, memory_of(offer, basis));
         let more = Millis(scan.0.saturating_sub(measured));
         Forecast { downtime_ms: usual.downtime_ms.plus(more), total_ms: usual.total_ms.plus(more) }
     }
+}
+
+/// The part of an offer's size that is memory.
+fn memory_of(offer: &Offer, basis: Option<&Basis>) -> Bytes {
+    offer.size.minus(basis.map_or(Bytes(0), |basis| basis.files.0)).min(offer.memory)
 }
 
 /// The downtime that a site without measurements predicts for a container with this much memory, over 1 Gbit/s.
@@ -226,8 +233,10 @@ impl Site {
     pub fn predict_downtime_of(&self, now: Time, container: &ContainerId, memory: Bytes) -> Millis {
         let (leader, me) = (self.leader(container), self.config.me);
         let basis = self.downtime_facts(now, &leader).map(|facts| self.basis(facts, &me));
-        let mode = self.profile(&leader).map(|profile| profile.mode).unwrap_or_default();
-        self.predict_nearby(now, mode, memory, basis.as_ref())
+        let (way, mode) = (self.way_of(&leader).ok().flatten(), self.profile(&leader).map(|profile| profile.mode));
+        let mode = if way == Some(MoveWay::Restart) { Mode::Restart } else { mode.unwrap_or_default() };
+        let devices = self.device_transfer(now, way, self.offered_devices(&leader));
+        self.predict_nearby(now, mode, memory, basis.as_ref()).plus(devices)
     }
 
     fn predict_nearby(&self, now: Time, mode: Mode, memory: Bytes, basis: Option<&Basis>) -> Millis {
@@ -236,18 +245,26 @@ impl Site {
     }
 
     /// This site's prediction for an offer.
-    pub(super) fn forecast(&self, now: Time, mode: Mode, open: &Open) -> Forecast {
-        self.pace.forecast_offer(now, mode, &open.body, self.basis_of(open).as_ref())
+    pub(super) fn forecast(&self, now: Time, mode: Mode, open: &Open, devices: Option<&BidDevices>) -> Forecast {
+        let usual = self.pace.forecast_offer(now, mode, &open.body, self.basis_of(open).as_ref());
+        let more = self.device_transfer(now, devices.map(|bid| bid.way), self.offer_attributes(&open.id).get());
+        Forecast { downtime_ms: usual.downtime_ms.plus(more), total_ms: usual.total_ms.plus(more) }
+    }
+
+    /// The time to send a device's memory. The driver's checkpoint copies it during the freeze, and needs all of it before the resume.
+    fn device_transfer(&self, now: Time, way: Option<MoveWay>, offered: Option<OfferedDevices>) -> Millis {
+        Millis(offered.filter(|_| way == Some(MoveWay::Driver)).map_or(0, |it| it.used.memory.0) / self.pace.link(now))
     }
 
     /// Checks that the predicted downtime is within the profile's limit.
-    pub(super) fn check_downtime(&self, now: Time, profile: &Profile, open: &Open) -> Result<(), Reason> {
-        let (predicted, limit) = (self.forecast(now, profile.mode, open).downtime_ms, profile.max_downtime_ms);
+    pub(super) fn check_downtime(&self, now: Time, profile: &Profile, open: &Open, devices: Option<&BidDevices>) -> Result<(), Reason> {
+        let (predicted, limit) = (self.forecast(now, profile.mode, open, devices).downtime_ms, profile.max_downtime_ms);
         if limit > Millis(0) && predicted > limit { Err(Reason::Downtime(predicted)) } else { Ok(()) }
     }
 
     fn basis_of(&self, open: &Open) -> Option<Basis> {
-        Some(self.basis(self.offer_attributes(&open.id).get()?, &open.source))
+        let attributes = self.offer_attributes(&open.id);
+ Some(Basis { files: attributes.get().unwrap_or_default(), ..self.basis(attributes.get()?, &open.source) })
     }
 
     fn basis(&self, facts: DowntimeFacts, source: &SiteId) -> Basis {
@@ -256,7 +273,7 @@ impl Site {
         let mut round_trips: Vec<u64> = validators.map(|(site, _)| round_trip(site)).collect();
         round_trips.sort_unstable();
         let quorum_us = round_trips.get(round_trips.len() * 2 / 3).copied().unwrap_or(0);
-        Basis { facts, source_us: round_trip(source), quorum_us }
+        Basis { facts, files: FileBytes::default(), source_us: round_trip(source), quorum_us }
     }
 
     /// The attribute for the offer of a local container. None until a footprint of its group is measured.
@@ -285,8 +302,9 @@ impl Site {
             Event::Closed { offer, done } => {
                 self.learn_arrival(now, offer, done);
                 self.pace.local.retain(|container, _| self.owned.contains(container));
+ self.placement.files.retain(|container, _| self.owned.contains(container));
             }
-            Event::Retired { container, .. } => drop(self.pace.local.remove(container)),
+            Event::Retired { container, .. } => { self.pace.local.remove(container); self.placement.files.remove(container); }
             _ => {}
         }
     }

@@ -122,7 +122,7 @@ impl Site {
             Demand {
                 cpu: sum.cpu.plus(reservation.counted_cpu(limits, used.cpu)),
                 memory: sum.memory.plus(reservation.counted_memory(limits, used.memory)),
-                gpus: sum.gpus.saturating_add(limits.gpu),
+                gpus: sum.gpus.saturating_add(self.whole_gpus(&member)),
                 ..sum
             }
         })

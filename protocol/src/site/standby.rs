@@ -70,7 +70,8 @@ impl Site {
             // A container without a limit may grow to any size before its takeover.
             && self.check_guest_memory(container, Bytes(u64::MAX)).is_ok()
             && self.check_constraints(&source, container).is_ok()
-            && self.is_movable(container)
+            && self.profile(container).is_some_and(|profile| self.moves(&profile))
+ && self.allot_here(container, &Default::default()).is_ok()
             && needs.architecture == self.config.platform.architecture
             && self.check_admission(&open).and(self.check_versions(&open)).is_ok()
             && (self.standby_for.contains(container) && capacity.accepting || self.fits(&open.body, &capacity).is_ok());

@@ -2,6 +2,7 @@
 
 mod ahead;
 mod alone;
+mod devices;
 mod files;
 mod groups;
 mod mesh;

@@ -12,6 +12,7 @@ use crate::attributes::Attributes;
 use crate::bounded::Text;
 use crate::cluster::{ClusterNode, PodHome};
 use crate::container::Kind;
+use crate::device::DEVICE_RULES;
 use crate::effect::Effect;
 use crate::event::Event;
 use crate::handoff::Open;
@@ -286,7 +287,8 @@ impl Site {
     pub(super) fn own_announcement(&self) -> Option<Attributes> {
         let attributes = self.versions.own.as_ref()?.announced(self.status()).merged(&self.versions.further);
         let placement = Attributes::default().with(&self.own_traits(None)).with(&self.announced_round_trips());
-        Some(self.with_node(self.versions.coverage.iter().fold(attributes, Attributes::with)).merged(&placement))
+        let attributes = self.with_node(self.versions.coverage.iter().fold(attributes, Attributes::with));
+ Some(self.with_devices(attributes.merged(&placement)))
     }
 
     /// Adds this site's cluster, if it has one.
@@ -337,6 +339,7 @@ impl Site {
         let is_pod = self.container_attributes(container).has::<PodHome>();
         !self.is_ready_for(now, site, self.versions.ledger.rules)
             || !self.may_have(container)(site)
+ || self.versions.ledger.rules >= DEVICE_RULES && self.way_to_peer(site, container, stateful).is_none()
             || self.announced(now, site).is_some_and(|to| {
                 to.has::<ClusterNode>() != is_pod || check_handoff(&self.handoff_attributes(), &to, stateful).is_err()
             })
