@@ -1,6 +1,7 @@
 //! The options of `docker run` that travel with a container, and the rules that both the API and the runtime enforce for them.
 
 mod backup;
+mod devices;
 mod host;
 mod named_networks;
 mod network;
@@ -24,6 +25,8 @@ use utoipa::ToSchema;
 
 use crate::volume::is_volume;
 pub use backup::BackupSchedule;
+pub(crate) use devices::is_device_kind;
+pub use devices::{DeviceShare, MoveHooks};
 pub(crate) use host::{DeviceRule, PROPAGATIONS};
 pub use host::{HostAccess, HostBind, HostDevice, HostNamespace, SecurityLayer};
 pub use named_networks::NetworkAttachment;

@@ -79,7 +79,11 @@ impl Device {
     /// Its use, with a total of zero for each unknown figure.
     #[must_use]
     pub fn usage(&self) -> GpuUse {
-        let compute = self.load.map(|load| Share { total: MilliCpu(1_000), used: MilliCpu(load.0.into()), reserved: MilliCpu(0) });
+        let compute = self.load.map(|load| Share {
+            total: MilliCpu(1_000),
+            used: MilliCpu(load.0.into()),
+            reserved: MilliCpu(0),
+        });
         let memory = self.memory.zip(self.used_memory).map(|(total, used)| Share { total, used, reserved: Bytes(0) });
         GpuUse { compute: compute.unwrap_or_default(), memory: memory.unwrap_or_default() }
     }
@@ -144,7 +148,11 @@ impl DeviceNeeds {
         for (kind, count) in self.kinds.iter() {
             let mut fitting: Vec<_> = devices.iter().enumerate().filter(|(_, it)| it.kind == *kind).collect();
             fitting.sort_by_key(|(_, it)| {
-                (!it.has_room(self.each()), !former.contains(&it.build), it.reserved.share.max(it.load.unwrap_or_default()))
+                (
+                    !it.has_room(self.each()),
+                    !former.contains(&it.build),
+                    it.reserved.share.max(it.load.unwrap_or_default()),
+                )
             });
             let count = if *count == 0 { fitting.len().max(1) } else { usize::from(*count) };
             chosen.extend(fitting.get(..count).ok_or(kind)?.iter().map(|(index, _)| *index));

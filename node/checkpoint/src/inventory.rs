@@ -9,6 +9,7 @@
 mod carried;
 mod connections;
 mod descriptors;
+mod devices;
 mod failures;
 mod limits;
 mod losses;
@@ -34,6 +35,7 @@ use crate::dirty::target::status_line;
 pub use carried::Carried;
 pub use connections::{ConnectionSurvey, Connections};
 pub use descriptors::DescriptorState;
+pub use devices::{HeldDevice, device_obstacles, held_devices};
 pub use failures::failures;
 pub use losses::{NEEDS_PATCHES, NEEDS_REPAIRS, losses, open_listing};
 pub use obstacles::{Obstacle, obstacles};

@@ -26,7 +26,7 @@ mod virtual_node;
 pub use cluster::{Cluster, Error};
 pub use credentials::{cluster_name, site_kubeconfig};
 pub use log_filter::LogFilter;
-pub use mobile_pod::{MobilePod, MobilePodSpec, MobilePodStatus, SharingSpec, Step};
+pub use mobile_pod::{HooksSpec, MobilePod, MobilePodSpec, MobilePodStatus, SharingSpec, Step};
 pub use node::{NodeState, Resources};
 pub use open_ports::{OpenPorts, PortRange};
 pub use pod::{PodName, PodPlan, PodState};

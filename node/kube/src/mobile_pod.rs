@@ -32,6 +32,24 @@ pub struct MobilePod {
     /// The fields of `spec` that concern other operators.
     #[serde(skip)]
     pub sharing: SharingSpec,
+    /// `spec.hooks`.
+    #[serde(skip)]
+    pub hooks: HooksSpec,
+}
+
+/// The commands that run around each checkpoint of a Pod's memory. Each is a line for the shell, or a JSON list.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+#[non_exhaustive]
+pub struct HooksSpec {
+    /// Runs before the freeze.
+    pub before_move: Option<String>,
+    /// Runs wherever the Pod goes on.
+    pub after_move: Option<String>,
+    /// The container in which they run; the first if absent.
+    pub container: Option<String>,
+    /// The time after which a hook is killed.
+    pub timeout_seconds: Option<u32>,
 }
 
 /// The constraints and the network in the `spec` of a [`MobilePod`].
@@ -181,7 +199,8 @@ impl MobilePod {
 
     fn read(object: &DynamicObject) -> Result<Self, Error> {
         let read = serde_json::to_value(object).and_then(|json| {
-            Ok(Self { sharing: SharingSpec::deserialize(&json["spec"])?, ..Self::deserialize(&json)? })
+            let hooks = Option::deserialize(&json["spec"]["hooks"])?.unwrap_or_default();
+            Ok(Self { hooks, sharing: SharingSpec::deserialize(&json["spec"])?, ..Self::deserialize(&json)? })
         });
         read.map_err(|error| Error::Refused(format!("a MobilePod does not fit this version of Godwit: {error}")))
     }

@@ -107,14 +107,17 @@ fn ours(call: Call) -> Option<Result<u8, Error>> {
     }
 }
 
-/// Rewrites the volume mounts and the network namespace of a container that a site manages.
+/// Rewrites the volume mounts, the network namespace and the devices of a container that a site manages.
 fn complete_bundle(args: &CreateArgs, is_restore: bool) -> Option<Error> {
     let (_, handoff) = handoff(args)?;
     if let Err(error) = crate::member::apply(&args.bundle, &handoff) {
         return Some(Error::Io("join the container's group", error));
     }
     let is_arriving = handoff.join(AWAITED).exists() || is_restore;
-    remount::apply(&args.bundle, is_arriving).err().map(|error| Error::Io("mount the volumes", error))
+    if let Err(error) = remount::apply(&args.bundle, is_arriving) {
+        return Some(Error::Io("mount the volumes", error));
+    }
+    crate::devices::apply(&args.bundle, &handoff).err().map(|error| Error::Io("add the devices", error))
 }
 
 /// The container's OCI specification and its handoff directory, in which the site listens.

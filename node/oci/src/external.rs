@@ -199,6 +199,22 @@ impl ContainerView {
         is_listed && !is_mounted(&self.resolve(destination.as_ref()))
     }
 
+    /// A mount that the bundle does not ask for, and that no restore would therefore find.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn unlisted_mount(&self, spec: &Spec) -> Option<PathBuf> {
+        let listed = of_kind(spec, |_| true).map(|mount| self.resolve(mount.destination()));
+        let listed = BTreeSet::from_iter(
+            listed.chain(masked::paths(spec).iter().cloned()).chain(["/".to_owned()]).map(PathBuf::from),
+        );
+        let trees = || masked::read_only(spec).iter().map(String::as_str).chain(["/sys/fs/cgroup"]);
+        // The mount table escapes some characters.
+        let is_known = |at: &Path| {
+            listed.contains(at) || trees().any(|tree| at.starts_with(tree)) || at.to_string_lossy().contains('\\')
+        };
+        self.mounts.iter().map(|mount| &mount.mount_point).find(|at| !is_known(at)).cloned()
+    }
+
     /// The external mounts of the target's restore, as (key, host path). [`volumes`] and each [`ContainerView::tmpfs`] are
     /// expected under `below`, in the directories that [`folder`] names.
     #[must_use]

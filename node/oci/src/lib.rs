@@ -35,6 +35,8 @@ mod clock;
 pub mod cni;
 mod compat;
 mod confinement;
+#[doc(hidden)]
+pub mod devices;
 pub mod external;
 pub mod fence;
 pub mod foreign;

@@ -57,7 +57,7 @@ pub(crate) fn apply(bundle: &Path, handoff: &Path) -> io::Result<()> {
 }
 
 /// Puts an entry in the place of those with the same `key`, or else at the end.
-fn replace(list: &mut Value, key: &str, entry: Value) {
+pub(crate) fn replace(list: &mut Value, key: &str, entry: Value) {
     let Some(list) = list.as_array_mut() else { return };
     let place = list.iter().position(|other| other[key] == entry[key]).unwrap_or(list.len());
     list.retain(|other| other[key] != entry[key]);

@@ -214,6 +214,7 @@ pub(crate) fn admit(tickets: &Path, args: &CreateArgs) -> io::Result<Subject> {
     let created = Created { record: args.root.join(&args.id), bundle: args.bundle.clone() };
     File::create_new(directory.join(CREATED))?.write_all(&serde_json::to_vec(&created)?)?;
     issued.apply(&mut config);
+    crate::devices::omit_mounting_hooks(&mut config);
     config["linux"]["sysctl"] = sysctls(&directory).into();
     fs::write(path, config.to_string())?;
     crate::member::apply(&args.bundle, &issued.ticket.handoff)?;

@@ -114,6 +114,7 @@ pub fn sites() -> Vec<SiteView> {
         accepting: true,
     };
     let porto = SiteView {
+        devices: Vec::new(),
         site: SiteId([0xa1; 32]),
         name: "porto".to_owned(),
         role: Role::Validator,
@@ -220,6 +221,7 @@ pub fn containers() -> Vec<ContainerView> {
         cpu_m: MilliCpu(500),
         memory_bytes: Bytes(256 << 20),
         gpu: 0,
+        devices: None,
         max_delay_ms: Millis(100),
         max_downtime_ms: Millis(0),
         max_dependency_ms: Millis(0),

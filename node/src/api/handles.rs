@@ -281,7 +281,7 @@ handles! {
         /// All profiles of the mesh, of all tenants.
         fn profiles(&self) -> Pending<Vec<ProfileView>>;
         /// Adds or replaces a profile.
-        fn add_profile(&self, add: AddProfile) -> Pending<ProfileView>;
+        fn add_profile(&self, add: AddProfile, gpu_share: Option<crate::options::DeviceShare>) -> Pending<ProfileView>;
         fn remove_profile(&self, profile: ProfileId) -> Pending<()>;
         /// Finds or starts a container that meets a deadline.
         fn assign(&self, assign: Assign) -> Pending<AssignmentView>;

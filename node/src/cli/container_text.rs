@@ -1,8 +1,13 @@
 //! The words and lines about a container that several commands print.
 
+use godwit_protocol::Bytes;
+use godwit_protocol::device::Portion;
+
 use crate::api::view::{ContainerState, ContainerView};
+use crate::options::DeviceShare;
 use crate::terminal::error::CliError;
 use crate::terminal::output::Out;
+use crate::terminal::output::table::bytes;
 
 pub fn state(state: ContainerState) -> &'static str {
     match state {
@@ -20,6 +25,19 @@ pub fn done(out: Out, container: &str, what: &str) -> Result<(), CliError> {
         return out.json_line(&serde_json::json!({ "container": container, "done": what }));
     }
     out.text(&format!("{container} {what}\n"))
+}
+
+/// A number of GPUs, with the part of each that is reserved, unless that is all of it.
+pub fn gpus(count: u16, each: Option<DeviceShare>) -> String {
+    match each.filter(|each| count > 0 && Portion::from(*each) != Portion::WHOLE) {
+        Some(each) => format!("{count} ({})", device_share(each)),
+        None => count.to_string(),
+    }
+}
+
+pub fn device_share(share: DeviceShare) -> String {
+    let memory = (share.memory_bytes > 0).then(|| format!(", {}", bytes(Bytes(share.memory_bytes))));
+    format!("{}{}", f64::from(share.share_m) / 1e3, memory.unwrap_or_default())
 }
 
 /// Warns of a container at a site that its constraints exclude.

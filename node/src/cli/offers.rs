@@ -50,6 +50,7 @@ fn remedy(reason: &Reason) -> Option<&'static str> {
         Reason::Memory => {
             "`godwit sites` shows each site's load: make room there, or lower its `--memory-reservation` with `godwit update`"
         }
+        Reason::Gpu => "`godwit sites` shows the load and the reservations of each device",
         Reason::Draining => "a draining site declines all containers: run `godwit drain --off` there",
         Reason::Criu | Reason::GpuState => "`godwit doctor` at the other sites shows what they lack",
         _ => return None,

@@ -68,7 +68,8 @@ pub async fn all_gpus(api: &ApiClient, site: Option<&str>) -> Result<u16, CliErr
     count.filter(|count| *count > 0).ok_or_else(|| CliError::Input {
         what: "all GPUs".to_owned(),
         reason: "the site has none".to_owned(),
-        remedy: "`godwit sites` shows which have; name one with `--site`".to_owned(),
+        remedy: "`godwit sites` shows which have; name one with `--site`. `godwit doctor` says what a host lacks"
+            .to_owned(),
     })
 }
 

@@ -394,7 +394,13 @@ impl ServiceApi for Adapter {
         self.service(ServiceRequest::Profiles)
     }
 
-    fn add_profile(&self, add: AddProfile) -> Pending<ProfileView> {
+    fn add_profile(&self, add: AddProfile, gpu_share: Option<crate::options::DeviceShare>) -> Pending<ProfileView> {
+        if gpu_share.is_some() {
+            return Pending::ready(Err(ApiProblem::new(
+                crate::api::error::Kind::Invalid,
+                "this site knows no `gpu_share`",
+            )));
+        }
         self.service(|reply| ServiceRequest::AddProfile(add, reply))
     }
 

@@ -22,8 +22,9 @@ const DERIVED: &str = "the service gets another, which follows from its IPv4 add
 
 /// Reads the keys, and notes why the service is pinned. Follows the readers of mounts and ports.
 pub(super) fn read(service: &mut Service, keys: &mut Keys<'_>) {
+    let names = read_access(&mut service.deploy.options, keys);
+    super::devices::add(service, keys, "devices", &names);
     let options = &mut service.deploy.options;
-    read_access(options, keys);
     read_names(&mut options.network, keys);
     options.group_add = keys.texts("group_add");
     options.sysctls =
@@ -35,7 +36,8 @@ pub(super) fn read(service: &mut Service, keys: &mut Keys<'_>) {
     }
 }
 
-fn read_access(options: &mut RunOptions, keys: &mut Keys<'_>) {
+/// Returns the CDI names among the devices.
+fn read_access(options: &mut RunOptions, keys: &mut Keys<'_>) -> Vec<String> {
     for (key, namespace) in NAMESPACES {
         keys.parse(key, |mode| set_namespace(options, namespace, mode));
     }
@@ -47,15 +49,17 @@ fn read_access(options: &mut RunOptions, keys: &mut Keys<'_>) {
     }
     options.host.privileged = keys.flag("privileged") == Some(true);
     options.host.device_rules = keys.texts("device_cgroup_rules");
+    let mut names = Vec::new();
     for item in keys.items("devices") {
         let mut device = keys.nested("devices", item);
         match ["source", "target", "permissions"].map(|key| device.text(key).filter(|text| !text.is_empty())) {
             [Some(source), target, permissions] if source.starts_with('/') => {
                 options.host.devices.push(HostDevice::new(source, target, permissions));
             }
-            _ => device.fail("", "expected the path of a device; ask for GPUs with `gpus`"),
+            [source, ..] => names.push(source.unwrap_or_default()),
         }
     }
+    names
 }
 
 fn read_names(network: &mut NetworkOptions, keys: &mut Keys<'_>) {

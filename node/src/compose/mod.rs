@@ -8,6 +8,7 @@
 mod arrange;
 mod budget;
 mod build;
+mod devices;
 mod groups;
 mod host;
 mod keys;

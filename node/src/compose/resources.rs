@@ -1,11 +1,10 @@
-//! Reads a service's limits, reservations and GPUs.
+//! Reads a service's limits and reservations.
 
 use godwit_protocol::MilliCpu;
 
 use super::Service;
 use super::keys::Keys;
 use crate::deployment::limits::{cpus, memory};
-use crate::deployment::run_options::{self, Gpus};
 
 /// The kernel's default period of a CPU quota.
 const PERIOD_US: u64 = 100_000;
@@ -39,26 +38,7 @@ pub(super) fn read<'a>(service: &mut Service, keys: &mut Keys<'a>, mut resources
     deploy.reservation.cpu_m = cores(&mut reserved);
     deploy.reservation.memory_bytes = size(&mut reserved, "memory").or(size(keys, "mem_reservation"));
 
-    let mut gpus = keys.parse("gpus", run_options::gpus);
-    for device in reserved.items("devices") {
-        let mut device = reserved.nested("devices", device);
-        if gpus.is_some() {
-            device.loss("", "only the last request for GPUs counts");
-        }
-        if device.text("driver").is_some_and(|driver| !matches!(driver.as_str(), "" | "nvidia")) {
-            device.loss("driver", "the service gets NVIDIA's GPUs");
-        }
-        let capabilities = device.texts("capabilities");
-        if capabilities.iter().any(|name| !matches!(name.as_str(), "gpu" | "nvidia" | "compute" | "utility")) {
-            device.loss("capabilities", "they choose no libraries of the driver; set NVIDIA_DRIVER_CAPABILITIES");
-        }
-        if !capabilities.iter().any(|capability| capability == "gpu") {
-            device.fail("capabilities", "expected gpu; name other devices in the service's `devices`");
-        }
-        gpus = Some(device.parse("count", run_options::gpus).unwrap_or(Gpus::All));
-    }
-    service.wants_all_gpus = gpus == Some(Gpus::All);
-    service.deploy.gpu = if let Some(Gpus::Count(count)) = gpus { count } else { 0 };
+    super::devices::read_requests(service, keys, &mut reserved);
 }
 
 /// The CPU limit that `cpu_quota` and `cpu_period` give.

@@ -89,9 +89,6 @@ impl Service {
         let image = keys.ok("image", image.ok_or("it is missing, and so is `build`"));
         let image = image.and_then(|image| keys.ok("image", plain(&image, "it")));
         keys.take("profiles");
-        keys.parse("runtime", |name| {
-            (name == "runc").then_some(()).ok_or("only runc's containers can be restored; `gpus` gives a GPU")
-        });
         if keys
             .texts("external_links")
             .iter()
@@ -140,6 +137,7 @@ impl Service {
         ports::read(&mut service, &mut keys);
         groups::read(&mut service, &mut keys);
         host::read(&mut service, &mut keys);
+        super::devices::read_runtime(&mut service, &mut keys);
         unsupported::report(&service, &mut keys);
         service
     }
@@ -172,6 +170,7 @@ impl Service {
             })
             .map(Into::into);
         deploy.options.labels.extend(own.parse("on_drain", OnDrain::parse).and_then(OnDrain::label));
+        super::devices::read_own(&mut deploy.options.host, &mut own);
         if own.flag("stateless") == Some(true) {
             deploy.kind = Kind::Stateless;
             if deploy.mode.is_some() {

@@ -31,6 +31,8 @@ pub(super) fn policy(layers: &Layers) -> Result<Policy, BadConfig> {
             Bytes(layers.get("guest_memory_mb", parse::integer(6_u64, 1 << 30))? << 20),
         ),
         guest_service_images: layers.get("guest_service_images", image_patterns)?,
+        deployer_devices: layers.get("deployer_devices", device_kinds)?,
+        guest_devices: layers.get("guest_devices", device_kinds)?,
         entry_ports: layers.get("entry_ports", port_ranges)?,
         guest_entry_ports: layers.get("guest_entry_ports", port_ranges)?,
     })
@@ -50,6 +52,11 @@ pub(super) fn has_default_limits(value: &Value) -> Result<bool, String> {
         Some("none") => Ok(false),
         _ => Err("fixed or none".to_owned()),
     }
+}
+
+fn device_kinds(value: &Value) -> Result<Vec<String>, String> {
+    let kinds = parse::list::<String>(value).filter(|all| all.iter().all(|kind| crate::options::is_device_kind(kind)));
+    kinds.ok_or_else(|| "a list of CDI kinds, such as nvidia.com/gpu".to_owned())
 }
 
 fn privileges(value: &Value) -> Result<Privileges, String> {

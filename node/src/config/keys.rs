@@ -120,9 +120,9 @@ pub const KEYS: &[Key] = &[
     key(
         "gpu_threshold",
         "900",
-        "Busy time of all GPUs above which the site offers containers that use them, in thousandths, 1 to 1000.",
+        "Busy time of a GPU above which the site offers containers that use it, in thousandths, 1 to 1000.",
     ),
-    key("gpu_memory_threshold", "900", "The same for the GPUs' memory."),
+    key("gpu_memory_threshold", "900", "The same for a GPU's memory."),
     key(
         "class",
         r#""edge""#,
@@ -364,6 +364,16 @@ pub const KEYS: &[Key] = &[
     ),
     key("guest_memory_mb", "1024", "The memory limit of a guest's container that has none, in MiB, from 6."),
     key("guest_pids_limit", "0", "The most processes and threads in each guest's container; 0 for no limit."),
+    key(
+        "deployer_devices",
+        r#"["nvidia.com/gpu"]"#,
+        "The kinds of CDI devices that a deployer's container may have here, beside those of `guest_devices`.",
+    ),
+    key(
+        "guest_devices",
+        r#"["nvidia.com/gpu"]"#,
+        "The kinds of CDI devices that a tenant's or another operator's container may have here.",
+    ),
     key(
         "guest_service_images",
         r#"["*"]"#,

@@ -37,7 +37,8 @@ pub fn unknown(container: &ContainerId) -> ApiProblem {
 
 pub fn engine(error: runtime::Error) -> ApiProblem {
     let mut fault = ApiProblem::failed(&error);
-    if matches!(error.cause, ErrorKind::StillRunning | ErrorKind::NotRunning | ErrorKind::Frozen) {
+    if matches!(error.cause, ErrorKind::StillRunning | ErrorKind::NotRunning | ErrorKind::Frozen | ErrorKind::Device(_))
+    {
         fault.kind = Kind::Conflict;
     }
     if matches!(error.cause, ErrorKind::Spec(_)) {

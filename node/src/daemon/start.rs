@@ -255,7 +255,7 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
     };
     tokio::spawn(host.context.stopping.clone().run_until_cancelled_owned(Arc::clone(&host.context.disk).watch()));
     host.recover()?;
-    let loads = load::watch(measured, runtime, gives_gpus(&host.context.config), requested);
+    let loads = load::watch(measured, runtime, requested);
     let (net, failover, verified) = (heard, failover_events, records);
     Ok((host, Sources { net, failover, vehicles, finished, advances, loads, verified, calls }, api))
 }
@@ -296,14 +296,10 @@ fn open_files(config: &Config, founding: &VersionedGenesis) -> anyhow::Result<Fi
     Ok(Files { ledger, key, operator, journal, journaled })
 }
 
-const fn gives_gpus(config: &Config) -> bool {
-    matches!(config.engine, EngineKind::Docker(_))
-}
-
 /// Probes the machine for the settings of the site state machine.
 async fn site_config(config: &Config, founding: &VersionedGenesis, me: SiteId) -> SiteConfig {
     let platform = monitor::platform(&config.criu).await;
-    let gpu_state = gives_gpus(config) && monitor::gpu::state(&config.criu).await.is_ok();
+    let gpu_state = monitor::gpu::state(&config.criu).await.is_ok();
     let gossip = Millis(u64::try_from(config.net.gossip.as_millis()).unwrap_or(u64::MAX));
     SiteConfig {
         me,

@@ -35,9 +35,9 @@ pub struct HostArgs {
     /// Give it all capabilities and devices of its site; pins it
     #[arg(long)]
     privileged: bool,
-    /// Give it a device of its site; pins it; repeatable
+    /// Give it a device by a CDI name such as nvidia.com/gpu=0, or by a path of its site, which pins it; repeatable
     #[arg(long, value_name = "DEVICE[:PATH][:rwm]")]
-    device: Vec<String>,
+    pub device: Vec<String>,
     /// Let it open devices by number, such as `c 189:* rw`; pins it; repeatable
     #[arg(long, value_name = "RULE")]
     device_cgroup_rule: Vec<String>,
@@ -112,7 +112,8 @@ impl HostArgs {
         let RunOptions { host, network, sysctls, group_add, .. } = &mut options;
         (*sysctls, *group_add) = (self.sysctls.into_iter().collect(), self.group_add);
         (host.privileged, host.device_rules) = (self.privileged, self.device_cgroup_rule);
-        host.devices = self.device.iter().map(|text| device(text)).collect();
+        host.devices =
+            self.device.iter().filter(|text| !super::devices::is_cdi_name(text)).map(|text| device(text)).collect();
         network.extra_hosts = self.add_host.iter().map(|text| extra_host(text)).collect();
         (network.dns_search, network.dns_options) = (self.dns_search, self.dns_option);
         (network.address, network.address_needed_by) = (self.ip, self.ip.map(|_| "--ip".to_owned()));

@@ -86,7 +86,7 @@ pub struct RunArgs {
     #[arg(long, short)]
     detach: bool,
     #[command(flatten)]
-    host: HostArgs,
+    pub host: HostArgs,
 }
 
 impl RunArgs {
@@ -173,21 +173,24 @@ fn ulimit(text: &str) -> Result<(String, Ulimit), String> {
 /// The number of GPUs in `--gpus`; none for `all`.
 pub fn gpus(text: &str) -> Result<Gpus, String> {
     match text.trim_matches('"').trim_start_matches("count=") {
-        "all" => Ok(Gpus::All),
+        "all" | "-1" | "device=all" => Ok(Gpus::All),
+        ids if ids.len() > 7 && ids.rfind('=') == Some(6) && ids.starts_with("device=") => {
+            Ok(Gpus::Count(ids.split(',').count().try_into().unwrap_or(u16::MAX)))
+        }
         count => count
             .parse()
             .map(Gpus::Count)
-            .map_err(|_| "expected all or a number; each site chooses the devices itself".to_owned()),
+            .map_err(|_| "expected all, a number or device=IDS; each site chooses the devices itself".to_owned()),
     }
 }
 
 /// The GPUs that a container asks for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Gpus {
-    /// As many as its first site has.
-    All,
     /// So many.
     Count(u16),
+    /// As many as its first site has.
+    All,
 }
 
 /// A path of this machine, which may begin with `~/`.

@@ -1,10 +1,11 @@
-//! Reads GPU usage through NVML, if it is installed, and checks whether GPU state can be checkpointed.
+//! Sums the use of NVIDIA's GPUs, checks whether their state can be checkpointed, and resumes it.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use godwit_protocol::capacity::Share;
+use godwit_protocol::device::{Device, GPU};
 use godwit_protocol::policy::room::GpuUse;
-use godwit_protocol::{Bytes, MilliCpu};
 use nvml_wrapper::Nvml;
 
 use super::platform;
@@ -15,13 +16,19 @@ const TOOL: &str = "cuda-checkpoint";
 /// CRIU's plugin for CUDA.
 const PLUGIN: &str = "cuda_plugin.so";
 
-/// The first driver that works together with CRIU.
-const MIN_DRIVER: u32 = 570;
+/// The first driver that restores a process on another GPU.
+const MIN_DRIVER: u32 = if cfg!(target_arch = "aarch64") { 595 } else { 580 };
+
+/// The level of Godwit's patches from which CRIU reports a failed restore of a GPU, and rolls a dump back.
+const MIN_PATCHES: u16 = 3;
+
+/// The longest time for copying a process's memory back into its GPU.
+const RESUMING: Duration = Duration::from_secs(120);
 
 /// Why what containers keep in this machine's GPUs cannot be moved.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Lacking {
-    /// There is nothing to move.
+    /// NVML knows no GPU, or only a Jetson's, whose driver has no checkpoints.
     #[error("no GPUs")]
     Gpus,
     /// The driver is too old, or does not say its version.
@@ -33,6 +40,9 @@ pub enum Lacking {
     /// CRIU was built or installed without its plugin.
     #[error("{} is missing", .0.display())]
     Plugin(PathBuf),
+    /// CRIU would hide a failed restore of a GPU.
+    #[error("CRIU lacks Godwit's patches")]
+    Patches,
 }
 
 /// Whether what containers keep in this machine's GPUs can be moved by this CRIU.
@@ -40,11 +50,17 @@ pub enum Lacking {
 /// # Errors
 /// [`Lacking`] names the first thing that is missing.
 pub async fn state(criu: &Path) -> Result<(), Lacking> {
+    if super::jetson::is_present() {
+        return Err(Lacking::Gpus);
+    }
     let driver = tokio::task::spawn_blocking(|| Nvml::init().ok().map(|nvml| nvml.sys_driver_version()));
     let driver = driver.await.ok().flatten().ok_or(Lacking::Gpus)?.unwrap_or_else(|error| error.to_string());
     can_move(&driver)?;
     if platform::output_of(Path::new(TOOL), &["--help"], platform::DEADLINE).await.is_err() {
         return Err(Lacking::Tool);
+    }
+    if platform::own_terms(criu).await.criu_patches < MIN_PATCHES {
+        return Err(Lacking::Patches);
     }
     let plugin = platform::plugins(criu).await.unwrap_or_default().join(PLUGIN);
     if plugin.is_file() { Ok(()) } else { Err(Lacking::Plugin(plugin)) }
@@ -56,45 +72,36 @@ fn can_move(version: &str) -> Result<(), Lacking> {
     if major.is_some_and(|major: u32| major >= MIN_DRIVER) { Ok(()) } else { Err(Lacking::Driver(version.to_owned())) }
 }
 
-/// The machine's GPUs.
-#[derive(Debug)]
-pub(super) struct Gpus(Option<Nvml>);
-
-impl Gpus {
-    /// The library is loaded at run time: a machine without it has no GPUs that we could hand out.
-    pub(super) fn find() -> Self {
-        Self(Nvml::init().inspect_err(|error| tracing::debug!(%error, "monitor.no_gpu")).ok())
+/// Resumes the GPU work of a process, if a checkpoint has left it suspended.
+pub(crate) async fn resume(pid: u32) -> Result<(), String> {
+    let (tool, pid) = (Path::new(TOOL), pid.to_string());
+    // The tool fails for a process that does not use CUDA.
+    let state =
+        platform::output_of(tool, &["--get-state", "--pid", &pid], platform::DEADLINE).await.unwrap_or_default();
+    let actions: &[&str] = match state.as_str() {
+        "checkpointed" => &["restore", "unlock"],
+        "locked" => &["unlock"],
+        "failed" => return Err("the driver reports the state `failed`".to_owned()),
+        _ => &[],
+    };
+    for action in actions {
+        let done = platform::output_of(tool, &["--action", action, "--pid", &pid], RESUMING).await;
+        done.map_err(|why| format!("{TOOL} cannot {action} it: {why}"))?;
     }
+    Ok(())
+}
 
-    /// The busy time and the memory of all GPUs. One that does not answer is left out.
-    pub(super) fn usage(&self) -> GpuUse {
-        let Some(nvml) = &self.0 else { return GpuUse::default() };
-        let mut sum = GpuUse::default();
-        for gpu in (0..nvml.device_count().unwrap_or(0)).filter_map(|index| nvml.device_by_index(index).ok()) {
-            if let Ok(rates) = gpu.utilization_rates() {
-                sum.compute.total = sum.compute.total.plus(MilliCpu(1_000));
-                sum.compute.used = sum.compute.used.plus(MilliCpu(rates.gpu.min(100) * 10));
-            }
-            if let Ok(memory) = gpu.memory_info() {
-                sum.memory.total = sum.memory.total.plus(Bytes(memory.total));
-                sum.memory.used = sum.memory.used.plus(Bytes(memory.used));
-            }
-        }
-        sum
+/// The number of GPUs among these devices, and the sums of the figures that are known.
+pub(crate) fn sums<'a>(devices: impl Iterator<Item = &'a Device>) -> (Share<u16>, GpuUse) {
+    let (mut count, mut sum) = (Share::<u16>::default(), GpuUse::default());
+    for GpuUse { compute, memory } in devices.filter(|device| device.kind.as_str() == GPU).map(Device::usage) {
+        count.total = count.total.saturating_add(1);
+        count.used = count.used.saturating_add((compute.used.0 > 0).into());
+        (sum.compute.total, sum.compute.used) =
+            (sum.compute.total.plus(compute.total), sum.compute.used.plus(compute.used));
+        (sum.memory.total, sum.memory.used) = (sum.memory.total.plus(memory.total), sum.memory.used.plus(memory.used));
     }
-
-    /// How many there are, and on how many a process computes.
-    pub(super) fn share(&self) -> Share<u16> {
-        let Some(nvml) = &self.0 else {
-            return Share::default();
-        };
-        let total = nvml.device_count().unwrap_or(0);
-        let busy = |&index: &u32| {
-            nvml.device_by_index(index).and_then(|gpu| gpu.running_compute_processes_count()).is_ok_and(|n| n > 0)
-        };
-        let used = (0..total).filter(busy).count();
-        Share { total: total.try_into().unwrap_or(u16::MAX), used: used.try_into().unwrap_or(u16::MAX), reserved: 0 }
-    }
+    (count, sum)
 }
 
 #[cfg(test)]
@@ -103,7 +110,7 @@ mod tests {
 
     #[test]
     fn a_driver_that_is_too_old_or_does_not_say_its_version_is_named() {
-        assert_eq!(can_move("570.86.10"), Ok(()));
+        assert_eq!(can_move("595.45.04"), Ok(()));
         assert_eq!(can_move("1000"), Ok(()));
         for version in ["560.35.03", "", "unknown"] {
             assert_eq!(can_move(version), Err(Lacking::Driver(version.to_owned())));

@@ -6,9 +6,12 @@
 //!
 //! Reclaimable memory (page cache) does not count as used; otherwise every site would be full after a few hours.
 
+pub(crate) mod cdi;
 pub(crate) mod cgroup;
+pub(crate) mod devices;
 pub mod gpu;
 mod host;
+pub(crate) mod jetson;
 pub(crate) mod oom;
 pub mod platform;
 
@@ -136,7 +139,6 @@ pub(crate) fn machine_cpu() -> MilliCpu {
 #[derive(Debug)]
 pub struct Sampler {
     cgroup: Option<cgroup::Cgroup>,
-    gpu: gpu::Gpus,
     /// Whether this process is part of what is measured.
     is_within: bool,
     before: Spent,
@@ -173,7 +175,7 @@ impl Sampler {
         };
         let is_within = !matches!(scope, Scope::Cgroup(_));
         let before = Spent { at: Instant::now(), all: Duration::ZERO, own: Duration::ZERO };
-        let mut sampler = Self { cgroup, gpu: gpu::Gpus::find(), is_within, before };
+        let mut sampler = Self { cgroup, is_within, before };
         sampler.before = sampler.spent(&sampler.read()?);
         Ok(sampler)
     }
@@ -186,11 +188,12 @@ impl Sampler {
         let reading = self.read()?;
         let now = self.spent(&reading);
         let used = now.since(&std::mem::replace(&mut self.before, now));
+        let (gpu, gpu_use) = gpu::sums(devices::sample().devices.iter().map(|one| &one.device));
         Ok(SiteLoad {
             cpu: Share { total: reading.cpu_total, used, reserved: MilliCpu(0) },
             memory: Share { total: reading.memory_total, used: reading.memory_used, reserved: Bytes(0) },
-            gpu: self.gpu.share(),
-            gpu_use: self.gpu.usage(),
+            gpu,
+            gpu_use,
         })
     }
 

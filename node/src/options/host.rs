@@ -1,6 +1,6 @@
 //! The options by which a container reaches its host. Each needs a privilege, and pins the container to its site.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
@@ -32,6 +32,18 @@ pub struct HostAccess {
     /// The backups that its site takes. They need no privilege, and do not pin it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup: Option<super::BackupSchedule>,
+    /// The number of its CDI devices of each kind other than `nvidia.com/gpu`; 0 for all that a site has. They do not pin it.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub device_kinds: BTreeMap<String, u16>,
+    /// Its reservation of each GPU and CDI device; the whole device if absent.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub device_share: Option<super::DeviceShare>,
+    /// The commands that its site runs in it around each checkpoint of its memory.
+    #[serde(skip_serializing_if = "super::MoveHooks::is_unset")]
+    pub hooks: super::MoveHooks,
+    /// Whether it is restarted at another site when it has to move and cannot keep its memory.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub may_restart: bool,
 }
 
 /// A bind mount of a path of the container's site.
@@ -186,7 +198,19 @@ impl HostAccess {
 
     /// A noun phrase for each access, such as "the device /dev/ttyUSB0".
     pub(crate) fn reasons(&self) -> Vec<String> {
-        let Self { binds, devices, device_rules, privileged, namespaces, unconfined, backup: _ } = self;
+        let Self {
+            binds,
+            devices,
+            device_rules,
+            privileged,
+            namespaces,
+            unconfined,
+            backup: _,
+            device_kinds: _,
+            device_share: _,
+            hooks: _,
+            may_restart: _,
+        } = self;
         (binds.iter().map(|bind| format!("the host path {}", bind.source)))
             .chain(devices.iter().map(|device| format!("the device {}", device.source)))
             .chain(device_rules.iter().map(|rule| format!("the devices `{rule}`")))

@@ -37,7 +37,8 @@ impl RunOptions {
     /// Whether it has host access, network options, sysctls, added groups or a stop timeout. Neither a Pod nor a release
     /// without rules 3 can have those.
     pub(crate) fn shapes_surroundings(&self) -> bool {
-        !(self.host.is_empty() && self.network.is_empty() && self.sysctls.is_empty() && self.group_add.is_empty())
+        let host = super::HostAccess { hooks: Default::default(), ..self.host.clone() };
+        !(host.is_empty() && self.network.is_empty() && self.sysctls.is_empty() && self.group_add.is_empty())
             || self.stop_timeout_s.is_some()
     }
 

@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
 
+use godwit_protocol::bounded::Text;
+use godwit_protocol::device::{Build, DeviceKind, DeviceNeeds};
 use godwit_protocol::{ContainerId, MeshId};
 use serde::{Deserialize, Serialize};
 
@@ -23,6 +25,18 @@ pub(super) struct WithheldPorts {
     pub ports: Vec<Port>,
     /// Those that are still taken. Godwit publishes the others.
     pub taken: Vec<Port>,
+}
+
+/// The devices that this site has given to a container.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct AssignedDevices {
+    pub needs: DeviceNeeds,
+    pub names: Vec<(DeviceKind, Text<48>)>,
+    /// Their builds at the container's last start, and those of its devices at the site from which it came.
+    pub builds: Vec<Build>,
+    pub former: Vec<Build>,
+    /// Whether Docker gives it its GPUs, because they had no CDI specification.
+    pub has_docker_gpus: bool,
 }
 
 /// Which engine, and where it is.
@@ -104,6 +118,19 @@ impl Config {
     /// The limits with which a container was admitted. One that an earlier release created has none.
     pub(super) fn site_limits(&self, container: ContainerId) -> Result<SiteLimits, ErrorKind> {
         Ok(read_json(&self.limits_file(container))?.unwrap_or_default())
+    }
+
+    pub(super) fn devices_file(&self, container: ContainerId) -> PathBuf {
+        self.files_dir(container).join("devices.json")
+    }
+
+    pub(super) fn assigned_devices(&self, container: ContainerId) -> Result<Option<AssignedDevices>, ErrorKind> {
+        read_json(&self.devices_file(container))
+    }
+
+    /// The file in which our OCI runtime finds the edits for a container's devices.
+    pub(super) fn edits_file(&self, container: ContainerId) -> PathBuf {
+        self.run.join(godwit_oci::devices::EDITS).join(container.to_string())
     }
 
     pub(super) fn withheld_file(&self, container: ContainerId) -> PathBuf {

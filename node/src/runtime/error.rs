@@ -111,6 +111,9 @@ pub enum ErrorKind {
     NoLease,
     #[error("its command does not start: {0}")]
     Command(String),
+    /// The site lacks a device, room on it, or its driver.
+    #[error("{0}")]
+    Device(String),
 }
 
 impl ErrorKind {
@@ -147,6 +150,9 @@ impl ErrorKind {
             }
             Self::Archive { .. } => {
                 "create it with `docker save NAME` or `skopeo copy docker://NAME docker-archive:FILE`"
+            }
+            Self::Device(_) => {
+                "`godwit sites` lists the devices of all sites, and `godwit doctor` says what a host lacks"
             }
             Self::Program { .. } => "godwit doctor checks what this engine needs",
             Self::Pull { .. } => {

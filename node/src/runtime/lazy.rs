@@ -11,16 +11,19 @@ use futures::future::BoxFuture;
 use godwit_kube::lifecycle::Handler;
 use godwit_oci::fence::Deadline;
 use godwit_protocol::container::Mode;
+use godwit_protocol::device::HostDevices;
 use godwit_protocol::site::Footprint;
-use godwit_protocol::{Address, ContainerId, Hash, ImageId, Millis};
+use godwit_protocol::{Address, Bytes, ContainerId, Hash, ImageId, Millis};
 use tokio::sync::{Mutex, Notify};
+use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
 
 use super::admission::Gate;
 use super::config::{Config, EngineKind};
 use super::containers::pod::{PodOps, PodRun, PodRuns, Verdict};
 use super::containers::{
-    ContainerFiles, Containers, DiskOps, EntryOps, PortOwners, PortRefusals, ProjectLookup, UpdateOps, UpdateStep,
+    ContainerFiles, Containers, DeviceOps, DiskOps, EntryOps, PortOwners, PortRefusals, ProjectLookup, UpdateOps,
+    UpdateStep,
 };
 use super::engine::Engine;
 use super::engine::docker::DockerRuntime;
@@ -41,9 +44,9 @@ use super::{
     LogStream, Logs, Movability, NamedImage, NextHop, Port, Protocol, Resumed, Spec, State, Usage, doctor,
 };
 
-trait Connected: ContainerRuntime + EntryOps + ProtectionOps + DiskOps + UpdateOps + PodOps {}
+trait Connected: ContainerRuntime + EntryOps + ProtectionOps + DiskOps + UpdateOps + PodOps + DeviceOps {}
 
-impl<T: ContainerRuntime + EntryOps + ProtectionOps + DiskOps + UpdateOps + PodOps> Connected for T {}
+impl<T: ContainerRuntime + EntryOps + ProtectionOps + DiskOps + UpdateOps + PodOps + DeviceOps> Connected for T {}
 
 /// A runtime that connects to its engine on first use.
 #[derive(Debug)]
@@ -60,6 +63,7 @@ pub struct LazyRuntime {
     pub(crate) projects: ProjectLookup,
     pub(crate) image_book: ImageBook,
     port_owners: OnceLock<Arc<dyn PortOwners>>,
+    owed_hooks: OnceLock<AbortOnDropHandle<()>>,
 }
 
 impl LazyRuntime {
@@ -76,6 +80,7 @@ impl LazyRuntime {
             warm: WarmStore::default(),
             gate: None,
             port_owners: OnceLock::new(),
+            owed_hooks: OnceLock::new(),
             projects: ProjectLookup::default(),
         }
     }
@@ -102,6 +107,11 @@ impl LazyRuntime {
         host_firewall::keep_open(self.config.range, matches!(self.kind, EngineKind::Docker(_))).await;
     }
 
+    /// The containers whose `after-move` hook has failed, each with a clause that says how.
+    pub(crate) fn failing_hooks(&self) -> Vec<(ContainerId, String)> {
+        self.config.failing_hooks()
+    }
+
     pub(crate) const fn pod_runs(&self) -> PodRuns<'_> {
         PodRuns(&self.config)
     }
@@ -111,7 +121,7 @@ impl LazyRuntime {
         connect: impl Future<Output = Result<E, ErrorKind>>,
     ) -> Result<Arc<dyn Connected>, Error> {
         let containers = Containers::open(self.kind.clone(), self.config.clone(), connect).await?;
-        Ok(Arc::new(
+        let containers = Arc::new(
             containers
                 .with_gate(self.gate.clone())
                 .with_projects(&self.projects)
@@ -119,7 +129,9 @@ impl LazyRuntime {
                 .with_warm(self.warm.clone())
                 .with_port_owners(self.port_owners.get().cloned())
                 .await,
-        ))
+        );
+        self.owed_hooks.get_or_init(|| AbortOnDropHandle::new(tokio::spawn(Arc::clone(&containers).run_owed_hooks())));
+        Ok(containers)
     }
 
     async fn get(&self) -> Result<Arc<dyn Connected>, Error> {
@@ -251,6 +263,13 @@ impl DiskOps for LazyRuntime {
         file_root(container: ContainerId, volume: Option<String>, path: PathBuf) -> (crate::copy::FileRoot, PathBuf);
         image_disk_size(image: ImageId) -> u64;
         remove_image(image: ImageId, name: Option<String>) -> ();
+    }
+}
+
+impl DeviceOps for LazyRuntime {
+    delegate! {
+        host_devices() -> HostDevices;
+        file_bytes(container: ContainerId) -> Bytes;
     }
 }
 

@@ -289,6 +289,7 @@ impl Deploy {
             return Err(BadSpec::Volume(volume.chars().take(80).collect()));
         }
         Self::check_memory(self.memory)?;
+        self.options.host.check_devices(self.gpu).map_err(BadSpec::Options)?;
         self.options.check_ports(&self.ports.iter().map(Port::key).collect::<Vec<_>>()).map_err(BadSpec::Options)?;
         self.options.check(self.volumes.iter().map(String::as_str)).map_err(BadSpec::Options)
     }

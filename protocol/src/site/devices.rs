@@ -1,8 +1,8 @@
 //! Reserves a site's [devices](crate::device), and decides whether and in which way a container can move to those of a site.
 
 use alloc::collections::BTreeSet;
-use alloc::vec::Vec;
 use alloc::format;
+use alloc::vec::Vec;
 
 use super::Site;
 use crate::attributes::Attributes;
@@ -69,7 +69,8 @@ impl Site {
     pub(super) fn count_devices(&self, capacity: &mut Capacity, judged: Option<ContainerId>) {
         // The whole GPUs of an incoming container count as reserved.
         let arrives = |id: &ContainerId| self.targets.values().any(|target| target.container() == self.leader(id));
-        let whole = self.owned.iter().filter(|id| !arrives(id)).map(|id| self.whole_gpus(id)).fold(0, u16::saturating_add);
+        let whole =
+            self.owned.iter().filter(|id| !arrives(id)).map(|id| self.whole_gpus(id)).fold(0, u16::saturating_add);
         let Some(host) = &self.placement.devices else {
             capacity.gpu.used = capacity.gpu.used.max(whole);
             return;
@@ -118,7 +119,12 @@ impl Site {
     }
 
     /// The devices among these that a container's group would get, with its reservations.
-    fn allot(&self, leader: &ContainerId, offered: &OfferedDevices, mut devices: Vec<Device>) -> Result<Vec<Device>, Reason> {
+    fn allot(
+        &self,
+        leader: &ContainerId,
+        offered: &OfferedDevices,
+        mut devices: Vec<Device>,
+    ) -> Result<Vec<Device>, Reason> {
         let mut allotted = BTreeSet::new();
         for member in self.group_members(leader) {
             // The kubelet counts a Pod's devices, and its plugin may share them.
@@ -201,7 +207,11 @@ impl Site {
     }
 
     /// Whether the devices of these peers admit a local container, and all of them only without its memory.
-    pub(super) fn fits_only_restarted<'a>(&self, leader: &ContainerId, sites: impl Iterator<Item = &'a SiteId>) -> bool {
+    pub(super) fn fits_only_restarted<'a>(
+        &self,
+        leader: &ContainerId,
+        sites: impl Iterator<Item = &'a SiteId>,
+    ) -> bool {
         let mut able = sites.filter(|site| self.way_to_peer(site, leader, false).is_some()).peekable();
         able.peek().is_some() && able.all(|site| self.way_to_peer(site, leader, true).is_none())
     }
@@ -228,7 +238,9 @@ impl Site {
 /// The best way by which a container's memory reaches these devices.
 fn way_to(offered: &OfferedDevices, devices: &[Device]) -> Result<MoveWay, Reason> {
     if !offered.builds.iter().all(|build| devices.iter().any(|device| device.build.driver == build.driver)) {
-        return Err(failed("it has another driver for the container's devices, so only `migrate --restart` moves it there"));
+        return Err(failed(
+            "it has another driver for the container's devices, so only `migrate --restart` moves it there",
+        ));
     }
     let mut gpus = devices.iter().filter(|device| device.kind.as_str() == GPU).peekable();
     let restores = gpus.peek().is_some() && gpus.all(|gpu| gpu.has_checkpoints && offered.builds.contains(&gpu.build));

@@ -433,7 +433,8 @@ impl Site {
         // operator's command.
         let repeats = matches!(open.body.why, OfferReason::Overload { .. } | OfferReason::Drain);
         let is_drain = open.body.why == OfferReason::Drain;
-        if no_bids && self.retries_alone(now, &container) || repeats && self.falls_back_to_restart(container, is_drain) {
+        if no_bids && self.retries_alone(now, &container) || repeats && self.falls_back_to_restart(container, is_drain)
+        {
             return self.known(container, |known| known.open = None);
         }
         self.known(container, |known| {

@@ -205,7 +205,7 @@ impl Site {
         let near = self.peers.get(&open.source).is_some_and(|peer| peer.capacity.network == self.config.network);
         let Some((offered, profile)) = self.offered_profile(open).zip(self.target_profile(open)) else { return vec![] };
         let devices = self.bid_devices(open, &capacity).ok().flatten();
- let (load, attributes) = self.appraise(open, &capacity, devices.as_ref());
+        let (load, attributes) = self.appraise(open, &capacity, devices.as_ref());
         let Forecast { downtime_ms, total_ms } = self.forecast(now, offered.mode, open, devices.as_ref());
         let bid = Bid { offer: open.id, same_network: near, load, downtime_ms, total_ms };
         let bid = Effect::Append(self.tag(Message::Bid(bid), &attributes));
@@ -295,7 +295,11 @@ impl Site {
             container,
             epoch: self.epoch_of(&container)?,
             source_address: self.config.address,
-            size: self.file_bytes(&container).plus(if profile.kind == Kind::Stateful { usage.memory.plus(usage.layer) } else { Bytes(0) }),
+            size: self.file_bytes(&container).plus(if profile.kind == Kind::Stateful {
+                usage.memory.plus(usage.layer)
+            } else {
+                Bytes(0)
+            }),
             cpu: counted.cpu,
             gpu: counted.gpus,
             memory: counted.memory,
@@ -327,8 +331,8 @@ impl Site {
         let facts = self.downtime_facts(now, &offer.container);
         let files = self.file_move(&offer.container, &offer.why).iter().fold(Attributes::default(), Attributes::with);
         let files = self.offered_devices(&offer.container).iter().fold(files, Attributes::with);
- let size = Some(FileBytes(self.file_bytes(&offer.container))).filter(|size| size.0.0 > 0);
- let essential = size.iter().fold(files, Attributes::with);
+        let size = Some(FileBytes(self.file_bytes(&offer.container))).filter(|size| size.0.0 > 0);
+        let essential = size.iter().fold(files, Attributes::with);
         self.placement.stays.entry(offer.container).and_modify(|stay| stay.is_restart_requested = false);
         let attributes = attributes.clone().merged(&facts.iter().fold(Attributes::default(), Attributes::with));
         // A draft counts only whole GPUs.

@@ -257,14 +257,20 @@ impl Site {
     }
 
     /// Checks that the predicted downtime is within the profile's limit.
-    pub(super) fn check_downtime(&self, now: Time, profile: &Profile, open: &Open, devices: Option<&BidDevices>) -> Result<(), Reason> {
+    pub(super) fn check_downtime(
+        &self,
+        now: Time,
+        profile: &Profile,
+        open: &Open,
+        devices: Option<&BidDevices>,
+    ) -> Result<(), Reason> {
         let (predicted, limit) = (self.forecast(now, profile.mode, open, devices).downtime_ms, profile.max_downtime_ms);
         if limit > Millis(0) && predicted > limit { Err(Reason::Downtime(predicted)) } else { Ok(()) }
     }
 
     fn basis_of(&self, open: &Open) -> Option<Basis> {
         let attributes = self.offer_attributes(&open.id);
- Some(Basis { files: attributes.get().unwrap_or_default(), ..self.basis(attributes.get()?, &open.source) })
+        Some(Basis { files: attributes.get().unwrap_or_default(), ..self.basis(attributes.get()?, &open.source) })
     }
 
     fn basis(&self, facts: DowntimeFacts, source: &SiteId) -> Basis {
@@ -302,9 +308,12 @@ impl Site {
             Event::Closed { offer, done } => {
                 self.learn_arrival(now, offer, done);
                 self.pace.local.retain(|container, _| self.owned.contains(container));
- self.placement.files.retain(|container, _| self.owned.contains(container));
+                self.placement.files.retain(|container, _| self.owned.contains(container));
             }
-            Event::Retired { container, .. } => { self.pace.local.remove(container); self.placement.files.remove(container); }
+            Event::Retired { container, .. } => {
+                self.pace.local.remove(container);
+                self.placement.files.remove(container);
+            }
             _ => {}
         }
     }

@@ -288,7 +288,7 @@ impl Site {
         let attributes = self.versions.own.as_ref()?.announced(self.status()).merged(&self.versions.further);
         let placement = Attributes::default().with(&self.own_traits(None)).with(&self.announced_round_trips());
         let attributes = self.with_node(self.versions.coverage.iter().fold(attributes, Attributes::with));
- Some(self.with_devices(attributes.merged(&placement)))
+        Some(self.with_devices(attributes.merged(&placement)))
     }
 
     /// Adds this site's cluster, if it has one.
@@ -339,7 +339,7 @@ impl Site {
         let is_pod = self.container_attributes(container).has::<PodHome>();
         !self.is_ready_for(now, site, self.versions.ledger.rules)
             || !self.may_have(container)(site)
- || self.versions.ledger.rules >= DEVICE_RULES && self.way_to_peer(site, container, stateful).is_none()
+            || self.versions.ledger.rules >= DEVICE_RULES && self.way_to_peer(site, container, stateful).is_none()
             || self.announced(now, site).is_some_and(|to| {
                 to.has::<ClusterNode>() != is_pod || check_handoff(&self.handoff_attributes(), &to, stateful).is_err()
             })

@@ -59,6 +59,14 @@ spec:
                     operators: { type: array, maxItems: 8, items: { type: string }, description: "Operator keys, or own." }
                     require: { type: array, maxItems: 8, items: { type: string }, description: KEY=VALUE or KEY!=VALUE for a site's labels. }
                 sharedNetwork: { type: boolean, description: It also joins the network that all operators share. }
+                hooks:
+                  type: object
+                  description: Commands that run around each checkpoint of its memory. Each is a line for the shell, or a JSON list.
+                  properties:
+                    beforeMove: { type: string, description: Runs before the freeze. Its failure cancels the move. }
+                    afterMove: { type: string, description: Runs wherever the Pod goes on. }
+                    container: { type: string, description: The container in which they run; the first if absent. }
+                    timeoutSeconds: { type: integer, minimum: 1, maximum: 60, description: The time after which a hook is killed; 30 if absent. }
                 moveTo: { type: string, description: The name of a site. Each change asks for a move to it. }
                 # The site checks every field. These rules refuse the usual ones at once.
                 template:

@@ -16,7 +16,12 @@ const LINES: usize = 4;
 const LINE_MAX: usize = 300;
 
 /// Errors that CRIU logs without failing: it lacks `CAP_SYS_RESOURCE`, or `/dev/net/tun`, which it probes once per boot.
-const HARMLESS: [&str; 2] = ["rlimit: Can't setup", "tun: Unable to create tun"];
+/// Its CUDA plugin logs one for each process that does not use CUDA.
+const HARMLESS: [&str; 3] = [
+    "cuda_plugin: Failed to launch cuda-checkpoint to retrieve restore tid",
+    "rlimit: Can't setup",
+    "tun: Unable to create tun",
+];
 
 /// Log text before the pid of a process that CRIU could not seize, for example because it already has a tracer.
 const NOT_SEIZED: &str = "Unable to detach from ";

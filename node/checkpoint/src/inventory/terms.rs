@@ -12,6 +12,9 @@ pub struct Terms {
     pub criu_patches: u16,
     /// Whether the container moves in spite of its [losses](super::losses).
     pub is_forced: bool,
+    /// Whether the state of the container's GPUs moves by the driver's checkpoint.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_gpu_state: bool,
 }
 
 impl Terms {
@@ -24,7 +27,7 @@ impl Terms {
     /// The terms of a site, for a move that is not forced.
     #[must_use]
     pub const fn new(repairs: u16, criu_patches: u16) -> Self {
-        Self { repairs, criu_patches, is_forced: false }
+        Self { repairs, criu_patches, is_forced: false, has_gpu_state: false }
     }
 
     /// These terms, as far as another site supports them.

@@ -17,9 +17,13 @@ enum Syntax {
 }
 
 /// Each annotation with its field.
-const FIELDS: [(&str, &str, Syntax); 13] = [
+const FIELDS: [(&str, &str, Syntax); 17] = [
+    ("after-move", "hooks.afterMove", Syntax::Text),
+    ("before-move", "hooks.beforeMove", Syntax::Text),
     ("checkpoint-every-seconds", "checkpointEverySeconds", Syntax::Number),
     ("clients", "clients", Syntax::List),
+    ("hook-container", "hooks.container", Syntax::Text),
+    ("hook-timeout-seconds", "hooks.timeoutSeconds", Syntax::Number),
     ("max-downtime-ms", "maxDowntimeMs", Syntax::Number),
     ("mode", "mode", Syntax::Text),
     ("move-to", "moveTo", Syntax::Text),

@@ -36,6 +36,13 @@ pub struct CheckView {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<Object>)]
     pub inventory: Option<serde_json::Value>,
+    /// The way in which a container with devices or hooks would move: `alive`, `driver`, `hooks` or `restart`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub way: Option<godwit_protocol::device::MoveWay>,
+    /// The obstacles that its `before-move` hook must end.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub left_to_hook: Vec<String>,
 }
 
 /// One reason why a container cannot move.

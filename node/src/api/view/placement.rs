@@ -86,9 +86,9 @@ pub struct PlacementView {
     pub asleep: bool,
     /// The round trip from this site in microseconds; null until it is measured.
     pub round_trip_us: Option<u32>,
-    /// The busy time of its GPUs, in thousandths; null without GPUs.
+    /// The busy time of its GPUs, in thousandths; null if unknown.
     pub gpu_load: Option<u16>,
-    /// The used memory of its GPUs, in thousandths; null without GPUs.
+    /// The used memory of its GPUs, in thousandths; null if unknown.
     pub gpu_memory: Option<u16>,
     /// Its forecast availability, in millionths.
     pub availability_ppm: u32,

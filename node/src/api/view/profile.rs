@@ -44,6 +44,9 @@ pub struct ProfileView {
     pub constraints: super::ConstraintsView,
     /// Its service, if sites start containers for requests.
     pub service: Option<ServiceView>,
+    /// The most that a container reserves of each GPU; the whole GPU if absent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gpu_share: Option<crate::options::DeviceShare>,
 }
 
 /// A request to add a profile.
@@ -237,6 +240,27 @@ impl AssignmentCase {
             Self::Displaced => "displaced",
             Self::Cloud => "cloud",
         }
+    }
+}
+
+/// A new profile, with its part of a GPU.
+// Programs build `AddProfile` field by field, so it gets no new one.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub(crate) struct NewProfile {
+    #[serde(flatten)]
+    pub profile: AddProfile,
+    /// The most that a container reserves of each GPU; the whole GPU if absent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gpu_share: Option<crate::options::DeviceShare>,
+}
+
+impl<'de> Deserialize<'de> for NewProfile {
+    /// `flatten` would accept unknown fields.
+    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let mut fields = serde_json::Map::deserialize(deserializer)?;
+        let share = serde_json::from_value(fields.remove("gpu_share").unwrap_or_default());
+        let both = share.and_then(|gpu_share| Ok(Self { profile: serde_json::from_value(fields.into())?, gpu_share }));
+        both.map_err(serde::de::Error::custom)
     }
 }
 

@@ -185,6 +185,9 @@ pub struct SiteView {
     /// Whether it is not of this site's operator; false if the mesh's rules record no operators.
     #[serde(default)]
     pub foreign: bool,
+    /// Its GPUs and other CDI devices.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub devices: Vec<super::DeviceView>,
 }
 
 /// The route of container traffic to another site: `direct` by the kernel, when both sites are on one network, or

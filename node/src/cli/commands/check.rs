@@ -46,8 +46,11 @@ fn verdict(view: &CheckView) -> String {
         ),
         processes => {
             let noun = if processes == 1 { "process" } else { "processes" };
+            let way = view.way.map(|way| format!("it moves {way}\n")).unwrap_or_default();
+            let left: String =
+                view.left_to_hook.iter().map(|it| format!("  its before-move hook must end this: {it}\n")).collect();
             format!(
-                "{name} can move: {processes} {noun}, {} of memory, predicted downtime {downtime}\n",
+                "{name} can move: {processes} {noun}, {} of memory, predicted downtime {downtime}\n{way}{left}",
                 bytes(view.memory_bytes)
             )
         }

@@ -129,7 +129,7 @@ pub(in crate::cli) fn containers_table(containers: &[ContainerView], layout: Lay
                 Some(usage) => format!("{} / {}", bytes(usage.memory_bytes), shown(container.memory_bytes, bytes)),
                 None => shown(container.memory_bytes, bytes),
             },
-            container.gpu.to_string(),
+            crate::cli::container_text::gpus(container.gpu, container.devices.as_ref().map(|it| it.each)),
             span(container.max_delay_ms),
             container.epoch.0.saturating_sub(1).to_string(),
             or_dash(container.exit_code.map(|code| code.to_string())),

@@ -6,6 +6,7 @@ use clap::Args;
 use clap::builder::ArgPredicate::IsPresent;
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::container::{Kind, Mode};
+use godwit_protocol::device::GPU;
 use godwit_protocol::{Bytes, ClientId, MilliCpu, Millis};
 
 use crate::api::view::{Deploy, OnSiteLoss, ProfileView, ReservationView};
@@ -14,6 +15,7 @@ use crate::client::defaults::SiteDefaults;
 use crate::client::{ApiClient, profiles, vehicles, volumes};
 use crate::deployment::backup::ScheduleArgs;
 use crate::deployment::constraints::ConstraintArgs;
+use crate::deployment::devices::{self, HookArgs, ShareArgs};
 use crate::deployment::limits::{self, Limit, LimitParser};
 use crate::deployment::mode::MoveMode;
 use crate::deployment::mounts::{self, Mount, MountList, PathUser, ProjectPaths};
@@ -22,7 +24,7 @@ use crate::deployment::process::set_process;
 use crate::deployment::run_options::{self, Gpus, RunArgs};
 use crate::deployment::text::{plain, texts, too_long};
 use crate::files::fill;
-use crate::options::OnDrain;
+use crate::options::{HostAccess, OnDrain};
 use crate::terminal::error::CliError;
 use crate::terminal::input;
 use crate::terminal::output::Out;
@@ -79,6 +81,16 @@ pub struct DeployArgs {
     /// The same, as for `docker run`; `all` means as many as its first site has
     #[arg(long, value_name = "N|all", value_parser = run_options::gpus, conflicts_with = "gpu")]
     pub gpus: Option<Gpus>,
+    /// `nvidia` gives it all GPUs of its site, as `--device nvidia.com/gpu=all` does
+    #[arg(long, value_name = "NAME", value_parser = ["runc", "nvidia"])]
+    runtime: Option<String>,
+    #[command(flatten)]
+    share: ShareArgs,
+    #[command(flatten)]
+    hooks: HookArgs,
+    /// Restart it at another site, with its files, when it has to move and cannot keep its memory
+    #[arg(long)]
+    may_restart: bool,
     /// Publish a port or range at the site that runs it, such as 8080:80, 127.0.0.1:53:53/udp, or :80 for any free host port
     #[arg(long = "publish", short = 'p', value_name = "PORT", value_parser = PortMapping::parse)]
     pub ports: Vec<PortMapping>,
@@ -146,13 +158,31 @@ impl DeployArgs {
     }
 }
 
+impl DeployArgs {
+    /// Adds the devices that have CDI names, and returns the number of GPUs by all flags.
+    fn add_devices(&self, host: &mut HostAccess) -> Result<Option<Gpus>, CliError> {
+        let counted = self.gpus.or(self.gpu.filter(|count| *count > 0).map(Gpus::Count));
+        let mut names = Vec::from_iter(self.run.host.device.iter().filter(|it| devices::is_cdi_name(it)).cloned());
+        if self.runtime.as_deref() == Some("nvidia") && counted.is_none() && !names.iter().any(|it| it.starts_with(GPU))
+        {
+            names.push(format!("{GPU}=all"));
+        }
+        let named = devices::add_named(host, &names).map_err(|reason| CliError::Input {
+            what: "--device".to_owned(),
+            reason,
+            remedy: "`godwit sites` lists the devices".to_owned(),
+        })?;
+        Ok(named.max(counted))
+    }
+}
+
 /// `godwit deploy`.
 pub async fn deploy(api: &ApiClient, args: DeployArgs, out: Out) -> Result<(), CliError> {
     let profile = match &args.profile {
         Some(name) => Some(profiles::named(api, name, args.tenant.as_deref()).await?),
         None => None,
     };
-    let wants_all_gpus = args.gpus == Some(Gpus::All);
+    let wants_all_gpus = args.add_devices(&mut HostAccess::default())? == Some(Gpus::All);
     let volumes = args.volumes.clone();
     let clients = vehicles::resolve(api, &args.clients).await?;
     let mut deploy = request(args, clients, profile.as_ref(), &SiteDefaults::of(api).await?)?;
@@ -226,7 +256,13 @@ fn request(
     defaults: &SiteDefaults,
 ) -> Result<Deploy, CliError> {
     let stateless = args.stateless || profile.is_some_and(|profile| profile.kind == Kind::Stateless);
-    let options = args.run.options()?;
+    let mut devices = HostAccess::default();
+    let gpus = args.add_devices(&mut devices)?;
+    let mut options = args.run.options()?;
+    (options.host.hooks, options.host.may_restart) = (args.hooks.hooks(), args.may_restart);
+    options.host.device_kinds = devices.device_kinds;
+    let usual = profile.and_then(|profile| profile.gpu_share).filter(|_| args.gpu != Some(0));
+    options.host.device_share = args.share.over(usual.or(devices.device_share));
     let cpu = args.cpus.map(|limit| defaults.resolve(limit, args.cpu_reservation));
     let memory = args.memory.map(|limit| defaults.resolve(limit, args.memory_reservation));
     let from_files = args.env_files.iter().map(|file| run_options::env_file(file)).collect::<Result<Vec<_>, _>>()?;
@@ -240,8 +276,7 @@ fn request(
         reservation: ReservationView { cpu_m: args.cpu_reservation, memory_bytes: args.memory_reservation },
         cpu_m: cpu.or(profile.map(|profile| profile.cpu_m)).unwrap_or_default(),
         memory_bytes: memory.or(profile.map(|profile| profile.memory_bytes)).unwrap_or_default(),
-        gpu: args
-            .gpus
+        gpu: gpus
             .and_then(|gpus| if let Gpus::Count(count) = gpus { Some(count) } else { None })
             .or(args.gpu)
             .or(profile.map(|profile| profile.gpu))

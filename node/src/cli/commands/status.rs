@@ -113,7 +113,31 @@ pub struct SitesArgs {
 /// `godwit sites`.
 pub async fn sites(api: &ApiClient, args: &SitesArgs, out: Out) -> Result<(), CliError> {
     let sites: Vec<SiteView> = api.get(&["v1", "sites"], &[]).await?;
-    out.show(&sites, |sites| sites_table(sites, out.layout(args.wide)))
+    out.show(&sites, |sites| sites_table(sites, out.layout(args.wide)) + &devices_table(sites))
+}
+
+/// A table of the sites' devices after an empty line; nothing if there are none.
+fn devices_table(sites: &[SiteView]) -> String {
+    let size = |size: Option<u64>| size.map_or_else(|| "?".to_owned(), |size| bytes(Bytes(size)));
+    let devices = sites.iter().flat_map(|site| site.devices.iter().map(move |device| (site, device)));
+    let mut rows = Vec::from_iter(devices.map(|(site, device)| {
+        vec![
+            site.name.clone(),
+            format!("{}={}", device.kind, device.name),
+            or_dash(device.model.clone()),
+            device.load_m.map_or_else(|| "?".to_owned(), |load| percent(PerMille(load))),
+            format!("{} / {}", size(device.used_memory_bytes), size(device.memory_bytes)),
+            crate::cli::container_text::device_share(device.reserved),
+            format!("{:.8}{}", device.driver, if device.checkpoints { ", with checkpoints" } else { "" }),
+        ]
+    }));
+    rows.sort();
+    let headings = ["SITE", "DEVICE", "MODEL", ">LOAD", ">MEMORY", ">RESERVED", "DRIVER"];
+    if rows.is_empty() {
+        String::new()
+    } else {
+        format!("\n{}", crate::terminal::output::table::table(&headings, &rows))
+    }
 }
 
 pub(in crate::cli) fn sites_table(sites: &[SiteView], layout: Layout) -> String {

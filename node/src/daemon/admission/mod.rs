@@ -124,8 +124,9 @@ impl From<Refusal> for ApiProblem {
 impl Admission {
     /// Judges a deployment before its image is fetched.
     pub fn check_new(&self, way: &Way, deploy: &Deploy) -> Result<(), Refusal> {
-        let policy = self.gate.policy();
-        policy.admit(&self.request_for_new(way, deploy)?, policy.demands(&deploy.options)).map(drop)
+        let (policy, request) = (self.gate.policy(), self.request_for_new(way, deploy)?);
+        policy.admit_devices(&request, &deploy.options.host.device_needs(deploy.gpu))?;
+        policy.admit(&request, policy.demands(&deploy.options)).map(drop)
     }
 
     /// Admits the engine's part of a deployment. Also returns the attributes by which later sites judge the container.

@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
+use godwit_checkpoint::inventory::Obstacle;
 use godwit_protocol::cluster::PodHome;
+use godwit_protocol::device::MoveWay;
 use godwit_protocol::site::{Input, Observation};
 use godwit_protocol::version::FILE_RULES;
 use godwit_protocol::{ContainerId, Millis};
@@ -17,6 +19,7 @@ use crate::daemon::admission::DefinedBy;
 use crate::daemon::problem::{engine, unknown};
 use crate::daemon::routing::zones::zone;
 use crate::runtime::Movability;
+use crate::runtime::containers::LEFT_TO_HOOK;
 use crate::runtime::network::zone::Reach;
 
 impl Commands {
@@ -56,7 +59,16 @@ impl Commands {
         let restartable = obstacle.is_none()
             && state.rules() >= FILE_RULES
             && !state.container_attributes(&container).has::<PodHome>();
-        found.obstacles.extend(obstacle);
+        let way =
+            if stopped { Ok(None) } else { self.event_loop.core(move |core| core.site.way_of(&container)).await? };
+        if way == Ok(Some(MoveWay::Restart)) {
+            found.obstacles.clear();
+        }
+        let left_to_hook = Vec::from_iter(found.obstacles.extract_if(.., |it| it.remedy == LEFT_TO_HOOK));
+        found.obstacles.extend(obstacle.into_iter().chain(way.is_err().then(|| {
+            let object = "fits only sites with another driver, or without checkpoints for the device that it holds";
+            Obstacle::of_container(object, "compare the devices in `godwit sites`")
+        })));
         let register = state.container(&container).ok_or_else(|| unknown(&container))?.register.clone();
         // A member of a group that can move may have exited.
         if let Ok(footprint) = self.context.runtime.footprint(container).await {
@@ -66,13 +78,15 @@ impl Commands {
         let memory = found.memory;
         let predicted = self.event_loop.core(move |core| core.site.predict_downtime_of(now(), &container, memory));
         let predicted_downtime_ms = if stopped { Millis(0) } else { predicted.await? };
-        let view = |obstacle: godwit_checkpoint::inventory::Obstacle| ObstacleView {
+        let view = |obstacle: Obstacle| ObstacleView {
             problem: format!("{} {}", obstacle.process.as_deref().unwrap_or("the container"), obstacle.object),
             remedy: obstacle.remedy,
         };
         Ok(CheckView {
             container,
             name: register.name.to_string(),
+            way: way.ok().flatten().filter(|_| found.obstacles.is_empty()),
+            left_to_hook: left_to_hook.into_iter().map(|it| view(it).problem).collect(),
             movable: found.obstacles.is_empty(),
             obstacles: found.obstacles.into_iter().map(view).collect(),
             stopped,

@@ -3,6 +3,7 @@
 use godwit_ledger::state::State;
 use godwit_protocol::application::AddedCapabilities;
 use godwit_protocol::container::{Kind, Mode, Profile};
+use godwit_protocol::device::DeviceNeeds;
 use godwit_protocol::group::GroupMember;
 use godwit_protocol::{Address, Bytes, ContainerId, Hash, ImageId, MilliCpu, Millis};
 
@@ -36,6 +37,7 @@ pub(in crate::daemon) struct Expected {
     pub address: Address,
     pub profile: Profile,
     capabilities: AddedCapabilities,
+    devices: Option<DeviceNeeds>,
     /// The name scope of the container's tenant, which the scope of its volumes must match.
     scope: Hash,
     /// The container's named volumes. Any other could displace a volume that this site keeps.
@@ -66,6 +68,7 @@ impl Expected {
             address: register.map_or(Address([0; 4].into()), |register| register.address),
             profile: register.map_or(NO_PROFILE, |register| register.profile),
             capabilities: attributes.get().unwrap_or_default(),
+            devices: attributes.get(),
             scope: state.first_name_scope(container),
             volumes: volume_names::of(attributes),
             group: state.group(container),
@@ -89,6 +92,7 @@ impl Expected {
             ("CPU share", deploy.cpu == profile.cpu),
             ("memory limit", deploy.memory == profile.memory),
             ("number of GPUs", deploy.gpu == profile.gpu),
+            ("set of devices", deploy.options.host.move_attributes(deploy.gpu).0 == self.devices),
             ("kind", deploy.kind == profile.kind),
             ("set of capabilities", deploy.options.added_capabilities() == self.capabilities),
             ("tenant of the volumes", deploy.volume_scope.is_none_or(|scope| scope == self.scope)),
@@ -136,6 +140,7 @@ mod tests {
             ("address", |spec| spec.deploy.address = Address([10, 77, 0, 1].into())),
             ("CPU", |spec| spec.deploy.cpu = MilliCpu(1)),
             ("memory", |spec| spec.deploy.memory = Bytes(1)),
+            ("devices", |spec| spec.deploy.options.host.device_kinds = [("a/b".to_owned(), 1)].into()),
             ("GPUs", |spec| spec.deploy.gpu = 1),
             ("kind", |spec| spec.deploy.kind = Kind::Stateless),
             ("volume", |spec| spec.deploy.options.named_volumes = [("other".to_owned(), "/data".to_owned())].into()),

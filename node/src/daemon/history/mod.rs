@@ -3,6 +3,7 @@
 //! Invariant: no decision depends on this history.
 
 pub(crate) mod describe;
+mod devices;
 mod explain;
 mod groups;
 mod moves;
@@ -15,6 +16,7 @@ use std::sync::Arc;
 use godwit_ledger::state::{Auction, Phase};
 use godwit_protocol::auction::award::Award;
 use godwit_protocol::constraints::Exclusion;
+use godwit_protocol::device::{BidDevices, MoveWay};
 use godwit_protocol::effect::What;
 use godwit_protocol::event::EndReason;
 use godwit_protocol::handoff::files::FileMove;
@@ -46,8 +48,10 @@ pub struct History {
     sites: SharedMap<SiteId, String>,
     /// Names of the containers, past ones too while an offer of theirs is remembered.
     containers: SharedMap<ContainerId, String>,
-    /// An entry's `omissions` and `restarts`, held from `OfferTagged` until the `Opened` that follows.
-    opening: (Omissions, bool),
+    /// An entry's `omissions`, its `restarts` and the words for its devices, held from `OfferTagged` until the `Opened` that follows.
+    opening: (Omissions, bool, String),
+    /// The devices in the bids of the present block, which its events lack.
+    bidding: Vec<(OfferId, SiteId, BidDevices)>,
     takeovers: Arc<takeovers::Takeovers>,
 }
 
@@ -65,6 +69,8 @@ struct Entry {
     omissions: Omissions,
     /// Whether the offer restarts a running container.
     restarts: bool,
+    /// Each bidder's way for a container with devices or hooks.
+    ways: Vec<(SiteId, MoveWay)>,
     /// The sites that the container's constraints excluded when the offer opened.
     excluded: Vec<(SiteId, Exclusion)>,
     /// The winners that did not take the container.
@@ -130,9 +136,13 @@ impl History {
         });
     }
 
-    /// Keeps the reasons of a block's aborts, because the event `Returned` has none. Call it before the block's events.
-    pub fn note_aborts(&mut self, block: &godwit_ledger::block::Block) {
+    /// Keeps the reasons of a block's aborts and the devices of its bids, which its events lack. Call it before the block's events.
+    pub fn note_records(&mut self, block: &godwit_ledger::block::Block) {
+        self.bidding.clear();
         for record in block.records.iter() {
+            if let godwit_protocol::Message::Bid(bid) = record.body.message.untagged() {
+                self.bidding.extend(record.body.message.attributes().get().map(|its| (bid.offer, record.author, its)));
+            }
             if let godwit_protocol::Message::Abort(abort) = record.body.message.untagged() {
                 self.at(abort.offer, |entry| entry.last_abort = Some(abort.reason.clone()));
             }
@@ -144,11 +154,16 @@ impl History {
         match event {
             Event::Registered { register, .. } => self.name_container(register.container, register.name.as_str()),
             Event::Opened { offer, source, body, closes } => self.open(time, *offer, *source, body, *closes),
-            Event::BidPlaced { bidder, bid } => self.at(bid.offer, |entry| {
-                entry.bids.push((*bidder, *bid));
-                let detail = format!("load {}, predicted {} of {}", bid.load, bid.downtime_ms, bid.total_ms);
-                entry.push("bid", time, *bidder, detail);
-            }),
+            Event::BidPlaced { bidder, bid } => {
+                let noted = self.bidding.iter().find(|(offer, site, _)| (*offer, site) == (bid.offer, bidder));
+                let (way, more) = noted.map(|(.., its)| ((*bidder, its.way), devices::bid(its))).unzip();
+                self.at(bid.offer, |entry| {
+                    entry.bids.push((*bidder, *bid));
+                    entry.ways.extend(way);
+                    let detail = format!("load {}, predicted {} of {}", bid.load, bid.downtime_ms, bid.total_ms);
+                    entry.push("bid", time, *bidder, detail + &more.unwrap_or_default());
+                });
+            }
             Event::Declined { offer, site, reason } => self.at(*offer, |entry| {
                 entry.declines.push((*site, reason.clone()));
                 entry.push("decline", time, *site, say(reason));
@@ -158,7 +173,9 @@ impl History {
                 let restarts = attributes.get().is_some_and(|files: FileMove| files.may_restart && !files.is_stopped);
                 match self.offers.get_mut(offer) {
                     Some(entry) => (entry.omissions, entry.restarts) = (omissions, restarts),
-                    None => self.opening = (omissions, restarts),
+                    None => {
+                        self.opening = (omissions, restarts, attributes.get().iter().map(devices::offered).collect())
+                    }
                 }
             }
             Event::Excluded { offer, sites } => self.at(*offer, |entry| entry.excluded.clone_from(sites)),
@@ -181,7 +198,9 @@ impl History {
             Event::Readied { offer, attempt } => self.at(*offer, |entry| {
                 // Record only an attempt's first `Ready`: its renewals would crowd out the later steps.
                 if !matches!(entry.state, OfferState::Ready) {
-                    entry.push("ready", time, entry.winner(*attempt), format!("attempt {attempt}"));
+                    let way = entry.ways.iter().find(|(site, _)| *site == entry.winner(*attempt));
+                    let way = way.map(|(_, way)| format!(", moves {way}")).unwrap_or_default();
+                    entry.push("ready", time, entry.winner(*attempt), format!("attempt {attempt}{way}"));
                 }
                 entry.state = OfferState::Ready;
             }),
@@ -379,6 +398,7 @@ impl History {
             state: OfferState::Bidding,
             ended: None,
             last_abort: None,
+            ways: Vec::new(),
             done: None,
             steps: Vec::new(),
         };
@@ -386,7 +406,8 @@ impl History {
             "offer",
             time,
             source,
-            format!("{}, {} to move, {} sites named", why(&body.why), body.size, body.named.len()),
+            format!("{}, {} to move, {} sites named", why(&body.why), body.size, body.named.len())
+                + &std::mem::take(&mut self.opening.2),
         );
         self.offers.insert(offer, entry);
         Arc::make_mut(&mut self.order).push_back(offer);

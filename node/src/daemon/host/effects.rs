@@ -30,7 +30,7 @@ impl Host {
                 debug!(height = %header.height, records = commit.records.len(), "committed");
                 self.access.follow_ledger(&self.core, &commit.state, Some(&commit.committed.certificate));
                 self.publisher.stored = commit.state;
-                self.core.history.note_aborts(&commit.committed.block);
+                self.core.history.note_records(&commit.committed.block);
                 self.committed(header.height.0, header.time, &commit.records, commit.events);
             }
             Some(Left::Adopted) => self.restart_requested = true,

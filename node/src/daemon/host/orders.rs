@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use godwit_checkpoint::inventory::Terms;
 use godwit_protocol::container::Kind;
+use godwit_protocol::device::{BidDevices, MoveWay};
 use godwit_protocol::handoff::files::FileMove;
 use godwit_protocol::handoff::{Action, Task};
 use godwit_protocol::record::offer::OfferReason;
@@ -90,8 +91,11 @@ fn terms_with(core: &LoopCore, target: &SiteId, task: &Task) -> Terms {
     let state = core.ledger.committed();
     let mut bids = state.offer_attributes(&task.offer).into_iter().flat_map(|tagged| &tagged.bids);
     let bid = bids.find(|(site, _)| site == target).map(|(_, attributes)| attributes.clone());
+    let way = bid.as_ref().and_then(|bid| bid.get()).map(|devices: BidDevices| devices.way);
     let theirs = terms::announced(&bid.or_else(|| core.site.announced(now(), target)).unwrap_or_default());
     let is_manual = state.offer(&task.offer).is_some_and(|it| matches!(it.body.why, OfferReason::Manual { .. }));
     let is_forced = core.context.config.force_moves || is_manual && core.forced.contains(&task.container);
-    core.context.terms.common(theirs).forced(is_forced)
+    let mut terms = core.context.terms.common(theirs).forced(is_forced);
+    terms.has_gpu_state = way == Some(MoveWay::Driver);
+    terms
 }

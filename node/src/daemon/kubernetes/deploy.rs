@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 
 use crate::api::resolve::is_id_prefix;
 use crate::api::view::{ConstraintsView, Deploy, OnSiteLoss, ProfileView, SiteView};
-use crate::options::{GroupOptions, PodContainer, PodMember, PodOptions, Restart};
+use crate::options::{GroupOptions, MoveHooks, PodContainer, PodMember, PodOptions, Restart};
 
 /// Default limits of a hand-written `MobilePod`, used where neither its template nor a profile sets one.
 const DEFAULT_CPU: MilliCpu = MilliCpu(500);
@@ -200,6 +200,7 @@ fn deployment(
     (deploy.constraints, deploy.shared_network) = (constraints(object)?, object.sharing.shared_network);
 
     let options = &mut deploy.options;
+    options.host.hooks = hooks(object, pod, member)?;
     (options.cap_add, options.cap_drop) = template.capabilities();
     options.restart = match template.restart_policy() {
         "Never" => Restart::No,
@@ -209,6 +210,17 @@ fn deployment(
     let (namespace, name, uid) = (object.namespace().to_owned(), object.name().to_owned(), object.uid().to_owned());
     options.pod = Some(PodOptions { namespace, name, uid, template: json });
     Ok(deploy)
+}
+
+fn hooks(MobilePod { hooks, .. }: &MobilePod, pod: &PodTemplate, member: &Member) -> Result<MoveHooks, String> {
+    let name = hooks.container.as_deref().unwrap_or(pod.primary().name());
+    if pod.members().iter().all(|other| other.name() != name) {
+        return Err(format!("its hooks name the container `{name}`, which it lacks"));
+    }
+    let [before_move, after_move] =
+        [&hooks.before_move, &hooks.after_move].map(|it| MoveHooks::words(it.as_deref().unwrap_or_default()));
+    let timeout_ms = hooks.timeout_seconds.map(|seconds| Millis(u64::from(seconds) * 1_000));
+    Ok(if member.name() == name { MoveHooks { before_move, after_move, timeout_ms } } else { MoveHooks::default() })
 }
 
 /// Mounts the `emptyDir`s in the form that a site without rules 3 knows.

@@ -5,6 +5,7 @@ use godwit_protocol::application::Naming;
 use godwit_protocol::attributes::Attributes;
 use godwit_protocol::bounded::Text;
 use godwit_protocol::cluster::PodHome;
+use godwit_protocol::device::{DEVICE_RULES, Portion};
 use godwit_protocol::operator::Home;
 use godwit_protocol::profile::{Urgency, profile_id};
 use godwit_protocol::record::membership::Role;
@@ -128,7 +129,13 @@ pub(super) fn urgency(core: &LoopCore, deploy: &Deploy, home: Option<&Home>) -> 
     let Some(name) = &deploy.profile else { return Ok(None) };
     let homes = home.into_iter().flat_map(|home| [home.clone(), Home { tenant: None, ..home.clone() }]);
     let mut found = homes.filter_map(|home| core.ledger.state().profile(&profile_id(&home, name.as_str())));
-    let profile = &found.next().ok_or_else(|| unknown_profile(name.as_str()))?.profile;
+    let stored = found.next().ok_or_else(|| unknown_profile(name.as_str()))?;
+    let (profile, each) = (&stored.profile, deploy.options.host.device_needs(deploy.gpu).each());
+    let exceeds = |most: Portion| each.share > most.share || each.memory > most.memory;
+    if deploy.gpu > 0 && deploy.options.pod.is_none() && stored.attributes.get().is_some_and(exceeds) {
+        return Err(ApiProblem::new(Kind::Conflict, format!("the profile `{name}` allows a smaller part of a GPU"))
+            .remedy("lower the container's GPU share and memory to those in `godwit profile list`"));
+    }
     let is_unlimited = deploy.cpu_m.0 == 0 || deploy.memory_bytes.0 == 0;
     if is_unlimited || deploy.cpu_m > profile.cpu || deploy.memory_bytes > profile.memory || deploy.gpu > profile.gpu {
         let quotas = format!("{} of CPU, {} of memory and {} GPUs", profile.cpu, profile.memory, profile.gpu);
@@ -154,6 +161,12 @@ pub(in crate::daemon) fn check_rules(core: &LoopCore, deploy: &Deploy) -> Result
     }
     if deploy.options.restart_on_drain().is_some() && core.ledger.state().rules() < FILE_RULES {
         let error = format!("a restart on a drain needs rules {FILE_RULES}");
+        return Err(ApiProblem::new(Kind::Conflict, error).remedy("run `godwit upgrade` first"));
+    }
+    if deploy.options.host.move_attributes(deploy.gpu) != (None, None, None)
+        && core.ledger.state().rules() < DEVICE_RULES
+    {
+        let error = format!("CDI names, shares of a GPU, hooks and `may_restart` need rules {DEVICE_RULES}");
         return Err(ApiProblem::new(Kind::Conflict, error).remedy("run `godwit upgrade` first"));
     }
     super::resources::check(core.ledger.state(), deploy)?;

@@ -1,13 +1,16 @@
 //! Offers a local container at an operator's request, after the checks that need no auction.
 
+use std::time::Duration;
+
 use futures::future::join_all;
 use godwit_checkpoint::inventory::Obstacle;
 use godwit_protocol::cluster::PodHome;
 use godwit_protocol::constraints::HostBound;
 use godwit_protocol::container::Kind as ContainerKind;
-use godwit_protocol::site::OperatorCommand;
+use godwit_protocol::site::{Input, Observation, OperatorCommand};
 use godwit_protocol::version::{FILE_RULES, TAGGED_RULES};
 use godwit_protocol::{ContainerId, Millis, OfferId, SiteId};
+use tokio::time::timeout;
 
 use super::Lifecycle;
 use crate::api::error::{ApiProblem, Kind};
@@ -16,10 +19,13 @@ use crate::clock::now;
 use crate::daemon::loop_core::{LoopCore, TICK};
 use crate::daemon::problem::stopping;
 use crate::daemon::volume_names;
-use crate::runtime::containers::volume_stays;
+use crate::runtime::containers::{DeviceOps, volume_stays};
 
 /// The longest wait for the end of a handoff that is already decided. It is below the API's deadline.
 const SETTLE_WAIT: Millis = Millis(4_000);
+
+/// The longest wait for the size of a container's files. After it the last measurement counts.
+const MEASURING: Duration = Duration::from_millis(500);
 
 /// The sites to which an operator lets a container move.
 #[derive(Clone, Copy, Debug)]
@@ -104,6 +110,7 @@ impl Lifecycle {
             )
         });
         inspections.await?.await;
+        self.measure_for_offer(container).await?;
         self.event_loop
             .ask(move |host, core| {
                 if core.is_ours_and_at_rest(&container).is_err() {
@@ -117,6 +124,18 @@ impl Lifecycle {
                 )
             })
             .await
+    }
+
+    /// Tells the site which devices are held now and, if that is quick to find out, the size of a group's files.
+    async fn measure_for_offer(&self, container: ContainerId) -> Result<(), ApiProblem> {
+        let (runtime, members) = (self.context.disk.runtime(), self.context.ledger.borrow().group_members(&container));
+        let files = join_all(members.into_iter().map(|id| async move {
+            Some(Observation::Files(id, timeout(MEASURING, runtime.file_bytes(id)).await.ok()?.ok()?))
+        }));
+        let mut all = files.await;
+        all.push(runtime.host_devices().await.ok().map(Observation::Devices));
+        let inputs = all.into_iter().flatten().map(Input::Observed);
+        self.event_loop.core(move |core| inputs.for_each(|input| core.enqueue_site_input(input))).await
     }
 
     /// Waits while a container that has arrived gets its last pages, or one that has stayed is thawed.
@@ -244,14 +263,17 @@ fn check_movable(core: &LoopCore, container: &ContainerId) -> Result<(), ApiProb
 }
 
 fn check_can_dump(core: &LoopCore, container: &ContainerId) -> Result<(), ApiProblem> {
-    if core.site.is_movable(container) {
+    if core.site.is_movable(container) || core.site.leaves_as_files(container) {
         return Ok(());
     }
-    let why = if core.site.has_criu() {
-        "this site cannot checkpoint the container's GPU state"
-    } else {
-        "this site cannot checkpoint a stateful container: its CRIU is missing, too old, or fails on this kernel"
-    };
+    if core.site.has_criu() {
+        return Err(ApiProblem::new(
+            Kind::Conflict,
+            "the container holds a device whose state this site cannot checkpoint",
+        )
+        .remedy("release it in a `--before-move` hook, or move the container without its memory by `--restart`"));
+    }
+    let why = "this site cannot checkpoint a stateful container: its CRIU is missing, too old, or fails on this kernel";
     Err(ApiProblem::new(Kind::Conflict, why)
         .remedy("`godwit doctor` says what is missing; restart godwit once that is fixed, or move it without its memory by `--restart`"))
 }

@@ -147,6 +147,7 @@ mod tests {
 
     fn seen(n: u8, connected: bool, height: Option<u64>) -> SiteView {
         SiteView {
+            devices: Vec::new(),
             site: key(n).verifying_key().into(),
             name: String::new(),
             role: Role::Validator,

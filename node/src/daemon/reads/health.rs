@@ -138,10 +138,17 @@ impl Snapshot {
         problems.extend(twins);
         let (closed, excluded) = self.judge_entry_ports(&parts.states.table());
         problems.extend(closed.into_iter().chain(parts.lan_names.problems()));
-        let (reserve, guests) = parts.context.disk.health();
+        let (reserve, mut guests) = parts.context.disk.health();
         problems.extend(reserve);
         let (failing, backups) = self.judge_backups(&parts.states.table(), &parts.context.config.data_dir);
         problems.extend(failing);
+        for (container, why) in parts.context.disk.runtime().failing_hooks() {
+            let name = self.history.container(&container);
+            let remedy = Some(format!("the site keeps trying; `godwit restart {name}` starts it anew"));
+            let is_own = self.home(&container).is_none_or(|home| home.tenant.is_none() && !self.is_foreign(&home));
+            if is_own { &mut problems } else { &mut guests }
+                .push(Problem { problem: format!("{name}: {why}"), remedy });
+        }
         let (disputed, clocks) = self.judge_clocks(&parts.context.mesh_clock.differences());
         problems.extend(disputed);
         let (standing, pending) = self.judge_standing(now());

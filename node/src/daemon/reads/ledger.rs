@@ -93,7 +93,7 @@ impl Stored<'_> {
                 continue;
             }
             let Some(Committed { block, .. }) = self.archive.block(height)? else { break };
-            history.note_aborts(&block);
+            history.note_records(&block);
             events.iter().for_each(|event| history.committed(block.header.time, event));
             // If the record's own block has no events for this id, the record is not an offer.
             let ends =

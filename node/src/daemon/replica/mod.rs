@@ -310,7 +310,7 @@ impl Ledger {
         let tip = self.state().height().0;
         for height in tip.saturating_sub(PAST_MAX) + 1..=tip {
             let Some(committed) = self.store.block(Height(height))? else { continue };
-            history.note_aborts(&committed.block);
+            history.note_records(&committed.block);
             for event in self.store.events(Height(height))? {
                 history.committed(committed.block.header.time, &event);
             }

@@ -1,6 +1,7 @@
 //! Chooses a site for a service request from gossiped load, and chooses again with a site's exact load if that site declines.
 
 use godwit_net::Endpoint;
+use godwit_protocol::device::SiteDevices;
 use godwit_protocol::operator::Home;
 use godwit_protocol::policy::deadline::{Candidate, Decision, Plan, Refusal, decide};
 use godwit_protocol::profile::{Instance, profile_id};
@@ -111,7 +112,8 @@ pub(super) fn candidates(snapshot: &Snapshot, net: &Endpoint, wanted: &Wanted, o
     let candidate = |site: SiteId| {
         let peer = snapshot.observed.sites.get(&site).filter(|_| site == snapshot.me || net.is_reachable(&site))?;
         let round_trip = peer.round_trip_us.map_or(UNMEASURED, |micros| Millis(micros.div_ceil(1_000).into()));
-        Some(instances.candidate(site, peer.resources.as_ref()?, peer.traits.as_ref()?, round_trip))
+        let SiteDevices(devices) = peer.attributes.as_ref().and_then(|all| all.get()).unwrap_or_default();
+        Some(instances.candidate(site, peer.resources.as_ref()?, peer.traits.as_ref()?, &devices, round_trip))
     };
     sites.filter(|site| wanted.allows(&snapshot.state, site)).filter_map(candidate).collect()
 }

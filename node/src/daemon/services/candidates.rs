@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use godwit_ledger::state::State;
 use godwit_protocol::constraints::Constraints;
+use godwit_protocol::device::{Device, DeviceNeeds, Portion};
 use godwit_protocol::operator::Home;
 use godwit_protocol::policy::deadline::{Candidate, Request, Running};
 use godwit_protocol::policy::facts::{SiteClass, SiteTraits};
@@ -22,6 +23,8 @@ pub(super) struct Wanted {
     /// The site that defined the service.
     pub home: Home,
     pub request: Request,
+    /// The part of each GPU that a container reserves. `request` counts only whole ones.
+    pub portion: Option<Portion>,
     /// The sites that may run the service.
     pub constraints: Constraints,
 }
@@ -51,12 +54,15 @@ impl Wanted {
             return Err(ApiProblem::new(Kind::Invalid, "the deadline must be 1 ms to 1 h"));
         }
         let NamedProfile { priority, cpu: most_cpu, memory, gpu, .. } = profile;
+        let portion = stored.attributes.get::<Portion>();
+        let gpu = if portion.is_some() { 0 } else { gpu };
         let constraints = stored.attributes.get().unwrap_or_default();
         Ok(Self {
             id,
             profile,
             service,
             home,
+            portion,
             request: Request { model, deadline, priority, most_cpu, memory, gpu },
             constraints,
         })
@@ -73,6 +79,8 @@ pub(super) struct Instances {
     by_site: BTreeMap<SiteId, Vec<Running>>,
     /// Whether the requested service is below its `max_containers`.
     may_grow: bool,
+    /// The GPUs of a new container, if it shares them.
+    shared: Option<DeviceNeeds>,
 }
 
 impl Instances {
@@ -99,10 +107,19 @@ impl Instances {
                 move_time: move_time.filter(|_| known.open.is_none()),
             });
         }
-        Self { by_site, may_grow: count < wanted.service.max_containers.into() }
+        let shared =
+            wanted.portion.map(|_| DeviceNeeds { portion: wanted.portion, ..DeviceNeeds::gpus(wanted.profile.gpu) });
+        Self { by_site, shared, may_grow: count < wanted.service.max_containers.into() }
     }
 
-    pub fn candidate(&self, site: SiteId, has: &Resources, traits: &SiteTraits, round_trip: Millis) -> Candidate {
+    pub fn candidate(
+        &self,
+        site: SiteId,
+        has: &Resources,
+        traits: &SiteTraits,
+        devices: &[Device],
+        round_trip: Millis,
+    ) -> Candidate {
         Candidate {
             site,
             is_cloud: traits.class == SiteClass::Cloud,
@@ -112,7 +129,7 @@ impl Instances {
             gpu: has.gpu,
             cpu_limit: traits.thresholds.cpu,
             memory_limit: traits.thresholds.memory,
-            may_start: self.may_grow && has.accepting,
+            may_start: self.may_grow && has.accepting && self.shared.as_ref().is_none_or(|needs| needs.fits(devices)),
             containers: self.by_site.get(&site).cloned().unwrap_or_default(),
         }
     }

@@ -16,9 +16,9 @@ impl ServiceApi for Arc<Services> {
         Pending::spawn(async move { Services::profiles(&this).await })
     }
 
-    fn add_profile(&self, add: AddProfile) -> Pending<ProfileView> {
+    fn add_profile(&self, add: AddProfile, gpu_share: Option<crate::options::DeviceShare>) -> Pending<ProfileView> {
         let this = Arc::clone(self);
-        Pending::detach(async move { Services::add_profile(&this, add).await })
+        Pending::detach(async move { Services::add_profile(&this, add, gpu_share).await })
     }
 
     fn remove_profile(&self, profile: ProfileId) -> Pending<()> {

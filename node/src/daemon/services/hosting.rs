@@ -191,11 +191,17 @@ impl Services {
     async fn figures(&self, wanted: &Wanted, round_trip: Millis) -> Result<Figures, ApiProblem> {
         let own = self.event_loop.core(|core| {
             let (has, traits) = (Resources::from(&core.site.capacity(now())?), core.site.traits(&core.context.me)?);
-            Some((core.ledger.state().clone(), has, traits, core.load.containers.keys().copied().collect()))
+            Some((
+                core.ledger.state().clone(),
+                has,
+                traits,
+                core.site.devices(),
+                core.load.containers.keys().copied().collect(),
+            ))
         });
         let starting = || ApiProblem::new(Kind::Unavailable, "the site has not measured its load yet");
-        let (state, has, traits, measured) = own.await?.ok_or_else(starting)?;
-        let candidate = Instances::of(&state, wanted).candidate(self.context.me, &has, &traits, round_trip);
+        let (state, has, traits, devices, measured) = own.await?.ok_or_else(starting)?;
+        let candidate = Instances::of(&state, wanted).candidate(self.context.me, &has, &traits, &devices, round_trip);
         Ok(Figures { state, candidate, measured })
     }
 
@@ -305,14 +311,16 @@ impl Services {
     }
 }
 
-fn deployment(Wanted { profile, service, request, .. }: &Wanted, cpu: MilliCpu) -> Deploy {
-    Deploy {
+fn deployment(Wanted { profile, service, request, portion, .. }: &Wanted, cpu: MilliCpu) -> Deploy {
+    let mut deploy = Deploy {
         gpu: profile.gpu,
         command: List::first(service.command.iter().map(|word| Text::clipped(word.as_str()))),
         kind: profile.kind,
         profile: Some(profile.name.clone()),
         ..Deploy::new(service.image.clone(), cpu, profile.memory, request.deadline)
-    }
+    };
+    deploy.options.host.device_share = portion.map(Into::into);
+    deploy
 }
 
 async fn way_of(wanted: &Wanted) -> Way {

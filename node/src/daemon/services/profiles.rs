@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use godwit_protocol::attributes::Attributes;
 use godwit_protocol::constraints::Constraints;
+use godwit_protocol::device::{DEVICE_RULES, Portion};
 use godwit_protocol::operator::{Home, TenantName};
 use godwit_protocol::profile::{Instance, profile_id};
 use godwit_protocol::record::profile::{ProfileChange, ProfileRecord};
@@ -15,6 +16,7 @@ use crate::api::error::{ApiProblem, Kind};
 use crate::api::view::{AddProfile, ProfileView, ServiceView};
 use crate::daemon::constraints;
 use crate::daemon::problem::unknown_profile;
+use crate::options::DeviceShare;
 
 impl Services {
     pub(super) async fn profiles(&self) -> Result<Vec<ProfileView>, ApiProblem> {
@@ -33,6 +35,7 @@ impl Services {
                 cpu_m: profile.cpu,
                 memory_bytes: profile.memory,
                 gpu: profile.gpu,
+                gpu_share: stored.attributes.get::<Portion>().map(Into::into),
                 kind: profile.kind,
                 priority: profile.priority.0,
                 deadline_ms: profile.deadline,
@@ -46,7 +49,19 @@ impl Services {
         Ok(views)
     }
 
-    pub(super) async fn add_profile(&self, add: AddProfile) -> Result<ProfileView, ApiProblem> {
+    pub(super) async fn add_profile(
+        &self,
+        add: AddProfile,
+        share: Option<DeviceShare>,
+    ) -> Result<ProfileView, ApiProblem> {
+        share
+            .map_or(Ok(()), |share| share.check(add.gpu > 0))
+            .map_err(|error| ApiProblem::new(Kind::Invalid, error))?;
+        if share.is_some() && self.context.ledger.borrow().rules() < DEVICE_RULES {
+            let problem = ApiProblem::new(Kind::Conflict, format!("a share of a GPU needs rules {DEVICE_RULES}"));
+            return Err(problem.remedy("run `godwit upgrade` first"));
+        }
+        let attributes = share.map(Portion::from).iter().fold(Attributes::default(), Attributes::with);
         let profile = Box::new(add.profile().map_err(|error| ApiProblem::new(Kind::Invalid, error))?);
         let (home, name) = (self.home(add.tenant)?, add.name.as_str());
         let id = profile_id(&home, name);
@@ -63,7 +78,7 @@ impl Services {
             None if add.constraints.is_empty() => Constraints::default(),
             None => return Err(ApiProblem::new(Kind::Invalid, "only a profile with a service has constraints")),
         };
-        self.change(home, change, constraints::attach(Attributes::default(), &allowed)?).await?;
+        self.change(home, change, constraints::attach(attributes, &allowed)?).await?;
         self.profiles().await?.into_iter().find(|view| view.id == id).ok_or_else(|| unknown_profile(name))
     }
 

@@ -10,6 +10,7 @@ use godwit_protocol::availability::Outlook;
 use godwit_protocol::capacity::Share;
 use godwit_protocol::cluster::ClusterNode;
 use godwit_protocol::cluster::PodHome;
+use godwit_protocol::device::{DeviceNeeds, SiteDevices};
 use godwit_protocol::policy::reservation::Reservation;
 use godwit_protocol::profile::Urgency;
 use godwit_protocol::record::membership::Member;
@@ -21,8 +22,8 @@ use super::Peer;
 use super::{Resources, Snapshot};
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::view::{
-    AnnouncedView, AvailabilityView, CapacityView, ClientView, ContainerState, ContainerView, FailureView, GroupView,
-    MembersView, OverviewLoad, PlacementView, ShareView, SiteView, TimelineView, UsageView,
+    AnnouncedView, AvailabilityView, CapacityView, ClientView, ContainerState, ContainerView, DeviceNeedsView,
+    FailureView, GroupView, MembersView, OverviewLoad, PlacementView, ShareView, SiteView, TimelineView, UsageView,
 };
 use crate::daemon::problem::check_client_rules;
 use crate::daemon::states::StateTable;
@@ -72,6 +73,13 @@ impl Snapshot {
             containers,
             route: peer.route,
             height: if local { Some(self.state.height().0) } else { peer.resources.as_ref().map(|has| has.height.0) },
+            devices: attributes
+                .and_then(|all| all.get::<SiteDevices>())
+                .unwrap_or_default()
+                .0
+                .iter()
+                .map(Into::into)
+                .collect(),
             announced: attributes.and_then(announced),
             placement: peer.traits.map(|traits| PlacementView {
                 class: traits.class,
@@ -170,6 +178,7 @@ impl Snapshot {
             memory_bytes: register.profile.memory,
             reservation: self.state.container_attributes(id).get::<Reservation>().unwrap_or_default().into(),
             gpu: register.profile.gpu,
+            devices: DeviceNeedsView::of(&DeviceNeeds::of(self.state.container_attributes(id), register.profile.gpu)),
             max_delay_ms: register.profile.max_delay_ms,
             max_downtime_ms: register.profile.max_downtime_ms,
             max_dependency_ms: register.profile.max_dependency_ms,

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::str::FromStr;
 
+use godwit_protocol::device::DeviceNeeds;
 use godwit_protocol::{Bytes, MilliCpu, SiteId};
 use serde::{Deserialize, Serialize};
 
@@ -217,6 +218,9 @@ pub struct Policy {
     /// The CPU and memory limits of a guest's container that has none.
     pub(crate) guest_ceiling: (MilliCpu, Bytes),
     pub(crate) guest_service_images: Vec<String>,
+    /// The CDI kinds that a deployer may have, and those that a guest may.
+    pub(crate) deployer_devices: Vec<String>,
+    pub(crate) guest_devices: Vec<String>,
     /// The host ports that this site opens as an entry site, and those of them that a tenant may have.
     pub(crate) entry_ports: Vec<RangeInclusive<u16>>,
     pub(crate) guest_entry_ports: Vec<RangeInclusive<u16>>,
@@ -230,7 +234,21 @@ impl Policy {
             ulimits,
             pod,
             pod_member,
-            host: HostAccess { binds, devices, device_rules, privileged, namespaces, unconfined, backup: _ },
+            host:
+                HostAccess {
+                    binds,
+                    devices,
+                    device_rules,
+                    privileged,
+                    namespaces,
+                    unconfined,
+                    backup: _,
+                    // `admit_devices` judges these.
+                    device_kinds: _,
+                    device_share: _,
+                    hooks: _,
+                    may_restart: _,
+                },
             sysctls,
             // `added_capabilities` reads these.
             cap_add: _,
@@ -322,6 +340,23 @@ impl Policy {
             _ if request.lacks_commands => Ok(SiteLimits { pids: None, ceiling: None, ..self.guest_limits(demands) }),
             (Asker::Tenant | Asker::OtherOperator, _) if !request.keeps_limits => Ok(self.guest_limits(demands)),
             _ => Ok(SiteLimits::default()),
+        }
+    }
+
+    /// Judges the kinds of a container's CDI devices.
+    pub(crate) fn admit_devices(&self, request: &Request, needs: &DeviceNeeds) -> Result<(), Refusal> {
+        let (whom, own) = match request.asker {
+            Asker::Admin => return Ok(()),
+            Asker::Deployer => ("deployer", &self.deployer_devices),
+            Asker::Tenant | Asker::OtherOperator => ("guest", &self.guest_devices),
+        };
+        let is_granted = |kind: &str| own.iter().chain(&self.guest_devices).any(|granted| granted == kind);
+        match needs.kinds.iter().find(|(kind, _)| !is_granted(kind.as_str())) {
+            Some((kind, _)) => Err(Refusal::new(
+                format!("this site does not grant a {whom} devices of the kind {kind}"),
+                format!("its operator can add that to the setting `{whom}_devices`"),
+            )),
+            None => Ok(()),
         }
     }
 

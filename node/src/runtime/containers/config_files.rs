@@ -74,9 +74,10 @@ pub(super) fn write_limits(config: &Config, container: ContainerId, admitted: &A
     write_json_synced(&file, admitted.limits())
 }
 
-/// Adds a container's init program, and its progress in a Pod, to the directory that travels.
+/// Adds a container's init program, its devices' builds, and its progress in a Pod, to the directory that travels.
 pub(super) fn send(config: &Config, deploy: &Deploy, spec_dir: &Path) -> Result<(), ErrorKind> {
     PodRuns(config).send(deploy.container, spec_dir)?;
+    super::devices::send(config, deploy.container, spec_dir)?;
     let from = config.files_dir(deploy.container).join(INIT);
     if deploy.options.init {
         fs::copy(&from, spec_dir.join(INIT)).map_err(ErrorKind::io("copy", &from))?;
@@ -85,6 +86,7 @@ pub(super) fn send(config: &Config, deploy: &Deploy, spec_dir: &Path) -> Result<
 }
 
 pub(super) fn remove(config: &Config, container: ContainerId) -> Result<(), ErrorKind> {
+    drop(fs::remove_file(config.edits_file(container)));
     let directory = config.files_dir(container);
     match godwit_disk::remove_tree(&directory) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(ErrorKind::io("remove", &directory)(error)),

@@ -212,6 +212,8 @@ impl<E: Engine> Containers<E> {
 
     /// Starts a container, and applies its fence again: a renewal during the start may have missed its new namespace.
     pub(super) async fn start_now(&self, container: ContainerId, found: &Container) -> Result<(), ErrorKind> {
+        self.ready_devices(container).await?;
+        self.forget_after_move(container);
         self.ready_member(container, found).await?;
         if let Ok(spec) = found.spec() {
             // The members may have died while they were frozen.

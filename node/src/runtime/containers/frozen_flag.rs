@@ -97,7 +97,7 @@ impl<E: Engine> Containers<E> {
 }
 
 /// The containers that have something in a directory under their ids.
-fn named_in(directory: &Path) -> Vec<ContainerId> {
+pub(super) fn named_in(directory: &Path) -> Vec<ContainerId> {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()
 }

@@ -11,7 +11,7 @@ use godwit_protocol::container::{Image, Kind};
 use godwit_protocol::{ContainerId, ImageId, MilliCpu};
 
 use super::spec_dir::Stdio;
-use super::{Containers, config_files, spec_dir};
+use super::{Containers, config_files, hooks, spec_dir};
 use crate::monitor::milli_cpu;
 use crate::monitor::platform::own_terms;
 use crate::runtime::blocking::on_thread;
@@ -78,7 +78,7 @@ impl<E: Engine> Containers<E> {
         let admitted = self.gate.as_ref().map(|gate| gate.proof_of(&spec.deploy)).transpose()?;
         self.clear_stopped_flag(spec.deploy.container);
         self.forget_move(spec.deploy.container)?;
-        let (config, deploy) = (self.config.clone(), spec.deploy.clone());
+        let (config, deploy, sent) = (self.config.clone(), spec.deploy.clone(), spec_dir.clone());
         let written = on_thread(move || {
             admitted.map_or(Ok(()), |admitted| config_files::write_limits(&config, deploy.container, &admitted))?;
             config_files::write(&config, &deploy, spec_dir.as_deref())
@@ -86,6 +86,7 @@ impl<E: Engine> Containers<E> {
         .await;
         let created = async {
             written?;
+            self.assign_devices(&spec.deploy, sent.as_deref()).await?;
             self.load_held_image(spec).await?;
             self.image_book.note_use(spec.image.id, spec.image.reference.as_str());
             let _turn = if spec.deploy.ports.is_empty() { None } else { Some(self.ports.claims.creating.lock().await) };
@@ -135,12 +136,15 @@ impl<E: Engine> Containers<E> {
             Kind::Stateful => Some((self.engine.memory_of(&found.id).await?, own_terms(&self.config.criu).await)),
             Kind::Stateless => None,
         };
-        let foreign = ForeignProcesses::of(&self.engine, &found);
+        let (foreign, mount) = (ForeignProcesses::of(&self.engine, &found), self.hook_mount(container, &found));
+        let has_gpu_state = self.may_checkpoint_devices(container).await;
         on_thread(move || {
             let mut movability = Movability::default();
-            if let Some((memory, terms)) = stateful {
+            if let Some((memory, mut terms)) = stateful {
+                terms.has_gpu_state = has_gpu_state;
                 let (mut obstacles, _) = preflight::find_obstacles(Init::of(pid)?, &deploy, &foreign)?;
-                obstacles.extend(preflight::await_losses(Init::of(pid)?, terms)?);
+                obstacles.extend(preflight::await_losses(Init::of(pid)?, terms)?.into_iter().chain(mount));
+                hooks::leave_to_hook(&deploy, &mut obstacles);
                 movability =
                     Movability { obstacles, memory, processes: Tree::of(pid)?.pids().count(), inventory: None };
             }
@@ -222,6 +226,7 @@ impl<E: Engine> Containers<E> {
             }
         }
         config_files::remove(&self.config, container)?;
+        self.forget_after_move(container);
         self.clear_stopped_flag(container);
         self.forget_move(container)?;
         self.forget_withheld(container).await?;
@@ -302,8 +307,11 @@ impl<E: Engine> Containers<E> {
         self.agreed().insert(container, terms);
         let foreign = ForeignProcesses::of(&self.engine, &found);
         // Else all of it would travel first, again and again.
-        let has_databases =
-            !on_thread(move || preflight::refuse_under(Init::of(pid)?, &deploy, terms, &foreign)).await?.is_empty();
+        preflight::refuse(Vec::from_iter(self.hook_mount(container, &found)))?;
+        // A hook may end any obstacle, so only the check after it counts.
+        let has_hook = !deploy.options.host.hooks.before_move.is_empty();
+        let has_databases = !has_hook
+            && !on_thread(move || preflight::refuse_under(Init::of(pid)?, &deploy, terms, &foreign)).await?.is_empty();
         let description = self.measure_sizes(&found).await?;
         let mounts = self.synced_tmpfs(container, &found).await?;
         self.write_spec(spec, dir.clone()).await?;

@@ -2,6 +2,7 @@
 
 mod checkpoint_dir;
 mod config_files;
+mod devices;
 mod disk_use;
 mod entry_ports;
 mod evict;
@@ -14,6 +15,7 @@ mod from_backup;
 mod frozen_flag;
 mod fs_group;
 pub(super) mod group;
+mod hooks;
 mod images;
 mod kept_volumes;
 mod lifecycle;
@@ -67,11 +69,13 @@ use source::Precopy;
 
 use super::blocking::{QUICK, SLOW, within};
 pub use super::config::Config;
+pub(crate) use devices::DeviceOps;
 pub(crate) use disk_use::{ContainerFiles, DiskOps, ProcessTable, ProjectLookup};
 pub(crate) use entry_ports::{EntryOps, PortRefusals};
 pub(crate) use evict::{EVICTED, evicted_volume, set_aside_checkpoint};
 pub(crate) use file_move::{FilePlan, volume_stays};
 pub(crate) use freeze::SPACE as CHECKPOINT_SPACE;
+pub(crate) use hooks::LEFT_TO_HOOK;
 pub(crate) use kept_volumes::{KEPT, kept_name, kept_volumes_dir, merge_kept_volumes, sweep_kept_volumes};
 pub(crate) use port_claims::{PortOwner, PortOwners};
 pub(crate) use ports::taken_ports;
@@ -108,6 +112,8 @@ pub struct Containers<E> {
     image_book: ImageBook,
     fences: fence::Fences,
     sessions: Pauses,
+    devices: devices::DeviceState,
+    hooks: hooks::Hooks,
     ports: ports::PortReservations,
     /// The containers that this site is taking over, each with the directory of its image.
     takeovers: Mutex<HashMap<ContainerId, PathBuf>>,
@@ -159,13 +165,16 @@ impl<E: Engine> Containers<E> {
                 projects: Default::default(),
                 image_book: ImageBook::default(),
                 fences,
-                sessions: Pauses::default(),
+                sessions: Pauses::default(), devices: Default::default(), hooks: Default::default(),
                 ports: ports::PortReservations::default(),
                 takeovers: Mutex::default(),
                 terms: Mutex::default(),
             };
             containers.complete_flags().await;
             containers.unpause_all().await;
+            if let Err(cause) = containers.adopt_gpus().await {
+                tracing::warn!(%cause, "cannot note the GPUs of earlier containers: their use is not attributed to them");
+            }
             Ok(containers)
         })
         .await

@@ -190,6 +190,7 @@ impl<E: Engine> Containers<E> {
             return Ok(pending);
         }
         let found = self.expect(container).await?;
+        self.ready_devices(container).await?;
         self.ready_member(container, &found).await?;
         let pending = self.register_start(container, &found, turn).await?;
         match self.enter(container, &found, &pending, stdio.clone()).await {

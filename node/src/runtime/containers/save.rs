@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use godwit_checkpoint::criu::Tree;
-use godwit_checkpoint::inventory::{Carried, Databases, Obstacle, failures, shared_objects};
+use godwit_checkpoint::inventory::{Carried, Databases, Obstacle, device_obstacles, failures, shared_objects};
 use godwit_checkpoint::saved::{FrozenMemory, MemorySaver};
 use godwit_layer::Moment;
 use godwit_pack::{Id, write_directory};
@@ -18,11 +18,13 @@ use godwit_protocol::container::Kind;
 use godwit_protocol::{ContainerId, Time};
 use oci_spec::runtime::Spec as Bundle;
 use tokio::runtime::Handle;
+use tokio::sync::oneshot;
 
 use super::checkpoint_dir::{self, IMAGES};
 use super::fence::Fences;
 use super::freeze::{check_space, dump_of, still_left_out};
 use super::group::all;
+use super::hooks::HookTurn;
 use super::kept_volumes::kept_name;
 use super::{Config, Containers, config_files};
 use crate::clock::now;
@@ -36,7 +38,7 @@ use crate::runtime::migration::preflight;
 use crate::runtime::migration::process::Init;
 use crate::runtime::migration::saved::{GROUP, INFO, MemberSaver, Saved, SavedInfo, Saver, SaverState};
 use crate::runtime::network::Routes;
-use crate::runtime::{ErrorKind, NextHop, Spec, State};
+use crate::runtime::{Deploy, ErrorKind, NextHop, Spec, State};
 
 /// CRIU's work directory, in a member's directory.
 const WORK: &str = "work";
@@ -120,18 +122,33 @@ impl<E: Engine> Containers<E> {
 
     async fn perform_save(&self, job: SaveJob<E>, saver: Saver, with_memory: bool) -> Result<Saved, ErrorKind> {
         self.check_no_other_writer(&job.members).await?;
-        let (saved, members) = on_thread(move || {
-            let saved = job.run(&mut saver.state(), with_memory);
+        let running: Vec<_> =
+            job.running().iter().map(|(one, _)| (one.spec.deploy.clone(), one.found.clone())).collect();
+        let (hooks, asked): (HookRequest, _) = oneshot::channel();
+        let running_hooks = async {
+            let Ok(answer) = asked.await else { return };
+            drop(answer.send(all(running.iter().map(|(deploy, found)| self.before_save(deploy, found))).await));
+        };
+        let saving = on_thread(move || {
+            let saved = job.run(&mut saver.state(), with_memory.then_some(hooks));
             let _ = godwit_disk::remove_tree(&job.dir);
             Ok((saved, job.members))
-        })
-        .await?;
+        });
+        let (saved, members) = tokio::join!(saving, running_hooks).0?;
         let has_exited = |one: &SavedMember| one.init.is_some_and(|init| Init::of(init.pid).ok() != Some(init));
         match saved {
             Ok(saved) => self.check_no_other_writer(&members).await.map(|()| saved),
             Err(_) if members.len() > 1 && members.iter().any(has_exited) => Err(ErrorKind::StillRunning),
             failed => failed,
         }
+    }
+
+    async fn before_save(&self, deploy: &Deploy, found: &Container) -> Result<Released, ErrorKind> {
+        preflight::refuse(Vec::from_iter(self.hook_mount(deploy.container, found)))?;
+        // The site that will restore it is unknown, so a hook that releases the devices is preferred.
+        let has_gpu_state =
+            deploy.options.host.hooks.before_move.is_empty() && self.may_checkpoint_devices(deploy.container).await;
+        Ok(Released { _turn: self.before_move(deploy, has_gpu_state).await?, has_gpu_state })
     }
 
     /// Fails with [`ErrorKind::StillRunning`] if a group has a member that the freeze misses: a new one, or one that was started.
@@ -151,6 +168,16 @@ impl<E: Engine> Containers<E> {
         Ok(())
     }
 }
+
+/// A running member whose `before-move` hook has run.
+struct Released {
+    _turn: Option<HookTurn>,
+    /// Whether the driver checkpoints its GPUs.
+    has_gpu_state: bool,
+}
+
+/// The channel by which a checkpoint with memory has the running members' hooks run, once it has sent what it can ahead.
+type HookRequest = oneshot::Sender<oneshot::Sender<Result<Vec<Released>, ErrorKind>>>;
 
 /// One checkpoint. Its methods block.
 struct SaveJob<E> {
@@ -188,13 +215,13 @@ struct CheckedMember<'a> {
 type Captured = (Time, Duration, Vec<FrozenMemory>);
 
 impl<E: Engine> SaveJob<E> {
-    fn run(&self, saver: &mut SaverState, with_memory: bool) -> Result<Saved, ErrorKind> {
+    fn run(&self, saver: &mut SaverState, memory: Option<HookRequest>) -> Result<Saved, ErrorKind> {
         saver.sender.begin().map_err(ErrorKind::Pack)?;
         self.members.iter().try_for_each(|one| self.describe(one, saver))?;
         let (taken, frozen, memory) = match self.members[0].spec.deploy.kind {
-            Kind::Stateless if saver.is_backup || self.has_lasting_volume() => self.capture(saver, false)?,
+            Kind::Stateless if saver.is_backup || self.has_lasting_volume() => self.capture(saver, None)?,
             Kind::Stateless => (now(), Duration::ZERO, Vec::new()),
-            Kind::Stateful => self.capture(saver, with_memory)?,
+            Kind::Stateful => self.capture(saver, memory)?,
         };
         Ok(Saved { root: self.assemble(saver, &memory).map_err(ErrorKind::Pack)?, taken, frozen })
     }
@@ -224,7 +251,8 @@ impl<E: Engine> SaveJob<E> {
         write_json(&dir.join(INFO), &info)
     }
 
-    fn capture(&self, saver: &mut SaverState, with_memory: bool) -> Result<Captured, ErrorKind> {
+    fn capture(&self, saver: &mut SaverState, memory: Option<HookRequest>) -> Result<Captured, ErrorKind> {
+        let with_memory = memory.is_some();
         for (member, sent) in self.members.iter().zip(&mut saver.members) {
             let mut found = member.found.clone();
             if saver.is_backup && found.upper().is_none() {
@@ -238,7 +266,9 @@ impl<E: Engine> SaveJob<E> {
             return saver.round_of_files(Moment::Stopped).map(|_| (taken, Duration::ZERO, Vec::new()));
         }
         saver.catch_up(with_memory)?;
-        if with_memory { self.capture_all(saver) } else { self.capture_files(saver) }
+        let (Some(hooks), (answer, released)) = (memory, oneshot::channel()) else { return self.capture_files(saver) };
+        drop(hooks.send(answer));
+        self.capture_all(saver, &released.blocking_recv().map_err(|_| ErrorKind::NotRunning)??)
     }
 
     /// The right to freeze. One container or group of a site is frozen for a checkpoint at a time.
@@ -260,10 +290,13 @@ impl<E: Engine> SaveJob<E> {
         read.map(|_| (taken, began.elapsed(), Vec::new()))
     }
 
-    fn capture_all(&self, saver: &mut SaverState) -> Result<Captured, ErrorKind> {
+    fn capture_all(&self, saver: &mut SaverState, released: &[Released]) -> Result<Captured, ErrorKind> {
         let _paused =
             Handle::current().block_on(self.sessions.pause(self.members.iter().map(|one| one.container).collect()));
-        let checked = self.running().into_iter().map(|(member, init)| self.preflight(member, init));
+        let checked = self.running().into_iter().zip(released).map(|((member, init), released)| {
+            preflight::refuse(device_obstacles(&Tree::of(init.pid)?, released.has_gpu_state))?;
+            self.preflight(member, init)
+        });
         let mut checked = checked.collect::<Result<Vec<_>, _>>()?;
         preflight::refuse(preflight::await_transient(|| self.shared_objects())?)?;
 

@@ -207,6 +207,7 @@ impl<E: Engine> Containers<E> {
         // First: a route that is set by the flag after this one would have them wait again, and nobody would let them in.
         let unmarked = self.set_frozen(spec.deploy.container, false);
         self.routes.set(spec.deploy.address, NextHop::Here).await?;
+        self.hooks.wake(spec.deploy.container);
         self.take_ports(&spec.deploy).await;
         // A removal during its takeover has failed.
         drop(self.settle_staged(spec.deploy.container, State::Running).await);

@@ -53,6 +53,7 @@ impl<E: Engine> Containers<E> {
         if self.adopt_plan(&self.expect(container).await?, &dir).await? {
             return self.receive_trees(container, &files).await.map(|()| spec);
         }
+        self.check_driver(container)?;
         let stdio = spec_dir::read_stdio(&dir)?;
         self.locate_layer(container, &stdio).await?;
         // Before the start, if possible: it mounts the overlay, whose upper directory then belongs to the kernel.
@@ -275,6 +276,10 @@ impl<E: Engine> Containers<E> {
         found: &Container,
         pending: &Arc<PendingStart>,
     ) -> Result<(), ErrorKind> {
+        if let Err(cause) = self.check_driver(container).and_then(|()| self.owe_after_move(&found.spec()?.deploy)) {
+            self.cancel_start(container, pending).await;
+            return Err(cause);
+        }
         self.before_member_runs(container);
         let (start, found) = (Arc::clone(pending), found.clone());
         let Err(cause) = on_thread(move || start.release(&found)).await else { return Ok(()) };

@@ -10,7 +10,6 @@ use godwit_protocol::site::{page_scan, standstill};
 
 use super::host::own_status;
 use super::{Check, DEADLINE};
-use crate::monitor::gpu;
 use crate::monitor::platform::{MIN_CRIU, criu_version, fills_memory, output_of, running_kernel};
 
 /// The memory of a container whose downtime is told.
@@ -41,10 +40,6 @@ async fn program(criu: &Path) -> Vec<Check> {
         Ok(()) => "post-copy works",
         Err(why) => why.lines().next_back().unwrap_or("fails"),
     };
-    let (moves_gpus, gpus) = match gpu::state(criu).await {
-        Ok(()) => (true, "their state can migrate".to_owned()),
-        Err(lacking) => (lacking == gpu::Lacking::Gpus, lacking.to_string()),
-    };
     vec![
         Check::new("CRIU", version >= MIN_CRIU, found, INSTALL),
         Check::new(
@@ -58,12 +53,6 @@ async fn program(criu: &Path) -> Vec<Check> {
             filled.is_ok(),
             memory,
             "boot a kernel with CONFIG_USERFAULTFD; without it only stateless containers can migrate to this site",
-        ),
-        Check::new(
-            "GPUs",
-            moves_gpus,
-            gpus,
-            "to migrate stateful containers with GPUs, install driver 570 or newer, cuda-checkpoint and CRIU's CUDA plugin",
         ),
     ]
 }

@@ -1,6 +1,7 @@
 //! The checks of `godwit doctor`: what a host needs to migrate containers, with a remedy for each failure.
 
 mod criu;
+mod devices;
 mod docker;
 mod firewall;
 mod host;
@@ -56,6 +57,7 @@ pub async fn checks(kind: &EngineKind, criu: &Path, state: &Path) -> Vec<Check> 
     };
     checks.extend(criu::checks(criu).await);
     checks.push(criu::moves(&checks));
+    checks.extend(devices::checks(kind, criu).await);
     checks.extend(host::checks().await);
     checks.extend(firewall::checks().await);
     checks.push(host::disk("disk for godwit", state, full));

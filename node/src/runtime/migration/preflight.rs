@@ -90,7 +90,8 @@ pub(crate) fn refuse_under(
 pub(crate) fn await_losses(init: Init, terms: Terms) -> Result<Vec<Obstacle>, ErrorKind> {
     await_transient(|| {
         let tree = Tree::of(init.pid)?;
-        Ok([inventory::failures(&tree), inventory::losses(&tree, terms)].concat())
+        let devices = inventory::device_obstacles(&tree, terms.has_gpu_state);
+        Ok([devices, inventory::failures(&tree), inventory::losses(&tree, terms)].concat())
     })
 }
 

@@ -44,7 +44,12 @@ fn paced(moves: impl IntoIterator<Item = Done>) -> Pace {
 }
 
 fn nearby(footprint: Footprint) -> Basis {
-    Basis { facts: DowntimeFacts { footprint, ..DowntimeFacts::default() }, source_us: 0, quorum_us: 0 }
+    Basis {
+        facts: DowntimeFacts { footprint, ..DowntimeFacts::default() },
+        files: FileBytes::default(),
+        source_us: 0,
+        quorum_us: 0,
+    }
 }
 
 fn predicted(pace: &Pace, mode: Mode, basis: &Basis) -> u64 {

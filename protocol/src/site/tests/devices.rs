@@ -47,7 +47,8 @@ fn shares_fill_each_device_by_itself() {
 #[test]
 fn an_overloaded_device_sheds_its_user_to_a_device_that_has_time_for_it() {
     let users = [user(0, 100), user(1, 0), user(1, 500)].map(|user| (sharing(0), user));
-    let mut mesh = mesh_of(&[&[gpu(1, Some(100)), gpu(1, Some(990))], &[], &[gpu(1, Some(600))], &[gpu(1, None)]], &users);
+    let mut mesh =
+        mesh_of(&[&[gpu(1, Some(100)), gpu(1, Some(990))], &[], &[gpu(1, Some(600))], &[gpu(1, None)]], &users);
     assert_eq!(Vec::from_iter(mesh.run(60).running.values().copied()), [0, 0, 3]);
 }
 
@@ -56,7 +57,8 @@ fn the_best_way_that_the_container_and_both_sites_allow_is_chosen() {
     let (same, other) = (gpu(1, None), gpu(2, None));
     let able = Device { has_checkpoints: true, ..same.clone() };
     let larger = Device { build: Build { driver: 1, model: Text::clipped("Thor") }, ..able.clone() };
-    let (plain, hooked, restarts) = (sharing(0), sharing(0).with(&Hooked { releases: true }), sharing(0).with(&MayRestart));
+    let (plain, hooked, restarts) =
+        (sharing(0), sharing(0).with(&Hooked { releases: true }), sharing(0).with(&MayRestart));
     for (target, attributes, holds, way) in [
         (&same, &plain, false, Some(MoveWay::Alive)),
         (&same, &restarts, false, Some(MoveWay::Alive)),

@@ -10,9 +10,11 @@ use godwit_protocol::container::Kind;
 use godwit_protocol::{Bytes, MilliCpu, Millis};
 use reqwest::Method;
 
-use crate::api::view::{AddProfile, ProfileView, ServiceView};
+use crate::api::view::{AddProfile, NewProfile, ProfileView, ServiceView};
+use crate::cli::container_text::gpus;
 use crate::client::ApiClient;
 use crate::client::profiles::list;
+use crate::deployment::devices::ShareArgs;
 use crate::deployment::text::plain;
 use crate::terminal::error::CliError;
 use crate::terminal::input;
@@ -65,6 +67,8 @@ pub struct ProfileArgs {
     /// The GPUs of a container
     #[arg(long, default_value_t = 0, value_name = "N")]
     pub gpu: u16,
+    #[command(flatten)]
+    share: ShareArgs,
     /// Restart containers at the target instead of migrating their state
     #[arg(long)]
     pub stateless: bool,
@@ -79,6 +83,10 @@ pub struct ProfileArgs {
 impl ProfileArgs {
     const fn kind(&self) -> Kind {
         if self.stateless { Kind::Stateless } else { Kind::Stateful }
+    }
+
+    fn with_share(&self, profile: AddProfile) -> NewProfile {
+        NewProfile { profile, gpu_share: self.share.over(None) }
     }
 
     fn request(&self, name: &str, cpu_m: MilliCpu, deadline_ms: Millis) -> Result<AddProfile, CliError> {
@@ -108,7 +116,7 @@ pub async fn run(
         ProfileCommand::List => out.show(&list(&api()?).await?, |all| profiles_table(all)),
         ProfileCommand::Add { name, cpus, deadline, tenant, common } => {
             let tenant = tenant.map(|tenant| plain(&tenant, "--tenant")).transpose()?;
-            let add = AddProfile { tenant, ..common.request(&name, cpus, deadline)? };
+            let add = common.with_share(AddProfile { tenant, ..common.request(&name, cpus, deadline)? });
             out.show(&api()?.post(&["v1", "profiles"], &add).await?, |added| {
                 profiles_table(std::slice::from_ref(added))
             })
@@ -138,7 +146,7 @@ fn profiles_table(profiles: &[ProfileView]) -> String {
             or_dash(one.tenant.clone()),
             cores(one.cpu_m),
             bytes(one.memory_bytes),
-            one.gpu.to_string(),
+            gpus(one.gpu, one.gpu_share),
             format!("{:?}", one.kind).to_lowercase(),
             one.priority.to_string(),
             span(one.deadline_ms),

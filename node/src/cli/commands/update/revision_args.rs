@@ -11,7 +11,7 @@ use crate::api::view::{Deploy, Revise};
 use crate::deployment::backup::ScheduleArgs;
 use crate::deployment::ports::{self, PortMapping};
 use crate::deployment::{limits, run_options};
-use crate::options::{HealthCheck, OnDrain, Restart};
+use crate::options::{HealthCheck, MoveHooks, OnDrain, Restart};
 use crate::terminal::error::CliError;
 use crate::terminal::input;
 
@@ -64,6 +64,12 @@ pub struct RevisionArgs {
     /// Remove a label; repeatable
     #[arg(long, value_name = "KEY", group = "change")]
     remove_label: Vec<String>,
+    /// The part of each device's time that it reserves, such as 0.25
+    #[arg(long, value_name = "PART", value_parser = crate::deployment::devices::share, group = "change")]
+    gpu_share: Option<u16>,
+    /// The memory that it reserves on each device
+    #[arg(long, value_name = "SIZE", value_parser = limits::memory, group = "change")]
+    gpu_memory: Option<Bytes>,
     /// The time from the stop signal until it is killed
     #[arg(long, value_name = "SECONDS", group = "change")]
     stop_timeout: Option<u16>,
@@ -115,6 +121,18 @@ struct LiveArgs {
     /// How a drain may move it
     #[arg(long, value_enum, value_name = "HOW", group = "change")]
     on_drain: Option<OnDrain>,
+    /// Whether it is restarted when it has to move and cannot keep its memory
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", group = "change")]
+    may_restart: Option<bool>,
+    /// The command that runs before each move or checkpoint of its memory; '' for none
+    #[arg(long, value_name = "COMMAND", group = "change")]
+    before_move: Option<String>,
+    /// The command that runs wherever it goes on afterwards; '' for none
+    #[arg(long, value_name = "COMMAND", group = "change")]
+    after_move: Option<String>,
+    /// Kill a hook after this time
+    #[arg(long, value_name = "TIME", value_parser = input::duration, group = "change")]
+    hook_timeout: Option<Millis>,
     /// Downtime limit for a migration; 0ms for none
     #[arg(long, value_name = "TIME", value_parser = input::span, group = "change")]
     max_downtime: Option<Millis>,
@@ -187,6 +205,18 @@ impl RevisionArgs {
         }
         if let Some(schedule) = self.backup.patch() {
             options["host"]["backup"] = schedule;
+        }
+        let words = |hook: &Option<String>| hook.as_deref().map(|text| json!(MoveHooks::words(text)));
+        for (path, value) in [
+            (&["hooks", "before_move"][..], words(&live.before_move)),
+            (&["hooks", "after_move"], words(&live.after_move)),
+            (&["hooks", "timeout_ms"], live.hook_timeout.map(|time| time.0.into())),
+            (&["may_restart"], live.may_restart.map(Value::from)),
+            (&["device_share", "share_m"], self.gpu_share.map(Value::from)),
+            (&["device_share", "memory_bytes"], self.gpu_memory.map(|size| size.0.into())),
+        ] {
+            let Some(value) = value else { continue };
+            *path.iter().fold(&mut options["host"], |parent, key| &mut parent[key]) = value;
         }
         if let Some(how) = live.on_drain {
             options["labels"][OnDrain::LABEL] = how.label().map(|(_, value)| value).into();

@@ -38,8 +38,15 @@ pub(in crate::daemon) fn of_draft(core: &LoopCore, draft: &RevisionDraft, way: &
     attributes = replaced(attributes, (!deploy.options.pin_reasons().is_empty()).then_some(HostBound))?;
     attributes = replaced(attributes, deploy.options.restart_on_drain())?;
     attributes = replaced(attributes, Some(core.context.admission_at(state).revised_as(way, deploy)?))?;
+    attributes = with_devices(attributes, deploy)?;
     attributes = networks::attach(state, attributes, deploy)?;
     ports::attach(&core.context, volume_names::attach(attributes, &deploy.options)?, deploy)
+}
+
+/// Sets or removes the attributes for a container's devices, hooks and restarts.
+pub(in crate::daemon) fn with_devices(attributes: Attributes, deploy: &Deploy) -> Result<Attributes, ApiProblem> {
+    let (needs, hooks, restart) = deploy.options.host.move_attributes(deploy.gpu);
+    replaced(replaced(replaced(attributes, needs)?, hooks)?, restart)
 }
 
 fn replaced<T: Tag>(attributes: Attributes, value: Option<T>) -> Result<Attributes, ApiProblem> {
@@ -61,6 +68,7 @@ pub(in crate::daemon) fn covers(
     let (volumes, has_entries) = (volume_names::of(&all), !deploy.options.network.entry_sites.is_empty());
     context.admission_at(state).is_recorded(&all, deploy)
         && deploy.options.named_volumes.keys().all(|name| volumes.contains(name))
+        && deploy.options.host.move_attributes(deploy.gpu) == (all.get(), all.get(), all.get())
         && networks::are_recorded(&all, deploy)
         && (!has_entries || all.get() == Some(ports::PublishedPorts::wanted_by(deploy)))
 }

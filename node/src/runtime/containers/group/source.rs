@@ -128,6 +128,10 @@ impl<E: Engine> Containers<E> {
         let count = members.partition_point(|member| member.found.state == State::Running);
         let (running, dumped) = (&members[..count], &freezes[..count]);
 
+        let _hooks = all(running.iter().zip(dumped).map(|(member, freeze)| {
+            self.before_move(freeze.deploy, freeze.terms.has_gpu_state).map_err(|cause| member.blame(cause))
+        }))
+        .await?;
         let _paused = self.sessions.pause(running.iter().map(|member| member.paths.container).collect()).await;
         refuse_shared(running, true).await?;
         let checked = all(running

@@ -149,7 +149,7 @@ impl<E: Engine> Containers<E> {
     }
 
     /// A container that runs, and is neither frozen nor paused.
-    async fn expect_awake(&self, container: ContainerId) -> Result<Container, ErrorKind> {
+    pub(super) async fn expect_awake(&self, container: ContainerId) -> Result<Container, ErrorKind> {
         let found = self.expect(container).await?;
         match found.state {
             _ if self.is_frozen(container) || self.fences.is_paused(container) => Err(ErrorKind::Frozen),
@@ -162,7 +162,7 @@ impl<E: Engine> Containers<E> {
         let address = self.expect_awake(container).await?.spec()?.deploy.address.0;
         let pod = PodEndpoint { address, device: BRIDGE };
         let verdict = match handler {
-            Handler::Exec(command) => self.run_command(container, command, limit).await?,
+            Handler::Exec(command) => self.run_command(container, command, Vec::new(), limit).await?,
             Handler::Http { port, path, is_tls, headers } => {
                 in_time(limit, pod.get(port, &path, is_tls, headers)).await
             }
@@ -181,13 +181,14 @@ impl<E: Engine> Containers<E> {
         Ok(verdict)
     }
 
-    async fn run_command(
+    pub(super) async fn run_command(
         &self,
         container: ContainerId,
         command: Vec<String>,
+        env: Vec<String>,
         limit: Duration,
     ) -> Result<Verdict, ErrorKind> {
-        let spec = ExecSpec { command, env: Vec::new(), user: None, workdir: None, stdin: false, terminal: None };
+        let spec = ExecSpec { command, env, user: None, workdir: None, stdin: false, terminal: None };
         let turn = self.sessions.turn(container).await;
         let ExecSession { stdout, stderr, mut process, .. } = match self.exec_in(container, spec, turn).await {
             Ok(session) => session,

@@ -16,6 +16,7 @@ use bollard::models::{
 };
 use bollard::query_parameters::{CreateContainerOptionsBuilder, InspectNetworkOptions, ListContainersOptionsBuilder};
 use godwit_protocol::Address;
+use godwit_protocol::device::GPU;
 
 /// The engine's name for the mesh's network.
 pub(in crate::runtime) const NETWORK: &str = "godwit";
@@ -160,6 +161,11 @@ impl DockerRuntime {
         super::host::apply(&mut body, deploy, self.config.range.gateway());
         set_limits(body.host_config.get_or_insert_default(), &limits.applied_to(deploy), limits.pids);
         self.join_group(&mut body, deploy)?;
+        // NVIDIA's runtime would give the container every GPU that its environment names.
+        let runtime = &mut body.host_config.get_or_insert_default().runtime;
+        if runtime.is_none() && self.docker.info().await?.default_runtime.is_some_and(|name| name.contains("nvidia")) {
+            *runtime = Some("runc".to_owned());
+        }
         if limits.has_released_form {
             body.labels.get_or_insert_default().insert(LABEL_SPEC.to_owned(), spec.to_json()?);
         }
@@ -194,8 +200,10 @@ impl DockerRuntime {
                 bindings.entry(port(published)).or_default().get_or_insert_default().push(binding);
             }
         }
+        let assigned = self.config.assigned_devices(deploy.container)?.filter(|it| it.has_docker_gpus);
+        let gpus = assigned.iter().flat_map(|it| &it.names).filter(|(kind, _)| kind.as_str() == GPU);
         let gpus = DeviceRequest {
-            count: Some(deploy.gpu.into()),
+            device_ids: Some(gpus.map(|(_, index)| index.to_string()).collect()),
             capabilities: Some(vec![vec!["gpu".into()]]),
             ..DeviceRequest::default()
         };
@@ -205,7 +213,7 @@ impl DockerRuntime {
         let logs = [("max-size", LOG_SIZE), ("max-file", LOG_FILES), ("compress", "false")];
         let logs = logs.map(|(key, value)| (key.into(), value.into()));
         let host_config = HostConfig {
-            device_requests: (deploy.gpu > 0).then(|| vec![gpus]),
+            device_requests: assigned.map(|_| vec![gpus]),
             runtime: knows_runtime.then(|| RUNTIME.to_owned()),
             annotations: is_annotated.then(|| HashMap::from([(godwit_oci::ANNOTATION.to_owned(), work_dir)])),
             log_config: Some(HostConfigLogConfig { typ: Some("json-file".into()), config: Some(logs.into()) }),

@@ -32,7 +32,19 @@ pub(super) fn apply(body: &mut ContainerCreateBody, deploy: &Deploy, gateway: Ip
 }
 
 fn grant(config: &mut HostConfig, access: &HostAccess) {
-    let HostAccess { binds, devices, device_rules, privileged, namespaces, unconfined, backup: _ } = access;
+    let HostAccess {
+        binds,
+        devices,
+        device_rules,
+        privileged,
+        namespaces,
+        unconfined,
+        backup: _,
+        device_kinds: _,
+        device_share: _,
+        hooks: _,
+        may_restart: _,
+    } = access;
     config.binds.get_or_insert_default().extend(binds.iter().map(bind));
     config.devices = Some(devices.iter().map(device).collect());
     config.device_cgroup_rules = Some(device_rules.clone());

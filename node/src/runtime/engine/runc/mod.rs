@@ -124,9 +124,6 @@ impl Runc {
 
     /// What is taken would be found out too late: when the container that moves is started.
     async fn check(&self, deploy: &Deploy) -> Result<(), ErrorKind> {
-        if deploy.gpu > 0 && deploy.options.pod.is_none() {
-            return Err(ErrorKind::Unsupported("GPUs need the engine `docker`".into()));
-        }
         if !self.config.range.admits(deploy.address.0) {
             let reason = format!("not a container address in {}", self.config.range);
             return Err(ErrorKind::Route { address: deploy.address, reason });

@@ -1,0 +1,201 @@
+//! Gives a container its devices: chooses them when it is created, and lists their edits for our OCI runtime before each start.
+//!
+//! The kubelet chooses a Pod's devices, and containerd applies their edits.
+
+mod usage;
+
+use std::fs::{self, DirBuilder};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use godwit_protocol::ContainerId;
+use godwit_protocol::device::{Build, Device, DeviceNeeds, GPU};
+
+use super::Containers;
+use super::checkpoint_dir::JSON_MAX;
+use crate::monitor::devices::{self, DeviceList, Measured};
+use crate::monitor::gpu;
+use crate::runtime::blocking::on_thread;
+use crate::runtime::config::{AssignedDevices, Config, EngineKind};
+use crate::runtime::disk::{read_at_most, write_json, write_json_synced};
+use crate::runtime::engine::Engine;
+use crate::runtime::{Deploy, ErrorKind};
+pub(crate) use usage::DeviceOps;
+
+/// The builds of a container's devices, in the directory of its specification.
+const BUILDS: &str = "devices.json";
+
+/// The age at which the check for the driver's checkpoints is repeated.
+const RECHECK: Duration = Duration::from_secs(60);
+
+#[derive(Default)]
+pub(super) struct DeviceState {
+    /// Held while a container gets its devices, so that no two get the same room.
+    assigning: tokio::sync::Mutex<()>,
+    has_checkpoints: tokio::sync::Mutex<Option<(Instant, bool)>>,
+}
+
+/// Adds the builds of a container's devices to the directory that travels.
+pub(super) fn send(config: &Config, container: ContainerId, spec_dir: &Path) -> Result<(), ErrorKind> {
+    config.assigned_devices(container)?.map_or(Ok(()), |assigned| write_json(&spec_dir.join(BUILDS), &assigned.builds))
+}
+
+fn refused(reason: String) -> ErrorKind {
+    ErrorKind::Device(reason)
+}
+
+impl AssignedDevices {
+    /// The indexes of those of its devices that the host still has.
+    fn among(&self, devices: &[Measured]) -> Vec<usize> {
+        let is = |one: &Measured, (kind, name): &(_, _)| one.device.kind == *kind && one.device.name == *name;
+        self.names.iter().filter_map(|name| devices.iter().position(|one| is(one, name))).collect()
+    }
+}
+
+impl<E: Engine> Containers<E> {
+    /// The devices that this engine can give to a container.
+    fn usable(&self, list: &DeviceList) -> Vec<Measured> {
+        let has_hook = matches!(self.kind, EngineKind::Docker(_));
+        list.devices.iter().filter(|one| one.cdi.is_some() || has_hook).cloned().collect()
+    }
+
+    async fn present_devices(&self) -> Result<Vec<Measured>, ErrorKind> {
+        Ok(self.usable(&*on_thread(|| Ok(devices::rescan())).await?))
+    }
+
+    /// Whether this site can take and restore checkpoints of CUDA's state.
+    pub(super) async fn has_cuda_checkpoints(&self) -> bool {
+        let mut last = self.devices.has_checkpoints.lock().await;
+        match *last {
+            Some((at, has)) if at.elapsed() < RECHECK => has,
+            _ => last.insert((Instant::now(), gpu::state(&self.config.criu).await.is_ok())).1,
+        }
+    }
+
+    fn assignments(&self) -> Vec<(ContainerId, AssignedDevices)> {
+        let all = super::frozen_flag::named_in(&self.config.state.join("files")).into_iter();
+        all.filter_map(|container| Some((container, self.config.assigned_devices(container).ok()??))).collect()
+    }
+
+    /// Chooses the devices of a container that is being created. One that arrives has a `spec_dir`, and is never refused for room.
+    pub(super) async fn assign_devices(&self, deploy: &Deploy, spec_dir: Option<&Path>) -> Result<(), ErrorKind> {
+        let needs = deploy.options.host.device_needs(deploy.gpu);
+        if needs.kinds.is_empty() {
+            return Ok(());
+        }
+        let sent = spec_dir.and_then(|dir| read_at_most(&dir.join(BUILDS), JSON_MAX).ok());
+        let former: Vec<Build> = sent.and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or_default();
+        // Without a share a new container may overbook the GPUs, as it may the CPUs.
+        let needs_room = spec_dir.is_none() && needs.portion.is_some();
+        let mut assigned = AssignedDevices { needs, former, ..AssignedDevices::default() };
+        let _turn = self.devices.assigning.lock().await;
+        if !self.engine.has_pods() {
+            let present = self.present_devices().await?;
+            self.choose_devices(deploy.container, &mut assigned, &present, needs_room)?;
+            let chosen = || assigned.among(&present).into_iter().map(|index| present[index].cdi.is_some());
+            if chosen().any(|is_described| is_described) {
+                self.engine.can_enter().await?;
+            }
+            assigned.has_docker_gpus = chosen().any(|is_described| !is_described);
+        }
+        self.store_devices(deploy.container, &assigned)
+    }
+
+    fn choose_devices(
+        &self,
+        container: ContainerId,
+        assigned: &mut AssignedDevices,
+        present: &[Measured],
+        needs_room: bool,
+    ) -> Result<(), ErrorKind> {
+        let mut devices: Vec<Device> = present.iter().map(|one| one.device.clone()).collect();
+        for (_, other) in self.assignments().iter().filter(|(id, _)| *id != container && !self.is_frozen(*id)) {
+            for index in other.among(present) {
+                devices[index].reserved = devices[index].reserved.plus(other.needs.each());
+            }
+        }
+        let chosen = assigned.needs.choose(&devices, &assigned.former).map_err(|kind| {
+            let count = devices.iter().filter(|device| device.kind == *kind).count();
+            refused(format!("this site has {count} devices of the kind {kind}, and the container needs more"))
+        })?;
+        let chosen = || chosen.iter().map(|index| &devices[*index]);
+        if let Some(full) = chosen().find(|device| needs_room && !device.has_room(assigned.needs.each())) {
+            let (Device { kind, name, reserved, .. }, all) =
+                (full, full.memory.map(|all| format!(" of {}", all.0 >> 20)));
+            let (share, memory) = (f64::from(reserved.share.0) / 1e3, reserved.memory.0 >> 20);
+            return Err(refused(format!(
+                "the container does not fit on {kind}={name}, of which others reserve a share of {share} and {memory}{} MiB",
+                all.unwrap_or_default()
+            )));
+        }
+        assigned.names = chosen().map(|device| (device.kind.clone(), device.name.clone())).collect();
+        assigned.builds = chosen().map(|device| device.build.clone()).collect();
+        Ok(())
+    }
+
+    fn store_devices(&self, container: ContainerId, assigned: &AssignedDevices) -> Result<(), ErrorKind> {
+        let directory = self.config.files_dir(container);
+        DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(&directory)
+            .map_err(ErrorKind::io("create", &directory))?;
+        write_json_synced(&self.config.devices_file(container), assigned)
+    }
+
+    /// Notes the GPUs of the containers that an earlier release has created. Docker gave each the machine's first ones.
+    pub(super) async fn adopt_gpus(&self) -> Result<(), ErrorKind> {
+        let gpus =
+            Vec::from_iter(self.present_devices().await?.into_iter().filter(|it| it.device.kind.as_str() == GPU));
+        let listed = if gpus.is_empty() { Vec::new() } else { self.list_found().await? };
+        for deploy in listed.iter().map(|listed| &listed.spec.deploy) {
+            if deploy.gpu > 0 && !self.config.devices_file(deploy.container).exists() {
+                let first =
+                    gpus.iter().take(deploy.gpu.into()).map(|it| (it.device.kind.clone(), it.device.name.clone()));
+                let (needs, names) = (DeviceNeeds::gpus(deploy.gpu), first.collect());
+                self.store_devices(
+                    deploy.container,
+                    &AssignedDevices { needs, names, has_docker_gpus: true, ..Default::default() },
+                )?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Lists the edits for a container's next start or restore, by the specifications as they are now.
+    pub(super) async fn ready_devices(&self, container: ContainerId) -> Result<(), ErrorKind> {
+        let file = self.config.edits_file(container);
+        drop(fs::remove_file(&file));
+        let Some(stored) = self.config.assigned_devices(container)?.filter(|_| !self.engine.has_pods()) else {
+            return Ok(());
+        };
+        let (_turn, mut assigned) = (self.devices.assigning.lock().await, stored.clone());
+        let mut present = self.present_devices().await?;
+        present.retain(|one| one.cdi.is_some() || assigned.has_docker_gpus);
+        if assigned.among(&present).len() < assigned.names.len() {
+            self.choose_devices(container, &mut assigned, &present, false)?;
+        }
+        let own = Vec::from_iter(assigned.among(&present).into_iter().map(|index| &present[index]));
+        assigned.builds = own.iter().map(|one| one.device.build.clone()).collect();
+        if assigned != stored {
+            self.store_devices(container, &assigned)?;
+        }
+        let described =
+            own.iter().filter_map(|one| one.cdi.as_ref()).filter(|it| !(assigned.has_docker_gpus && it.kind == GPU));
+        let edits = Vec::from_iter(described.flat_map(|device| [&*device.common, &*device.own]));
+        fs::create_dir_all(file.with_file_name("")).map_err(ErrorKind::io("create the directory of", &file))?;
+        write_json(&file, &edits)
+    }
+
+    /// Refuses to restore processes that have run with another driver than this site's.
+    pub(super) fn check_driver(&self, container: ContainerId) -> Result<(), ErrorKind> {
+        let Some(AssignedDevices { former, builds, .. }) = self.config.assigned_devices(container)? else {
+            return Ok(());
+        };
+        if former.iter().all(|former| builds.iter().any(|own| own.driver == former.driver)) {
+            return Ok(());
+        }
+        Err(refused("this site has another driver for the container's devices, so its memory cannot resume".into()))
+    }
+}
