@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Builds Godwit's CRIU for this machine, and prints the program's path. README.md lists the packages that it needs.
+# Builds Godwit's CRIU for this machine, and prints the program's path. Its CUDA plugin lies beside it.
+# README.md lists the packages that it needs.
 # The result stays in $GODWIT_CACHE (default /var/cache/godwit-build) until a patch changes.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
@@ -27,7 +28,8 @@ if [[ ! -x $program ]]; then
   # The soname of libnet differs between this machine and the lab's sites, so it is linked statically.
   mkdir "$tree/static"
   ln -s "$(cc -print-file-name=libnet.a)" "$tree/static/"
-  criu_make "$tree" USERCFLAGS="-g0 -L$tree/static" criu
+  criu_make "$tree" USERCFLAGS="-g0 -L$tree/static" criu cuda_plugin
+  install -D -m 644 -t "${program%/*}" "$tree/plugins/cuda/cuda_plugin.so"
   install -D --strip "$tree/criu/criu" "$program.new"
   mv "$program.new" "$program"
   rm -rf "$tree"
