@@ -35,7 +35,7 @@ version=$(chroot "$root" python3 -c 'import sys; print("%d.%d" % sys.version_inf
 install_wheels --target "$root/srv/lib" --python-version "$version" --platform "manylinux_2_28_$(uname -m)" \
   --platform "manylinux2014_$(uname -m)" --no-deps 'onnxruntime>=1.20,<2' 'numpy>=2,<3' 'pillow>=11'
 mv "$work/model" "$root/srv/model"
-install -m 644 "$here/service.py" "$root/srv/service.py"
+install -t "$root/srv" "$here"/{hook,service,worker}.py
 rm -rf --one-file-system "${root:?}"/{dev/*,var/cache/apt,var/lib/apt/lists,usr/share/{doc,info,locale,man}}
 
 # ONNX Runtime's telemetry would keep an SQLite database open, and Godwit refuses to move a container with one.

@@ -1,56 +1,79 @@
 """Recognises the objects in images with ONNX Runtime: POST an image, and get the likeliest classes as JSON.
 
+This process has the connections and the state, and never opens the accelerator: worker.py does.
+
 Usage: service.py MODEL_DIRECTORY [PORT]
 """
 
-import io
 import json
 import signal
+import subprocess
 import sys
 import threading
+from contextlib import suppress
 from http import HTTPStatus
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
-import numpy as np
-import onnxruntime
-from PIL import Image, ImageOps, UnidentifiedImageError
-
 PORT = 8000
-SIDE = 224
-CLASSES_SHOWN = 3
-# Both bounds keep a request within the container's memory.
+# This bound keeps a request within the container's memory.
 BYTES_MAX = 8 << 20
-PIXELS_MAX = 16_000_000
-# The statistics of ImageNet, with which the model was trained.
-MEAN = np.array([0.485, 0.456, 0.406], dtype=np.float32)
-DEVIATION = np.array([0.229, 0.224, 0.225], dtype=np.float32)
+# The longest wait of a request for the end of a move, in seconds.
+MOVE_WAIT = 300
 
 
 class Recogniser:
-    """The loaded model, and the count of images that it has seen."""
+    """The worker process, and the count of images, which outlives it."""
 
     def __init__(self, directory: Path) -> None:
-        options = onnxruntime.SessionOptions()
-        # A pool would have a thread for each core of the first site, and each thread lengthens a freeze.
-        options.intra_op_num_threads = 1
-        self.session = onnxruntime.InferenceSession(directory / "model.onnx", options, ["CPUExecutionProvider"])
-        self.labels: list[str] = json.loads((directory / "labels.json").read_text())
-        self.lock = threading.Lock()
+        self.command = [sys.executable, "-B", str(Path(__file__).with_name("worker.py")), str(directory)]
+        self.turn = threading.Condition()
+        self.worker: subprocess.Popen[bytes] | None = None
+        self.is_released = False
         self.images = 0
+        self.acquire()
+
+    def acquire(self) -> None:
+        """Starts the worker unless it runs, and lets the waiting requests go on."""
+        with self.turn:
+            self.is_released = False
+            self.turn.notify_all()
+            if self.worker is None:
+                self.worker = subprocess.Popen(self.command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+                self.exchange(b"")
+
+    def release(self) -> None:
+        """Ends the worker after its present image. Further requests wait."""
+        with self.turn:
+            self.is_released = True
+            self.end_worker()
 
     def recognise(self, encoded: bytes) -> dict[str, object]:
-        with self.lock:
-            image = Image.open(io.BytesIO(encoded), formats=["JPEG", "PNG", "PPM"])
-            if image.width * image.height > PIXELS_MAX:
-                raise ValueError(f"it has more than {PIXELS_MAX} pixels")
-            square = ImageOps.fit(image.convert("RGB"), (SIDE, SIDE))
-            pixels = (np.asarray(square, dtype=np.float32) / 255 - MEAN) / DEVIATION
-            scores = self.session.run(None, {"image": pixels.transpose(2, 0, 1)[np.newaxis]})[0][0]
+        with self.turn:
+            if not self.turn.wait_for(lambda: not self.is_released, MOVE_WAIT):
+                raise ChildProcessError("the worker was released, and no hook has started it again")
+            self.acquire()
+            result: dict[str, object] = json.loads(self.exchange(b"%d\n%b" % (len(encoded), encoded)))
+            if "error" in result:
+                return result
             self.images += 1
-            best = np.argsort(-scores)[:CLASSES_SHOWN]
-            classes = [{"label": self.labels[index], "score": round(float(scores[index]), 3)} for index in best]
-            return {"images": self.images, "classes": classes}
+            return {"images": self.images, **result}
+
+    def exchange(self, request: bytes) -> bytes:
+        assert self.worker and self.worker.stdin and self.worker.stdout
+        with suppress(BrokenPipeError):
+            self.worker.stdin.write(request)
+            self.worker.stdin.flush()
+            if line := self.worker.stdout.readline():
+                return line
+        self.end_worker()
+        raise ChildProcessError("the worker has exited; the log says why")
+
+    def end_worker(self) -> None:
+        if self.worker:
+            self.worker.kill()
+            self.worker.communicate()
+        self.worker = None
 
 
 class Handler(BaseHTTPRequestHandler):
@@ -70,12 +93,20 @@ class Handler(BaseHTTPRequestHandler):
             return
         try:
             result = self.recogniser.recognise(self.rfile.read(int(length)))
-        except UnidentifiedImageError:
-            self.answer(HTTPStatus.BAD_REQUEST, {"error": "send a JPEG, PNG or PPM image"})
-        except (OSError, SyntaxError, ValueError, Image.DecompressionBombError) as error:
-            self.answer(HTTPStatus.BAD_REQUEST, {"error": f"cannot read the image: {error}"})
+        except ChildProcessError as error:
+            self.answer(HTTPStatus.SERVICE_UNAVAILABLE, {"error": str(error)})
         else:
-            self.answer(HTTPStatus.OK, result)
+            self.answer(HTTPStatus.BAD_REQUEST if "error" in result else HTTPStatus.OK, result)
+
+    def do_PUT(self) -> None:
+        """Serves hook.py."""
+        self.close_connection = True
+        action = {"/release": self.recogniser.release, "/acquire": self.recogniser.acquire}.get(self.path)
+        if action is None or self.client_address[0] != "127.0.0.1":
+            self.answer(HTTPStatus.FORBIDDEN, {"error": "only the container itself may PUT /release and /acquire"})
+            return
+        action()
+        self.answer(HTTPStatus.OK, {})
 
     def answer(self, status: HTTPStatus, content: dict[str, object]) -> None:
         body = json.dumps(content).encode() + b"\n"
