@@ -65,9 +65,9 @@ lint_sources() {
     xargs -0 shellcheck --external-sources
   step "Python"
   local python=$target/python-linters/bin/python example=deploy/examples/recognition
-  "$python" -m ruff check --quiet --no-cache "$example" deploy/examples/proxy tests/{applications,lab/compose_networks,zdtm}
-  "$python" -m ruff format --quiet --no-cache --diff "$example" deploy/examples/proxy tests/{applications,lab/compose_networks,zdtm}
-  "$python" -m mypy --config-file "$example/pyproject.toml" --cache-dir "$target/mypy" "$example" deploy/examples/proxy
+  "$python" -m ruff check --quiet --no-cache "$example" deploy/{examples/{gpu-check,proxy},lab/gpu} tests/{applications,lab/compose_networks,zdtm}
+  "$python" -m ruff format --quiet --no-cache --diff "$example" deploy/{examples/{gpu-check,proxy},lab/gpu} tests/{applications,lab/compose_networks,zdtm}
+  "$python" -m mypy --config-file "$example/pyproject.toml" --cache-dir "$target/mypy" "$example" deploy/{examples/{gpu-check,proxy},lab/gpu}
   step "TypeScript"
   npm --prefix node/dashboard run --silent check
   npm --prefix node/dashboard run --silent unit
@@ -113,7 +113,8 @@ prepare_applications() {
 
 prepare_services() {
   mkdir -p "$target/e2e"
-  [[ -e $target/e2e/recognition.tar ]] || deploy/examples/recognition/image.sh "$target/e2e/recognition.tar" >/dev/null
+  [[ $target/e2e/recognition.tar -nt deploy/examples/recognition/service.py ]] ||
+    deploy/examples/recognition/image.sh "$target/e2e/recognition.tar" >/dev/null
 }
 
 # Each of these does nothing when its result is there.

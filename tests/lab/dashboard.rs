@@ -61,6 +61,7 @@ fn the_dashboard_works_in_a_browser() -> Result<()> {
         ["44.5052,11.3441", "44.4941,11.3568", "44.4843,11.3302"].map(|at| Settings::usual().with("position", at));
     let mesh = Mesh::joined_in_lab(&["--cpus", "1", "--memory", "2g"], &settings)?;
     let site = mesh.node(1);
+    crate::accelerators::plug(mesh.node(2).site(), "jetson")?;
     // Chromium aborts its requests when its machine gets an interface, as a site does for each container and for the first vehicle.
     let car = Vehicle::enroll(&mesh, "car")?;
     site.site().lab().adjust(settings.len() + 1, &[])?;

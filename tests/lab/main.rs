@@ -1,6 +1,7 @@
 //! Tests with real sites and container engines, in labs that they create. They are one binary, because each would
 //! link the whole harness.
 
+mod accelerators;
 mod admission;
 mod alone;
 mod applications;

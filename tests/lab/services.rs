@@ -11,7 +11,7 @@ use godwit_tests::wait::LONG;
 use godwit_tests::{Mesh, Node, workload};
 use serde_json::{Value, json};
 
-const IMAGE: &str = "godwit-recognition:latest";
+pub const IMAGE: &str = "godwit-recognition:latest";
 
 /// The service's archive, which `tests/run.sh --full lab` builds.
 fn archive() -> Result<PathBuf> {
@@ -20,12 +20,12 @@ fn archive() -> Result<PathBuf> {
     Ok(path)
 }
 
-fn load_image(node: &Node) -> Result<()> {
+pub fn load_image(node: &Node) -> Result<()> {
     run(node.command("docker").args(["load", "--quiet"]).stdin(File::open(archive()?)?)).map(drop)
 }
 
 /// A colour gradient as a PPM image.
-fn frame() -> Vec<u8> {
+pub fn frame() -> Vec<u8> {
     let pixels = (0..224_u8).flat_map(|y| (0..224_u8).flat_map(move |x| [x, y, 128]));
     b"P6 224 224 255\n".iter().copied().chain(pixels).collect()
 }

@@ -138,6 +138,8 @@ test("an admin invites a site, and every page loads, in the dark and on a phone 
 
   await page.goto("/sites");
   const site = await page.getByRole("link", { name: "s2" }).getAttribute("href");
+  await page.goto(site ?? "");
+  await expect(page.getByRole("row", { name: /nvidia.com\/gpu=0/ })).toContainText(/Jetson.*unknown/);
   const lists = ["sites", "containers", "handoffs", "profiles", "ledger", "ledger/blocks", "members", "account"];
   for (const path of ["", site?.slice(1) ?? "", ...lists, "users", "users/tenants", "users/actions"]) {
     await page.goto(`/${path}`);

@@ -396,10 +396,7 @@ impl ServiceApi for Adapter {
 
     fn add_profile(&self, add: AddProfile, gpu_share: Option<crate::options::DeviceShare>) -> Pending<ProfileView> {
         if gpu_share.is_some() {
-            return Pending::ready(Err(ApiProblem::new(
-                crate::api::error::Kind::Invalid,
-                "this site knows no `gpu_share`",
-            )));
+            return Pending::ready(Err(ApiProblem::new(Kind::Invalid, "this site knows no `gpu_share`")));
         }
         self.service(|reply| ServiceRequest::AddProfile(add, reply))
     }

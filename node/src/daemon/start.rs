@@ -68,7 +68,7 @@ use crate::clock::{BaseFile, now};
 use crate::config::Config;
 use crate::runtime::Range;
 use crate::runtime::admission::Gate;
-use crate::runtime::config::{Config as RuntimeConfig, EngineKind};
+use crate::runtime::config::Config as RuntimeConfig;
 use crate::runtime::lazy::LazyRuntime;
 use crate::runtime::migration::warm::WarmStore;
 use crate::runtime::network::tunnel::Tunnel;

@@ -3,6 +3,7 @@
 mod access;
 mod claims;
 mod data;
+mod gpus;
 mod helm_chart;
 mod lifecycle;
 mod outages;

@@ -33,6 +33,7 @@ export function DeploymentResources({ profile }: Pick<Props, "profile">) {
 /** With a profile the inputs start at its values. */
 export function ResourceInputs({ profile, delayLabel, isUnlimited }: Props) {
   const start = profile ?? DEFAULTS;
+  const share = profile?.gpu_share;
   const number = { type: "number", required: true, withAsterisk: false };
   const limit = (defaultValue: number) =>
     isUnlimited ? { required: false, placeholder: "No limit" } : { defaultValue };
@@ -49,11 +50,35 @@ export function ResourceInputs({ profile, delayLabel, isUnlimited }: Props) {
           {...limit(start.memory_bytes / MIB)}
         />
         <TextInput name="gpu" label="GPUs" {...number} min={0} max={65_535} defaultValue={start.gpu} />
+        <TextInput
+          name="gpu_share"
+          label="Share of each GPU"
+          type="number"
+          min={0}
+          max={1}
+          step={0.001}
+          placeholder="Whole GPU"
+          defaultValue={share ? (share.share_m ?? 0) / 1000 : undefined}
+        />
+        <TextInput
+          name="gpu_memory"
+          label="Reserved on each GPU (MiB)"
+          type="number"
+          min={0}
+          step="any"
+          defaultValue={share ? (share.memory_bytes ?? 0) / MIB : undefined}
+        />
         <TextInput name="delay" label={`${delayLabel} (ms)`} {...number} min={0} defaultValue={start.deadline_ms} />
       </div>
       <NativeSelect name="kind" label="Kind" data={KINDS} defaultValue={start.kind} />
     </>
   );
+}
+
+/** The part of each GPU; undefined for whole ones. */
+export function gpuShareOf(fields: Fields) {
+  const [share, memory] = [fields.number("gpu_share", 1000), fields.number("gpu_memory", MIB)];
+  return share == null && memory == null ? undefined : { share_m: share ?? 1000, memory_bytes: memory ?? 0 };
 }
 
 export function resourcesOf(fields: Fields) {

@@ -17,7 +17,7 @@ import { ArchiveInputs } from "../components/FileDrop";
 import { Card, Page } from "../components/layout";
 import { PortInputs } from "../components/ports";
 import { ProtectionInputs, protectionOf } from "../components/protection";
-import { DeploymentResources, resourcesOf, TenantInput } from "../components/resources";
+import { DeploymentResources, gpuShareOf, resourcesOf, TenantInput } from "../components/resources";
 import { StepProgress } from "../components/StepProgress";
 import { HealthInputs, RestartInput } from "../components/supervision";
 import { toast } from "../components/Toasts";
@@ -69,7 +69,7 @@ function requestOf(fields: Fields): Omit<Schemas["Deploy"], "image"> {
       named_volumes: named,
       restart: fields.text("restart"),
       health: healthOf((input) => fields.text(input)),
-      host: { backup: scheduleOf((input) => fields.text(input)) },
+      host: { device_share: gpuShareOf(fields), backup: scheduleOf((input) => fields.text(input)) },
       network: { entry_sites: wordsOf(fields.text("entry_sites")) },
     },
     env: linesOf(fields.raw("env")),

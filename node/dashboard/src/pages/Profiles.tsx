@@ -10,9 +10,10 @@ import type { Schemas } from "../api/types";
 import { DialogButton, IN_ROW, type Fields } from "../components/actions";
 import { Chart, type ChartOptions } from "../components/Chart";
 import { DataTable } from "../components/DataTable";
+import { DeviceShare } from "../components/devices";
 import { Empty, Loaded } from "../components/feedback";
 import { Card, Facts, Page } from "../components/layout";
-import { ResourceInputs, resourcesOf, TenantInput } from "../components/resources";
+import { gpuShareOf, ResourceInputs, resourcesOf, TenantInput } from "../components/resources";
 import { bytes, cores, duration, NONE } from "../format";
 import { WHOLE_STEPS } from "../logic/axes";
 
@@ -27,6 +28,7 @@ const fullName = ({ name, tenant }: Profile) => (tenant ? `${tenant}/${name}` : 
 function add(fields: Fields) {
   const body = {
     ...resourcesOf(fields),
+    gpu_share: gpuShareOf(fields),
     name: fields.text("name"),
     tenant: fields.optional("tenant"),
     deadline_ms: fields.number("delay") ?? 0,
@@ -84,7 +86,18 @@ export default function Profiles() {
                   { title: "Name", cell: fullName },
                   { title: "CPU", cell: (profile) => cores(profile.cpu_m), numeric: true },
                   { title: "Memory", cell: (profile) => bytes(profile.memory_bytes), numeric: true },
-                  { title: "GPUs", cell: (profile) => profile.gpu, numeric: true },
+                  {
+                    title: "GPUs",
+                    cell: ({ gpu, gpu_share }) =>
+                      gpu_share ? (
+                        <>
+                          {gpu} (<DeviceShare share={gpu_share} />)
+                        </>
+                      ) : (
+                        gpu
+                      ),
+                    numeric: true,
+                  },
                   { title: "Kind", cell: (profile) => profile.kind },
                   { title: "Priority", cell: (profile) => profile.priority, numeric: true },
                   { title: "Deadline", cell: (profile) => duration(profile.deadline_ms), numeric: true },

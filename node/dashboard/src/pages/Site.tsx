@@ -7,6 +7,7 @@ import { useHasRole } from "../api/session";
 import type { Site as OverviewSite } from "../api/types";
 import { ActionButton, DialogButton } from "../components/actions";
 import { DeployButton } from "../components/DeployButton";
+import { Devices } from "../components/devices";
 import { Empty, Loaded, Notice } from "../components/feedback";
 import { Card, Facts, Page } from "../components/layout";
 import { ContainersTable } from "../components/ContainersTable";
@@ -68,6 +69,7 @@ function Member({ site }: { site: OverviewSite }) {
       )}
       {site.draining && <MustStay site={id} />}
       <Details site={site} />
+      <Devices site={id} />
       {runsContainers && (
         <>
           <Loaded query={usage}>{(series) => <Usage series={series} />}</Loaded>

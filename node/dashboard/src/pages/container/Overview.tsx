@@ -2,6 +2,7 @@
 
 import { Link } from "wouter";
 import { api, FOLLOW_LEDGER } from "../../api/client";
+import { DeviceNeeds } from "../../components/devices";
 import { Backups } from "../../components/backups";
 import { Loaded } from "../../components/feedback";
 import { Card, Facts } from "../../components/layout";
@@ -50,7 +51,7 @@ function Details({ view }: { view: View }) {
           Revision: view.revision,
           Project: view.project && <Link href="/projects">{view.project}</Link>,
           Group: view.group?.name,
-          GPUs: view.gpu > 0 && view.gpu,
+          Devices: view.devices && <DeviceNeeds needs={view.devices} />,
           Migration: `${view.kind}, ${view.mode}`,
           "Tolerated delay": duration(view.max_delay_ms),
           "Downtime limit": view.max_downtime_ms > 0 && duration(view.max_downtime_ms),
