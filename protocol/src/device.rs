@@ -178,6 +178,8 @@ pub struct DeviceUser {
     pub holds: bool,
     /// Whether the driver can checkpoint all that it holds, within its memory limit.
     pub may_checkpoint: bool,
+    /// Whether NVIDIA's hook has mounted its driver, which rules out any dump.
+    pub has_hook_mounts: bool,
     /// Its use of each device.
     pub used: Portion,
 }
@@ -227,6 +229,7 @@ impl core::fmt::Display for MoveWay {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OfferedDevices {
     pub builds: List<Build, 8>,
+    /// The sums over its devices.
     pub reserved: Portion,
     pub used: Portion,
     /// Whether a process holds a device.

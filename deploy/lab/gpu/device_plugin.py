@@ -7,6 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 import grpc
 
 DIRECTORY = "unix:///var/lib/kubelet/device-plugins"
+CDI_NAME = b"k8s.device-plugin.nvidia.com/gpu=0"
 
 
 def field(number: int, value: bytes) -> bytes:
@@ -23,7 +24,7 @@ def main() -> None:
     methods = {
         "GetDevicePluginOptions": grpc.unary_unary_rpc_method_handler(lambda *_: b""),
         "ListAndWatch": grpc.unary_stream_rpc_method_handler(list_and_watch),
-        "Allocate": grpc.unary_unary_rpc_method_handler(lambda *_: field(1, field(5, field(1, b"nvidia.com/gpu=0")))),
+        "Allocate": grpc.unary_unary_rpc_method_handler(lambda *_: field(1, field(5, field(1, CDI_NAME)))),
     }
     server = grpc.server(ThreadPoolExecutor(4), [grpc.method_handlers_generic_handler("v1beta1.DevicePlugin", methods)])
     server.add_insecure_port(f"{DIRECTORY}/pretend.sock")

@@ -7,10 +7,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use godwit_oci::devices::Edits;
+use godwit_protocol::device::GPU;
 use serde::Deserialize;
 
 /// A device of a later directory replaces its namesake.
 pub(super) const DIRECTORIES: [&str; 2] = ["/etc/cdi", "/var/run/cdi"];
+
+/// The kind under which NVIDIA's device plugin for Kubernetes describes the same GPUs.
+const PLUGINS_GPU: &str = "k8s.device-plugin.nvidia.com/gpu";
 
 /// The name that stands for all devices of a kind.
 const ALL: &str = "all";
@@ -66,8 +70,10 @@ pub(super) fn scan(directories: &[impl AsRef<Path>]) -> (Vec<CdiDevice>, Vec<Str
     named.sort_by_cached_key(|it| (it.kind.clone(), it.name == ALL, it.name.len(), it.name.clone()));
     let mut devices = Vec::<CdiDevice>::new();
     for device in named {
-        let (own, nodes) = (&device.own, &device.own.device_nodes);
-        let is_same = |other: &CdiDevice| other.own == *own || !nodes.is_empty() && other.own.device_nodes == *nodes;
+        let nodes = |one: &CdiDevice| Vec::from_iter(one.own.device_nodes.iter().map(|node| node.path.clone()));
+        // Other kinds may give different nodes of the host one path in a container.
+        let is_same =
+            |other: &CdiDevice| other.own == device.own || device.kind == GPU && nodes(other) == nodes(&device);
         if !devices.iter().any(|other| other.kind == device.kind && (device.name == ALL || is_same(other))) {
             devices.push(device);
         }
@@ -91,6 +97,7 @@ fn read(file: &Path) -> Result<Vec<Result<CdiDevice, String>>, String> {
     } else {
         serde_saphyr::from_str(text).map_err(|error| error.to_string().lines().next().unwrap_or_default().to_owned())?
     };
+    let kind = if kind == PLUGINS_GPU { GPU.to_owned() } else { kind };
     let (shared, common) = (digest(kind.as_bytes(), &container_edits)?, Arc::new(container_edits));
     let device = |Entry { name, container_edits: own }| {
         let driver = digest(&shared.to_le_bytes(), &own)?;

@@ -39,6 +39,10 @@ pub(super) struct AssignedDevices {
     pub has_docker_gpus: bool,
 }
 
+impl AssignedDevices {
+    pub const FILE: &str = "assigned-devices.json";
+}
+
 /// Which engine, and where it is.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum EngineKind {
@@ -121,7 +125,7 @@ impl Config {
     }
 
     pub(super) fn devices_file(&self, container: ContainerId) -> PathBuf {
-        self.files_dir(container).join("devices.json")
+        self.files_dir(container).join(AssignedDevices::FILE)
     }
 
     pub(super) fn assigned_devices(&self, container: ContainerId) -> Result<Option<AssignedDevices>, ErrorKind> {

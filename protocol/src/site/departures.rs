@@ -33,6 +33,8 @@ pub(super) struct Stay {
     pub(super) in_batch: bool,
     /// The operator's `migrate` that awaits its offer asks for a restart.
     pub(super) is_restart_requested: bool,
+    /// The only site to which that `migrate` lets it go.
+    pub(super) only_to: Option<SiteId>,
     /// A drain or an overload has failed to move the container with its memory, and its next offer allows a restart.
     pub(super) is_restart_due: bool,
 }
@@ -40,6 +42,9 @@ pub(super) struct Stay {
 impl Site {
     /// Updates the GPU overload gauge, and the time since which the site is lightly loaded, after a measurement.
     pub(super) fn gauge_placement(&mut self, now: Time) {
+        if !self.draining && !self.gauge.is_red() && !self.placement.gpu_gauges.iter().any(|gauge| gauge.is_red()) {
+            self.placement.stays.values_mut().for_each(|stay| stay.is_restart_due = false);
+        }
         if self.is_classic() {
             return;
         }

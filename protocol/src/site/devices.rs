@@ -109,13 +109,22 @@ impl Site {
             all.has_hooks |= hooks.is_some();
             let Some(user) = user else { continue };
             all.holds |= user.holds;
-            all.keeps |= user.holds && !hooks.is_some_and(|hooks| hooks.releases);
-            all.may_checkpoint &= user.may_checkpoint || !user.holds;
-            (all.reserved, all.used) = (all.reserved.plus(self.device_needs(&member).each()), all.used.plus(user.used));
+            all.keeps |= user.has_hook_mounts || user.holds && !hooks.is_some_and(|hooks| hooks.releases);
+            all.may_checkpoint &= (user.may_checkpoint || !user.holds) && !user.has_hook_mounts;
+            for _ in &user.devices {
+                (all.reserved, all.used) =
+                    (all.reserved.plus(self.device_needs(&member).each()), all.used.plus(user.used));
+            }
             builds.extend(user.builds.iter().cloned());
         }
         builds.dedup();
-        all.map(|all| OfferedDevices { builds: List::first(builds), ..all })
+        // After a failed handoff, the hooks get their turn before the driver's checkpoint.
+        let has_failed = self.containers.get(leader).and_then(|known| known.tried).is_some_and(|tried| !tried.no_bids);
+        all.map(|all| OfferedDevices {
+            builds: List::first(builds),
+            may_checkpoint: all.may_checkpoint && (all.keeps || !has_failed),
+            ..all
+        })
     }
 
     /// The devices among these that a container's group would get, with its reservations.
@@ -171,7 +180,7 @@ impl Site {
         }
     }
 
-    /// Checks that the container's use leaves each device below its thresholds. A requested move needs only the memory.
+    /// Checks that the container's use, spread evenly, leaves each device below its thresholds. A requested move needs only the memory.
     fn check_device_loads(
         &self,
         offer: &Offer,
@@ -179,14 +188,15 @@ impl Site {
         devices: &[Device],
         capacity: &Capacity,
     ) -> Result<(), Reason> {
-        let (config, memory) = (&self.placement.config, used.memory.max(reserved.memory));
+        let count = u16::try_from(devices.len()).unwrap_or(u16::MAX).max(1);
+        let (config, memory) = (&self.placement.config, Bytes(used.memory.max(reserved.memory).0 / u64::from(count)));
         let (most_load, most_memory) = match offer.why.is_requested() {
             true => (PerMille(u16::MAX), Portion::WHOLE.share),
             false => (config.gpu_threshold, config.gpu_memory_threshold),
         };
         for device in devices {
             let is_full = |(busy, all): (Bytes, Bytes)| PerMille::of(busy.plus(memory).0, all.0) > most_memory;
-            if device.load.is_some_and(|load| load.plus(used.share) > most_load)
+            if device.load.is_some_and(|load| load.plus(PerMille(used.share.0 / count)) > most_load)
                 || device.used_memory.zip(device.memory).is_some_and(is_full)
             {
                 return Err(Reason::Gpu);
@@ -202,7 +212,9 @@ impl Site {
     pub(super) fn way_to_peer(&self, site: &SiteId, leader: &ContainerId, has_memory: bool) -> Option<MoveWay> {
         let Some(offered) = self.offered_devices(leader) else { return Some(MoveWay::Alive) };
         let SiteDevices(devices) = self.last_announced(site).get().unwrap_or_default();
-        let devices = self.allot(leader, &offered, devices.into_inner()).ok()?;
+        // The peer judges its room itself: its reservations may be old, or for this very container.
+        let unreserved = devices.iter().map(|device| Device { reserved: Portion::default(), ..device.clone() });
+        let devices = self.allot(leader, &offered, unreserved.collect()).ok()?;
         if has_memory { way_to(&offered, &devices).ok() } else { Some(MoveWay::Restart) }
     }
 

@@ -64,7 +64,9 @@ impl Site {
         let stay = self.placement.stays.get(leader).copied().unwrap_or_default();
         let loses_memory = || match why {
             _ if !self.is_movable(leader) => true,
-            OfferReason::Manual { prefer: Some(site) } => self.fits_only_restarted(leader, [site].into_iter()),
+            OfferReason::Manual { prefer: Some(site) } if stay.only_to == Some(*site) => {
+                self.fits_only_restarted(leader, [site].into_iter())
+            }
             OfferReason::Drain | OfferReason::Overload { .. } if stay.is_restart_due => true,
             _ => self.fits_only_restarted(leader, self.destinations(leader)),
         };

@@ -63,7 +63,9 @@ impl Site {
         if !self.owns(&container) || restarts && !self.moves_files() {
             return vec![];
         }
-        self.placement.stays.entry(container).or_default().is_restart_requested = restarts;
+        let stay = self.placement.stays.entry(container).or_default();
+        stay.is_restart_requested = restarts;
+        stay.only_to = if let Destination::Only(site) = destination { Some(site) } else { None };
         if self.may_offer(now, &container) {
             self.offer_for_operator(now, container, destination).into_iter().collect()
         } else if self.is_offered_ahead(now, &container) {

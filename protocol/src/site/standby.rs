@@ -51,7 +51,12 @@ impl Site {
         let ranked =
             self.heard(now).filter(is_able).map(|(site, has)| (terms(&offer, has, &self.config.network), *site));
         let ranked: BTreeSet<_> = ranked.collect();
-        Some((offer.needs, ranked.into_iter().map(|(_, site)| site).collect()))
+        // A site whose devices cannot take the container's memory can still restart it.
+        let (resuming, others): (Vec<_>, _) = ranked
+            .into_iter()
+            .map(|(_, site)| site)
+            .partition(|site| self.way_to_peer(site, container, true).is_some());
+        Some((offer.needs, if resuming.is_empty() { others } else { resuming }))
     }
 
     /// This site's bid to be a container's standby, if it can run the container and its admission limits allow it.
@@ -71,7 +76,7 @@ impl Site {
             && self.check_guest_memory(container, Bytes(u64::MAX)).is_ok()
             && self.check_constraints(&source, container).is_ok()
             && self.profile(container).is_some_and(|profile| self.moves(&profile))
- && self.allot_here(container, &Default::default()).is_ok()
+            && self.allot_here(container, &Default::default()).is_ok()
             && needs.architecture == self.config.platform.architecture
             && self.check_admission(&open).and(self.check_versions(&open)).is_ok()
             && (self.standby_for.contains(container) && capacity.accepting || self.fits(&open.body, &capacity).is_ok());

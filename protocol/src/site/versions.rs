@@ -327,19 +327,25 @@ impl Site {
 
     /// Whether a peer's announcement or the container's constraints rule it out as the target of a local container.
     pub(super) fn is_incompatible(&self, now: Time, site: &SiteId, container: &ContainerId) -> bool {
-        self.rules_out(now, site, container, self.is_stateful(container))
+        self.rules_out(now, site, container, self.is_stateful(container)) || self.lacks_devices(site, container, false)
     }
 
     /// As [`Self::is_incompatible`], for an offer that may carry only files.
     pub(super) fn is_unfit_for(&self, now: Time, site: &SiteId, offer: &Offer) -> bool {
-        self.rules_out(now, site, &offer.container, !offer.needs.is_for_files())
+        let has_memory = !offer.needs.is_for_files();
+        self.rules_out(now, site, &offer.container, has_memory)
+            || self.lacks_devices(site, &offer.container, has_memory)
+    }
+
+    /// Under earlier rules a site may announce none of its devices.
+    fn lacks_devices(&self, site: &SiteId, container: &ContainerId, has_memory: bool) -> bool {
+        self.versions.ledger.rules >= DEVICE_RULES && self.way_to_peer(site, container, has_memory).is_none()
     }
 
     fn rules_out(&self, now: Time, site: &SiteId, container: &ContainerId, stateful: bool) -> bool {
         let is_pod = self.container_attributes(container).has::<PodHome>();
         !self.is_ready_for(now, site, self.versions.ledger.rules)
             || !self.may_have(container)(site)
-            || self.versions.ledger.rules >= DEVICE_RULES && self.way_to_peer(site, container, stateful).is_none()
             || self.announced(now, site).is_some_and(|to| {
                 to.has::<ClusterNode>() != is_pod || check_handoff(&self.handoff_attributes(), &to, stateful).is_err()
             })

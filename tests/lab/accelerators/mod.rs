@@ -104,6 +104,10 @@ fn services_share_a_jetson_and_an_overload_moves_one_to_the_other() -> Result<()
 
     sites.says("! godwit deploy --gpus 1 --gpu-share 0.4 gpu-service", "others reserve a share of 0.8 and 128")?;
     sites.says("! godwit deploy --site s2 --gpus 1 gpu-service", "has 0 devices of the kind nvidia.com/gpu")?;
+    sites.says(
+        "godwit tenant add acme; ! godwit deploy --tenant acme --memory 64m --gpus 1 --gpu-memory 1g gpu-service",
+        "site's RAM",
+    )?;
     sites.deploy("third", &format!("--site s4 --gpu-share 0.4 {HOOKS}"), "worker")?;
     sites.stays("third", "no room on them")?;
 

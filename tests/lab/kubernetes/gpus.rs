@@ -18,6 +18,7 @@ fn a_pod_gets_its_gpu_by_a_cdi_name_and_moves_by_the_hooks_of_its_annotations() 
         plug(node.site(), gpu)?;
         node.site().shell(
             "cd /opt/godwit/gpu; ctr -n k8s.io images import image.tar
+            sed -i 's/^kind: /&k8s.device-plugin./' /etc/cdi/nvidia.yaml
             setsid -f python3 device_plugin.py </dev/null >/var/log/device-plugin.log 2>&1",
         )?;
     }

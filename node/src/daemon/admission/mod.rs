@@ -13,6 +13,7 @@ use godwit_ledger::state::{State, StoredRevision};
 use godwit_protocol::application::AddedCapabilities;
 use godwit_protocol::attributes::{Attributes, Tag};
 use godwit_protocol::bounded::Text;
+use godwit_protocol::device::DeviceNeeds;
 use godwit_protocol::operator::{Home, Mandate};
 use godwit_protocol::version::{RECOVERY_RULES, TAGGED_RULES};
 use godwit_protocol::{ContainerId, OperatorId, Signed, SiteId};
@@ -192,6 +193,10 @@ impl Admission {
         fallback.iter().chain([self.state.container_attributes(container)]).try_for_each(|attributes| {
             let added: AddedCapabilities = attributes.get().unwrap_or_default();
             let privileges = attributes.get().map(|recorded: AdmittedAs| recorded.privileges).unwrap_or_default();
+            if matches!(way, Way::Standby(..)) {
+                let gpus = self.state.container(container).map_or(0, |known| known.register.profile.gpu);
+                self.gate.policy().admit_devices(&self.request(way)?, &DeviceNeeds::of(attributes, gpus))?;
+            }
             let demands = Demands { capabilities: added.0, privileges, is_pod: false };
             self.gate.policy().admit(&self.request(way)?, demands).map(drop)
         })

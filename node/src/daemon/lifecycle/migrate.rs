@@ -271,7 +271,7 @@ fn check_can_dump(core: &LoopCore, container: &ContainerId) -> Result<(), ApiPro
             Kind::Conflict,
             "the container holds a device whose state this site cannot checkpoint",
         )
-        .remedy("release it in a `--before-move` hook, or move the container without its memory by `--restart`"));
+        .remedy("`godwit check` says what would help; `--restart` moves the container without its memory"));
     }
     let why = "this site cannot checkpoint a stateful container: its CRIU is missing, too old, or fails on this kernel";
     Err(ApiProblem::new(Kind::Conflict, why)

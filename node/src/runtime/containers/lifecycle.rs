@@ -308,10 +308,16 @@ impl<E: Engine> Containers<E> {
         let foreign = ForeignProcesses::of(&self.engine, &found);
         // Else all of it would travel first, again and again.
         preflight::refuse(Vec::from_iter(self.hook_mount(container, &found)))?;
-        // A hook may end any obstacle, so only the check after it counts.
-        let has_hook = !deploy.options.host.hooks.before_move.is_empty();
-        let has_databases = !has_hook
-            && !on_thread(move || preflight::refuse_under(Init::of(pid)?, &deploy, terms, &foreign)).await?.is_empty();
+        let has_databases = on_thread(move || {
+            if deploy.options.host.hooks.before_move.is_empty() {
+                return Ok(!preflight::refuse_under(Init::of(pid)?, &deploy, terms, &foreign)?.is_empty());
+            }
+            // The hook may end any obstacle in a process.
+            let (mut found, databases) = preflight::find_obstacles(Init::of(pid)?, &deploy, &foreign)?;
+            found.retain(|obstacle| obstacle.process.is_none() && !obstacle.may_pass);
+            preflight::refuse(found).map(|()| !databases.is_empty())
+        })
+        .await?;
         let description = self.measure_sizes(&found).await?;
         let mounts = self.synced_tmpfs(container, &found).await?;
         self.write_spec(spec, dir.clone()).await?;

@@ -13,7 +13,7 @@ const GENERATE: &str =
 
 pub(super) async fn checks(kind: &EngineKind, criu: &Path) -> Vec<Check> {
     let list = tokio::task::spawn_blocking(devices::rescan).await.unwrap_or_default();
-    let again = "generate the file again, as after each change of the driver, or delete it";
+    let again = "generate the file again, or delete it; NVIDIA's nvidia-cdi-refresh.service does that at each boot";
     let mut checks = Vec::from_iter(list.problems.iter().map(|problem| Check::advice("CDI", false, problem, again)));
     let described = Vec::from_iter(list.devices.iter().filter(|it| it.cdi.is_some()).map(|it| &it.device));
     if !described.is_empty() {

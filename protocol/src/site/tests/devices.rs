@@ -75,3 +75,20 @@ fn the_best_way_that_the_container_and_both_sites_allow_is_chosen() {
         assert_eq!(mesh.migrate(1, None).run(6).moves.len(), usize::from(way.is_some()), "{way:?}");
     }
 }
+
+#[test]
+fn a_preferred_site_with_another_driver_costs_no_memory() {
+    let mut mesh =
+        mesh_of(&[&[gpu(1, None)], &[gpu(2, None)], &[gpu(1, None)]], &[(sharing(0).with(&MayRestart), user(0, 0))]);
+    assert_eq!(mesh.run(6).migrate(1, Some(1)).run(6).targets(), [2]);
+}
+
+#[test]
+fn a_standby_needs_the_device_and_if_possible_its_driver() {
+    for (holds, candidates) in [(false, 1), (true, 2)] {
+        let user = DeviceUser { holds, ..user(0, 0) };
+        let mut mesh = mesh_of(&[&[gpu(1, None)], &[], &[gpu(2, None)], &[gpu(1, None)]], &[(sharing(0), user)]);
+        let mesh = mesh.run(6);
+        assert_eq!(mesh.sites[0].standby_candidates(mesh.now, &id(1)).unwrap().1.len(), candidates);
+    }
+}

@@ -18,7 +18,7 @@ use crate::monitor::devices::{self, DeviceList, Measured};
 use crate::monitor::gpu;
 use crate::runtime::blocking::on_thread;
 use crate::runtime::config::{AssignedDevices, Config, EngineKind};
-use crate::runtime::disk::{read_at_most, write_json, write_json_synced};
+use crate::runtime::disk::{read_at_most, read_json, write_json, write_json_synced};
 use crate::runtime::engine::Engine;
 use crate::runtime::{Deploy, ErrorKind};
 pub(crate) use usage::DeviceOps;
@@ -87,12 +87,23 @@ impl<E: Engine> Containers<E> {
         let sent = spec_dir.and_then(|dir| read_at_most(&dir.join(BUILDS), JSON_MAX).ok());
         let former: Vec<Build> = sent.and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or_default();
         // Without a share a new container may overbook the GPUs, as it may the CPUs.
-        let needs_room = spec_dir.is_none() && needs.portion.is_some();
+        let updated = self.update_journal(deploy.container).files().join(AssignedDevices::FILE);
+        let (before, each) = (read_json(&updated)?.map(|old: AssignedDevices| old.needs.each()), needs.each());
+        let grows = before.map_or(spec_dir.is_none(), |old| each.share > old.share || each.memory > old.memory);
+        let needs_room = grows && needs.portion.is_some();
         let mut assigned = AssignedDevices { needs, former, ..AssignedDevices::default() };
         let _turn = self.devices.assigning.lock().await;
         if !self.engine.has_pods() {
             let present = self.present_devices().await?;
             self.choose_devices(deploy.container, &mut assigned, &present, needs_room)?;
+            let limits = self.config.site_limits(deploy.container)?;
+            let is_ram = assigned.among(&present).iter().any(|index| present[*index].device.is_unified);
+            if is_ram && limits.ceiling.is_some() && each.memory > limits.applied_to(deploy).memory {
+                return Err(refused(
+                    "this GPU's memory is the site's RAM, so a guest reserves no more of it than its memory limit"
+                        .into(),
+                ));
+            }
             let chosen = || assigned.among(&present).into_iter().map(|index| present[index].cdi.is_some());
             if chosen().any(|is_described| is_described) {
                 self.engine.can_enter().await?;
@@ -117,7 +128,8 @@ impl<E: Engine> Containers<E> {
         }
         let chosen = assigned.needs.choose(&devices, &assigned.former).map_err(|kind| {
             let count = devices.iter().filter(|device| device.kind == *kind).count();
-            refused(format!("this site has {count} devices of the kind {kind}, and the container needs more"))
+            let why = devices::latest().problems.first().map(|problem| format!(" ({problem})")).unwrap_or_default();
+            refused(format!("this site has {count} devices of the kind {kind}, and the container needs more{why}"))
         })?;
         let chosen = || chosen.iter().map(|index| &devices[*index]);
         if let Some(full) = chosen().find(|device| needs_room && !device.has_room(assigned.needs.each())) {
@@ -156,7 +168,7 @@ impl<E: Engine> Containers<E> {
                 let (needs, names) = (DeviceNeeds::gpus(deploy.gpu), first.collect());
                 self.store_devices(
                     deploy.container,
-                    &AssignedDevices { needs, names, has_docker_gpus: true, ..Default::default() },
+                    &AssignedDevices { needs, names, has_docker_gpus: !self.engine.has_pods(), ..Default::default() },
                 )?;
             }
         }

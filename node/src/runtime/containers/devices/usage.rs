@@ -98,6 +98,7 @@ impl<E: Engine> Containers<E> {
             DeviceUser {
                 devices: holder.devices.clone(),
                 builds: holder.assigned.builds.clone(),
+                has_hook_mounts: holder.assigned.has_docker_gpus,
                 holds: !holder.held.is_empty(),
                 may_checkpoint: has_checkpoints && fits && holder.held.iter().all(HeldDevice::is_cuda),
                 used: uses().max_by_key(|used| (used.share, used.memory)).unwrap_or_default(),

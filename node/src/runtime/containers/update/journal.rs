@@ -88,7 +88,7 @@ impl UpdateJournal {
     }
 
     /// The place of the old revision's configuration files.
-    pub(super) fn files(&self) -> PathBuf {
+    pub(in crate::runtime::containers) fn files(&self) -> PathBuf {
         self.0.join("files")
     }
 
