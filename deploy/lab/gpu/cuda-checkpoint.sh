@@ -2,7 +2,7 @@
 # Imitates NVIDIA's cuda-checkpoint for cuda.c. A call fails if it has a line of /run/gpu/fail in its arguments.
 set -eu
 echo "$*" >>/run/gpu/calls
-if echo "$*" | grep -qsFf /run/gpu/fail; then
+if echo "$*" | grep -qFf /run/gpu/fail; then
   echo "the pretend driver has failed" >&2
   exit 1
 fi

@@ -5,6 +5,7 @@ set -euo pipefail
 kind=$1 driver=$2 here=/opt/godwit/gpu
 mkdir -p /run/gpu /etc/cdi
 echo 0 >/run/gpu/load
+: >/run/gpu/fail
 echo "$driver" >/run/gpu/driver
 rm -f /dev/nvidia0
 mknod -m 666 /dev/nvidia0 c 10 "$(awk -v name="$3" '$2 == name { print $1 }' /proc/misc)"

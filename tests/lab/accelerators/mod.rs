@@ -60,6 +60,15 @@ impl Sites {
         self.shows(&format!("godwit exec {name} -- /service status"), words)
     }
 
+    /// The container's owner, once no move is open.
+    fn owner(&self, name: &str) -> Result<String> {
+        self.0.until("no move is open", LONG, |mesh| {
+            let container = mesh.node(1).container(name)?;
+            ensure!(container.offer.is_none());
+            Ok(container.owner_name)
+        })
+    }
+
     fn moves(&self, name: &str, to: &str, way: &str) -> Result<()> {
         self.shows(&format!("godwit check {name}"), &format!("it moves {way}"))?;
         self.says(&format!("godwit migrate {name} --to {to} --wait"), &format!("moves {way}")).map(drop)
@@ -67,10 +76,10 @@ impl Sites {
 
     /// Checks that a move fails for this reason, and leaves the service as it was.
     fn stays(&self, name: &str, reason: &str) -> Result<()> {
-        let (status, owner) = (self.status(name, "gpu=ok")?, self.0.one_copy(name)?.owner_name);
+        let (status, owner) = (self.status(name, "gpu=ok")?, self.owner(name)?);
         self.says(&format!("! godwit migrate {name} --wait"), reason)?;
         self.status(name, &status)?;
-        ensure!(self.0.one_copy(name)?.owner_name == owner);
+        ensure!(self.owner(name)? == owner);
         Ok(())
     }
 }
