@@ -12,7 +12,7 @@ use std::time::Duration;
 use tracing::warn;
 
 use super::iptables::{self, DOCKER_CHAIN};
-use super::{Range, ipv6};
+use super::{Range, ipv6, tunnel};
 use crate::runtime::ErrorKind;
 
 /// The interval at which the host's firewall is checked for changes.
@@ -47,7 +47,7 @@ pub(in crate::runtime) async fn keep_open(range: Range, has_docker: bool) {
 
 /// Undoes [`keep_open`], except for the rules that [`iptables::close`] deletes and the site's own nftables tables.
 pub(in crate::runtime) async fn close(range: Range) -> Result<(), ErrorKind> {
-    for (program, rule) in resumed_connections(range) {
+    for (program, rule) in resumed_connections(range).into_iter().chain([past_reverse_path_filter()]) {
         succeeds(program, &format!("-D {rule}")).await;
     }
     firewalld::remove().await
@@ -67,6 +67,9 @@ async fn open_iptables(range: Range, has_docker: bool) -> Result<(), ErrorKind> 
     if ipv6::is_enabled() && !succeeds("ip6tables", &format!("-C FORWARD -j {DOCKER_CHAIN}")).await {
         rules.extend(["-s", "-d"].map(|end| ("ip6tables", format!("FORWARD {end} {}/64 -j ACCEPT", range.six))));
     }
+    if succeeds("ip6tables", "-C PREROUTING -t mangle -m rpfilter --validmark --invert -j DROP").await {
+        rules.push(past_reverse_path_filter());
+    }
     for (program, rule) in rules {
         // Not every kernel has IPv6 or the socket match.
         if !succeeds(program, &format!("-C {rule}")).await && !succeeds(program, &format!("-I {rule}")).await {
@@ -82,6 +85,11 @@ fn resumed_connections(range: Range) -> [(&'static str, String); 2] {
     [("iptables", range.to_string()), ("ip6tables", format!("{}/64", range.six))].map(|(program, range)| {
         (program, format!("INPUT -s {range} -p tcp --tcp-flags SYN,ACK ACK -m socket -j ACCEPT"))
     })
+}
+
+/// With its iptables backend, firewalld checks a tunnelled packet's reverse path before the packet has the mark that leads back.
+fn past_reverse_path_filter() -> (&'static str, String) {
+    ("ip6tables", format!("PREROUTING -t mangle -i {} -j ACCEPT", tunnel::DEVICE))
 }
 
 async fn succeeds(program: &str, arguments: &str) -> bool {
