@@ -156,7 +156,7 @@ fn each_way_moves_a_container_between_docker_and_runc() -> Result<()> {
     sites.says("godwit migrate own --wait | grep -E ' [0-9]{7} B to move'", "")?;
 
     // A checkpoint runs the hooks too, and so does its restore.
-    sites.says("godwit checkpoint worker -o /tmp/saved", "")?;
+    sites.says("godwit checkpoint worker /tmp/saved", "")?;
     sites.status("worker", &worker)?;
     sites.says("godwit rm --force worker; godwit restore /tmp/saved", "")?;
     sites.status("worker", &worker)?;
@@ -177,7 +177,7 @@ fn the_drivers_checkpoint_moves_a_gpus_memory_or_leaves_it_at_the_source() -> Re
         sites.moves("own", to, "by the driver's checkpoint")?;
         sites.status("own", &status)?;
     }
-    sites.says("godwit checkpoint own -o /tmp/saved", "")?;
+    sites.says("godwit checkpoint own /tmp/saved", "")?;
     let target = sites.0.node(2).site();
     target.lab().injects_faults();
     for (call, reason) in [("action restore", "RESTORE failed"), ("get-restore-tid", "does not find the CUDA state")] {
