@@ -24,7 +24,6 @@ use crate::runtime::logs::Follower;
 use crate::runtime::migration::connections;
 use crate::runtime::migration::dump::{self, PreparedDump};
 use crate::runtime::migration::file_sync::{FinalSync, tmpfs};
-use crate::runtime::migration::foreign::ForeignProcesses;
 use crate::runtime::migration::preflight::{self, GHOST_MAX};
 use crate::runtime::migration::process::Init;
 use crate::runtime::network::{mute, outbound, syn_hold};
@@ -136,7 +135,7 @@ impl<E: Engine> Freeze<'_, E> {
     /// would otherwise be sent during the downtime.
     pub(super) async fn preflight(&self) -> Result<(Init, Databases), ErrorKind> {
         let (pid, deploy, terms) = (self.found.pid.ok_or(ErrorKind::NotRunning)?, self.deploy.clone(), self.terms);
-        let foreign = ForeignProcesses::of(&self.containers.engine, &self.found);
+        let foreign = self.found.foreign_processes(&self.containers.engine);
         on_thread(move || {
             let init = Init::of(pid)?;
             foreign.end_sessions(init)?;
@@ -162,7 +161,7 @@ impl<E: Engine> Freeze<'_, E> {
         on_thread(move || {
             checkpoint_dir::begin(&dir)?;
             check_space(&dir)?;
-            let foreign = ForeignProcesses::of(&engine, &found);
+            let foreign = found.foreign_processes(&engine);
             preflight::refuse_foreign(init, &foreign)?;
             foreign.end_sessions(init)?;
             let stdio = engine.stdio(&found)?;

@@ -17,7 +17,6 @@ use crate::monitor::platform::own_terms;
 use crate::runtime::blocking::on_thread;
 use crate::runtime::engine::Engine;
 use crate::runtime::migration::file_sync::tmpfs;
-use crate::runtime::migration::foreign::ForeignProcesses;
 use crate::runtime::migration::preflight;
 use crate::runtime::migration::process::Init;
 use crate::runtime::{
@@ -136,7 +135,7 @@ impl<E: Engine> Containers<E> {
             Kind::Stateful => Some((self.engine.memory_of(&found.id).await?, own_terms(&self.config.criu).await)),
             Kind::Stateless => None,
         };
-        let (foreign, mount) = (ForeignProcesses::of(&self.engine, &found), self.hook_mount(container, &found));
+        let (foreign, mount) = (found.foreign_processes(&self.engine), self.hook_mount(container, &found));
         let has_gpu_state = self.may_checkpoint_devices(container).await;
         on_thread(move || {
             let mut movability = Movability::default();
@@ -305,7 +304,7 @@ impl<E: Engine> Containers<E> {
         let (spec, pid) = (found.spec()?, found.pid.ok_or(ErrorKind::NotRunning)?);
         let (terms, deploy) = (spec_dir::read_terms(&dir)?, spec.deploy.clone());
         self.agreed().insert(container, terms);
-        let foreign = ForeignProcesses::of(&self.engine, &found);
+        let foreign = found.foreign_processes(&self.engine);
         // Else all of it would travel first, again and again.
         preflight::refuse(Vec::from_iter(self.hook_mount(container, &found)))?;
         let has_databases = on_thread(move || {

@@ -13,15 +13,20 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures::stream::BoxStream;
+use godwit_deadline::scaled;
 use godwit_layer::Form;
 use godwit_protocol::{Bytes, ContainerId, ImageId};
 use procfs::process::Process;
 use serde::{Deserialize, Serialize};
+use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
+use tokio::time::timeout;
 
+use super::blocking::QUICK;
 use super::logs::Logged;
 use super::logs::output::Output;
 use super::migration::file_sync::SyncRoot;
+use super::migration::foreign::ForeignProcesses;
 use super::{ErrorKind, Layered, LogLine, Logs, NamedImage, Port, Protocol, Spec, State};
 use crate::error::chain;
 use crate::options::{HealthCheck, NetworkOptions, RunOptions};
@@ -311,6 +316,13 @@ pub struct Container {
 }
 
 impl Container {
+    pub(in crate::runtime) fn foreign_processes<E: Engine>(&self, engine: &E) -> ForeignProcesses {
+        let (engine, id, tokio) = (engine.clone(), self.id.clone(), Handle::current());
+        ForeignProcesses::with_checks(move || {
+            tokio.block_on(async { timeout(scaled(QUICK), engine.running_checks(&id)).await.ok()?.ok() })
+        })
+    }
+
     /// What it was created from.
     ///
     /// # Errors

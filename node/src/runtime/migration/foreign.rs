@@ -8,15 +8,10 @@ use std::fs;
 
 use godwit_checkpoint::criu::Tree;
 use godwit_checkpoint::inventory::Obstacle;
-use godwit_deadline::scaled;
 use godwit_oci::external::ContainerView;
 use procfs::process::{Process, Stat};
-use tokio::runtime::Handle;
-use tokio::time::timeout;
 
 use super::process::Init;
-use crate::runtime::blocking::QUICK;
-use crate::runtime::engine::{Container, Engine};
 use crate::runtime::{ErrorKind, exec};
 
 type Query = dyn Fn() -> Option<Vec<i32>> + Send;
@@ -28,10 +23,8 @@ pub(crate) struct ForeignProcesses {
 }
 
 impl ForeignProcesses {
-    pub(in crate::runtime) fn of<E: Engine>(engine: &E, found: &Container) -> Self {
-        let (engine, id, tokio) = (engine.clone(), found.id.clone(), Handle::current());
-        let query =
-            move || tokio.block_on(async { timeout(scaled(QUICK), engine.running_checks(&id)).await.ok()?.ok() });
+    /// `query` lists the pids of the engine's running checks.
+    pub(in crate::runtime) fn with_checks(query: impl Fn() -> Option<Vec<i32>> + Send + 'static) -> Self {
         Self { engine_checks: Some(Box::new(query)) }
     }
 
