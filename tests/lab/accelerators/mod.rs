@@ -41,7 +41,7 @@ impl Sites {
     }
 
     fn says(&self, script: &str, words: &str) -> Result<String> {
-        let said = self.0.node(1).site().shell(&format!("exec 2>&1; {script}"))?;
+        let said = self.0.node(1).site().shell(&format!("exec 2>&1; export GODWIT_PASSPHRASE='for checkpoint files'; {script}"))?;
         ensure!(said.contains(words), "`{script}` does not say `{words}`:\n{said}");
         Ok(said)
     }
@@ -125,10 +125,12 @@ fn services_share_a_jetson_and_an_overload_moves_one_to_the_other() -> Result<()
         let has_left = |name| first.container(name).is_ok_and(|found| found.owner_name != "s1");
         before.iter().find(|(name, _)| has_left(name)).context("none has")
     })?;
+    // Its load goes with it, or it would return home.
     first.site().shell("echo 490 >/run/gpu/load")?;
+    mesh.node(4).site().shell("echo 700 >/run/gpu/load")?;
     sites.status(name, status)?;
     sites.says(&format!("godwit exec {name} -- ls -l /dev/nvidia0"), "10, 237")?;
-    sites.shows("godwit sites | grep gpu=0 | tr -s ' '", "0.8, 128 MiB")?;
+    sites.shows("godwit sites | grep gpu=0 | tr -s ' '", "0.8, 64 MiB")?;
     ensure!(first.offers()?.iter().flat_map(|offer| &offer.bids).all(|bid| bid.name == "s4"));
     ensure!(first.container(name)?.owner_name == "s4" && first.container("cam-plain")?.owner_name == "s1");
     Ok(())
