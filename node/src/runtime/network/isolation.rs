@@ -161,7 +161,7 @@ fn address_chains<R: Reach>(range: Range, name: &str, sides: &BTreeMap<Ipv4Addr,
          ip saddr {range} ip daddr @{confined4} drop\nip6 saddr {six} ip6 daddr @{confined6} drop\n}}\n\
          chain {name}-published {{\ntype nat hook postrouting priority srcnat - 2; policy accept;\n\
          {published} ip saddr @{confined4} snat ip to ct original ip daddr\n\
-         {published} ip daddr @{confined4} snat ip to ct original ip daddr\n}}\n"
+         {published} ip saddr != @neutral ip daddr @{confined4} snat ip to ct original ip daddr\n}}\n"
     )
 }
 
