@@ -3,14 +3,15 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use godwit_protocol::{OfferId, SiteId};
+use godwit_protocol::{ContainerId, OfferId, SiteId};
 use indicatif::{ProgressBar, ProgressFinish};
 
 use super::container_text;
 use super::offers::{offers_table, stayed};
 use crate::api::resolve::is_id_prefix;
 use crate::api::view::{
-    ContainerState, ContainerView, Drain, Draining, OfferState, OfferView, ProtectionView, SiteView, StatusView,
+    CheckView, ContainerState, ContainerView, Drain, Draining, OfferState, OfferView, ProtectionView, SiteView,
+    StatusView,
 };
 use crate::client::ApiClient;
 use crate::terminal::error::CliError;
@@ -145,6 +146,9 @@ pub struct DrainProgress {
     printed: BTreeSet<String>,
     /// The offers that had failed before the first report. Their reasons may no longer hold.
     earlier: Option<Vec<OfferId>>,
+    /// The reports in a row at which no offer was open.
+    idle: u32,
+    checked: BTreeSet<ContainerId>,
 }
 
 impl DrainProgress {
@@ -154,11 +158,13 @@ impl DrainProgress {
             bar: out.progress("drain").with_finish(ProgressFinish::AndClear),
             printed: BTreeSet::new(),
             earlier: None,
+            idle: 0,
+            checked: BTreeSet::new(),
         }
     }
 
     /// Reports the containers that have yet to move, and their failed offers.
-    pub fn containers(&mut self, remaining: &Remaining) {
+    pub async fn containers(&mut self, api: &ApiClient, remaining: &Remaining) {
         let names: Vec<_> = remaining.movable().map(|one| one.name.as_str()).collect();
         if !names.is_empty() {
             self.waits_for(&format!("{} to move", names.join(", ")));
@@ -180,6 +186,24 @@ impl DrainProgress {
             }
         }
         stayed(&new).iter().for_each(|remedy| self.remark(remedy, ""));
+        self.idle = if remaining.failed().count() == remaining.offers.len() { self.idle + 1 } else { 0 };
+        if self.idle > 2 {
+            self.obstacles(api, remaining).await;
+        }
+    }
+
+    /// Reports the obstacles of the containers that their site does not offer at all.
+    async fn obstacles(&mut self, api: &ApiClient, remaining: &Remaining) {
+        for one in remaining.movable() {
+            if remaining.offers.iter().all(|offer| offer.container != one.leader())
+                && self.checked.insert(one.container)
+                && let Ok(found) =
+                    api.get::<CheckView>(&["v1", "containers", &one.container.to_string(), "check"], &[]).await
+                && let Some(first) = found.obstacles.first()
+            {
+                self.remark(&format!("{} cannot move: {}", one.name, first.problem), &format!("; {}", first.remedy));
+            }
+        }
     }
 
     /// Reports the containers whose only checkpoint is at the site.

@@ -60,7 +60,7 @@ impl HookArgs {
 /// A part of a device, in thousandths.
 pub fn share(text: &str) -> Result<u16, &'static str> {
     let thousandths = limits::cpus(text).ok().and_then(|it| u16::try_from(it.0).ok()).filter(|it| *it <= 1_000);
-    thousandths.ok_or("expected a part of one device from 0 to 1, such as 0.25")
+    thousandths.ok_or("expected a part of one device from 0 to 1 in steps of 0.001, such as 0.25")
 }
 
 /// Whether the value of `--device` is a CDI name, and no path.

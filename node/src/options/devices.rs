@@ -117,6 +117,11 @@ impl HostAccess {
         if self.hooks.before_move.iter().chain(&self.hooks.after_move).any(|word| word.contains('\0')) {
             return Err("a hook contains a NUL".to_owned());
         }
+        let is_broken_list =
+            |hook: &[String]| matches!(hook, [_, flag, line] if flag == "-c" && line.starts_with("[\""));
+        if is_broken_list(&self.hooks.before_move) || is_broken_list(&self.hooks.after_move) {
+            return Err("a hook begins like a JSON list, and is none: check its quotes and brackets".to_owned());
+        }
         self.device_share.map_or(Ok(()), |share| share.check(kinds > 0))
     }
 }

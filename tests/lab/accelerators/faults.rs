@@ -14,6 +14,8 @@ fn a_hook_that_fails_hangs_or_keeps_the_device_leaves_the_container_at_its_sourc
     let status = sites.deploy("worker", "", "worker")?;
     sites.says("! godwit check worker", "holds the device /dev/nvidia0")?;
     sites.stays("worker", "holds a device")?;
+    sites.says("godwit drain --wait --timeout 15s || godwit drain --off", "worker cannot move: ")?;
+    sites.says("! godwit update worker --before-move '[\"/service\",'", "like a JSON list")?;
     for to in ["s2", "s1"] {
         for (hook, reason) in [
             ("'/service release; exit 3'", "before-move hook failed (exit code 3)"),
@@ -41,8 +43,7 @@ fn after_move_runs_wherever_the_container_goes_on_after_a_kill_at_any_step() -> 
     let sites = Sites::pair("jetson")?;
     let status = sites.deploy("worker", HOOKS, "worker")?;
     // Each hook hangs once, and its site dies meanwhile.
-    let slow =
-        "--before-move '/service release; ! rm /a || sleep 99' --after-move '! rm /b || sleep 99; /service acquire'";
+    let slow = "--before-move '/service release; ! rm /a || exec sleep 99' --after-move '! rm /b || exec sleep 99; /service acquire'";
     sites.says(&format!("godwit update worker {slow}"), "")?;
     for (mark, victim) in [("a", 1), ("b", 2)] {
         let (node, source) = (sites.0.node(victim), sites.0.node(1));

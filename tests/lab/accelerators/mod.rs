@@ -41,7 +41,11 @@ impl Sites {
     }
 
     fn says(&self, script: &str, words: &str) -> Result<String> {
-        let said = self.0.node(1).site().shell(&format!("exec 2>&1; export GODWIT_PASSPHRASE='for checkpoint files'; {script}"))?;
+        let said = self
+            .0
+            .node(1)
+            .site()
+            .shell(&format!("exec 2>&1; export GODWIT_PASSPHRASE='for checkpoint files'; {script}"))?;
         ensure!(said.contains(words), "`{script}` does not say `{words}`:\n{said}");
         Ok(said)
     }
@@ -112,7 +116,11 @@ fn services_share_a_jetson_and_an_overload_moves_one_to_the_other() -> Result<()
     )?;
 
     sites.says("! godwit deploy --gpus 1 --gpu-share 0.4 gpu-service", "others reserve a share of 0.8 and 128")?;
-    sites.says("! godwit deploy --site s2 --gpus 1 gpu-service", "has 0 devices of the kind nvidia.com/gpu")?;
+    sites.says("! godwit update cam-plain --gpu-share 0.3", "does not fit")?;
+    sites.shows("godwit update cam-plain --gpu-share 0.1", "without a restart: device_share")?;
+    sites.says("! godwit update cam-left --gpu-share 0.6", "others reserve a share of 0.5")?;
+    sites.status("cam-left", &before[0].1)?;
+    sites.says("! godwit deploy --site s2 --gpus 1 gpu-service", "nvidia.com/gpu: this site has 0")?;
     sites.says(
         "godwit tenant add acme; ! godwit deploy --tenant acme --memory 64m --gpus 1 --gpu-memory 1g gpu-service",
         "site's RAM",

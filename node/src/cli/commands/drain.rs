@@ -89,7 +89,7 @@ async fn follow(api: &ApiClient, args: &DrainArgs, draining: &mut Draining, out:
         match copies.as_deref() {
             Some([]) => {}
             Some(names) => progress.copies(names),
-            None => progress.containers(&remaining),
+            None => progress.containers(api, &remaining).await,
         }
         let seems_empty = copies.is_some_and(|names| names.is_empty());
         if !seems_empty {

@@ -217,7 +217,7 @@ pub fn say(reason: &Reason) -> String {
     match reason {
         Reason::Cpu => "it has too little free CPU time".to_owned(),
         Reason::Memory => "it has too little free memory".to_owned(),
-        Reason::Gpu => "not enough GPUs, or no room on them".to_owned(),
+        Reason::Gpu => "not enough GPUs, or no room on them for the reservation or the load".to_owned(),
         Reason::Draining => "it is being drained".to_owned(),
         Reason::Architecture => "its CPU architecture differs".to_owned(),
         Reason::CpuFeature(name) => format!("its CPU lacks {name}"),

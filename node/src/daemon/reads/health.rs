@@ -144,7 +144,7 @@ impl Snapshot {
         problems.extend(failing);
         for (container, why) in parts.context.disk.runtime().failing_hooks() {
             let name = self.history.container(&container);
-            let remedy = Some(format!("the site keeps trying; `godwit restart {name}` starts it anew"));
+            let remedy = Some(format!("the site keeps trying; `godwit update {name} --after-move` changes the hook"));
             let is_own = self.home(&container).is_none_or(|home| home.tenant.is_none() && !self.is_foreign(&home));
             if is_own { &mut problems } else { &mut guests }
                 .push(Problem { problem: format!("{name}: {why}"), remedy });

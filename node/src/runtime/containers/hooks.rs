@@ -130,7 +130,7 @@ impl<E: Engine> Containers<E> {
         match self.run_hook(deploy, "before-move", &deploy.options.host.hooks.before_move, env).await? {
             Ok(()) => Ok(Some(turn)),
             Err(why) => {
-                Err(Obstacle::of_container(format!("stays, because {why}"), "try it with `godwit exec`").into())
+                Err(Obstacle::of_container(format!("stays, because {why}"), "its site's log has its output").into())
             }
         }
     }
@@ -216,12 +216,10 @@ impl<E: Engine> Containers<E> {
         }
         let began = Instant::now();
         let verdict = self.run_command(container, command.to_vec(), env, limit).await?;
-        let verdict =
-            verdict.map_err(|why| format!("its {name} hook failed ({})", why.split(". ").next().unwrap_or_default()));
         match &verdict {
             Ok(()) => info!(%container, took = ?began.elapsed(), "ran the {name} hook"),
-            Err(why) => warn!(%container, "{why}"),
+            Err(why) => warn!(%container, ?why, "the {name} hook has failed"),
         }
-        Ok(verdict)
+        Ok(verdict.map_err(|why| format!("its {name} hook failed ({})", why.split(". ").next().unwrap_or_default())))
     }
 }

@@ -225,7 +225,7 @@ async fn drain(api: &ApiClient, wait: Duration, interrupt: &mut Interrupt, out: 
             let remedy = "`godwit offers` says why; `godwit drain --off` ends the drain";
             return Err(stays(format!("no other site has taken {names}"), remedy));
         }
-        progress.containers(&remaining);
+        progress.containers(api, &remaining).await;
         pause(api, interrupt).await?;
     }
     Ok(())

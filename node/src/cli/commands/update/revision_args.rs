@@ -64,12 +64,6 @@ pub struct RevisionArgs {
     /// Remove a label; repeatable
     #[arg(long, value_name = "KEY", group = "change")]
     remove_label: Vec<String>,
-    /// The part of each device's time that it reserves, such as 0.25
-    #[arg(long, value_name = "PART", value_parser = crate::deployment::devices::share, group = "change")]
-    gpu_share: Option<u16>,
-    /// The memory that it reserves on each device
-    #[arg(long, value_name = "SIZE", value_parser = limits::memory, group = "change")]
-    gpu_memory: Option<Bytes>,
     /// The time from the stop signal until it is killed
     #[arg(long, value_name = "SECONDS", group = "change")]
     stop_timeout: Option<u16>,
@@ -118,6 +112,12 @@ struct LiveArgs {
     /// Restart it when it exits: no, always, unless-stopped or on-failure[:TIMES]
     #[arg(long, value_name = "POLICY", group = "change")]
     restart: Option<Restart>,
+    /// The part of each device's time that it reserves, such as 0.25
+    #[arg(long, value_name = "PART", value_parser = crate::deployment::devices::share, group = "change")]
+    gpu_share: Option<u16>,
+    /// The memory that it reserves on each device
+    #[arg(long, value_name = "SIZE", value_parser = limits::memory, group = "change")]
+    gpu_memory: Option<Bytes>,
     /// How a drain may move it
     #[arg(long, value_enum, value_name = "HOW", group = "change")]
     on_drain: Option<OnDrain>,
@@ -212,8 +212,8 @@ impl RevisionArgs {
             (&["hooks", "after_move"], words(&live.after_move)),
             (&["hooks", "timeout_ms"], live.hook_timeout.map(|time| time.0.into())),
             (&["may_restart"], live.may_restart.map(Value::from)),
-            (&["device_share", "share_m"], self.gpu_share.map(Value::from)),
-            (&["device_share", "memory_bytes"], self.gpu_memory.map(|size| size.0.into())),
+            (&["device_share", "share_m"], live.gpu_share.map(Value::from)),
+            (&["device_share", "memory_bytes"], live.gpu_memory.map(|size| size.0.into())),
         ] {
             let Some(value) = value else { continue };
             *path.iter().fold(&mut options["host"], |parent, key| &mut parent[key]) = value;

@@ -17,10 +17,10 @@ const COMPOSE_LABELS: &str = "godwit.compose.";
 
 /// The fields that change while the container runs. `image` is the reference here: another image needs a restart.
 #[rustfmt::skip]
-const LIVE: [&str; 19] = [
+const LIVE: [&str; 20] = [
     "image", "cpu_m", "memory_bytes", "reservation", "mode", "max_delay_ms", "max_downtime_ms", "max_dependency_ms",
     "profile", "aliases", "options.restart", "options.volume_prefix", "entry_sites", "compose", "on_drain", "backup",
-    "networks", "hooks", "may_restart",
+    "networks", "hooks", "may_restart", "device_share",
 ];
 
 /// The difference between two revisions.
@@ -62,6 +62,7 @@ fn fields_of(deploy: &Deploy) -> BTreeMap<String, Value> {
     let apart = serde_json::json!({
         "backup": options.host.backup.take(),
         "compose": compose,
+        "device_share": options.host.device_share.take(),
         "hooks": std::mem::take(&mut options.host.hooks),
         "may_restart": std::mem::take(&mut options.host.may_restart),
         "on_drain": options.labels.remove(OnDrain::LABEL),

@@ -10,7 +10,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use godwit_protocol::ContainerId;
-use godwit_protocol::device::{Build, Device, DeviceNeeds, GPU};
+use godwit_protocol::device::{Build, Device, DeviceNeeds, GPU, Portion};
 
 use super::Containers;
 use super::checkpoint_dir::JSON_MAX;
@@ -43,6 +43,20 @@ pub(super) fn send(config: &Config, container: ContainerId, spec_dir: &Path) -> 
 
 fn refused(reason: String) -> ErrorKind {
     ErrorKind::Device(reason)
+}
+
+fn grows(old: &DeviceNeeds, new: &DeviceNeeds) -> bool {
+    new.each().share > old.each().share || new.each().memory > old.each().memory
+}
+
+fn check_room(devices: &[Device], chosen: &[usize], wanted: Portion) -> Result<(), ErrorKind> {
+    let Some(full) = chosen.iter().map(|index| &devices[*index]).find(|device| !device.has_room(wanted)) else {
+        return Ok(());
+    };
+    let text = |it: Portion| format!("a share of {} and {} MiB", f64::from(it.share.0) / 1e3, it.memory.0 >> 20);
+    let size = full.memory.map(|all| format!(" ({} MiB)", all.0 >> 20)).unwrap_or_default();
+    let (Device { kind, name, .. }, wanted, reserved) = (full, text(wanted), text(full.reserved));
+    Err(refused(format!("the container does not fit on {kind}={name}{size} with {wanted}: others reserve {reserved}")))
 }
 
 impl AssignedDevices {
@@ -88,22 +102,14 @@ impl<E: Engine> Containers<E> {
         let former: Vec<Build> = sent.and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or_default();
         // Without a share a new container may overbook the GPUs, as it may the CPUs.
         let updated = self.update_journal(deploy.container).files().join(AssignedDevices::FILE);
-        let (before, each) = (read_json(&updated)?.map(|old: AssignedDevices| old.needs.each()), needs.each());
-        let grows = before.map_or(spec_dir.is_none(), |old| each.share > old.share || each.memory > old.memory);
-        let needs_room = grows && needs.portion.is_some();
+        let before: Option<AssignedDevices> = read_json(&updated)?;
+        let needs_room = needs.portion.is_some() && before.map_or(spec_dir.is_none(), |old| grows(&old.needs, &needs));
         let mut assigned = AssignedDevices { needs, former, ..AssignedDevices::default() };
         let _turn = self.devices.assigning.lock().await;
         if !self.engine.has_pods() {
             let present = self.present_devices().await?;
             self.choose_devices(deploy.container, &mut assigned, &present, needs_room)?;
-            let limits = self.config.site_limits(deploy.container)?;
-            let is_ram = assigned.among(&present).iter().any(|index| present[*index].device.is_unified);
-            if is_ram && limits.ceiling.is_some() && each.memory > limits.applied_to(deploy).memory {
-                return Err(refused(
-                    "this GPU's memory is the site's RAM, so a guest reserves no more of it than its memory limit"
-                        .into(),
-                ));
-            }
+            self.check_guests_memory(deploy, &assigned, &present)?;
             let chosen = || assigned.among(&present).into_iter().map(|index| present[index].cdi.is_some());
             if chosen().any(|is_described| is_described) {
                 self.engine.can_enter().await?;
@@ -113,6 +119,50 @@ impl<E: Engine> Containers<E> {
         self.store_devices(deploy.container, &assigned)
     }
 
+    /// Changes a container's reservation on the devices that it has. The undoing of a change is never refused.
+    pub(super) async fn reserve_devices(&self, deploy: &Deploy, is_undo: bool) -> Result<(), ErrorKind> {
+        let (_turn, needs) = (self.devices.assigning.lock().await, deploy.options.host.device_needs(deploy.gpu));
+        let Some(old) = self.config.assigned_devices(deploy.container)? else { return Ok(()) };
+        let new = AssignedDevices { needs, ..old.clone() };
+        if !is_undo {
+            let present = self.present_devices().await?;
+            self.check_guests_memory(deploy, &new, &present)?;
+            if new.needs.portion.is_some() && grows(&old.needs, &new.needs) {
+                check_room(
+                    &self.reserved_by_others(deploy.container, &present),
+                    &new.among(&present),
+                    new.needs.each(),
+                )?;
+            }
+        }
+        if new == old { Ok(()) } else { self.store_devices(deploy.container, &new) }
+    }
+
+    fn check_guests_memory(
+        &self,
+        deploy: &Deploy,
+        its: &AssignedDevices,
+        present: &[Measured],
+    ) -> Result<(), ErrorKind> {
+        let limits = self.config.site_limits(deploy.container)?;
+        let is_ram = its.among(present).iter().any(|index| present[*index].device.is_unified);
+        if is_ram && limits.ceiling.is_some() && its.needs.each().memory > limits.applied_to(deploy).memory {
+            let why = "this GPU's memory is the site's RAM, so a guest reserves no more of it than its memory limit";
+            return Err(refused(why.into()));
+        }
+        Ok(())
+    }
+
+    fn reserved_by_others(&self, container: ContainerId, present: &[Measured]) -> Vec<Device> {
+        let mut devices: Vec<Device> = present.iter().map(|one| one.device.clone()).collect();
+        for (_, other) in self.assignments().iter().filter(|(id, _)| *id != container && !self.is_frozen(*id)) {
+            for index in other.among(present) {
+                devices[index].reserved = devices[index].reserved.plus(other.needs.each());
+            }
+        }
+        devices
+    }
+
     fn choose_devices(
         &self,
         container: ContainerId,
@@ -120,27 +170,16 @@ impl<E: Engine> Containers<E> {
         present: &[Measured],
         needs_room: bool,
     ) -> Result<(), ErrorKind> {
-        let mut devices: Vec<Device> = present.iter().map(|one| one.device.clone()).collect();
-        for (_, other) in self.assignments().iter().filter(|(id, _)| *id != container && !self.is_frozen(*id)) {
-            for index in other.among(present) {
-                devices[index].reserved = devices[index].reserved.plus(other.needs.each());
-            }
-        }
+        let devices = self.reserved_by_others(container, present);
         let chosen = assigned.needs.choose(&devices, &assigned.former).map_err(|kind| {
             let count = devices.iter().filter(|device| device.kind == *kind).count();
             let why = devices::latest().problems.first().map(|problem| format!(" ({problem})")).unwrap_or_default();
-            refused(format!("this site has {count} devices of the kind {kind}, and the container needs more{why}"))
+            refused(format!("the container needs more devices of the kind {kind}: this site has {count}{why}"))
         })?;
-        let chosen = || chosen.iter().map(|index| &devices[*index]);
-        if let Some(full) = chosen().find(|device| needs_room && !device.has_room(assigned.needs.each())) {
-            let (Device { kind, name, reserved, .. }, all) =
-                (full, full.memory.map(|all| format!(" of {}", all.0 >> 20)));
-            let (share, memory) = (f64::from(reserved.share.0) / 1e3, reserved.memory.0 >> 20);
-            return Err(refused(format!(
-                "the container does not fit on {kind}={name}, of which others reserve a share of {share} and {memory}{} MiB",
-                all.unwrap_or_default()
-            )));
+        if needs_room {
+            check_room(&devices, &chosen, assigned.needs.each())?;
         }
+        let chosen = || chosen.iter().map(|index| &devices[*index]);
         assigned.names = chosen().map(|device| (device.kind.clone(), device.name.clone())).collect();
         assigned.builds = chosen().map(|device| device.build.clone()).collect();
         Ok(())

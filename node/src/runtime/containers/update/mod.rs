@@ -134,6 +134,7 @@ impl<E: Engine> Containers<E> {
     /// Changes the limits and the stored specification. The site's own limits stay those with which the container was created.
     async fn adjust(&self, spec: &Spec) -> Result<(), ErrorKind> {
         let _admitted = self.gate.as_ref().map(|gate| gate.proof_of(&spec.deploy)).transpose()?;
+        self.reserve_devices(&spec.deploy, false).await?;
         self.engine.adjust(&self.expect(spec.deploy.container).await?, spec).await
     }
 
@@ -228,6 +229,7 @@ impl<E: Engine> Containers<E> {
                 self.restore_previous(container, &mut entry).await?;
             }
             UpdateIntent { restarts: false, .. } => {
+                self.reserve_devices(&entry.old.spec()?.deploy, true).await?;
                 // An engine that has refused the change may refuse its undoing too.
                 if let Some(found) = self.find(container).await?
                     && let Err(cause) = self.engine.adjust(&found, &entry.old.spec()?).await
