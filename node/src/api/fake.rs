@@ -150,6 +150,7 @@ pub fn sites() -> Vec<SiteView> {
         name: "faro".to_owned(),
         role: Role::Validator,
         local: false,
+        devices: Vec::new(),
         connected: false,
         relay: None,
         containers: 1,

@@ -164,7 +164,7 @@ impl DrainProgress {
     }
 
     /// Reports the containers that have yet to move, and their failed offers.
-    pub async fn containers(&mut self, api: &ApiClient, remaining: &Remaining) {
+    fn offers(&mut self, remaining: &Remaining) {
         let names: Vec<_> = remaining.movable().map(|one| one.name.as_str()).collect();
         if !names.is_empty() {
             self.waits_for(&format!("{} to move", names.join(", ")));
@@ -186,6 +186,11 @@ impl DrainProgress {
             }
         }
         stayed(&new).iter().for_each(|remedy| self.remark(remedy, ""));
+    }
+
+    /// Reports the containers that have yet to move, and why.
+    pub async fn containers(&mut self, api: &ApiClient, remaining: &Remaining) {
+        self.offers(remaining);
         self.idle = if remaining.failed().count() == remaining.offers.len() { self.idle + 1 } else { 0 };
         if self.idle > 2 {
             self.obstacles(api, remaining).await;
@@ -273,7 +278,7 @@ mod tests {
         for n in 0..3 {
             let mut left = cam(OfferState::Ended);
             left.offers[0].offer = OfferId([n; 32]);
-            progress.containers(&left);
+            progress.offers(&left);
         }
         let [old, why, remedy, wait] = <[String; 4]>::try_from(Vec::from_iter(progress.printed)).unwrap();
         assert!(why.starts_with("cam has not moved") && remedy.contains("`--memory-reservation`"), "{why} {remedy}");

@@ -135,7 +135,7 @@ mod tests {
         };
         let spec = Spec { deploy, image: Image { id: expected.image, reference: Text::clipped("cam:1") } };
         assert_eq!(expected.mismatch(&spec), None);
-        let lies: [(&str, Lie); 7] = [
+        let lies: [(&str, Lie); 8] = [
             ("image", |spec| spec.image.id = ImageId([1; 32])),
             ("address", |spec| spec.deploy.address = Address([10, 77, 0, 1].into())),
             ("CPU", |spec| spec.deploy.cpu = MilliCpu(1)),

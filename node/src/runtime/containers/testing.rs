@@ -46,6 +46,8 @@ pub fn containers(directory: &Path, state: State) -> Containers<Idle> {
     };
     Containers {
         kind: EngineKind::Runc,
+        devices: Default::default(),
+        hooks: Default::default(),
         engine: Idle { found, is_starting: false, is_gone: false },
         config: Config {
             state: directory.join("state"),
