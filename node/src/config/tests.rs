@@ -201,6 +201,8 @@ fn every_bad_value_is_refused_by_the_name_of_its_key() {
         ("admins_from", "['porto']"),
         ("api_socket", "'api.sock'"),
         ("api_tls_cert", "'/etc/godwit/cert.pem'"), // without its key
+        ("deployer_devices", "['gpu']"),
+        ("guest_devices", "['nvidia.com/gpu=0']"),
         ("class", "'fog'"),
         ("gpu_threshold", "0"),
         ("gpu_memory_threshold", "1001"),

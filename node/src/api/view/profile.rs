@@ -7,7 +7,8 @@ use godwit_protocol::operator::TenantName;
 use godwit_protocol::profile::{MAX_POINTS, MAX_WORKLOADS, NamedProfile, Priority, ProfileName, Service, Workload};
 use godwit_protocol::{Address, Bytes, ContainerId, MilliCpu, Millis, PerMille, ProfileId, SiteId};
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
+use utoipa::openapi::{Ref, RefOr, Schema};
+use utoipa::{PartialSchema, ToSchema};
 
 /// A named profile.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
@@ -245,13 +246,33 @@ impl AssignmentCase {
 
 /// A new profile, with its part of a GPU.
 // Programs build `AddProfile` field by field, so it gets no new one.
-#[derive(Clone, Debug, Serialize, ToSchema)]
+#[derive(Clone, Debug, Serialize)]
 pub(crate) struct NewProfile {
     #[serde(flatten)]
     pub profile: AddProfile,
-    /// The most that a container reserves of each GPU; the whole GPU if absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gpu_share: Option<crate::options::DeviceShare>,
+}
+
+impl PartialSchema for NewProfile {
+    fn schema() -> RefOr<Schema> {
+        let (mut schema, mut share) = (AddProfile::schema(), Ref::from_schema_name("DeviceShare"));
+        share.description = "The most that a container reserves of each GPU; the whole GPU if absent.".into();
+        if let RefOr::T(Schema::Object(object)) = &mut schema {
+            object.properties.insert("gpu_share".into(), share.into());
+        }
+        schema
+    }
+}
+
+impl ToSchema for NewProfile {
+    fn name() -> std::borrow::Cow<'static, str> {
+        AddProfile::name()
+    }
+
+    fn schemas(schemas: &mut Vec<(String, RefOr<Schema>)>) {
+        AddProfile::schemas(schemas);
+    }
 }
 
 impl<'de> Deserialize<'de> for NewProfile {
