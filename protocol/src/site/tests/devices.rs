@@ -49,7 +49,9 @@ fn an_overloaded_device_sheds_its_user_to_a_device_that_has_time_for_it() {
     let users = [user(0, 100), user(1, 0), user(1, 500)].map(|user| (sharing(0), user));
     let mut mesh =
         mesh_of(&[&[gpu(1, Some(100)), gpu(1, Some(990))], &[], &[gpu(1, Some(600))], &[gpu(1, None)]], &users);
-    assert_eq!(Vec::from_iter(mesh.run(60).running.values().copied()), [0, 0, 3]);
+    // Later it returns home, to the device that has time.
+    assert!((0..60).any(|_| !mesh.run(1).moves.is_empty()));
+    assert_eq!(Vec::from_iter(mesh.running.values().copied()), [0, 0, 3]);
 }
 
 #[test]
