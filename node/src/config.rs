@@ -103,6 +103,10 @@ pub struct Config {
     pub criu: PathBuf,
     /// Whether every move from this site is forced.
     pub(crate) force_moves: bool,
+    /// The limit on all transfers in each direction, in Mbit/s; 0 for none.
+    pub(crate) transfer_mbit: u32,
+    /// Whether the site measures the links from other sites before any transfer has.
+    pub(crate) link_probes: bool,
     /// The factor for all deadlines. `patience` and `offer_window` already include it.
     pub deadline_scale: u32,
     /// Whether containers are started again after a reboot.
@@ -280,6 +284,8 @@ impl Config {
                 Engine::Kubernetes => EngineKind::Kubernetes(Box::new(kubernetes)),
             },
             force_moves: layers.get("force_moves", parse::boolean)?,
+            transfer_mbit: layers.get("transfer_mbit", parse::integer(0, 100_000))?,
+            link_probes: layers.get("link_probes", parse::boolean)?,
             criu: layers.get("criu", parse::auto_or_path)?.unwrap_or_else(default_criu),
             deadline_scale,
             revive: layers.get("revive", parse::boolean)?,

@@ -13,6 +13,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::attributes::Tag;
 use crate::container::{Mode, Profile};
 use crate::id::{ContainerId, Hash, RecordId, SiteId};
 use crate::parameters::Definition;
@@ -68,6 +69,15 @@ impl Profile {
         };
         Self { mode, max_dependency_ms: Millis(0), ..self }
     }
+}
+
+/// Marks a container whose user has chosen the mode `pre-copy`. Its pages are in place before it resumes, also while it is protected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChosenPreCopy;
+
+impl Tag for ChosenPreCopy {
+    const TAG: u16 = 91;
+    const CRITICAL: bool = false;
 }
 
 /// What a checkpoint holds.

@@ -235,6 +235,7 @@ impl Host {
         site.recover_extensions(state.site_extensions());
         site.recover_identities(state.identities());
         site.recover_trials(state.trials());
+        site.recover_protections(state.protections().collect());
         site.recover(clock, state.roles(), state.known(clock), state.open(), &binding)
     }
 

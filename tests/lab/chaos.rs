@@ -7,3 +7,10 @@ use godwit_tests::chaos::{self, Plan};
 fn two_minutes_of_chaos_break_no_promise() -> Result<()> {
     chaos::run(&Plan::new(1, 2))
 }
+
+#[test]
+fn chaos_on_lossy_links_breaks_no_promise() -> Result<()> {
+    let mut plan = Plan::new(2, 2);
+    plan.lossy = true;
+    chaos::run(&plan)
+}

@@ -65,6 +65,9 @@ pub fn program() -> PathBuf {
     artifacts::root().join("deploy/lab/lab")
 }
 
+/// The options of `lab up` for a radio link between any two sites: 20 Mbit/s, a round trip of 60 ms, and 2 % loss each way.
+pub const LOSSY_LINK: [&str; 6] = ["--rate", "20mbit", "--delay", "15ms", "--loss", "1"];
+
 impl Lab {
     /// Brings up `sites` sites with the built `godwit` in them; `options` as `lab up` takes them.
     ///

@@ -36,6 +36,8 @@ pub struct Load {
     pub log_mb: u64,
     /// Whether it takes no notice of SIGTERM.
     pub deaf: bool,
+    /// Whether a write changes only one word of its page.
+    pub sparse: bool,
     /// Its share of the processors, in thousandths of one.
     pub cpu_m: u64,
     /// More options of `godwit deploy`.
@@ -47,8 +49,8 @@ impl Load {
     #[must_use]
     pub fn new(name: &'static str, memory_mb: u64) -> Self {
         let shared_mb = memory_mb / 4;
-        let (dirty_mb_s, layer_mb, log_mb, deaf) = (0, 0, 0, false);
-        Self { name, memory_mb, shared_mb, dirty_mb_s, layer_mb, log_mb, deaf, cpu_m: 200, options: Vec::new() }
+        let (dirty_mb_s, layer_mb, log_mb, deaf, sparse) = (0, 0, 0, false, false);
+        Self { name, memory_mb, shared_mb, dirty_mb_s, layer_mb, log_mb, deaf, sparse, cpu_m: 200, options: Vec::new() }
     }
 
     /// With another option of `godwit deploy`.
@@ -189,6 +191,7 @@ impl Mesh {
         arguments.extend(["--", "--memory-mb", &memory, "--shared-mb", &shared, "--dirty-mb-per-s", &dirty]);
         arguments.extend(["--layer-mb", &layer, "--log-mb", &log]);
         arguments.extend(load.deaf.then_some("--deaf"));
+        arguments.extend(load.sparse.then_some("--sparse"));
         node.say(&arguments).map_err(|why| self.explained(why))?;
         let container = self.until("the deployed container is in the ledger", LONG, |_| node.container(load.name))?;
         let workload = Workload::at(gateway.site(), &container.address)?;

@@ -71,20 +71,21 @@ sites() {
 
 check_site() { [[ $1 =~ ^s[0-9]+$ ]] && [ -d "$RUN/sites/$1" ] || die "no site '$1' in lab '$LAB_NAME' (there are: $(sites | tr '\n' ' '))"; }
 check_rate() { [[ $1 =~ ^[0-9]+(\.[0-9]+)?[kmg]?bit$ ]] || die "rate '$1': for example 1gbit or 200mbit"; }
+check_loss() { [[ $1 =~ ^(100|[0-9]{1,2}(\.[0-9]{1,2})?)$ ]] || die "loss '$1': a percentage, for example 2 or 0.5"; }
 check_delay() { [[ $1 =~ ^[0-9]+(ms|us)$ ]] || die "delay '$1': for example 5ms or 250us"; }
 check_size() { [[ $1 =~ ^[1-9][0-9]*[kmgKMG]?$ ]] || die "size '$1': for example 2g or 512m"; }
 check_cpus() { [[ $1 =~ ^[0-9]+(\.[0-9]{1,2})?$ ]] || die "cpus '$1': for example 1.5"; }
 
 # Options stay in force for later `up` and `start`.
 settings_load() {
-  RATE='' DELAY='' MEMORY='' CPUS=$(nproc) DISK=directory ENGINE=yes ROUTED=no NEWEST='' WORKERS=0 K3S=''
+  RATE='' LOSS=0 DELAY='' MEMORY='' CPUS=$(nproc) DISK=directory ENGINE=yes ROUTED=no NEWEST='' WORKERS=0 K3S=''
   # shellcheck source=/dev/null
   [ ! -f "$RUN/settings" ] || . "$RUN/settings"
 }
 
 settings_save() {
-  printf 'RATE=%q DELAY=%q MEMORY=%q CPUS=%q DISK=%q ENGINE=%q ROUTED=%q NEWEST=%q WORKERS=%q K3S=%q\n' \
-    "$RATE" "$DELAY" "$MEMORY" "$CPUS" "$DISK" "$ENGINE" "$ROUTED" "$NEWEST" "$WORKERS" "$K3S" >"$RUN/settings"
+  printf 'RATE=%q LOSS=%q DELAY=%q MEMORY=%q CPUS=%q DISK=%q ENGINE=%q ROUTED=%q NEWEST=%q WORKERS=%q K3S=%q\n' \
+    "$RATE" "$LOSS" "$DELAY" "$MEMORY" "$CPUS" "$DISK" "$ENGINE" "$ROUTED" "$NEWEST" "$WORKERS" "$K3S" >"$RUN/settings"
 }
 
 # A new binary replaces the old one by rename: sites see it at once, processes that run the old one keep it.

@@ -85,6 +85,7 @@ site_plug() {
     ip link set eth0 up
     [ -z "$2" ] || { ip route add "$2" dev eth0; ip route add default via "$2"; }' - "$(site_ip "$site")/$prefix" "$router"
   site_rate "$site" "$pid"
+  site_loss "$site" "$pid"
   access_plug "$site" "$pid"
 }
 
@@ -118,6 +119,31 @@ site_rate() {
   shaped=(tbf rate "$RATE" burst "$(burst_of "$RATE")" latency 50ms)
   tc -n "$NETNS" qdisc replace dev "$1" root "${shaped[@]}"
   nsenter --target "$2" --net -- tc qdisc replace dev eth0 root "${shaped[@]}"
+}
+
+# site_loss SITE PID: a lossy link carries single packets, since a drop would otherwise take a whole batch of them.
+site_loss() {
+  local segments=65535
+  [ "$LOSS" = 0 ] || segments=1
+  [ "$LOSS" != 0 ] || in_backbone nft list table bridge "loss-$1" >/dev/null 2>&1 || return 0
+  nsenter --target "$2" --net -- ip link set eth0 gso_max_segs "$segments"
+  port_loss "loss-$1" "$1" "$LOSS"
+}
+
+# port_loss TABLE PORTS PERCENT: drops IP packets at random in each direction of a bridge's ports. The bridge drops them, because a
+# drop in the sender's own namespace would be reported to its socket. This needs no netem.
+port_loss() {
+  local drop
+  drop="meta protocol ip numgen random mod 10000 < $(awk -v percent="$3" 'BEGIN { printf "%.0f", percent * 100 }') drop"
+  [ "$3" != 100 ] || drop="meta protocol ip drop"
+  in_backbone nft -f - <<NFT
+table bridge $1
+delete table bridge $1
+table bridge $1 {
+  chain uplink { type filter hook prerouting priority 0; iifname "$2" $drop; }
+  chain downlink { type filter hook postrouting priority 0; oifname "$2" $drop; }
+}
+NFT
 }
 
 # burst_of RATE: in bytes.

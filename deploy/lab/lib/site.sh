@@ -55,6 +55,7 @@ site_disk() {
 site_adjust() {
   cgroup_limit "$1"
   site_rate "$1" "$(site_pid "$1")"
+  site_loss "$1" "$(site_pid "$1")"
 }
 
 # The death of a pid namespace's first process is the death of all in it.
@@ -120,7 +121,7 @@ status_command() {
     return
   fi
   settings_load
-  echo "lab '$LAB_NAME': backbone $BACKBONE_IP, rate ${RATE:-unlimited}, delay ${DELAY:-none}, memory ${MEMORY:-unlimited}, cuts: $(cuts)"
+  echo "lab '$LAB_NAME': backbone $BACKBONE_IP, rate ${RATE:-unlimited}, loss $LOSS %, delay ${DELAY:-none}, memory ${MEMORY:-unlimited}, cuts: $(cuts)"
   local site pid engine
   for site in $(sites); do
     if pid=$(site_pid "$site"); then

@@ -159,21 +159,10 @@ vehicle_radio() {
   done
 }
 
-# radio_loss VEHICLE PERCENT: drops IP packets at random in each direction. The bridge drops them, because a drop in the
-# sender's own namespace would be reported to its socket. This needs no netem.
+# radio_loss VEHICLE PERCENT
 radio_loss() {
-  [[ $2 =~ ^(100|[0-9]{1,2}(\.[0-9]{1,2})?)$ ]] || die "loss '$2': a percentage, for example 2 or 0.5"
-  local drop
-  drop="meta protocol ip numgen random mod 10000 < $(awk -v percent="$2" 'BEGIN { printf "%.0f", percent * 100 }') drop"
-  [ "$2" != 100 ] || drop="meta protocol ip drop"
-  in_backbone nft -f - <<NFT
-table bridge radio-$1
-delete table bridge radio-$1
-table bridge radio-$1 {
-  chain uplink { type filter hook prerouting priority 0; iifname "v-$1-*" $drop; }
-  chain downlink { type filter hook postrouting priority 0; oifname "v-$1-*" $drop; }
-}
-NFT
+  check_loss "$2"
+  port_loss "radio-$1" "v-$1-*" "$2"
 }
 
 # radio_rate NAMESPACE DEVICE RATE

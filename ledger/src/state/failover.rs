@@ -146,6 +146,11 @@ impl State {
         self.extensions.failover.protected.get(id)
     }
 
+    /// The protected containers; of a group its leader.
+    pub fn protections(&self) -> impl Iterator<Item = ContainerId> {
+        self.extensions.failover.protected.iter().map(|(id, _)| *id)
+    }
+
     /// All protected containers with their owners and epochs, sorted by id.
     pub fn all_protected(&self) -> impl Iterator<Item = (ContainerId, &super::Container, &Protected)> {
         let all = self.extensions.failover.protected.iter();

@@ -21,6 +21,8 @@
 //! A task is identified by its pid in CRIU's images, which is its innermost one. `wire` defines the frames. Their
 //! running hash, the *transcript*, is part of [`Final`], so a signature on that covers every page.
 //!
+//! A page that is sent again may go as a `patch`: only its blocks that have changed.
+//!
 //! A target may start with [`WarmPages`] from an earlier stay or attempt. It lists their hashes, and the source sends
 //! references in place of pages with the same content.
 //!
@@ -33,10 +35,10 @@
 #![cfg_attr(test, expect(clippy::single_range_in_vec_init, reason = "a list of one range is meant"))]
 
 mod arena;
-mod compression;
 mod copies;
 mod dedup;
 mod outcome;
+mod patch;
 mod receiver;
 mod sender;
 mod shared_memory;

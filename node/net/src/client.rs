@@ -160,7 +160,7 @@ impl Dialled {
         let behaviour =
             Behaviour { ping: ping::Behaviour::new(ping::Config::new()), streams: libp2p_stream::Behaviour::new() };
         let keys = keypair(key);
-        let mut swarm = transport::swarm(&keys, transport::direct(&keys)?, behaviour);
+        let mut swarm = transport::swarm(&keys, transport::direct(&keys, &Default::default())?, behaviour);
         let peer = dial(&mut swarm, address).await?;
         let control = swarm.behaviour().streams.new_control();
         let driver = AbortOnDropHandle::new(tokio::spawn(drive(swarm, peer, closing)));

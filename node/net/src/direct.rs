@@ -1,4 +1,4 @@
-//! Sends ledger messages, direct messages and packets: one long-lived outbound stream per peer and protocol, each with
+//! Sends ledger messages, direct messages, news and packets: one long-lived outbound stream per peer and protocol, each with
 //! a bounded queue.
 //!
 //! When a peer does not keep up, ledger messages are dropped, oldest first: consensus retransmits, and a lagging site
@@ -11,12 +11,12 @@ use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use futures::SinkExt;
+use futures::{FutureExt, SinkExt};
 use godwit_deadline::scaled;
 use godwit_protocol::handoff::direct::DirectMessage;
 use godwit_protocol::{Malformed, MeshId, SiteId, codec, decode, encode};
-use libp2p::PeerId;
 use libp2p::bytes::Bytes;
+use libp2p::{PeerId, StreamProtocol};
 use libp2p_stream::Control;
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, ReadHalf, WriteHalf};
@@ -30,8 +30,9 @@ use tracing::debug;
 
 use super::NetEvent;
 use super::metrics::{Channel, Metrics};
+use super::news::{self, Audience, History};
 use super::refusal::Refusal;
-use super::stream::{self, OpenError, PeerStream, Protocol};
+use super::stream::{self, OpenError, PeerStream, Protocol, Versioned};
 use super::swarm::Dialler;
 
 /// Ledger frames waiting for one peer: a height costs a validator some ten messages.
@@ -46,6 +47,10 @@ const PACKETS_MAX: usize = 16 * 1024;
 const PACKETS_AT_ONCE: usize = 64;
 /// The largest packet there is (RFC 791, section 3.1).
 pub const PACKET_BYTES_MAX: usize = 65_535;
+/// News waiting for one peer. Later ones supersede those that are dropped.
+const NEWS_MAX: usize = 16;
+/// How long news wait for more. A capacity and an announcement then share a packet.
+const NEWS_GATHERING: Duration = Duration::from_millis(2);
 /// Words waiting for one peer: a handful for each handoff under way.
 const WORDS_MAX: usize = 64;
 /// The largest word: a signed yield or report of a few hundred bytes, with room to grow.
@@ -129,12 +134,14 @@ pub(super) struct Links {
     runtime: Handle,
     cancel: CancellationToken,
     links: Mutex<HashMap<SiteId, Link>>,
+    pub(super) audience: Arc<Audience>,
 }
 
 #[derive(Clone)]
 struct Link {
     ledger: Arc<Queue>,
     packets: Arc<Queue>,
+    news: Arc<Queue>,
     words: mpsc::Sender<(Bytes, oneshot::Sender<Result<(), SendError>>)>,
     cancel: CancellationToken,
 }
@@ -148,11 +155,12 @@ impl Links {
         tasks: TaskTracker,
         cancel: CancellationToken,
     ) -> Self {
-        Self { control, mesh, dialler, metrics, tasks, runtime: Handle::current(), cancel, links: Mutex::default() }
+        let (runtime, links, audience) = (Handle::current(), Mutex::default(), Arc::default());
+        Self { control, mesh, dialler, metrics, tasks, runtime, cancel, links, audience }
     }
 
     /// Opens a stream to a member, which is dialled first in a large mesh.
-    pub(super) async fn open(&self, site: SiteId, protocol: Protocol) -> Result<PeerStream, OpenError> {
+    pub(super) async fn open(&self, site: SiteId, protocol: Versioned) -> Result<PeerStream, OpenError> {
         let peer = self.dialler.peers.peer(&site).ok_or(OpenError::NotConnected(site))?;
         self.dialler.peers.usage().note(peer);
         self.dialler.open(&mut self.control.clone(), &self.mesh, site, peer, protocol).await
@@ -191,9 +199,26 @@ impl Links {
         Ok(())
     }
 
-    /// Sends a word and says whether it went out.
+    pub(super) fn news_name(&self) -> StreamProtocol {
+        Protocol::News.name(&self.mesh)
+    }
+
+    /// Puts news into the queue of a peer that [supports](Audience::supports) them.
+    pub(super) fn send_news(&self, site: SiteId, kind: news::Kind, message: &[u8]) -> Result<(), SendError> {
+        if message.len() >= news::MESSAGE_MAX {
+            return Err(SendError::TooLarge { site, bytes: message.len(), most: news::MESSAGE_MAX });
+        }
+        self.link(site)?.news.push(kind.with(message));
+        Ok(())
+    }
+
+    /// Sends a word and says whether it went out. News for a neighbour are only queued.
     pub(super) async fn send_word(&self, site: SiteId, word: &DirectMessage) -> Result<(), SendError> {
         let bytes = encode(word).map_err(|source| SendError::Encode { site, source })?;
+        if matches!(word, DirectMessage::News(_)) && self.audience.supports(&site) {
+            self.metrics.send(Channel::Word, bytes.len());
+            return self.send_news(site, news::Kind::Word, &bytes);
+        }
         if bytes.len() > WORD_BYTES_MAX {
             return Err(SendError::TooLarge { site, bytes: bytes.len(), most: WORD_BYTES_MAX });
         }
@@ -235,6 +260,7 @@ impl Links {
             protocol,
             limit,
             stream: None,
+            history: History::default(),
         };
         let frames = |queue: Queue, outbound, channel| {
             let queue = Arc::new(queue);
@@ -249,7 +275,10 @@ impl Links {
         let pump = pump_words(outbound(Protocol::Word, WORD_BYTES_MAX), waiting, self.metrics.clone());
         let stop = cancel.clone();
         self.tasks.spawn_on(async move { stop.run_until_cancelled(pump).await }, &self.runtime);
-        Link { ledger, packets, words, cancel }
+        let news = Arc::new(Queue::new(NEWS_MAX, NEWS_MAX * news::MESSAGE_MAX, NEWS_MAX));
+        let (pump, stop) = (pump_news(outbound(Protocol::News, news::FRAME_MAX), Arc::clone(&news)), cancel.clone());
+        self.tasks.spawn_on(async move { stop.run_until_cancelled(pump).await }, &self.runtime);
+        Link { ledger, packets, news, words, cancel }
     }
 }
 
@@ -265,6 +294,20 @@ async fn pump_frames(mut outbound: Outbound, queue: Arc<Queue>, channel: Channel
                 frames.iter().for_each(|_| metrics.drop_frame(channel));
                 debug!(net.peer = %outbound.site, ?channel, frames = frames.len(), %error, "cannot send frames");
             }
+        }
+    }
+}
+
+async fn pump_news(mut outbound: Outbound, queue: Arc<Queue>) {
+    loop {
+        let mut news = tokio::select! {
+            news = queue.pop() => news,
+            () = outbound.closed() => continue,
+        };
+        tokio::time::sleep(NEWS_GATHERING).await;
+        news.extend(queue.pop().now_or_never().into_iter().flatten());
+        if let Err(error) = outbound.write(&news).await {
+            debug!(net.peer = %outbound.site, %error, "cannot send news");
         }
     }
 }
@@ -360,6 +403,8 @@ struct Outbound {
     protocol: Protocol,
     limit: usize,
     stream: Option<(ReadHalf<PeerStream>, Frames)>,
+    /// The news that this stream has carried.
+    history: History,
 }
 
 impl Outbound {
@@ -383,7 +428,9 @@ impl Outbound {
         if self.stream.is_some() && self.write_open(frames).await.is_ok() {
             return Ok(());
         }
-        let stream = self.dialler.open(&mut self.control, &self.mesh, self.site, self.peer, self.protocol).await?;
+        let stream =
+            self.dialler.open(&mut self.control, &self.mesh, self.site, self.peer, self.protocol.into()).await?;
+        self.history = History::default();
         let (read, write) = tokio::io::split(stream);
         self.stream = Some((read, FramedWrite::new(write, stream::framing(self.limit))));
         let site = self.site;
@@ -392,7 +439,11 @@ impl Outbound {
 
     async fn write_open(&mut self, frames: &[Bytes]) -> io::Result<()> {
         let Some((_, write)) = &mut self.stream else { return Err(io::ErrorKind::NotConnected.into()) };
-        let mut all = futures::stream::iter(frames.iter().cloned().map(Ok));
+        let pack = |frame: &Bytes| match self.protocol {
+            Protocol::News => self.history.pack(frame),
+            _ => Ok(frame.clone()),
+        };
+        let mut all = futures::stream::iter(frames.iter().map(pack).collect::<Vec<_>>());
         let result = timeout(scaled(WRITE_DEADLINE), write.send_all(&mut all))
             .await
             .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
@@ -440,16 +491,24 @@ impl Inbound {
         let mut frames = FramedRead::new(stream, stream::framing(WORD_BYTES_MAX));
         while let Some(frame) = stream::next_frame(&mut frames).await {
             let Ok(frame) = frame else { return self.refuse(Refusal::BadFrame) };
-            self.metrics.receive(Channel::Word, frame.len());
-            let Ok(word) = decode::<DirectMessage>(&frame) else { return self.refuse(Refusal::Malformed) };
-            let own_queue = self.failover.get().filter(|_| matches!(word, DirectMessage::Failover(_)));
-            if own_queue.unwrap_or(&self.events).send(NetEvent::Word { from: self.site, word }).await.is_err() {
+            if !self.word(&frame).await {
                 return;
             }
         }
     }
 
-    fn refuse(&self, what: Refusal) {
+    /// Hands on one direct message. Returns false if it is malformed, or the consumer is gone.
+    pub(super) async fn word(&self, bytes: &[u8]) -> bool {
+        self.metrics.receive(Channel::Word, bytes.len());
+        let Ok(word) = decode::<DirectMessage>(bytes) else {
+            self.refuse(Refusal::Malformed);
+            return false;
+        };
+        let own_queue = self.failover.get().filter(|_| matches!(word, DirectMessage::Failover(_)));
+        own_queue.unwrap_or(&self.events).send(NetEvent::Word { from: self.site, word }).await.is_ok()
+    }
+
+    pub(super) fn refuse(&self, what: Refusal) {
         self.metrics.refuse(what);
         // The reader must not wait for the consumer to hear of it; the metric has it in any case.
         let _ = self.events.try_send(NetEvent::Refused { peer: Some(self.site), what });

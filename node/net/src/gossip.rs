@@ -22,6 +22,7 @@ use tracing::debug;
 use super::NetEvent;
 use super::addresses::learn_announced;
 use super::metrics::{Channel, Metrics};
+use super::news::Audience;
 use super::peers::PeerTable;
 use super::refusal::Refusal;
 use super::summaries::{Checked, Summaries};
@@ -32,7 +33,7 @@ const CAPACITY_BYTES_MAX: usize = 16 * 1024;
 const WAITING_MAX: usize = 512;
 /// Messages verified in one go, to spare thread switches.
 const BATCH: usize = 32;
-/// Within this time gossip that was seen is not passed on again. Messages are announced again for 5 heartbeats of 1 s;
+/// Within this time gossip that was seen is not passed on again. Messages are kept for 5 heartbeats of 1 s;
 /// whoever repeats a record must wait for longer than this.
 const SEEN: Duration = Duration::from_secs(15);
 
@@ -129,6 +130,9 @@ pub fn behaviour(topics: &Topics) -> Result<gossipsub::Behaviour, SetupError> {
         // The envelope around a record.
         .max_transmit_size(MAX_RECORD + 1024)
         .duplicate_cache_time(SEEN)
+        // Each message is announced once, to three further peers. The default announcements cost more than the message.
+        .history_gossip(1)
+        .gossip_lazy(3)
         // Every site gets each summary once for each of these peers, and asks for those that others announce and it lacks.
         .mesh_n_for_topic(3, topics.summaries.hash())
         .mesh_n_low_for_topic(2, topics.summaries.hash())
@@ -203,6 +207,7 @@ pub(super) struct Verifier {
     /// The last sequence of each member, for capacities and for announcements.
     pub(super) sequences: Arc<Mutex<HashMap<(SiteId, Channel), u64>>>,
     pub(super) summaries: Summaries,
+    pub(super) audience: Arc<Audience>,
 }
 
 impl Verifier {
@@ -226,21 +231,15 @@ impl Verifier {
             }
             let this = self.clone();
             let judged = tokio::task::spawn_blocking(move || {
-                batch.into_iter().map(|heard| (this.judge(&heard), heard.id, heard.from)).collect::<Vec<_>>()
+                batch
+                    .into_iter()
+                    .map(|heard| (this.judge(heard.kind, &heard.data), heard.id, heard.from))
+                    .collect::<Vec<_>>()
             });
             let Ok(judged) = judged.await else { return };
             for (result, id, from) in judged {
                 let (acceptance, moved) = match &result {
-                    Ok(Passed::Capacity(capacity)) => {
-                        let moved = self.peers.set_relays(&capacity.author, &capacity.body.relays);
-                        (MessageAcceptance::Accept, moved)
-                    }
-                    Ok(Passed::Summary(checked)) => (MessageAcceptance::Accept, checked.moved),
-                    Ok(Passed::Announcement(announcement)) => (
-                        MessageAcceptance::Accept,
-                        learn_announced(&self.peers, &announcement.author, &announcement.body),
-                    ),
-                    Ok(Passed::Record(_)) => (MessageAcceptance::Accept, None),
+                    Ok(passed) => (MessageAcceptance::Accept, self.learn(passed)),
                     Err(what) => (acceptance(*what), None),
                 };
                 let verdict = Verdict { id, from, acceptance, moved };
@@ -249,6 +248,27 @@ impl Verifier {
                 }
             }
         }
+    }
+
+    /// Verifies a message that a member has sent directly, and hands it on. Returns false if the consumer is gone.
+    pub(super) async fn receive_direct(&self, from: SiteId, kind: Kind, data: &[u8]) -> bool {
+        let Some(peer) = self.peers.peer(&from) else { return false };
+        let result = self.judge(kind, data).inspect(|passed| _ = self.learn(passed));
+        self.report(result, &peer).await
+    }
+
+    /// Notes how a message's author is reached. Returns its peer if that has changed.
+    fn learn(&self, passed: &Passed) -> Option<PeerId> {
+        let (author, moved) = match passed {
+            Passed::Capacity(it) => (it.author, self.peers.set_relays(&it.author, &it.body.relays)),
+            Passed::Announcement(it) => (it.author, learn_announced(&self.peers, &it.author, &it.body)),
+            Passed::Summary(checked) => return checked.moved,
+            Passed::Record(_) => return None,
+        };
+        if !self.peers.peer(&author).is_some_and(|peer| self.peers.is_connected(&peer)) {
+            self.audience.note_doubt();
+        }
+        moved
     }
 
     /// Hands on what passed. Waits for the consumer: then messages wait here, and beyond the bound they are refused.
@@ -267,33 +287,33 @@ impl Verifier {
         self.events.send(event).await.is_ok()
     }
 
-    fn judge(&self, heard: &Heard) -> Result<Passed, Refusal> {
-        self.metrics.receive(heard.kind.channel(), heard.data.len());
-        if heard.data.len() > heard.kind.limit() {
+    fn judge(&self, kind: Kind, data: &[u8]) -> Result<Passed, Refusal> {
+        self.metrics.receive(kind.channel(), data.len());
+        if data.len() > kind.limit() {
             return Err(Refusal::Oversized);
         }
-        match heard.kind {
+        match kind {
             Kind::Record => {
-                let record: SignedRecord = decode(&heard.data).map_err(|_| Refusal::Malformed)?;
+                let record: SignedRecord = decode(data).map_err(|_| Refusal::Malformed)?;
                 self.member(&record.author)?;
                 record.verify(&self.mesh).map(|record| Passed::Record(Box::new(record))).map_err(|_| Refusal::Forged)
             }
             Kind::Capacity => {
-                let capacity: Signed<Capacity> = decode(&heard.data).map_err(|_| Refusal::Malformed)?;
+                let capacity: Signed<Capacity> = decode(data).map_err(|_| Refusal::Malformed)?;
                 self.member(&capacity.author)?;
                 let capacity = capacity.verify(&self.mesh).map_err(|_| Refusal::Forged)?;
-                self.newer(capacity.author, heard.kind, capacity.body.sequence)?;
+                self.newer(capacity.author, kind, capacity.body.sequence)?;
                 Ok(Passed::Capacity(Box::new(capacity)))
             }
             Kind::Announcement => {
-                let announcement: Signed<Announcement> = decode(&heard.data).map_err(|_| Refusal::Malformed)?;
+                let announcement: Signed<Announcement> = decode(data).map_err(|_| Refusal::Malformed)?;
                 self.member(&announcement.author)?;
                 let announcement = announcement.verify(&self.mesh).map_err(|_| Refusal::Forged)?;
-                self.newer(announcement.author, heard.kind, announcement.body.sequence)?;
+                self.newer(announcement.author, kind, announcement.body.sequence)?;
                 Ok(Passed::Announcement(Box::new(announcement)))
             }
             Kind::Summary => {
-                let checked = self.summaries.check(&heard.data)?;
+                let checked = self.summaries.check(data)?;
                 if checked.is_new { Ok(Passed::Summary(Box::new(checked))) } else { Err(Refusal::Replayed) }
             }
         }

@@ -17,7 +17,6 @@
 
 mod addresses;
 mod admission;
-mod buffers;
 pub mod client;
 mod clock;
 mod direct;
@@ -27,8 +26,10 @@ mod instances;
 pub mod invited;
 pub mod metrics;
 mod neighbours;
+mod news;
 mod pace;
 mod peers;
+mod quic;
 mod reach;
 mod redial;
 mod refusal;
@@ -41,6 +42,7 @@ mod swarm;
 pub mod testing;
 #[cfg(test)]
 mod tests;
+mod transfer;
 mod transport;
 mod twins;
 mod usage;
@@ -50,7 +52,7 @@ use std::future::Future;
 use std::io;
 use std::net::Ipv4Addr;
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use ed25519_dalek::SigningKey;
 use godwit_ledger::record::VerifiedRecord;
@@ -74,6 +76,7 @@ pub use self::reach::{ALONE_PROBLEM, ALONE_REMEDY, Reach, Settings as ReachSetti
 pub use self::refusal::{Refusal, Refusals};
 pub use self::stream::{OpenError, PeerStream, Protocol, framing, greet};
 pub use self::summaries::SUMMARY_REPORT_MAX;
+pub use self::transfer::{OnCut, Transfer};
 pub use self::transport::BuildError;
 pub use self::twins::{TwinOutcome, TwinReport};
 
@@ -83,9 +86,10 @@ use self::metrics::Metrics;
 use self::peers::{ClientChanges, PeerTable, Way};
 use self::reach::Reaching;
 use self::report::Reports;
-use self::stream::Acceptor;
+use self::stream::{Acceptor, Versioned};
 use self::summaries::Summaries;
 use self::swarm::{Behaviour, Command, Dialler, Parts, State, Task, Wires};
+use self::transfer::Transfers;
 use self::twins::Twins;
 
 /// Events waiting for the consumer; the bytes of ledger frames among them are bounded per peer.
@@ -209,6 +213,7 @@ struct Inner {
     kept: watch::Sender<Option<BTreeSet<SiteId>>>,
     summaries: Summaries,
     twins: Arc<Twins>,
+    transfers: Arc<Transfers>,
     failover: Arc<OnceLock<mpsc::Sender<NetEvent>>>,
     clients: Arc<ClientChanges>,
     listening: watch::Receiver<Vec<Multiaddr>>,
@@ -242,7 +247,8 @@ impl Endpoint {
         let protocol_version = format!("godwit/1/{}", config.mesh);
         let twins = Arc::new(Twins::new(config.key.clone(), config.mesh));
         let identify = identify::Config::new(protocol_version.clone(), keys.public()).with_cache_size(0);
-        let (transport, relayed) = transport::relayed(&keys)?;
+        let quic = quic::Connections::default();
+        let (transport, relayed) = transport::relayed(&keys, &quic)?;
         let behaviour = Behaviour::new(Parts {
             own,
             peers: peers.clone(),
@@ -274,15 +280,6 @@ impl Endpoint {
         let clients = Arc::new(ClientChanges::default());
         let (listening, addresses) = watch::channel(Vec::new());
         let (reach, reached) = watch::channel(Reach::default());
-        let verifier = Verifier {
-            mesh: config.mesh,
-            peers: peers.clone(),
-            metrics: metrics.clone(),
-            events: events.clone(),
-            verdicts,
-            sequences: Arc::default(),
-            summaries: summaries.clone(),
-        };
         let links = Arc::new(Links::new(
             control.clone(),
             config.mesh,
@@ -291,6 +288,16 @@ impl Endpoint {
             tasks.clone(),
             cancel.clone(),
         ));
+        let verifier = Verifier {
+            mesh: config.mesh,
+            peers: peers.clone(),
+            metrics: metrics.clone(),
+            events: events.clone(),
+            verdicts,
+            sequences: Arc::default(),
+            summaries: summaries.clone(),
+            audience: Arc::clone(&links.audience),
+        };
         let seeds = addresses::known_seeds(&peers, config.peers);
         let task = Task {
             own,
@@ -302,6 +309,7 @@ impl Endpoint {
             seeds,
             links: Arc::clone(&links),
             twins: Arc::clone(&twins),
+            quic,
             wires: Wires {
                 commands: obeyed,
                 members: members_seen,
@@ -309,7 +317,7 @@ impl Endpoint {
                 clients: Arc::clone(&clients),
                 listening,
                 events: events.clone(),
-                heard: verifier.start(&tasks, &cancel),
+                heard: verifier.clone().start(&tasks, &cancel),
                 verdicts: judged,
                 cancel: cancel.clone(),
             },
@@ -329,6 +337,7 @@ impl Endpoint {
             kept,
             summaries,
             twins,
+            transfers: Arc::default(),
             failover: Arc::default(),
             clients,
             listening: addresses,
@@ -341,12 +350,12 @@ impl Endpoint {
             tasks,
             cancel,
         }));
-        endpoint.accept_own();
+        endpoint.accept_own(Arc::new(verifier));
         Ok((endpoint, consumer))
     }
 
     /// Accepts what this module itself consumes.
-    fn accept_own(&self) {
+    fn accept_own(&self, verifier: Arc<Verifier>) {
         let inner = &self.0;
         let inbound = {
             let (metrics, events, failover) =
@@ -360,6 +369,9 @@ impl Endpoint {
         };
         let ledger = inbound.clone();
         self.serve(Protocol::Ledger, move |site, stream| ledger(site).ledger(stream));
+        let news = inbound.clone();
+        self.serve(Protocol::News, move |site, stream| news::receive(news(site), Arc::clone(&verifier), site, stream));
+        self.serve_probes();
         self.serve(Protocol::Word, move |site, stream| inbound(site).words(stream));
         self.serve(Protocol::Keep, |_, mut stream| async move {
             if greet(&mut stream).await.is_ok() {
@@ -397,9 +409,17 @@ impl Endpoint {
         S: Fn(SiteId, PeerStream) -> F + Send + 'static,
         F: Future<Output = ()> + Send + 'static,
     {
+        self.serve_version(protocol.into(), serve);
+    }
+
+    fn serve_version<S, F>(&self, protocol: Versioned, serve: S)
+    where
+        S: Fn(SiteId, PeerStream) -> F + Send + 'static,
+        F: Future<Output = ()> + Send + 'static,
+    {
         let inner = &self.0;
         let incoming = inner.control.clone().accept(protocol.name(&inner.mesh)).expect("each protocol has one server");
-        inner.acceptor.serve(protocol, incoming, |peers, peer| peers.member(peer), serve);
+        inner.acceptor.serve(protocol.0, incoming, |peers, peer| peers.member(peer), serve);
     }
 
     /// Replaces the members. Others are disconnected, new ones are dialled.
@@ -468,7 +488,7 @@ impl Endpoint {
         }
     }
 
-    /// The round trips to members that were measured since the last call. Each connection is pinged every 5 s.
+    /// The round trips to members that were measured since the last call. Each connection is measured every 5 s.
     #[must_use]
     pub fn take_round_trips(&self) -> HashMap<SiteId, Duration> {
         self.0.peers.take_round_trips()
@@ -518,20 +538,30 @@ impl Endpoint {
         self.publish(Kind::Record, encode(record)?).await
     }
 
-    /// Gossips this site's capacity.
+    /// Sends this site's capacity to all members.
     ///
     /// # Errors
     /// As for [`Endpoint::publish_record`].
     pub async fn publish_capacity(&self, capacity: &Verified<Capacity>) -> Result<(), PublishError> {
-        self.publish(Kind::Capacity, encode(capacity)?).await
+        self.spread(Kind::Capacity, news::Kind::Capacity, encode(capacity)?).await
     }
 
-    /// Gossips this site's versions and status.
+    /// Sends this site's versions and status to all members.
     ///
     /// # Errors
     /// As for [`Endpoint::publish_record`].
     pub async fn publish_announcement(&self, announcement: &Verified<Announcement>) -> Result<(), PublishError> {
-        self.publish(Kind::Announcement, encode(announcement)?).await
+        self.spread(Kind::Announcement, news::Kind::Announcement, encode(announcement)?).await
+    }
+
+    /// Sends news straight to each member, or else by gossip.
+    async fn spread(&self, kind: Kind, direct: news::Kind, data: Vec<u8>) -> Result<(), PublishError> {
+        let Inner { links, peers, metrics, .. } = &*self.0;
+        let Some(sites) = links.audience.direct(peers, Instant::now()) else { return self.publish(kind, data).await };
+        metrics.send(kind.channel(), data.len());
+        // It fails only for a site that has just left the mesh.
+        sites.into_iter().for_each(|site| _ = links.send_news(site, direct, &data));
+        Ok(())
     }
 
     async fn publish(&self, kind: Kind, data: Vec<u8>) -> Result<(), PublishError> {
@@ -554,7 +584,7 @@ impl Endpoint {
     /// # Errors
     /// [`OpenError`], at the latest after 5 s, and as long again for a dial.
     pub async fn open(&self, site: SiteId, protocol: Protocol) -> Result<PeerStream, OpenError> {
-        self.0.links.open(site, protocol).await
+        self.0.links.open(site, protocol.into()).await
     }
 
     /// Where those who use the streams count and tell what they refuse.

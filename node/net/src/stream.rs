@@ -82,10 +82,31 @@ pub enum Protocol {
     Twin,
     /// The files of a volume that moves without a container.
     Volume,
+    /// A site's capacities and announcements, each as its difference from the earlier ones.
+    News,
+    /// A short transfer that measures the link's rate.
+    Probe,
 }
 
-/// The version of every protocol.
+/// The version of every protocol that all releases speak.
 const VERSION: u16 = 1;
+
+/// A protocol in one of its versions.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Versioned(pub Protocol, pub u16);
+
+impl From<Protocol> for Versioned {
+    fn from(protocol: Protocol) -> Self {
+        Self(protocol, VERSION)
+    }
+}
+
+impl Versioned {
+    pub fn name(self, mesh: &MeshId) -> StreamProtocol {
+        let (word, version) = (self.0.word(), self.1);
+        StreamProtocol::try_from_owned(format!("/godwit/{mesh}/{word}/{version}")).expect("it begins with a slash")
+    }
+}
 
 /// The pre-copy protocol, which runs inside a [`Protocol::Pages`] stream and has versions of its own. Every site speaks
 /// version 1, announced or not.
@@ -93,6 +114,9 @@ const PRECOPY: &str = "precopy";
 
 /// The version of [`PRECOPY`] that adds warm pages.
 const WARM_PRECOPY: u16 = 2;
+
+/// The version of [`PRECOPY`] that adds the changed parts of pages.
+const PATCHING_PRECOPY: u16 = 3;
 
 impl Protocol {
     /// The versions that this release speaks.
@@ -116,7 +140,8 @@ impl Protocol {
             newest: VERSION,
             handoff: matches!(protocol, Self::Word | Self::Pull | Self::Pages | Self::Packet),
         });
-        let precopy = StreamVersions { name: Text::clipped(PRECOPY), oldest: 1, newest: WARM_PRECOPY, handoff: false };
+        let precopy =
+            StreamVersions { name: Text::clipped(PRECOPY), oldest: 1, newest: PATCHING_PRECOPY, handoff: false };
         Streams(List::first(all.into_iter().chain([precopy])))
     }
 
@@ -126,14 +151,19 @@ impl Protocol {
         Self::versions().common(source, PRECOPY).is_some_and(|version| version >= WARM_PRECOPY)
     }
 
+    /// Whether a target that announces these versions accepts the changed parts of a page in place of the page.
+    #[must_use]
+    pub fn accepts_page_patches(target: &Streams) -> bool {
+        Self::versions().common(target, PRECOPY).is_some_and(|version| version >= PATCHING_PRECOPY)
+    }
+
     /// Its name on the wire. It carries the mesh, so that sites of two meshes find nothing to talk about.
     ///
     /// # Panics
     /// Never: the name begins with a slash.
     #[must_use]
     pub fn name(self, mesh: &MeshId) -> StreamProtocol {
-        let word = self.word();
-        StreamProtocol::try_from_owned(format!("/godwit/{mesh}/{word}/{VERSION}")).expect("it begins with a slash")
+        Versioned::from(self).name(mesh)
     }
 
     const fn word(self) -> &'static str {
@@ -155,13 +185,15 @@ impl Protocol {
             Self::Clock => "clock",
             Self::Twin => "twin",
             Self::Volume => "volume",
+            Self::News => "news",
+            Self::Probe => "probe",
         }
     }
 
     /// Why an incoming stream keeps its connection. Those that stay open for good do not: their messages count as use.
     const fn purpose(self) -> Option<Purpose> {
         match self {
-            Self::Ledger | Self::Word | Self::Packet | Self::Report | Self::Join | Self::Clock => None,
+            Self::Ledger | Self::Word | Self::News | Self::Packet | Self::Report | Self::Join | Self::Clock => None,
             Self::Keep => Some(Purpose::Keep),
             _ => Some(Purpose::Work),
         }
@@ -172,12 +204,12 @@ impl Protocol {
     /// reconnections.
     const fn streams_max(self) -> usize {
         match self {
-            Self::Ledger | Self::Word | Self::Report | Self::Packet => 4,
+            Self::Ledger | Self::Word | Self::News | Self::Report | Self::Packet => 4,
             Self::Pull | Self::Volume => 24,
             // Followed logs and exec sessions hold theirs.
             Self::Command => 64,
             Self::States | Self::Endings | Self::Proposal | Self::Keep | Self::Clock | Self::Twin => 4,
-            Self::Join | Self::Summaries => 2,
+            Self::Join | Self::Summaries | Self::Probe => 2,
             // Each protected container holds one.
             Self::Standby => 192,
             // A container takes two for memory, one for its log and one for each tree of files. A group has up to 64 members.
@@ -225,16 +257,17 @@ pub enum OpenError {
 ///
 /// # Errors
 /// [`OpenError`], at the latest after 5 s.
-pub async fn open(
+pub(crate) async fn open(
     control: &mut Control,
     mesh: &MeshId,
     site: SiteId,
     peer: PeerId,
-    protocol: Protocol,
+    versioned: impl Into<Versioned>,
 ) -> Result<PeerStream, OpenError> {
+    let versioned @ Versioned(protocol, _) = versioned.into();
     let failed = |source| OpenError::Io { site, protocol, source };
     let greeted = timeout(scaled(OPEN_DEADLINE), async {
-        let stream = control.open_stream(peer, protocol.name(mesh)).await.map_err(|error| match error {
+        let stream = control.open_stream(peer, versioned.name(mesh)).await.map_err(|error| match error {
             OpenStreamError::UnsupportedProtocol(_) => OpenError::Unsupported { site, protocol },
             OpenStreamError::Io(source) => failed(source),
             other => failed(io::Error::other(other)),

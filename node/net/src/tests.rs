@@ -302,7 +302,11 @@ async fn a_stream_outlives_an_earlier_connection_that_its_peer_drops() {
     let members: MemberSet = [a.as_member(), b.as_member()].into_iter().collect();
     a.net.admit(members.clone());
     let keys = identity::keypair(&key(2));
-    let mut first = transport::swarm(&keys, transport::direct(&keys).unwrap(), libp2p::ping::Behaviour::default());
+    let mut first = transport::swarm(
+        &keys,
+        transport::direct(&keys, &Default::default()).unwrap(),
+        libp2p::ping::Behaviour::default(),
+    );
     first.dial(a.address.clone()).unwrap();
     while !matches!(soon(first.select_next_some()).await, libp2p::swarm::SwarmEvent::Behaviour(_)) {}
 

@@ -2,6 +2,7 @@
 
 use std::future::Future;
 use std::pin::Pin;
+use std::sync::Once;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -12,20 +13,18 @@ use libp2p::core::transport::{Boxed, Transport};
 use libp2p::core::upgrade::Version;
 use libp2p::identity::Keypair;
 use libp2p::swarm::{Config, NetworkBehaviour};
-use libp2p::{PeerId, Swarm, dns, noise, quic, relay, tcp, yamux};
+use libp2p::{PeerId, Swarm, dns, noise, relay, tcp, yamux};
+use socket2::SockRef;
 use tokio::time::Sleep;
 use tracing::warn;
 
+use super::quic::{self, Quic};
 use super::relay::Metered;
 
 /// Connections are kept however idle they are: a member that is silent now may win a container next.
 const IDLE_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
-/// Without a sign of life for so long a QUIC connection is dead. A killed process says nothing over UDP.
-const QUIC_IDLE_MAX_MS: u32 = 6_000;
-/// Three signs of life fit into that.
-const QUIC_KEEP_ALIVE: Duration = Duration::from_secs(2);
-/// The streams that a peer may have open on one connection, as with yamux.
-const QUIC_STREAMS_MAX: u32 = 512;
+/// The most bytes that wait unsent in a TCP socket, where a vote would wait behind them: 50 ms at 20 Mbit/s.
+const TCP_UNSENT_MAX: u32 = 128 << 10;
 /// To say farewell over a TCP connection. Its other end may be gone without a word, and the system tries for a quarter of an hour.
 const FAREWELL_MAX: Duration = Duration::from_secs(1);
 /// For all of a connection's handshakes.
@@ -50,41 +49,54 @@ pub(super) fn swarm<B: NetworkBehaviour>(keys: &Keypair, transport: Proved, beha
 }
 
 /// QUIC and TCP, with names resolved by DNS where the host has a resolver.
-pub(super) fn direct(keys: &Keypair) -> Result<Proved, BuildError> {
-    match dns::tokio::Transport::system(numeric(keys)?) {
+pub(super) fn direct(keys: &Keypair, quic: &quic::Connections) -> Result<Proved, BuildError> {
+    match dns::tokio::Transport::system(numeric(keys, quic)?) {
         Ok(named) => Ok(named.boxed()),
         Err(error) => {
             warn!(%error, "no DNS resolver: only numeric addresses can be dialled");
-            numeric(keys)
+            numeric(keys, quic)
         }
     }
 }
 
 /// As [`direct`], and through relays. These see encrypted bytes: the other end proves its key as on a direct connection.
-pub(super) fn relayed(keys: &Keypair) -> Result<(Proved, relay::client::Behaviour), BuildError> {
+pub(super) fn relayed(
+    keys: &Keypair,
+    quic: &quic::Connections,
+) -> Result<(Proved, relay::client::Behaviour), BuildError> {
     let (circuits, behaviour) = relay::client::new(keys.public().to_peer_id());
     let circuits = circuits
         .upgrade(Version::V1Lazy)
         .authenticate(noise::Config::new(keys).map_err(BuildError::Tcp)?)
         .multiplex(yamux::Config::default())
         .map(|(peer, connection), _| (peer, StreamMuxerBox::new(connection)));
-    let direct = direct(keys)?.map(|(peer, connection), _| (peer, StreamMuxerBox::new(Metered(connection))));
+    let direct = direct(keys, quic)?.map(|(peer, connection), _| (peer, StreamMuxerBox::new(Metered(connection))));
     // First, since the address of a circuit begins like that of its relay.
     Ok((circuits.or_transport(direct).map(|either, _| either.into_inner()).boxed(), behaviour))
 }
 
-fn numeric(keys: &Keypair) -> Result<Proved, BuildError> {
+fn numeric(keys: &Keypair, quic: &quic::Connections) -> Result<Proved, BuildError> {
     let tcp = tcp::tokio::Transport::new(tcp::Config::default().nodelay(true))
+        .map(|stream, _| tuned(stream))
         .upgrade(Version::V1Lazy)
         .authenticate(noise::Config::new(keys).map_err(BuildError::Tcp)?)
         .multiplex(yamux::Config::default())
         .map(|(peer, connection), _| (peer, StreamMuxerBox::new(Brief { connection, farewell: None })));
-    let mut config = quic::Config::new(keys);
-    config.max_idle_timeout = QUIC_IDLE_MAX_MS * godwit_deadline::scale();
-    config.max_concurrent_stream_limit = QUIC_STREAMS_MAX;
-    config.keep_alive_interval = QUIC_KEEP_ALIVE;
-    let quic = quic::tokio::Transport::new(config).map(|(peer, connection), _| (peer, StreamMuxerBox::new(connection)));
+    let quic = Quic::new(keys, quic.clone()).expect("TLS takes every Ed25519 key");
+    let quic = quic.map(|(peer, connection), _| (peer, StreamMuxerBox::new(connection)));
     Ok(tcp.or_transport(quic).map(|either, _| either.into_inner()).boxed())
+}
+
+/// Gives a TCP connection BBR, whatever the host's default, and a short queue.
+fn tuned(stream: tcp::tokio::TcpStream) -> tcp::tokio::TcpStream {
+    static WARNED: Once = Once::new();
+    let socket = SockRef::from(&stream.0);
+    if let Err(error) = socket.set_tcp_notsent_lowat(TCP_UNSENT_MAX).and_then(|()| socket.set_tcp_congestion(b"bbr")) {
+        WARNED.call_once(|| {
+            warn!(%error, "cannot use BBR, so packet loss slows transfers over TCP: run `modprobe tcp_bbr` as root");
+        });
+    }
+    stream
 }
 
 /// A connection that ends in time whether its other end answers or not.
@@ -157,6 +169,18 @@ mod tests {
         fn poll(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Result<StreamMuxerEvent, Infallible>> {
             Poll::Pending
         }
+    }
+
+    #[tokio::test]
+    async fn tcp_uses_bbr_whatever_the_default_is() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let stream = tokio::net::TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let has_bbr = SockRef::from(&stream).set_tcp_congestion(b"bbr").is_ok();
+        SockRef::from(&stream).set_tcp_congestion(b"reno").unwrap();
+        let stream = tuned(tcp::tokio::TcpStream(stream));
+        let socket = SockRef::from(&stream.0);
+        assert_eq!(socket.tcp_congestion().unwrap().starts_with(b"bbr"), has_bbr);
+        assert_eq!(socket.tcp_notsent_lowat().unwrap(), TCP_UNSENT_MAX);
     }
 
     #[tokio::test]

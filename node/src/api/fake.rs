@@ -243,6 +243,8 @@ pub fn offers() -> Vec<OfferView> {
         same_network: true,
         predicted_downtime_ms: Millis(300),
         predicted_total_ms: Millis(900),
+        link_bytes_per_s: Some(2_500_000),
+        link_measured: true,
     };
     vec![OfferView {
         restarts: false,

@@ -5,12 +5,13 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use futures::future::BoxFuture;
 use futures::{SinkExt, StreamExt, stream};
 use godwit_net::metrics::Channel;
-use godwit_net::{Endpoint, PeerStream, Protocol, Refusal, Refusals, framing, greet};
+use godwit_net::{Endpoint, Protocol, Refusal, Refusals, Transfer, framing};
 use godwit_protocol::handoff::manifest::{BadManifest, CHUNK, Manifest};
 use godwit_protocol::{Hash, LayerId, Malformed, OfferId, SiteId, decode, encode};
 use libp2p::bytes::Bytes;
@@ -21,7 +22,7 @@ use tracing::{debug, warn};
 
 use super::dir::Dir;
 use super::wire::{ANSWER_MAX, Answer, ChunkIndex, REQUEST_MAX, Refused, Request, chunk_frame};
-use super::{Part, PartKey};
+use super::{Part, PartKey, Progress};
 
 /// Chunks that are read ahead for one stream: enough to keep a disk and a link busy at once.
 const READ_AHEAD: usize = 8;
@@ -56,6 +57,8 @@ struct Offered {
     dir: Dir,
     manifest: Manifest,
     encoded: Bytes,
+    /// The bytes of the chunks that were sent.
+    sent: AtomicU64,
 }
 
 /// Serves parts to other sites. Clones share their state.
@@ -74,7 +77,8 @@ impl Server {
     pub fn start(endpoint: &Endpoint) -> Self {
         let server = Self::default();
         let (this, refusals) = (server.clone(), endpoint.refusals());
-        endpoint.serve(Protocol::Pull, move |site, stream| this.clone().serve(site, stream, refusals.clone()));
+        endpoint
+            .serve_transfers(Protocol::Pull, move |site, stream| this.clone().serve(site, stream, refusals.clone()));
         server
     }
 
@@ -101,6 +105,13 @@ impl Server {
         self.offered(key, site).is_ok()
     }
 
+    /// How much of a published part was sent. Its recipient may need only some of it.
+    pub(crate) fn progress(&self, key: &PartKey) -> Option<Progress> {
+        let offered = self.parts.lock().get(key).map(Arc::clone)?;
+        let total = offered.manifest.bytes().0;
+        Some(Progress { done: offered.sent.load(Ordering::Relaxed).min(total), total })
+    }
+
     /// Withdraws a part; pulls in progress are refused their next chunk.
     pub fn withdraw(&self, key: &PartKey) {
         self.parts.lock().remove(key);
@@ -122,10 +133,7 @@ impl Server {
         offered.filter(|offered| offered.allowed == site).ok_or(Refused::NotOffered)
     }
 
-    async fn serve(self, site: SiteId, mut stream: PeerStream, refusals: Refusals) {
-        if greet(&mut stream).await.is_err() {
-            return;
-        }
+    async fn serve(self, site: SiteId, stream: Transfer, refusals: Refusals) {
         let (read, write) = tokio::io::split(stream);
         let mut requests = FramedRead::new(read, framing(REQUEST_MAX));
         let mut answers = FramedWrite::new(write, framing(ANSWER_MAX));
@@ -171,6 +179,7 @@ impl Server {
                 return;
             }
             refusals.metrics().send(Channel::Pull, bytes);
+            offered.sent.fetch_add(bytes as u64, Ordering::Relaxed);
             if let Some(key) = key {
                 self.took(key.offer);
             }
@@ -231,7 +240,7 @@ impl Offered {
     fn new(dir: &Path, manifest: Manifest, allowed: SiteId) -> Result<Self, PublishError> {
         let encoded = encode(&manifest).map_err(PublishError::Encode)?.into();
         let dir = Dir::open(dir).map_err(|source| PublishError::Folder { path: dir.to_owned(), source })?;
-        Ok(Self { allowed, dir, manifest, encoded })
+        Ok(Self { allowed, dir, manifest, encoded, sent: AtomicU64::new(0) })
     }
 
     /// The indices of all chunks, in the manifest's order.

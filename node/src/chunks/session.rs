@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::{SinkExt, StreamExt};
 use godwit_deadline::scaled;
 use godwit_net::metrics::Channel;
-use godwit_net::{PeerStream, Protocol, Refusal, framing};
+use godwit_net::{OnCut, Protocol, Refusal, framing};
 use godwit_protocol::{SiteId, encode};
 use libp2p::bytes::Bytes;
 use tokio::io::{ReadHalf, WriteHalf};
@@ -47,8 +47,8 @@ pub const HELPER: Role = Role { window: 8, open_timeout: Duration::from_secs(120
 pub struct Session<'a> {
     transfer: &'a Transfer<'a>,
     site: SiteId,
-    requests: FramedWrite<WriteHalf<PeerStream>, LengthDelimitedCodec>,
-    answers: FramedRead<ReadHalf<PeerStream>, LengthDelimitedCodec>,
+    requests: FramedWrite<WriteHalf<godwit_net::Transfer>, LengthDelimitedCodec>,
+    answers: FramedRead<ReadHalf<godwit_net::Transfer>, LengthDelimitedCodec>,
     window: usize,
     /// Whether the site pushes all chunks without requests; only corrupt ones are then requested.
     unasked: bool,
@@ -77,7 +77,7 @@ impl<'a> Session<'a> {
         request: &Request,
         Role { window, open_timeout }: Role,
     ) -> Result<(Self, Bytes), PullError> {
-        let stream = transfer.endpoint().open(site, Protocol::Pull).await?;
+        let stream = transfer.endpoint().open_transfer(site, Protocol::Pull, OnCut::End).await?;
         let (read, write) = tokio::io::split(stream);
         let requests = FramedWrite::new(write, framing(REQUEST_MAX));
         let answers = FramedRead::new(read, framing(ANSWER_MAX));

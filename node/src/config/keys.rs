@@ -58,6 +58,18 @@ pub const KEYS: &[Key] = &[
          disables relaying. Only a reachable site relays.",
     ),
     key(
+        "transfer_mbit",
+        "0",
+        "Bandwidth limit for all of this site's transfers of memory, files, images and checkpoints together, in each \
+         direction, in Mbit/s, 0 to 100000. 0 sets no limit.",
+    ),
+    key(
+        "link_probes",
+        "true",
+        "Whether this site measures the link from each connected site, with up to 4 MiB, before a transfer has. Without \
+         that its first bids guess the rate.",
+    ),
+    key(
         "address",
         r#""auto""#,
         "The IPv4 address to which other sites route this site's containers. \"auto\" uses the source address of \

@@ -38,7 +38,7 @@ use super::gossip::{first_sequence, software};
 use super::handoff::image_store::Images;
 use super::handoff::{Advance, Finished, HandoffDirs, Tasks};
 use super::history::History;
-use super::host::{Calls, Host, Neighbours, Sources};
+use super::host::{Calls, Host, Neighbours, Probes, Sources};
 use super::images::NamedImages;
 use super::lifecycle::{self, Lifecycle, LifecycleHost, autostart};
 use super::loop_core::{Contact, LoopCore, Records, Step};
@@ -239,6 +239,7 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
         execs: ExecSessions::default(),
         hooks: Hooks::default(),
         neighbours: Neighbours::new(me),
+        probes: Probes::new(context.net.clone()),
         restart_requested: false,
         context,
         core,
@@ -321,14 +322,16 @@ fn start_endpoint(
     founding: &VersionedGenesis,
     key: &SigningKey,
 ) -> anyhow::Result<(Endpoint, mpsc::Receiver<NetEvent>)> {
-    Ok(Endpoint::start(NetConfig {
+    let (net, events) = Endpoint::start(NetConfig {
         key: key.clone(),
         mesh: founding.mesh(),
         listen: config.net.listen.clone(),
         peers: config.net.peers.clone(),
         mdns: config.net.mdns,
         reach: config.net.reach,
-    })?)
+    })?;
+    net.limit_transfers(std::num::NonZeroU64::new(u64::from(config.transfer_mbit) * 125_000));
+    Ok((net, events))
 }
 
 fn site_machine(context: &SiteContext, site_config: SiteConfig, node: Option<&kubernetes::Node>) -> Site {

@@ -1,10 +1,8 @@
 //! Applies the eviction policy to the site's warm copies, by the ledger, the journal and the site's capacity.
 
-use godwit_net::Protocol;
+use godwit_protocol::ContainerId;
 use godwit_protocol::handoff::JournalEntry;
 use godwit_protocol::policy::warm::Purpose;
-use godwit_protocol::version::Streams;
-use godwit_protocol::{ContainerId, SiteId};
 
 use super::loop_core::LoopCore;
 use crate::clock::now;
@@ -21,12 +19,6 @@ pub(super) fn evict(warm: &WarmStore, core: &LoopCore) {
     let usage = warm.usage();
     core.context.metrics.warm_copies.set(i64::try_from(usage.copies).unwrap_or(i64::MAX));
     core.context.metrics.warm_bytes.set(i64::try_from(usage.bytes.0).unwrap_or(i64::MAX));
-}
-
-/// Whether a source has announced that it accepts warm pages. The first release announces nothing.
-pub(super) fn accepts_warm_pages(core: &LoopCore, source: &SiteId) -> bool {
-    let streams = core.site.announced(now(), source).and_then(|attributes| attributes.get::<Streams>());
-    streams.is_some_and(|streams| Protocol::accepts_warm_pages(&streams))
 }
 
 fn purpose(core: &LoopCore, id: &ContainerId) -> Purpose {

@@ -218,6 +218,8 @@ impl MigrationOps for LazyRuntime {
         prepare(container: ContainerId, dir: PathBuf, files: PathBuf) -> Spec;
         files(container: ContainerId) -> UnixStream;
         send_precopy(container: ContainerId, mode: Mode) -> UnixStream;
+        send_patching_precopy(container: ContainerId, mode: Mode) -> UnixStream;
+        memory_progress(container: ContainerId) -> Option<(u64, u64)>;
         begin_precopy(container: ContainerId, dir: PathBuf, source: PathBuf, warm: bool) -> ();
         receive_precopy(container: ContainerId, source: PathBuf) -> ();
         receive_warm_precopy(container: ContainerId, source: PathBuf) -> ();
@@ -227,6 +229,7 @@ impl MigrationOps for LazyRuntime {
         restore(container: ContainerId, dir: PathBuf, pages: PathBuf) -> ();
         resume(container: ContainerId, dir: PathBuf, pages: PathBuf) -> Resumed;
         await_postcopy(container: ContainerId, dir: PathBuf, pages: PathBuf) -> Filled;
+        await_pages_here(container: ContainerId, dir: PathBuf, pages: PathBuf) -> Filled;
         thaw(container: ContainerId) -> Resumed;
         discard(container: ContainerId, elsewhere: bool) -> ();
         release(container: ContainerId) -> ();

@@ -148,6 +148,16 @@ pub trait MigrationOps: StateOps + ImageOps {
     /// Source: opens a stream that pre-copies the running container's memory for a migration in `mode`. Replaces an earlier one.
     fn send_precopy(&self, container: ContainerId, mode: Mode) -> Answer<'_, UnixStream>;
 
+    /// As [`Self::send_precopy`], for a target that accepts the changed parts of a page in place of the page.
+    fn send_patching_precopy(&self, container: ContainerId, mode: Mode) -> Answer<'_, UnixStream> {
+        self.send_precopy(container, mode)
+    }
+
+    /// The bytes of a container's memory that its pre-copy from this site, or its post-copy to this site, has moved and has left.
+    fn memory_progress(&self, _container: ContainerId) -> Answer<'_, Option<(u64, u64)>> {
+        Box::pin(std::future::ready(Ok(None)))
+    }
+
     /// Target: starts to receive pre-copied memory for the `spec.json` in `dir`, and returns at once, so that it arrives during
     /// [`Self::prepare`]. Optional: [`Self::receive_precopy`] continues this stream, or opens its own.
     fn begin_precopy(&self, _container: ContainerId, _dir: PathBuf, _source: PathBuf, _warm: bool) -> Answer<'_, ()> {
@@ -184,6 +194,11 @@ pub trait MigrationOps: StateOps + ImageOps {
     /// Target: waits until the container, running or held, has all its pages. If it runs, its files are then on disk too, and
     /// the source may delete its copy. Waits for as long as the source is unreachable.
     fn await_postcopy(&self, container: ContainerId, dir: PathBuf, pages: PathBuf) -> Answer<'_, Filled>;
+
+    /// As [`Self::await_postcopy`], but a container that has not resumed needs its pages only at this site, not in place.
+    fn await_pages_here(&self, container: ContainerId, dir: PathBuf, pages: PathBuf) -> Answer<'_, Filled> {
+        self.await_postcopy(container, dir, pages)
+    }
 
     /// Source, after an abort: resumes the frozen container. A no-op if it runs; fails with
     /// [`AlreadyRan`](super::ErrorKind::AlreadyRan) if it has exited since the freeze.

@@ -252,7 +252,7 @@ pub enum Input {
     Yielded(Signed<Yield>),
     /// The target's keepalive while it prepares, with the attempt's number.
     Preparing(u32),
-    /// The target pulled part of the checkpoint, which resets the source's receipt timeout.
+    /// The target has pulled data, which resets the source's timeout for the `Ready` or the `Receipt`.
     Taken,
     /// The winner has left the mesh or become an observer, so it may neither offer nor bid.
     Parted,
@@ -298,7 +298,7 @@ pub enum Stage {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Timeouts {
-    /// Source: the longest wait for a `Ready` without a `Preparing` keepalive from the target.
+    /// Source: the longest wait for a `Ready` without a `Preparing` keepalive or a pull from the target.
     pub ready: Millis,
     /// Source: the longest time from the start of an attempt to its `Ready`. Keepalives do not extend it, so that a
     /// winner cannot keep an offer open for ever.

@@ -17,7 +17,7 @@ pub const UNDELIVERED: PerMille = PerMille(1_000);
 /// A new sample makes up one part in this many.
 const SMOOTHING: u32 = 4;
 
-/// A measurement may be twice the prediction plus these margins. A bid does not predict the transfer of an image.
+/// A measurement may be twice the prediction plus these margins. A bid can only estimate the transfer of an image.
 const DOWNTIME_MARGIN: Millis = Millis(200);
 const TOTAL_MARGIN: Millis = Millis(10_000);
 

@@ -35,13 +35,16 @@ impl Site {
         !self.alone.kept.is_empty() && self.group_members(container).any(|member| self.alone.kept.contains(&member))
     }
 
-    /// Gives up all offers of this site whose containers run. To be called while no quorum is heard.
+    /// Gives up the offers of this site whose containers run. To be called while no quorum is heard. An offer whose winner is
+    /// pulling the container stays until that times out, or until [`Self::renounce_offer`].
     pub fn renounce_offers(&mut self, now: Time) -> Vec<Effect> {
-        let offers: Vec<OfferId> = self.sources.keys().copied().collect();
-        offers.into_iter().flat_map(|offer| self.renounce(now, offer)).collect()
+        let waiting = self.sources.iter().filter(|(_, source)| !source.is_transferring());
+        let offers: Vec<OfferId> = waiting.map(|(offer, _)| *offer).collect();
+        offers.into_iter().flat_map(|offer| self.renounce_offer(now, offer)).collect()
     }
 
-    pub(super) fn renounce(&mut self, now: Time, offer: OfferId) -> Vec<Effect> {
+    /// Gives up one offer if its container runs, so that a command can act on it while no quorum is heard.
+    pub fn renounce_offer(&mut self, now: Time, offer: OfferId) -> Vec<Effect> {
         let mut effects = self.sources.get_mut(&offer).map(|source| source.renounce(now)).unwrap_or_default();
         self.mark_aborts(&offer, &mut effects);
         effects

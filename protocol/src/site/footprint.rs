@@ -77,7 +77,7 @@ impl Tag for DowntimeFacts {
 
 /// The attribute of an offer that says how much of its size is files, which move before the freeze.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct FileBytes(pub Bytes);
+pub struct FileBytes(pub Bytes);
 
 impl Tag for FileBytes {
     const TAG: u16 = 88;

@@ -254,6 +254,12 @@ impl Site {
         vec![Effect::Gossip(capacity)]
     }
 
+    /// Has the capacity and the announcement sent again at the next tick, because a member may now get them by another way.
+    pub fn repeat_news(&mut self) {
+        self.gossip.last = None;
+        self.versions.last = None;
+    }
+
     pub(super) fn set_load(&mut self, load: Load) {
         self.load = Some(load);
     }
@@ -460,7 +466,7 @@ impl Site {
 
 /// Whether a change of capacity could affect an auction: reservations, totals, GPUs or `accepting` changed, or the load
 /// by more than 5 % of the total.
-fn differs(old: &Capacity, new: &Capacity) -> bool {
+pub(super) fn differs(old: &Capacity, new: &Capacity) -> bool {
     const STEP: u16 = 50;
     fn far(old: u16, new: u16) -> bool {
         old.abs_diff(new) > STEP

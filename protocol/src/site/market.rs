@@ -5,6 +5,7 @@ use alloc::vec::Vec;
 use core::cmp::Reverse;
 
 use super::footprint::FileBytes;
+use super::links::ImageBytes;
 use super::predict::Forecast;
 use super::requested::Destination;
 use super::{Known, Load, OperatorCommand, Site, Tried};
@@ -208,7 +209,7 @@ impl Site {
         let (load, attributes) = self.appraise(open, &capacity, devices.as_ref());
         let Forecast { downtime_ms, total_ms } = self.forecast(now, offered.mode, open, devices.as_ref());
         let bid = Bid { offer: open.id, same_network: near, load, downtime_ms, total_ms };
-        let bid = Effect::Append(self.tag(Message::Bid(bid), &attributes));
+        let bid = Effect::Append(self.tag(Message::Bid(bid), &attributes.with(&self.link_from(now, &open.source))));
         if waits {
             return vec![bid];
         }
@@ -335,6 +336,8 @@ impl Site {
         let essential = size.iter().fold(files, Attributes::with);
         self.placement.stays.entry(offer.container).and_modify(|stay| stay.is_restart_requested = false);
         let attributes = attributes.clone().merged(&facts.iter().fold(Attributes::default(), Attributes::with));
+        let image = self.pace.images.get(&offer.needs.image).map(|size| ImageBytes(*size));
+        let attributes = attributes.merged(&image.iter().fold(Attributes::default(), Attributes::with));
         // A draft counts only whole GPUs.
         let gpu = self.profile(&offer.container).map_or(offer.gpu, |profile| profile.gpu);
         // `merged` drops what does not fit, so the essential attributes come first.

@@ -15,6 +15,7 @@ mod files;
 mod footprint;
 mod groups;
 mod knowledge;
+mod links;
 mod market;
 mod neighbours;
 mod placement;
@@ -44,9 +45,12 @@ pub use admission::Admission;
 use ahead::Following;
 use alone::Alone;
 use early::Early;
+#[doc(hidden)]
+pub use footprint::FileBytes;
 pub use footprint::Footprint;
 use knowledge::Peer;
 pub use knowledge::{Known, Tried};
+pub use links::LinkRate;
 use placement::PlacementState;
 pub use placement::{Observation, PlacementConfig};
 use predict::Pace;
@@ -326,7 +330,7 @@ impl Site {
     fn dispatch(&mut self, now: Time, input: Input) -> Vec<Effect> {
         match input {
             Input::Observed(observation) => {
-                self.observe(observation);
+                self.observe(now, observation);
                 vec![]
             }
             Input::Load(load) if !self.awake => {
@@ -443,7 +447,7 @@ impl Site {
     /// Passes an input to this site's state machine for a handoff. A site is never both its source and its target.
     fn handoff(&mut self, now: Time, offer: OfferId, input: handoff::Input) -> Vec<Effect> {
         let is_kept = self.sources.get(&offer).is_some_and(|source| self.is_kept_here(&source.container()));
-        let mut renounced = if is_kept { self.renounce(now, offer) } else { vec![] };
+        let mut renounced = if is_kept { self.renounce_offer(now, offer) } else { vec![] };
         let (mut effects, over) = if let Some(source) = self.sources.get_mut(&offer) {
             let mut effects = source.step(now, input);
             let over = source.is_over().then(|| source.container());

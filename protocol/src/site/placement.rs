@@ -15,7 +15,7 @@ use crate::capacity::{Capacity, Platform};
 use crate::container::{Image, Kind, Needs};
 use crate::device::{BidDevices, HostDevices};
 use crate::handoff::Open;
-use crate::id::{ContainerId, OfferId, SiteId};
+use crate::id::{ContainerId, ImageId, OfferId, SiteId};
 use crate::parameters::Parameters;
 use crate::policy::facts::{ImageVariants, OfferFacts, Quote, RoundTrips, SiteClass, SiteTraits};
 use crate::policy::overload::Gauge;
@@ -62,6 +62,10 @@ pub enum Observation {
         /// The sample in microseconds.
         micros: u32,
     },
+    /// A measurement of the rate from a peer to this site, in bytes a second.
+    LinkRate(SiteId, Bytes),
+    /// The images in the site's engine, with their sizes.
+    Images(BTreeMap<ImageId, Bytes>),
     /// The use of the site's GPUs.
     Gpu(GpuUse),
     /// The sizes of the site's warm copies.
@@ -181,9 +185,11 @@ impl Site {
         variant.or_else(|| Some(self.containers.get(container)?.register.image.clone()))
     }
 
-    pub(super) fn observe(&mut self, observation: Observation) {
+    pub(super) fn observe(&mut self, now: Time, observation: Observation) {
         match observation {
             Observation::RoundTrip { site, micros } => self.sample_round_trip(site, micros),
+            Observation::LinkRate(site, rate) => self.pace.links.entry(site).or_default().measured(now, rate),
+            Observation::Images(images) => self.pace.images = images,
             Observation::SummaryFacts(digest) => self.summaries.host_facts = digest,
             Observation::Stopped(container, epoch) => self.note_stopped(container, epoch),
             Observation::Barred(barred) => self.placement.barred = barred,

@@ -9,11 +9,12 @@ use alloc::vec::Vec;
 
 use super::Site;
 use super::footprint::{DowntimeFacts, FileBytes, Footprint, LocalFacts, UNIT, factor};
+use super::links::{ImageBytes, Link, LinkRate};
 use crate::Event;
 use crate::container::{Mode, Profile};
 use crate::device::{BidDevices, MoveWay, OfferedDevices};
 use crate::handoff::Open;
-use crate::id::{ContainerId, OfferId, SiteId};
+use crate::id::{ContainerId, ImageId, OfferId, SiteId};
 use crate::record::bid::Reason;
 use crate::record::done::Done;
 use crate::record::membership::Role;
@@ -25,6 +26,15 @@ const RESTART_MS: u64 = 1_000;
 
 /// The approximate time to create a container without its processes, excluding transfers.
 const PREPARE_MS: u64 = 500;
+
+/// The round trips between source and target, or to the validators, that a migration takes beside its downtime and transfers.
+const PREPARE_ROUND_TRIPS: u64 = 16;
+
+/// The rate at which engines export, verify and load an image, in bytes per ms.
+const IMAGE_PER_MS: u64 = 40_000;
+
+/// An image shrinks to this many hundredths on a link that leaves time to compress it.
+const IMAGE_PACKED: u64 = 40;
 
 /// The downtime assumed for a container whose offer does not describe it, excluding the transfer of memory.
 const STANDSTILL_MS: u64 = 80;
@@ -63,8 +73,11 @@ const MEASURABLE: Bytes = Bytes(16 << 20);
 /// Measurements of recent migrations to this site.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Pace {
-    /// Transfer rates, in bytes per ms.
+    /// Transfer rates from any site, in bytes per ms. They are the guess for a link that is not measured.
     rates: Recent,
+    pub(super) links: BTreeMap<SiteId, Link>,
+    /// The images that this site has, with their sizes.
+    pub(super) images: BTreeMap<ImageId, Bytes>,
     /// The times of post-copy and hybrid migrations, in thousandths of their containers' costs.
     slowness: Recent,
     local: BTreeMap<ContainerId, LocalFacts>,
@@ -77,6 +90,12 @@ pub(super) struct Pace {
 pub(super) struct Basis {
     facts: DowntimeFacts,
     files: FileBytes,
+    /// The size of the image, if this site lacks it.
+    image: Bytes,
+    /// The measured rate from the source, in bytes a second.
+    link: Option<Bytes>,
+    /// Whether the pages are placed after the resume, although the mode has no post-copy.
+    places_late: bool,
     /// The round trip between source and target.
     source_us: u64,
     /// The round trip from the target to the farthest of the nearest validators that make a quorum.
@@ -160,18 +179,20 @@ impl Pace {
     }
 
     /// The transfer rate, in bytes per ms.
-    fn link(&self, now: Time) -> u64 {
-        self.rates.median(now).unwrap_or(LINK_PER_MS).max(1)
+    fn link(&self, now: Time, measured: Option<Bytes>) -> u64 {
+        measured.map(|rate| rate.0 / 1_000).or_else(|| self.rates.median(now)).unwrap_or(LINK_PER_MS).max(1)
     }
 
     /// The time for which a mode keeps a container frozen while its memory is sent and put in place.
     fn transfer_ms(&self, now: Time, mode: Mode, Bytes(memory): Bytes, basis: Option<&Basis>) -> u64 {
         let written = |rate: Bytes| (rate.0.saturating_mul(LAST_ROUND_MS) / 1_000).min(memory);
         let dirty = basis.and_then(|basis| basis.facts.dirty_rate).map_or(memory / CHANGED, written);
+        let link = self.link(now, basis.and_then(|basis| basis.link));
         match mode {
             Mode::Restart | Mode::PostCopy | Mode::Hybrid => 0,
-            Mode::StopAndCopy => memory / self.link(now),
-            Mode::PreCopy => (memory / PLACED_PER_MS).saturating_add(dirty / self.link(now)),
+            Mode::StopAndCopy => memory / link,
+            Mode::PreCopy if basis.is_some_and(|basis| basis.places_late) => dirty / link,
+            Mode::PreCopy => (memory / PLACED_PER_MS).saturating_add(dirty / link),
         }
     }
 
@@ -184,12 +205,16 @@ impl Pace {
             Mode::Restart => RESTART_MS,
             _ => (work_us.saturating_add(delay_us) / 1_000).saturating_add(self.transfer_ms(now, mode, memory, basis)),
         };
+        let (image, round_trip_us) = basis.map_or((0, 0), |basis| (basis.image.0, basis.source_us));
         let beside = match mode {
-            Mode::Restart => basis.map_or(0, |basis| basis.files.0.0) / self.link(now),
-            Mode::StopAndCopy => size.minus(memory).0 / self.link(now),
-            Mode::PreCopy | Mode::PostCopy | Mode::Hybrid => size.0 / self.link(now),
+            Mode::Restart => basis.map_or(0, |basis| basis.files.0.0),
+            Mode::StopAndCopy => size.minus(memory).0,
+            Mode::PreCopy | Mode::PostCopy | Mode::Hybrid => size.0,
         };
-        let total = PREPARE_MS.saturating_add(standstill).saturating_add(beside);
+        let link = self.link(now, basis.and_then(|basis| basis.link));
+        let beside = beside.saturating_add(image / 100 * IMAGE_PACKED) / link;
+        let prepare = PREPARE_MS + round_trip_us * PREPARE_ROUND_TRIPS / 1_000 + image / IMAGE_PER_MS;
+        let total = prepare.saturating_add(standstill).saturating_add(beside);
         Forecast { downtime_ms: Millis(standstill), total_ms: Millis(total) }
     }
 
@@ -232,10 +257,10 @@ impl Site {
     #[must_use]
     pub fn predict_downtime_of(&self, now: Time, container: &ContainerId, memory: Bytes) -> Millis {
         let (leader, me) = (self.leader(container), self.config.me);
-        let basis = self.downtime_facts(now, &leader).map(|facts| self.basis(facts, &me));
+        let basis = self.downtime_facts(now, &leader).map(|facts| self.basis(facts, &me, &leader));
         let (way, mode) = (self.way_of(&leader).ok().flatten(), self.profile(&leader).map(|profile| profile.mode));
         let mode = if way == Some(MoveWay::Restart) { Mode::Restart } else { mode.unwrap_or_default() };
-        let devices = self.device_transfer(now, way, self.offered_devices(&leader));
+        let devices = self.device_transfer(now, &me, way, self.offered_devices(&leader));
         self.predict_nearby(now, mode, memory, basis.as_ref()).plus(devices)
     }
 
@@ -247,13 +272,33 @@ impl Site {
     /// This site's prediction for an offer.
     pub(super) fn forecast(&self, now: Time, mode: Mode, open: &Open, devices: Option<&BidDevices>) -> Forecast {
         let usual = self.pace.forecast_offer(now, mode, &open.body, self.basis_of(open).as_ref());
-        let more = self.device_transfer(now, devices.map(|bid| bid.way), self.offer_attributes(&open.id).get());
+        let more =
+            self.device_transfer(now, &open.source, devices.map(|bid| bid.way), self.offer_attributes(&open.id).get());
         Forecast { downtime_ms: usual.downtime_ms.plus(more), total_ms: usual.total_ms.plus(more) }
     }
 
     /// The time to send a device's memory. The driver's checkpoint copies it during the freeze, and needs all of it before the resume.
-    fn device_transfer(&self, now: Time, way: Option<MoveWay>, offered: Option<OfferedDevices>) -> Millis {
-        Millis(offered.filter(|_| way == Some(MoveWay::Driver)).map_or(0, |it| it.used.memory.0) / self.pace.link(now))
+    fn device_transfer(
+        &self,
+        now: Time,
+        from: &SiteId,
+        way: Option<MoveWay>,
+        offered: Option<OfferedDevices>,
+    ) -> Millis {
+        let memory = offered.filter(|_| way == Some(MoveWay::Driver)).map_or(0, |it| it.used.memory.0);
+        Millis(memory / self.pace.link(now, self.measured_link(from)))
+    }
+
+    /// The rate from a site to this one in bytes a second, if it was measured.
+    #[must_use]
+    pub fn measured_link(&self, from: &SiteId) -> Option<Bytes> {
+        self.pace.links.get(from)?.rate()
+    }
+
+    /// The rate from a site with which this one predicts.
+    pub(super) fn link_from(&self, now: Time, from: &SiteId) -> LinkRate {
+        let measured = self.measured_link(from);
+        LinkRate { rate: Bytes(self.pace.link(now, measured).saturating_mul(1_000)), is_measured: measured.is_some() }
     }
 
     /// Checks that the predicted downtime is within the profile's limit.
@@ -270,16 +315,21 @@ impl Site {
 
     fn basis_of(&self, open: &Open) -> Option<Basis> {
         let attributes = self.offer_attributes(&open.id);
-        Some(Basis { files: attributes.get().unwrap_or_default(), ..self.basis(attributes.get()?, &open.source) })
+        let lacked = attributes.get().filter(|_| !self.pace.images.contains_key(&open.body.needs.image));
+        let (ImageBytes(image), files) = (lacked.unwrap_or_default(), attributes.get().unwrap_or_default());
+        let facts = attributes.get()?;
+        Some(Basis { files, image, ..self.basis(facts, &open.source, &open.body.container) })
     }
 
-    fn basis(&self, facts: DowntimeFacts, source: &SiteId) -> Basis {
+    fn basis(&self, facts: DowntimeFacts, source: &SiteId, container: &ContainerId) -> Basis {
         let round_trip = |site| u64::from(self.estimated_round_trip(&self.config.me, site));
         let validators = self.members.iter().filter(|(_, role)| **role == Role::Validator);
         let mut round_trips: Vec<u64> = validators.map(|(site, _)| round_trip(site)).collect();
         round_trips.sort_unstable();
         let quorum_us = round_trips.get(round_trips.len() * 2 / 3).copied().unwrap_or(0);
-        Basis { facts, files: FileBytes::default(), source_us: round_trip(source), quorum_us }
+        let (files, image, link) = (FileBytes::default(), Bytes(0), self.measured_link(source));
+        let places_late = self.places_pages_late(container);
+        Basis { facts, files, image, link, places_late, source_us: round_trip(source), quorum_us }
     }
 
     /// The attribute for the offer of a local container. None until a footprint of its group is measured.

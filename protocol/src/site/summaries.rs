@@ -9,6 +9,7 @@ use alloc::vec::Vec;
 
 use super::Site;
 use super::knowledge::Peer;
+use super::knowledge::differs;
 use super::versions::Urgent;
 use crate::attributes::Attributes;
 use crate::bounded::List;
@@ -34,6 +35,8 @@ const IGNORE_ACCUSER_FOR: Millis = Millis(600_000);
 pub(super) struct Summaries {
     /// The time of the last one, and the facts in it whose change calls for the next.
     last: Option<(Time, Urgent, u64)>,
+    /// The period that the last one has named, and its capacity.
+    promised: Option<(Millis, Capacity)>,
     /// A digest of the host's facts whose change calls for a summary.
     pub(super) host_facts: u64,
     /// The time up to which early summaries have used their allowance.
@@ -52,7 +55,8 @@ impl Site {
         self.summaries.is_owed = true;
     }
 
-    /// Makes a summary each period, and earlier after a change that the mesh should know.
+    /// Makes a summary each period, and earlier after a change that the mesh should know. The period of a site that does not vote
+    /// doubles with each summary that has no news.
     pub(super) fn summarise(&mut self, now: Time) -> Vec<Effect> {
         if self.neighbours.is_none() {
             self.summaries.last = None;
@@ -63,12 +67,17 @@ impl Site {
         let period = if is_validator { SUMMARY_PERIOD_MIN } else { summary_period(self.members.len()) };
         let (urgent, own) = (self.urgent(), &self.summaries);
         let step = Millis(period.0 / EARLY_PER_PERIOD);
+        let has_changed = |(_, last): &(Millis, Capacity)| self.capacity(now).is_some_and(|has| differs(last, &has));
+        let quiet = own.promised.as_ref().filter(|promised| !is_validator && !has_changed(promised));
+        let promised = quiet.map(|(promised, _)| *promised);
+        let has_news = own.last.is_none_or(|(_, last, host_facts)| (last, host_facts) != (urgent, own.host_facts))
+            || own.is_owed
+            || !own.silent.is_empty();
         let is_early = match own.last {
-            Some((at, ..)) if now.since(at) >= period => false,
+            Some((at, ..)) if now.since(at) >= promised.filter(|_| !has_news).unwrap_or(period) => false,
             // The last words of a process wait for nothing.
             Some((_, last, _)) if last != urgent && (self.placement.stopping || self.is_asleep()) => true,
-            Some((at, last, host_facts)) => {
-                let has_news = (last, host_facts) != (urgent, own.host_facts) || own.is_owed || !own.silent.is_empty();
+            Some((at, ..)) => {
                 if !has_news || now.since(at) < SPACING || own.spent_until.since(now) > period.minus(step) {
                     return vec![];
                 }
@@ -81,6 +90,9 @@ impl Site {
         let platform = Platform { cpu_features: List::default(), ..capacity.platform };
         let capacity = Capacity { sequence: self.gossip.sequence, platform, ..capacity };
         let own = &mut self.summaries;
+        let period =
+            promised.filter(|_| !has_news).map_or(period, |last| last.plus(last).clamp(period, SUMMARY_PERIOD_MAX));
+        own.promised = Some((period, capacity.clone()));
         if is_early {
             own.spent_until = own.spent_until.max(now).after(step);
         }

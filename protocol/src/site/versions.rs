@@ -12,6 +12,7 @@ use crate::attributes::Attributes;
 use crate::bounded::Text;
 use crate::cluster::{ClusterNode, PodHome};
 use crate::container::Kind;
+use crate::container::Mode;
 use crate::device::DEVICE_RULES;
 use crate::effect::Effect;
 use crate::event::Event;
@@ -21,6 +22,7 @@ use crate::neighbourhood::{Summary, summary_period};
 use crate::parameters::Parameters;
 use crate::policy::Strategy;
 use crate::policy::facts::RoundTrips;
+use crate::protection::ChosenPreCopy;
 use crate::record::Message;
 use crate::record::amendment::MeshChange;
 use crate::record::bid::Reason;
@@ -49,6 +51,8 @@ pub(super) struct Versions {
     pub(super) ledger: Extensions,
     /// The containers that have a revision on trial.
     trials: BTreeSet<ContainerId>,
+    /// The protected containers; of a group its leader.
+    protected: BTreeSet<ContainerId>,
     /// This site's capabilities. If the host has set none, the site behaves like the first release.
     own: Option<Capabilities>,
     coverage: Option<Coverage>,
@@ -60,7 +64,7 @@ pub(super) struct Versions {
     /// The position in each peer's last announcement.
     positions: BTreeMap<SiteId, Position>,
     sequence: u64,
-    last: Option<(Time, Urgent, Attributes)>,
+    pub(super) last: Option<(Time, Urgent, Attributes)>,
 }
 
 /// The facts whose change is announced at once: the status, and whether the site sleeps, has containers, is overloaded
@@ -78,6 +82,7 @@ impl Versions {
         Self {
             ledger,
             trials: BTreeSet::new(),
+            protected: BTreeSet::new(),
             own: None,
             coverage: None,
             further: Attributes::default(),
@@ -106,7 +111,10 @@ impl Versions {
             Event::Retired { container, .. } => {
                 self.ledger.containers.remove(container);
                 self.trials.remove(container);
+                self.protected.remove(container);
             }
+            Event::Protected { container, protection: Some(_) } => drop(self.protected.insert(*container)),
+            Event::Protected { container, protection: None } => drop(self.protected.remove(container)),
             Event::RevisionStatus { container, outcome: RevisionOutcome::OnTrial, .. } => {
                 self.trials.insert(*container);
             }
@@ -150,6 +158,20 @@ impl Site {
     }
 
     /// Whether a container or one of its followers has a revision on trial.
+    /// Sets the protected containers from the ledger's state, before [`Site::recover`].
+    pub fn recover_protections(&mut self, protected: BTreeSet<ContainerId>) {
+        self.versions.protected = protected;
+    }
+
+    /// Whether a container's pages need only be at the target before the `Receipt`, which places them after the resume. That holds
+    /// where protection alone has made the mode `pre-copy`.
+    #[must_use]
+    pub fn places_pages_late(&self, container: &ContainerId) -> bool {
+        self.versions.protected.contains(container)
+            && self.profile(container).is_some_and(|profile| profile.mode == Mode::PreCopy)
+            && !self.container_attributes(container).has::<ChosenPreCopy>()
+    }
+
     pub(super) fn is_on_trial(&self, container: &ContainerId) -> bool {
         self.group_members(container).any(|member| self.versions.trials.contains(&member))
     }
@@ -276,6 +298,7 @@ impl Site {
         self.versions.positions.remove(site);
         self.placement.peers.remove(site);
         self.placement.round_trips.remove(site);
+        self.pace.links.remove(site);
         self.placement.power.woken.remove(site);
     }
 

@@ -12,21 +12,28 @@ use super::report::Idle;
 const TICKS_PER_S: f64 = 100.0;
 
 pub fn measure(mesh: &Mesh, quick: bool) -> Result<Idle> {
-    let span = Duration::from_secs(if quick { 10 } else { 60 });
+    let span = Duration::from_secs(if quick { 30 } else { 60 });
     eprintln!("bench: idle sites, {} s", span.as_secs());
     let start = Instant::now();
-    let before = mesh.nodes.iter().map(ticks).collect::<Result<Vec<_>>>()?;
+    let all = |count: fn(&Node) -> Result<f64>| mesh.nodes.iter().map(count).collect::<Result<Vec<_>>>();
+    let before = [all(ticks)?, all(wire_bytes)?];
     until("idleness", span + LONG, || (start.elapsed() >= span).then_some(()).context("not yet"))?;
-    let after = mesh.nodes.iter().map(ticks).collect::<Result<Vec<_>>>()?;
-    let seconds = start.elapsed().as_secs_f64();
-    let cpu = after.iter().zip(&before).map(|(after, before)| (after - before) / TICKS_PER_S / seconds * 100.0);
+    let (after, seconds) = ([all(ticks)?, all(wire_bytes)?], start.elapsed().as_secs_f64());
+    let [ticks, wire_bytes] = [0, 1].map(|kind| {
+        after[kind].iter().zip(&before[kind]).map(|(after, before)| (after - before) / seconds).fold(0.0, f64::max)
+    });
     let rss = mesh.nodes.iter().map(rss_mb).collect::<Result<Vec<_>>>()?;
-    Ok(Idle { rss_mb: rss.into_iter().fold(0.0, f64::max), cpu_percent: cpu.fold(0.0, f64::max) })
+    Ok(Idle { rss_mb: rss.into_iter().fold(0.0, f64::max), cpu_percent: ticks / TICKS_PER_S * 100.0, wire_bytes })
 }
 
 /// User and system time so far.
 fn ticks(node: &Node) -> Result<f64> {
     number(node, "sed 's/.*) //' /proc/$pid/stat | awk '{ print $12 + $13 }'")
+}
+
+/// The bytes that the site's interface has received and sent so far.
+fn wire_bytes(node: &Node) -> Result<f64> {
+    number(node, "sed -n 's/^ *eth0://p' /proc/net/dev | awk '{ printf \"%.0f\", $1 + $9 }'")
 }
 
 fn rss_mb(node: &Node) -> Result<f64> {

@@ -38,6 +38,8 @@ pub struct Run {
     pub downtime_ms: f64,
     /// The downtime in the winner's bid.
     pub predicted_ms: Option<f64>,
+    /// The total in that bid.
+    pub predicted_total_ms: Option<f64>,
     /// For a drain: the time for which `godwit apply` deployed each container.
     pub deploy_ms: Option<f64>,
     /// The longest that a client with a kept TCP connection waited for the next line.

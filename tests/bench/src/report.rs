@@ -16,6 +16,9 @@ pub struct Session {
 pub struct Idle {
     pub rss_mb: f64,
     pub cpu_percent: f64,
+    /// The bytes a second that its interface sends and receives.
+    #[serde(default)]
+    pub wire_bytes: f64,
 }
 
 /// The CPU time of one record with four validators at saturation, in microseconds.

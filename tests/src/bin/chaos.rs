@@ -19,18 +19,21 @@ struct Arguments {
     /// Leave out the competing load on the processors
     #[arg(long)]
     no_load: bool,
+    /// Give each site a link of 20 Mbit/s that delays and loses packets
+    #[arg(long)]
+    lossy: bool,
     /// Print the schedule, and run nothing
     #[arg(long)]
     schedule: bool,
     /// Check the history.json of an earlier run, and run nothing
-    #[arg(long, value_name = "HISTORY", conflicts_with_all = ["seed", "minutes", "no_load", "schedule"])]
+    #[arg(long, value_name = "HISTORY", conflicts_with_all = ["seed", "minutes", "no_load", "lossy", "schedule"])]
     check: Option<PathBuf>,
 }
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let mut plan = Plan::new(arguments.seed, arguments.minutes);
-    plan.load = !arguments.no_load;
+    (plan.load, plan.lossy) = (!arguments.no_load, arguments.lossy);
     let outcome = match arguments.check {
         Some(history) => chaos::check_file(&history),
         None if arguments.schedule => {

@@ -34,13 +34,15 @@ pub struct Plan {
     minutes: u64,
     /// Whether one busy thread for each processor competes with the sites.
     pub load: bool,
+    /// Whether each site's link has a delay and loses packets.
+    pub lossy: bool,
 }
 
 impl Plan {
     /// A run with the competing load.
     #[must_use]
     pub fn new(seed: u64, minutes: u64) -> Self {
-        Self { seed, minutes, load: true }
+        Self { seed, minutes, load: true, lossy: false }
     }
 
     fn steps(&self) -> Vec<Step> {

@@ -44,7 +44,7 @@ impl Drop for StopOnDrop<'_> {
 
 /// Runs the plan, and returns its history and the directory with the logs.
 pub fn record(plan: &Plan) -> Result<(History, PathBuf)> {
-    let stage = Stage::new()?;
+    let stage = Stage::new(plan.lossy)?;
     let (logs, stop) = (stage.lab().logs().to_owned(), AtomicBool::new(false));
     let history = thread::scope(|scope| {
         let stopping = StopOnDrop(&stop);
@@ -62,10 +62,11 @@ pub fn record(plan: &Plan) -> Result<(History, PathBuf)> {
 }
 
 impl Stage {
-    fn new() -> Result<Self> {
+    fn new(is_lossy: bool) -> Result<Self> {
         workload::build()?;
+        let link = if is_lossy { &crate::lab::LOSSY_LINK[..] } else { &[] };
         // A disk in memory can be full without filling the machine's.
-        let mesh = Mesh::joined_in_lab(&["--tmpfs"], &vec![Settings::default(); SITES])?;
+        let mesh = Mesh::joined_in_lab(&[&["--tmpfs"], link].concat(), &vec![Settings::default(); SITES])?;
         mesh.node(1).site().lab().injects_faults();
         let vehicle = Vehicle::enroll(&mesh, "car")?;
         for node in &mesh.nodes {

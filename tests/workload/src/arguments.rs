@@ -10,12 +10,12 @@ use anyhow::{Context, bail, ensure};
 use crate::load::Load;
 
 pub const USAGE: &str = "\
-workload [--memory-mb N] [--shared-mb N] [--dirty-mb-per-s N] [--threads T] [--port 8080] [--file /data/journal] [--fsync] [--layer-mb N] [--log-mb N] [--deaf]
+workload [--memory-mb N] [--shared-mb N] [--dirty-mb-per-s N] [--threads T] [--port 8080] [--file /data/journal] [--fsync] [--layer-mb N] [--log-mb N] [--deaf] [--sparse]
 workload record [--port 8080] [--file /data/values] [--fsync]     appends the numbers that clients send to a list, and is idle otherwise
 workload probe ADDR:PORT [--seconds N] [--json]     keeps one connection to the line service; SIGTERM ends it early (N = 0: only that)
 workload http ADDR:PORT PATH [--method GET] [--seconds N]     prints the body; N is the longest silence borne
 workload load ADDR:PORT [--anew] [--every-ms 2] [--json]     asks for / again and again, over one connection or over a new one each, until SIGTERM
-MB are MiB. So much of --memory-mb is --shared-mb, as processes share it. --layer-mb writes files beside the journal's and --log-mb lines to its output, once, before it serves. With --deaf only SIGKILL ends it. ADDR is a number, not a name.";
+MB are MiB. So much of --memory-mb is --shared-mb, as processes share it. --layer-mb writes files beside the journal's and --log-mb lines to its output, once, before it serves. With --deaf only SIGKILL ends it. With --sparse a write changes one word of its page. ADDR is a number, not a name.";
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum Command {
@@ -62,6 +62,8 @@ pub struct Serve {
     pub log_mb: u64,
     /// Whether it goes on when it is asked to end.
     pub deaf: bool,
+    /// Whether a write changes only one word of its page.
+    pub sparse: bool,
 }
 
 impl Default for Serve {
@@ -78,6 +80,7 @@ impl Default for Serve {
             layer_mb: 0,
             log_mb: 0,
             deaf: false,
+            sparse: false,
         }
     }
 }
@@ -111,6 +114,7 @@ fn parse_serve(mut arguments: impl Iterator<Item = String>) -> anyhow::Result<Co
             "--layer-mb" => serve.layer_mb = value(&name, &mut arguments)?,
             "--log-mb" => serve.log_mb = value(&name, &mut arguments)?,
             "--deaf" => serve.deaf = true,
+            "--sparse" => serve.sparse = true,
             _ => bail!("unknown argument {name}"),
         }
     }
@@ -214,6 +218,7 @@ mod tests {
             layer_mb: 7,
             log_mb: 2,
             deaf: true,
+            sparse: false,
         };
         assert_eq!(parse_line(line).unwrap(), Command::Serve(expected));
         let address = "10.0.0.2:8081".parse().unwrap();

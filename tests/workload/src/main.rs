@@ -103,7 +103,8 @@ fn serve(options: &Serve) -> anyhow::Result<ExitCode> {
         started_ns: wall_clock_ns(),
         memory_mb: options.memory_mb,
         journal: Mutex::new(Journal::open(&options.file, instance, options.fsync)?),
-        memory: Memory::new(options.memory_mb - options.shared_mb, options.shared_mb, options.threads, instance)?,
+        memory: Memory::new(options.memory_mb - options.shared_mb, options.shared_mb, options.threads, instance)?
+            .sparse(options.sparse),
         gaps: Mutex::default(),
         verification: Mutex::default(),
         churning: AtomicBool::default(),

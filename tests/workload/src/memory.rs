@@ -38,6 +38,8 @@ struct Stripe {
 /// All memory the workload holds on purpose.
 pub struct Memory {
     seed: u64,
+    /// Whether a page's noise stays that of its first generation.
+    is_sparse: bool,
     stripes: Vec<Stripe>,
 }
 
@@ -72,14 +74,25 @@ impl Memory {
         parts.extend(shared_pages(usize::try_from(shared * PAGES_PER_MB)?)?);
         let mut first_page = 0;
         let stripes = parts.into_iter().map(|part| {
-            (first_page..).zip(part.iter_mut()).for_each(|(index, page)| page.fill(seed, index, 0));
+            (first_page..).zip(part.iter_mut()).for_each(|(index, page)| page.fill(content(seed, index, 0)));
             let pages = part.len() as u64;
             let chunks = part.chunks_mut(CHUNK_PAGES).map(Mutex::new).collect();
             let stripe = Stripe { first_page, pages, chunks, written: AtomicU64::new(0) };
             first_page += pages;
             stripe
         });
-        Ok(Self { seed, stripes: stripes.collect() })
+        Ok(Self { seed, is_sparse: false, stripes: stripes.collect() })
+    }
+
+    /// Has each write change only the generation in its page.
+    pub fn sparse(self, is_sparse: bool) -> Self {
+        Self { is_sparse, ..self }
+    }
+
+    /// The words that a page must hold.
+    fn words(&self, index: u64, generation: u64) -> impl Iterator<Item = u64> {
+        let noise = content(self.seed, index, if self.is_sparse { 0 } else { generation });
+        [index, generation].into_iter().chain(noise.skip(2))
     }
 
     /// How many threads may dirty it, each its own stripe.
@@ -106,7 +119,7 @@ impl Memory {
             for chunk in &stripe.chunks {
                 for page in lock(chunk).iter() {
                     let index = stripe.first_page + local;
-                    if !page.holds(self.seed, index, stripe.generation_of(local)) {
+                    if !page.holds(self.words(index, stripe.generation_of(local))) {
                         result.wrong += 1;
                         result.first_wrong.get_or_insert(index);
                     }
@@ -147,7 +160,7 @@ impl Memory {
         let local = written % stripe.pages;
         let (chunk, place) = split(local);
         let mut pages = lock(&stripe.chunks[chunk]);
-        pages[place].fill(self.seed, stripe.first_page + local, written / stripe.pages + 1);
+        pages[place].fill(self.words(stripe.first_page + local, written / stripe.pages + 1));
         stripe.written.store(written + 1, Relaxed);
     }
 }
@@ -174,14 +187,14 @@ fn shared_pages(pages: usize) -> anyhow::Result<Option<&'static mut [Page]>> {
 }
 
 impl Page {
-    fn fill(&mut self, seed: u64, index: u64, generation: u64) {
-        for (word, expected) in self.0.iter_mut().zip(content(seed, index, generation)) {
+    fn fill(&mut self, words: impl Iterator<Item = u64>) {
+        for (word, expected) in self.0.iter_mut().zip(words) {
             *word = expected;
         }
     }
 
-    fn holds(&self, seed: u64, index: u64, generation: u64) -> bool {
-        self.0.iter().copied().eq(content(seed, index, generation).take(WORDS))
+    fn holds(&self, words: impl Iterator<Item = u64>) -> bool {
+        self.0.iter().copied().eq(words.take(WORDS))
     }
 }
 
@@ -225,7 +238,7 @@ mod tests {
 
     fn filled(seed: u64, index: u64, generation: u64) -> Page {
         let mut page = Page([0; WORDS]);
-        page.fill(seed, index, generation);
+        page.fill(content(seed, index, generation));
         page
     }
 
@@ -274,7 +287,7 @@ mod tests {
         let memory = memory();
         (0..128 + 5).for_each(|_| memory.rewrite_next(1));
         let page = 128 + 4;
-        change(&memory, page, |p| p.fill(42, page, 1));
+        change(&memory, page, |p| p.fill(content(42, page, 1)));
         assert_eq!(memory.verify(), Verification { pages: 512, wrong: 1, first_wrong: Some(page) });
     }
 

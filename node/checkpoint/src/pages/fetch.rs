@@ -148,7 +148,7 @@ impl Worker {
         if quiet > self.stale && self.state.requests.is_some() {
             self.breaker.cut();
         }
-        if quiet > self.silence && !self.state.silent && self.state.progress.missing > 0 {
+        if quiet > self.silence && !self.state.silent && self.state.remote() > 0 {
             self.state.silent = true;
             let _ = self.tell.send(Event::SourceSilent);
         }

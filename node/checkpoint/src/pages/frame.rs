@@ -10,62 +10,46 @@
 
 use std::io::{self, Read};
 
+use godwit_compress::{Compressor, decompress};
+
 use super::error::WireError;
 
 /// The size of a frame's head in bytes.
 pub(crate) const HEAD: usize = 41;
 
-/// The most bodies that skip compression after one that did not shrink. This backoff saves CPU on incompressible memory.
-const SKIPS_MAX: u32 = 64;
-
 /// Compresses the frames of one connection, and writes their heads.
 pub(crate) struct Packer {
-    compressor: zstd::bulk::Compressor<'static>,
+    pub compressor: Compressor,
     /// The compressor's output buffer, which is swapped with the caller's frame.
     spare: Vec<u8>,
-    skip: u32,
-    skips: u32,
 }
 
 impl Packer {
     /// # Errors
     /// When the zstd context cannot be allocated.
     pub fn new() -> io::Result<Self> {
-        Ok(Self { compressor: zstd::bulk::Compressor::new(1)?, spare: Vec::new(), skip: 0, skips: 0 })
+        Ok(Self { compressor: Compressor::new()?, spare: Vec::new() })
     }
 
-    /// Completes `frame` in place; it holds [`HEAD`] reserved bytes and then the plain body. Returns whether
-    /// compression was tried, which is skipped for a while after a body that did not shrink.
+    /// Completes `frame` in place; it holds [`HEAD`] reserved bytes and then the plain body. That is compressed if `compress` and
+    /// it pays.
     ///
     /// # Errors
     /// When there is no memory to compress.
-    pub fn pack(&mut self, frame: &mut Vec<u8>, proof: &blake3::Hash, compress: bool) -> io::Result<bool> {
+    pub fn pack(&mut self, frame: &mut Vec<u8>, proof: &blake3::Hash, compress: bool) -> io::Result<()> {
         let plain = frame.len() - HEAD;
-        let tried = compress && self.skip == 0;
-        let packed = tried && self.compress(frame)?;
-        self.skip = self.skip.saturating_sub(u32::from(compress && !tried));
+        self.spare.resize(HEAD, 0);
+        let packed =
+            compress && self.compressor.is_due() && self.compressor.compress(&frame[HEAD..], &mut self.spare)?;
+        if packed {
+            std::mem::swap(frame, &mut self.spare);
+        }
         let sent = frame.len() - HEAD;
         frame[0] = u8::from(packed);
         frame[1..5].copy_from_slice(&narrow(sent as u64).to_le_bytes());
         frame[5..9].copy_from_slice(&narrow(plain as u64).to_le_bytes());
         frame[9..HEAD].copy_from_slice(proof.as_bytes());
-        Ok(tried)
-    }
-
-    /// Compresses the body if that saves at least an eighth. Returns whether it did.
-    fn compress(&mut self, frame: &mut Vec<u8>) -> io::Result<bool> {
-        let body = &frame[HEAD..];
-        self.spare.resize(HEAD + zstd::zstd_safe::compress_bound(body.len()), 0);
-        let length = self.compressor.compress_to_buffer(body, &mut self.spare[HEAD..])?;
-        if length > body.len() - body.len() / 8 {
-            self.skips = (self.skips * 2).clamp(1, SKIPS_MAX);
-            self.skip = self.skips;
-            return Ok(false);
-        }
-        self.skips = 0;
-        self.spare.truncate(HEAD + length);
-        std::mem::swap(frame, &mut self.spare);
-        Ok(true)
+        Ok(())
     }
 }
 
@@ -91,7 +75,7 @@ impl Frame {
         stream.read_exact(&mut body)?;
         let body = match head[0] {
             0 if sent == plain => body,
-            1 => zstd::bulk::decompress(&body, plain).map_err(|_| WireError::Damaged)?,
+            1 => decompress(&body, plain).map_err(|_| WireError::Damaged)?,
             _ => return Err(WireError::Broken("unknown body encoding")),
         };
         if body.len() != plain {

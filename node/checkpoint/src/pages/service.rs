@@ -144,6 +144,11 @@ impl Service {
         self.shared.progress()
     }
 
+    /// The pages that must still come from the source, as opposed to the local store. None until all tasks are held or run.
+    pub fn remote_pages(&self) -> Option<u64> {
+        *self.shared.remote.lock()
+    }
+
     /// The next event, if one comes within `wait`.
     pub fn event(&self, wait: Duration) -> Option<Event> {
         self.events.recv_timeout(wait).ok()

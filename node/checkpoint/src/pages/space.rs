@@ -115,6 +115,11 @@ impl Space {
         self.count[..Page::Present as usize].iter().sum()
     }
 
+    /// The number of pages that must still come from the source.
+    pub fn remote(&self) -> u64 {
+        self.missing() - self.count[Page::Stored as usize]
+    }
+
     /// Records a fault at the current address `address`, and returns the action that it needs.
     pub fn fault(&mut self, address: u64) -> Fault {
         let Some((image, page)) = self.page_mut(address) else { return Fault::Zero };

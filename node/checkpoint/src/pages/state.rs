@@ -93,6 +93,8 @@ pub(super) struct Shared {
     pub held: AtomicBool,
     pub released: AtomicBool,
     pub stopped: AtomicBool,
+    /// The pages that must still come from the source; none until CRIU has mapped all memory.
+    pub remote: Mutex<Option<u64>>,
     /// The reply channel of a caller that waits for shared memory to be registered with userfaultfd.
     caller: Mutex<Option<SyncSender<()>>>,
 }
@@ -112,6 +114,7 @@ impl Shared {
             held: AtomicBool::default(),
             released: AtomicBool::default(),
             stopped: AtomicBool::default(),
+            remote: Mutex::default(),
             caller: Mutex::default(),
         }
     }

@@ -99,6 +99,12 @@ impl State {
         }
     }
 
+    /// The pages that must still come from the source.
+    pub fn remote(&self) -> u64 {
+        let own = self.spaces.values().map(|served| served.space.remote());
+        own.chain(self.shared.iter().map(|shared| shared.space.remote())).sum()
+    }
+
     /// The bytes that deferred fills occupy.
     pub fn kept(&self) -> u64 {
         self.later.iter().map(DeferredFill::bytes).sum()
@@ -430,6 +436,7 @@ impl Worker {
         // Wait until all address spaces are closed, so that a restarted service cannot take a complete one for incomplete.
         self.state.progress.whole = self.state.mapped && self.state.spaces.is_empty();
         self.shared.publish(&self.state.progress);
+        *self.shared.remote.lock() = self.state.mapped.then(|| self.state.remote());
     }
 
     fn complete(&self) -> bool {

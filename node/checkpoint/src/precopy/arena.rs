@@ -236,7 +236,7 @@ impl Arena {
         (piece.used == 0).then(|| std::mem::take(&mut piece.content))
     }
 
-    fn page(&self, place: PageId) -> Option<&[u8]> {
+    pub(super) fn page(&self, place: PageId) -> Option<&[u8]> {
         match self.slot(place) {
             ZERO => Some(zero_page()),
             slot => self.content(slot),

@@ -11,6 +11,7 @@ use super::Error;
 use super::arena::Arena;
 use super::dedup::PageId;
 use super::outcome::Final;
+use super::patch;
 use super::warm::WarmPages;
 use super::wire::{Entry, Reader, WarmList, greeted};
 use crate::pages::shared::SharedMemory;
@@ -219,5 +220,11 @@ pub(super) fn apply(entry: &Entry, body: &[u8], pages: &mut Arena) {
             each(*place, *count).zip(each(*others, *count)).for_each(|(place, other)| pages.repeat(place, other));
         }
         Entry::Void(place, count) => each(*place, *count).for_each(|place| pages.remove(place)),
+        Entry::Patch(place, mask, check, blocks) => {
+            match pages.page(*place).and_then(|before| patch::apply(before, *mask, &body[blocks.clone()], check)) {
+                Some(page) => pages.put(*place, &page),
+                None => pages.remove(*place),
+            }
+        }
     }
 }

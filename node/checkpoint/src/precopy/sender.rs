@@ -16,7 +16,6 @@ use parking_lot::{Condvar, Mutex};
 use self::state::{READ_PAGES, Shared, Stage, State};
 use self::worker::Worker;
 use super::Error;
-use super::compression::CompressionPolicy;
 use super::copies::{Copies, Queue};
 use super::outcome::Final;
 use super::shared_memory::Sent;
@@ -103,6 +102,21 @@ impl Sender {
     /// # Errors
     /// [`Error::Start`]. Later failures show in [`Sender::progress`], and [`Sender::finish`] returns them.
     pub fn start(root: i32, connection: Connection, options: Options) -> Result<Self, Error> {
+        Self::start_with(root, connection, options, Encoder::new().map_err(Error::Start)?)
+    }
+
+    /// As [`Sender::start`], and sends only the changed blocks of a page that the target has. Only a target that speaks version 3
+    /// of the protocol accepts them.
+    ///
+    /// # Errors
+    /// As [`Sender::start`].
+    pub fn start_patching(root: i32, connection: Connection, options: Options) -> Result<Self, Error> {
+        let mut encoder = Encoder::new().map_err(Error::Start)?;
+        encoder.allow_patches();
+        Self::start_with(root, connection, options, encoder)
+    }
+
+    fn start_with(root: i32, connection: Connection, options: Options, encoder: Encoder) -> Result<Self, Error> {
         let tree = Tree::new(root, options.patience);
         let state = State {
             tree: Some(if options.compares { tree } else { tree.without_hashes() }),
@@ -111,7 +125,7 @@ impl Sender {
             void: Queue::new(),
             shared_queue: Queue::new(),
             sent: Sent::default(),
-            encoder: Encoder::new().map_err(Error::Start)?,
+            encoder,
             stage: Stage::Running,
             greeted: false,
             last: None,
@@ -128,7 +142,7 @@ impl Sender {
             shared,
             write,
             options,
-            compression: CompressionPolicy::default(),
+            share_per_mille: 1000,
             frame: Vec::new(),
             buffer: vec![0; bytes(READ_PAGES)],
             looked: Instant::now(),

@@ -25,6 +25,9 @@
 //! ascending order; they may be in the same frame. *Void* pages are gone. Nothing follows the *end*. *Settled* says
 //! that the rounds have converged. An entry covers at most 4,096 pages, and a frame at most 16,384.
 //!
+//! To a target that has announced version 3, the source may send a *patch* (see `patch`): the kind 7, pid, address, the mask of
+//! the changed blocks (u32), 16 bytes of the page's BLAKE3, and those blocks. They count against the frame's 64 pages.
+//!
 //! The proof in a frame's head is the BLAKE3 of the entries and the number, then of the BLAKE3 of each raw page, so the
 //! source hashes a page once for both deduplication and the proof. The *transcript* is the BLAKE3 of the warm pages' hashes,
 //! if any, and of all frame heads in order.
@@ -34,8 +37,10 @@
 use std::collections::HashMap;
 use std::io::{self, Read};
 use std::ops::Range;
+use std::time::Duration;
 
 use super::dedup::{DedupIndex, PageId, WARM_MAX, warm_page};
+use super::patch::{self, Check, SentBlocks};
 use crate::pages::frame::{Frame, HEAD, Packer, array, narrow};
 use crate::pages::wire::{self, BATCH_PAGES_MAX, RUN_MAX, checked};
 use crate::pages::{WireError, bytes, page_bytes, page_size, zero_page};
@@ -146,12 +151,18 @@ pub(super) struct Encoder {
     entries: Vec<u8>,
     hashes: Vec<u8>,
     raw: usize,
+    /// The bytes of the blocks among the entries.
+    patched: usize,
     pages: u64,
     /// The last entry, if it can be extended: its kind, its offset in `entries`, and its run.
     open: Option<(Open, usize, Run)>,
     dedup: DedupIndex,
     /// The index of each of the target's warm pages.
     warm: HashMap<blake3::Hash, usize>,
+    /// None if the target takes no patches.
+    blocks: Option<SentBlocks>,
+    /// The bytes of all pages so far that patches have left out.
+    pub spared: u64,
     packer: Packer,
     transcript: blake3::Hasher,
 }
@@ -163,13 +174,31 @@ impl Encoder {
             entries: Vec::new(),
             hashes: Vec::new(),
             raw: 0,
+            patched: 0,
             pages: 0,
             open: None,
             dedup: DedupIndex::default(),
             warm: HashMap::new(),
+            blocks: None,
+            spared: 0,
             packer: Packer::new()?,
             transcript: blake3::Hasher::new(),
         })
+    }
+
+    /// Lets frames carry patches. Call this before the first frame.
+    pub fn allow_patches(&mut self) {
+        self.blocks = Some(SentBlocks::default());
+    }
+
+    /// The bytes of a page that a frame would carry now, apart from duplicates and compression.
+    pub fn cost(&self, place: PageId, page: &[u8]) -> usize {
+        self.blocks.as_ref().map_or(page.len(), |blocks| blocks.cost(place, page))
+    }
+
+    /// Records how long a frame of this size waited for the link, by which the next are compressed.
+    pub fn wrote(&mut self, bytes: usize, waited: Duration) {
+        self.packer.compressor.wrote(bytes, waited);
     }
 
     /// Lets frames refer to the target's warm pages until [`Encoder::settled`]. Call this before the first frame.
@@ -179,10 +208,10 @@ impl Encoder {
 
     /// How many pages may be added to this frame.
     pub fn room(&self) -> u64 {
-        if self.entries.len() >= ENTRIES_FULL {
+        if self.entries.len() - self.patched >= ENTRIES_FULL {
             return 0;
         }
-        (FRAME_PAGES_MAX - self.pages).min((BATCH_PAGES_MAX - self.raw) as u64)
+        (FRAME_PAGES_MAX - self.pages).min((BATCH_PAGES_MAX - self.raw - self.patched.div_ceil(page_bytes())) as u64)
     }
 
     /// Adds pages, at most [`Encoder::room`].
@@ -194,13 +223,13 @@ impl Encoder {
 
     fn page(&mut self, place: PageId, page: &[u8]) {
         if page == zero_page() {
-            self.dedup.forget(place);
+            self.forget(place);
             return self.add(Open::Zero, place, 1);
         }
-        let hash = blake3::hash(page);
+        let (hash, changed) = (blake3::hash(page), self.blocks.as_mut().and_then(|blocks| blocks.replace(place, page)));
         match self.dedup.find(&hash) {
             // The page was rewritten with the content that the target already has for it.
-            Some(same) if same == place => {}
+            Some(same) if same == place => self.spared += page_size() * u64::from(changed.is_some()),
             Some(other) => {
                 self.dedup.forget(place);
                 self.add(Open::Repeat(other), place, 1);
@@ -210,12 +239,30 @@ impl Encoder {
                 if let Some(index) = self.warm.get(&hash).copied() {
                     return self.add(Open::Repeat(warm_page(index)), place, 1);
                 }
+                if let Some(mask) = changed {
+                    return self.patch(place, page, mask, &hash);
+                }
                 self.raw += 1;
                 self.hashes.extend(hash.as_bytes());
                 self.body.extend(page);
                 self.add(Open::Raw, place, 1);
             }
         }
+    }
+
+    fn patch(&mut self, place: PageId, page: &[u8], mask: u32, hash: &blake3::Hash) {
+        (self.open, self.pages) = (None, self.pages + 1);
+        self.head(7, Run { place, pages: mask });
+        self.entries.extend(patch::check_of(hash));
+        patch::blocks(page, mask).for_each(|block| self.entries.extend(block));
+        self.patched += patch::length(mask);
+        self.spared += (page.len() - patch::length(mask)) as u64;
+    }
+
+    /// Notes that the target no longer has the content that was sent for a page.
+    fn forget(&mut self, place: PageId) {
+        self.dedup.forget(place);
+        self.blocks.iter_mut().for_each(|blocks| blocks.forget(place));
     }
 
     /// Adds a void entry for as many pages of `range` as fit into the frame. Returns their number.
@@ -225,7 +272,7 @@ impl Encoder {
         if pages == 0 {
             return 0;
         }
-        (0..pages).for_each(|index| self.dedup.forget((pid, range.start + index * page_size())));
+        (0..pages).for_each(|index| self.forget((pid, range.start + index * page_size())));
         self.open = None;
         self.pages += pages;
         self.head(4, Run { place: (pid, range.start), pages: narrow(pages) });
@@ -284,20 +331,20 @@ impl Encoder {
         self.entries.is_empty()
     }
 
-    /// Completes the frame and moves it into `frame`. Returns the uncompressed body's size if compression was tried.
-    pub fn finish(&mut self, frame: &mut Vec<u8>, compress: bool) -> io::Result<Option<u64>> {
+    /// Completes the frame and moves it into `frame`.
+    pub fn finish(&mut self, frame: &mut Vec<u8>, compress: bool) -> io::Result<()> {
         self.entries.extend(narrow(self.raw as u64).to_le_bytes());
         self.body.extend(&self.entries);
-        let plain = (self.body.len() - HEAD) as u64;
-        let tried = self.packer.pack(&mut self.body, &proof(&self.entries, &self.hashes), compress && self.raw > 0)?;
+        let compress = compress && self.raw + self.patched > 0;
+        self.packer.pack(&mut self.body, &proof(&self.entries, &self.hashes), compress)?;
         self.transcript.update(&self.body[..HEAD]);
         std::mem::swap(frame, &mut self.body);
         self.body.clear();
         self.body.resize(HEAD, 0);
         self.entries.clear();
         self.hashes.clear();
-        (self.raw, self.pages, self.open) = (0, 0, None);
-        Ok(tried.then_some(plain))
+        (self.raw, self.patched, self.pages, self.open) = (0, 0, 0, None);
+        Ok(())
     }
 
     /// The transcript hash over all finished frames.
@@ -322,6 +369,8 @@ pub(super) enum Entry {
     Zero(PageId, u32),
     Repeat(PageId, u32, PageId),
     Void(PageId, u32),
+    /// The mask of a page's changed blocks, and their bytes as a range of [`Reader::body`].
+    Patch(PageId, u32, Check, Range<usize>),
 }
 
 /// Verifies and decodes pre-copy frames at the target.
@@ -401,7 +450,7 @@ struct FrameFlags {
 
 fn parse(mut from: &[u8], raw: usize, into: &mut Vec<Entry>) -> Result<FrameFlags, WireError> {
     let short = |_| WireError::Broken("truncated entry");
-    let (mut used, mut total) = (0, 0_u64);
+    let (mut used, mut total, end) = (0, 0_u64, raw + from.len());
     let mut flags = FrameFlags::default();
     while let Some((&kind, rest)) = from.split_first() {
         from = rest;
@@ -414,7 +463,8 @@ fn parse(mut from: &[u8], raw: usize, into: &mut Vec<Entry>) -> Result<FrameFlag
             flags.settled = true;
             continue;
         }
-        let (place, pages) = (place(&mut from)?, u32::from_le_bytes(array(&mut from).map_err(short)?));
+        let (place, number) = (place(&mut from)?, u32::from_le_bytes(array(&mut from).map_err(short)?));
+        let pages = if kind == 7 { 1 } else { number };
         checked(place.1, pages)?;
         total += u64::from(pages);
         if total > FRAME_PAGES_MAX {
@@ -433,6 +483,12 @@ fn parse(mut from: &[u8], raw: usize, into: &mut Vec<Entry>) -> Result<FrameFlag
                 Entry::Repeat(place, pages, others)
             }
             4 => Entry::Void(place, pages),
+            7 => {
+                let (check, length) = (array(&mut from).map_err(short)?, patch::length(number));
+                let start = end - from.len();
+                from = from.get(length..).ok_or(WireError::Broken("truncated entry"))?;
+                Entry::Patch(place, number, check, start..start + length)
+            }
             _ => return Err(WireError::Broken("unknown entry kind")),
         });
         if used > raw {

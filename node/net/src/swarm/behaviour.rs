@@ -1,23 +1,16 @@
 //! The libp2p behaviours of a site, and its connection limits.
 
-use std::time::Duration;
-
-use godwit_deadline::scaled;
 use libp2p::connection_limits::{self, ConnectionLimits};
 use libp2p::swarm::NetworkBehaviour;
 use libp2p::swarm::behaviour::toggle::Toggle;
-use libp2p::{PeerId, autonat, dcutr, gossipsub, identify, mdns, ping, relay};
+use libp2p::{PeerId, autonat, dcutr, gossipsub, identify, mdns, relay};
 
+use super::pings::Pings;
 use crate::admission::{Admission, MembersOnly};
 use crate::metrics::Metrics;
 use crate::peers::PeerTable;
 use crate::reach;
 use crate::relay::Relay;
-
-/// A TCP connection is dead when two pings in a row have no answer. Behind a checkpoint on a slow link one takes seconds.
-const PING_INTERVAL: Duration = Duration::from_secs(5);
-
-const PING_MAX: Duration = Duration::from_secs(10);
 
 /// Some hundreds of members and as many clients. A client is taken while there are fewer connections, a member always.
 const CONNECTIONS_MAX: u32 = 2048;
@@ -30,7 +23,7 @@ pub(crate) struct Behaviour {
     /// For whoever is no member.
     pub(super) room: connection_limits::Behaviour,
     pub(super) admission: Admission,
-    ping: ping::Behaviour,
+    ping: Pings,
     mdns: Toggle<mdns::tokio::Behaviour>,
     reports: libp2p_stream::Behaviour,
     pub(crate) mesh: MembersOnly<MeshBehaviour>,
@@ -67,7 +60,7 @@ impl Behaviour {
             limits: connection_limits::Behaviour::new(limits()),
             room: room(),
             admission: Admission::new(parts.peers.clone(), parts.metrics),
-            ping: ping::Behaviour::new(ping::Config::new().with_interval(PING_INTERVAL).with_timeout(scaled(PING_MAX))),
+            ping: Pings::new(),
             mdns: parts.mdns.into(),
             reports: libp2p_stream::Behaviour::new(),
             mesh: MembersOnly::new(

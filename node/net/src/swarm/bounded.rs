@@ -15,7 +15,7 @@ use tracing::debug;
 
 use super::{Command, Target, Task};
 use crate::peers::{PeerTable, Way};
-use crate::stream::{self, OpenError, PeerStream, Protocol};
+use crate::stream::{self, OpenError, PeerStream, Versioned};
 
 /// The longest wait for a connection on demand. The site is dialled for this long after the last demand.
 const DEMAND: Duration = Duration::from_secs(5);
@@ -79,7 +79,7 @@ impl Dialler {
         mesh: &MeshId,
         site: SiteId,
         peer: PeerId,
-        protocol: Protocol,
+        protocol: Versioned,
     ) -> Result<PeerStream, OpenError> {
         let mut may_meet_closing = self.peers.is_bounded();
         while self.reach(peer).await {

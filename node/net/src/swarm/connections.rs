@@ -125,6 +125,7 @@ impl Task {
                 self.swarm.close_connection(*slower);
             }
         }
+        self.links.audience.note_support(site, info.protocols.contains(&self.links.news_name()));
         match &state.announced {
             Some(before) if *before == incarnation => return self.note_way(&peer),
             Some(_) => {
@@ -135,6 +136,7 @@ impl Task {
             None => state.announced = Some(incarnation),
         }
         self.metrics.peers.inc();
+        self.links.audience.note_doubt();
         self.state.redial.connected(&Target::Relayed(peer));
         self.note_way(&peer);
         self.state.bounded.connected(&peer);
@@ -203,6 +205,7 @@ impl Task {
         let announced = self.state.peers.remove(&peer).is_some_and(|state| state.announced.is_some());
         if announced {
             self.metrics.peers.dec();
+            self.links.audience.note_doubt();
             self.note_way(&peer);
             if let Ok(site) = crate::identity::site_of(&peer) {
                 self.tell(NetEvent::Disconnected(site));

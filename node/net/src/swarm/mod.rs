@@ -4,6 +4,7 @@
 mod behaviour;
 mod bounded;
 mod connections;
+mod pings;
 mod rivals;
 mod vantage;
 
@@ -26,11 +27,11 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
 use super::admission::Denied;
-use super::buffers;
 use super::gossip::{Heard, Kind, Topics, Verdict};
 use super::metrics::Metrics;
 use super::pace::Pace;
 use super::peers::{ClientChanges, MemberSet, PeerTable};
+use super::quic;
 use super::reach::{self, Reaching};
 use super::redial::Redial;
 use super::refusal::Refusal;
@@ -99,6 +100,7 @@ pub(super) struct Task {
     pub(super) seeds: Vec<Multiaddr>,
     pub(super) links: Arc<Links>,
     pub(super) twins: Arc<Twins>,
+    pub(super) quic: quic::Connections,
     pub(super) wires: Wires,
     pub(super) reach: Reaching,
     pub(super) state: State,
@@ -139,6 +141,8 @@ impl Task {
         let (cancel, events) = (self.wires.cancel.clone(), self.wires.events.clone());
         let mut attend = tokio::time::interval(reach::ATTEND);
         attend.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut measure = tokio::time::interval(pings::INTERVAL);
+        measure.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             let wake = self.state.redial.next().unwrap_or_else(|| Instant::now() + NOTHING_DUE);
             let rest = self.state.outbox.len() >= OUTBOX_MAX;
@@ -159,6 +163,9 @@ impl Task {
                     self.review_rivals();
                     self.attend();
                     self.trim_connections();
+                }
+                _ = measure.tick() => {
+                    self.quic.round_trips().iter().for_each(|(peer, took)| self.peers.note_round_trip(peer, *took));
                 }
                 event = self.swarm.select_next_some(), if !rest => self.handle(event),
             }
@@ -331,11 +338,6 @@ impl Task {
             SwarmEvent::NewListenAddr { address, .. } if address.iter().any(|part| part == Protocol::P2pCircuit) => {}
             SwarmEvent::NewListenAddr { address, .. } => {
                 info!(net.address = %address, "listening");
-                let udp =
-                    address.iter().find_map(|part| if let Protocol::Udp(port) = part { Some(port) } else { None });
-                if let Some(Err(error)) = udp.map(buffers::widen) {
-                    warn!(%error, "cannot enlarge the UDP receive buffer: transfers may be slow");
-                }
                 self.listens(&address);
                 self.wires.listening.send_modify(|all| all.push(address));
             }

@@ -192,6 +192,8 @@ pub enum Operation {
         /// The only target.
         to: Option<SiteId>,
     },
+    /// Report the progress of the container's move.
+    Transfer,
     /// Apply a patch to the container's present revision, sign the result, and order it with [`Self::Revise`].
     #[serde(skip)]
     Update(Box<Revise>, Local<Tenancy>),
@@ -258,6 +260,7 @@ impl Operation {
             Self::LendImage(..) => ("fetch a revision's image", Scope::Member),
             Self::Vehicle(_) => ("vehicle", Scope::Container),
             Self::Stats => ("stats", Scope::Container),
+            Self::Transfer => ("show the progress of a move", Scope::Container),
             Self::Logs { .. } | Self::Follow { .. } | Self::TimedLogs { .. } => ("logs", Scope::Container),
             Self::Exec(_) => ("exec", Scope::Container),
             Self::Deploy { .. } => ("deploy", Scope::Site),

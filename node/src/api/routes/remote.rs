@@ -30,7 +30,7 @@ use crate::api::error::{ApiProblem, Kind};
 use crate::api::guard::Visit;
 use crate::api::operation::{Operation, Target};
 use crate::api::pending::Pending;
-use crate::api::view::{Drain, Draining, Exec, ExecInput, ExecOutput, StatsView};
+use crate::api::view::{Drain, Draining, Exec, ExecInput, ExecOutput, StatsView, TransferView};
 
 /// Lines of an exec session that wait in each direction.
 const LINES_MAX: usize = 8;
@@ -50,7 +50,7 @@ struct Schemas;
 
 pub(super) fn described() -> OpenApiRouter<Api> {
     let router = OpenApiRouter::with_openapi(Schemas::openapi());
-    router.routes(routes!(stats)).routes(routes!(exec)).routes(routes!(drain_site))
+    router.routes(routes!(stats)).routes(routes!(transfer)).routes(routes!(exec)).routes(routes!(drain_site))
 }
 
 /// Get a container's current CPU and memory use.
@@ -59,6 +59,14 @@ pub(super) fn described() -> OpenApiRouter<Api> {
 async fn stats(State(api): State<Api>, PathParam(name): PathParam) -> Answer<StatsView> {
     let container = api.container(&name).await?;
     api.site.containers.stats(container).await.map(Json)
+}
+
+/// Get the progress of a container's move, from its owner. The answer is `null` if it does not move.
+#[utoipa::path(get, path = "/v1/containers/{container}/transfer", params(("container" = String, Path, description = "Container name, id or unique id prefix.")),
+    responses((status = OK, body = Option<TransferView>), (status = "default", body = ApiProblem)))]
+async fn transfer(State(api): State<Api>, PathParam(name): PathParam) -> Answer<Option<TransferView>> {
+    let container = api.container(&name).await?;
+    api.site.command(ANSWER_WAIT, Target::Container(container), Operation::Transfer).await.map(Json)
 }
 
 /// Start or stop draining any site that obeys this site's operator. Repeat the request to see which containers remain.

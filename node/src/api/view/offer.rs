@@ -131,6 +131,27 @@ pub struct BidView {
     /// The time that the bidder predicts from the award to the end of the transfer.
     #[schema(value_type = u64)]
     pub predicted_total_ms: Millis,
+    /// The rate from the source with which the bidder has predicted, in bytes a second; none if its release does not say.
+    #[serde(default)]
+    pub link_bytes_per_s: Option<u64>,
+    /// Whether the bidder has measured that rate. Otherwise it guesses.
+    #[serde(default)]
+    pub link_measured: bool,
+}
+
+/// The progress of a container's move. Sizes are counted before compression.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct TransferView {
+    /// The move's offer.
+    #[schema(value_type = String)]
+    pub offer: OfferId,
+    /// Whether the container has resumed at its target. The sizes then count only the pages that follow it.
+    pub is_postcopy: bool,
+    /// The bytes of image, files and memory that were sent.
+    pub done_bytes: u64,
+    /// Those and the bytes that are left. It grows while the container writes.
+    pub total_bytes: u64,
 }
 
 /// A site's refusal to bid.

@@ -86,6 +86,9 @@ pub struct PlacementView {
     pub asleep: bool,
     /// The round trip from this site in microseconds; null until it is measured.
     pub round_trip_us: Option<u32>,
+    /// The rate from that site to the answering one, in bytes a second, if it was measured.
+    #[serde(default)]
+    pub link_bytes_per_s: Option<u64>,
     /// The busy time of its GPUs, in thousandths; null if unknown.
     pub gpu_load: Option<u16>,
     /// The used memory of its GPUs, in thousandths; null if unknown.

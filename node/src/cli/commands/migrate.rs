@@ -3,6 +3,8 @@
 mod project;
 mod request;
 
+use std::time::Duration;
+
 use clap::Args;
 use futures::{Stream, StreamExt};
 use godwit_protocol::event::EndReason;
@@ -13,13 +15,16 @@ use serde_json::json;
 use self::request::{EndedOffer, offer_when_settled};
 use crate::api::error::Kind;
 use crate::api::request::Notice;
-use crate::api::view::{MigrateRequest, OfferState, OfferView, Offered, TimelineView};
+use crate::api::view::{MigrateRequest, OfferState, OfferView, Offered, TimelineView, TransferView};
 use crate::cli::offers::{offers_table, remedies, state, stayed};
 use crate::client::ApiClient;
 use crate::daemon::say;
 use crate::terminal::error::{ApiError, CliError};
 use crate::terminal::output::table::{bytes, moment, short, span, table};
 use crate::terminal::output::{Out, measure_bytes};
+
+/// The interval at which the progress of a move is asked for.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(400);
 
 /// The end of `godwit offers --help`.
 pub const OFFERS_EXAMPLES: &str = "Examples:\n  godwit offers";
@@ -138,7 +143,8 @@ async fn follow(
     offer: OfferId,
     bar: &ProgressBar,
 ) -> Result<Option<String>, CliError> {
-    while let Some(notice) = notices.next().await {
+    let mut progress = std::pin::pin!(show_progress(api, offer, bar));
+    while let Some(notice) = tokio::select! { notice = notices.next() => notice, never = &mut progress => never } {
         match notice? {
             Notice::Committed { event, .. } if event.offer() == Some(offer) => match *event {
                 Event::Closed { .. } => return Ok(None),
@@ -153,9 +159,6 @@ async fn follow(
                 event => bar.set_message(stage(&event)),
             },
             Notice::Step { offer: about, step } if about == offer => bar.set_message(step.name),
-            Notice::Progress { subject, task, done, total } if subject == offer.to_string() => {
-                measure_bytes(bar, &task, done, total);
-            }
             // Its end may be among what was missed.
             Notice::Missed { .. } => {
                 let now: OfferView = api.get(&["v1", "offers", &offer.to_string()], &[]).await?;
@@ -169,6 +172,30 @@ async fn follow(
         }
     }
     Err(CliError::Verdict(format!("the site stopped before the handoff ended; `godwit timeline {}`", short(&offer))))
+}
+
+/// Shows the bytes, the rate and the time left of a move, from its container's owner. An owner of an older release tells nothing.
+async fn show_progress(api: &ApiClient, offer: OfferId, bar: &ProgressBar) -> ! {
+    let (mut container, mut was_postcopy) = (None, false);
+    while !bar.is_hidden() {
+        tokio::time::sleep(PROGRESS_INTERVAL).await;
+        let Some(id) = &container else {
+            let view = api.get::<OfferView>(&["v1", "offers", &offer.to_string()], &[]).await;
+            container = view.ok().map(|view| view.container.to_string());
+            continue;
+        };
+        let transfer = api.get::<Option<TransferView>>(&["v1", "containers", id, "transfer"], &[]).await;
+        if let Some(now) = transfer.ok().flatten().filter(|now| now.offer == offer) {
+            let is_first =
+                bar.length().is_none() || std::mem::replace(&mut was_postcopy, now.is_postcopy) != was_postcopy;
+            measure_bytes(bar, &bar.message(), now.done_bytes, now.total_bytes);
+            // The bytes from before the first answer have not come at once.
+            if is_first {
+                bar.reset_eta();
+            }
+        }
+    }
+    std::future::pending().await
 }
 
 fn stage(event: &Event) -> String {

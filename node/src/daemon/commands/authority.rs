@@ -43,6 +43,7 @@ pub(super) fn admit(
         || matches!(
             operation,
             Operation::Stats
+                | Operation::Transfer
                 | Operation::RemainingVolumes
                 | Operation::Vehicle(_)
                 | Operation::Images(_, ImageAction::List)

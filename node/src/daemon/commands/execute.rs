@@ -39,6 +39,9 @@ impl Commands {
         {
             return Ok(Frame::Moved);
         }
+        if let Some(container) = execution.container.filter(|_| !only_reads(&execution.operation)) {
+            self.give_way(container).await?;
+        }
         let followed = execution.container.filter(|_| !self.remote.is_never_forwarded(&execution.operation));
         let (is_about_volumes, out) = (changes_volumes(&execution.operation), execution.out.clone());
         let mut last = self.execute(execution).await;
@@ -103,6 +106,7 @@ impl Commands {
             Operation::PodReport => self.answer(self.lifecycle.pod_report(named?).await),
             Operation::TerminatePod { grace_s } => self.answer(self.lifecycle.terminate_pod(named?, grace_s).await),
             Operation::Stats => self.answer(self.usage_here(named?).await),
+            Operation::Transfer => self.answer(self.transfer_here(named?).await),
             Operation::Check { inventory } => self.answer(self.check_here(named?, inventory).await),
             Operation::Inspect => self.answer(self.inspect_here(named?).await),
             Operation::Logs { tail } => self.send_log(named?, tail, false, &out).await,
@@ -207,6 +211,7 @@ fn way_into(operation: &Operation, by: &Principal) -> Option<Way> {
         | Operation::PodReport
         | Operation::TerminatePod { .. }
         | Operation::Stats
+        | Operation::Transfer
         | Operation::Vehicle(_)
         | Operation::Check { .. }
         | Operation::Inspect
@@ -236,4 +241,21 @@ fn way_into(operation: &Operation, by: &Principal) -> Option<Way> {
 
 pub(super) fn privileged(refusal: Refusal) -> ApiProblem {
     Refusal { problem: format!("{}, which the container or its group has", refusal.problem), ..refusal }.into()
+}
+
+/// Whether an operation works beside an open offer, and leaves it alone.
+const fn only_reads(operation: &Operation) -> bool {
+    use Operation::{Check, Follow, Inspect, Logs, PodReport, Stats, TimedLogs, Transfer, Vehicle};
+    matches!(
+        operation,
+        Stats
+            | Transfer
+            | Inspect
+            | PodReport
+            | Vehicle(_)
+            | Check { .. }
+            | Logs { .. }
+            | Follow { .. }
+            | TimedLogs { .. }
+    )
 }

@@ -20,6 +20,7 @@ mod images;
 mod inspect;
 mod lines;
 mod logs;
+mod moving;
 mod pull_policy;
 mod restore;
 mod revise;

@@ -143,6 +143,7 @@ impl EntryKeeper {
         }));
         ports.retain(|entry| !refused.contains_key(entry));
         self.open = ports;
+        refused.retain(|_, why| *why != PortRefusal::Unrouted);
         let open = self.open.iter().map(|entry| status(entry.container, entry.port, None));
         open.chain(refused.iter().map(|(entry, why)| status(entry.container, entry.port, Some(*why)))).collect()
     }

@@ -18,7 +18,7 @@ use godwit_deadline::scaled;
 use godwit_layer::SessionError;
 use godwit_ledger::block::Height;
 use godwit_ledger::failover::{Copied, CopyOrder, Input};
-use godwit_net::{PeerStream, Protocol};
+use godwit_net::{OnCut, Protocol, Transfer};
 use godwit_protocol::protection::{Checkpoint, Content, Recovery};
 use godwit_protocol::site::{self, Observation};
 use godwit_protocol::{Bytes, ContainerId, Hash, Signed, Time, encode};
@@ -75,7 +75,7 @@ pub(super) type Terms = Mutex<std::collections::BTreeMap<ContainerId, Height>>;
 
 /// Bridges an async peer stream to a blocking Unix socket, until the token is cancelled or the handle is dropped.
 pub(super) fn bridge(
-    mut stream: PeerStream,
+    mut stream: Transfer,
     interrupted: CancellationToken,
 ) -> io::Result<(std::os::unix::net::UnixStream, AbortOnDropHandle<()>)> {
     let (blocking, other) = std::os::unix::net::UnixStream::pair()?;
@@ -302,7 +302,8 @@ impl Protector {
         interrupted: CancellationToken,
     ) -> io::Result<Session> {
         let nonce = Hash(rand::random());
-        let mut stream = self.context.net.open(order.standby, Protocol::Standby).await.map_err(io::Error::other)?;
+        let opening = self.context.net.open_transfer(order.standby, Protocol::Standby, OnCut::End);
+        let mut stream = opening.await.map_err(io::Error::other)?;
         stream.write_all(&[&order.container.0[..], &order.term.0.to_be_bytes(), &nonce.0].concat()).await?;
         let refused = |_| closed();
         let mut answer = stream.read_u8().await.map_err(refused)?;

@@ -12,7 +12,7 @@ use godwit_deadline::scaled;
 use godwit_ledger::block::Height;
 use godwit_ledger::failover::Input;
 use godwit_ledger::state::State;
-use godwit_net::{PeerStream, Protocol, greet};
+use godwit_net::{Protocol, Transfer};
 use godwit_pack::{Head, Id, Store};
 use godwit_protocol::protection::{Checkpoint, Content};
 use godwit_protocol::{ContainerId, Hash, Signed, SiteId, decode};
@@ -48,7 +48,7 @@ impl Protector {
     pub(super) fn serve_owners(self: &Arc<Self>) {
         self.watch_readiness();
         let this = Arc::clone(self);
-        self.context.net.serve(Protocol::Standby, move |owner, stream| {
+        self.context.net.serve_transfers(Protocol::Standby, move |owner, stream| {
             let this = Arc::clone(&this);
             async move {
                 match this.serve_owner(owner, stream).await {
@@ -60,11 +60,10 @@ impl Protector {
         });
     }
 
-    async fn serve_owner(self: Arc<Self>, owner: SiteId, mut stream: PeerStream) -> io::Result<()> {
+    async fn serve_owner(self: Arc<Self>, owner: SiteId, mut stream: Transfer) -> io::Result<()> {
         let (me, mut ledger) = (self.context.me, self.context.ledger.clone());
         let opening = async {
             let (mut container, mut nonce) = (ContainerId([0; 16]), Hash::ZERO);
-            greet(&mut stream).await?;
             stream.read_exact(&mut container.0).await?;
             let term = Height(stream.read_u64().await?);
             stream.read_exact(&mut nonce.0).await?;
@@ -167,7 +166,7 @@ impl Protector {
         owner: SiteId,
         container: ContainerId,
         nonce: Hash,
-        stream: &mut PeerStream,
+        stream: &mut Transfer,
     ) -> io::Result<Vec<HeldImage>> {
         let note = move |failover: &mut FailoverHost, core: &mut LoopCore| {
             failover.stores.insert(container);

@@ -15,7 +15,7 @@ use godwit_protocol::{Bytes, ContainerId, Hash, ImageId, Millis, OfferId, SiteId
 use tracing::warn;
 
 use super::context::{Context, Failure, make};
-use super::streams::Which;
+use super::streams::{Sending, Which};
 use super::target::RESUME_TRIES;
 use super::{Order, Preparation, Step};
 use crate::chunks::Part;
@@ -80,13 +80,13 @@ impl<'a> GroupTask<'a> {
             warn!(offer = %offer.short(), %failure, "cannot open the page streams to the source");
         }
         match *step {
-            Step::Serve { target, mode, terms, files } => self.serve(target, mode, terms, files).await,
+            Step::Serve { target, sending, terms, files } => self.serve(target, sending, terms, files).await,
             Step::Prepare(ref preparation) => self.prepare(preparation).await,
             Step::Freeze { target, mode, max_downtime } => self.freeze(target, mode, max_downtime).await,
             Step::Fetch { source, root } => context.fetch(offer, source, root).await,
             Step::Restore { .. } => Ok(self.step(GroupStep::Restore).await.map(|_| Outcome::Restored)?),
             Step::Resume { .. } => Ok(self.resume().await),
-            Step::Fill { source } => self.fill(source).await,
+            Step::Fill { source, places_late } => self.fill(source, places_late).await,
             Step::Thaw => {
                 self.members.iter().for_each(|member| context.leaving.remove(member.transfer));
                 context.thaw(offer, &self.containers()).await
@@ -129,9 +129,9 @@ impl<'a> GroupTask<'a> {
         })
     }
 
-    fn offer_streams(&self, mode: Mode) {
+    fn offer_streams(&self, sending: Sending) {
         for member in &self.members {
-            self.context.leaving.insert_as(member.transfer, self.offer, member.container, mode);
+            self.context.leaving.insert_as(member.transfer, self.offer, member.container, sending);
         }
     }
 
@@ -147,7 +147,7 @@ impl<'a> GroupTask<'a> {
     async fn serve(
         &self,
         target: SiteId,
-        mode: Mode,
+        sending: Sending,
         terms: Terms,
         files: Option<FilePlan>,
     ) -> Result<Outcome, Failure> {
@@ -158,7 +158,7 @@ impl<'a> GroupTask<'a> {
             context.begin_attempt(self.offer, one.container, &one.dir, terms, files).await?;
         }
         context.runtime.group_step(GroupStep::Describe, paths).await?;
-        self.offer_streams(mode);
+        self.offer_streams(sending);
         context.publish(self.offer, Part::Spec, dir, target).await.map(|_| Outcome::Serving)
     }
 
@@ -210,7 +210,7 @@ impl<'a> GroupTask<'a> {
         let (freeze, collect) =
             self.step(GroupStep::Freeze).await?.map_or((Millis(0), Millis(0)), |it| (it.stop_ms, it.copy_ms));
         turn.end_after(Duration::from_millis(freeze.0) * super::source::RESTORE_IN_DUMPS);
-        self.offer_streams(mode);
+        self.offer_streams(Sending { mode, has_patches: false });
         context.publish_checkpoint(self.offer, target, freeze, collect).await
     }
 
@@ -232,12 +232,12 @@ impl<'a> GroupTask<'a> {
     }
 
     // H7
-    async fn fill(&self, source: SiteId) -> Result<Outcome, Failure> {
+    async fn fill(&self, source: SiteId, places_late: bool) -> Result<Outcome, Failure> {
         let context = self.context;
         self.open_page_streams(source)?;
         let paths = self.paths(&context.memory(self.offer), Which::Late);
         let filling =
-            join_all(paths.into_iter().map(|one| context.runtime.await_postcopy(one.container, one.dir, one.socket)));
+            join_all(paths.into_iter().map(|one| context.await_pages(one.container, one.dir, one.socket, places_late)));
         let filled = first_error(context.unless_ended(self.offer, filling).await?)?;
         self.close_page_streams();
         let roots: Vec<&[u8]> = filled.iter().map(|one| &one.late_root.0[..]).collect();

@@ -43,6 +43,7 @@ pub use deployment::ImageTransfers;
 pub use dirs::HandoffDirs;
 use image_store::Images;
 pub(super) use order::{Guard, Incoming, Order, Permit, Preparation, Step};
+pub(super) use streams::Sending;
 
 /// A finished handoff task with its outcome.
 #[derive(Debug)]
@@ -167,6 +168,20 @@ impl Tasks {
         self.context.server.taken().into_iter().map(|id| self.context.offer_of(id)).collect()
     }
 
+    /// The progress of the images, and the bytes of the files, that this site has sent for an offer.
+    pub(super) fn sent(&self, offer: OfferId) -> (Progress, u64) {
+        let (mut images, mut all_files) = (Progress::default(), 0);
+        for (id, files) in self.context.leaving.sent_files(offer) {
+            let image = self.context.server.progress(&chunks::PartKey { offer: id, part: Part::Image });
+            let Progress { done, total } = image.unwrap_or_default();
+            images.done += done;
+            // The files follow the image, of which the target may have had some layers.
+            images.total += if files > 0 { done } else { total };
+            all_files += files;
+        }
+        (images, all_files)
+    }
+
     /// Cancels a handoff's transfers, and removes its directories after its last task.
     pub fn clean(&mut self, container: ContainerId, offer: OfferId) {
         self.context.end(offer).cancel();
@@ -235,8 +250,8 @@ impl Context {
             return group.perform(&order.step).await;
         }
         match order.step {
-            Step::Serve { target, mode, terms, files } => {
-                self.serve(offer, container, mode, terms, files, target).await
+            Step::Serve { target, sending, terms, files } => {
+                self.serve(offer, container, sending, terms, files, target).await
             }
             Step::Prepare(ref preparation) => self.prepare(offer, container, preparation).await,
             Step::Freeze { target, mode, max_downtime } => {
@@ -245,7 +260,7 @@ impl Context {
             Step::Fetch { source, root } => self.fetch(offer, source, root).await,
             Step::Restore { .. } => self.restore(offer, container).await,
             Step::Resume { .. } => Ok(self.resume(offer, container).await),
-            Step::Fill { source } => self.fill(offer, container, source).await,
+            Step::Fill { source, places_late } => self.fill(offer, container, source, places_late).await,
             Step::Discard { elsewhere } => self.discard(offer, &[container], elsewhere).await,
             Step::Thaw => self.thaw(offer, &[container]).await,
             Step::Release => self.release(offer, container).await,

@@ -10,6 +10,7 @@ use godwit_protocol::handoff::Task;
 use godwit_protocol::{ContainerId, Hash, ImageId, Millis, SiteId};
 
 use super::arrival::Arrival;
+use super::streams::Sending;
 use crate::daemon::disk::GuestDisk;
 use crate::runtime::containers::FilePlan;
 
@@ -30,7 +31,7 @@ pub(in crate::daemon) enum Step {
     /// `terms` are those that both sites support.
     Serve {
         target: SiteId,
-        mode: Mode,
+        sending: Sending,
         terms: Terms,
         files: Option<FilePlan>,
     },
@@ -54,8 +55,10 @@ pub(in crate::daemon) enum Step {
         source: Option<SiteId>,
         is_returned: bool,
     },
+    /// `places_late` if the pages of a container that has not resumed need only be at this site.
     Fill {
         source: SiteId,
+        places_late: bool,
     },
     /// `elsewhere` if another site owns the container or it was retired, so that no copy may run here.
     Discard {

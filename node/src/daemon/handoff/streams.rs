@@ -12,10 +12,11 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use godwit_deadline::scaled;
-use godwit_net::{Endpoint, OpenError, PeerStream, Protocol, Refusal, Refusals, greet};
+use godwit_net::{Endpoint, OnCut, Protocol, Refusal, Refusals, Transfer};
 use godwit_protocol::container::Mode;
 use godwit_protocol::{ContainerId, OfferId, SiteId};
 use parking_lot::Mutex;
@@ -36,9 +37,6 @@ const BUFFER: usize = 256 * 1024;
 
 /// Timeout for reading a new stream's offer id and kind, which the target sends at once.
 const OPENING: Duration = Duration::from_secs(5);
-
-/// The pauses before further tries at a stream, in ms. libp2p drops those of a burst that the source does not accept at once.
-const PAUSES_MS: [u64; 6] = [0, 2, 10, 50, 200, 500];
 
 /// The kind of data that a stream carries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,6 +69,14 @@ impl Which {
     }
 }
 
+/// How a leaving container's memory is sent.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Sending {
+    pub mode: Mode,
+    /// Whether the target accepts the changed parts of a page in place of the page.
+    pub has_patches: bool,
+}
+
 /// The containers that are leaving this site, with their migration modes, by offer.
 #[derive(Clone, Default)]
 pub struct Leaving(Arc<Mutex<BTreeMap<OfferId, Departure>>>);
@@ -79,20 +85,23 @@ pub struct Leaving(Arc<Mutex<BTreeMap<OfferId, Departure>>>);
 struct Departure {
     offer: OfferId,
     container: ContainerId,
-    mode: Mode,
+    sending: Sending,
+    /// The bytes of its files that were sent.
+    files: Arc<AtomicU64>,
     /// Cancels the open streams to the handoff's target.
     end: CancellationToken,
 }
 
 impl Leaving {
     /// Lets the offer's target stream the container's memory and files. A repeated call leaves open streams running.
-    pub fn insert(&self, offer: OfferId, container: ContainerId, mode: Mode) {
-        self.insert_as(offer, offer, container, mode);
+    pub fn insert(&self, offer: OfferId, container: ContainerId, sending: Sending) {
+        self.insert_as(offer, offer, container, sending);
     }
 
     /// As [`Self::insert`], for streams that name `id` in place of the offer.
-    pub fn insert_as(&self, id: OfferId, offer: OfferId, container: ContainerId, mode: Mode) {
-        let departure = || Departure { offer, container, mode, end: CancellationToken::new() };
+    pub fn insert_as(&self, id: OfferId, offer: OfferId, container: ContainerId, sending: Sending) {
+        let departure =
+            || Departure { offer, container, sending, files: Arc::default(), end: CancellationToken::new() };
         self.0.lock().entry(id).or_insert_with(departure);
     }
 
@@ -101,6 +110,13 @@ impl Leaving {
         if let Some(departure) = self.0.lock().remove(&offer) {
             departure.end.cancel();
         }
+    }
+
+    /// The ids under which an offer's containers are streamed, each with the bytes of its files that were sent.
+    pub fn sent_files(&self, offer: OfferId) -> Vec<(OfferId, u64)> {
+        let all = self.0.lock();
+        let its = all.iter().filter(|(_, departure)| departure.offer == offer);
+        its.map(|(id, departure)| (*id, departure.files.load(Ordering::Relaxed))).collect()
     }
 
     fn get(&self, offer: OfferId) -> Option<Departure> {
@@ -117,7 +133,7 @@ pub fn serve(
     runtime: &Arc<dyn MigrationOps>,
 ) {
     let shared = (parts.clone(), leaving.clone(), turns.clone(), Arc::clone(runtime), net.refusals());
-    net.serve(Protocol::Pages, move |site, stream| {
+    net.serve_transfers(Protocol::Pages, move |site, stream| {
         let (parts, leaving, turns, runtime, refusals) = shared.clone();
         async move {
             if let Err(error) = serve_one(site, stream, &parts, &leaving, &turns, runtime.as_ref(), &refusals).await {
@@ -129,14 +145,13 @@ pub fn serve(
 
 async fn serve_one(
     site: SiteId,
-    mut stream: PeerStream,
+    mut stream: Transfer,
     parts: &chunks::Server,
     leaving: &Leaving,
     turns: &FreezeTurns,
     runtime: &dyn MigrationOps,
     refusals: &Refusals,
 ) -> io::Result<()> {
-    greet(&mut stream).await?;
     let mut offer = [0; 32];
     timeout(scaled(OPENING), stream.read_exact(&mut offer)).await??;
     let which = timeout(scaled(OPENING), stream.read_u8()).await??;
@@ -147,19 +162,25 @@ async fn serve_one(
     };
     // Get the token before checking access, so that a winner that is replaced in between holds its own attempt's token.
     let departure = leaving.get(offer).filter(|it| parts.offers(&PartKey { offer: it.offer, part }, site));
-    let Some(Departure { offer, container, mode, end }) = departure else {
+    let Some(Departure { offer, container, sending, files, end }) = departure else {
         refusals.refuse(site, Refusal::NotOffered);
         return Ok(());
     };
     let memory = match which {
-        Which::Ahead => runtime.send_precopy(container, mode).await,
+        Which::Ahead if sending.has_patches => runtime.send_patching_precopy(container, sending.mode).await,
+        Which::Ahead => runtime.send_precopy(container, sending.mode).await,
         Which::Late => runtime.pages(container).await,
         Which::Files => runtime.files(container).await,
     };
     let memory = memory.map_err(io::Error::other)?;
     memory.set_nonblocking(true)?;
     // Every read for the target counts as a sign that the target is alive.
-    let memory = InspectReader::new(UnixStream::from_std(memory)?, |_| parts.took(offer));
+    let memory = InspectReader::new(UnixStream::from_std(memory)?, |bytes| {
+        parts.took(offer);
+        if which == Which::Files {
+            files.fetch_add(bytes.len() as u64, Ordering::Relaxed);
+        }
+    });
     let copy = async {
         match which {
             // Never pause this stream: the container is waiting for these pages.
@@ -227,9 +248,10 @@ impl Drop for Bridge {
 
 async fn cross(net: Endpoint, offer: OfferId, source: SiteId, which: Which, socket: UnixStream) {
     let crossed = async {
-        let mut stream = open(&net, source).await.map_err(io::Error::other)?;
-        stream.write_all(&offer.0).await?;
-        stream.write_u8(which.byte()).await?;
+        // The page service connects again by itself, and asks first for the pages that threads wait for.
+        let on_cut = if which == Which::Late { OnCut::End } else { OnCut::Resume };
+        let mut stream = net.open_transfer(source, Protocol::Pages, on_cut).await.map_err(io::Error::other)?;
+        stream.write_all(&[&offer.0[..], &[which.byte()]].concat()).await?;
         join(socket, stream).await
     };
     if let Err(error) = crossed.await {
@@ -237,16 +259,6 @@ async fn cross(net: Endpoint, offer: OfferId, source: SiteId, which: Which, sock
     }
 }
 
-async fn open(net: &Endpoint, source: SiteId) -> Result<PeerStream, OpenError> {
-    let mut pauses = PAUSES_MS.into_iter().map(Duration::from_millis);
-    loop {
-        match (net.open(source, Protocol::Pages).await, pauses.next()) {
-            (Err(OpenError::Refused { .. }), Some(pause)) => tokio::time::sleep(pause).await,
-            (opened, _) => return opened,
-        }
-    }
-}
-
-async fn join(mut socket: impl AsyncRead + AsyncWrite + Unpin, mut stream: PeerStream) -> io::Result<()> {
+async fn join(mut socket: impl AsyncRead + AsyncWrite + Unpin, mut stream: Transfer) -> io::Result<()> {
     copy_bidirectional_with_sizes(&mut socket, &mut stream, BUFFER, BUFFER).await.map(drop)
 }

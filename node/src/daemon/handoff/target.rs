@@ -261,12 +261,27 @@ impl Context {
         offer: OfferId,
         container: ContainerId,
         source: SiteId,
+        places_late: bool,
     ) -> Result<Outcome, Failure> {
         self.bridge(offer, source)?;
-        let fill = self.runtime.await_postcopy(container, self.memory(offer), self.socket(offer));
+        let fill = self.await_pages(container, self.memory(offer), self.socket(offer), places_late);
         let filled = self.unless_ended(offer, fill).await??;
         self.bridges.lock().remove(&offer);
         Ok(Outcome::Filled { bytes: filled.bytes, late_root: filled.late_root })
+    }
+
+    /// Waits until a container has its pages. If they are placed late, it has them as soon as they are at this site.
+    pub(super) fn await_pages(
+        &self,
+        container: ContainerId,
+        dir: PathBuf,
+        pages: PathBuf,
+        places_late: bool,
+    ) -> runtime::Answer<'_, runtime::Filled> {
+        match places_late {
+            true => self.runtime.await_pages_here(container, dir, pages),
+            false => self.runtime.await_postcopy(container, dir, pages),
+        }
     }
 
     pub(super) async fn discard(

@@ -138,7 +138,7 @@ async fn the_next_target_does_not_wait_for_the_image_that_the_last_one_lacked_an
     let ([last, next], image) = ([4, 5].map(|n| SiteId([n; 32])), ImageId(Sha256::digest(CONFIGURATION).into()));
     tasks.serve_image(CONTAINER, OFFER, image, last);
     soon(asked.notified()).await;
-    let step = Step::Serve { target: next, mode: Mode::default(), terms: Terms::RELEASED, files: None };
+    let step = Step::Serve { target: next, sending: Sending::default(), terms: Terms::RELEASED, files: None };
     tasks.start(order(Action::Serve { target: next }, step));
     soon(asked.notified()).await;
     tasks.serve_image(CONTAINER, OFFER, image, next);

@@ -300,6 +300,12 @@ fn named_change(change: &MeshChange, names: &History) -> String {
     }
 }
 
+/// The words for the rate with which a bid has predicted.
+pub(super) fn link(link: godwit_protocol::site::LinkRate) -> String {
+    let (tenths, how) = (link.rate.0 / 12_500, if link.is_measured { "measured" } else { "guessed" });
+    format!(" at a {how} {}.{} Mbit/s", tenths / 10, tenths % 10)
+}
+
 #[cfg(test)]
 mod tests {
     use godwit_ledger::testing::{Mesh, container, site};

@@ -10,10 +10,11 @@ mod moves;
 mod shared_map;
 mod takeovers;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use godwit_ledger::state::{Auction, Phase};
+use godwit_protocol::attributes::Attributes;
 use godwit_protocol::auction::award::Award;
 use godwit_protocol::constraints::Exclusion;
 use godwit_protocol::device::{BidDevices, MoveWay};
@@ -27,6 +28,7 @@ use godwit_protocol::record::bid::{Bid, Reason};
 use godwit_protocol::record::done::Done;
 use godwit_protocol::record::membership::Change;
 use godwit_protocol::record::offer::Offer;
+use godwit_protocol::site::LinkRate;
 use godwit_protocol::{ContainerId, Event, Millis, OfferId, SiteId, Time, auction};
 
 use crate::api::view::{BidView, DeclineView, OfferState, OfferView, StepView, TimelineView};
@@ -50,8 +52,8 @@ pub struct History {
     containers: SharedMap<ContainerId, String>,
     /// An entry's `omissions`, its `restarts` and the words for its devices, held from `OfferTagged` until the `Opened` that follows.
     opening: (Omissions, bool, String),
-    /// The devices in the bids of the present block, which its events lack.
-    bidding: Vec<(OfferId, SiteId, BidDevices)>,
+    /// The attributes of the bids in the present block, which its events lack.
+    bidding: Vec<(OfferId, SiteId, Attributes)>,
     takeovers: Arc<takeovers::Takeovers>,
 }
 
@@ -71,6 +73,8 @@ struct Entry {
     restarts: bool,
     /// Each bidder's way for a container with devices or hooks.
     ways: Vec<(SiteId, MoveWay)>,
+    /// The rate from the source with which each bidder has predicted.
+    links: BTreeMap<SiteId, LinkRate>,
     /// The sites that the container's constraints excluded when the offer opened.
     excluded: Vec<(SiteId, Exclusion)>,
     /// The winners that did not take the container.
@@ -136,12 +140,12 @@ impl History {
         });
     }
 
-    /// Keeps the reasons of a block's aborts and the devices of its bids, which its events lack. Call it before the block's events.
+    /// Keeps the reasons of a block's aborts and the attributes of its bids, which its events lack. Call it before the block's events.
     pub fn note_records(&mut self, block: &godwit_ledger::block::Block) {
         self.bidding.clear();
         for record in block.records.iter() {
             if let godwit_protocol::Message::Bid(bid) = record.body.message.untagged() {
-                self.bidding.extend(record.body.message.attributes().get().map(|its| (bid.offer, record.author, its)));
+                self.bidding.push((bid.offer, record.author, record.body.message.attributes().clone()));
             }
             if let godwit_protocol::Message::Abort(abort) = record.body.message.untagged() {
                 self.at(abort.offer, |entry| entry.last_abort = Some(abort.reason.clone()));
@@ -156,12 +160,19 @@ impl History {
             Event::Opened { offer, source, body, closes } => self.open(time, *offer, *source, body, *closes),
             Event::BidPlaced { bidder, bid } => {
                 let noted = self.bidding.iter().find(|(offer, site, _)| (*offer, site) == (bid.offer, bidder));
-                let (way, more) = noted.map(|(.., its)| ((*bidder, its.way), devices::bid(its))).unzip();
+                let (devices, link) = noted.map_or((None, None), |(.., its)| (its.get::<BidDevices>(), its.get()));
+                let (way, more) = devices.map(|its| ((*bidder, its.way), devices::bid(&its))).unzip();
                 self.at(bid.offer, |entry| {
                     entry.bids.push((*bidder, *bid));
                     entry.ways.extend(way);
+                    entry.links.extend(link.map(|link| (*bidder, link)));
                     let detail = format!("load {}, predicted {} of {}", bid.load, bid.downtime_ms, bid.total_ms);
-                    entry.push("bid", time, *bidder, detail + &more.unwrap_or_default());
+                    entry.push(
+                        "bid",
+                        time,
+                        *bidder,
+                        detail + &link.map(describe::link).unwrap_or_default() + &more.unwrap_or_default(),
+                    );
                 });
             }
             Event::Declined { offer, site, reason } => self.at(*offer, |entry| {
@@ -348,6 +359,8 @@ impl History {
                 same_network: bid.same_network,
                 predicted_downtime_ms: bid.downtime_ms,
                 predicted_total_ms: bid.total_ms,
+                link_bytes_per_s: entry.links.get(site).map(|link| link.rate.0),
+                link_measured: entry.links.get(site).is_some_and(|link| link.is_measured),
             })
             .collect();
         // Sort the bids by their rank in the award. Before the award they stay in order of arrival.
@@ -399,6 +412,7 @@ impl History {
             ended: None,
             last_abort: None,
             ways: Vec::new(),
+            links: BTreeMap::new(),
             done: None,
             steps: Vec::new(),
         };

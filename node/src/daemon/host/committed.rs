@@ -91,6 +91,9 @@ impl Host {
         if ends && self.core.ledger.dismiss_guests(now()) {
             self.core.ledger.admit(&self.context.net, &mut self.core.history);
         }
+        if let Change::Opened { source, .. } = event {
+            self.probes.offered(*source);
+        }
         // A site that leaves stays connected for a while, to learn that it has left.
         if let Some(departed) = self.governance.committed(event, self.core.ledger.state().membership_epoch()) {
             self.core.ledger.give_up(now(), departed);

@@ -3,7 +3,8 @@
 use godwit_ledger::replica;
 use godwit_protocol::handoff::{Action, JournalEntry};
 use godwit_protocol::site::{self, Observation};
-use godwit_protocol::{ContainerId, Message, Millis, RecordId};
+use godwit_protocol::version::SiteStatus;
+use godwit_protocol::{Bytes, ContainerId, Message, Millis, RecordId, SiteId};
 use tracing::{info, warn};
 
 use super::{Event, Host};
@@ -110,7 +111,8 @@ impl Host {
             site,
             micros: u32::try_from(span.as_micros()).unwrap_or(u32::MAX),
         });
-        for observation in round_trips.chain(observed).chain([Observation::Warm(self.warm.sizes())]) {
+        let rates = self.probes.take_rates().into_iter().map(|(site, rate)| Observation::LinkRate(site, Bytes(rate)));
+        for observation in round_trips.chain(rates).chain(observed).chain([Observation::Warm(self.warm.sizes())]) {
             self.core.enqueue_site_input(site::Input::Observed(observation));
         }
     }
@@ -177,6 +179,7 @@ impl Host {
         self.core.site.recover_extensions(state.site_extensions());
         self.core.site.recover_identities(state.identities());
         self.core.site.recover_trials(state.trials());
+        self.core.site.recover_protections(state.protections().collect());
         let effects = self.core.site.recover(now, roles, containers, open, &self.core.journaled);
         self.apply_effects(effects)?;
         if self.context.config.data_dir.join(crate::storage::layout::DRAINED).exists() {
@@ -208,6 +211,7 @@ impl Host {
         self.review_contact();
         self.governance.announce(&mut self.core);
         self.tend_neighbours();
+        self.probe_links();
         self.access.listen_for_vehicles(&self.core);
         warm::evict(&self.warm, &self.core);
         self.failures.watch(&mut self.core);
@@ -218,6 +222,15 @@ impl Host {
         self.failover.tidy(&self.core);
         self.core.enqueue_failover(godwit_ledger::failover::Input::Tick);
         Ok(())
+    }
+
+    /// Measures the links between sites that can both run containers.
+    fn probe_links(&mut self) {
+        let site = &self.core.site;
+        if self.context.config.link_probes && !self.core.load.engine_absent && site.is_awake() {
+            let status = |other: &SiteId| site.announced(now(), other)?.get::<SiteStatus>();
+            self.probes.advance(|other| status(other).is_some_and(|status| !status.engine_absent));
+        }
     }
 
     /// Whether the clock was set back by more than [`SET_BACK`], and a restart is safe.

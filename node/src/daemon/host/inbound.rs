@@ -22,12 +22,16 @@ impl Host {
         match event {
             NetEvent::Connected(site) => {
                 self.subscriptions.connected(site);
+                self.probes.connected(site);
                 self.context.mesh_clock.connected(&site);
                 self.neighbours.machine.set_connected(site, true);
                 self.core.queue.push_back(Step::Replica(replica::Input::Connected(site)));
             }
             NetEvent::Disconnected(site) => {
                 self.subscriptions.disconnected(site);
+                if self.core.ledger.state().neighbourhood_bound().is_none() {
+                    self.core.site.repeat_news();
+                }
                 self.neighbours.machine.set_connected(site, false);
                 self.core.queue.push_back(Step::Replica(replica::Input::Disconnected(site)));
             }

@@ -15,6 +15,7 @@ mod effects;
 mod inbound;
 mod neighbours;
 mod orders;
+mod probes;
 mod stopped_members;
 
 use std::sync::Arc;
@@ -50,6 +51,7 @@ use crate::runtime::migration::warm::WarmStore;
 use crate::runtime::systemd;
 use crate::storage::journal::Journal;
 pub(super) use neighbours::Neighbours;
+pub(super) use probes::Probes;
 
 /// The delay before exiting, in which the announcement of a planned stop is sent.
 const LAST_GOSSIP: Duration = Duration::from_millis(50);
@@ -66,6 +68,7 @@ pub(super) struct Host {
     pub failures: Failures,
     pub hooks: Hooks,
     pub neighbours: Neighbours,
+    pub probes: Probes,
     pub warm: WarmStore,
     pub subscriptions: Subscriptions,
     pub governance: Arc<Governance>,

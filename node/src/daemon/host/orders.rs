@@ -3,18 +3,19 @@
 use std::sync::Arc;
 
 use godwit_checkpoint::inventory::Terms;
+use godwit_net::Protocol;
 use godwit_protocol::container::Kind;
 use godwit_protocol::device::{BidDevices, MoveWay};
 use godwit_protocol::handoff::files::FileMove;
 use godwit_protocol::handoff::{Action, Task};
 use godwit_protocol::record::offer::OfferReason;
 use godwit_protocol::version::FILE_RULES;
+use godwit_protocol::version::Streams;
 use godwit_protocol::{ContainerId, Millis, SiteId};
 
 use crate::clock::now;
-use crate::daemon::handoff::{Arrival, Guard, Incoming, Order, Preparation, Step, image_transfer, terms};
+use crate::daemon::handoff::{Arrival, Guard, Incoming, Order, Preparation, Sending, Step, image_transfer, terms};
 use crate::daemon::loop_core::LoopCore;
-use crate::daemon::warm::accepts_warm_pages;
 use crate::runtime::containers::FilePlan;
 
 /// The order for a task that the site state machine has just requested.
@@ -25,7 +26,13 @@ pub(super) fn of(core: &LoopCore, task: &Task, guard: Arc<dyn Guard>) -> Order {
     let (source, elsewhere) = (state.offer(&task.offer).map(|auction| auction.source), !core.owns(&task.container));
     let step = match task.action {
         Action::Serve { target } => {
-            Step::Serve { target, mode, terms: terms_with(core, &target, task), files: file_plan(core, task, &target) }
+            let sending = Sending { mode, has_patches: Protocol::accepts_page_patches(&streams_of(core, &target)) };
+            Step::Serve {
+                target,
+                sending,
+                terms: terms_with(core, &target, task),
+                files: file_plan(core, task, &target),
+            }
         }
         Action::Prepare { source } => Step::Prepare(preparation(core, task, source)),
         Action::Freeze { target } => {
@@ -35,7 +42,7 @@ pub(super) fn of(core: &LoopCore, task: &Task, guard: Arc<dyn Guard>) -> Order {
         Action::Fetch { source, root } => Step::Fetch { source, root },
         Action::Restore => Step::Restore { source },
         Action::Resume => Step::Resume { source, is_returned: elsewhere },
-        Action::Fill { source } => Step::Fill { source },
+        Action::Fill { source } => Step::Fill { source, places_late: core.site.places_pages_late(&task.container) },
         Action::Discard => Step::Discard { elsewhere },
         Action::Thaw => Step::Thaw,
         Action::Release => Step::Release,
@@ -56,11 +63,16 @@ fn preparation(core: &LoopCore, task: &Task, source: SiteId) -> Preparation {
     Preparation {
         source,
         terms: context.terms,
-        accepts_warm_pages: accepts_warm_pages(core, &source),
+        accepts_warm_pages: Protocol::accepts_warm_pages(&streams_of(core, &source)),
         files: file_plan(core, task, &context.me),
         keeps_architecture: is_stateful(core, task) && state.protected(&task.container).is_some(),
         members,
     }
+}
+
+/// The versions of the streams that a site has announced.
+fn streams_of(core: &LoopCore, site: &SiteId) -> Streams {
+    core.site.announced(now(), site).and_then(|attributes| attributes.get()).unwrap_or_default()
 }
 
 fn is_stateful(core: &LoopCore, task: &Task) -> bool {

@@ -2,6 +2,7 @@
 
 mod file_sizes;
 mod footprints;
+mod image_sizes;
 
 use std::sync::Arc;
 
@@ -18,6 +19,7 @@ use crate::runtime::lazy::LazyRuntime;
 use crate::runtime::traits::LifecycleOps;
 use file_sizes::FileSizes;
 use footprints::Footprints;
+use image_sizes::ImageSizes;
 
 /// Adds the containers' usage to each sample of the monitor, until the receiver is dropped.
 pub fn watch(
@@ -29,7 +31,8 @@ pub fn watch(
     let (loads, receiver) = mpsc::channel(1);
     tokio::spawn(async move {
         let (mut absent, mut footprints) = (false, Footprints::default());
-        let (mut files, mut devices) = (FileSizes::default(), HostDevices::default());
+        let (mut files, mut images, mut devices) =
+            (FileSizes::default(), ImageSizes::default(), HostDevices::default());
         loop {
             let measured = *site.borrow_and_update();
             let mut load = Load { cpu: measured.cpu, memory: measured.memory, ..Load::default() };
@@ -58,6 +61,9 @@ pub fn watch(
             let mut observed = footprints.renew(&*runtime, &load.containers).await;
             observed.extend([Observation::Gpu(gpu_use), Observation::Devices(devices.clone())]);
             observed.extend(files.renew(&runtime, &load.containers));
+            if !load.engine_absent {
+                observed.extend(images.renew(&runtime, &load.containers));
+            }
             if loads.send((load, observed)).await.is_err() || site.changed().await.is_err() {
                 return;
             }

@@ -83,6 +83,7 @@ pub struct Peer {
     pub traits: Option<SiteTraits>,
     /// The measured round trip from this site.
     pub round_trip_us: Option<u32>,
+    pub link_bytes_per_s: Option<u64>,
 }
 
 /// A [`Capacity`] without its long list of CPU features.

@@ -98,6 +98,7 @@ impl Publisher {
                 announces: announced.is_some(),
                 traits: core.site.traits(&site),
                 round_trip_us: core.site.round_trip_us(&core.context.me, &site),
+                link_bytes_per_s: core.site.measured_link(&site).map(|rate| rate.0),
                 attributes: announced.or_else(|| before.sites.get(&site)?.attributes.clone()),
             };
             (site, peer)

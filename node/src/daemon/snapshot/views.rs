@@ -85,6 +85,7 @@ impl Snapshot {
                 class: traits.class,
                 asleep: traits.asleep,
                 round_trip_us: peer.round_trip_us,
+                link_bytes_per_s: peer.link_bytes_per_s,
                 gpu_load: (traits.gpu.compute.total.0 > 0)
                     .then(|| PerMille::of(traits.gpu.compute.used.0.into(), traits.gpu.compute.total.0.into()).0),
                 gpu_memory: (traits.gpu.memory.total.0 > 0)

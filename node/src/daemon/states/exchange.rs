@@ -5,6 +5,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use godwit_deadline::scaled;
 use godwit_net::{Endpoint, OpenError, PeerStream, Protocol, Refusal, greet};
 use godwit_protocol::bounded::List;
 use godwit_protocol::{SiteId, decode, encode};
@@ -28,7 +29,10 @@ const PACE: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(10);
 
 /// A stream without a report for this long is opened anew: its connection may be dead while another works.
-const SILENCE_MAX: Duration = Duration::from_secs(20);
+const SILENCE_MAX: Duration = Duration::from_secs(300);
+
+/// [`SILENCE_MAX`] after a report that lists copies, which changes with each checkpoint.
+const SILENCE_WITH_COPIES_MAX: Duration = Duration::from_secs(20);
 
 /// The tasks that read other sites' reports.
 pub(in crate::daemon) struct Subscriptions {
@@ -125,7 +129,9 @@ async fn subscribe(net: Endpoint, states: States, site: SiteId) {
         match opened {
             Ok(mut stream) => {
                 // The last report holds if a new stream opens at once, as when a direct connection replaces a relayed one.
-                while let Some(report) = read(&net, site, protocol, &mut stream).await {
+                let mut silence = SILENCE_MAX;
+                while let Ok(Some(report)) = timeout(scaled(silence), read(&net, site, protocol, &mut stream)).await {
+                    silence = if report.copies.is_empty() { SILENCE_MAX } else { SILENCE_WITH_COPIES_MAX };
                     states.set(site, Some(Arc::new(report)));
                     pause = PACE;
                     sleep(PACE).await;
@@ -166,7 +172,7 @@ async fn read(net: &Endpoint, site: SiteId, protocol: Protocol, stream: &mut Pee
 }
 
 async fn read_frame(net: &Endpoint, site: SiteId, stream: &mut PeerStream, most: usize) -> Option<Vec<u8>> {
-    let length = timeout(godwit_deadline::scaled(SILENCE_MAX), stream.read_u32()).await.ok()?.ok()? as usize;
+    let length = stream.read_u32().await.ok()? as usize;
     if length > most {
         net.refusals().refuse(site, Refusal::BadFrame);
         return None;

@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 use godwit_deadline::scaled;
 use godwit_layer::{Form, Limits, Moment, Receiver, Scanner, Sender, SessionError};
 use godwit_ledger::state::{KeptVolume, State, VolumeOrigin, VolumeStatus};
-use godwit_net::{Endpoint, Protocol, greet};
+use godwit_net::{Endpoint, OnCut, Protocol};
 use godwit_protocol::bounded::List;
 use godwit_protocol::constraints::Constraints;
 use godwit_protocol::operator::TenantName;
@@ -77,10 +77,9 @@ impl Outgoing {
     pub fn serve(net: &Endpoint) -> Self {
         let this = Self::default();
         let shared = this.clone();
-        net.serve(Protocol::Volume, move |site, mut stream| {
+        net.serve_transfers(Protocol::Volume, move |site, mut stream| {
             let shared = shared.clone();
             let served = async move {
-                greet(&mut stream).await?;
                 let mut token = Hash::ZERO;
                 timeout(scaled(OPENING), stream.read_exact(&mut token.0)).await??;
                 let socket = shared.0.lock().remove(&(token, site)).ok_or(io::ErrorKind::NotFound)?;
@@ -240,7 +239,8 @@ impl Volumes {
                 format!("the volume has {} MiB, and the disk has room for {}", total.div_ceil(1 << 20), free >> 20);
             return Err(conflict(error, "free space there, or choose another site"));
         }
-        let mut stream = self.context.net.open(entry.site, Protocol::Volume).await.map_err(failed)?;
+        let mut stream =
+            self.context.net.open_transfer(entry.site, Protocol::Volume, OnCut::Resume).await.map_err(failed)?;
         stream.write_all(&token(entry).0).await.map_err(failed)?;
         let (mut done, mut told) = (0, Instant::now());
         let stream = InspectReader::new(stream, |bytes: &[u8]| {

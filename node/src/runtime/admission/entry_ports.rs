@@ -26,6 +26,9 @@ pub(crate) enum PortRefusal {
     TooMany,
     #[error("the site's engine or firewall has failed; its log has the cause")]
     Failed,
+    /// Never reported: the port opens by itself, and older releases do not know this reason.
+    #[error("the site has no route to the container yet")]
+    Unrouted,
 }
 
 impl PortRefusal {

@@ -78,10 +78,10 @@ fn reserve(port: Port) -> Result<PortReservation, ErrorKind> {
 impl<E: Engine> EntryOps for Containers<E> {
     fn set_entry_ports(&self, wanted: EntryRules, local: BTreeSet<Ipv4Addr>) -> Answer<'_, PortRefusals> {
         Box::pin(within("open the entry ports", None, QUICK, async move {
-            if let Err(cause) = enable_hairpin(local).await {
+            if let Err(cause) = enable_hairpin(local.clone()).await {
                 tracing::debug!(%cause, "a container may not reach its own entry port");
             }
-            self.open_entries(wanted).await
+            self.open_entries(wanted, &local).await
         }))
     }
 
@@ -91,7 +91,7 @@ impl<E: Engine> EntryOps for Containers<E> {
 }
 
 impl<E: Engine> Containers<E> {
-    async fn open_entries(&self, mut rules: EntryRules) -> Result<PortRefusals, ErrorKind> {
+    async fn open_entries(&self, mut rules: EntryRules, local: &BTreeSet<Ipv4Addr>) -> Result<PortRefusals, ErrorKind> {
         let (entries, file) = (&self.ports.entries, self.config.state.join(OPEN_PORTS));
         let mut last = entries.last.lock().await;
         let before: Vec<EntryPort> = read_json(&file).ok().flatten().unwrap_or_default();
@@ -100,6 +100,8 @@ impl<E: Engine> Containers<E> {
         missing.sort_by_key(|entry| !before.contains(entry));
         self.reserve_entries(missing, &mut last).await?;
         rules.ports.retain(|entry| !last.refused.contains_key(entry));
+        let unrouted = self.unrouted(&rules.ports, &last, local).await?;
+        rules.ports.retain(|entry| !unrouted.contains(entry));
 
         let is_changed = last.installed.as_ref().is_none_or(|(installed, _)| *installed != rules);
         let is_due = is_changed || last.installed.as_ref().is_some_and(|(_, at)| at.elapsed() > REINSTALL);
@@ -124,7 +126,25 @@ impl<E: Engine> Containers<E> {
             }
             last.installed = Some((rules, Instant::now()));
         }
-        Ok(last.refused.iter().map(|(entry, (refusal, _))| (*entry, *refusal)).collect())
+        let refused = last.refused.iter().map(|(entry, (refusal, _))| (*entry, *refusal));
+        Ok(refused.chain(unrouted.into_iter().map(|entry| (entry, PortRefusal::Unrouted))).collect())
+    }
+
+    /// The ports that must stay closed because their containers have no route yet, as after a boot until their sites are heard.
+    /// Their clients would be sent to the bridge or the default route, and wait in vain.
+    async fn unrouted(
+        &self,
+        ports: &[EntryPort],
+        last: &LastRound,
+        local: &BTreeSet<Ipv4Addr>,
+    ) -> Result<Vec<EntryPort>, ErrorKind> {
+        let is_open = |entry: &EntryPort| last.installed.as_ref().is_some_and(|(rules, _)| rules.ports.contains(entry));
+        let mut new = Vec::from_iter(ports.iter().copied().filter(|it| !is_open(it) && !local.contains(&it.address.0)));
+        if !new.is_empty() {
+            let routed: BTreeSet<Address> = self.routes.all().await?.into_iter().map(|(address, _)| address).collect();
+            new.retain(|entry| !routed.contains(&entry.address));
+        }
+        Ok(new)
     }
 
     /// Reserves those of the ports that are free, and notes why the others are not.

@@ -16,6 +16,7 @@ use crate::runtime::blocking::on_thread;
 use crate::runtime::engine::Engine;
 use crate::runtime::exec::{ExecSession, ExecSpec};
 use crate::runtime::migration::process::count_objects;
+use crate::runtime::migration::restore::Completion;
 use crate::runtime::migration::saved::{Saved, Saver, Unpacked};
 use crate::runtime::network::NextHop;
 use crate::runtime::{
@@ -182,7 +183,16 @@ impl<E: Engine> MigrationOps for Containers<E> {
     }
 
     fn send_precopy(&self, container: ContainerId, mode: Mode) -> Answer<'_, UnixStream> {
-        Box::pin(within("send the memory of", Some(container), QUICK, self.start_precopy(container, mode)))
+        Box::pin(within("send the memory of", Some(container), QUICK, self.start_precopy(container, mode, false)))
+    }
+
+    fn send_patching_precopy(&self, container: ContainerId, mode: Mode) -> Answer<'_, UnixStream> {
+        Box::pin(within("send the memory of", Some(container), QUICK, self.start_precopy(container, mode, true)))
+    }
+
+    fn memory_progress(&self, container: ContainerId) -> Answer<'_, Option<(u64, u64)>> {
+        let arriving = || self.pending_starts.get(container)?.restore.progress();
+        Box::pin(std::future::ready(Ok(self.precopy_progress(container).or_else(arriving))))
     }
 
     fn begin_precopy(&self, container: ContainerId, dir: PathBuf, source: PathBuf, warm: bool) -> Answer<'_, ()> {
@@ -222,7 +232,13 @@ impl<E: Engine> MigrationOps for Containers<E> {
 
     fn await_postcopy(&self, container: ContainerId, dir: PathBuf, pages: PathBuf) -> Answer<'_, Filled> {
         // No deadline: the source may be unreachable for days, and a repeated call would find this one still at work.
-        Box::pin(within("fill", Some(container), Duration::MAX, self.complete_postcopy(container, dir, pages)))
+        let fill = self.complete_postcopy(container, dir, pages, Completion::InPlace);
+        Box::pin(within("fill", Some(container), Duration::MAX, fill))
+    }
+
+    fn await_pages_here(&self, container: ContainerId, dir: PathBuf, pages: PathBuf) -> Answer<'_, Filled> {
+        let fill = self.complete_postcopy(container, dir, pages, Completion::Here);
+        Box::pin(within("fill", Some(container), Duration::MAX, fill))
     }
 
     fn thaw(&self, container: ContainerId) -> Answer<'_, Resumed> {

@@ -34,7 +34,7 @@ use crate::runtime::migration::file_sync::Syncing;
 use crate::runtime::migration::file_sync::tmpfs::IncomingTmpfs;
 use crate::runtime::migration::restore::PendingRestore;
 use crate::runtime::migration::work_dir::WorkDir;
-use crate::runtime::network::{conntrack, link_local};
+use crate::runtime::network::link_local;
 
 /// An engine whose container's runtime has ended clears its network away: a second, on a busy machine many.
 const ENDING: Duration = Duration::from_secs(30);
@@ -279,7 +279,7 @@ impl<E: Engine> Containers<E> {
             self.fence_prepared(container, holder).await?;
             let address = found.spec()?.deploy.address;
             self.routes.hold_outgoing(address).await;
-            tokio::join!(self.engine.connect(found, holder), conntrack::forget_closed(address.0)).0?;
+            tokio::join!(self.engine.connect(found, holder), self.routes.forget_closed(address)).0?;
             link_local::settle(holder, address).await
         }
         .await;

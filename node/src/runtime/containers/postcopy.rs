@@ -14,11 +14,14 @@ use super::pending_start::PendingStart;
 use crate::runtime::blocking::on_thread;
 use crate::runtime::disk;
 use crate::runtime::engine::{Container, Engine};
-use crate::runtime::migration::restore::{PendingRestore, SourceEvent};
+use crate::runtime::migration::restore::{Completion, PendingRestore, SourceEvent};
 use crate::runtime::{ErrorKind, Filled, State};
 
 /// An engine that does not answer is asked again this often.
 const AGAIN: Duration = Duration::from_secs(1);
+
+/// How long a checkpoint waits for a container's last pages, of which a site places 1 GB a second.
+const PLACING: Duration = Duration::from_secs(3);
 
 impl<E: Engine> Containers<E> {
     /// Waits until the container has all its pages, and its files are on disk.
@@ -27,6 +30,7 @@ impl<E: Engine> Containers<E> {
         container: ContainerId,
         dir: PathBuf,
         pages: PathBuf,
+        completion: Completion,
     ) -> Result<Filled, ErrorKind> {
         if self.target_work_dir(container).exited().exists() {
             return self.settle_exited(container).await.map(|()| Filled::default());
@@ -43,7 +47,7 @@ impl<E: Engine> Containers<E> {
             return self.files_received(container, found.state);
         }
         if found.state == State::Prepared {
-            return self.complete(container).await;
+            return self.complete(container, completion).await;
         }
         let (work_dir, cgroups) = (self.target_work_dir(container), cgroups_of(&found));
         let (engine, handle, known) = (self.engine.clone(), tokio::runtime::Handle::current(), found.clone());
@@ -102,10 +106,21 @@ impl<E: Engine> Containers<E> {
         .await
     }
 
+    /// Waits a moment for the pages that a running container lacks. A dump would take them for zeros.
+    pub(super) async fn await_all_pages(&self, container: ContainerId) -> Result<(), ErrorKind> {
+        let guard = self.target_work_dir(container).guard();
+        let placed = async {
+            while guard.exists() {
+                tokio::time::sleep(AGAIN / 50).await;
+            }
+        };
+        tokio::time::timeout(PLACING, placed).await.map_err(|_| ErrorKind::Frozen)
+    }
+
     /// What is held here is given all that it lacks. What travels for it is counted when it runs.
-    async fn complete(&self, container: ContainerId) -> Result<Filled, ErrorKind> {
+    async fn complete(&self, container: ContainerId, completion: Completion) -> Result<Filled, ErrorKind> {
         let pending = self.pending_start(container).await?.ok_or(ErrorKind::NotRunning)?;
-        on_thread(move || pending.restore.complete()).await?;
+        on_thread(move || pending.restore.complete_to(completion)).await?;
         Ok(Filled::default())
     }
 }

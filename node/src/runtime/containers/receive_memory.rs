@@ -20,11 +20,12 @@ use crate::runtime::engine::Engine;
 use crate::runtime::migration::warm::WarmStore;
 use crate::runtime::{Deploy, ErrorKind, Spec};
 
-/// The longest pre-copy: 16 GB at 1 Gbit/s, several times.
-const PRECOPY: Duration = Duration::from_secs(600);
+/// The longest pre-copy: 16 GB at 1 Gbit/s several times, or 2 GB at 20 Mbit/s.
+const PRECOPY: Duration = Duration::from_secs(900);
 
-/// How long the restore waits for the last pre-copied pages, which arrive during the dump within a few milliseconds.
-const LAST_PAGES: Duration = Duration::from_millis(50);
+/// How long the restore waits for the last pre-copied pages. They arrive during the dump, unless a packet is lost. Without them all
+/// pages are sent again, so only a broken stream should outlast this.
+const LAST_PAGES: Duration = Duration::from_secs(3);
 
 impl<E: Engine> Containers<E> {
     /// Starts to receive the memory of the container that `dir` specifies, in place of an earlier stream.
@@ -98,7 +99,7 @@ fn connect(deploy: &Deploy, source: &Path, warm: Option<&WarmStore>) -> Result<R
     let connection = Connection::unix(stream).map_err(ErrorKind::io("share", source))?;
     let pages = warm.and_then(|warm| warm.take_pages(container));
     tracing::debug!(%container, bytes = pages.as_ref().map_or(0, WarmPages::bytes), "warm.offered");
-    let limits = Limits { bytes: deploy.memory_bound().0, patience: LAST_PAGES };
+    let limits = Limits { bytes: deploy.memory_bound().0, patience: scaled(LAST_PAGES) };
     Ok(Receiver::start_guarded(connection, limits, pages, has_spare_memory)?)
 }
 

@@ -17,6 +17,7 @@ use super::pending_start::PendingStart;
 use super::{Containers, checkpoint_dir};
 use crate::runtime::blocking::on_thread;
 use crate::runtime::engine::{Container, Engine};
+use crate::runtime::migration::restore::Completion;
 use crate::runtime::migration::saved::{PageServer, Unpacked};
 use crate::runtime::network::netlink;
 use crate::runtime::{Deploy, ErrorKind, State};
@@ -285,7 +286,9 @@ impl<E: Engine> Containers<E> {
     pub(super) async fn finish_restore(&self, Restored { saved, found, socket, .. }: &Restored<'_>) {
         let container = saved.spec.deploy.container;
         self.engine.adopt(&found.id).await;
-        if let Err(cause) = self.complete_postcopy(container, saved.dir.path().to_owned(), socket.clone()).await {
+        if let Err(cause) =
+            self.complete_postcopy(container, saved.dir.path().to_owned(), socket.clone(), Completion::InPlace).await
+        {
             tracing::warn!(%container, %cause, "cannot clean up after a restore");
         }
     }

@@ -111,6 +111,9 @@ impl<E: Engine> Containers<E> {
 
     async fn member_to_save(&self, container: ContainerId, dir: PathBuf) -> Result<SavedMember, ErrorKind> {
         let found = self.expect_carried(container).await?;
+        if found.state == State::Running {
+            self.await_all_pages(container).await?;
+        }
         let init = match found.state {
             _ if self.is_frozen(container) => return Err(ErrorKind::Frozen),
             State::Prepared | State::Absent => return Err(ErrorKind::NotRunning),

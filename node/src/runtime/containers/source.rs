@@ -52,7 +52,12 @@ impl FreezeRecord {
 
 impl<E: Engine> Containers<E> {
     /// A stream on which the memory of a running container is pre-copied, in place of an earlier one.
-    pub(super) async fn start_precopy(&self, container: ContainerId, mode: Mode) -> Result<UnixStream, ErrorKind> {
+    pub(super) async fn start_precopy(
+        &self,
+        container: ContainerId,
+        mode: Mode,
+        has_patches: bool,
+    ) -> Result<UnixStream, ErrorKind> {
         let found = self.expect(container).await?;
         if self.is_frozen(container) {
             return Err(ErrorKind::Frozen);
@@ -62,11 +67,20 @@ impl<E: Engine> Containers<E> {
         let ahead = move || {
             // Its end takes a while.
             drop(earlier);
-            dump::start_precopy(Init::of(pid)?, mode)
+            dump::start_precopy_with(Init::of(pid)?, mode, has_patches)
         };
         let (stream, sender) = on_thread(ahead).await?;
         self.precopies().insert(container, Precopy::Running(sender));
         Ok(stream)
+    }
+
+    /// The bytes of memory that the target has acknowledged, and those that it lacks; none before the first scan.
+    pub(super) fn precopy_progress(&self, container: ContainerId) -> Option<(u64, u64)> {
+        let precopies = self.precopies();
+        let Some(Precopy::Running(sender)) = precopies.get(&container) else { return None };
+        let progress = sender.progress();
+        let in_flight = (progress.wire_bytes - progress.received).min(progress.copied);
+        (progress.rounds > 0).then_some((progress.copied - in_flight, progress.remaining + in_flight))
     }
 
     /// How long it would take to look once more and send what the target still lacks of memory that was pre-copied, as of the

@@ -120,6 +120,15 @@ pub enum SourceEvent {
     SourceBack,
 }
 
+/// How far a held container's pages must have come.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::runtime) enum Completion {
+    /// In its processes.
+    InPlace,
+    /// At this site, whose page service places them once it runs.
+    Here,
+}
+
 impl PendingRestore {
     /// Listens for the runtime, which may be waiting since the previous process.
     ///
@@ -396,13 +405,24 @@ impl PendingRestore {
     /// # Errors
     /// [`ErrorKind::Pages`]: why pages are missing still, or that the source has fallen silent.
     pub fn complete(&self) -> Result<(), ErrorKind> {
+        self.complete_to(Completion::InPlace)
+    }
+
+    /// The bytes of pages that have come from the source since the restore, and those that must still come.
+    pub(in crate::runtime) fn progress(&self) -> Option<(u64, u64)> {
+        let service = self.service();
+        let (progress, left) = (service.as_ref()?.progress(), service.as_ref()?.remote_pages()?);
+        Some(((progress.by_fault + progress.by_push) * pages::page_size(), left * pages::page_size()))
+    }
+
+    pub(in crate::runtime) fn complete_to(&self, completion: Completion) -> Result<(), ErrorKind> {
         loop {
             let mut service = self.service();
             let Some(running) = service.as_ref() else {
                 return Err(ErrorKind::Pages("the page service is not running".into(), None));
             };
             running.tasks_are_held();
-            if running.progress().whole {
+            if running.progress().whole || completion == Completion::Here && running.remote_pages() == Some(0) {
                 return Ok(());
             }
             if running.ended() {

@@ -1,12 +1,14 @@
 //! Lists and deletes the kernel's tracked connections by netlink. Ubuntu's kernels have no `/proc/net/nf_conntrack`.
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, SocketAddrV4};
+use std::time::Duration;
 
 use netlink_packet_netfilter::conntrack::{
     self, ConntrackAttribute, ConntrackMessage, IPTuple, ProtoInfo, ProtoInfoTCP, ProtoTuple, Tuple,
 };
 use netlink_packet_netfilter::{NetfilterHeader, NetfilterMessage, NetfilterMessageInner, NetfilterProtoFamily};
+use rtnetlink::packet_core::{DefaultNla, NLA_F_NESTED};
 use rtnetlink::sys::protocols::NETLINK_NETFILTER;
 use rtnetlink::sys::{Socket, SocketAddr};
 
@@ -14,7 +16,13 @@ use super::netlink;
 use crate::runtime::Protocol;
 
 /// The default of `nf_conntrack_tcp_timeout_time_wait`.
-const TIME_WAIT_S: u32 = 120;
+pub(super) const TIME_WAIT: Duration = Duration::from_secs(120);
+
+/// `CTA_FILTER` of `linux/netfilter/nfnetlink_conntrack.h`, its two members, and the flag for a tuple's source address.
+const FILTER: u16 = 25;
+const FILTER_ORIGINAL: u16 = 1;
+const FILTER_REPLY: u16 = 2;
+const FILTER_SOURCE: u32 = 1;
 
 /// `TCP_CONNTRACK_TIME_WAIT` and `TCP_CONNTRACK_CLOSE`.
 const CLOSED_STATES: [u8; 2] = [7, 8];
@@ -39,8 +47,6 @@ pub(super) struct Flow {
     pub reply: [SocketAddrV4; 2],
     /// As [`Connection::lasts`].
     pub lasts: bool,
-    /// Whether it is a TCP connection that both ends have closed, or that was reset.
-    is_closed: bool,
 }
 
 /// The connections of this thread's network namespace whose destination was translated. Blocks.
@@ -86,18 +92,55 @@ pub(super) fn delete(which: impl Fn(&Flow) -> bool) -> io::Result<()> {
     sent
 }
 
-/// Deletes the entries of an arriving container's closed TCP connections.
+/// Deletes the entries of a returning container's closed TCP connections, by its IPv4 and IPv6 addresses.
 ///
-/// They stay for two minutes, in which the container may reuse their ports at another site. Conntrack would take the segments of
+/// They stay for [`TIME_WAIT`], in which the container may reuse their ports at another site. Conntrack would take the segments of
 /// such a connection for invalid ones of the old entry, and they would miss their route through the tunnel.
-pub(in crate::runtime) async fn forget_closed(container: Ipv4Addr) {
-    let is_stale =
-        move |flow: &Flow| flow.is_closed && [flow.original[0].ip(), flow.reply[0].ip()].contains(&&container);
-    if let Err(error) =
-        tokio::task::spawn_blocking(move || delete(is_stale)).await.unwrap_or_else(|error| Err(error.into()))
-    {
-        tracing::warn!(%container, %error, "cannot delete conntrack entries: a connection that reuses a port may be reset");
+pub(super) async fn forget_closed(addresses: Vec<IpAddr>) {
+    let forget = move || addresses.into_iter().try_for_each(delete_closed);
+    if let Err(error) = tokio::task::spawn_blocking(forget).await.unwrap_or_else(|error| Err(error.into())) {
+        tracing::warn!(%error, "cannot delete conntrack entries: a connection that reuses a port may be reset");
     }
+}
+
+fn delete_closed(address: IpAddr) -> io::Result<()> {
+    let source = || vec![Tuple::Ip(vec![IPTuple::SourceAddress(address)])];
+    let (family, filters) = if address.is_ipv4() {
+        let begun = vec![ConntrackAttribute::CtaTupleOrig(source()), by_source(FILTER_ORIGINAL)];
+        let answered = vec![ConntrackAttribute::CtaTupleReply(source()), by_source(FILTER_REPLY)];
+        (NetfilterProtoFamily::IPv4, vec![begun, answered])
+    } else {
+        // Many kernels invert a filter by an IPv6 address.
+        (NetfilterProtoFamily::IPv6, vec![Vec::new()])
+    };
+    let message = |message| NetfilterMessage::new(NetfilterHeader::new(family, 0, 0), message);
+    let (listing, kernel, mut sent) = (connect()?, connect()?, Ok(()));
+    for filter in filters {
+        netlink::dump(&listing, message(ConntrackMessage::Get(filter)), |answer| {
+            if let NetfilterMessageInner::Conntrack(ConntrackMessage::New(mut attributes)) = answer.inner
+                && sent.is_ok()
+                && is_closed_of(address, &attributes)
+            {
+                attributes.retain(|one| matches!(one, ConntrackAttribute::CtaTupleOrig(_)));
+                sent = netlink::send(&kernel, message(ConntrackMessage::Delete(attributes)), 0);
+            }
+        })?;
+    }
+    sent
+}
+
+/// Has the kernel list only the entries whose source in one direction is that of the request's tuple. Linux ignores it before 5.8.
+fn by_source(direction: u16) -> ConntrackAttribute {
+    let flags = [&8_u16.to_ne_bytes()[..], &direction.to_ne_bytes(), &FILTER_SOURCE.to_ne_bytes()].concat();
+    ConntrackAttribute::Other(DefaultNla::new(FILTER | NLA_F_NESTED, flags))
+}
+
+/// Whether an entry is of a closed TCP connection that this address has begun or answered.
+fn is_closed_of(address: IpAddr, attributes: &[ConntrackAttribute]) -> bool {
+    let is_source = |part: &Tuple| matches!(part, Tuple::Ip(ends) if ends.contains(&IPTuple::SourceAddress(address)));
+    let is_its = |attribute: &ConntrackAttribute| matches!(attribute, ConntrackAttribute::CtaTupleOrig(it) | ConntrackAttribute::CtaTupleReply(it) if it.iter().any(is_source));
+    let is_closed = |attribute: &ConntrackAttribute| matches!(attribute, ConntrackAttribute::CtaProtoInfo(parts) if parts.iter().any(has_closed_state));
+    attributes.iter().any(is_its) && attributes.iter().any(is_closed)
 }
 
 pub(super) fn connect() -> io::Result<Socket> {
@@ -112,18 +155,17 @@ pub(super) fn request(message: ConntrackMessage) -> NetfilterMessage {
 }
 
 fn flow(attributes: &[ConntrackAttribute]) -> Option<Flow> {
-    let (mut original, mut reply, mut lasts, mut is_closed) = (None, None, false, false);
+    let (mut original, mut reply, mut lasts) = (None, None, false);
     for attribute in attributes {
         match attribute {
             ConntrackAttribute::CtaTupleOrig(tuple) => original = endpoints(tuple),
             ConntrackAttribute::CtaTupleReply(tuple) => reply = endpoints(tuple),
-            ConntrackAttribute::CtaTimeout(seconds) => lasts = *seconds > TIME_WAIT_S,
-            ConntrackAttribute::CtaProtoInfo(parts) => is_closed = parts.iter().any(has_closed_state),
+            ConntrackAttribute::CtaTimeout(seconds) => lasts = u64::from(*seconds) > TIME_WAIT.as_secs(),
             _ => {}
         }
     }
     let ((protocol, client, dialled), (_, server, answered)) = (original?, reply?);
-    Some(Flow { protocol, original: [client, dialled], reply: [server, answered], lasts, is_closed })
+    Some(Flow { protocol, original: [client, dialled], reply: [server, answered], lasts })
 }
 
 pub(super) fn has_closed_state(part: &ProtoInfo) -> bool {
@@ -201,7 +243,7 @@ mod tests {
             };
             let _all = [pair("127.0.0.2:8080", 2), pair("127.0.0.4:80", 2), pair("127.0.0.5:8080", 1), pair("127.0.0.3:80", 0)];
             let dialled_after = |container: [u8; 4]| {
-                runtime.block_on(forget_closed(container.into()));
+                runtime.block_on(forget_closed(vec![container.into()]));
                 let mut hosts = Vec::new();
                 each_flow(|flow, _| hosts.push(flow.original[1].ip().octets()[3])).unwrap();
                 hosts.sort_unstable();
@@ -209,6 +251,23 @@ mod tests {
             };
             assert_eq!(dialled_after([127, 0, 0, 3]), [3, 4, 5]);
             assert_eq!(dialled_after([127, 0, 0, 1]), [3, 5]);
+
+            runtime.block_on(nft::apply("table ip6 t { chain c { type filter hook output priority 0; ct state new accept; }; }\n")).unwrap();
+            let listener = TcpListener::bind("[::1]:81").unwrap();
+            let connect = || (TcpStream::connect("[::1]:81").unwrap(), listener.accept().unwrap().0);
+            let (_open, (client, mut server)) = (connect(), connect());
+            drop(client);
+            assert_eq!(server.read(&mut [0]).unwrap(), 0);
+            drop(server);
+            let entries = || {
+                let (header, mut count) = (NetfilterHeader::new(NetfilterProtoFamily::IPv6, 0, 0), 0);
+                let all = NetfilterMessage::new(header, ConntrackMessage::Get(Vec::new()));
+                netlink::dump(&super::connect().unwrap(), all, |_| count += 1).unwrap();
+                count
+            };
+            assert_eq!(entries(), 2);
+            runtime.block_on(forget_closed(vec![std::net::Ipv6Addr::LOCALHOST.into()]));
+            assert_eq!(entries(), 1);
         })
         .join()
         .unwrap();

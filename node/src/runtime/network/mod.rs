@@ -56,6 +56,7 @@ use std::io;
 use std::net::Ipv4Addr;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
+use std::time::Instant;
 
 use futures::TryStreamExt;
 use godwit_protocol::Address;
@@ -109,6 +110,8 @@ pub struct Routes {
     outgoing: Arc<Mutex<Option<OutgoingHold>>>,
     /// For [announcements](arp::announce), if there can be any. To close such a socket takes milliseconds.
     announcer: Arc<nix::Result<OwnedFd>>,
+    /// When each container left this site, while conntrack may know its closed connections; and when this process began to note that.
+    left: Arc<parking_lot::Mutex<(BTreeMap<Address, Instant>, Instant)>>,
 }
 
 /// Where packets wait. One way at a time is set, and its packets given back, before the next.
@@ -156,6 +159,7 @@ impl Routes {
             buffer,
             outgoing: Arc::default(),
             announcer,
+            left: Arc::new((BTreeMap::new(), Instant::now()).into()),
         })
     }
 
@@ -183,6 +187,7 @@ impl Routes {
 
     /// Forwards the published ports of a container that leaves to its address.
     pub(super) async fn forward_ports(&self, address: Address, ports: &[Port]) {
+        self.note_left(address);
         // Without a tunnel replies would not find the way back.
         if self.tunnel.is_some() {
             warn_if_failed(address, dialled::install(self.range).await);
@@ -201,6 +206,24 @@ impl Routes {
     pub(super) async fn claim_ports(&self, ports: &[Port]) {
         if let Err(error) = self.forwards.close_ports(ports).await {
             tracing::warn!(%error, "cannot remove the port forwards of containers that have left");
+        }
+    }
+
+    fn note_left(&self, address: Address) {
+        let (left, _) = &mut *self.left.lock();
+        left.retain(|_, at| at.elapsed() < conntrack::TIME_WAIT);
+        left.insert(address, Instant::now());
+    }
+
+    /// Deletes the conntrack entries of an arriving container's closed connections, unless it has not been here lately.
+    pub(super) async fn forget_closed(&self, address: Address) {
+        let left = {
+            let (left, since) = &*self.left.lock();
+            *left.get(&address).unwrap_or(since)
+        };
+        if left.elapsed() < conntrack::TIME_WAIT {
+            let six = ipv6::is_enabled().then(|| self.range.to_ipv6(address.0).into());
+            conntrack::forget_closed([address.0.into()].into_iter().chain(six).collect()).await;
         }
     }
 

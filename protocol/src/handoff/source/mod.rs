@@ -54,6 +54,8 @@ pub struct Source {
     only: Option<SiteId>,
     /// Whether [`JournalEntry::Renounce`] is journaled.
     has_renounced: bool,
+    /// Whether the winner of this attempt has pulled data.
+    is_pulled: bool,
 }
 
 /// The source's phase. A frozen container resumes only if the ledger has ended the attempt, or no `Yield` was journaled.
@@ -124,6 +126,7 @@ impl Source {
             withdrawn: None,
             only: None,
             has_renounced: false,
+            is_pulled: false,
         }
     }
 
@@ -181,6 +184,11 @@ impl Source {
         self.has_renounced
     }
 
+    /// Whether the winner is pulling the running container. A short cut only interrupts that.
+    pub(crate) fn is_transferring(&self) -> bool {
+        self.phase == Phase::Serving && self.is_pulled && !self.ahead
+    }
+
     /// Whether the source is aborting an attempt in which it has not yielded.
     pub(crate) fn aborts_without_yield(&self) -> bool {
         matches!(self.phase, Phase::Aborting { copy, .. } if copy != Standing::Kept)
@@ -213,6 +221,10 @@ impl Source {
             // H4: the target prepares while the container runs.
             (Phase::Serving, Input::Preparing(attempt)) if attempt == self.attempt => {
                 self.since = now;
+                vec![]
+            }
+            (Phase::Serving, Input::Taken) => {
+                (self.since, self.is_pulled) = (now, true);
                 vec![]
             }
             (Phase::Serving | Phase::Waiting { .. }, Input::Outcome(Action::Serve { .. }, Outcome::Failed(reason))) => {
@@ -439,7 +451,7 @@ impl Source {
             return self.abort(now, Standing::Runs, Then::End, reason);
         }
         self.enter(now, Phase::Serving);
-        self.began = now;
+        (self.began, self.is_pulled) = (now, false);
         vec![self.act(Action::Serve { target: self.peer() })]
     }
 

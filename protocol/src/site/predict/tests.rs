@@ -47,6 +47,9 @@ fn nearby(footprint: Footprint) -> Basis {
     Basis {
         facts: DowntimeFacts { footprint, ..DowntimeFacts::default() },
         files: FileBytes::default(),
+        image: Bytes(0),
+        link: None,
+        places_late: false,
         source_us: 0,
         quorum_us: 0,
     }
@@ -122,4 +125,21 @@ fn distance_and_writes_add_to_the_downtime() {
     let writing = |rate| Basis { facts: DowntimeFacts { dirty_rate: Some(Bytes(rate)), ..near.facts.clone() }, ..near };
     let [idle, busy] = [0, 100 << 20].map(|rate| predicted(&pace, Mode::PreCopy, &writing(rate)));
     assert!(busy > idle + 150, "{idle} and {busy}");
+}
+
+#[test]
+fn a_measured_link_and_a_lacking_image_count_in_the_total() {
+    let total = |basis| Pace::default().forecast(NOW, Mode::Hybrid, MEMORY, MEMORY, Some(&basis)).total_ms.0;
+    let radio = Basis { link: Some(Bytes(2_500_000)), ..nearby(Footprint::default()) };
+    assert!((MEMORY.0 / 2_500..MEMORY.0 / 2_500 + 1_000).contains(&total(radio.clone())));
+    assert_eq!(total(Basis { image: Bytes(100_000_000), ..radio.clone() }) - total(radio), 16_000 + 2_500);
+}
+
+#[test]
+fn pages_that_are_placed_after_the_resume_add_no_downtime() {
+    let downtime = |places_late| {
+        let basis = Basis { places_late, ..nearby(Footprint::default()) };
+        Pace::default().forecast(NOW, Mode::PreCopy, MEMORY, MEMORY, Some(&basis)).downtime_ms.0
+    };
+    assert_eq!(downtime(false) - downtime(true), MEMORY.0 / PLACED_PER_MS);
 }

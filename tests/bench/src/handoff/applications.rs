@@ -33,10 +33,12 @@ pub fn measure(
         load.iter_mut().try_for_each(Load::goes_on)?;
         let spans_ms = timeline.downtime_ms.clone().context("no parts of the standstill")?;
         let downtime = u32::try_from(spans_ms.values().sum::<u64>()).context("a standstill of weeks")?;
+        let [predicted_ms, predicted_total_ms] = predicted_ms(source, &offer)?;
         runs.push(Run {
             cell: cell.name.clone(),
             downtime_ms: downtime.into(),
-            predicted_ms: predicted_ms(source, &offer)?,
+            predicted_ms,
+            predicted_total_ms,
             stall_kept_ms: Some(writer.longest().as_secs_f64() * 1000.0),
             failed_requests: Some(0),
             total_ms: total_ms(&timeline)?,

@@ -4,9 +4,10 @@
 use godwit_tests::application::Recipe;
 use godwit_tests::application::known::{NGINX, POSTGRESQL, PYTHON, REDIS};
 use godwit_tests::lab::Engine;
+use godwit_tests::lab::LOSSY_LINK;
 
 use super::others::{METHODS, Method};
-use super::ratios::FLOOR;
+use super::ratios::{FLOOR, PLAIN_TCP};
 
 /// One row of a table.
 #[derive(Clone, Debug)]
@@ -27,6 +28,8 @@ pub enum Subject {
     Application(&'static str, &'static Recipe),
     /// The drain of a site with this many idle containers.
     Drain(u32),
+    /// One TCP connection with BBR that carries this many MiB over the lossy link.
+    PlainTcp(u64),
     /// Another method, and the workload's memory in MiB.
     Other(&'static Method, u64),
 }
@@ -38,6 +41,8 @@ pub struct Conditions {
     pub mb: u64,
     /// MiB of it that are written each second.
     pub dirty_mb_s: u64,
+    /// Whether such a write changes only one word of its page.
+    pub is_sparse: bool,
     /// MiB in its writable layer, written before the move.
     pub layer_mb: u64,
     /// MiB that it has written to its output by then.
@@ -61,6 +66,10 @@ pub enum Link {
     Far,
     /// 1 Gbit/s, with this round trip in ms.
     Apart(u16),
+    /// [`LOSSY_LINK`].
+    Lossy,
+    /// That, between hosts that drop QUIC and whose TCP has cubic by default.
+    LossyTcp,
 }
 
 impl Link {
@@ -70,6 +79,7 @@ impl Link {
             Self::Near => ("1gbit", 0),
             Self::Far => ("100mbit", 20),
             Self::Apart(round_trip_ms) => ("1gbit", round_trip_ms),
+            Self::Lossy | Self::LossyTcp => return LOSSY_LINK.map(str::to_owned).into(),
         };
         let mut options = vec!["--rate".to_owned(), rate.to_owned()];
         if round_trip_ms > 0 {
@@ -83,6 +93,7 @@ impl Link {
 const BASE: Conditions = Conditions {
     mb: 256,
     dirty_mb_s: 0,
+    is_sparse: false,
     layer_mb: 0,
     log_mb: 0,
     link: Link::Near,
@@ -91,6 +102,11 @@ const BASE: Conditions = Conditions {
     dead_validators: 0,
     is_protected: false,
 };
+
+const LOSSY: Conditions = Conditions { mb: 32, link: Link::Lossy, ..BASE };
+
+/// A move on the lossy link takes a quarter of a minute, and varies little.
+const LOSSY_RUNS: usize = 3;
 
 /// A median of fewer says little.
 const RUNS: usize = 10;
@@ -118,6 +134,9 @@ pub fn all() -> Vec<Cell> {
         ("far", Conditions { link: Link::Far, ..BASE }, RUNS, false),
         ("round-trip-10", Conditions { link: Link::Apart(10), ..BASE }, RUNS, false),
         ("round-trip-40", Conditions { link: Link::Apart(40), ..BASE }, RUNS, true),
+        ("lossy-tcp", Conditions { link: Link::LossyTcp, ..LOSSY }, LOSSY_RUNS, false),
+        ("lossy-sparse", Conditions { dirty_mb_s: 4, is_sparse: true, ..LOSSY }, LOSSY_RUNS, true),
+        ("lossy", LOSSY, LOSSY_RUNS, true),
         ("runc", Conditions { engine: Engine::Runc, ..BASE }, RUNS, false),
         ("runc-memory-1", Conditions { engine: Engine::Runc, mb: 1, ..BASE }, RUNS, false),
         ("runc-memory-1024", Conditions { engine: Engine::Runc, mb: 1024, ..BASE }, RUNS, false),
@@ -151,6 +170,11 @@ pub fn all() -> Vec<Cell> {
         })
     });
     let drain = Cell { name: "drain-60".to_owned(), subject: Subject::Drain(60), runs: 1, quick: true };
+    let plain =
+        Cell { name: PLAIN_TCP.to_owned(), subject: Subject::PlainTcp(LOSSY.mb), runs: LOSSY_RUNS, quick: true };
+    let mut godwit = Vec::from(godwit);
+    // On the mesh of the cell before it.
+    godwit.insert(godwit.iter().position(|cell| cell.name == "lossy").map_or(0, |at| at + 1), plain);
     godwit.into_iter().chain(applications).chain([drain]).chain(others).collect()
 }
 

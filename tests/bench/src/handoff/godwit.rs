@@ -80,7 +80,8 @@ fn deploy(mesh: &Mesh, name: &'static str, conditions: &Conditions) -> Result<Wo
     let Conditions { mb, dirty_mb_s, layer_mb, log_mb, .. } = *conditions;
     let idle = Load::new(name, mb);
     // Writing a GiB takes less than a second of a processor.
-    let load = Load { shared_mb: 0, dirty_mb_s, layer_mb, log_mb, cpu_m: idle.cpu_m + dirty_mb_s, ..idle };
+    let sparse = conditions.is_sparse;
+    let load = Load { shared_mb: 0, dirty_mb_s, sparse, layer_mb, log_mb, cpu_m: idle.cpu_m + dirty_mb_s, ..idle };
     if conditions.engine == Engine::Kubernetes {
         return mesh.apply_workload(mesh.node(1), mesh.node(4), &mobile_pod(&load));
     }
@@ -118,8 +119,8 @@ fn move_all(
     // Until then the source would decline to take it back.
     let timelines = offers.iter().map(|offer| released(mesh, source, offer)).collect::<Result<Vec<_>>>()?;
     thread::sleep(CALM);
-    let run = |((watched, timeline), predicted_ms)| {
-        Ok(Run { predicted_ms, ..look_back(mesh, cell, watched, timeline, offered_ns)? })
+    let run = |((watched, timeline), [predicted_ms, predicted_total_ms]): (_, [_; 2])| {
+        Ok(Run { predicted_ms, predicted_total_ms, ..look_back(mesh, cell, watched, timeline, offered_ns)? })
     };
     watched.into_iter().zip(&timelines).zip(predictions).map(run).collect()
 }
@@ -180,11 +181,11 @@ fn look_back(mesh: &Mesh, cell: &Cell, watched: Watched, timeline: &Timeline, of
     })
 }
 
-/// The downtime in the winner's bid.
-pub fn predicted_ms(source: &Node, offer: &Offer) -> Result<Option<f64>> {
+/// The downtime and the total in the winner's bid.
+pub fn predicted_ms(source: &Node, offer: &Offer) -> Result<[Option<f64>; 2]> {
     let offer: serde_json::Value = serde_json::from_str(&source.get(&format!("/v1/offers/{}", offer.offer))?)?;
     let winner = offer["bids"].as_array().into_iter().flatten().find(|bid| bid["name"] == offer["winner_name"]);
-    Ok(winner.and_then(|bid| bid["predicted_downtime_ms"].as_f64()))
+    Ok(["predicted_downtime_ms", "predicted_total_ms"].map(|field| winner?[field].as_f64()))
 }
 
 /// From the offer to `Done`.

@@ -10,14 +10,15 @@ mod dip;
 mod drain;
 mod godwit;
 mod others;
+mod plain_tcp;
 pub mod ratios;
 pub mod table;
 
 use anyhow::{Result, bail};
 use clap::Args;
-use godwit_tests::Mesh;
 use godwit_tests::genesis::Settings;
 use godwit_tests::lab::Engine;
+use godwit_tests::{Lab, Mesh, Node};
 
 use crate::journal::{Journal, Line};
 pub use cells::Link;
@@ -89,7 +90,9 @@ pub fn measure(cells: &[Cell], stage: &mut Stage, journal: &mut Journal) -> Resu
 /// The cells, with the floor's runs spread among those that have a ratio: a shared machine's speed drifts within minutes.
 fn with_floor_between(cells: &[Cell]) -> Vec<Cell> {
     let Some(floor) = cells.iter().find(|cell| cell.name == ratios::FLOOR) else { return cells.to_vec() };
-    let has_ratio = |cell: &Cell| cell.quick && cell.name != floor.name;
+    // The floor's mesh has a fast link, and the cells of the lossy link share another.
+    let is_lossy = |cell: &Cell| matches!(cell.subject, Subject::Godwit(conditions) if conditions.link == Link::Lossy);
+    let has_ratio = |cell: &Cell| cell.quick && cell.name != floor.name && !is_lossy(cell);
     let (slices, mut slice, mut order) = (cells.iter().filter(|cell| has_ratio(cell)).count(), 0, Vec::new());
     for cell in cells {
         order.push(cell.clone());
@@ -118,6 +121,9 @@ fn fill(cell: &Cell, missing: usize, stage: &mut Stage, journal: &mut Journal) -
             stage.clear();
             journal.keep(Line::Run(run))
         }
+        Subject::PlainTcp(mb) => {
+            journal.keep(Line::Run(plain_tcp::measure(stage.mesh(Link::Lossy, Engine::Docker)?, cell, *mb)?))
+        }
         Subject::Other(method, mb) => {
             let mesh = stage.near()?;
             others::measure(mesh, method, *mb, missing, |run| journal.keep(Line::Run(run)))
@@ -145,6 +151,15 @@ impl Stage {
             let (options, settings) = (link.options(), Settings::for_bench().with("warm_budget", 0));
             let options = &Vec::from_iter(options.iter().map(String::as_str))[..];
             let mesh = match engine {
+                Engine::Docker if link == Link::LossyTcp => {
+                    let lab = Lab::up(4, options)?;
+                    let nodes = Vec::from_iter((1..=4).map(|number| Node::in_lab(&lab.site(number))));
+                    for node in &nodes {
+                        node.site().shell("iptables -A INPUT -i eth0 -p udp -j DROP")?;
+                        node.site().shell("ip route change 10.99.0.0/24 dev eth0 congctl cubic")?;
+                    }
+                    Mesh::found(nodes, &settings)?
+                }
                 Engine::Docker => Mesh::in_lab(4, options, &settings)?,
                 Engine::Runc => {
                     Mesh::in_lab(4, &[options, &["--no-engine"]].concat(), &settings.with("engine", "runc"))?

@@ -17,6 +17,9 @@ const TOLERANCE: f64 = 1.25;
 /// The cell whose downtime is the floor: CRIU alone on one host, at 1 MB.
 pub const FLOOR: &str = "criu-alone-1";
 
+/// The cell with which a move on the lossy link is compared.
+pub const PLAIN_TCP: &str = "lossy-plain-tcp";
+
 /// The time that 256 MiB take at 1 Gbit/s.
 const LINK_MS: f64 = 256.0 * 1_048_576.0 * 8.0 / 1e6;
 
@@ -26,8 +29,8 @@ const PLAIN_AUCTIONS: [&str; 5] = ["base", "memory-1", "memory-64", "memory-1024
 /// The cell with a distance, and its round trip in ms.
 const DISTANT: (&str, f64) = ("round-trip-40", 40.0);
 
-/// A prediction is right if it differs from the measured downtime by at most this share of that.
-const PREDICTED_WITHIN: f64 = 0.3;
+/// A predicted downtime, and a predicted total, is right if it differs from the measured one by at most this share of that.
+const PREDICTED_WITHIN: (f64, f64) = (0.3, 0.5);
 
 /// A figure of which less is better.
 #[derive(Clone, Debug, PartialEq)]
@@ -35,6 +38,8 @@ pub struct Ratio {
     name: &'static str,
     /// None if one of its cells was not measured.
     value: Option<f64>,
+    /// The part of the value that the floor's noise cannot explain: 1 unless the ratio is in floors.
+    certain: f64,
 }
 
 /// All ratios, from the medians of the journal's cells.
@@ -48,9 +53,10 @@ pub fn of(journal: &Journal) -> Vec<Ratio> {
     let over = |part: Option<f64>, whole: Option<f64>| Some(part? / whole?);
     let floors = |cell| over(downtime(cell), downtime(FLOOR));
     let stall = median(&PLAIN_AUCTIONS, |run| Some(run.stall_new_ms? - run.downtime_ms));
-    let total = median(&["base"], |run| Some(run.total_ms));
+    let total = |cell| median(&[cell], |run| Some(run.total_ms));
     let far_stall = median(&[DISTANT.0], |run| Some(run.stall_kept_ms? - run.downtime_ms));
-    let drained = median(&["drain-60"], |run| Some(run.total_ms));
+    let downtime_hits = moves_per_hit(journal, |run| Some((run.predicted_ms?, run.downtime_ms)), PREDICTED_WITHIN.0);
+    let total_hits = moves_per_hit(journal, |run| Some((run.predicted_total_ms?, run.total_ms)), PREDICTED_WITHIN.1);
     let outside = journal.saturation().map(|cost| cost.validator_us / cost.replica_us - 1.0);
     let all = [
         ("downtime at 1 MB, in floors", floors("memory-1")),
@@ -62,26 +68,39 @@ pub fn of(journal: &Journal) -> Vec<Ratio> {
         ("downtime of a protected container, to an unprotected one's", over(downtime("protected"), downtime("base"))),
         ("downtime at a round trip of 40 ms, in round trips", over(downtime(DISTANT.0), Some(DISTANT.1))),
         ("stall of a kept connection beyond that downtime, in round trips", over(far_stall, Some(DISTANT.1))),
-        ("drain of 60 containers, each, in floors", over(drained, downtime(FLOOR))),
-        ("moves for each one whose downtime was predicted within 30 %", moves_per_hit(journal)),
+        ("drain of 60 containers, each, in floors", over(total("drain-60"), downtime(FLOOR))),
+        ("moves for each one whose downtime was predicted within 30 %", downtime_hits),
+        ("moves for each one whose total was predicted within 50 %", total_hits),
         ("stall of a new connection beyond the downtime, ms", stall),
-        ("total at 256 MB, to the link's time", over(total, Some(LINK_MS))),
+        ("total at 256 MB, to the link's time", over(total("base"), Some(LINK_MS))),
+        ("total on the lossy link, to plain TCP with BBR", over(total("lossy"), total(PLAIN_TCP))),
+        ("that total with one word written in each page, to idle", over(total("lossy-sparse"), total("lossy"))),
+        ("an idle site of four, sent and received, KB/s", journal.idle().map(|idle| idle.wire_bytes / 1000.0)),
         (
             "offer to award with a validator dead, to none dead",
             over(award(&["validator-dead"]), award(&PLAIN_AUCTIONS)),
         ),
         ("a saturated validator's CPU outside the replica, to the replica's", outside),
     ];
-    all.map(|(name, value)| Ratio { name, value }).into()
+    let spread = floor_spread(journal);
+    all.map(|(name, value)| Ratio { name, value, certain: if name.ends_with("in floors") { spread } else { 1.0 } })
+        .into()
+}
+
+/// The floor's median to its upper quartile. A ratio in floors has regressed only if it also has with a floor that slow.
+fn floor_spread(journal: &Journal) -> f64 {
+    let mut floors: Vec<f64> = journal.runs(FLOOR).iter().map(|run| run.downtime_ms).collect();
+    floors.sort_by(f64::total_cmp);
+    floors.get(floors.len() / 2).zip(floors.get(floors.len() * 3 / 4)).map_or(1.0, |(median, slow)| median / slow)
 }
 
 /// Over the cells of `--quick`: 1.25 is eight right predictions in ten.
-fn moves_per_hit(journal: &Journal) -> Option<f64> {
+fn moves_per_hit(journal: &Journal, figures: fn(&Run) -> Option<(f64, f64)>, within: f64) -> Option<f64> {
     let (mut moves, mut hits) = (0_u32, 0_u32);
     for run in super::cells::all().iter().filter(|cell| cell.quick).flat_map(|cell| journal.runs(&cell.name)) {
-        let Some(predicted) = run.predicted_ms else { continue };
+        let Some((predicted, measured)) = figures(run) else { continue };
         moves += 1;
-        hits += u32::from((predicted - run.downtime_ms).abs() <= PREDICTED_WITHIN * run.downtime_ms);
+        hits += u32::from((predicted - measured).abs() <= within * measured);
     }
     (moves > 0).then(|| f64::from(moves) / f64::from(hits.max(1)))
 }
@@ -89,7 +108,7 @@ fn moves_per_hit(journal: &Journal) -> Option<f64> {
 /// The measured ratios as Markdown; empty if there are none.
 pub fn table(ratios: &[Ratio]) -> String {
     let (mut text, mut head) = (String::new(), "\n| ratio | measured |\n| --- | --- |\n");
-    for Ratio { name, value } in ratios {
+    for Ratio { name, value, .. } in ratios {
         if let Some(value) = value {
             // Writing to a string does not fail.
             let _ = writeln!(text, "{}| {name} | {value:.2} |", std::mem::take(&mut head));
@@ -111,11 +130,11 @@ pub fn record() -> Result<String> {
 /// # Errors
 /// Names each ratio that is more than a quarter worse than the recorded one, or missing.
 pub fn check(ratios: &[Ratio], record: &str, all_expected: bool) -> Result<()> {
-    let complaint = |Ratio { name, value, .. }: &Ratio| match (value, recorded(record, name)) {
+    let complaint = |Ratio { name, value, certain }: &Ratio| match (value, recorded(record, name)) {
         (None, _) => all_expected.then(|| format!("{name}: not measured")),
         (Some(_), None) => Some(format!("{name}: not recorded")),
         (Some(value), Some(before)) => {
-            (*value > before * TOLERANCE).then(|| format!("{name}: {value:.2}, recorded {before:.2}"))
+            (value * certain > before * TOLERANCE).then(|| format!("{name}: {value:.2}, recorded {before:.2}"))
         }
     };
     let complaints: Vec<String> = ratios.iter().filter_map(complaint).collect();
@@ -157,6 +176,23 @@ mod tests {
     fn ratios_come_from_the_cells_that_were_measured() {
         let values: Vec<f64> = measured(80.0).iter().filter_map(|ratio| ratio.value).collect();
         assert_eq!(values, [2.0, 1.5, 2.5, 0.5]);
+    }
+
+    #[test]
+    fn a_floor_that_varies_fails_no_ratio_by_itself() {
+        let with_floors = |floors: [f64; 4]| {
+            let mut journal = Journal::open(None, false).unwrap();
+            for (cell, downtime_ms) in floors.map(|ms| (FLOOR, ms)).into_iter().chain([("memory-1", 80.0)]) {
+                journal.keep(Line::Run(Run { cell: cell.to_owned(), downtime_ms, ..Run::default() })).unwrap();
+            }
+            check(
+                &of(&journal),
+                &table(&[Ratio { name: "downtime at 1 MB, in floors", value: Some(2.0), certain: 1.0 }]),
+                false,
+            )
+        };
+        assert!(with_floors([28.0, 29.0, 30.0, 40.0]).is_ok());
+        assert!(with_floors([28.0, 29.0, 30.0, 31.0]).is_err());
     }
 
     #[test]

@@ -35,6 +35,7 @@ pub fn tables(journal: &Journal) -> String {
     parts("of the downtime, ms", &SPANS, |run| &run.spans_ms, &rows, &mut text);
     parts("of the total, ms, until", &STEPS, |run| &run.steps_ms, &rows, &mut text);
     others(&rows, &mut text);
+    plain_tcp(&rows, &mut text);
     drains(&rows, &mut text);
     rest(&cells, journal, &mut text);
     text
@@ -44,7 +45,7 @@ fn godwit(rows: &[(&Cell, Vec<&Run>)], text: &mut String) {
     let of_godwit = |(cell, runs): &(&Cell, Vec<&Run>)| match cell.subject {
         Subject::Godwit(conditions) => Some(row(&label(&conditions, runs), runs)),
         Subject::Application(label, _) => Some(row(label, runs)),
-        Subject::Drain(_) | Subject::Other(..) => None,
+        Subject::Drain(_) | Subject::PlainTcp(_) | Subject::Other(..) => None,
     };
     let lines: Vec<String> = rows.iter().filter_map(of_godwit).collect();
     if lines.is_empty() {
@@ -76,15 +77,27 @@ fn row(label: &str, runs: &[&Run]) -> String {
 }
 
 fn label(conditions: &Conditions, runs: &[&Run]) -> String {
-    let Conditions { mb, dirty_mb_s, layer_mb, log_mb, link, engine, at_once, dead_validators, is_protected } =
-        *conditions;
+    let Conditions {
+        mb,
+        dirty_mb_s,
+        is_sparse,
+        layer_mb,
+        log_mb,
+        link,
+        engine,
+        at_once,
+        dead_validators,
+        is_protected,
+    } = *conditions;
     let mut label = format!("{mb} MB");
     label += match engine {
         Engine::Docker => "",
         Engine::Runc => ", runc without Docker",
         Engine::Kubernetes => ", a Pod between two clusters",
     };
-    if dirty_mb_s > 0 {
+    if is_sparse {
+        let _ = write!(label, ", writing one word in each of {} pages a second", dirty_mb_s * 256);
+    } else if dirty_mb_s > 0 {
         let _ = write!(label, ", writing {dirty_mb_s} MB/s (it reached {})", median(runs, |run| run.dirty_mb_s));
     }
     if layer_mb > 0 {
@@ -97,6 +110,8 @@ fn label(conditions: &Conditions, runs: &[&Run]) -> String {
         Link::Near => {}
         Link::Far => label += ", 100 Mbit/s, a round trip of 20 ms",
         Link::Apart(ms) => label += &format!(", a round trip of {ms} ms"),
+        Link::Lossy => label += ", the lossy link",
+        Link::LossyTcp => label += ", the lossy link without QUIC",
     }
     if is_protected {
         label += ", protected";
@@ -136,6 +151,14 @@ fn others(rows: &[(&Cell, Vec<&Run>)], text: &mut String) {
         let (downtime, total) = (spread(runs, |run| Some(run.downtime_ms)), spread(runs, |run| Some(run.total_ms)));
         let line = format!("| {} | {mb} | {downtime} | {total} | {} | {} |", method.label, moved(runs), runs.len());
         let _ = writeln!(text, "{}{line}", std::mem::take(&mut head));
+    }
+}
+
+fn plain_tcp(rows: &[(&Cell, Vec<&Run>)], text: &mut String) {
+    for (cell, runs) in rows {
+        let Subject::PlainTcp(mb) = cell.subject else { continue };
+        let total = median(runs, |run| Some(run.total_ms));
+        let _ = writeln!(text, "\nOne TCP connection with BBR carries {mb} MB over the lossy link in {total} ms.");
     }
 }
 

@@ -19,6 +19,9 @@ use crate::precopy::wire::{Encoder, received, target_greeted};
 /// The most pages read for one frame. Zero and duplicate pages take hardly any space, so the frame's size is no limit for them.
 const FRAME_READS: u64 = 1024;
 
+/// The written pages that are read to estimate how much of all of them has changed.
+const SAMPLES: u64 = 32;
+
 /// The most pages in one read of a task's memory.
 pub(super) const READ_PAGES: u64 = 64;
 
@@ -133,6 +136,31 @@ impl State {
         self.progress.rounds += 1;
         self.progress.remaining = self.copies.lacking();
         Ok(round)
+    }
+
+    /// Estimates the thousandths of a round's written pages that would be sent, from a sample of them.
+    pub fn changed_share(&self, round: &TreeRound, buffer: &mut [u8]) -> u64 {
+        let stride = (round.written_bytes() / page_size()).div_ceil(SAMPLES).max(1) * page_size();
+        let (mut skip, mut cost, mut size) = (0, 0, 0);
+        for (pid, range) in round.processes.iter().flat_map(|(pid, its)| its.written.iter().map(move |it| (*pid, it))) {
+            let mut address = range.start + skip;
+            while address < range.end {
+                let (wanted, page) = (address..address + page_size(), &mut buffer[..page_bytes()]);
+                let is_read =
+                    dirty::read_pages(pid, std::slice::from_ref(&wanted), page).is_ok_and(|it| !it.is_empty());
+                let image = self.copies.image(pid).filter(|_| is_read);
+                cost += image.map_or(page.len(), |image| self.encoder.cost((image, address), page)) as u64;
+                (size, address) = (size + page_size(), address + stride);
+            }
+            skip = address - range.end;
+        }
+        // Each patch has a head too.
+        (cost * 1000).checked_div(size).unwrap_or(1000).max(10)
+    }
+
+    /// The bytes of memory that were sent, less those that patches have left out.
+    pub fn carried(&self) -> u64 {
+        self.progress.copied - self.encoder.spared
     }
 
     pub fn finish(&mut self) -> Result<Final, Error> {

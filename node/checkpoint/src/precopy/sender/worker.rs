@@ -9,7 +9,6 @@ use super::Options;
 use super::state::{Shared, Stage, State};
 use crate::dirty::{Phase, Rounds, Sample, Tracker, Tree, Verdict};
 use crate::pages::{WireError, page_size};
-use crate::precopy::compression::CompressionPolicy;
 use crate::precopy::wire::greet;
 use crate::precopy::{Error, shared_memory};
 
@@ -38,7 +37,8 @@ pub(super) struct Worker {
     pub shared: Arc<Shared>,
     pub write: Box<dyn Write + Send>,
     pub options: Options,
-    pub compression: CompressionPolicy,
+    /// The thousandths of the written pages that have changed, as of the last scan.
+    pub share_per_mille: u64,
     pub frame: Vec<u8>,
     pub buffer: Vec<u8>,
     pub looked: Instant,
@@ -114,7 +114,7 @@ impl Worker {
             let Some(sample) = self.look()? else { return Ok(()) };
             pause = self.options.interval.max(begun.elapsed() * LOOKING);
             let millis = u64::try_from(pause.as_millis()).unwrap_or(u64::MAX);
-            let share = (sample.link / SENDING).saturating_mul(millis) / 1000;
+            let share = (sample.link / SENDING).saturating_mul(millis) / self.share_per_mille;
             let before = self.copied();
             self.send(false, share.min(extra) / page_size() * page_size())?;
             let comparing = Instant::now();
@@ -139,11 +139,16 @@ impl Worker {
         let now = Instant::now();
         let elapsed = now.saturating_duration_since(std::mem::replace(&mut self.looked, now));
         let elapsed_us = u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX).max(1);
-        let written = state.look(Phase::Running)?.written_bytes();
+        let round = state.look(Phase::Running)?;
+        let (written, link) = (round.written_bytes(), state.progress.link);
         if state.progress.rounds > 1 {
             state.progress.dirty_rate = written.saturating_mul(1_000_000) / elapsed_us;
+            self.share_per_mille = state.changed_share(&round, &mut self.buffer);
         }
-        Ok(Some(Sample { written, elapsed_us, link: state.progress.link }))
+        // A round costs only the changes. But pages that are left to the freeze go whole, so only their size may fit the budget.
+        let budget = link.saturating_mul(self.options.limits.budget_ms) / 1000;
+        let written = (written.saturating_mul(self.share_per_mille) / 1000).max(written.min(budget + 1));
+        Ok(Some(Sample { written, elapsed_us, link }))
     }
 
     /// Sends the shared pages whose current content the target lacks.
@@ -161,14 +166,14 @@ impl Worker {
         let begun = Instant::now();
         let mut state = self.shared.state.lock();
         state.queue = state.copies.take(all, most);
-        let copied = state.progress.copied;
+        let copied = state.carried();
         drop(state);
         while self.send_frame()? {}
         let mut state = self.shared.wait_running(|state| state.progress.received == state.progress.wire_bytes);
         let state = &mut *state;
         state.copies.put_back(&mut state.queue);
         state.progress.remaining = state.copies.lacking();
-        let copied = state.progress.copied - copied;
+        let copied = state.carried() - copied;
         if state.runs() && copied > 0 && (copied >= MEASURABLE || state.progress.link == 0) {
             let took = u64::try_from(begun.elapsed().as_micros()).unwrap_or(u64::MAX).max(1);
             state.progress.link = copied.saturating_mul(1_000_000) / took;
@@ -192,16 +197,13 @@ impl Worker {
         if state.encoder.is_empty() {
             return Ok(!state.queue.is_empty() || !state.shared_queue.is_empty());
         }
-        let begun = Instant::now();
-        let tried = state.encoder.finish(&mut self.frame, self.compression.pays()).map_err(WireError::Lost)?;
-        if let Some(plain) = tried {
-            self.compression.packed(plain, self.frame.len() as u64, begun.elapsed());
-        }
+        state.encoder.finish(&mut self.frame, true).map_err(WireError::Lost)?;
         state.progress.wire_bytes += self.frame.len() as u64;
         drop(state);
         let begun = Instant::now();
         self.write.write_all(&self.frame).and_then(|()| self.write.flush()).map_err(WireError::Lost)?;
-        self.compression.wrote(self.frame.len() as u64, waited + begun.elapsed());
+        let waited = waited + begun.elapsed();
+        self.shared.state.lock().encoder.wrote(self.frame.len(), waited);
         Ok(true)
     }
 

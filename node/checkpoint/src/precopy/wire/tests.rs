@@ -163,3 +163,60 @@ proptest! {
         }
     }
 }
+
+/// Applies the encoder's frame to an arena, and returns its size.
+fn deliver(encoder: &mut Encoder, arena: &mut crate::precopy::Arena) -> usize {
+    let (frame, mut reader) = (frame(encoder), Reader::new());
+    reader.read(&mut &frame[..]).unwrap();
+    reader.entries.iter().for_each(|entry| crate::precopy::receiver::apply(entry, reader.body(), arena));
+    frame.len()
+}
+
+#[test]
+fn a_page_that_changes_little_travels_as_a_patch_if_the_target_takes_those() {
+    for takes_patches in [false, true] {
+        let (mut encoder, mut arena, mut content) =
+            (Encoder::new().unwrap(), crate::precopy::Arena::new(1 << 20), page(1));
+        takes_patches.then(|| encoder.allow_patches());
+        for round in 0..3 {
+            content[round * 1000] ^= 1;
+            encoder.pages(1, 0, &content);
+            assert_eq!(deliver(&mut encoder, &mut arena) < page_bytes() / 8, takes_patches && round > 0);
+            assert_eq!(arena.page((1, 0)), Some(&content[..]));
+        }
+    }
+}
+
+#[test]
+fn a_patch_of_a_page_that_the_target_lacks_or_has_otherwise_leaves_it_absent() {
+    for other in [None, Some(page(2))] {
+        let (mut encoder, mut arena, mut content) =
+            (Encoder::new().unwrap(), crate::precopy::Arena::new(1 << 20), page(1));
+        encoder.allow_patches();
+        encoder.pages(1, 0, &content);
+        frame(&mut encoder);
+        other.inspect(|other| arena.put((1, 0), other));
+        content[0] ^= 1;
+        encoder.pages(1, 0, &content);
+        deliver(&mut encoder, &mut arena);
+        assert_eq!(arena.page((1, 0)), None);
+    }
+}
+
+#[test]
+fn a_frame_full_of_patches_stays_within_its_limit() {
+    let (mut encoder, mut arena) = (Encoder::new().unwrap(), crate::precopy::Arena::new(1 << 30));
+    encoder.allow_patches();
+    let mut memory: Vec<Vec<u8>> = (0..2000).map(page).collect();
+    for changed in [0, 1, page_bytes() / 2] {
+        for (index, content) in memory.iter_mut().enumerate() {
+            content[..changed].iter_mut().for_each(|byte| *byte = byte.wrapping_add(1));
+            if encoder.room() == 0 {
+                deliver(&mut encoder, &mut arena);
+            }
+            encoder.pages(1, index as u64 * page_size(), content);
+        }
+    }
+    deliver(&mut encoder, &mut arena);
+    assert!((0..).zip(&memory).all(|(index, content)| arena.page((1, index * page_size())) == Some(content)));
+}

@@ -6,7 +6,10 @@ use godwit_protocol::ContainerId;
 use godwit_protocol::application::Naming;
 use godwit_protocol::attributes::{Attributes, Tag};
 use godwit_protocol::constraints::HostBound;
+use godwit_protocol::container::Mode;
 use godwit_protocol::policy::reservation::Reservation;
+use godwit_protocol::protection::ChosenPreCopy;
+use godwit_protocol::version::TAGGED_RULES;
 
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::revision::RevisionDraft;
@@ -39,6 +42,9 @@ pub(in crate::daemon) fn of_draft(core: &LoopCore, draft: &RevisionDraft, way: &
     attributes = replaced(attributes, deploy.options.restart_on_drain())?;
     attributes = replaced(attributes, Some(core.context.admission_at(state).revised_as(way, deploy)?))?;
     attributes = with_devices(attributes, deploy)?;
+    if deploy.mode != present.mode {
+        attributes = with_mode(state, attributes, deploy)?;
+    }
     attributes = networks::attach(state, attributes, deploy)?;
     ports::attach(&core.context, volume_names::attach(attributes, &deploy.options)?, deploy)
 }
@@ -47,6 +53,15 @@ pub(in crate::daemon) fn of_draft(core: &LoopCore, draft: &RevisionDraft, way: &
 pub(in crate::daemon) fn with_devices(attributes: Attributes, deploy: &Deploy) -> Result<Attributes, ApiProblem> {
     let (needs, hooks, restart) = deploy.options.host.move_attributes(deploy.gpu);
     replaced(replaced(replaced(attributes, needs)?, hooks)?, restart)
+}
+
+/// Sets or removes the attribute that keeps the mode `pre-copy` apart from the one that protection sets.
+pub(in crate::daemon) fn with_mode(
+    state: &State,
+    attributes: Attributes,
+    deploy: &Deploy,
+) -> Result<Attributes, ApiProblem> {
+    replaced(attributes, (deploy.mode == Some(Mode::PreCopy) && state.rules() >= TAGGED_RULES).then_some(ChosenPreCopy))
 }
 
 fn replaced<T: Tag>(attributes: Attributes, value: Option<T>) -> Result<Attributes, ApiProblem> {
