@@ -220,8 +220,14 @@ fn connections_survive(scene: &Scene) -> Result<()> {
     count(&mut clients, &mut counted)?;
 
     scene.shows("app", "refused", &json!([{ "site": "s3", "reason": "the site does not answer" }]))?;
-    mesh.node(3).site().lab().power_on(mesh.node(3).site())?;
+    let (lab, s3) = (mesh.node(3).site().lab(), mesh.node(3).site());
+    lab.power_on(s3)?;
+    [1, 2, 4].into_iter().try_for_each(|other| lab.cut(s3, mesh.node(other).site()))?;
     mesh.node(3).start()?;
+    // Without a route the port stays closed, so that its clients try another site.
+    std::thread::sleep(std::time::Duration::from_secs(3));
+    expect(&mut scene.lan(&["udp", "10.99.0.3", "9000"])?, "send", "refused")?;
+    lab.heal()?;
     scene.answers_at("app", &["s1", "s2", "s3"])?;
     expect(&mut scene.lan(&["tcp", "10.99.0.3", "9000"])?, "read", "10.99.0.254")
 }

@@ -7,8 +7,10 @@ use std::time::Duration;
 use netlink_packet_netfilter::conntrack::{
     self, ConntrackAttribute, ConntrackMessage, IPTuple, ProtoInfo, ProtoInfoTCP, ProtoTuple, Tuple,
 };
-use netlink_packet_netfilter::{NetfilterHeader, NetfilterMessage, NetfilterMessageInner, NetfilterProtoFamily};
-use rtnetlink::packet_core::{DefaultNla, NLA_F_NESTED};
+use netlink_packet_netfilter::{
+    NetfilterHeader, NetfilterMessage, NetfilterMessageInner, NetfilterProtoFamily, NetfilterSubsystem,
+};
+use rtnetlink::packet_core::{DefaultNla, Emitable, NLA_F_NESTED};
 use rtnetlink::sys::protocols::NETLINK_NETFILTER;
 use rtnetlink::sys::{Socket, SocketAddr};
 
@@ -18,10 +20,12 @@ use crate::runtime::Protocol;
 /// The default of `nf_conntrack_tcp_timeout_time_wait`.
 pub(super) const TIME_WAIT: Duration = Duration::from_secs(120);
 
-/// `CTA_FILTER` of `linux/netfilter/nfnetlink_conntrack.h`, its two members, and the flag for a tuple's source address.
+/// From `linux/netfilter/nfnetlink_conntrack.h`. A direction has the same number as a tuple and as a member of a filter.
+const GET: u8 = 1;
+const ORIGINAL: u16 = 1;
+const REPLY: u16 = 2;
 const FILTER: u16 = 25;
-const FILTER_ORIGINAL: u16 = 1;
-const FILTER_REPLY: u16 = 2;
+/// The flag of a filter for a tuple's source address.
 const FILTER_SOURCE: u32 = 1;
 
 /// `TCP_CONNTRACK_TIME_WAIT` and `TCP_CONNTRACK_CLOSE`.
@@ -49,11 +53,13 @@ pub(super) struct Flow {
     pub lasts: bool,
 }
 
-/// The connections of this thread's network namespace whose destination was translated. Blocks.
+/// The connections of this thread's network namespace whose destination was translated, without the closed ones. Blocks.
 pub(in crate::runtime) fn translated() -> io::Result<Vec<Connection>> {
     let mut found = Vec::new();
-    each_flow(|Flow { protocol, original: [client, dialled], reply: [server, _], lasts, .. }, _| {
-        found.extend((dialled.ip() != server.ip()).then_some(Connection { protocol, client, dialled, server, lasts }));
+    each_flow(|Flow { protocol, original: [client, dialled], reply: [server, _], lasts, .. }, attributes| {
+        if dialled.ip() != server.ip() && !attributes.iter().any(is_closed) {
+            found.push(Connection { protocol, client, dialled, server, lasts });
+        }
     })?;
     Ok(found)
 }
@@ -104,43 +110,53 @@ pub(super) async fn forget_closed(addresses: Vec<IpAddr>) {
 }
 
 fn delete_closed(address: IpAddr) -> io::Result<()> {
-    let source = || vec![Tuple::Ip(vec![IPTuple::SourceAddress(address)])];
-    let (family, filters) = if address.is_ipv4() {
-        let begun = vec![ConntrackAttribute::CtaTupleOrig(source()), by_source(FILTER_ORIGINAL)];
-        let answered = vec![ConntrackAttribute::CtaTupleReply(source()), by_source(FILTER_REPLY)];
-        (NetfilterProtoFamily::IPv4, vec![begun, answered])
+    let (family, listings) = if address.is_ipv4() {
+        (NetfilterProtoFamily::IPv4, vec![by_source(ORIGINAL, address), by_source(REPLY, address)])
     } else {
         // Many kernels invert a filter by an IPv6 address.
-        (NetfilterProtoFamily::IPv6, vec![Vec::new()])
+        (NetfilterProtoFamily::IPv6, vec![ConntrackMessage::Get(Vec::new()).into()])
     };
-    let message = |message| NetfilterMessage::new(NetfilterHeader::new(family, 0, 0), message);
-    let (listing, kernel, mut sent) = (connect()?, connect()?, Ok(()));
-    for filter in filters {
-        netlink::dump(&listing, message(ConntrackMessage::Get(filter)), |answer| {
+    let message = |message: NetfilterMessageInner| NetfilterMessage::new(NetfilterHeader::new(family, 0, 0), message);
+    let (lister, kernel, mut sent) = (connect()?, connect()?, Ok(()));
+    for listing in listings {
+        netlink::dump(&lister, message(listing), |answer| {
             if let NetfilterMessageInner::Conntrack(ConntrackMessage::New(mut attributes)) = answer.inner
                 && sent.is_ok()
                 && is_closed_of(address, &attributes)
             {
                 attributes.retain(|one| matches!(one, ConntrackAttribute::CtaTupleOrig(_)));
-                sent = netlink::send(&kernel, message(ConntrackMessage::Delete(attributes)), 0);
+                sent = netlink::send(&kernel, message(ConntrackMessage::Delete(attributes).into()), 0);
             }
         })?;
     }
     sent
 }
 
-/// Has the kernel list only the entries whose source in one direction is that of the request's tuple. Linux ignores it before 5.8.
-fn by_source(direction: u16) -> ConntrackAttribute {
-    let flags = [&8_u16.to_ne_bytes()[..], &direction.to_ne_bytes(), &FILTER_SOURCE.to_ne_bytes()].concat();
-    ConntrackAttribute::Other(DefaultNla::new(FILTER | NLA_F_NESTED, flags))
+/// The request for the entries with this source in one direction. Before 5.8, Linux answers with all entries.
+///
+/// The library's attributes cannot carry the flag that the kernel demands of a filter.
+fn by_source(direction: u16, address: IpAddr) -> NetfilterMessageInner {
+    fn nested(kind: u16, member: &impl Emitable) -> DefaultNla {
+        let mut bytes = vec![0; member.buffer_len()];
+        member.emit(&mut bytes);
+        DefaultNla::new(kind | NLA_F_NESTED, bytes)
+    }
+    let attributes = vec![
+        nested(direction, &Tuple::Ip(vec![IPTuple::SourceAddress(address)])),
+        nested(FILTER, &DefaultNla::new(direction, FILTER_SOURCE.to_ne_bytes().into())),
+    ];
+    NetfilterMessageInner::Other { subsys: NetfilterSubsystem::Conntrack, message_type: GET, attributes }
 }
 
 /// Whether an entry is of a closed TCP connection that this address has begun or answered.
 fn is_closed_of(address: IpAddr, attributes: &[ConntrackAttribute]) -> bool {
     let is_source = |part: &Tuple| matches!(part, Tuple::Ip(ends) if ends.contains(&IPTuple::SourceAddress(address)));
     let is_its = |attribute: &ConntrackAttribute| matches!(attribute, ConntrackAttribute::CtaTupleOrig(it) | ConntrackAttribute::CtaTupleReply(it) if it.iter().any(is_source));
-    let is_closed = |attribute: &ConntrackAttribute| matches!(attribute, ConntrackAttribute::CtaProtoInfo(parts) if parts.iter().any(has_closed_state));
     attributes.iter().any(is_its) && attributes.iter().any(is_closed)
+}
+
+fn is_closed(attribute: &ConntrackAttribute) -> bool {
+    matches!(attribute, ConntrackAttribute::CtaProtoInfo(parts) if parts.iter().any(has_closed_state))
 }
 
 pub(super) fn connect() -> io::Result<Socket> {

@@ -33,6 +33,7 @@ pub(super) async fn install(range: Range) -> Result<(), ErrorKind> {
     let bounds = format!("flags dynamic, timeout; size {CONNECTIONS_MAX};");
     let sets = format!(
         "table ip {BRIDGE} {{\nset dialled {{ {KEY}; {bounds} }}\nset tunnelled {{ {KEY}; {bounds} }}\n\
+         set closing {{ {KEY}; {bounds} }}\n\
          map dialled-address {{ {KEY} : ipv4_addr; {bounds} }}\nmap dialled-port {{ {KEY} : inet_service; {bounds} }}\n}}\n"
     );
     let [active, ended] = [("syn | psh", ACTIVE), ("fin | rst", ENDED)].map(|(flags, timeout)| {
@@ -55,10 +56,23 @@ pub(super) async fn install(range: Range) -> Result<(), ErrorKind> {
         sets,
         chain("dialled", "filter hook forward priority filter + 1", &[active, ended, left, answered]),
         chain("dialled-bounce", "filter hook prerouting priority raw", &bounced),
+        chain("dialled-end", "filter hook prerouting priority mangle", &untracked_ends(REPLY, "dialled")),
         chain("dialled-route", "filter hook prerouting priority dstnat + 12", &[direct]),
         chain("dialled-reply", "nat hook postrouting priority srcnat - 4", &[translated]),
     ];
     nft::apply(&commands.concat()).await
+}
+
+/// The rules for the last segments of a connection whose entry Docker has just deleted. `reply` is the key of a container's segment
+/// in the set `known`, and in the set `closing` of the same table.
+///
+/// The container's last ACK would begin an entry that stays established, and conntrack would refuse the next SYN with these ports. Its
+/// FIN begins none, and would reach the client untranslated; it is sent again.
+pub(super) fn untracked_ends(reply: &str, known: &str) -> [String; 2] {
+    [
+        format!("tcp flags & fin != 0 {reply} @{known} update @closing {{ {reply} timeout 2s }} ct state invalid drop"),
+        format!("ct state new tcp flags == ack {reply} @closing drop"),
+    ]
 }
 
 /// Adds the open connections from before the record began.

@@ -112,11 +112,13 @@ impl EntryRules {
              ip saddr != {source} accept\n{}}}\n\
              chain bounce {{\ntype filter hook prerouting priority raw;\n\
              iifname {tunnel} ip saddr {source} {REQUEST} @translated drop\n}}\n\
+             chain ends {{\ntype filter hook prerouting priority mangle;\nip daddr != {source} accept\n{}\n}}\n\
              chain direct {{\ntype filter hook prerouting priority dstnat + 13;\n\
              ct state new {resumed} {TRACKED_REPLY} @translated \
              ct mark set ct mark & {unmarked} meta mark set meta mark & {unmarked}\n}}\n}}\n",
             self.sets(),
             recording(),
+            dialled::untracked_ends(REPLY, "translated").join("\n"),
         )
     }
 
@@ -126,7 +128,10 @@ impl EntryRules {
             "type ipv4_addr . inet_service . inet_service",
             format!("flags dynamic, timeout; size {CONNECTIONS_MAX};"),
         );
-        let mut script = format!("add table ip {TABLE}\nadd set ip {TABLE} translated {{ {key}; {bounds} }}\n");
+        let mut script = format!("add table ip {TABLE}\n");
+        for name in ["translated", "closing"] {
+            script += &format!("add set ip {TABLE} {name} {{ {key}; {bounds} }}\n");
+        }
         for end in ["client", "dialled"] {
             for (part, value) in [("address", "ipv4_addr"), ("port", "inet_service")] {
                 script += &format!("add map ip {TABLE} {end}-{part} {{ {key} : {value}; {bounds} }}\n");

@@ -83,14 +83,21 @@ pub(in crate::runtime) async fn set_route(
 /// container goes on with before anybody else has spoken is, but for a reset; what is marked goes through the tunnel, and so does
 /// what this site translates, has kept, or was sent through it, for a container that has left: on a shorter way it would look
 /// like a connection that has found another.
+///
+/// A stale entry with the same ports makes a handshake invalid, and invalid segments have no mark. The set `astray` stands in for it.
 fn rules(ip: &str, range: &str) -> String {
     let (tunnel, hold, out) = (tunnel::DEVICE, packet_buffer::DEVICE, outgoing::DEVICE);
     let mark = format!("meta mark set meta mark | {MARK}");
+    let address = if ip == "ip" { "ipv4_addr" } else { "ipv6_addr" };
     format!(
-        "table {ip} {BRIDGE} {{ chain returns {{ type filter hook prerouting priority dstnat + 10; }}; }}\n\
+        "table {ip} {BRIDGE} {{ chain returns {{ type filter hook prerouting priority dstnat + 10; }}\n\
+         set astray {{ type {address} . inet_service . {address} . inet_service; flags dynamic, timeout; size 16384; }}; }}\n\
          flush chain {ip} {BRIDGE} returns\n\
          table {ip} {BRIDGE} {{ chain returns {{\n\
          iifname {tunnel} {ip} saddr != {range} ct mark set ct mark | {MARK}\n\
+         iifname {tunnel} {ip} saddr != {range} ct state invalid tcp flags & (syn | ack) == syn \
+         update @astray {{ {ip} daddr . tcp dport . {ip} saddr . tcp sport timeout 10s }}\n\
+         ct state invalid {ip} saddr . tcp sport . {ip} daddr . tcp dport @astray {mark}\n\
          iifname != {{ {tunnel}, {hold}, {out}, {BRIDGE} }} {ip} daddr {range} ct mark & {MARK} != 0 ct mark set ct mark ^ {MARK}\n\
          iifname {{ {BRIDGE}, {out} }} {ip} daddr != {range} ct state new tcp flags & (syn | rst) == 0 ct mark set ct mark | {MARK}\n\
          iifname {tunnel} {ip} daddr != {range} ct state new ct mark & {MARK} != 0 fib saddr oifname {BRIDGE} ct mark set ct mark ^ {MARK}\n\
