@@ -25,7 +25,7 @@ fn a_move_on_a_lossy_link_outlasts_a_cut_and_sends_its_memory_once() -> Result<(
 
     let sent_before = sent_bytes(s1)?;
     let offer = mesh.offer(s1, "radio", Some("s2"))?;
-    await_progress(&mesh, s3, "radio", (MB << 20) / 2)?;
+    await_progress(&mesh, s1, "radio", (MB << 20) / 2)?;
     cut(&mesh, || s1.site().lab().cut_off(s1.site()))?;
     ensure_moved(&mesh, s2, &offer)?;
     workload.check(&before).map_err(|why| mesh.explained(why))?;
@@ -43,7 +43,7 @@ fn a_move_on_a_lossy_link_outlasts_a_cut_and_sends_its_memory_once() -> Result<(
 fn protected_containers_keep_their_leases_beside_a_long_move() -> Result<()> {
     const MB: u64 = 200;
     let mesh = Mesh::in_lab(4, &LOSSY_LINK, &Settings::default())?;
-    let [s1, s2, s3, s4] = [1, 2, 3, 4].map(|number| mesh.node(number));
+    let [s1, s2, s4] = [1, 2, 4].map(|number| mesh.node(number));
     let mut probes = Vec::new();
     for (node, name) in [(s1, "guarded-1"), (s2, "guarded-2")] {
         let (_, workload) = mesh.deploy(node, s4, &Load::new(name, 2).with("--on-site-loss", "resume"))?;
@@ -54,7 +54,7 @@ fn protected_containers_keep_their_leases_beside_a_long_move() -> Result<()> {
     let (before, sent_before) = (workload.remember()?, sent_bytes(s1)?);
 
     let offer = mesh.offer(s1, "large", Some("s2"))?;
-    await_progress(&mesh, s3, "large", (MB << 20) / 2)?;
+    await_progress(&mesh, s1, "large", (MB << 20) / 2)?;
     cut(&mesh, || s1.site().lab().cut(s1.site(), s2.site()))?;
     ensure_moved(&mesh, s2, &offer)?;
     workload.check(&before).map_err(|why| mesh.explained(why))?;

@@ -413,6 +413,15 @@ fn source_goes_to_the_next_when_the_target_is_silent_before_ready() {
 }
 
 #[test]
+fn source_waits_for_a_target_that_pulls_although_its_keepalives_are_lost() {
+    let mut source = Side::<Source>::opened().sees(Fact::Awarded, &["do serve"]);
+    for _ in 0..3 {
+        source = source.later(29_000).on(Input::Taken, &[]).on(Input::Tick, &[]);
+    }
+    source.later(31_000).on(Input::Tick, &["append abort next 1"]);
+}
+
+#[test]
 fn source_goes_to_the_next_when_the_target_prepares_for_ever() {
     let mut source = Side::<Source>::opened().sees(Fact::Awarded, &["do serve"]);
     for _ in 0..60 {

@@ -32,6 +32,7 @@ use table::Table;
 
 /// The interval at which held packets are routed again.
 const TICK: Duration = Duration::from_millis(100);
+const TICK_WITHOUT_CLIENTS: Duration = Duration::from_secs(1);
 
 /// The site around a gateway. No method may block or call the gateway.
 pub trait Site: Send + Sync + 'static {
@@ -100,8 +101,8 @@ impl Gateway {
         let weak = Arc::downgrade(&gateway.0);
         tokio::spawn(async move {
             while let Some(table) = weak.upgrade() {
-                Self(table).table().tick();
-                tokio::time::sleep(TICK).await;
+                let has_clients = Self(table).table().tick();
+                tokio::time::sleep(if has_clients { TICK } else { TICK_WITHOUT_CLIENTS }).await;
             }
         });
         gateway

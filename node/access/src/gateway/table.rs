@@ -159,7 +159,8 @@ impl Table {
         }
     }
 
-    pub fn tick(&mut self) {
+    /// Returns whether the mesh has enrolled clients.
+    pub fn tick(&mut self) -> bool {
         for vehicle in self.vehicles.values_mut() {
             vehicle.release(self.me, &*self.site);
         }
@@ -170,6 +171,7 @@ impl Table {
                 self.tell_parties(client);
             }
         }
+        self.state.clients().next().is_some()
     }
 
     /// Admits a connection in place of the client's earlier one, if the client is enrolled.

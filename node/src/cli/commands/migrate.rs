@@ -185,6 +185,10 @@ async fn show_progress(api: &ApiClient, offer: OfferId, bar: &ProgressBar) -> ! 
             continue;
         };
         let transfer = api.get::<Option<TransferView>>(&["v1", "containers", id, "transfer"], &[]).await;
+        if transfer.is_err() {
+            // A source of an older release, or one that this site may not ask, answers no better at once.
+            tokio::time::sleep(PROGRESS_INTERVAL * 10).await;
+        }
         if let Some(now) = transfer.ok().flatten().filter(|now| now.offer == offer) {
             let is_first =
                 bar.length().is_none() || std::mem::replace(&mut was_postcopy, now.is_postcopy) != was_postcopy;

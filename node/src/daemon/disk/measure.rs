@@ -20,6 +20,7 @@ use crate::storage::markers::Markers;
 
 /// The interval at which free space is read, which takes one system call for each disk.
 pub(super) const POLL: Duration = Duration::from_millis(100);
+const POLL_WITHOUT_GUESTS: Duration = Duration::from_secs(1);
 
 /// The least time between two measurements while the disks' free space is steady.
 const QUIET_INTERVAL: Duration = Duration::from_secs(10);
@@ -58,7 +59,8 @@ impl DiskKeeper {
             let due = Instant::now() + QUIET_INTERVAL.max(cost * QUIET_PAUSE);
             sleep(POLL.max(cost * BUSY_PAUSE)).await;
             while Instant::now() < due && !before.iter().zip(free()).any(differs) {
-                sleep(POLL).await;
+                let has_guests = !self.shared().books.accounts.is_empty();
+                sleep(if has_guests { POLL } else { POLL_WITHOUT_GUESTS }).await;
             }
         }
     }

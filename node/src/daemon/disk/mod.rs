@@ -79,6 +79,8 @@ pub struct DiskKeeper {
     sizes: tokio::sync::Mutex<Sizes>,
     /// The books as they are on disk. Its lock admits one writer at a time.
     saved: Mutex<Vec<u8>>,
+    /// Wakes the reserve's watch when a write waits for room.
+    is_full: tokio::sync::Notify,
 }
 
 #[derive(Default)]
@@ -125,6 +127,7 @@ impl DiskKeeper {
             saved: Mutex::new(serde_json::to_vec(&books).unwrap_or_default()),
             shared: Mutex::new(Shared { books, ..Shared::default() }),
             sizes: tokio::sync::Mutex::default(),
+            is_full: tokio::sync::Notify::new(),
         });
         let weak = Arc::downgrade(&keeper);
         keeper

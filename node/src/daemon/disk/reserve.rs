@@ -49,6 +49,7 @@ impl DiskKeeper {
                 self.draw();
                 return;
             }
+            self.is_full.notify_one();
             // The pause is as long as the watch's, in which a writer that takes the new slice at once shows.
             std::thread::sleep(POLL);
             if !reserve.is_needed() {
@@ -84,7 +85,11 @@ impl DiskKeeper {
                     (self.shared().is_drawn, baseline) = (false, None);
                 }
             }
-            tokio::time::sleep(POLL).await;
+            if self.shared().is_drawn || reserve.is_needed() {
+                tokio::time::sleep(POLL).await;
+            } else {
+                drop(tokio::time::timeout(REFILL, self.is_full.notified()).await);
+            }
         }
     }
 

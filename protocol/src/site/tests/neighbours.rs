@@ -27,3 +27,27 @@ fn an_offer_for_a_client_names_the_far_site_that_the_client_hears_and_few_that_m
         }
     }
 }
+
+#[test]
+fn summaries_grow_rare_while_nothing_changes_and_none_comes_later_than_the_last_has_promised() {
+    let mut bench = Bench::owning(40, &[7]);
+    bench.loaded(1, &[7]);
+    bench.site.set_neighbours(bench.now, Some(&BTreeSet::new()));
+    let summaries = |bench: &mut Bench, seconds| {
+        let mut all = Vec::new();
+        for second in 0..seconds {
+            for effect in bench.later(1_000).on(Input::Tick) {
+                if let Effect::Summarise(_, summary) = effect {
+                    all.push((second, summary.period.0 / 1_000));
+                }
+            }
+        }
+        all
+    };
+    let quiet = summaries(&mut bench, 400);
+    assert_eq!(Vec::from_iter(quiet.iter().map(|(_, period)| *period)), [20, 40, 80, 120, 120, 120]);
+    assert!(quiet.windows(2).all(|pair| pair[1].0 - pair[0].0 == pair[0].1), "{quiet:?}");
+
+    bench.loaded(3_000, &[7]);
+    assert_eq!(summaries(&mut bench, 10).first().map(|(_, period)| *period), Some(20));
+}

@@ -25,7 +25,9 @@ const VALIDATORS: usize = 4;
 /// The time in which a large mesh closes the connections of its start.
 const WARM_UP: Duration = Duration::from_secs(40);
 
-const IDLE: Duration = Duration::from_secs(30);
+const IDLE: Duration = Duration::from_secs(60);
+/// Until the summaries of an idle mesh have become rare, and its links are measured.
+const SETTLING: Duration = Duration::from_secs(120);
 const STREAM: Duration = Duration::from_secs(10);
 
 /// Handoffs a second: what two cores can carry to 64 sites, and the rate of a city.
@@ -157,8 +159,7 @@ async fn sites(dir: &Path, sizes: &[u8]) -> Result<()> {
         let members = &started.mesh.nodes[VALIDATORS..];
         let mut stream = Stream::new(started.writer().await?).await;
         stream.register(0..100).await?;
-        let is_large = usize::from(size + PARTIES) > 17;
-        tokio::time::sleep(if is_large { WARM_UP } else { WARM_UP / 8 }).await;
+        tokio::time::sleep(SETTLING).await;
         let mut rows = Vec::new();
         for rate in [0, TRICKLE] {
             let (before, wire) = (Reading::of(members)?, wire_bytes()?);
