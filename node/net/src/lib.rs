@@ -19,6 +19,7 @@ mod addresses;
 mod admission;
 pub mod client;
 mod clock;
+mod closing;
 mod direct;
 mod gossip;
 pub mod identity;

@@ -1,13 +1,10 @@
 //! The transports: QUIC, TCP with Noise and yamux and, for sites, circuits through relaying members.
 
-use std::future::Future;
-use std::pin::Pin;
 use std::sync::Once;
-use std::task::{Context, Poll};
 use std::time::Duration;
 
 use godwit_deadline::scaled;
-use libp2p::core::muxing::{StreamMuxer, StreamMuxerBox, StreamMuxerEvent};
+use libp2p::core::muxing::StreamMuxerBox;
 use libp2p::core::transport::timeout::TransportTimeout;
 use libp2p::core::transport::{Boxed, Transport};
 use libp2p::core::upgrade::Version;
@@ -15,9 +12,9 @@ use libp2p::identity::Keypair;
 use libp2p::swarm::{Config, NetworkBehaviour};
 use libp2p::{PeerId, Swarm, dns, noise, relay, tcp, yamux};
 use socket2::SockRef;
-use tokio::time::Sleep;
 use tracing::warn;
 
+use super::closing::Closing;
 use super::quic::{self, Quic};
 use super::relay::Metered;
 
@@ -25,8 +22,9 @@ use super::relay::Metered;
 const IDLE_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 /// The most bytes that wait unsent in a TCP socket, where a vote would wait behind them: 50 ms at 20 Mbit/s.
 const TCP_UNSENT_MAX: u32 = 128 << 10;
-/// To say farewell over a TCP connection. Its other end may be gone without a word, and the system tries for a quarter of an hour.
-const FAREWELL_MAX: Duration = Duration::from_secs(1);
+/// A TCP connection is dead when its data stays unacknowledged for this long. After a longer cut it would wait for its next
+/// retransmission, for as long again, while a new connection works at once.
+const TCP_SILENCE_MAX: Duration = Duration::from_secs(8);
 /// For all of a connection's handshakes.
 const CONNECT_MAX: Duration = Duration::from_secs(10);
 
@@ -69,7 +67,7 @@ pub(super) fn relayed(
         .upgrade(Version::V1Lazy)
         .authenticate(noise::Config::new(keys).map_err(BuildError::Tcp)?)
         .multiplex(yamux::Config::default())
-        .map(|(peer, connection), _| (peer, StreamMuxerBox::new(connection)));
+        .map(|(peer, connection), _| (peer, StreamMuxerBox::new(Closing::new(connection))));
     let direct = direct(keys, quic)?.map(|(peer, connection), _| (peer, StreamMuxerBox::new(Metered(connection))));
     // First, since the address of a circuit begins like that of its relay.
     Ok((circuits.or_transport(direct).map(|either, _| either.into_inner()).boxed(), behaviour))
@@ -81,16 +79,18 @@ fn numeric(keys: &Keypair, quic: &quic::Connections) -> Result<Proved, BuildErro
         .upgrade(Version::V1Lazy)
         .authenticate(noise::Config::new(keys).map_err(BuildError::Tcp)?)
         .multiplex(yamux::Config::default())
-        .map(|(peer, connection), _| (peer, StreamMuxerBox::new(Brief { connection, farewell: None })));
+        .map(|(peer, connection), _| (peer, StreamMuxerBox::new(Closing::new(connection))));
     let quic = Quic::new(keys, quic.clone()).expect("TLS takes every Ed25519 key");
     let quic = quic.map(|(peer, connection), _| (peer, StreamMuxerBox::new(connection)));
     Ok(tcp.or_transport(quic).map(|either, _| either.into_inner()).boxed())
 }
 
-/// Gives a TCP connection BBR, whatever the host's default, and a short queue.
+/// Gives a TCP connection BBR, whatever the host's default, a short queue and a timeout.
 fn tuned(stream: tcp::tokio::TcpStream) -> tcp::tokio::TcpStream {
     static WARNED: Once = Once::new();
     let socket = SockRef::from(&stream.0);
+    // It fails only for a socket that is not TCP.
+    let _ = socket.set_tcp_user_timeout(Some(scaled(TCP_SILENCE_MAX)));
     if let Err(error) = socket.set_tcp_notsent_lowat(TCP_UNSENT_MAX).and_then(|()| socket.set_tcp_congestion(b"bbr")) {
         WARNED.call_once(|| {
             warn!(%error, "cannot use BBR, so packet loss slows transfers over TCP: run `modprobe tcp_bbr` as root");
@@ -99,77 +99,9 @@ fn tuned(stream: tcp::tokio::TcpStream) -> tcp::tokio::TcpStream {
     stream
 }
 
-/// A connection that ends in time whether its other end answers or not.
-struct Brief<T> {
-    connection: T,
-    /// Since it was begun: when it is over.
-    farewell: Option<Pin<Box<Sleep>>>,
-}
-
-impl<T: Unpin> Brief<T> {
-    fn connection(self: Pin<&mut Self>) -> Pin<&mut T> {
-        Pin::new(&mut self.get_mut().connection)
-    }
-}
-
-impl<T: StreamMuxer + Unpin> StreamMuxer for Brief<T> {
-    type Substream = T::Substream;
-    type Error = T::Error;
-
-    fn poll_inbound(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<T::Substream, T::Error>> {
-        self.connection().poll_inbound(cx)
-    }
-
-    fn poll_outbound(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<T::Substream, T::Error>> {
-        self.connection().poll_outbound(cx)
-    }
-
-    fn poll_close(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<(), T::Error>> {
-        let this = self.get_mut();
-        let farewell = this.farewell.get_or_insert_with(|| Box::pin(tokio::time::sleep(FAREWELL_MAX)));
-        match farewell.as_mut().poll(cx) {
-            Poll::Ready(()) => Poll::Ready(Ok(())),
-            Poll::Pending => Pin::new(&mut this.connection).poll_close(cx),
-        }
-    }
-
-    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<StreamMuxerEvent, T::Error>> {
-        self.connection().poll(cx)
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use std::convert::Infallible;
-    use std::future::poll_fn;
-
-    use libp2p::core::muxing::SubstreamBox;
-
     use super::*;
-
-    /// A connection whose other end is gone without a word.
-    struct Silent;
-
-    impl StreamMuxer for Silent {
-        type Substream = SubstreamBox;
-        type Error = Infallible;
-
-        fn poll_inbound(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Result<SubstreamBox, Infallible>> {
-            Poll::Pending
-        }
-
-        fn poll_outbound(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Result<SubstreamBox, Infallible>> {
-            Poll::Pending
-        }
-
-        fn poll_close(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-            Poll::Pending
-        }
-
-        fn poll(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Result<StreamMuxerEvent, Infallible>> {
-            Poll::Pending
-        }
-    }
 
     #[tokio::test]
     async fn tcp_uses_bbr_whatever_the_default_is() {
@@ -181,11 +113,5 @@ mod tests {
         let socket = SockRef::from(&stream.0);
         assert_eq!(socket.tcp_congestion().unwrap().starts_with(b"bbr"), has_bbr);
         assert_eq!(socket.tcp_notsent_lowat().unwrap(), TCP_UNSENT_MAX);
-    }
-
-    #[tokio::test]
-    async fn a_connection_ends_though_its_other_end_is_silent() {
-        let mut connection = Brief { connection: Silent, farewell: None };
-        poll_fn(|cx| Pin::new(&mut connection).poll_close(cx)).await.expect("in order");
     }
 }

@@ -121,6 +121,8 @@ impl Worker {
         }
         self.publish();
         if let Err(error) = &served {
+            // The stored pages end with this service.
+            *self.shared.remote.lock() = None;
             tracing::warn!(error = error as &dyn std::error::Error, "the page service ended with pages missing");
             self.breaker.stop();
         }

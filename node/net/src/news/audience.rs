@@ -2,7 +2,7 @@
 //!
 //! A member that is not connected is either down, or reachable only through other sites. Each site gossips for a while after any of
 //! its connections has begun or ended. A site that hears the gossip of an unconnected member gossips too, so two such sites keep each
-//! other at it, and a dead member costs nothing.
+//! other at it. Now and then each tries again, for a member that was too long in starting.
 
 use std::collections::HashSet;
 use std::time::{Duration, Instant};
@@ -15,6 +15,8 @@ use crate::peers::PeerTable;
 
 /// For how long a site gossips after a doubt: three of the longest intervals between a site's news.
 const DOUBT: Duration = Duration::from_secs(30);
+/// After that it gossips for the first part of each period, in seconds.
+const RETRY: (u64, u64) = (10, 120);
 
 #[derive(Default)]
 pub(crate) struct Audience {
@@ -45,7 +47,8 @@ impl Audience {
     /// The members to send news to; none if they must be gossiped.
     pub fn direct(&self, peers: &PeerTable, now: Instant) -> Option<Vec<SiteId>> {
         let connected = peers.connected();
-        let is_in_doubt = self.doubted.lock().is_some_and(|at| now.saturating_duration_since(at) < scaled(DOUBT));
+        let age = self.doubted.lock().map(|at| now.saturating_duration_since(at));
+        let is_in_doubt = age.is_some_and(|age| age < scaled(DOUBT) || age.as_secs() % RETRY.1 < RETRY.0);
         let reaches_all = !peers.is_bounded() && (connected.len() == peers.members().len() || !is_in_doubt);
         (reaches_all && !connected.is_empty() && connected.iter().all(|site| self.supports(site))).then_some(connected)
     }
@@ -75,6 +78,7 @@ mod tests {
         assert_eq!(direct(DOUBT), None, "nobody is connected");
         connect(1, true);
         assert_eq!([Duration::ZERO, DOUBT].map(direct), [None, Some(1)], "the other may be up, until it stays silent");
+        assert_eq!(direct(Duration::from_secs(RETRY.1)), None, "it may have started since");
         connect(2, false);
         assert_eq!(direct(DOUBT), None, "an older release");
         connect(2, true);

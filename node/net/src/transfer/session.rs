@@ -10,7 +10,7 @@ use godwit_compress::{Compressor, decompress};
 use godwit_protocol::SiteId;
 use libp2p::bytes::{BufMut, Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream, ReadHalf, WriteHalf};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tokio_util::codec::FramedRead;
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
@@ -70,9 +70,10 @@ struct Outbox {
 /// The data from the other site to the user.
 struct Inbox {
     user: WriteHalf<DuplexStream>,
-    /// Plain bytes, and none for the end.
-    waiting: VecDeque<Option<Bytes>>,
-    bytes: usize,
+    /// Plain bytes. They are copied, since a small frame would keep the whole buffer of its stream.
+    waiting: VecDeque<u8>,
+    /// Whether the end follows them.
+    is_ending: bool,
     received: u64,
     /// Whether the user has been given the end, or reads no more.
     has_ended: bool,
@@ -95,7 +96,7 @@ impl Session {
             compressor: Some(Compressor::new()?),
             last: (0, now, None),
         };
-        let inbox = Inbox { user: write, waiting: VecDeque::new(), bytes: 0, received: 0, has_ended: false };
+        let inbox = Inbox { user: write, waiting: VecDeque::new(), is_ending: false, received: 0, has_ended: false };
         let dropped = CancellationToken::new();
         let transfer = Transfer { io: Box::new(theirs), _dropped: Some(dropped.clone().drop_guard()) };
         Ok((Self { site, shared, outbox, inbox, dropped, is_resumed: false }, transfer))
@@ -142,12 +143,12 @@ impl Session {
                     // The other end may have closed the stream behind frames that are still to be read.
                     (writing, is_writable) = (None, written.is_ok());
                 }
-                frame = frames.next(), if self.inbox.bytes < INBOX_MAX => {
+                frame = frames.next(), if self.inbox.waiting.len() < INBOX_MAX => {
                     let frame = frame.ok_or(io::ErrorKind::UnexpectedEof)??.freeze();
                     match Frame::decode(frame).ok_or(io::ErrorKind::InvalidData)? {
                         Frame::Data { body, is_packed, has_waited } => {
                             self.shared.meter.received(self.site, body.len(), has_waited, Instant::now());
-                            self.inbox.put(Some(if is_packed { unpack(&body)? } else { body }));
+                            self.inbox.put(Some(&if is_packed { unpack(&body)? } else { body }));
                         }
                         Frame::End => self.inbox.put(None),
                         Frame::Ack(frames) => {
@@ -158,7 +159,9 @@ impl Session {
                     }
                 }
                 () = self.dropped.cancelled(), if !is_dropped => {}
-                () = self.inbox.deliver(), if !self.inbox.waiting.is_empty() => {}
+                // The other end reads no more.
+                () = sleep(LINGER), if is_dropped => return Ok(()),
+                () = self.inbox.deliver(), if self.inbox.has_news() => {}
                 length = self.outbox.read(), if wants_data => {
                     self.shared.meter.sent(length, Instant::now());
                     self.outbox.make_frame().await;
@@ -238,7 +241,9 @@ impl Outbox {
         let flag = if waited >= WAIT_MIN { HAS_WAITED } else { 0 };
         self.has_ended = self.next.len() == HEAD;
         wire::seal(&mut self.next, if self.has_ended { END } else { PLAIN | flag });
-        let plain = self.next.split().freeze();
+        // A small frame leaves the large buffer to the next.
+        let plain =
+            if self.next.len() < PACKED_MIN { Bytes::copy_from_slice(&self.next) } else { self.next.split().freeze() };
         self.bytes += plain.len();
         self.frames.push_back((plain.clone(), Instant::now()));
         if let Some(compressor) = &mut self.compressor {
@@ -283,35 +288,33 @@ impl Outbox {
 }
 
 impl Inbox {
-    fn put(&mut self, data: Option<Bytes>) {
+    /// Takes data, or none for the end.
+    fn put(&mut self, data: Option<&Bytes>) {
         self.received += 1;
-        if !self.has_ended {
-            // Empty frames must not pile up without a bound.
-            self.bytes += HEAD + data.as_ref().map_or(0, Bytes::len);
-            self.waiting.push_back(data);
+        match data {
+            _ if self.has_ended || self.is_ending => {}
+            Some(data) => self.waiting.extend(&data[..]),
+            None => self.is_ending = true,
         }
     }
 
+    fn has_news(&self) -> bool {
+        !self.has_ended && (self.is_ending || !self.waiting.is_empty())
+    }
+
     async fn deliver_all(&mut self) {
-        while !self.waiting.is_empty() {
+        while self.has_news() {
             self.deliver().await;
         }
     }
 
-    /// Passes some of the waiting data to the user. Cancel-safe.
+    /// Passes some of the waiting data to the user, or the end. Cancel-safe.
     async fn deliver(&mut self) {
-        let written = match self.waiting.front_mut() {
-            Some(Some(data)) => self.user.write_buf(data).await.ok(),
-            _ => self.user.shutdown().await.ok().and(None),
-        };
-        let Some(written) = written else {
-            (self.has_ended, self.bytes) = (true, 0);
-            return self.waiting.clear();
-        };
-        self.bytes -= written;
-        if matches!(self.waiting.front(), Some(Some(data)) if data.is_empty()) {
-            self.waiting.pop_front();
-            self.bytes -= HEAD;
+        if self.waiting.is_empty() {
+            let _ = self.user.shutdown().await;
+        } else if self.user.write_buf(&mut self.waiting).await.is_ok() {
+            return;
         }
+        (self.has_ended, self.waiting) = (true, VecDeque::new());
     }
 }

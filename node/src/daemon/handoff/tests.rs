@@ -180,7 +180,7 @@ async fn a_target_gets_nothing_more_of_a_container_once_the_handoff_is_over() {
     let (spec, socket) = (root.path().join("spec"), root.path().join("socket"));
     std::fs::create_dir(&spec).unwrap();
     std::fs::write(spec.join("spec.json"), "{}").unwrap();
-    tasks.context.leaving.insert(OFFER, CONTAINER, Mode::default());
+    tasks.context.leaving.insert(OFFER, CONTAINER, Sending::default());
     tasks.context.publish(OFFER, Part::Spec, spec, target.net.site()).await.unwrap();
 
     // The target never closes its end of the stream.

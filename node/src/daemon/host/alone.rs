@@ -1,8 +1,9 @@
 //! Follows this site's contact with the ledger, and applies its pending changes to routes, names and reads.
 
 use std::collections::BTreeMap;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
+use godwit_deadline::scaled;
 use godwit_protocol::ContainerId;
 use godwit_protocol::record::quorum_recovery::LastRecovery;
 use tracing::{info, warn};
@@ -10,6 +11,9 @@ use tracing::{info, warn};
 use super::Host;
 use crate::clock::now;
 use crate::daemon::loop_core::{Fatal, Step};
+
+/// For how long a cut-off site keeps an offer whose winner is pulling. Restart policies wait for the offer's end.
+const TRANSFER_GRACE: Duration = Duration::from_secs(30);
 
 impl Host {
     /// Judges at each tick whether this site is cut off, and acts on that.
@@ -37,9 +41,15 @@ impl Host {
             let standing = core.alone.edit();
             (standing.is_cut_off, standing.unfollowed, standing.pledged) = (is_cut_off, unfollowed, pledged);
         }
-        if is_cut_off {
+        core.alone.cut_off_since = is_cut_off.then(|| core.alone.cut_off_since.unwrap_or(at));
+        if let Some(since) = core.alone.cut_off_since {
             core.give_up_waiting();
-            let effects = core.site.renounce_offers(now());
+            let mut effects = core.site.renounce_offers(now());
+            if at - since > scaled(TRANSFER_GRACE) {
+                for (offer, _) in core.ledger.committed().offers_of(&self.context.me) {
+                    effects.extend(core.site.renounce_offer(now(), *offer));
+                }
+            }
             core.queue.push_back(Step::Effects(effects));
         }
         core.ledger.forget_clashes();

@@ -40,6 +40,7 @@ pub struct Alone {
     not_before: Option<Instant>,
     /// The time at which the last record of a registration whose outcome is unknown has expired, if that is after the start.
     registrations_expire: Option<Instant>,
+    pub cut_off_since: Option<Instant>,
     /// The part that snapshots show. It is replaced whenever the provisional state changes.
     pub standing: Arc<Standing>,
 }

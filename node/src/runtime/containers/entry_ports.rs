@@ -234,15 +234,18 @@ mod tests {
             let mut site = containers(dir.path(), State::Ended { code: 0 });
             std::fs::create_dir_all(&site.config.state).unwrap();
             let (holder, rival, hosts, stopped) = (entry(20, 9000), entry(21, 9000), entry(22, 9001), entry(23, 8080));
+            let unrouted = site.open_entries(rules(&[holder]), &BTreeSet::new()).await.unwrap();
+            assert_eq!(unrouted, [(holder, PortRefusal::Unrouted)].into());
+            let local = [holder, rival, hosts, stopped].map(|entry| entry.address.0).into();
             let program = TcpListener::bind("127.0.0.1:9001").unwrap();
             let refused =
                 PortRefusals::from([(hosts, PortRefusal::HostProgram), (stopped, PortRefusal::OtherContainer)]);
-            assert_eq!(site.open_entries(rules(&[holder, hosts, stopped])).await.unwrap(), refused);
+            assert_eq!(site.open_entries(rules(&[holder, hosts, stopped]), &local).await.unwrap(), refused);
             assert!(TcpListener::bind("0.0.0.0:9000").is_err());
             drop(program);
 
             site.ports = Default::default();
-            let refused = site.open_entries(rules(&[rival, holder])).await.unwrap();
+            let refused = site.open_entries(rules(&[rival, holder]), &local).await.unwrap();
             assert_eq!(refused, [(rival, PortRefusal::OtherContainer)].into());
             let listed = nft::run(&["list", "ruleset"], "").await.unwrap();
             assert!(listed.contains("9000 : 192.0.2.20 . 80") && !listed.contains("9001"), "{listed}");
@@ -250,7 +253,7 @@ mod tests {
             let revised = Deploy { container: holder.container, ports: vec![holder.port], ..spec().deploy };
             site.ports.entries.hand_over(&revised);
             assert!(TcpListener::bind("0.0.0.0:9000").is_ok());
-            site.open_entries(rules(&[])).await.unwrap();
+            site.open_entries(rules(&[]), &local).await.unwrap();
             assert!(!nft::run(&["list", "tables"], "").await.unwrap().contains("entries"));
         });
     }

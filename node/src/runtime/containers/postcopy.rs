@@ -21,7 +21,7 @@ use crate::runtime::{ErrorKind, Filled, State};
 const AGAIN: Duration = Duration::from_secs(1);
 
 /// How long a checkpoint waits for a container's last pages, of which a site places 1 GB a second.
-const PLACING: Duration = Duration::from_secs(3);
+const PLACING: Duration = Duration::from_secs(15);
 
 impl<E: Engine> Containers<E> {
     /// Waits until the container has all its pages, and its files are on disk.
@@ -226,7 +226,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut containers = containers(dir.path(), State::Running);
         containers.engine.is_gone = true;
-        let filled = containers.complete_postcopy(spec().deploy.container, PathBuf::new(), PathBuf::new()).await;
+        let filled = containers
+            .complete_postcopy(spec().deploy.container, PathBuf::new(), PathBuf::new(), Completion::InPlace)
+            .await;
         assert!(filled.is_ok(), "{filled:?}");
     }
 
@@ -239,7 +241,7 @@ mod tests {
         work_dir.make().unwrap();
         File::create(work_dir.lost()).unwrap();
         godwit_disk::remove_tree(work_dir.root()).unwrap();
-        let fill = || containers.complete_postcopy(container, PathBuf::new(), PathBuf::new());
+        let fill = || containers.complete_postcopy(container, PathBuf::new(), PathBuf::new(), Completion::InPlace);
         assert!(matches!(fill().await, Err(ErrorKind::PagesLost)));
         containers.stop_found(container).await.unwrap();
         assert!(!matches!(fill().await, Err(ErrorKind::PagesLost)));

@@ -85,7 +85,7 @@ fn a_source_renounces_an_offer_once_and_only_while_its_container_runs() {
 #[test]
 fn an_offer_whose_winner_is_pulling_is_renounced_only_for_a_command() {
     let Bench { mut site, now } = source(2);
-    site.handoff(now, OFFER, crate::handoff::Input::Taken);
+    site.handoff(now, OFFER, handoff::Input::Taken);
     assert_eq!(did(&site.renounce_offers(now)), []);
     assert_eq!(did(&site.renounce_offer(now, OFFER)), [Did::Journal(RENOUNCE), Did::End(1)]);
 }

@@ -148,7 +148,7 @@ proptest! {
 
     #[test]
     fn entries_of_any_numbers_are_bounded(
-        all in prop::collection::vec((0..7_u8, any::<i32>(), 0..1_u64 << 45, 0..5000_u32), 0..40)
+        all in prop::collection::vec((0..8_u8, any::<i32>(), 0..1_u64 << 45, 0..5000_u32), 0..40)
     ) {
         let entries: Vec<u8> = all
             .into_iter()
@@ -158,6 +158,7 @@ proptest! {
             let pages = |entry: &Entry| match entry {
                 Entry::Raw(_, range) => (range.len() / page_bytes()) as u64,
                 Entry::Zero(_, pages) | Entry::Repeat(_, pages, _) | Entry::Void(_, pages) => u64::from(*pages),
+                Entry::Patch(..) => 1,
             };
             prop_assert!(entries.iter().map(pages).sum::<u64>() <= FRAME_PAGES_MAX);
         }
