@@ -30,6 +30,7 @@ mod neighbours;
 mod news;
 mod pace;
 mod peers;
+mod publish;
 mod quic;
 mod reach;
 mod redial;
@@ -53,7 +54,7 @@ use std::future::Future;
 use std::io;
 use std::net::Ipv4Addr;
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use ed25519_dalek::SigningKey;
 use godwit_ledger::record::VerifiedRecord;
@@ -61,11 +62,10 @@ use godwit_protocol::capacity::Capacity;
 use godwit_protocol::handoff::direct::DirectMessage;
 use godwit_protocol::report::Report;
 use godwit_protocol::version::Announcement;
-use godwit_protocol::{ClientId, Malformed, MeshId, SiteId, Verified, encode};
-use libp2p::gossipsub::PublishError as GossipError;
+use godwit_protocol::{ClientId, MeshId, SiteId, Verified};
 use libp2p::{Multiaddr, PeerId, TransportError, identify, mdns};
 use tokio::io::AsyncReadExt;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -73,6 +73,7 @@ pub use self::addresses::AddressBook;
 pub use self::clock::ClockAnswer;
 pub use self::direct::{Frame, PACKET_BYTES_MAX, SendError};
 pub use self::peers::{MemberInfo, MemberSet, Standing};
+pub use self::publish::PublishError;
 pub use self::reach::{ALONE_PROBLEM, ALONE_REMEDY, Reach, Settings as ReachSettings};
 pub use self::refusal::{Refusal, Refusals};
 pub use self::stream::{OpenError, PeerStream, Protocol, framing, greet};
@@ -82,7 +83,7 @@ pub use self::transport::BuildError;
 pub use self::twins::{TwinOutcome, TwinReport};
 
 use self::direct::{Inbound, Links};
-use self::gossip::{Kind, Topics, Verifier};
+use self::gossip::{Topics, Verifier};
 use self::metrics::Metrics;
 use self::peers::{ClientChanges, PeerTable, Way};
 use self::reach::Reaching;
@@ -181,23 +182,6 @@ pub enum StartError {
         #[source]
         source: TransportError<io::Error>,
     },
-}
-
-/// Why something was not published.
-#[derive(Debug, thiserror::Error)]
-pub enum PublishError {
-    /// It has no canonical form.
-    #[error("encode the gossip")]
-    Encode(#[from] Malformed),
-    /// Nobody is connected who listens.
-    #[error("no peer is connected to receive the gossip")]
-    Alone,
-    /// The library refused it.
-    #[error("publish")]
-    Gossip(#[source] GossipError),
-    /// The network is shutting down.
-    #[error("the network is shut down")]
-    Closed,
 }
 
 /// A site's hold on the network. Clones are the same endpoint.
@@ -529,55 +513,6 @@ impl Endpoint {
     /// [`SendError::NotMember`], [`SendError::Closed`].
     pub fn send_packet(&self, to: SiteId, packet: Vec<u8>) -> Result<(), SendError> {
         self.0.links.send_packet(to, packet.into())
-    }
-
-    /// Gossips a record. Within 15 s the same record is not gossiped again.
-    ///
-    /// # Errors
-    /// [`PublishError::Alone`] if nobody is there to hear it; try again later.
-    pub async fn publish_record(&self, record: &VerifiedRecord) -> Result<(), PublishError> {
-        self.publish(Kind::Record, encode(record)?).await
-    }
-
-    /// Sends this site's capacity to all members.
-    ///
-    /// # Errors
-    /// As for [`Endpoint::publish_record`].
-    pub async fn publish_capacity(&self, capacity: &Verified<Capacity>) -> Result<(), PublishError> {
-        self.spread(Kind::Capacity, news::Kind::Capacity, encode(capacity)?).await
-    }
-
-    /// Sends this site's versions and status to all members.
-    ///
-    /// # Errors
-    /// As for [`Endpoint::publish_record`].
-    pub async fn publish_announcement(&self, announcement: &Verified<Announcement>) -> Result<(), PublishError> {
-        self.spread(Kind::Announcement, news::Kind::Announcement, encode(announcement)?).await
-    }
-
-    /// Sends news straight to each member, or else by gossip.
-    async fn spread(&self, kind: Kind, direct: news::Kind, data: Vec<u8>) -> Result<(), PublishError> {
-        let Inner { links, peers, metrics, .. } = &*self.0;
-        let Some(sites) = links.audience.direct(peers, Instant::now()) else { return self.publish(kind, data).await };
-        metrics.send(kind.channel(), data.len());
-        // It fails only for a site that has just left the mesh.
-        sites.into_iter().for_each(|site| _ = links.send_news(site, direct, &data));
-        Ok(())
-    }
-
-    async fn publish(&self, kind: Kind, data: Vec<u8>) -> Result<(), PublishError> {
-        let (done, published) = oneshot::channel();
-        let (channel, bytes) = (kind.channel(), data.len());
-        let command = Command::Publish { kind, data, done };
-        self.0.commands.send(command).await.map_err(|_| PublishError::Closed)?;
-        match published.await.map_err(|_| PublishError::Closed)? {
-            Ok(()) => self.0.metrics.send(channel, bytes),
-            // It is on its way already.
-            Err(GossipError::Duplicate) => {}
-            Err(GossipError::NoPeersSubscribedToTopic) => return Err(PublishError::Alone),
-            Err(error) => return Err(PublishError::Gossip(error)),
-        }
-        Ok(())
     }
 
     /// Opens a stream to a connected member, or to any in a large mesh.

@@ -103,6 +103,8 @@ async fn a_pull_goes_on_where_a_broken_connection_left_it() {
     let scene = Scene::set(TCP).await;
     let cuts = AtomicU32::new(0);
     let (source, target) = (&scene.source, &scene.target);
+    // Else the second half is in the transfer's buffers by then.
+    source.net.limit_transfers(std::num::NonZeroU64::new(8 << 20));
     let pull = scene.pull().run(|progress| {
         // Halfway through, the source drops the target from its members; `readmit` adds it again.
         if progress.done > progress.total / 2 && cuts.fetch_add(1, Ordering::Relaxed) == 0 {

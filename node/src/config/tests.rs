@@ -221,6 +221,8 @@ fn every_bad_value_is_refused_by_the_name_of_its_key() {
         ("api_token_file", "'token'"),
         ("log", "'a=b=c'"),
         ("log_format", "'xml'"),
+        ("transfer_mbit", "100001"),
+        ("link_probes", "'perhaps'"),
     ];
     for (key, value) in cases {
         let refused = load(&format!("{key} = {value}"), &[], &[]).expect_err(&format!("{key} = {value}"));

@@ -8,8 +8,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use super::Site;
-use super::knowledge::Peer;
-use super::knowledge::differs;
+use super::knowledge::{Peer, differs};
 use super::versions::Urgent;
 use crate::attributes::Attributes;
 use crate::bounded::List;

@@ -11,8 +11,7 @@ use super::Site;
 use crate::attributes::Attributes;
 use crate::bounded::Text;
 use crate::cluster::{ClusterNode, PodHome};
-use crate::container::Kind;
-use crate::container::Mode;
+use crate::container::{Kind, Mode};
 use crate::device::DEVICE_RULES;
 use crate::effect::Effect;
 use crate::event::Event;
@@ -157,7 +156,6 @@ impl Site {
         self.versions.trials = trials;
     }
 
-    /// Whether a container or one of its followers has a revision on trial.
     /// Sets the protected containers from the ledger's state, before [`Site::recover`].
     pub fn recover_protections(&mut self, protected: BTreeSet<ContainerId>) {
         self.versions.protected = protected;
@@ -172,6 +170,7 @@ impl Site {
             && !self.container_attributes(container).has::<ChosenPreCopy>()
     }
 
+    /// Whether a container or one of its followers has a revision on trial.
     pub(super) fn is_on_trial(&self, container: &ContainerId) -> bool {
         self.group_members(container).any(|member| self.versions.trials.contains(&member))
     }

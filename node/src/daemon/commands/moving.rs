@@ -44,9 +44,10 @@ impl Commands {
         let is_postcopy = auction.source != self.context.me;
         let offered = state.offer_attributes(&offer).and_then(|tagged| tagged.offer.get());
         let FileBytes(all_files) = offered.filter(|_| !is_postcopy).unwrap_or_default();
-        let unscanned = if is_postcopy { 0 } else { auction.body.size.minus(all_files).0 };
-        let (done, left) = memory.unwrap_or((0, unscanned));
-        let total_bytes = images.total + files.max(all_files.0) + done + left;
+        // Pre-copy counts shared memory only as it sends it.
+        let offered_memory = if is_postcopy { 0 } else { auction.body.size.minus(all_files).0 };
+        let (done, left) = memory.unwrap_or_default();
+        let total_bytes = images.total + files.max(all_files.0) + offered_memory.max(done + left);
         Ok(Some(TransferView { offer, is_postcopy, done_bytes: images.done + files + done, total_bytes }))
     }
 }

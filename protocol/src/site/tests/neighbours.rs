@@ -3,6 +3,7 @@
 use alloc::collections::BTreeSet;
 
 use super::*;
+use crate::version::RestoreHost;
 
 /// The owner of container 7 in a mesh of 200, whose neighbours are sites 2 to 21. It knows site 1 by a summary.
 fn owner(rules: u16) -> Bench {
@@ -31,6 +32,8 @@ fn an_offer_for_a_client_names_the_far_site_that_the_client_hears_and_few_that_m
 #[test]
 fn summaries_grow_rare_while_nothing_changes_and_none_comes_later_than_the_last_has_promised() {
     let mut bench = Bench::owning(40, &[7]);
+    let host = RestoreHost { cgroup: 2, page_size: 4096, criu: 31_700 };
+    bench.site = bench.site.with_capabilities(super::versions::capabilities(host, 1, 1));
     bench.loaded(1, &[7]);
     bench.site.set_neighbours(bench.now, Some(&BTreeSet::new()));
     let summaries = |bench: &mut Bench, seconds| {

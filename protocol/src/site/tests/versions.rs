@@ -10,7 +10,7 @@ use crate::version::{Capabilities, RestoreHost, SiteStatus, Software, StreamVers
 
 const HOST: RestoreHost = RestoreHost { cgroup: 2, page_size: 4096, criu: 31_700 };
 
-fn capabilities(host: RestoreHost, oldest: u16, newest: u16) -> Capabilities {
+pub(super) fn capabilities(host: RestoreHost, oldest: u16, newest: u16) -> Capabilities {
     let pull = StreamVersions { name: Text::clipped("pull"), oldest, newest, handoff: true };
     let software = Software { version: Text::clipped("0.2.0"), newest_rules: 2 };
     Capabilities { software, streams: Streams(List::first([pull])), host }

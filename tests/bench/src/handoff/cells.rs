@@ -209,16 +209,18 @@ mod tests {
     fn around_the_base_one_thing_changes_at_a_time() {
         for cell in all() {
             let Subject::Godwit(it) = cell.subject else { continue };
+            // The lossy link has a base of its own.
+            let base = if matches!(it.link, Link::Lossy | Link::LossyTcp) { LOSSY } else { BASE };
             let same = [
-                it.mb == BASE.mb || it.at_once > 1 || it.engine == Engine::Runc,
-                it.engine == BASE.engine,
-                it.dirty_mb_s == BASE.dirty_mb_s,
-                it.layer_mb == BASE.layer_mb,
-                it.log_mb == BASE.log_mb,
-                it.link == BASE.link,
-                it.at_once == BASE.at_once,
-                it.is_protected == BASE.is_protected,
-                it.dead_validators == BASE.dead_validators,
+                it.mb == base.mb || it.at_once > 1 || it.engine == Engine::Runc,
+                it.engine == base.engine,
+                it.dirty_mb_s == base.dirty_mb_s,
+                it.layer_mb == base.layer_mb,
+                it.log_mb == base.log_mb,
+                it.link == base.link,
+                it.at_once == base.at_once,
+                it.is_protected == base.is_protected,
+                it.dead_validators == base.dead_validators,
             ];
             assert!(same.iter().filter(|same| !**same).count() <= 1, "{cell:?}");
         }
