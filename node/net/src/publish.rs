@@ -65,7 +65,7 @@ impl Endpoint {
         Ok(())
     }
 
-    async fn publish(&self, kind: Kind, data: Vec<u8>) -> Result<(), PublishError> {
+    pub(crate) async fn publish(&self, kind: Kind, data: Vec<u8>) -> Result<(), PublishError> {
         let (done, published) = oneshot::channel();
         let (channel, bytes) = (kind.channel(), data.len());
         let command = Command::Publish { kind, data, done };

@@ -7,17 +7,20 @@ use std::time::Duration;
 use futures::{SinkExt, StreamExt};
 use godwit_ledger::record::Record;
 use godwit_protocol::capacity::{Platform, Share};
+use godwit_protocol::encode;
 use godwit_protocol::record::membership::Role;
 use godwit_protocol::record::register::Retire;
 use godwit_protocol::report::Signal;
 use godwit_protocol::{Address, ClientId, ContainerId, Dbm, Message, OfferId, Signed, Time};
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::oneshot;
 
 use super::client::{Client, ConnectError};
 use super::report::{Answer, Why};
 use super::testing::{MESH, QUIC, Site, TCP, admit_each_other, config, key, pair, site, soon};
 use super::*;
+use crate::gossip::Kind;
 
 fn capacity(seed: u8, sequence: u64) -> Verified<Capacity> {
     let body = Capacity {

@@ -33,7 +33,7 @@ fn an_offer_for_a_client_names_the_far_site_that_the_client_hears_and_few_that_m
 fn summaries_grow_rare_while_nothing_changes_and_none_comes_later_than_the_last_has_promised() {
     let mut bench = Bench::owning(40, &[7]);
     let host = RestoreHost { cgroup: 2, page_size: 4096, criu: 31_700 };
-    bench.site = bench.site.with_capabilities(super::versions::capabilities(host, 1, 1));
+    bench.site = bench.site.with_capabilities(versions::capabilities(host, 1, 1));
     bench.loaded(1, &[7]);
     bench.site.set_neighbours(bench.now, Some(&BTreeSet::new()));
     let summaries = |bench: &mut Bench, seconds| {
