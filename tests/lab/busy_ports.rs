@@ -1,4 +1,5 @@
-//! Clients that open 2,000 connections a second through a site's port, while its container moves.
+//! Clients that open up to 2,600 connections a second through a site's port, while its container moves. A slow machine reaches
+//! fewer; the tests print how many.
 
 use anyhow::{Result, ensure};
 use godwit_tests::Mesh;

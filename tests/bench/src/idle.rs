@@ -11,9 +11,13 @@ use super::report::Idle;
 /// Ticks of the clock that procfs counts processor time in: fixed at 100 a second for user space on Linux.
 const TICKS_PER_S: f64 = 100.0;
 
+/// The time in which new sites measure their links.
+const PROBING: Duration = Duration::from_secs(15);
+
 pub fn measure(mesh: &Mesh, quick: bool) -> Result<Idle> {
     let span = Duration::from_secs(if quick { 30 } else { 60 });
     eprintln!("bench: idle sites, {} s", span.as_secs());
+    std::thread::sleep(PROBING);
     let start = Instant::now();
     let all = |count: fn(&Node) -> Result<f64>| mesh.nodes.iter().map(count).collect::<Result<Vec<_>>>();
     let before = [all(ticks)?, all(wire_bytes)?];
