@@ -63,7 +63,10 @@ pub(super) struct Versions {
     /// The position in each peer's last announcement.
     positions: BTreeMap<SiteId, Position>,
     sequence: u64,
-    pub(super) last: Option<(Time, Urgent, Attributes)>,
+    /// The time and the urgent facts of this site's last announcement; none if the next is due.
+    pub(super) last: Option<(Time, Urgent)>,
+    /// The attributes of that announcement.
+    announced: Option<Attributes>,
 }
 
 /// The facts whose change is announced at once: the status, and whether the site sleeps, has containers, is overloaded
@@ -90,6 +93,7 @@ impl Versions {
             positions: BTreeMap::new(),
             sequence,
             last: None,
+            announced: None,
         }
     }
 
@@ -195,7 +199,7 @@ impl Site {
 
     /// The attributes in a member's last announcement, however old.
     pub(super) fn last_announced(&self, site: &SiteId) -> &Attributes {
-        let own = self.versions.last.as_ref().filter(|_| *site == self.config.me).map(|(.., attributes)| attributes);
+        let own = self.versions.announced.as_ref().filter(|_| *site == self.config.me);
         own.or_else(|| Some(&self.versions.peers.get(site)?.0.attributes)).unwrap_or(Attributes::NONE)
     }
 
@@ -276,16 +280,12 @@ impl Site {
     /// Announces at the gossip interval, and at once after an [`Urgent`] change.
     fn announce_in_full(&mut self, now: Time) -> Vec<Effect> {
         let urgent = self.urgent();
-        if self
-            .versions
-            .last
-            .as_ref()
-            .is_some_and(|(at, last, _)| now.since(*at) < self.config.gossip && *last == urgent)
+        if self.versions.last.as_ref().is_some_and(|(at, last)| now.since(*at) < self.config.gossip && *last == urgent)
         {
             return vec![];
         }
         let Some(attributes) = self.own_announcement() else { return vec![] };
-        self.versions.last = Some((now, urgent, attributes.clone()));
+        (self.versions.last, self.versions.announced) = (Some((now, urgent)), Some(attributes.clone()));
         vec![Effect::Announce(Announcement { sequence: self.next_announcement(), attributes })]
     }
 

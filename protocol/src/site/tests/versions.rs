@@ -136,3 +136,13 @@ fn a_source_does_not_name_sites_that_cannot_restore_its_container() {
     let named = &offers(&effects)[0].named;
     assert!(named.len() == 4 && !named.contains(&site(2)), "{named:?}");
 }
+
+#[test]
+fn a_site_knows_its_own_attributes_while_their_repetition_is_due() {
+    let mut bench = Bench::of(3).capable(1);
+    bench.on(Input::Tick);
+    let announced = bench.site.last_announced(&site(ME)).clone();
+    assert_ne!(&announced, Attributes::NONE);
+    bench.site.repeat_news();
+    assert_eq!(bench.site.last_announced(&site(ME)), &announced);
+}
