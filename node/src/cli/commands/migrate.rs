@@ -3,6 +3,7 @@
 mod project;
 mod request;
 
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use clap::Args;
@@ -143,7 +144,8 @@ async fn follow(
     offer: OfferId,
     bar: &ProgressBar,
 ) -> Result<Option<String>, CliError> {
-    let mut progress = std::pin::pin!(show_progress(api, offer, bar));
+    let is_owner_silent = AtomicBool::new(false);
+    let mut progress = std::pin::pin!(show_progress(api, offer, bar, &is_owner_silent));
     while let Some(notice) = tokio::select! { notice = notices.next() => notice, never = &mut progress => never } {
         match notice? {
             Notice::Committed { event, .. } if event.offer() == Some(offer) => match *event {
@@ -159,6 +161,12 @@ async fn follow(
                 event => bar.set_message(stage(&event)),
             },
             Notice::Step { offer: about, step } if about == offer => bar.set_message(step.name),
+            // This site's own part in the transfer.
+            Notice::Progress { subject, task, done, total }
+                if is_owner_silent.load(Relaxed) && subject == offer.to_string() =>
+            {
+                measure_bytes(bar, &task, done, total);
+            }
             // Its end may be among what was missed.
             Notice::Missed { .. } => {
                 let now: OfferView = api.get(&["v1", "offers", &offer.to_string()], &[]).await?;
@@ -175,7 +183,7 @@ async fn follow(
 }
 
 /// Shows the bytes, the rate and the time left of a move, from its container's owner. An owner of an older release tells nothing.
-async fn show_progress(api: &ApiClient, offer: OfferId, bar: &ProgressBar) -> ! {
+async fn show_progress(api: &ApiClient, offer: OfferId, bar: &ProgressBar, is_owner_silent: &AtomicBool) -> ! {
     let (mut container, mut was_postcopy) = (None, false);
     while !bar.is_hidden() {
         tokio::time::sleep(PROGRESS_INTERVAL).await;
@@ -185,6 +193,7 @@ async fn show_progress(api: &ApiClient, offer: OfferId, bar: &ProgressBar) -> ! 
             continue;
         };
         let transfer = api.get::<Option<TransferView>>(&["v1", "containers", id, "transfer"], &[]).await;
+        is_owner_silent.store(transfer.is_err(), Relaxed);
         if transfer.is_err() {
             // A source of an older release, or one that this site may not ask, answers no better at once.
             tokio::time::sleep(PROGRESS_INTERVAL * 10).await;
