@@ -66,19 +66,27 @@ pub(in crate::runtime) fn translated() -> io::Result<Vec<Connection>> {
 
 /// Passes each flow of this thread's network namespace, with its attributes. Blocks.
 pub(super) fn each_flow(mut each: impl FnMut(Flow, Vec<ConntrackAttribute>)) -> io::Result<()> {
-    each_entry(Vec::new(), |attributes| {
+    each_entry(Filter::Attributes(Vec::new()), |attributes| {
         if let Some(flow) = flow(&attributes) {
             each(flow, attributes);
         }
     })
 }
 
-/// Passes the attributes of each IPv4 entry, whatever its protocol. An old kernel ignores the filter. Blocks.
-pub(super) fn each_entry(
-    filter: Vec<ConntrackAttribute>,
-    mut each: impl FnMut(Vec<ConntrackAttribute>),
-) -> io::Result<()> {
-    netlink::dump(&connect()?, request(ConntrackMessage::Get(filter)), |answer| {
+/// A selection of entries. An old kernel ignores it, and every kernel walks its whole table for it.
+pub(super) enum Filter {
+    Attributes(Vec<ConntrackAttribute>),
+    /// The flows that this address has begun.
+    Source(IpAddr),
+}
+
+/// Passes the attributes of each IPv4 entry, whatever its protocol. Blocks.
+pub(super) fn each_entry(filter: Filter, mut each: impl FnMut(Vec<ConntrackAttribute>)) -> io::Result<()> {
+    let listing = match filter {
+        Filter::Attributes(attributes) => ConntrackMessage::Get(attributes).into(),
+        Filter::Source(address) => by_source(ORIGINAL, address),
+    };
+    netlink::dump(&connect()?, request(listing), |answer| {
         if let NetfilterMessageInner::Conntrack(ConntrackMessage::New(attributes)) = answer.inner {
             each(attributes);
         }
@@ -166,7 +174,7 @@ pub(super) fn connect() -> io::Result<Socket> {
     Ok(kernel)
 }
 
-pub(super) fn request(message: ConntrackMessage) -> NetfilterMessage {
+pub(super) fn request(message: impl Into<NetfilterMessageInner>) -> NetfilterMessage {
     NetfilterMessage::new(NetfilterHeader::new(NetfilterProtoFamily::IPv4, 0, 0), message)
 }
 

@@ -87,7 +87,7 @@ pub(super) async fn remember(connections: impl Iterator<Item = Connection>) -> R
         )
     };
     let commands: String = connections.filter(|one| one.protocol == Protocol::Tcp && one.lasts).map(add).collect();
-    if commands.is_empty() { Ok(()) } else { nft::apply(&commands).await }
+    nft::apply(&commands).await
 }
 
 /// The commands that make a base chain with exactly these rules.

@@ -14,6 +14,9 @@ pub(super) const FIREWALL_DEADLINE: Duration = Duration::from_secs(15);
 
 /// Applies a ruleset atomically.
 pub(in crate::runtime) async fn apply(rules: &str) -> Result<(), ErrorKind> {
+    if rules.is_empty() {
+        return Ok(());
+    }
     run(&["-f", "-"], rules).await.map(drop)
 }
 

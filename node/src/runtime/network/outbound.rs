@@ -18,7 +18,7 @@ use netlink_packet_netfilter::conntrack::{
 use rtnetlink::packet_core::{DefaultNla, NLM_F_CREATE, Nla};
 use serde::{Deserialize, Serialize};
 
-use super::conntrack::{connect, each_entry, has_closed_state, request};
+use super::conntrack::{Filter, connect, each_entry, has_closed_state, request};
 use super::reply_routing::MARK;
 use super::{Range, netlink};
 
@@ -71,18 +71,18 @@ enum Exit {
 
 /// The open flows that this site masquerades, TCP's too, the longest-lived first.
 pub fn masqueraded() -> io::Result<Vec<Lease>> {
-    list(vec![ConntrackAttribute::CtaStatus(Status::SrcNat)], Exit::Here)
+    list(Filter::Attributes(vec![ConntrackAttribute::CtaStatus(Status::SrcNat)]), &[Exit::Here])
 }
 
 /// The flows whose entries here are leases.
 pub fn leased() -> io::Result<Vec<Lease>> {
     let mask = ConntrackAttribute::Other(DefaultNla::new(MARK_MASK, LEASED.to_be_bytes().to_vec()));
-    list(vec![ConntrackAttribute::CtaMark(LEASED), mask], Exit::Elsewhere)
+    list(Filter::Attributes(vec![ConntrackAttribute::CtaMark(LEASED), mask]), &[Exit::Elsewhere])
 }
 
 /// The flows that the target of a container's move must know.
 pub(in crate::runtime) fn of(container: Ipv4Addr) -> io::Result<Vec<Lease>> {
-    let all = masqueraded()?.into_iter().chain(leased()?);
+    let all = list(Filter::Source(container.into()), &[Exit::Here, Exit::Elsewhere])?.into_iter();
     Ok(all.filter(|lease| lease.flow.is_leased_by(container)).take(FLOWS_MAX).collect())
 }
 
@@ -117,8 +117,8 @@ pub fn end(flows: &[Flow]) -> io::Result<()> {
         .try_for_each(|flow| netlink::send(&kernel, request(ConntrackMessage::Delete(vec![flow.original()])), 0))
 }
 
-/// The open flows with this exit, whose destination is not translated.
-fn list(filter: Vec<ConntrackAttribute>, wanted: Exit) -> io::Result<Vec<Lease>> {
+/// The open flows with these exits, whose destination is not translated.
+fn list(filter: Filter, wanted: &[Exit]) -> io::Result<Vec<Lease>> {
     let mut found = Vec::new();
     each_entry(filter, |attributes| {
         let (mut flow, mut left_s, mut exit) = (None, 0, None);
@@ -133,7 +133,7 @@ fn list(filter: Vec<ConntrackAttribute>, wanted: Exit) -> io::Result<Vec<Lease>>
                 _ => {}
             }
         }
-        let flow = flow.filter(|_| exit == Some(wanted));
+        let flow = flow.filter(|_| exit.is_some_and(|exit| wanted.contains(&exit)));
         found.extend(flow.map(|flow| Lease { flow, seconds: left_s.saturating_add(LEASE_MARGIN_S) }));
     })?;
     found.sort_by_key(|lease| std::cmp::Reverse(lease.seconds));

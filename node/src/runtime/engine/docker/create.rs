@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::net::IpAddr;
 use std::os::unix::fs::symlink;
+use std::time::{Duration, Instant};
 
 use super::{DockerRuntime, LABEL_CONTAINER, LABEL_MESH, LABEL_SPEC, stored_spec};
 use crate::runtime::blocking::on_thread;
@@ -36,6 +37,9 @@ const ANNOTATIONS: (usize, usize) = (1, 43);
 pub(in crate::runtime) const GATEWAY_MODE: (usize, usize) = (1, 48);
 /// The gateway mode that says otherwise.
 const UNPROTECTED: &str = "nat-unprotected";
+
+/// How long the engine's word holds that it knows our OCI runtime. Docker runs several programs for each `docker info`.
+const RUNTIME_KNOWN: Duration = Duration::from_secs(3);
 
 impl DockerRuntime {
     fn api(&self) -> (usize, usize) {
@@ -263,7 +267,12 @@ impl DockerRuntime {
 
     /// Whether the engine was told of our OCI runtime.
     pub(super) async fn knows_runtime(&self) -> Result<bool, ErrorKind> {
-        Ok(self.docker.info().await?.runtimes.is_some_and(|runtimes| runtimes.contains_key(RUNTIME)))
+        if self.runtime_seen.lock().is_some_and(|at| at.elapsed() < RUNTIME_KNOWN) {
+            return Ok(true);
+        }
+        let is_known = self.docker.info().await?.runtimes.is_some_and(|runtimes| runtimes.contains_key(RUNTIME));
+        *self.runtime_seen.lock() = is_known.then(Instant::now);
+        Ok(is_known)
     }
 
     /// The engine sees a taken address or port only when it starts a container: too late for one that moves.

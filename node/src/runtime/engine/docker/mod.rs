@@ -33,6 +33,8 @@ use std::collections::HashMap;
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Instant;
 
 use bollard::query_parameters::{
     ListContainersOptionsBuilder, LogsOptionsBuilder, RemoveContainerOptions, StartContainerOptions,
@@ -43,6 +45,7 @@ use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use godwit_deadline::scaled;
 use godwit_protocol::{Bytes, ContainerId, ImageId};
+use parking_lot::Mutex;
 
 use super::{Container, Engine, Starting, UsageCounters};
 use crate::options::HealthCheck;
@@ -77,6 +80,10 @@ pub struct DockerRuntime {
     store: Store,
     /// See [`Store::root`].
     store_root: PathBuf,
+    /// The running containers' cgroups, by the engine's ids.
+    cgroups: Arc<Mutex<HashMap<String, usage::ContainerCgroup>>>,
+    /// When the engine last listed our OCI runtime.
+    runtime_seen: Arc<Mutex<Option<Instant>>>,
 }
 
 impl DockerRuntime {
@@ -96,7 +103,8 @@ impl DockerRuntime {
         let store = Store::of(&info);
         let store_root = store.root(&info);
         let root = info.docker_root_dir.unwrap_or_else(|| "/var/lib/docker".into()).into();
-        let runtime = Self { docker, config, root, store, store_root };
+        let runtime =
+            Self { docker, config, root, store, store_root, cgroups: Arc::default(), runtime_seen: Arc::default() };
         runtime.ensure_network().await?;
         // Not awaited: Docker answers nothing about a container that is arriving.
         tokio::spawn(runtime.clone().redirect_all());

@@ -22,5 +22,6 @@ pub fn engine(socket: &Path) -> DockerRuntime {
         tunnel: Tunnel::new().0,
     };
     let docker = Docker::connect_with_unix(&socket.to_string_lossy(), TRANSFER.as_secs(), API_DEFAULT_VERSION).unwrap();
-    DockerRuntime { docker, config, root: PathBuf::new(), store: Store::Engine, store_root: PathBuf::new() }
+    let (root, store_root, cgroups, runtime_seen) = Default::default();
+    DockerRuntime { docker, config, root, store: Store::Engine, store_root, cgroups, runtime_seen }
 }

@@ -1,5 +1,9 @@
-//! Reads containers' CPU and memory use from Docker's statistics.
+//! Reads containers' CPU and memory use from their cgroups, or from Docker's statistics where those are out of sight.
+//!
+//! The site samples every second, and each request for statistics passes through dockerd, containerd and the container's shim.
 
+use std::collections::HashMap;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bollard::models::{ContainerMemoryStats, ContainerStatsResponse};
@@ -7,38 +11,81 @@ use bollard::query_parameters::{ListContainersOptionsBuilder, StatsOptionsBuilde
 use futures::StreamExt;
 use futures::future::join_all;
 use godwit_deadline::scaled;
+use godwit_oci::external::ContainerView;
 use godwit_protocol::{Bytes, ContainerId};
 use tokio::time::timeout;
 
 use super::{DockerRuntime, LABEL_CONTAINER};
+use crate::monitor::cgroup::Cgroup;
 use crate::runtime::ErrorKind;
+use crate::runtime::blocking::on_thread;
 use crate::runtime::engine::UsageCounters;
 
 /// The engine answers within milliseconds, unless the container's shim hangs: then never.
 const ANSWERING: Duration = Duration::from_secs(3);
+
+/// The cgroup of a running container, and its first process.
+#[derive(Clone)]
+pub(super) struct ContainerCgroup {
+    pid: u32,
+    cgroup: Cgroup,
+}
+
+impl ContainerCgroup {
+    fn of(id: &str, pid: u32) -> Option<Self> {
+        let all = ContainerView::by(pid.cast_signed()).ok()?.cgroups();
+        let own: Vec<PathBuf> = all.iter().filter_map(|dir| named_after(id, dir)).collect();
+        Some(Self { pid, cgroup: Cgroup::at(&own).ok()? })
+    }
+
+    /// None once the first process has exited. Docker may list the container as running long after that.
+    fn read(&self, container: ContainerId) -> Option<UsageCounters> {
+        std::fs::read_link(format!("/proc/{}/exe", self.pid)).ok()?;
+        Some(UsageCounters {
+            container,
+            cpu_time: self.cgroup.cpu_time().ok()?,
+            memory: self.cgroup.memory_used().ok()?,
+        })
+    }
+}
+
+/// The outermost cgroup on a path that has the engine's id in its name. A container may move its processes further down.
+fn named_after(id: &str, dir: &Path) -> Option<PathBuf> {
+    let has_id = |dir: &&Path| dir.file_name().is_some_and(|name| name.to_string_lossy().contains(id));
+    dir.ancestors().filter(has_id).last().map(Path::to_owned)
+}
 
 impl DockerRuntime {
     pub(super) async fn usage_of_all(&self) -> Result<Vec<UsageCounters>, ErrorKind> {
         let options = ListContainersOptionsBuilder::new().filters(&self.labels(None)).build();
         let running = self.docker.list_containers(Some(options)).await?.into_iter().filter_map(|summary| {
             let container: ContainerId = summary.labels?.get(LABEL_CONTAINER)?.parse().ok()?;
-            Some((container, summary.id?))
+            Some((summary.id?, container))
         });
-        let asked = running
-            .map(|(container, id)| async move { (container, timeout(scaled(ANSWERING), self.stats(&id)).await) });
-        // One that ended meanwhile has no figures, and needs none. One that hangs must not keep back those of others.
-        let usages = join_all(asked).await.into_iter().filter_map(|(container, stats)| {
-            // One that exited on a full disk stays in Docker's list, with empty figures.
-            let has_memory =
-                |stats: &ContainerStatsResponse| stats.memory_stats.as_ref().is_some_and(|it| it.usage.is_some());
-            let stats = stats.ok()?.ok().filter(|stats| has_memory(stats) || !cpu_time(stats).is_zero())?;
-            Some(UsageCounters {
-                container,
-                cpu_time: cpu_time(&stats),
-                memory: working_set(stats.memory_stats.as_ref()?),
-            })
+        let running: HashMap<String, ContainerId> = running.collect();
+        self.cgroups.lock().retain(|id, _| running.contains_key(id));
+        let known = self.cgroups.lock().clone();
+        let read = move |(id, container)| (known.get(&id).and_then(|cgroup| cgroup.read(container)), id, container);
+        let all: Vec<_> = on_thread(move || Ok(running.into_iter().map(read).collect())).await?;
+        let asked = all.into_iter().map(|(usage, id, container)| async move {
+            match usage {
+                // One that hangs must not keep back the figures of others.
+                None => timeout(scaled(ANSWERING), self.ask_usage(container, id)).await.ok()?,
+                read => read,
+            }
         });
-        Ok(usages.collect())
+        Ok(join_all(asked).await.into_iter().flatten().collect())
+    }
+
+    /// Asks Docker for a container's figures, and finds its cgroup for the next sample. None if it has ended meanwhile.
+    async fn ask_usage(&self, container: ContainerId, id: String) -> Option<UsageCounters> {
+        let stats = self.stats(&id).await.ok()?;
+        // One that exited on a full disk stays in Docker's list, with empty figures.
+        let memory = stats.memory_stats.as_ref().filter(|it| it.usage.is_some() || !cpu_time(&stats).is_zero())?;
+        if let Some(cgroup) = self.inspect_id(&id).await.ok().and_then(|found| ContainerCgroup::of(&id, found.pid?)) {
+            self.cgroups.lock().insert(id, cgroup);
+        }
+        Some(UsageCounters { container, cpu_time: cpu_time(&stats), memory: working_set(memory) })
     }
 
     pub(super) async fn memory_of(&self, id: &str) -> Result<Bytes, ErrorKind> {
@@ -108,5 +155,33 @@ mod tests {
         assert_eq!(of(v1), Bytes(70));
         assert_eq!(of(json!({"usage": 100, "stats": {"inactive_file": 10}})), Bytes(90));
         assert_eq!(of(json!({})), Bytes(0));
+    }
+
+    #[test]
+    fn a_containers_cgroup_is_the_outermost_with_its_id() {
+        let of = |dir: &str| named_after("ab12", Path::new(dir));
+        assert_eq!(
+            of("/c/system.slice/docker-ab12.scope/init.scope"),
+            Some("/c/system.slice/docker-ab12.scope".into())
+        );
+        assert_eq!(of("/c/memory/docker/ab12/docker/ab12"), Some("/c/memory/docker/ab12".into()));
+        assert_eq!(of("/c/memory/docker"), None);
+    }
+
+    #[test]
+    fn a_cgroup_has_figures_until_its_first_process_exits() {
+        let (dir, container) = (tempfile::tempdir().unwrap(), ContainerId([1; 16]));
+        for (file, text) in
+            [("memory.current", "100"), ("memory.stat", "inactive_file 30"), ("cpu.stat", "usage_usec 5")]
+        {
+            std::fs::write(dir.path().join(file), text).unwrap();
+        }
+        let mut first = std::process::Command::new("sleep").arg("60").spawn().unwrap();
+        let cgroup = ContainerCgroup { pid: first.id(), cgroup: Cgroup::V2(dir.path().to_owned()) };
+        let running = cgroup.read(container);
+        first.kill().unwrap();
+        first.wait().unwrap();
+        assert_eq!(running, Some(UsageCounters { container, cpu_time: Duration::from_micros(5), memory: Bytes(70) }));
+        assert_eq!(cgroup.read(container), None);
     }
 }
