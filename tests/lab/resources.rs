@@ -38,6 +38,29 @@ fn a_target_that_fills_up_during_the_pre_copy_declines_and_its_daemon_lives() ->
     mesh.one_copy("big").map(drop)
 }
 
+#[test]
+fn a_container_that_nearly_fills_a_small_limit_moves_and_keeps_its_limits() -> Result<()> {
+    let mesh = Mesh::joined_in_lab(&[], &[Settings::usual(), Settings::usual().with("engine", "runc")])?;
+    let first = mesh.node(1);
+    workload::load_image(first.site())?;
+    deploy(first, "small", &["--memory", "20m", "--cpus", "0.1", "--mode", "stop-and-copy"], 14)?;
+    let small = Workload::at(first.site(), &first.container("small")?.address)?;
+    let before = mesh.until("the workload answers", LONG, |_| small.remember())?;
+    for (from, to) in [("s1", "s2"), ("s2", "s1")] {
+        mesh.moves_and_settles("small", from, to)?;
+        small.check(&before)?;
+        let limits = mesh.named(to)?.site().shell(LIMITS)?;
+        let values: Vec<_> = limits.lines().filter_map(|line| line.split(' ').next()).collect();
+        ensure!(values == ["10000", "20971520"], "at {to}: {limits}");
+    }
+    Ok(())
+}
+
+/// Prints the CPU quota and the memory limit of the workload, with either version of cgroups.
+const LIMITS: &str = r#"while IFS=: read -r _ controller path; do
+    (cd "/sys/fs/cgroup/$controller$path" && cat cpu.max cpu.cfs_quota_us memory.max memory.limit_in_bytes) 2>/dev/null || true
+    done <"/proc/$(pgrep -ox workload)/cgroup" | sort"#;
+
 fn a_kill_for_memory_is_explained(mesh: &Mesh) -> Result<()> {
     let admin = mesh.node(1);
     for node in &mesh.nodes {

@@ -74,20 +74,23 @@ pub fn create(args: &CreateArgs, handoff: &Path) -> Result<(), Error> {
         .map_err(at("link the handoff directory for the engine's start call"))?;
     // The engine uses the anchor's pid to find the network namespace to configure and the cgroups to measure.
     join(holder.pid, "net", CloneFlags::CLONE_NEWNET).map_err(at("join the container's network"))?;
-    ContainerView::by(holder.pid)?.take_in(std::process::id()).map_err(at("enter the container's cgroups"))?;
+    let container = ContainerView::by(holder.pid)?;
     let mut anchor = Command::new("/proc/self/exe")
         .arg0("godwit-anchor")
         .args(std::env::args_os().skip(1))
         .env(HOLDER, holder.pid.to_string())
         .spawn()
         .map_err(at("start the container's anchor process"))?;
-    let told = PidFile::prepare(&args.pid_file, anchor.id()).and_then(PidFile::take_effect);
+    // Only the anchor enters the cgroups, and after its start: their CPU quota would throttle both processes.
+    let entered = container.take_in(anchor.id()).map_err(at("enter the container's cgroups"));
+    let tell = || PidFile::prepare(&args.pid_file, anchor.id()).and_then(PidFile::take_effect);
+    let told = entered.and_then(|()| tell().map_err(at("write the engine's pid file")));
     match told {
         Ok(()) => holder.entrust(),
         // Dropping `holder` deletes the container.
         Err(_) => drop(anchor.kill().and_then(|()| anchor.wait())),
     }
-    told.map_err(at("write the engine's pid file"))
+    told
 }
 
 /// Runs the anchor that [`create`] spawned: restores the container after the engine's `start`, and waits for it to exit. Returns
@@ -97,6 +100,7 @@ pub fn create(args: &CreateArgs, handoff: &Path) -> Result<(), Error> {
 /// [`Error`] if the restore fails. No copy then runs here, except after [`Error::Estranged`].
 pub fn stay(args: &CreateArgs, spec: &Spec, handoff: &Path, holder: i32) -> Result<u8, Error> {
     let mut holder = Holder::known(args, holder);
+    holder.lift_limits()?;
     let at = |what| move |error| Error::Io(what, error);
     nix::sys::prctl::set_child_subreaper(true)
         .map_err(|errno| Error::Io("become the container's subreaper", errno.into()))?;

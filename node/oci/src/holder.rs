@@ -5,11 +5,18 @@ use std::fs;
 use std::io;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
 
+use godwit_checkpoint::criu::Tree;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use crate::arguments::CreateArgs;
+use crate::external::{ContainerView, Unseen};
+use crate::quota::Lifted;
+
+/// The longest wait for a killed holder, which exits within milliseconds.
+const EXITING: Duration = Duration::from_secs(2);
 
 /// A failure of `runc create`.
 #[derive(Debug, thiserror::Error)]
@@ -32,6 +39,9 @@ pub struct Holder {
     /// The host pid of the holder process.
     pub pid: i32,
     handed_over: bool,
+    /// The container's limits that are lifted for the restore.
+    cpu: Option<Lifted>,
+    memory: Vec<Lifted>,
 }
 
 impl Holder {
@@ -53,7 +63,7 @@ impl Holder {
             return Err(Error::Refused(status));
         }
         let text = fs::read_to_string(&pid_file).map_err(|error| Error::Io("read runc's process id", error))?;
-        let mut holder = Self { args: args.clone(), pid: 0, handed_over: false };
+        let mut holder = Self::known(args, 0);
         holder.pid = text.trim().parse().ok().filter(|pid| *pid > 0).ok_or(Error::NoPid(pid_file))?;
         Ok(holder)
     }
@@ -61,7 +71,14 @@ impl Holder {
     /// Takes ownership of a holder that another process of this runtime has [entrusted](Self::entrust) to this one.
     #[must_use]
     pub fn known(args: &CreateArgs, pid: i32) -> Self {
-        Self { args: args.clone(), pid, handed_over: false }
+        Self { args: args.clone(), pid, handed_over: false, cpu: None, memory: Vec::new() }
+    }
+
+    /// Lifts the container's limits on CPU time and memory, until [`Self::hand_over`].
+    pub(crate) fn lift_limits(&mut self) -> Result<(), Unseen> {
+        let container = ContainerView::by(self.pid)?;
+        (self.cpu, self.memory) = (Lifted::of(&container), Lifted::of_memory(&container));
+        Ok(())
     }
 
     /// Leaves the holder to another process of this runtime, without deleting the container.
@@ -72,8 +89,12 @@ impl Holder {
     /// Kills the holder process but keeps the container, once the restored init process has replaced the holder.
     pub fn hand_over(&mut self) {
         self.handed_over = true;
+        let holder = Tree::of(self.pid.unsigned_abs());
         // The holder may already have exited.
         let _ = kill(Pid::from_raw(self.pid), Signal::SIGKILL);
+        // The lower limit would have the kernel kill a restored process for the holder's memory.
+        let _ = holder.and_then(|holder| holder.wait(Instant::now() + EXITING));
+        (self.cpu, self.memory) = (None, Vec::new());
     }
 }
 

@@ -1,7 +1,8 @@
-//! Lifts a container's CPU quota during its restore, and raises its limit on processes.
+//! Lifts a container's CPU quota during its restore, and raises its limits on processes and memory.
 //!
 //! CRIU runs in the container's cgroups and uses about 20 ms of CPU time. That is the whole quota of a container
-//! limited to 0.2 CPUs in a period of 100 ms, so the kernel would throttle it until the period ends.
+//! limited to 0.2 CPUs in a period of 100 ms, so the kernel would throttle it until the period ends. The holder and CRIU
+//! also take about 15 MB of the container's memory, of which runc's sealed copy of itself is the largest part.
 
 use std::fs;
 use std::io;
@@ -14,6 +15,12 @@ const LIMITS: [(&str, &str); 2] = [("cpu.max", "max"), ("cpu.cfs_quota_us", "-1"
 
 /// The tasks that share a container's cgroup during its restore: CRIU, its helpers, and the threads of the holder.
 const RESTORE_TASKS: u64 = 64;
+
+/// The files of the memory limit: cgroup v2's, and v1's in the order in which they can rise.
+const MEMORY_LIMITS: [&str; 3] = ["memory.max", "memory.memsw.limit_in_bytes", "memory.limit_in_bytes"];
+
+/// The memory of the holder and of CRIU.
+const RESTORE_BYTES: u64 = 32 << 20;
 
 /// A lifted limit, which is reinstated on drop.
 #[derive(Debug)]
@@ -37,12 +44,22 @@ impl Lifted {
 
     /// Makes room for the restore of a container that has as many processes as it may.
     pub(crate) fn of_pids(container: &ContainerView) -> Option<Self> {
-        container.own_cgroups().iter().find_map(|cgroup| {
-            let path = cgroup.join("pids.max");
-            let limit: u64 = fs::read_to_string(&path).ok()?.trim().parse().ok()?;
-            fs::write(&path, (limit + RESTORE_TASKS).to_string()).ok()?;
-            Some(Self { path, limit: limit.to_string() })
-        })
+        container.own_cgroups().iter().find_map(|cgroup| Self::raised(cgroup.join("pids.max"), RESTORE_TASKS))
+    }
+
+    /// Makes room for the restore of a container that uses all its memory. The limits are in the order in which they can fall.
+    pub(crate) fn of_memory(container: &ContainerView) -> Vec<Self> {
+        let files = container.own_cgroups().into_iter().flat_map(|cgroup| MEMORY_LIMITS.map(|file| cgroup.join(file)));
+        let mut raised: Vec<_> = files.filter_map(|path| Self::raised(path, RESTORE_BYTES)).collect();
+        raised.reverse();
+        raised
+    }
+
+    fn raised(path: PathBuf, by: u64) -> Option<Self> {
+        // cgroup v1 shows no limit as the largest count of pages, in bytes.
+        let limit = fs::read_to_string(&path).ok()?.trim().parse::<u64>().ok().filter(|limit| *limit < 1 << 62)?;
+        fs::write(&path, (limit + by).to_string()).ok()?;
+        Some(Self { path, limit: limit.to_string() })
     }
 
     /// The kubelet names a Pod's cgroup `podUID`, or `kubepods-CLASS-podUID.slice` for systemd.

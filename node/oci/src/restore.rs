@@ -96,6 +96,7 @@ impl Error {
 pub fn restore(args: &CreateArgs, spec: &Spec, handoff: &Path) -> Result<(), Error> {
     watched(handoff, |site| {
         let mut holder = Holder::create(args)?;
+        holder.lift_limits()?;
         enter(args, spec, handoff, site, &mut holder, &Engine::PidFile(&args.pid_file)).map(drop)
     })
 }
@@ -143,7 +144,7 @@ pub(crate) fn enter(
     };
     let worker = start(Criu::at(Settings::read(handoff).criu), &seen, holder.pid, &stdio)?;
     let worker = worker.with_mount_context(mount_label(spec).map(str::to_owned));
-    let unlimited = (Lifted::of_pod(&seen), Lifted::of(&seen));
+    let unlimited = Lifted::of_pod(&seen);
     let more_pids = Lifted::of_pids(&seen);
     let external = seen.prepared(spec, &below).into_iter().map(|(key, path)| format!("mnt[{key}]:{path}")).collect();
     let (images, root, confinement) = (work.join(IMAGES), Some(root_of(args, spec)), confinement(spec));
