@@ -10,7 +10,7 @@ use godwit_tests::workload::{Workload, load_image};
 
 const MOVES: usize = 30;
 /// Each client opens a connection every so many ms, one after the other.
-const CLIENTS: (usize, u64) = (8, 3);
+const CLIENTS: (usize, u64) = (16, 6);
 
 #[test]
 fn no_connection_through_a_published_port_fails_in_thirty_moves() -> Result<()> {

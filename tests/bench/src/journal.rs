@@ -42,6 +42,10 @@ pub struct Run {
     pub predicted_total_ms: Option<f64>,
     /// For a drain: the time for which `godwit apply` deployed each container.
     pub deploy_ms: Option<f64>,
+    /// For a drain: the time of one `godwit deploy`, one `docker run` and one `docker rm --force` beside those containers.
+    pub single_deploy_ms: Option<f64>,
+    pub docker_run_ms: Option<f64>,
+    pub docker_rm_ms: Option<f64>,
     /// The longest that a client with a kept TCP connection waited for the next line.
     pub stall_kept_ms: Option<f64>,
     /// The longest that a client got no answer which connects anew for each request.

@@ -25,7 +25,9 @@ pub struct Cell {
 pub enum Subject {
     Godwit(Conditions),
     /// One under load, and how the table calls it.
-    Application(&'static str, &'static Recipe),
+    Application(&'static str, &'static Recipe, Link),
+    /// The first move of an application's image over the lossy link, with a container that has no state.
+    Image(&'static Recipe),
     /// The drain of a site with this many idle containers.
     Drain(u32),
     /// One TCP connection with BBR that carries this many MiB over the lossy link.
@@ -156,9 +158,17 @@ pub fn all() -> Vec<Cell> {
         ("nginx under wrk", &NGINX),
         ("a Python HTTP service", &PYTHON),
     ];
+    let lossy = applications[..2].iter().map(|(label, recipe)| Cell {
+        name: format!("lossy-{}", recipe.name),
+        subject: Subject::Application(label, recipe, Link::Lossy),
+        runs: LOSSY_RUNS,
+        quick: false,
+    });
+    let image = Cell { name: "lossy-image".to_owned(), subject: Subject::Image(&REDIS), runs: 1, quick: false };
+    let lossy = Vec::from_iter([image].into_iter().chain(lossy));
     let applications = applications.map(|(label, recipe)| Cell {
         name: recipe.name.to_owned(),
-        subject: Subject::Application(label, recipe),
+        subject: Subject::Application(label, recipe, Link::Near),
         runs: RUNS,
         quick: recipe.name == POSTGRESQL.name,
     });
@@ -175,7 +185,7 @@ pub fn all() -> Vec<Cell> {
     let mut godwit = Vec::from(godwit);
     // On the mesh of the cell before it.
     godwit.insert(godwit.iter().position(|cell| cell.name == "lossy").map_or(0, |at| at + 1), plain);
-    godwit.into_iter().chain(applications).chain([drain]).chain(others).collect()
+    godwit.into_iter().chain(applications).chain([drain]).chain(lossy).chain(others).collect()
 }
 
 impl Cell {

@@ -1,4 +1,4 @@
-//! Deploys a project of many idle containers at one site, and drains that site.
+//! Deploys a project of many idle containers at one site, and drains that site. Compares single deployments with Docker's own.
 
 use std::time::Instant;
 
@@ -13,6 +13,9 @@ use crate::report::Figures;
 
 const PROJECT: &str = "/tmp/compose.yaml";
 
+/// The containers that are created and removed one by one, beside those of the project.
+const SINGLES: u32 = 10;
+
 /// Returns the times for each container, and the median downtime.
 pub fn measure(mesh: &Mesh, cell: &Cell, count: u32) -> Result<Run> {
     let source = mesh.node(1);
@@ -25,7 +28,17 @@ pub fn measure(mesh: &Mesh, cell: &Cell, count: u32) -> Result<Run> {
         let began = Instant::now();
         source.say(arguments).map(|_| began.elapsed().as_secs_f64() * 1000.0 / f64::from(count))
     };
-    let (deploy_ms, total_ms) = (each(&["apply", "--file", PROJECT])?, each(&["drain", "--wait"])?);
+    let deploy_ms = Some(each(&["apply", "--file", PROJECT])?);
+    let one_by_one = |command: &str| {
+        let (began, script) = (Instant::now(), format!("for n in $(seq {SINGLES}); do {command} || exit; done"));
+        source.site().shell(&script).map(|_| Some(began.elapsed().as_secs_f64() * 1000.0 / f64::from(SINGLES)))
+    };
+    let container = format!("--name single$n --memory 16m --cpus 0.02 {IMAGE}");
+    let docker_run_ms = one_by_one(&format!("docker run --detach {container} record --file /values"))?;
+    let docker_rm_ms = one_by_one("docker rm --force single$n")?;
+    let single_deploy_ms = one_by_one(&format!("godwit deploy {container} -- record --file /values"))?;
+    one_by_one("godwit rm --force single$n")?;
+    let total_ms = each(&["drain", "--wait"])?;
 
     let running = mesh.nodes[1..].iter().map(|node| Ok(inspect::containers(node.site(), "running")?.len()));
     let running = running.sum::<Result<usize>>()?;
@@ -37,5 +50,14 @@ pub fn measure(mesh: &Mesh, cell: &Cell, count: u32) -> Result<Run> {
     }
     ensure!(!downtimes.is_empty(), "the site lists no handoff");
     let downtime_ms = Figures::of(downtimes).p50;
-    Ok(Run { cell: cell.name.clone(), downtime_ms, total_ms, deploy_ms: Some(deploy_ms), ..Run::default() })
+    Ok(Run {
+        cell: cell.name.clone(),
+        downtime_ms,
+        total_ms,
+        deploy_ms,
+        single_deploy_ms,
+        docker_run_ms,
+        docker_rm_ms,
+        ..Run::default()
+    })
 }

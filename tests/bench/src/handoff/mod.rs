@@ -110,9 +110,14 @@ fn fill(cell: &Cell, missing: usize, stage: &mut Stage, journal: &mut Journal) -
             let mesh = stage.mesh(conditions.link, conditions.engine)?;
             godwit::measure(mesh, cell, conditions, missing, |run| journal.keep(Line::Run(run)))
         }
-        Subject::Application(_, recipe) => {
-            let mesh = stage.near()?;
-            applications::measure(mesh, cell, recipe, missing, |run| journal.keep(Line::Run(run)))
+        Subject::Application(_, recipe, link) => {
+            let mesh = stage.mesh(*link, Engine::Docker)?;
+            applications::measure(mesh, cell, recipe, *link, missing, |run| journal.keep(Line::Run(run)))
+        }
+        Subject::Image(recipe) => {
+            // The target must have none of its layers.
+            stage.clear();
+            journal.keep(Line::Run(applications::image(stage.mesh(Link::Lossy, Engine::Docker)?, cell, recipe)?))
         }
         Subject::Drain(count) => {
             // The other cells' images and leftovers are not to count, nor this one's for them.

@@ -302,7 +302,7 @@ impl Drop for LargePipes {
     }
 }
 
-fn sent_bytes(site: &Site) -> Result<u64> {
+pub(super) fn sent_bytes(site: &Site) -> Result<u64> {
     let said = site.shell("cat /sys/class/net/eth0/statistics/tx_bytes")?;
     said.trim().parse().with_context(|| format!("bytes sent: {said}"))
 }

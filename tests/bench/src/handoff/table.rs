@@ -36,6 +36,7 @@ pub fn tables(journal: &Journal) -> String {
     parts("of the total, ms, until", &STEPS, |run| &run.steps_ms, &rows, &mut text);
     others(&rows, &mut text);
     plain_tcp(&rows, &mut text);
+    images(&rows, &mut text);
     drains(&rows, &mut text);
     rest(&cells, journal, &mut text);
     text
@@ -44,8 +45,9 @@ pub fn tables(journal: &Journal) -> String {
 fn godwit(rows: &[(&Cell, Vec<&Run>)], text: &mut String) {
     let of_godwit = |(cell, runs): &(&Cell, Vec<&Run>)| match cell.subject {
         Subject::Godwit(conditions) => Some(row(&label(&conditions, runs), runs)),
-        Subject::Application(label, _) => Some(row(label, runs)),
-        Subject::Drain(_) | Subject::PlainTcp(_) | Subject::Other(..) => None,
+        Subject::Application(label, _, Link::Lossy) => Some(row(&format!("{label}, the lossy link"), runs)),
+        Subject::Application(label, ..) => Some(row(label, runs)),
+        Subject::Drain(_) | Subject::Image(_) | Subject::PlainTcp(_) | Subject::Other(..) => None,
     };
     let lines: Vec<String> = rows.iter().filter_map(of_godwit).collect();
     if lines.is_empty() {
@@ -162,14 +164,27 @@ fn plain_tcp(rows: &[(&Cell, Vec<&Run>)], text: &mut String) {
     }
 }
 
+fn images(rows: &[(&Cell, Vec<&Run>)], text: &mut String) {
+    for (cell, runs) in rows {
+        let Subject::Image(recipe) = cell.subject else { continue };
+        let (name, total, sent) = (recipe.name, median(runs, |run| Some(run.total_ms)), moved(runs));
+        let _ = writeln!(text, "\nThe image of {name} crosses the lossy link in {total} ms, as {sent} MB.");
+    }
+}
+
 fn drains(rows: &[(&Cell, Vec<&Run>)], text: &mut String) {
     for (cell, runs) in rows {
         let Subject::Drain(count) = cell.subject else { continue };
         let (deploy, drain) = (median(runs, |run| run.deploy_ms), median(runs, |run| Some(run.total_ms)));
         let downtime = median(runs, |run| Some(run.downtime_ms));
+        let single = median(runs, |run| run.single_deploy_ms);
+        let (run, rm) = (median(runs, |run| run.docker_run_ms), median(runs, |run| run.docker_rm_ms));
         let _ = writeln!(
             text,
-            "\nEach of {count} idle containers takes {deploy} ms to deploy and {drain} ms to drain, and is frozen for {downtime} ms."
+            "\n| each of {count} idle containers | ms |\n| --- | --- |\n\
+             | `docker run`, one by one | {run} |\n| `docker rm --force`, one by one | {rm} |\n\
+             | `godwit deploy`, one by one | {single} |\n| `godwit apply` | {deploy} |\n\
+             | `godwit drain` | {drain} |\n| its downtime in the drain | {downtime} |"
         );
     }
 }
