@@ -464,13 +464,11 @@ impl Site {
     }
 }
 
-/// Whether a change of capacity could affect an auction: reservations, totals, GPUs or `accepting` changed, or the load
-/// by more than 5 % of the total.
+/// Whether a change of capacity could affect an auction: reservations, totals, GPUs or `accepting` changed, the use of memory by
+/// more than 5 % of the total, or that of the processors by more than 20 %. Smaller changes of their load are mostly noise.
 pub(super) fn differs(old: &Capacity, new: &Capacity) -> bool {
-    const STEP: u16 = 50;
-    fn far(old: u16, new: u16) -> bool {
-        old.abs_diff(new) > STEP
-    }
+    const MEMORY_STEP: u16 = 50;
+    const CPU_STEP: u16 = 200;
     fn promises<T: PartialEq>(old: &Share<T>, new: &Share<T>) -> bool {
         old.reserved != new.reserved || old.total != new.total
     }
@@ -478,6 +476,6 @@ pub(super) fn differs(old: &Capacity, new: &Capacity) -> bool {
         || promises(&old.cpu, &new.cpu)
         || promises(&old.memory, &new.memory)
         || old.gpu != new.gpu
-        || far(old.cpu.load_with(Default::default()).0, new.cpu.load_with(Default::default()).0)
-        || far(old.memory.load_with(Default::default()).0, new.memory.load_with(Default::default()).0)
+        || old.cpu.load_with(Default::default()).0.abs_diff(new.cpu.load_with(Default::default()).0) > CPU_STEP
+        || old.memory.load_with(Default::default()).0.abs_diff(new.memory.load_with(Default::default()).0) > MEMORY_STEP
 }
