@@ -35,9 +35,11 @@ pub fn remedies(offer: &OfferView) -> Option<String> {
             Reason::Architecture | Reason::CpuFeature(_) | Reason::Kernel | Reason::Criu | Reason::GpuState
         )
     });
-    // If the winner has not declined, the dump or the restore has failed.
+    // If the winner has not declined, it fell silent, or the dump or the restore has failed.
     let has_failed = offer.winner.is_some_and(|winner| offer.declines.iter().all(|one| one.site != winner));
-    all.extend((offer.carries_memory && (is_unfit || has_failed)).then_some(RESTART_REMEDY));
+    let was_silent = offer.ended.as_ref().is_some_and(|why| why.ends_with(&crate::daemon::say(&Reason::Silent)));
+    all.extend((has_failed && was_silent).then_some("move it again once `godwit sites` shows the target as up"));
+    all.extend((offer.carries_memory && (is_unfit || has_failed && !was_silent)).then_some(RESTART_REMEDY));
     (!all.is_empty()).then(|| all.into_iter().collect::<Vec<_>>().join("; "))
 }
 

@@ -139,7 +139,7 @@ pub struct BidView {
     pub link_measured: bool,
 }
 
-/// The progress of a container's move. Sizes are counted before compression.
+/// The progress of a container's move. Sizes are counted before compression, except for a frozen container's memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[non_exhaustive]
 pub struct TransferView {

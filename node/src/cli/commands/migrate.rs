@@ -1,10 +1,10 @@
 //! `godwit offers`, `migrate` and `timeline`: start migrations and show their progress.
 
+mod progress;
 mod project;
 mod request;
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::time::Duration;
 
 use clap::Args;
 use futures::{Stream, StreamExt};
@@ -16,16 +16,13 @@ use serde_json::json;
 use self::request::{EndedOffer, offer_when_settled};
 use crate::api::error::Kind;
 use crate::api::request::Notice;
-use crate::api::view::{MigrateRequest, OfferState, OfferView, Offered, TimelineView, TransferView};
+use crate::api::view::{MigrateRequest, OfferState, OfferView, Offered, TimelineView};
 use crate::cli::offers::{offers_table, remedies, state, stayed};
 use crate::client::ApiClient;
 use crate::daemon::say;
 use crate::terminal::error::{ApiError, CliError};
 use crate::terminal::output::table::{bytes, moment, short, span, table};
 use crate::terminal::output::{Out, measure_bytes};
-
-/// The interval at which the progress of a move is asked for.
-const PROGRESS_INTERVAL: Duration = Duration::from_millis(400);
 
 /// The end of `godwit offers --help`.
 pub const OFFERS_EXAMPLES: &str = "Examples:\n  godwit offers";
@@ -145,7 +142,7 @@ async fn follow(
     bar: &ProgressBar,
 ) -> Result<Option<String>, CliError> {
     let is_owner_silent = AtomicBool::new(false);
-    let mut progress = std::pin::pin!(show_progress(api, offer, bar, &is_owner_silent));
+    let mut progress = std::pin::pin!(progress::show_progress(api, offer, bar, &is_owner_silent));
     while let Some(notice) = tokio::select! { notice = notices.next() => notice, never = &mut progress => never } {
         match notice? {
             Notice::Committed { event, .. } if event.offer() == Some(offer) => match *event {
@@ -182,41 +179,12 @@ async fn follow(
     Err(CliError::Verdict(format!("the site stopped before the handoff ended; `godwit timeline {}`", short(&offer))))
 }
 
-/// Shows the bytes, the rate and the time left of a move, from its container's owner. An owner of an older release tells nothing.
-async fn show_progress(api: &ApiClient, offer: OfferId, bar: &ProgressBar, is_owner_silent: &AtomicBool) -> ! {
-    let (mut container, mut was_postcopy) = (None, false);
-    while !bar.is_hidden() {
-        tokio::time::sleep(PROGRESS_INTERVAL).await;
-        let Some(id) = &container else {
-            let view = api.get::<OfferView>(&["v1", "offers", &offer.to_string()], &[]).await;
-            container = view.ok().map(|view| view.container.to_string());
-            continue;
-        };
-        let transfer = api.get::<Option<TransferView>>(&["v1", "containers", id, "transfer"], &[]).await;
-        is_owner_silent.store(transfer.is_err(), Relaxed);
-        if transfer.is_err() {
-            // A source of an older release, or one that this site may not ask, answers no better at once.
-            tokio::time::sleep(PROGRESS_INTERVAL * 10).await;
-        }
-        if let Some(now) = transfer.ok().flatten().filter(|now| now.offer == offer) {
-            let is_first =
-                bar.length().is_none() || std::mem::replace(&mut was_postcopy, now.is_postcopy) != was_postcopy;
-            measure_bytes(bar, &bar.message(), now.done_bytes, now.total_bytes);
-            // The bytes from before the first answer have not come at once.
-            if is_first {
-                bar.reset_eta();
-            }
-        }
-    }
-    std::future::pending().await
-}
-
 fn stage(event: &Event) -> String {
     match event {
         Event::Opened { .. } => "bidding",
         Event::BidPlaced { .. } => "receiving bids",
-        Event::Awarded { .. } => "awarded",
-        Event::Passed { .. } => "awarded to the next bidder",
+        Event::Awarded { .. } => "sending",
+        Event::Passed { .. } => "sending to the next bidder",
         Event::Readied { .. } => "ready",
         Event::Received { .. } => "received",
         _ => "in progress",

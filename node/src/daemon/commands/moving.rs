@@ -33,7 +33,7 @@ impl Commands {
             return Ok(None);
         };
         let sent = self.event_loop.core(move |core| core.check_owned(&container).map(|()| core.tasks.sent(offer)));
-        let (images, files) = sent.await??;
+        let (images, files, frames) = sent.await??;
         let mut memory = None;
         for member in state.group_members(&container) {
             if let Ok(Some((done, left))) = self.context.runtime.memory_progress(member).await {
@@ -46,7 +46,8 @@ impl Commands {
         let FileBytes(all_files) = offered.filter(|_| !is_postcopy).unwrap_or_default();
         // Pre-copy counts shared memory only as it sends it.
         let offered_memory = if is_postcopy { 0 } else { auction.body.size.minus(all_files).0 };
-        let (done, left) = memory.unwrap_or_default();
+        // The source of a frozen container knows only the frames that it has sent.
+        let (done, left) = memory.unwrap_or((frames, 0));
         let total_bytes = images.total + files.max(all_files.0) + offered_memory.max(done + left);
         Ok(Some(TransferView { offer, is_postcopy, done_bytes: images.done + files + done, total_bytes }))
     }

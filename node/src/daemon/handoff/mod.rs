@@ -168,18 +168,19 @@ impl Tasks {
         self.context.server.taken().into_iter().map(|id| self.context.offer_of(id)).collect()
     }
 
-    /// The progress of the images, and the bytes of the files, that this site has sent for an offer.
-    pub(super) fn sent(&self, offer: OfferId) -> (Progress, u64) {
-        let (mut images, mut all_files) = (Progress::default(), 0);
-        for (id, files) in self.context.leaving.sent_files(offer) {
+    /// The progress of the images, and the bytes of the files and of the memory, that this site has sent for an offer.
+    pub(super) fn sent(&self, offer: OfferId) -> (Progress, u64, u64) {
+        let (mut images, mut all_files, mut all_memory) = (Progress::default(), 0, 0);
+        for (id, [files, memory]) in self.context.leaving.sent(offer) {
             let image = self.context.server.progress(&chunks::PartKey { offer: id, part: Part::Image });
             let Progress { done, total } = image.unwrap_or_default();
             images.done += done;
             // The files follow the image, of which the target may have had some layers.
             images.total += if files > 0 { done } else { total };
             all_files += files;
+            all_memory += memory;
         }
-        (images, all_files)
+        (images, all_files, all_memory)
     }
 
     /// Cancels a handoff's transfers, and removes its directories after its last task.

@@ -86,8 +86,8 @@ struct Departure {
     offer: OfferId,
     container: ContainerId,
     sending: Sending,
-    /// The bytes of its files that were sent.
-    files: Arc<AtomicU64>,
+    /// The bytes of its files, and of its memory's frames, that were sent.
+    sent: Arc<[AtomicU64; 2]>,
     /// Cancels the open streams to the handoff's target.
     end: CancellationToken,
 }
@@ -100,8 +100,7 @@ impl Leaving {
 
     /// As [`Self::insert`], for streams that name `id` in place of the offer.
     pub fn insert_as(&self, id: OfferId, offer: OfferId, container: ContainerId, sending: Sending) {
-        let departure =
-            || Departure { offer, container, sending, files: Arc::default(), end: CancellationToken::new() };
+        let departure = || Departure { offer, container, sending, sent: Arc::default(), end: CancellationToken::new() };
         self.0.lock().entry(id).or_insert_with(departure);
     }
 
@@ -112,11 +111,11 @@ impl Leaving {
         }
     }
 
-    /// The ids under which an offer's containers are streamed, each with the bytes of its files that were sent.
-    pub fn sent_files(&self, offer: OfferId) -> Vec<(OfferId, u64)> {
+    /// The ids under which an offer's containers are streamed, each with the bytes of its files and of its memory that were sent.
+    pub fn sent(&self, offer: OfferId) -> Vec<(OfferId, [u64; 2])> {
         let all = self.0.lock();
         let its = all.iter().filter(|(_, departure)| departure.offer == offer);
-        its.map(|(id, departure)| (*id, departure.files.load(Ordering::Relaxed))).collect()
+        its.map(|(id, departure)| (*id, departure.sent.each_ref().map(|bytes| bytes.load(Ordering::Relaxed)))).collect()
     }
 
     fn get(&self, offer: OfferId) -> Option<Departure> {
@@ -162,7 +161,7 @@ async fn serve_one(
     };
     // Get the token before checking access, so that a winner that is replaced in between holds its own attempt's token.
     let departure = leaving.get(offer).filter(|it| parts.offers(&PartKey { offer: it.offer, part }, site));
-    let Some(Departure { offer, container, sending, files, end }) = departure else {
+    let Some(Departure { offer, container, sending, sent, end }) = departure else {
         refusals.refuse(site, Refusal::NotOffered);
         return Ok(());
     };
@@ -177,9 +176,7 @@ async fn serve_one(
     // Every read for the target counts as a sign that the target is alive.
     let memory = InspectReader::new(UnixStream::from_std(memory)?, |bytes| {
         parts.took(offer);
-        if which == Which::Files {
-            files.fetch_add(bytes.len() as u64, Ordering::Relaxed);
-        }
+        sent[usize::from(which != Which::Files)].fetch_add(bytes.len() as u64, Ordering::Relaxed);
     });
     let copy = async {
         match which {
