@@ -11,6 +11,7 @@ mod parse;
 mod recommended;
 
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -103,8 +104,8 @@ pub struct Config {
     pub criu: PathBuf,
     /// Whether every move from this site is forced.
     pub(crate) force_moves: bool,
-    /// The limit on all transfers in each direction, in Mbit/s; 0 for none.
-    pub(crate) transfer_mbit: u32,
+    /// The limit of all transfers together, in bytes a second.
+    pub(crate) transfer_limit: Option<NonZeroU64>,
     /// Whether the site measures the links from other sites before any transfer has.
     pub(crate) link_probes: bool,
     /// The factor for all deadlines. `patience` and `offer_window` already include it.
@@ -284,7 +285,7 @@ impl Config {
                 Engine::Kubernetes => EngineKind::Kubernetes(Box::new(kubernetes)),
             },
             force_moves: layers.get("force_moves", parse::boolean)?,
-            transfer_mbit: layers.get("transfer_mbit", parse::integer(0, 100_000))?,
+            transfer_limit: NonZeroU64::new(layers.get("transfer_mbit", parse::integer(0_u64, 100_000))? * 125_000),
             link_probes: layers.get("link_probes", parse::boolean)?,
             criu: layers.get("criu", parse::auto_or_path)?.unwrap_or_else(default_criu),
             deadline_scale,

@@ -92,6 +92,24 @@ fn a_command_at_a_cut_off_source_ends_the_move_that_waits_for_the_link() -> Resu
     Ok(())
 }
 
+#[test]
+fn a_frozen_container_moves_under_either_sites_limit_and_shows_its_progress() -> Result<()> {
+    // Without the limit, the source would give up after the receipt's timeout.
+    let hasty = Settings::usual().with("slowest_link_mbit", 100_000).with("link_probes", false);
+    let mesh = Mesh::joined_in_lab(&[], &[hasty.clone(), hasty.with("transfer_mbit", 4)])?;
+    let (s1, s2) = (mesh.node(1), mesh.node(2));
+    mesh.deploy(s1, s1, &Load::new("slow", 10).with("--mode", "stop-and-copy"))?;
+    for (source, target) in [(s1, s2), (s2, s1)] {
+        let offer = mesh.offer(source, "slow", Some(&target.name))?;
+        await_progress(&mesh, source, "slow", 5 << 20)?;
+        ensure_moved(&mesh, target, &offer)?;
+        let timeline = source.show(&["timeline", &offer.offer])?;
+        ensure!(timeline.contains("at a guessed 4.0 Mbit/s"), "{timeline}");
+        mesh.one_copy("slow")?;
+    }
+    Ok(())
+}
+
 fn measured_link(at: &Node, from: &Node) -> Result<()> {
     let sites: Vec<Value> = serde_json::from_str(&at.get("/v1/sites")?)?;
     let site = sites.iter().find(|site| site["name"] == from.name).context("no such site")?;

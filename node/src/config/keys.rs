@@ -66,7 +66,7 @@ pub const KEYS: &[Key] = &[
     key(
         "link_probes",
         "true",
-        "Whether this site measures the link from each connected site, with up to 4 MiB, before a transfer has. Without \
+        "Whether this site measures the link from each connected site, with up to 4 MiB, before their first transfer. Without \
          that its first bids guess the rate.",
     ),
     key(
@@ -249,7 +249,7 @@ pub const KEYS: &[Key] = &[
         "slowest_link_mbit",
         "16",
         "The slowest link that a source allows for, in Mbit/s, 1 to 100000. It gives up on a target that fetches \
-         the checkpoint more slowly.",
+         the checkpoint more slowly. It also allows for half of `transfer_mbit` of either site.",
     ),
     key("again_ms", "5000", "Resubmit an uncommitted record after this many milliseconds, 100 to 600000."),
     key(

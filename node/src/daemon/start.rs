@@ -330,7 +330,7 @@ fn start_endpoint(
         mdns: config.net.mdns,
         reach: config.net.reach,
     })?;
-    net.limit_transfers(std::num::NonZeroU64::new(u64::from(config.transfer_mbit) * 125_000));
+    net.limit_transfers(config.transfer_limit);
     Ok((net, events))
 }
 
@@ -345,6 +345,7 @@ fn site_machine(context: &SiteContext, site_config: SiteConfig, node: Option<&ku
         .with_capabilities(capabilities)
         .with_placement(config.placement)
         .with_mobility(config.mobility)
+        .with_transfer_limit(config.transfer_limit.map(|limit| godwit_protocol::Bytes(limit.get())))
         .with_guest_memory(config.admission.guest_ceiling.1)
         .with_admission(Admission {
             sources: config.restore_from.clone(),

@@ -5,6 +5,8 @@ use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
+use super::Site;
+use crate::SiteId;
 use crate::attributes::Tag;
 use crate::units::{Bytes, Millis, Time};
 
@@ -13,6 +15,9 @@ const REMEMBERED: usize = 9;
 
 /// A measurement this much older than the next one no longer counts.
 const OUTDATED: Millis = Millis(600_000);
+
+/// The lowest limit that counts, 1 Mbit/s. It bounds the time for which a winner can keep a container frozen.
+const LIMIT_MIN: Bytes = Bytes(125_000);
 
 /// The attribute of a bid that names the rate from the source with which its bidder has predicted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,6 +41,29 @@ pub(super) struct ImageBytes(pub Bytes);
 impl Tag for ImageBytes {
     const TAG: u16 = 90;
     const CRITICAL: bool = false;
+}
+
+/// The attribute by which a site announces the limit of its transfers, in bytes a second.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct TransferLimit(pub Bytes);
+
+impl Tag for TransferLimit {
+    const TAG: u16 = 93;
+    const CRITICAL: bool = false;
+}
+
+impl Site {
+    /// Sets the rate to which the host limits this site's transfers, in bytes a second.
+    #[must_use]
+    pub fn with_transfer_limit(mut self, limit: Option<Bytes>) -> Self {
+        self.pace.limit = limit.map(TransferLimit);
+        self
+    }
+
+    /// The lower of this site's limit and another's.
+    pub(super) fn transfer_limit(&self, other: &SiteId) -> Option<Bytes> {
+        self.pace.limit.into_iter().chain(self.last_announced(other).get()).map(|limit| limit.0.max(LIMIT_MIN)).min()
+    }
 }
 
 /// The last measurements of one link, the newest last. They never expire, since even an old one is better than a guess.

@@ -506,6 +506,8 @@ impl Site {
                 self.unasked.remove(&offer);
             }
             effects.extend(self.handoff(now, offer, handoff::Input::Ledger(time, event)));
+            let limit = self.sources.get(&offer).and_then(|source| self.transfer_limit(&source.winner()?));
+            self.sources.entry(offer).and_modify(|source| source.allow_for(limit));
             effects.extend(container.iter().flat_map(|container| self.steer(now, container)));
         }
         effects

@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 
 use super::Site;
 use super::footprint::{DowntimeFacts, FileBytes, Footprint, LocalFacts, UNIT, factor};
-use super::links::{ImageBytes, Link, LinkRate};
+use super::links::{ImageBytes, Link, LinkRate, TransferLimit};
 use crate::Event;
 use crate::container::{Mode, Profile};
 use crate::device::{BidDevices, MoveWay, OfferedDevices};
@@ -83,6 +83,7 @@ pub(super) struct Pace {
     local: BTreeMap<ContainerId, LocalFacts>,
     /// The basis of each arrival until its `Done`, whose block drops the offer's attributes.
     arriving: BTreeMap<OfferId, Basis>,
+    pub(super) limit: Option<TransferLimit>,
 }
 
 /// The parts of a prediction that an offer's attributes and the network give.
@@ -92,7 +93,7 @@ pub(super) struct Basis {
     files: FileBytes,
     /// The size of the image, if this site lacks it.
     image: Bytes,
-    /// The measured rate from the source, in bytes a second.
+    /// The measured or limited rate from the source, in bytes a second.
     link: Option<Bytes>,
     /// Whether the pages are placed after the resume, although the mode has no post-copy.
     places_late: bool,
@@ -286,7 +287,7 @@ impl Site {
         offered: Option<OfferedDevices>,
     ) -> Millis {
         let memory = offered.filter(|_| way == Some(MoveWay::Driver)).map_or(0, |it| it.used.memory.0);
-        Millis(memory / self.pace.link(now, self.measured_link(from)))
+        Millis(memory / self.pace.link(now, self.limited_link(from)))
     }
 
     /// The rate from a site to this one in bytes a second, if it was measured.
@@ -295,10 +296,16 @@ impl Site {
         self.pace.links.get(from)?.rate()
     }
 
+    /// The measured rate within the limits of both sites; none if there is neither a measurement nor a limit.
+    fn limited_link(&self, from: &SiteId) -> Option<Bytes> {
+        let measured = self.measured_link(from);
+        self.transfer_limit(from).map(|limit| measured.unwrap_or(Bytes(LINK_PER_MS * 1_000)).min(limit)).or(measured)
+    }
+
     /// The rate from a site with which this one predicts.
     pub(super) fn link_from(&self, now: Time, from: &SiteId) -> LinkRate {
-        let measured = self.measured_link(from);
-        LinkRate { rate: Bytes(self.pace.link(now, measured).saturating_mul(1_000)), is_measured: measured.is_some() }
+        let rate = Bytes(self.pace.link(now, self.limited_link(from)).saturating_mul(1_000));
+        LinkRate { rate, is_measured: self.measured_link(from).is_some() }
     }
 
     /// Checks that the predicted downtime is within the profile's limit.
@@ -327,7 +334,7 @@ impl Site {
         let mut round_trips: Vec<u64> = validators.map(|(site, _)| round_trip(site)).collect();
         round_trips.sort_unstable();
         let quorum_us = round_trips.get(round_trips.len() * 2 / 3).copied().unwrap_or(0);
-        let (files, image, link) = (FileBytes::default(), Bytes(0), self.measured_link(source));
+        let (files, image, link) = (FileBytes::default(), Bytes(0), self.limited_link(source));
         let places_late = self.places_pages_late(container);
         Basis { facts, files, image, link, places_late, source_us: round_trip(source), quorum_us }
     }

@@ -308,6 +308,7 @@ impl Site {
 
     pub(super) fn own_announcement(&self) -> Option<Attributes> {
         let attributes = self.versions.own.as_ref()?.announced(self.status()).merged(&self.versions.further);
+        let attributes = attributes.merged(&self.pace.limit.iter().fold(Attributes::default(), Attributes::with));
         let placement = Attributes::default().with(&self.own_traits(None)).with(&self.announced_round_trips());
         let attributes = self.with_node(self.versions.coverage.iter().fold(attributes, Attributes::with));
         Some(self.with_devices(attributes.merged(&placement)))

@@ -23,6 +23,10 @@ const REPEAT: Millis = Millis(500);
 /// The delay before retrying an action that must succeed. The container may be frozen or lack pages meanwhile.
 const AFTER_FAILURE: Millis = Millis(2_000);
 
+/// The reason for giving up on a winner that still pulls.
+const TOO_SLOW: &str =
+    "the link is slower than the source's setting `slowest_link_mbit`: lower that, or use `--mode hybrid`";
+
 /// The source's state machine for one offer, from its opening to its end.
 #[derive(Clone, Debug)]
 pub struct Source {
@@ -56,6 +60,8 @@ pub struct Source {
     has_renounced: bool,
     /// Whether the winner of this attempt has pulled data.
     is_pulled: bool,
+    /// The limit of transfers to this winner, in bytes a second.
+    limit: Option<Bytes>,
 }
 
 /// The source's phase. A frozen container resumes only if the ledger has ended the attempt, or no `Yield` was journaled.
@@ -127,6 +133,7 @@ impl Source {
             only: None,
             has_renounced: false,
             is_pulled: false,
+            limit: None,
         }
     }
 
@@ -140,6 +147,11 @@ impl Source {
     #[must_use]
     pub(crate) fn only_to(self, only: Option<SiteId>) -> Self {
         Self { only, ..self }
+    }
+
+    /// Sets the limit of transfers to the present winner, which may be below the slowest supported link.
+    pub(crate) const fn allow_for(&mut self, limit: Option<Bytes>) {
+        self.limit = limit;
     }
 
     /// Whether this is an open offer ahead of time whose container is not frozen.
@@ -303,7 +315,9 @@ impl Source {
                 effects
             }
             (Phase::Yielded { until, .. }, Input::Tick) if self.is_given_up(now, until) => {
-                self.abort(now, Standing::Kept, Then::Next, Reason::Silent)
+                let is_pulling = now.since(self.since).0 < self.timeouts.receipt.0 / 2;
+                let reason = if is_pulling { Reason::Failed(Text::clipped(TOO_SLOW)) } else { Reason::Silent };
+                self.abort(now, Standing::Kept, Then::Next, reason)
             }
             (Phase::Yielded { body, .. }, Input::Tick) if now.since(self.last_sent) > REPEAT => {
                 self.last_sent = now;
@@ -537,7 +551,9 @@ impl Source {
     /// The deadline for the committed `Receipt`, which the winner's progress does not extend.
     fn latest(&self, now: Time, bytes: Bytes) -> Time {
         let all = bytes.0.saturating_add(self.memory.0);
-        now.after(self.timeouts.receipt.plus(Millis(all / self.timeouts.bytes_per_ms.max(1))))
+        // Other transfers may take half of a limit.
+        let slowest = self.limit.map_or(u64::MAX, |limit| limit.0 / 2_000).min(self.timeouts.bytes_per_ms);
+        now.after(self.timeouts.receipt.plus(Millis(all / slowest.max(1))))
     }
 
     /// Whether the wait for the `Receipt` has timed out. A winner that pulls nothing times out sooner, to limit downtime.
