@@ -9,6 +9,7 @@ mod on_drain;
 mod pod_claims;
 mod pod_member;
 mod pod_volumes;
+mod schedule;
 mod surroundings;
 pub(crate) mod sysctl;
 mod volumes;
@@ -37,6 +38,7 @@ pub(crate) use on_drain::OnDrain;
 pub(crate) use pod_claims::is_claim_volume;
 pub use pod_member::{PodContainer, PodMember};
 pub use pod_volumes::{PodMount, PodVolumes};
+pub use schedule::JobSchedule;
 pub use volumes::VolumeMount;
 pub(crate) use volumes::{PATH_MARK, VOLUMES_MAX, is_path_volume, is_unnamed_of, is_volume_name};
 
@@ -457,6 +459,7 @@ impl RunOptions {
         })?;
         self.pod_member.iter().try_for_each(|member| member.check(self))?;
         self.host.backup.iter().try_for_each(BackupSchedule::check)?;
+        self.check_schedule()?;
         self.check_surroundings()?;
         self.check_mounts(volumes)
     }

@@ -8,7 +8,7 @@ use godwit_tests::{Mesh, Node};
 use serde_json::Value;
 
 /// Makes the image `shell` of a few of the site's own programs.
-const IMPORT: &str = "cd /bin; set -- sh sleep mv tail true; \
+pub const IMPORT: &str = "cd /bin; set -- sh sleep mv tail true; \
     tar -ch --hard-dereference $(printf '/bin/%s ' $@) $(ldd $@ | grep -o '/[^ :]*' | sort -u) | docker import --change 'ENV PATH=/bin' - shell";
 
 /// Runs the commands that appear in the file `/order`, once.

@@ -35,6 +35,7 @@ mod identity;
 mod image_stores;
 mod images;
 mod itself;
+mod jobs;
 mod joining;
 mod kill;
 mod kubernetes;

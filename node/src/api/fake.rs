@@ -188,6 +188,7 @@ pub fn containers() -> Vec<ContainerView> {
         pending_since_ms: None,
         waits_for: None,
         in_doubt_at: None,
+        schedule: None,
         ports: Vec::new(),
         home: None,
         tenant: None,

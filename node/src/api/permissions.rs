@@ -55,6 +55,7 @@ const ROUTES: &[(Access, &[&str])] = &[
             "GET /v1/containers/{container}/revisions",
             "GET /v1/containers/{container}/stats",
             "GET /v1/containers/{container}/transfer",
+            "GET /v1/containers/{container}/runs",
             "GET /v1/containers/{container}/usage",
             "GET /v1/events",
             "GET /v1/export/containers.csv",

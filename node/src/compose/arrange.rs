@@ -5,12 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use godwit_protocol::bounded::Text;
 
 use super::keys::Findings;
-use super::{Service, groups, host, networks, ports};
+use super::{Condition, Service, groups, host, networks, ports};
 
 /// Orders the services by their dependencies, which then name containers.
 pub(super) fn arrange(mut services: Vec<Service>, findings: &Findings) -> Vec<Service> {
     add_links(&mut services, findings);
     add_hostnames(&mut services, findings);
+    refuse_waiting_for_jobs(&services, findings);
     name_containers(&mut services, findings);
     let mut services = ordered(services, findings);
     ports::check_conflicts(&mut services, findings);
@@ -57,6 +58,20 @@ fn add_hostnames(services: &mut [Service], findings: &Findings) {
             && let Err(reason) = services[index].add_alias(&hostname)
         {
             findings.note(format!("services.{}.hostname: {reason}", services[index].name));
+        }
+    }
+}
+
+/// `apply` does not run a job that has a schedule, so its health and its exit code say nothing.
+fn refuse_waiting_for_jobs(services: &[Service], findings: &Findings) {
+    let is_job =
+        |name: &String| services.iter().any(|one| one.name == *name && one.deploy.options.host.schedule.is_some());
+    for service in services {
+        for (name, _) in
+            service.depends_on.iter().filter(|(name, condition)| *condition != Condition::Started && is_job(name))
+        {
+            let reason = format!("{name} runs only by its schedule, so nothing can wait for it: remove the condition");
+            findings.error(&format!("services.{}.depends_on", service.name), &reason);
         }
     }
 }

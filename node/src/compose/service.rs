@@ -183,6 +183,7 @@ impl Service {
         deploy.max_delay_ms = own.parse("max_delay", input::duration).unwrap_or(deploy.max_delay_ms);
         deploy.max_downtime_ms = own.parse("max_downtime", input::duration).unwrap_or_default();
         deploy.max_dependency_ms = own.parse("max_dependency", input::duration).unwrap_or_default();
+        deploy.options.host.schedule = own.parse("schedule", str::parse);
         let backup = ScheduleArgs {
             backup_every: own.parse("backup_every", interval),
             backup_keep: own.parse("backup_keep", str::parse),

@@ -299,3 +299,19 @@ fn a_submitted_file_sees_no_path_and_only_its_own_variables() {
         assert!(error.contains("can name no path"), "{service}{top}: {error}");
     }
 }
+
+#[test]
+fn a_job_with_a_schedule_has_no_restart_policy_and_is_not_waited_for() {
+    let load = |job: &str, other: &str| {
+        let job = format!("job: {{ image: app, x-godwit: {{ schedule: '@daily Asia/Tokyo' }}, {job} }}");
+        let compose = format!("name: shop\nservices: {{ {job}, other: {{ image: app, {other} }} }}");
+        ProjectArgs::submitted(ProjectFile { compose, ..ProjectFile::default() }).load(&[])
+    };
+    let project = load("restart: 'no'", "depends_on: [job]").unwrap();
+    assert_eq!(project.services[0].deploy.options.host.schedule.as_ref().unwrap().as_str(), "@daily Asia/Tokyo");
+    let waits = "depends_on: { job: { condition: service_completed_successfully } }";
+    for (job, other, cause) in [("restart: always", "", "no restart policy"), ("", waits, "nothing can wait")] {
+        let error = load(job, other).unwrap_err().to_string();
+        assert!(error.contains(cause), "{error}");
+    }
+}

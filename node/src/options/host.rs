@@ -44,6 +44,9 @@ pub struct HostAccess {
     /// Whether it is restarted at another site when it has to move and cannot keep its memory.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub may_restart: bool,
+    /// Makes it a job, which its site starts at these times and not when it is deployed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub schedule: Option<super::JobSchedule>,
 }
 
 /// A bind mount of a path of the container's site.
@@ -210,6 +213,7 @@ impl HostAccess {
             device_share: _,
             hooks: _,
             may_restart: _,
+            schedule: _,
         } = self;
         (binds.iter().map(|bind| format!("the host path {}", bind.source)))
             .chain(devices.iter().map(|device| format!("the device {}", device.source)))

@@ -195,6 +195,13 @@ async fn change_in_place(api: &ApiClient, step: &mut Step<'_>, flags: &ApplyFlag
             eprintln!("note: {0} is at an excluded site until `godwit migrate {0}`", old.name);
         }
     }
+    if old.schedule.is_some() {
+        // This resumes a stopped job's schedule. Any other start would be a run.
+        if !old.is_on_schedule() {
+            api.act(Method::POST, &["v1", "containers", &id, "start"], &[]).await?;
+        }
+        return Ok(());
+    }
     if *restarts && !has_passed {
         // Before rules 3 the site may be of a release without `restart`.
         if wanted.options.labels.contains_key(super::request::FORMAT) {
@@ -234,7 +241,7 @@ async fn remove_old(api: &ApiClient, step: &mut Step<'_>, out: Out) -> Result<()
             .map_err(CliError::from)
     };
     if let Err(error) = removal.await {
-        if old.view.exit_code.is_none()
+        if (old.view.exit_code.is_none() || old.view.is_on_schedule())
             && let Err(error) = api.act(Method::POST, &["v1", "containers", &id, "start"], &[]).await
         {
             eprintln!("note: {} is stopped, and cannot be started again: {error}", old.view.name);

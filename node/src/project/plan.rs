@@ -142,7 +142,8 @@ impl<'a> Plan<'a> {
                 Some(view) => Some(Deployed { spec: spec_of(api, &view).await?, view }),
                 None => None,
             };
-            let is_done = |old: &ContainerView| old.exit_code == Some(0) && project.is_job(service);
+            let is_done =
+                |old: &ContainerView| old.is_on_schedule() || old.exit_code == Some(0) && project.is_job(service);
             let action = match old.as_ref().map(|old| &old.view) {
                 Some(old) if old.state == ContainerState::Stopped && !is_done(old) => Action::Started,
                 Some(old) if changes_constraints(api, &wanted, old).await? => Action::Constrained,

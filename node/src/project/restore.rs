@@ -72,7 +72,7 @@ fn in_the_way(steps: &[Step<'_>]) -> Vec<usize> {
 
 async fn bring_back(api: &ApiClient, step: &mut Step<'_>, out: Out) {
     let (Some(old), name) = (step.removed.take(), step.service.container_name()) else { return };
-    let was_running = old.view.exit_code.is_none();
+    let was_running = old.view.exit_code.is_none() || old.view.is_on_schedule();
     if let Some(former) = request::former(old, &step.wanted).filter(|_| was_running) {
         match containers::deploy(api, &former, out).await {
             Ok(_) => {

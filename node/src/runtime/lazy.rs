@@ -20,6 +20,7 @@ use tracing::{info, warn};
 
 use super::admission::Gate;
 use super::config::{Config, EngineKind};
+use super::containers::job::JobLogs;
 use super::containers::pod::{PodOps, PodRun, PodRuns, Verdict};
 use super::containers::{
     ContainerFiles, Containers, DeviceOps, DiskOps, EntryOps, PortOwners, PortRefusals, ProjectLookup, UpdateOps,
@@ -110,6 +111,10 @@ impl LazyRuntime {
     /// The containers whose `after-move` hook has failed, each with a clause that says how.
     pub(crate) fn failing_hooks(&self) -> Vec<(ContainerId, String)> {
         self.config.failing_hooks()
+    }
+
+    pub(crate) const fn job_logs(&self) -> JobLogs<'_> {
+        JobLogs(&self.config)
     }
 
     pub(crate) const fn pod_runs(&self) -> PodRuns<'_> {

@@ -244,6 +244,8 @@ pub struct ExitDetails {
     pub was_oom_killed: bool,
     /// Its name in runc, which is part of the path of its cgroup.
     pub cgroup_name: Option<String>,
+    /// The engine's time of its last start.
+    pub started_at: String,
 }
 
 /// The steps of a handoff in which the members of a group wait for each other.

@@ -194,6 +194,8 @@ pub enum Operation {
     },
     /// Report the progress of the container's move.
     Transfer,
+    /// List a job's runs.
+    Runs,
     /// Apply a patch to the container's present revision, sign the result, and order it with [`Self::Revise`].
     #[serde(skip)]
     Update(Box<Revise>, Local<Tenancy>),
@@ -260,6 +262,7 @@ impl Operation {
             Self::LendImage(..) => ("fetch a revision's image", Scope::Member),
             Self::Vehicle(_) => ("vehicle", Scope::Container),
             Self::Stats => ("stats", Scope::Container),
+            Self::Runs => ("list the runs of a job", Scope::Container),
             Self::Transfer => ("show the progress of a move", Scope::Container),
             Self::Logs { .. } | Self::Follow { .. } | Self::TimedLogs { .. } => ("logs", Scope::Container),
             Self::Exec(_) => ("exec", Scope::Container),

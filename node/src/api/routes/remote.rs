@@ -30,7 +30,7 @@ use crate::api::error::{ApiProblem, Kind};
 use crate::api::guard::Visit;
 use crate::api::operation::{Operation, Target};
 use crate::api::pending::Pending;
-use crate::api::view::{Drain, Draining, Exec, ExecInput, ExecOutput, StatsView, TransferView};
+use crate::api::view::{Drain, Draining, Exec, ExecInput, ExecOutput, JobView, StatsView, TransferView};
 
 /// Lines of an exec session that wait in each direction.
 const LINES_MAX: usize = 8;
@@ -50,7 +50,12 @@ struct Schemas;
 
 pub(super) fn described() -> OpenApiRouter<Api> {
     let router = OpenApiRouter::with_openapi(Schemas::openapi());
-    router.routes(routes!(stats)).routes(routes!(transfer)).routes(routes!(exec)).routes(routes!(drain_site))
+    router
+        .routes(routes!(stats))
+        .routes(routes!(transfer))
+        .routes(routes!(job_runs))
+        .routes(routes!(exec))
+        .routes(routes!(drain_site))
 }
 
 /// Get a container's current CPU and memory use.
@@ -67,6 +72,14 @@ async fn stats(State(api): State<Api>, PathParam(name): PathParam) -> Answer<Sta
 async fn transfer(State(api): State<Api>, PathParam(name): PathParam) -> Answer<Option<TransferView>> {
     let container = api.container(&name).await?;
     api.site.command(ANSWER_WAIT, Target::Container(container), Operation::Transfer).await.map(Json)
+}
+
+/// Get a job's schedule and its last runs, from its owner.
+#[utoipa::path(get, path = "/v1/containers/{container}/runs", params(("container" = String, Path, description = "Container name, id or unique id prefix.")),
+    responses((status = OK, body = JobView), (status = "default", body = ApiProblem)))]
+async fn job_runs(State(api): State<Api>, PathParam(name): PathParam) -> Answer<JobView> {
+    let container = api.container(&name).await?;
+    api.site.command(ANSWER_WAIT, Target::Container(container), Operation::Runs).await.map(Json)
 }
 
 /// Start or stop draining any site that obeys this site's operator. Repeat the request to see which containers remain.

@@ -175,6 +175,9 @@ pub struct ContainerView {
     /// The name of a site that may have got it before a recovery, and took no part in that. It stays frozen until a reclaim.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub in_doubt_at: Option<String>,
+    /// The schedule of a job. Its state is `stopped` between two runs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub schedule: Option<crate::options::JobSchedule>,
     /// Its GPUs and other CDI devices.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub devices: Option<super::DeviceNeedsView>,

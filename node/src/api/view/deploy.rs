@@ -139,7 +139,7 @@ impl Deploy {
     /// Removes all but the name and the volumes that a copy must not have in common with its original.
     pub(crate) fn drop_exclusive_parts(&mut self, copy: &str) {
         (self.project, self.ports, self.aliases) = Default::default();
-        (self.options.volume_prefix, self.options.host.backup) = (None, None);
+        (self.options.volume_prefix, self.options.host.backup, self.options.host.schedule) = Default::default();
         let network = &mut self.options.network;
         (network.entry_sites, network.port_addresses, network.address) = Default::default();
         network.separate_networks(copy);

@@ -80,6 +80,9 @@ pub async fn ps(api: &ApiClient, args: &PsArgs, out: Out) -> Result<(), CliError
 /// The reason for a container's failure, with the remedy. A site of an earlier release reports only the exit code.
 fn ending_line(container: &ContainerView) -> Option<String> {
     match container {
+        ContainerView { name, waits_for: Some(awaited), schedule: Some(_), .. } => {
+            Some(format!("{name} has a run due, and waits for {awaited}"))
+        }
         ContainerView { name, waits_for: Some(awaited), ending: Some(ending), .. } => {
             let event = ending.summary.trim_end_matches(", and will be restarted");
             Some(format!("{name} {event}, and waits for {awaited}"))
@@ -179,6 +182,9 @@ fn state_with_exit(container: &ContainerView) -> String {
         return "updating".to_owned();
     }
     if let Some(ending) = container.ending.as_ref().filter(|its| its.is_problem || container.exit_code.is_some()) {
+        if container.schedule.is_some() && ending.cause == EndCause::Completed {
+            return "scheduled".to_owned();
+        }
         let code = ending.exit_code.filter(|_| ending.cause == EndCause::Crashed && !ending.crash_loop);
         return code.map_or_else(|| ending.label.clone(), |code| format!("{} ({code})", ending.label));
     }

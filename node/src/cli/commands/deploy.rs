@@ -28,6 +28,7 @@ use crate::options::{HostAccess, OnDrain};
 use crate::terminal::error::CliError;
 use crate::terminal::input;
 use crate::terminal::output::Out;
+use crate::terminal::output::table::moment;
 
 /// Arguments of `godwit deploy`.
 #[derive(Args, Debug)]
@@ -91,6 +92,9 @@ pub struct DeployArgs {
     /// Restart it at another site, with its files, when it has to move and cannot keep its memory
     #[arg(long)]
     may_restart: bool,
+    /// Run it as a job at these times: a cron expression and a time zone, such as '30 2 * * * Europe/Berlin'; UTC without one
+    #[arg(long, value_name = "CRON")]
+    schedule: Option<crate::options::JobSchedule>,
     /// Publish a port or range at the site that runs it, such as 8080:80, 127.0.0.1:53:53/udp, or :80 for any free host port
     #[arg(long = "publish", short = 'p', value_name = "PORT", value_parser = PortMapping::parse)]
     pub ports: Vec<PortMapping>,
@@ -211,6 +215,13 @@ pub async fn deploy(api: &ApiClient, args: DeployArgs, out: Out) -> Result<(), C
     if !deploy.options.network.entry_sites.is_empty() {
         out.remark("note: `godwit ps` shows which entry sites have opened its ports");
     }
+    if let Some(first) = container.schedule.as_ref().and_then(|schedule| schedule.next_after(api.answered_at())) {
+        out.remark(&format!(
+            "its first run is at {} UTC; `godwit start {}` runs it now",
+            moment(first),
+            container.name
+        ));
+    }
     if let Some(note) = deploy.options.network.ipv6_note() {
         out.remark(&format!("note: {note}"));
     }
@@ -259,6 +270,7 @@ fn request(
     let mut devices = HostAccess::default();
     let gpus = args.add_devices(&mut devices)?;
     let mut options = args.run.options()?;
+    options.host.schedule.clone_from(&args.schedule);
     (options.host.hooks, options.host.may_restart) = (args.hooks.hooks(), args.may_restart);
     options.host.device_kinds = devices.device_kinds;
     let usual = profile.and_then(|profile| profile.gpu_share).filter(|_| args.gpu != Some(0));

@@ -44,6 +44,7 @@ pub(super) fn admit(
             operation,
             Operation::Stats
                 | Operation::Transfer
+                | Operation::Runs
                 | Operation::RemainingVolumes
                 | Operation::Vehicle(_)
                 | Operation::Images(_, ImageAction::List)

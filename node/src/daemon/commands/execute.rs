@@ -107,6 +107,7 @@ impl Commands {
             Operation::TerminatePod { grace_s } => self.answer(self.lifecycle.terminate_pod(named?, grace_s).await),
             Operation::Stats => self.answer(self.usage_here(named?).await),
             Operation::Transfer => self.answer(self.transfer_here(named?).await),
+            Operation::Runs => self.answer(self.lifecycle.job_view(named?).await),
             Operation::Check { inventory } => self.answer(self.check_here(named?, inventory).await),
             Operation::Inspect => self.answer(self.inspect_here(named?).await),
             Operation::Logs { tail } => self.send_log(named?, tail, false, &out).await,
@@ -212,6 +213,7 @@ fn way_into(operation: &Operation, by: &Principal) -> Option<Way> {
         | Operation::TerminatePod { .. }
         | Operation::Stats
         | Operation::Transfer
+        | Operation::Runs
         | Operation::Vehicle(_)
         | Operation::Check { .. }
         | Operation::Inspect

@@ -27,6 +27,7 @@ use crate::daemon::backups::{Progress, blocking};
 use crate::daemon::disk::GuestDisk;
 use crate::daemon::lifecycle::Origin;
 use crate::daemon::lifecycle::admission::check_rules;
+use crate::daemon::lifecycle::job::is_job;
 use crate::daemon::loop_core::{Completion, LoopCore};
 use crate::daemon::problem::{engine, stopping};
 use crate::daemon::remote::wire::Frame;
@@ -237,10 +238,12 @@ impl Commands {
         let copied = async {
             for &container in replaced.iter().rev() {
                 let state = self.context.runtime.state(container).await.map_err(engine)?;
+                let is_on_schedule =
+                    is_job(&self.context.ledger.borrow(), &container) && !self.context.stopped().has(&container);
                 if state != runtime::State::Absent {
                     self.lifecycle.stop(container).await?;
                 }
-                ran.extend((state == runtime::State::Running).then_some(container));
+                ran.extend((state == runtime::State::Running || is_on_schedule).then_some(container));
                 self.context
                     .disk
                     .runtime()
@@ -343,9 +346,11 @@ impl Commands {
             let runtime::Deploy { container, address, ref name, .. } = saved.spec.deploy;
             report.containers.push(RestoredContainer { container, name: name.clone(), address });
             report.notes.extend(saved.lacks_layer().then(|| format!("of {name} the backup has only the volumes")));
-            report
-                .notes
-                .extend(saved.has_exited().then(|| format!("{name} is stopped, as it was: `godwit start {name}`")));
+            if saved.spec.deploy.options.host.schedule.is_some() && saved.has_exited() {
+                report.notes.push(format!("the schedule of {name} is suspended until `godwit start {name}`"));
+            } else if saved.has_exited() {
+                report.notes.push(format!("{name} is stopped, as it was: `godwit start {name}`"));
+            }
         }
         created.retain(|(saved, _)| !saved.has_exited());
         if with_memory && created.iter().any(|(saved, _)| saved.has_memory()) {

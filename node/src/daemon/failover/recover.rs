@@ -28,6 +28,7 @@ use crate::daemon::admission::Way;
 use crate::daemon::handoff::Arrival;
 use crate::daemon::loop_core::{LoopCore, Step};
 use crate::error::chain;
+use crate::options::JobSchedule;
 use crate::runtime::migration::saved::Unpacked;
 use crate::runtime::{Error, ErrorKind, Spec, State};
 use crate::storage::layout::{ACTIVATED, STANDBY};
@@ -82,11 +83,14 @@ impl FailoverHost {
         let (fault, members) = (self.faults.get(&container).cloned(), members_of(&arrivals));
         let revisions =
             members.iter().filter_map(|id| restoration(state, *id, state.revision_of_copy(id, term))).collect();
+        // A job between two runs has exited too. Its copy says whether an operator has stopped it.
+        let services =
+            Vec::from_iter(members.iter().copied().filter(|id| !state.container_attributes(id).has::<JobSchedule>()));
         core.tasks.start_other(container, async move {
             let allowed = Allowed { is_stopped: order.is_stopped, may_restart: order.may_restart };
             let up = async {
                 if order.is_stopped {
-                    members.iter().try_for_each(|member| stopped.set(member)).map_err(Setback::unclear)?;
+                    services.iter().try_for_each(|member| stopped.set(member)).map_err(Setback::unclear)?;
                 }
                 match order {
                     RecoveryOrder { has_fence: false, is_own_copy, .. } => Err(Setback {
@@ -288,7 +292,9 @@ impl Protector {
     async fn start_own(&self, members: &[ContainerId]) -> Result<(), Setback> {
         let (runtime, mut has_started, mut failure) = (&self.context.runtime, false, None);
         for &container in members {
-            if members.len() > 1 && self.context.stopped().has(&container) {
+            let is_between_runs =
+                self.context.disk.runtime().job_logs().get(container).is_some_and(|log| !log.is_open());
+            if is_between_runs || members.len() > 1 && self.context.stopped().has(&container) {
                 continue;
             }
             match runtime.start(container).await {
@@ -376,15 +382,15 @@ impl Protector {
         allowed: Allowed,
     ) -> Result<RecoveryOutcome, Setback> {
         let container = checkpoint.spec.deploy.container;
-        if allowed.is_stopped {
-            self.runtime.recover_stopped(checkpoint).await.map_err(|error| Setback::certain(error.cause))?;
-            return Ok(RecoveryOutcome::Stopped);
-        }
         for saved in checkpoint.members() {
-            match saved.stays_stopped() {
+            match saved.stays_stopped() || allowed.is_stopped && saved.spec.deploy.options.host.schedule.is_none() {
                 true => self.context.stopped().set(&saved.spec.deploy.container).map_err(Setback::certain)?,
                 false => self.context.stopped().clear(&saved.spec.deploy.container),
             }
+        }
+        if allowed.is_stopped {
+            self.runtime.recover_stopped(checkpoint).await.map_err(|error| Setback::certain(error.cause))?;
+            return Ok(RecoveryOutcome::Stopped);
         }
         let recover = |with_memory| self.runtime.recover(Arc::clone(&checkpoint), address, with_memory);
         let mut reason = ONLY_FILES.to_owned();

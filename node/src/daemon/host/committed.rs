@@ -12,6 +12,7 @@ use super::Host;
 use crate::api::request::Notice;
 use crate::clock::now;
 use crate::daemon::failover::forget_home;
+use crate::daemon::lifecycle::job::is_job;
 use crate::daemon::lifecycle::left_volumes;
 use crate::daemon::loop_core::Fate;
 use crate::daemon::problem::{LOSS_REMEDY, suspended_remedy};
@@ -120,8 +121,9 @@ impl Host {
             | Change::PassedOn { container, owner, .. }
             | Change::Followed { container, owner, .. } => {
                 self.core.routes.taken_over(*container, *owner);
-                // A group's markers belong to the copy from which it comes back.
-                if self.core.site.is_awake() && self.core.ledger.state().group_members(container).len() == 1 {
+                // The markers of a group and of a job belong to the copy from which it comes back.
+                let state = self.core.ledger.state();
+                if self.core.site.is_awake() && state.group_members(container).len() == 1 && !is_job(state, container) {
                     self.context.stopped().clear(container);
                 }
             }

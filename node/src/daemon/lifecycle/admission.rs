@@ -25,7 +25,7 @@ use crate::daemon::{constraints, volume_names};
 /// The maximum length of a container's name, in bytes.
 const NAME_MAX: usize = 63;
 
-/// The rules from which every site can follow a schedule of backups.
+/// The rules from which every site can follow a schedule of backups or of runs.
 const SCHEDULE_RULES: u16 = 4;
 
 /// Checks that this site takes a deployment, before any image is pulled. Returns the container's name and home.
@@ -147,8 +147,9 @@ pub(super) fn urgency(core: &LoopCore, deploy: &Deploy, home: Option<&Home>) -> 
 
 /// Checks that the mesh's rules allow a deployment's options.
 pub(in crate::daemon) fn check_rules(core: &LoopCore, deploy: &Deploy) -> Result<(), ApiProblem> {
-    if deploy.options.host.backup.is_some() && core.ledger.state().rules() < SCHEDULE_RULES {
-        let error = format!("a schedule of backups needs rules {SCHEDULE_RULES}");
+    let has_schedule = deploy.options.host.backup.is_some() || deploy.options.host.schedule.is_some();
+    if has_schedule && core.ledger.state().rules() < SCHEDULE_RULES {
+        let error = format!("a schedule of runs or of backups needs rules {SCHEDULE_RULES}");
         return Err(ApiProblem::new(Kind::Conflict, error).remedy("run `godwit upgrade` first"));
     }
     crate::daemon::routing::networks::check(core.ledger.state(), deploy, home_for(core, deploy)?.as_ref())?;

@@ -7,7 +7,6 @@
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::{FutureExt, join_all};
@@ -20,7 +19,6 @@ use tracing::{info, warn};
 use super::{Lifecycle, LifecycleHost};
 use crate::daemon::loop_core::LoopCore;
 use crate::runtime::containers::UpdateJournal;
-use crate::runtime::traits::ContainerRuntime;
 use crate::runtime::{ErrorKind, State};
 use crate::storage::layout::{BEGUN, ENGINE, HANDOFFS, RESTARTED};
 use crate::storage::markers::Markers;
@@ -50,9 +48,9 @@ struct Revival<F> {
 }
 
 impl<F: Fn(ContainerId, oneshot::Sender<bool>)> Revival<F> {
-    async fn run(self, runtime: Arc<dyn ContainerRuntime>, protected: Vec<ContainerId>, updated: Vec<ContainerId>) {
+    async fn run(self, site: Lifecycle, protected: Vec<ContainerId>, updated: Vec<ContainerId>) {
         if self.restarted.exists() {
-            let ended = [ended(runtime.as_ref(), protected).await, updated].concat();
+            let ended = [ended(&site, protected).await, updated].concat();
             while let Err(error) = self.note(&ended) {
                 warn!(%error, "cannot record the containers to start after the reboot: trying again");
                 tokio::time::sleep(AFTER_FAILURE).await;
@@ -86,13 +84,18 @@ impl<F: Fn(ContainerId, oneshot::Sender<bool>)> Revival<F> {
     }
 }
 
-/// The containers that have exited, and those of `protected` that the engine has lost. Waits for the engine, which may
-/// start later.
-async fn ended(runtime: &dyn ContainerRuntime, mut protected: Vec<ContainerId>) -> Vec<ContainerId> {
+/// The containers that have exited, other than jobs between two runs, and those of `protected` that the engine has lost. Waits for
+/// the engine, which may start later.
+async fn ended(site: &Lifecycle, mut protected: Vec<ContainerId>) -> Vec<ContainerId> {
     loop {
-        if let Ok(found) = runtime.list().await {
+        if let Ok(found) = site.context.runtime.list().await {
             protected.retain(|id| found.iter().all(|found| found.spec.deploy.container != *id));
-            let ended = found.into_iter().filter(|found| matches!(found.state, State::Ended { .. }));
+            let ended = found.into_iter().filter(|found| {
+                let (State::Ended { code }, deploy) = (found.state, &found.spec.deploy) else { return false };
+                let was_in_a_run =
+                    || code != 0 && site.job_logs().get(deploy.container).is_some_and(|log| log.is_open());
+                deploy.options.host.schedule.is_none() || was_in_a_run()
+            });
             return ended.map(|found| found.spec.deploy.container).chain(protected).collect();
         }
         tokio::time::sleep(AGAIN).await;
@@ -124,7 +127,7 @@ impl Lifecycle {
             let protected = core.ledger.state().all_protected().map(|(id, ..)| id).filter(|id| core.owns(id));
             let protected = protected.flat_map(|id| core.ledger.state().group_members(&id));
             tokio::spawn(revival.run(
-                Arc::clone(&core.context.runtime),
+                self.clone(),
                 protected.collect(),
                 stopped_by_updates(&core.context.config.data_dir.join(ENGINE)),
             ));
@@ -197,13 +200,19 @@ fn is_to_run(core: &LoopCore, container: &ContainerId) -> Result<bool, String> {
     if core.context.changing.lock().contains(container) {
         return Err("the end of its deployment or removal".to_owned());
     }
-    match core.is_named(container) {
-        Some(is_named) if !is_named || !core.owns(container) => return Ok(false),
-        Some(_) => {}
-        None => check_alone(core, container)?,
+    if !is_certainly_ours(core, container)? {
+        return Ok(false);
     }
     core.is_ours_and_at_rest(container).map_err(|_| "the end of its handoff or takeover".to_owned())?;
     Ok(!core.context.stopped().has(container))
+}
+
+/// Whether a container is this site's, if that is certain. The error names the thing that it waits for.
+pub(super) fn is_certainly_ours(core: &LoopCore, container: &ContainerId) -> Result<bool, String> {
+    match core.is_named(container) {
+        Some(is_named) => Ok(is_named && core.owns(container)),
+        None => check_alone(core, container).map(|()| true),
+    }
 }
 
 /// Fails unless this site may start a container although no quorum has confirmed its ledger. Marks it as started alone.

@@ -118,6 +118,7 @@ impl Lifecycle {
         let attributes = constraints::attach(attributes, &allowed)?;
         let attributes = super::update::attributes::with_devices(attributes, &deploy)?;
         let attributes = super::update::attributes::with_mode(core.ledger.state(), attributes, &deploy)?;
+        let attributes = super::update::attributes::replaced(attributes, deploy.options.host.schedule.clone())?;
         let attributes = networks::attach(core.ledger.state(), attributes, &deploy)?;
         let attributes = crate::daemon::ports::attach(&self.context, attributes, &deploy)?;
         let may_cross = deploy.kind == ContainerKind::Stateless && group.is_none()

@@ -52,6 +52,11 @@ impl EndingBook {
         self.last.get(container).filter(|last| last.started.is_none()).map(|last| last.ending.cause)
     }
 
+    /// The exit code of a container's last ending.
+    pub fn code(&self, container: &ContainerId) -> Option<i64> {
+        self.last.get(container)?.ending.code
+    }
+
     pub fn ended(&mut self, container: ContainerId, ending: Ending, revision: u32, now: Time) {
         let last = self.last.get(&container);
         let ran = last.and_then(|last| last.started).map_or(Millis(0), |started| now.since(started));

@@ -9,6 +9,7 @@ use godwit_protocol::{Bytes, ContainerId, Epoch, Time};
 use tracing::warn;
 
 use super::ending_book::EndingBook;
+use super::job::is_job;
 use super::{Lifecycle, LifecycleHost};
 use crate::api::view::{EndCause, Health};
 use crate::clock::now;
@@ -105,7 +106,7 @@ impl Endings {
         let since = self.runs.entry(container).or_default().previous_ended.replace(Instant::now());
         let shortage = details.cgroup_name.as_ref().and_then(|name| self.kernel.shortage(name, since));
         let is_interrupted = details.origin == ExitOrigin::LostInMove
-            || self.rebooted.contains(&container)
+            || self.rebooted.contains(&container) && (code != 0 || !is_job(core.ledger.state(), &container))
             || context.ended().has(&container);
         let cause = ordered.or(is_interrupted.then_some(EndCause::Interrupted));
         let cause = cause.or_else(|| super::pod::ends_with_its_pod(core, container).then_some(EndCause::Stopped));
@@ -114,6 +115,27 @@ impl Endings {
         if let Some(ending) = ending.filter(|_| details.origin != ExitOrigin::Elsewhere) {
             count(core, container, &ending);
         }
+    }
+
+    /// The cause with which a job's run has ended; none while that cannot be judged.
+    pub(super) fn end_of_run(
+        &mut self,
+        core: &LoopCore,
+        container: ContainerId,
+        code: i64,
+        details: &ExitDetails,
+    ) -> Option<EndCause> {
+        // A run that began and ended while the daemon was down has left the ending of the run before.
+        if self.book.code(&container) != Some(code) {
+            self.book.started(container, now());
+        }
+        self.exited(core, container, code, details);
+        self.book.cause(&container)
+    }
+
+    /// Replaces the ending of a job that is no longer stopped.
+    pub(super) fn awaits_its_time(&mut self, core: &LoopCore, container: ContainerId) {
+        self.note(core, container, Ending::new(Epoch(0), EndCause::Completed, self.book.code(&container)));
     }
 
     /// Completes an ending from the ledger, and stores it.

@@ -11,6 +11,7 @@ mod endings;
 pub mod group;
 mod health_check;
 pub(super) mod held_volumes;
+pub(super) mod job;
 pub(super) mod left_volumes;
 mod migrate;
 mod observe;

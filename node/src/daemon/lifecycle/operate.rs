@@ -7,6 +7,7 @@ use godwit_protocol::{ContainerId, Message, Millis};
 use tracing::warn;
 
 use super::Lifecycle;
+use super::job::is_job;
 use crate::api::error::{ApiProblem, Kind};
 use crate::clock::now;
 use crate::daemon::loop_core::{Completion, LoopCore, Step, TICK};
@@ -88,6 +89,9 @@ impl Lifecycle {
         core.is_ours_and_at_rest(&container)?;
         self.check_not_done(container)?;
         self.context.disk.allow_start(&container)?;
+        if is_job(core.ledger.state(), &container) && self.context.stopped().has(&container) {
+            return Ok(core.in_turn(container, self.clone().resume_schedule(container)));
+        }
         self.context.stopped().clear(&container);
         let (starting, ended) = (self.starting(core, container), self.context.ended());
         // A start that fails does not end the retries after a reboot.
@@ -115,6 +119,8 @@ impl Lifecycle {
         let (inspection, protector) = (self.inspection(core, container), Arc::clone(&self.protector));
         let (disk, this) = (Arc::clone(&self.context.disk), self.clone());
         async move {
+            // The start erases the evidence. After a failure the run counts as interrupted.
+            drop(this.close_run(container).await);
             let _start = disk.begin_start(container)?;
             if let Some(isolation) = isolation {
                 isolation.enforce().await?;

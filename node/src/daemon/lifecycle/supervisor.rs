@@ -9,12 +9,14 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures::future::OptionFuture;
 use godwit_protocol::{ContainerId, Epoch, OfferId};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
 
 use super::LifecycleHost;
 use super::health_check::Checker;
+use super::job::is_job;
 use super::pod::MemberTask;
 use crate::api::view::Health;
 use crate::clock::now;
@@ -46,7 +48,7 @@ pub(in crate::daemon) struct Supervisor {
 
 struct Watch {
     epoch: Epoch,
-    /// The task that reads the container's specification, and then runs its health check.
+    /// The task that reads the container's specification, and then runs its health check and its schedule.
     _task: AbortOnDropHandle<()>,
     policy: Restart,
     health: Option<Health>,
@@ -143,6 +145,7 @@ impl LifecycleHost {
     fn note_early_exit(&mut self, core: &LoopCore, container: ContainerId, code: i64) {
         let Some((offer, arrived)) = self.supervisor.arrivals.remove(&container) else { return };
         if !core.context.stopped().has(&container)
+            && !is_job(core.ledger.state(), &container)
             && !self.is_updating(core, &container)
             && self.observed.exit_origin(&container) != Some(ExitOrigin::Elsewhere)
         {
@@ -185,8 +188,10 @@ impl LifecycleHost {
             drop(event_loop.ask(learn).await);
             if let Some(lifecycle) = lifecycle {
                 MemberTask { site, container, lifecycle, policy }.run().await;
-            } else if let Some(check) = check {
-                Checker { container, check, runtime, event_loop }.run().await;
+            } else {
+                let checks = check.map(|check| Checker { container, check, runtime, event_loop }.run());
+                let runs = options.host.schedule.map(|_| site.run_job(container));
+                tokio::join!(OptionFuture::from(checks), OptionFuture::from(runs));
             }
         };
         let (_task, started) = (AbortOnDropHandle::new(tokio::spawn(task)), Instant::now());

@@ -8,6 +8,7 @@ use godwit_protocol::version::SEAT_RULES;
 use godwit_protocol::{ContainerId, Time};
 
 use crate::api::view::Problem;
+use crate::daemon::lifecycle::job::is_job;
 use crate::daemon::problem::future_lead;
 use crate::daemon::replica::{Clash, Outcome};
 use crate::daemon::snapshot::Snapshot;
@@ -26,7 +27,8 @@ impl Snapshot {
             self.standing.waits.iter().filter(|(id, _)| self.is_own(id) && !self.observed.usage.contains_key(id));
         problems.extend(waits.map(|(id, awaited)| {
             let name = self.history.container(id);
-            tell(format!("{name} was stopped by a reboot, and waits for {awaited}"), "it starts by itself then")
+            let event = if is_job(&self.state, id) { "has a run due" } else { "was stopped by a reboot" };
+            tell(format!("{name} {event}, and waits for {awaited}"), "it starts by itself then")
         }));
         problems.extend(self.state.in_doubt().map(|(id, site)| {
             let (name, site) = (self.history.container(&id), self.history.site(&site));

@@ -20,6 +20,7 @@ use crate::clock::now;
 use crate::daemon::context::SiteContext;
 use crate::daemon::gossip::SETTLED;
 use crate::daemon::history::History;
+use crate::daemon::lifecycle::job::is_job;
 use crate::daemon::membership::ENOUGH_VALIDATORS;
 use crate::daemon::problem::{UNAWARE_REMEDY, in_time, suspended_remedy};
 use crate::daemon::replica::{ABSTAINS, UNAWARE};
@@ -214,8 +215,11 @@ impl Snapshot {
         let failures = self.failures(&Caller::local(), table);
         let is_stopped = |(id, state): &(&ContainerId, &State)| {
             let has_failed = failures.iter().any(|one| one.container == Some(**id));
-            // A Pod's member has done its work, or waits for its turn.
-            let is_expected = || context.disk.runtime().pod_runs().get(**id).is_some() && !context.stopped().has(id);
+            // A job or a Pod's member has done its work, or waits for its turn.
+            let is_expected = || {
+                (is_job(&self.state, id) || context.disk.runtime().pod_runs().get(**id).is_some())
+                    && !context.stopped().has(id)
+            };
             let is_explained = has_failed || context.ended().has(id) || self.standing.has_accepted_ban();
             matches!(state, State::Ended { .. }) && self.is_at_rest(id) && !is_explained && !is_expected()
         };

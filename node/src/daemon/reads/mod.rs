@@ -97,7 +97,10 @@ impl Reads {
     pub async fn deployed(&self, container: &ContainerId) -> Result<Option<ContainerView>, ApiProblem> {
         let (snapshot, states) = (self.snapshots.latest().await?, self.parts.states.table());
         let view = snapshot.state.container(container).map(|known| snapshot.container(container, known, &states));
-        Ok(view.map(|view| ContainerView { state: ContainerState::Running, exit_code: None, ending: None, ..view }))
+        Ok(view.map(|view| {
+            let state = if view.schedule.is_some() { ContainerState::Stopped } else { ContainerState::Running };
+            ContainerView { state, exit_code: None, ending: None, ..view }
+        }))
     }
 
     pub async fn ending(&self, container: &ContainerId) -> Result<Option<EndingView>, ApiProblem> {

@@ -159,6 +159,7 @@ impl Snapshot {
                 .map(|its| crate::api::view::LimitsView { cpu_m: its.profile.cpu, memory_bytes: its.profile.memory }),
             pending_since_ms: self.standing.pending.get(id).copied(),
             waits_for: self.standing.waits.get(id).filter(|_| local && state != ContainerState::Running).cloned(),
+            schedule: self.state.container_attributes(id).get(),
             in_doubt_at: self
                 .state
                 .in_doubt()

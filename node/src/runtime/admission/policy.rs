@@ -248,6 +248,7 @@ impl Policy {
                     device_share: _,
                     hooks: _,
                     may_restart: _,
+                    schedule: _,
                 },
             sysctls,
             // `added_capabilities` reads these.

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use data_encoding::BASE64;
 use godwit_protocol::ContainerId;
 
+use super::job::JobLogs;
 use super::pod::PodRuns;
 use crate::runtime::admission::{Admitted, SiteLimits};
 use crate::runtime::config::Config;
@@ -35,6 +36,7 @@ const INIT: &str = "init";
 /// Writes the files of a new container. `spec_dir` has the init program of one that arrives.
 pub(super) fn write(config: &Config, deploy: &Deploy, spec_dir: Option<&Path>) -> Result<(), ErrorKind> {
     PodRuns(config).create(deploy, spec_dir)?;
+    JobLogs(config).create(deploy, spec_dir)?;
     let (directory, bound) = (config.files_dir(deploy.container), config.bound_files(deploy));
     if bound.is_empty() {
         return Ok(());
@@ -74,9 +76,10 @@ pub(super) fn write_limits(config: &Config, container: ContainerId, admitted: &A
     write_json_synced(&file, admitted.limits())
 }
 
-/// Adds a container's init program, its devices' builds, and its progress in a Pod, to the directory that travels.
+/// Adds a container's init program, its devices' builds, and its progress in a Pod or as a job, to the directory that travels.
 pub(super) fn send(config: &Config, deploy: &Deploy, spec_dir: &Path) -> Result<(), ErrorKind> {
     PodRuns(config).send(deploy.container, spec_dir)?;
+    JobLogs(config).send(deploy.container, spec_dir)?;
     super::devices::send(config, deploy.container, spec_dir)?;
     let from = config.files_dir(deploy.container).join(INIT);
     if deploy.options.init {

@@ -220,7 +220,7 @@ impl<E: Engine> Containers<E> {
             self.hold_loopback(&[&spec.deploy], false).await?;
         }
         self.before_member_runs(container);
-        self.engine.start(found).await?;
+        self.start_in_engine(container, found).await?;
         self.note_member_start(container).await;
         if self.fences.marker(container).exists()
             && let Err(cause) = self.apply_fence(container).await

@@ -10,6 +10,7 @@ use godwit_protocol::bounded::Text;
 use godwit_protocol::container::{Image, Kind};
 use godwit_protocol::{ContainerId, ImageId, MilliCpu};
 
+use super::job::JobLogs;
 use super::spec_dir::Stdio;
 use super::{Containers, config_files, hooks, spec_dir};
 use crate::monitor::milli_cpu;
@@ -49,7 +50,15 @@ impl<E: Engine> Containers<E> {
             }
             Err(_) => Ok(()),
         };
-        let started = async { self.start_new(spec.deploy.container, &is_adopted.and(found)?).await };
+        let started = async {
+            let found = is_adopted.and(found)?;
+            match spec.deploy.options.host.schedule {
+                Some(_) => {
+                    self.note_member_layer(&spec).await.and_then(|()| self.set_stopped_flag(spec.deploy.container, 0))
+                }
+                None => self.start_new(spec.deploy.container, &found).await,
+            }
+        };
         if let Err(error) = started.await {
             // It never ran, and its address must be free for the next attempt. Its volumes may be an earlier container's.
             let _ = self.remove_and_free_address(spec.deploy.container).await;
@@ -225,6 +234,7 @@ impl<E: Engine> Containers<E> {
             }
         }
         config_files::remove(&self.config, container)?;
+        JobLogs(&self.config).remove(container);
         self.forget_after_move(container);
         self.clear_stopped_flag(container);
         self.forget_move(container)?;

@@ -17,6 +17,7 @@ mod fs_group;
 pub(super) mod group;
 mod hooks;
 mod images;
+pub(crate) mod job;
 mod kept_volumes;
 mod lifecycle;
 mod operations;

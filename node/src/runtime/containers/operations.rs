@@ -101,7 +101,12 @@ impl<E: Engine> LifecycleOps for Containers<E> {
         let inspect = async move {
             let (found, origin) = (self.expect(container).await?, self.origin_of_exit(container).await?);
             let name = self.engine.runc_name(&found).map_or(found.id, |(_, name)| name);
-            Ok(ExitDetails { origin, was_oom_killed: found.was_oom_killed, cgroup_name: Some(name) })
+            Ok(ExitDetails {
+                origin,
+                was_oom_killed: found.was_oom_killed,
+                cgroup_name: Some(name),
+                started_at: found.started_at,
+            })
         };
         Box::pin(within("inspect", Some(container), QUICK, inspect))
     }

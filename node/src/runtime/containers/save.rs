@@ -25,6 +25,7 @@ use super::fence::Fences;
 use super::freeze::{check_space, dump_of, still_left_out};
 use super::group::all;
 use super::hooks::HookTurn;
+use super::job::JobLogs;
 use super::kept_volumes::kept_name;
 use super::{Config, Containers, config_files};
 use crate::clock::now;
@@ -91,7 +92,11 @@ impl<E: Engine> Containers<E> {
             cause => cause,
         })?;
         let is_backup = saver.state().is_backup;
-        for member in members.iter_mut().filter(|_| is_backup) {
+        // A job may never run while it is copied, and a session keeps the trees that it has opened.
+        let is_new = saver.state().members.iter().filter(|sent| !sent.trees.is_empty()).count() < members.len();
+        for member in
+            members.iter_mut().filter(|one| is_backup || is_new && one.spec.deploy.options.host.schedule.is_some())
+        {
             member.found.upper = match self.engine.find_layer(&member.found).await {
                 Err(ErrorKind::Unsupported(_)) => None,
                 layer => Some(layer?),
@@ -154,17 +159,15 @@ impl<E: Engine> Containers<E> {
         Ok(Released { _turn: self.before_move(deploy, has_gpu_state).await?, has_gpu_state })
     }
 
-    /// Fails with [`ErrorKind::StillRunning`] if a group has a member that the freeze misses: a new one, or one that was started.
+    /// Fails with [`ErrorKind::StillRunning`] if the freeze misses a writer: a group's new member, or a container that was started.
     async fn check_no_other_writer(&self, members: &[SavedMember]) -> Result<(), ErrorKind> {
-        if members[0].spec.deploy.options.group.is_none() {
-            return Ok(());
-        }
         let deploys: Vec<_> = members.iter().map(|member| &member.spec.deploy).collect();
-        if self.check_whole(&deploys).is_err() {
+        if deploys[0].options.group.is_some() && self.check_whole(&deploys).is_err() {
             return self.forget_absent_members(deploys[0]).await.and(Err(ErrorKind::StillRunning));
         }
         for SavedMember { container, found, init, .. } in members {
-            if init.is_none() && self.expect(*container).await?.started_at != found.started_at {
+            let is_starting = || JobLogs(&self.config).get(*container).is_some_and(|log| log.is_starting());
+            if init.is_none() && (is_starting() || self.expect(*container).await?.started_at != found.started_at) {
                 return Err(ErrorKind::StillRunning);
             }
         }
@@ -245,7 +248,9 @@ impl<E: Engine> SaveJob<E> {
             volumes: found.volumes.iter().map(|(at, _)| at.clone()).collect(),
             stdio: has_streams.then(|| self.engine.stdio(found)).transpose()?,
             exit_code: if let State::Ended { code } = found.state { Some(code) } else { None },
-            stays_stopped: saver.stopped.contains(&member.container) && init.is_none() && self.members.len() > 1,
+            stays_stopped: saver.stopped.contains(&member.container)
+                && init.is_none()
+                && (self.members.len() > 1 || spec.deploy.options.host.schedule.is_some()),
             lacks_layer: saver.is_backup && found.upper().is_none(),
         };
         checkpoint_dir::begin(dir)?;

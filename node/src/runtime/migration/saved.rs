@@ -59,7 +59,7 @@ pub(in crate::runtime) struct SavedInfo {
     /// The exit code of a stopped container.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub exit_code: Option<i64>,
-    /// Whether an operator has stopped this member of a group.
+    /// Whether an operator has stopped this job, or this member of a group.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub stays_stopped: bool,
     /// Whether an empty tree stands for a writable layer that the engine did not show. Only in a backup.

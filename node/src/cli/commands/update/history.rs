@@ -1,4 +1,4 @@
-//! `godwit history`: lists a container's revisions.
+//! `godwit history`: lists a container's revisions, and a job's runs.
 
 use std::time::Duration;
 
@@ -8,32 +8,66 @@ use godwit_protocol::Time;
 use godwit_protocol::record::revision::FIRST_REVISION;
 use tokio::time::timeout;
 
-use crate::api::view::{ContainerView, RecordPage, RevisionState, RevisionView};
+use crate::api::view::{ContainerView, JobRunView, JobView, RecordPage, RevisionState, RevisionView};
 use crate::client::ApiClient;
 use crate::terminal::error::{ApiError, CliError};
 use crate::terminal::output::Out;
-use crate::terminal::output::table::{moment, or_dash, short, table};
+use crate::terminal::output::table::{moment, or_dash, short, span, table};
 
 /// The longest search for a registration. The site has no index for it, and reads its blocks backwards.
 const SEARCH_WAIT: Duration = Duration::from_secs(3);
 
 /// Arguments of `godwit history`.
 #[derive(Args, Debug)]
-#[command(after_help = "Examples:\n  godwit history web")]
+#[command(after_help = "Examples:\n  godwit history web\n  godwit history nightly --runs --json")]
 pub struct HistoryArgs {
     /// Container name, id or unique id prefix
     pub container: String,
+    /// List only the runs of a job, which `--json` otherwise leaves out
+    #[arg(long)]
+    runs: bool,
 }
 
 /// `godwit history`.
 pub async fn history(api: &ApiClient, args: &HistoryArgs, out: Out) -> Result<(), CliError> {
+    if args.runs {
+        return show_runs(api, &args.container, out).await;
+    }
     let revisions = revisions(api, &args.container).await?;
     let headings = ["REVISION", "STATE", "IMAGE", "IMAGE ID", "TIME", "BY", "CHANGES"];
     out.show(&revisions, |revisions| table(&headings, &revisions.iter().map(row).collect::<Vec<_>>()))?;
     for (number, reason) in revisions.iter().filter_map(|one| Some((one.revision, one.reason.as_ref()?))) {
         out.remark(&format!("revision {number} was rolled back: {reason}"));
     }
+    if !out.json && api.get::<ContainerView>(&["v1", "containers", &args.container], &[]).await?.schedule.is_some() {
+        out.text("\n")?;
+        show_runs(api, &args.container, out).await?;
+    }
     Ok(())
+}
+
+async fn show_runs(api: &ApiClient, name: &str, out: Out) -> Result<(), CliError> {
+    let job: JobView = api.get(&["v1", "containers", name, "runs"], &[]).await?;
+    let headings = ["DUE", "STARTED", "TOOK", "RESULT", "EXIT CODE", "SITE"];
+    out.show(&job, |job| table(&headings, &job.runs.iter().map(run_row).collect::<Vec<_>>()))?;
+    let next = match job.next_ms {
+        Some(next) if next > api.answered_at() => format!("the next run is at {} UTC", moment(next)),
+        Some(next) => format!("a run has been due since {} UTC", moment(next)),
+        None => format!("the job is stopped until `godwit start {name}`"),
+    };
+    out.remark(&format!("schedule `{}`: {next}", job.schedule.as_str().escape_debug()));
+    Ok(())
+}
+
+fn run_row(run: &JobRunView) -> Vec<String> {
+    vec![
+        or_dash(run.due_ms.map(moment)),
+        moment(run.started_ms),
+        or_dash(run.ended_ms.map(|ended| span(ended.since(run.started_ms)))),
+        run.result.map_or("running", |cause| cause.name()).replace('-', " "),
+        or_dash(run.exit_code.map(|code| code.to_string())),
+        or_dash(run.site_name.clone()),
+    ]
 }
 
 /// A container's revisions. The ledger's state has no time for the first, which is that of the container's registration.

@@ -124,6 +124,9 @@ struct LiveArgs {
     /// Whether it is restarted when it has to move and cannot keep its memory
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", group = "change")]
     may_restart: Option<bool>,
+    /// The times at which a job runs: a cron expression and a time zone
+    #[arg(long, value_name = "CRON", group = "change")]
+    schedule: Option<crate::options::JobSchedule>,
     /// The command that runs before each move or checkpoint of its memory; '' for none
     #[arg(long, value_name = "COMMAND", group = "change")]
     before_move: Option<String>,
@@ -212,6 +215,7 @@ impl RevisionArgs {
             (&["hooks", "after_move"], words(&live.after_move)),
             (&["hooks", "timeout_ms"], live.hook_timeout.map(|time| time.0.into())),
             (&["may_restart"], live.may_restart.map(Value::from)),
+            (&["schedule"], live.schedule.as_ref().map(|schedule| json!(schedule))),
             (&["device_share", "share_m"], live.gpu_share.map(Value::from)),
             (&["device_share", "memory_bytes"], live.gpu_memory.map(|size| size.0.into())),
         ] {

@@ -17,10 +17,10 @@ const COMPOSE_LABELS: &str = "godwit.compose.";
 
 /// The fields that change while the container runs. `image` is the reference here: another image needs a restart.
 #[rustfmt::skip]
-const LIVE: [&str; 20] = [
+const LIVE: [&str; 21] = [
     "image", "cpu_m", "memory_bytes", "reservation", "mode", "max_delay_ms", "max_downtime_ms", "max_dependency_ms",
     "profile", "aliases", "options.restart", "options.volume_prefix", "entry_sites", "compose", "on_drain", "backup",
-    "networks", "hooks", "may_restart", "device_share",
+    "networks", "hooks", "may_restart", "device_share", "schedule",
 ];
 
 /// The difference between two revisions.
@@ -65,6 +65,7 @@ fn fields_of(deploy: &Deploy) -> BTreeMap<String, Value> {
         "device_share": options.host.device_share.take(),
         "hooks": std::mem::take(&mut options.host.hooks),
         "may_restart": std::mem::take(&mut options.host.may_restart),
+        "schedule": options.host.schedule.take(),
         "on_drain": options.labels.remove(OnDrain::LABEL),
         "command": std::mem::take(&mut rest.multiline_command),
         "entry_sites": std::mem::take(&mut options.network.entry_sites),
@@ -92,6 +93,7 @@ pub(super) fn check_fixed(
     let asked = after.network.address.filter(|it| Some(*it) != before.network.address);
     let fixed = [
         ("kind", old.kind != new.kind),
+        ("kind, to or from a job with a schedule", before.host.schedule.is_some() != after.host.schedule.is_some()),
         ("GPUs", old.gpu != new.gpu),
         ("tenant", old.tenant != new.tenant),
         ("project", old.project != new.project),

@@ -143,6 +143,8 @@ impl Commands {
             revised
                 .notes
                 .extend(unrevived.map(|problem| format!("revision {base} does not start either: {}", problem.error)));
+        } else if both[1].options.host.schedule.is_some() {
+            revised.notes.push("a job has no trial: its next run has this revision".to_owned());
         } else if !starts && matches!(runtime.state(revised.container).await, Ok(runtime::State::Ended { .. })) {
             revised.notes.push("the container is not running; `godwit start` starts it".to_owned());
         } else if !starts && was_down {

@@ -36,6 +36,7 @@ pub(in crate::daemon) fn of_draft(core: &LoopCore, draft: &RevisionDraft, way: &
     let (naming, reservation) = (spec::naming(deploy), Reservation::from(deploy.reservation));
     attributes = replaced(attributes, Some(naming).filter(|naming| *naming != Naming::default()))?;
     attributes = replaced(attributes, deploy.options.host.backup.clone())?;
+    attributes = replaced(attributes, deploy.options.host.schedule.clone())?;
     attributes = replaced(attributes, Some(reservation).filter(|_| !deploy.reservation.is_empty()))?;
     attributes = replaced(attributes, Some(deploy.options.added_capabilities()).filter(|added| added.0 != 0))?;
     attributes = replaced(attributes, (!deploy.options.pin_reasons().is_empty()).then_some(HostBound))?;
@@ -64,7 +65,8 @@ pub(in crate::daemon) fn with_mode(
     replaced(attributes, (deploy.mode == Some(Mode::PreCopy) && state.rules() >= TAGGED_RULES).then_some(ChosenPreCopy))
 }
 
-fn replaced<T: Tag>(attributes: Attributes, value: Option<T>) -> Result<Attributes, ApiProblem> {
+/// Sets or removes one attribute.
+pub(in crate::daemon) fn replaced<T: Tag>(attributes: Attributes, value: Option<T>) -> Result<Attributes, ApiProblem> {
     match value {
         Some(value) => attributes.try_with(&value).map_err(|_| refused(&Refusal::RevisionTooLarge)),
         None => Ok(attributes.without::<T>()),

@@ -177,7 +177,11 @@ impl Lifecycle {
         revision: AdmittedRevision,
         cancel: CancellationToken,
     ) -> Result<Option<Failure>, ApiProblem> {
-        let Revision { container, number, .. } = revision.signed.body;
+        let Revision { container, number, restarts, .. } = revision.signed.body;
+        if restarts && revision.spec.deploy.options.host.schedule.is_some() {
+            let this = self.clone();
+            self.take_turn(container, move |_| async move { this.check_between_runs(container).await }).await?;
+        }
         self.event_loop.record_change(RevisionChange::Begin(Box::new(revision.signed.clone())).into()).await?;
         info!(%container, number, "update: the trial has begun");
         let tried = self.try_revision(revision, &cancel).await;
@@ -189,6 +193,7 @@ impl Lifecycle {
     async fn try_revision(&self, revision: AdmittedRevision, cancel: &CancellationToken) -> Result<(), Failure> {
         let AdmittedRevision { spec, admitted: _admitted, signed, trial } = revision;
         let (Revision { container, number, restarts, .. }, this) = (signed.body, self.clone());
+        let is_job = spec.deploy.options.host.schedule.is_some();
         let repeats =
             self.event_loop.ask(move |host, _| host.supervisor.restarts_after(&container, 0)).await == Ok(true);
         let install = move |_: &LoopCore| async move { this.install(spec, number, restarts).await };
@@ -198,7 +203,9 @@ impl Lifecycle {
         let was_running = before == State::Running;
         let has_crashed =
             matches!(before, State::Ended { code } if code != 0 || repeats) && !self.context.stopped().has(&container);
-        if restarts && (was_running || has_crashed || trial.start) {
+        if is_job {
+            info!(%container, number, "update: the job has no trial, and waits for its next time");
+        } else if restarts && (was_running || has_crashed || trial.start) {
             self.start_revision(container).await.map_err(Failure::of("it did not start"))?;
             info!(%container, number, "update: the new revision has started");
             self.judge(container, trial, was_running, cancel).await?;

@@ -180,7 +180,7 @@ impl<E: Engine> Containers<E> {
     }
 
     /// Has our OCI runtime note the layer of a member that may move with its group before it has run.
-    async fn note_member_layer(&self, spec: &Spec) -> Result<(), ErrorKind> {
+    pub(super) async fn note_member_layer(&self, spec: &Spec) -> Result<(), ErrorKind> {
         let container = spec.deploy.container;
         if spec.deploy.options.group.is_some()
             && let Some(pending) = self.locate_upper(container).await?

@@ -44,6 +44,7 @@ fn grant(config: &mut HostConfig, access: &HostAccess) {
         device_share: _,
         hooks: _,
         may_restart: _,
+        schedule: _,
     } = access;
     config.binds.get_or_insert_default().extend(binds.iter().map(bind));
     config.devices = Some(devices.iter().map(device).collect());

@@ -75,7 +75,7 @@ impl Runc {
         // Runc's own process waits at the fifo until the container is started, or restored.
         if !directory.join(conmon::PID).exists() || record.join("exec.fifo").exists() {
             if let Some(code) = code(RAN) {
-                found.state = State::Ended { code };
+                (found.state, found.started_at) = (State::Ended { code }, String::new());
             }
             return Ok(found);
         }
