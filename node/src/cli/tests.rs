@@ -158,7 +158,7 @@ fn deploy_takes_all_that_it_documents() {
     assert!(matches!(args.memory, Some(limits::Limit::Given(memory)) if memory.0 == 256 << 20));
     assert_eq!((args.image.as_str(), args.gpu), ("cam:2", Some(1)));
     assert_eq!((args.ports.len(), args.max_delay.unwrap().0, args.clients.len()), (2, 50, 1));
-    assert_eq!((args.mode, args.max_downtime.0, args.max_dependency.0), (MoveMode::Hybrid, 2_000, 0));
+    assert_eq!((args.mode, args.max_downtime.0, args.max_dependency.0), (Some(MoveMode::Hybrid), 2_000, 0));
     assert_eq!((args.volumes, args.env), (vec!["/data".to_owned()], vec!["A=B".to_owned()]));
     assert_eq!(args.command, ["run", "--fast"]);
 }
@@ -166,12 +166,14 @@ fn deploy_takes_all_that_it_documents() {
 #[test]
 fn deploy_takes_each_way_in_which_state_moves() {
     let mode = |line: &str| match parse(line).unwrap().command {
-        Command::Deploy(args) => Mode::from(args.mode),
+        Command::Deploy(args) => args.mode.map(Mode::from),
         _ => panic!("not deploy"),
     };
-    assert_eq!(mode("godwit deploy cam"), Mode::Hybrid);
+    assert_eq!(mode("godwit deploy cam"), Some(Mode::Hybrid));
+    assert_eq!(mode("godwit deploy cam --on-site-loss resume"), None, "protection alone chooses no mode");
+    assert_eq!(mode("godwit deploy cam --on-site-loss resume --mode pre-copy"), Some(Mode::PreCopy));
     for wanted in [Mode::Hybrid, Mode::PreCopy, Mode::PostCopy, Mode::StopAndCopy] {
-        assert_eq!(mode(&format!("godwit deploy cam --mode {wanted} --max-dependency 1m")), wanted);
+        assert_eq!(mode(&format!("godwit deploy cam --mode {wanted} --max-dependency 1m")), Some(wanted));
     }
     assert!(parse("godwit deploy cam --mode restart").is_err());
     assert!(parse("godwit deploy cam --mode hybrid --stateless").is_err());

@@ -126,9 +126,10 @@ pub struct DeployArgs {
     #[arg(long, value_enum, value_name = "HOW")]
     on_drain: Option<OnDrain>,
     /// How the container's memory is migrated; a protected container's default is pre-copy
-    #[arg(long, value_enum, default_value_t, value_name = "MODE",
-        default_value_ifs([("on_site_loss", "restart", "pre-copy"), ("on_site_loss", "resume", "pre-copy")]))]
-    pub mode: MoveMode,
+    // The site must be able to tell that default from a choice of `pre-copy`, which has the pages placed during the freeze.
+    #[arg(long, value_enum, default_value = "hybrid", value_name = "MODE",
+        default_value_ifs([("on_site_loss", "restart", None::<&str>), ("on_site_loss", "resume", None)]))]
+    pub mode: Option<MoveMode>,
     /// What happens to the container when its site is lost
     #[arg(long, value_enum, default_value_t, value_name = "ACTION")]
     pub on_site_loss: OnSiteLoss,
@@ -299,7 +300,9 @@ fn request(
         command: List::default(),
         kind: if stateless { Kind::Stateless } else { Kind::Stateful },
         // A member without a mode takes its group's.
-        mode: Some(Mode::from(args.mode))
+        mode: args
+            .mode
+            .map(Mode::from)
             .filter(|mode| !stateless && (options.group.is_none() || *mode != Mode::default())),
         max_delay_ms: args.max_delay.or(profile.map(|profile| profile.deadline_ms)).unwrap_or_default(),
         max_downtime_ms: args.max_downtime,
