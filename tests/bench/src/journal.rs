@@ -14,6 +14,7 @@ use super::report::{Figures, Idle, Saturation, Session};
 /// A line.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[expect(clippy::large_enum_variant, reason = "nearly every line is a run")]
 pub enum Line {
     /// What follows was measured on this machine.
     Session(Session),

@@ -17,6 +17,9 @@ const TOLERANCE: f64 = 1.25;
 /// The cell whose downtime is the floor: CRIU alone on one host, at 1 MB.
 pub const FLOOR: &str = "criu-alone-1";
 
+/// The row that records the floor itself.
+const FLOOR_ROW: &str = "the floor, ms";
+
 /// The cell with which a move on the lossy link is compared.
 pub const PLAIN_TCP: &str = "lossy-plain-tcp";
 
@@ -38,8 +41,8 @@ pub struct Ratio {
     name: &'static str,
     /// None if one of its cells was not measured.
     value: Option<f64>,
-    /// The part of the value that the floor's noise cannot explain: 1 unless the ratio is in floors.
-    certain: f64,
+    /// For a ratio in floors: the floor's median and its upper quartile, in ms.
+    floor: Option<(f64, f64)>,
 }
 
 /// All ratios, from the medians of the journal's cells.
@@ -82,16 +85,15 @@ pub fn of(journal: &Journal) -> Vec<Ratio> {
         ),
         ("a saturated validator's CPU outside the replica, to the replica's", outside),
     ];
-    let spread = floor_spread(journal);
-    all.map(|(name, value)| Ratio { name, value, certain: if name.ends_with("in floors") { spread } else { 1.0 } })
-        .into()
+    let floor = downtime(FLOOR).zip(slow_floor(journal));
+    all.map(|(name, value)| Ratio { name, value, floor: floor.filter(|_| name.ends_with("in floors")) }).into()
 }
 
-/// The floor's median to its upper quartile. A ratio in floors has regressed only if it also has with a floor that slow.
-fn floor_spread(journal: &Journal) -> f64 {
+/// The floor's upper quartile.
+fn slow_floor(journal: &Journal) -> Option<f64> {
     let mut floors: Vec<f64> = journal.runs(FLOOR).iter().map(|run| run.downtime_ms).collect();
     floors.sort_by(f64::total_cmp);
-    floors.get(floors.len() / 2).zip(floors.get(floors.len() * 3 / 4)).map_or(1.0, |(median, slow)| median / slow)
+    floors.get(floors.len() * 3 / 4).copied()
 }
 
 /// Over the cells of `--quick`: 1.25 is eight right predictions in ten.
@@ -114,6 +116,9 @@ pub fn table(ratios: &[Ratio]) -> String {
             let _ = writeln!(text, "{}| {name} | {value:.2} |", std::mem::take(&mut head));
         }
     }
+    if let Some((median, _)) = ratios.iter().find_map(|ratio| ratio.value.and(ratio.floor)) {
+        let _ = writeln!(text, "| {FLOOR_ROW} | {median:.2} |");
+    }
     text
 }
 
@@ -130,10 +135,13 @@ pub fn record() -> Result<String> {
 /// # Errors
 /// Names each ratio that is more than a quarter worse than the recorded one, or missing.
 pub fn check(ratios: &[Ratio], record: &str, all_expected: bool) -> Result<()> {
-    let complaint = |Ratio { name, value, certain }: &Ratio| match (value, recorded(record, name)) {
+    let complaint = |Ratio { name, value, floor }: &Ratio| match (value, recorded(record, name)) {
         (None, _) => all_expected.then(|| format!("{name}: not measured")),
         (Some(_), None) => Some(format!("{name}: not recorded")),
         (Some(value), Some(before)) => {
+            // A floor that happens to be fast is no regression.
+            let certain =
+                floor.map_or(1.0, |(median, slow)| median / slow.max(recorded(record, FLOOR_ROW).unwrap_or(0.0)));
             (value * certain > before * TOLERANCE).then(|| format!("{name}: {value:.2}, recorded {before:.2}"))
         }
     };
@@ -180,19 +188,24 @@ mod tests {
 
     #[test]
     fn a_floor_that_varies_fails_no_ratio_by_itself() {
-        let with_floors = |floors: [f64; 4]| {
+        let with_floors = |floors: [f64; 4], recorded_ms: f64| {
             let mut journal = Journal::open(None, false).unwrap();
             for (cell, downtime_ms) in floors.map(|ms| (FLOOR, ms)).into_iter().chain([("memory-1", 80.0)]) {
                 journal.keep(Line::Run(Run { cell: cell.to_owned(), downtime_ms, ..Run::default() })).unwrap();
             }
             check(
                 &of(&journal),
-                &table(&[Ratio { name: "downtime at 1 MB, in floors", value: Some(2.0), certain: 1.0 }]),
+                &table(&[Ratio {
+                    name: "downtime at 1 MB, in floors",
+                    value: Some(2.0),
+                    floor: Some((recorded_ms, recorded_ms)),
+                }]),
                 false,
             )
         };
-        assert!(with_floors([28.0, 29.0, 30.0, 40.0]).is_ok());
-        assert!(with_floors([28.0, 29.0, 30.0, 31.0]).is_err());
+        assert!(with_floors([28.0, 29.0, 30.0, 40.0], 30.0).is_ok());
+        assert!(with_floors([28.0, 29.0, 30.0, 31.0], 40.0).is_ok());
+        assert!(with_floors([28.0, 29.0, 30.0, 31.0], 30.0).is_err());
     }
 
     #[test]
