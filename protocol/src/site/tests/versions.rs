@@ -153,10 +153,10 @@ fn a_site_announces_its_transfer_limit_and_predicts_within_it() {
     source.site = source.site.with_transfer_limit(Some(Bytes(500_000)));
     source.on(Input::Tick);
     let announced = source.site.last_announced(&site(1)).get();
-    assert_eq!(announced, Some(crate::site::links::TransferLimit(Bytes(500_000))));
+    assert_eq!(announced, Some(links::TransferLimit(Bytes(500_000))));
 
     bidder.site = bidder.site.with_transfer_limit(Some(Bytes(1_000_000)));
-    bidder.on(Input::Observed(crate::site::Observation::LinkRate(site(2), Bytes(700_000))));
+    bidder.on(Input::Observed(Observation::LinkRate(site(2), Bytes(700_000))));
     let links = [1, 2].map(|n| bidder.site.link_from(bidder.now, &site(n)));
     assert_eq!(links.map(|link| (link.rate.0, link.is_measured)), [(1_000_000, false), (700_000, true)]);
 }
