@@ -397,7 +397,8 @@ fn the_site_that_the_client_hears_best_is_named_however_loaded_it_is() {
 
 #[test]
 fn only_a_large_change_of_the_cpu_load_is_news() {
-    let bench = Bench::owning(2, &[1]);
+    let mut bench = Bench::of(2);
+    bench.loaded(1, &[]);
     let with_load = |percent: u32| {
         let mut capacity = bench.site.capacity(bench.now).unwrap();
         capacity.cpu.used.0 = capacity.cpu.total.0 / 100 * percent;
