@@ -12,7 +12,7 @@
 #
 # handoff: downtime, stalls, throughput, total time and bytes: a base (256 MB, idle, 1 Gbit/s; a hundred times) and one
 #          factor at a time around it; beside it docker checkpoint + scp, runc + rsync, docker + post-copy, podman, and CRIU
-#          alone. Under two hours; --quick about 15 minutes
+#          alone. Under two hours; --quick about 20 minutes
 # ledger:  records per second and time to commit with 4, 7 and 16 validators, from an offer to its award, catching up,
 #          audit, memory and disk; in the lab from an operator's command to the award. About five minutes
 # The default is both. It measures the release build, which takes another 15 minutes to compile from scratch.
