@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
-use std::os::unix::net::UnixStream;
+use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -193,4 +193,20 @@ fn an_upload_is_refused_by_its_declared_length_and_leaves_nothing_when_its_sende
     until("the upload to begin", LONG, || holds(1))?;
     drop(upload);
     until("its files to go", LONG, || holds(0))
+}
+
+#[test]
+fn a_site_knows_its_architecture_before_its_first_measurement() -> Result<()> {
+    let node = Node::here("n1", &artifacts::scratch("unmeasured")?)?;
+    // The first measurement waits for the engine, and this one never answers.
+    let _engine = UnixListener::bind(node.path("no-engine.sock"))?;
+    let mesh = Mesh::found(vec![node], &Settings::default())?;
+    let node = mesh.node(1);
+    let support = get(node, "/v1/compose")?;
+    let own = &get(node, "/v1/sites")?[0];
+    ensure!(own["capacity"].is_null(), "it has measured its load: {own}");
+    ensure!(support["architectures"][own["site"].as_str().context("no id")?] == std::env::consts::ARCH, "{support}");
+    let refusal = node.say(&["deploy", "--gpus", "all", "shell"]).err().context("it was deployed")?;
+    ensure!(format!("{refusal:#}").contains("has not reported its GPUs"), "{refusal:#}");
+    Ok(())
 }

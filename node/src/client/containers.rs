@@ -64,7 +64,15 @@ pub fn pending_note(containers: &[ContainerView]) -> Option<String> {
 pub async fn all_gpus(api: &ApiClient, site: Option<&str>) -> Result<u16, CliError> {
     let sites: Vec<SiteView> = api.get(&["v1", "sites"], &[]).await?;
     let is_it = |one: &&SiteView| site.map_or(one.local, |name| one.name == name || is_id_prefix(name, &one.site));
-    let count = sites.iter().find(is_it).and_then(|one| u16::try_from(one.capacity.as_ref()?.gpu.total).ok());
+    let found = sites.iter().find(is_it);
+    if found.is_some_and(|one| one.capacity.is_none()) {
+        return Err(CliError::Input {
+            what: "all GPUs".to_owned(),
+            reason: "the site has not reported its GPUs".to_owned(),
+            remedy: "try again when `godwit sites` shows its load, or give a number of GPUs".to_owned(),
+        });
+    }
+    let count = found.and_then(|one| u16::try_from(one.capacity.as_ref()?.gpu.total).ok());
     count.filter(|count| *count > 0).ok_or_else(|| CliError::Input {
         what: "all GPUs".to_owned(),
         reason: "the site has none".to_owned(),

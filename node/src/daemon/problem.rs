@@ -30,6 +30,10 @@ pub fn stopping() -> ApiProblem {
     ApiProblem::new(Kind::Unavailable, "the site is stopping")
 }
 
+pub fn unmeasured() -> ApiProblem {
+    ApiProblem::new(Kind::Unavailable, "the site has not measured its load yet")
+}
+
 pub fn unknown(container: &ContainerId) -> ApiProblem {
     ApiProblem::new(Kind::NotFound, format!("container {container} is not in the mesh"))
         .remedy("`godwit ps` lists the containers")

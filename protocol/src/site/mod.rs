@@ -388,6 +388,12 @@ impl Site {
         self.awake
     }
 
+    /// This site's platform, which is known before its capacity.
+    #[must_use]
+    pub const fn platform(&self) -> &Platform {
+        &self.config.platform
+    }
+
     /// This site's current capacity; none before the first measurement.
     #[must_use]
     pub fn capacity(&self, now: Time) -> Option<Capacity> {

@@ -36,7 +36,7 @@ pub(super) struct VariantSearch {
 impl VariantSearch {
     /// Prepares a search; `None` if no site of another architecture answers and accepts containers.
     pub fn new(core: &LoopCore, remote: &Arc<Remote>) -> Option<Self> {
-        let own = core.site.capacity(now())?.platform.architecture;
+        let own = core.site.platform().architecture.clone();
         let mut others: BTreeMap<Architecture, Vec<SiteId>> = BTreeMap::new();
         for (site, capacity) in
             core.site.heard(now()).filter(|(_, has)| has.accepting && has.platform.architecture != own)

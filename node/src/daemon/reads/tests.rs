@@ -58,6 +58,7 @@ impl Fixture {
         state.members().for_each(|member| history.name_site(member.site, member.name.as_str()));
         let snapshot = Snapshot {
             me: site(0),
+            architecture: Text::clipped("x86_64"),
             realm: Realm::Site(site(0)),
             range: Range::of(&state.mesh(), mesh.genesis.network.0, mesh.genesis.prefix),
             limits: Limits::default(),

@@ -27,7 +27,7 @@ use crate::api::view::Deploy;
 use crate::clock::now;
 use crate::daemon::admission::Way;
 use crate::daemon::lifecycle::Origin;
-use crate::daemon::problem::unknown;
+use crate::daemon::problem::{unknown, unmeasured};
 use crate::daemon::snapshot::Resources;
 use crate::runtime::admission::ServiceImage;
 use crate::runtime::engine::docker::has_login;
@@ -199,8 +199,7 @@ impl Services {
                 core.load.containers.keys().copied().collect(),
             ))
         });
-        let starting = || ApiProblem::new(Kind::Unavailable, "the site has not measured its load yet");
-        let (state, has, traits, devices, measured) = own.await?.ok_or_else(starting)?;
+        let (state, has, traits, devices, measured) = own.await?.ok_or_else(unmeasured)?;
         let candidate = Instances::of(&state, wanted).candidate(self.context.me, &has, &traits, &devices, round_trip);
         Ok(Figures { state, candidate, measured })
     }

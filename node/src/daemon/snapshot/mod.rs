@@ -34,6 +34,7 @@ pub(super) use publish::{Publisher, Snapshots};
 #[derive(Clone, Debug)]
 pub struct Snapshot {
     pub me: SiteId,
+    pub architecture: Text<16>,
     pub realm: Realm,
     pub range: Range,
     pub limits: Limits,

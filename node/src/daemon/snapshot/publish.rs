@@ -111,6 +111,7 @@ impl Publisher {
     fn snapshot(&self, core: &LoopCore, forecasts: Arc<Forecasts>, activating: Vec<ContainerId>) -> Snapshot {
         Snapshot {
             me: core.context.me,
+            architecture: core.site.platform().architecture.clone(),
             realm: core.context.operator.realm(core.context.me),
             range: core.context.range,
             limits: core.context.config.limits.clone(),

@@ -43,11 +43,12 @@ impl Snapshot {
         self.state.members().map(view).collect()
     }
 
-    /// The gossiped architectures, by site id.
+    /// This site's architecture and the gossiped ones, by site id.
     pub fn architectures(&self) -> BTreeMap<String, String> {
         let sites = self.observed.sites.iter();
         sites
             .filter_map(|(site, peer)| Some((site.to_string(), peer.resources.as_ref()?.architecture.to_string())))
+            .chain([(self.me.to_string(), self.architecture.to_string())])
             .collect()
     }
 

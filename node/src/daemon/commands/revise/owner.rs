@@ -23,7 +23,7 @@ use crate::daemon::lifecycle::adoption;
 use crate::daemon::lifecycle::held_volumes::lasting_names;
 use crate::daemon::lifecycle::update::{AdmittedRevision, Failure, attributes};
 use crate::daemon::loop_core::LoopCore;
-use crate::daemon::problem::{engine, unknown};
+use crate::daemon::problem::{engine, unknown, unmeasured};
 use crate::daemon::remote::wire::Frame;
 use crate::daemon::spec::{Assigned, split};
 use crate::daemon::volume_names;
@@ -234,9 +234,12 @@ fn check_room(core: &LoopCore, id: &ContainerId, old: &Deploy, new: &Deploy, res
         .remedy("choose a higher limit, or stop the container first"));
     }
     let is_own = core.ledger.state().home(id).is_some_and(|home| core.context.has_operator_of(&home));
-    let Some(has) = core.site.capacity(now()).filter(|_| !is_own) else { return Ok(()) };
     let [(old_cpu, old_memory), (cpu, memory)] = [old, new]
         .map(|it| (it.reservation.cpu_m.unwrap_or(it.cpu_m), it.reservation.memory_bytes.unwrap_or(it.memory_bytes)));
+    if is_own || (cpu <= old_cpu && memory <= old_memory) {
+        return Ok(());
+    }
+    let has = core.site.capacity(now()).ok_or_else(unmeasured)?;
     let lacking = if memory.minus(old_memory) > has.memory.total.minus(has.memory.used).minus(has.memory.reserved) {
         "memory"
     } else if cpu.minus(old_cpu) > has.cpu.total.minus(has.cpu.used).minus(has.cpu.reserved) {
