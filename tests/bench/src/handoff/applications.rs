@@ -14,6 +14,7 @@ use super::others::sent_bytes;
 use crate::journal::Run;
 
 /// Deploys it and moves it `most` times. Nothing is handed on before its clients say that no request has failed.
+/// On the lossy link the load tool's report is not read, so those runs have no count of failed requests.
 pub fn measure(
     mesh: &Mesh,
     cell: &Cell,
@@ -27,6 +28,8 @@ pub fn measure(
         copy_image(mesh, recipe)?;
     }
     let (writer, mut load) = (application.write()?, application.load()?);
+    // On the lossy link, the run that redis-benchmark would finish first takes a quarter of an hour.
+    let reads_report = link != Link::Lossy;
     let mut runs = Vec::new();
     for round in 0..most {
         let (from, to) = if round % 2 == 0 { (1, 2) } else { (2, 1) };
@@ -49,7 +52,7 @@ pub fn measure(
             predicted_ms,
             predicted_total_ms,
             stall_kept_ms: Some(writer.longest().as_secs_f64() * 1000.0),
-            failed_requests: Some(0),
+            failed_requests: reads_report.then_some(0),
             total_ms: total_ms(&timeline)?,
             // Godwit counts files before their compression.
             bytes: if link == Link::Lossy { sent } else { timeline.bytes.context("no count of bytes")? },
@@ -58,8 +61,7 @@ pub fn measure(
             ..Run::default()
         });
     }
-    // On the lossy link, the run that redis-benchmark would finish first takes a quarter of an hour.
-    load.filter(|_| link != Link::Lossy).map(Load::finish).transpose()?;
+    load.filter(|_| reads_report).map(Load::finish).transpose()?;
     writer.finish()?;
     runs.into_iter().try_for_each(keep)?;
     remove(mesh, &[recipe.name])

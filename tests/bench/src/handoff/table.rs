@@ -63,7 +63,8 @@ fn godwit(rows: &[(&Cell, Vec<&Run>)], text: &mut String) {
 }
 
 fn row(label: &str, runs: &[&Run]) -> String {
-    let failed: u64 = runs.iter().filter_map(|run| run.failed_requests).sum();
+    let failed: Option<u64> = runs.iter().map(|run| run.failed_requests).sum();
+    let failed = failed.map_or_else(|| "–".to_owned(), |count| count.to_string());
     format!(
         "| {label} | {} | {} | {} | {} | {} | {} | {}, {} | {failed} | {} |\n",
         spread(runs, |run| Some(run.downtime_ms)),
@@ -311,6 +312,12 @@ mod tests {
         assert!(text.contains("| 256 MB, writing 100 MB/s (it reached 96) | 2 (max 3) | – | 12 (max 13) |"), "{text}");
         assert!(text.contains("| base | 50 | – | – | – | – |"), "{text}");
         assert!(text.contains("| base | – | 2900 | – | 100 |"), "{text}");
+    }
+
+    #[test]
+    fn failed_requests_that_were_not_counted_are_not_shown_as_zero() {
+        let text = row("Redis", &[&Run::default()]);
+        assert!(text.ends_with("| – | 1 |\n"), "{text}");
     }
 
     #[test]
