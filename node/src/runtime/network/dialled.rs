@@ -23,6 +23,8 @@ const ENDED: &str = "10s";
 /// A connection's key in the sets, by a segment from its client and by one from the container.
 const REQUEST: &str = "ip daddr . tcp dport . ip saddr . tcp sport";
 const REPLY: &str = "ip saddr . tcp sport . ip daddr . tcp dport";
+/// The same key, by a container's segment that has begun a conntrack entry and passed SNAT.
+const TRANSLATED_REPLY: &str = "ct original ip saddr . ct original proto-src . ip daddr . tcp dport";
 /// The key of a datagram for the container.
 const DATAGRAM: &str = "ip daddr . udp dport . ip saddr . udp sport";
 const KEY: &str = "type ipv4_addr . inet_service . ipv4_addr . inet_service";
@@ -60,7 +62,26 @@ pub(super) async fn install(range: Range) -> Result<(), ErrorKind> {
         chain("dialled-route", "filter hook prerouting priority dstnat + 12", &[direct]),
         chain("dialled-reply", "nat hook postrouting priority srcnat - 4", &[translated]),
     ];
-    nft::apply(&commands.concat()).await
+    let commands = commands.concat();
+    match nft::apply(&format!("{commands}{}", half_closed(&bounds))).await {
+        // Not every kernel can duplicate packets (NFT_DUP_IPV4).
+        Err(_) => nft::apply(&commands).await,
+        done => done,
+    }
+}
+
+/// The commands that keep a container's segment from beginning a conntrack entry once either side has sent a FIN.
+///
+/// Such an entry has missed that FIN, so it never reaches TIME-WAIT, and it has the client in its reply direction. Conntrack would
+/// call the next SYN from the client's port invalid, and that SYN would reach the host untranslated. So the translated segment
+/// leaves as an untracked copy, and the original is dropped before its entry is confirmed. The client's ACK begins the entry.
+fn half_closed(bounds: &str) -> String {
+    let fins = [REQUEST, REPLY]
+        .map(|key| format!("tcp flags & fin != 0 {key} @dialled update @half-closed {{ {key} timeout {ENDED} }}"));
+    let copy = format!("ct state new tcp flags & syn == 0 {TRANSLATED_REPLY} @half-closed dup to ip daddr drop");
+    format!("add set ip {BRIDGE} half-closed {{ {KEY}; {bounds} }}\n")
+        + &chain("dialled-fin", "filter hook forward priority filter + 2", &fins)
+        + &chain("dialled-copy", "filter hook postrouting priority srcnat + 10", &[copy])
 }
 
 /// The rules for the last segments of a connection whose entry Docker has just deleted. `reply` is the key of a container's segment
@@ -97,4 +118,58 @@ fn chain(name: &str, kind: &str, rules: &[String]) -> String {
          table ip {BRIDGE} {{ chain {name} {{\n{}\n}}; }}\n",
         rules.join("\n")
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Read, Write};
+    use std::net::{Shutdown, TcpListener};
+    use std::time::Duration;
+
+    use tokio::net::TcpSocket;
+
+    use super::*;
+    use crate::runtime::network::conntrack;
+    use crate::runtime::testing::{Namespace, RANGE, connect, inside};
+
+    /// A client, a site between, a container on the site's bridge. As root: in network namespaces of its own.
+    #[test]
+    fn a_client_can_reuse_the_port_of_a_connection_whose_entry_was_deleted_between_its_fins() {
+        const PUBLISH: &str = "table ip t { chain c { type nat hook prerouting priority dstnat; \
+            tcp dport 8080 dnat to 10.50.0.2:80; }; }\n";
+        // This thread becomes the site.
+        let site = std::thread::spawn(|| {
+            nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).expect("root may make a network namespace");
+            let ((client, ..), (container, ..)) = (Namespace::with_socket(), Namespace::with_socket());
+            connect(&client, &container);
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+            runtime.block_on(nft::apply(PUBLISH)).unwrap();
+            runtime.block_on(install(RANGE)).unwrap();
+            let listener = inside(&container, || TcpListener::bind("10.50.0.2:80")).join().unwrap().unwrap();
+            let dial = || {
+                let socket = inside(&client, TcpSocket::new_v4).join().unwrap().unwrap();
+                socket.set_reuseaddr(true).unwrap();
+                socket.bind("192.0.2.2:40000".parse().unwrap()).unwrap();
+                let near = runtime.block_on(socket.connect("192.0.2.1:8080".parse().unwrap()));
+                let near = near.expect("the SYN is translated").into_std().unwrap();
+                near.set_nonblocking(false).unwrap();
+                near.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
+                (near, listener.accept().unwrap().0)
+            };
+
+            let (mut near, mut far) = dial();
+            near.shutdown(Shutdown::Write).unwrap();
+            assert_eq!(far.read(&mut [0]).unwrap(), 0);
+            conntrack::delete(|_| true).unwrap();
+            far.write_all(b"answer").unwrap();
+            drop(far);
+            assert_eq!(std::io::read_to_string(near).unwrap(), "answer");
+
+            (near, far) = dial();
+            far.write_all(b"again").unwrap();
+            drop(far);
+            assert_eq!(std::io::read_to_string(near).unwrap(), "again");
+        });
+        site.join().expect("as promised");
+    }
 }
