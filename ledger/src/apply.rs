@@ -12,6 +12,8 @@ mod clock;
 mod constraints;
 mod containers;
 mod evidence;
+mod fleet_members;
+mod fleets;
 mod groups;
 mod handoff;
 mod membership;
@@ -128,6 +130,7 @@ impl Work {
             Message::Trust(record) => self.trust(author, &record.change),
             Message::Revision(record) => self.revision_change(&record.change),
             Message::Volume(record) => self.volume_change(author, &record.change),
+            Message::Fleet(record) => self.fleet_record(author, *id, record),
             Message::Recover(recovery) => self.turn = Some(Turn::Recovery(recovery.clone())),
             Message::Tagged(_) => unreachable!("attributes do not nest"),
         }
@@ -170,6 +173,7 @@ impl Work {
             Message::Trust(record) => self.check_trust(author, &record.change),
             Message::Revision(record) => self.check_revision_change(author, &record.change),
             Message::Volume(record) => self.check_volume_change(author, &record.change),
+            Message::Fleet(record) => self.check_fleet_record(author, record),
             Message::Recover(recovery) => self.check_recovery(author, recovery),
             Message::Tagged(_) => unreachable!("attributes do not nest"),
         }
@@ -212,6 +216,7 @@ impl Work {
         self.state.change(change.clone());
         self.follow_identities(&change);
         self.follow_keepers(&change);
+        self.follow_fleet_sites(&change);
     }
 
     fn check_lifetime(&self, expires: Time) -> Result<(), Refusal> {

@@ -13,6 +13,8 @@ pub mod author;
 pub mod block;
 pub mod custody;
 pub mod failover;
+#[doc(hidden)]
+pub mod fleet;
 pub mod frames;
 pub mod genesis;
 #[cfg(any(test, feature = "harness"))]

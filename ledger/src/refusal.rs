@@ -355,6 +355,10 @@ pub enum Refusal {
     // Volumes.
     #[error("the volume `{0}` {1}")]
     Volume(Text<127>, VolumeObstacle),
+
+    // Fleets.
+    #[error("{0}")]
+    Fleet(&'static str),
 }
 
 /// The reason why a volume cannot be mounted or changed.

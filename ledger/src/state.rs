@@ -10,6 +10,7 @@ mod by_site;
 mod charter;
 mod extensions;
 mod failover;
+mod fleets;
 mod groups;
 mod homes;
 mod recovery;
@@ -272,8 +273,12 @@ impl State {
         let size = 1_u32 << (32 - u32::from(self.genesis.prefix));
         let [a, b, c, d, ..] = Hash::of_parts("godwit/address", &[seed]).0;
         let start = u32::from_le_bytes([a, b, c, d]) % size;
-        let is_free =
-            |it: &Address| self.container_at(it).is_none() && self.client_at(it).is_none() && !is_reserved(it);
+        let is_free = |it: &Address| {
+            self.container_at(it).is_none()
+                && self.client_at(it).is_none()
+                && self.spare_at(it).is_none()
+                && !is_reserved(it)
+        };
         (0..size)
             .map(|step| Address((self.genesis.network.0.to_bits() + (start + step) % size).into()))
             .find(|address| self.genesis.admits(*address) && is_free(address))

@@ -153,6 +153,10 @@ identity!(
     /// A named profile: the BLAKE3 hash of its tenant and name.
     ProfileId, 32
 );
+identity!(
+    /// A fleet, drawn at random. No live container has the same bytes.
+    FleetId, 16
+);
 
 /// BLAKE3 takes 16 KiB at once several times as fast as in small pieces: from so many on parts are put together first.
 const MANY_PARTS: usize = 32;

@@ -32,6 +32,8 @@ pub mod container;
 pub mod delay;
 #[doc(hidden)]
 pub mod device;
+#[doc(hidden)]
+pub mod fleet;
 pub mod group;
 pub mod neighbourhood;
 pub mod operator;
@@ -60,7 +62,9 @@ pub use compat::root::*;
 
 pub use codec::{Malformed, decode, encode};
 pub use event::Event;
-pub use id::{ClientId, ContainerId, Hash, ImageId, LayerId, MeshId, OfferId, OperatorId, ProfileId, RecordId, SiteId};
+pub use id::{
+    ClientId, ContainerId, FleetId, Hash, ImageId, LayerId, MeshId, OfferId, OperatorId, ProfileId, RecordId, SiteId,
+};
 pub use record::Message;
 pub use signed::{Forged, Signable, Signature, Signed, Verified};
 pub use units::{Address, Bytes, Dbm, Epoch, MilliCpu, Millis, PerMille, Time};

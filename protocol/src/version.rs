@@ -43,6 +43,9 @@ pub const FILE_RULES: u16 = 4;
 /// The rules whose validators pass their seats on, whose lost quorum can be recovered, and whose block time can be set back.
 pub const SEAT_RULES: u16 = 4;
 
+/// The rules from which the ledger has fleets.
+pub const FLEET_RULES: u16 = 4;
+
 /// The newest rules that this release supports. A new mesh begins with them. Rules 1 to 3 are released, and never change.
 pub const NEWEST_RULES: u16 = 4;
 

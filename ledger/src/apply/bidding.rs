@@ -82,6 +82,9 @@ impl Work {
         check_may_answer(auction, author)?;
         self.state.check_allowed(&auction.body.container, author)?;
         self.check_no_leftover(author, &auction.body.container)?;
+        let is_crowded =
+            self.state.fleet_of(&auction.body.container).is_some_and(|its| its.is_crowded(&self.state, author));
+        super::fleets::require(!is_crowded, "the site has as many replicas as the fleet allows")?;
         let named = |site: &SiteId| auction.body.named.contains(site);
         let unnamed = auction.bids.iter().filter(|(site, _)| !named(site)).count();
         if !named(author) && unnamed >= MAX_UNNAMED_BIDS {

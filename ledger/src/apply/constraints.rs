@@ -29,6 +29,19 @@ impl State {
         self.exclusion(id, site).map_or(Ok(()), |exclusion| Err(Refusal::Excluded(exclusion)))
     }
 
+    /// Checks that a container can have these constraints.
+    pub(super) fn check_constraints_fit(&self, id: &ContainerId, new: &Constraints) -> Result<(), Refusal> {
+        let (present, fallbacks) = (self.container_attributes(id), self.fallback_attributes(id));
+        if !new.pinned && fallbacks.iter().chain([&present]).any(|its| its.has::<HostBound>()) {
+            return Err(Refusal::HostBound);
+        }
+        if new.pinned && self.protected(&self.leader(id)).is_some() {
+            return Err(Refusal::PinnedAndProtected);
+        }
+        let changed = present.clone().try_with(new).map_err(|_| Refusal::BadConstraints)?;
+        if fallbacks.iter().all(|its| changed.revised(its).is_ok()) { Ok(()) } else { Err(Refusal::BadConstraints) }
+    }
+
     pub(super) fn check_not_pinned(&self, id: &ContainerId) -> Result<(), Refusal> {
         if self.group_constraints(id).iter().any(|its| its.pinned) {
             Err(Refusal::Excluded(Exclusion::Pinned))
@@ -52,15 +65,11 @@ impl Work {
         if let (home, false) = self.state.speaks_for_home(author, id)? {
             return Err(Refusal::ForeignContainer(home));
         }
-        let (present, fallbacks) = (self.state.container_attributes(id), self.state.fallback_attributes(id));
-        if !new.pinned && fallbacks.iter().chain([&present]).any(|its| its.has::<HostBound>()) {
-            return Err(Refusal::HostBound);
-        }
-        if new.pinned && self.state.protected(&self.state.leader(id)).is_some() {
-            return Err(Refusal::PinnedAndProtected);
-        }
-        let changed = present.clone().try_with(new).map_err(|_| Refusal::BadConstraints)?;
-        if fallbacks.iter().all(|its| changed.revised(its).is_ok()) { Ok(()) } else { Err(Refusal::BadConstraints) }
+        super::fleets::require(
+            self.state.fleet_of(id).is_none(),
+            "a member has its fleet's constraints: update the fleet",
+        )?;
+        self.state.check_constraints_fit(id, new)
     }
 
     pub(super) fn constrain(&mut self, id: ContainerId, new: &Constraints) {

@@ -28,15 +28,24 @@ impl Work {
         let id = register.container;
         // A site that was cut off repeats its registration, and may have missed both that and its abandonment.
         let was_abandoned = self.state.rules() >= SEAT_RULES && self.state.has_leftover(*author, id);
-        if self.state.containers.contains(&id) || was_abandoned {
+        if self.state.containers.contains(&id)
+            || was_abandoned
+            || self.state.fleet(&godwit_protocol::FleetId(id.0)).is_some()
+        {
             return Err(Refusal::ContainerKnown(id));
         }
-        self.check_place(author, register, attributes)?;
+        let slot = self.slot_in(attributes);
+        match &slot {
+            Some(slot) => self.check_new_member(author, register, attributes, slot)?,
+            None => self.check_place(author, register, attributes)?,
+        }
         check_profile(&register.profile)?;
         if let Some(client) = twice(&register.clients) {
             return Err(Refusal::ClientTwice(client));
         }
-        self.check_home(author, register, attributes)?;
+        if slot.is_none() {
+            self.check_home(author, register, attributes)?;
+        }
         self.check_first_site(author, attributes)?;
         self.check_first_volumes(author, attributes)?;
         if self.state.containers.len() >= MAX_CONTAINERS {
@@ -79,12 +88,14 @@ impl Work {
         self.state.authors.get(site).map_or(0, |author| author.containers)
     }
 
-    /// Checks that an address is in the mesh's range, and that no container and no client has it.
+    /// Checks that an address is in the mesh's range, and that no container, fleet or client has it.
     pub(super) fn check_address(&self, address: Address) -> Result<(), Refusal> {
         if !self.state.founding().admits(address) {
             return Err(Refusal::AddressOutside(address));
         }
-        if let Some(container) = self.state.container_at(&address) {
+        if let Some(container) =
+            self.state.container_at(&address).or_else(|| Some(self.state.spare_at(&address)?.container))
+        {
             return Err(Refusal::AddressTaken { address, container });
         }
         self.state.client_at(&address).map_or(Ok(()), |client| Err(Refusal::AddressOfClient { address, client }))
@@ -99,6 +110,7 @@ impl Work {
             self.state.addresses.insert(address, id);
         }
         self.join_group(&id);
+        self.join_fleet(id, address);
         self.state.index_name(&id);
         self.follow_volumes(id);
         self.author(author).containers += 1;
@@ -117,6 +129,7 @@ impl Work {
         let address = self.state.container(&id).expect("its owner was checked").register.address;
         self.leave_volumes(id, VolumeStatus::Kept);
         self.leave_group(id);
+        self.leave_fleet(id, author, address);
         self.state.unindex_name(&id);
         self.state.containers.remove(&id);
         self.state.extensions.containers.remove(&id);

@@ -160,8 +160,9 @@ impl Work {
         self.retag(id, attributes);
     }
 
-    /// Applies a site's replacements to its containers and profiles.
+    /// Applies a site's replacements to its fleets, containers and profiles.
     fn carry_over(&mut self, site: SiteId) {
+        self.carry_fleets(site);
         let declaration = self.declared(site).declaration.clone();
         if declaration.replaced.is_empty() {
             return;

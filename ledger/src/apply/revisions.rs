@@ -1,7 +1,7 @@
 //! Applies the records of an update, and puts the revision of a lost site's surviving copy in force.
 //!
 //! Invariant: a group has at most one of an open trial, an open offer and an open recovery.
-//! Invariant: only a revision that the home's operator has signed is ever in force.
+//! Invariant: only a revision that the home's operator has signed, or has defined for a fleet, is ever in force.
 
 use godwit_protocol::application::Naming;
 use godwit_protocol::attributes::Attributes;
@@ -106,7 +106,10 @@ impl Work {
         self.owned(author, id)?;
         match change {
             RevisionChange::Begin(signed) => {
-                self.state.check_reviser(&signed.author, id)?;
+                match self.state.fleet_of(id) {
+                    Some(_) => self.check_member_revision(author, &signed.body)?,
+                    None => self.state.check_reviser(&signed.author, id)?,
+                }
                 if signed.body.expires < self.at {
                     return Err(Refusal::Expired { expires: signed.body.expires, at: self.at });
                 }
@@ -179,7 +182,7 @@ impl Work {
             profile: body.profile,
             attributes: body.attributes.revisable(),
             at: Some(self.at),
-            by: Some(*author),
+            by: self.definer_of(body).or(Some(*author)),
             changed: body.changed.clone(),
             restarts: body.restarts,
             returns_to: body.returns_to,

@@ -74,7 +74,7 @@ impl State {
     pub fn abandoned(&self, site: SiteId, restart: bool) -> Vec<(ContainerId, Option<SiteId>)> {
         // The source of a handoff has the container's state, and reclaims it.
         let is_received = |open| self.offer(&open).is_some_and(|auction| auction.phase == Phase::Received);
-        let home_of = |id: &ContainerId| self.home(id).map(|home| home.site);
+        let home_of = |id: &ContainerId| self.home(id).filter(|_| self.fleet_of(id).is_none()).map(|home| home.site);
         let heir = |id: &ContainerId| {
             let is_able =
                 |home: &SiteId| *home != site && self.is_eligible(home) && !self.has_group_leftover(*home, id);
@@ -85,7 +85,11 @@ impl State {
         };
         let owned = self.containers().filter(|(_, known)| known.owner == site && !known.open.is_some_and(is_received));
         let members = owned.filter(|(id, _)| self.leader(id) == **id).flat_map(|(id, _)| self.group_members(id));
-        members.map(|id| (id, heir(&id))).filter(|(_, heir)| heir.is_some() == restart).collect()
+        // Its fleet starts a replica anew.
+        let is_replica = |id: &ContainerId| {
+            self.fleet_of(id).is_some_and(|its| its.terms.rule != godwit_protocol::fleet::Rule::EverySite)
+        };
+        members.map(|id| (id, heir(&id))).filter(|(id, heir)| heir.is_some() == restart || is_replica(id)).collect()
     }
 }
 
@@ -205,13 +209,18 @@ impl Work {
 
     pub(super) fn abandon(&mut self, record: RecordId, site: SiteId, restart: bool) {
         for (container, heir) in self.state.abandoned(site, restart) {
-            self.follow_copy(container, None);
-            self.take_from_owner(record, container, heir, None);
-            self.release_holders(&container);
+            self.give_up_container(record, container, heir);
             if let Some(heir) = heir.filter(|_| self.state.records_recoveries()) {
                 self.note_restart(record, container, heir, Text::clipped("the operators gave up its site"));
             }
         }
+    }
+
+    /// Takes a container from a site that may still run it, without a checkpoint.
+    pub(super) fn give_up_container(&mut self, record: RecordId, container: ContainerId, heir: Option<SiteId>) {
+        self.follow_copy(container, None);
+        self.take_from_owner(record, container, heir, None);
+        self.release_holders(&container);
     }
 
     /// Gives a container to a new owner, or retires it, and ends its open offer.

@@ -73,6 +73,7 @@ pub fn after(validators: &[SiteId], message: &Message) -> Vec<SiteId> {
         | Message::Trust(_)
         | Message::Revision(_)
         | Message::Volume(_)
+        | Message::Fleet(_)
         | Message::Profile(_) => validators.to_vec(),
     }
 }

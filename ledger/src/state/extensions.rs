@@ -44,6 +44,7 @@ pub(crate) struct Extensions {
     pub revisions: Table<ContainerId, RevisionHistory>,
     pub charter: Arc<Charter>,
     pub volumes: VolumeTables,
+    pub fleets: Table<godwit_protocol::FleetId, crate::fleet::Fleet>,
 }
 
 /// A named profile in the state.
@@ -98,6 +99,7 @@ impl Extensions {
             revisions: Table::new(),
             charter: Arc::default(),
             volumes: VolumeTables::new(),
+            fleets: Table::new(),
         }
     }
 

@@ -15,9 +15,13 @@ impl State {
         self.container_attributes(id).get()
     }
 
-    /// Whether a live container has this name in the scope of `home`.
+    /// Whether a live container or a fleet has this name in the scope of `home`.
     #[must_use]
     pub fn is_name_taken(&self, home: &Home, name: &str) -> bool {
+        self.has_container_named(home, name) || self.fleet_named(home, name).is_some()
+    }
+
+    pub(crate) fn has_container_named(&self, home: &Home, name: &str) -> bool {
         self.extensions.names.get(&name_key(Some(home), name)).is_some()
     }
 

@@ -89,7 +89,7 @@ impl State {
             ($of:expr => $($table:ident),*) => { $($of.$table.seal(rules);)* };
         }
         seal!(self => members, authors, containers, auctions, seats);
-        seal!(self.extensions => containers, offers, track_records, clients, profiles, revisions);
+        seal!(self.extensions => containers, offers, track_records, clients, profiles, revisions, fleets);
         seal!(self.extensions.failover => protected, standings, takeovers, leftovers, successions);
         seal!(self.extensions.trust => sites, void, first_operators);
         seal!(self.extensions.volumes => kept, undeclared);
@@ -106,7 +106,8 @@ impl State {
             authors: self.authors.root(),
             containers: self.containers.root(),
             auctions: self.auctions.root(),
-            seats: self.extensions.volumes.fold_into(self.charter().fold_into(self.seats.root())),
+            seats: self
+                .fold_fleets_into(self.extensions.volumes.fold_into(self.charter().fold_into(self.seats.root()))),
             extensions: self.extensions.is_in_force().then(|| self.extension_roots()),
         }
     }

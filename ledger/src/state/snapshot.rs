@@ -60,6 +60,7 @@ enum Entry {
     Charter(Box<Charter>),
     Volume(Box<KeptVolume>),
     UndeclaredVolumes(SiteId),
+    Fleet(Box<crate::fleet::Fleet>),
 }
 
 /// The reason why bytes are not a valid snapshot.
@@ -231,6 +232,7 @@ impl State {
             .chain((*self.charter() != Charter::default()).then(|| Entry::Charter(Box::new(self.charter().clone()))))
             .chain(self.extensions.volumes.kept.iter().map(|(_, kept)| Entry::Volume(Box::new(kept.clone()))))
             .chain(self.extensions.volumes.undeclared.iter().map(|(site, ())| Entry::UndeclaredVolumes(*site)))
+            .chain(self.fleets().map(|fleet| Entry::Fleet(Box::new(fleet.clone()))))
     }
 
     fn put(&mut self, entry: Entry) {
@@ -261,6 +263,7 @@ impl State {
             Entry::Charter(charter) => *self.charter_mut() = *charter,
             Entry::Volume(kept) => self.extensions.volumes.put(*kept),
             Entry::UndeclaredVolumes(site) => self.extensions.volumes.undeclared.insert(site, ()),
+            Entry::Fleet(fleet) => self.extensions.fleets.insert(fleet.id, *fleet),
         }
     }
 

@@ -7,7 +7,7 @@
 use std::cmp::Ordering;
 use std::sync::{Arc, OnceLock};
 
-use godwit_protocol::{Address, ClientId, ContainerId, Hash, OfferId, ProfileId, SiteId, encode};
+use godwit_protocol::{Address, ClientId, ContainerId, FleetId, Hash, OfferId, ProfileId, SiteId, encode};
 use serde::Serialize;
 
 use super::work;
@@ -42,7 +42,7 @@ macro_rules! array_keys {
     )*};
 }
 
-array_keys!(SiteId, ContainerId, ClientId, OfferId, Hash, ProfileId);
+array_keys!(SiteId, ContainerId, ClientId, OfferId, Hash, ProfileId, FleetId);
 
 impl Key for Address {
     const BYTES: usize = 4;

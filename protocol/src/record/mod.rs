@@ -7,6 +7,8 @@ pub mod client;
 pub mod done;
 pub mod evidence;
 pub mod failover;
+#[doc(hidden)]
+pub mod fleet;
 pub mod membership;
 pub mod offer;
 pub mod profile;
@@ -25,7 +27,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::attributes::Attributes;
 use crate::id::OfferId;
-use crate::version::{CONSTRAINT_RULES, FIRST_RULES, REVISION_RULES, SEAT_RULES, TAGGED_RULES, VOLUME_RULES};
+use crate::version::{
+    CONSTRAINT_RULES, FIRST_RULES, FLEET_RULES, REVISION_RULES, SEAT_RULES, TAGGED_RULES, VOLUME_RULES,
+};
 use abort::{Abort, Reclaim};
 use amendment::{Amendment, MeshChange};
 use bid::{Bid, Decline};
@@ -70,6 +74,7 @@ pub enum Message {
     Revision(Box<RevisionRecord>),
     Recover(Box<QuorumRecovery>),
     Volume(Box<VolumeRecord>),
+    Fleet(Box<fleet::FleetRecord>),
 }
 
 impl Message {
@@ -99,6 +104,7 @@ impl Message {
             },
             Self::Recover(_) => "recover",
             Self::Volume(record) => record.change.name(),
+            Self::Fleet(record) => record.change.name(),
             Self::Failover(record) => record.change.name(),
             Self::Trust(record) => record.change.name(),
             Self::Revision(record) => record.change.name(),
@@ -123,6 +129,7 @@ impl Message {
             Self::Amend(amendment) => amendment.proposal.change.since_rules(),
             Self::Recover(_) => SEAT_RULES,
             Self::Volume(_) => VOLUME_RULES,
+            Self::Fleet(_) => FLEET_RULES,
             Self::Failover(record) => record.change.since_rules(),
             Self::Trust(_) => CONSTRAINT_RULES,
             Self::Revision(_) => REVISION_RULES,
@@ -154,6 +161,7 @@ impl Message {
             Self::Revision(record) => &record.attributes,
             Self::Recover(record) => &record.attributes,
             Self::Volume(record) => &record.attributes,
+            Self::Fleet(record) => &record.attributes,
             _ => Attributes::NONE,
         }
     }
@@ -170,6 +178,7 @@ impl Message {
             Self::Trust(record) => Self::Trust(Box::new(TrustRecord { attributes, ..*record })),
             Self::Revision(record) => Self::Revision(Box::new(RevisionRecord { attributes, ..*record })),
             Self::Volume(record) => Self::Volume(Box::new(VolumeRecord { attributes, ..*record })),
+            Self::Fleet(record) => Self::Fleet(Box::new(fleet::FleetRecord { attributes, ..*record })),
             _ if attributes.is_empty() => self,
             message => Self::Tagged(Box::new(Tagged { message, attributes })),
         }
@@ -199,6 +208,7 @@ impl Message {
             | Self::Revision(_)
             | Self::Recover(_)
             | Self::Volume(_)
+            | Self::Fleet(_)
             | Self::Trust(_) => None,
         }
     }

@@ -1,0 +1,325 @@
+//! Applies the records about fleets.
+
+use std::collections::BTreeMap;
+
+use godwit_protocol::bounded::Text;
+use godwit_protocol::fleet::{MAX_PAUSE, MAX_REPLICAS, Rule, Slot, Terms};
+use godwit_protocol::operator::Home;
+use godwit_protocol::record::fleet::{Definition, FleetChange, FleetRecord, Stage, Target, Verdict};
+use godwit_protocol::record::revision::MAX_REVISIONS;
+use godwit_protocol::volume::{is_kept_name, names_in};
+use godwit_protocol::{ContainerId, FleetId, Millis, RecordId, SiteId, Time};
+
+use super::Work;
+use super::containers::check_profile;
+use crate::fleet::{Bidding, Fleet, FleetRevision, REPORT_LIFE, Rollout};
+use crate::refusal::Refusal;
+use crate::state::State;
+
+/// The most fleets of one operator, and of the mesh. Registrations scan them.
+const MAX_FLEETS: (usize, usize) = (256, 1_024);
+
+/// The most members, bids or obstacles of a fleet, which is one entry of a snapshot.
+const MAX_SLOTS: usize = 2_048;
+
+/// The most keepers that a revision lists.
+const MAX_KEEPERS: usize = 8;
+
+pub(super) fn require(holds: bool, objection: &'static str) -> Result<(), Refusal> {
+    if holds { Ok(()) } else { Err(Refusal::Fleet(objection)) }
+}
+
+#[doc(hidden)]
+impl State {
+    /// The fleet that a definition would make, before its members follow.
+    ///
+    /// # Errors
+    /// The precondition that the definition misses.
+    pub fn defined_fleet(&self, author: &SiteId, id: FleetId, new: &Definition, at: Time) -> Result<Fleet, Refusal> {
+        require(self.may_define_fleets(author), "only a site that commands for an operator defines a fleet")?;
+        let mandate = self.declaration(author).and_then(|declared| declared.mandate.clone());
+        let home = Home { site: *author, mandate, tenant: new.tenant.clone() };
+        let mut fleet = match self.fleet(&id) {
+            Some(old) => self.check_redefinition(author, old, new).map(|()| old.clone())?,
+            None => self.new_fleet(id, &home, new)?,
+        };
+        require(fleet.version == new.version, "the fleet has changed meanwhile")?;
+        (fleet.version, fleet.terms, fleet.bidding.vacated) = (new.version.saturating_add(1), new.terms.clone(), at);
+        fleet.obstacles.clear();
+        match &new.target {
+            Target::New(release) => {
+                check_profile(&release.profile)?;
+                let number = fleet.revisions.last().map_or(1, |last| last.number.saturating_add(1));
+                let (release, keepers) = ((**release).clone(), vec![*author]);
+                fleet.revisions.push(FleetRevision {
+                    number,
+                    release,
+                    home,
+                    at,
+                    keepers,
+                    has_passed: false,
+                    failure: None,
+                });
+                fleet.aim_at(number, false);
+                if fleet.revisions.len() > MAX_REVISIONS {
+                    fleet.revisions.remove(usize::from(fleet.rollout.fallback == Some(fleet.revisions[0].number)));
+                }
+            }
+            Target::Stored(number) => {
+                fleet.aim_at(*number, fleet.rollout.is_rollback || *number != fleet.rollout.target)
+            }
+            Target::Same => {}
+        }
+        require(fleet.revision(fleet.rollout.target).is_some(), "the fleet's history has no such revision")?;
+        require(self.commands_fleet(author, &fleet), "that revision was made under another operator key")?;
+        self.check_terms(&fleet).map(|()| fleet)
+    }
+
+    fn new_fleet(&self, id: FleetId, home: &Home, new: &Definition) -> Result<Fleet, Refusal> {
+        if self.is_name_taken(home, new.name.as_str()) {
+            return Err(Refusal::NameTaken(new.name.clone()));
+        }
+        let is_plain = is_kept_name(new.name.as_str()) && Slot::Replica(1).name(new.name.as_str()) == new.name.as_str();
+        require(is_plain, "a fleet's name has letters, digits, `_`, `.` and `-`, and begins with a letter or digit")?;
+        require(home.tenant.as_ref().is_none_or(|name| !name.as_str().is_empty()), "the tenant's name is empty")?;
+        require(self.container(&id.port_holder()).is_none(), "a container has the fleet's id")?;
+        let own = self.fleets().filter(|other| other.home().realm() == home.realm()).count();
+        require(
+            own < MAX_FLEETS.0 && self.fleets().count() < MAX_FLEETS.1,
+            "an operator has at most 256 fleets, and a mesh 1,024",
+        )?;
+        Ok(Fleet {
+            id,
+            name: new.name.clone(),
+            version: 0,
+            terms: new.terms.clone(),
+            is_removed: false,
+            revisions: Vec::new(),
+            rollout: Rollout::default(),
+            members: BTreeMap::new(),
+            turns: BTreeMap::new(),
+            obstacles: BTreeMap::new(),
+            spares: Vec::new(),
+            bidding: Bidding::default(),
+            silences: BTreeMap::new(),
+        })
+    }
+
+    fn check_redefinition(&self, author: &SiteId, old: &Fleet, new: &Definition) -> Result<(), Refusal> {
+        require(self.commands_fleet(author, old), "the site does not command for the fleet's operator")?;
+        require(!old.is_removed, "the fleet is being removed")?;
+        require((&old.name, &old.home().tenant) == (&new.name, &new.tenant), "a fleet keeps its name and its tenant")?;
+        let keeps_rule = (old.terms.rule == Rule::EverySite) == (new.terms.rule == Rule::EverySite);
+        require(keeps_rule, "a fleet cannot change between replicas and one member at every site")
+    }
+
+    fn check_terms(&self, fleet: &Fleet) -> Result<(), Refusal> {
+        let (Terms { rule, constraints, replace_after, update, rollback, .. }, release) =
+            (&fleet.terms, &fleet.target().release);
+        require(
+            !constraints.sites.is_empty() || !constraints.operators.is_empty(),
+            "a fleet's constraints must name sites or operators",
+        )?;
+        require(
+            [update, rollback].iter().all(|its| its.delay.max(its.monitor) <= MAX_PAUSE),
+            "a rollout's delay and monitoring time are at most an hour",
+        )?;
+        require(replace_after.is_none() || !release.is_unique, "a protected or scheduled member is never replaced")?;
+        let longest = match rule {
+            Rule::Replicas(count) => {
+                require(*count <= MAX_REPLICAS, "a fleet has at most 512 replicas")?;
+                require(names_in(&release.attributes).is_empty(), "replicas have no named volumes")?;
+                Slot::Replica(MAX_REPLICAS)
+            }
+            Rule::EverySite => {
+                require(replace_after.is_none(), "only replicas are replaced")?;
+                Slot::Site(Text::clipped(&"x".repeat(63)))
+            }
+        };
+        let fits =
+            |id: &ContainerId| self.check_constraints_fit(id, &fleet.constraints_for(self.container_attributes(id)));
+        fleet.members.keys().try_for_each(fits)?;
+        fleet.member_attributes(&longest, fleet.rollout.target).map(drop).ok_or(Refusal::RevisionTooLarge)
+    }
+}
+
+impl Work {
+    pub(super) fn check_fleet_record(&self, author: &SiteId, record: &FleetRecord) -> Result<(), Refusal> {
+        let state = &self.state;
+        let fleet = match &record.change {
+            FleetChange::Define(new) => return state.defined_fleet(author, record.fleet, new, self.at).map(drop),
+            _ => state.fleet(&record.fleet).ok_or(Refusal::Fleet("there is no such fleet"))?,
+        };
+        let allowed = || require(fleet.allows(state, author), "the fleet's constraints exclude the site");
+        let news = |is_news: bool| if is_news { Ok(()) } else { Err(Refusal::NoChange) };
+        match &record.change {
+            FleetChange::Define(_) | FleetChange::Remove => {
+                require(state.commands_fleet(author, fleet), "the site does not command for the fleet's operator")
+                    .and(news(!fleet.is_removed))
+            }
+            FleetChange::Keep(number) => {
+                allowed().and(news(fleet.revision(*number).is_some_and(|its| !its.keepers.contains(author))))
+            }
+            FleetChange::Bid(_) => {
+                let bids = Some(&fleet.bidding.bids).filter(|_| fleet.bidding.is_open(self.at));
+                let is_first = bids.is_none_or(|bids| bids.len() < MAX_SLOTS && !bids.contains_key(author));
+                allowed().and(news(is_first && fleet.vacancy().is_some()))
+            }
+            FleetChange::Claim(slot, revision) => {
+                allowed().and_then(|()| self.check_turn_claim(author, fleet, slot, *revision))
+            }
+            FleetChange::End(slot, revision, verdict) => self.check_turn_end(author, fleet, (slot, *revision), verdict),
+            FleetChange::Stage(id, stage) => self.check_stage(author, fleet, id, *stage),
+            FleetChange::Obstacle(revision, reason) => {
+                let is_wanted = [fleet.rollout.target, fleet.revision_to_fill()].contains(revision);
+                allowed().and(news(
+                    is_wanted && fleet.obstacles.len() < MAX_SLOTS && fleet.obstacles.get(author) != Some(reason),
+                ))
+            }
+            FleetChange::Silent(site, silence) => {
+                require(state.validators().contains(author) && author != site, "only a validator reports a silent site")
+                    .and(news(fleet.waits_for(state, site, *silence)))
+            }
+        }
+    }
+
+    fn check_turn_claim(&self, author: &SiteId, fleet: &Fleet, slot: &Slot, revision: u32) -> Result<(), Refusal> {
+        let state = &self.state;
+        require(fleet.is_active() && fleet.wants(state, slot, author), "the fleet wants no member in that slot")?;
+        require(!fleet.turns.contains_key(slot), "the slot has a turn")?;
+        if let Some((id, _)) = fleet.members_in(slot).next() {
+            self.owned(author, &id)?;
+            return require(revision == fleet.rollout.target && fleet.is_due(state, &id), "no such update is due");
+        }
+        require(fleet.members.len() + fleet.turns.len() < MAX_SLOTS, "a fleet has at most 2,048 members")?;
+        let is_its = match fleet.terms.rule {
+            Rule::Replicas(_) => fleet.has_won(state, author, self.at),
+            Rule::EverySite => {
+                fleet.slot_of(state, author).as_ref() == Some(slot)
+                    && fleet.turns.values().all(|turn| turn.site != *author)
+            }
+        };
+        require(is_its && revision == fleet.revision_to_fill(), "the slot is not this site's to fill")
+    }
+
+    fn check_turn_end(
+        &self,
+        author: &SiteId,
+        fleet: &Fleet,
+        (slot, revision): (&Slot, u32),
+        verdict: &Verdict,
+    ) -> Result<(), Refusal> {
+        let state = &self.state;
+        let turn =
+            fleet.turns.get(slot).filter(|its| its.revision == revision && fleet.holder(state, slot) == Some(*author));
+        require(
+            turn.is_some_and(|its| its.begins.is_some() || *verdict == Verdict::Released),
+            "it is not the site's turn",
+        )?;
+        let runs_it =
+            |(id, _): (ContainerId, Stage)| state.fleet_revision(&id) == Some(revision) && state.trial(&id).is_none();
+        require(
+            *verdict != Verdict::Passed || fleet.members_in(slot).any(runs_it),
+            "no member of the slot has that revision",
+        )
+    }
+
+    fn check_stage(&self, author: &SiteId, fleet: &Fleet, id: &ContainerId, stage: Stage) -> Result<(), Refusal> {
+        self.owned(author, id)?;
+        let member = fleet.members.get(id).ok_or(Refusal::UnknownContainer(*id))?;
+        let is_allowed = match (member.stage, stage, fleet.turns.get(&member.slot)) {
+            (Stage::Serving, Stage::Withdrawn, Some(turn)) => turn.begins.is_some() && turn.site == *author,
+            (Stage::Serving, Stage::Resting | Stage::Leaving, None)
+            | (Stage::Resting, Stage::Serving | Stage::Leaving, None) => true,
+            _ => false,
+        };
+        require(is_allowed, "the member cannot enter that stage now")
+    }
+
+    pub(super) fn fleet_record(
+        &mut self,
+        author: SiteId,
+        record: RecordId,
+        FleetRecord { fleet: id, change, .. }: &FleetRecord,
+    ) {
+        let (at, mut lost) = (self.at, Vec::new());
+        let mut fleet = match change {
+            FleetChange::Define(new) => self.state.defined_fleet(&author, *id, new, at).ok(),
+            _ => self.state.fleet(id).cloned(),
+        }
+        .expect("the record was checked");
+        match change {
+            FleetChange::Define(_) => self.follow_terms(&mut fleet),
+            FleetChange::Remove => {
+                fleet.is_removed = true;
+                self.follow_terms(&mut fleet);
+            }
+            FleetChange::Keep(number) => {
+                let keepers = &mut fleet.revision_mut(*number).expect("the record was checked").keepers;
+                keepers.drain(..keepers.len().saturating_sub(MAX_KEEPERS - 1));
+                keepers.push(author);
+            }
+            FleetChange::Bid(bid) => fleet.add_bid(&self.state, author, *bid, at),
+            FleetChange::Claim(slot, revision) => fleet.add_turn(slot.clone(), author, *revision, at),
+            FleetChange::End(slot, _, verdict) => fleet.end_turn(slot, author, verdict, at),
+            FleetChange::Stage(id, stage) => drop(fleet.members.entry(*id).and_modify(|member| member.stage = *stage)),
+            FleetChange::Obstacle(_, reason) => drop(fleet.obstacles.insert(author, reason.clone())),
+            FleetChange::Silent(site, silence) => lost = self.count_silence(&mut fleet, (*site, author), *silence),
+        }
+        self.put_fleet(fleet);
+        lost.into_iter().for_each(|member| self.give_up_container(record, member, None));
+    }
+
+    /// Stores a changed fleet with the turns that can begin now, or ends one that is removed and empty.
+    pub(super) fn put_fleet(&mut self, mut fleet: Fleet) {
+        fleet.hand_out_turns(self.at);
+        if fleet.vacancy().is_none() {
+            fleet.bidding.bids.clear();
+        }
+        let fleets = &mut self.state.extensions.fleets;
+        if fleet.is_removed && fleet.members.is_empty() {
+            fleets.remove(&fleet.id)
+        } else {
+            fleets.insert(fleet.id, fleet)
+        }
+    }
+
+    /// Dismisses the members that the rule no longer asks for, and gives the others the fleet's constraints.
+    fn follow_terms(&mut self, fleet: &mut Fleet) {
+        let old = fleet.clone();
+        fleet.turns.retain(|slot, turn| old.wants(&self.state, slot, &turn.site));
+        fleet.rollout.failures.retain(|slot, failure| old.wants(&self.state, slot, &failure.site));
+        for (id, member) in &mut fleet.members {
+            if old.wants(&self.state, &member.slot, &self.state.container(id).expect("members are live").owner) {
+                self.constrain(*id, &old.constraints_for(self.state.container_attributes(id)));
+            } else {
+                member.stage = Stage::Leaving;
+            }
+        }
+    }
+
+    /// Counts a validator's report. With a quorum of them nothing waits for the site any more. Returns the members that it loses.
+    fn count_silence(&self, fleet: &mut Fleet, (site, by): (SiteId, SiteId), silence: Millis) -> Vec<ContainerId> {
+        let (state, at) = (&self.state, self.at);
+        fleet
+            .silences
+            .retain(|(_, by), (then, _)| at.0.abs_diff(then.0) < REPORT_LIFE.0 && state.validators().contains(by));
+        fleet.silences.insert((site, by), (at, silence));
+        let mut spans: Vec<_> =
+            fleet.silences.iter().filter(|((its, _), _)| *its == site).map(|(_, (_, span))| *span).collect();
+        spans.sort_unstable();
+        let Some(agreed) = spans.len().checked_sub(state.quorum().needed()).map(|index| spans[index]) else {
+            return Vec::new();
+        };
+        let held: Vec<_> = fleet.turns.keys().filter(|slot| fleet.holder(state, slot) == Some(site)).cloned().collect();
+        for slot in held {
+            let is_there = fleet.members_at(state, &site).any(|(_, member)| member.slot == slot);
+            match fleet.turns.get_mut(&slot) {
+                Some(turn) if is_there && turn.begins.is_some() => turn.is_overdue = true,
+                _ => fleet.end_turn(&slot, site, &Verdict::Released, at),
+            }
+        }
+        fleet.silences.retain(|(its, _), (_, span)| *its != site || *span > agreed);
+        fleet.lost_after(state, &site, agreed)
+    }
+}

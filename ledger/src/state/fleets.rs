@@ -1,0 +1,71 @@
+//! Looks up fleets, their members and their addresses in the state. Rules 4.
+
+use godwit_protocol::fleet::FleetSlot;
+use godwit_protocol::operator::{Home, Realm};
+use godwit_protocol::{Address, ContainerId, FleetId, Hash, SiteId};
+
+use super::State;
+use crate::fleet::{Fleet, SpareAddress};
+
+#[doc(hidden)]
+impl State {
+    /// All fleets, sorted by id.
+    pub fn fleets(&self) -> impl Iterator<Item = &Fleet> {
+        self.extensions.fleets.iter().map(|(_, fleet)| fleet)
+    }
+
+    /// A fleet.
+    #[must_use]
+    pub fn fleet(&self, id: &FleetId) -> Option<&Fleet> {
+        self.extensions.fleets.get(id)
+    }
+
+    /// The fleet that has a name in the scope of `home`.
+    #[must_use]
+    pub fn fleet_named(&self, home: &Home, name: &str) -> Option<&Fleet> {
+        let is_kin = |its: &Home| (its.realm(), &its.tenant) == (home.realm(), &home.tenant);
+        self.fleets().find(|fleet| fleet.name.as_str() == name && is_kin(fleet.home()))
+    }
+
+    /// The fleet of which a container is a member.
+    #[must_use]
+    pub fn fleet_of(&self, id: &ContainerId) -> Option<&Fleet> {
+        let FleetSlot { fleet, .. } = self.container_attributes(id).get()?;
+        self.fleet(&fleet).filter(|fleet| fleet.members.contains_key(id))
+    }
+
+    /// The fleet's revision that a member has in force, perhaps on trial.
+    #[must_use]
+    pub fn fleet_revision(&self, id: &ContainerId) -> Option<u32> {
+        self.container_attributes(id).get().map(|its: FleetSlot| its.revision)
+    }
+
+    /// Whether a site may define fleets: it commands for an operator.
+    #[must_use]
+    pub fn may_define_fleets(&self, site: &SiteId) -> bool {
+        self.is_eligible(site) && self.commands_for(site).is_some()
+    }
+
+    /// Whether a site may change a fleet.
+    #[must_use]
+    pub fn commands_fleet(&self, site: &SiteId, fleet: &Fleet) -> bool {
+        self.is_eligible(site) && self.commands_for(site).map(Realm::Operator) == Some(fleet.home().realm())
+    }
+
+    /// Whether a site may be given a fleet's specification and image.
+    #[must_use]
+    pub fn may_read_fleet(&self, site: &SiteId, fleet: &Fleet) -> bool {
+        fleet.allows(self, site) || self.commands_fleet(site, fleet)
+    }
+
+    /// The entry by which a fleet keeps a former member's address.
+    #[must_use]
+    pub fn spare_at(&self, address: &Address) -> Option<&SpareAddress> {
+        self.fleets().flat_map(|fleet| &fleet.spares).find(|spare| spare.address == *address)
+    }
+
+    pub(super) fn fold_fleets_into(&self, root: Hash) -> Hash {
+        let fleets = &self.extensions.fleets;
+        if fleets.len() == 0 { root } else { Hash::of_parts("godwit/state-fleets", &[&root.0, &fleets.root().0]) }
+    }
+}
