@@ -33,7 +33,7 @@ const CLI: Layers = &[
     &["args"],
     &["help", "manage"],
     &["commands"],
-    &["amendments", "draining", "drained_volumes"],
+    &["amendments", "draining", "drained_volumes", "fleet_changes"],
     &["approvals", "changes", "checks", "container_text", "founding", "members", "offers", "proposals"],
     &["ledger_source", "logging", "settings", "several"],
 ];
@@ -74,6 +74,7 @@ const DAEMON: Layers = &[
     &["disk", "mesh_clock"],
     &[
         "admission",
+        "balancing",
         "problem",
         "spec",
         "gossip",

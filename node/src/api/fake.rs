@@ -182,6 +182,8 @@ pub fn members() -> MembersView {
 
 pub fn containers() -> Vec<ContainerView> {
     let container = |n: u8, name: &str, local: bool| ContainerView {
+        fleet: None,
+        every_site: false,
         revision: 1,
         updating: false,
         fallback_limits: None,

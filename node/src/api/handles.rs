@@ -17,7 +17,7 @@ use godwit_protocol::record::abort::ReclaimApproval;
 use godwit_protocol::record::amendment::{Amendment, MeshProposal};
 use godwit_protocol::record::membership::Proposal;
 use godwit_protocol::record::trust::Revocation;
-use godwit_protocol::{ClientId, ContainerId, Hash, Message, OfferId, ProfileId, RecordId, Signed, SiteId};
+use godwit_protocol::{ClientId, ContainerId, FleetId, Hash, Message, OfferId, ProfileId, RecordId, Signed, SiteId};
 use serde::de::DeserializeOwned;
 use tokio::sync::broadcast;
 use tokio::sync::mpsc::Receiver;
@@ -126,6 +126,8 @@ handles! {
         fn members(&self) -> Pending<MembersView>;
         /// All live containers of the mesh, of all tenants.
         fn containers(&self) -> Pending<Vec<ContainerView>>;
+        /// All fleets of the mesh, of all tenants.
+        fn fleets(&self) -> Pending<Vec<FleetView>>;
         /// Whether the caller may see a container.
         fn shows(&self, caller: Caller, container: ContainerId) -> Pending<bool>;
         fn clients(&self) -> Pending<Vec<ClientView>>;
@@ -183,6 +185,11 @@ handles! {
         /// Copies files into or out of a container or a volume, with the streams of an exec session.
         fn copy(&self, target: CopyTarget, action: FileAction, input: Receiver<ExecInput>) -> Pending<Receiver<ExecOutput>>;
         fn revisions(&self, container: ContainerId) -> Pending<Vec<RevisionView>>;
+        /// Changes a fleet, or creates one.
+        fn change_fleet(&self, fleet: Option<FleetId>, request: ChangeFleet, tenancy: Tenancy) -> Pending<FleetChanged>;
+        fn remove_fleet(&self, fleet: FleetId) -> Pending<()>;
+        /// Asks the sites at which a fleet has failed for their own words.
+        fn fleet_failures(&self, fleet: FleetId) -> Pending<Vec<FleetFailure>>;
         /// Takes a backup of a container of this site.
         fn back_up(&self, container: ContainerId, files_only: bool) -> Pending<Download>;
         /// Receives and checks a backup, for [`Operation::Restore`].

@@ -52,6 +52,12 @@ pub(crate) fn variable_name(variable: &str) -> &str {
 }
 
 impl RevisionDraft {
+    /// A draft that equals the present revision.
+    pub(crate) fn of(container: ContainerId, base: u32, present: Deploy) -> Self {
+        let (deploy, trial) = (present.clone(), TrialOptions::default());
+        Self { container, base, present, deploy, image: ImageWish::Present, trial, is_dry_run: false }
+    }
+
     /// Makes the changes that a request asks for.
     pub(crate) fn edit(&mut self, mut request: Revise) -> Result<(), ApiProblem> {
         let (whole, patch) = (request.deploy.take(), request.patch.take().unwrap_or_default());
@@ -79,7 +85,12 @@ impl RevisionDraft {
             _ if is_whole => ImageWish::Refreshed,
             _ => ImageWish::Present,
         };
-        self.trial = TrialOptions { start: request.start, job: request.job, timeout: request.timeout_ms };
+        self.trial = TrialOptions {
+            start: request.start,
+            job: request.job,
+            start_first: request.start_first,
+            timeout: request.timeout_ms,
+        };
         (self.deploy, self.is_dry_run) = (deploy, request.dry_run);
         Ok(())
     }

@@ -9,6 +9,7 @@ mod clients;
 mod docker_volumes;
 mod export;
 mod files;
+mod fleets;
 mod images;
 mod leftovers;
 mod lookup;
@@ -142,6 +143,7 @@ fn described() -> OpenApiRouter<Api> {
         .merge(stored_images::described())
         .merge(stored_backups::described())
         .merge(remote::described())
+        .merge(fleets::described())
         .merge(revisions::described())
         .merge(terminal::described())
         .merge(vehicles::described())

@@ -2,8 +2,8 @@
 
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
-use godwit_protocol::ContainerId;
 use godwit_protocol::bounded::Text;
+use godwit_protocol::{ContainerId, FleetId};
 
 use super::SiteHandle;
 use super::caller::Caller;
@@ -12,7 +12,7 @@ use super::pending::STOP_WAIT;
 use super::revision::{ImageWish, RevisionDraft};
 use super::routes::Api;
 use super::users::{Claim, Users};
-use super::view::{ContainerView, Deploy};
+use super::view::{ContainerView, Deploy, FleetView, QuotaUse};
 use crate::options::is_name;
 use crate::volume::is_volume;
 
@@ -45,7 +45,22 @@ impl Tenancy {
 
     /// As [`Self::admit`], for a revision. Only one that grows is held to the quota.
     pub(crate) async fn admit_revision(&self, draft: &mut RevisionDraft) -> Result<Option<Claim>, ApiProblem> {
-        let RevisionDraft { container, deploy, present, image, .. } = draft;
+        self.confine_revision(draft).await?;
+        let RevisionDraft { container, deploy, present, .. } = draft;
+        let grows = deploy.cpu_m > present.cpu_m || deploy.memory_bytes > present.memory_bytes;
+        if grows { self.claim(deploy, |other| other.container != *container).await } else { Ok(None) }
+    }
+
+    /// Claims the share of all slots of a fleet, in place of what it has now.
+    pub(crate) async fn admit_fleet(&self, fleet: &FleetView) -> Result<Option<Claim>, ApiProblem> {
+        let Some(tenant) = &fleet.tenant else { return Ok(None) };
+        let counts = |other: &ContainerView| other.fleet.as_ref() != Some(&fleet.name);
+        self.claim_use(tenant, fleet.quota_use(), counts, Some(fleet.fleet)).await.map(Some)
+    }
+
+    /// As [`Self::confine`], for a revision.
+    pub(crate) async fn confine_revision(&self, draft: &mut RevisionDraft) -> Result<(), ApiProblem> {
+        let RevisionDraft { deploy, image, .. } = draft;
         self.confine_fields(deploy).await?;
         if !matches!(image, ImageWish::Present | ImageWish::OfRevision(_)) {
             self.confine_image(deploy).await?;
@@ -57,8 +72,7 @@ impl Tenancy {
             )
             .remedy("name the new image by another tag, or by its digest"));
         }
-        let grows = deploy.cpu_m > present.cpu_m || deploy.memory_bytes > present.memory_bytes;
-        if grows { self.claim(deploy, |other| other.container != *container).await } else { Ok(None) }
+        Ok(())
     }
 
     /// As [`Self::admit`], for a container from a backup. It brings its image, and has only the clients of one that it replaces.
@@ -108,11 +122,25 @@ impl Tenancy {
         counts: impl Fn(&ContainerView) -> bool,
     ) -> Result<Option<Claim>, ApiProblem> {
         let Some(tenant) = &deploy.tenant else { return Ok(None) };
-        let claim = self.users.clone()?.claim(tenant.as_str(), deploy)?;
+        let (cpu_m, memory_bytes) = (deploy.cpu_m.0.into(), deploy.memory_bytes.0);
+        let wanted = QuotaUse { cpu_m, memory_bytes, gpu: deploy.gpu.into(), containers: 1 };
+        self.claim_use(tenant.as_str(), wanted, counts, None).await.map(Some)
+    }
+
+    async fn claim_use(
+        &self,
+        tenant: &str,
+        wanted: QuotaUse,
+        counts: impl Fn(&ContainerView) -> bool,
+        own: Option<FleetId>,
+    ) -> Result<Claim, ApiProblem> {
+        let claim = self.users.clone()?.claim(tenant, wanted)?;
         let mut others = self.site.reads.containers().await?;
         others.retain(|other| self.caller.sees(other) && counts(other));
-        claim.check(&others)?;
-        Ok(Some(claim))
+        // An embedder's site may know no fleets.
+        let mut fleets = self.site.reads.fleets().await.unwrap_or_default();
+        fleets.retain(|fleet| Some(fleet.fleet) != own);
+        claim.check(&others, &fleets).map(|()| claim)
     }
 }
 

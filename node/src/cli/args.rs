@@ -149,7 +149,7 @@ pub enum Command {
     /// Remove containers from their engines and the mesh
     Rm(containers::RmArgs),
     /// Print the log of a container
-    Logs(containers::LogsArgs),
+    Logs(super::commands::logs::LogsArgs),
     /// Run a command in a container
     Exec(exec::ExecArgs),
     /// List open and recently ended offers

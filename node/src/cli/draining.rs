@@ -97,14 +97,23 @@ impl Remaining {
 
     /// Names the pending containers that must stay, with their constraints.
     pub fn staying(&self) -> Option<String> {
-        let named: Vec<_> =
-            self.pending().filter_map(|one| Some(format!("{} ({})", one.name, one.reason_to_stay()?))).collect();
+        let named: Vec<_> = self
+            .pending()
+            .filter(|one| !one.every_site)
+            .filter_map(|one| Some(format!("{} ({})", one.name, one.reason_to_stay()?)))
+            .collect();
         (!named.is_empty()).then(|| format!("must stay, because no other site is allowed: {}", named.join(", ")))
     }
 
     /// Whether only containers that must stay are left, so that waiting is futile.
     pub fn is_stuck(&self) -> bool {
-        !self.is_done() && self.movable().next().is_none()
+        !self.is_done() && self.movable().next().is_none() && self.stopping().is_empty()
+    }
+
+    /// The names of the running members of fleets of every site, once nothing is left to move before they stop.
+    fn stopping(&self) -> Vec<&str> {
+        let is_their_turn = self.movable().next().is_none();
+        self.pending().filter(|one| one.every_site && is_their_turn).map(|one| one.name.as_str()).collect()
     }
 
     pub fn failed(&self) -> impl Iterator<Item = &OfferView> {
@@ -117,8 +126,10 @@ impl Remaining {
 
     /// Whether each pending container must stay or has a failed offer, not counting the `earlier` ones.
     pub fn is_settled(&self, earlier: &[OfferId]) -> bool {
-        self.movable()
-            .all(|one| self.failed().any(|offer| offer.container == one.leader() && !earlier.contains(&offer.offer)))
+        self.stopping().is_empty()
+            && self.movable().all(|one| {
+                self.failed().any(|offer| offer.container == one.leader() && !earlier.contains(&offer.offer))
+            })
     }
 
     pub fn text(&self) -> String {
@@ -168,6 +179,9 @@ impl DrainProgress {
         let names: Vec<_> = remaining.movable().map(|one| one.name.as_str()).collect();
         if !names.is_empty() {
             self.waits_for(&format!("{} to move", names.join(", ")));
+        }
+        if let names @ [_, ..] = &remaining.stopping()[..] {
+            self.waits_for(&format!("{} to stop", names.join(", ")));
         }
         for offer in remaining.offers.iter().filter(|offer| offer.restarts && offer.state != OfferState::Ended) {
             self.remark(&format!("{} moves with a restart, and loses its memory", offer.container_name), "");

@@ -3,7 +3,7 @@
 use clap::Subcommand;
 
 use super::commands::{
-    apply, backup, check, containers, cp, down, image, load, stats, stored_backups, update, volumes,
+    apply, backup, check, containers, cp, down, fleets, image, load, stats, stored_backups, update, volumes,
 };
 use crate::client::ApiClient;
 use crate::terminal::error::CliError;
@@ -24,6 +24,10 @@ pub enum ManageCommand {
     Rollback(update::RollbackArgs),
     /// List a container's revisions
     History(update::history::HistoryArgs),
+    /// List the fleets: replicas, and services at every site
+    Fleets(fleets::FleetsArgs),
+    /// Change a fleet's number of replicas
+    Scale(fleets::ScaleArgs),
     /// Print a container's command, environment and options as JSON
     Inspect(check::InspectArgs),
     /// Show the CPU and memory use of containers
@@ -62,6 +66,8 @@ pub async fn run(api: &ApiClient, command: ManageCommand, out: Out) -> Result<()
         ManageCommand::Restart(args) => update::restart(api, &args, out).await,
         ManageCommand::Rollback(args) => update::rollback(api, &args, out).await,
         ManageCommand::History(args) => update::history::history(api, &args, out).await,
+        ManageCommand::Fleets(args) => fleets::fleets(api, &args, out).await,
+        ManageCommand::Scale(args) => fleets::scale(api, &args, out).await,
         ManageCommand::Inspect(args) => check::inspect(api, &args, out).await,
         ManageCommand::Stats(args) => stats::stats(api, &args, out).await,
         ManageCommand::Cp(args) => cp::cp(api, &args, out).await,

@@ -17,6 +17,7 @@ pub(crate) mod commands;
 mod container_text;
 mod drained_volumes;
 mod draining;
+mod fleet_changes;
 mod founding;
 mod help;
 pub(crate) mod ledger_source;
@@ -169,7 +170,7 @@ pub async fn run(cli: Cli) -> Result<(), CliError> {
         Command::Manage(manage::ManageCommand::Apply(args)) if args.print => commands::apply::print(&args, out),
         Command::Manage(command) => manage::run(&api()?, command, out).await,
         Command::Rm(args) => containers::remove(&api()?, &args, out).await,
-        Command::Logs(args) => containers::logs(&api()?, &args, out).await,
+        Command::Logs(args) => commands::logs::logs(&api()?, &args, out).await,
         Command::Exec(args) => commands::exec::exec(&api()?, args, out).await,
         Command::Offers => migrate::offers(&api()?, out).await,
         Command::Migrate(args) => migrate::migrate(&api()?, args, out).await,

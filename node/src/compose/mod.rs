@@ -9,6 +9,7 @@ mod arrange;
 mod budget;
 mod build;
 mod devices;
+mod fleet;
 mod groups;
 mod host;
 mod keys;

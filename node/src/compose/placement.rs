@@ -25,7 +25,6 @@ pub(super) fn own_constraints(own: &mut Keys<'_>) -> ConstraintsView {
 /// The tests of labels in `deploy.placement`. Any other constraint is refused, because ignoring it would allow more sites.
 pub(super) fn required_labels(mut placement: Keys<'_>) -> Vec<String> {
     placement.ignore("preferences", "sites bid for a container");
-    placement.ignore("max_replicas_per_node", "it is for Swarm");
     let texts = placement.texts("constraints");
     let read = |text: &String| {
         let test = ["node.labels.", "engine.labels."].iter().find_map(|prefix| text.trim().strip_prefix(prefix));

@@ -1,4 +1,5 @@
-//! Gives a service its further containers, `PROJECT-SERVICE-2` and so on. All have the service's aliases.
+//! Gives a service its further containers, `PROJECT-SERVICE-2` and so on. All have the service's aliases. A service that
+//! becomes a fleet does without them.
 
 use godwit_protocol::bounded::Text;
 
@@ -21,9 +22,7 @@ pub(super) fn further(project: &str, services: &[Service], findings: &Findings) 
             fail(&format!("a project has at most {FURTHER_MAX} replicas beyond each service's first"));
         } else if first.container_name() != shortened(format!("{project}-{}", first.name)) {
             fail("replicas cannot share a `container_name`");
-        } else if !first.deploy.ports.is_empty() {
-            fail("replicas cannot share a host port; give a range, or only the container's port");
-        } else {
+        } else if !first.shares_host_port() {
             further.extend((2..=first.replicas).map(|number| replica(project, first, number)));
         }
     }

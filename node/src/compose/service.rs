@@ -65,6 +65,8 @@ pub struct Service {
     pub fixed_ports: Option<List<Port, MAX_PORTS>>,
     /// Its aliases as the file has them: with repetitions, and without its host name.
     pub written_aliases: Vec<String>,
+    /// Its rule and its rollout policies.
+    pub(crate) fleet: crate::api::view::FleetOptions,
     /// All of its aliases, of which its deployment has the first four.
     pub(super) aliases: Vec<String>,
     /// The networks that it names.
@@ -118,6 +120,7 @@ impl Service {
             networks: networks::Written::default(),
             links,
             replicas: 1,
+            fleet: Default::default(),
             restarts_with: Vec::new(),
         };
         service.deploy.options = options(&mut keys);
@@ -191,6 +194,7 @@ impl Service {
             backup_memory: own.flag("backup_memory"),
         };
         deploy.options.host.backup = backup.schedule().filter(|schedule| own.ok("", schedule.check()).is_some());
+        self.fleet.replace_after_ms = own.parse("replace_after", input::duration);
         let clients = own.texts("clients");
         self.clients = own.ok("clients", List::new(clients)).unwrap_or_default();
     }
@@ -200,10 +204,9 @@ impl Service {
         for (keys, key) in [(&mut deployment, "replicas"), (&mut *keys, "scale")] {
             self.replicas = keys.parse(key, str::parse::<u16>).map_or(self.replicas, usize::from);
         }
-        if deployment.text("mode").is_some_and(|mode| mode != "replicated") {
-            deployment.note("mode", "ignored, because it is for Swarm");
-        }
-        for key in ["endpoint_mode", "labels", "rollback_config", "update_config"] {
+        let mut placement = deployment.child("placement");
+        super::fleet::read(self, &mut deployment, &mut placement);
+        for key in ["endpoint_mode", "labels"] {
             deployment.ignore(key, "it is for Swarm");
         }
         if let Some(policy) = deployment.take("restart_policy") {
@@ -217,7 +220,7 @@ impl Service {
             };
             self.deploy.options.restart = policy.ok("", restart.parse()).unwrap_or_default();
         }
-        self.deploy.constraints.require.extend(placement::required_labels(deployment.child("placement")));
+        self.deploy.constraints.require.extend(placement::required_labels(placement));
         resources::read(self, keys, deployment.child("resources"));
     }
 

@@ -268,8 +268,35 @@ fn replicas_share_their_services_name_and_move_alone() {
     let second = &project.services[1].deploy;
     assert_eq!((json!(second.aliases), &second.options.group), (json!(["b"]), &None));
     assert_eq!(deployments(&project)[0], deployments(&with("volumes: ['./conf:/conf:ro']").unwrap())[0]);
-    for keys in ["scale: 2, container_name: c", "scale: 2, ports: ['1:1']", "scale: 999"] {
+    for keys in ["scale: 2, container_name: c", "scale: 999"] {
         assert!(with(keys).unwrap_err().contains("replicas"), "{keys}");
+    }
+}
+
+#[test]
+fn the_keys_of_a_fleet_are_read_and_its_obstacles_named() {
+    let with = |keys: &str| of_services(&format!("a: {{ image: i, {keys} }}"));
+    let policy = "update_config: { order: start-first, delay: 1m30s, max_failure_ratio: 0.25 }, rollback_config: { parallelism: 0 }";
+    let deploy = format!("deploy: {{ replicas: 3, placement: {{ max_replicas_per_node: 1 }}, {policy} }}");
+    let project = with(&format!("ports: ['80:80'], {deploy}, x-godwit: {{ replace_after: 2m }}")).unwrap();
+    let read = json!(project.services[0].fleet);
+    let fields = [
+        "/replicas",
+        "/max_per_site",
+        "/replace_after_ms",
+        "/update/delay_ms",
+        "/update/max_failure_per_mille",
+        "/rollback/parallelism",
+    ];
+    assert_eq!(fields.map(|field| read.pointer(field).unwrap().as_u64().unwrap()), [3, 1, 120_000, 90_000, 250, 0]);
+    assert_eq!((project.fleet_obstacle(&project.services[0]), &read["update"]["order"]), (None, &json!("start-first")));
+    let project = with("deploy: { mode: global }, volumes: ['./data:/data']").unwrap();
+    assert!(project.services[0].fleet.every_site && project.fleet_obstacle(&project.services[0]).is_some());
+    for key in ["order: sideways", "max_failure_ratio: 2", "parallelism: -1", "delay: soon"] {
+        assert!(
+            with(&format!("deploy: {{ update_config: {{ {key} }} }}")).unwrap_err().contains("update_config"),
+            "{key}"
+        );
     }
 }
 

@@ -56,6 +56,7 @@ pub(super) struct SiteContext {
     pub disk: Arc<DiskKeeper>,
     /// The containers that a task of this process is deploying or removing.
     pub changing: Arc<Mutex<BTreeSet<ContainerId>>>,
+    pub balancing: Arc<super::balancing::Balancing>,
     /// Cancelled when the site stops.
     pub stopping: CancellationToken,
 }

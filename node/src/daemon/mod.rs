@@ -6,6 +6,7 @@
 mod access;
 mod admission;
 mod backups;
+mod balancing;
 pub(crate) mod checkpoint_space;
 mod clients;
 mod commands;

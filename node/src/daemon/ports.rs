@@ -6,6 +6,8 @@ use godwit_ledger::state::State;
 use godwit_protocol::application::Naming;
 use godwit_protocol::attributes::{Attributes, Tag};
 use godwit_protocol::bounded::{List, Text};
+use godwit_protocol::constraints::Constraints;
+use godwit_protocol::fleet::{FleetSlot, Slot};
 use godwit_protocol::operator::{Home, Realm};
 use godwit_protocol::record::membership::{Member, Role};
 use godwit_protocol::{ContainerId, SiteId};
@@ -62,11 +64,23 @@ impl PublishedPorts {
         !self.entry_sites.is_empty() && port.addresses.is_empty()
     }
 
-    /// Whether a member is an entry site of a container with this home.
-    pub fn enters_at(&self, state: &State, home: &Home, member: &Member) -> bool {
-        self.entry_sites.iter().any(|name| name.as_str() == ALL_SITES || *name == member.name)
-            && may_be_entry(state, home, member)
+    /// The test of whether a member is an entry site of a container with these attributes. For a fleet of every site, `all` are
+    /// the sites that run it.
+    pub fn entry_test<'a>(&'a self, state: &'a State, attributes: &Attributes) -> impl Fn(&Member) -> bool + use<'a> {
+        let is_everywhere = matches!(attributes.get(), Some(FleetSlot { slot: Slot::Site(_), .. }));
+        let (home, within) = (attributes.get::<Home>(), attributes.get::<Constraints>().filter(|_| is_everywhere));
+        move |member @ Member { site, .. }| {
+            let is_within =
+                || within.as_ref().is_none_or(|its| its.check(site, site, Some(&state.identity(site))).is_ok());
+            self.entry_sites.iter().any(|name| name.as_str() == ALL_SITES && is_within() || *name == member.name)
+                && home.as_ref().is_some_and(|home| may_be_entry(state, home, member))
+        }
     }
+}
+
+/// The id under which sites reserve and report a container's entry ports: its fleet's, or its own.
+pub(super) fn entry_holder(state: &State, container: &ContainerId) -> ContainerId {
+    state.fleet_of(container).map_or(*container, |fleet| fleet.id.port_holder())
 }
 
 fn may_be_entry(state: &State, home: &Home, member: &Member) -> bool {
@@ -86,9 +100,12 @@ fn may_be_entry(state: &State, home: &Home, member: &Member) -> bool {
 /// Sets or removes the attribute of a new or revised container. `attributes` have its home, except under rules 1.
 pub(super) fn attach(context: &SiteContext, attributes: Attributes, deploy: &Deploy) -> Result<Attributes, ApiProblem> {
     let (wanted, attributes) = (PublishedPorts::wanted_by(deploy), attributes.without::<PublishedPorts>());
-    let Some(home) = attributes.get::<Home>().filter(|_| !wanted.ports.is_empty()) else { return Ok(attributes) };
+    if wanted.ports.is_empty() || !attributes.has::<Home>() {
+        return Ok(attributes);
+    }
     let state = context.ledger.borrow().clone();
-    check_entries(&state, &home, deploy, false)?;
+    // `apply` checks a fleet while the containers that it replaces still run.
+    check_entries(&state, &attributes, deploy, attributes.has::<FleetSlot>())?;
     match attributes.clone().try_with(&wanted) {
         Ok(attributes) => Ok(attributes),
         // The owner reports the ports of a container without the attribute.
@@ -101,14 +118,19 @@ pub(super) fn attach(context: &SiteContext, attributes: Attributes, deploy: &Dep
 /// Checks the entry ports of a deployment at this site. Its sender answers for conflicts within its project.
 pub(super) fn check(context: &SiteContext, deploy: &Deploy) -> Result<(), ApiProblem> {
     let state = context.ledger.borrow().clone();
-    check_entries(&state, &context.home(deploy.tenant.clone()), deploy, true)
+    check_entries(&state, &Attributes::default().with(&context.home(deploy.tenant.clone())), deploy, true)
 }
 
-fn check_entries(state: &State, home: &Home, deploy: &Deploy, skips_project: bool) -> Result<(), ApiProblem> {
+fn check_entries(
+    state: &State,
+    attributes: &Attributes,
+    deploy: &Deploy,
+    skips_project: bool,
+) -> Result<(), ApiProblem> {
     let wanted = PublishedPorts::wanted_by(deploy);
-    if wanted.entry_sites.is_empty() {
-        return Ok(());
-    }
+    let Some(home) = &attributes.get::<Home>().filter(|_| !wanted.entry_sites.is_empty()) else { return Ok(()) };
+    let (enters_at, fleet) =
+        (wanted.entry_test(state, attributes), attributes.get().map(|its: FleetSlot| its.fleet.port_holder()));
     let is_kin = |id: &ContainerId| State::name_scope(state.home(id).as_ref()) == State::name_scope(Some(home));
     let mut namesakes = state.containers().filter(|(_, known)| deploy.name.as_ref() == Some(&known.register.name));
     let itself = namesakes.find(|(id, _)| is_kin(id)).map(|(id, _)| id);
@@ -116,16 +138,18 @@ fn check_entries(state: &State, home: &Home, deploy: &Deploy, skips_project: boo
     if itself.and_then(|id| PublishedPorts::of(state, id)).as_ref() == Some(&wanted) {
         return Ok(());
     }
-    let sites: Vec<&Member> = state.members().filter(|member| wanted.enters_at(state, home, member)).collect();
+    let sites: Vec<&Member> = state.members().filter(|member| enters_at(member)).collect();
     let known_names: Vec<_> = sites.iter().map(|site| site.name.clone()).chain([Text::clipped(ALL_SITES)]).collect();
     for (id, other) in state.containers() {
         let Some(theirs) = PublishedPorts::of(state, id) else { continue };
         let Some(their_home) = state.home(id) else { continue };
         let is_kin = is_kin(id);
         let project = || state.container_attributes(id).get::<Naming>().and_then(|naming| naming.project);
-        if Some(id) == itself || is_kin && skips_project && deploy.project.is_some() && project() == deploy.project {
+        let is_own = Some(id) == itself || fleet == Some(entry_holder(state, id));
+        if is_own || is_kin && skips_project && deploy.project.is_some() && project() == deploy.project {
             continue;
         }
+        let enters_at = theirs.entry_test(state, state.container_attributes(id));
         let is_wanted =
             |its: &&PublishedPort| wanted.ports.iter().any(|it| wanted.is_entry(it) && it.port.is_at(&its.port));
         for port in theirs.ports.iter().filter(is_wanted) {
@@ -134,7 +158,7 @@ fn check_entries(state: &State, home: &Home, deploy: &Deploy, skips_project: boo
                     // A tenant's mere wish must not keep the operator from a port.
                     let counts =
                         their_home.realm() == home.realm() && (their_home.tenant.is_none() || home.tenant.is_some());
-                    counts && theirs.enters_at(state, &their_home, site)
+                    counts && enters_at(site)
                 } else {
                     site.site == other.owner
                 }

@@ -145,6 +145,7 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
         notices: notices.clone(),
         metrics: metrics.clone(),
         changing: Arc::default(),
+        balancing: Arc::default(),
         stopping: CancellationToken::new(),
     });
     runtime.set_port_owners(LedgerPortOwners {
@@ -201,7 +202,7 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
     };
 
     // Start the parts that run outside the event loop, and the API.
-    EntryKeeper::start(&context, runtime.clone(), publisher.subscribe(), core.states.clone());
+    EntryKeeper::start(&context, runtime.clone(), &remote, publisher.subscribe(), core.states.clone());
     let listeners = listen(&context.config).await?;
     let images = NamedImages::open(runtime.clone(), context.config.data_dir.join(UPLOADS), context.config.upload_limit);
     let images = Arc::new(images.context("empty the directory for uploads")?);
@@ -222,10 +223,12 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
         reads,
         images: core.tasks.image_transfers(),
         binding: tokio::sync::Mutex::default(),
+        fleets: Default::default(),
     });
     tokio::spawn(context.stopping.clone().run_until_cancelled_owned(Arc::clone(&commands).serve(executions)));
     tokio::spawn(context.stopping.clone().run_until_cancelled_owned(Arc::clone(&commands).keep_declared()));
     tokio::spawn(context.stopping.clone().run_until_cancelled_owned(Arc::clone(&commands).prune_archive()));
+    tokio::spawn(context.stopping.clone().run_until_cancelled_owned(Arc::clone(&commands).keep_fleets()));
     let requests = Requests { commands, images, validator, backlog: Backlog::new(calls.core()) };
     let api_handle = requests.into_handle(Arc::clone(&governance));
     let requested =
@@ -411,7 +414,12 @@ fn start_reads(
         warm: warm.clone(),
         states: core.states.clone(),
         lan_names: LanNames::start(context, &publisher.subscribe(), &core.states),
-        names: NameService::start(context.range, context.ledger.clone(), context.unsettled()),
+        names: NameService::start(
+            context.range,
+            context.ledger.clone(),
+            context.unsettled(),
+            Arc::clone(&context.balancing),
+        ),
     };
     Reads::start(publisher, parts)
 }

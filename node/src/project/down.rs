@@ -1,6 +1,6 @@
 //! Removes a project's containers, and those of its volumes that are to go with them.
 
-use super::containers::{containers_of, joiners_first, remove, spec_of};
+use super::containers::{joiners_first, remove, spec_of, tenants_containers};
 use super::unreachable::{is_silence, no_answer, silent_owners};
 use super::{Report, removal};
 use crate::api::view::{ChangeOutcome, ContainerView, ProjectChange, SpecView, VolumeList};
@@ -24,12 +24,15 @@ pub async fn down(
             || name.starts_with(&format!("{}_", project.name))
             || project.volumes.contains(name)
     });
-    let mut existing = containers_of(api, &project.name, tenant).await?;
+    let (own_tenant, mut existing) = tenants_containers(api, tenant).await?;
+    existing.retain(|one| one.project.as_ref() == Some(&project.name));
     // A service goes before those that it depends on.
     existing.sort_by_key(|one| std::cmp::Reverse(project.container_names.iter().position(|name| *name == one.name)));
     let (silent, mut left) = (silent_owners(api, &existing).await, Vec::<ProjectChange>::new());
     for away in existing.extract_if(.., |one| silent.contains(&one.owner)) {
-        left.push(left_over(&away, ChangeOutcome::NotDone, no_answer(&away.owner_name)));
+        left.extend(
+            away.fleet.is_none().then(|| left_over(&away, ChangeOutcome::NotDone, no_answer(&away.owner_name))),
+        );
     }
     joiners_first(api, &mut existing).await;
     let (mut changes, mut prefixes, mut named) = (Vec::new(), Vec::new(), project.volumes);
@@ -40,6 +43,12 @@ pub async fn down(
                 options.named_volumes.into_keys().filter(|name| name.starts_with(&format!("{}_", project.name))),
             );
         }
+    }
+    for fleet in super::fleets::of_project(api, &project.name, own_tenant.as_deref()).await? {
+        crate::client::fleets::remove(api, &fleet, true, out).await?;
+        changes.extend(super::fleets::removals(&fleet.slots, Some(ChangeOutcome::Done)));
+    }
+    for container in existing.iter().filter(|one| one.fleet.is_none()) {
         match remove(api, container).await {
             Ok(()) => changes.push(removal(container, Some(ChangeOutcome::Done))),
             Err(error) if is_silence(container, &error) => {

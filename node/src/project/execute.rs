@@ -54,7 +54,8 @@ async fn change_all(
         remove(api, orphan).await?;
         plan.orphans_removed += 1;
     }
-    let mut created_until = 0;
+    plan.fleets.remove_leaving(api, out).await?;
+    let (mut created_until, mut incomplete) = (0, None);
     for index in 0..plan.steps.len() {
         if index >= created_until {
             created_until = index + create_independent(api, &mut plan.steps[index..], out).await?;
@@ -63,11 +64,15 @@ async fn change_all(
             continue;
         }
         let Step { service, action, .. } = plan.steps[index];
+        let changes =
+            action != Action::Unchanged || plan.steps[index].fleet.as_ref().is_some_and(|fleet| fleet.renews());
         let is_due = |(name, condition): &&(String, Condition)| {
             let awaited = plan.steps.iter().find(|step| step.service.container_name() == *name);
             let is_new_job = *condition == Condition::Completed && awaited.is_some_and(|step| step.action.deploys());
             // After a revision, this site may still show the former process's health or exit code.
-            awaited.is_none_or(|step| !step.has_passed) && (action != Action::Unchanged || is_new_job)
+            // A fleet's step has waited for all of its members, and its further replicas have no step.
+            awaited.map_or(plan.skipped.has(name), |step| !step.has_passed && step.fleet.is_none())
+                && (changes || is_new_job)
         };
         for (container, condition) in Vec::from_iter(service.depends_on.iter().filter(is_due)) {
             let Some(failure) = await_condition(api, project, container, *condition, flags, out).await? else {
@@ -83,6 +88,10 @@ async fn change_all(
         }
         plan.steps[index].outcome = Some(ChangeOutcome::Failed);
         let changed = match action {
+            _ if plan.steps[index].fleet.is_some() => plan.steps[index]
+                .change_fleet(api, flags, out)
+                .await
+                .map(|failure| incomplete = incomplete.take().or(failure)),
             Action::Created | Action::Recreated => create(api, &mut plan.steps[index..], out).await,
             _ => change_in_place(api, &mut plan.steps[index], flags, out).await,
         };
@@ -93,16 +102,16 @@ async fn change_all(
         remove(api, orphan).await?;
         plan.orphans_removed += 1;
     }
-    Ok(())
+    incomplete.map_or(Ok(()), Err)
 }
 
 /// Copies all files before any container changes, because a full disk or a guest's limit shows only here.
 async fn fill_all(api: &ApiClient, steps: &mut [Step<'_>], out: Out) -> Result<(), CliError> {
     for index in 0..steps.len() {
         steps[index].copy_from_docker(api, out).await?;
-        let Step { service, wanted, fill, action, outcome, .. } = &mut steps[index];
+        let Step { service, wanted, fill, action, outcome, fleet, .. } = &mut steps[index];
         fill.copy(api, wanted, out).await.map_err(|error| of_service(service, error))?;
-        *outcome = (*action == Action::Unchanged).then_some(ChangeOutcome::Done);
+        *outcome = (*action == Action::Unchanged && fleet.is_none()).then_some(ChangeOutcome::Done);
         // A new volume fixes the site of its whole group.
         let (Some(group), site) = (group_of(&wanted.options).map(str::to_owned), wanted.site.clone()) else { continue };
         for member in steps.iter_mut().filter(|step| group_of(&step.wanted.options) == Some(group.as_str())) {

@@ -86,7 +86,7 @@ pub(super) async fn build_all(
     for index in 0..steps.len() {
         let step = &steps[index];
         let (Some(build), name) = (&step.service.build, step.wanted.image.clone()) else { continue };
-        let is_absent = step.image.is_none() && step.action.deploys();
+        let is_absent = step.image.is_none() && (step.action.deploys() || step.fleet.is_some());
         let is_available = async || {
             build.may_pull
                 && (flags.skip_images

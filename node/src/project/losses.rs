@@ -105,7 +105,7 @@ impl Sites {
 }
 
 /// A site of an earlier release lacks the route, and the setting.
-async fn support(api: &ApiClient) -> Result<ComposeSupport, ApiError> {
+pub(super) async fn support(api: &ApiClient) -> Result<ComposeSupport, ApiError> {
     match api.get(&["v1", "compose"], &[]).await {
         Err(ApiError::Refused(problem)) if matches!(problem.kind, Kind::NotFound | Kind::Forbidden) => {
             Ok(ComposeSupport::default())

@@ -9,6 +9,7 @@ mod data;
 mod docker_volumes;
 mod down;
 mod execute;
+mod fleets;
 mod images;
 mod losses;
 mod plan;
@@ -47,6 +48,7 @@ pub struct ApplyFlags {
     pub skip_images: bool,
     pub build: bool,
     pub no_build: bool,
+    pub no_wait: bool,
     pub timeout: Millis,
 }
 
@@ -92,8 +94,11 @@ pub async fn apply(api: &ApiClient, project: &Project, flags: &ApplyFlags, out: 
     let orphans = plan.orphans.iter().enumerate();
     let removals =
         orphans.map(|(index, one)| removal(one, (index < plan.orphans_removed).then_some(ChangeOutcome::Done)));
-    let mut changes: Vec<_> =
-        removals.chain(plan.steps.iter().map(Step::change)).chain(plan.skipped.changes()).collect();
+    let mut changes: Vec<_> = removals
+        .chain(plan.fleets.removals())
+        .chain(plan.steps.iter().flat_map(Step::rows))
+        .chain(plan.skipped.changes())
+        .collect();
     for ProjectChange { action, outcome, .. } in changes.iter_mut().filter(|_| !flags.dry_run) {
         outcome.get_or_insert(if *action == Action::Unchanged { ChangeOutcome::Done } else { ChangeOutcome::NotDone });
     }

@@ -5,6 +5,7 @@ use godwit_protocol::bounded::List;
 
 use super::conflicts::{group_of, joins};
 use super::containers::{spec_of, tenants_containers};
+use super::fleets::{self, FleetStep, Fleets};
 use super::request::{self, IMAGE};
 use super::unreachable::{Skipped, suggest_flag};
 use super::{Action, ApplyFlags, images, of_service};
@@ -55,6 +56,12 @@ pub(super) struct Step<'a> {
     pub from_docker: Vec<String>,
     /// The keys that it runs without.
     pub losses: Vec<KeyLoss>,
+    /// The plan for its fleet, in place of that for a container.
+    pub fleet: Option<FleetStep>,
+    /// Whether another service depends on it.
+    pub is_awaited: bool,
+    /// Whether its container is updated behind a substitute.
+    pub starts_first: bool,
     /// Whether the present container has the wanted settings.
     has_settings: bool,
 }
@@ -76,6 +83,7 @@ pub(super) struct Plan<'a> {
     pub strangers: Vec<ContainerView>,
     /// The services and orphans that stay as they are, because a site does not answer.
     pub skipped: Skipped,
+    pub fleets: Fleets,
 }
 
 impl<'a> Plan<'a> {
@@ -87,7 +95,9 @@ impl<'a> Plan<'a> {
         out: Out,
     ) -> Result<Self, CliError> {
         let mut plan = Self::survey(api, project, flags, out).await?;
-        let losses = [project.losses.clone(), plan.lost_networks(), plan.lost_platforms(api).await?].concat();
+        let losses =
+            [project.losses.clone(), plan.fleets.losses.clone(), plan.lost_networks(), plan.lost_platforms(api).await?]
+                .concat();
         plan.admit_losses(api, losses, project, flags).await?;
         plan.add_deployments(api, out).await?;
         plan.check_data(api, &project.name, flags, out).await?;
@@ -102,6 +112,9 @@ impl<'a> Plan<'a> {
             plan.admit_losses(api, losses, project, flags).await?;
         }
         images::build_all(api, &mut plan.steps, flags, out).await?;
+        for step in &mut plan.steps {
+            step.check_fleet(api, flags, out).await?;
+        }
         plan.add_deployments(api, out).await?;
         for step in plan.steps.iter_mut().filter(|step| step.action.deploys() && !flags.skip_images) {
             let kept_image = step.kept_image();
@@ -128,10 +141,14 @@ impl<'a> Plan<'a> {
         let (images, defaults) = (images::list(api).await, SiteDefaults::of(api).await?);
         let forced = flags.force_recreate.then_some("`--force-recreate` is given");
         let recreates_all = forced.or((!defaults.has_rules_3).then_some("a change in place needs `godwit upgrade`"));
+        let fleets = Fleets::survey(api, project, tenant.as_deref(), &mut own, flags).await?;
+        let fleet_keys: Vec<_> = fleets.steps.keys().cloned().collect();
         let skipped = Skipped::find(api, project, &own, tenant.as_deref(), flags, out).await?;
-        let mut plan = Self { tenant, strangers, recreates_all, skipped, ..Self::default() };
+        let mut plan = Self { tenant, strangers, recreates_all, skipped, fleets, ..Self::default() };
         for service in &project.services {
-            if plan.skipped.has(&service.container_name()) {
+            if plan.skipped.has(&service.container_name())
+                || service.is_further_replica() && fleet_keys.contains(&service.name)
+            {
                 continue;
             }
             let tenant = flags.tenant.as_deref().map(|name| text::plain(name, "--tenant")).transpose()?;
@@ -167,6 +184,13 @@ impl<'a> Plan<'a> {
                 fill: Fill::default(),
                 from_docker: Vec::new(),
                 losses: Vec::new(),
+                fleet: plan.fleets.steps.remove(&service.name),
+                is_awaited: project
+                    .services
+                    .iter()
+                    .flat_map(|other| &other.depends_on)
+                    .any(|(name, _)| *name == service.container_name()),
+                starts_first: defaults.has_networks && fleets::starts_first(service),
                 has_settings: false,
             });
         }
@@ -225,7 +249,11 @@ impl<'a> Plan<'a> {
             let job = (service.container_name(), Condition::Completed);
             let mut waiting = self.steps.iter().filter(|step| step.service.depends_on.contains(&job));
             let is_done = old.as_ref().is_some_and(|old| old.view.exit_code == Some(0));
-            if is_done && waiting.any(|step| fill.changes() || !step.is_current()) {
+            if is_done
+                && waiting.any(|step| {
+                    fill.changes() || !step.is_current() || step.fleet.as_ref().is_some_and(FleetStep::renews)
+                })
+            {
                 self.steps[index].has_settings = false;
             }
         }
@@ -234,6 +262,11 @@ impl<'a> Plan<'a> {
     fn add_restarts(&mut self) {
         let mut renewed = Vec::new();
         for step in &mut self.steps {
+            if let Some(fleet) = &mut step.fleet {
+                fleet.restart |=
+                    !fleet.renews() && step.service.restarts_with.iter().any(|name| renewed.contains(name));
+                renewed.extend(fleet.renews().then(|| step.service.name.clone()));
+            }
             let runs = step.old.as_ref().is_some_and(|old| old.view.state != ContainerState::Stopped);
             if runs && step.service.restarts_with.iter().any(|name| renewed.contains(name)) {
                 step.restarts = true;
@@ -331,7 +364,9 @@ impl Step<'_> {
     }
 
     pub fn is_current(&self) -> bool {
-        self.has_settings && self.image.zip(self.old.as_ref()).is_none_or(|(image, old)| image == old.view.image_id)
+        self.fleet.is_some()
+            || self.has_settings
+                && self.image.zip(self.old.as_ref()).is_none_or(|(image, old)| image == old.view.image_id)
     }
 
     /// Makes this step a revision, or else a deployment at the site of its container or its volumes.

@@ -62,7 +62,7 @@ impl Step<'_> {
     }
 
     /// The end of a trial stops the process. So a job gets all the time there is, and a short `--timeout` does not count.
-    fn trial_timeout(&self, timeout: Millis) -> Option<Millis> {
+    pub(super) fn trial_timeout(&self, timeout: Millis) -> Option<Millis> {
         if self.is_job { Some(TRIAL_MAX) } else { (timeout > super::TIMEOUT).then(|| timeout.min(TRIAL_MAX)) }
     }
 
@@ -71,7 +71,13 @@ impl Step<'_> {
         if self.is_job {
             deploy.options.labels.insert(JOB_RUN.to_owned(), crate::clock::now().0.to_string());
         }
-        Revise { deploy: Some(deploy), start: true, job: self.is_job, ..Revise::default() }
+        Revise {
+            deploy: Some(deploy),
+            start: true,
+            job: self.is_job,
+            start_first: self.starts_first && !self.is_job,
+            ..Revise::default()
+        }
     }
 
     /// Has the container's site check the revision. Returns its reason if the change needs a new container.

@@ -91,6 +91,9 @@ pub(crate) const PROJECTS: &str = "projects";
 /// The specifications of the revisions that this site has replaced, or has had replaced.
 pub(crate) const REVISIONS: &str = "revisions";
 
+/// The specifications of fleets' revisions, each named by its digest.
+pub(crate) const FLEETS: &str = "fleets";
+
 /// Markers of the volumes that removed containers have left at other sites.
 pub(crate) const LEFT_VOLUMES: &str = "left-volumes";
 

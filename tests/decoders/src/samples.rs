@@ -213,12 +213,22 @@ fn all_messages() -> Vec<Message> {
         Message::Register(register(4)).with_attributes(Attributes::default().with(&ActedAt(Time(1)))),
         recovery(),
         volumes(),
+        fleet(),
     ]
 }
 
 fn volumes() -> Message {
     let volumes = List::first([godwit_protocol::volume::VolumeId::new(Hash::ZERO, "data")]);
     godwit_protocol::record::volume::VolumeChange::Declare { volumes, is_complete: true }.into()
+}
+
+fn fleet() -> Message {
+    use godwit_protocol::fleet::{Rule, Terms};
+    use godwit_protocol::record::fleet::{Definition, FleetChange, Target};
+
+    let terms = Terms::new(Rule::Replicas(3), Default::default());
+    let definition = Definition { version: 1, name: register(1).name, tenant: None, terms, target: Target::Stored(1) };
+    FleetChange::Define(Box::new(definition)).of(godwit_protocol::FleetId([1; 16]))
 }
 
 fn recovery() -> Message {

@@ -5,6 +5,7 @@
 
 mod backup_book;
 pub(crate) mod cursor;
+mod fleet;
 mod images;
 mod local;
 pub(crate) mod revision;
@@ -25,6 +26,7 @@ use super::view::{
 pub use backup_book::BackupBook;
 pub(crate) use backup_book::BackupRecord;
 pub use cursor::Cursor;
+pub use fleet::FleetQuestion;
 pub use images::{ImageAction, ImageSites};
 pub use local::Local;
 pub use revision::RevisionOrder;
@@ -196,6 +198,8 @@ pub enum Operation {
     Transfer,
     /// List a job's runs.
     Runs,
+    /// Answer another site about fleets.
+    Fleet(FleetQuestion),
     /// Apply a patch to the container's present revision, sign the result, and order it with [`Self::Revise`].
     #[serde(skip)]
     Update(Box<Revise>, Local<Tenancy>),
@@ -269,6 +273,7 @@ impl Operation {
             Self::Deploy { .. } => ("deploy", Scope::Site),
             Self::Admit(_) => ("check a deployment", Scope::Site),
             Self::DockerVolume(_) => ("find a Docker volume", Scope::Site),
+            Self::Fleet(_) => ("ask about a fleet", Scope::Member),
             Self::Mandate => ("mandate", Scope::Member),
             Self::Drain { .. } => ("drain", Scope::Site),
             Self::Usage(_) => ("usage", Scope::Member),

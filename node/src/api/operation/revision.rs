@@ -37,5 +37,7 @@ pub(crate) enum ImageChoice {
 pub(crate) struct TrialOptions {
     pub start: bool,
     pub job: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub start_first: bool,
     pub timeout: Option<Millis>,
 }

@@ -45,9 +45,7 @@ async fn revise(
     PathParam(name): PathParam,
     LargeBody(request): LargeBody<Revise>,
 ) -> Answer<Revised> {
-    if request.timeout_ms.is_some_and(|timeout| !(Millis(1000)..=TRIAL_MAX).contains(&timeout)) {
-        return Err(ApiProblem::new(Kind::Invalid, "the timeout must be from a second to an hour"));
-    }
+    check_timeout(&request)?;
     let container = api.container(&name).await?;
     let update = Operation::Update(Box::new(request), Local::new(tenancy));
     api.site.command(UPDATE_WAIT, Target::Container(container), update).await.map(Json)
@@ -78,4 +76,11 @@ async fn restart(State(api): State<Api>, PathParam(name): PathParam) -> Result<S
     let container = api.container(&name).await?;
     api.site.command::<()>(DEPLOY_WAIT, Target::Container(container), Operation::Restart).await?;
     Ok(StatusCode::NO_CONTENT)
+}
+
+pub(super) fn check_timeout(request: &Revise) -> Result<(), ApiProblem> {
+    if request.timeout_ms.is_some_and(|timeout| !(Millis(1000)..=TRIAL_MAX).contains(&timeout)) {
+        return Err(ApiProblem::new(Kind::Invalid, "the timeout must be from a second to an hour"));
+    }
+    Ok(())
 }

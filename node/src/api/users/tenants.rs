@@ -9,7 +9,7 @@ use super::accounts::Account;
 use super::invitations::Invitation;
 use super::store::{Batch, Row, Store};
 use crate::api::error::{ApiProblem, Kind};
-use crate::api::view::{AddTenant, ContainerView, Deploy, Quota, QuotaUse, TenantView};
+use crate::api::view::{AddTenant, ContainerView, FleetView, Quota, QuotaUse, TenantView};
 
 const TENANTS_MAX: usize = 1_024;
 
@@ -89,9 +89,16 @@ impl Drop for Claim {
 }
 
 impl Claim {
-    /// Checks the quota, given the containers as listed after the claim was made.
-    pub fn check(&self, containers: &[ContainerView]) -> Result<(), ApiProblem> {
-        let (quota, total) = (self.quota, plus(used(&self.tenant, containers), self.claimed));
+    /// Checks the quota, given the containers and fleets as listed after the claim was made. A slot that has yet to get its
+    /// fleet's revision counts as if it had.
+    pub(crate) fn check(&self, containers: &[ContainerView], fleets: &[FleetView]) -> Result<(), ApiProblem> {
+        let own = fleets.iter().filter(|fleet| !fleet.foreign && fleet.tenant.as_ref() == Some(&self.tenant));
+        let coming = own.map(|fleet| {
+            let members: Vec<_> =
+                containers.iter().filter(|one| one.fleet.as_ref() == Some(&fleet.name)).cloned().collect();
+            combined(fleet.quota_use(), used(&self.tenant, &members), u64::saturating_sub)
+        });
+        let (quota, total) = (self.quota, coming.fold(plus(used(&self.tenant, containers), self.claimed), plus));
         let limits = [
             (total.cpu_m, quota.cpu_m, "thousandths of a core"),
             (total.memory_bytes, quota.memory_bytes, "bytes of memory"),
@@ -108,11 +115,28 @@ impl Claim {
 }
 
 fn plus(one: QuotaUse, other: QuotaUse) -> QuotaUse {
+    combined(one, other, u64::saturating_add)
+}
+
+fn combined(one: QuotaUse, other: QuotaUse, by: fn(u64, u64) -> u64) -> QuotaUse {
     QuotaUse {
-        cpu_m: one.cpu_m.saturating_add(other.cpu_m),
-        memory_bytes: one.memory_bytes.saturating_add(other.memory_bytes),
-        gpu: one.gpu.saturating_add(other.gpu),
-        containers: one.containers.saturating_add(other.containers),
+        cpu_m: by(one.cpu_m, other.cpu_m),
+        memory_bytes: by(one.memory_bytes, other.memory_bytes),
+        gpu: by(one.gpu, other.gpu),
+        containers: by(one.containers, other.containers),
+    }
+}
+
+impl FleetView {
+    /// The share of a quota that all of its slots take.
+    pub fn quota_use(&self) -> QuotaUse {
+        let all = |each: u64| each.saturating_mul(self.slots.len() as u64);
+        QuotaUse {
+            cpu_m: all(self.cpu_m.0.into()),
+            memory_bytes: all(self.memory_bytes.0),
+            gpu: all(self.gpu.into()),
+            containers: all(1),
+        }
     }
 }
 
@@ -205,15 +229,12 @@ impl Users {
     }
 
     /// Counts a deployment against a tenant's quota.
-    pub(in crate::api) fn claim(&self, name: &str, deploy: &Deploy) -> Result<Claim, ApiProblem> {
+    pub(in crate::api) fn claim(&self, name: &str, wanted: QuotaUse) -> Result<Claim, ApiProblem> {
         let Tenant { quota } = tenant(&self.0.store, name)?;
-        let (cpu_m, memory_bytes) = (deploy.cpu_m.0.into(), deploy.memory_bytes.0);
         let mut deploying = self.0.deploying.lock();
         deploying.next += 1;
         let number = deploying.next;
-        deploying
-            .all
-            .insert(number, (name.to_owned(), QuotaUse { cpu_m, memory_bytes, gpu: deploy.gpu.into(), containers: 1 }));
+        deploying.all.insert(number, (name.to_owned(), wanted));
         let own = deploying.all.values().filter(|(tenant, _)| tenant == name);
         let claimed = own.map(|(_, claimed)| *claimed).fold(QuotaUse::default(), plus);
         Ok(Claim { users: self.clone(), number, tenant: name.to_owned(), quota, claimed })

@@ -178,6 +178,12 @@ pub struct ContainerView {
     /// The schedule of a job. Its state is `stopped` between two runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub schedule: Option<crate::options::JobSchedule>,
+    /// The name of the fleet that it is a member of.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fleet: Option<String>,
+    /// Whether it is its site's member of a fleet of every site. A drain stops it last.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub every_site: bool,
     /// Its GPUs and other CDI devices.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub devices: Option<super::DeviceNeedsView>,

@@ -41,6 +41,9 @@ pub struct Revise {
     pub start: bool,
     /// Wait for the new revision to exit with code 0, and not to become healthy.
     pub job: bool,
+    /// Have a second container serve while a stateless one is updated.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub start_first: bool,
     /// The time for which the new revision may be unhealthy, or a job may run; at most an hour.
     #[schema(value_type = Option<u64>)]
     pub timeout_ms: Option<Millis>,

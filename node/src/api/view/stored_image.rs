@@ -112,6 +112,8 @@ pub enum ImageNeedKind {
     Service,
     /// A deployment, an update or a transfer in progress.
     Operation,
+    /// A revision of a fleet, which other sites may fetch from this one.
+    Fleet,
 }
 
 impl std::fmt::Display for ImageNeed {
@@ -124,6 +126,7 @@ impl std::fmt::Display for ImageNeed {
             ImageNeedKind::Home => "home of",
             ImageNeedKind::Revision => "earlier revision of",
             ImageNeedKind::Service => "service",
+            ImageNeedKind::Fleet => "fleet",
             ImageNeedKind::Operation => return f.write_str("operation in progress"),
         };
         write!(f, "{kind} {}", self.name.as_deref().unwrap_or("(not yours)"))

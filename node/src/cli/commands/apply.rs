@@ -36,6 +36,8 @@ pub struct ApplyArgs {
     /// Change the services at the sites that answer, and list the others and those that need them
     #[arg(long)]
     pub skip_unreachable: bool,
+    #[command(flatten)]
+    wait: crate::cli::fleet_changes::WaitArgs,
     /// Only warn of the keys that the mesh does not honour, in spite of the setting `strict_compose`
     #[arg(long)]
     pub accept_losses: bool,
@@ -78,6 +80,7 @@ impl ApplyArgs {
         } = *self;
         let tenant = self.project.tenant.clone();
         ApplyFlags {
+            no_wait: self.wait.no_wait,
             tenant,
             accept_losses: self.accept_losses,
             remove_orphans,

@@ -1,20 +1,17 @@
-//! `godwit ps`, `start`, `stop`, `rm` and `logs`: list, start, stop and remove containers, and read their logs.
+//! `godwit ps`, `start`, `stop` and `rm`: list, start, stop and remove containers.
 
 use std::collections::BTreeMap;
 
 use clap::Args;
-use futures::StreamExt;
 use godwit_protocol::Time;
 use reqwest::Method;
 
-use crate::api::view::{
-    BackupStatus, ContainerView, EndCause, LogItem, MemoryLossView, ProtectionView, Stream, TakeoverView,
-};
+use crate::api::view::{BackupStatus, ContainerView, EndCause, MemoryLossView, ProtectionView, TakeoverView};
 use crate::cli::container_text::{done, state, warn_if_excluded};
 use crate::cli::several::Failures;
-use crate::client::ApiClient;
+use crate::client::{ApiClient, fleets};
 use crate::deployment::ports;
-use crate::terminal::error::{ApiError, CliError};
+use crate::terminal::error::CliError;
 use crate::terminal::output::Out;
 use crate::terminal::output::layout::{Layout, NarrowColumns};
 use crate::terminal::output::table::{bytes, cores, or_dash, short, shown, span};
@@ -215,7 +212,7 @@ fn standby(protection: &ProtectionView) -> String {
 #[derive(Args, Debug)]
 #[command(after_help = "Examples:\n  godwit rm cam\n  godwit rm --force 3fa9 77c1")]
 pub struct RmArgs {
-    /// Container name, id or unique id prefix
+    /// Container name, id or unique id prefix, or a fleet's name
     #[arg(required = true, value_name = "CONTAINER")]
     pub containers: Vec<String>,
     /// Remove a container even if it is running
@@ -227,47 +224,18 @@ pub struct RmArgs {
 pub async fn remove(api: &ApiClient, args: &RmArgs, out: Out) -> Result<(), CliError> {
     let mut failures = Failures::default();
     for container in &args.containers {
-        let answer =
-            api.act(Method::DELETE, &["v1", "containers", container], &[("force", args.force.to_string())]).await;
+        let answer = match fleets::named(api, container).await {
+            Ok(Some(fleet)) => fleets::remove(api, &fleet, args.force, out).await,
+            Ok(None) => {
+                api.act(Method::DELETE, &["v1", "containers", container], &[("force", args.force.to_string())]).await
+            }
+            Err(error) => Err(error),
+        };
         if failures.check(container, answer)?.is_some() {
             done(out, container, "removed")?;
         }
     }
     failures.finish()
-}
-
-/// Arguments of `godwit logs`.
-#[derive(Args, Debug)]
-#[command(after_help = "Examples:\n  godwit logs --tail 20 cam\n  godwit logs --follow cam")]
-pub struct LogsArgs {
-    /// Container name, id or unique id prefix
-    pub container: String,
-    /// Print only the last LINES lines
-    #[arg(long, short = 'n', value_name = "LINES")]
-    pub tail: Option<u32>,
-    /// Keep printing new output, also when the container moves
-    #[arg(long, short)]
-    pub follow: bool,
-}
-
-/// `godwit logs`: what the container wrote to standard output and error goes to ours.
-pub async fn logs(api: &ApiClient, args: &LogsArgs, out: Out) -> Result<(), CliError> {
-    let LogsArgs { container, tail, follow } = args;
-    let mut query = vec![("follow", follow.to_string())];
-    query.extend(tail.map(|tail| ("tail", tail.to_string())));
-    let mut lines = api.json_lines::<LogItem>(&["v1", "containers", container, "logs"], &query, "log lines").await?;
-    while let Some(line) = lines.next().await {
-        let line = match line? {
-            LogItem::Line(line) => line,
-            LogItem::Cut(problem) => return Err(ApiError::Refused(problem).into()),
-        };
-        match line.stream {
-            _ if out.json => out.json_line(&line)?,
-            Stream::Stdout => out.text(&format!("{}\n", line.line))?,
-            Stream::Stderr => eprintln!("{}", line.line),
-        }
-    }
-    Ok(())
 }
 
 /// Arguments of `godwit start`.
@@ -278,7 +246,7 @@ Examples:
 
 A container restarts from its entrypoint and keeps its files.")]
 pub struct StartArgs {
-    /// Container name, id or unique id prefix
+    /// Container name, id or unique id prefix, or a fleet's name
     #[arg(required = true, value_name = "CONTAINER")]
     pub containers: Vec<String>,
 }
@@ -287,7 +255,7 @@ pub struct StartArgs {
 pub async fn start(api: &ApiClient, args: &StartArgs, out: Out) -> Result<(), CliError> {
     let mut failures = Failures::default();
     for container in &args.containers {
-        let answer = api.act(Method::POST, &["v1", "containers", container, "start"], &[]).await;
+        let answer = crate::cli::fleet_changes::act(api, container, "start", out).await;
         if failures.check(container, answer)?.is_some() {
             done(out, container, "started")?;
         }
@@ -299,7 +267,7 @@ pub async fn start(api: &ApiClient, args: &StartArgs, out: Out) -> Result<(), Cl
 #[derive(Args, Debug)]
 #[command(after_help = "Examples:\n  godwit stop cam")]
 pub struct StopArgs {
-    /// Container name, id or unique id prefix
+    /// Container name, id or unique id prefix, or a fleet's name
     #[arg(required = true, value_name = "CONTAINER")]
     pub containers: Vec<String>,
 }
@@ -308,7 +276,7 @@ pub struct StopArgs {
 pub async fn stop(api: &ApiClient, args: &StopArgs, out: Out) -> Result<(), CliError> {
     let mut failures = Failures::default();
     for container in &args.containers {
-        let answer = api.act(Method::POST, &["v1", "containers", container, "stop"], &[]).await;
+        let answer = crate::cli::fleet_changes::act(api, container, "stop", out).await;
         if failures.check(container, answer)?.is_some() {
             done(out, container, "stopped")?;
         }

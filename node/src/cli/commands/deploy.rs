@@ -7,9 +7,11 @@ use clap::builder::ArgPredicate::IsPresent;
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::container::{Kind, Mode};
 use godwit_protocol::device::GPU;
+use godwit_protocol::fleet::MAX_REPLICAS;
 use godwit_protocol::{Bytes, ClientId, MilliCpu, Millis};
 
-use crate::api::view::{Deploy, OnSiteLoss, ProfileView, ReservationView};
+use crate::api::view::{ChangeFleet, Deploy, FleetOptions, OnSiteLoss, ProfileView, ReservationView, Revise};
+use crate::cli::fleet_changes::{self, HEADING, PolicyArgs, WaitArgs};
 use crate::client::containers::{self, all_gpus, pending_note, warn_if_too_large};
 use crate::client::defaults::SiteDefaults;
 use crate::client::{ApiClient, profiles, vehicles, volumes};
@@ -38,6 +40,7 @@ Examples:
   godwit deploy --name cam --cpus 0.5 --memory 256m -p 8080:80 -e MODE=fast registry.example/cam:2 -- --verbose
   godwit deploy -d --restart always -v pgdata:/var/lib/postgresql/data --env-file db.env postgres:17
   godwit deploy --on-site-loss resume redis:7
+  godwit deploy --name web --replicas 3 -p 8080:80 nginx:1.29
   godwit deploy --site faro --tenant acme redis:7
   godwit deploy --operators own --require region=north redis:7
   godwit deploy --profile camera registry.example/cam:2
@@ -148,6 +151,16 @@ pub struct DeployArgs {
     /// A client whose signal reports may trigger a migration, by id or enrolled name; repeatable; `godwit update` changes the clients later
     #[arg(long = "client", value_name = "CLIENT")]
     pub clients: Vec<String>,
+    /// Run so many replicas, spread over your sites, behind its ports and its name
+    #[arg(long, value_name = "N", conflicts_with = "site", value_parser = clap::value_parser!(u16).range(..=i64::from(MAX_REPLICAS)), help_heading = HEADING)]
+    replicas: Option<u16>,
+    /// Run one at each of your sites that the constraints allow, also at those that join later
+    #[arg(long, conflicts_with_all = ["site", "replicas", "max_per_site", "replace_after"], help_heading = HEADING)]
+    every_site: bool,
+    #[command(flatten)]
+    policy: PolicyArgs,
+    #[command(flatten)]
+    wait: WaitArgs,
     /// Its schedule of backups
     #[command(flatten)]
     backup: ScheduleArgs,
@@ -161,9 +174,24 @@ impl DeployArgs {
     pub(in crate::cli) fn has_lost_script(&self, config: Option<&Path>) -> bool {
         self.run.entrypoint.is_some() && config.is_some_and(|file| !file.exists())
     }
-}
 
-impl DeployArgs {
+    /// The rule and the policies, if the flags ask for a fleet. One replica is none.
+    fn fleet(&self) -> Result<Option<FleetOptions>, CliError> {
+        let options = FleetOptions {
+            replicas: self.replicas.filter(|count| *count != 1),
+            every_site: self.every_site,
+            ..self.policy.options()
+        };
+        if options.rule().is_none() && options != FleetOptions::default() {
+            return Err(CliError::Input {
+                what: "the flags of a fleet".to_owned(),
+                reason: "a single container is no fleet".to_owned(),
+                remedy: "add `--every-site`, or `--replicas` with 2 or more".to_owned(),
+            });
+        }
+        Ok(options.rule().map(|_| options))
+    }
+
     /// Adds the devices that have CDI names, and returns the number of GPUs by all flags.
     fn add_devices(&self, host: &mut HostAccess) -> Result<Option<Gpus>, CliError> {
         let counted = self.gpus.or(self.gpu.filter(|count| *count > 0).map(Gpus::Count));
@@ -188,10 +216,16 @@ pub async fn deploy(api: &ApiClient, args: DeployArgs, out: Out) -> Result<(), C
         None => None,
     };
     let wants_all_gpus = args.add_devices(&mut HostAccess::default())? == Some(Gpus::All);
-    let volumes = args.volumes.clone();
+    let (volumes, fleet, wait) = (args.volumes.clone(), args.fleet()?, args.wait);
     let clients = vehicles::resolve(api, &args.clients).await?;
     let mut deploy = request(args, clients, profile.as_ref(), &SiteDefaults::of(api).await?)?;
     let paths = add_mounts(&volumes, &mut deploy, out)?;
+    if let Some(options) = fleet {
+        deploy.gpu = if wants_all_gpus { all_gpus(api, None).await? } else { deploy.gpu };
+        let revise = Some(Revise { deploy: Some(Box::new(deploy)), ..Revise::default() });
+        return fleet_changes::run(api, None, &ChangeFleet { revise, options, ..ChangeFleet::default() }, wait, out)
+            .await;
+    }
     let has_named_site = deploy.site.is_some();
     if !deploy.options.named_volumes.is_empty() {
         let list = volumes::list(api, deploy.tenant.as_ref().map(|tenant| tenant.as_str()), out).await?;

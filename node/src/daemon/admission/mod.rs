@@ -64,6 +64,12 @@ pub(super) enum Principal {
 }
 
 impl Principal {
+    /// The user who has defined a fleet's revision, for whom each site runs it.
+    pub fn of_fleet(revision: &godwit_ledger::fleet::FleetRevision) -> Self {
+        let is_admin = revision.release.attributes.get().is_some_and(|its: AdmittedAs| its.asker == Asker::Admin);
+        Self::Remote(Box::new(revision.home.clone()), Text::clipped(if is_admin { ADMIN_MARK } else { "" }))
+    }
+
     /// Whether the user is confined to a tenant.
     pub const fn is_tenant(&self) -> bool {
         match self {
@@ -191,15 +197,20 @@ impl Admission {
     fn check_one(&self, way: &Way, container: &ContainerId) -> Result<(), Refusal> {
         let fallback = fallback_of(&self.state, container).map(|revision| revision.attributes);
         fallback.iter().chain([self.state.container_attributes(container)]).try_for_each(|attributes| {
-            let added: AddedCapabilities = attributes.get().unwrap_or_default();
-            let privileges = attributes.get().map(|recorded: AdmittedAs| recorded.privileges).unwrap_or_default();
             if matches!(way, Way::Standby(..)) {
                 let gpus = self.state.container(container).map_or(0, |known| known.register.profile.gpu);
                 self.gate.policy().admit_devices(&self.request(way)?, &DeviceNeeds::of(attributes, gpus))?;
             }
-            let demands = Demands { capabilities: added.0, privileges, is_pod: false };
-            self.gate.policy().admit(&self.request(way)?, demands).map(drop)
+            self.check_recorded(way, attributes)
         })
+    }
+
+    /// Judges the capabilities and privileges that these attributes record.
+    pub fn check_recorded(&self, way: &Way, attributes: &Attributes) -> Result<(), Refusal> {
+        let added: AddedCapabilities = attributes.get().unwrap_or_default();
+        let privileges = attributes.get().map(|recorded: AdmittedAs| recorded.privileges).unwrap_or_default();
+        let demands = Demands { capabilities: added.0, privileges, is_pod: false };
+        self.gate.policy().admit(&self.request(way)?, demands).map(drop)
     }
 
     /// Judges an entry port of a container with this home. `is_own` says whether that is of this site's operator.

@@ -125,6 +125,7 @@ impl Commands {
                 self.answer(self.check_pull_policy(&deploy).await)
             }
             Operation::DockerVolume(name) => self.answer(self.docker_volume(&name).await),
+            Operation::Fleet(question) => Box::pin(self.answer_about_fleets(question, (sender, nonce, &out))).await,
             Operation::Mandate => self.answer(Ok(self.context.mandate())),
             Operation::Drain { on } => self.answer(self.drain(on).await),
             Operation::Usage(container) => self.answer(Ok(self.reads.usage.container(&container))),
@@ -226,6 +227,7 @@ fn way_into(operation: &Operation, by: &Principal) -> Option<Way> {
         | Operation::ShareBackups(..)
         | Operation::Admit(_)
         | Operation::DockerVolume(_)
+        | Operation::Fleet(_)
         | Operation::Mandate
         | Operation::Drain { .. }
         | Operation::Usage(_)

@@ -84,7 +84,7 @@ impl Commands {
         self.choose_ports(deploy, &[]).await
     }
 
-    fn check_machine(&self, deploy: &Deploy) -> Result<(), ApiProblem> {
+    pub(super) fn check_machine(&self, deploy: &Deploy) -> Result<(), ApiProblem> {
         let is_absent =
             |name: &&String| matches!(std::fs::exists(format!("/proc/sys/{}", name.replace('.', "/"))), Ok(false));
         if let Some(name) = deploy.options.sysctls.keys().find(is_absent) {
@@ -95,7 +95,11 @@ impl Commands {
     }
 
     /// Gives each of a deployment's `any_ports` a host port that is free, or is among those `leaving`.
-    async fn choose_ports(&self, mut deploy: Deploy, leaving: &[runtime::Port]) -> Result<Deploy, ApiProblem> {
+    pub(super) async fn choose_ports(
+        &self,
+        mut deploy: Deploy,
+        leaving: &[runtime::Port],
+    ) -> Result<Deploy, ApiProblem> {
         for wanted in std::mem::take(&mut deploy.options.network.any_ports) {
             let port = self.free_port(&deploy, wanted, leaving).await?;
             deploy.options.network.port_addresses.extend(wanted.address.map(|address| (port.key(), [address].into())));

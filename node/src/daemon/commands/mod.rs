@@ -15,6 +15,7 @@ mod docker_volumes;
 mod drain;
 mod exec;
 mod execute;
+mod fleets;
 mod host;
 mod images;
 mod inspect;
@@ -55,6 +56,7 @@ pub(super) struct Commands {
     pub volumes: Arc<Volumes>,
     pub reads: Reads,
     pub images: ImageTransfers,
+    pub fleets: fleets::FleetMemory,
     /// Serialises changes of clients and of constraints. Their records replace a container's whole list, so concurrent
     /// updates would undo each other.
     pub binding: tokio::sync::Mutex<()>,

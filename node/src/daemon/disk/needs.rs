@@ -60,6 +60,14 @@ pub(super) fn of_containers(state: &State, me: SiteId, warm: &BTreeSet<Container
             }
         }
     }
+    for fleet in state.fleets() {
+        for revision in fleet.revisions.iter().filter(|its| its.failure.is_none() || its.number == fleet.rollout.target)
+        {
+            let (image, home) = (&revision.release.image, Some(revision.home.clone()));
+            let (name, reference) = (Some(fleet.name.to_string()), Some(image.reference.to_string()));
+            needs.entry(image.id).or_default().push(Need { kind: ImageNeedKind::Fleet, name, reference, home });
+        }
+    }
     needs
 }
 

@@ -85,6 +85,13 @@ impl LanDirectory {
             });
             own.map(|(id, known)| (known.register.name.as_str().to_lowercase(), *id)).collect()
         };
+        let is_own =
+            |home: &godwit_protocol::operator::Home| home.tenant.is_none() && self.context.has_operator_of(home);
+        if let Some(fleet) =
+            state.fleets().find(|its| its.name.as_str().eq_ignore_ascii_case(name) && is_own(its.home()))
+        {
+            return state.container_at(&godwit_protocol::Address(self.context.balancing.addresses(&fleet.id).pop()?));
+        }
         self.index.read(state, build, |index| index.get(name).copied()).or_else(|| {
             // A container of rules 1 has no home, and belongs to its owner.
             let is_named = |(id, known): &(&ContainerId, &Container)| {

@@ -1,21 +1,25 @@
-//! Keeps this site's entry ports in step with the ledger, and reports which published ports answer here.
+//! Keeps this site's entry ports and detours in step with the ledger and the members' health, and reports which published ports answer here.
 
+mod balance;
+mod heartbeats;
 pub(in crate::daemon) mod lan_names;
+mod members;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use godwit_ledger::state::State;
 use godwit_protocol::bounded::List;
-use godwit_protocol::{ContainerId, Epoch};
+use godwit_protocol::{Address, ContainerId, Epoch};
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 use tracing::{debug, warn};
 
 use super::context::SiteContext;
 use super::ports::{PublishedPort, PublishedPorts};
+use super::remote::Remote;
 use super::routing::overlay::return_path_notice;
 use super::snapshot::Snapshots;
 use super::states::States;
@@ -25,6 +29,7 @@ use crate::runtime::admission::PortRefusal;
 use crate::runtime::containers::{EntryOps, PortRefusals, taken_ports};
 use crate::runtime::network::entry::{self, EntryPort, EntryRules};
 use crate::storage::layout::ENGINE;
+use balance::Balancer;
 
 /// The shortest and the longest pause between two rounds. A block ends the pause.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
@@ -47,6 +52,9 @@ pub(super) struct EntryKeeper {
     wanted: Wanted,
     /// The ports that the runtime has open.
     open: Vec<EntryPort>,
+    /// The same, with its members in place of each fleet.
+    served: Vec<EntryPort>,
+    balancer: Balancer,
     has_failed: bool,
     /// The ports of this site's containers that lack the attribute, as the engine has them.
     unrecorded: BTreeMap<ContainerId, Vec<PublishedPort>>,
@@ -61,6 +69,8 @@ struct Wanted {
     state: Option<State>,
     admitted: Vec<EntryPort>,
     refused: PortRefusals,
+    /// The members' ports for each admitted one that stands for a fleet.
+    pooled: HashMap<EntryPort, Vec<EntryPort>>,
     /// This site's containers that have neither the attribute nor a revision.
     unrecorded: BTreeSet<ContainerId>,
 }
@@ -81,32 +91,68 @@ impl Wanted {
         let Some(me) = state.member(&context.me) else { return wanted };
         for (id, known) in state.containers() {
             let Some(published) = PublishedPorts::of(state, id) else { continue };
-            let Some(home) = state.home(id).filter(|home| published.enters_at(state, home, me)) else { continue };
+            let Some(home) = state.home(id).filter(|_| published.entry_test(state, state.container_attributes(id))(me))
+            else {
+                continue;
+            };
             let is_own = context.has_operator_of(&home);
             for port in published.ports.iter().filter(|port| published.is_entry(port)) {
                 let entry = EntryPort { container: *id, address: known.register.address, port: port.port };
-                match admission.admit_entry_port(&home, is_own, &port.port) {
-                    Ok(()) => wanted.admitted.push(entry),
-                    Err(refusal) => drop(wanted.refused.insert(entry, refusal)),
+                let shared = state.fleet_of(id).map(|fleet| EntryPort {
+                    container: fleet.id.port_holder(),
+                    address: Address(Ipv4Addr::UNSPECIFIED),
+                    port: Port { container: 0, ..port.port },
+                });
+                match (admission.admit_entry_port(&home, is_own, &port.port), shared) {
+                    (Ok(()), None) => wanted.admitted.push(entry),
+                    (Ok(()), Some(shared)) => wanted.pooled.entry(shared).or_default().push(entry),
+                    (Err(refusal), _) => drop(wanted.refused.insert(shared.unwrap_or(entry), refusal)),
                 }
             }
         }
+        wanted.refused.retain(|entry, _| !wanted.pooled.contains_key(entry));
+        wanted.admitted.extend(wanted.pooled.keys());
+        wanted.admitted.sort_by_key(|entry| (entry.container, entry.port.site, entry.port.protocol));
         wanted
     }
 }
 
 impl EntryKeeper {
-    pub fn start(context: &Arc<SiteContext>, runtime: Arc<dyn EntryOps>, snapshots: Snapshots, states: States) {
-        let (wanted, open, has_failed, unrecorded, notified) = Default::default();
+    pub fn start(
+        context: &Arc<SiteContext>,
+        runtime: Arc<dyn EntryOps>,
+        remote: &Arc<Remote>,
+        snapshots: Snapshots,
+        states: States,
+    ) {
+        let balancer = Balancer::new(context, remote);
+        let (wanted, open, served, has_failed, unrecorded, notified) = Default::default();
         let (stopping, context) = (context.stopping.clone(), Arc::clone(context));
-        let keeper = Self { context, runtime, snapshots, states, wanted, open, has_failed, unrecorded, notified };
+        let keeper = Self {
+            context,
+            runtime,
+            snapshots,
+            states,
+            wanted,
+            open,
+            served,
+            balancer,
+            has_failed,
+            unrecorded,
+            notified,
+        };
         tokio::spawn(stopping.run_until_cancelled_owned(keeper.run()));
     }
 
     async fn run(mut self) {
-        let mut ledger = self.context.ledger.clone();
+        let (mut ledger, mut reports) = (self.context.ledger.clone(), self.states.subscribe());
         loop {
-            let (state, began) = (ledger.borrow_and_update().clone(), Instant::now());
+            let (began, state) = (Instant::now(), ledger.borrow_and_update().clone());
+            let has_fleets = state.fleets().next().is_some();
+            // Until the first snapshot the kernel keeps the members that the last process has chosen.
+            let snapshot = if has_fleets { self.snapshots.latest().await.ok() } else { None };
+            let table = Arc::clone(&reports.borrow_and_update());
+            self.balancer.review(&state, snapshot.as_deref(), &table);
             if self.wanted.state.as_ref().map(State::height) != Some(state.height()) {
                 self.wanted.follow(&self.context, &state);
             }
@@ -114,10 +160,15 @@ impl EntryKeeper {
             let pause = (began.elapsed() * 100).clamp(PAUSE.0, PAUSE.1);
             self.notify_owners(&state).await;
             let mut statuses = self.open_ports(&state).await;
+            self.balancer.finish(&state, &self.open, began).await;
             statuses.extend(self.ordinary_ports(&state).await);
             self.states.set_own_ports(statuses);
             sleep(pause).await;
-            drop(timeout(PAUSE.1, ledger.changed()).await);
+            tokio::select! {
+                _ = timeout(PAUSE.1, ledger.changed()) => {}
+                _ = reports.changed(), if has_fleets => {}
+                () = self.context.balancing.changed.notified() => {}
+            }
         }
     }
 
@@ -125,15 +176,20 @@ impl EntryKeeper {
     async fn open_ports(&mut self, state: &State) -> Vec<PortStatus> {
         let (mut ports, mut refused) = (self.wanted.admitted.clone(), self.wanted.refused.clone());
         if ports.len() > PORTS_MAX {
-            let is_guests = |entry: &EntryPort| state.home(&entry.container).is_some_and(|home| home.tenant.is_some());
+            let is_guests = |entry: &EntryPort| {
+                let member = self.wanted.pooled.get(entry).and_then(|members| members.first()).unwrap_or(entry);
+                state.home(&member.container).is_some_and(|home| home.tenant.is_some())
+            };
             ports.sort_by_cached_key(|entry| (is_guests(entry), !self.open.contains(entry)));
             refused.extend(ports.drain(PORTS_MAX..).map(|entry| (entry, PortRefusal::TooMany)));
         }
         let is_here = |it: &&EntryPort| state.container(&it.container).is_some_and(|its| its.owner == self.context.me);
-        let local = ports.iter().filter(is_here).map(|entry| entry.address.0).collect();
         let hosts = if ports.is_empty() { BTreeSet::new() } else { self.hosts(state) };
-        let rules = EntryRules { ports: ports.clone(), source: self.context.config.net.address.0, hosts };
-        let outcome = self.runtime.set_entry_ports(rules, local).await;
+        let pools =
+            self.wanted.pooled.iter().map(|(shared, members)| (*shared, self.balancer.pool(shared, members))).collect();
+        let mut rules = EntryRules { ports: ports.clone(), pools, source: self.context.config.net.address.0, hosts };
+        let local = rules.expanded(|pool| &pool.members).iter().filter(is_here).map(|entry| entry.address.0).collect();
+        let outcome = self.runtime.set_entry_ports(rules.clone(), local).await;
         let had_failed = std::mem::replace(&mut self.has_failed, outcome.is_err() && !ports.is_empty());
         refused.extend(outcome.unwrap_or_else(|error| {
             if self.has_failed && !had_failed {
@@ -141,8 +197,8 @@ impl EntryKeeper {
             }
             ports.iter().filter(|entry| !self.open.contains(entry)).map(|entry| (*entry, PortRefusal::Failed)).collect()
         }));
-        ports.retain(|entry| !refused.contains_key(entry));
-        self.open = ports;
+        rules.ports.retain(|entry| !refused.contains_key(entry));
+        (self.served, self.open) = (rules.expanded(|pool| &pool.members), rules.ports);
         refused.retain(|_, why| *why != PortRefusal::Unrouted);
         let open = self.open.iter().map(|entry| status(entry.container, entry.port, None));
         open.chain(refused.iter().map(|(entry, why)| status(entry.container, entry.port, Some(*why)))).collect()
@@ -200,7 +256,7 @@ impl EntryKeeper {
         self.notified.retain(|id, (told, at)| stage(id) == Some(*told) && at.elapsed() < RENOTIFY);
         let is_due =
             |entry: &EntryPort| place(&entry.container).is_some() && !self.notified.contains_key(&entry.container);
-        let due: Vec<_> = self.open.iter().copied().filter(is_due).collect();
+        let due: Vec<_> = self.served.iter().copied().filter(is_due).collect();
         if due.is_empty() {
             return;
         }

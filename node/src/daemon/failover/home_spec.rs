@@ -93,6 +93,7 @@ impl Protector {
                 state.last_revision(id) > FIRST_REVISION
                     && saved.get(id) != Some(&state.revision(id))
                     && state.home(id).is_some_and(|home| home.site == self.context.me)
+                    && state.fleet_of(id).is_none()
                     && trials_begun(&state, id).is_some()
                     && state.recovery(&state.leader(id)).is_none()
             };

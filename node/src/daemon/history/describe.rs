@@ -94,6 +94,7 @@ fn content(message: &Message, names: &History) -> String {
         Message::Trust(record) => trust(&record.change, names),
         Message::Revision(record) => revision(&record.change, names),
         Message::Volume(record) => volume(&record.change, names),
+        Message::Fleet(record) => super::fleets::describe(record, names),
         Message::Tagged(_) => content(message.untagged(), names),
         Message::Evidence(evidence) => {
             format!("{} equivocated at height {}", names.site(&evidence.culprit()), evidence.height())

@@ -5,6 +5,7 @@
 pub(crate) mod describe;
 mod devices;
 mod explain;
+mod fleets;
 mod groups;
 mod moves;
 mod shared_map;

@@ -187,6 +187,7 @@ const fn remedy(kind: ImageNeedKind) -> &'static str {
         }
         ImageNeedKind::WarmCopy => "try again when the copy has expired, after the site's `warm_ttl_ms`",
         ImageNeedKind::Revision => "it is kept until the revision leaves `godwit history`, or the container is removed",
+        ImageNeedKind::Fleet => "it is kept until the revision leaves `godwit history`, or the fleet is removed",
         ImageNeedKind::Service => "remove the service's profile first: see `godwit profile list`",
     }
 }

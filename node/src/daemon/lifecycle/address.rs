@@ -39,7 +39,7 @@ impl Drop for ChosenAddress {
 }
 
 fn is_taken(state: &State, address: Address) -> bool {
-    state.container_at(&address).is_some() || state.client_at(&address).is_some()
+    state.container_at(&address).is_some() || state.client_at(&address).is_some() || state.spare_at(&address).is_some()
 }
 
 /// The address that a deployment asks for, unless it cannot have it and does not need it. `is_leaving` says whether a

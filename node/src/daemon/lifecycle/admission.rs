@@ -209,7 +209,7 @@ fn name_for(core: &LoopCore, deploy: &Deploy, home: Option<&Home>) -> Result<Tex
 }
 
 /// Derives a container name from the last part of an image reference, adding a numeric suffix if the name is taken.
-fn derived(image: &str, is_taken: impl Fn(&str) -> bool) -> Text<NAME_MAX> {
+pub(in crate::daemon) fn derived(image: &str, is_taken: impl Fn(&str) -> bool) -> Text<NAME_MAX> {
     let base = image.rsplit('/').next().unwrap_or(image);
     let base = Text::clipped(base.split(['@', ':']).next().unwrap_or(base));
     let (mut name, mut number) = (base.clone(), 1_u32);

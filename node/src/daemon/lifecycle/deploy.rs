@@ -6,14 +6,15 @@ use godwit_ledger::state::State;
 use godwit_protocol::application::Naming;
 use godwit_protocol::attributes::Attributes;
 use godwit_protocol::bounded::Text;
-use godwit_protocol::constraints::HostBound;
+use godwit_protocol::constraints::{Constraints, HostBound};
 use godwit_protocol::container::{Kind as ContainerKind, Profile};
+use godwit_protocol::fleet::FleetSlot;
 use godwit_protocol::operator::Home;
 use godwit_protocol::protection::Protection;
 use godwit_protocol::record::failover::FailoverChange;
 use godwit_protocol::record::register::Register;
 use godwit_protocol::version::FILE_RULES;
-use godwit_protocol::{ContainerId, ImageId, Message};
+use godwit_protocol::{ContainerId, Hash, ImageId, Message};
 use tokio::sync::oneshot;
 
 use super::held_volumes::lasting_names;
@@ -73,9 +74,32 @@ impl Lifecycle {
         origin: Origin,
         further: Attributes,
     ) -> Result<ContainerId, ApiProblem> {
-        let scope = State::name_scope(Some(&self.context.home(deploy.tenant.clone())));
-        let volumes = self.lock_volumes(scope, &lasting_names(&deploy.options)).await?;
-        let plan = self.event_loop.ask(move |host, core| host.handle.plan(core, deploy, &way, further)).await??;
+        let (scope, volumes) =
+            (State::name_scope(Some(&self.context.home(deploy.tenant.clone()))), lasting_names(&deploy.options));
+        self.carry_out((scope, &volumes), origin, move |this, core| this.plan(core, deploy, &way, further)).await
+    }
+
+    /// Deploys a fleet's member, whose attributes the ledger prescribes.
+    pub async fn deploy_member(
+        &self,
+        deploy: Deploy,
+        way: Way,
+        image: ImageId,
+        attributes: Attributes,
+    ) -> Result<ContainerId, ApiProblem> {
+        let (scope, volumes) = (State::name_scope(attributes.get().as_ref()), lasting_names(&deploy.options));
+        let plan = move |_: &Self, core: &LoopCore| plan_member(core, deploy, &way, attributes);
+        self.carry_out((scope, &volumes), Origin::Image(image), plan).await
+    }
+
+    async fn carry_out(
+        &self,
+        (scope, volumes): (Hash, &[String]),
+        origin: Origin,
+        plan: impl FnOnce(&Self, &LoopCore) -> Result<Plan, ApiProblem> + Send + 'static,
+    ) -> Result<ContainerId, ApiProblem> {
+        let volumes = self.lock_volumes(scope, volumes).await?;
+        let plan = self.event_loop.ask(move |host, core| plan(&host.handle, core)).await??;
         let (this, container, (mut reply, answer)) = (self.clone(), plan.wanted.container, oneshot::channel());
         tokio::spawn(async move {
             let deployed = this.unsettled().carry_out(container, this.bring_up(plan, origin, &mut reply)).await;
@@ -87,7 +111,6 @@ impl Lifecycle {
 
     fn plan(&self, core: &LoopCore, mut deploy: Deploy, way: &Way, further: Attributes) -> Result<Plan, ApiProblem> {
         let (name, home) = admission::admit_deploy(core, &deploy, way)?;
-        let urgency = admission::urgency(core, &deploy, home.as_ref())?;
         let protection = protection_for(core, &deploy)?;
         let container = ContainerId(rand::random());
         let group = super::group::place(core, &mut deploy, container)?;
@@ -98,29 +121,11 @@ impl Lifecycle {
         };
         let assigned =
             spec::Assigned { container, name: name.clone(), address, scope: State::name_scope(home.as_ref()) };
-        let (wanted, spec::Registered { profile, naming, reservation, .. }) = spec::split(deploy.clone(), assigned);
+        let (wanted, spec::Registered { profile, .. }) = spec::split(deploy.clone(), assigned);
         let (admitted, recorded) = core.context.admission_at(core.ledger.state()).admit_new(way, &deploy, &wanted)?;
-        let further = further.merged(&recorded);
-        let further = super::resources::with_reservation(core.ledger.state(), further, reservation);
-
-        let added = deploy.options.added_capabilities();
-        let attributes = home.iter().fold(urgency.iter().fold(further, Attributes::with), Attributes::with);
-        let attributes = if naming == Naming::default() { attributes } else { attributes.with(&naming) };
-        let attributes = if added.0 == 0 { attributes } else { attributes.with(&added) };
-        let attributes = admission::pod_home(core, &deploy).iter().fold(attributes, Attributes::with);
-        let attributes = group.iter().fold(attributes, Attributes::with);
-        let attributes = deploy.options.host.backup.iter().fold(attributes, Attributes::with);
-        let attributes = zones::with_network(core.ledger.state(), attributes, deploy.shared_network);
-        let attributes = if deploy.options.pin_reasons().is_empty() { attributes } else { attributes.with(&HostBound) };
-        let attributes = deploy.options.restart_on_drain().iter().fold(attributes, Attributes::with);
+        let further = group.iter().fold(further.merged(&recorded), Attributes::with);
         let allowed = constraints::of_deployment(&self.context, &deploy, &self.context.me)?;
-        let attributes = volume_names::attach(attributes, &deploy.options)?;
-        let attributes = constraints::attach(attributes, &allowed)?;
-        let attributes = super::update::attributes::with_devices(attributes, &deploy)?;
-        let attributes = super::update::attributes::with_mode(core.ledger.state(), attributes, &deploy)?;
-        let attributes = super::update::attributes::replaced(attributes, deploy.options.host.schedule.clone())?;
-        let attributes = networks::attach(core.ledger.state(), attributes, &deploy)?;
-        let attributes = crate::daemon::ports::attach(&self.context, attributes, &deploy)?;
+        let attributes = first_attributes(core, &deploy, home.iter().fold(further, Attributes::with), &allowed)?;
         let may_cross = deploy.kind == ContainerKind::Stateless && group.is_none()
             || core.ledger.state().rules() >= FILE_RULES && deploy.options.pod.is_none() && !allowed.pinned;
         let may_pull = !deploy.options.labels.contains_key(crate::options::NEVER_PULL);
@@ -214,7 +219,7 @@ impl Lifecycle {
             Err(_) => runtime.stop(container).await.map_err(engine)?,
         }
         registered?;
-        if attributes.has::<Home>() {
+        if attributes.has::<Home>() && !attributes.has::<FleetSlot>() {
             let data = self.context.config.data_dir.clone();
             drop(tokio::task::spawn_blocking(move || remember_home(&data, &spec)).await);
         }
@@ -230,4 +235,47 @@ impl Lifecycle {
             },
         )
     }
+}
+
+fn plan_member(core: &LoopCore, deploy: Deploy, way: &Way, attributes: Attributes) -> Result<Plan, ApiProblem> {
+    let (state, home, container) = (core.ledger.state(), attributes.get::<Home>(), ContainerId(rand::random()));
+    core.check_ledger("a fleet's member")?;
+    admission::check_site(core, &deploy)?;
+    admission::check_volumes(core, (&deploy, &core.context.me), home.as_ref(), None)?;
+    let spare = attributes.get().and_then(|its: FleetSlot| state.fleet(&its.fleet)?.spare_address(state, &its.slot));
+    let (address, name) =
+        (spare.map_or_else(|| address::free(state, &container.0), Ok)?, deploy.name.clone().unwrap_or_default());
+    let assigned = spec::Assigned { container, name: name.clone(), address, scope: State::name_scope(home.as_ref()) };
+    let (wanted, spec::Registered { profile, .. }) = spec::split(deploy.clone(), assigned);
+    let (admitted, _) = core.context.admission_at(state).admit_new(way, &deploy, &wanted)?;
+    let isolation = Some((tenants::note(state, address, &attributes), core.tenants.clone()));
+    let (protection, chosen) = (protection_for(core, &deploy)?, address::ChosenAddress::new(address));
+    Ok(Plan { deploy, name, wanted, admitted, profile, protection, attributes, search: None, isolation, chosen })
+}
+
+/// Adds the attributes that follow from a deployment to those that have its home.
+pub(in crate::daemon) fn first_attributes(
+    core: &LoopCore,
+    deploy: &Deploy,
+    attributes: Attributes,
+    allowed: &Constraints,
+) -> Result<Attributes, ApiProblem> {
+    let (state, naming, added) = (core.ledger.state(), spec::naming(deploy), deploy.options.added_capabilities());
+    let urgency = admission::urgency(core, deploy, attributes.get().as_ref())?;
+    let attributes = super::resources::with_reservation(state, attributes, deploy.reservation.into());
+    let attributes = urgency.iter().fold(attributes, Attributes::with);
+    let attributes = if naming == Naming::default() { attributes } else { attributes.with(&naming) };
+    let attributes = if added.0 == 0 { attributes } else { attributes.with(&added) };
+    let attributes = admission::pod_home(core, deploy).iter().fold(attributes, Attributes::with);
+    let attributes = deploy.options.host.backup.iter().fold(attributes, Attributes::with);
+    let attributes = zones::with_network(state, attributes, deploy.shared_network);
+    let attributes = if deploy.options.pin_reasons().is_empty() { attributes } else { attributes.with(&HostBound) };
+    let attributes = deploy.options.restart_on_drain().iter().fold(attributes, Attributes::with);
+    let attributes = volume_names::attach(attributes, &deploy.options)?;
+    let attributes = constraints::attach(attributes, allowed)?;
+    let attributes = super::update::attributes::with_devices(attributes, deploy)?;
+    let attributes = super::update::attributes::with_mode(state, attributes, deploy)?;
+    let attributes = super::update::attributes::replaced(attributes, deploy.options.host.schedule.clone())?;
+    let attributes = networks::attach(state, attributes, deploy)?;
+    crate::daemon::ports::attach(&core.context, attributes, deploy)
 }

@@ -34,7 +34,7 @@ use super::remote::Remote;
 use crate::runtime::containers::sweep_kept_volumes;
 use crate::storage::layout::{ENGINE, REMOVALS};
 use crate::storage::markers::Markers;
-pub(super) use deploy::Origin;
+pub(super) use deploy::{Origin, first_attributes};
 use endings::Endings;
 pub use migrate::{Destination, Loss};
 use observe::Observations;

@@ -141,6 +141,17 @@ impl LoopCore {
 
     fn obstacle_to(&self, message: &Message) -> Option<&'static str> {
         let Some(container) = subject(message) else { return Some("this change") };
+        let defined = match message.untagged() {
+            Message::Revision(record) => match &record.change {
+                RevisionChange::Begin(signed) => &signed.body.attributes,
+                _ => Attributes::NONE,
+            },
+            _ => message.attributes(),
+        };
+        // Its turn may have passed to another site by then.
+        if defined.has::<godwit_protocol::fleet::FleetSlot>() {
+            return Some("a fleet's member");
+        }
         // A pending revision is signed anew when it is submitted.
         if let Message::Revision(record) = message.untagged()
             && matches!(&record.change, RevisionChange::Begin(signed) if signed.author != self.context.me)

@@ -96,7 +96,7 @@ impl LoopCore {
     }
 
     /// Whether a quorum of validators gossips a height no greater than this site's, so that the rest cannot be further ahead.
-    fn has_all_blocks(&self) -> bool {
+    pub fn has_all_blocks(&self) -> bool {
         let (state, now) = (self.ledger.state(), now());
         let (validators, height) = (state.validators(), state.height());
         // A summary holds for longer than gossip, and may have been made before this process began.

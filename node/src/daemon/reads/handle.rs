@@ -24,7 +24,13 @@ impl ReadApi for Reads {
 
     fn compose_support(&self) -> Pending<ComposeSupport> {
         self.view(|snapshot, parts| {
-            Ok(ComposeSupport { strict: parts.context.config.strict_compose, architectures: snapshot.architectures() })
+            let commands = parts.context.mandate().is_some_and(|mandate| mandate.body.commands);
+            let fleets = commands && snapshot.state.rules() >= godwit_protocol::version::FLEET_RULES;
+            Ok(ComposeSupport {
+                fleets,
+                strict: parts.context.config.strict_compose,
+                architectures: snapshot.architectures(),
+            })
         })
     }
 
@@ -46,6 +52,10 @@ impl ReadApi for Reads {
 
     fn containers(&self) -> Pending<Vec<ContainerView>> {
         self.view(|snapshot, parts| Ok(snapshot.containers(&parts.states.table())))
+    }
+
+    fn fleets(&self) -> Pending<Vec<FleetView>> {
+        self.view(|snapshot, parts| Ok(snapshot.fleets(&parts.states.table())))
     }
 
     fn shows(&self, caller: Caller, container: ContainerId) -> Pending<bool> {

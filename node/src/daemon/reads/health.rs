@@ -141,6 +141,9 @@ impl Snapshot {
         problems.extend(closed.into_iter().chain(parts.lan_names.problems()));
         let (reserve, mut guests) = parts.context.disk.health();
         problems.extend(reserve);
+        let (unfilled, elsewhere) = self.judge_fleets(&parts.states.table());
+        problems.extend(unfilled);
+        guests.extend(elsewhere);
         let (failing, backups) = self.judge_backups(&parts.states.table(), &parts.context.config.data_dir);
         problems.extend(failing);
         for (container, why) in parts.context.disk.runtime().failing_hooks() {

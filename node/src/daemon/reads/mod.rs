@@ -103,6 +103,11 @@ impl Reads {
         }))
     }
 
+    /// The view of a fleet, which the ledger need not have yet.
+    pub async fn fleet(&self, fleet: &godwit_ledger::fleet::Fleet) -> Result<crate::api::view::FleetView, ApiProblem> {
+        Ok(self.snapshots.latest().await?.fleet(fleet, &self.parts.states.table()))
+    }
+
     pub async fn ending(&self, container: &ContainerId) -> Result<Option<EndingView>, ApiProblem> {
         let (snapshot, states) = (self.snapshots.latest().await?, self.parts.states.table());
         Ok(snapshot.state.container(container).and_then(|known| snapshot.ending(container, known, &states)))

@@ -2,7 +2,7 @@
 
 use axum::body::Body;
 use godwit_protocol::operator::TenantName;
-use godwit_protocol::{ContainerId, SiteId};
+use godwit_protocol::{ContainerId, FleetId, SiteId};
 use tokio::sync::mpsc::Receiver;
 
 use super::Requests;
@@ -11,8 +11,10 @@ use crate::api::download::Download;
 use crate::api::handles::{ContainerApi, VolumeApi};
 use crate::api::operation::{Operation, Target, unexpected};
 use crate::api::pending::Pending;
+use crate::api::tenancy::Tenancy;
 use crate::api::view::{
-    ContainerView, Deploy, ExecInput, ExecOutput, FileAction, LogItem, RevisionView, StatsView, VolumeList,
+    ChangeFleet, ContainerView, Deploy, ExecInput, ExecOutput, FileAction, FleetChanged, FleetFailure, LogItem,
+    RevisionView, StatsView, VolumeList,
 };
 use crate::daemon::remote::wire::Frame;
 
@@ -68,6 +70,18 @@ impl ContainerApi for Requests {
 
     fn revisions(&self, container: ContainerId) -> Pending<Vec<RevisionView>> {
         Pending::ready(self.commands.revisions(&container))
+    }
+
+    fn change_fleet(&self, fleet: Option<FleetId>, request: ChangeFleet, tenancy: Tenancy) -> Pending<FleetChanged> {
+        self.run(|commands, _| Box::pin(commands.change_fleet(fleet, request, tenancy)))
+    }
+
+    fn remove_fleet(&self, fleet: FleetId) -> Pending<()> {
+        self.run(|commands, _| commands.remove_fleet(fleet))
+    }
+
+    fn fleet_failures(&self, fleet: FleetId) -> Pending<Vec<FleetFailure>> {
+        self.run(|commands, caller| commands.fleet_failures(fleet, caller))
     }
 
     fn back_up(&self, container: ContainerId, files_only: bool) -> Pending<Download> {

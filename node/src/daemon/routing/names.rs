@@ -1,5 +1,5 @@
 //! The site's DNS server, at the gateway's address. It resolves a container's name for those that share a network with it, from the
-//! ledger. An address never changes in a move, so neither does an answer.
+//! ledger. An address never changes in a move, so neither does an answer. A fleet's name has the nearest healthy members.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io;
@@ -12,7 +12,7 @@ use godwit_dns::{Names, PORT, Server, name_servers};
 use godwit_ledger::state::State;
 use godwit_protocol::application::Naming;
 use godwit_protocol::bounded::Text;
-use godwit_protocol::{Address, Hash};
+use godwit_protocol::{Address, FleetId, Hash};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -20,6 +20,7 @@ use tokio::time::{sleep, timeout};
 use super::networks::{self, Interface, NamedNetworks};
 use super::tenants;
 use crate::api::view::Problem;
+use crate::daemon::balancing::Balancing;
 use crate::daemon::registry_index::RegistryIndex;
 use crate::runtime::Range;
 use crate::runtime::network::bridge_ports::BridgePorts;
@@ -37,7 +38,7 @@ const REGISTERING: Duration = Duration::from_secs(3);
 pub(in crate::daemon) struct NameService(Arc<Mutex<Option<String>>>);
 
 impl NameService {
-    pub fn start(range: Range, ledger: watch::Receiver<State>, unsettled: Markers) -> Self {
+    pub fn start(range: Range, ledger: watch::Receiver<State>, unsettled: Markers, balancing: Arc<Balancing>) -> Self {
         let (service, address) = (Self::default(), SocketAddr::from((range.gateway(), PORT)));
         let failure = Arc::clone(&service.0);
         tokio::spawn(async move {
@@ -53,7 +54,7 @@ impl NameService {
                     _ => sleep(BINDING).await,
                 }
             };
-            server.run(Directory { range, ledger, unsettled, index: RegistryIndex::default() }).await;
+            server.run(Directory { range, ledger, unsettled, balancing, index: RegistryIndex::default() }).await;
         });
         service
     }
@@ -71,13 +72,21 @@ impl NameService {
 #[derive(Default)]
 struct Index {
     interfaces: BTreeMap<Ipv4Addr, Interface>,
-    names: HashMap<(Hash, Network, String), Vec<Ipv4Addr>>,
+    names: HashMap<(Hash, Network, String), Vec<Named>>,
+}
+
+/// The bearer of a name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Named {
+    Container(Ipv4Addr),
+    Fleet(FleetId),
 }
 
 struct Directory {
     range: Range,
     ledger: watch::Receiver<State>,
     unsettled: Markers,
+    balancing: Arc<Balancing>,
     index: RegistryIndex<Index>,
 }
 
@@ -85,6 +94,17 @@ impl Directory {
     fn read<R>(&self, read: impl FnOnce(&State, &Index) -> R) -> R {
         let state = self.ledger.borrow().clone();
         self.index.read(&state, Index::of, |index| read(&state, index))
+    }
+
+    /// A member gets all members of its own fleet, because it may need its peers to become healthy.
+    fn addresses(&self, state: &State, asker: Address, named: Named) -> Vec<Ipv4Addr> {
+        match (named, state.container_at(&asker).and_then(|id| state.fleet_of(&id))) {
+            (Named::Container(address), _) => vec![address],
+            (Named::Fleet(id), Some(own)) if own.id == id => {
+                own.members.keys().filter_map(|member| Some(state.container(member)?.register.address.0)).collect()
+            }
+            (Named::Fleet(id), _) => self.balancing.addresses(&id),
+        }
     }
 
     /// The interface of a container with named networks that runs before its `Register`, or after its `Retire`.
@@ -106,7 +126,14 @@ impl Names for Directory {
             let mut ledger = self.ledger.clone();
             drop(timeout(scaled(REGISTERING), ledger.wait_for(|state| state.container_at(&asker).is_some())).await);
         }
-        self.read(|_, index| index.find(asker.0, name).cloned().unwrap_or_default())
+        self.read(|state, index| {
+            index
+                .find(asker.0, name)
+                .into_iter()
+                .flatten()
+                .flat_map(|named| self.addresses(state, asker, *named))
+                .collect()
+        })
     }
 
     fn is_own(&self, address: IpAddr) -> bool {
@@ -149,9 +176,11 @@ impl Index {
             let (address, name) = (known.register.address, known.register.name.to_string());
             let Some(Interface { scope, networks, .. }) = interfaces.get(&address.0) else { continue };
             let Naming { project, aliases, .. } = state.container_attributes(id).get().unwrap_or_default();
+            let (fleet, itself) = (state.fleet_of(id), Named::Container(address.0));
+            let service = fleet.map_or(itself, |fleet| Named::Fleet(fleet.id));
             // Compose numbers a service's first container too.
-            let is_first =
-                project.zip(aliases.first()).is_some_and(|(project, key)| name == format!("{project}-{key}"));
+            let is_first = fleet.is_some_and(|fleet| fleet.name.as_str() == name)
+                || project.zip(aliases.first()).is_some_and(|(project, key)| name == format!("{project}-{key}"));
             // A member that joins another's namespace has aliases only in a project without networks.
             let has_named = |holder| state.container_attributes(&holder).has::<NamedNetworks>();
             let keeps_aliases = !state.container_at(&address).is_some_and(has_named);
@@ -160,15 +189,16 @@ impl Index {
                 let kept = aliases.iter().filter(|_| keeps_aliases && *network != Network::Default);
                 for alias in on_network.iter().map(String::as_str).chain(kept.map(Text::as_str)) {
                     let addresses = names.entry(key(alias)).or_default();
-                    if !addresses.contains(&address.0) {
-                        addresses.push(address.0);
+                    if !addresses.contains(&service) {
+                        addresses.push(service);
                     }
                 }
-                own_names.push((0, key(&name), address.0));
-                own_names.extend(is_first.then(|| (1, key(&format!("{name}-1")), address.0)));
+                own_names.extend(fleet.map(|fleet| (0, key(fleet.name.as_str()), service)));
+                own_names.push((1, key(&name), itself));
+                own_names.extend(is_first.then(|| (2, key(&format!("{name}-1")), itself)));
             }
         }
-        // An alias precedes a container's name, and that precedes a numbered one.
+        // An alias comes first, then a fleet's name, a container's, and a numbered one.
         own_names.sort_by_key(|(rank, ..)| *rank);
         for (_, key, address) in own_names {
             names.entry(key).or_insert_with(|| vec![address]);
@@ -177,7 +207,7 @@ impl Index {
     }
 
     /// The addresses on the asker's first network that has the name. `NAME.NETWORK` asks that network alone.
-    fn find(&self, asker: Ipv4Addr, name: &str) -> Option<&Vec<Ipv4Addr>> {
+    fn find(&self, asker: Ipv4Addr, name: &str) -> Option<&Vec<Named>> {
         let Interface { scope, networks, .. } = self.interfaces.get(&asker)?;
         let on = |network: &Network, name: &str| self.names.get(&(*scope, network.clone(), name.to_owned()));
         let qualified = |network: &Network| match network {

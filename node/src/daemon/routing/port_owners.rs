@@ -30,6 +30,8 @@ impl PortOwners for LedgerPortOwners {
         // The marker is read first, because it is removed after the registration.
         let noted = self.unsettled.note(&container).and_then(|note| tenants::parse_note(&note));
         let state = self.ledger.borrow();
+        let member = state.fleet(&godwit_protocol::FleetId(container.0)).and_then(|fleet| fleet.members.keys().next());
+        let container = member.copied().unwrap_or(container);
         let is_new = state.container(&container).is_none();
         let zone = if is_new {
             noted.map_or(Zone::Homeless, |(_, zone)| zone)

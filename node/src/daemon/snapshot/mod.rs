@@ -2,6 +2,7 @@
 
 mod constraints;
 mod endings;
+mod fleets;
 mod ports;
 mod protection;
 mod publish;

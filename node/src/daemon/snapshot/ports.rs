@@ -6,7 +6,7 @@ use godwit_protocol::{ContainerId, SiteId};
 
 use super::Snapshot;
 use crate::api::view::{ContainerState, PortRefusalView, PortView, Problem};
-use crate::daemon::ports::{PublishedPort, PublishedPorts};
+use crate::daemon::ports::{PublishedPort, PublishedPorts, entry_holder};
 use crate::daemon::spec::request_port;
 use crate::daemon::states::StateTable;
 use crate::options::ALL_SITES;
@@ -58,8 +58,13 @@ impl Snapshot {
         let (mut problems, mut notes) = (Vec::new(), Vec::new());
         for status in states.ports_at(&self.me) {
             let Some(refusal) = status.refusal else { continue };
-            if PublishedPorts::of(&self.state, &status.container).is_some_and(|its| its.is_entry(&status.port)) {
-                let (key, name) = (status.port.port.key(), self.history.container(&status.container));
+            let fleet =
+                self.state.fleet(&godwit_protocol::FleetId(status.container.0)).map(|fleet| fleet.name.to_string());
+            if fleet.is_some()
+                || PublishedPorts::of(&self.state, &status.container).is_some_and(|its| its.is_entry(&status.port))
+            {
+                let (key, name) =
+                    (status.port.port.key(), fleet.unwrap_or_else(|| self.history.container(&status.container)));
                 let list = if refusal.is_by_admission() { &mut notes } else { &mut problems };
                 list.push(Problem {
                     problem: format!("the entry port {key} of {name} is closed here: {refusal}"),
@@ -97,9 +102,11 @@ impl Snapshot {
             let former = states.sites_with_ports_of(id).filter(|site| **site != known.owner);
             former.chain([&known.owner]).filter_map(|site| self.state.member(site)).collect()
         };
+        let enters_at = published.entry_test(&self.state, self.state.container_attributes(id));
+        let holder = if home.is_some() { entry_holder(&self.state, id) } else { *id };
         for member in members {
             let is_due = match &home {
-                Some(home) if !published.enters_at(&self.state, home, member) => continue,
+                Some(_) if !enters_at(member) => continue,
                 Some(_) => true,
                 None => member.site == known.owner,
             };
@@ -110,7 +117,7 @@ impl Snapshot {
                 }
                 continue;
             }
-            let status = states.ports_of(&member.site, id).find(|status| status.port.port.is_at(&port.port));
+            let status = states.ports_of(&member.site, &holder).find(|status| status.port.port.is_at(&port.port));
             match status.map(|status| status.refusal) {
                 Some(Some(refusal)) if is_due => refuse(member.name.as_str(), refusal.to_string()),
                 Some(None) => sites.open.push(member.site),

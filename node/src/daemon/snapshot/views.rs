@@ -145,7 +145,7 @@ impl Snapshot {
         let (state, exit_code) = states.state(id, known, self.is_heard(&known.owner));
         let (health, restarts) = states.supervision(id, known);
         let usage = self.observed.usage.get(id).filter(|_| local);
-        let leader = self.state.leader(id);
+        let (leader, fleet) = (self.state.leader(id), self.state.fleet_of(id));
         // A new owner's report lists the container only after its next measurement.
         let is_recovering = state == ContainerState::Running && self.state.recovery(&leader).is_some();
         let state = if is_recovering { ContainerState::Frozen } else { state };
@@ -161,6 +161,8 @@ impl Snapshot {
             pending_since_ms: self.standing.pending.get(id).copied(),
             waits_for: self.standing.waits.get(id).filter(|_| local && state != ContainerState::Running).cloned(),
             schedule: self.state.container_attributes(id).get(),
+            fleet: fleet.map(|fleet| fleet.name.to_string()),
+            every_site: fleet.is_some_and(|fleet| fleet.terms.rule == godwit_protocol::fleet::Rule::EverySite),
             in_doubt_at: self
                 .state
                 .in_doubt()

@@ -71,6 +71,12 @@ impl EntryPorts {
     }
 }
 
+/// The open ports, and the members that keep their UDP flows. A change of them ends the other flows.
+fn flow_targets(rules: &EntryRules) -> Vec<EntryPort> {
+    let serving = rules.expanded(|pool| &pool.serving).into_iter().filter(|entry| entry.port.protocol == Protocol::Udp);
+    rules.ports.iter().copied().chain(serving).collect()
+}
+
 fn reserve(port: Port) -> Result<PortReservation, ErrorKind> {
     PortReservation::new(port, &NetworkOptions::default())
 }
@@ -100,7 +106,7 @@ impl<E: Engine> Containers<E> {
         missing.sort_by_key(|entry| !before.contains(entry));
         self.reserve_entries(missing, &mut last).await?;
         rules.ports.retain(|entry| !last.refused.contains_key(entry));
-        let unrouted = self.unrouted(&rules.ports, &last, local).await?;
+        let unrouted = self.unrouted(&rules, &last, local).await?;
         rules.ports.retain(|entry| !unrouted.contains(entry));
 
         let is_changed = last.installed.as_ref().is_none_or(|(installed, _)| *installed != rules);
@@ -121,8 +127,8 @@ impl<E: Engine> Containers<E> {
             if rules.ports.is_empty() {
                 std::fs::remove_file(&file).map_err(ErrorKind::io("remove", &file))?;
             }
-            if last.installed.as_ref().is_none_or(|(installed, _)| installed.ports != rules.ports) {
-                self.end_former_uses(rules.ports.clone(), before).await?;
+            if last.installed.as_ref().is_none_or(|(installed, _)| flow_targets(installed) != flow_targets(&rules)) {
+                self.end_former_uses(flow_targets(&rules), before).await?;
             }
             last.installed = Some((rules, Instant::now()));
         }
@@ -134,12 +140,13 @@ impl<E: Engine> Containers<E> {
     /// Their clients would be sent to the bridge or the default route, and wait in vain.
     async fn unrouted(
         &self,
-        ports: &[EntryPort],
+        EntryRules { ports, pools, .. }: &EntryRules,
         last: &LastRound,
         local: &BTreeSet<Ipv4Addr>,
     ) -> Result<Vec<EntryPort>, ErrorKind> {
         let is_open = |entry: &EntryPort| last.installed.as_ref().is_some_and(|(rules, _)| rules.ports.contains(entry));
         let mut new = Vec::from_iter(ports.iter().copied().filter(|it| !is_open(it) && !local.contains(&it.address.0)));
+        new.retain(|entry| !pools.contains_key(entry));
         if !new.is_empty() {
             let routed: BTreeSet<Address> = self.routes.all().await?.into_iter().map(|(address, _)| address).collect();
             new.retain(|entry| !routed.contains(&entry.address));
@@ -224,7 +231,12 @@ mod tests {
     }
 
     fn rules(ports: &[EntryPort]) -> EntryRules {
-        EntryRules { ports: ports.to_vec(), source: [198, 51, 100, 1].into(), hosts: BTreeSet::new() }
+        EntryRules {
+            ports: ports.to_vec(),
+            pools: HashMap::new(),
+            source: [198, 51, 100, 1].into(),
+            hosts: BTreeSet::new(),
+        }
     }
 
     #[test]

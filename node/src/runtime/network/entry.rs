@@ -6,13 +6,14 @@
 //! Docker deletes a container's conntrack entries when the container arrives here or leaves. If the server then sends first,
 //! [`dialled`] translates its segment, and the maps of this table do so for connections with a translated source.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::net::{Ipv4Addr, SocketAddrV4};
 
 use godwit_protocol::{Address, ContainerId};
 use serde::{Deserialize, Serialize};
 
 use super::conntrack::{self, Flow};
+use super::detour::spread;
 use super::interface::own_addresses;
 use super::publish::unpublish;
 use super::reply_routing::MARK;
@@ -29,6 +30,10 @@ const CONNECTIONS_MAX: usize = 1 << 16;
 const REQUEST: &str = "ip daddr . tcp dport . tcp sport";
 const REPLY: &str = "ip saddr . tcp sport . tcp dport";
 const TRACKED_REPLY: &str = "ip saddr . tcp sport . ct original proto-dst";
+
+/// The key of a connection to a fleet, by its client's untranslated segment and by its conntrack entry.
+const DIALLED: &str = "ip saddr . tcp sport . tcp dport";
+const TRACKED: &str = "ct original ip saddr . ct original proto-src . ct original proto-dst";
 
 /// A port of this site that leads to a container at any site.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -57,10 +62,23 @@ impl EntryPort {
     }
 }
 
+/// The members of a fleet behind one of its entry ports.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Pool {
+    /// Those that may have connections.
+    pub members: Vec<EntryPort>,
+    /// Those that keep their UDP flows.
+    pub serving: Vec<EntryPort>,
+    /// Those that get new connections.
+    pub chosen: Vec<EntryPort>,
+}
+
 /// The inputs of the rules.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct EntryRules {
     pub ports: Vec<EntryPort>,
+    /// The ports that stand for a fleet, and have no address of their own.
+    pub pools: HashMap<EntryPort, Pool>,
     /// This site's address.
     pub source: Ipv4Addr,
     /// The addresses of all sites.
@@ -68,6 +86,29 @@ pub(crate) struct EntryRules {
 }
 
 impl EntryRules {
+    /// The ports, with these members in place of each fleet.
+    pub fn expanded(&self, members: impl Fn(&Pool) -> &Vec<EntryPort>) -> Vec<EntryPort> {
+        self.ports
+            .iter()
+            .flat_map(|entry| self.pools.get(entry).map_or(vec![*entry], |pool| members(pool).clone()))
+            .collect()
+    }
+
+    /// The rules that translate a client's first packet, each after `only`. A TCP connection whose conntrack entry Docker has
+    /// deleted returns to its member.
+    fn forwards(&self, only: &str) -> String {
+        let mut rules = vec!["meta l4proto { tcp, udp } dnat ip to meta l4proto . th dport map @ports".to_owned()];
+        rules.push(format!("tcp flags & syn == 0 dnat to {DIALLED} map @member-address : {DIALLED} map @member-port"));
+        for (Port { site, protocol, .. }, pool) in
+            self.ports.iter().filter_map(|it| Some((it.port, self.pools.get(it)?)))
+        {
+            let servers: Vec<_> =
+                pool.chosen.iter().map(|it| format!("{} . {}", it.address, it.port.container)).collect();
+            rules.extend(spread(protocol, &servers).map(|to| format!("{protocol} dport {site} dnat ip to {to}")));
+        }
+        rules.iter().flat_map(|rule| [only, "fib daddr type local ", rule, "\n"]).collect()
+    }
+
     /// Replaces the rules, and keeps the record of connections. Without ports it deletes the table.
     pub(in crate::runtime) async fn install(&self, range: Range) -> Result<(), ErrorKind> {
         if self.ports.is_empty() {
@@ -84,7 +125,7 @@ impl EntryRules {
 
     fn script(&self, range: Range, listeners_first: &str) -> String {
         let (source, gateway, tunnel, unmarked) = (self.source, range.gateway(), tunnel::DEVICE, !MARK);
-        let forward = "fib daddr type local meta l4proto { tcp, udp } dnat ip to meta l4proto . th dport map @ports";
+        let [others, own] = ["", "ip saddr != 127.0.0.0/8 "].map(|only| self.forwards(only));
         let to_server = "ct status dnat ip daddr . meta l4proto . th dport @servers";
         // The host's own client keeps its address and port, so the entry may lack the status `dnat`.
         let resumed = format!("ct original ip daddr {source} tcp flags & syn == 0");
@@ -96,9 +137,9 @@ impl EntryRules {
             "{}flush table ip {TABLE}\ntable ip {TABLE} {{\n\
              chain others {{\ntype nat hook prerouting priority dstnat - 5;\n{listeners_first}\n\
              ip daddr {source} tcp flags & syn == 0 dnat to {REPLY} map @client-address : {REPLY} map @client-port\n\
-             {forward}\n}}\n\
+             {others}}}\n\
              chain own {{\ntype nat hook output priority -105;\n\
-             ip saddr != 127.0.0.0/8 {forward}\n}}\n\
+             {own}}}\n\
              chain sources {{\ntype nat hook postrouting priority srcnat - 5;\n{as_dialled}\n\
              {to_server} ip saddr {range} snat to {source}\n\
              {to_server} ip saddr @hosts snat to {source}\n\
@@ -109,7 +150,7 @@ impl EntryRules {
              chain loopback-replies {{\ntype filter hook input priority 200;\n\
              ip saddr 127.0.0.0/8 ip daddr {gateway} meta l4proto . th sport @open ip daddr set 127.0.0.1\n}}\n\
              chain record {{\ntype filter hook postrouting priority srcnat + 5;\n\
-             ip saddr != {source} accept\n{}}}\n\
+             {}ip saddr != {source} accept\n{}}}\n\
              chain bounce {{\ntype filter hook prerouting priority raw;\n\
              iifname {tunnel} ip saddr {source} {REQUEST} @translated drop\n}}\n\
              chain ends {{\ntype filter hook prerouting priority mangle;\nip daddr != {source} accept\n{}\n}}\n\
@@ -117,6 +158,7 @@ impl EntryRules {
              ct state new {resumed} {TRACKED_REPLY} @translated \
              ct mark set ct mark & {unmarked} meta mark set meta mark & {unmarked}\n}}\n}}\n",
             self.sets(),
+            recording_members(),
             recording(),
             dialled::untracked_ends(REPLY, "translated").join("\n"),
         )
@@ -132,32 +174,51 @@ impl EntryRules {
         for name in ["translated", "closing"] {
             script += &format!("add set ip {TABLE} {name} {{ {key}; {bounds} }}\n");
         }
-        for end in ["client", "dialled"] {
+        for end in ["client", "dialled", "member"] {
             for (part, value) in [("address", "ipv4_addr"), ("port", "inet_service")] {
                 script += &format!("add map ip {TABLE} {end}-{part} {{ {key} : {value}; {bounds} }}\n");
             }
         }
-        let [mut ports, mut open, mut servers] = [const { BTreeSet::new() }; 3];
-        for EntryPort { address, port: Port { site, container, protocol }, .. } in &self.ports {
-            ports.insert(format!("{protocol} . {site} : {address} . {container}"));
+        let [mut ports, mut pooled, mut open, mut servers] = [const { BTreeSet::new() }; 4];
+        for entry @ EntryPort { address, port: Port { site, container, protocol }, .. } in &self.ports {
+            if self.pools.contains_key(entry) {
+                pooled.insert(site.to_string());
+            } else {
+                ports.insert(format!("{protocol} . {site} : {address} . {container}"));
+            }
             open.insert(format!("{protocol} . {site}"));
+        }
+        for EntryPort { address, port: Port { container, protocol, .. }, .. } in self.expanded(|pool| &pool.members) {
             servers.insert(format!("{address} . {protocol} . {container}"));
         }
         let hosts = self.hosts.iter().chain([&self.source]).map(ToString::to_string).collect();
         for (kind, name, types, elements) in [
             ("map", "ports", "inet_proto . inet_service : ipv4_addr . inet_service", ports),
+            ("set", "pooled", "inet_service", pooled),
             ("set", "open", "inet_proto . inet_service", open),
             ("set", "servers", "ipv4_addr . inet_proto . inet_service", servers),
             ("set", "hosts", "ipv4_addr", hosts),
         ] {
-            script += &format!(
-                "add {kind} ip {TABLE} {name} {{ type {types}; }}\nflush {kind} ip {TABLE} {name}\n\
-                 add element ip {TABLE} {name} {{ {} }}\n",
-                Vec::from_iter(elements).join(", ")
-            );
+            script += &format!("add {kind} ip {TABLE} {name} {{ type {types}; }}\nflush {kind} ip {TABLE} {name}\n");
+            if !elements.is_empty() {
+                script += &format!("add element ip {TABLE} {name} {{ {} }}\n", Vec::from_iter(elements).join(", "));
+            }
         }
         script
     }
+}
+
+/// The rules that remember the member of each TCP connection to a fleet. An update keeps an element's value, so that of an ended
+/// connection must be gone before its port is used again.
+fn recording_members() -> String {
+    let rule = |(flags, timeout)| {
+        format!(
+            "ct status dnat ct direction original tcp flags & ({flags}) != 0 ct original proto-dst @pooled \
+             update @member-address {{ {TRACKED} timeout {timeout} : ip daddr }} \
+             update @member-port {{ {TRACKED} timeout {timeout} : tcp dport }}\n"
+        )
+    };
+    [("syn | psh", "1d"), ("fin | rst", "1s")].map(rule).concat()
 }
 
 /// The rules that remember the client of each TCP connection, and the address that it has dialled.
@@ -179,14 +240,15 @@ fn recording() -> String {
     rules
 }
 
-/// Deletes the conntrack entries of closed ports, and of UDP flows that began before their port was open. A flow keeps its first
+/// Deletes the conntrack entries of closed ports, and of UDP flows that lead to none of the `open` ones. A flow keeps its first
 /// NAT decision for as long as its client sends. Blocks.
 pub(in crate::runtime) fn forget_stale_flows(open: &[EntryPort], closed: &[EntryPort]) -> std::io::Result<()> {
     let own = own_addresses();
     conntrack::delete(|flow| {
-        let is_misled = |entry: &EntryPort| entry.is_dialled_by(flow) && entry.client_of(flow).is_none();
+        let is_misled =
+            || open.iter().any(|it| it.is_dialled_by(flow)) && open.iter().all(|it| it.client_of(flow).is_none());
         closed.iter().any(|entry| entry.client_of(flow).is_some())
-            || flow.protocol == Protocol::Udp && own.contains(flow.original[1].ip()) && open.iter().any(is_misled)
+            || flow.protocol == Protocol::Udp && own.contains(flow.original[1].ip()) && is_misled()
     })
 }
 
@@ -198,6 +260,18 @@ pub(crate) fn connections(ports: &[EntryPort]) -> std::io::Result<Vec<(Container
         if flow.protocol == Protocol::Tcp && flow.lasts {
             found.extend(ports.iter().find_map(through));
         }
+    })?;
+    Ok(found)
+}
+
+/// Whether clients have open TCP connections to a container of this site. Blocks.
+pub(crate) fn has_clients(address: Address) -> std::io::Result<bool> {
+    /// The default start of `ip_local_port_range`. After a move the container may have begun the conntrack entry.
+    const EPHEMERAL: u16 = 32_768;
+    let mut found = false;
+    conntrack::each_flow(|Flow { protocol, original: [first, _], reply: [second, _], lasts }, _| {
+        let serves = *second.ip() == address.0 || *first.ip() == address.0 && first.port() < EPHEMERAL;
+        found |= protocol == Protocol::Tcp && lasts && serves;
     })?;
     Ok(found)
 }

@@ -32,6 +32,7 @@ pub(super) fn chains(range: Range, containers: &BTreeMap<Ipv4Addr, ServedPorts>)
     ]
     .concat();
     let (six, gateway, dns) = (format!("{}/64", range.six), range.gateway(), godwit_dns::PORT);
+    let by_port = super::detour::through_port();
     let from_port = "ip saddr . meta l4proto . th sport @served";
     let replies = format!(
         "ct direction reply accept\n{from_port} meta l4proto udp accept\n{from_port} tcp flags & (syn | ack) != syn accept"
@@ -39,9 +40,9 @@ pub(super) fn chains(range: Range, containers: &BTreeMap<Ipv4Addr, ServedPorts>)
     // With `br_netfilter`, multicast between the bridge's ports passes the hook `forward`.
     format!(
         "{sets}chain refuse {{\n{REJECT}\n}}\n\
-         chain leaving {{\n{replies}\nct status dnat goto refuse\n\
+         chain leaving {{\n{replies}\n{by_port} goto refuse\n\
          ip daddr {range} accept\nip6 daddr {six} accept\noifname {BRIDGE} accept\ngoto refuse\n}}\n\
-         chain entering {{\nct status dnat accept\nct state related accept\niifname {BRIDGE} accept\n\
+         chain entering {{\n{by_port} accept\nct state related accept\niifname {BRIDGE} accept\n\
          ip daddr . meta l4proto . th dport @served accept\ndrop\n}}\n\
          chain to-host {{\n{replies}\nmeta l4proto ipv6-icmp accept\n\
          ip daddr {gateway} meta l4proto {{ tcp, udp }} th dport {dns} accept\ngoto refuse\n}}\n\

@@ -150,12 +150,13 @@ fn address_chains<R: Reach>(range: Range, name: &str, sides: &BTreeMap<Ipv4Addr,
     body += &set("map", &format!("{name}s6"), "ipv6_addr : verdict", chains);
     let gateway = to_six(&range.gateway());
     // A connection through a published port gets the site's address as its source, so that it is an outsider's at every site.
-    let published = format!("ct status dnat ip saddr {range} ip daddr {range}");
+    let by_port = super::detour::through_port();
+    let published = format!("{by_port} ip saddr {range} ip daddr {range}");
     format!(
         "{body}chain {name}-forward {{\ntype filter hook forward priority filter - 10; policy accept;\n\
          iifname {BRIDGE} ip daddr {range} meta mark & {CHECKED} == 0 drop\n\
          iifname {BRIDGE} ip6 daddr {six} meta mark & {CHECKED} == 0 drop\n\
-         ct status dnat accept\n\
+         {by_port} accept\n\
          ip saddr @neutral accept\nip daddr @neutral accept\nip6 saddr {gateway} accept\n\
          ip daddr {range} ip saddr vmap @{name}s4\nip6 daddr {six} ip6 saddr vmap @{name}s6\n\
          ip saddr {range} ip daddr @{confined4} drop\nip6 saddr {six} ip6 daddr @{confined6} drop\n}}\n\

@@ -21,6 +21,7 @@
 mod arp;
 pub(crate) mod bridge_ports;
 pub(super) mod conntrack;
+pub(crate) mod detour;
 mod dialled;
 pub(crate) mod entry;
 pub(super) mod etc;

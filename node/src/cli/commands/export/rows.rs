@@ -164,7 +164,7 @@ impl RowExporter {
 
 fn note(message: &Message) -> Option<String> {
     let has_note = match message {
-        Message::Recover(_) | Message::Volume(_) => true,
+        Message::Recover(_) | Message::Volume(_) | Message::Fleet(_) => true,
         Message::Amend(amendment) => matches!(
             amendment.proposal.change,
             MeshChange::Seats(_) | MeshChange::SetTimeBack | MeshChange::Reclaim { .. }

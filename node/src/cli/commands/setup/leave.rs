@@ -213,6 +213,13 @@ async fn drain(api: &ApiClient, wait: Duration, interrupt: &mut Interrupt, out: 
             return Err(stays(staying, "`godwit update` or `godwit rm` them, then run `godwit leave` again"));
         }
         let left = &remaining.containers;
+        // Their volumes stay, and then move like any other.
+        if !left.is_empty() && remaining.is_done() && left.iter().all(|one| one.every_site) {
+            for member in left {
+                api.act(reqwest::Method::DELETE, &["v1", "containers", &member.container.to_string()], &[]).await?;
+            }
+            continue;
+        }
         let names = left.iter().map(|one| one.name.as_str()).collect::<Vec<_>>().join(", ");
         if !left.is_empty() && remaining.is_done() && left.iter().all(|one| one.local) && round > 2 {
             let reason = format!("it has the only copy of stopped containers that cannot move: {names}");

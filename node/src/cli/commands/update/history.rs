@@ -21,7 +21,7 @@ const SEARCH_WAIT: Duration = Duration::from_secs(3);
 #[derive(Args, Debug)]
 #[command(after_help = "Examples:\n  godwit history web\n  godwit history nightly --runs --json")]
 pub struct HistoryArgs {
-    /// Container name, id or unique id prefix
+    /// Container name, id or unique id prefix, or a fleet's name
     pub container: String,
     /// List only the runs of a job, which `--json` otherwise leaves out
     #[arg(long)]
@@ -33,13 +33,18 @@ pub async fn history(api: &ApiClient, args: &HistoryArgs, out: Out) -> Result<()
     if args.runs {
         return show_runs(api, &args.container, out).await;
     }
-    let revisions = revisions(api, &args.container).await?;
+    let fleet = crate::client::fleets::named(api, &args.container).await?;
+    let revisions =
+        if let Some(fleet) = &fleet { fleet.revisions.clone() } else { revisions(api, &args.container).await? };
     let headings = ["REVISION", "STATE", "IMAGE", "IMAGE ID", "TIME", "BY", "CHANGES"];
     out.show(&revisions, |revisions| table(&headings, &revisions.iter().map(row).collect::<Vec<_>>()))?;
     for (number, reason) in revisions.iter().filter_map(|one| Some((one.revision, one.reason.as_ref()?))) {
         out.remark(&format!("revision {number} was rolled back: {reason}"));
     }
-    if !out.json && api.get::<ContainerView>(&["v1", "containers", &args.container], &[]).await?.schedule.is_some() {
+    if !out.json
+        && fleet.is_none()
+        && api.get::<ContainerView>(&["v1", "containers", &args.container], &[]).await?.schedule.is_some()
+    {
         out.text("\n")?;
         show_runs(api, &args.container, out).await?;
     }

@@ -6,13 +6,17 @@ mod revision_args;
 use clap::{ArgGroup, Args};
 use godwit_protocol::Millis;
 use godwit_protocol::bounded::List;
-use reqwest::Method;
 
-use crate::api::view::{ContainerView, OnSiteLoss, Revise, Revised, RevisionOutcome, Rollback, Update, Updated};
+use crate::api::view::{
+    ChangeFleet, ContainerView, FleetOptions, OnSiteLoss, Revise, Revised, RevisionOutcome, Rollback, Update,
+    UpdateOrder, Updated,
+};
 use crate::cli::container_text::{done, warn_if_excluded};
+use crate::cli::fleet_changes::{self, PolicyArgs, WaitArgs};
 use crate::cli::several::Failures;
 use crate::client::ApiClient;
 use crate::client::containers::{pending_note, revise};
+use crate::client::fleets;
 use crate::deployment::constraints::ConstraintArgs;
 use crate::terminal::error::CliError;
 use crate::terminal::input;
@@ -23,7 +27,7 @@ use revision_args::RevisionArgs;
 /// Arguments of `godwit update`.
 #[derive(Args, Debug)]
 #[command(group(ArgGroup::new("change").required(true).multiple(true).args(["sites", "operators", "require", "pin"])
-        .args(["backup_every", "backup_keep", "backup_store", "backup_memory"])),
+        .args(["backup_every", "backup_keep", "backup_store", "backup_memory"]).args(fleet_changes::POLICY_FLAGS)),
     override_usage = "godwit update <CONTAINER> <OPTIONS> [-- <CMD>...]", after_help = "\
 Examples:
   godwit update web --image shop:2 -e MODE=fast
@@ -36,7 +40,7 @@ Whatever is not given stays as it is. Clients, constraints and protection change
 After a restart it has its address, volumes and log, but not its memory and other files. A revision that does not
 start, exits or does not become healthy is rolled back.")]
 pub struct UpdateArgs {
-    /// Container name, id or unique id prefix
+    /// Container name, id or unique id prefix, or a fleet's name
     pub container: String,
     /// Bind this client, by id or enrolled name; repeatable
     #[arg(long = "client", value_name = "CLIENT", group = "change")]
@@ -61,6 +65,10 @@ pub struct UpdateArgs {
     timeout: Option<Millis>,
     #[command(flatten)]
     revision: RevisionArgs,
+    #[command(flatten)]
+    policy: PolicyArgs,
+    #[command(flatten)]
+    wait: WaitArgs,
 }
 
 /// `godwit update`.
@@ -79,12 +87,19 @@ pub async fn update(api: &ApiClient, args: UpdateArgs, out: Out) -> Result<(), C
         checkpoint_every_ms: args.checkpoint_every,
         constraints: args.constraints.into(),
     };
-    let name = &args.container;
-    let Some(request) = args.revision.request()? else {
+    let (name, options) = (&args.container, args.policy.options());
+    let request =
+        args.revision.request()?.map(|request| Revise { dry_run: args.dry_run, timeout_ms: args.timeout, ..request });
+    if let Some(fleet) = fleets::named(api, name).await? {
+        let revise = request.or(args.dry_run.then(|| Revise { dry_run: true, ..Revise::default() }));
+        return fleet_changes::run(api, Some(&fleet), &fleet_change(revise, update, options)?, args.wait, out).await;
+    }
+    let start_first = starts_first(name, options, request.is_some())?;
+    let Some(request) = request else {
         let (updated, summary) = update_placement(api, name, &update, out).await?;
         return out.show(&updated, |_| format!("{summary}\n"));
     };
-    let request = Revise { dry_run: args.dry_run, timeout_ms: args.timeout, ..request };
+    let request = Revise { start_first, ..request };
     if update != Update::default() {
         // The check comes first, so that a mistake in either part changes nothing.
         revise(api, name, "revisions", &Revise { dry_run: true, ..request.clone() }, out).await?;
@@ -94,6 +109,27 @@ pub async fn update(api: &ApiClient, args: UpdateArgs, out: Out) -> Result<(), C
     report(name, &revised, out)?;
     note_if_pending(api, &revised, out).await;
     Ok(())
+}
+
+fn fleet_change(revise: Option<Revise>, update: Update, options: FleetOptions) -> Result<ChangeFleet, CliError> {
+    let Update { add_clients, remove_clients, on_site_loss, checkpoint_every_ms, constraints } = update;
+    if !add_clients.is_empty() || !remove_clients.is_empty() {
+        return Err(CliError::Verdict("a fleet follows no clients: bind them to a member, by its id".to_owned()));
+    }
+    Ok(ChangeFleet { revise, options, constraints, on_site_loss, checkpoint_every_ms, ..ChangeFleet::default() })
+}
+
+/// Of a fleet's flags a single container takes only the order, and only for this update.
+fn starts_first(name: &str, mut options: FleetOptions, has_revision: bool) -> Result<bool, CliError> {
+    let order = options.update.order.take_if(|_| has_revision).and(options.rollback.order.take());
+    if options != FleetOptions::default() {
+        return Err(CliError::Input {
+            what: name.to_owned(),
+            reason: "it is no fleet, and so keeps no policy of updates or replicas".to_owned(),
+            remedy: "`godwit fleets` lists the fleets; give `--update-order` together with the change".to_owned(),
+        });
+    }
+    Ok(order == Some(UpdateOrder::StartFirst))
 }
 
 /// Changes clients, constraints and protection, and describes the result.
@@ -160,15 +196,21 @@ Examples:
 
 The data in its volumes is not rolled back. During an update, the command cancels that.")]
 pub struct RollbackArgs {
-    /// Container name, id or unique id prefix
+    /// Container name, id or unique id prefix, or a fleet's name
     pub container: String,
     /// The revision, as `godwit history` lists it [default: the one before]
     #[arg(long, value_name = "N")]
     pub to: Option<u32>,
+    #[command(flatten)]
+    wait: WaitArgs,
 }
 
 /// `godwit rollback`.
 pub async fn rollback(api: &ApiClient, args: &RollbackArgs, out: Out) -> Result<(), CliError> {
+    if let Some(fleet) = fleets::named(api, &args.container).await? {
+        let request = ChangeFleet { rollback: Some(Rollback { to: args.to }), ..ChangeFleet::default() };
+        return fleet_changes::run(api, Some(&fleet), &request, args.wait, out).await;
+    }
     let revised = revise(api, &args.container, "rollback", &Rollback { to: args.to }, out).await?;
     report(&args.container, &revised, out)?;
     note_if_pending(api, &revised, out).await;
@@ -181,7 +223,7 @@ pub async fn rollback(api: &ApiClient, args: &RollbackArgs, out: Out) -> Result<
     after_help = "Examples:\n  godwit restart cam\n\nA container restarts from its entrypoint and keeps its files."
 )]
 pub struct RestartArgs {
-    /// Container name, id or unique id prefix
+    /// Container name, id or unique id prefix, or a fleet's name
     #[arg(required = true, value_name = "CONTAINER")]
     pub containers: Vec<String>,
 }
@@ -190,9 +232,7 @@ pub struct RestartArgs {
 pub async fn restart(api: &ApiClient, args: &RestartArgs, out: Out) -> Result<(), CliError> {
     let mut failures = Failures::default();
     for container in &args.containers {
-        let bar = out.progress(&format!("restart {container}"));
-        let answer = api.act(Method::POST, &["v1", "containers", container, "restart"], &[]).await;
-        bar.finish_and_clear();
+        let answer = fleet_changes::act(api, container, "restart", out).await;
         if failures.check(container, answer)?.is_some() {
             done(out, container, "restarted")?;
         }

@@ -75,7 +75,10 @@ impl Commands {
         sender: SiteId,
     ) -> Result<Spec, ApiProblem> {
         let before = self.context.ledger.borrow().clone();
-        before.check_reviser(&sender, &container).map_err(|why| refused(&why))?;
+        // A member's owner revises it for its fleet.
+        if sender != self.context.me || before.fleet_of(&container).is_none() {
+            before.check_reviser(&sender, &container).map_err(|why| refused(&why))?;
+        }
         if let Some(number) = number {
             return self.archived(container, number).ok_or_else(|| absent(number));
         }

@@ -15,16 +15,19 @@ use crate::options::OnDrain;
 /// The prefix of the labels that `godwit apply` sets.
 const COMPOSE_LABELS: &str = "godwit.compose.";
 
+/// The label that counts the restarts of a fleet, each of which is a revision.
+pub(in crate::daemon::commands) const RESTARTS: &str = "godwit.fleet.restarts";
+
 /// The fields that change while the container runs. `image` is the reference here: another image needs a restart.
 #[rustfmt::skip]
-const LIVE: [&str; 21] = [
+const LIVE: [&str; 23] = [
     "image", "cpu_m", "memory_bytes", "reservation", "mode", "max_delay_ms", "max_downtime_ms", "max_dependency_ms",
     "profile", "aliases", "options.restart", "options.volume_prefix", "entry_sites", "compose", "on_drain", "backup",
-    "networks", "hooks", "may_restart", "device_share", "schedule",
+    "networks", "hooks", "may_restart", "device_share", "schedule", "on_site_loss", "checkpoint_every_ms",
 ];
 
 /// The difference between two revisions.
-pub(super) struct Changes {
+pub(in crate::daemon::commands) struct Changes {
     pub fields: Vec<String>,
     pub restarts: bool,
 }
@@ -67,6 +70,7 @@ fn fields_of(deploy: &Deploy) -> BTreeMap<String, Value> {
         "may_restart": std::mem::take(&mut options.host.may_restart),
         "schedule": options.host.schedule.take(),
         "on_drain": options.labels.remove(OnDrain::LABEL),
+        "restart": options.labels.remove(RESTARTS),
         "command": std::mem::take(&mut rest.multiline_command),
         "entry_sites": std::mem::take(&mut options.network.entry_sites),
         "networks": std::mem::take(&mut options.network.networks),
@@ -82,7 +86,7 @@ fn fields_of(deploy: &Deploy) -> BTreeMap<String, Value> {
 }
 
 /// Refuses the changes that need a new container.
-pub(super) fn check_fixed(
+pub(in crate::daemon::commands) fn check_fixed(
     state: &State,
     container: &ContainerId,
     old: &Deploy,

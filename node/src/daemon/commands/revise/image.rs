@@ -82,7 +82,12 @@ impl Commands {
         }
     }
 
-    async fn pull_named(&self, deploy: &Deploy, way: &Way, guest: Option<&GuestDisk>) -> Result<ImageId, ApiProblem> {
+    pub(in crate::daemon::commands) async fn pull_named(
+        &self,
+        deploy: &Deploy,
+        way: &Way,
+        guest: Option<&GuestDisk>,
+    ) -> Result<ImageId, ApiProblem> {
         let (reference, name) = (deploy.image.to_string(), deploy.image.to_string());
         let has_login = tokio::task::spawn_blocking(move || has_login(&name)).await.unwrap_or(true);
         if !self.context.admission().may_look_up(way, ServiceImage { reference: reference.clone(), has_login }) {
@@ -135,6 +140,15 @@ impl Commands {
         if !is_kept || !self.context.runtime.image_present(image).await.map_err(engine)? {
             return Err(ApiProblem::new(Kind::NotFound, "this site keeps no such image for the sending site"));
         }
+        self.serve_image(image, (sender, nonce, out)).await
+    }
+
+    /// Lets a command's sender pull an image, until it closes the stream.
+    pub(in crate::daemon::commands) async fn serve_image(
+        &self,
+        image: ImageId,
+        (sender, nonce, out): Stream<'_>,
+    ) -> Result<Frame, ApiProblem> {
         let transfer = self.images.transfer(nonce);
         transfer.send(image, sender).await?;
         drop(out.send(Frame::Started).await);

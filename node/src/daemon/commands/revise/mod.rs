@@ -9,9 +9,11 @@
 //! ```
 
 mod archive;
-mod changes;
-mod image;
+pub(super) mod changes;
+pub(super) mod image;
+mod member;
 mod owner;
+mod substitute;
 
 use std::env::consts::ARCH;
 use std::sync::Arc;
@@ -30,7 +32,7 @@ use super::Commands;
 use super::execute::privileged;
 use crate::api::caller::Caller;
 use crate::api::error::{ApiProblem, Kind};
-use crate::api::operation::revision::{RevisionOrder, TrialOptions};
+use crate::api::operation::revision::RevisionOrder;
 use crate::api::operation::{Operation, Target};
 use crate::api::revision::{ImageWish, RevisionDraft};
 use crate::api::tenancy::Tenancy;
@@ -112,6 +114,10 @@ impl Commands {
     ) -> Result<RevisionDraft, ApiProblem> {
         self.await_declaration().await;
         let state = self.event_loop.core(|core| core.check_awake().map(|()| core.ledger.state().clone())).await??;
+        if let Some(name) = state.fleet_of(&container).map(|fleet| &fleet.name) {
+            return Err(ApiProblem::new(Kind::Conflict, format!("the container is a member of the fleet {name}"))
+                .remedy(format!("change the whole fleet: `godwit update {name}`, or `godwit rollback {name}`")));
+        }
         check_revisable(&state, &container)?;
         state.check_reviser(&self.context.me, &container).map_err(|why| refused(&why))?;
         let way = Way::Update(Principal::Local(caller.clone()));
@@ -129,8 +135,7 @@ impl Commands {
                 (self.deployment_of(&state, &container, number, spec)?, ImageWish::OfRevision(number))
             }
         };
-        let trial = TrialOptions::default();
-        Ok(RevisionDraft { container, base, present, deploy, image, trial, is_dry_run: false })
+        Ok(RevisionDraft { deploy, image, ..RevisionDraft::of(container, base, present) })
     }
 
     /// Joins a revision's specification with the ledger's part of it.
@@ -174,6 +179,9 @@ impl Commands {
         }
         self.backups.choose_store(&mut draft.deploy, draft.present.options.host.backup.as_ref())?;
         changes::check_fixed(&state, &container, &draft.present, &draft.deploy)?;
+        if draft.trial.start_first {
+            substitute::check(&state, &container, &draft.deploy)?;
+        }
         Arc::clone(&self).check_new_volumes(&state, &draft, &caller).await?;
         let (mut draft, _) = self.record_of(draft, &caller).await?;
 
@@ -223,7 +231,8 @@ impl Commands {
         let way = Way::Update(Principal::Local(caller.clone()));
         let derived = self.event_loop.core(move |core| {
             let (state, id) = (core.ledger.state(), &draft.container);
-            let next = state.next_revision(id, now().after(SIGNATURE_LIFE)).ok_or_else(|| unknown(id))?;
+            let life = if draft.trial.start_first { substitute::SIGNATURE_LIFE } else { SIGNATURE_LIFE };
+            let next = state.next_revision(id, now().after(life)).ok_or_else(|| unknown(id))?;
             let revision = Revision {
                 image: Image { id: next.image.id, reference: draft.deploy.image.clone() },
                 profile: spec::split(draft.deploy.clone(), spec::Assigned::placeholder()).1.profile,

@@ -65,7 +65,7 @@ impl Prepared {
 
 impl Commands {
     pub(in crate::daemon::commands) async fn revise_here(
-        &self,
+        self: &std::sync::Arc<Self>,
         container: ContainerId,
         order: RevisionOrder,
         way: Way,
@@ -97,6 +97,8 @@ impl Commands {
         let (Changes { fields, restarts }, new) =
             (Changes::between(&present, &deploy, image.is_some()), deploy.clone());
         self.event_loop.core(move |core| check_room(core, &container, &present, &new, restarts)).await??;
+        let substitute =
+            order.trial.start_first.then(|| self.substitute_for(&state, container, &deploy)).transpose()?;
         let Some(signed) = order.signed else {
             let (ports, port_addresses) = (deploy.ports, deploy.options.network.port_addresses);
             return self.answer(Ok(Prepared { image, architecture: ARCH.to_owned(), ports, port_addresses }));
@@ -115,7 +117,13 @@ impl Commands {
         let mut revised = Revised::new(container, body.number, RevisionOutcome::Updated);
         (revised.changes, revised.restarts) = (fields, restarts);
         let revision = AdmittedRevision { spec, admitted, signed, trial: order.trial };
-        self.answer(self.make_revision(revision, revised, order.base, old.deploy).await)
+        let (this, image, unchanged) =
+            (std::sync::Arc::clone(self), revision.spec.image.id, Revised { revision: order.base, ..revised.clone() });
+        let update = async move { this.make_revision(revision, revised, order.base, old.deploy).await };
+        self.answer(match substitute.filter(|_| restarts) {
+            Some(deploy) => self.behind_substitute((deploy, way, image), order.trial, unchanged, update).await,
+            None => update.await,
+        })
     }
 
     /// Runs the update, and completes its answer.
@@ -137,12 +145,8 @@ impl Commands {
         let (before, starts) = (runtime.kept_volumes(scope).await.map_err(engine)?, revision.trial.start);
         let (container, both) = (revised.container, [old, revision.spec.deploy.clone()]);
         let was_down = matches!(runtime.state(container).await, Ok(runtime::State::Ended { .. }));
-        if let Some(Failure { reason, detail, log, unrevived }) = self.lifecycle.revise(revision).await? {
-            (revised.outcome, revised.revision, revised.log) = (RevisionOutcome::RolledBack, base, log);
-            revised.reason = Some(detail.map_or_else(|| reason.clone(), |detail| format!("{reason}: {detail}")));
-            revised
-                .notes
-                .extend(unrevived.map(|problem| format!("revision {base} does not start either: {}", problem.error)));
+        if let Some(failure) = self.lifecycle.revise(revision).await? {
+            revised = rolled_back(Revised { revision: base, ..revised }, failure);
         } else if both[1].options.host.schedule.is_some() {
             revised.notes.push("a job has no trial: its next run has this revision".to_owned());
         } else if !starts && matches!(runtime.state(revised.container).await, Ok(runtime::State::Ended { .. })) {
@@ -204,7 +208,7 @@ impl Commands {
     }
 
     /// As [`Self::fit_to_host`]. A container keeps a CPU limit with which it has arrived from a larger site.
-    async fn fit_revision(&self, present: &Deploy, deploy: Deploy) -> Result<Deploy, ApiProblem> {
+    pub(super) async fn fit_revision(&self, present: &Deploy, deploy: Deploy) -> Result<Deploy, ApiProblem> {
         let cpu_m = deploy.cpu_m;
         let checked = Deploy { cpu_m: if cpu_m == present.cpu_m { MilliCpu(0) } else { cpu_m }, ..deploy };
         Ok(Deploy { cpu_m, ..self.fit_to_host(checked).await? })
@@ -221,6 +225,14 @@ impl Commands {
         }
         Ok(())
     }
+}
+
+/// The answer to an update that has failed. `revised` names the revision that is in force.
+pub(super) fn rolled_back(mut revised: Revised, Failure { reason, detail, log, unrevived }: Failure) -> Revised {
+    let base = revised.revision;
+    revised.notes.extend(unrevived.map(|problem| format!("revision {base} does not start either: {}", problem.error)));
+    let reason = Some(detail.map_or_else(|| reason.clone(), |detail| format!("{reason}: {detail}")));
+    Revised { outcome: RevisionOutcome::RolledBack, reason, log, ..revised }
 }
 
 /// Refuses a memory limit that would kill the running process, and more for another operator's container than this site has free.

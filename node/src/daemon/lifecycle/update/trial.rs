@@ -1,4 +1,4 @@
-//! Watches a revision that has just started, until it has passed or failed.
+//! Watches a revision or a new container that has just started, until it has passed or failed.
 
 use std::time::{Duration, Instant};
 
@@ -37,11 +37,11 @@ pub(in crate::daemon) struct Failure {
 }
 
 impl Failure {
-    pub(super) fn new(reason: impl Into<String>) -> Self {
+    pub fn new(reason: impl Into<String>) -> Self {
         Self { reason: reason.into(), ..Self::default() }
     }
 
-    pub(super) fn of(reason: &'static str) -> impl FnOnce(ApiProblem) -> Self {
+    pub fn of(reason: &'static str) -> impl FnOnce(ApiProblem) -> Self {
         move |problem| Self { detail: Some(problem.error), ..Self::new(reason) }
     }
 }
@@ -82,7 +82,7 @@ impl Criteria {
 }
 
 impl Lifecycle {
-    pub(super) async fn judge(
+    pub async fn judge(
         &self,
         container: ContainerId,
         options: TrialOptions,
@@ -114,12 +114,30 @@ impl Lifecycle {
         Err(Failure { detail, log: self.last_lines(container).await.unwrap_or_default(), ..Failure::new(reason) })
     }
 
+    /// Watches a container that has passed its trial for a further time.
+    pub async fn monitor(&self, container: ContainerId, span: Duration) -> Result<(), Failure> {
+        let until = Instant::now() + span;
+        while Instant::now() < until {
+            tokio::time::sleep(POLL).await;
+            let health = self.event_loop.ask(move |host, _| host.supervisor.status(&container).0).await;
+            let reason = match self.context.runtime.state(container).await {
+                Ok(State::Ended { code }) => format!("it exited with code {code} after its trial"),
+                _ if health == Ok(Some(Health::Unhealthy)) => "it became unhealthy after its trial".to_owned(),
+                _ => continue,
+            };
+            return Err(Failure { log: self.last_lines(container).await.unwrap_or_default(), ..Failure::new(reason) });
+        }
+        Ok(())
+    }
+
     async fn await_verdict(&self, container: ContainerId, criteria: &Criteria) -> Result<Verdict, Failure> {
         let started = Instant::now();
         loop {
             tokio::time::sleep(POLL).await;
             let health = self.event_loop.ask(move |host, core| {
-                let is_on_trial = core.owns(&container) && core.ledger.state().trial(&container).is_some();
+                let is_new =
+                    core.ledger.state().last_revision(&container) == godwit_protocol::record::revision::FIRST_REVISION;
+                let is_on_trial = core.owns(&container) && (is_new || core.ledger.state().trial(&container).is_some());
                 is_on_trial.then(|| host.supervisor.status(&container).0)
             });
             let Ok(Some(health)) = health.await else {

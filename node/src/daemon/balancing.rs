@@ -1,0 +1,45 @@
+//! The members to which this site's ports and names lead. The keeper of entry ports chooses them; DNS and updates read that here.
+
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+use std::time::Instant;
+
+use godwit_protocol::{ContainerId, FleetId};
+use parking_lot::Mutex;
+use rand::seq::SliceRandom;
+use tokio::sync::{Notify, watch};
+
+/// The result of one round of the keeper of entry ports, which the kernel has.
+#[derive(Default)]
+pub(super) struct Round {
+    /// The height of the state, and the time before that was read.
+    pub basis: Option<(u64, Instant)>,
+    /// The addresses of the members that get each fleet's new connections.
+    pub chosen: BTreeMap<FleetId, Vec<Ipv4Addr>>,
+}
+
+/// The state that the keeper of entry ports shares.
+#[derive(Default)]
+pub(super) struct Balancing {
+    pub last: watch::Sender<Round>,
+    /// Asks for a round.
+    pub changed: Notify,
+    /// The local containers that are being updated start-first, each with its substitute while that gets their connections.
+    pub substitutes: Mutex<BTreeMap<ContainerId, Option<ContainerId>>>,
+}
+
+impl Balancing {
+    /// The addresses for a fleet's name, in a new order each time.
+    pub fn addresses(&self, fleet: &FleetId) -> Vec<Ipv4Addr> {
+        let mut addresses = self.last.borrow().chosen.get(fleet).cloned().unwrap_or_default();
+        addresses.shuffle(&mut rand::rng());
+        addresses
+    }
+
+    /// Waits until the kernel follows the present substitutes, and the block at this height.
+    pub async fn follow(&self, height: u64) {
+        let (asked, mut rounds) = (Instant::now(), self.last.subscribe());
+        self.changed.notify_one();
+        drop(rounds.wait_for(|round| round.basis.is_some_and(|(its, read)| its >= height && read >= asked)).await);
+    }
+}

@@ -1,0 +1,105 @@
+//! Leads new connections for a container that is out of service to others, by DNAT.
+//!
+//! A fleet's name resolves to its members' own addresses, so that a connection needs no NAT state and survives a move of either
+//! end. These rules serve the clients that hold an outdated answer, and those of a container that is updated start-first.
+//!
+//! Invariant: [isolation](super::isolation) judges a connection with [`MARK`] by its new destination.
+
+use std::net::Ipv4Addr;
+use std::time::{Duration, Instant};
+
+use super::bridge_ports::BridgePorts;
+use super::interface::BRIDGE;
+use super::nft;
+use crate::runtime::{ErrorKind, Port, Protocol};
+
+const TABLE: &str = "godwit-detours";
+
+/// The bit of a connection's mark which says that it was dialled at a container's address, and not at a published port.
+const MARK: u32 = 0x0800_0000;
+
+/// The match of a connection through a published port.
+pub(super) fn through_port() -> String {
+    format!("ct status dnat ct mark & {MARK} == 0")
+}
+
+/// The bits of a client's port that choose its server. Linux prefers even ports, so the lowest is left out.
+const PORT_BITS: usize = 0xfe;
+
+/// The interval at which unchanged rules are installed again, because a reload of the host's firewall removes them.
+const REINSTALL: Duration = Duration::from_secs(30);
+
+/// The match of a new connection's first packet. Conntrack also takes the later segments of a moved connection for new ones.
+const BEGINNINGS: [(Protocol, &str); 2] =
+    [(Protocol::Tcp, "tcp flags & (syn | ack) == syn"), (Protocol::Udp, "meta l4proto udp")];
+
+/// Addresses whose new connections go elsewhere.
+#[derive(Debug)]
+pub(crate) enum Detour {
+    /// This site's containers reach a fleet's `chosen` members in place of the `absent` ones. Its `members` still reach each other.
+    Fleet { members: Vec<Ipv4Addr>, absent: Vec<Ipv4Addr>, chosen: Vec<Ipv4Addr> },
+    /// Everyone reaches the container at `to` in place of the one at `from`, also through these ports of this site.
+    Substitute { from: Ipv4Addr, to: Ipv4Addr, ports: Vec<Port> },
+}
+
+/// The rules in the kernel, with the time of their installation; none if they are unknown.
+#[derive(Default)]
+pub(crate) struct Detours(Option<(String, Instant)>);
+
+impl Detours {
+    /// Replaces the rules. It changes nothing on a host without the mesh's bridge.
+    pub async fn set(&mut self, detours: &[Detour]) -> Result<(), ErrorKind> {
+        let rules: String = detours.iter().map(Detour::rules).collect();
+        let is_current =
+            self.0.as_ref().is_some_and(|(old, at)| *old == rules && (rules.is_empty() || at.elapsed() < REINSTALL));
+        if is_current || !BridgePorts::has_bridge() {
+            return Ok(());
+        }
+        let mut script = format!("table ip {TABLE}\ndelete table ip {TABLE}\n");
+        if !rules.is_empty() {
+            script += &format!(
+                "table ip {TABLE} {{\nchain detours {{\n{rules}}}\n\
+                 chain others {{\ntype nat hook prerouting priority dstnat - 6;\njump detours\n}}\n\
+                 chain own {{\ntype nat hook output priority -106;\nip saddr != 127.0.0.0/8 jump detours\n}}\n}}\n"
+            );
+        }
+        // A failure is tried again with the next change, or after `REINSTALL`.
+        self.0 = Some((rules, Instant::now()));
+        nft::apply(&script).await
+    }
+}
+
+impl Detour {
+    fn rules(&self) -> String {
+        let (mut rules, mark) = (String::new(), format!("ct mark set ct mark | {MARK}"));
+        let list = |addresses: &[Ipv4Addr]| addresses.iter().map(ToString::to_string).collect::<Vec<_>>();
+        for (protocol, begins) in BEGINNINGS {
+            match self {
+                Self::Fleet { members, absent, chosen } => {
+                    let Some(to) = spread(protocol, &list(chosen)).filter(|_| !absent.is_empty()) else { continue };
+                    let [members, absent] = [members, absent].map(|addresses| list(addresses).join(", "));
+                    rules += &format!(
+                        "iifname {BRIDGE} ip daddr {{ {absent} }} ip saddr != {{ {members} }} {begins} {mark} dnat to {to}\n"
+                    );
+                }
+                Self::Substitute { from, to, ports } => {
+                    rules += &format!("ip daddr {from} {begins} {mark} dnat to {to}\n");
+                    for Port { site, container, .. } in ports.iter().filter(|port| port.protocol == protocol) {
+                        rules += &format!(
+                            "{begins} {protocol} dport {site} fib daddr type local dnat to {to}:{container}\n"
+                        );
+                    }
+                }
+            }
+        }
+        rules
+    }
+}
+
+/// The expression that chooses one of up to 128 servers by the client's port; none without servers. It needs no further module
+/// of the kernel, and chooses the same after conntrack has forgotten a flow.
+pub(super) fn spread(protocol: Protocol, servers: &[String]) -> Option<String> {
+    let elements: Vec<_> =
+        (0..=PORT_BITS).step_by(2).zip(servers.iter().cycle()).map(|(bits, to)| format!("{bits} : {to}")).collect();
+    (!elements.is_empty()).then(|| format!("{protocol} sport & {PORT_BITS} map {{ {} }}", elements.join(", ")))
+}
