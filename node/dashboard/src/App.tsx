@@ -15,6 +15,7 @@ const Container = lazy(() => import("./pages/container/Container"));
 const Containers = lazy(() => import("./pages/Containers"));
 const Deploy = lazy(() => import("./pages/Deploy"));
 const Entrance = lazy(() => import("./pages/Entrance"));
+const Fleets = lazy(() => import("./pages/Fleets"));
 const Handoff = lazy(() => import("./pages/Handoff"));
 const Handoffs = lazy(() => import("./pages/Handoffs"));
 const Images = lazy(() => import("./pages/Images"));
@@ -74,6 +75,7 @@ function Routes() {
       <Route path="/sites/:id">{({ id }) => <Site key={id} id={id} />}</Route>
       <Route path="/containers" component={Containers} />
       <Route path="/containers/:id/:tab?">{({ id, tab }) => <Container key={id} id={id} tab={tab} />}</Route>
+      <Route path="/fleets" component={Fleets} />
       <Route path="/projects" component={Projects} />
       <Route path="/projects/apply" component={Apply} />
       <Route path="/projects/runs/:id">{({ id }) => <Run id={id} />}</Route>

@@ -186,6 +186,31 @@ test("a deployer sets a health check, watches an update, and acts on several con
   await expect(row(page, /probe/)).toHaveCount(0);
 });
 
+test("a deployer sees why a fleet's rollout has stopped, and scales and removes the fleet", async ({ page }) => {
+  await signIn(page, "ana");
+  const headers = { "x-godwit-csrf": "1" };
+  const command = ["sh", "-c", "trap exit TERM; sleep 1d & wait"];
+  const deploy = { name: "till", image: "tools:1", command };
+  const options = { replicas: 2 };
+  await expect(await page.request.post("/v1/fleets", { headers, data: { revise: { deploy }, options } })).toBeOK();
+  await visit(page, "Fleets");
+  await expect(row(page, /till-\d s\d 1 ready/)).toHaveCount(2);
+
+  const revise = { patch: { command: ["sh", "-c", "echo no price list; exit 3"] } };
+  await expect(await page.request.post("/v1/fleets/till", { headers, data: { revise } })).toBeOK();
+  await expect(card(page, "till").getByRole("alert")).toContainText("revision 2");
+  await expect(card(page, "till").getByRole("log")).toContainText("no price list");
+  await pictures(page, "fleets");
+
+  await button(page, "Scale").click();
+  await page.getByRole("dialog").getByLabel("Replicas").fill("3");
+  await confirm(page, "Scale");
+  await expect(row(page, /till-\d s\d \d ready/)).toHaveCount(3);
+  await button(page, "Remove").click();
+  await confirm(page, "Remove");
+  await expect(page.getByText("No fleets yet")).toBeVisible();
+});
+
 test("an admin sees a kill for memory and a vehicle, cleans up, and changes roles", async ({ page }) => {
   await signIn(page, "root");
   const problem = card(page, "Problems").getByRole("alert").filter({ hasText: "lack of memory" });

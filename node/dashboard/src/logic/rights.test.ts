@@ -7,6 +7,7 @@ test.each([
   ["viewer", OWN, OWN, false, false],
   ["deployer", OWN, FOREIGN, true, true],
   ["admin", FOREIGN, OWN, true, false],
+  ["admin", { fleet: "web" }, OWN, true, false],
   ["admin", FOREIGN, FOREIGN, false, false],
 ] as const)("the rights of a %s to the container %j at the site %j", (role, container, owner, operate, revise) => {
   expect(containerRights(role, container, owner)).toEqual({ operate, revise });

@@ -5,10 +5,13 @@ import type { Site, UserRole } from "../api/types";
 /** Whether this site may deploy at a site, drain it and list its images. */
 export const isOwnHost = (site: Pick<Site, "foreign" | "role">) => !site.foreign && site.role !== "observer";
 
-/** A site's operator may stop and move a guest, but only the container's own operator may change it. */
-export function containerRights(role: UserRole, container: { foreign?: boolean }, owner?: { foreign?: boolean }) {
+/**
+ * A site's operator may stop and move a guest, but only the container's own operator may change it.
+ * A fleet's member changes with its fleet.
+ */
+export function containerRights(role: UserRole, container: { foreign?: boolean; fleet?: string | null }, owner?: { foreign?: boolean }) {
   const operate = role !== "viewer" && !(container.foreign && owner?.foreign);
-  return { operate, revise: operate && !container.foreign };
+  return { operate, revise: operate && !container.foreign && !container.fleet };
 }
 
 const MEMBER_ROLES = ["observer", "member", "validator"];

@@ -50,6 +50,8 @@ function Details({ view }: { view: View }) {
           Restarts: Boolean(view.restarts) && view.restarts,
           Revision: view.revision,
           Project: view.project && <Link href="/projects">{view.project}</Link>,
+          Fleet: view.fleet && <Link href="/fleets">{view.fleet}</Link>,
+          Schedule: view.schedule,
           Group: view.group?.name,
           Devices: view.devices && <DeviceNeeds needs={view.devices} />,
           Migration: `${view.kind}, ${view.mode}`,

@@ -32,6 +32,8 @@ const KINDS = [
   "done",
   "abort",
   "reclaim",
+  "define-fleet",
+  "remove-fleet",
   "membership",
 ];
 
