@@ -25,6 +25,7 @@ mod faults;
 mod file_moves;
 mod files;
 mod firewalls;
+mod fleets;
 mod from_docker;
 mod grouping;
 mod groups;

@@ -10,6 +10,7 @@ pub mod artifacts;
 pub mod chance;
 pub mod chaos;
 pub mod events;
+pub mod fleet;
 pub mod genesis;
 pub mod inspect;
 pub mod kubernetes;

@@ -7,6 +7,7 @@ mod award;
 mod dashboard;
 mod drive;
 mod failover;
+mod fleet;
 mod group;
 mod handoff;
 mod idle;
@@ -61,6 +62,8 @@ enum Separate {
     Dashboard(dashboard::DashboardArgs),
     /// Measure a protected container's checkpoints, and its takeover after a loss of power
     Failover(failover::FailoverArgs),
+    /// Count the failed requests in a rollout and a drain of three replicas, and time the loss of a site
+    Fleet,
     /// Measure the downtime of a group of three, and of each member alone
     Group(group::GroupArgs),
     /// Measure what a site pays for the size of its mesh and of the state
@@ -85,6 +88,7 @@ fn main() -> Result<()> {
         Some(Separate::Drive(args)) => return drive::run(args),
         Some(Separate::Dashboard(args)) => return dashboard::run(args),
         Some(Separate::Failover(args)) => return failover::run(args),
+        Some(Separate::Fleet) => return fleet::run(),
         Some(Separate::Group(args)) => return group::run(args),
         Some(Separate::Scale(args)) => return scale::run(args),
         None => {}

@@ -18,6 +18,9 @@ pub struct History {
     pub exits: Vec<SiteNote>,
     /// Processes, mounts, sockets and directories that stayed.
     pub leftovers: Vec<SiteNote>,
+    /// Fleets whose slots did not fill, or whose rollouts did not end.
+    #[serde(default)]
+    pub unsettled_fleets: Vec<SiteNote>,
 }
 
 /// A closed interval of time.

@@ -116,7 +116,9 @@ fn act(step: &Step, site: &ChaosSite) -> Result<String> {
 /// Asks for the moves, and says which containers they name. A site may refuse, for example without a quorum.
 fn migrate(site: &ChaosSite, to: usize, pick: usize) -> String {
     let mut lines = site.lines(0);
-    lines.retain(|line| line.owner_name != format!("s{to}") && line.offer.is_none());
+    lines.retain(|line| {
+        line.owner_name != format!("s{to}") && line.offer.is_none() && !line.name.starts_with(super::fleets::EVERYWHERE)
+    });
     lines.sort_by(|a, b| a.name.cmp(&b.name));
     let first = pick.checked_rem(lines.len()).unwrap_or(0);
     lines.rotate_left(first);

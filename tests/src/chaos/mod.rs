@@ -6,6 +6,7 @@
 mod check;
 mod client;
 mod excerpt;
+mod fleets;
 mod history;
 mod inject;
 mod leftovers;

@@ -52,6 +52,7 @@ pub fn record(plan: &Plan) -> Result<(History, PathBuf)> {
         let played = stage.play(plan);
         inspect::keep(&stage.mesh.nodes, &logs);
         let mut history = played?;
+        history.unsettled_fleets = super::fleets::settle_and_remove(&stage.sites);
         history.leftovers = leftovers::find(&stage.sites, &check::stranded(&history));
         drop(stopping);
         pollers.into_iter().try_for_each(join)?;
@@ -74,6 +75,7 @@ impl Stage {
             node.enable_live_restore()?;
             workload::load_image(node.site())?;
         }
+        super::fleets::deploy(mesh.node(1))?;
         let mut addresses = Vec::new();
         for (index, service) in SERVICES.iter().enumerate() {
             let (home, router) = (&mesh.nodes[index % SITES], &mesh.nodes[(index + 2) % SITES]);
@@ -143,6 +145,7 @@ impl Stage {
         thread::scope(|scope| {
             let stopping = StopOnDrop(&stop);
             let driver = repeat(scope, &stop, Duration::ZERO, || self.vehicle.cross(1, CELL, &[]).map(drop));
+            scope.spawn(|| super::fleets::release_until(&self.sites, &stop));
             let performers: Vec<_> = steps.iter().map(|step| scope.spawn(move || perform(step))).collect();
             let performed = performers.into_iter().map(join).collect();
             drop(stopping);
@@ -166,7 +169,8 @@ impl Stage {
     /// Whether, since this time, every client has had an answer, and every site has shown every container as settled.
     fn is_settled(&self, clients: &[Client], since_ms: u64) -> Result<()> {
         for site in &self.sites {
-            let lines = site.lines(since_ms);
+            let mut lines = site.lines(since_ms);
+            lines.retain(|line| SERVICES.iter().any(|service| service.name == line.name));
             ensure!(lines.len() == SERVICES.len(), "{} lists {} containers", site.node.name, lines.len());
             let unsettled: Vec<&Line> = lines.iter().filter(|line| !line.is_settled()).collect();
             ensure!(unsettled.is_empty(), "{} shows {:?}", site.node.name, unsettled[0]);

@@ -9,7 +9,7 @@ use crate::Node;
 use crate::workload::IMAGE;
 
 /// Small enough for a site with the default thresholds to admit several containers and standby copies.
-const LIMITS: [&str; 4] = ["--cpus", "0.1", "--memory", "32m"];
+pub const LIMITS: [&str; 4] = ["--cpus", "0.1", "--memory", "32m"];
 
 /// The time between two writes of one client.
 const PAUSE: Duration = Duration::from_millis(300);

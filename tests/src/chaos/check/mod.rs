@@ -100,7 +100,7 @@ pub fn stranded(history: &History) -> Vec<String> {
     containers.map(|it| it.name.clone()).collect()
 }
 
-/// Leftovers, and exits of daemons. A daemon may exit when it cannot write.
+/// Leftovers, unsettled fleets, and exits of daemons. A daemon may exit when it cannot write.
 fn sites(history: &History) -> impl Iterator<Item = Violation> {
     let crashes = history.exits.iter().filter(|exit| {
         let mut full =
@@ -108,7 +108,7 @@ fn sites(history: &History) -> impl Iterator<Item = Violation> {
         !full.any(|it| it.span.widened(0, AFTERMATH_MS).overlaps(Span::at(exit.at_ms)))
     });
     let notes = crashes.map(|it| (Kind::Crash, it)).chain(history.leftovers.iter().map(|it| (Kind::Leftover, it)));
-    notes.map(|(kind, note)| {
+    notes.chain(history.unsettled_fleets.iter().map(|it| (Kind::Unsettled, it))).map(|(kind, note)| {
         let (subject, span) = (format!("s{}", note.site), Span::at(note.at_ms));
         Violation { kind, subject, span, detail: note.text.clone() }
     })
