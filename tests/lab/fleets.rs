@@ -206,3 +206,31 @@ fn a_name_leads_to_healthy_members_and_start_first_drops_no_request() -> Result<
     );
     says("! godwit update client --update-order start-first -e A=b", "it is not stateless")
 }
+
+#[test]
+fn a_single_container_keeps_its_data_until_it_is_made_a_fleet_that_works() -> Result<()> {
+    let mesh = mesh_of(2)?;
+    let (first, says) = (mesh.node(1), |script: &str, expected: &str| says(&mesh, script, expected));
+    first.put("/tmp/compose.yaml", EVERY_SITE.as_bytes())?;
+    says("grep -v global compose.yaml >single.yaml; sed s/--memory-mb/--no-such-flag/ compose.yaml >bad.yaml", "")?;
+    says("godwit apply -f single.yaml; echo sold >sales; godwit cp sales shop-till:/data/sales; godwit down", "")?;
+    says("godwit apply", "till is no fleet")?;
+    says("! godwit apply -f bad.yaml --force-recreate", "shop-till runs again with its former image")?;
+    says("godwit cp shop-till:/data/sales back; cat back; godwit fleets --json", "sold []")?;
+    says("godwit apply --force-recreate", "shop-till-s2 created")?;
+    says("godwit down; godwit volume list", "shop_data-s2")?;
+    says("godwit down --volumes; ! godwit volume list | grep shop_data", "")
+}
+
+#[test]
+fn a_fleet_keeps_its_port_when_the_site_that_has_defined_it_is_revoked() -> Result<()> {
+    let mesh = mesh_of(2)?;
+    let (first, stolen) = (mesh.node(1), mesh.node(2));
+    load_image(stolen.site())?;
+    mesh.nodes.iter().try_for_each(|node| node.put("/tmp/compose.yaml", EVERY_SITE.as_bytes()))?;
+    stolen.site().shell("cd /tmp; godwit apply")?;
+    under_load(&[first], || says(&mesh, "godwit operator revoke s2; sleep 5", ""))?.are_whole()?;
+    says(&mesh, "godwit apply", "shop-till-s1")?;
+    until(&mesh, first, "shop-till", |fleet| fleet.revision == 2 && fleet.ready_at() == ["s1"])?;
+    answers(&mesh, first).map(drop)
+}

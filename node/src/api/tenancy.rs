@@ -137,8 +137,7 @@ impl Tenancy {
         let claim = self.users.clone()?.claim(tenant, wanted)?;
         let mut others = self.site.reads.containers().await?;
         others.retain(|other| self.caller.sees(other) && counts(other));
-        // An embedder's site may know no fleets.
-        let mut fleets = self.site.reads.fleets().await.unwrap_or_default();
+        let mut fleets = self.site.reads.fleets().await?;
         fleets.retain(|fleet| Some(fleet.fleet) != own);
         claim.check(&others, &fleets).map(|()| claim)
     }

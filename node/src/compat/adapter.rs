@@ -87,6 +87,10 @@ impl ReadApi for Adapter {
         self.query(|reply| Query::Shows(caller, container, reply))
     }
 
+    fn fleets(&self) -> Pending<Vec<FleetView>> {
+        Pending::ready(Ok(Vec::new()))
+    }
+
     fn clients(&self) -> Pending<Vec<ClientView>> {
         self.send(ApiRequest::Clients)
     }

@@ -69,6 +69,8 @@ impl PublishedPorts {
     pub fn entry_test<'a>(&'a self, state: &'a State, attributes: &Attributes) -> impl Fn(&Member) -> bool + use<'a> {
         let is_everywhere = matches!(attributes.get(), Some(FleetSlot { slot: Slot::Site(_), .. }));
         let (home, within) = (attributes.get::<Home>(), attributes.get::<Constraints>().filter(|_| is_everywhere));
+        // `may_be_entry` judges the operator, whose key may be in the midst of its replacement.
+        let within = within.map(|its| Constraints { operators: List::default(), ..its });
         move |member @ Member { site, .. }| {
             let is_within =
                 || within.as_ref().is_none_or(|its| its.check(site, site, Some(&state.identity(site))).is_ok());

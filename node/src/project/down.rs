@@ -2,7 +2,7 @@
 
 use super::containers::{joiners_first, remove, spec_of, tenants_containers};
 use super::unreachable::{is_silence, no_answer, silent_owners};
-use super::{Report, removal};
+use super::{Report, fleets, removal};
 use crate::api::view::{ChangeOutcome, ContainerView, ProjectChange, SpecView, VolumeList};
 use crate::client::{ApiClient, volumes};
 use crate::compose::Project;
@@ -27,7 +27,8 @@ pub async fn down(
     let (own_tenant, mut existing) = tenants_containers(api, tenant).await?;
     existing.retain(|one| one.project.as_ref() == Some(&project.name));
     // A service goes before those that it depends on.
-    existing.sort_by_key(|one| std::cmp::Reverse(project.container_names.iter().position(|name| *name == one.name)));
+    let rank = |its: &String| std::cmp::Reverse(project.container_names.iter().position(|name| name == its));
+    existing.sort_by_key(|one| rank(&one.name));
     let (silent, mut left) = (silent_owners(api, &existing).await, Vec::<ProjectChange>::new());
     for away in existing.extract_if(.., |one| silent.contains(&one.owner)) {
         left.extend(
@@ -44,11 +45,15 @@ pub async fn down(
             );
         }
     }
-    for fleet in super::fleets::of_project(api, &project.name, own_tenant.as_deref()).await? {
-        crate::client::fleets::remove(api, &fleet, true, out).await?;
-        changes.extend(super::fleets::removals(&fleet.slots, Some(ChangeOutcome::Done)));
-    }
-    for container in existing.iter().filter(|one| one.fleet.is_none()) {
+    let mut waiting = fleets::of_project(api, &project.name, own_tenant.as_deref()).await?;
+    waiting.sort_by_key(|fleet| rank(&fleet.name));
+    for next in Vec::from_iter(existing.iter().filter(|one| one.fleet.is_none()).map(Some).chain([None])) {
+        let due = waiting.partition_point(|fleet| next.is_none_or(|next| rank(&fleet.name) < rank(&next.name)));
+        for fleet in Vec::from_iter(waiting.drain(..due)) {
+            crate::client::fleets::remove(api, &fleet, true, out).await?;
+            changes.extend(fleets::removals(&fleet.slots, Some(ChangeOutcome::Done)));
+        }
+        let Some(container) = next else { break };
         match remove(api, container).await {
             Ok(()) => changes.push(removal(container, Some(ChangeOutcome::Done))),
             Err(error) if is_silence(container, &error) => {
@@ -58,13 +63,22 @@ pub async fn down(
         }
     }
     named.retain(|name| !project.external_volumes.contains(name));
+    let VolumeList { volumes: all, unreachable, .. } = volumes::list(api, tenant, out).await?;
+    for service in project.services.iter().filter(|service| service.fleet.every_site) {
+        for common in
+            service.deploy.options.named_volumes.keys().filter(|name| !project.external_volumes.contains(*name))
+        {
+            let members = all.iter().chain(&unreachable).filter(|one| fleets::is_members_volume(one, common));
+            named.extend(members.map(|one| one.name.clone()));
+        }
+    }
     // One that was set aside has a further suffix, and stays.
     let is_anonymous =
         |name: &str, prefix: &str| is_unnamed_of(prefix, name) && name[prefix.len()..].matches('.').count() == 1;
     let is_due = |name: &String| {
         prefixes.iter().any(|prefix| is_anonymous(name, prefix)) || with_volumes && named.contains(name)
     };
-    let VolumeList { volumes: all, unreachable, .. } = volumes::list(api, tenant, out).await?;
+
     for away in unreachable.iter().filter(|one| is_due(&one.name)) {
         let (reason, remedy) = away.absence();
         eprintln!("warning: the volume {} is not deleted: {reason}; {remedy}", away.name);

@@ -70,9 +70,8 @@ async fn change_all(
             let awaited = plan.steps.iter().find(|step| step.service.container_name() == *name);
             let is_new_job = *condition == Condition::Completed && awaited.is_some_and(|step| step.action.deploys());
             // After a revision, this site may still show the former process's health or exit code.
-            // A fleet's step has waited for all of its members, and its further replicas have no step.
-            awaited.map_or(plan.skipped.has(name), |step| !step.has_passed && step.fleet.is_none())
-                && (changes || is_new_job)
+            // A fleet's further replicas have no step.
+            awaited.map_or(plan.skipped.has(name), |step| !step.has_passed) && (changes || is_new_job)
         };
         for (container, condition) in Vec::from_iter(service.depends_on.iter().filter(is_due)) {
             let Some(failure) = await_condition(api, project, container, *condition, flags, out).await? else {

@@ -4,17 +4,19 @@
 
 use std::collections::BTreeMap;
 
+use godwit_protocol::bounded::Text;
 use godwit_protocol::container::Kind;
+use godwit_protocol::fleet::Slot;
 
-use super::containers::remove;
-use super::plan::Step;
-use super::{Action, ApplyFlags, TIMEOUT, losses, of_service};
+use super::containers::{remove, spec_of};
+use super::plan::{Deployed, Step};
+use super::{Action, ApplyFlags, TIMEOUT, losses, of_service, restore};
 use crate::api::view::{
-    ChangeFleet, ChangeOutcome, ContainerView, FleetChanged, FleetOptions, FleetState, FleetView, KeyLoss,
-    ProjectChange, Revise, RevisionOutcome, SlotState, SlotView, UpdateOrder,
+    ChangeFleet, ChangeOutcome, ContainerView, Deploy, FleetChanged, FleetOptions, FleetState, FleetView, KeyLoss,
+    ProjectChange, Revise, RevisionOutcome, SlotState, SlotView, UpdateOrder, VolumeView,
 };
-use crate::client::ApiClient;
 use crate::client::fleets::{self, Followed, Wait};
+use crate::client::{ApiClient, volumes};
 use crate::compose::{Project, Service};
 use crate::terminal::error::CliError;
 use crate::terminal::output::Out;
@@ -24,7 +26,7 @@ use crate::terminal::output::Out;
 pub(super) struct FleetStep {
     pub old: Option<FleetView>,
     /// The single containers that it replaces.
-    replaced: Vec<ContainerView>,
+    replaced: Vec<Deployed>,
     /// Whether its members restart even if nothing has changed.
     pub restart: bool,
     /// The answer to the dry run, and then to the change.
@@ -64,6 +66,7 @@ impl Fleets {
         tenant: Option<&str>,
         own: &mut Vec<ContainerView>,
         flags: &ApplyFlags,
+        out: Out,
     ) -> Result<Self, CliError> {
         let (mut this, mut present) = (Self::default(), of_project(api, &project.name, tenant).await?);
         let is_supported = !present.is_empty() || losses::support(api).await?.fleets;
@@ -73,6 +76,8 @@ impl Fleets {
             let obstacle = project.fleet_obstacle(service);
             let old = old.map(|old| this.keep_or_end(old, service, obstacle, flags)).transpose()?.flatten();
             let is_its = |one: &ContainerView| is_replica_of(one, service, project);
+            let has_run = own.iter().any(is_its)
+                || old.is_none() && service.fleet.every_site && has_single_volume(api, service, flags, out).await?;
             let reason = match obstacle {
                 _ if old.is_some() => None,
                 _ if !service.asks_for_fleet() => Some("it has one replica".to_owned()),
@@ -80,16 +85,19 @@ impl Fleets {
                 None if !is_supported => {
                     Some("that needs `godwit upgrade`, and a site with an operator's commands".to_owned())
                 }
-                None if !flags.force_recreate && own.iter().any(is_its) => {
-                    Some("it runs already; `--force-recreate` makes it one".to_owned())
+                None if !flags.force_recreate && has_run => {
+                    Some("it has containers or volumes already; `--force-recreate` makes it one".to_owned())
                 }
                 None => None,
             };
             match reason {
-                Some(reason) => this.run_singly(service, &reason, own.iter().any(is_its))?,
+                Some(reason) => this.run_singly(service, &reason, has_run)?,
                 None => {
-                    let (replaced, restart) =
-                        (own.extract_if(.., |one| is_its(one)).collect(), flags.force_recreate && old.is_some());
+                    let (mut replaced, restart) = (Vec::new(), flags.force_recreate && old.is_some());
+                    for view in Vec::from_iter(own.extract_if(.., |one| is_its(one))) {
+                        let spec = spec_of(api, &view).await.map_err(|error| of_service(service, error.into()))?;
+                        replaced.push(Deployed { view, spec });
+                    }
                     this.steps.insert(service.name.clone(), FleetStep { old, replaced, restart, changed: None });
                 }
             }
@@ -163,6 +171,20 @@ impl Fleets {
             .iter()
             .flat_map(|(fleet, is_removed)| removals(&fleet.slots, is_removed.then_some(ChangeOutcome::Done)))
     }
+}
+
+/// Whether a volume is the one that its site's member of a fleet has in place of the file's.
+pub(super) fn is_members_volume(volume: &VolumeView, common: &str) -> bool {
+    volume.name == Slot::Site(Text::clipped(&volume.site_name)).name(common)
+}
+
+/// Whether a service has left data as a single container, and none as a fleet.
+async fn has_single_volume(api: &ApiClient, service: &Service, flags: &ApplyFlags, out: Out) -> Result<bool, CliError> {
+    let list = volumes::list(api, flags.tenant.as_deref(), out).await?;
+    let all = || list.volumes.iter().chain(&list.unreachable);
+    let is_single =
+        |name: &String| all().any(|one| one.name == *name) && !all().any(|one| is_members_volume(one, name));
+    Ok(service.deploy.options.named_volumes.keys().any(is_single))
 }
 
 /// Whether a container is a service's first one, or a numbered one that is no other service's.
@@ -241,17 +263,59 @@ impl Step<'_> {
         let Some(request) = self.fleet.as_ref().map(|fleet| self.fleet_request(fleet, flags, false)) else {
             return Ok(None);
         };
-        let fleet = self.fleet.get_or_insert_default();
-        for container in &fleet.replaced {
-            remove(api, container).await?;
+        let mut removed = Vec::new();
+        let changed = async {
+            for mut old in self.fleet.get_or_insert_default().replaced.clone() {
+                restore::save_files(api, &mut old, out).await;
+                restore::reserve_image(api, &old.view, &self.wanted).await;
+                remove(api, &old.view).await?;
+                removed.push(old);
+            }
+            self.roll_out(api, &request, flags, out).await
+        };
+        let changed = changed.await;
+        if changed.is_err() && !removed.is_empty() {
+            self.bring_back_singles(api, removed, out).await;
         }
-        let asked = fleets::change(api, fleet.old.as_ref(), &request, out).await?;
+        changed
+    }
+
+    /// Removes a new fleet that has no ready member, and runs the containers that it was to replace as before.
+    async fn bring_back_singles(&mut self, api: &ApiClient, removed: Vec<Deployed>, out: Out) {
+        let changed = self.fleet.as_ref().filter(|fleet| fleet.old.is_none()).and_then(|fleet| fleet.changed.as_ref());
+        if let Some(new) = changed.filter(|its| its.outcome == RevisionOutcome::Updated)
+            && let Err(error) = fleets::remove(api, &new.fleet, true, out).await
+        {
+            eprintln!("note: the new fleet {} cannot be removed again: {error}", new.fleet.name);
+        }
+        let mut are_back = true;
+        for old in removed {
+            let (name, site) = (Some(Text::clipped(&old.view.name)), Some(old.view.owner_name.clone()));
+            are_back &= restore::bring_back(api, old, &Deploy { name, site, ..self.wanted.clone() }, out).await
+                == ChangeOutcome::RolledBack;
+        }
+        self.outcome = are_back.then_some(ChangeOutcome::RolledBack).or(self.outcome);
+    }
+
+    async fn roll_out(
+        &mut self,
+        api: &ApiClient,
+        request: &ChangeFleet,
+        flags: &ApplyFlags,
+        out: Out,
+    ) -> Result<Option<CliError>, CliError> {
+        let fleet = self.fleet.get_or_insert_default();
+        let asked = fleets::change(api, fleet.old.as_ref(), request, out).await?;
         fleets::start_members(api, &asked.fleet).await?;
-        let wait = Wait { until_kept: flags.no_wait && !self.is_awaited, stall: flags.timeout.max(TIMEOUT) };
+        let wait = Wait {
+            until_kept: flags.no_wait && !self.is_awaited && fleet.replaced.is_empty(),
+            stall: flags.timeout.max(TIMEOUT),
+        };
         let Followed { fleet: last, failure } = fleets::follow(api, &asked.fleet, wait, out).await?;
         let is_rolled_back = last.revision != asked.fleet.revision;
         let goes_on = !is_rolled_back && last.state != FleetState::Paused && last.ready() > 0;
         self.outcome = is_rolled_back.then_some(ChangeOutcome::RolledBack).or(self.outcome);
+        self.has_passed = goes_on;
         fleet.changed = Some(FleetChanged { fleet: last, ..asked });
         if goes_on { Ok(failure) } else { failure.map_or(Ok(None), Err) }
     }
@@ -268,7 +332,7 @@ impl Step<'_> {
         let slots = &changed.fleet.slots[..wanted.min(changed.fleet.slots.len())];
         let of_slot = |slot: &SlotView| {
             let action = match before.iter().find(|its| its.name == slot.name && its.container.is_some()) {
-                None if fleet.replaced.iter().any(|one| one.name == slot.name) => Action::Recreated,
+                None if fleet.replaced.iter().any(|one| one.view.name == slot.name) => Action::Recreated,
                 None => Action::Created,
                 Some(its) if !changed.changes.is_empty() || its.revision != Some(changed.fleet.revision) => {
                     Action::Revised
@@ -297,7 +361,7 @@ impl Step<'_> {
             );
             ProjectChange { changes, restarts, outcome, reason, losses: self.losses.clone(), ..row(slot, action) }
         };
-        let replaced = fleet.replaced.iter().map(|one| super::removal(one, self.outcome));
+        let replaced = fleet.replaced.iter().map(|one| super::removal(&one.view, self.outcome));
         let gone = removals(before, self.outcome)
             .chain(replaced)
             .filter(|its| slots.iter().all(|slot| slot.name != its.container));

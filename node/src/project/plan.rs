@@ -24,6 +24,7 @@ use crate::terminal::output::Out;
 pub(super) const CHECK: &[&str] = &["v1", "deployments", "check"];
 
 /// A container that the project has now.
+#[derive(Clone)]
 pub(super) struct Deployed {
     pub view: ContainerView,
     pub spec: SpecView,
@@ -141,7 +142,7 @@ impl<'a> Plan<'a> {
         let (images, defaults) = (images::list(api).await, SiteDefaults::of(api).await?);
         let forced = flags.force_recreate.then_some("`--force-recreate` is given");
         let recreates_all = forced.or((!defaults.has_rules_3).then_some("a change in place needs `godwit upgrade`"));
-        let fleets = Fleets::survey(api, project, tenant.as_deref(), &mut own, flags).await?;
+        let fleets = Fleets::survey(api, project, tenant.as_deref(), &mut own, flags, out).await?;
         let fleet_keys: Vec<_> = fleets.steps.keys().cloned().collect();
         let skipped = Skipped::find(api, project, &own, tenant.as_deref(), flags, out).await?;
         let mut plan = Self { tenant, strangers, recreates_all, skipped, fleets, ..Self::default() };

@@ -48,7 +48,9 @@ pub(super) async fn bring_back_all(api: &ApiClient, steps: &mut [Step<'_>], out:
         }
     }
     for step in steps.iter_mut().filter(|step| step.successor.is_none()) {
-        bring_back(api, step, out).await;
+        if let Some(old) = step.removed.take() {
+            step.outcome = Some(bring_back(api, old, &step.wanted, out).await);
+        }
     }
 }
 
@@ -70,18 +72,18 @@ fn in_the_way(steps: &[Step<'_>]) -> Vec<usize> {
     undone
 }
 
-async fn bring_back(api: &ApiClient, step: &mut Step<'_>, out: Out) {
-    let (Some(old), name) = (step.removed.take(), step.service.container_name()) else { return };
+pub(super) async fn bring_back(api: &ApiClient, old: Deployed, successor: &Deploy, out: Out) -> ChangeOutcome {
+    let name = old.view.name.clone();
     let was_running = old.view.exit_code.is_none() || old.view.is_on_schedule();
-    if let Some(former) = request::former(old, &step.wanted).filter(|_| was_running) {
+    if let Some(former) = request::former(old, successor).filter(|_| was_running) {
         match containers::deploy(api, &former, out).await {
             Ok(_) => {
-                step.outcome = Some(ChangeOutcome::RolledBack);
-                return eprintln!("note: {name} runs again with its former image and options");
+                eprintln!("note: {name} runs again with its former image and options");
+                return ChangeOutcome::RolledBack;
             }
             Err(error) => eprintln!("note: {name} cannot run as before either: {error}"),
         }
     }
-    step.outcome = Some(ChangeOutcome::Failed);
     eprintln!("note: the former {name} is removed; the next `apply` gives its volumes to a new one");
+    ChangeOutcome::Failed
 }

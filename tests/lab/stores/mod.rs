@@ -1,6 +1,7 @@
 //! `godwit backup`: backups in restic's format, in a directory, over SFTP and in S3.
 
 mod faults;
+mod fleets;
 mod kinds;
 mod postgresql;
 

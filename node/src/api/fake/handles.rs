@@ -61,6 +61,10 @@ impl ReadApi for FakeSite {
         Pending::ready(Ok(caller.tenant.is_none()))
     }
 
+    fn fleets(&self) -> Pending<Vec<FleetView>> {
+        Pending::ready(Ok(Vec::new()))
+    }
+
     fn clients(&self) -> Pending<Vec<ClientView>> {
         Pending::ready(Ok(vec![client()]))
     }

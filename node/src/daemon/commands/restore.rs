@@ -7,12 +7,16 @@ use std::collections::BTreeMap;
 use std::env::consts::ARCH;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
+use godwit_deadline::scaled;
 use godwit_ledger::state::State;
 use godwit_protocol::attributes::Attributes;
+use godwit_protocol::fleet::Rule;
 use godwit_protocol::record::failover::FailoverChange;
-use godwit_protocol::{Address, ContainerId, ImageId, SiteId};
+use godwit_protocol::{Address, ContainerId, FleetId, ImageId, SiteId};
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::timeout;
 use tracing::{info, warn};
 
 use super::Commands;
@@ -41,6 +45,9 @@ use crate::storage::layout::REPLACED;
 /// The note on a container that has no predecessor whose settings it could take over.
 const AS_BACKED_UP: &str = "it gets a new address, the backup's constraints and schedule, and neither clients nor a \
                             standby: `godwit update` sets those";
+
+/// The longest wait for a fleet to create a member on its restored volumes.
+const REFILL: Duration = Duration::from_secs(30);
 
 /// A container that exists, stopped, with the address that it had in the backup.
 type Created = (Arc<Unpacked>, Address);
@@ -112,6 +119,9 @@ impl Commands {
         let protection = plan.replaced.iter().find_map(|id| state.protected(id)).map(|it| it.protection);
         self.stop_and_copy_aside(&plan.replaced, &mut report).await?;
         let exchanged = async {
+            if let Some(fleet) = plan.replaced.iter().find_map(|id| state.fleet_of(id)) {
+                return self.restore_member(fleet.id, &plan, &files.0, &mut report).await;
+            }
             self.remove_replaced(&plan.replaced).await?;
             self.install_volumes(&plan, &files.0, &mut report).await?;
             let mut members: Vec<_> = plan.manifest.containers.iter().zip(saved).collect();
@@ -133,14 +143,43 @@ impl Commands {
             return Err(problem.remedy([vec![remedy, again], report.notes].concat().join("; ")));
         }
         report.notes.extend((plan.replaced.is_empty() && request.name.is_none()).then(|| AS_BACKED_UP.to_owned()));
-        let protect = FailoverChange::Protect { container: report.containers[0].container, protection };
-        if protection.is_some()
-            && let Err(problem) = self.event_loop.append(protect.into()).await
+        if let Some(&RestoredContainer { container, .. }) = report.containers.first().filter(|_| protection.is_some())
+            && let Err(problem) = self.event_loop.append(FailoverChange::Protect { container, protection }.into()).await
         {
             report.notes.push(format!("it has no standby until `godwit update --on-site-loss`: {problem}"));
         }
         info!(backup = report.backup.backup, notes = ?report.notes, "restored a backup");
         Ok(report)
+    }
+
+    /// Exchanges the volumes of this site's member of a fleet, which then creates the member again.
+    async fn restore_member(
+        &self,
+        fleet: FleetId,
+        plan: &RestorePlan,
+        files: &Path,
+        report: &mut RestoredBackup,
+    ) -> Result<(), ApiProblem> {
+        let empty_slot = self.fleets.restoring.lock().await;
+        self.remove_replaced(&plan.replaced).await?;
+        self.install_volumes(plan, files, report).await?;
+        drop(empty_slot);
+        report
+            .notes
+            .push("a fleet's member gets only its named volumes back, and runs the fleet's revision".to_owned());
+        let successor = |state: &State| {
+            let (container, _) =
+                state.fleet(&fleet)?.members_at(state, &self.context.me).find(|(id, _)| !plan.replaced.contains(id))?;
+            let register = &state.container(&container)?.register;
+            Some(RestoredContainer { container, name: register.name.to_string(), address: register.address })
+        };
+        let mut ledger = self.context.ledger.clone();
+        drop(timeout(scaled(REFILL), ledger.wait_for(|state| successor(state).is_some())).await);
+        report.containers.extend(successor(&ledger.borrow()));
+        if report.containers.is_empty() {
+            report.notes.push("the fleet has not created the member yet: `godwit fleets` says why".to_owned());
+        }
+        Ok(())
     }
 
     /// Makes all checks that are possible while the replaced containers exist.
@@ -159,7 +198,17 @@ impl Commands {
             .remedy("choose such a `--site`, or get the volumes with `restic restore`"));
         }
         self.event_loop.core(|core| core.check_ledger("a restore")).await??;
+        let has_volumes =
+            matches!(&plan.manifest.containers[..], [one] if !one.deploy.options.named_volumes.is_empty());
         for &container in &plan.replaced {
+            let rule = self.context.ledger.borrow().fleet_of(&container).map(|fleet| fleet.terms.rule);
+            if rule.is_some_and(|rule| rule != Rule::EverySite || !has_volumes) {
+                return Err(ApiProblem::new(
+                    Kind::Conflict,
+                    "of a fleet's member only named volumes of its own are restored in place",
+                )
+                .remedy("restore a copy with `--name`, or remove the fleet first"));
+            }
             self.context.admission().check(&Way::Exec(by.clone()), &container).map_err(privileged)?;
             let check = move |core: &mut LoopCore| {
                 core.check_owned(&container)

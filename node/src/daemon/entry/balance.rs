@@ -23,13 +23,20 @@ pub(super) struct Balancer {
     context: Arc<SiteContext>,
     heartbeats: Heartbeats,
     detours: Detours,
+    has_failed: bool,
     fleets: BTreeMap<FleetId, Candidates>,
 }
 
 impl Balancer {
     pub fn new(context: &Arc<SiteContext>, remote: &Arc<Remote>) -> Self {
         let heartbeats = Heartbeats::new(Arc::clone(remote), Arc::clone(&context.balancing));
-        Self { context: Arc::clone(context), heartbeats, detours: Detours::default(), fleets: BTreeMap::new() }
+        Self {
+            context: Arc::clone(context),
+            heartbeats,
+            detours: Detours::default(),
+            has_failed: false,
+            fleets: BTreeMap::new(),
+        }
     }
 
     /// Begins a round: judges the members of all fleets.
@@ -56,7 +63,10 @@ impl Balancer {
         let mut detours: Vec<_> =
             substitutes.iter().filter_map(|(from, to)| substitute(state, from, &(*to)?, open)).collect();
         detours.extend(self.fleets.iter().filter_map(|(id, candidates)| Some(candidates.detour(state.fleet(id)?))));
-        if let Err(error) = self.detours.set(&detours).await {
+        let failure = self.detours.set(&detours).await.err();
+        if !std::mem::replace(&mut self.has_failed, failure.is_some())
+            && let Some(error) = failure
+        {
             warn!(%error, "cannot lead clients past the containers that are out of service");
         }
         self.watch_sites(state, open);

@@ -29,6 +29,8 @@ enum Fitness {
     Unchecked,
     /// Its site has just fallen silent, or is restarting Godwit.
     Unheard,
+    /// Its site is away, or this one has only just started.
+    Away,
     Down,
 }
 
@@ -45,7 +47,7 @@ pub(super) struct Candidate {
 
 impl Candidate {
     pub fn is_down(&self) -> bool {
-        self.fitness == Fitness::Down
+        self.fitness >= Fitness::Away
     }
 }
 
@@ -70,10 +72,10 @@ impl Candidates {
             let seen = (states.state(id, known, !heartbeats.is_silent(&site)).0, states.supervision(id, known).0);
             let restarts = known.open.is_some() && known.register.profile.kind == Kind::Stateless;
             let stage = if restarts { Stage::Withdrawn } else { stage };
-            let fitness = if snapshot.is_heard(&site) && state.recovery(id).is_none() {
-                fitness(stage, seen)
-            } else {
-                Fitness::Down
+            let fitness = match fitness(stage, seen) {
+                _ if state.recovery(id).is_some() => Fitness::Down,
+                last if !snapshot.is_heard(&site) => last.max(Fitness::Away),
+                present => present,
             };
             let round_trip_us =
                 (site != snapshot.me).then(|| peer.and_then(|peer| peer.round_trip_us).unwrap_or(u32::MAX));

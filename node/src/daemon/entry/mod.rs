@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use godwit_ledger::state::State;
 use godwit_protocol::bounded::List;
+use godwit_protocol::operator::Home;
 use godwit_protocol::{Address, ContainerId, Epoch};
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
@@ -96,6 +97,8 @@ impl Wanted {
                 continue;
             };
             let is_own = context.has_operator_of(&home);
+            // A fleet is its operator's, also after the revocation of the site that has defined it.
+            let home = if state.fleet_of(id).is_some() { Home { site: context.me, ..home } } else { home };
             for port in published.ports.iter().filter(|port| published.is_entry(port)) {
                 let entry = EntryPort { container: *id, address: known.register.address, port: port.port };
                 let shared = state.fleet_of(id).map(|fleet| EntryPort {

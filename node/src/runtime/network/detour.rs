@@ -5,10 +5,12 @@
 //!
 //! Invariant: [isolation](super::isolation) judges a connection with [`MARK`] by its new destination.
 
+use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
 use super::bridge_ports::BridgePorts;
+use super::conntrack::{self, Flow};
 use super::interface::BRIDGE;
 use super::nft;
 use crate::runtime::{ErrorKind, Port, Protocol};
@@ -42,16 +44,23 @@ pub(crate) enum Detour {
     Substitute { from: Ipv4Addr, to: Ipv4Addr, ports: Vec<Port> },
 }
 
-/// The rules in the kernel, with the time of their installation; none if they are unknown.
+/// The detours in the kernel.
 #[derive(Default)]
-pub(crate) struct Detours(Option<(String, Instant)>);
+pub(crate) struct Detours {
+    /// Their rules, with the time of their installation; none if they are unknown.
+    installed: Option<(String, Instant)>,
+    /// The addresses that they avoid.
+    avoided: BTreeSet<Ipv4Addr>,
+}
 
 impl Detours {
     /// Replaces the rules. It changes nothing on a host without the mesh's bridge.
     pub async fn set(&mut self, detours: &[Detour]) -> Result<(), ErrorKind> {
         let rules: String = detours.iter().map(Detour::rules).collect();
-        let is_current =
-            self.0.as_ref().is_some_and(|(old, at)| *old == rules && (rules.is_empty() || at.elapsed() < REINSTALL));
+        let is_current = self
+            .installed
+            .as_ref()
+            .is_some_and(|(old, at)| *old == rules && (rules.is_empty() || at.elapsed() < REINSTALL));
         if is_current || !BridgePorts::has_bridge() {
             return Ok(());
         }
@@ -63,13 +72,30 @@ impl Detours {
                  chain own {{\ntype nat hook output priority -106;\nip saddr != 127.0.0.0/8 jump detours\n}}\n}}\n"
             );
         }
-        // A failure is tried again with the next change, or after `REINSTALL`.
-        self.0 = Some((rules, Instant::now()));
-        nft::apply(&script).await
+        nft::apply(&script).await?;
+        self.installed = Some((rules, Instant::now()));
+        let before = std::mem::replace(&mut self.avoided, detours.iter().flat_map(Detour::avoided).copied().collect());
+        let changed = &before ^ &self.avoided;
+        if !changed.is_empty() {
+            // A UDP flow keeps its first server for as long as its client sends.
+            let is_misled = move |flow: &Flow| {
+                flow.protocol == Protocol::Udp
+                    && [flow.original[1], flow.reply[0]].iter().any(|server| changed.contains(server.ip()))
+            };
+            drop(tokio::task::spawn_blocking(move || conntrack::delete(is_misled)).await);
+        }
+        Ok(())
     }
 }
 
 impl Detour {
+    fn avoided(&self) -> &[Ipv4Addr] {
+        match self {
+            Self::Fleet { absent, .. } => absent,
+            Self::Substitute { from, .. } => std::slice::from_ref(from),
+        }
+    }
+
     fn rules(&self) -> String {
         let (mut rules, mark) = (String::new(), format!("ct mark set ct mark | {MARK}"));
         let list = |addresses: &[Ipv4Addr]| addresses.iter().map(ToString::to_string).collect::<Vec<_>>();

@@ -220,7 +220,8 @@ pub async fn rollback(api: &ApiClient, args: &RollbackArgs, out: Out) -> Result<
 /// Arguments of `godwit restart`.
 #[derive(Args, Debug)]
 #[command(
-    after_help = "Examples:\n  godwit restart cam\n\nA container restarts from its entrypoint and keeps its files."
+    after_help = "Examples:\n  godwit restart cam\n\nA container restarts from its entrypoint and keeps its files. \
+                  A fleet restarts by a rollout, in which only volumes stay."
 )]
 pub struct RestartArgs {
     /// Container name, id or unique id prefix, or a fleet's name

@@ -29,6 +29,7 @@ use crate::daemon::constraints;
 use crate::daemon::failover::protection_for;
 use crate::daemon::lifecycle::update::attributes::refused;
 use crate::daemon::lifecycle::{admission, first_attributes};
+use crate::daemon::ports::PublishedPorts;
 use crate::daemon::problem::engine;
 use crate::daemon::spec::{Assigned, split};
 use crate::options::ALL_SITES;
@@ -102,11 +103,16 @@ impl Drafting {
                 .and_then(|its| start_first_obstacle(&its.spec.deploy))
                 .filter(|_| terms.update.starts_first),
         );
-        let notes = notes.iter().map(|why| format!("a member is updated stop-first, because it {why}")).collect();
-        let drafted = drafted.filter(|its| its.changes.as_ref().is_none_or(|changes| !changes.fields.is_empty()));
+        let mut notes: Vec<_> =
+            notes.iter().map(|why| format!("a member is updated stop-first, because it {why}")).collect();
+        // Sites admit a revoked site's revision only as a guest's, so the same specification makes a new one.
+        let is_void = old.iter().flat_map(|old| &old.home().mandate).any(|mandate| self.state.is_void(mandate));
+        let drafted =
+            drafted.filter(|its| is_void || its.changes.as_ref().is_none_or(|changes| !changes.fields.is_empty()));
         let (definition, text) = self.definition(terms, drafted.as_ref()).await?;
         let new = self.state.defined_fleet(&site.context.me, self.id, &definition, now());
         let new = new.or_else(|refusal| self.despite_name(refusal, &definition))?;
+        notes.extend(self.closed_ports(&new));
         let (changes, restarts) =
             drafted.and_then(|its| its.changes).map(|its| (its.fields, its.restarts)).unwrap_or_default();
         let mut changed = FleetChanged {
@@ -133,6 +139,15 @@ impl Drafting {
         site.event_loop.append(FleetChange::Define(Box::new(definition)).of(self.id)).await?;
         changed.outcome = RevisionOutcome::Updated;
         Ok(changed)
+    }
+
+    /// A note for each entry port that this site's settings refuse.
+    fn closed_ports(&self, fleet: &Fleet) -> Vec<String> {
+        let published: PublishedPorts = fleet.target().release.attributes.get().unwrap_or_default();
+        let (admission, home) = (self.site.context.admission(), self.site.context.home(fleet.home().tenant.clone()));
+        let ports = published.ports.iter().filter(|port| published.is_entry(port)).map(|its| its.port);
+        let refused = ports.filter_map(|port| Some((port.site, admission.admit_entry_port(&home, true, &port).err()?)));
+        refused.map(|(port, why)| format!("the port {port} stays closed at this site: {why}")).collect()
     }
 
     fn is_dry_run(&self) -> bool {

@@ -118,7 +118,7 @@ impl Commands {
             Duty::Start(member) => self.start_member(&fleet, member).await?,
             Duty::Remove(member) => self.dismiss(member).await?,
             Duty::Move(member) => {
-                drop(self.lifecycle.migrate(member, Destination::Best { prefer: None }, Loss::of_force(false)).await?)
+                self.lifecycle.migrate(member, Destination::Best { prefer: None }, Loss::of_force(false)).await?;
             }
         }
         Ok(())
@@ -136,6 +136,10 @@ impl Commands {
         let (lane, revision, longest_s) = match (duty, &done) {
             // An offer may find no bidder.
             (Duty::Move(_), _) => (lane, fleet.rollout.target, BACKOFF_MAX_S.0),
+            (Duty::Judge(..), Ok(())) => {
+                return backoffs.retain(|(its, other), _| *its != id || ![&lane, &Lane::Vacancy].contains(&other));
+            }
+            (Duty::Prepare(_) | Duty::Start(_), Ok(())) => return drop(backoffs.remove(&(id, lane))),
             (_, Ok(())) => return,
             (Duty::Record(_), Err(Setback { problem, .. })) => {
                 return debug!(fleet = %fleet.name, %problem, "a fleet's record is refused");
@@ -208,8 +212,13 @@ impl Commands {
         if self.context.stopped().has(&member)
             && !matches!(self.context.runtime.state(member).await, Ok(State::Running))
         {
-            self.lifecycle.start(member).await.map_err(Setback::of("the site cannot start the container"))?;
-            sleep(STARTING).await;
+            let is_behind = self.context.ledger.borrow().fleet_revision(&member) != Some(fleet.rollout.target);
+            match self.lifecycle.start(member).await {
+                Ok(()) => sleep(STARTING).await,
+                // Only a member in service gets the revision that may mend it.
+                Err(_) if is_behind => {}
+                Err(problem) => return Err(Setback::of("the site cannot start the container")(problem)),
+            }
         }
         Ok(self.event_loop.append(FleetChange::Stage(member, Stage::Serving).of(fleet.id)).await.map(drop)?)
     }
@@ -223,8 +232,11 @@ impl Commands {
             }
             let current = self.event_loop.core(|core| core.has_all_blocks().then(|| core.ledger.committed().clone()));
             let Ok(Some(state)) = current.await else { continue };
-            let needed: BTreeSet<_> =
-                state.fleets().flat_map(|fleet| &fleet.revisions).map(|its| its.release.digest).collect();
+            let needed: BTreeSet<_> = state
+                .fleets()
+                .flat_map(|fleet| &fleet.revisions)
+                .flat_map(|its| [its.release.digest, Hash(its.release.image.id.0)])
+                .collect();
             self.spec_store().prune(|digest| needed.contains(digest));
             self.fleets.prepared.lock().retain(|digest, _| needed.contains(digest));
             self.fleets.failures.lock().retain(|id, _| state.fleet(id).is_some());

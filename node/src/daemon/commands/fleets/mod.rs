@@ -27,6 +27,8 @@ pub(in crate::daemon) struct FleetMemory {
     prepared: Mutex<BTreeMap<Hash, ImageId>>,
     /// The words of each fleet's last failure here.
     failures: Mutex<BTreeMap<FleetId, Vec<String>>>,
+    /// Held while a restore exchanges a member's volumes, so that its slot stays empty.
+    pub restoring: tokio::sync::Mutex<()>,
 }
 
 /// The reason why this site cannot do a duty now.

@@ -10,7 +10,7 @@ use std::time::Duration;
 use godwit_file::WriteOptions;
 use godwit_protocol::bounded::Text;
 use godwit_protocol::fleet::Slot;
-use godwit_protocol::{Hash, Millis};
+use godwit_protocol::{Hash, ImageId, Millis};
 use serde::{Deserialize, Serialize};
 
 use crate::api::error::ApiProblem;
@@ -71,13 +71,22 @@ impl SpecStore {
     }
 
     pub async fn write(self, text: String) -> Result<(), ApiProblem> {
+        self.put(Hash::of(text.as_bytes()), text).await
+    }
+
+    /// The image that this site runs in place of one of another architecture.
+    pub async fn variant(&self, of: ImageId) -> Option<ImageId> {
+        tokio::fs::read_to_string(self.0.join(Hash(of.0).to_string())).await.ok()?.parse().ok()
+    }
+
+    pub async fn set_variant(self, of: ImageId, own: ImageId) -> Result<(), ApiProblem> {
+        self.put(Hash(of.0), own.to_string()).await
+    }
+
+    async fn put(self, name: Hash, text: String) -> Result<(), ApiProblem> {
         let write = move || {
             DirBuilder::new().recursive(true).mode(0o700).create(&self.0)?;
-            godwit_file::write(
-                &self.0.join(Hash::of(text.as_bytes()).to_string()),
-                text,
-                WriteOptions::DURABLE.mode(0o600),
-            )
+            godwit_file::write(&self.0.join(name.to_string()), text, WriteOptions::DURABLE.mode(0o600))
         };
         tokio::task::spawn_blocking(write).await.map_err(|_| stopping())?.map_err(unsaved)
     }

@@ -18,13 +18,15 @@ use super::{Commands, Setback, revision};
 use crate::api::caller::Caller;
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::operation::{FleetQuestion, Operation, Target};
-use crate::api::view::FleetFailure;
+use crate::api::view::{Deploy, FleetFailure};
 use crate::daemon::admission::{Principal, Way};
 use crate::daemon::commands::revise::image::Stream;
 use crate::daemon::disk::GuestDisk;
 use crate::daemon::lifecycle::admission::check_site;
 use crate::daemon::problem::engine;
 use crate::daemon::remote::wire::Frame;
+use crate::options::NEVER_PULL;
+
 
 /// The most sites that are asked for a specification, an image, or their failures.
 const ASKED_MAX: usize = 8;
@@ -127,7 +129,7 @@ impl Commands {
     ) -> Result<ImageId, ApiProblem> {
         let (image, guest) = (revision.release.image.id, self.context.disk.guest_at(Some(&revision.home)));
         if spec.architecture != ARCH {
-            return self.pull_named(&spec.deploy, way, guest.as_ref()).await;
+            return self.own_variant(fleet, image, &spec.deploy, (way, guest.as_ref())).await;
         }
         if self.context.runtime.image_present(image).await.map_err(engine)? {
             return Ok(image);
@@ -152,6 +154,34 @@ impl Commands {
         }
         // The tag may have moved since.
         self.pull_named(&spec.deploy, way, guest.as_ref()).await.ok().filter(|pulled| *pulled == image).ok_or(problem)
+    }
+
+    /// The image for this site's architecture. Its name is resolved once for each image of the fleet, because a tag may move.
+    async fn own_variant(
+        &self,
+        fleet: &Fleet,
+        of: ImageId,
+        deploy: &Deploy,
+        (way, guest): (&Way, Option<&GuestDisk>),
+    ) -> Result<ImageId, ApiProblem> {
+        let store = self.spec_store();
+        if let Some(own) = store.variant(of).await
+            && self.context.runtime.image_present(own).await.map_err(engine)?
+        {
+            return Ok(own);
+        }
+        let mut own = self.pull_named(deploy, way, guest).await?;
+        let others: Vec<_> = fleet.revisions.iter().map(|its| its.release.image.id).filter(|id| *id != of).collect();
+        if guest.is_none() && join_all(others.into_iter().map(|id| store.variant(id))).await.contains(&Some(own)) {
+            let error = format!("{} is still an earlier revision's image here, and cannot be pulled", deploy.image);
+            let stale =
+                ApiProblem::new(Kind::NotFound, error).remedy(format!("push it for {ARCH}, or `godwit load` it here"));
+            if deploy.options.labels.contains_key(NEVER_PULL) {
+                return Err(stale);
+            }
+            own = self.context.disk.runtime().pull_image(deploy.image.to_string()).await.map_err(|_| stale)?;
+        }
+        store.set_variant(of, own).await.map(|()| own)
     }
 
     pub(in crate::daemon::commands) async fn answer_about_fleets(

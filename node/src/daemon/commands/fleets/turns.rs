@@ -41,6 +41,7 @@ impl OwnTurn {
     }
 
     pub async fn fill(&self) -> Result<(), Setback> {
+        drop(self.site.fleets.restoring.lock().await);
         let (spec, way, image) = self.site.prepare_fleet(&self.fleet, self.revision).await?;
         self.site.room_for(&self.fleet, &spec.deploy, false).await?;
         let created = async {
@@ -119,7 +120,9 @@ impl OwnTurn {
                 .await
         };
         let is_protected = site.context.ledger.borrow().protected(&member).is_some();
-        if is_protected || !on_site_loss.is_wait() {
+        // A protection that the fleet has never asked for is the member's own.
+        let is_fleets = is_protected && fleet.revisions.iter().any(|its| its.release.is_unique);
+        if is_fleets || !on_site_loss.is_wait() {
             let protecting = site.protector.protect(member, Some(*on_site_loss), *checkpoint_every_ms);
             protecting.await.map_err(Setback::of("the site cannot protect the container"))?;
         }

@@ -73,6 +73,9 @@ impl Commands {
     ) -> Result<Frame, ApiProblem> {
         let state = self.context.ledger.borrow().clone();
         check_revisable(&state, &container)?;
+        if self.context.balancing.substitutes.lock().contains_key(&container) {
+            return Err(super::substitute::under_way());
+        }
         let old = self.specification(container, None, stream.0).await?;
         if order.base != state.revision(&container) {
             return Err(refused(&Refusal::StaleRevision));

@@ -46,6 +46,11 @@ fn refusal(reason: &str) -> ApiProblem {
         .remedy("update it stop-first, which is the default")
 }
 
+pub(super) fn under_way() -> ApiProblem {
+    ApiProblem::new(Kind::Conflict, "the container is being updated start-first")
+        .remedy("wait, or end its substitute's trial: `godwit stop NAME-next`")
+}
+
 /// Refuses a container that cannot run twice for a moment.
 pub(super) fn check(state: &State, container: &ContainerId, deploy: &Deploy) -> Result<(), ApiProblem> {
     match deploy.start_first_obstacle() {
@@ -98,9 +103,7 @@ impl Commands {
         self.event_loop.core(|core| core.check_ledger("a start-first update")).await??;
         match self.context.balancing.substitutes.lock().entry(container) {
             std::collections::btree_map::Entry::Vacant(entry) => entry.insert(None),
-            std::collections::btree_map::Entry::Occupied(_) => {
-                return Err(ApiProblem::new(Kind::Conflict, "the container is being updated"));
-            }
+            std::collections::btree_map::Entry::Occupied(_) => return Err(under_way()),
         };
         let work = async move {
             let revised = async {

@@ -116,13 +116,15 @@ impl Lifecycle {
 
     /// Watches a container that has passed its trial for a further time.
     pub async fn monitor(&self, container: ContainerId, span: Duration) -> Result<(), Failure> {
-        let until = Instant::now() + span;
+        let status = || self.event_loop.ask(move |host, _| host.supervisor.status(&container));
+        let (until, (_, before)) = (Instant::now() + span, status().await.unwrap_or_default());
         while Instant::now() < until {
             tokio::time::sleep(POLL).await;
-            let health = self.event_loop.ask(move |host, _| host.supervisor.status(&container).0).await;
+            let (health, restarts) = status().await.unwrap_or_default();
             let reason = match self.context.runtime.state(container).await {
                 Ok(State::Ended { code }) => format!("it exited with code {code} after its trial"),
-                _ if health == Ok(Some(Health::Unhealthy)) => "it became unhealthy after its trial".to_owned(),
+                _ if restarts > before => "it exited after its trial".to_owned(),
+                _ if health == Some(Health::Unhealthy) => "it became unhealthy after its trial".to_owned(),
                 _ => continue,
             };
             return Err(Failure { log: self.last_lines(container).await.unwrap_or_default(), ..Failure::new(reason) });
