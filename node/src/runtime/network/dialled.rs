@@ -63,7 +63,7 @@ pub(super) async fn install(range: Range) -> Result<(), ErrorKind> {
         chain("dialled-reply", "nat hook postrouting priority srcnat - 4", &[translated]),
     ];
     let commands = commands.concat();
-    match nft::apply(&format!("{commands}{}", half_closed(&bounds))).await {
+    match nft::apply(&format!("{commands}{}", untracked_copies(&bounds))).await {
         // Not every kernel can duplicate packets (NFT_DUP_IPV4).
         Err(_) => nft::apply(&commands).await,
         done => done,
@@ -75,22 +75,26 @@ pub(super) async fn install(range: Range) -> Result<(), ErrorKind> {
 /// Such an entry has missed that FIN, so it never reaches TIME-WAIT, and it has the client in its reply direction. Conntrack would
 /// call the next SYN from the client's port invalid, and that SYN would reach the host untranslated. So the translated segment
 /// leaves as an untracked copy, and the original is dropped before its entry is confirmed. The client's ACK begins the entry.
-fn half_closed(bounds: &str) -> String {
+///
+/// A bare ACK never begins an entry either: it may answer a duplicate SYN, and the client then sends its SYN again.
+fn untracked_copies(bounds: &str) -> String {
     let fins = [REQUEST, REPLY]
         .map(|key| format!("tcp flags & fin != 0 {key} @dialled update @half-closed {{ {key} timeout {ENDED} }}"));
-    let copy = format!("ct state new tcp flags & syn == 0 {TRANSLATED_REPLY} @half-closed dup to ip daddr drop");
+    let copies = [("& syn == 0", "half-closed"), ("== ack", "dialled")]
+        .map(|(flags, set)| format!("ct state new tcp flags {flags} {TRANSLATED_REPLY} @{set} dup to ip daddr drop"));
     format!("add set ip {BRIDGE} half-closed {{ {KEY}; {bounds} }}\n")
         + &chain("dialled-fin", "filter hook forward priority filter + 2", &fins)
-        + &chain("dialled-copy", "filter hook postrouting priority srcnat + 10", &[copy])
+        + &chain("dialled-copy", "filter hook postrouting priority srcnat + 10", &copies)
 }
 
-/// The rules for the last segments of a connection whose entry Docker has just deleted. `reply` is the key of a container's segment
+/// The rules for the first and last segments of a connection whose entry Docker has just deleted. `reply` is the key of a container's segment
 /// in the set `known`, and in the set `closing` of the same table.
 ///
 /// The container's last ACK would begin an entry that stays established, and conntrack would refuse the next SYN with these ports. Its
-/// FIN begins none, and would reach the client untranslated; it is sent again.
-pub(super) fn untracked_ends(reply: &str, known: &str) -> [String; 2] {
+/// FIN or SYN-ACK begins none, and would reach the client untranslated, which answers with a reset; it is sent again.
+pub(super) fn untracked_ends(reply: &str, known: &str) -> [String; 3] {
     [
+        format!("ct state invalid tcp flags & (syn | ack) == syn | ack {reply} @{known} drop"),
         format!("tcp flags & fin != 0 {reply} @{known} update @closing {{ {reply} timeout 2s }} ct state invalid drop"),
         format!("ct state new tcp flags == ack {reply} @closing drop"),
     ]
@@ -126,6 +130,7 @@ mod tests {
     use std::net::{Shutdown, TcpListener};
     use std::time::Duration;
 
+    use nix::sys::socket::{setsockopt, sockopt};
     use tokio::net::TcpSocket;
 
     use super::*;
@@ -134,9 +139,11 @@ mod tests {
 
     /// A client, a site between, a container on the site's bridge. As root: in network namespaces of its own.
     #[test]
-    fn a_client_can_reuse_the_port_of_a_connection_whose_entry_was_deleted_between_its_fins() {
+    fn a_container_begins_no_entry_that_would_refuse_its_clients_next_syn() {
         const PUBLISH: &str = "table ip t { chain c { type nat hook prerouting priority dstnat; \
             tcp dport 8080 dnat to 10.50.0.2:80; }; }\n";
+        const COUNT_ANSWERS: &str = "table ip t { chain d { type filter hook prerouting priority raw; \
+            tcp sport 40001 tcp dport 8080 tcp flags == ack counter drop; }; }\n";
         // This thread becomes the site.
         let site = std::thread::spawn(|| {
             nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).expect("root may make a network namespace");
@@ -146,10 +153,10 @@ mod tests {
             runtime.block_on(nft::apply(PUBLISH)).unwrap();
             runtime.block_on(install(RANGE)).unwrap();
             let listener = inside(&container, || TcpListener::bind("10.50.0.2:80")).join().unwrap().unwrap();
-            let dial = || {
+            let dial = |port: u16| {
                 let socket = inside(&client, TcpSocket::new_v4).join().unwrap().unwrap();
                 socket.set_reuseaddr(true).unwrap();
-                socket.bind("192.0.2.2:40000".parse().unwrap()).unwrap();
+                socket.bind(([192, 0, 2, 2], port).into()).unwrap();
                 let near = runtime.block_on(socket.connect("192.0.2.1:8080".parse().unwrap()));
                 let near = near.expect("the SYN is translated").into_std().unwrap();
                 near.set_nonblocking(false).unwrap();
@@ -157,7 +164,7 @@ mod tests {
                 (near, listener.accept().unwrap().0)
             };
 
-            let (mut near, mut far) = dial();
+            let (mut near, mut far) = dial(40_000);
             near.shutdown(Shutdown::Write).unwrap();
             assert_eq!(far.read(&mut [0]).unwrap(), 0);
             conntrack::delete(|_| true).unwrap();
@@ -165,10 +172,22 @@ mod tests {
             drop(far);
             assert_eq!(std::io::read_to_string(near).unwrap(), "answer");
 
-            (near, far) = dial();
+            (near, far) = dial(40_000);
             far.write_all(b"again").unwrap();
             drop(far);
             assert_eq!(std::io::read_to_string(near).unwrap(), "again");
+
+            let (_near, far) = dial(40_001);
+            runtime.block_on(nft::apply(COUNT_ANSWERS)).unwrap();
+            conntrack::delete(|_| true).unwrap();
+            setsockopt(&far, sockopt::TcpKeepIdle, &1).unwrap();
+            setsockopt(&far, sockopt::KeepAlive, &true).unwrap();
+            let is_answered = |_| {
+                std::thread::sleep(Duration::from_millis(100));
+                !runtime.block_on(nft::run(&["list", "chain", "ip", "t", "d"], "")).unwrap().contains("packets 0")
+            };
+            assert!((0..300).any(is_answered), "the keep-alive probe is not translated");
+            conntrack::each_flow(|flow, _| panic!("a bare ACK has begun {:?}", flow.original)).unwrap();
         });
         site.join().expect("as promised");
     }
