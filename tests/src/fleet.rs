@@ -22,6 +22,7 @@ services:
     ports: ['8080:8080']
     healthcheck: { test: [CMD, /workload, http, '127.0.0.1:8080', /], interval: 2s, retries: 3 }
     deploy: { replicas: 3, update_config: { order: '${ORDER:-stop-first}' } }
+    tmpfs: [/replaceable]
     x-godwit: { replace_after: 20s }
 ";
 

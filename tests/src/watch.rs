@@ -123,7 +123,13 @@ impl Looks {
                 // What cannot be read has ended. Not its arguments: a page of its memory may still be on its way.
                 let read = |file: &str| fs::read_to_string(process.join(file)).unwrap_or_default();
                 if read("comm").trim_end() == PROGRAM {
-                    let container = read("root/etc/hostname").trim_end().to_owned();
+                    let mut container = read("root/etc/hostname").trim_end().to_owned();
+                    // A replica with this directory may run beside its replacement, which has another address.
+                    if process.join("root/replaceable").is_dir() {
+                        let hosts = read("root/etc/hosts");
+                        let own = hosts.lines().find(|line| line.split_whitespace().any(|name| name == container));
+                        container = own.map_or(container, str::to_owned);
+                    }
                     self.copies.entry((container, site.clone())).or_default().processes.push(process);
                 }
             }

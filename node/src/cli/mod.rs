@@ -62,7 +62,8 @@ pub fn main() -> ExitCode {
     if let Some(ended) = helper(&cli.command) {
         return ended;
     }
-    let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
+    // An unoptimised build copies nested futures on the stack. Only the pages that are touched take memory.
+    let runtime = match tokio::runtime::Builder::new_multi_thread().thread_stack_size(8 << 20).enable_all().build() {
         Ok(runtime) => runtime,
         Err(source) => return failed(&CliError::Io { what: "start the async runtime".to_owned(), source }, json),
     };

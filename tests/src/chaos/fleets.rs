@@ -22,7 +22,18 @@ const FLEETS: [(&str, u16, &[&str]); 2] = [
     (
         "replicas",
         18_081,
-        &["--replicas", "2", "--replace-after", "20s", "--update-order", "start-first", "--mode", "pre-copy"],
+        &[
+            "--replicas",
+            "2",
+            "--replace-after",
+            "20s",
+            "--update-order",
+            "start-first",
+            "--mode",
+            "pre-copy",
+            "--tmpfs",
+            "/replaceable",
+        ],
     ),
     (EVERYWHERE, 18_082, &["--every-site", "--update-parallelism", "2"]),
 ];

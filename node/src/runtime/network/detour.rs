@@ -9,16 +9,32 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
+use rtnetlink::Handle;
+use rtnetlink::packet_route::AddressFamily;
+
 use super::bridge_ports::BridgePorts;
 use super::conntrack::{self, Flow};
 use super::interface::BRIDGE;
-use super::nft;
+use super::netlink::{METRIC_DEVICE, add_mark_rule, default_route, replace};
+use super::{Range, nft};
 use crate::runtime::{ErrorKind, Port, Protocol};
 
 const TABLE: &str = "godwit-detours";
 
 /// The bit of a connection's mark which says that it was dialled at a container's address, and not at a published port.
 const MARK: u32 = 0x0800_0000;
+
+/// The routing table for ARP requests whose packet mark has that bit.
+const ARP_ROUTES: u32 = 104;
+
+/// Adds the route for [`proxy_arp`]. No packet takes it.
+pub(super) async fn open(handle: &Handle, range: Range, device: u32) -> Result<(), ErrorKind> {
+    let failed = |error: &dyn std::error::Error| ErrorKind::Network(format!("add the route for proxy ARP: {error}"));
+    let route = default_route(AddressFamily::Inet, ARP_ROUTES).destination_prefix(range.network.into(), range.prefix);
+    let route = route.map_err(|error| failed(&error))?.priority(METRIC_DEVICE).output_interface(device);
+    replace(handle, route).await.map_err(|error| failed(&error))?;
+    add_mark_rule(handle, AddressFamily::Inet, ARP_ROUTES, MARK).await.map_err(|error| failed(&error))
+}
 
 /// The match of a connection through a published port.
 pub(super) fn through_port() -> String {
@@ -64,17 +80,20 @@ impl Detours {
         if is_current || !BridgePorts::has_bridge() {
             return Ok(());
         }
-        let mut script = format!("table ip {TABLE}\ndelete table ip {TABLE}\n");
+        let avoided: BTreeSet<_> = detours.iter().flat_map(Detour::avoided).copied().collect();
+        let mut script =
+            ["ip", "bridge"].map(|family| format!("table {family} {TABLE}\ndelete table {family} {TABLE}\n")).concat();
         if !rules.is_empty() {
             script += &format!(
                 "table ip {TABLE} {{\nchain detours {{\n{rules}}}\n\
                  chain others {{\ntype nat hook prerouting priority dstnat - 6;\njump detours\n}}\n\
                  chain own {{\ntype nat hook output priority -106;\nip saddr != 127.0.0.0/8 jump detours\n}}\n}}\n"
             );
+            script += &proxy_arp(&avoided);
         }
         nft::apply(&script).await?;
         self.installed = Some((rules, Instant::now()));
-        let before = std::mem::replace(&mut self.avoided, detours.iter().flat_map(Detour::avoided).copied().collect());
+        let before = std::mem::replace(&mut self.avoided, avoided);
         let changed = &before ^ &self.avoided;
         if !changed.is_empty() {
             // A UDP flow keeps its first server for as long as its client sends.
@@ -120,6 +139,15 @@ impl Detour {
         }
         rules
     }
+}
+
+/// Has the bridge answer ARP for containers that may not run. Proxy ARP needs a route to another device, which the mark selects.
+fn proxy_arp(addresses: &BTreeSet<Ipv4Addr>) -> String {
+    let addresses = Vec::from_iter(addresses.iter().map(ToString::to_string)).join(", ");
+    format!(
+        "table bridge {TABLE} {{\nchain requests {{\ntype filter hook input priority filter;\n\
+         arp operation request arp daddr ip {{ {addresses} }} meta mark set meta mark | {MARK}\n}}\n}}\n"
+    )
 }
 
 /// The expression that chooses one of up to 128 servers by the client's port; none without servers. It needs no further module

@@ -179,6 +179,7 @@ impl Routes {
         let device = tunnel.open().map_err(|e| ErrorKind::Network(format!("create {}: {e}", tunnel::DEVICE)))?;
         accept_any_source(&self.handle, self.range, tunnel::DEVICE, device).await?;
         reply_routing::open(&self.handle, self.range, device).await?;
+        detour::open(&self.handle, self.range, device).await?;
         Ok((device, PortForwards::find().await?))
     }
 

@@ -101,15 +101,15 @@ impl Commands {
             Duty::Bid { revision, is_open } => self.bid(&fleet, revision, is_open).await?,
             Duty::Fill(slot, revision) => {
                 let turn = turn(slot, revision);
-                turn.or_release(turn.fill()).await?;
+                turn.or_release(Box::pin(turn.fill())).await?;
             }
             Duty::Update(slot, revision, member) => {
                 let turn = turn(slot, revision);
-                turn.or_release(turn.update(member)).await?;
+                turn.or_release(Box::pin(turn.update(member))).await?;
             }
             Duty::Judge(slot, revision, member) => {
                 let turn = turn(slot, revision);
-                turn.or_release(turn.judge(member)).await?;
+                turn.or_release(Box::pin(turn.judge(member))).await?;
             }
             Duty::Stop(member) => {
                 self.withdraw(member).await;
@@ -239,6 +239,7 @@ impl Commands {
                 .collect();
             self.spec_store().prune(|digest| needed.contains(digest));
             self.fleets.prepared.lock().retain(|digest, _| needed.contains(digest));
+            self.fleets.fetching.lock().retain(|_, lock| Arc::strong_count(lock) > 1);
             self.fleets.failures.lock().retain(|id, _| state.fleet(id).is_some());
         }
     }

@@ -25,6 +25,8 @@ use crate::api::error::{ApiProblem, Kind};
 pub(in crate::daemon) struct FleetMemory {
     /// This site's image for each specification that it has admitted.
     prepared: Mutex<BTreeMap<Hash, ImageId>>,
+    /// A lock for each image that is being fetched, so that it crosses the link once.
+    fetching: Mutex<BTreeMap<ImageId, std::sync::Arc<tokio::sync::Mutex<()>>>>,
     /// The words of each fleet's last failure here.
     failures: Mutex<BTreeMap<FleetId, Vec<String>>>,
     /// Held while a restore exchanges a member's volumes, so that its slot stays empty.

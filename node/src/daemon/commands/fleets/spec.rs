@@ -84,7 +84,10 @@ impl SpecStore {
     }
 
     async fn put(self, name: Hash, text: String) -> Result<(), ApiProblem> {
+        /// Two writers of one file would share its temporary name.
+        static WRITING: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
         let write = move || {
+            let _alone = WRITING.lock();
             DirBuilder::new().recursive(true).mode(0o700).create(&self.0)?;
             godwit_file::write(&self.0.join(name.to_string()), text, WriteOptions::DURABLE.mode(0o600))
         };

@@ -10,6 +10,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use godwit_deadline::scaled;
 use godwit_ledger::fleet::{Fleet, FleetRevision};
+use godwit_ledger::state::State;
 use godwit_protocol::{FleetId, Hash, ImageId, SiteId};
 use tokio::time::{sleep, timeout};
 
@@ -27,12 +28,13 @@ use crate::daemon::problem::engine;
 use crate::daemon::remote::wire::Frame;
 use crate::options::NEVER_PULL;
 
-
 /// The most sites that are asked for a specification, an image, or their failures.
 const ASKED_MAX: usize = 8;
 
 /// The longest wait for a site's words on its failure. It is below the API's deadline.
 const FAILURE_WAIT: Duration = Duration::from_secs(5);
+
+const BLOCK_WAIT: Duration = Duration::from_secs(2);
 
 const HEARTBEAT: Duration = Duration::from_secs(1);
 
@@ -128,6 +130,8 @@ impl Commands {
         way: &Way,
     ) -> Result<ImageId, ApiProblem> {
         let (image, guest) = (revision.release.image.id, self.context.disk.guest_at(Some(&revision.home)));
+        let fetching = Arc::clone(self.fleets.fetching.lock().entry(image).or_default());
+        let _alone = fetching.lock().await;
         if spec.architecture != ARCH {
             return self.own_variant(fleet, image, &spec.deploy, (way, guest.as_ref())).await;
         }
@@ -189,6 +193,11 @@ impl Commands {
         question: FleetQuestion,
         stream @ (sender, _, out): Stream<'_>,
     ) -> Result<Frame, ApiProblem> {
+        if let FleetQuestion::Specification(id, number) = question {
+            // The asker may have got the definition's block first.
+            let is_known = |state: &State| state.fleet(&id).is_some_and(|fleet| fleet.revision(number).is_some());
+            drop(timeout(scaled(BLOCK_WAIT), self.context.ledger.clone().wait_for(is_known)).await);
+        }
         let state = self.context.ledger.borrow().clone();
         let lacking = || ApiProblem::new(Kind::NotFound, "this site keeps no such thing for the sending site");
         let readable = |id| state.fleet(&id).filter(|fleet| state.may_read_fleet(&sender, fleet)).ok_or_else(lacking);

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use godwit_ledger::fleet::Fleet;
 use godwit_ledger::refusal::Refusal;
 use godwit_protocol::ContainerId;
@@ -32,7 +33,7 @@ pub(super) struct OwnTurn {
 
 impl OwnTurn {
     /// Gives the turn back if a step cannot be taken, so that other sites go on.
-    pub async fn or_release(&self, step: impl Future<Output = Result<(), Setback>>) -> Result<(), Setback> {
+    pub async fn or_release(&self, step: BoxFuture<'_, Result<(), Setback>>) -> Result<(), Setback> {
         let Err(setback) = step.await else { return Ok(()) };
         let is_current =
             self.site.fleet(&self.fleet.id).is_ok_and(|its| its.is_turn_current(&self.slot, self.revision));

@@ -122,7 +122,7 @@ impl Commands {
         let revision = AdmittedRevision { spec, admitted, signed, trial: order.trial };
         let (this, image, unchanged) =
             (std::sync::Arc::clone(self), revision.spec.image.id, Revised { revision: order.base, ..revised.clone() });
-        let update = async move { this.make_revision(revision, revised, order.base, old.deploy).await };
+        let update = Box::pin(async move { this.make_revision(revision, revised, order.base, old.deploy).await });
         self.answer(match substitute.filter(|_| restarts) {
             Some(deploy) => self.behind_substitute((deploy, way, image), order.trial, unchanged, update).await,
             None => update.await,
