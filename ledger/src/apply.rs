@@ -190,7 +190,10 @@ impl Work {
                 self.events.push(Event::Punished { site, height, sentence });
                 match sentence {
                     Penalty::Removed => self.change(Change::Remove(site)),
-                    Penalty::Suspended => self.state.suspend(&site),
+                    Penalty::Suspended => {
+                        self.state.suspend(&site);
+                        self.release_orphaned_turns();
+                    }
                 }
             }
         }

@@ -129,12 +129,21 @@ impl Work {
                     revision.keepers.iter().map(rotated).filter(|its| self.state.member(its).is_some()).collect();
             }
             fleet.turns.values_mut().for_each(|turn| turn.site = rotated(&turn.site));
+            fleet.rollout.failures.values_mut().for_each(|failure| failure.site = rotated(&failure.site));
+            fleet.obstacles.retain(|site, _| self.state.member(site).is_some());
+            self.put_fleet(fleet);
+        }
+        self.release_orphaned_turns();
+    }
+
+    /// Ends the turns of sites that may append no more records.
+    pub(super) fn release_orphaned_turns(&mut self) {
+        for mut fleet in self.state.fleets().cloned().collect::<Vec<_>>() {
             for slot in fleet.turns.keys().cloned().collect::<Vec<_>>() {
                 if let Some(holder) = fleet.holder(&self.state, &slot).filter(|its| !self.state.is_eligible(its)) {
                     fleet.end_turn(&slot, holder, &Verdict::Released, self.at);
                 }
             }
-            fleet.obstacles.retain(|site, _| self.state.member(site).is_some());
             self.put_fleet(fleet);
         }
     }

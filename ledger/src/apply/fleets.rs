@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use godwit_protocol::bounded::Text;
+use godwit_protocol::constraints::Exclusion;
 use godwit_protocol::fleet::{MAX_PAUSE, MAX_REPLICAS, Rule, Slot, Terms};
 use godwit_protocol::operator::Home;
 use godwit_protocol::record::fleet::{Definition, FleetChange, FleetRecord, Stage, Target, Verdict};
@@ -194,10 +195,7 @@ impl Work {
         require(fleet.members.len() + fleet.turns.len() < MAX_SLOTS, "a fleet has at most 2,048 members")?;
         let is_its = match fleet.terms.rule {
             Rule::Replicas(_) => fleet.has_won(state, author, self.at),
-            Rule::EverySite => {
-                fleet.slot_of(state, author).as_ref() == Some(slot)
-                    && fleet.turns.values().all(|turn| turn.site != *author)
-            }
+            Rule::EverySite => fleet.slot_of(state, author).as_ref() == Some(slot),
         };
         require(is_its && revision == fleet.revision_to_fill(), "the slot is not this site's to fill")
     }
@@ -216,6 +214,8 @@ impl Work {
             turn.is_some_and(|its| its.begins.is_some() || *verdict == Verdict::Released),
             "it is not the site's turn",
         )?;
+        let has_trial = fleet.members_in(slot).any(|(id, _)| state.trial(&id).is_some());
+        require(*verdict != Verdict::Released || !has_trial, "the member's update has not ended")?;
         let runs_it =
             |(id, _): (ContainerId, Stage)| state.fleet_revision(&id) == Some(revision) && state.trial(&id).is_none();
         require(
@@ -286,11 +286,22 @@ impl Work {
 
     /// Dismisses the members that the rule no longer asks for, and gives the others the fleet's constraints.
     fn follow_terms(&mut self, fleet: &mut Fleet) {
-        let old = fleet.clone();
-        fleet.turns.retain(|slot, turn| old.wants(&self.state, slot, &turn.site));
-        fleet.rollout.failures.retain(|slot, failure| old.wants(&self.state, slot, &failure.site));
+        let (old, state) = (fleet.clone(), self.state.clone());
+        let operators = |its: &Fleet| its.terms.constraints.operators.clone();
+        let keeps_operators = !old.is_removed && state.fleet(&old.id).map(operators) == Some(operators(&old));
+        // A site that is off learns late that its operator has a new key.
+        let awaits_key = |site: &SiteId| {
+            keeps_operators
+                && old.exclusion(&state, site) == Some(Exclusion::Operators)
+                && state.operator_of(site).is_some_and(|key| state.is_replaced(key))
+        };
+        let stays = |slot: &Slot, site: &SiteId| {
+            old.wants(&state, slot, site) || old.terms.rule == Rule::EverySite && awaits_key(site)
+        };
+        fleet.turns.retain(|slot, turn| stays(slot, &turn.site));
+        fleet.rollout.failures.retain(|slot, failure| stays(slot, &failure.site));
         for (id, member) in &mut fleet.members {
-            if old.wants(&self.state, &member.slot, &self.state.container(id).expect("members are live").owner) {
+            if stays(&member.slot, &self.state.container(id).expect("members are live").owner) {
                 self.constrain(*id, &old.constraints_for(self.state.container_attributes(id)));
             } else {
                 member.stage = Stage::Leaving;
@@ -313,7 +324,7 @@ impl Work {
         };
         let held: Vec<_> = fleet.turns.keys().filter(|slot| fleet.holder(state, slot) == Some(site)).cloned().collect();
         for slot in held {
-            let is_there = fleet.members_at(state, &site).any(|(_, member)| member.slot == slot);
+            let is_there = fleet.is_only_at(state, &slot, &site);
             match fleet.turns.get_mut(&slot) {
                 Some(turn) if is_there && turn.begins.is_some() => turn.is_overdue = true,
                 _ => fleet.end_turn(&slot, site, &Verdict::Released, at),

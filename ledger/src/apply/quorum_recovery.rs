@@ -110,6 +110,7 @@ impl Work {
         self.events.push(Event::QuorumRecovered { plan: plan.clone() });
         let lost = plan.lost.iter().map(|site| (*site, Role::Observer));
         self.set_roles(lost.chain(plan.validators.iter().map(|site| (*site, Role::Validator))));
+        self.release_orphaned_turns();
         // A site may have signed this height for several plans, which is no equivocation.
         for site in plan.validators.iter() {
             let suspended = self.state.is_suspended(site);

@@ -12,6 +12,7 @@ mod constraints;
 mod containers;
 mod every_record;
 mod evidence;
+mod fleets;
 mod groups;
 mod handoffs;
 mod homes;

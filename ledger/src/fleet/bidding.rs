@@ -11,7 +11,7 @@ use godwit_protocol::{Millis, SiteId, Time};
 use serde::{Deserialize, Serialize};
 
 use super::Fleet;
-use crate::state::State;
+use crate::state::{Auction, State};
 
 /// The time from the first bid to the first claim, unless all allowed sites have bid. Each rank adds as much.
 pub(super) const WINDOW: Millis = Millis(5_000);
@@ -49,10 +49,10 @@ impl Fleet {
         !self.is_removed && !self.terms.is_stopped
     }
 
-    /// The number of slots that a site has, fills, or has won by a move.
-    fn count_at(&self, state: &State, site: &SiteId) -> usize {
-        let won = state.offers().filter(|(_, auction)| auction.winner() == Some(*site));
-        let arriving = won.filter_map(|(_, auction)| self.members.get(&auction.body.container));
+    /// The number of slots that a site has, fills, or gets by the offers that `counts` selects.
+    fn count_at(&self, state: &State, site: &SiteId, counts: impl Fn(&Auction) -> bool) -> usize {
+        let offers = state.offers().filter(|(_, auction)| counts(auction));
+        let arriving = offers.filter_map(|(_, auction)| self.members.get(&auction.body.container));
         let members = self.members_at(state, site).map(|(_, member)| member).chain(arriving);
         let filling = self.turns.iter().filter(|(_, turn)| turn.fills && turn.site == *site).map(|(slot, _)| slot);
         members
@@ -63,16 +63,18 @@ impl Fleet {
             .len()
     }
 
-    /// Whether a site has as many replicas as the terms allow.
+    /// Whether a site has as many replicas as the terms allow. A moving one counts at its source and at each bidder, since it
+    /// may end at any of them.
     #[must_use]
     pub fn is_crowded(&self, state: &State, site: &SiteId) -> bool {
-        self.terms.per_site > 0 && self.count_at(state, site) >= self.terms.per_site.into()
+        let may_end_here = |its: &Auction| its.source == *site || its.bids.iter().any(|(bidder, _)| bidder == site);
+        self.terms.per_site > 0 && self.count_at(state, site, may_end_here) >= self.terms.per_site.into()
     }
 
     /// Whether a site may claim an empty slot at this time.
     pub(crate) fn has_won(&self, state: &State, site: &SiteId, at: Time) -> bool {
-        let counted: Vec<_> =
-            self.bidding.bids.iter().map(|(its, bid)| (its, bid, self.count_at(state, its))).collect();
+        let count = |its: &SiteId| self.count_at(state, its, |auction| auction.winner() == Some(*its));
+        let counted: Vec<_> = self.bidding.bids.iter().map(|(its, bid)| (its, bid, count(its))).collect();
         let mut networks = BTreeMap::<_, usize>::new();
         counted.iter().for_each(|(_, bid, count)| *networks.entry(bid.network).or_default() += count);
         let able = counted

@@ -91,7 +91,10 @@ pub fn duties(state: &State, fleet: &Fleet, me: SiteId, now: Time, view: &impl L
     let planner = Planner { state, fleet, me, now, view };
     let held = fleet.turns.iter().filter(|(slot, _)| fleet.holder(state, slot) == Some(me));
     let turns = held.filter_map(|(slot, turn)| Some((Lane::Slot(slot.clone()), planner.take_turn(slot, turn)?)));
-    let members = fleet.members_at(state, &me).filter_map(|(id, member)| planner.tend(id, member));
+    let mut members: Vec<_> =
+        fleet.members_at(state, &me).filter_map(|(id, member)| planner.tend(id, member)).collect();
+    // A removal comes first in its lane, because the slot's other member may be offered in vain for ever.
+    members.sort_by_key(|(_, duty)| !matches!(duty, Duty::Remove(_)));
     let needed = [fleet.rollout.target].into_iter().chain(fleet.rollout.fallback);
     let keeping = needed.filter_map(|revision| planner.keep(revision));
     turns.chain(members).chain(planner.fill()).chain(keeping).chain(planner.report_silence()).collect()
@@ -115,6 +118,8 @@ impl<V: LocalView> Planner<'_, V> {
         match member {
             Some(id) if state.fleet_revision(&id) == Some(revision) => Some(Duty::Judge(slot.clone(), revision, id)),
             _ if !self.is_able() || fleet.rollout.is_paused && !turn.fills => release(),
+            // Another slot may have its share of the parallelism by now.
+            _ if turn.is_overdue => release(),
             _ if wait > Millis(0) && wait <= fleet.policy().delay.plus(WINDOW) => None,
             Some(_) if known?.open.is_some() => release(),
             Some(id) => Some(Duty::Update(slot.clone(), revision, id)),

@@ -168,11 +168,19 @@ impl Fleet {
         state.containers_of(site).filter_map(|(id, _)| Some((*id, self.members.get(id)?)))
     }
 
-    /// A site's slot in a fleet of every site.
+    /// A site's slot in a fleet of every site. It has the site's name, and part of its id if a namesake has that slot.
     #[must_use]
     pub fn slot_of(&self, state: &State, site: &SiteId) -> Option<Slot> {
-        let filled = self.members_at(state, site).next().map(|(_, member)| member.slot.clone());
-        filled.or_else(|| Some(Slot::Site(Text::clipped(state.member(site)?.name.as_str()))))
+        let filled = self.members_at(state, site).next().map(|(_, member)| &member.slot);
+        if let Some(slot) = filled.or_else(|| Some(self.turns.iter().find(|(_, turn)| turn.site == *site)?.0)) {
+            return Some(slot.clone());
+        }
+        let name = state.member(site)?.name.as_str();
+        let named = Slot::Site(Text::clipped(name));
+        if self.members_in(&named).next().is_none() && !self.turns.contains_key(&named) {
+            return Some(named);
+        }
+        Some(Slot::Site(Text::clipped(&format!("{}-{:.8}", Text::<54>::clipped(name), site.to_string()))))
     }
 
     /// Whether the rule asks for a member in this slot, and the constraints allow it at a site if it cannot move.
@@ -223,11 +231,18 @@ impl Fleet {
         self.members_at(state, site).filter(|_| silence >= LISTEN).filter(is_lost).map(|(id, _)| id).collect()
     }
 
+    /// Whether a slot has members, and a site owns them all. Its turn then concerns no other site.
+    pub(crate) fn is_only_at(&self, state: &State, slot: &Slot, site: &SiteId) -> bool {
+        let mut owners = self.members_in(slot).filter_map(|(id, _)| Some(state.container(&id)?.owner)).peekable();
+        owners.peek().is_some() && owners.all(|owner| owner == *site)
+    }
+
     /// Whether anything would change if the validators agreed that a site has been silent for so long.
     pub(crate) fn waits_for(&self, state: &State, site: &SiteId, silence: Millis) -> bool {
-        let has_turn =
-            || self.turns.iter().any(|(slot, turn)| !turn.is_overdue && self.holder(state, slot) == Some(*site));
-        silence >= LISTEN && (has_turn() || !self.lost_after(state, site, silence).is_empty())
+        let holds_up = |(slot, turn): (&Slot, &Turn)| {
+            self.holder(state, slot) == Some(*site) && !(turn.is_overdue && self.is_only_at(state, slot, site))
+        };
+        silence >= LISTEN && (self.turns.iter().any(holds_up) || !self.lost_after(state, site, silence).is_empty())
     }
 }
 

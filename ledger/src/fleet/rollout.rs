@@ -97,9 +97,12 @@ impl Fleet {
 
     /// Begins the rollout of a stored revision, or tries the present one again.
     pub(crate) fn aim_at(&mut self, target: u32, is_rollback: bool) {
-        let present = self.revision(self.rollout.target).filter(|its| its.has_passed && its.failure.is_none());
-        let mut candidates = present.map(|its| its.number).into_iter().chain(self.rollout.fallback);
-        let fallback = candidates.find(|number| *number != target);
+        let present = self.revision(self.rollout.target).filter(|its| its.failure.is_none());
+        let proven = present.filter(|its| its.has_passed).map(|its| its.number);
+        // Members whose first turns were released run a revision that has no verdict.
+        let unjudged =
+            present.filter(|_| !self.members.is_empty() && self.rollout.failures.is_empty()).map(|its| its.number);
+        let fallback = [proven, self.rollout.fallback, unjudged].into_iter().flatten().find(|number| *number != target);
         self.rollout = Rollout { target, fallback, is_rollback, ..Rollout::default() };
         self.revision_mut(target).into_iter().for_each(|revision| revision.failure = None);
         self.obstacles.clear();
