@@ -25,6 +25,7 @@ use crate::alone::{Alone, Memory};
 use crate::byzantine::Byzantine;
 use crate::disk::Disk;
 use crate::engine::{Copy, Engine};
+use crate::fleet_host::{FleetHost, FleetMemory};
 use crate::protection::HostProtection;
 
 /// What every simulated site has.
@@ -94,6 +95,7 @@ pub struct Host {
     /// What it announces for vehicles.
     pub coverage: Coverage,
     pub(crate) alone: Alone,
+    pub(crate) fleets: FleetHost,
     /// The highest sequence number of its gossip. A node continues above it too, even if its clock was set back.
     gossiped: u64,
     config: Config,
@@ -145,6 +147,7 @@ impl Host {
             forged: 0,
             coverage: Coverage::default(),
             alone: Alone::default(),
+            fleets: FleetHost::default(),
             gossiped: 0,
             config,
             installed: None,
@@ -195,6 +198,7 @@ impl Host {
         }
         site.keep_here(self.alone.pending.containers());
         self.alone.memory = Memory { heard: now, ..Memory::default() };
+        self.fleets.memory = FleetMemory::default();
         let author = Author::new(state, self.key.clone());
         self.life += 1;
         let nonce = u64::from(self.life) << 32;

@@ -13,6 +13,7 @@ pub mod check;
 pub mod compare;
 pub mod disk;
 pub mod engine;
+mod fleet_host;
 pub mod host;
 pub mod links;
 pub mod marks;

@@ -231,6 +231,48 @@ marks! {
     ClockCorrected = "clock-corrected",
     /// A block time in the future was set back.
     TimeSetBack = "time-set-back",
+
+    // Fleets.
+    /// A site fetched a fleet's specification.
+    SpecificationServed = "specification-served",
+    /// A site that had a specification refused it.
+    SpecificationRefused = "specification-refused",
+    /// The operator applied a fleet again, because its specification's only keeper was destroyed.
+    SpecificationLost = "specification-lost",
+    /// A member was withdrawn for a stop-first update.
+    UpdatedInPlace = "updated-in-place",
+    /// A slot had a second member.
+    StartedFirst = "started-first",
+    /// A rollout stopped waiting for a silent site.
+    TurnOverdue = "turn-overdue",
+    /// A site crashed during a duty.
+    CrashInDuty = "crash-in-duty",
+    /// A failure paused a rollout.
+    RolloutPaused = "rollout-paused",
+    /// A rollout went on after failures.
+    RolloutContinued = "rollout-continued",
+    /// A failure rolled a fleet back.
+    RolledBackOnFailure = "rolled-back-on-failure",
+    /// The operator returned to a stored revision.
+    RolledBackByOperator = "rolled-back-by-operator",
+    /// The number of replicas changed.
+    FleetScaled = "fleet-scaled",
+    /// A member left the service because its fleet was stopped.
+    FleetStopped = "fleet-stopped",
+    /// A removed fleet left the state.
+    FleetRemoved = "fleet-removed",
+    /// A site stopped a member.
+    MemberStopped = "member-stopped",
+    /// A member of an every-site fleet left the service for a drain.
+    MemberDrained = "member-drained",
+    /// A replica was handed over.
+    MemberMoved = "member-moved",
+    /// The ledger removed a surplus member of a silent site.
+    SilentMemberRemoved = "silent-member-removed",
+    /// The ledger gave up the replica of a destroyed site.
+    LostReplicaReplaced = "lost-replica-replaced",
+    /// The ledger gave up a replica that still ran.
+    LiveReplicaReplaced = "live-replica-replaced",
 }
 
 /// How often each was reached.

@@ -23,8 +23,12 @@ pub const HANDOFFS: u64 = 5;
 /// From this seed up to the [`ALONE_SEEDS`], a mesh sets its `neighbours` so low that it has outgrown them.
 pub const BOUNDED_SEEDS: u64 = 1_000_000_000;
 
-/// From this seed on, a mesh is small and has one operator. Its sites work alone, pass their seats on, and recover a lost quorum.
+/// From this seed up to the [`FLEET_SEEDS`], a mesh is small and has one operator. Its sites work alone, pass their seats on, and
+/// recover a lost quorum.
 pub const ALONE_SEEDS: u64 = 2_000_000_000;
+
+/// From this seed on, an operator defines, scales, updates and removes fleets.
+pub const FLEET_SEEDS: u64 = 3_000_000_000;
 
 /// One run.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -239,7 +243,7 @@ impl Plan {
     #[must_use]
     pub const fn rollout(&self) -> Rollout {
         match self.seed % 3 {
-            _ if self.protected || self.works_alone() => Rollout::Newest,
+            _ if self.protected || self.seed >= ALONE_SEEDS => Rollout::Newest,
             0 if self.seed < BOUNDED_SEEDS => Rollout::FirstRelease,
             0 | 1 => Rollout::Newest,
             _ => Rollout::Upgrade,
@@ -248,12 +252,17 @@ impl Plan {
 
     /// The value that operators give the mesh's `neighbours`, for one of the [`BOUNDED_SEEDS`].
     pub(crate) const fn neighbours(&self) -> Option<u64> {
-        if self.seed < BOUNDED_SEEDS || self.works_alone() { None } else { Some(2 + self.seed / 3 % 3) }
+        if self.seed < BOUNDED_SEEDS || self.seed >= ALONE_SEEDS { None } else { Some(2 + self.seed / 3 % 3) }
     }
 
     /// Whether its seed is one of the [`ALONE_SEEDS`].
     pub(crate) const fn works_alone(&self) -> bool {
-        self.seed >= ALONE_SEEDS
+        self.seed >= ALONE_SEEDS && self.seed < FLEET_SEEDS
+    }
+
+    /// Whether its seed is one of the [`FLEET_SEEDS`]. A run with protected containers has no fleets.
+    pub(crate) const fn has_fleets(&self) -> bool {
+        self.seed >= FLEET_SEEDS && !self.protected
     }
 
     /// Of a seed, with all else at its usual and nobody lying.
@@ -278,6 +287,9 @@ impl Plan {
     #[must_use]
     pub fn drawn(seed: u64) -> Self {
         let mut dice = Dice::new(seed ^ 0x9_1a45);
+        if seed >= FLEET_SEEDS {
+            return Self::drawn_with_fleets(seed, &mut dice);
+        }
         if seed >= ALONE_SEEDS {
             return Self::drawn_alone(seed, &mut dice);
         }
@@ -306,6 +318,15 @@ impl Plan {
         faults.named().into_iter().for_each(|(_, chance)| *chance /= 3);
         let faults = Faults { crash: faults.crash.max(1), lose: 3 * faults.lose, change: 0, rotate: 0, ..faults };
         Self { sites, validators, containers: 2 + dice.index(3), protected, ..Self::new(seed, faults) }
+    }
+
+    /// 5 or 6 sites, of which none lies, and one container beside the fleets.
+    fn drawn_with_fleets(seed: u64, dice: &mut Dice) -> Self {
+        // The faults that are aimed at members come on top, and a rollout takes dozens of blocks.
+        let mut faults = Faults::drawn(seed);
+        faults.named().into_iter().for_each(|(_, chance)| *chance /= 3);
+        let faults = Faults { crash: (faults.crash / 3).max(1), ..faults };
+        Self { sites: 5 + dice.index(2), containers: 1, active: Millis(70_000), ..Self::new(seed, faults) }
     }
 
     /// Fewer than a third of the validators lie, and any number of the others.

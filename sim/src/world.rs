@@ -28,6 +28,7 @@ mod constraints;
 mod engines;
 mod failover;
 mod fate;
+mod fleets;
 mod found;
 mod groups;
 mod ledger;
@@ -68,8 +69,8 @@ const LONGER: Millis = Millis(20_000);
 /// After what it is first looked whether all has settled: everything that was to come has come.
 const AT_LEAST: Millis = Millis(260_000);
 
-/// The same for protected containers, whose leases make each calm second cost many signatures.
-const AT_LEAST_PROTECTED: Millis = Millis(40_000);
+/// The same for protected containers, whose leases make each calm second cost many signatures, and for fleets.
+const AT_LEAST_SHORT: Millis = Millis(40_000);
 
 /// How often it is looked again.
 const LOOK: Millis = Millis(20_000);
@@ -123,7 +124,7 @@ enum Happening {
     Drive,
     /// A site completes something for a protected container, if its process is in this life.
     Completes(usize, u32, Box<failover::Pending>),
-    /// Once a second in a mesh whose sites work alone: its faults, and its operator's answers.
+    /// Once a second in a mesh with fleets, or whose sites work alone: its faults, and its operator's answers.
     Operate,
     /// A site loses its uplink and its power.
     Blackout(usize),
@@ -246,6 +247,7 @@ pub struct World {
     groups: groups::Groups,
     revisions: revisions::Revisions,
     promises: promises::Promises,
+    fleets: fleets::Fleets,
     last_outage: Time,
     entrusted: warm::Entrusted,
     deployments: pending::Deployments,
@@ -281,7 +283,7 @@ impl World {
         }
         let end = self.now.after(self.plan.settle);
         self.calm();
-        let at_least = if self.plan.protected { AT_LEAST_PROTECTED } else { AT_LEAST };
+        let at_least = if self.plan.protected || self.plan.has_fleets() { AT_LEAST_SHORT } else { AT_LEAST };
         self.run_until(self.now.after(at_least.min(self.plan.settle)))?;
         // The promise is that all has settled by the end; when that is seen earlier, the rest would show nothing more.
         while self.now < end && self.settled().is_err() {
@@ -296,6 +298,7 @@ impl World {
         }
         self.check_heard()?;
         self.check_alone()?;
+        self.check_fleets()?;
         self.check_protected()?;
         self.check_promises()?;
         self.checker.settled(self.now, &self.hosts, &self.witness)
@@ -339,6 +342,7 @@ impl World {
                     self.step_site(at, site::Input::Taken(offer))?;
                 }
                 self.step_site(at, site::Input::Tick)?;
+                self.run_fleet_jobs(at)?;
                 self.failover(at, godwit_ledger::failover::Input::Tick)
             }
             Happening::Measure(at) => {
@@ -351,6 +355,7 @@ impl World {
                 self.tend_groups(at)?;
                 self.tend_revisions(at)?;
                 self.tend_alone(at)?;
+                self.tend_fleets(at)?;
                 let load = self.hosts[at].load();
                 self.step_site(at, site::Input::Load(load))
             }
@@ -393,6 +398,7 @@ impl World {
             Happening::Install(at) => self.install(at),
             Happening::Amend => self.amend(),
             Happening::Completes(at, life, pending) => self.completes(at, life, *pending),
+            Happening::Operate if self.plan.has_fleets() => self.operate_fleets(),
             Happening::Operate => self.operate(),
             Happening::Blackout(at) => self.black_out(at),
             Happening::Destroy(at) => {

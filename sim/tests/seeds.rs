@@ -4,7 +4,7 @@ use godwit_protocol::Millis;
 use godwit_sim::byzantine::Behaviour;
 use godwit_sim::campaign::{Total, Until, campaign};
 use godwit_sim::marks::Mark;
-use godwit_sim::plan::{ALONE_SEEDS, BOUNDED_SEEDS, Rollout};
+use godwit_sim::plan::{ALONE_SEEDS, BOUNDED_SEEDS, FLEET_SEEDS, Rollout};
 use godwit_sim::world::Traffic;
 use godwit_sim::{Faults, Plan, Summary, World};
 
@@ -74,6 +74,28 @@ fn no_container_runs_twice_while_sites_work_alone_pass_seats_on_and_recover() {
     for mark in common {
         assert!(total.marks.count(mark) > 0, "{} was never reached", mark.name());
     }
+}
+
+#[test]
+fn slots_fill_and_rollouts_end_on_a_sample_of_seeds() {
+    let total = all(FLEET_SEEDS, 10, Plan::drawn);
+    for mark in [Mark::SpecificationRefused, Mark::UpdatedInPlace, Mark::StartedFirst, Mark::MemberMoved] {
+        assert!(total.marks.count(mark) > 0, "{} was never reached", mark.name());
+    }
+}
+
+#[test]
+fn slots_fill_and_rollouts_end_whatever_goes_wrong() {
+    let total = all(FLEET_SEEDS + 10, 100, Plan::drawn);
+    let of_fleets = Mark::SpecificationServed..=Mark::LiveReplicaReplaced;
+    for mark in Mark::ALL.iter().filter(|mark| of_fleets.contains(mark) && **mark != Mark::SpecificationLost) {
+        assert!(total.marks.count(*mark) > 0, "{} was never reached", mark.name());
+    }
+}
+
+#[test]
+fn a_replica_that_finds_no_bidder_does_not_keep_its_slots_surplus_member() {
+    all(FLEET_SEEDS + 1_431, 1, Plan::drawn);
 }
 
 #[test]

@@ -51,7 +51,7 @@ impl World {
         if self.dice.chance(self.faults.change) {
             self.change_validators();
         }
-        if self.dice.chance(self.faults.change) {
+        if self.dice.chance(self.faults.change) && !self.plan.has_fleets() {
             self.dismiss();
         }
         if self.dice.chance(self.faults.rotate) {
@@ -148,7 +148,7 @@ impl World {
         }
     }
 
-    fn may_lose(&self, site: &Option<godwit_protocol::SiteId>) -> bool {
+    pub(super) fn may_lose(&self, site: &Option<godwit_protocol::SiteId>) -> bool {
         let Some(at) = site.and_then(|site| self.place(&site)) else { return false };
         let lost = self.hosts.iter().filter(|host| host.is_lost).count();
         // A mesh that passes its seats on survives one loss after another.

@@ -98,6 +98,7 @@ impl World {
             groups: super::groups::Groups::default(),
             revisions: super::revisions::Revisions::default(),
             promises: super::promises::Promises::default(),
+            fleets: super::fleets::Fleets::default(),
             last_outage: FOUNDED,
             entrusted: super::warm::Entrusted::default(),
             deployments: super::pending::Deployments::default(),
@@ -148,6 +149,8 @@ impl World {
         if self.plan.works_alone() {
             let operator = key(b"operator", 0).verifying_key().into();
             self.hosts.iter_mut().for_each(|host| host.alone.accepted = Accepted::new([], [operator]));
+        }
+        if self.plan.works_alone() || self.plan.has_fleets() {
             self.put(Millis(1_000), Happening::Operate);
         }
     }

@@ -216,6 +216,7 @@ impl World {
                 if matches!(why, NotAppended::Full(_)) {
                     self.mark(Mark::MempoolFull);
                 }
+                self.hosts[at].fleets.memory.settle(&id, false);
                 let settled = self.hosts[at].process.as_mut().and_then(|process| process.author.settle(&id));
                 if let Some(message) = settled {
                     self.mark_refusal(&message, &why);
@@ -290,6 +291,7 @@ impl World {
             self.check_alone_commit(&commit)?;
             self.check_takeovers(&commit)?;
             self.check_groups(&commit)?;
+            self.check_fleet_commit(&commit)?;
             self.check_revisions(&commit)?;
             self.report_protection();
             self.checker.committed(self.witness.state_at(Height(height.0 - 1)), &self.hosts, &commit)?;
@@ -316,6 +318,7 @@ impl World {
             process.author.seen(next);
             for id in &commit.records {
                 process.author.settle(id);
+                host.fleets.memory.settle(id, true);
             }
         }
         if host.is_renewed_in(&commit.state) {

@@ -247,6 +247,7 @@ impl World {
                 self.before_task(at, &task)?;
                 if let Action::Serve { target } = &task.action {
                     self.check_served(at, &task.container, target)?;
+                    self.check_member_served(at, &task.container, target)?;
                 }
                 let life = self.hosts[at].life;
                 if self.hosts[at].engine.ask(Asked { task: task.clone(), life }) {

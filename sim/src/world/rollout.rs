@@ -32,8 +32,9 @@ impl World {
         match self.plan.rollout() {
             Rollout::FirstRelease => return,
             Rollout::Newest => {
+                let is_mixed = sites >= MIXED_CGROUPS && !self.plan.has_fleets();
                 for (at, host) in self.hosts.iter_mut().enumerate() {
-                    host.install(capabilities(if sites >= MIXED_CGROUPS && at == sites - 1 { 1 } else { 2 }));
+                    host.install(capabilities(if is_mixed && at == sites - 1 { 1 } else { 2 }));
                 }
             }
             Rollout::Upgrade => {

@@ -108,7 +108,7 @@ impl World {
         for (at, host) in self.hosts.iter_mut().enumerate() {
             host.coverage.position = Some(position(at * CELL));
         }
-        if self.plan.rollout() != Rollout::FirstRelease && !self.clients.is_empty() {
+        if self.plan.rollout() != Rollout::FirstRelease && !self.clients.is_empty() && !self.plan.has_fleets() {
             self.put(STEP, Happening::Drive);
         }
     }
