@@ -36,7 +36,7 @@ fn mesh_of(sites: usize) -> Result<Mesh> {
 fn until(mesh: &Mesh, node: &Node, name: &str, holds: impl Fn(&Fleet) -> bool) -> Result<Fleet> {
     mesh.until("the fleet is as expected", LONG, |_| {
         let fleet = node.fleet(name)?;
-        ensure!(holds(&fleet), "{fleet:#?}");
+        ensure!(holds(&fleet), "{fleet:?}");
         Ok(fleet)
     })
 }

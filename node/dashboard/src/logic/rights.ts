@@ -9,7 +9,11 @@ export const isOwnHost = (site: Pick<Site, "foreign" | "role">) => !site.foreign
  * A site's operator may stop and move a guest, but only the container's own operator may change it.
  * A fleet's member changes with its fleet.
  */
-export function containerRights(role: UserRole, container: { foreign?: boolean; fleet?: string | null }, owner?: { foreign?: boolean }) {
+export function containerRights(
+  role: UserRole,
+  container: { foreign?: boolean; fleet?: string | null },
+  owner?: { foreign?: boolean },
+) {
   const operate = role !== "viewer" && !(container.foreign && owner?.foreign);
   return { operate, revise: operate && !container.foreign && !container.fleet };
 }

@@ -125,7 +125,8 @@ function Failures({ view }: { view: View }) {
 function Controls({ view }: { view: View }) {
   const { name, options, state } = view;
   const change = (body: Schemas["ChangeFleet"]) => http.POST("/v1/fleets/{fleet}", { ...pathOf(view), body });
-  const remove = () => http.DELETE("/v1/fleets/{fleet}", { params: { ...pathOf(view).params, query: { force: true } } });
+  const remove = () =>
+    http.DELETE("/v1/fleets/{fleet}", { params: { ...pathOf(view).params, query: { force: true } } });
   return (
     <>
       {state === "paused" && (
@@ -151,7 +152,12 @@ function Controls({ view }: { view: View }) {
         </DialogButton>
       )}
       {view.revisions.length > 1 && (
-        <DialogButton label="Roll back" title={`Roll back ${name}?`} button={IN_ROW} action={() => change({ rollback: {} })}>
+        <DialogButton
+          label="Roll back"
+          title={`Roll back ${name}?`}
+          button={IN_ROW}
+          action={() => change({ rollback: {} })}
+        >
           <p>A rollout returns its members to the last revision that worked.</p>
         </DialogButton>
       )}

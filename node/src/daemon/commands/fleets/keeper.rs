@@ -66,9 +66,16 @@ impl Commands {
                 Vec::new()
             };
             for (key, duty) in due {
-                // Other sites wait for the end of a turn.
-                let waits = backoffs.get(&key).is_some_and(|its| Instant::now() < its.until)
-                    && !matches!(duty, Duty::Record(FleetChange::End(..)) | Duty::Remove(_));
+                // Other sites wait for the end of a turn, and users for that of a member.
+                let can_wait = matches!(
+                    duty,
+                    Duty::Record(FleetChange::Claim(..))
+                        | Duty::Bid { .. }
+                        | Duty::Prepare(_)
+                        | Duty::Start(_)
+                        | Duty::Move(_)
+                );
+                let waits = can_wait && backoffs.get(&key).is_some_and(|its| Instant::now() < its.until);
                 if !waits && busy.insert(key.clone()) {
                     let task = AbortOnDropHandle::new(tokio::spawn(Arc::clone(self).do_duty(key.0, duty.clone())));
                     tasks.push(async move { (key, duty, task.await.unwrap_or_else(|_| Err(stopping().into()))) });

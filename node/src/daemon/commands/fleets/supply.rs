@@ -27,6 +27,7 @@ use crate::daemon::lifecycle::admission::check_site;
 use crate::daemon::problem::engine;
 use crate::daemon::remote::wire::Frame;
 use crate::options::NEVER_PULL;
+use crate::runtime::containers::UpdateOps;
 
 /// The most sites that are asked for a specification, an image, or their failures.
 const ASKED_MAX: usize = 8;

@@ -43,7 +43,10 @@ impl OwnTurn {
 
     pub async fn fill(&self) -> Result<(), Setback> {
         drop(self.site.fleets.restoring.lock().await);
-        let (spec, way, image) = self.site.prepare_fleet(&self.fleet, self.revision).await?;
+        let (spec, way, image) = tokio::select! {
+            prepared = self.site.prepare_fleet(&self.fleet, self.revision) => prepared?,
+            () = self.outdated() => return Ok(()),
+        };
         self.site.room_for(&self.fleet, &spec.deploy, false).await?;
         let created = async {
             let deploy = self.site.fit_to_host(spec.member(&self.slot)).await?;
