@@ -29,7 +29,7 @@ impl Outcome {
     }
 }
 
-/// Runs a command. The script gets each request as `METHOD PATH`, and the number of equal ones before it.
+/// Runs a command at a site without fleets. The script gets each request as `METHOD PATH`, and the number of equal ones before it.
 async fn typed(line: &str, script: impl Fn(&str, usize) -> Answer + Send + Sync + 'static) -> Outcome {
     let (dir, requests, script) = (tempfile::tempdir().unwrap(), Arc::new(Mutex::new(Vec::new())), Arc::new(script));
     let (socket, seen) = (dir.path().join("api.sock"), Arc::clone(&requests));
@@ -38,7 +38,7 @@ async fn typed(line: &str, script: impl Fn(&str, usize) -> Answer + Send + Sync 
         let body = axum::body::to_bytes(request.into_body(), usize::MAX).await.unwrap();
         let before = seen.lock().iter().filter(|(sent, _)| *sent == name).count();
         seen.lock().push((name.clone(), serde_json::from_slice(&body).unwrap_or_default()));
-        match script(&name, before) {
+        match if name.starts_with("GET /v1/fleets") { Err(Kind::NotFound) } else { script(&name, before) } {
             Ok(Value::String(text)) => (StatusCode::OK, text),
             Ok(body) => (StatusCode::OK, body.to_string()),
             Err(kind) => (StatusCode::CONFLICT, json!(ApiProblem::new(kind, format!("refused {name}"))).to_string()),

@@ -69,7 +69,7 @@ impl Fleets {
         out: Out,
     ) -> Result<Self, CliError> {
         let (mut this, mut present) = (Self::default(), of_project(api, &project.name, tenant).await?);
-        let is_supported = !present.is_empty() || losses::support(api).await?.fleets;
+        let is_supported = project.services.iter().any(Service::asks_for_fleet) && losses::support(api).await?.fleets;
         own.retain(|one| one.fleet.is_none());
         for service in project.services.iter().filter(|service| !service.is_further_replica()) {
             let old = present.iter().position(|one| one.name == service.container_name()).map(|at| present.remove(at));

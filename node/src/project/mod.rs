@@ -99,6 +99,7 @@ pub async fn apply(api: &ApiClient, project: &Project, flags: &ApplyFlags, out: 
         .chain(plan.steps.iter().flat_map(Step::rows))
         .chain(plan.skipped.changes())
         .collect();
+    changes.sort_by_key(|change| change.action != Action::Removed);
     for ProjectChange { action, outcome, .. } in changes.iter_mut().filter(|_| !flags.dry_run) {
         outcome.get_or_insert(if *action == Action::Unchanged { ChangeOutcome::Done } else { ChangeOutcome::NotDone });
     }

@@ -191,7 +191,7 @@ pub(crate) enum ChangeOutcome {
 pub(crate) struct ComposeSupport {
     /// This site's setting `strict_compose`.
     pub strict: bool,
-    /// Whether this site can define fleets: the mesh follows rules 4, and the site commands for an operator.
+    /// Whether this site can define fleets: the mesh is upgraded, and the site commands for an operator.
     #[serde(default)]
     pub fleets: bool,
     /// The architecture of each site that has gossiped one, such as `x86_64`, by the site's id.
