@@ -234,3 +234,20 @@ fn a_fleet_keeps_its_port_when_the_site_that_has_defined_it_is_revoked() -> Resu
     until(&mesh, first, "shop-till", |fleet| fleet.revision == 2 && fleet.ready_at() == ["s1"])?;
     answers(&mesh, first).map(drop)
 }
+
+#[test]
+fn a_paused_fleet_serves_and_scales_and_a_fleet_of_jobs_runs_on_command() -> Result<()> {
+    let mesh = mesh_of(2)?;
+    let says = |script: &str, expected: &str| says(&mesh, script, expected);
+    says(&format!("godwit deploy --name web --replicas 2 --update-failure-action pause {WORKLOAD}"), "2 of 2 ready")?;
+    says("! godwit update web -- --no-such-flag", "its rollout is paused")?;
+    mesh.until("both serve", LONG, |_| says("godwit fleets web", "paused, 0 of 2 ready, 2 serving"))?;
+    says("godwit scale web 3; godwit rollback web", "web is at revision 1 (3 of 3 ready)")?;
+
+    says(
+        "godwit deploy --name job --every-site --schedule @yearly godwit-workload:latest -- --no-such-flag",
+        "2 of 2",
+    )?;
+    says("godwit start job", "job started")?;
+    mesh.until("each site has had a run", LONG, |_| says("echo [$(godwit history job | grep -c crashed)]", "[2]"))
+}

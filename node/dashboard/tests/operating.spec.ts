@@ -190,7 +190,7 @@ test("a deployer sees why a fleet's rollout has stopped, and scales and removes 
   await signIn(page, "ana");
   const headers = { "x-godwit-csrf": "1" };
   const command = ["sh", "-c", "trap exit TERM; sleep 1d & wait"];
-  const deploy = { name: "till", image: "tools:1", command };
+  const deploy = { name: "till", image: "tools:1", command, cpu_m: 100, memory_bytes: 2 ** 25, max_delay_ms: 100 };
   const options = { replicas: 2 };
   await expect(await page.request.post("/v1/fleets", { headers, data: { revise: { deploy }, options } })).toBeOK();
   await visit(page, "Fleets");

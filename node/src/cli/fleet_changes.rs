@@ -121,11 +121,7 @@ pub(crate) async fn run(
         } else {
             format!(", {} restarts: {changes}", if *restarts { "with" } else { "without" })
         };
-        let ready = if fleet.state == FleetState::Stopped {
-            "stopped".to_owned()
-        } else {
-            format!("{} of {} ready", fleet.ready(), fleet.slots.len())
-        };
+        let ready = if fleet.state == FleetState::Stopped { "stopped".to_owned() } else { fleet.readiness() };
         match outcome {
             RevisionOutcome::Planned => format!("{name} would be updated{how}\n"),
             RevisionOutcome::Unchanged => format!("{name} is unchanged, at revision {revision} ({ready})\n"),
@@ -143,7 +139,7 @@ pub async fn act(api: &ApiClient, name: &str, action: &str, out: Out) -> Result<
         return api.act(reqwest::Method::POST, &["v1", "containers", name, action], &[]).await;
     };
     if action != "stop" {
-        fleets::start_members(api, &fleet).await?;
+        fleets::start_members(api, &fleet, action == "start").await?;
     }
     let request =
         ChangeFleet { stopped: Some(action == "stop"), restart: action == "restart", ..ChangeFleet::default() };

@@ -74,10 +74,10 @@ pub async fn change(
     api.post(&Vec::from_iter(["v1", "fleets"].into_iter().chain(id.as_deref())), request).await
 }
 
-/// Starts the members that were stopped one by one, or have exited.
-pub async fn start_members(api: &ApiClient, fleet: &FleetView) -> Result<(), ApiError> {
-    let stopped =
-        fleet.slots.iter().filter(|slot| slot.state == SlotState::Stopped && fleet.state != FleetState::Stopped);
+/// Starts the members that were stopped one by one, or have exited. `with_jobs` also gives each job a run.
+pub async fn start_members(api: &ApiClient, fleet: &FleetView, with_jobs: bool) -> Result<(), ApiError> {
+    let idle = if with_jobs && fleet.schedule.is_some() { SlotState::Ready } else { SlotState::Stopped };
+    let stopped = fleet.slots.iter().filter(|slot| slot.state == idle && fleet.state != FleetState::Stopped);
     for container in stopped.filter_map(|slot| slot.container) {
         api.act(Method::POST, &["v1", "containers", &container.to_string(), "start"], &[]).await?;
     }
@@ -105,7 +105,8 @@ pub async fn follow(api: &ApiClient, asked: &FleetView, wait: Wait, out: Out) ->
     if reason.is_some() {
         print_failures(api, &fleet, out).await;
     }
-    let remedy = format!("`godwit fleets {0}` shows each slot; correct the cause and repeat the command", fleet.name);
+    let back = if fleet.state == FleetState::Paused { ", or run `godwit rollback`" } else { "" };
+    let remedy = format!("`godwit fleets {}` shows each slot; correct it by `update` or `apply`{back}", fleet.name);
     Ok(Followed {
         failure: reason.map(|reason| CliError::Input { what: format!("the fleet {}", fleet.name), reason, remedy }),
         fleet,
@@ -144,12 +145,14 @@ fn failure_of(asked: &FleetView, fleet: &FleetView) -> Option<String> {
             fleet
                 .slots
                 .iter()
-                .filter(|slot| slot.reason.is_some())
+                .filter(|slot| {
+                    slot.reason.is_some() && !(slot.state == SlotState::Failed && asked.slots.contains(slot))
+                })
                 .map(|slot| format!("\n  {}", slot_line(slot)))
                 .collect::<String>(),
         )
         .filter(|lines| !lines.is_empty() && fleet.settled)
-        .map(|lines| format!("{} of {} members are ready:{lines}", fleet.ready(), fleet.slots.len())),
+        .map(|lines| format!("it has {}:{lines}", fleet.readiness())),
     }
 }
 

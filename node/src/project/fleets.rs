@@ -306,7 +306,7 @@ impl Step<'_> {
     ) -> Result<Option<CliError>, CliError> {
         let fleet = self.fleet.get_or_insert_default();
         let asked = fleets::change(api, fleet.old.as_ref(), request, out).await?;
-        fleets::start_members(api, &asked.fleet).await?;
+        fleets::start_members(api, &asked.fleet, false).await?;
         let wait = Wait {
             until_kept: flags.no_wait && !self.is_awaited && fleet.replaced.is_empty(),
             stall: flags.timeout.max(TIMEOUT),
@@ -334,6 +334,7 @@ impl Step<'_> {
             let action = match before.iter().find(|its| its.name == slot.name && its.container.is_some()) {
                 None if fleet.replaced.iter().any(|one| one.view.name == slot.name) => Action::Recreated,
                 None => Action::Created,
+                Some(_) if changed.changes == ["restart"] => Action::Restarted,
                 Some(its) if !changed.changes.is_empty() || its.revision != Some(changed.fleet.revision) => {
                     Action::Revised
                 }

@@ -83,6 +83,8 @@ function Fleet({ view }: { view: View }) {
                 {ready} of {slots.length}
               </span>
             ),
+            Serving: `${slots.filter((slot) => slot.serves).length} of ${slots.length}`,
+            Schedule: view.schedule,
             Rule: options.every_site ? "one at every site" : plural(options.replicas ?? 0, "replica"),
             Revision: view.revision,
             Image: view.image,

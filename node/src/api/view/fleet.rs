@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::{ConstraintsView, Deploy, OnSiteLoss, Revise, RevisionOutcome, RevisionView, Rollback};
-use crate::options::is_path_volume;
+use crate::options::{JobSchedule, is_path_volume};
 
 /// A fleet's rule and policies. An absent field keeps its value, or has its default beside a whole deployment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -137,7 +137,7 @@ impl Deploy {
         let (options, mut volumes) = (&self.options, self.options.named_volumes.keys());
         let obstacles = [
             (volumes.any(|name| is_path_volume(name)), "binds a directory or a writable file of its project"),
-            (!every_site && !options.named_volumes.is_empty(), "has a named volume"),
+            (!every_site && !options.named_volumes.is_empty(), "has a named volume, which replicas cannot have"),
             (options.group.is_some(), "shares a volume or a namespace with another container"),
             (options.pod.is_some() || options.pod_member.is_some(), "is a Pod"),
             (options.network.address.is_some(), "has a fixed address"),
@@ -221,6 +221,8 @@ pub(crate) struct FleetView {
     pub revision: u32,
     /// That revision's image.
     pub image: String,
+    /// The schedule of its members, if they are jobs.
+    pub schedule: Option<JobSchedule>,
     /// Each member's CPU limit, in thousandths of a core; 0 for none.
     #[schema(value_type = u32)]
     pub cpu_m: MilliCpu,
@@ -249,6 +251,18 @@ impl FleetView {
     /// The number of slots whose members are well, with the fleet's revision.
     pub fn ready(&self) -> usize {
         self.slots.iter().filter(|slot| slot.state == SlotState::Ready).count()
+    }
+
+    /// The number of slots that serve, with any revision.
+    pub fn serving(&self) -> usize {
+        self.slots.iter().filter(|slot| slot.serves).count()
+    }
+
+    /// Both numbers, for people.
+    pub fn readiness(&self) -> String {
+        let serving =
+            if self.serving() > self.ready() { format!(", {} serving", self.serving()) } else { String::new() };
+        format!("{} of {} ready{serving}", self.ready(), self.slots.len())
     }
 }
 
@@ -286,6 +300,8 @@ pub(crate) struct SlotView {
     pub revision: Option<u32>,
     /// Its state.
     pub state: SlotState,
+    /// Whether its member is well and in service, with any revision.
+    pub serves: bool,
     /// The reason why it is failed or blocked.
     pub reason: Option<String>,
 }

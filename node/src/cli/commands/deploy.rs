@@ -184,8 +184,8 @@ impl DeployArgs {
         };
         if options.rule().is_none() && options != FleetOptions::default() {
             return Err(CliError::Input {
-                what: "the flags of a fleet".to_owned(),
-                reason: "a single container is no fleet".to_owned(),
+                what: "`--update-*`, `--max-per-site` and `--replace-after`".to_owned(),
+                reason: "they apply only to a fleet".to_owned(),
                 remedy: "add `--every-site`, or `--replicas` with 2 or more".to_owned(),
             });
         }

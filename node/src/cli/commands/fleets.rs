@@ -23,7 +23,7 @@ pub struct FleetsArgs {
 pub async fn fleets(api: &ApiClient, args: &FleetsArgs, out: Out) -> Result<(), CliError> {
     let Some(name) = &args.fleet else {
         let all: Vec<FleetView> = api.get(&["v1", "fleets"], &[]).await?;
-        let headings = ["NAME", "RULE", ">READY", ">REVISION", "STATE", "IMAGE", "TENANT"];
+        let headings = ["NAME", "RULE", ">SERVING", ">READY", ">REVISION", "STATE", "IMAGE", "TENANT"];
         out.show(&all, |all| table(&headings, &all.iter().map(row).collect::<Vec<_>>()))?;
         all.iter().for_each(|fleet| fleet.failure.iter().for_each(|why| out.remark(&format!("{}: {why}", fleet.name))));
         return Ok(());
@@ -42,8 +42,17 @@ fn rule(fleet: &FleetView) -> String {
 
 fn row(fleet: &FleetView) -> Vec<String> {
     let FleetView { name, revision, state, image, tenant, slots, .. } = fleet;
-    let ready = format!("{}/{}", fleet.ready(), slots.len());
-    vec![name.clone(), rule(fleet), ready, revision.to_string(), word(state), image.clone(), or_dash(tenant.clone())]
+    let [serving, ready] = [fleet.serving(), fleet.ready()].map(|count| format!("{count}/{}", slots.len()));
+    vec![
+        name.clone(),
+        rule(fleet),
+        serving,
+        ready,
+        revision.to_string(),
+        word(state),
+        image.clone(),
+        or_dash(tenant.clone()),
+    ]
 }
 
 fn details(fleet: &FleetView) -> String {
@@ -51,7 +60,7 @@ fn details(fleet: &FleetView) -> String {
     let at_once = update.parallelism.filter(|count| *count > 0).map_or("all".to_owned(), |count| count.to_string());
     let mut lines = vec![
         ("rule", rule(fleet)),
-        ("state", format!("{}, {} of {} ready", word(&fleet.state), fleet.ready(), fleet.slots.len())),
+        ("state", format!("{}, {}", word(&fleet.state), fleet.readiness())),
         ("revision", format!("{} with {}, kept by {}", fleet.revision, fleet.image, fleet.keepers.join(", "))),
         (
             "updates",
@@ -59,10 +68,11 @@ fn details(fleet: &FleetView) -> String {
         ),
         ("constraints", fleet.constraints.clone()),
     ];
+    lines.extend(fleet.schedule.as_ref().map(|schedule| ("schedule", schedule.as_str().to_owned())));
     lines.extend(max_per_site.filter(|most| *most > 0).map(|most| ("max per site", most.to_string())));
     lines.extend(replace_after_ms.filter(|after| after.0 > 0).map(|after| ("replace after", span(after))));
     lines.extend(fleet.failure.clone().map(|why| ("last failure", why)));
-    let row = |SlotView { name, container, site_name, revision, state, reason }: SlotView| {
+    let row = |SlotView { name, container, site_name, revision, state, reason, .. }: SlotView| {
         let revision = or_dash(revision.map(|number| number.to_string()));
         vec![name, or_dash(container.as_ref().map(short)), or_dash(site_name), revision, word(&state), or_dash(reason)]
     };

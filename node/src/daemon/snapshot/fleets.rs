@@ -55,6 +55,7 @@ impl Snapshot {
             constraints: ConstraintsView::describe(&fleet.terms.constraints, |site| self.history.site(site)),
             revision: *number,
             image: release.image.reference.to_string(),
+            schedule: release.attributes.get(),
             cpu_m: release.profile.cpu,
             memory_bytes: release.profile.memory,
             gpu: release.profile.gpu,
@@ -120,7 +121,9 @@ impl Snapshot {
         };
         let (site_name, revision) =
             (site.map(|site| self.history.site(&site)), container.and_then(|id| self.state.fleet_revision(&id)));
-        SlotView { name: slot.name(fleet.name.as_str()), container, site_name, revision, state, reason }
+        let is_well = |(id, stage)| stage == Stage::Serving && self.condition(&id, states) == SlotState::Ready;
+        let serves = state == SlotState::Ready || state != SlotState::Silent && member.is_some_and(is_well);
+        SlotView { name: slot.name(fleet.name.as_str()), container, site_name, revision, state, serves, reason }
     }
 
     fn filled_slot(

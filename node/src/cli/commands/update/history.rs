@@ -8,7 +8,9 @@ use godwit_protocol::Time;
 use godwit_protocol::record::revision::FIRST_REVISION;
 use tokio::time::timeout;
 
-use crate::api::view::{ContainerView, JobRunView, JobView, RecordPage, RevisionState, RevisionView};
+use crate::api::view::{
+    ContainerView, FleetView, JobRunView, JobView, RecordPage, RevisionState, RevisionView, SlotState,
+};
 use crate::client::ApiClient;
 use crate::terminal::error::{ApiError, CliError};
 use crate::terminal::output::Out;
@@ -16,6 +18,8 @@ use crate::terminal::output::table::{moment, or_dash, short, span, table};
 
 /// The longest search for a registration. The site has no index for it, and reads its blocks backwards.
 const SEARCH_WAIT: Duration = Duration::from_secs(3);
+
+const RUN_HEADINGS: [&str; 6] = ["DUE", "STARTED", "TOOK", "RESULT", "EXIT CODE", "SITE"];
 
 /// Arguments of `godwit history`.
 #[derive(Args, Debug)]
@@ -30,10 +34,16 @@ pub struct HistoryArgs {
 
 /// `godwit history`.
 pub async fn history(api: &ApiClient, args: &HistoryArgs, out: Out) -> Result<(), CliError> {
-    if args.runs {
-        return show_runs(api, &args.container, out).await;
-    }
     let fleet = crate::client::fleets::named(api, &args.container).await?;
+    let runs = async {
+        match &fleet {
+            Some(fleet) => show_members_runs(api, fleet, out).await,
+            None => show_runs(api, &args.container, out).await,
+        }
+    };
+    if args.runs {
+        return runs.await;
+    }
     let revisions =
         if let Some(fleet) = &fleet { fleet.revisions.clone() } else { revisions(api, &args.container).await? };
     let headings = ["REVISION", "STATE", "IMAGE", "IMAGE ID", "TIME", "BY", "CHANGES"];
@@ -41,20 +51,38 @@ pub async fn history(api: &ApiClient, args: &HistoryArgs, out: Out) -> Result<()
     for (number, reason) in revisions.iter().filter_map(|one| Some((one.revision, one.reason.as_ref()?))) {
         out.remark(&format!("revision {number} was rolled back: {reason}"));
     }
-    if !out.json
-        && fleet.is_none()
-        && api.get::<ContainerView>(&["v1", "containers", &args.container], &[]).await?.schedule.is_some()
-    {
+    let is_job = match &fleet {
+        _ if out.json => false,
+        Some(fleet) => fleet.schedule.is_some(),
+        None => api.get::<ContainerView>(&["v1", "containers", &args.container], &[]).await?.schedule.is_some(),
+    };
+    if is_job {
         out.text("\n")?;
-        show_runs(api, &args.container, out).await?;
+        runs.await?;
     }
     Ok(())
 }
 
+/// Prints the runs of a fleet's members in one table, or as JSON by each member's name.
+async fn show_members_runs(api: &ApiClient, fleet: &FleetView, out: Out) -> Result<(), CliError> {
+    let mut jobs = std::collections::BTreeMap::<_, JobView>::new();
+    for slot in &fleet.slots {
+        match slot.container {
+            _ if slot.state == SlotState::Silent => out.remark(&format!("note: the site of {} is silent", slot.name)),
+            Some(id) => {
+                drop(jobs.insert(&slot.name, api.get(&["v1", "containers", &id.to_string(), "runs"], &[]).await?))
+            }
+            None => {}
+        }
+    }
+    let mut runs: Vec<_> = jobs.values().flat_map(|job| &job.runs).collect();
+    runs.sort_by_key(|run| run.started_ms);
+    out.show(&jobs, |_| table(&RUN_HEADINGS, &runs.iter().copied().map(run_row).collect::<Vec<_>>()))
+}
+
 async fn show_runs(api: &ApiClient, name: &str, out: Out) -> Result<(), CliError> {
     let job: JobView = api.get(&["v1", "containers", name, "runs"], &[]).await?;
-    let headings = ["DUE", "STARTED", "TOOK", "RESULT", "EXIT CODE", "SITE"];
-    out.show(&job, |job| table(&headings, &job.runs.iter().map(run_row).collect::<Vec<_>>()))?;
+    out.show(&job, |job| table(&RUN_HEADINGS, &job.runs.iter().map(run_row).collect::<Vec<_>>()))?;
     let next = match job.next_ms {
         Some(next) if next > api.answered_at() => format!("the next run is at {} UTC", moment(next)),
         Some(next) => format!("a run has been due since {} UTC", moment(next)),

@@ -463,9 +463,8 @@ fn rollback_target(fleet: &Fleet, to: Option<u32>) -> Result<u32, ApiProblem> {
             .rfind(|its| its.number < fleet.rollout.target && its.failure.is_none())
             .map(|its| its.number)
     };
-    let number = to
-        .or(fleet.rollout.fallback)
-        .or_else(earlier)
-        .ok_or_else(|| ApiProblem::new(Kind::Conflict, "the fleet has no earlier revision"))?;
+    let number = to.or(fleet.rollout.fallback).or_else(earlier).ok_or_else(|| {
+        ApiProblem::new(Kind::Conflict, "the fleet has no earlier revision").remedy("choose one with `--to`")
+    })?;
     revision(fleet, number).map(|_| number)
 }

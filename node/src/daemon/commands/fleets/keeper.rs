@@ -146,7 +146,10 @@ impl Commands {
             (Duty::Judge(..), Ok(())) => {
                 return backoffs.retain(|(its, other), _| *its != id || ![&lane, &Lane::Vacancy].contains(&other));
             }
-            (Duty::Prepare(_) | Duty::Start(_), Ok(())) => return drop(backoffs.remove(&(id, lane))),
+            (Duty::Prepare(_) | Duty::Start(_), Ok(())) => {
+                backoffs.remove(&(id, lane));
+                return;
+            }
             (_, Ok(())) => return,
             (Duty::Record(_), Err(Setback { problem, .. })) => {
                 return debug!(fleet = %fleet.name, %problem, "a fleet's record is refused");

@@ -60,6 +60,13 @@ impl OwnTurn {
         let (spec, way, image) = site.prepare_fleet(&self.fleet, self.revision).await?;
         let mut deploy = spec.member(&self.slot);
         let draft = site.draft_member(member, deploy.clone(), image).await.map_err(cannot())?;
+        if draft.changes.restarts
+            && deploy.options.host.schedule.is_some()
+            && matches!(site.context.runtime.state(member).await, Ok(crate::runtime::State::Running))
+        {
+            let problem = ApiProblem::new(Kind::Conflict, "this change would end the job's run");
+            return Err(Setback::of("the job is running, and is updated after its run")(problem));
+        }
         if draft.changes.restarts && self.starts_first(member, &deploy).await {
             // It would take the anonymous volumes that an earlier member has left.
             deploy.options.volume_prefix = None;
