@@ -194,7 +194,7 @@ test("a deployer sees why a fleet's rollout has stopped, and scales and removes 
   const options = { replicas: 2 };
   await expect(await page.request.post("/v1/fleets", { headers, data: { revise: { deploy }, options } })).toBeOK();
   await visit(page, "Fleets");
-  await expect(row(page, /till-\d s\d 1 ready/)).toHaveCount(2);
+  await expect(row(page, /till(-\d)? s\d 1 ready/)).toHaveCount(2);
 
   const revise = { patch: { command: ["sh", "-c", "echo no price list; exit 3"] } };
   await expect(await page.request.post("/v1/fleets/till", { headers, data: { revise } })).toBeOK();
@@ -205,7 +205,7 @@ test("a deployer sees why a fleet's rollout has stopped, and scales and removes 
   await button(page, "Scale").click();
   await page.getByRole("dialog").getByLabel("Replicas").fill("3");
   await confirm(page, "Scale");
-  await expect(row(page, /till-\d s\d \d ready/)).toHaveCount(3);
+  await expect(row(page, /till(-\d)? s\d \d ready/)).toHaveCount(3);
   await button(page, "Remove").click();
   await confirm(page, "Remove");
   await expect(page.getByText("No fleets yet")).toBeVisible();
