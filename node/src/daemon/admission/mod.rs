@@ -65,9 +65,9 @@ pub(super) enum Principal {
 
 impl Principal {
     /// The user who has defined a fleet's revision, for whom each site runs it.
-    pub fn of_fleet(revision: &godwit_ledger::fleet::FleetRevision) -> Self {
-        let is_admin = revision.release.attributes.get().is_some_and(|its: AdmittedAs| its.asker == Asker::Admin);
-        Self::Remote(Box::new(revision.home.clone()), Text::clipped(if is_admin { ADMIN_MARK } else { "" }))
+    pub fn of_fleet(home: &Home, attributes: &Attributes) -> Self {
+        let is_admin = attributes.get().is_some_and(|its: AdmittedAs| its.asker == Asker::Admin);
+        Self::Remote(Box::new(home.clone()), Text::clipped(if is_admin { ADMIN_MARK } else { "" }))
     }
 
     /// Whether the user is confined to a tenant.

@@ -57,6 +57,8 @@ const TABLE: &[Row] = &[
     ("exec", "Exec", &["commands/exec", "commands/execute", "commands/restore"], "ADG LDG G GG", |it| it.enter(Way::Exec)),
     ("update", "Update", &["commands/execute", "commands/trust", "commands/revise/mod"], "ADG LDG G GG", |it| it.enter(Way::Update)),
     ("revision", "Update", &["commands/execute", "commands/revise/mod", "lifecycle/update/mod"], "ADG LDG G GG", |it| it.deploy(&Way::Update(it.principal()))),
+    ("fleet's definition", "Update", &["commands/fleets/define"], "ADG --- - --", |it| it.deploy(&Way::Update(it.principal()))),
+    ("fleet's member", "Deploy", &["commands/fleets/supply"], "ADG LDG - GG", |it| it.deploy(&Way::Deploy(it.definer()))),
     ("handoff", "Handoff", &["handoff/target"], "ADG LDG G GG", |it| it.arrive(Way::Handoff)),
     ("standby's bid", "Standby", &["failover/readiness"], "ADG LDG G GG", |it| it.registered().judge().check(&Way::Standby(container(1)), &container(1))),
     ("standby's store", "Standby", &["failover/readiness"], "ADG LDG G GG", |it| it.arrive(Way::Standby)),
@@ -163,6 +165,13 @@ impl Case {
         let (Home { mandate, tenant, .. }, user) = (self.home(self.at), command_user(&self.caller));
         let (addressee, nonce, operation) = (site(HERE), Hash::ZERO, List::default());
         Command { addressee, nonce, container: None, user, tenant, mandate, operation }.principal(site(self.at))
+    }
+
+    /// The user, as a fleet's revision records them.
+    fn definer(&self) -> Principal {
+        let way = Way::Update(Principal::Local(self.caller.clone()));
+        let recorded = self.admission(self.at, self.gate.clone()).revised_as(&way, &self.deploy).unwrap();
+        Principal::of_fleet(&self.home(self.at), &Attributes::default().with(&recorded))
     }
 
     fn service(&self, reference: &str, has_login: bool) -> Way {

@@ -101,7 +101,8 @@ impl Commands {
         }
         let spec =
             self.fleet_spec(fleet, number).await.map_err(Setback::of("the site cannot get the specification"))?;
-        let (way, deploy) = (Way::Deploy(Principal::of_fleet(revision)), spec.deploy.clone());
+        let (way, deploy) =
+            (Way::Deploy(Principal::of_fleet(&revision.home, &revision.release.attributes)), spec.deploy.clone());
         self.event_loop.core(move |core| check_site(core, &deploy)).await??;
         self.context
             .admission()
