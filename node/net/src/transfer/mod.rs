@@ -10,6 +10,7 @@
 
 mod meter;
 mod probe;
+mod reader;
 mod session;
 #[cfg(test)]
 mod tests;

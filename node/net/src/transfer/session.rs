@@ -5,22 +5,20 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use futures::StreamExt;
 use godwit_compress::{Compressor, decompress};
 use godwit_protocol::SiteId;
 use libp2p::bytes::{BufMut, Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream, ReadHalf, WriteHalf};
 use tokio::time::{sleep, timeout};
-use tokio_util::codec::FramedRead;
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
+use super::reader::FrameReader;
 use super::window::Window;
 use super::wire::{self, DATA_MAX, END, Frame, HAS_WAITED, HEAD, PACKED, PLAIN};
 use super::{Transfer, Transfers};
-use crate::framing;
 
-/// The received bytes that wait for the user. With more, the stream is not read.
+/// The received bytes that wait for the user. With more, no data is taken or acknowledged.
 const INBOX_MAX: usize = 1 << 20;
 /// The smallest frame that is compressed. Smaller ones are requests and single pages, for which latency counts.
 const PACKED_MIN: usize = 8 << 10;
@@ -116,7 +114,7 @@ impl Session {
 
     async fn exchange(&mut self, stream: impl AsyncRead + AsyncWrite) -> io::Result<()> {
         let (read, mut write) = tokio::io::split(stream);
-        let mut frames = FramedRead::new(read, framing(DATA_MAX + 1));
+        let mut frames = FrameReader::new(read);
         // A resumed stream carries no data before the acknowledgements have said where it goes on.
         let mut is_in_step = !std::mem::replace(&mut self.is_resumed, true);
         let mut told = is_in_step.then_some(0);
@@ -137,15 +135,14 @@ impl Session {
                 let _ = timeout(LINGER, wire::close(&mut write)).await;
                 return Ok(());
             }
-            let wants_data = self.outbox.has_room();
+            let (wants_data, only_acks) = (self.outbox.has_room(), self.inbox.waiting.len() >= INBOX_MAX);
             tokio::select! {
                 written = write_frame(&mut write, &mut writing), if writing.is_some() => {
                     // The other end may have closed the stream behind frames that are still to be read.
                     (writing, is_writable) = (None, written.is_ok());
                 }
-                frame = frames.next(), if self.inbox.waiting.len() < INBOX_MAX => {
-                    let frame = frame.ok_or(io::ErrorKind::UnexpectedEof)??.freeze();
-                    match Frame::decode(frame).ok_or(io::ErrorKind::InvalidData)? {
+                frame = frames.next(only_acks), if !only_acks || self.outbox.is_full() => {
+                    match frame? {
                         Frame::Data { body, is_packed, has_waited } => {
                             self.shared.meter.received(self.site, body.len(), has_waited, Instant::now());
                             self.inbox.put(Some(&if is_packed { unpack(&body)? } else { body }));
@@ -211,9 +208,13 @@ fn unpack(body: &[u8]) -> io::Result<Bytes> {
 }
 
 impl Outbox {
+    const fn is_full(&self) -> bool {
+        self.bytes >= self.window.bytes()
+    }
+
     /// Whether the link has room for another frame. Notes how long that took.
     fn has_room(&mut self) -> bool {
-        let is_full = self.bytes >= self.window.bytes();
+        let is_full = self.is_full();
         if is_full {
             self.window.note_full();
         }

@@ -38,6 +38,22 @@ async fn data_arrives_whole_in_both_directions() {
 }
 
 #[tokio::test]
+async fn an_end_that_writes_before_it_reads_gets_its_acknowledgements() {
+    let ((a, b), sent) = (pair(TCP).await, data(4 << 20));
+    let first = Arc::new(data(24 << 20));
+    let expected = [&first[..], &sent].concat();
+    b.net.serve_transfers(Protocol::Pages, move |_, mut transfer| {
+        let first = Arc::clone(&first);
+        async move {
+            transfer.write_all(&first).await.unwrap();
+            echo(transfer).await;
+        }
+    });
+    let transfer = a.net.open_transfer(site(2), Protocol::Pages, OnCut::End).await.unwrap();
+    assert!(exchange(transfer, &sent).await == expected);
+}
+
+#[tokio::test]
 async fn either_end_may_be_an_older_release() {
     let ((a, b), data) = (pair(QUIC).await, data(1 << 20));
     b.net.serve(Protocol::Pages, |_, mut stream| async move {

@@ -11,7 +11,7 @@ const MIN: usize = 128 << 10;
 /// The first window, which takes most checkpoints without a further round trip.
 const FIRST: usize = 2 << 20;
 /// The largest window: a round trip of 60 ms at 1 Gbit/s.
-const MAX: usize = 8 << 20;
+pub(super) const MAX: usize = 8 << 20;
 /// The window holds this many round trips and [`SLACK`]. A packet that is lost twice delays all behind it by three.
 const ROUND_TRIPS: u32 = 4;
 const SLACK: Duration = Duration::from_millis(200);
