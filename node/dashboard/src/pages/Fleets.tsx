@@ -153,7 +153,7 @@ function Controls({ view }: { view: View }) {
           />
         </DialogButton>
       )}
-      {view.revisions.length > 1 && (
+      {view.revisions.some(({ revision }) => revision < view.revision) && (
         <DialogButton
           label="Roll back"
           title={`Roll back ${name}?`}
