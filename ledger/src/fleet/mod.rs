@@ -1,6 +1,6 @@
 //! A fleet's entry in the state, and what follows from it for each site. Rules 4.
 //!
-//! There is no controller. [`duties`] tells each site its next steps from its own copy of the ledger, and the ledger refuses
+//! There is no controller. `duties` tells each site its next steps from its own copy of the ledger, and the ledger refuses
 //! those that have come too late.
 //!
 //! Invariant: a slot has one member, and a second only from a start-first turn until one of the two has left.
