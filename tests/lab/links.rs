@@ -22,6 +22,10 @@ fn a_move_on_a_lossy_link_outlasts_a_cut_and_sends_its_memory_once() -> Result<(
     let (_, workload) = mesh.deploy(s1, s3, &Load { dirty_mb_s: 4, sparse: true, ..Load::new("radio", MB) })?;
     let before = workload.remember()?;
     mesh.until("the target has measured the link", LONG, |_| measured_link(s2, s1))?;
+    // Until then it sends whole pages, as to an older release.
+    mesh.until("the source has heard the target's versions", LONG, |_| {
+        site_as_seen(s1, s2)?["announced"]["streams"]["precopy"].as_array().map(drop).context("not yet")
+    })?;
 
     let sent_before = sent_bytes(s1)?;
     let offer = mesh.offer(s1, "radio", Some("s2"))?;
@@ -110,9 +114,13 @@ fn a_frozen_container_moves_under_either_sites_limit_and_shows_its_progress() ->
     Ok(())
 }
 
-fn measured_link(at: &Node, from: &Node) -> Result<()> {
+fn site_as_seen(at: &Node, other: &Node) -> Result<Value> {
     let sites: Vec<Value> = serde_json::from_str(&at.get("/v1/sites")?)?;
-    let site = sites.iter().find(|site| site["name"] == from.name).context("no such site")?;
+    sites.into_iter().find(|site| site["name"] == other.name).context("no such site")
+}
+
+fn measured_link(at: &Node, from: &Node) -> Result<()> {
+    let site = site_as_seen(at, from)?;
     ensure!(site["placement"]["link_bytes_per_s"].is_u64(), "{site}");
     Ok(())
 }
