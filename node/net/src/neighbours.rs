@@ -50,6 +50,29 @@ mod tests {
     use crate::{MemberSet, Protocol};
 
     #[tokio::test]
+    async fn a_stream_that_ends_before_its_greeting_is_opened_again_also_in_a_small_mesh() {
+        let (a, b) = (Site::start(1, MESH, TCP).await, Site::start(2, MESH, TCP).await);
+        let is_first = std::sync::atomic::AtomicBool::new(true);
+        b.net.serve(Protocol::Command, move |_, mut stream| {
+            let is_closing = is_first.swap(false, std::sync::atomic::Ordering::Relaxed);
+            async move {
+                if !is_closing {
+                    crate::stream::greet(&mut stream).await.unwrap();
+                    std::future::pending::<()>().await;
+                }
+            }
+        });
+        [&a, &b].iter().for_each(|one| one.net.admit([a.as_member(), b.as_member()].into()));
+        soon(async {
+            while !a.net.is_connected(&site(2)) {
+                tokio::task::yield_now().await;
+            }
+        })
+        .await;
+        a.net.open(site(2), Protocol::Command).await.unwrap();
+    }
+
+    #[tokio::test]
     async fn a_stream_opens_to_a_site_that_has_started_since_its_last_dial() {
         let (a, b) = (Site::start(1, MESH, TCP).await, Site::start(2, MESH, TCP).await);
         let (members, address): (MemberSet, _) = ([a.as_member(), b.as_member()].into(), b.address.to_string());

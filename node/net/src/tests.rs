@@ -295,7 +295,11 @@ async fn a_peer_cannot_hold_more_than_its_share_of_streams() {
         assert!(held.len() < 100);
     };
     assert!(matches!(refused, OpenError::Refused { .. }), "{refused}");
-    assert_eq!(b.net.metrics().refused(Refusal::TooManyStreams), 1);
+    assert_eq!(
+        b.net.metrics().refused(Refusal::TooManyStreams),
+        3,
+        "the dialler cannot tell it from a closing connection"
+    );
 }
 
 /// A site that dials QUIC and TCP together drops the slower connection, which the other end may have seen first.

@@ -23,6 +23,9 @@ const DEMAND: Duration = Duration::from_secs(5);
 /// For how long neither end must have needed a connection before it is closed: several times what a `keep` stream takes to open.
 const SPARE: Duration = Duration::from_secs(8);
 
+/// The time in which the swarm forgets a closed connection, so that a stream gets another of that peer.
+const ANOTHER_CONNECTION: Duration = Duration::from_millis(10);
+
 /// The time in which a connection closes, and may be dialled again.
 const CLOSING: Duration = Duration::from_millis(500);
 
@@ -71,8 +74,8 @@ pub(crate) struct Dialler {
 }
 
 impl Dialler {
-    /// Opens a stream to a member. Either end may just have begun to close a spare connection, and then the stream is opened on the
-    /// next one. That is safe, because nothing is sent before the greeting.
+    /// Opens a stream to a member. The connection may be one that is just closing: a spare one, a relayed one beside a new direct
+    /// one, or a probe of AutoNAT. The stream is then opened on the next. That is safe, because nothing is sent before the greeting.
     pub async fn open(
         &self,
         control: &mut Control,
@@ -81,16 +84,17 @@ impl Dialler {
         peer: PeerId,
         protocol: Versioned,
     ) -> Result<PeerStream, OpenError> {
-        let mut may_meet_closing = self.peers.is_bounded();
+        let mut pauses = [ANOTHER_CONNECTION, CLOSING].into_iter();
         while self.reach(peer).await {
-            match stream::open(control, mesh, site, peer, protocol).await {
-                Err(OpenError::Refused { .. } | OpenError::Io { .. }) if may_meet_closing => {}
+            let opened = stream::open(control, mesh, site, peer, protocol).await;
+            let meets_closing = match &opened {
+                Err(OpenError::Io { source, .. }) => source.kind() != std::io::ErrorKind::TimedOut,
+                Err(error) => matches!(error, OpenError::Refused { .. }),
                 // This site's own closing has begun, and takes the stream with it.
-                Ok(_) if may_meet_closing && self.peers.usage().is_closing(&peer) => {}
-                opened => return opened,
-            }
-            may_meet_closing = false;
-            tokio::time::sleep(CLOSING).await;
+                Ok(_) => self.peers.usage().is_closing(&peer),
+            };
+            let Some(pause) = pauses.next().filter(|_| meets_closing) else { return opened };
+            tokio::time::sleep(pause).await;
         }
         Err(OpenError::NotConnected(site))
     }
