@@ -65,9 +65,9 @@ lint_sources() {
     xargs -0 shellcheck --external-sources
   step "Python"
   local python=$target/python-linters/bin/python example=deploy/examples/recognition
-  "$python" -m ruff check --quiet --no-cache "$example" deploy/{examples/{gpu-check,proxy},lab/gpu} tests/{applications,lab/compose_networks,zdtm}
-  "$python" -m ruff format --quiet --no-cache --diff "$example" deploy/{examples/{gpu-check,proxy},lab/gpu} tests/{applications,lab/compose_networks,zdtm}
-  "$python" -m mypy --config-file "$example/pyproject.toml" --cache-dir "$target/mypy" "$example" deploy/{examples/{gpu-check,proxy},lab/gpu}
+  "$python" -m ruff check --quiet --no-cache "$example" deploy/{examples/{gpu-check,notices,proxy},lab/gpu} tests/{applications,lab/compose_networks,zdtm}
+  "$python" -m ruff format --quiet --no-cache --diff "$example" deploy/{examples/{gpu-check,notices,proxy},lab/gpu} tests/{applications,lab/compose_networks,zdtm}
+  "$python" -m mypy --config-file "$example/pyproject.toml" --cache-dir "$target/mypy" "$example" deploy/{examples/{gpu-check,notices,proxy},lab/gpu}
   step "TypeScript"
   npm --prefix node/dashboard run --silent check
   npm --prefix node/dashboard run --silent unit

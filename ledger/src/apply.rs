@@ -167,7 +167,7 @@ impl Work {
             Message::Membership(membership) => self.check_membership(author, membership),
             Message::Evidence(evidence) => self.check_evidence(evidence),
             Message::Amend(amendment) => self.check_amendment(author, amendment),
-            Message::Client(record) => self.check_client(author, &record.change),
+            Message::Client(record) => self.check_client(author, record),
             Message::Failover(record) => self.check_failover(author, &record.change),
             Message::Profile(record) => self.check_profile_record(author, record),
             Message::Trust(record) => self.check_trust(author, &record.change),

@@ -114,6 +114,10 @@ pub struct Config {
     pub revive: bool,
     /// Whether that happens without a quorum too.
     pub(crate) revive_alone: bool,
+    /// Whether containers sleep through a shutdown of the machine.
+    pub(crate) sleep_on_shutdown: bool,
+    /// The time for which the volumes of a former client's member are kept.
+    pub(crate) keep_client_volumes: Millis,
     /// Whether the mesh may give this site a validator's seat by itself.
     pub(crate) vote: bool,
     /// The operators whose proposals and commands this site obeys, beside the author of its own mandate.
@@ -290,6 +294,10 @@ impl Config {
             criu: layers.get("criu", parse::auto_or_path)?.unwrap_or_else(default_criu),
             deadline_scale,
             revive: layers.get("revive", parse::boolean)?,
+            sleep_on_shutdown: layers.get("sleep_on_shutdown", parse::boolean)?,
+            keep_client_volumes: Millis(
+                layers.get("keep_client_volumes_days", parse::integer(0_u64, 36_500))? * 86_400_000,
+            ),
             revive_alone: layers.get("revive_alone", parse::boolean)?,
             vote: layers.get("vote", parse::boolean)?,
             operators: layers.get("operators", parse::operators)?,

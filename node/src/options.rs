@@ -10,6 +10,7 @@ mod pod_claims;
 mod pod_member;
 mod pod_volumes;
 mod schedule;
+mod sleep;
 mod surroundings;
 pub(crate) mod sysctl;
 mod volumes;
@@ -39,6 +40,7 @@ pub(crate) use pod_claims::is_claim_volume;
 pub use pod_member::{PodContainer, PodMember};
 pub use pod_volumes::{PodMount, PodVolumes};
 pub use schedule::JobSchedule;
+pub use sleep::SleepAfter;
 pub use volumes::VolumeMount;
 pub(crate) use volumes::{PATH_MARK, VOLUMES_MAX, is_path_volume, is_unnamed_of, is_volume_name};
 

@@ -6,9 +6,9 @@ use alloc::string::{String, ToString};
 use serde::{Deserialize, Serialize};
 
 use crate::attributes::Tag;
-use crate::bounded::Text;
-use crate::constraints::Constraints;
-use crate::{ContainerId, FleetId, Hash, Millis, PerMille};
+use crate::bounded::{List, Text};
+use crate::constraints::{Constraints, MAX_REQUIREMENTS, Requirement};
+use crate::{ClientId, ContainerId, FleetId, Hash, Millis, PerMille};
 
 /// The most replicas of a fleet.
 pub const MAX_REPLICAS: u16 = 512;
@@ -18,6 +18,8 @@ pub const MAX_PAUSE: Millis = Millis(3_600_000);
 
 /// The longest name of a container or a volume.
 const NAME_MAX: usize = 63;
+/// The digits of a client's id in the names of its member and volumes: too many to find another key with them.
+const CLIENT_DIGITS: usize = 16;
 
 /// The members that a fleet is to have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,6 +29,8 @@ pub enum Rule {
     Replicas(u16),
     /// One at each allowed site.
     EverySite,
+    /// One for each of the operator's clients that meets [`Terms::clients`], from its first attachment on.
+    EachClient,
 }
 
 /// The settings of a fleet that change without a revision.
@@ -36,6 +40,8 @@ pub struct Terms {
     pub rule: Rule,
     /// The sites that may run members. They name sites or operators, because a label entitles to no specification.
     pub constraints: Constraints,
+    /// The labels that a client needs to get a member.
+    pub clients: List<Requirement, MAX_REQUIREMENTS>,
     /// The most replicas at one site; 0 for any number.
     pub per_site: u16,
     /// The silence of its site after which a replica is replaced.
@@ -85,6 +91,8 @@ pub enum Slot {
     Replica(u16),
     /// The name that the member's site had when it filled the slot.
     Site(Text<NAME_MAX>),
+    /// The client that the member serves.
+    Client(ClientId),
 }
 
 /// The fleet, slot and fleet revision of a member. An attribute of its `Register` and of its revisions.
@@ -124,11 +132,24 @@ impl Terms {
     pub fn new(rule: Rule, constraints: Constraints) -> Self {
         let update = RolloutPolicy::default();
         let rollback = RolloutPolicy { on_failure: OnFailure::Pause, ..update };
-        Self { rule, constraints, per_site: 0, replace_after: None, update, rollback, is_stopped: false }
+        let clients = List::default();
+        Self { rule, constraints, clients, per_site: 0, replace_after: None, update, rollback, is_stopped: false }
     }
 }
 
 impl Slot {
+    /// The client whose slot it is.
+    #[must_use]
+    pub const fn client(&self) -> Option<ClientId> {
+        if let Self::Client(client) = self { Some(*client) } else { None }
+    }
+
+    /// The name of the fleet whose member in this slot has a name, if the slot is a client's.
+    #[must_use]
+    pub fn fleet_name<'a>(&self, member: &'a str) -> Option<&'a str> {
+        self.client().and_then(|_| member.strip_suffix(&self.name("")))
+    }
+
     /// The slot's form of the name of a fleet or a volume. A name that loses characters ends in a hash.
     #[must_use]
     pub fn name(&self, common: &str) -> String {
@@ -136,6 +157,7 @@ impl Slot {
             Self::Replica(1) => common.to_string(),
             Self::Replica(number) => format!("{common}-{number}"),
             Self::Site(site) => format!("{common}-{site}"),
+            Self::Client(client) => format!("{common}-{:.CLIENT_DIGITS$}", client.to_string()),
         };
         let plain: String = whole.chars().filter(|c| c.is_ascii_alphanumeric() || "_.-".contains(*c)).collect();
         if plain == whole && plain.len() <= NAME_MAX {

@@ -54,6 +54,8 @@ pub mod effect;
 pub mod handoff;
 pub mod policy;
 pub mod site;
+#[doc(hidden)]
+pub mod sleep;
 
 mod compat;
 

@@ -23,7 +23,7 @@ pub struct Report {
     pub sequence: u64,
     /// When it was measured, by the client's clock.
     pub at: Time,
-    /// The sites it hears, at most 16, each once.
+    /// The sites it hears, at most 16, each once. A report without any is a voucher, which offers embed in place of the others.
     pub signals: List<Signal, 16>,
 }
 

@@ -46,6 +46,12 @@ pub const SEAT_RULES: u16 = 4;
 /// The rules from which the ledger has fleets.
 pub const FLEET_RULES: u16 = 4;
 
+/// The first rules under which containers sleep. An older program would start a sleeper from its beginning.
+pub const SLEEP_RULES: u16 = 4;
+
+/// The first rules under which an offer that follows a client holds none of its signals.
+pub const VOUCHER_RULES: u16 = 4;
+
 /// The newest rules that this release supports. A new mesh begins with them. Rules 1 to 3 are released, and never change.
 pub const NEWEST_RULES: u16 = 4;
 

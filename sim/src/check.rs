@@ -259,7 +259,19 @@ impl Checker {
         Ok(())
     }
 
-    fn saw(&mut self, container: ContainerId, count: u64) {
+    /// A sleeper runs from a checkpoint with this counter. It must be that of its files, and nobody may have seen a later one.
+    pub(crate) fn woke(&self, now: Time, hosts: &[Host], at: usize, id: ContainerId, count: u64) -> Check {
+        let files = hosts[at].engine.copies.get(&id).map(|copy| copy.count(now));
+        let seen = self.acknowledged.get(&id).copied().unwrap_or(0);
+        if files != Some(count) || count < seen {
+            return refuse(format!(
+                "{id:?} wakes at site {at} with {count}, its files have {files:?}, and {seen} was seen"
+            ));
+        }
+        one_copy(hosts, id)
+    }
+
+    pub(crate) fn saw(&mut self, container: ContainerId, count: u64) {
         let seen = self.acknowledged.entry(container).or_default();
         *seen = count.max(*seen);
     }
@@ -280,6 +292,8 @@ impl Checker {
             return Ok(());
         };
         let arriving = state.offers().filter(|(_, auction)| auction.receiver() == Some(host.id));
+        // One that sleeps here already takes no room until it wakes.
+        let arriving = arriving.filter(|(_, auction)| !host.engine.sleepers.contains_key(&auction.body.container));
         // The measured use of an arriving container is part of the site's load, and need not be reserved too.
         let running = host.load().containers;
         let needed = arriving.fold((CONTAINER_MEMORY, CONTAINER_CPU), |(memory, cpu), (_, auction)| {

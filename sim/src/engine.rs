@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use godwit_protocol::bounded::Text;
 use godwit_protocol::handoff::{Action, Outcome, Task};
 use godwit_protocol::record::bid::Reason;
+use godwit_protocol::sleep::{Continuation, Phase};
 use godwit_protocol::{Bytes, ContainerId, Hash, Millis, OfferId, Time};
 
 use crate::warm::WarmCopies;
@@ -62,12 +63,24 @@ pub enum Copy {
 pub struct Engine {
     /// At most one copy of a container.
     pub copies: BTreeMap<ContainerId, Copy>,
+    /// The checkpoints of sleepers. Their copies count as running, as they do for a daemon, and make no step.
+    pub(crate) sleepers: BTreeMap<ContainerId, Sleeper>,
     /// Pages and files of containers that were here.
     pub warm: WarmCopies,
     /// The first task of each queue is being done.
     queues: BTreeMap<ContainerId, VecDeque<Asked>>,
     /// Of which containers the process lets a target pull the frozen state.
     served: BTreeSet<ContainerId>,
+}
+
+/// A checkpoint on a site's disk.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Sleeper {
+    pub phase: Phase,
+    /// The counter in its memory. The copy has the one in its files.
+    pub count: u64,
+    /// The life of the process that has written the phase.
+    pub life: u32,
 }
 
 /// A task and the life of the process that asked for it.
@@ -165,7 +178,8 @@ impl Engine {
     /// The machine dies: processes and tasks end, and what was in memory is lost.
     pub fn lose_power(&mut self) {
         self.queues.clear();
-        for copy in self.copies.values_mut() {
+        self.sleepers.retain(|_, sleeper| sleeper.phase.continuation(true) != Continuation::Forget);
+        for (_, copy) in self.copies.iter_mut().filter(|(id, _)| !self.sleepers.contains_key(id)) {
             *copy = match *copy {
                 Copy::Prepared { offer } | Copy::Fetched { offer, .. } => Copy::Prepared { offer },
                 _ => Copy::Exited,

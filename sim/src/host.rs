@@ -321,6 +321,7 @@ impl Host {
         // What stands still takes no processor, but its memory.
         let used = |(id, copy): (&ContainerId, &Copy)| {
             let cpu = match copy {
+                _ if self.engine.sleepers.contains_key(id) => return None,
                 Copy::Running { .. } => CONTAINER_CPU,
                 Copy::Frozen { .. } | Copy::Fetched { held: true, .. } => MilliCpu(0),
                 Copy::Prepared { .. } | Copy::Fetched { held: false, .. } | Copy::Exited => return None,

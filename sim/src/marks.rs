@@ -273,6 +273,24 @@ marks! {
     LostReplicaReplaced = "lost-replica-replaced",
     /// The ledger gave up a replica that still ran.
     LiveReplicaReplaced = "live-replica-replaced",
+
+    // Sleep.
+    /// A sleeper ran again from its checkpoint.
+    Woken = "woken",
+    /// A restarted site resumed a container that had not finished falling asleep.
+    SleepUndone = "sleep-undone",
+    /// A restarted site let a container run whose checkpoint it had voided.
+    WakingContinued = "waking-continued",
+    /// A sleeper outlasted a power cut.
+    SleptThroughPowerCut = "slept-through-power-cut",
+    /// A power cut found a checkpoint incomplete or void.
+    CheckpointForgotten = "checkpoint-forgotten",
+    /// A sleeper arrived at another site.
+    SleeperMoved = "sleeper-moved",
+    /// A site had no room to wake a sleeper.
+    NoRoomToWake = "no-room-to-wake",
+    /// A site evicted a sleeper that had been taken over.
+    SleeperTakenOver = "sleeper-taken-over",
 }
 
 /// How often each was reached.

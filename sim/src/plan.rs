@@ -27,8 +27,11 @@ pub const BOUNDED_SEEDS: u64 = 1_000_000_000;
 /// recover a lost quorum.
 pub const ALONE_SEEDS: u64 = 2_000_000_000;
 
-/// From this seed on, an operator defines, scales, updates and removes fleets.
+/// From this seed up to the [`SLEEP_SEEDS`], an operator defines, scales, updates and removes fleets.
 pub const FLEET_SEEDS: u64 = 3_000_000_000;
+
+/// From this seed on, containers sleep and wake. Those of odd seeds are protected.
+pub const SLEEP_SEEDS: u64 = 4_000_000_000;
 
 /// One run.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -262,7 +265,11 @@ impl Plan {
 
     /// Whether its seed is one of the [`FLEET_SEEDS`]. A run with protected containers has no fleets.
     pub(crate) const fn has_fleets(&self) -> bool {
-        self.seed >= FLEET_SEEDS && !self.protected
+        self.seed >= FLEET_SEEDS && !self.has_sleepers() && !self.protected
+    }
+
+    pub(crate) const fn has_sleepers(&self) -> bool {
+        self.seed >= SLEEP_SEEDS
     }
 
     /// Of a seed, with all else at its usual and nobody lying.
@@ -287,6 +294,12 @@ impl Plan {
     #[must_use]
     pub fn drawn(seed: u64) -> Self {
         let mut dice = Dice::new(seed ^ 0x9_1a45);
+        if seed >= SLEEP_SEEDS {
+            let (sites, protected) = (4 + dice.index(2), seed % 2 == 1);
+            // With few other faults the ledger goes on, and most outages end in a takeover.
+            let faults = if seed % 4 == 1 { Faults { crash: 1, ..Faults::NONE } } else { Faults::drawn(seed) };
+            return Self { sites, containers: 3, protected, active: Millis(60_000), ..Self::new(seed, faults) };
+        }
         if seed >= FLEET_SEEDS {
             return Self::drawn_with_fleets(seed, &mut dice);
         }

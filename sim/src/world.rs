@@ -47,6 +47,7 @@ mod recoveries;
 mod revisions;
 mod rollout;
 mod seats;
+mod sleep;
 mod traffic;
 mod vehicle;
 mod volumes;
@@ -283,7 +284,11 @@ impl World {
         }
         let end = self.now.after(self.plan.settle);
         self.calm();
-        let at_least = if self.plan.protected || self.plan.has_fleets() { AT_LEAST_SHORT } else { AT_LEAST };
+        let at_least = if self.plan.protected || self.plan.has_fleets() || self.plan.has_sleepers() {
+            AT_LEAST_SHORT
+        } else {
+            AT_LEAST
+        };
         self.run_until(self.now.after(at_least.min(self.plan.settle)))?;
         // The promise is that all has settled by the end; when that is seen earlier, the rest would show nothing more.
         while self.now < end && self.settled().is_err() {
@@ -299,6 +304,7 @@ impl World {
         self.check_heard()?;
         self.check_alone()?;
         self.check_fleets()?;
+        self.check_awake()?;
         self.check_protected()?;
         self.check_promises()?;
         self.checker.settled(self.now, &self.hosts, &self.witness)
@@ -343,6 +349,7 @@ impl World {
                 }
                 self.step_site(at, site::Input::Tick)?;
                 self.run_fleet_jobs(at)?;
+                self.tend_sleepers(at)?;
                 self.failover(at, godwit_ledger::failover::Input::Tick)
             }
             Happening::Measure(at) => {

@@ -86,7 +86,7 @@ const NONE: &[(&str, &str)] = &[
     (
         "folders of handoffs",
         "find /run/godwit /var/lib/godwit/handoffs /var/lib/godwit/*/frozen -mindepth 1 \
-        ! -name api.sock ! -path '/run/godwit/runc*' ! -path /run/godwit/containers ! -path /run/godwit/handoffs \
+        ! -name api.sock ! -path '/run/godwit/runc*' ! -path /run/godwit/containers ! -path /run/godwit/handoffs ! -path /run/godwit/sleep \
         ! -path /run/godwit/members ! -path /run/godwit/networks ! -path /run/godwit/owed ! -path '/run/godwit/devices*' \
         ! -path /run/godwit/exec ! -path /run/godwit/fences ! -path /run/godwit/recovering 2>/dev/null | head -n 5",
     ),
@@ -161,7 +161,7 @@ const AWAY: &[(&str, &str)] = &[
     (
         "rules for containers",
         r#"range=$(ip -4 -o addr show dev godwit0 | awk '{ split($4, part, "."); print part[1] "[.]" part[2] }')
-       iptables-save | grep -E -- "-[sd] $range[.][0-9.]+/32" | grep -v -- '^-A INPUT .* --dport 53 '"#,
+       iptables-save | grep -E -- "-[sd] $range[.][0-9.]+/32" | grep -vE -- '^-A INPUT .* --dport (53|4153) '"#,
     ),
 ];
 

@@ -25,6 +25,7 @@ pub mod records;
 pub mod registrar;
 pub mod road;
 pub mod setup;
+pub mod sleep;
 mod unforeseen;
 pub mod upgrade;
 pub mod vehicle;

@@ -69,17 +69,33 @@ impl Vehicle {
     /// # Errors
     /// When the lab or the site refuses.
     pub fn enroll(mesh: &Mesh, name: &str) -> Result<Self> {
-        let (node, directory) = (mesh.node(1), tempfile::tempdir()?);
-        let lab = node.site().lab().clone();
+        let (node, mut vehicle) = (mesh.node(1), Self::park(mesh, name)?);
+        fs::write(vehicle.file("genesis.toml"), node.site().shell(&format!("cat {}", node.genesis()))?)?;
+        let said = run(vehicle.command("godwit-client").args(["init", "--key"]).arg(vehicle.file("client.key")))?;
+        let id = said.split_whitespace().find(|word| word.len() == 64).with_context(|| format!("no id in {said}"))?;
+        vehicle.learn(&node.ask(&["client", "enroll", id, "--name", name]).map_err(|why| mesh.explained(why))?)?;
+        Ok(vehicle)
+    }
+
+    /// As [`Self::enroll`], but the vehicle enrols itself by a token of `s1`.
+    ///
+    /// # Errors
+    /// When the lab or the site refuses.
+    pub fn join(mesh: &Mesh, name: &str, token: &str) -> Result<Self> {
+        let mut vehicle = Self::park(mesh, name)?;
+        let mut join = vehicle.command("godwit-client");
+        join.args(["join", token, "--name", name, "--key"]).arg(vehicle.file("client.key"));
+        run(join.arg("--genesis").arg(vehicle.file("genesis.toml")))?;
+        let clients: Vec<Value> = mesh.node(1).ask(&["client", "list"])?;
+        vehicle.learn(clients.iter().find(|client| client["name"] == name).context("it is not listed")?)?;
+        Ok(vehicle)
+    }
+
+    fn park(mesh: &Mesh, name: &str) -> Result<Self> {
+        let (lab, directory) = (mesh.node(1).site().lab().clone(), tempfile::tempdir()?);
         let program = artifacts::godwit()?.with_file_name("godwit-client");
         ensure!(program.exists(), "{} is missing: cargo build --workspace", program.display());
         run(lab.command().args(["vehicle", "add", name, "s1"]))?;
-        fs::write(directory.path().join("genesis.toml"), node.site().shell(&format!("cat {}", node.genesis()))?)?;
-        let said = run(Command::new(program).args(["init", "--key"]).arg(directory.path().join("client.key")))?;
-        let id = said.split_whitespace().find(|word| word.len() == 64).with_context(|| format!("no id in {said}"))?;
-        let enrolled: Value = node.ask(&["client", "enroll", id, "--name", name]).map_err(|why| mesh.explained(why))?;
-        let address = enrolled["address"].as_str().with_context(|| format!("no address in {enrolled}"))?.parse()?;
-
         let road = Road::new(mesh.nodes.len().try_into()?);
         let modem = Arc::new(Mutex::new(Modem { road, serving: Some("s1".to_owned()), client: None }));
         let weak = Arc::downgrade(&modem);
@@ -88,7 +104,28 @@ impl Vehicle {
                 thread::sleep(MEASURE_EVERY);
             }
         });
-        Ok(Self { name: name.to_owned(), id: id.to_owned(), address, lab, directory, modem })
+        Ok(Self { name: name.to_owned(), id: String::new(), address: Ipv4Addr::UNSPECIFIED, lab, directory, modem })
+    }
+
+    fn learn(&mut self, enrolled: &Value) -> Result<()> {
+        let field = |name: &str| enrolled[name].as_str().with_context(|| format!("no {name} in {enrolled}"));
+        (self.id, self.address) = (field("client")?.to_owned(), field("address")?.parse()?);
+        Ok(())
+    }
+
+    /// The path of one of its client's files or sockets.
+    #[must_use]
+    pub fn file(&self, name: &str) -> PathBuf {
+        self.directory.path().join(name)
+    }
+
+    /// Puts a vehicle without coverage into the centre of a site's cell, and attaches its radio there.
+    ///
+    /// # Errors
+    /// When the lab refuses.
+    pub fn appear_at(&self, site: u8) -> Result<Handover> {
+        self.head_for(f64::from(site - 1), Duration::from_micros(1));
+        self.hand_over(&format!("s{site}"), &[])
     }
 
     /// Starts `godwit-client run`, and waits until it is attached.
@@ -100,7 +137,7 @@ impl Vehicle {
         let mut command = self.command("godwit-client");
         command.args(["run", "--source", "stdin", "--tun", TUN]);
         for (flag, file) in [("--key", "client.key"), ("--genesis", "genesis.toml"), ("--socket", "client.sock")] {
-            command.arg(flag).arg(self.directory.path().join(file));
+            command.arg(flag).arg(self.file(file));
         }
         let child = command.stdin(Stdio::piped()).stdout(log.try_clone()?).stderr(log).spawn();
         lock(&self.modem).client = Some(child.with_context(|| format!("start {command:?}"))?);
@@ -140,7 +177,7 @@ impl Vehicle {
     /// # Errors
     /// When the command fails.
     pub fn accept_recovery(&self, hash: &str) -> Result<()> {
-        let socket = self.directory.path().join("client.sock");
+        let socket = self.file("client.sock");
         run(self.command("godwit-client").args(["accept-recovery", hash, "--socket"]).arg(socket)).map(drop)
     }
 
@@ -149,7 +186,7 @@ impl Vehicle {
     /// # Errors
     /// When the client does not answer.
     pub fn status(&self) -> Result<Value> {
-        let socket = self.directory.path().join("client.sock");
+        let socket = self.file("client.sock");
         let said = run(self.command("godwit-client").args(["status", "--json", "--socket"]).arg(socket))?;
         serde_json::from_str(&said).with_context(|| format!("godwit-client status printed {said}"))
     }

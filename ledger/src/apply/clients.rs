@@ -1,10 +1,12 @@
 //! `ClientRecord`: enrolment of vehicles and devices, and their binding to containers.
 
-use godwit_protocol::record::client::{ClientChange, ClientRecord};
+use godwit_protocol::record::client::{ClientChange, ClientRecord, EnrolledBy};
+use godwit_protocol::version::FLEET_RULES;
 use godwit_protocol::{Event, SiteId};
 
 use super::Work;
 use super::containers::twice;
+use super::fleets::require;
 use crate::refusal::Refusal;
 use crate::state::Enrollment;
 
@@ -12,11 +14,18 @@ use crate::state::Enrollment;
 const MAX_CLIENTS: usize = 65_536;
 
 impl Work {
-    pub(super) fn check_client(&self, author: &SiteId, change: &ClientChange) -> Result<(), Refusal> {
-        match change {
+    pub(super) fn check_client(&self, author: &SiteId, record: &ClientRecord) -> Result<(), Refusal> {
+        match &record.change {
             ClientChange::Enroll { client, address, .. } => {
-                if self.state.client(client).is_some() {
-                    return Err(Refusal::ClientKnown(*client));
+                let operator = self.state.operator_of(author);
+                let names_another = record.attributes.get().is_some_and(|EnrolledBy(named)| Some(named) != operator);
+                require(
+                    self.state.rules() < FLEET_RULES || !names_another,
+                    "the enrolment names another operator than the site's",
+                )?;
+                if let Some(known) = self.state.client(client) {
+                    let may_repeat = self.state.may_relabel(author, client) && known.address == *address;
+                    return if may_repeat { Ok(()) } else { Err(Refusal::ClientKnown(*client)) };
                 }
                 self.check_address(*address)?;
                 // Half of the range stays for containers.
@@ -57,6 +66,9 @@ impl Work {
                 self.state.containers.modify(container).expect("its owner was checked").register.clients =
                     clients.clone();
             }
+        }
+        if let ClientChange::Enroll { client, .. } | ClientChange::Unenroll { client } = record.change {
+            self.follow_client(client);
         }
         self.events.push(Event::ClientChanged { change: record.change.clone() });
     }

@@ -3,7 +3,7 @@
 use godwit_protocol::attributes::Attributes;
 use godwit_protocol::bounded::List;
 use godwit_protocol::container::Profile;
-use godwit_protocol::fleet::FleetSlot;
+use godwit_protocol::fleet::{FleetSlot, Slot};
 use godwit_protocol::operator::Home;
 use godwit_protocol::policy::facts::ImageVariants;
 use godwit_protocol::record::fleet::{Stage, Verdict};
@@ -12,7 +12,7 @@ use godwit_protocol::record::register::Register;
 use godwit_protocol::record::revision::Revision;
 use godwit_protocol::record::trust::KeyReplacement;
 use godwit_protocol::version::FLEET_RULES;
-use godwit_protocol::{Address, ContainerId, SiteId};
+use godwit_protocol::{Address, ClientId, ContainerId, SiteId};
 
 use super::Work;
 use super::fleets::require;
@@ -58,7 +58,7 @@ impl Work {
         let (fleet, expected) = self.check_slot_turn(author, place, &register.profile)?;
         let is_as_defined = attributes.clone().without::<ImageVariants>() == expected
             && register.name.as_str() == place.slot.name(fleet.name.as_str())
-            && register.clients.is_empty();
+            && register.clients[..] == *place.slot.client().as_slice();
         require(is_as_defined, "the member's name or attributes are not its fleet's")?;
         match fleet.members_in(&place.slot).next() {
             Some((former, _)) => {
@@ -113,6 +113,18 @@ impl Work {
         fleet.spares.push(SpareAddress { address, slot, container });
         fleet.spares.drain(..fleet.spares.len().saturating_sub(fleet.members.len() + FURTHER_SPARES));
         self.put_fleet(fleet);
+    }
+
+    /// Dismisses the members of a client that is no longer enrolled, or has lost a label.
+    pub(super) fn follow_client(&mut self, client: ClientId) {
+        let slot = Slot::Client(client);
+        let is_affected = |its: &&Fleet| its.is_taken(&slot) && !its.selects(&self.state, &client);
+        for mut fleet in self.state.fleets().filter(is_affected).cloned().collect::<Vec<_>>() {
+            fleet.turns.remove(&slot);
+            fleet.rollout.failures.remove(&slot);
+            fleet.members.values_mut().filter(|its| its.slot == slot).for_each(|its| its.stage = Stage::Leaving);
+            self.put_fleet(fleet);
+        }
     }
 
     /// Runs after a change of the membership has taken effect.

@@ -9,7 +9,7 @@ use godwit_protocol::operator::Home;
 use godwit_protocol::record::fleet::{Definition, FleetChange, FleetRecord, Stage, Target, Verdict};
 use godwit_protocol::record::revision::MAX_REVISIONS;
 use godwit_protocol::volume::{is_kept_name, names_in};
-use godwit_protocol::{ContainerId, FleetId, Millis, RecordId, SiteId, Time};
+use godwit_protocol::{ClientId, ContainerId, FleetId, Millis, RecordId, SiteId, Time};
 
 use super::Work;
 use super::containers::check_profile;
@@ -110,8 +110,8 @@ impl State {
         require(self.commands_fleet(author, old), "the site does not command for the fleet's operator")?;
         require(!old.is_removed, "the fleet is being removed")?;
         require((&old.name, &old.home().tenant) == (&new.name, &new.tenant), "a fleet keeps its name and its tenant")?;
-        let keeps_rule = (old.terms.rule == Rule::EverySite) == (new.terms.rule == Rule::EverySite);
-        require(keeps_rule, "a fleet cannot change between replicas and one member at every site")
+        let keeps_rule = std::mem::discriminant(&old.terms.rule) == std::mem::discriminant(&new.terms.rule);
+        require(keeps_rule, "a fleet cannot change between replicas, a member at every site, and one for each client")
     }
 
     fn check_terms(&self, fleet: &Fleet) -> Result<(), Refusal> {
@@ -132,9 +132,17 @@ impl State {
                 require(names_in(&release.attributes).is_empty(), "replicas have no named volumes")?;
                 Slot::Replica(MAX_REPLICAS)
             }
-            Rule::EverySite => {
-                require(replace_after.is_none(), "only replicas are replaced")?;
-                Slot::Site(Text::clipped(&"x".repeat(63)))
+            _ if replace_after.is_some() => return Err(Refusal::Fleet("only replicas are replaced")),
+            Rule::EverySite => Slot::Site(Text::clipped(&"x".repeat(63))),
+            Rule::EachClient => {
+                let slot = Slot::Client(ClientId([0; 32]));
+                let is_short = slot.fleet_name(&slot.name(fleet.name.as_str())).is_some();
+                require(is_short, "the name of a fleet for each client has at most 46 characters")?;
+                require(
+                    fleet.home().tenant.is_none(),
+                    "clients belong to an operator, so no tenant has a fleet for each client",
+                )?;
+                slot
             }
         };
         let fits =
@@ -196,6 +204,7 @@ impl Work {
         let is_its = match fleet.terms.rule {
             Rule::Replicas(_) => fleet.has_won(state, author, self.at),
             Rule::EverySite => fleet.slot_of(state, author).as_ref() == Some(slot),
+            Rule::EachClient => slot.client().is_some_and(|client| fleet.is_for(state, &client)),
         };
         require(is_its && revision == fleet.revision_to_fill(), "the slot is not this site's to fill")
     }

@@ -87,7 +87,7 @@ impl State {
         let members = owned.filter(|(id, _)| self.leader(id) == **id).flat_map(|(id, _)| self.group_members(id));
         // Its fleet starts a replica anew.
         let is_replica = |id: &ContainerId| {
-            self.fleet_of(id).is_some_and(|its| its.terms.rule != godwit_protocol::fleet::Rule::EverySite)
+            self.fleet_of(id).is_some_and(|its| matches!(its.terms.rule, godwit_protocol::fleet::Rule::Replicas(_)))
         };
         members.map(|id| (id, heir(&id))).filter(|(id, heir)| heir.is_some() == restart || is_replica(id)).collect()
     }

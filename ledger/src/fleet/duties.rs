@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use godwit_protocol::constraints::Exclusion;
 use godwit_protocol::fleet::{Rule, Slot};
 use godwit_protocol::record::fleet::{FleetChange, Stage, Verdict};
-use godwit_protocol::{ContainerId, Hash, Millis, SiteId, Time};
+use godwit_protocol::{ClientId, ContainerId, Hash, Millis, SiteId, Time};
 
 use super::bidding::WINDOW;
 use super::{Fleet, FleetMember, KEEPERS, REPORT_LIFE, Turn};
@@ -31,6 +31,14 @@ pub trait LocalView {
     fn is_prepared(&self, digest: &Hash) -> bool;
     /// Whether it has stopped one of its containers on purpose.
     fn has_stopped(&self, container: &ContainerId) -> bool;
+    /// Whether one of its containers sleeps.
+    fn is_asleep(&self, _container: &ContainerId) -> bool {
+        false
+    }
+    /// The clients that are attached to it.
+    fn served_clients(&self) -> Vec<ClientId> {
+        Vec::new()
+    }
     /// The time for which another site has been silent while this one heard a quorum; 0 for one that is heard.
     fn silence(&self, site: &SiteId) -> Millis;
 }
@@ -46,6 +54,14 @@ pub enum Lane {
     Slot(Slot),
     /// Reports of a silent site.
     Silence(SiteId),
+}
+
+impl Lane {
+    /// The lane in which an empty slot is claimed. One client's setbacks do not delay another's member.
+    #[must_use]
+    pub fn of_claim(slot: &Slot) -> Self {
+        slot.client().map_or(Self::Vacancy, |_| Self::Slot(slot.clone()))
+    }
 }
 
 /// A step that a site is to take.
@@ -143,7 +159,7 @@ impl<V: LocalView> Planner<'_, V> {
             Stage::Resting if !view.has_stopped(&id) => Duty::Stop(id),
             Stage::Serving if fleet.terms.is_stopped || is_drained && !view.has_movable() => enter(Stage::Resting),
             Stage::Serving if exclusion.is_some() && !state.must_stay(&id) => Duty::Move(id),
-            Stage::Serving if self.is_able() && fleet.is_due(state, &id) => {
+            Stage::Serving if self.is_able() && !view.is_asleep(&id) && fleet.is_due(state, &id) => {
                 let claim = FleetChange::Claim(slot.clone(), fleet.rollout.target);
                 return self.once_prepared(fleet.rollout.target, Lane::Slot(slot.clone()), claim);
             }
@@ -152,17 +168,24 @@ impl<V: LocalView> Planner<'_, V> {
         Some((Lane::Slot(slot.clone()), duty))
     }
 
-    fn fill(&self) -> Option<(Lane, Duty)> {
-        let (Self { state, fleet, me, now, .. }, revision) = (self, self.fleet.revision_to_fill());
-        if !self.is_able() || !fleet.is_active() {
-            return None;
-        }
-        let Rule::Replicas(count) = fleet.terms.rule else {
-            let slot = fleet.slot_of(state, me)?;
-            let is_empty = fleet.members_in(&slot).next().is_none() && !fleet.turns.contains_key(&slot);
-            return is_empty
-                .then(|| self.once_prepared(revision, Lane::Vacancy, FleetChange::Claim(slot, revision)))?;
+    fn fill(&self) -> Vec<(Lane, Duty)> {
+        let (Self { state, fleet, me, .. }, revision) = (self, self.fleet.revision_to_fill());
+        let own: Vec<Slot> = match fleet.terms.rule {
+            _ if !self.is_able() || !fleet.is_active() => return Vec::new(),
+            Rule::Replicas(count) => return Vec::from_iter(self.compete(count, revision)),
+            Rule::EverySite => Vec::from_iter(fleet.slot_of(state, me)),
+            Rule::EachClient => {
+                self.view.served_clients().into_iter().filter(|id| fleet.is_for(state, id)).map(Slot::Client).collect()
+            }
         };
+        let claim =
+            |slot: Slot| self.once_prepared(revision, Lane::of_claim(&slot), FleetChange::Claim(slot, revision));
+        own.into_iter().filter(|slot| !fleet.is_taken(slot)).filter_map(claim).collect()
+    }
+
+    /// Bids for the empty slots of replicas, or claims one.
+    fn compete(&self, count: u16, revision: u32) -> Option<(Lane, Duty)> {
+        let Self { state, fleet, me, now, .. } = self;
         let (slot, is_open) = (fleet.vacancy()?, fleet.bidding.is_open(*now));
         if is_open && fleet.bidding.bids.contains_key(me) {
             return fleet

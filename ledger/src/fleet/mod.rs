@@ -16,11 +16,12 @@ use godwit_protocol::attributes::Attributes;
 use godwit_protocol::bounded::Text;
 use godwit_protocol::constraints::{Constraints, Exclusion, HostBound};
 use godwit_protocol::fleet::{FleetSlot, RolloutPolicy, Rule, Slot, Terms};
-use godwit_protocol::operator::Home;
+use godwit_protocol::operator::{Home, Realm};
+use godwit_protocol::record::client::ClientLabels;
 use godwit_protocol::record::fleet::{Release, Stage};
 use godwit_protocol::record::recovery::Explanation;
 use godwit_protocol::volume::{names_in, with_names};
-use godwit_protocol::{Address, ContainerId, FleetId, Millis, SiteId, Time};
+use godwit_protocol::{Address, ClientId, ContainerId, FleetId, Millis, SiteId, Time};
 use serde::{Deserialize, Serialize};
 
 use crate::alone::LISTEN;
@@ -177,10 +178,30 @@ impl Fleet {
         }
         let name = state.member(site)?.name.as_str();
         let named = Slot::Site(Text::clipped(name));
-        if self.members_in(&named).next().is_none() && !self.turns.contains_key(&named) {
+        if !self.is_taken(&named) {
             return Some(named);
         }
         Some(Slot::Site(Text::clipped(&format!("{}-{:.8}", Text::<54>::clipped(name), site.to_string()))))
+    }
+
+    /// Whether a slot has a member or a turn.
+    pub(crate) fn is_taken(&self, slot: &Slot) -> bool {
+        self.turns.contains_key(slot) || self.members_in(slot).next().is_some()
+    }
+
+    /// Whether a client is enrolled with the labels of the terms. Its member stays for so long, also while its operator has a new key.
+    pub(crate) fn selects(&self, state: &State, client: &ClientId) -> bool {
+        state.client(client).is_some_and(|known| {
+            let ClientLabels(labels) = known.attributes.get().unwrap_or_default();
+            self.terms.clients.iter().all(|wanted| labels.contains(&wanted.label) != wanted.negated)
+        })
+    }
+
+    /// Whether a client gets a member when it attaches.
+    #[must_use]
+    pub fn is_for(&self, state: &State, client: &ClientId) -> bool {
+        let is_own = || state.operator_of_client(client).map(Realm::Operator) == Some(self.home().realm());
+        self.terms.rule == Rule::EachClient && self.selects(state, client) && is_own()
     }
 
     /// Whether the rule asks for a member in this slot, and the constraints allow it at a site if it cannot move.
@@ -189,6 +210,7 @@ impl Fleet {
             _ if self.is_removed => false,
             (Rule::Replicas(count), Slot::Replica(number)) => (1..=count).contains(number),
             (Rule::EverySite, Slot::Site(_)) => self.exclusion(state, site).is_none(),
+            (Rule::EachClient, Slot::Client(client)) => self.selects(state, client),
             _ => false,
         }
     }

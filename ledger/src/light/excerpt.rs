@@ -64,6 +64,12 @@ impl Excerpt {
             && containers.iter().all(is_container)
     }
 
+    /// See [`State::rules`].
+    #[must_use]
+    pub fn rules(&self) -> u16 {
+        self.roots.extensions.as_ref().map_or(godwit_protocol::version::FIRST_RULES, |roots| roots.rules)
+    }
+
     /// See [`State::membership_epoch`].
     #[must_use]
     pub const fn membership_epoch(&self) -> u64 {

@@ -2,7 +2,9 @@
 
 use godwit_protocol::fleet::FleetSlot;
 use godwit_protocol::operator::{Home, Realm};
-use godwit_protocol::{Address, ContainerId, FleetId, Hash, SiteId};
+use godwit_protocol::record::client::EnrolledBy;
+use godwit_protocol::version::FLEET_RULES;
+use godwit_protocol::{Address, ClientId, ContainerId, FleetId, Hash, OperatorId, SiteId};
 
 use super::State;
 use crate::fleet::{Fleet, SpareAddress};
@@ -56,6 +58,20 @@ impl State {
     #[must_use]
     pub fn may_read_fleet(&self, site: &SiteId, fleet: &Fleet) -> bool {
         fleet.allows(self, site) || self.commands_fleet(site, fleet)
+    }
+
+    /// A client's operator: that of the site which has enrolled it, or the one that this had then.
+    #[must_use]
+    pub fn operator_of_client(&self, client: &ClientId) -> Option<OperatorId> {
+        let known = self.client(client)?;
+        self.operator_of(&known.home).or_else(|| known.attributes.get().map(|EnrolledBy(operator)| operator))
+    }
+
+    /// Whether a site may change the name and the labels of an enrolled client.
+    #[must_use]
+    pub fn may_relabel(&self, site: &SiteId, client: &ClientId) -> bool {
+        let commands = self.commands_for(site).is_some_and(|its| Some(its) == self.operator_of_client(client));
+        self.rules() >= FLEET_RULES && self.client(client).is_some_and(|known| known.home == *site || commands)
     }
 
     /// The entry by which a fleet keeps a former member's address.

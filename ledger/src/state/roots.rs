@@ -24,7 +24,7 @@ pub(crate) struct Roots {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ExtensionRoots {
-    rules: u16,
+    pub rules: u16,
     parameters: Parameters,
     pub container_attributes: Hash,
     offer_attributes: Hash,

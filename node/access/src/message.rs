@@ -3,7 +3,7 @@
 use godwit_protocol::bounded::List;
 use godwit_protocol::report::Report;
 use godwit_protocol::vehicle::{Attachment, Fix};
-use godwit_protocol::{ContainerId, Signed, Time};
+use godwit_protocol::{ContainerId, Signed, SiteId, Time};
 use serde::{Deserialize, Serialize};
 
 /// The QUIC error code with which a site closes the connection of a client that is not enrolled.
@@ -90,6 +90,44 @@ impl MeshTime {
 
     pub(crate) const fn new(echo: u64, time: Time) -> Self {
         Self { variant: Self::VARIANT, echo, time }
+    }
+
+    /// Whether it was sent as this message, and is not another that has the same shape.
+    #[must_use]
+    pub const fn is_genuine(&self) -> bool {
+        self.variant == Self::VARIANT
+    }
+}
+
+/// Precedes a [`Downlink::Pong`] while some of the client's containers sleep or are about to move, and follows each change of that.
+///
+/// It is encoded as a fifth variant of [`Downlink`] would be. A client of an earlier release cannot read it, and drops it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ContainerNotices {
+    variant: u8,
+    /// The value of the last ping.
+    pub echo: u64,
+    /// As many as fit in a datagram.
+    pub notices: List<Notice, 20>,
+}
+
+/// A site's statement about one container, without a proof.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Notice {
+    /// The container.
+    pub container: ContainerId,
+    /// Whether it sleeps.
+    pub is_asleep: bool,
+    /// The predicted site or the winner of its open offer.
+    pub moving_to: Option<SiteId>,
+}
+
+impl ContainerNotices {
+    const VARIANT: u8 = 4;
+
+    pub(crate) const fn new(echo: u64, notices: List<Notice, 20>) -> Self {
+        Self { variant: Self::VARIANT, echo, notices }
     }
 
     /// Whether it was sent as this message, and is not another that has the same shape.

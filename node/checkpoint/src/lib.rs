@@ -11,6 +11,8 @@ mod compat;
 pub mod criu;
 pub mod dirty;
 pub mod inventory;
+#[doc(hidden)]
+pub mod page_file;
 pub mod pages;
 pub mod precopy;
 pub mod saved;

@@ -105,18 +105,8 @@ impl MemorySaver {
     pub fn capture(&mut self, sender: &mut Sender, tree: &criu::Tree, images: &Path) -> io::Result<FrozenMemory> {
         let round = self.look(Phase::Stopped)?;
         let mut clean_ranges = std::mem::take(&mut self.clean_ranges);
-        let (shared, mut tasks) = (shared::read(images).map_err(io::Error::other)?, Vec::new());
-        let list =
-            |runs: &[LazyRun]| runs.iter().map(|run| run.address..run.address + run.pages * page_size()).collect();
-        for (image_pid, pid) in tree.image_pids().map_err(io::Error::other)? {
-            let (image_pid, pid) = (image_pid.cast_signed(), pid.cast_signed());
-            // A zombie has no memory.
-            if !images.join(format!("mm-{image_pid}.img")).exists() {
-                continue;
-            }
-            let private: Vec<_> = list(&lazy_runs(images, image_pid).map_err(io::Error::other)?);
-            let homes = shared.iter().filter(|memory| memory.home == image_pid);
-            let wanted = ranges::union(&private, &homes.flat_map(|memory| list(&memory.runs)).collect::<Vec<_>>());
+        let mut tasks = Vec::new();
+        for OmittedPages { image_pid, pid, wanted } in omitted_pages(tree, images)? {
             let clean =
                 clean_ranges.remove(&pid).zip(round.processes.get(&pid)).filter(|_| self.clean.contains_key(&pid));
             let clean = clean.map(|(clean, changes)| ranges::subtract(&clean, &changed(changes))).unwrap_or_default();
@@ -136,18 +126,13 @@ impl MemorySaver {
     /// # Errors
     /// If a page was not saved, or writing to `sender` fails.
     pub fn finish(&self, sender: &mut Sender, frozen: &FrozenMemory) -> io::Result<Id> {
-        let (mut regions, size) = (Vec::new(), REGION * page_size());
+        let mut regions = Vec::new();
         for FrozenTask { image_pid, pid, wanted, read } in &frozen.0 {
-            let page = |address| read.get(&address).or_else(|| self.clean.get(pid)?.get(&address)).copied();
-            for Range { mut start, end } in wanted.iter().cloned() {
-                while start < end {
-                    let stop = end.min((start / size + 1) * size);
-                    let pages = (start..stop).step_by(page_bytes()).map(page).collect::<Option<_>>();
-                    let label = [&image_pid.to_le_bytes()[..], &start.to_le_bytes()].concat();
-                    regions.push(sender.node(&label, pages.ok_or_else(|| io::Error::other("a page was not saved"))?)?);
-                    start = stop;
-                }
-            }
+            let page = |_: &mut Sender, address| {
+                let id = read.get(&address).or_else(|| self.clean.get(pid)?.get(&address));
+                id.copied().ok_or_else(|| io::Error::other("a page was not saved"))
+            };
+            regions.extend(add_regions(sender, *image_pid, wanted, page)?);
         }
         sender.node(&page_size().to_le_bytes(), regions)
     }
@@ -164,6 +149,49 @@ impl MemorySaver {
         }
         Ok(round)
     }
+}
+
+/// The pages of one frozen task that its dump's images omit.
+pub(crate) struct OmittedPages {
+    pub image_pid: i32,
+    pub pid: i32,
+    pub wanted: Vec<Range<u64>>,
+}
+
+pub(crate) fn omitted_pages(tree: &criu::Tree, images: &Path) -> io::Result<Vec<OmittedPages>> {
+    let (shared, mut tasks) = (shared::read(images).map_err(io::Error::other)?, Vec::new());
+    let list = |runs: &[LazyRun]| runs.iter().map(|run| run.address..run.address + run.pages * page_size()).collect();
+    for (image_pid, pid) in tree.image_pids().map_err(io::Error::other)? {
+        let (image_pid, pid) = (image_pid.cast_signed(), pid.cast_signed());
+        // A zombie has no memory.
+        if !images.join(format!("mm-{image_pid}.img")).exists() {
+            continue;
+        }
+        let private: Vec<_> = list(&lazy_runs(images, image_pid).map_err(io::Error::other)?);
+        let homes = shared.iter().filter(|memory| memory.home == image_pid);
+        let wanted = ranges::union(&private, &homes.flat_map(|memory| list(&memory.runs)).collect::<Vec<_>>());
+        tasks.push(OmittedPages { image_pid, pid, wanted });
+    }
+    Ok(tasks)
+}
+
+/// Adds the nodes of one task's regions. `page` gives the id of the page at an address.
+pub(crate) fn add_regions(
+    sender: &mut Sender,
+    image_pid: i32,
+    wanted: &[Range<u64>],
+    mut page: impl FnMut(&mut Sender, u64) -> io::Result<Id>,
+) -> io::Result<Vec<Id>> {
+    let (mut regions, size) = (Vec::new(), REGION * page_size());
+    for Range { mut start, end } in wanted.iter().cloned() {
+        while start < end {
+            let stop = end.min((start / size + 1) * size);
+            let pages = (start..stop).step_by(page_bytes()).map(|at| page(sender, at)).collect::<io::Result<_>>()?;
+            regions.push(sender.node(&[&image_pid.to_le_bytes()[..], &start.to_le_bytes()].concat(), pages)?);
+            start = stop;
+        }
+    }
+    Ok(regions)
 }
 
 fn changed(round: &dirty::Round) -> Vec<Range<u64>> {

@@ -52,6 +52,20 @@ pub fn create_key(path: &Path) -> anyhow::Result<SigningKey> {
 /// # Errors
 /// If it cannot be read, or founds no mesh.
 pub fn read_genesis(path: &Path) -> anyhow::Result<VersionedGenesis> {
+    let read = || {
+        let mut text = String::new();
+        File::open(path)?.take(GENESIS_MAX).read_to_string(&mut text)?;
+        parse_genesis(&text)
+    };
+    read().with_context(|| {
+        format!(
+            "read the genesis {} (`godwit-client join` fetches it, or copy it from a site of the mesh)",
+            path.display()
+        )
+    })
+}
+
+pub(crate) fn parse_genesis(text: &str) -> anyhow::Result<VersionedGenesis> {
     #[derive(Deserialize)]
     struct Rules {
         rules: Option<u16>,
@@ -59,13 +73,8 @@ pub fn read_genesis(path: &Path) -> anyhow::Result<VersionedGenesis> {
     fn parse<T: DeserializeOwned>(text: &str) -> anyhow::Result<T> {
         Ok(if text.trim_start().starts_with('{') { serde_json::from_str(text)? } else { toml::from_str(text)? })
     }
-    let read = || -> anyhow::Result<_> {
-        let mut text = String::new();
-        File::open(path)?.take(GENESIS_MAX).read_to_string(&mut text)?;
-        let rules = parse::<Rules>(&text)?.rules.unwrap_or(FIRST_RULES);
-        let genesis = VersionedGenesis { rules, body: parse(&text)? };
-        genesis.check()?;
-        Ok(genesis)
-    };
-    read().with_context(|| format!("read the genesis {} (copy it from a site of the mesh)", path.display()))
+    let rules = parse::<Rules>(text)?.rules.unwrap_or(FIRST_RULES);
+    let genesis = VersionedGenesis { rules, body: parse(text)? };
+    genesis.check()?;
+    Ok(genesis)
 }

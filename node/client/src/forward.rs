@@ -97,8 +97,11 @@ async fn accept(
 ) {
     let find = |status: &Status| {
         let mut containers = status.containers.iter();
-        let container =
-            containers.find(|known| known.name == to.container || known.address.to_string() == to.container);
+        let container = containers.find(|known| {
+            known.name == to.container
+                || known.aliases.contains(&to.container)
+                || known.address.to_string() == to.container
+        });
         Some((status.address?, SocketAddrV4::new(container?.address, to.port)))
     };
     while !accepted.is_closed() {

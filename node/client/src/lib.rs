@@ -23,8 +23,11 @@
 //! }
 //! ```
 
+pub mod events;
 pub mod files;
 pub mod forward;
+#[doc(hidden)]
+pub mod join;
 pub mod names;
 pub mod netlink;
 pub mod offload;

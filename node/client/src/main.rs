@@ -10,7 +10,8 @@ use clap::{Args, Parser};
 use godwit_client::forward::{self, Forward};
 use godwit_client::offload::Application;
 use godwit_client::tun::Tun;
-use godwit_client::{Client, Config, files, names, netlink, recovery, status};
+use godwit_client::{Client, Config, events, files, join, names, netlink, recovery, status};
+use godwit_protocol::bounded::Text;
 use godwit_protocol::{ClientId, Hash};
 use godwit_signals::{Sample, Source};
 use tokio::net::TcpListener;
@@ -20,12 +21,15 @@ use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::prelude::*;
 
 const KEY: &str = "/etc/godwit-client/client.key";
+const GENESIS: &str = "/etc/godwit-client/genesis.toml";
 const SOCKET: &str = "/run/godwit-client/client.sock";
 
 /// Connects a vehicle or device to its containers in a Godwit mesh.
 #[derive(Parser)]
 #[command(name = "godwit-client", version)]
-#[command(after_help = "Examples:\n  godwit-client init\n  godwit-client run --source modem\n  godwit-client status")]
+#[command(
+    after_help = "Examples:\n  godwit-client join TOKEN\n  godwit-client run --source modem\n  godwit-client status"
+)]
 enum Command {
     /// Create the client's key unless it exists, and print the client's id.
     #[command(after_help = "Examples:\n  godwit-client init\n  godwit-client init --key bus-7.key")]
@@ -33,6 +37,18 @@ enum Command {
         /// The secret key file.
         #[arg(long, value_name = "FILE", default_value = KEY)]
         key: PathBuf,
+    },
+    /// Create the key unless it exists, enrol it by a token, and fetch the mesh's genesis.
+    #[command(
+        after_help = "Examples:\n  godwit-client join godwit-client1.xVh3...\n  godwit-client join - --name bus-7 < token.txt"
+    )]
+    Join(Join),
+    /// Print events as JSON lines: attached, detached, running, moving, moved, asleep, stopped and removed.
+    #[command(after_help = "Examples:\n  godwit-client events")]
+    Events {
+        /// The socket of the running client. The events' socket has the extension `.events`.
+        #[arg(long, value_name = "PATH", default_value = SOCKET)]
+        socket: PathBuf,
     },
     /// Carry this machine's packets to its containers, and report its signals.
     #[command(after_help = "Examples:\n  godwit-client run --source modem --source gpsd\n  \
@@ -82,12 +98,33 @@ enum Command {
 }
 
 #[derive(Args)]
+struct Join {
+    /// The token from `godwit client token create`, or `-` to read it from standard input.
+    token: String,
+    /// The client's name in the mesh. Default: this machine's host name.
+    #[arg(long)]
+    name: Option<String>,
+    /// The secret key file.
+    #[arg(long, value_name = "FILE", default_value = KEY)]
+    key: PathBuf,
+    /// The file for the mesh's genesis.
+    #[arg(long, value_name = "FILE", default_value = GENESIS)]
+    genesis: PathBuf,
+    /// The access address of the token's site, if those in the token cannot be reached.
+    #[arg(long = "site", value_name = "HOST:PORT", value_parser = host_and_port)]
+    sites: Vec<String>,
+    /// Print JSON.
+    #[arg(long)]
+    json: bool,
+}
+
+#[derive(Args)]
 struct Run {
     /// The secret key file.
     #[arg(long, value_name = "FILE", default_value = KEY)]
     key: PathBuf,
     /// The mesh's genesis file.
-    #[arg(long, value_name = "FILE", default_value = "/etc/godwit-client/genesis.toml")]
+    #[arg(long, value_name = "FILE", default_value = GENESIS)]
     genesis: PathBuf,
     /// A source of signals or positions: `stdin`, `wifi:INTERFACE`, `modem[:ID]`, `gpsd[:HOST:PORT]` or
     /// `trace:FILE[#SELECT]`. Without a source of signals, round trips are probed.
@@ -124,6 +161,8 @@ fn host_and_port(text: &str) -> Result<String, &'static str> {
 fn main() -> ExitCode {
     let result = match Command::parse() {
         Command::Init { key } => init(&key),
+        Command::Join(arguments) => enrol(arguments),
+        Command::Events { socket } => print_events(&socket),
         Command::Run(arguments) => block_on(*arguments),
         Command::Status { json, socket } => show_status(json, &socket),
         Command::AcceptRecovery { hash, state_dir, socket } => accept_recovery(hash, state_dir, &socket),
@@ -138,9 +177,41 @@ fn main() -> ExitCode {
     )
 }
 
+fn own_key(path: &Path) -> anyhow::Result<ed25519_dalek::SigningKey> {
+    if path.exists() { files::read_key(path) } else { files::create_key(path) }
+}
+
 fn init(path: &Path) -> anyhow::Result<()> {
-    let key = if path.exists() { files::read_key(path)? } else { files::create_key(path)? };
-    Ok(writeln!(std::io::stdout(), "{}", ClientId::from(key.verifying_key()))?)
+    Ok(writeln!(std::io::stdout(), "{}", ClientId::from(own_key(path)?.verifying_key()))?)
+}
+
+fn enrol(Join { token, name, key, genesis, sites, json }: Join) -> anyhow::Result<()> {
+    let stdin = || std::io::read_to_string(std::io::Read::take(std::io::stdin(), 4096)).context("read the token");
+    let token = if token == "-" { stdin()? } else { token }.parse()?;
+    let name = match name {
+        Some(name) => Text::new(&name).ok().context("a name has at most 63 bytes, and no control characters")?,
+        None => Text::clipped(std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim()),
+    };
+    let (key, runtime) = (own_key(&key)?, tokio::runtime::Builder::new_current_thread().enable_all().build()?);
+    let mesh = runtime.block_on(join::join(&token, &sites, &key, &name, &genesis))?;
+    let client = ClientId::from(key.verifying_key());
+    let text = match json {
+        true => serde_json::json!({ "client": client, "mesh": mesh }).to_string(),
+        false => format!("{client} is enrolled in the mesh {mesh}\nnext: systemctl enable --now godwit-client"),
+    };
+    Ok(writeln!(std::io::stdout(), "{text}")?)
+}
+
+fn print_events(socket: &Path) -> anyhow::Result<()> {
+    let path = events::socket_beside(socket);
+    let stream = std::os::unix::net::UnixStream::connect(&path)
+        .with_context(|| format!("ask the client at {} (is `godwit-client run` running?)", path.display()))?;
+    for line in std::io::BufRead::lines(std::io::BufReader::new(stream)) {
+        if writeln!(std::io::stdout(), "{}", line?).is_err() {
+            return Ok(());
+        }
+    }
+    anyhow::bail!("the client has ended")
 }
 
 fn show_status(json: bool, socket: &Path) -> anyhow::Result<()> {
@@ -209,7 +280,8 @@ async fn run(arguments: Run) -> anyhow::Result<()> {
     let prefix = config.genesis.body.prefix;
     let Client { packets, samples, network_changed, status } = Client::start(config).context("open a UDP socket")?;
     let unserved = || format!("serve the status at {} (`--socket` names another path)", socket.display());
-    match status::serve(&socket, status.clone()).with_context(unserved) {
+    let stream_events = |()| events::serve(&events::socket_beside(&socket), status.clone());
+    match status::serve(&socket, status.clone()).and_then(stream_events).with_context(unserved) {
         // Without privileges the default path cannot be written.
         Err(error) if socket == Path::new(SOCKET) => warn!("cannot {error:#}"),
         served => served?,

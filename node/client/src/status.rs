@@ -78,6 +78,9 @@ pub struct Container {
     /// Its further names, such as that of its service in a Compose file.
     #[serde(default)]
     pub aliases: Vec<String>,
+    /// The fleet that runs it for this client. That name is among the aliases too.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fleet: Option<String>,
     /// Its mesh address.
     pub address: Ipv4Addr,
     /// The name of its owner.
@@ -85,6 +88,12 @@ pub struct Container {
     /// Whether the serving site has last said that it does not run. A site before 0.3.0 never says so.
     #[serde(default)]
     pub stopped: bool,
+    /// Whether the serving site has last said that it sleeps.
+    #[serde(default)]
+    pub asleep: bool,
+    /// The name of the site to which it is about to move.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub moving_to: Option<String>,
 }
 
 impl fmt::Display for Status {
@@ -104,8 +113,15 @@ impl fmt::Display for Status {
         for Signal { site, dbm } in &self.signals {
             writeln!(f, "signal     {site} {dbm} dBm")?;
         }
-        for Container { name, address, site, stopped, .. } in &self.containers {
-            writeln!(f, "container  {name} {address} at {site}{}", if *stopped { " (stopped)" } else { "" })?;
+        for Container { name, address, site, stopped, asleep, .. } in &self.containers {
+            let state = if *stopped {
+                " (stopped)"
+            } else if *asleep {
+                " (asleep)"
+            } else {
+                ""
+            };
+            writeln!(f, "container  {name} {address} at {site}{state}")?;
         }
         Ok(())
     }
@@ -116,14 +132,7 @@ impl fmt::Display for Status {
 /// # Errors
 /// If another client serves it, or it cannot be created.
 pub fn serve(path: &Path, status: watch::Receiver<Status>) -> io::Result<()> {
-    if UnixStream::connect(path).is_ok() {
-        return Err(io::Error::new(io::ErrorKind::AddrInUse, "another godwit-client is running"));
-    }
-    path.parent().map_or(Ok(()), std::fs::create_dir_all)?;
-    if path.symlink_metadata().is_ok_and(|found| found.file_type().is_socket()) {
-        std::fs::remove_file(path)?;
-    }
-    let listener = UnixListener::bind(path)?;
+    let listener = listen(path)?;
     tokio::spawn(async move {
         while let Ok((mut stream, _)) = listener.accept().await {
             let json = serde_json::to_vec(&*status.borrow()).unwrap_or_default();
@@ -131,6 +140,17 @@ pub fn serve(path: &Path, status: watch::Receiver<Status>) -> io::Result<()> {
         }
     });
     Ok(())
+}
+
+pub(crate) fn listen(path: &Path) -> io::Result<UnixListener> {
+    if UnixStream::connect(path).is_ok() {
+        return Err(io::Error::new(io::ErrorKind::AddrInUse, "another godwit-client is running"));
+    }
+    path.parent().map_or(Ok(()), std::fs::create_dir_all)?;
+    if path.symlink_metadata().is_ok_and(|found| found.file_type().is_socket()) {
+        std::fs::remove_file(path)?;
+    }
+    UnixListener::bind(path)
 }
 
 /// Reads the status of a running client.

@@ -111,11 +111,16 @@ test("a deployer applies a project, works in its terminal, updates it and rolls 
   await button(page, "Restart").click();
   await confirm(page, "Restart");
   await expect(page.getByText("Restarted web")).toBeVisible();
+  await button(page, "Sleep").click();
+  await expect(page.locator(".page-title")).toContainText("asleep");
+  await button(page, "Wake").click();
+  await expect(page.locator(".page-title")).toContainText("running");
 
   await page.getByRole("link", { name: "Edit" }).click();
   await page.getByLabel("Back up to").selectOption("disk");
+  await page.getByLabel("Sleep after").fill("90");
   await button(page, "Update").click();
-  await expect(row(page, /current/)).toContainText("backup");
+  await expect(row(page, /current/)).toContainText(/backup.*sleep after/);
   await visit(page, "Containers", "web");
   await button(page, "Back up now").click();
   await confirm(page, "Back up");

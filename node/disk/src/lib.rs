@@ -14,4 +14,4 @@ pub use preallocation::release_preallocated;
 pub use quota::Project;
 pub use reserve::{Reserve, free_space};
 pub use usage::{DiskUsage, measure_deleted, measure_tree};
-pub use walk::remove_tree;
+pub use walk::{each_file, remove_tree};

@@ -97,6 +97,20 @@ fn open_directory(parent: impl AsFd, name: impl rustix::path::Arg) -> Result<Own
     openat(parent, name, OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())
 }
 
+/// Visits the name and size of each regular file of a tree, and the seconds and nanoseconds of its modification time.
+///
+/// # Errors
+/// If a directory cannot be read.
+#[doc(hidden)]
+pub fn each_file(root: &Path, mut visit: impl FnMut(&[u8], i64, (i128, i128))) -> io::Result<()> {
+    walk(root, &mut |entry @ TreeEntry { stat, .. }| {
+        if entry.kind() == FileType::RegularFile {
+            visit(entry.name.to_bytes(), stat.st_size, (stat.st_mtime.into(), stat.st_mtime_nsec.into()));
+        }
+        Ok(())
+    })
+}
+
 /// Removes a directory with its content, as [`fs::remove_dir_all`] does, which overflows the stack on a deep tree.
 ///
 /// # Errors

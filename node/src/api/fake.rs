@@ -79,6 +79,7 @@ pub fn health() -> HealthView {
 
 fn client() -> ClientView {
     ClientView {
+        labels: Vec::new(),
         client: ClientId([0xc7; 32]),
         name: "car-7".to_owned(),
         address: Address([10, 77, 3, 9].into()),
@@ -191,6 +192,8 @@ pub fn containers() -> Vec<ContainerView> {
         waits_for: None,
         in_doubt_at: None,
         schedule: None,
+        asleep: false,
+        sleep_after_ms: None,
         ports: Vec::new(),
         home: None,
         tenant: None,

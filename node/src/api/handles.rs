@@ -241,7 +241,12 @@ handles! {
     trait ClientApi {
         /// Gives a client a free address, unless it has one.
         fn enroll(&self, enroll: Enroll) -> Pending<Enrolled>;
+        /// As `enroll`, and gives it exactly these labels.
+        fn enroll_with_labels(&self, enroll: Enroll, labels: Vec<String>) -> Pending<Enrolled>;
         fn unenroll(&self, client: ClientId) -> Pending<()>;
+        fn client_tokens(&self) -> Pending<Vec<ClientTokenView>>;
+        fn create_client_token(&self, wanted: NewClientToken) -> Pending<ClientTokenView>;
+        fn revoke_client_token(&self, id: String) -> Pending<()>;
     }
 
     /// The mesh's rules and operator keys, and the changes that this site signs or appends. `force` goes ahead although sites

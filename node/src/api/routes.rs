@@ -5,6 +5,7 @@
 mod application;
 mod auth;
 mod backup;
+mod client_tokens;
 mod clients;
 mod docker_volumes;
 mod export;
@@ -22,6 +23,7 @@ mod records;
 mod recovery;
 mod remote;
 mod revisions;
+mod sleep;
 mod stored_backups;
 mod stored_images;
 mod terminal;
@@ -145,6 +147,8 @@ fn described() -> OpenApiRouter<Api> {
         .merge(remote::described())
         .merge(fleets::described())
         .merge(revisions::described())
+        .merge(sleep::described())
+        .merge(client_tokens::described())
         .merge(terminal::described())
         .merge(vehicles::described())
         .merge(auth::described())

@@ -42,9 +42,17 @@ fn event(notice: Notice) -> Result<Event, axum::Error> {
 }
 
 /// An overview and its changes, until the reader goes or the site stops.
-pub fn overview(events: mpsc::Receiver<OverviewEvent>, stopping: CancellationToken) -> Response {
-    let events = ReceiverStream::new(events).map(|event| {
-        let name = if matches!(event, OverviewEvent::Overview(_)) { "overview" } else { "changes" };
+pub fn overview(
+    events: mpsc::Receiver<OverviewEvent>,
+    filter: impl Fn(&mut [super::view::OverviewVehicle]) + Send + 'static,
+    stopping: CancellationToken,
+) -> Response {
+    let events = ReceiverStream::new(events).map(move |mut event| {
+        let (name, vehicles) = match &mut event {
+            OverviewEvent::Overview(whole) => ("overview", &mut whole.vehicles),
+            OverviewEvent::Changes(changes) => ("changes", &mut changes.vehicles),
+        };
+        filter(vehicles);
         Event::default().event(name).json_data(&event)
     });
     Sse::new(events.take_until(stopping.cancelled_owned()))

@@ -3,7 +3,7 @@
 use clap::Subcommand;
 
 use super::commands::{
-    apply, backup, check, containers, cp, down, fleets, image, load, stats, stored_backups, update, volumes,
+    apply, backup, check, containers, cp, down, fleets, image, load, sleep, stats, stored_backups, update, volumes,
 };
 use crate::client::ApiClient;
 use crate::terminal::error::CliError;
@@ -18,6 +18,10 @@ pub enum ManageCommand {
     Stop(containers::StopArgs),
     /// Stop containers and start them again
     Restart(update::RestartArgs),
+    /// Checkpoint containers to disk and free their memory, until a packet wakes them
+    Sleep(sleep::SleepArgs),
+    /// Wake sleeping containers
+    Wake(sleep::WakeArgs),
     /// Change a container in place: image, environment, limits, constraints and more
     Update(Box<update::UpdateArgs>),
     /// Return a container to an earlier revision, or cancel its update
@@ -63,6 +67,8 @@ pub async fn run(api: &ApiClient, command: ManageCommand, out: Out) -> Result<()
         ManageCommand::Start(args) => containers::start(api, &args, out).await,
         ManageCommand::Stop(args) => containers::stop(api, &args, out).await,
         ManageCommand::Update(args) => update::update(api, *args, out).await,
+        ManageCommand::Sleep(args) => sleep::act(api, &args.containers, ("sleep", "asleep"), out).await,
+        ManageCommand::Wake(args) => sleep::act(api, &args.containers, ("wake", "awake"), out).await,
         ManageCommand::Restart(args) => update::restart(api, &args, out).await,
         ManageCommand::Rollback(args) => update::rollback(api, &args, out).await,
         ManageCommand::History(args) => update::history::history(api, &args, out).await,

@@ -157,6 +157,17 @@ fn failure_of(asked: &FleetView, fleet: &FleetView) -> Option<String> {
 }
 
 fn note_absentees(fleet: &FleetView, out: Out) {
+    let behind =
+        fleet.slots.iter().filter(|slot| slot.state == SlotState::Asleep && slot.revision != Some(fleet.revision));
+    match behind.count() {
+        0 if fleet.options.each_client && fleet.slots.is_empty() => {
+            out.remark("note: each vehicle gets its member when it attaches")
+        }
+        0 => {}
+        count => {
+            out.remark(&format!("note: {count} sleeping member(s) take revision {} when they wake", fleet.revision))
+        }
+    }
     for slot in fleet.slots.iter().filter(|slot| matches!(slot.state, SlotState::Silent | SlotState::Drained)) {
         let site = slot.site_name.as_deref().unwrap_or_default();
         out.remark(&format!("note: {} catches up when {site} is no longer {}", slot.name, word(&slot.state)));

@@ -187,6 +187,7 @@ impl Service {
         deploy.max_downtime_ms = own.parse("max_downtime", input::duration).unwrap_or_default();
         deploy.max_dependency_ms = own.parse("max_dependency", input::duration).unwrap_or_default();
         deploy.options.host.schedule = own.parse("schedule", str::parse);
+        deploy.options.host.sleep_after_ms = own.parse("sleep_after", input::sleep_after);
         let backup = ScheduleArgs {
             backup_every: own.parse("backup_every", interval),
             backup_keep: own.parse("backup_keep", str::parse),

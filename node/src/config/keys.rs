@@ -334,6 +334,17 @@ pub const KEYS: &[Key] = &[
          Otherwise it waits for the ledger.",
     ),
     key(
+        "sleep_on_shutdown",
+        "false",
+        "Whether the site puts its containers to sleep when the machine shuts down, and resumes them with their memory after \
+         the boot. Otherwise they are stopped, and started again.",
+    ),
+    key(
+        "keep_client_volumes_days",
+        "30",
+        "The days for which the site keeps the volumes of a client's own member after that client was unenrolled.",
+    ),
+    key(
         "vote",
         "true",
         "Whether the mesh may make this site a validator by itself. Turn it off on a machine that is often switched off.",

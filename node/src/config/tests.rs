@@ -223,6 +223,8 @@ fn every_bad_value_is_refused_by_the_name_of_its_key() {
         ("log_format", "'xml'"),
         ("transfer_mbit", "100001"),
         ("link_probes", "'perhaps'"),
+        ("sleep_on_shutdown", "'perhaps'"),
+        ("keep_client_volumes_days", "-1"),
     ];
     for (key, value) in cases {
         let refused = load(&format!("{key} = {value}"), &[], &[]).expect_err(&format!("{key} = {value}"));

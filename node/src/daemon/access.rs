@@ -87,10 +87,11 @@ impl Access {
         self.listen_for_vehicles(core);
     }
 
-    /// Opens the access port once the mesh has a client. A port that is taken is tried again, and does not stop the site.
+    /// Opens the access port once the mesh has a client, or this site has made a token. A port that is taken is tried again, and does not stop the site.
     pub(super) fn listen_for_vehicles(&mut self, core: &LoopCore) {
         let Some(address) = address(core) else { return self.listener = None };
-        if self.listener.is_some() || core.ledger.state().clients().next().is_none() {
+        let has_tokens = || core.context.config.data_dir.join(crate::storage::layout::CLIENT_TOKENS).exists();
+        if self.listener.is_some() || core.ledger.state().clients().next().is_none() && !has_tokens() {
             return;
         }
         match self.gateway.listen(&core.context.key, address) {
@@ -146,6 +147,10 @@ impl gateway::Site for Outlets {
     fn is_stopped(&self, container: &Container) -> bool {
         let (state, _) = self.states.table().state(&container.register.container, container, true);
         matches!(state, ContainerState::Stopped | ContainerState::Failed)
+    }
+
+    fn is_asleep(&self, container: &Container) -> bool {
+        self.states.table().is_asleep(container)
     }
 
     fn now(&self) -> Option<Time> {

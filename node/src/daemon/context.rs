@@ -59,9 +59,15 @@ pub(super) struct SiteContext {
     pub balancing: Arc<super::balancing::Balancing>,
     /// Cancelled when the site stops.
     pub stopping: CancellationToken,
+    /// The last failure of each container to sleep or wake by itself, with its remedy.
+    pub sleep_troubles: Mutex<BTreeMap<ContainerId, (String, Option<String>)>>,
 }
 
 impl SiteContext {
+    pub fn sleepers(&self) -> &crate::runtime::containers::Sleepers {
+        &self.disk.runtime().sleepers
+    }
+
     /// A member's name, or the beginning of its id.
     pub fn name_of(&self, site: &SiteId) -> String {
         self.ledger.borrow().member(site).map_or_else(|| site.short(), |member| member.name.to_string())

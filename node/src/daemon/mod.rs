@@ -94,14 +94,17 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
         }
         exit => exit?,
     };
-    let runtime = Arc::clone(&host.context.runtime);
+    let (context, platform) = (Arc::clone(&host.context), host.core.site.platform().clone());
     host.stop(api).await;
     if exit == host::Exit::Reexecute {
         return reexec();
     }
     if systemd::is_shutting_down().await {
+        if context.config.sleep_on_shutdown {
+            lifecycle::sleep::sleep_until_boot(&context, &platform).await;
+        }
         // No engine stops the containers at shutdown, and systemd would wait 90 s for each one that ignores SIGTERM.
-        match teardown::stop_containers(runtime.as_ref()).await {
+        match teardown::stop_containers(context.disk.runtime(), context.sleepers()).await {
             Ok(containers) => info!(containers, "stopped the containers, because the machine shuts down"),
             Err(error) => warn!(%error, "cannot stop the containers before the machine shuts down"),
         }

@@ -129,6 +129,7 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
         is_own: Box::new(move |home| context.upgrade().map(|context| context.has_operator_of(home))),
     };
     let context = Arc::new_cyclic(|context| SiteContext {
+        sleep_troubles: Default::default(),
         disk: DiskKeeper::open(&config, disk_parts(context.clone())),
         me,
         key,
@@ -224,11 +225,18 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
         images: core.tasks.image_transfers(),
         binding: tokio::sync::Mutex::default(),
         fleets: Default::default(),
+        gateway: access.gateway.clone(),
+        tokens: Arc::default(),
     });
     tokio::spawn(context.stopping.clone().run_until_cancelled_owned(Arc::clone(&commands).serve(executions)));
     tokio::spawn(context.stopping.clone().run_until_cancelled_owned(Arc::clone(&commands).keep_declared()));
     tokio::spawn(context.stopping.clone().run_until_cancelled_owned(Arc::clone(&commands).prune_archive()));
     tokio::spawn(context.stopping.clone().run_until_cancelled_owned(Arc::clone(&commands).keep_fleets()));
+    let sleepers = commands.lifecycle.clone().keep_sleepers(access.gateway.clone());
+    tokio::spawn(context.stopping.clone().run_until_cancelled_owned(sleepers));
+    tokio::spawn(context.stopping.clone().run_until_cancelled_owned(Arc::clone(&commands).serve_joins()));
+    let notices = super::routing::notices::serve(range, context.ledger.clone());
+    tokio::spawn(context.stopping.clone().run_until_cancelled_owned(notices));
     let requests = Requests { commands, images, validator, backlog: Backlog::new(calls.core()) };
     let api_handle = requests.into_handle(Arc::clone(&governance));
     let requested =

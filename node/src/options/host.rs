@@ -47,6 +47,9 @@ pub struct HostAccess {
     /// Makes it a job, which its site starts at these times and not when it is deployed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub schedule: Option<super::JobSchedule>,
+    /// The time without a packet for it after which it sleeps, with its group.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sleep_after_ms: Option<super::SleepAfter>,
 }
 
 /// A bind mount of a path of the container's site.
@@ -214,6 +217,7 @@ impl HostAccess {
             hooks: _,
             may_restart: _,
             schedule: _,
+            sleep_after_ms: _,
         } = self;
         (binds.iter().map(|bind| format!("the host path {}", bind.source)))
             .chain(devices.iter().map(|device| format!("the device {}", device.source)))

@@ -283,6 +283,11 @@ async fn await_condition(
             | (Condition::Completed, _, Some(0)) => break None,
             (Condition::Healthy, Some(Health::Unhealthy), _) => break Some("is unhealthy".to_owned()),
             (_, _, Some(code)) => break Some(format!("has exited with code {code}")),
+            // It has no health while it sleeps, and the first packet of its dependant wakes it.
+            (Condition::Healthy, ..) if found.asleep => break None,
+            (Condition::Completed, ..) if found.asleep => {
+                break Some("has fallen asleep before it has completed".to_owned());
+            }
             (Condition::Healthy, None, _) => {
                 let spec = spec_of(api, &found).await?;
                 if spec.options.health.and_then(|check| check.command).is_none_or(|command| command.is_empty()) {

@@ -142,7 +142,7 @@ impl Fleets {
 
     /// Says what a service that is no fleet does without.
     fn run_singly(&mut self, service: &Service, reason: &str, runs: bool) -> Result<(), CliError> {
-        let (name, options) = (&service.name, service.fleet);
+        let (name, options) = (&service.name, service.fleet.clone());
         if service.shares_host_port() {
             let reason = format!("replicas share a host port only in a fleet, and it is none: {reason}");
             return Err(refusal(service, reason, "remove the cause; or give a range, or only the container's port"));
@@ -231,7 +231,7 @@ impl Step<'_> {
         let revise = Revise { deploy, dry_run, skip_image: flags.skip_images, timeout_ms, ..Revise::default() };
         ChangeFleet {
             revise: Some(revise),
-            options: self.service.fleet,
+            options: self.service.fleet.clone(),
             restart: fleet.restart,
             ..ChangeFleet::default()
         }
@@ -345,7 +345,8 @@ impl Step<'_> {
                 }
                 Some(_) => Action::Unchanged,
             };
-            let is_away = matches!(slot.state, SlotState::Silent | SlotState::Drained) && action != Action::Unchanged;
+            let is_away = matches!(slot.state, SlotState::Silent | SlotState::Drained | SlotState::Asleep)
+                && action != Action::Unchanged;
             let outcome = self.outcome.map(|outcome| match slot.state {
                 _ if outcome == ChangeOutcome::RolledBack => outcome,
                 SlotState::Failed | SlotState::Blocked => ChangeOutcome::Failed,

@@ -10,6 +10,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use godwit_kube::lifecycle::Handler;
 use godwit_oci::fence::Deadline;
+use godwit_protocol::capacity::Platform;
 use godwit_protocol::container::Mode;
 use godwit_protocol::device::HostDevices;
 use godwit_protocol::site::Footprint;
@@ -23,8 +24,8 @@ use super::config::{Config, EngineKind};
 use super::containers::job::JobLogs;
 use super::containers::pod::{PodOps, PodRun, PodRuns, Verdict};
 use super::containers::{
-    ContainerFiles, Containers, DeviceOps, DiskOps, EntryOps, PortOwners, PortRefusals, ProjectLookup, UpdateOps,
-    UpdateStep,
+    ContainerFiles, Containers, DeviceOps, DiskOps, EntryOps, PortOwners, PortRefusals, ProjectLookup, SleepOps,
+    Sleepers, UpdateOps, UpdateStep,
 };
 use super::engine::Engine;
 use super::engine::docker::DockerRuntime;
@@ -45,9 +46,12 @@ use super::{
     LogStream, Logs, Movability, NamedImage, NextHop, Port, Protocol, Resumed, Spec, State, Usage, doctor,
 };
 
-trait Connected: ContainerRuntime + EntryOps + ProtectionOps + DiskOps + UpdateOps + PodOps + DeviceOps {}
+trait Connected: ContainerRuntime + EntryOps + ProtectionOps + DiskOps + UpdateOps + PodOps + DeviceOps + SleepOps {}
 
-impl<T: ContainerRuntime + EntryOps + ProtectionOps + DiskOps + UpdateOps + PodOps + DeviceOps> Connected for T {}
+impl<T: ContainerRuntime + EntryOps + ProtectionOps + DiskOps + UpdateOps + PodOps + DeviceOps + SleepOps> Connected
+    for T
+{
+}
 
 /// A runtime that connects to its engine on first use.
 #[derive(Debug)]
@@ -63,6 +67,7 @@ pub struct LazyRuntime {
     gate: Option<Gate>,
     pub(crate) projects: ProjectLookup,
     pub(crate) image_book: ImageBook,
+    pub(crate) sleepers: Sleepers,
     port_owners: OnceLock<Arc<dyn PortOwners>>,
     owed_hooks: OnceLock<AbortOnDropHandle<()>>,
 }
@@ -73,6 +78,7 @@ impl LazyRuntime {
     pub fn new(kind: EngineKind, config: Config) -> Self {
         Self {
             image_book: ImageBook::open(&config.state),
+            sleepers: Sleepers::open(&config),
             kind,
             config,
             engine: Mutex::new(None),
@@ -133,6 +139,8 @@ impl LazyRuntime {
                 .with_image_book(&self.image_book)
                 .with_warm(self.warm.clone())
                 .with_port_owners(self.port_owners.get().cloned())
+                .await
+                .with_sleepers(&self.sleepers)
                 .await,
         );
         self.owed_hooks.get_or_init(|| AbortOnDropHandle::new(tokio::spawn(Arc::clone(&containers).run_owed_hooks())));
@@ -285,6 +293,15 @@ impl EntryOps for LazyRuntime {
     delegate! {
         set_entry_ports(wanted: EntryRules, local: BTreeSet<Ipv4Addr>) -> PortRefusals;
         port_forwards() -> Vec<(Address, (Protocol, u16))>;
+    }
+}
+
+impl SleepOps for LazyRuntime {
+    delegate! {
+        sleep(members: Vec<ContainerId>, platform: Platform, ends_at_boot: bool) -> ();
+        wake(container: ContainerId, platform: Platform) -> ();
+        awaited_addresses(most: Duration) -> BTreeSet<Address>;
+        received_packets(container: ContainerId) -> Option<u64>;
     }
 }
 

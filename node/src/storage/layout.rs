@@ -94,6 +94,12 @@ pub(crate) const REVISIONS: &str = "revisions";
 /// The specifications of fleets' revisions, each named by its digest.
 pub(crate) const FLEETS: &str = "fleets";
 
+/// A note for each removed member of an unenrolled client, with the volumes that are to be deleted.
+pub(crate) const FORMER_CLIENTS: &str = "former-clients";
+
+/// The tokens by which clients enrol, each with a hash of its secret.
+pub(crate) const CLIENT_TOKENS: &str = "client-tokens.json";
+
 /// Markers of the volumes that removed containers have left at other sites.
 pub(crate) const LEFT_VOLUMES: &str = "left-volumes";
 

@@ -9,6 +9,7 @@ use godwit_protocol::record::membership::Role;
 use godwit_protocol::{Bytes, Dbm, MilliCpu, Millis};
 
 use super::error::CliError;
+use crate::options::SleepAfter;
 
 /// The largest input file. It fits the member lines of the most founders a genesis takes, each with 8 addresses.
 const TEXT_MAX: u64 = 2 * 1024 * 1024;
@@ -59,6 +60,7 @@ pub fn span(text: &str) -> Result<Millis, String> {
         "s" => 1000,
         "m" => 60_000,
         "h" => 3_600_000,
+        "d" => 86_400_000,
         _ => return Err(expected()),
     };
     thousandths(number).and_then(|n| n.checked_mul(factor)).map(|n| Millis(n / 1000)).ok_or_else(expected)
@@ -73,6 +75,11 @@ pub fn duration(text: &str) -> Result<Millis, String> {
         (total, rest) = (total.plus(span(part)?), after);
     }
     if text.is_empty() { span(text) } else { Ok(total) }
+}
+
+/// The idle time before a sleep, such as `10m`, or `never`.
+pub fn sleep_after(text: &str) -> Result<SleepAfter, String> {
+    if ["never", "0"].contains(&text) { Ok(SleepAfter::NEVER) } else { duration(text).map(|span| SleepAfter(span.0)) }
 }
 
 pub fn variable(text: &str) -> Result<String, String> {
@@ -146,6 +153,13 @@ fn refused(source: &std::path::Path, reason: &str, remedy: &str) -> CliError {
 /// A bounded text file as editors save it: in UTF-8 or UTF-16, with or without a byte order mark, and with any line ends.
 pub fn read_edited(source: &std::path::Path) -> Result<String, CliError> {
     let bytes = read_bounded(source)?;
+    if bytes.starts_with(b"PK\x03\x04") || bytes.starts_with(b"\xd0\xcf\x11\xe0") {
+        return Err(refused(
+            source,
+            "it is a workbook or an archive, and not text",
+            "save it as text, a table as CSV in UTF-8",
+        ));
+    }
     let wide = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
         String::from_utf16(&rest.as_chunks().0.iter().map(|pair| unit(*pair)).collect::<Vec<_>>()).ok()
     };

@@ -6,3 +6,4 @@ pub mod endpoint;
 pub mod error;
 pub mod input;
 pub mod output;
+pub mod sheet;

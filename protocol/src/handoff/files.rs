@@ -15,6 +15,16 @@ pub struct FileMove {
     pub is_stopped: bool,
     /// Its owner accepts the loss of its memory and, on another architecture, of its writable layer.
     pub may_restart: bool,
+    /// It sleeps, and its checkpoint moves with its files.
+    pub is_asleep: bool,
+}
+
+impl FileMove {
+    /// Whether it carries a checkpoint that the target must be able to resume.
+    #[must_use]
+    pub const fn keeps_memory(self) -> bool {
+        self.is_asleep && !self.may_restart
+    }
 }
 
 impl Tag for FileMove {

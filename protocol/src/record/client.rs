@@ -2,9 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::attributes::Attributes;
+use crate::attributes::{Attributes, Tag};
 use crate::bounded::{List, Text};
-use crate::id::{ClientId, ContainerId};
+use crate::constraints::{Label, MAX_LABELS};
+use crate::id::{ClientId, ContainerId, OperatorId};
 use crate::units::Address;
 
 /// A change to the mesh's clients.
@@ -21,7 +22,8 @@ pub struct ClientRecord {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ClientChange {
-    /// Gives a client an address in the mesh's range. Any member may enrol a client.
+    /// Gives a client an address in the mesh's range. Any member may enrol a client. Under rules 4 the sites of its
+    /// operator may repeat that with the same address, to change its name or labels.
     Enroll {
         /// The client's key.
         client: ClientId,
@@ -42,4 +44,22 @@ pub enum ClientChange {
         /// The clients that may reach and move it.
         clients: List<ClientId, 16>,
     },
+}
+
+/// The attribute of a client's enrolment that names the operator of the enrolling site.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EnrolledBy(pub OperatorId);
+
+impl Tag for EnrolledBy {
+    const TAG: u16 = 79;
+    const CRITICAL: bool = false;
+}
+
+/// The attribute of a client's enrolment with its labels, by which fleets select it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClientLabels(pub List<Label, MAX_LABELS>);
+
+impl Tag for ClientLabels {
+    const TAG: u16 = 97;
+    const CRITICAL: bool = false;
 }

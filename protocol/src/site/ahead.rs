@@ -16,7 +16,7 @@ use crate::effect::Effect;
 use crate::event::{EndReason, Event};
 use crate::handoff::{Input, Source};
 use crate::id::{ClientId, ContainerId, OfferId, SiteId};
-use crate::policy::mobility::{DISPLACED, FRESH, LONGEST_WAIT, Mobility, TURNED};
+use crate::policy::mobility::{DISPLACED, LONGEST_WAIT, Mobility, TURNED};
 use crate::record::bid::Reason;
 use crate::record::offer::OfferReason;
 use crate::units::{Millis, Time};
@@ -158,25 +158,28 @@ impl Site {
         if let Some(destination) = self.following.get_mut(container).and_then(|following| following.migration.take()) {
             return self.offer_for_operator(now, *container, destination);
         }
-        if !self.predicts() || self.draining || self.is_paused(now, container) || !self.runs(container) {
+        let sleeps = self.sleeps(container);
+        if !self.predicts() || self.draining || self.is_paused(now, container) || !(sleeps || self.runs(container)) {
             return None;
         }
         let all = self.whereabouts(now, container);
         let (site, has_attached) = match self.majority(container, all.iter().map(|one| one.serving)) {
             Some(_) => {
-                let settled = |one: &Whereabouts| if one.is_settled { one.serving } else { self.config.me };
+                let settled = |one: &Whereabouts| {
+                    if one.is_settled || sleeps && one.is_attached { one.serving } else { self.config.me }
+                };
                 (self.majority(container, all.iter().map(settled))?, true)
             }
+            // A sleeper could not wake while its offer waits.
+            None if sleeps => return None,
             None => (self.majority(container, all.iter().map(|one| self.destination(one)))?, false),
         };
         let waits = |last: Backoff| now.since(last.since) < last.span && (last.failed || !has_attached);
         if !self.may_have(container)(&site) || self.backoff(container, &site).is_some_and(waits) {
             return None;
         }
-        let movers = all.iter().filter(|one| one.serving == site || self.destination(one) == site);
-        let mut reports = movers.filter_map(|one| self.reports.get(&one.client));
-        let report = reports.find(|report| now.since(report.body.at).max(report.body.at.since(now)) <= FRESH)?;
-        let why = OfferReason::Approaching { report: report.clone().into_signed(), site };
+        let mut movers = all.iter().filter(|one| one.serving == site || self.destination(one) == site);
+        let why = OfferReason::Approaching { report: movers.find_map(|one| self.evidence(now, &one.client))?, site };
         self.offer(now, *container, why)
     }
 
@@ -240,6 +243,16 @@ impl Site {
 
     fn backoff(&self, container: &ContainerId, site: &SiteId) -> Option<Backoff> {
         self.following.get(container)?.backoff.get(site).copied()
+    }
+
+    /// The time of the last offer to a site, if that has failed lately.
+    pub(super) fn last_failure(&self, now: Time, container: &ContainerId, site: &SiteId) -> Option<Time> {
+        let last = self.backoff(container, site).filter(|last| last.failed)?;
+        Some(last.since).filter(|since| now.since(*since) < LONGEST_BACKOFF)
+    }
+
+    pub(super) fn end_pause(&mut self, container: &ContainerId) {
+        self.following.entry(*container).and_modify(|following| following.paused = Time(0));
     }
 
     fn is_paused(&self, now: Time, container: &ContainerId) -> bool {

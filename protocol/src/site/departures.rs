@@ -133,6 +133,7 @@ impl Site {
         | Event::Followed { container, .. } = event
         {
             self.note_stopped(*container, None);
+            self.note_asleep(*container, None);
         }
         let origin = if let Event::Received { offer, .. } = event { self.origin_after(offer) } else { None };
         let (me, dwell, stays) = (self.config.me, self.config.limits.dwell, &mut self.placement.stays);

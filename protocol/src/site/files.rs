@@ -27,14 +27,16 @@ impl Site {
         self.placement.stopped.get(member).is_some_and(|epoch| self.epoch_of(member) == Some(*epoch))
     }
 
-    /// Whether a local container and all its followers are stopped, and the rules let them move so.
+    /// Whether a local container and all its followers are stopped or asleep, and the rules let them move so.
     pub(super) fn moves_stopped(&self, leader: &ContainerId) -> bool {
-        self.moves_files() && self.group_members(leader).all(|member| self.is_member_stopped(&member))
+        self.moves_files() && (self.sleeps(leader) || self.group_members(leader).all(|id| self.is_member_stopped(&id)))
     }
 
-    /// The size of the files that would move with a local container's group.
+    /// The size of the files that would move with a local container's group, with its checkpoint if it sleeps.
     pub(super) fn file_bytes(&self, leader: &ContainerId) -> Bytes {
-        self.group_members(leader).filter_map(|id| self.placement.files.get(&id).copied()).fold(Bytes(0), Bytes::plus)
+        self.group_members(leader)
+            .filter_map(|id| self.placement.files.get(&id).copied())
+            .fold(self.memory_to_wake(leader), Bytes::plus)
     }
 
     /// Whether a member of a group allows a restart, and so does each that runs.
@@ -73,8 +75,11 @@ impl Site {
         let may_restart = matches!(why, OfferReason::Manual { .. }) && stay.is_restart_requested
             || !why.is_elective() && self.allows_restart(leader, *why == OfferReason::Drain) && loses_memory();
         let is_stopped = self.moves_stopped(leader);
-        (self.moves_files() && (is_stopped || may_restart || !self.is_stateful(leader)))
-            .then_some(FileMove { is_stopped, may_restart })
+        (self.moves_files() && (is_stopped || may_restart || !self.is_stateful(leader))).then_some(FileMove {
+            is_stopped,
+            may_restart,
+            is_asleep: self.sleeps(leader),
+        })
     }
 
     /// Whether a local container is to leave as files, for which this machine needs no CRIU.
@@ -88,6 +93,7 @@ impl Site {
     /// A draft with the needs of what it carries; none if that is processes, and this machine cannot dump them.
     pub(super) fn as_carried(&self, offer: Offer) -> Option<Offer> {
         match self.file_move(&offer.container, &offer.why) {
+            Some(files) if files.keeps_memory() => Some(Offer { size: self.file_bytes(&offer.container), ..offer }),
             Some(_) => Some(Offer { size: self.file_bytes(&offer.container), needs: offer.needs.for_files(), ..offer }),
             None => self.is_movable(&offer.container).then_some(offer),
         }
@@ -100,7 +106,7 @@ impl Site {
     /// The profile by which a bidder judges an offer. No downtime limit holds for a stopped container, or a permitted restart.
     pub(super) fn offered_profile(&self, open: &Open) -> Option<Profile> {
         let profile = self.profile(&open.body.container)?;
-        let Some(FileMove { is_stopped, may_restart }) = self.offered_files(open) else { return Some(profile) };
+        let Some(FileMove { is_stopped, may_restart, .. }) = self.offered_files(open) else { return Some(profile) };
         let max_downtime_ms = if is_stopped || may_restart { Millis(0) } else { profile.max_downtime_ms };
         Some(Profile { kind: Kind::Stateless, mode: Mode::Restart, max_downtime_ms, ..profile })
     }

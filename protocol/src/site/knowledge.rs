@@ -187,11 +187,12 @@ impl Site {
         self.admit(now, open, &capacity)?;
         // Without the signal margin, the container would bounce between two similar sites while the best one is full.
         if let OfferReason::Mobility { report } = &open.body.why
+            && self.expected_site(open).is_none()
             && !mobility::gains(&report.body, &open.source, &self.config.me, &self.config.limits)
         {
             return Err(Reason::Failed(Text::clipped("the client hears this site hardly better than the source")));
         }
-        if open.body.approached().is_some_and(|site| site != self.config.me) {
+        if self.expected_site(open).is_some_and(|site| site != self.config.me) {
             return Err(Reason::Failed(Text::clipped("the client is expected at another site")));
         }
         let Some(profile) = self.offered_profile(open) else { return Ok(()) };

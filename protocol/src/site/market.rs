@@ -82,7 +82,9 @@ impl Site {
             return vec![];
         }
         self.reports.insert(client, report.clone());
+        self.age_voucher(&report);
         let mut effects = self.track_report(now, &report);
+        effects.extend(self.relay_voucher(&client));
         let relay = |to| Effect::Say { to, word: DirectMessage::Report(report.clone().into_signed()) };
         effects.extend(self.followers(&client).into_iter().map(relay));
         let (me, limits) = (&self.config.me, &self.config.limits);
@@ -92,6 +94,7 @@ impl Site {
             self.containers.get(id).is_some_and(goes)
                 && mobility::leaves(now, me, &report.body, limits, self.may_have(id))
                 && self.may_react(now, id, &client)
+                && self.evidence(now, &client).is_some()
         };
         let ours: Vec<ContainerId> = theirs.into_iter().filter(moves).collect();
         let why = OfferReason::Mobility { report: report.into_signed() };
@@ -326,11 +329,12 @@ impl Site {
     }
 
     /// Appends an offer, and notes that it awaits its commit.
-    pub(super) fn submit(&mut self, now: Time, offer: Offer, attributes: &Attributes) -> Effect {
+    pub(super) fn submit(&mut self, now: Time, mut offer: Offer, attributes: &Attributes) -> Effect {
+        let next = self.withhold_signals(now, &mut offer);
         self.known(offer.container, |known| known.asked = Some(now));
         self.following.entry(offer.container).or_default().asked_ahead = offer.approached().is_some();
         let facts = self.downtime_facts(now, &offer.container);
-        let files = self.file_move(&offer.container, &offer.why).iter().fold(Attributes::default(), Attributes::with);
+        let files = self.file_move(&offer.container, &offer.why).iter().fold(next, Attributes::with);
         let files = self.offered_devices(&offer.container).iter().fold(files, Attributes::with);
         let size = Some(FileBytes(self.file_bytes(&offer.container))).filter(|size| size.0.0 > 0);
         let essential = size.iter().fold(files, Attributes::with);
@@ -400,7 +404,7 @@ impl Site {
 
     /// Whether a local container, or one of its followers, runs. One that has stopped is not measured.
     pub(super) fn runs(&self, container: &ContainerId) -> bool {
-        self.load.is_none() || self.usage(container).is_some()
+        !self.sleeps(container) && (self.load.is_none() || self.usage(container).is_some())
     }
 
     /// Whether this site may make offers, owns the container, can migrate it, and has no offer, handoff or update of it open.

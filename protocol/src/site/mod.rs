@@ -26,6 +26,7 @@ mod resources;
 mod restart;
 mod round_trips;
 mod sightings;
+mod sleepers;
 mod standby;
 mod summaries;
 mod survey;
@@ -34,6 +35,7 @@ mod tests;
 mod tracks;
 mod versions;
 mod view;
+mod vouchers;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec;
@@ -112,6 +114,8 @@ pub struct Site {
     partners: Vec<SiteId>,
     summaries: Summaries,
     reports: BTreeMap<ClientId, Verified<Report>>,
+    /// Each client's last report without signals, and the number of full reports since it became stale.
+    vouchers: BTreeMap<ClientId, (crate::Signed<Report>, u8)>,
     tracks: BTreeMap<ClientId, Track>,
     following: BTreeMap<ContainerId, Following>,
     mobility: Mobility,
@@ -263,7 +267,7 @@ pub enum Input {
     Fix(Verified<Fix>),
     /// A measurement of the host for the placement policy.
     Observed(Observation),
-    /// A local container has to make room for one with a tighter deadline.
+    /// A local container has to make room for one with a tighter deadline, or sleeps and has no room to wake.
     Displace(ContainerId),
     /// The site is about to stop as planned.
     Stopping,
@@ -298,6 +302,7 @@ impl Site {
             partners: Vec::new(),
             summaries: Summaries::default(),
             reports: BTreeMap::new(),
+            vouchers: BTreeMap::new(),
             tracks: BTreeMap::new(),
             following: BTreeMap::new(),
             mobility: Mobility::default(),
@@ -339,6 +344,7 @@ impl Site {
             }
             _ if !self.awake => vec![],
             Input::Tick => self.tick(now),
+            Input::Displace(container) if self.sleeps(&container) => self.offer_to_wake(now, container),
             Input::Displace(container) => self.displace(now, container),
             Input::Stopping => {
                 self.placement.stopping = true;
@@ -349,6 +355,7 @@ impl Site {
                 self.learn(now, &capacity);
                 vec![]
             }
+            Input::Report(report) if self.is_voucher(&report.body) => self.vouched(now, report),
             Input::Report(report) => self.reported(now, report),
             Input::Ledger { time, event } => self.committed(now, time, event),
             Input::Refused(message) => self.refused(now, &message),

@@ -87,6 +87,8 @@ pub enum Observation {
     Devices(HostDevices),
     /// The size of the writable layer and the volumes that would move with a local container.
     Files(ContainerId, Bytes),
+    /// The epoch at which a local container sleeps, and the memory in its checkpoint; none if it is awake.
+    Asleep(ContainerId, Option<(Epoch, Bytes)>),
 }
 
 #[derive(Clone, Debug)]
@@ -114,6 +116,8 @@ pub(super) struct PlacementState {
     pub(super) stopping: bool,
     /// The last [`Observation::Stopped`] of each local container.
     pub(super) stopped: BTreeMap<ContainerId, Epoch>,
+    /// The last [`Observation::Asleep`] of each local container.
+    pub(super) asleep: BTreeMap<ContainerId, (Epoch, Bytes)>,
     /// The last [`Observation::Barred`].
     pub(super) barred: BTreeMap<ContainerId, Text<200>>,
 }
@@ -142,6 +146,7 @@ impl Default for PlacementState {
             warm: BTreeMap::new(),
             outlooks: BTreeMap::new(),
             stopped: BTreeMap::new(),
+            asleep: BTreeMap::new(),
             barred: BTreeMap::new(),
             stopping: false,
         }
@@ -192,6 +197,7 @@ impl Site {
             Observation::Images(images) => self.pace.images = images,
             Observation::SummaryFacts(digest) => self.summaries.host_facts = digest,
             Observation::Stopped(container, epoch) => self.note_stopped(container, epoch),
+            Observation::Asleep(container, sleep) => self.note_asleep(container, sleep),
             Observation::Barred(barred) => self.placement.barred = barred,
             Observation::Gpu(gpu) => self.placement.gpu = gpu,
             Observation::Devices(devices) => self.placement.devices = Some(devices),

@@ -381,7 +381,11 @@ impl Site {
             return;
         };
         let basis = self.pace.arriving.remove(offer);
-        let mode = if open.body.needs.is_for_files() { Mode::Restart } else { profile.mode };
+        let mode = if open.body.needs.is_for_files() || self.offered_files(open).is_some() {
+            Mode::Restart
+        } else {
+            profile.mode
+        };
         self.pace.learn(now, mode, &open.body, basis.as_ref(), done);
     }
 }

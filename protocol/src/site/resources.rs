@@ -134,6 +134,7 @@ impl Site {
     }
 
     fn own_use(&self, member: &ContainerId) -> Use {
-        self.load.as_ref().and_then(|load| load.containers.get(member)).copied().unwrap_or_default()
+        let asleep = self.memory_asleep(member).map(|memory| Use { memory, ..Use::default() });
+        asleep.or_else(|| self.load.as_ref()?.containers.get(member).copied()).unwrap_or_default()
     }
 }

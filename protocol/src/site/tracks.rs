@@ -147,7 +147,7 @@ impl Site {
         self.relay(self.followers(client), &message)
     }
 
-    fn relay(&self, sites: BTreeSet<SiteId>, message: &DirectMessage) -> Vec<Effect> {
+    pub(super) fn relay(&self, sites: BTreeSet<SiteId>, message: &DirectMessage) -> Vec<Effect> {
         let decodable = sites.into_iter().filter(|_| self.versions.ledger.rules >= TAGGED_RULES);
         decodable.map(|to| Effect::Say { to, word: message.clone() }).collect()
     }

@@ -344,7 +344,8 @@ impl Site {
         // An old announcement still counts here: a host changes only with a restart, which announces again.
         let announced = self.versions.peers.get(&open.source).map(|(announcement, _)| &announcement.attributes);
         let Some(source) = offered.or(announced) else { return Ok(()) };
-        let restores = self.is_stateful(&open.body.container) && self.offered_files(open).is_none();
+        let restores =
+            self.is_stateful(&open.body.container) && self.offered_files(open).is_none_or(|files| files.keeps_memory());
         check_handoff(source, &self.handoff_attributes(), restores)
     }
 

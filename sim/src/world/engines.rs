@@ -37,6 +37,10 @@ impl World {
     pub(super) fn ends(&mut self, at: usize, container: ContainerId) -> Result<(), Violation> {
         let Some(asked) = self.hosts[at].engine.current(&container) else { return Ok(()) };
         let before = self.hosts[at].engine.copies.get(&container).copied();
+        if self.is_between_phases(at, &container) {
+            self.put(LOOK, Happening::Ends(at, container));
+            return Ok(());
+        }
         if self.stalls(at, &asked) {
             self.hosts[at].engine.stall(&container, self.now);
             self.put(LOOK, Happening::Ends(at, container));
@@ -61,7 +65,9 @@ impl World {
         }
         let needs_room =
             matches!(asked.task.action, Action::Prepare { .. } | Action::Freeze { .. } | Action::Fetch { .. });
-        let fails = self.dice.chance(self.faults.task) || (needs_room && self.hosts[at].is_full);
+        let fails = self.dice.chance(self.faults.task)
+            || (needs_room && self.hosts[at].is_full)
+            || self.is_not_as_offered(at, &asked.task);
         let profile = self.witness.state().container(&container).map(|known| known.register.profile);
         let stateless = profile.is_some_and(|profile| profile.kind == Kind::Stateless);
         let completes_before_resume = profile.is_some_and(|profile| profile.mode.completes_before_resume());
@@ -69,6 +75,7 @@ impl World {
         let source = self.source_copy(at, &asked.task);
         let world = Circumstances { now: self.now, fails, source, lost, stateless };
         let Some((asked, outcome, next)) = self.hosts[at].engine.finish(&container, world) else { return Ok(()) };
+        self.carry_sleep(at, &asked.task, before);
         let Task { offer, action, .. } = asked.task;
         self.say(|| format!("         site {at}: {action:?} of {container:?}: {outcome:?}"));
         if matches!(outcome, Outcome::Failed(_)) {

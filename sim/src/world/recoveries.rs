@@ -76,12 +76,16 @@ impl World {
 
     fn run_again(&mut self, at: usize, container: ContainerId, count: u64) {
         self.hosts[at].engine.copies.insert(container, Copy::Running { count, since: self.now, lacks: None });
+        self.hosts[at].engine.sleepers.remove(&container);
         self.promises.came_up(container, self.now);
         self.checker.lost(&container);
     }
 
     pub(super) fn evict(&mut self, at: usize, container: ContainerId) -> Result<(), Violation> {
         let copy = self.hosts[at].engine.copies.remove(&container);
+        if self.hosts[at].engine.sleepers.remove(&container).is_some() {
+            self.mark(Mark::SleeperTakenOver);
+        }
         if matches!(copy, Some(Copy::Running { .. })) {
             self.mark(Mark::EvictedRunning);
         }

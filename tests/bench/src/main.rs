@@ -15,6 +15,7 @@ mod journal;
 mod ledger;
 mod report;
 mod scale;
+mod sleep;
 
 use std::fmt::Write;
 use std::path::PathBuf;
@@ -64,6 +65,8 @@ enum Separate {
     Failover(failover::FailoverArgs),
     /// Count the failed requests in a rollout and a drain of three replicas, and time the loss of a site
     Fleet,
+    /// Time the waking of sleepers, and measure the memory that they take
+    Sleep(sleep::SleepArgs),
     /// Measure the downtime of a group of three, and of each member alone
     Group(group::GroupArgs),
     /// Measure what a site pays for the size of its mesh and of the state
@@ -89,6 +92,7 @@ fn main() -> Result<()> {
         Some(Separate::Dashboard(args)) => return dashboard::run(args),
         Some(Separate::Failover(args)) => return failover::run(args),
         Some(Separate::Fleet) => return fleet::run(),
+        Some(Separate::Sleep(args)) => return sleep::run(args),
         Some(Separate::Group(args)) => return group::run(args),
         Some(Separate::Scale(args)) => return scale::run(args),
         None => {}

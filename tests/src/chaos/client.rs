@@ -12,6 +12,7 @@ use anyhow::{Context, Result};
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, SockaddrIn, bind, connect, socket};
 
 use super::history::{Break, ClientHistory, List, Span, Write};
+use super::services::{PAUSE, SERVICES};
 use super::site::ChaosSite;
 use crate::Lab;
 use crate::protection::now_ms;
@@ -86,7 +87,6 @@ pub struct Client<'a> {
     pub service: usize,
     pub address: Ipv4Addr,
     pub patient: bool,
-    pub pause: Duration,
     /// The time at which the latest acknowledged write was sent.
     pub acknowledged_ms: AtomicU64,
 }
@@ -104,7 +104,7 @@ impl Client<'_> {
                     history.breaks.push(Break { span, error: error.to_string() });
                 }
             }
-            thread::sleep(self.pause);
+            thread::sleep(PAUSE);
         }
         history
     }
@@ -120,7 +120,7 @@ impl Client<'_> {
                 writes.push(write.ok_or_else(|| io::Error::other(format!("{value} was answered by {answer:?}")))?);
                 self.acknowledged_ms.store(sent_ms, Relaxed);
             }
-            thread::sleep(self.pause);
+            thread::sleep(SERVICES[self.service].pause());
         }
         Ok(())
     }

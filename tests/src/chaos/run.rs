@@ -52,6 +52,9 @@ pub fn record(plan: &Plan) -> Result<(History, PathBuf)> {
         let played = stage.play(plan);
         inspect::keep(&stage.mesh.nodes, &logs);
         let mut history = played?;
+        let wakings = stage.mesh.nodes.iter().map(|node| node.logged("waking a container")).sum::<Result<u64>>()?;
+        ensure!(wakings > 0, "no sleeper has slept");
+        println!("the sleepers have woken {wakings} times");
         history.unsettled_fleets = super::fleets::settle_and_remove(&stage.sites);
         history.leftovers = leftovers::find(&stage.sites, &check::stranded(&history));
         drop(stopping);
@@ -132,7 +135,7 @@ impl Stage {
             }
             clients.extend(sides.into_iter().map(|(side, patient)| {
                 let acknowledged_ms = AtomicU64::new(0);
-                Client { side, service: index, address, patient, pause: service.pause(), acknowledged_ms }
+                Client { side, service: index, address, patient, acknowledged_ms }
             }));
         }
         clients

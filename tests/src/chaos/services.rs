@@ -6,16 +6,20 @@ use anyhow::Result;
 
 use super::history::OnSiteLoss::{self, Restart, Resume, Wait};
 use crate::Node;
+use crate::protection::now_ms;
 use crate::workload::IMAGE;
 
 /// Small enough for a site with the default thresholds to admit several containers and standby copies.
 pub const LIMITS: [&str; 4] = ["--cpus", "0.1", "--memory", "32m"];
 
 /// The time between two writes of one client.
-const PAUSE: Duration = Duration::from_millis(300);
+pub const PAUSE: Duration = Duration::from_millis(300);
 
 /// The same for a container under a load of writes.
 const BUSY_PAUSE: Duration = Duration::from_millis(100);
+
+/// The time between two rounds of writes to a sleeper.
+const ROUND_MS: u64 = 5000;
 
 pub struct Service {
     pub name: &'static str,
@@ -33,10 +37,12 @@ pub enum Kind {
     Follower,
     /// Gets more writes, and syncs each to a volume before it acknowledges it.
     Database,
+    /// Falls asleep between the rounds in which its clients write.
+    Sleeper,
 }
 
 /// They are deployed at the sites in turn. The follower is first, because the vehicle starts at `s1`.
-pub const SERVICES: [Service; 16] = [
+pub const SERVICES: [Service; 18] = [
     Service::new("follower", Resume, Kind::Follower, &[]),
     Service::new("resume-db", Resume, Kind::Database, &[]),
     Service::new("resume-port", Resume, Kind::Plain, &["--publish", "18080:8080"]),
@@ -53,6 +59,8 @@ pub const SERVICES: [Service; 16] = [
     Service::new("group-b", Wait, Kind::Plain, &["--group", "pair", "--volume", "b:/data", "--volume", "a:/other"]),
     Service::new("group-c", Resume, Kind::Plain, &["--group", "kept", "--volume", "c:/data", "--volume", "d:/other"]),
     Service::new("group-d", Resume, Kind::Plain, &["--group", "kept", "--volume", "d:/data", "--volume", "c:/other"]),
+    Service::new("sleeper", Wait, Kind::Sleeper, &["--mode", "pre-copy", "--volume", "/data"]),
+    Service::new("sleeper-resume", Resume, Kind::Sleeper, &[]),
 ];
 
 impl Service {
@@ -69,8 +77,13 @@ impl Service {
         self.options.strip_prefix(&["--group"])?.first().copied()
     }
 
+    /// The time from an answer to the next write.
     pub fn pause(&self) -> Duration {
-        if self.kind == Kind::Database { BUSY_PAUSE } else { PAUSE }
+        match self.kind {
+            Kind::Database => BUSY_PAUSE,
+            Kind::Sleeper => Duration::from_millis(ROUND_MS - now_ms() % ROUND_MS),
+            _ => PAUSE,
+        }
     }
 
     /// Deploys it at a site that has the workload's image. It gets an image of its own, because pruning spares an image
@@ -89,6 +102,7 @@ impl Service {
         }
         match self.kind {
             Kind::Plain => {}
+            Kind::Sleeper => arguments.extend(["--sleep-after", "1s"]),
             Kind::Stateless => arguments.push("--stateless"),
             Kind::Follower => arguments.extend(["--client", vehicle_id]),
             Kind::Database => arguments.extend(["--volume", "/data"]),

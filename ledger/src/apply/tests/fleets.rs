@@ -2,11 +2,13 @@
 //!
 //! [`Mesh`] reads each state back from its snapshot, and judges the next block with both.
 
+use godwit_protocol::ClientId;
 use godwit_protocol::attributes::Attributes;
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::constraints::{Constraints, HostBound};
 use godwit_protocol::fleet::{FleetSlot, Rule, Slot, Terms};
 use godwit_protocol::operator::{Home, Realm};
+use godwit_protocol::record::client::{ClientChange, ClientLabels, ClientRecord, EnrolledBy};
 use godwit_protocol::record::fleet::FleetChange::{self, Claim, End, Keep, Remove, Silent};
 use godwit_protocol::record::fleet::{Definition, Release, SlotBid, Stage, Target, Verdict};
 use godwit_protocol::record::membership::{Change, Member, Role};
@@ -323,4 +325,43 @@ fn a_site_keeps_its_member_until_it_learns_of_the_new_operator_key() {
     assert_eq!(fleet(&mesh).members[&container(1)].stage, Stage::Serving);
     say(&mut mesh, 0, Remove);
     assert_eq!(fleet(&mesh).members[&container(1)].stage, Stage::Leaving);
+}
+
+fn enrolment(n: u8, label: &str, by: Option<u8>) -> Message {
+    let address = register(100 + n).address;
+    let attributes = Attributes::default().with(&ClientLabels(List::first([label.parse().expect("valid")])));
+    let attributes = by.map(|by| EnrolledBy(operator(by))).iter().fold(attributes, Attributes::with);
+    let change = ClientChange::Enroll { client: ClientId([n; 32]), name: Text::clipped("car"), address };
+    Message::Client(ClientRecord { change, attributes })
+}
+
+#[test]
+fn only_the_operators_clients_with_the_label_get_members_and_lose_them_with_either() {
+    let clients = List::first(["kind=bus".parse().expect("valid")]);
+    let mut mesh = defined(Terms { clients, ..terms(Rule::EachClient) });
+    let slot = |n| Slot::Client(ClientId([n; 32]));
+    for (by, n, label) in [(0, 1, "kind=bus"), (1, 2, "kind=bus"), (0, 3, "kind=van"), (3, 4, "kind=bus")] {
+        mesh.say(by, enrolment(n, label, None));
+    }
+    refuses(&mesh, 4, enrolment(5, "kind=bus", Some(OLD)), "the enrolment names another operator than the site's");
+    refuses(&mesh, 2, Claim(slot(3), 1).of(WEB), "the fleet wants no member in that slot");
+    refuses(&mesh, 2, Claim(slot(4), 1).of(WEB), NOT_ITS_SLOT);
+    for n in [1, 2] {
+        say(&mut mesh, 2, Claim(slot(n), 1));
+        refuses(&mesh, 1, Claim(slot(n), 1).of(WEB), "the slot has a turn");
+        refuses(&mesh, 2, registration(&mesh, n, &slot(n)), "the member's name or attributes are not its fleet's");
+        let bound = Register { clients: List::first(slot(n).client()), ..plain(n, &slot(n)) };
+        assert_eq!(slot(n).fleet_name(bound.name.as_str()), Some("web"));
+        mesh.say(2, Message::Register(bound).with_attributes(attributes(&mesh, &slot(n))));
+        say(&mut mesh, 2, End(slot(n), 1, Verdict::Passed));
+    }
+    let stages = |mesh: &Mesh| [1, 2].map(|n| fleet(mesh).members[&container(n)].stage);
+    let foreign =
+        mesh.sign_as(3, mesh.state.next_sequence(&site(3)), mesh.now.after(Millis(1_000)), enrolment(1, "a=b", None));
+    assert_eq!(mesh.refusal_of(foreign), Refusal::ClientKnown(ClientId([1; 32])));
+    mesh.say(1, enrolment(1, "kind=van", None));
+    assert_eq!(stages(&mesh), [Stage::Leaving, Stage::Serving]);
+    let change = ClientChange::Unenroll { client: ClientId([2; 32]) };
+    mesh.say(1, Message::Client(ClientRecord { change, attributes: Attributes::default() }));
+    assert_eq!(stages(&mesh), [Stage::Leaving; 2]);
 }

@@ -19,7 +19,7 @@ use super::budget::Handshakes;
 use super::{Gateway, Refusal};
 use crate::message::NOT_ENROLLED;
 use crate::transport::{peer_key, server_config};
-use crate::view;
+use crate::{join, view};
 
 /// Handshakes in progress. One address can hold 200 at most: its burst, and its rate for the deadline.
 const HANDSHAKES_MAX: usize = 1024;
@@ -91,6 +91,12 @@ async fn accept(gateway: Gateway, endpoint: Endpoint) {
 
 async fn serve(gateway: Gateway, incoming: Incoming, permit: OwnedSemaphorePermit) {
     let Ok(Ok(connection)) = timeout(HANDSHAKE_DEADLINE, incoming).await else { return };
+    let joins = gateway.table().joins.clone().filter(|_| join::is_join(&connection));
+    if let Some(joins) = joins {
+        let Ok(Ok(answer)) = timeout(HANDSHAKE_DEADLINE, join::accept(connection, joins)).await else { return };
+        drop(permit);
+        return drop(timeout(TRANSFER_DEADLINE, answer).await);
+    }
     drop(permit);
     let client = peer_key(&connection).map(ClientId).filter(|client| gateway.table().connect(*client, &connection));
     let Some(client) = client else {

@@ -9,6 +9,7 @@
 mod bindings;
 mod budget;
 mod listener;
+mod notices;
 mod table;
 
 use std::io;
@@ -23,7 +24,7 @@ use godwit_protocol::handoff::direct::DirectMessage;
 use godwit_protocol::site::Input;
 use godwit_protocol::vehicle::Attachment;
 use godwit_protocol::version::Announcement;
-use godwit_protocol::{Address, SiteId, Time, Verified};
+use godwit_protocol::{Address, ClientId, SiteId, Time, Verified};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::directory::Proof;
@@ -46,6 +47,10 @@ pub trait Site: Send + Sync + 'static {
     fn refused(&self, refusal: Refusal);
     /// Whether a container's owner has reported that it does not run.
     fn is_stopped(&self, _container: &Container) -> bool {
+        false
+    }
+    /// Whether a container's owner has reported that it sleeps.
+    fn is_asleep(&self, _container: &Container) -> bool {
         false
     }
     /// The mesh's time, if the site gives it to its clients.
@@ -148,6 +153,24 @@ impl Gateway {
     #[must_use]
     pub fn is_attached(&self, address: Address, site: SiteId) -> bool {
         self.table().is_attached(address, site)
+    }
+
+    /// The site at which a client is attached, if that has heard it in the last seconds. Only the sites of its containers are told.
+    #[must_use]
+    pub fn presence(&self, client: &ClientId) -> Option<SiteId> {
+        self.table().presence(client)
+    }
+
+    /// The clients that are present at this site.
+    #[must_use]
+    pub fn served(&self) -> Vec<ClientId> {
+        self.table().served()
+    }
+
+    /// Passes the requests of tokens' holders to this queue from now on.
+    #[doc(hidden)]
+    pub fn pass_joins_to(&self, queue: tokio::sync::mpsc::Sender<crate::join::JoinCall>) {
+        self.table().joins = Some(queue);
     }
 
     fn table(&self) -> MutexGuard<'_, Table> {

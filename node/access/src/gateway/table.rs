@@ -17,15 +17,20 @@ use tracing::info;
 
 use super::bindings::Bindings;
 use super::budget::Budgets;
+use super::notices::{self, Noticed};
 use super::{Refusal, Site};
 use crate::backlog::Backlog;
 use crate::channel::{Channel, Received};
 use crate::directory::{Directory, Proof};
+use crate::join::JoinCall;
 use crate::message::{Downlink, MeshTime, NOT_ENROLLED, StoppedContainers, Uplink};
 use crate::packet;
 
 /// The serving site repeats an attachment at this interval, for sites that have restarted or missed it.
 const REPEAT: Duration = Duration::from_secs(1);
+
+/// A client that has not been heard for this long is away. It pings four times a second.
+const AWAY: Duration = Duration::from_secs(3);
 
 pub(super) struct Table {
     me: SiteId,
@@ -39,6 +44,7 @@ pub(super) struct Table {
     bindings: Option<Bindings>,
     /// Whether a client may fetch the whole directory.
     pub serves_whole_state: bool,
+    pub joins: Option<tokio::sync::mpsc::Sender<JoinCall>>,
     /// Enrolled clients only, so the ledger bounds their number.
     vehicles: HashMap<ClientId, Vehicle>,
     repeated: Instant,
@@ -59,6 +65,9 @@ struct Vehicle {
     last_report: Option<u64>,
     last_fix: Option<u64>,
     budgets: Budgets,
+    /// When the client, or its serving site, last showed that it is there.
+    heard: Option<Instant>,
+    noticed: Noticed,
 }
 
 impl Vehicle {
@@ -126,6 +135,7 @@ impl Table {
             coverage_version: 0,
             bindings: None,
             serves_whole_state: true,
+            joins: None,
             vehicles: HashMap::new(),
             repeated: Instant::now(),
         }
@@ -150,6 +160,7 @@ impl Table {
         self.state = state;
         for client in self.served() {
             self.tell_parties(client);
+            self.notify(client, None);
         }
     }
 
@@ -223,12 +234,13 @@ impl Table {
         let vehicle = self.vehicles.entry(attachment.author).or_default();
         if let Some(known) = vehicle.attachment.as_ref().filter(|known| known.body.sequence >= attachment.body.sequence)
         {
+            vehicle.heard = (known == attachment).then(Instant::now).or(vehicle.heard);
             return known == attachment;
         }
         if vehicle.serving() != Some(attachment.body.site) {
             vehicle.former = vehicle.serving();
         }
-        vehicle.attachment = Some(attachment.clone());
+        (vehicle.attachment, vehicle.heard) = (Some(attachment.clone()), Some(Instant::now()));
         vehicle.told.clear();
         if attachment.body.site != self.me {
             vehicle.hold_unacknowledged();
@@ -241,6 +253,7 @@ impl Table {
         if !self.vehicles.get(&client).is_some_and(|vehicle| vehicle.is_on(connection)) {
             return;
         }
+        self.vehicle(client).heard = Some(Instant::now());
         for datagram in datagrams {
             if let Err(refusal) = self.receive_datagram(client, datagram) {
                 self.refuse(refusal);
@@ -301,6 +314,7 @@ impl Table {
                 if !stopped.is_empty() {
                     self.vehicle(client).reply(StoppedContainers::new(echo, stopped));
                 }
+                self.notify(client, Some(echo));
                 let pong =
                     Downlink::Pong { echo, height: self.directory.state().height().0, version: self.version(client) };
                 self.vehicle(client).reply(pong);
@@ -395,10 +409,22 @@ impl Table {
         self.me
     }
 
-    /// The clients that are attached and connected here.
-    fn served(&self) -> Vec<ClientId> {
-        let is_served = |vehicle: &Vehicle| vehicle.channel.is_some() && vehicle.serving() == Some(self.me);
-        self.vehicles.iter().filter(|(_, vehicle)| is_served(vehicle)).map(|(client, _)| *client).collect()
+    fn notify(&mut self, client: ClientId, ping: Option<u64>) {
+        let containers = self.containers(client);
+        let notices = notices::of(&self.state, &*self.site, &containers);
+        if let Some(message) = self.vehicle(client).noticed.update(notices, ping) {
+            self.vehicle(client).reply(message);
+        }
+    }
+
+    pub fn presence(&self, client: &ClientId) -> Option<SiteId> {
+        self.vehicles.get(client).filter(|its| its.heard.is_some_and(|at| at.elapsed() < AWAY))?.serving()
+    }
+
+    /// The clients that are connected and present here.
+    pub fn served(&self) -> Vec<ClientId> {
+        let connected = self.vehicles.iter().filter(|(_, vehicle)| vehicle.channel.is_some()).map(|(id, _)| *id);
+        connected.filter(|client| self.presence(client) == Some(self.me)).collect()
     }
 
     /// The container at an address, if it names the client.

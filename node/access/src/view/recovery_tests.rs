@@ -24,8 +24,15 @@ fn client() -> ClientId {
     client_key(0).verifying_key().into()
 }
 
+fn declare(mesh: &mut Mesh, n: u8) {
+    let mandate = Signed::sign(&mesh.state.mesh(), &key(OPERATOR), Mandate { site: site(n), commands: true });
+    let declaration = Declaration { mandate: Some(mandate.unwrap().into_signed()), ..Declaration::default() };
+    mesh.say(n, TrustChange::Declare(declaration).into());
+}
+
 fn enrolled() -> Mesh {
     let mut mesh = Mesh::founded_at(SEAT_RULES);
+    declare(&mut mesh, 0);
     let address = Address([10, 77, 9, 1].into());
     let change = ClientChange::Enroll { client: client(), name: Text::clipped("bus"), address };
     let attributes = Attributes::default().with(&EnrolledBy(key(OPERATOR).verifying_key().into()));
@@ -106,11 +113,7 @@ fn a_recovery_from_an_earlier_membership_needs_its_hash() {
 #[test]
 fn a_client_verifies_what_two_of_three_decide_after_a_seat_has_passed_on() {
     let mut mesh = enrolled();
-    for n in 0..5 {
-        let mandate = Signed::sign(&mesh.state.mesh(), &key(OPERATOR), Mandate { site: site(n), commands: true });
-        let declaration = Declaration { mandate: Some(mandate.unwrap().into_signed()), ..Declaration::default() };
-        mesh.say(n, TrustChange::Declare(declaration).into());
-    }
+    (1..5).for_each(|n| declare(&mut mesh, n));
     let wanted = Setting { key: Text::clipped("validators"), value: Some(Text::clipped("3")) };
     mesh.say(0, mesh.amendment(MeshChange::Parameters(List::first([wanted])), &[0, 1, 2]));
     mesh.say(0, mesh.membership(mesh.state.membership_epoch(), Change::Put(member(3, Role::Member)), &[0, 1, 2]));

@@ -58,13 +58,17 @@ pub enum ServeError {
     },
 }
 
+trait SharedStore: Store + Sync + std::fmt::Debug {}
+
+impl<T: Store + Sync + std::fmt::Debug> SharedStore for T {}
+
 /// Serves the memory of one container's frozen tasks.
 #[derive(Debug, Clone)]
 pub struct Server {
     tasks: HashMap<i32, Pid>,
     sent: Arc<Sent>,
     /// A saved checkpoint's memory, which is served in place of live tasks.
-    saved: Option<SavedMemory>,
+    saved: Option<Arc<dyn SharedStore>>,
 }
 
 impl Server {
@@ -76,7 +80,14 @@ impl Server {
     /// Serves the memory of a saved checkpoint.
     #[must_use]
     pub fn of_saved(memory: SavedMemory) -> Self {
-        Self { saved: Some(memory), ..Self::new([]) }
+        Self { saved: Some(Arc::new(memory)), ..Self::new([]) }
+    }
+
+    /// Serves the memory of a sleeping container.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of_file(memory: crate::page_file::PageFile) -> Self {
+        Self { saved: Some(Arc::new(memory)), ..Self::new([]) }
     }
 
     /// Sets the hashes of the pre-copied shared pages, so that unchanged ones are confirmed and not sent again.

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use ed25519_dalek::SigningKey;
 use godwit_access::channel::Channel;
-use godwit_access::message::{NOT_ENROLLED, StoppedContainers, Uplink};
+use godwit_access::message::{ContainerNotices, NOT_ENROLLED, StoppedContainers, Uplink};
 use godwit_access::transport::{SERVER_NAME, client_config, peer_key};
 use godwit_protocol::SiteId;
 use quinn::{Connection, ConnectionError, Endpoint};
@@ -52,6 +52,7 @@ pub struct Link {
     pub asked: Option<Instant>,
     /// The client's containers that do not run, while the site keeps saying so.
     pub stopped: Option<StoppedContainers>,
+    pub notices: Option<ContainerNotices>,
 }
 
 impl Link {
@@ -229,8 +230,19 @@ impl Session {
         self.drop_link(site);
         let (opened, rtt, channel) = (Instant::now(), connection.rtt(), Channel::new(connection.clone()));
         let (heard, pinged, offered, fetched, asked) = (None, None, None, None, None);
-        let link =
-            Link { channel, opened, heard, pinged, rtt, has_confirmed: false, offered, fetched, asked, stopped: None };
+        let link = Link {
+            channel,
+            opened,
+            heard,
+            pinged,
+            rtt,
+            has_confirmed: false,
+            offered,
+            fetched,
+            asked,
+            stopped: None,
+            notices: None,
+        };
         self.links.insert(site, link);
         let events = self.events.clone();
         tokio::spawn(async move {

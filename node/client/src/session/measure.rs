@@ -8,6 +8,7 @@ use godwit_access::view::Query;
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::report::{Report, Signal};
 use godwit_protocol::vehicle::{Fix, Position};
+use godwit_protocol::version::VOUCHER_RULES;
 use godwit_protocol::{Dbm, SiteId};
 use godwit_signals::Sample;
 
@@ -39,6 +40,8 @@ pub struct Measurements {
     last_position: Option<Position>,
     reported: Option<Instant>,
     fixed: Option<Instant>,
+    /// The site to which the last voucher went, and when.
+    vouched: Option<(SiteId, Instant)>,
 }
 
 impl Session {
@@ -98,6 +101,13 @@ impl Session {
             self.measurements.fixed = Some(Instant::now());
             let fix = Fix { sequence: self.sequence.next(), at: self.clock.at(at), position };
             self.links[&serving].channel.send_message(&Uplink::Fix(self.sign(fix)));
+        }
+        // Offers embed this report without signals, so that the ledger has none of the others.
+        let is_due = self.measurements.vouched.is_none_or(|(to, at)| to != serving || at.elapsed() >= REPEAT);
+        if is_due && self.view.excerpt().rules() >= VOUCHER_RULES {
+            self.measurements.vouched = Some((serving, Instant::now()));
+            let voucher = Report { sequence: self.sequence.next(), at: self.clock.now(), signals: List::default() };
+            self.links[&serving].channel.send_message(&Uplink::Report(self.sign(voucher)));
         }
         let is_new = self.config.probes || heard_at > reported;
         if is_new && has_passed(reported, SPACING) || has_passed(reported, REPEAT) && !has_passed(heard_at, STALE) {

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use godwit_access::backlog::Backlog;
 use godwit_access::channel::Received;
-use godwit_access::message::{Downlink, MeshTime, StoppedContainers};
+use godwit_access::message::{ContainerNotices, Downlink, MeshTime, Notice, StoppedContainers};
 use godwit_access::packet;
 use godwit_access::view::View;
 use godwit_protocol::{ClientId, ContainerId, MeshId, Signable, Signed, SiteId};
@@ -71,6 +71,7 @@ pub struct Session {
     refresh: Refresh,
     /// The containers that do not run, as the serving site has last said.
     stopped: Vec<ContainerId>,
+    notices: Vec<Notice>,
     dialer: Dialer,
     links: BTreeMap<SiteId, Link>,
     attachments: Attachments,
@@ -115,6 +116,7 @@ impl Session {
             view,
             refresh: Refresh::default(),
             stopped: Vec::new(),
+            notices: Vec::new(),
             dialer: Dialer::new(&config.key)?,
             links: BTreeMap::new(),
             attachments: Attachments::default(),
@@ -182,9 +184,11 @@ impl Session {
             status.rtt_ms = serving.map(|(_, link)| link.rtt.as_secs_f64() * 1000.0);
             status.signals = signals.collect();
         });
-        let stopped = serving.map(|(_, link)| link.stopped.as_ref().map_or(&[][..], |its| &its.containers));
-        if let Some(stopped) = stopped.filter(|stopped| *stopped != self.stopped) {
-            self.stopped = stopped.to_vec();
+        let Some((_, link)) = serving else { return };
+        let stopped = link.stopped.as_ref().map_or(&[][..], |its| &its.containers);
+        let notices = link.notices.as_ref().map_or(&[][..], |its| &its.notices);
+        if stopped != self.stopped || notices != self.notices {
+            (self.stopped, self.notices) = (stopped.to_vec(), notices.to_vec());
             self.publish_view();
         }
     }
@@ -224,12 +228,17 @@ impl Session {
                 link.measured(self.started.elapsed().saturating_sub(Duration::from_micros(echo)));
                 link.offered = Some((height, version));
                 link.stopped.take_if(|its| Duration::from_micros(echo.saturating_sub(its.echo)) > STOPPED_LIFE);
+                link.notices.take_if(|its| Duration::from_micros(echo.abs_diff(its.echo)) > STOPPED_LIFE);
             }
             Received::Malformed => {
                 if let Received::Message(stopped) = link.channel.receive::<StoppedContainers>(datagram.clone())
                     && stopped.is_genuine()
                 {
                     link.stopped = Some(stopped);
+                } else if let Received::Message(notices) = link.channel.receive::<ContainerNotices>(datagram.clone())
+                    && notices.is_genuine()
+                {
+                    link.notices = Some(notices);
                 } else if let Received::Message(told) = link.channel.receive::<MeshTime>(datagram)
                     && told.is_genuine()
                     // Before the first attachment, any member gives the time for it.

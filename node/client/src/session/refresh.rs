@@ -11,6 +11,7 @@ use godwit_ledger::recover::Break;
 use godwit_protocol::SiteId;
 use godwit_protocol::application::Naming;
 use godwit_protocol::bounded::{List, Text};
+use godwit_protocol::fleet::FleetSlot;
 use godwit_protocol::policy::facts::SitePrefix;
 use tracing::{debug, info, warn};
 
@@ -221,12 +222,24 @@ impl Session {
         let own: Vec<_> =
             excerpt.containers().filter(|(known, _)| known.register.clients.contains(&self.client)).collect();
         self.refresh.owners = own.iter().map(|(known, _)| known.owner).collect();
-        let containers = own.iter().map(|(known, attributes)| Container {
-            aliases: attributes.get::<Naming>().unwrap_or_default().aliases.iter().map(ToString::to_string).collect(),
-            name: known.register.name.to_string(),
-            address: known.register.address.0,
-            site: self.sites.name(&known.owner),
-            stopped: self.stopped.contains(&known.register.container),
+        let containers = own.iter().map(|(known, attributes)| {
+            let (id, name) = (known.register.container, known.register.name.as_str());
+            let fleet = attributes.get().and_then(|its: FleetSlot| its.slot.fleet_name(name)).map(str::to_owned);
+            let aliases = attributes.get::<Naming>().unwrap_or_default().aliases;
+            let notice = self.notices.iter().find(|notice| notice.container == id);
+            Container {
+                aliases: aliases.iter().map(ToString::to_string).chain(fleet.clone()).collect(),
+                fleet,
+                name: name.to_owned(),
+                address: known.register.address.0,
+                site: self.sites.name(&known.owner),
+                stopped: self.stopped.contains(&id),
+                asleep: notice.is_some_and(|notice| notice.is_asleep),
+                moving_to: notice
+                    .and_then(|its| its.moving_to)
+                    .filter(|to| *to != known.owner)
+                    .map(|to| self.sites.name(&to)),
+            }
         });
         self.status.send_modify(|status| {
             status.address = excerpt.enrollment(&self.client).map(|enrollment| enrollment.address.0);

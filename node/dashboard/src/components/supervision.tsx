@@ -1,6 +1,6 @@
-// The inputs of a container's restart policy and health check.
+// The inputs of a container's restart policy, sleep and health check.
 
-import { NativeSelect, TextInput, type NativeSelectProps } from "@mantine/core";
+import { NativeSelect, TextInput, type NativeSelectProps, type TextInputProps } from "@mantine/core";
 import { useState, type ChangeEvent } from "react";
 import { healthDraftOf, type HealthDraft } from "../logic/health";
 
@@ -15,6 +15,20 @@ const CHECKS = [
 /** `present` stays a choice, even if it is one such as `on-failure:3`. */
 export function RestartInput({ present = "no", ...select }: NativeSelectProps & { present?: string }) {
   return <NativeSelect name="restart" label="Restart policy" data={[...new Set([...POLICIES, present])]} {...select} />;
+}
+
+export function SleepInput(input: TextInputProps) {
+  return (
+    <TextInput
+      name="sleepAfter"
+      label="Sleep after (idle minutes)"
+      type="number"
+      min={0}
+      step="any"
+      placeholder="Never"
+      {...input}
+    />
+  );
 }
 
 interface HealthProps {

@@ -8,6 +8,7 @@ import { linesOf, MIB, wordsOf } from "../format";
 import { scheduleDraftOf, scheduleOf } from "./backups";
 import { healthDraftOf, healthOf } from "./health";
 import { parsePorts, portKey, portText } from "./ports";
+import { sleepAfterMs, sleepText } from "./sleep";
 import { parseVolumes } from "./volumes";
 
 type Spec = Schemas["SpecView"];
@@ -43,6 +44,7 @@ export function draftOf(view: View, spec: Spec) {
     command: spec.command.join("\n"),
     newVolumes: "",
     restart: spec.options.restart ?? "no",
+    sleepAfter: sleepText(spec.options.host?.sleep_after_ms),
     ...healthDraftOf(spec.options.health),
     ...scheduleDraftOf(spec.options.host?.backup),
   };
@@ -75,10 +77,14 @@ export function updateOf(view: View, spec: Spec, draft: Draft): Schemas["Revise"
   const { named, unnamed } = parseVolumes(draft.newVolumes);
   const [present, backup] = [before, draft].map((texts) => scheduleOf((input) => texts[input]));
   const [presentHealth, health] = [before, draft].map((texts) => healthOf((input) => texts[input]));
+  const host = {
+    ...(JSON.stringify(backup) !== JSON.stringify(present) && { backup }),
+    ...(differs("sleepAfter") && { sleep_after_ms: sleepAfterMs(draft.sleepAfter) }),
+  };
   const options = {
     ...(differs("restart") && { restart: draft.restart }),
     ...(JSON.stringify(health) !== JSON.stringify(presentHealth) && { health }),
-    ...(JSON.stringify(backup) !== JSON.stringify(present) && { host: { backup } }),
+    ...(Object.keys(host).length > 0 && { host }),
     ...(differs("entrySites") && { network: { entry_sites: wordsOf(draft.entrySites) } }),
     ...(Object.keys(named).length > 0 && { named_volumes: named }),
   };

@@ -5,7 +5,7 @@ import { count } from "../format";
 
 export type Tone = "good" | "bad" | "busy" | "warn" | "idle";
 
-export type Stateful = Pick<Container, "state" | "ending" | "pending_since_ms" | "waits_for" | "updating">;
+export type Stateful = Pick<Container, "state" | "ending" | "pending_since_ms" | "waits_for" | "updating" | "asleep">;
 
 const TONES: Record<Schemas["ContainerState"], Tone> = {
   running: "good",
@@ -16,8 +16,9 @@ const TONES: Record<Schemas["ContainerState"], Tone> = {
   unknown: "warn",
 };
 
-export function badgeOf({ state, ending, waits_for, updating }: Stateful): { label: string; tone: Tone } {
+export function badgeOf({ state, ending, waits_for, updating, asleep }: Stateful): { label: string; tone: Tone } {
   if (updating) return { label: "updating", tone: "busy" };
+  if (asleep && state === "running") return { label: "asleep", tone: "idle" };
   if (waits_for) return { label: "waiting", tone: "warn" };
   if (ending?.is_problem) return { label: ending.label, tone: "bad" };
   const hasCompleted = state === "stopped" && ending?.cause === "completed";

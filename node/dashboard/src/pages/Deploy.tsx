@@ -19,13 +19,14 @@ import { PortInputs } from "../components/ports";
 import { ProtectionInputs, protectionOf } from "../components/protection";
 import { DeploymentResources, gpuShareOf, resourcesOf, TenantInput } from "../components/resources";
 import { StepProgress } from "../components/StepProgress";
-import { HealthInputs, RestartInput } from "../components/supervision";
+import { HealthInputs, RestartInput, SleepInput } from "../components/supervision";
 import { toast } from "../components/Toasts";
 import { linesOf, wordsOf } from "../format";
 import { scheduleOf } from "../logic/backups";
 import { healthOf } from "../logic/health";
 import { parsePorts } from "../logic/ports";
 import { isOwnHost } from "../logic/rights";
+import { sleepAfterMs } from "../logic/sleep";
 import { parseVolumes } from "../logic/volumes";
 
 const SOURCES = [
@@ -69,7 +70,11 @@ function requestOf(fields: Fields): Omit<Schemas["Deploy"], "image"> {
       named_volumes: named,
       restart: fields.text("restart"),
       health: healthOf((input) => fields.text(input)),
-      host: { device_share: gpuShareOf(fields), backup: scheduleOf((input) => fields.text(input)) },
+      host: {
+        device_share: gpuShareOf(fields),
+        backup: scheduleOf((input) => fields.text(input)),
+        sleep_after_ms: sleepAfterMs(fields.text("sleepAfter")) || undefined,
+      },
       network: { entry_sites: wordsOf(fields.text("entry_sites")) },
     },
     env: linesOf(fields.raw("env")),
@@ -237,6 +242,7 @@ function ContainerInputs() {
       <input type="hidden" name="profile" value={profile?.name ?? ""} />
       <DeploymentResources profile={profile} />
       <RestartInput />
+      <SleepInput />
       <HealthInputs />
       <ProtectionInputs />
       <ScheduleInputs />

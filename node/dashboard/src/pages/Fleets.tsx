@@ -35,6 +35,7 @@ const SLOTS: Record<Schemas["SlotState"], { tone: Tone; detail?: string }> = {
   updating: { tone: "busy" },
   stopping: { tone: "busy" },
   stopped: { tone: "idle" },
+  asleep: { tone: "idle", detail: "It takes a new revision when it wakes." },
   unhealthy: { tone: "bad", detail: "It fails its health check." },
   behind: { tone: "warn", detail: "The rollout is paused." },
   silent: { tone: "warn", detail: "Its site does not answer, and catches up when it returns." },
@@ -45,10 +46,15 @@ const SLOTS: Record<Schemas["SlotState"], { tone: Tone; detail?: string }> = {
 
 const pathOf = ({ fleet }: View) => ({ params: { path: { fleet } } });
 
+function ruleText({ every_site, each_client, replicas }: View["options"]) {
+  if (each_client) return "one for each vehicle";
+  return every_site ? "one at every site" : plural(replicas ?? 0, "replica");
+}
+
 export default function Fleets() {
   const fleets = api.useQuery("get", "/v1/fleets", {}, REFRESH);
   return (
-    <Page title="Fleets" lead="Services that run as replicas, or at every site.">
+    <Page title="Fleets" lead="Services that run as replicas, at every site, or for each vehicle.">
       <Loaded query={fleets}>
         {(rows) =>
           rows.length > 0 ? (
@@ -69,7 +75,7 @@ export default function Fleets() {
 function Fleet({ view }: { view: View }) {
   const { options, slots, state } = view;
   const mayChange = useHasRole("deployer") && !view.foreign && state !== "removing";
-  const ready = slots.filter((slot) => slot.state === "ready").length;
+  const ready = slots.filter((slot) => slot.state === "ready" || slot.state === "asleep").length;
   const hasErrors = Boolean(view.failure) || slots.some((slot) => slot.reason);
   return (
     <Card title={qualified(view.tenant, view.name)} actions={mayChange && <Controls view={view} />} flush>
@@ -85,7 +91,8 @@ function Fleet({ view }: { view: View }) {
             ),
             Serving: `${slots.filter((slot) => slot.serves).length} of ${slots.length}`,
             Schedule: view.schedule,
-            Rule: options.every_site ? "one at every site" : plural(options.replicas ?? 0, "replica"),
+            Rule: ruleText(options),
+            "Vehicle labels": options.client_labels?.join(", "),
             Revision: view.revision,
             Image: view.image,
             Constraints: view.constraints || null,
@@ -104,6 +111,7 @@ function Fleet({ view }: { view: View }) {
             title: "Member",
             cell: ({ container, name }) => (container ? <ContainerLink id={container} name={name} /> : name),
           },
+          ...(options.each_client ? [{ title: "Vehicle", cell: (slot: Schemas["SlotView"]) => slot.client_name }] : []),
           { title: "Site", cell: (slot) => slot.site_name ?? NONE },
           { title: "Revision", cell: (slot) => slot.revision ?? NONE, numeric: true },
           { title: "State", cell: (slot) => <Status tone={SLOTS[slot.state].tone}>{slot.state}</Status> },
@@ -136,7 +144,7 @@ function Controls({ view }: { view: View }) {
           Resume
         </ActionButton>
       )}
-      {!options.every_site && (
+      {!options.every_site && !options.each_client && (
         <DialogButton
           label="Scale"
           title={`Scale ${name}`}

@@ -147,6 +147,10 @@ pub enum Operation {
     Vehicle(ClientId),
     /// Stop the container if it runs, and start it.
     Restart,
+    /// Puts the container to sleep with its group.
+    Sleep,
+    /// Wakes the container with its group.
+    Wake,
     /// Check or make the container's next revision.
     Revise(Box<RevisionOrder>),
     /// Roll back the update that is under way.
@@ -260,6 +264,8 @@ impl Operation {
                 ("migrate", Scope::Container)
             }
             Self::Bind { .. } | Self::Protect { .. } | Self::Revise(_) => ("update", Scope::Container),
+            Self::Sleep => ("sleep", Scope::Container),
+            Self::Wake => ("wake", Scope::Container),
             Self::Restart => ("restart", Scope::Container),
             Self::CancelUpdate => ("rollback", Scope::Container),
             Self::Specification(..) => ("read a revision", Scope::Member),

@@ -17,6 +17,7 @@ use crate::api::caller::Caller;
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::query::Audience;
 use crate::api::stream;
+use crate::api::users::positions::PositionFilter;
 use crate::api::view::{
     ContainerPage, ContainerState, ContainerView, HandoffView, Move, Overview, OverviewEvent, ProblemView, UsageSeries,
 };
@@ -74,8 +75,15 @@ async fn problems(State(api): State<Api>, caller: Caller) -> Answer<Vec<ProblemV
 /// Get the mesh's sites, containers, vehicles and open handoffs in a compact form.
 #[utoipa::path(get, path = "/v1/overview", params(Detail),
     responses((status = OK, body = Overview), (status = "default", body = ApiProblem)))]
-async fn overview(State(api): State<Api>, caller: Caller, Params(detail): Params<Detail>) -> Answer<Overview> {
-    api.site.reads.overview(detail.audience(caller)).await.map(Json)
+async fn overview(
+    State(api): State<Api>,
+    caller: Caller,
+    filter: PositionFilter,
+    Params(detail): Params<Detail>,
+) -> Answer<Overview> {
+    let mut overview = api.site.reads.overview(detail.audience(caller)).await?;
+    filter.apply_to_overview(&mut overview.vehicles);
+    Ok(Json(overview))
 }
 
 /// Stream the overview and its changes as server-sent events.
@@ -87,10 +95,11 @@ async fn overview(State(api): State<Api>, caller: Caller, Params(detail): Params
 async fn overview_events(
     State(api): State<Api>,
     caller: Caller,
+    filter: PositionFilter,
     Params(detail): Params<Detail>,
 ) -> Result<Response, ApiProblem> {
     let events = api.site.reads.watch(detail.audience(caller)).await?;
-    Ok(stream::overview(events, api.stopping))
+    Ok(stream::overview(events, move |vehicles| filter.apply_to_overview(vehicles), api.stopping))
 }
 
 #[derive(Deserialize, IntoParams)]

@@ -26,6 +26,7 @@ pub(super) fn described() -> OpenApiRouter<Api> {
         .routes(routes!(list_users, add_user))
         .routes(routes!(set_rights, remove_user))
         .routes(routes!(approve_user))
+        .routes(routes!(allow_positions))
         .routes(routes!(reset_password))
         .routes(routes!(user_invitations, invite_user))
         .routes(routes!(revoke_user_invitation))
@@ -84,6 +85,27 @@ async fn approve_user(
 ) -> Answer<UserView> {
     visit.describe(&rights_text(rights.role, rights.tenant.as_ref()));
     users.set_rights(&name, rights, true).await.map(Json)
+}
+
+/// A change of a permission.
+#[derive(serde::Deserialize, utoipa::ToSchema)]
+#[serde(deny_unknown_fields)]
+struct Permission {
+    /// Whether the user is to have it.
+    allowed: bool,
+}
+
+/// Let a user see the positions and signals of vehicles, or end that.
+#[utoipa::path(post, path = "/v1/users/{user}/positions", params(("user" = String, Path, description = "The user's name.")), request_body = Permission,
+    responses((status = OK, body = UserView), (status = "default", body = ApiProblem)))]
+async fn allow_positions(
+    users: Users,
+    visit: Visit,
+    PathParam(name): PathParam,
+    Body(Permission { allowed }): Body<Permission>,
+) -> Answer<UserView> {
+    visit.describe(if allowed { "allowed" } else { "denied" });
+    users.allow_positions(&name, allowed).await.map(Json)
 }
 
 /// Remove a user or a registration, with its sessions, tokens and links.

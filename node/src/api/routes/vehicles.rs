@@ -11,6 +11,7 @@ use super::{Answer, Api};
 use crate::api::body::{Params, PathParam};
 use crate::api::caller::Caller;
 use crate::api::error::{ApiProblem, Kind};
+use crate::api::users::positions::PositionFilter;
 use crate::api::view::{VehiclePage, VehicleView};
 
 /// Vehicles on one page. Each may take a question to another site.
@@ -34,17 +35,31 @@ struct Paging {
 /// List vehicles, as the sites of their containers hear them. A tenant's user gets those of the tenant's containers.
 #[utoipa::path(get, path = "/v1/vehicles", params(Paging),
     responses((status = OK, body = VehiclePage), (status = "default", body = ApiProblem)))]
-async fn vehicles(State(api): State<Api>, caller: Caller, Params(paging): Params<Paging>) -> Answer<VehiclePage> {
+async fn vehicles(
+    State(api): State<Api>,
+    caller: Caller,
+    filter: PositionFilter,
+    Params(paging): Params<Paging>,
+) -> Answer<VehiclePage> {
     let (offset, most) = (paging.offset.unwrap_or(0), paging.most.unwrap_or(PAGE_DEFAULT));
     if !(1..=PAGE_MAX).contains(&most) {
         return Err(ApiProblem::new(Kind::Invalid, format!("`most` is 1 to {PAGE_MAX}, not {most}")));
     }
-    api.site.reads.vehicles(caller, offset..offset.saturating_add(most)).await.map(Json)
+    let mut page = api.site.reads.vehicles(caller, offset..offset.saturating_add(most)).await?;
+    filter.apply(&mut page.vehicles);
+    Ok(Json(page))
 }
 
 /// Get one vehicle.
 #[utoipa::path(get, path = "/v1/vehicles/{client}", params(("client" = String, Path, description = "Client name, id or unique id prefix.")),
     responses((status = OK, body = VehicleView), (status = "default", body = ApiProblem)))]
-async fn vehicle(State(api): State<Api>, caller: Caller, PathParam(name): PathParam) -> Answer<VehicleView> {
-    api.site.reads.vehicle(caller, name).await.map(Json)
+async fn vehicle(
+    State(api): State<Api>,
+    caller: Caller,
+    filter: PositionFilter,
+    PathParam(name): PathParam,
+) -> Answer<VehicleView> {
+    let mut vehicle = api.site.reads.vehicle(caller, name).await?;
+    filter.apply(std::slice::from_mut(&mut vehicle));
+    Ok(Json(vehicle))
 }

@@ -27,6 +27,9 @@ pub(super) struct Account {
     pub password: Option<String>,
     pub pending: bool,
     pub created: Time,
+    /// Whether the user may see the positions and signals of vehicles without being an admin.
+    #[serde(default)]
+    pub positions: bool,
 }
 
 impl Row for Account {
@@ -35,12 +38,19 @@ impl Row for Account {
 
 impl Account {
     pub fn new(rights: Rights, password: Option<String>) -> Self {
-        Self { rights, password, pending: false, created: now() }
+        Self { rights, password, pending: false, created: now(), positions: false }
     }
 
-    fn view(self, name: String) -> UserView {
+    pub fn view(self, name: String) -> UserView {
         let Rights { role, tenant } = self.rights;
-        UserView { name, role, tenant, pending: self.pending, created_ms: self.created }
+        UserView {
+            name,
+            role,
+            tenant,
+            pending: self.pending,
+            created_ms: self.created,
+            positions: self.positions || role == UserRole::Admin,
+        }
     }
 }
 

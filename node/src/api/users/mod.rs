@@ -11,6 +11,7 @@ mod delegated;
 mod invitations;
 mod lineage;
 mod passwords;
+pub(super) mod positions;
 mod store;
 mod tenants;
 

@@ -17,6 +17,54 @@ pub struct Enroll {
     pub name: Text<63>,
 }
 
+/// A request to enrol a client, as the route takes it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[schema(as = Enroll)]
+pub(crate) struct LabelledEnroll {
+    /// The client's id, which `godwit-client init` prints.
+    #[schema(value_type = String)]
+    pub client: ClientId,
+    /// A name for the client, of 1 to 63 bytes.
+    #[schema(value_type = String)]
+    pub name: Text<63>,
+    /// Its labels, each as `KEY=VALUE`. If they are given, they replace those of an enrolled client.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub labels: Option<Vec<String>>,
+}
+
+/// A request for a token by which clients enrol themselves.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct NewClientToken {
+    /// The number of clients that it enrols, 1 to 65,536.
+    pub uses: u32,
+    /// The time after which it expires, at most a year.
+    pub valid_ms: u64,
+    /// The labels of those clients, each as `KEY=VALUE`.
+    #[serde(default)]
+    pub labels: Vec<String>,
+}
+
+/// A token by which clients enrol themselves at this site.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub(crate) struct ClientTokenView {
+    /// Its id, by which it is revoked.
+    pub id: String,
+    /// The text for `godwit-client join`. It is shown only when it is made.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub token: Option<String>,
+    /// The number of clients that it may enrol.
+    pub uses: u32,
+    /// The number that it has enrolled.
+    pub used: u32,
+    /// The time at which it expires.
+    #[schema(value_type = u64)]
+    pub expires_ms: godwit_protocol::Time,
+    /// The labels that it gives.
+    pub labels: Vec<String>,
+}
+
 /// A client's enrolment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Enrolled {
@@ -48,6 +96,9 @@ pub struct ClientView {
     pub home_name: String,
     /// Names of the containers that it is bound to.
     pub containers: Vec<String>,
+    /// Its labels, each as `KEY=VALUE`.
+    #[serde(default)]
+    pub labels: Vec<String>,
 }
 
 /// Changes to a container. A client is given by its id, or by the name or a unique id prefix of an enrolled client.

@@ -178,6 +178,12 @@ pub struct ContainerView {
     /// The schedule of a job. Its state is `stopped` between two runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub schedule: Option<crate::options::JobSchedule>,
+    /// Whether it sleeps. Its state is then `running`, since it answers its clients.
+    #[serde(default)]
+    pub asleep: bool,
+    /// The time without a packet after which it sleeps; 0 for never.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sleep_after_ms: Option<crate::options::SleepAfter>,
     /// The name of the fleet that it is a member of.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fleet: Option<String>,

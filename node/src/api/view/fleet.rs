@@ -9,13 +9,18 @@ use super::{ConstraintsView, Deploy, OnSiteLoss, Revise, RevisionOutcome, Revisi
 use crate::options::{JobSchedule, is_path_volume};
 
 /// A fleet's rule and policies. An absent field keeps its value, or has its default beside a whole deployment.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct FleetOptions {
     /// The number of replicas, at most 512.
     pub replicas: Option<u16>,
     /// Whether it has one member at each allowed site, in place of replicas.
     pub every_site: bool,
+    /// Whether each of the operator's clients gets a member of its own.
+    pub each_client: bool,
+    /// The labels that such a client must have (`KEY=VALUE`) or lack (`KEY!=VALUE`).
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub client_labels: Vec<String>,
     /// The most replicas at one site; 0, the default, for any number.
     pub max_per_site: Option<u16>,
     /// The silence of its site after which a replica is replaced; 0, the default, for never.
@@ -73,7 +78,10 @@ pub(crate) enum FailureAction {
 impl FleetOptions {
     /// The rule, if the options give one.
     pub fn rule(&self) -> Option<Rule> {
-        self.replicas.map(Rule::Replicas).or(self.every_site.then_some(Rule::EverySite))
+        self.replicas
+            .map(Rule::Replicas)
+            .or(self.every_site.then_some(Rule::EverySite))
+            .or(self.each_client.then_some(Rule::EachClient))
     }
 
     /// Replaces the given fields of a fleet's terms.
@@ -123,6 +131,8 @@ impl From<&Terms> for FleetOptions {
         Self {
             replicas: if let Rule::Replicas(count) = terms.rule { Some(count) } else { None },
             every_site: terms.rule == Rule::EverySite,
+            each_client: terms.rule == Rule::EachClient,
+            client_labels: terms.clients.iter().map(ToString::to_string).collect(),
             max_per_site: Some(terms.per_site),
             replace_after_ms: Some(terms.replace_after.unwrap_or_default()),
             update: view(terms.update),
@@ -133,11 +143,11 @@ impl From<&Terms> for FleetOptions {
 
 impl Deploy {
     /// The reason why a deployment cannot be a fleet's, to follow "it".
-    pub(crate) fn fleet_obstacle(&self, every_site: bool) -> Option<&'static str> {
+    pub(crate) fn fleet_obstacle(&self, has_own_volumes: bool) -> Option<&'static str> {
         let (options, mut volumes) = (&self.options, self.options.named_volumes.keys());
         let obstacles = [
             (volumes.any(|name| is_path_volume(name)), "binds a directory or a writable file of its project"),
-            (!every_site && !options.named_volumes.is_empty(), "has a named volume, which replicas cannot have"),
+            (!has_own_volumes && !options.named_volumes.is_empty(), "has a named volume, which replicas cannot have"),
             (options.group.is_some(), "shares a volume or a namespace with another container"),
             (options.pod.is_some() || options.pod_member.is_some(), "is a Pod"),
             (options.network.address.is_some(), "has a fixed address"),
@@ -258,11 +268,16 @@ impl FleetView {
         self.slots.iter().filter(|slot| slot.serves).count()
     }
 
-    /// Both numbers, for people.
+    /// Those numbers and that of the sleepers, for people.
     pub fn readiness(&self) -> String {
-        let serving =
-            if self.serving() > self.ready() { format!(", {} serving", self.serving()) } else { String::new() };
-        format!("{} of {} ready{serving}", self.ready(), self.slots.len())
+        let sleepers = self.slots.iter().filter(|slot| slot.state == SlotState::Asleep).count();
+        let asleep = if sleepers > 0 { format!(", {sleepers} asleep") } else { String::new() };
+        let serving = if self.serving() > self.ready() + sleepers {
+            format!(", {} serving", self.serving())
+        } else {
+            String::new()
+        };
+        format!("{} of {} ready{asleep}{serving}", self.ready(), self.slots.len())
     }
 }
 
@@ -289,6 +304,9 @@ pub(crate) enum FleetState {
 /// The place of one member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub(crate) struct SlotView {
+    /// The name of the client that its member serves.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub client_name: Option<String>,
     /// The member's name.
     pub name: String,
     /// The member's id; null while the slot is empty.
@@ -326,6 +344,8 @@ pub(crate) enum SlotState {
     Unhealthy,
     /// It keeps an earlier revision, because the rollout is paused.
     Behind,
+    /// Its member sleeps, and takes a new revision when it wakes.
+    Asleep,
     /// Its site does not answer, and catches up when it returns.
     Silent,
     /// Its site is drained or has no engine, and catches up afterwards.

@@ -42,6 +42,7 @@ mod volumes;
 pub use application::*;
 pub use backup::*;
 pub use client::*;
+pub(crate) use client::{ClientTokenView, LabelledEnroll, NewClientToken};
 pub use constraints::*;
 pub use container::*;
 pub use deploy::*;

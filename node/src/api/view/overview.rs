@@ -226,6 +226,9 @@ pub struct OverviewContainer {
     /// Whether a new revision is on trial.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub updating: bool,
+    /// Whether it sleeps.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub asleep: bool,
     /// Whether another operator's site registered the container.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub foreign: bool,

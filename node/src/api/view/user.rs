@@ -122,6 +122,9 @@ pub struct AddUser {
 /// A user of this site.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct UserView {
+    /// Whether the user sees the positions and signals of vehicles.
+    #[serde(default)]
+    pub positions: bool,
     /// The user's name.
     pub name: String,
     /// The user's role.

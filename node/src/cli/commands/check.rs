@@ -40,7 +40,7 @@ fn verdict(view: &CheckView) -> String {
             "{name} cannot move now:\n{}{restart}",
             obstacles.collect::<String>().replace(|c: char| c.is_control() && c != '\n', "?")
         ),
-        _ if view.stopped => format!("{name} can move: it is stopped, and moves with its files\n"),
+        _ if view.stopped => format!("{name} can move: it is stopped or asleep, and moves with its files\n"),
         0 => format!(
             "{name} can move: it is stateless, and restarts in about {downtime}; only named volumes, and those of a Compose service, move with it\n"
         ),

@@ -2,6 +2,8 @@
 
 mod enroll;
 mod names;
+mod roster;
+mod token;
 mod trace;
 
 use std::cmp::Reverse;
@@ -31,6 +33,9 @@ use trace::Trace;
 
 /// A report waits for the site's rate limit only until it is this late, so that a faster trace does not fall behind.
 const LATE_MAX: Millis = Millis(1000);
+
+/// The interval of the reports without signals, which offers embed in place of the others.
+const VOUCH_EVERY: Millis = Millis(4_000);
 
 /// `godwit client`.
 #[derive(Debug, Subcommand)]
@@ -69,6 +74,9 @@ Name a site that is not in the genesis by its full id, which `godwit member list
     List,
     /// End a client's enrolment and free its address
     Unenroll(enroll::UnenrollArgs),
+    /// Manage the tokens by which vehicles enrol themselves
+    #[command(subcommand, after_help = "Examples:\n  godwit client token create --uses 500 --label kind=bus")]
+    Token(token::TokenCommand),
 }
 
 /// `godwit client report`.
@@ -109,6 +117,7 @@ pub async fn run(
         ClientCommand::Report(args) => report(&args, out).await,
         ClientCommand::Enroll(args) => enroll::enroll(&api()?, args, out).await,
         ClientCommand::List => enroll::list(&api()?, out).await,
+        ClientCommand::Token(command) => token::run(&api()?, command, out).await,
         ClientCommand::Unenroll(args) => enroll::unenroll(&api()?, &args, out).await,
     }
 }
@@ -136,6 +145,7 @@ async fn report(args: &ReportArgs, out: Out) -> Result<(), CliError> {
     let mut client = connect(&key, mesh, &sites(&first.signals)).await?;
     let start = tokio::time::Instant::now();
     let (mut next, mut last, mut reports, mut refused) = (Some(first), Time(0), 0_u64, 0_u64);
+    let mut vouched = Time(0);
     while let Some(heard) = next {
         tokio::time::sleep_until(start + Duration::from_millis(heard.after.0)).await;
         let due = measured.after(heard.after);
@@ -143,6 +153,14 @@ async fn report(args: &ReportArgs, out: Out) -> Result<(), CliError> {
         last = heard.read_at.map_or(due, |read_at| due.max(read_at).max(last.after(Millis(1))));
         let report = signed(&mesh, &key, last, heard.signals)?;
         let may_wait = reports == 0 || now() < last.after(LATE_MAX);
+        if last.since(vouched) >= VOUCH_EVERY {
+            // The report that follows shows what is wrong, if anything is.
+            let voucher = signed(&mesh, &key, Time(last.0 - 1), Vec::new())?;
+            if send(&mut client, &voucher, true).await.is_ok_and(|answer| !matches!(answer, Answer::Refused(_))) {
+                vouched = last;
+                tokio::time::sleep(INTERVAL_MIN).await;
+            }
+        }
         let answer = match send(&mut client, &report, may_wait).await {
             Ok(answer) => answer,
             // The site may have gone, and another may answer.

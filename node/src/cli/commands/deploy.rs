@@ -98,6 +98,9 @@ pub struct DeployArgs {
     /// Run it as a job at these times: a cron expression and a time zone, such as '30 2 * * * Europe/Berlin'; UTC without one
     #[arg(long, value_name = "CRON")]
     schedule: Option<crate::options::JobSchedule>,
+    /// Sleep after this long without a packet for it, such as 10m, or `never`; a packet wakes it
+    #[arg(long, value_name = "DURATION", value_parser = crate::terminal::input::sleep_after)]
+    sleep_after: Option<crate::options::SleepAfter>,
     /// Publish a port or range at the site that runs it, such as 8080:80, 127.0.0.1:53:53/udp, or :80 for any free host port
     #[arg(long = "publish", short = 'p', value_name = "PORT", value_parser = PortMapping::parse)]
     pub ports: Vec<PortMapping>,
@@ -157,6 +160,12 @@ pub struct DeployArgs {
     /// Run one at each of your sites that the constraints allow, also at those that join later
     #[arg(long, conflicts_with_all = ["site", "replicas", "max_per_site", "replace_after"], help_heading = HEADING)]
     every_site: bool,
+    /// Run one for each of your vehicles, from its first attachment on. It follows the vehicle, and sleeps while that is away
+    #[arg(long, conflicts_with_all = ["site", "replicas", "every_site", "max_per_site", "replace_after"], help_heading = HEADING)]
+    each_client: bool,
+    /// Only for the vehicles with this label (KEY=VALUE), or without it (KEY!=VALUE); repeatable
+    #[arg(long = "client-label", value_name = "LABEL", requires = "each_client", help_heading = HEADING)]
+    client_labels: Vec<godwit_protocol::constraints::Requirement>,
     #[command(flatten)]
     policy: PolicyArgs,
     #[command(flatten)]
@@ -180,13 +189,15 @@ impl DeployArgs {
         let options = FleetOptions {
             replicas: self.replicas.filter(|count| *count != 1),
             every_site: self.every_site,
+            each_client: self.each_client,
+            client_labels: self.client_labels.iter().map(ToString::to_string).collect(),
             ..self.policy.options()
         };
         if options.rule().is_none() && options != FleetOptions::default() {
             return Err(CliError::Input {
                 what: "`--update-*`, `--max-per-site` and `--replace-after`".to_owned(),
                 reason: "they apply only to a fleet".to_owned(),
-                remedy: "add `--every-site`, or `--replicas` with 2 or more".to_owned(),
+                remedy: "add `--every-site`, `--each-client`, or `--replicas` with 2 or more".to_owned(),
             });
         }
         Ok(options.rule().map(|_| options))
@@ -306,6 +317,7 @@ fn request(
     let gpus = args.add_devices(&mut devices)?;
     let mut options = args.run.options()?;
     options.host.schedule.clone_from(&args.schedule);
+    options.host.sleep_after_ms = args.sleep_after;
     (options.host.hooks, options.host.may_restart) = (args.hooks.hooks(), args.may_restart);
     options.host.device_kinds = devices.device_kinds;
     let usual = profile.and_then(|profile| profile.gpu_share).filter(|_| args.gpu != Some(0));

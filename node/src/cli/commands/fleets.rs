@@ -37,7 +37,14 @@ pub async fn fleets(api: &ApiClient, args: &FleetsArgs, out: Out) -> Result<(), 
 }
 
 fn rule(fleet: &FleetView) -> String {
-    if fleet.options.every_site { "every site" } else { "replicas" }.to_owned()
+    if fleet.options.every_site {
+        "every site"
+    } else if fleet.options.each_client {
+        "each client"
+    } else {
+        "replicas"
+    }
+    .to_owned()
 }
 
 fn row(fleet: &FleetView) -> Vec<String> {
@@ -71,9 +78,12 @@ fn details(fleet: &FleetView) -> String {
     lines.extend(fleet.schedule.as_ref().map(|schedule| ("schedule", schedule.as_str().to_owned())));
     lines.extend(max_per_site.filter(|most| *most > 0).map(|most| ("max per site", most.to_string())));
     lines.extend(replace_after_ms.filter(|after| after.0 > 0).map(|after| ("replace after", span(after))));
+    lines
+        .extend(Some(&fleet.options.client_labels).filter(|all| !all.is_empty()).map(|all| ("clients", all.join(","))));
     lines.extend(fleet.failure.clone().map(|why| ("last failure", why)));
-    let row = |SlotView { name, container, site_name, revision, state, reason, .. }: SlotView| {
+    let row = |SlotView { name, client_name, container, site_name, revision, state, reason, .. }: SlotView| {
         let revision = or_dash(revision.map(|number| number.to_string()));
+        let name = client_name.map_or(name.clone(), |client| format!("{name} ({client})"));
         vec![name, or_dash(container.as_ref().map(short)), or_dash(site_name), revision, word(&state), or_dash(reason)]
     };
     let headings = ["NAME", "CONTAINER", "SITE", ">REVISION", "STATE", "REASON"];

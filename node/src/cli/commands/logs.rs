@@ -54,7 +54,12 @@ async fn fleet_logs(api: &ApiClient, mut fleet: FleetView, args: &LogsArgs, out:
         for (id, slot) in fleet.slots.into_iter().filter_map(|slot| Some((slot.container?.to_string(), slot))) {
             let tail = match seen.get(&id) {
                 None => args.tail,
-                Some(false) if matches!(slot.state, SlotState::Ready | SlotState::Updating | SlotState::Starting) => {
+                Some(false)
+                    if matches!(
+                        slot.state,
+                        SlotState::Ready | SlotState::Asleep | SlotState::Updating | SlotState::Starting
+                    ) =>
+                {
                     Some(0)
                 }
                 Some(_) => continue,

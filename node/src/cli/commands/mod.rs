@@ -41,6 +41,7 @@ pub mod recover;
 pub mod run;
 pub mod run_project;
 pub mod setup;
+pub mod sleep;
 pub mod stats;
 pub mod status;
 pub mod stored_backups;

@@ -53,6 +53,15 @@ pub enum UserCommand {
         #[command(flatten)]
         rights: RightsArgs,
     },
+    /// Let a user see the positions and signals of vehicles, which otherwise only admins do
+    #[command(after_help = "Examples:\n  godwit user positions ana\n  godwit user positions ana --deny")]
+    Positions {
+        /// The user's name
+        name: String,
+        /// Take the permission away
+        #[arg(long)]
+        deny: bool,
+    },
     /// Print a link by which a user sets a new password
     #[command(after_help = "Examples:\n  godwit user reset ana")]
     Reset {
@@ -152,6 +161,9 @@ pub async fn user(api: &ApiClient, command: UserCommand, out: Out) -> Result<(),
         UserCommand::Approve { name, rights } => {
             api.post(&["v1", "users", &name, "approve"], &Rights::from(rights)).await?
         }
+        UserCommand::Positions { name, deny } => {
+            api.post(&["v1", "users", &name, "positions"], &serde_json::json!({ "allowed": !deny })).await?
+        }
         UserCommand::Set { name, rights } => api.post(&["v1", "users", &name], &Rights::from(rights)).await?,
     };
     out.show(&changed, |user| users_table(std::slice::from_ref(user)))
@@ -171,6 +183,7 @@ fn link(invitation: &NewUserInvitation, out: Out) -> Result<(), CliError> {
 fn users_table(users: &[UserView]) -> String {
     let row = |user: &UserView| {
         let role = if user.pending { "waits for approval".to_owned() } else { user.role.to_string() };
+        let role = if user.positions && user.role != UserRole::Admin { role + ",positions" } else { role };
         vec![user.name.clone(), role, or_dash(user.tenant.clone()), moment(user.created_ms)]
     };
     table(&["NAME", "ROLE", "TENANT", "CREATED (UTC)"], &users.iter().map(row).collect::<Vec<_>>())

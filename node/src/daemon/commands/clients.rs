@@ -5,7 +5,8 @@ use std::sync::Arc;
 use godwit_access::enrolment::EnrolledBy;
 use godwit_protocol::attributes::Attributes;
 use godwit_protocol::bounded::List;
-use godwit_protocol::record::client::{ClientChange, ClientRecord};
+use godwit_protocol::constraints::Label;
+use godwit_protocol::record::client::{ClientChange, ClientLabels, ClientRecord};
 use godwit_protocol::{ClientId, ContainerId, Message};
 
 use super::Commands;
@@ -16,11 +17,12 @@ use crate::daemon::loop_core::LoopCore;
 use crate::daemon::problem::{check_client_rules, unknown};
 
 /// The change that a request needs, if any, and its answer once that is committed.
-type Plan<T> = Result<(Option<ClientChange>, T), ApiProblem>;
+type Plan<T> = Result<(Option<ClientRecord>, T), ApiProblem>;
 
 impl Commands {
-    pub async fn enroll(self: Arc<Self>, enroll: Enroll) -> Result<Enrolled, ApiProblem> {
-        self.change_clients(move |core| plan_enroll(core, enroll)).await
+    pub async fn enroll(self: Arc<Self>, enroll: Enroll, labels: Option<Vec<String>>) -> Result<Enrolled, ApiProblem> {
+        let labels = labels.as_deref().map(parse_labels).transpose()?;
+        self.change_clients(move |core| plan_enroll(core, enroll, labels)).await
     }
 
     pub async fn unenroll(self: Arc<Self>, client: ClientId) -> Result<(), ApiProblem> {
@@ -46,7 +48,7 @@ impl Commands {
             check_client_rules(core.ledger.state())?;
             core.check_awake()?;
             let (change, answer) = plan(core)?;
-            let record = change.map(|change| record(core, change));
+            let record = change.map(Message::Client);
             Ok::<_, ApiProblem>((record.map(|record| core.submit(record)).transpose()?, answer))
         };
         let (pending, answer) = self.event_loop.core(submit).await??;
@@ -57,23 +59,53 @@ impl Commands {
     }
 }
 
-/// The record of a change. An enrolment names this site's operator, whose consent to a recovery the client then follows.
-fn record(core: &LoopCore, change: ClientChange) -> Message {
-    let attributes = match (&change, core.ledger.state().operator_of(&core.context.me)) {
-        (ClientChange::Enroll { .. }, Some(operator)) => Attributes::default().with(&EnrolledBy(operator)),
-        _ => Attributes::default(),
-    };
-    Message::Client(ClientRecord { change, attributes })
+fn plain(change: ClientChange) -> ClientRecord {
+    ClientRecord { change, attributes: Attributes::default() }
 }
 
-fn plan_enroll(core: &LoopCore, Enroll { client, name }: Enroll) -> Plan<Enrolled> {
-    let state = core.ledger.state();
-    if let Some(known) = state.client(&client) {
-        return Ok((None, Enrolled { client, name: known.name.to_string(), address: known.address }));
+/// Labels in the order of their keys.
+pub(super) fn parse_labels(labels: &[String]) -> Result<ClientLabels, ApiProblem> {
+    let invalid = |error: String| ApiProblem::new(Kind::Invalid, error);
+    let mut all = labels
+        .iter()
+        .map(|label| label.parse::<Label>())
+        .collect::<Result<Vec<_>, _>>()
+        .map_err(|bad| invalid(bad.to_string()))?;
+    all.sort_by(|one, other| one.key.cmp(&other.key));
+    all.dedup();
+    if let Some(pair) = all.windows(2).find(|pair| pair[0].key == pair[1].key) {
+        return Err(invalid(format!("the label `{}` has two values", pair[0].key)));
     }
-    let address = address::free(state, &client.0)?;
+    List::new(all).map(ClientLabels).map_err(|long| invalid(format!("a client has at most {} labels", long.most)))
+}
+
+fn plan_enroll(core: &LoopCore, Enroll { client, name }: Enroll, labels: Option<ClientLabels>) -> Plan<Enrolled> {
+    let (state, me) = (core.ledger.state(), &core.context.me);
+    let known = state.client(&client);
+    let name = known.map_or(name, |known| known.name.clone());
+    let address = known.map_or_else(|| address::free(state, &client.0), |known| Ok(known.address))?;
     let enrolled = Enrolled { client, name: name.to_string(), address };
-    Ok((Some(ClientChange::Enroll { client, name, address }), enrolled))
+    if let Some(known) = known {
+        if labels.as_ref().is_none_or(|labels| *labels == known.attributes.get().unwrap_or_default()) {
+            return Ok((None, enrolled));
+        } else if !state.may_relabel(me, &client) {
+            let error = format!(
+                "this site cannot change the labels of a client that {} has enrolled",
+                core.history.site(&known.home)
+            );
+            return Err(ApiProblem::new(Kind::Conflict, error)
+                .remedy("run the command at a site of its operator, after `godwit upgrade`"));
+        }
+    }
+    // The client follows this operator's consent to a recovery.
+    let attributes = state.operator_of(me).map(EnrolledBy).iter().fold(Attributes::default(), Attributes::with);
+    let attributes = match labels.filter(|labels| !labels.0.is_empty()) {
+        Some(labels) => {
+            attributes.try_with(&labels).map_err(|_| ApiProblem::new(Kind::Invalid, "the labels are too long"))?
+        }
+        None => attributes,
+    };
+    Ok((Some(ClientRecord { change: ClientChange::Enroll { client, name, address }, attributes }), enrolled))
 }
 
 fn plan_unenroll(core: &LoopCore, client: ClientId) -> Plan<()> {
@@ -87,7 +119,7 @@ fn plan_unenroll(core: &LoopCore, client: ClientId) -> Plan<()> {
         return Err(ApiProblem::new(Kind::Conflict, format!("the client was enrolled at {home}"))
             .remedy("run the command at that site or at a validator"));
     }
-    Ok((Some(ClientChange::Unenroll { client }), ()))
+    Ok((Some(plain(ClientChange::Unenroll { client })), ()))
 }
 
 fn plan_bind(core: &LoopCore, container: ContainerId, add: &[ClientId], remove: &[ClientId]) -> Plan<Updated> {
@@ -97,7 +129,7 @@ fn plan_bind(core: &LoopCore, container: ContainerId, add: &[ClientId], remove: 
     }
     let clients = rebound(&known.register.clients, add, remove)?;
     let updated = Updated { container, clients: clients.to_vec() };
-    Ok(((clients != known.register.clients).then_some(ClientChange::Bind { container, clients }), updated))
+    Ok(((clients != known.register.clients).then(|| plain(ClientChange::Bind { container, clients })), updated))
 }
 
 /// A container's clients after an update, each once.

@@ -75,7 +75,15 @@ impl Commands {
             self.event_loop.core(|core| core.check_ledger("a change from another site")).await??;
         }
         let named = container.ok_or_else(|| ApiProblem::new(Kind::Invalid, "the command names no container"));
+        let _awake = match (&operation, container) {
+            (Operation::Exec(_) | Operation::Copy(..), Some(container)) => {
+                Some(self.lifecycle.keep_awake(container).await?)
+            }
+            _ => None,
+        };
         match operation {
+            Operation::Sleep => self.answer(self.lifecycle.sleep(named?).await),
+            Operation::Wake => self.answer(self.lifecycle.wake(named?).await),
             Operation::Start => self.answer(self.lifecycle.start(named?).await),
             Operation::Stop => self.answer(self.lifecycle.stop(named?).await),
             Operation::Remove { force } => self.answer(self.lifecycle.remove(named?, force).await),
@@ -203,6 +211,8 @@ fn way_into(operation: &Operation, by: &Principal) -> Option<Way> {
         Operation::Start
         | Operation::Stop
         | Operation::Restart
+        | Operation::Sleep
+        | Operation::Wake
         | Operation::CancelUpdate
         | Operation::Specification(..)
         | Operation::LendImage(..)

@@ -8,6 +8,7 @@
 
 mod authority;
 mod backups;
+mod client_tokens;
 mod clients;
 mod copy;
 mod deploy;
@@ -55,6 +56,9 @@ pub(super) struct Commands {
     pub services: Arc<Services>,
     pub volumes: Arc<Volumes>,
     pub reads: Reads,
+    /// Held while the file of enrolment tokens changes.
+    pub tokens: Arc<parking_lot::Mutex<()>>,
+    pub gateway: godwit_access::gateway::Gateway,
     pub images: ImageTransfers,
     pub fleets: fleets::FleetMemory,
     /// Serialises changes of clients and of constraints. Their records replace a container's whole list, so concurrent

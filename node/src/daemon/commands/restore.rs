@@ -202,7 +202,7 @@ impl Commands {
             matches!(&plan.manifest.containers[..], [one] if !one.deploy.options.named_volumes.is_empty());
         for &container in &plan.replaced {
             let rule = self.context.ledger.borrow().fleet_of(&container).map(|fleet| fleet.terms.rule);
-            if rule.is_some_and(|rule| rule != Rule::EverySite || !has_volumes) {
+            if rule.is_some_and(|rule| matches!(rule, Rule::Replicas(_)) || !has_volumes) {
                 return Err(ApiProblem::new(
                     Kind::Conflict,
                     "of a fleet's member only named volumes of its own are restored in place",

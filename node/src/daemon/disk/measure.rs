@@ -136,7 +136,7 @@ impl DiskKeeper {
         let is_over = || self.balance(account, |balance| balance.judge(limit));
         let growing = fastest_growing(growth, 1);
         let growing: Vec<_> =
-            containers.iter().filter(|files| growing.contains(&files.container) && !files.is_in_transit).collect();
+            containers.iter().filter(|files| growing.contains(&files.container) && !files.stands_still).collect();
         if !is_over() || growing.is_empty() {
             return Sizes::new();
         }

@@ -101,7 +101,7 @@ impl DiskKeeper {
         }
         let _turn = self.sizes.lock().await;
         if let Some(mut all) = self.containers().await {
-            all.retain(|files| !files.is_in_transit);
+            all.retain(|files| !files.stands_still);
             let sizes = self.measure_containers(all.clone()).await;
             let growing = baseline
                 .as_ref()

@@ -9,6 +9,7 @@ pub(super) fn describe(record: &FleetRecord, names: &History) -> String {
     let turn = |slot: &Slot, revision: &u32| match slot {
         Slot::Replica(number) => format!("revision {revision} for replica {number}"),
         Slot::Site(site) => format!("revision {revision} at {site}"),
+        Slot::Client(client) => format!("revision {revision} for client {}", client.short()),
     };
     let content = match &record.change {
         FleetChange::Define(new) => definition(new),
@@ -33,6 +34,7 @@ fn definition(Definition { name, terms, target, .. }: &Definition) -> String {
         _ if terms.is_stopped => "stopped".to_owned(),
         Rule::Replicas(count) => format!("{count} replicas"),
         Rule::EverySite => "at every site".to_owned(),
+        Rule::EachClient => "for each client".to_owned(),
     };
     match target {
         Target::Same => format!("{name}, {rule}"),

@@ -95,7 +95,8 @@ fn file_plan(core: &LoopCore, task: &Task, target: &SiteId) -> Option<FilePlan> 
     let state = core.ledger.committed();
     let files: FileMove = state.offer_attributes(&task.offer).filter(|_| state.rules() >= FILE_RULES)?.offer.get()?;
     let drops_layer = files.may_restart && changes_architecture(core, task, target);
-    Some(FilePlan { is_stopped: files.is_stopped, has_layer: is_stateful(core, task) && !drops_layer })
+    let sleep = files.is_asleep.then_some(crate::runtime::containers::SleepPlan { keeps_memory: files.keeps_memory() });
+    Some(FilePlan { sleep, is_stopped: files.is_stopped, has_layer: is_stateful(core, task) && !drops_layer })
 }
 
 /// The terms of an attempt, by the winner's bid. Under rules 1 a bid has no attributes, and its announcement counts.

@@ -152,6 +152,7 @@ pub(in crate::daemon) fn check_rules(core: &LoopCore, deploy: &Deploy) -> Result
         let error = format!("a schedule of runs or of backups needs rules {SCHEDULE_RULES}");
         return Err(ApiProblem::new(Kind::Conflict, error).remedy("run `godwit upgrade` first"));
     }
+    super::sleep::check_options(core, deploy)?;
     crate::daemon::routing::networks::check(core.ledger.state(), deploy, home_for(core, deploy)?.as_ref())?;
     let has_domain = deploy.hostname.as_ref().is_some_and(|name| name.contains(['.', '_']));
     if (has_domain || deploy.options.shapes_surroundings()) && core.ledger.state().rules() < CONSTRAINT_RULES {

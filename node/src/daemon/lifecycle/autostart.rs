@@ -94,7 +94,9 @@ async fn ended(site: &Lifecycle, mut protected: Vec<ContainerId>) -> Vec<Contain
                 let (State::Ended { code }, deploy) = (found.state, &found.spec.deploy) else { return false };
                 let was_in_a_run =
                     || code != 0 && site.job_logs().get(deploy.container).is_some_and(|log| log.is_open());
-                deploy.options.host.schedule.is_none() || was_in_a_run()
+                // A member of a sleeping group had exited before the reboot.
+                site.context.sleepers().of(&deploy.container).is_none()
+                    && (deploy.options.host.schedule.is_none() || was_in_a_run())
             });
             return ended.map(|found| found.spec.deploy.container).chain(protected).collect();
         }

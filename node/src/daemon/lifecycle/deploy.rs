@@ -276,6 +276,7 @@ pub(in crate::daemon) fn first_attributes(
     let attributes = super::update::attributes::with_devices(attributes, deploy)?;
     let attributes = super::update::attributes::with_mode(state, attributes, deploy)?;
     let attributes = super::update::attributes::replaced(attributes, deploy.options.host.schedule.clone())?;
+    let attributes = super::update::attributes::replaced(attributes, deploy.options.host.sleep_after_ms)?;
     let attributes = networks::attach(state, attributes, deploy)?;
     crate::daemon::ports::attach(&core.context, attributes, deploy)
 }

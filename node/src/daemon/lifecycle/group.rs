@@ -161,6 +161,7 @@ impl Lifecycle {
         new: ContainerId,
     ) -> Result<oneshot::Sender<()>, ApiProblem> {
         let (leader, (hold, released), (begin, begun)) = (group.leader, oneshot::channel::<()>(), oneshot::channel());
+        let _awake = self.keep_awake(leader).await?;
         let queue = move |core: &mut LoopCore| {
             if leader != new {
                 core.is_ours_and_at_rest(&leader)?;

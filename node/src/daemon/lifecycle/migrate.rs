@@ -101,7 +101,7 @@ impl Lifecycle {
         offer.committed().await.map(OfferId::from)
     }
 
-    /// Whether a container's whole group is stopped now, and the obstacle to its move as files, if it would need one.
+    /// Whether a container's whole group is stopped or asleep now, and the obstacle to its move as files, if it would need one.
     pub async fn inspect_for_move(&self, container: ContainerId) -> Result<(bool, Option<Obstacle>), ApiProblem> {
         let inspections = self.event_loop.ask(move |host, core| {
             let members = core.ledger.state().group_members(&container).into_iter();
@@ -115,6 +115,9 @@ impl Lifecycle {
             .ask(move |host, core| {
                 if core.is_ours_and_at_rest(&container).is_err() {
                     return (false, None);
+                }
+                if core.context.sleepers().is_asleep(&container) {
+                    return (true, None);
                 }
                 let is_stopped =
                     core.ledger.state().group_members(&container).iter().all(|id| host.observed.has_ended(id));

@@ -21,6 +21,7 @@ mod reconcile;
 pub(super) mod resources;
 mod restored;
 mod retired;
+pub(super) mod sleep;
 mod supervisor;
 pub(super) mod update;
 mod variants;
@@ -63,6 +64,10 @@ pub(super) struct Lifecycle {
     remote: Arc<Remote>,
     volume_locks: held_volumes::VolumeLocks,
     failures: reconcile::LastFailures,
+    in_use: sleep::InUse,
+    reserved: sleep::Reserved,
+    /// The leaders of the groups that this process is putting to sleep.
+    falling: Arc<parking_lot::Mutex<std::collections::BTreeSet<godwit_protocol::ContainerId>>>,
 }
 
 impl LifecycleHost {
@@ -94,7 +99,8 @@ impl Lifecycle {
         protector: Arc<Protector>,
         remote: Arc<Remote>,
     ) -> Self {
-        Self { context, event_loop, protector, remote, volume_locks: Arc::default(), failures: Arc::default() }
+        let (volume_locks, failures, in_use, reserved, falling) = Default::default();
+        Self { context, event_loop, protector, remote, volume_locks, failures, in_use, reserved, falling }
     }
 
     fn unsettled(&self) -> Unsettled {

@@ -109,7 +109,8 @@ impl LifecycleHost {
         for (id, known) in core.ledger.state().containers_of(&core.context.me) {
             let observation = before.remove(id).flatten();
             let current = observation.as_ref().filter(|it| !self.endings.is_outdated(id, it.asked));
-            let holds = current.is_some_and(|it| it.holds(known.epoch, core.load.containers.contains_key(id)));
+            let runs = core.load.containers.contains_key(id) || core.context.sleepers().has_processes(id);
+            let holds = current.is_some_and(|it| it.holds(known.epoch, runs));
             doubtful.extend((!holds && !core.load.engine_absent && !core.site.is_frozen(id)).then_some(*id));
             self.observed.owned.insert(*id, observation);
             self.judge(core, *id);
@@ -144,6 +145,7 @@ impl LifecycleHost {
         let stopped = known.as_ref().filter(|seen| matches!(seen.state, Some(State::Ended { .. })));
         let stopped = stopped.map(|seen| seen.epoch).filter(|_| super::migrate::may_move_stopped(core, &container));
         core.enqueue_site_input(site::Input::Observed(site::Observation::Stopped(container, stopped)));
+        core.enqueue_site_input(super::sleep::observation(core, container));
         self.judge(core, container);
         // At the start all containers are inspected at once, and the next tick publishes them together.
         if state != Some(State::Running) || !self.observed.inspecting.contains(&container) {
@@ -165,7 +167,7 @@ impl LifecycleHost {
     /// Forgets the observation of a container that a handoff has just resumed. It then counts as running, so a stopped one is inspected.
     pub fn resumed(&mut self, core: &LoopCore, container: ContainerId) {
         self.observed.owned.insert(container, None);
-        if core.context.stopped().has(&container) {
+        if core.context.stopped().has(&container) || core.context.sleepers().is_asleep(&container) {
             tokio::spawn(self.handle.inspection(core, container));
         }
     }
@@ -208,6 +210,7 @@ impl LifecycleHost {
         let condition = match seen.filter(|seen| seen.epoch == known.epoch) {
             _ if core.site.is_frozen(&container) || core.is_activating(&container) => frozen,
             Some(Observation { state: Some(State::Ended { code }), .. }) => Condition::Exited { code: *code },
+            _ if core.context.sleepers().is_asleep(&container) => Condition::Asleep,
             Some(Observation { state: Some(State::Running), .. }) | None => {
                 (health.is_some() || restarts > 0).then_some(Condition::Running)?
             }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use godwit_protocol::record::register::Retire;
+use godwit_protocol::sleep::Phase;
 use godwit_protocol::{ContainerId, Message, Millis};
 use tracing::warn;
 
@@ -21,6 +22,10 @@ const WITHDRAWAL_WAIT: Millis = Millis(5_000);
 
 impl Lifecycle {
     pub async fn start(&self, container: ContainerId) -> Result<(), ApiProblem> {
+        if self.context.sleepers().has_processes(&container) {
+            return self.wake(container).await;
+        }
+        let _awake = self.keep_awake(container).await?;
         let begun = self.event_loop.ask(move |host, core| {
             host.check_not_updating(core, &container).and_then(|()| host.handle.begin_start(core, container))
         });
@@ -28,6 +33,10 @@ impl Lifecycle {
     }
 
     pub async fn stop(&self, container: ContainerId) -> Result<(), ApiProblem> {
+        // A sleeper may have data in its memory that it saves when it gets its stop signal.
+        let is_alone = self.context.sleepers().of(&container).is_some_and(|its| its.members.len() == 1);
+        self.context.sleepers().dismiss_loss(container);
+        let _awake = self.wake_to_end(container, is_alone).await?;
         if self.is_updating(container).await {
             // With the marker the old revision comes back stopped.
             self.context.stopped().set(&container).map_err(unsaved)?;
@@ -41,6 +50,13 @@ impl Lifecycle {
         if force {
             self.cancel_update(container).await?;
         }
+        // The other members of a group keep their memory.
+        let sleeps_alone = self
+            .context
+            .sleepers()
+            .of(&container)
+            .is_some_and(|its| its.members.len() == 1 && its.phase == Phase::Asleep);
+        let _awake = if sleeps_alone { self.use_group(container) } else { self.wake_to_end(container, force).await? };
         // Another member's rollback may need the volumes that this one would leave.
         let checked = self.event_loop.ask(move |host, core| {
             core.ledger.state().group_members(&container).iter().try_for_each(|id| host.check_not_updating(core, id))
@@ -203,7 +219,8 @@ impl Lifecycle {
         let (runtime, unsettled) = (&self.context.runtime, self.unsettled());
         let state = runtime.state(container).await.map_err(engine)?;
         if state == State::Running && !force {
-            return Err(ApiProblem::new(Kind::Conflict, "the container is running")
+            let how = if self.context.sleepers().is_asleep(&container) { "asleep" } else { "running" };
+            return Err(ApiProblem::new(Kind::Conflict, format!("the container is {how}"))
                 .remedy("`godwit stop` it first, or `godwit rm --force`"));
         }
         let (marks, removals) = (unsettled.marks.clone(), unsettled.removals.clone());

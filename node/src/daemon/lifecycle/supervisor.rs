@@ -248,10 +248,11 @@ impl LifecycleHost {
         });
     }
 
-    /// The start time of a container's current run; `None` if it is stopped or migrating, and so gets no health check.
+    /// The start time of a container's current run; `None` if it is stopped, asleep or migrating, and so gets no health check.
     pub(super) fn running_since(&self, core: &LoopCore, container: &ContainerId) -> Option<Instant> {
         let watch = self.supervisor.watched.get(container).filter(|watch| watch.phase == Phase::Running)?;
-        core.is_ours_and_at_rest(container).ok().map(|()| watch.started)
+        let is_awake = core.context.sleepers().of(container).is_none();
+        (is_awake && core.is_ours_and_at_rest(container).is_ok()).then_some(watch.started)
     }
 
     /// Reports the readiness of a Pod's member as its health, and its restarts at all sites.
@@ -279,6 +280,7 @@ impl LifecycleHost {
 pub(super) fn may_be_restarted(core: &LoopCore, container: &ContainerId) -> bool {
     let is_marked = [core.context.stopped(), core.context.ended()].iter().any(|marks| marks.has(container))
         || core.context.changing.lock().contains(container)
+        || core.context.sleepers().of(container).is_some()
         || core.context.disk.has_stopped(container);
     core.site.is_awake() && core.is_ours_and_at_rest(container).is_ok() && !is_marked && !core.context.has_rebooted()
 }

@@ -80,7 +80,11 @@ impl LoopCore {
 
     /// Whether a container or another member of its group runs here, by the latest measurement.
     pub fn runs_a_member(&self, container: &ContainerId) -> bool {
-        self.ledger.state().group_members(container).iter().any(|member| self.load.containers.contains_key(member))
+        self.ledger
+            .state()
+            .group_members(container)
+            .iter()
+            .any(|member| self.load.containers.contains_key(member) || self.context.sleepers().has_processes(member))
     }
 
     /// Whether the ledger has a container; `None` while the journal has an open handoff of it, or blocks may be missing.

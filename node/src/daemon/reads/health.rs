@@ -146,12 +146,20 @@ impl Snapshot {
         guests.extend(elsewhere);
         let (failing, backups) = self.judge_backups(&parts.states.table(), &parts.context.config.data_dir);
         problems.extend(failing);
-        for (container, why) in parts.context.disk.runtime().failing_hooks() {
-            let name = self.history.container(&container);
-            let remedy = Some(format!("the site keeps trying; `godwit update {name} --after-move` changes the hook"));
+        let name = |container: &ContainerId| self.history.container(container);
+        let hooks = parts.context.disk.runtime().failing_hooks().into_iter().map(|(id, why)| {
+            let remedy = format!("the site keeps trying; `godwit update {} --after-move` changes the hook", name(&id));
+            (id, format!("{}: {why}", name(&id)), Some(remedy))
+        });
+        let losses = parts.context.sleepers().losses().into_iter().map(|(id, why)| {
+            let remedy = "it has its files. This is shown for a day, or until it is stopped or restarted".to_owned();
+            (id, format!("{} has lost its memory in its sleep: {why}", name(&id)), Some(remedy))
+        });
+        let troubles = parts.context.sleep_troubles.lock().clone().into_iter();
+        let troubles = troubles.map(|(id, (what, remedy))| (id, format!("{} {what}", name(&id)), remedy));
+        for (container, problem, remedy) in hooks.chain(losses).chain(troubles) {
             let is_own = self.home(&container).is_none_or(|home| home.tenant.is_none() && !self.is_foreign(&home));
-            if is_own { &mut problems } else { &mut guests }
-                .push(Problem { problem: format!("{name}: {why}"), remedy });
+            if is_own { &mut problems } else { &mut guests }.push(Problem { problem, remedy });
         }
         let (disputed, clocks) = self.judge_clocks(&parts.context.mesh_clock.differences());
         problems.extend(disputed);

@@ -174,6 +174,7 @@ impl Census {
                 let home = snapshot.home(id);
                 census.containers.push(OverviewContainer {
                     updating: snapshot.state.trial(id).is_some(),
+                    asleep: state == ContainerState::Running && states.is_asleep(known),
                     foreign: home.as_ref().is_some_and(|home| snapshot.is_foreign(home)),
                     health: states.supervision(id, known).0.filter(|_| snapshot.is_heard(&known.owner)),
                     ports: snapshot.ports(id, known, states),

@@ -9,7 +9,7 @@ use godwit_protocol::{ClientId, Message, RecordId, Signed};
 use super::Requests;
 use crate::api::handles::{ClientApi, MeshApi};
 use crate::api::pending::Pending;
-use crate::api::view::{Enroll, Enrolled, MeshView};
+use crate::api::view::{ClientTokenView, Enroll, Enrolled, MeshView, NewClientToken};
 
 #[deny(clippy::missing_trait_methods)]
 impl MeshApi for Requests {
@@ -49,7 +49,23 @@ impl MeshApi for Requests {
 #[deny(clippy::missing_trait_methods)]
 impl ClientApi for Requests {
     fn enroll(&self, enroll: Enroll) -> Pending<Enrolled> {
-        self.run(|commands, _| commands.enroll(enroll))
+        self.run(|commands, _| commands.enroll(enroll, None))
+    }
+
+    fn enroll_with_labels(&self, enroll: Enroll, labels: Vec<String>) -> Pending<Enrolled> {
+        self.run(|commands, _| commands.enroll(enroll, Some(labels)))
+    }
+
+    fn client_tokens(&self) -> Pending<Vec<ClientTokenView>> {
+        self.run(|commands, _| commands.client_tokens())
+    }
+
+    fn create_client_token(&self, wanted: NewClientToken) -> Pending<ClientTokenView> {
+        self.run(|commands, _| commands.create_client_token(wanted))
+    }
+
+    fn revoke_client_token(&self, id: String) -> Pending<()> {
+        self.run(|commands, _| commands.revoke_client_token(id))
     }
 
     fn unenroll(&self, client: ClientId) -> Pending<()> {

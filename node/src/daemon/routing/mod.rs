@@ -3,6 +3,7 @@
 
 pub(in crate::daemon) mod names;
 pub(in crate::daemon) mod networks;
+pub(super) mod notices;
 pub(in crate::daemon) mod overlay;
 pub(in crate::daemon) mod port_owners;
 mod queue;

@@ -12,6 +12,7 @@ use godwit_dns::{Names, PORT, Server, name_servers};
 use godwit_ledger::state::State;
 use godwit_protocol::application::Naming;
 use godwit_protocol::bounded::Text;
+use godwit_protocol::fleet::Rule;
 use godwit_protocol::{Address, FleetId, Hash};
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -126,13 +127,9 @@ impl Names for Directory {
             let mut ledger = self.ledger.clone();
             drop(timeout(scaled(REGISTERING), ledger.wait_for(|state| state.container_at(&asker).is_some())).await);
         }
-        self.read(|state, index| {
-            index
-                .find(asker.0, name)
-                .into_iter()
-                .flatten()
-                .flat_map(|named| self.addresses(state, asker, *named))
-                .collect()
+        self.read(|state, index| match index.find(asker.0, name) {
+            Some(all) => all.iter().flat_map(|named| self.addresses(state, asker, *named)).collect(),
+            None => Vec::from_iter((name == super::notices::HOST).then(|| self.range.gateway())),
         })
     }
 
@@ -176,7 +173,8 @@ impl Index {
             let (address, name) = (known.register.address, known.register.name.to_string());
             let Some(Interface { scope, networks, .. }) = interfaces.get(&address.0) else { continue };
             let Naming { project, aliases, .. } = state.container_attributes(id).get().unwrap_or_default();
-            let (fleet, itself) = (state.fleet_of(id), Named::Container(address.0));
+            let (fleet, itself) =
+                (state.fleet_of(id).filter(|its| its.terms.rule != Rule::EachClient), Named::Container(address.0));
             let service = fleet.map_or(itself, |fleet| Named::Fleet(fleet.id));
             // Compose numbers a service's first container too.
             let is_first = fleet.is_some_and(|fleet| fleet.name.as_str() == name)

@@ -42,7 +42,9 @@ impl Snapshot {
             () if is_changing => FleetState::Updating,
             () if fleet.terms.is_stopped => FleetState::Stopped,
             () if fleet.rollout.is_paused => FleetState::Paused,
-            () if slots.iter().all(|slot| slot.state == SlotState::Ready) => FleetState::Ready,
+            () if slots.iter().all(|slot| matches!(slot.state, SlotState::Ready | SlotState::Asleep)) => {
+                FleetState::Ready
+            }
             () => FleetState::Incomplete,
         };
         FleetView {
@@ -96,6 +98,7 @@ impl Snapshot {
         match fleet.terms.rule {
             _ if fleet.is_removed => {}
             Rule::Replicas(count) => slots.extend((1..=count).map(|number| (Slot::Replica(number), None))),
+            Rule::EachClient => slots.extend(fleet.turns.keys().map(|slot| (slot.clone(), None))),
             Rule::EverySite => {
                 let sites = fleet.allowed_sites(&self.state).filter(|site| !self.runs_only_pods(site));
                 slots.extend(sites.filter_map(|site| Some((fleet.slot_of(&self.state, &site)?, Some(site)))));
@@ -123,7 +126,17 @@ impl Snapshot {
             (site.map(|site| self.history.site(&site)), container.and_then(|id| self.state.fleet_revision(&id)));
         let is_well = |(id, stage)| stage == Stage::Serving && self.condition(&id, states) == SlotState::Ready;
         let serves = state == SlotState::Ready || state != SlotState::Silent && member.is_some_and(is_well);
-        SlotView { name: slot.name(fleet.name.as_str()), container, site_name, revision, state, serves, reason }
+        let client_name = slot.client().and_then(|client| Some(self.state.client(&client)?.name.to_string()));
+        SlotView {
+            client_name,
+            name: slot.name(fleet.name.as_str()),
+            container,
+            site_name,
+            revision,
+            state,
+            serves,
+            reason,
+        }
     }
 
     fn filled_slot(
@@ -142,6 +155,7 @@ impl Snapshot {
             _ if stage == Stage::Leaving || fleet.terms.is_stopped => SlotState::Stopping,
             (Stage::Resting, _) => return self.hindrance(fleet, site).unwrap_or((SlotState::Starting, None)),
             (_, Some(failure)) => return (SlotState::Failed, Some(failure.reason.to_string())),
+            _ if self.state.container(&id).is_some_and(|known| states.is_asleep(known)) => SlotState::Asleep,
             _ if is_current && is_job => SlotState::Ready,
             _ if is_current => condition,
             _ if fleet.rollout.is_paused => SlotState::Behind,

@@ -13,6 +13,7 @@ use godwit_protocol::cluster::PodHome;
 use godwit_protocol::device::{DeviceNeeds, SiteDevices};
 use godwit_protocol::policy::reservation::Reservation;
 use godwit_protocol::profile::Urgency;
+use godwit_protocol::record::client::ClientLabels;
 use godwit_protocol::record::membership::Member;
 use godwit_protocol::version::FILE_RULES;
 use godwit_protocol::version::{RestoreHost, SiteStatus, Software, Streams};
@@ -161,6 +162,8 @@ impl Snapshot {
             pending_since_ms: self.standing.pending.get(id).copied(),
             waits_for: self.standing.waits.get(id).filter(|_| local && state != ContainerState::Running).cloned(),
             schedule: self.state.container_attributes(id).get(),
+            asleep: state == ContainerState::Running && states.is_asleep(known),
+            sleep_after_ms: self.state.container_attributes(id).get(),
             fleet: fleet.map(|fleet| fleet.name.to_string()),
             every_site: fleet.is_some_and(|fleet| fleet.terms.rule == godwit_protocol::fleet::Rule::EverySite),
             in_doubt_at: self
@@ -241,6 +244,14 @@ impl Snapshot {
             }
         }
         let views = self.state.clients().map(|(client, known)| ClientView {
+            labels: known
+                .attributes
+                .get::<ClientLabels>()
+                .unwrap_or_default()
+                .0
+                .iter()
+                .map(ToString::to_string)
+                .collect(),
             client: *client,
             name: known.name.to_string(),
             address: known.address,

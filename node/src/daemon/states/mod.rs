@@ -205,6 +205,12 @@ impl StateTable {
         };
         (state, None)
     }
+
+    /// Whether a container's owner has reported that it sleeps. It counts as running, since it answers.
+    pub fn is_asleep(&self, known: &Container) -> bool {
+        let report = self.0.get(&known.owner);
+        report.and_then(|report| report.condition(&known.register.container, known.epoch)) == Some(Condition::Asleep)
+    }
 }
 
 #[cfg(test)]

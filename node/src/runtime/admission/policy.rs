@@ -249,6 +249,7 @@ impl Policy {
                     hooks: _,
                     may_restart: _,
                     schedule: _,
+                    sleep_after_ms: _,
                 },
             sysctls,
             // `added_capabilities` reads these.

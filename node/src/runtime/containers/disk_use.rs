@@ -56,17 +56,19 @@ pub(crate) struct ContainerFiles {
     pub image: ImageId,
     /// Its first process, while it runs.
     pub init: Option<Init>,
-    /// Whether it is frozen in a handoff, or has yet to run here.
-    pub is_in_transit: bool,
+    /// Whether it sleeps, is frozen in a handoff, or has yet to run here. Stopping it would then end no growth.
+    pub stands_still: bool,
     /// Its writable layer, which containerd's store shows only while it is mounted.
     pub upper: Option<PathBuf>,
     pub volumes: Vec<PathBuf>,
     log: PathBuf,
+    /// The directory of its checkpoint, if it sleeps.
+    checkpoint: Option<PathBuf>,
 }
 
 impl ContainerFiles {
     pub fn trees(&self) -> impl Iterator<Item = &PathBuf> {
-        self.upper.iter().chain(&self.volumes)
+        self.upper.iter().chain(&self.volumes).chain(&self.checkpoint)
     }
 
     /// Frees the blocks that it has allocated and not written. It must not run meanwhile. Blocks.
@@ -151,10 +153,13 @@ impl<E: Engine> Containers<E> {
                 name: spec.deploy.name.to_string(),
                 image: spec.image.id,
                 init: found.pid.filter(|_| found.state == State::Running).and_then(|pid| Init::of(pid).ok()),
-                is_in_transit: found.state == State::Prepared || self.is_frozen(container),
+                stands_still: self.sleepers.of(&container).is_some()
+                    || found.state == State::Prepared
+                    || self.is_frozen(container),
                 upper: found.upper(),
                 volumes: found.volumes.into_iter().map(|(_, path)| path).collect(),
                 log: found.log,
+                checkpoint: Some(self.sleepers.checkpoint(container).0).filter(|dir| dir.exists()),
             });
         }
         Ok(all)

@@ -212,6 +212,9 @@ impl<E: Engine> Containers<E> {
 
     /// Starts a container, and applies its fence again: a renewal during the start may have missed its new namespace.
     pub(super) async fn start_now(&self, container: ContainerId, found: &Container) -> Result<(), ErrorKind> {
+        self.check_not_asleep(container)?;
+        // Its ports may have changed.
+        self.unpublish_for_sleep(container).await;
         self.ready_devices(container).await?;
         self.forget_after_move(container);
         self.ready_member(container, found).await?;

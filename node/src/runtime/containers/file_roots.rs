@@ -18,6 +18,7 @@ impl<E: Engine> Containers<E> {
         volume: Option<String>,
         path: PathBuf,
     ) -> Result<(FileRoot, PathBuf), ErrorKind> {
+        self.check_not_asleep(container)?;
         let found = self.expect(container).await?;
         let (options, path) = (found.spec()?.deploy.options, Path::new("/").join(path));
         let open = |root: &Path, is_path| FileRoot::open(root, is_path).map_err(ErrorKind::io("open", root));

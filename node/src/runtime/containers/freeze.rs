@@ -123,7 +123,7 @@ pub(super) struct DumpJob {
 
 /// A container that is dumped and frozen.
 pub(super) struct Captured {
-    init: Init,
+    pub init: Init,
     pub stdio: Stdio,
     output: Vec<File>,
     /// The beginning of the downtime.

@@ -7,6 +7,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
+use godwit_protocol::sleep::Phase;
 use godwit_protocol::{Address, ContainerId};
 
 use super::Containers;
@@ -26,7 +27,7 @@ impl<E: Engine> Containers<E> {
 
     /// Whether a container was frozen and has not run here since.
     pub(super) fn is_frozen(&self, container: ContainerId) -> bool {
-        self.frozen_flag(container).exists()
+        self.frozen_flag(container).exists() || self.sleepers.phase(&container) == Some(Phase::Falling)
     }
 
     pub(super) fn set_frozen(&self, container: ContainerId, frozen: bool) -> Result<(), ErrorKind> {
@@ -72,7 +73,7 @@ impl<E: Engine> Containers<E> {
         }
     }
 
-    /// The next hop to use when the ledger says `next_hop`. Packets for a container that is frozen or held here are buffered: the
+    /// The next hop to use when the ledger says `next_hop`. Packets for a container that is frozen, asleep or held here are buffered: the
     /// kernel would acknowledge data that no other copy will ever have. Resuming the container releases them.
     pub(super) fn next_hop(&self, address: Address, next_hop: NextHop) -> NextHop {
         let enters = |container| {
@@ -85,7 +86,7 @@ impl<E: Engine> Containers<E> {
                 // As `Place` has them.
                 || named_in(&self.config.run.join("containers")).into_iter().any(enters)
         };
-        let waits = next_hop == NextHop::Here && stands();
+        let waits = next_hop == NextHop::Here && (self.sleepers.holds(address) || stands());
         let mut held_addresses = self.held_addresses();
         if waits {
             held_addresses.insert(address);

@@ -134,7 +134,7 @@ impl<E: Engine> Containers<E> {
 }
 
 /// The room whose lack has caused an error, if that is its cause.
-fn lacking_room(cause: &ErrorKind) -> Option<Room> {
+pub(super) fn lacking_room(cause: &ErrorKind) -> Option<Room> {
     if let ErrorKind::DiskFull { needed, .. } = cause {
         return Some(Room::free(needed.saturating_add(HEADROOM)));
     }

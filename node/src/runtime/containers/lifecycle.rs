@@ -186,10 +186,16 @@ impl<E: Engine> Containers<E> {
                 // So that it gets its stop signal. Without a lease it stays cut off.
                 self.unpause(container).await?;
                 self.run_pre_stop(&[container]).await;
-                self.engine.stop(&found).await
+                self.engine.stop(&found).await?;
+                self.forfeit_sleep(container).await
             }
             // Pages that it lost are given up with that: whoever asks has looked whether its source still has them.
-            State::Ended { .. } => self.target_work_dir(container).forget_loss(),
+            State::Ended { .. } => {
+                if let Some(sleep) = self.sleepers.of(&container) {
+                    self.sleepers.note_loss(&sleep, "it was stopped without waking, and so without its stop signal");
+                }
+                self.forfeit_sleep(container).await.and_then(|()| self.target_work_dir(container).forget_loss())
+            }
             // It is on its way here, and would run when it may.
             State::Prepared | State::Absent => Err(ErrorKind::NotRunning),
         }
@@ -203,6 +209,11 @@ impl<E: Engine> Containers<E> {
         if self.is_frozen(container) {
             return Err(ErrorKind::Frozen);
         }
+        if let Some(sleep) = self.sleepers.of(&container).filter(|sleep| sleep.members.len() > 1) {
+            self.sleepers.note_loss(&sleep, "a member of its group was removed without waking");
+        }
+        self.forfeit_sleep(container).await?;
+        self.sleepers.dismiss_loss(container);
         if let Some(spec) = &spec {
             self.forget_absent_members(&spec.deploy).await?;
         }
@@ -222,6 +233,7 @@ impl<E: Engine> Containers<E> {
     /// Removes whatever is there of it, with its volumes.
     pub(super) async fn remove_found(&self, container: ContainerId) -> Result<(), ErrorKind> {
         self.close_update(container).await?;
+        self.forfeit_sleep(container).await?;
         let found = self.find(container).await?;
         if let Some(found) = &found {
             match self.engine.remove(&found.id).await {
@@ -251,9 +263,14 @@ impl<E: Engine> Containers<E> {
     pub(super) async fn list_found(&self) -> Result<Vec<ListedContainer>, ErrorKind> {
         let mut found = Vec::new();
         for (container, id) in self.engine.ids(None).await? {
+            let slept = self.sleepers.has_processes(&container);
             match self.inspect_or_note(container, &id).await {
-                Ok(container) => match container.spec() {
-                    Ok(spec) => found.push(ListedContainer { engine_id: id, spec, state: container.state }),
+                Ok(its) => match its.spec() {
+                    Ok(spec) => found.push(ListedContainer {
+                        engine_id: id,
+                        spec,
+                        state: self.shown_state(container, slept, its.state),
+                    }),
                     Err(error) => {
                         tracing::warn!(engine_id = id, %error, "ignoring a container with an invalid specification")
                     }

@@ -29,6 +29,7 @@ mod postcopy;
 mod receive_memory;
 mod recover;
 mod save;
+mod sleep;
 mod source;
 mod spec_dir;
 mod staged_volumes;
@@ -74,12 +75,13 @@ pub(crate) use devices::DeviceOps;
 pub(crate) use disk_use::{ContainerFiles, DiskOps, ProcessTable, ProjectLookup};
 pub(crate) use entry_ports::{EntryOps, PortRefusals};
 pub(crate) use evict::{EVICTED, evicted_volume, set_aside_checkpoint};
-pub(crate) use file_move::{FilePlan, volume_stays};
+pub(crate) use file_move::{FilePlan, SleepPlan, volume_stays};
 pub(crate) use freeze::SPACE as CHECKPOINT_SPACE;
 pub(crate) use hooks::LEFT_TO_HOOK;
 pub(crate) use kept_volumes::{KEPT, kept_name, kept_volumes_dir, merge_kept_volumes, sweep_kept_volumes};
 pub(crate) use port_claims::{PortOwner, PortOwners};
 pub(crate) use ports::taken_ports;
+pub(crate) use sleep::{Sleep, SleepOps, Sleepers};
 pub(crate) use spec_dir::{read_terms, write_terms};
 pub(crate) use staged_volumes::stage_volumes;
 pub(crate) use update::{UpdateIntent, UpdateJournal, UpdateOps, UpdatePhase, UpdateStep};
@@ -112,6 +114,7 @@ pub struct Containers<E> {
     projects: ProjectLookup,
     image_book: ImageBook,
     fences: fence::Fences,
+    sleepers: Sleepers,
     sessions: Pauses,
     devices: devices::DeviceState,
     hooks: hooks::Hooks,
@@ -150,6 +153,7 @@ impl<E: Engine> Containers<E> {
             tokio::task::spawn_blocking(move || super::exec::end_leftovers(&run)).await?;
             let (held_addresses, fences) = (Mutex::default(), fence::Fences::new(&config.run));
             let containers = Self {
+sleepers: Sleepers::open(&config),
                 kind,
                 engine,
                 config,

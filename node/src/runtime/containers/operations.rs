@@ -33,6 +33,7 @@ use crate::runtime::traits::{
 impl<E: Engine> StateOps for Containers<E> {
     fn state(&self, container: ContainerId) -> Answer<'_, State> {
         let state = async move {
+            let slept = self.sleepers.has_processes(&container);
             let Some(found) = self.find(container).await? else { return Ok(State::Absent) };
             // The site asks each second about a container that runs although the engine does not list it as running.
             if found.state == State::Running
@@ -40,7 +41,7 @@ impl<E: Engine> StateOps for Containers<E> {
             {
                 tracing::debug!(%container, %cause, "the engine cannot save that the container runs");
             }
-            Ok(found.state)
+            Ok(self.shown_state(container, slept, found.state))
         };
         Box::pin(within("inspect", Some(container), QUICK, state))
     }

@@ -207,6 +207,11 @@ impl<E: Engine> Containers<E> {
         }
     }
 
+    /// The log into which a start imports that of another site. A sleeper continues its own.
+    fn imported_log(&self, container: ContainerId, found: &Container) -> Option<std::path::PathBuf> {
+        self.sleepers.of(&container).is_none().then(|| found.log.clone())
+    }
+
     /// Listens for the runtime of a new start.
     async fn register_start(
         &self,
@@ -214,14 +219,14 @@ impl<E: Engine> Containers<E> {
         found: &Container,
         turn: Turn,
     ) -> Result<Arc<PendingStart>, ErrorKind> {
-        let (at, log) = (self.target_work_dir(container), found.log.clone());
+        let (at, log) = (self.target_work_dir(container), self.imported_log(container, found));
         let settings = Settings { criu: self.config.criu.clone(), deadline_scale: godwit_deadline::scale() };
         let (restore, turn) = on_thread(move || {
             let restore = PendingRestore::open(at.clone())?;
             restore.begin();
             settings.write(at.root()).map_err(ErrorKind::io("write the runtime's settings in", at.root()))?;
             // It never ran: what it has logged is from a restore that failed.
-            transfer::begin_again(&log, at.root())?;
+            log.map_or(Ok(()), |log| transfer::begin_again(&log, at.root()))?;
             Ok((restore, turn))
         })
         .await?;
@@ -312,11 +317,11 @@ impl<E: Engine> Containers<E> {
         }
         let work_dir = self.target_work_dir(container);
         let Some(known) = Container::read_awaited(&work_dir)? else { return Ok((turn, None)) };
-        let (at, log) = (work_dir.clone(), known.log.clone());
+        let (at, log) = (work_dir.clone(), self.imported_log(container, &known));
         let (restore, awaited, turn) = on_thread(move || {
             let restore = PendingRestore::open(at.clone())?;
             let mut awaited = restore.is_awaited();
-            if restore.is_ready_or_held() && !transfer::is_settled(&log, at.root())? {
+            if restore.is_ready_or_held() && !log.map_or(Ok(true), |log| transfer::is_settled(&log, at.root()))? {
                 // What that process told the engine last is lost, or has still to come.
                 restore.give_up();
                 awaited = false;

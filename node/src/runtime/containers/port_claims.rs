@@ -138,6 +138,9 @@ impl<E: Engine> Containers<E> {
     pub(super) async fn take_ports(&self, deploy: &Deploy) {
         let ports = self.served_ports(deploy);
         self.routes.claim_ports(&ports).await;
+        if deploy.options.host.sleep_after_ms.is_some() {
+            self.publish_for_sleep(deploy).await;
+        }
         // Its own claim stays, so that a return writes no file.
         let is_taken = |known: &FormerPort| {
             known.container != deploy.container && ports.iter().any(|port| key(port) == known.port)

@@ -33,6 +33,7 @@ pub(super) struct PortReservations {
     /// Shared while a container is created, and exclusive from listing the containers to binding a port that none of them has.
     pub creating: RwLock<()>,
     standby: Mutex<HashMap<ContainerId, Vec<PortReservation>>>,
+    pub asleep: Mutex<HashMap<ContainerId, Vec<PortReservation>>>,
     /// The withheld ports that are published. Locked while their rules and files change.
     late: tokio::sync::Mutex<HashMap<ContainerId, Vec<PortReservation>>>,
     pub claims: PortClaims,

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use futures::future::join_all;
 use godwit_checkpoint::criu::{StaleConnections, Tree};
+use godwit_checkpoint::pages::Server;
 use godwit_protocol::container::Kind;
 use godwit_protocol::{Address, ContainerId};
 
@@ -244,7 +245,7 @@ impl<E: Engine> Containers<E> {
         let (unpacked, images) = (Arc::clone(saved), self.work_dir(container).root().join("saved"));
         let (images, memory) = on_thread(move || unpacked.processes(images)).await?;
         let socket = self.work_dir(container).root().join("saved.sock");
-        let _server = PageServer::listen(&socket, memory.clone())?;
+        let _server = PageServer::listen(&socket, Server::of_saved(memory.clone()))?;
 
         // CRIU binds each socket to the address that it had.
         let borrowed = former.map(|former| self.both_addresses(former));

@@ -7,13 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use godwit_checkpoint::criu::Tree;
 use godwit_checkpoint::inventory::{Carried, Databases, Obstacle, device_obstacles, failures, shared_objects};
 use godwit_checkpoint::saved::{FrozenMemory, MemorySaver};
 use godwit_layer::Moment;
-use godwit_pack::{Id, write_directory};
+use godwit_pack::{Id, Sender, write_directory};
 use godwit_protocol::container::Kind;
 use godwit_protocol::{ContainerId, Time};
 use oci_spec::runtime::Spec as Bundle;
@@ -27,6 +28,7 @@ use super::group::all;
 use super::hooks::HookTurn;
 use super::job::JobLogs;
 use super::kept_volumes::kept_name;
+use super::sleep::{Sleep, SleepCheckpoint};
 use super::{Config, Containers, config_files};
 use crate::clock::now;
 use crate::error::chain;
@@ -58,7 +60,7 @@ impl<E: Engine> Containers<E> {
     ) -> Result<Saved, ErrorKind> {
         for _ in 0..ATTEMPTS {
             let job = self.save_job(container, &saver, dir.clone()).await?;
-            if let (State::Ended { code }, true) = (job.members[0].found.state, job.running().is_empty()) {
+            if let (State::Ended { code }, true) = (job.members[0].found.state, job.has_no_process()) {
                 return Err(ErrorKind::AlreadyRan { code });
             }
             match self.perform_save(job, saver.clone(), with_memory).await {
@@ -76,7 +78,7 @@ impl<E: Engine> Containers<E> {
         dir: PathBuf,
     ) -> Result<Saved, ErrorKind> {
         match self.save_job(container, &saver, dir).await {
-            Ok(job) if job.running().is_empty() => self.perform_save(job, saver, false).await,
+            Ok(job) if job.has_no_process() => self.perform_save(job, saver, false).await,
             Ok(_) | Err(ErrorKind::Frozen | ErrorKind::NotRunning) => Err(ErrorKind::StillRunning),
             Err(cause) => Err(cause),
         }
@@ -94,9 +96,9 @@ impl<E: Engine> Containers<E> {
         let is_backup = saver.state().is_backup;
         // A job may never run while it is copied, and a session keeps the trees that it has opened.
         let is_new = saver.state().members.iter().filter(|sent| !sent.trees.is_empty()).count() < members.len();
-        for member in
-            members.iter_mut().filter(|one| is_backup || is_new && one.spec.deploy.options.host.schedule.is_some())
-        {
+        for member in members.iter_mut().filter(|one| {
+            is_backup || is_new && (one.sleep.is_some() || one.spec.deploy.options.host.schedule.is_some())
+        }) {
             member.found.upper = match self.engine.find_layer(&member.found).await {
                 Err(ErrorKind::Unsupported(_)) => None,
                 layer => Some(layer?),
@@ -115,7 +117,19 @@ impl<E: Engine> Containers<E> {
     }
 
     async fn member_to_save(&self, container: ContainerId, dir: PathBuf) -> Result<SavedMember, ErrorKind> {
-        let found = self.expect_carried(container).await?;
+        let (sleep, checkpoint) = (self.sleepers.of(&container), self.sleepers.checkpoint(container));
+        let mut found = self.expect_carried(container).await?;
+        if let Some(sleep) = &sleep {
+            if !self.sleepers.is_asleep(&container) || found.state == State::Running {
+                return Err(ErrorKind::Frozen);
+            }
+            if sleep.leader() == container {
+                self.check_files_unchanged(sleep).await?;
+            }
+            if self.carried_shm(container)?.is_some() {
+                found.volumes.last_mut().into_iter().for_each(|(_, path)| *path = checkpoint.shm());
+            }
+        }
         if found.state == State::Running {
             self.await_all_pages(container).await?;
         }
@@ -125,7 +139,7 @@ impl<E: Engine> Containers<E> {
             State::Ended { .. } => None,
             State::Running => Some(Init::of(found.pid.ok_or(ErrorKind::NotRunning)?)?),
         };
-        Ok(SavedMember { container, spec: found.spec()?, found, init, dir })
+        Ok(SavedMember { container, spec: found.spec()?, found, init, dir, sleep, checkpoint })
     }
 
     async fn perform_save(&self, job: SaveJob<E>, saver: Saver, with_memory: bool) -> Result<Saved, ErrorKind> {
@@ -145,6 +159,9 @@ impl<E: Engine> Containers<E> {
         let (saved, members) = tokio::join!(saving, running_hooks).0?;
         let has_exited = |one: &SavedMember| one.init.is_some_and(|init| Init::of(init.pid).ok() != Some(init));
         match saved {
+            _ if members.iter().any(|one| self.sleepers.of(&one.container) != one.sleep) => {
+                Err(ErrorKind::StillRunning)
+            }
             Ok(saved) => self.check_no_other_writer(&members).await.map(|()| saved),
             Err(_) if members.len() > 1 && members.iter().any(has_exited) => Err(ErrorKind::StillRunning),
             failed => failed,
@@ -205,6 +222,29 @@ struct SavedMember {
     /// None if it has exited.
     init: Option<Init>,
     dir: PathBuf,
+    /// The sleep of its group. Its checkpoint then stands for its processes.
+    sleep: Option<Arc<Sleep>>,
+    checkpoint: SleepCheckpoint,
+}
+
+impl SavedMember {
+    /// The nonce of the sleep whose checkpoint has its processes.
+    fn sleeping(&self) -> Option<u64> {
+        self.sleep.as_ref().filter(|sleep| sleep.memory_of(&self.container).is_some()).map(|sleep| sleep.nonce)
+    }
+
+    /// Adds a sleeper's images and memory, unless the store has them from this sleep.
+    fn send_sleeping(&self, sender: &mut Sender, sent: &mut Option<(u64, [Id; 2])>) -> io::Result<Vec<Id>> {
+        let Some(nonce) = self.sleeping() else { return Ok(Vec::new()) };
+        let nodes = match sent.filter(|(its, nodes)| *its == nonce && nodes.iter().all(|id| sender.has(id))) {
+            Some((_, nodes)) => nodes,
+            None => {
+                let pages = self.checkpoint.pages(&self.spec.deploy).map_err(io::Error::other)?;
+                [write_directory(sender, &self.checkpoint.dump().join(IMAGES))?, pages.save(sender)?]
+            }
+        };
+        Ok(sent.insert((nonce, nodes)).1.to_vec())
+    }
 }
 
 /// A running member that has passed its preflight, with what is needed to check it again once it is frozen.
@@ -222,6 +262,7 @@ type Captured = (Time, Duration, Vec<FrozenMemory>);
 
 impl<E: Engine> SaveJob<E> {
     fn run(&self, saver: &mut SaverState, memory: Option<HookRequest>) -> Result<Saved, ErrorKind> {
+        let with_memory = memory.is_some();
         saver.sender.begin().map_err(ErrorKind::Pack)?;
         self.members.iter().try_for_each(|one| self.describe(one, saver))?;
         let (taken, frozen, memory) = match self.members[0].spec.deploy.kind {
@@ -229,11 +270,15 @@ impl<E: Engine> SaveJob<E> {
             Kind::Stateless => (now(), Duration::ZERO, Vec::new()),
             Kind::Stateful => self.capture(saver, memory)?,
         };
-        Ok(Saved { root: self.assemble(saver, &memory).map_err(ErrorKind::Pack)?, taken, frozen })
+        Ok(Saved { root: self.assemble(saver, &memory, with_memory).map_err(ErrorKind::Pack)?, taken, frozen })
     }
 
     fn has_lasting_volume(&self) -> bool {
         self.members.iter().any(|one| one.found.volumes.iter().any(|(at, _)| kept_name(&one.spec.deploy, at).is_some()))
+    }
+
+    fn has_no_process(&self) -> bool {
+        self.members.iter().all(|member| member.init.is_none() && member.sleep.is_none())
     }
 
     fn running(&self) -> Vec<(&SavedMember, Init)> {
@@ -244,7 +289,7 @@ impl<E: Engine> SaveJob<E> {
     fn describe(&self, member: &SavedMember, saver: &SaverState) -> Result<(), ErrorKind> {
         let SavedMember { found, spec, init, dir, .. } = member;
         let has_streams = spec.deploy.kind == Kind::Stateful && init.is_some();
-        let info = SavedInfo {
+        let mut info = SavedInfo {
             volumes: found.volumes.iter().map(|(at, _)| at.clone()).collect(),
             stdio: has_streams.then(|| self.engine.stdio(found)).transpose()?,
             exit_code: if let State::Ended { code } = found.state { Some(code) } else { None },
@@ -254,6 +299,10 @@ impl<E: Engine> SaveJob<E> {
             lacks_layer: saver.is_backup && found.upper().is_none(),
         };
         checkpoint_dir::begin(dir)?;
+        if member.sleeping().is_some() {
+            (info.stdio, info.exit_code) = (member.checkpoint.processes()?.map(|its| its.stdio), None);
+            checkpoint_dir::write_carried(dir, &checkpoint_dir::read_carried(&member.checkpoint.dump())?)?;
+        }
         spec.write(dir)?;
         config_files::send(&self.config, &spec.deploy, dir)?;
         write_json(&dir.join(INFO), &info)
@@ -402,16 +451,20 @@ impl<E: Engine> SaveJob<E> {
     }
 
     /// Sends the rest of the checkpoint, for which no member need be frozen, and returns the root.
-    fn assemble(&self, saver: &mut SaverState, frozen: &[FrozenMemory]) -> io::Result<Id> {
+    fn assemble(&self, saver: &mut SaverState, frozen: &[FrozenMemory], with_memory: bool) -> io::Result<Id> {
         let (SaverState { sender, members, .. }, mut frozen, mut nodes) = (saver, frozen.iter(), Vec::new());
         sender.flush()?;
-        for (SavedMember { dir, .. }, MemberSaver { memory, trees, .. }) in self.members.iter().zip(members) {
+        for (member @ SavedMember { dir, .. }, MemberSaver { memory, trees, asleep, .. }) in
+            self.members.iter().zip(members)
+        {
             let trees = trees.iter_mut().map(|tree| tree.finish(sender)).collect::<io::Result<_>>()?;
             let mut children = vec![write_directory(sender, dir)?, sender.node(&[], trees)?];
             if let Some(memory) = memory
                 && let Some(frozen) = frozen.next()
             {
                 children.extend([write_directory(sender, &dir.join(IMAGES))?, memory.finish(sender, frozen)?]);
+            } else if with_memory {
+                children.extend(member.send_sleeping(sender, asleep)?);
             }
             nodes.push(sender.node(&[], children)?);
         }

@@ -165,6 +165,11 @@ impl<E: Engine> Containers<E> {
                     let address = spec.deploy.address;
                     self.routes.set_by(address, || self.next_hop(address, NextHop::Here)).await?;
                 }
+                if self.sleepers.is_asleep(&container) {
+                    // A reboot during its handoff has taken its ports.
+                    self.keep_clients(&spec.deploy).await;
+                    self.reserve_while_asleep(&spec.deploy);
+                }
                 return Err(ErrorKind::AlreadyRan { code });
             }
         }
@@ -216,11 +221,13 @@ impl<E: Engine> Containers<E> {
         on_thread(move || dump::serve_pages(record.init, sent)).await
     }
 
-    /// It is frozen no more, and packets reach it again.
+    /// It is frozen no more, and packets reach it again, unless it has arrived asleep.
     pub(super) async fn mark_running(&self, spec: &Spec) -> Result<(), ErrorKind> {
         // First: a route that is set by the flag after this one would have them wait again, and nobody would let them in.
         let unmarked = self.set_frozen(spec.deploy.container, false);
-        self.routes.set(spec.deploy.address, NextHop::Here).await?;
+        if !self.sleepers.is_asleep(&spec.deploy.container) {
+            self.routes.set(spec.deploy.address, NextHop::Here).await?;
+        }
         self.hooks.wake(spec.deploy.container);
         self.take_ports(&spec.deploy).await;
         // A removal during its takeover has failed.

@@ -44,19 +44,21 @@ pub fn containers(directory: &Path, state: State) -> Containers<Idle> {
         log: directory.join("log"),
         spec: Some(spec().to_json().unwrap()),
     };
+    let config = Config {
+        state: directory.join("state"),
+        run: directory.to_owned(),
+        criu: PathBuf::new(),
+        mesh: MeshId([1; 32]),
+        range,
+        tunnel: Tunnel::new().0,
+    };
     Containers {
         kind: EngineKind::Runc,
         devices: Default::default(),
         hooks: Default::default(),
         engine: Idle { found, is_starting: false, is_gone: false },
-        config: Config {
-            state: directory.join("state"),
-            run: directory.to_owned(),
-            criu: PathBuf::new(),
-            mesh: MeshId([1; 32]),
-            range,
-            tunnel: Tunnel::new().0,
-        },
+        sleepers: super::Sleepers::open(&config),
+        config,
         routes: Routes::open(range).unwrap(),
         pending_starts: Default::default(),
         precopies: Mutex::default(),

@@ -9,6 +9,7 @@ pub mod helpers;
 pub mod preflight;
 pub mod process;
 pub mod restore;
+mod runtime_link;
 pub mod saved;
 pub mod warm;
 pub mod work_dir;

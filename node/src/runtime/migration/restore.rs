@@ -22,9 +22,10 @@ use godwit_oci::link::{Link, Listener, RuntimeStatus, SiteCommand};
 use parking_lot::{Mutex, MutexGuard};
 
 use super::helpers::start_guard;
+use super::runtime_link::{as_failed_restore, ask, unexpected_state};
 use super::work_dir::WorkDir;
+use crate::runtime::ErrorKind;
 use crate::runtime::admission::SiteLimits;
-use crate::runtime::{ErrorKind, oci_runtime};
 
 /// The engine makes namespaces, network and mounts: half a second, on a busy machine many.
 const PREPARING: Duration = Duration::from_secs(60);
@@ -242,6 +243,11 @@ impl PendingRestore {
         tracing::debug!(?serves, held = ?began.elapsed(), ?progress, "restore.held");
         self.protect(*pid)?;
         Ok(self.service().as_ref().map_or(Ok(()), Service::watch_shared)?)
+    }
+
+    /// Whether this process serves the container's pages.
+    pub(in crate::runtime) fn is_served(&self) -> bool {
+        self.service().is_some()
     }
 
     /// Has the pages that the held container lacks fetched in the background. Each would otherwise stop it for a round trip.
@@ -553,47 +559,6 @@ impl PendingRestore {
     fn service(&self) -> MutexGuard<'_, Option<Service>> {
         self.service.lock()
     }
-}
-
-/// Sends a command to the runtime, and records the status with which it answers.
-fn ask(link: &mut Option<(Link, RuntimeStatus)>, command: &SiteCommand, timeout: Duration) -> Result<(), ErrorKind> {
-    let Some((talk, stands)) = link.as_mut() else {
-        return Err(ErrorKind::Runtime { reason: "it has disconnected".into() });
-    };
-    match talk.say(command).and_then(|()| talk.hear(Some(timeout))) {
-        Ok(RuntimeStatus::Failed { why }) => {
-            *link = None;
-            Err(ErrorKind::Runtime { reason: why })
-        }
-        Ok(reported) => {
-            *stands = reported;
-            Ok(())
-        }
-        // What it has done is unknown.
-        Err(broken) => {
-            *link = None;
-            Err(ErrorKind::Program { program: oci_runtime::PROGRAM, reason: crate::error::chain(&broken) })
-        }
-    }
-}
-
-fn as_failed_restore(cause: ErrorKind) -> ErrorKind {
-    match cause {
-        ErrorKind::Runtime { reason } | ErrorKind::Program { reason, .. } => ErrorKind::Criu { reason },
-        other => other,
-    }
-}
-
-fn unexpected_state(link: &Option<(Link, RuntimeStatus)>) -> ErrorKind {
-    let state = match link.as_ref().map(|(_, reported)| reported) {
-        None => "it is not connected",
-        Some(RuntimeStatus::Prepared { .. }) => "it has prepared the container",
-        Some(RuntimeStatus::Ready { .. }) => "it waits for the checkpoint",
-        Some(RuntimeStatus::Held { .. }) => "it has restored the container",
-        Some(RuntimeStatus::Running { .. }) => "the container runs",
-        Some(RuntimeStatus::Failed { why }) => why,
-    };
-    ErrorKind::Runtime { reason: format!("it is in an unexpected state: {state}") }
 }
 
 #[cfg(test)]

@@ -102,6 +102,8 @@ pub(in crate::runtime) struct MemberSaver {
     run: Option<Init>,
     pub memory: Option<MemorySaver>,
     pub trees: Vec<TreeSaver>,
+    /// The nonce of a sleep, with the nodes of its images and its memory. They do not change while it lasts.
+    pub asleep: Option<(u64, [Id; 2])>,
 }
 
 impl std::fmt::Debug for Saver {
@@ -400,7 +402,7 @@ impl Unpacked {
 pub(in crate::runtime) struct PageServer(tokio::task::JoinHandle<()>);
 
 impl PageServer {
-    pub fn listen(socket: &Path, memory: SavedMemory) -> Result<Self, ErrorKind> {
+    pub fn listen(socket: &Path, server: Server) -> Result<Self, ErrorKind> {
         let listen = || {
             let listener = UnixListener::bind(socket)?;
             listener.set_nonblocking(true)?;
@@ -409,7 +411,7 @@ impl PageServer {
         let listener = listen().map_err(ErrorKind::io("listen at", socket))?;
         Ok(Self(tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let server = Server::of_saved(memory.clone());
+                let server = server.clone();
                 let serve = move || {
                     let stream = stream.into_std()?;
                     stream.set_nonblocking(false)?;

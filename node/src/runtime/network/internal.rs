@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
+use super::NOTICE_PORT;
 use super::interface::BRIDGE;
 use super::nft::set;
 use super::range::Range;
@@ -45,7 +46,7 @@ pub(super) fn chains(range: Range, containers: &BTreeMap<Ipv4Addr, ServedPorts>)
          chain entering {{\n{by_port} accept\nct state related accept\niifname {BRIDGE} accept\n\
          ip daddr . meta l4proto . th dport @served accept\ndrop\n}}\n\
          chain to-host {{\n{replies}\nmeta l4proto ipv6-icmp accept\n\
-         ip daddr {gateway} meta l4proto {{ tcp, udp }} th dport {dns} accept\ngoto refuse\n}}\n\
+         ip daddr {gateway} meta l4proto {{ tcp, udp }} th dport {dns} accept\nip daddr {gateway} udp dport {NOTICE_PORT} accept\ngoto refuse\n}}\n\
          chain internal-forward {{\ntype filter hook forward priority filter - 10; policy accept;\n\
          ip saddr @internal4 goto leaving\nip6 saddr @internal6 goto leaving\n\
          ip daddr @internal4 ip saddr != {range} goto entering\nip6 daddr @internal6 ip6 saddr != {six} goto entering\n}}\n\

@@ -168,11 +168,12 @@ fn masquerading(range: Range, beginning: &[&str]) -> Rule {
     Rule::new("iptables", "nat", "POSTROUTING", &[&outside, beginning, &["-j", "MASQUERADE"]])
 }
 
-/// Lets containers reach the site's DNS server through the host's firewall.
-fn name_service(range: Range) -> [Rule; 2] {
+/// Lets containers reach the site's DNS server and its notices through the host's firewall.
+fn name_service(range: Range) -> [Rule; 3] {
     let to = ["-i", BRIDGE, "-d", &range.gateway().to_string(), "-p"];
-    ["udp", "tcp"]
-        .map(|protocol| Rule::new("iptables", "filter", "INPUT", &[&to, &[protocol, "--dport", "53", "-j", "ACCEPT"]]))
+    super::GATEWAY_PORTS.map(|(protocol, port)| {
+        Rule::new("iptables", "filter", "INPUT", &[&to, &[protocol, "--dport", &port.to_string(), "-j", "ACCEPT"]])
+    })
 }
 
 fn direct_routing(range: Range) -> [Rule; 2] {

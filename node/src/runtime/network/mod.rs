@@ -84,6 +84,12 @@ pub(crate) use setup::enable_forwarding;
 #[doc(hidden)]
 pub use crate::compat::network::*;
 
+/// The UDP port at the gateway's address from which a container learns its site.
+pub(crate) const NOTICE_PORT: u16 = 4153;
+
+/// The ports at the gateway's address that the host's firewall opens for containers.
+const GATEWAY_PORTS: [(&str, u16); 3] = [("udp", godwit_dns::PORT), ("tcp", godwit_dns::PORT), ("udp", NOTICE_PORT)];
+
 /// Where packets for an address go.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -339,13 +345,28 @@ impl Routes {
         if next_hop == NextHop::Here {
             warn_if_failed(address, self.forwards.close(address).await);
         }
-        if let NextHop::Via(_) | NextHop::Tunnel = next_hop
-            && let Err(error) = arp::announce(&self.announcer, address.0)
-        {
+        if let NextHop::Via(_) | NextHop::Tunnel = next_hop {
+            self.answer_for(address);
+        }
+        Ok(())
+    }
+
+    /// Has the containers on the bridge send their packets for an address to this host.
+    pub(super) fn answer_for(&self, address: Address) {
+        if let Err(error) = arp::announce(&self.announcer, address.0) {
             // Without a container on the bridge there is nobody to tell, and the bridge is down.
             tracing::debug!(%address, %error, "network.announce");
         }
-        Ok(())
+    }
+
+    /// The addresses whose held packets ask for an answer, once there is a further one, or after `most`.
+    pub(super) async fn awaited(&self, most: std::time::Duration) -> std::collections::BTreeSet<Address> {
+        let look = async || match &*self.buffer.lock().await {
+            BufferState::Here(hold) => hold.awaited(),
+            _ => Default::default(),
+        };
+        drop(tokio::time::timeout(most, look().await.1.notified()).await);
+        look().await.0.into_iter().map(Address).collect()
     }
 
     /// Sends packets for its IPv6 address that way. Next hops are known by their IPv4 addresses only: to all other sites they go

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::{fmt, io};
 
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tun_rs::{AsyncDevice, DeviceBuilder};
 
@@ -81,6 +82,13 @@ impl PacketBuffer {
         self.queues.lock().hold(address);
     }
 
+    /// The addresses with a packet that asks for an answer, and the signal of the next such address.
+    pub fn awaited(&self) -> (Vec<Ipv4Addr>, Arc<Notify>) {
+        let queues = self.queues.lock();
+        let awaited = queues.waiting.iter().filter(|(_, queue)| queue.is_awaited).map(|(address, _)| *address);
+        (awaited.collect(), Arc::clone(&queues.awaited))
+    }
+
     /// Drops the packets that wait for this address, and goes on holding.
     pub fn discard(&self, address: Ipv4Addr) {
         let mut queues = self.queues.lock();
@@ -141,6 +149,7 @@ struct Queues {
     waiting: BTreeMap<Ipv4Addr, Queue>,
     keyed: Keyed,
     released: Option<Ipv4Addr>,
+    awaited: Arc<Notify>,
 }
 
 /// What waits for one address.
@@ -149,6 +158,7 @@ struct Queue {
     packets: VecDeque<Vec<u8>>,
     bytes: usize,
     dropped: u64,
+    is_awaited: bool,
 }
 
 impl Queues {
@@ -163,6 +173,9 @@ impl Queues {
         match self.waiting.get_mut(&address) {
             Some(queue) => {
                 queue.push(packet);
+                if !is_refusal(packet) && !std::mem::replace(&mut queue.is_awaited, true) {
+                    self.awaited.notify_one();
+                }
                 false
             }
             None => self.keyed == Keyed::ByDestination || self.released == Some(address),
@@ -184,6 +197,19 @@ impl Queue {
         }
         self.bytes += bytes;
         self.packets.push_back(packet.to_vec());
+    }
+}
+
+/// Whether a packet is a TCP reset or says that a destination is unreachable. Nobody waits for an answer to those.
+fn is_refusal(packet: &[u8]) -> bool {
+    let (protocol, payload) = match packet.first() {
+        Some(first) if first >> 4 == 4 => (packet.get(9), packet.get(usize::from(first & 15) * 4..)),
+        _ => (packet.get(6), packet.get(40..)),
+    };
+    match (protocol, payload.unwrap_or_default()) {
+        (Some(6), tcp) => tcp.get(13).is_some_and(|flags| flags & 4 != 0),
+        (Some(1), [3, ..]) | (Some(58), [1, ..]) => true,
+        _ => false,
     }
 }
 

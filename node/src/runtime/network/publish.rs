@@ -18,12 +18,26 @@ pub(in crate::runtime) async fn publish(
     network: &NetworkOptions,
     gateway: Ipv4Addr,
 ) -> Result<(), ErrorKind> {
+    let at = |port: &Port| {
+        let mut addresses = port.socket_addresses(network);
+        addresses.extend(port.overlaps_resolver(network).then_some(None));
+        addresses
+    };
+    publish_at(table, address, ports, at, gateway).await
+}
+
+/// As [`publish`], at the host's addresses that `addresses` gives for each port; none stands for all but loopback.
+pub(in crate::runtime) async fn publish_at(
+    table: &str,
+    address: Address,
+    ports: &[Port],
+    addresses: impl Fn(&Port) -> Vec<Option<IpAddr>>,
+    gateway: Ipv4Addr,
+) -> Result<(), ErrorKind> {
     let [mut to, mut own, mut requests, mut replies] = [const { String::new() }; 4];
     for port @ Port { site, container, protocol } in ports {
         let translation = format!("{protocol} dport {site} dnat to {address}:{container}");
-        let mut addresses = port.socket_addresses(network);
-        addresses.extend(port.overlaps_resolver(network).then_some(None));
-        for at in addresses {
+        for at in addresses(port) {
             let only = match at {
                 None => port.except_resolver(gateway),
                 Some(IpAddr::V6(at)) => {

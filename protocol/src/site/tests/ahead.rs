@@ -329,3 +329,65 @@ fn under_rules_1_no_attachment_is_relayed() {
     bench.sees(Event::Registered { owner: site(1), register: register(5) });
     assert_eq!(bench.attaches(&client(), ME), []);
 }
+
+impl Bench {
+    fn vouches(&mut self) -> Vec<Effect> {
+        let voucher = Report { sequence: self.later(1).now.0, at: self.now, signals: List::default() };
+        self.on(Input::Report(Signed::sign(&MESH, &client(), voucher).unwrap()))
+    }
+
+    fn sleeps(&mut self, memory: Bytes) {
+        self.loaded(1, &[]);
+        self.on(Input::Observed(Observation::Asleep(register(1).container, Some((Epoch(1), memory)))));
+    }
+}
+
+fn signals_in(offer: &Offer) -> usize {
+    let (OfferReason::Mobility { report } | OfferReason::Approaching { report, .. }) = &offer.why else { panic!() };
+    report.body.signals.len()
+}
+
+#[test]
+fn no_offer_has_the_signals_of_a_client_that_vouches() {
+    for (rules, has_signals) in [(4, false), (3, true)] {
+        let mut ahead = owner(rules, Mobility::Predictive);
+        ahead.attaches(&client(), ME);
+        ahead.vouches();
+        assert_eq!(signals_in(offers(&ahead.drives(12, approach))[0]) > 0, has_signals);
+
+        let mut reactive = owner(rules, Mobility::Reactive);
+        reactive.later(600_000).vouches();
+        assert_eq!(signals_in(offers(&reactive.drives(1, |_| (-110, -60)))[0]) > 0, has_signals);
+    }
+}
+
+#[test]
+fn full_reports_replace_a_stale_voucher_only_if_no_other_follows() {
+    let mut bench = owner(4, Mobility::Reactive);
+    bench.vouches();
+    assert!(offers(&bench.later(600_000).drives(10, |_| (-110, -60))).is_empty());
+    assert!(!offers(&bench.drives(10, |_| (-110, -60))).is_empty());
+}
+
+#[test]
+fn a_sleeper_follows_an_attachment_at_once_with_the_needs_of_its_checkpoint_and_no_prediction() {
+    let mut bench = owner(4, Mobility::Predictive);
+    bench.sleeps(Bytes(1 << 20));
+    bench.attaches(&client(), ME);
+    bench.vouches();
+    assert!(offers(&bench.drives(12, approach)).is_empty());
+    let effects = bench.attaches(&client(), 2);
+    let offer = offers(&effects)[0];
+    assert!(offer.approached() == Some(site(2)) && !offer.needs.is_for_files(), "{offer:?}");
+}
+
+#[test]
+fn a_sleeper_without_room_to_wake_is_offered() {
+    let (mut bench, id) = (owner(4, Mobility::Off), register(1).container);
+    bench.sleeps(Bytes(1 << 20));
+    assert_eq!(bench.site.room_to_wake(bench.now, &id, Bytes(0)), (true, true));
+    assert_eq!(bench.site.room_to_wake(bench.now, &id, Bytes(1 << 50)), (false, false));
+    bench.sleeps(Bytes(1 << 50));
+    assert_eq!(bench.site.room_to_wake(bench.now, &id, Bytes(0)), (false, false));
+    assert!(matches!(offers(&bench.on(Input::Displace(id)))[0].why, OfferReason::Overload { .. }));
+}

@@ -6,7 +6,7 @@ use crate::record::amendment::MeshChange;
 use crate::version::FILE_RULES;
 
 const DRAIN: Input = Input::Operator(OperatorCommand::Drain(true));
-const RESTARTED: Option<FileMove> = Some(FileMove { is_stopped: false, may_restart: true });
+const RESTARTED: Option<FileMove> = Some(FileMove { is_stopped: false, may_restart: true, is_asleep: false });
 
 fn owner(rules: u16) -> Bench {
     let mut bench = Bench::owning(3, &[1]);
@@ -25,7 +25,7 @@ fn made(effects: &[Effect]) -> Option<(Offer, Option<FileMove>)> {
 
 #[test]
 fn a_drain_offers_a_stopped_container_if_the_rules_allow_it_and_the_observation_is_current() {
-    let stopped = Some(FileMove { is_stopped: true, may_restart: false });
+    let stopped = Some(FileMove { is_stopped: true, may_restart: false, is_asleep: false });
     for (rules, epoch, expected) in [(FILE_RULES, 1, Some(stopped)), (FILE_RULES, 0, None), (3, 1, None)] {
         let mut bench = owner(rules);
         bench.site.set_load(Load::default());

@@ -249,7 +249,7 @@ fn slots_at(state: &State, fleet: &Fleet, site: &SiteId) -> usize {
 fn most_per_site(fleet: &Fleet) -> usize {
     match (fleet.terms.rule, fleet.terms.per_site) {
         (Rule::EverySite, _) => 1,
-        (Rule::Replicas(_), 0) => usize::MAX,
+        (Rule::Replicas(_), 0) | (Rule::EachClient, _) => usize::MAX,
         (Rule::Replicas(_), most) => most.into(),
     }
 }

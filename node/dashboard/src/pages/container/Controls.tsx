@@ -40,6 +40,13 @@ export function Controls({ container }: { container: View }) {
           <p>Its memory and connections are lost. Its address, files and log stay.</p>
         </DialogButton>
       )}
+      {state === "running" && !updating && container.kind === "stateful" && (
+        <ActionButton
+          action={() => http.POST(`/v1/containers/{container}/${container.asleep ? "wake" : "sleep"}`, path)}
+        >
+          {container.asleep ? "Wake" : "Sleep"}
+        </ActionButton>
+      )}
       {isDown && (
         <ActionButton variant="filled" action={() => http.POST("/v1/containers/{container}/start", path)}>
           Start

@@ -11,7 +11,7 @@ import { Loaded } from "../../components/feedback";
 import { Card } from "../../components/layout";
 import { PortInputs } from "../../components/ports";
 import { StepProgress } from "../../components/StepProgress";
-import { HealthInputs, RestartInput } from "../../components/supervision";
+import { HealthInputs, RestartInput, SleepInput } from "../../components/supervision";
 import { draftOf, hasPrivatePorts, isOneLine, updateOf, type Draft } from "../../logic/revision";
 import { parseVolumes } from "../../logic/volumes";
 import { revise, useSpec, type View } from "./shared";
@@ -67,6 +67,7 @@ function EditForm(props: { view: View; spec: Schemas["SpecView"] }) {
               {...input("memory")}
             />
             <RestartInput present={spec.options.restart} {...input("restart")} />
+            <SleepInput {...input("sleepAfter")} />
           </div>
         </Card>
         <Card title="Backups" actions={<span className="muted">change without a restart</span>}>

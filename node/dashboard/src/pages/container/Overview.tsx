@@ -52,6 +52,7 @@ function Details({ view }: { view: View }) {
           Project: view.project && <Link href="/projects">{view.project}</Link>,
           Fleet: view.fleet && <Link href="/fleets">{view.fleet}</Link>,
           Schedule: view.schedule,
+          "Sleeps after": view.sleep_after_ms ? duration(view.sleep_after_ms) : null,
           Group: view.group?.name,
           Devices: view.devices && <DeviceNeeds needs={view.devices} />,
           Migration: `${view.kind}, ${view.mode}`,

@@ -139,6 +139,14 @@ function UserButtons({ user }: { user: User }) {
       >
         <RightsInputs user={user} />
       </DialogButton>
+      {user.role !== "admin" && (
+        <ActionButton
+          {...IN_ROW}
+          action={() => http.POST("/v1/users/{user}/positions", { params, body: { allowed: !user.positions } })}
+        >
+          {user.positions ? "Deny positions" : "Allow positions"}
+        </ActionButton>
+      )}
       <DialogButton
         label="Reset password"
         title={`Reset the password of ${user.name}`}

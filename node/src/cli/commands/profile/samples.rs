@@ -1,12 +1,12 @@
 //! Reads measurements of delays from a CSV file.
 
-use csv::StringRecord;
 use godwit_protocol::MilliCpu;
 use godwit_protocol::profile::{MAX_POINTS, MAX_WORKLOADS, ProfileName, check_name};
 
 use crate::api::view::DelayPoint;
 use crate::terminal::error::CliError;
 use crate::terminal::input;
+use crate::terminal::sheet::{Header, line_number, reader};
 
 /// The measurements of each workload, in the order of the file.
 pub type Samples = Vec<(ProfileName, Vec<DelayPoint>)>;
@@ -15,9 +15,6 @@ pub type Samples = Vec<(ProfileName, Vec<DelayPoint>)>;
 type Sum = (MilliCpu, f64, f64);
 
 const COLUMNS: [&str; 3] = ["workload", "cpu_percent", "delay_s"];
-
-/// The most lines of title above the header.
-const TITLE_LINES_MAX: usize = 20;
 
 /// Reads a file, or standard input for `-`.
 pub fn read(file: &str) -> Result<Samples, CliError> {
@@ -29,57 +26,9 @@ pub fn read(file: &str) -> Result<Samples, CliError> {
     })
 }
 
-/// The header of the table.
-struct Header {
-    /// The offset of its line in the text.
-    start: usize,
-    delimiter: u8,
-    headings: StringRecord,
-}
-
-impl Header {
-    /// The first line with the most of [`COLUMNS`].
-    fn find(text: &str) -> Option<Self> {
-        let lines =
-            text.split_inclusive('\n').scan(0, |end, line| Some((std::mem::replace(end, *end + line.len()), line)));
-        let lines = lines.filter(|(_, line)| !line.trim().is_empty()).take(TITLE_LINES_MAX + 1);
-        let candidates = lines.flat_map(|(start, line)| {
-            b",;\t|".iter().filter_map(move |&delimiter| {
-                Some(Self { start, delimiter, headings: reader(line, delimiter).records().next()?.ok()? })
-            })
-        });
-        candidates.min_by_key(|header| COLUMNS.iter().filter(|name| header.column(name).is_err()).count())
-    }
-
-    /// The column whose heading has the letters and digits of `name`, so `Delay (s)` is `delay_s`.
-    fn column(&self, name: &str) -> Result<usize, String> {
-        let key = |text: &str| text.replace('%', "percent").replace(|c: char| !c.is_alphanumeric(), "").to_lowercase();
-        self.headings.iter().position(|heading| key(heading) == key(name)).ok_or(format!("it has no column `{name}`"))
-    }
-
-    /// Whether a row is empty, a comment or the header again.
-    fn skips(&self, row: &StringRecord) -> bool {
-        let is_comment =
-            row.get(0).is_some_and(|first| first.starts_with("# ") || first.starts_with('#') && row.len() == 1);
-        is_comment || row.iter().all(str::is_empty) || row.iter().eq(&self.headings)
-    }
-}
-
-fn reader(text: &str, delimiter: u8) -> csv::Reader<&[u8]> {
-    let mut builder = csv::ReaderBuilder::new();
-    builder.delimiter(delimiter).has_headers(false).trim(csv::Trim::All).flexible(true).from_reader(text.as_bytes())
-}
-
-/// The number of a row's line. The parser places a row before the empty lines that precede it.
-fn line_number(text: &str, header: &Header, row: &StringRecord) -> usize {
-    let offset = row.position().and_then(|position| usize::try_from(position.byte()).ok()).unwrap_or(0);
-    let rest = text[header.start + offset..].trim_start_matches(['\r', '\n']);
-    text[..text.len() - rest.len()].matches('\n').count() + 1
-}
-
 /// Parses the text. Rows with the same workload and limit are averaged.
 fn parse(text: &str) -> Result<Samples, String> {
-    let header = Header::find(text).ok_or("it is empty")?;
+    let header = Header::find(text, &COLUMNS).ok_or("it is empty")?;
     let columns = [header.column(COLUMNS[0])?, header.column(COLUMNS[1])?, header.column(COLUMNS[2])?];
     let mut sums: Vec<(ProfileName, Vec<Sum>)> = Vec::new();
     for row in reader(&text[header.start..], header.delimiter).records() {

@@ -127,6 +127,9 @@ struct LiveArgs {
     /// The times at which a job runs: a cron expression and a time zone
     #[arg(long, value_name = "CRON", group = "change")]
     schedule: Option<crate::options::JobSchedule>,
+    /// Sleep after this long without a packet for it, such as 10m, or `never`; a packet wakes it
+    #[arg(long, value_name = "DURATION", value_parser = crate::terminal::input::sleep_after, group = "change")]
+    sleep_after: Option<crate::options::SleepAfter>,
     /// The command that runs before each move or checkpoint of its memory; '' for none
     #[arg(long, value_name = "COMMAND", group = "change")]
     before_move: Option<String>,
@@ -216,6 +219,7 @@ impl RevisionArgs {
             (&["hooks", "timeout_ms"], live.hook_timeout.map(|time| time.0.into())),
             (&["may_restart"], live.may_restart.map(Value::from)),
             (&["schedule"], live.schedule.as_ref().map(|schedule| json!(schedule))),
+            (&["sleep_after_ms"], live.sleep_after.map(|span| json!(span))),
             (&["device_share", "share_m"], live.gpu_share.map(Value::from)),
             (&["device_share", "memory_bytes"], live.gpu_memory.map(|size| size.0.into())),
         ] {

@@ -164,11 +164,15 @@ impl Drafting {
 
     fn terms(&self) -> Result<Terms, ApiProblem> {
         let (options, old) = (&self.request.options, self.old.as_ref().map(|old| &old.terms));
-        let rule =
-            options.rule().or(old.map(|old| old.rule)).filter(|_| options.replicas.is_none() || !options.every_site);
-        let rule = rule.ok_or_else(|| invalid("a fleet needs either `replicas` or `every_site`"))?;
+        let rule = options.rule().or(old.map(|old| old.rule)).filter(|_| {
+            [options.replicas.is_some(), options.every_site, options.each_client].iter().filter(|it| **it).count() < 2
+        });
+        let rule = rule.ok_or_else(|| invalid("a fleet needs one of `replicas`, `every_site` and `each_client`"))?;
         let (constraints, kept) = (self.constraints()?, old.filter(|_| self.whole().is_none()).cloned());
-        let terms = options.over(kept.unwrap_or_else(|| Terms::new(rule, Constraints::default())));
+        let mut terms = options.over(kept.unwrap_or_else(|| Terms::new(rule, Constraints::default())));
+        if !options.client_labels.is_empty() {
+            terms.clients = super::clients::selection(rule, &options.client_labels)?;
+        }
         Ok(Terms { constraints, is_stopped: self.request.stopped.unwrap_or(terms.is_stopped), ..terms })
     }
 
@@ -223,10 +227,13 @@ impl Drafting {
             &mut draft.deploy,
             draft.present.options.host.backup.as_ref().filter(|_| present.is_some()),
         )?;
-        let obstacle = |deploy: &Deploy| deploy.fleet_obstacle(terms.rule == Rule::EverySite);
+        let obstacle = |deploy: &Deploy| deploy.fleet_obstacle(!matches!(terms.rule, Rule::Replicas(_)));
         if let Some(reason) = self.whole().and_then(obstacle).or(obstacle(&draft.deploy)) {
             return Err(invalid(&format!("the container cannot be a fleet's member: it {reason}"))
                 .remedy("leave that out, or deploy single containers"));
+        }
+        if terms.rule == Rule::EachClient {
+            super::clients::adapt(&mut draft.deploy)?;
         }
         self.site.context.admission().check_new(&self.way(), &draft.deploy)?;
         draft.deploy = self.with_shared_ports(draft.deploy).await?;

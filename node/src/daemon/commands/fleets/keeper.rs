@@ -123,7 +123,10 @@ impl Commands {
                 self.lifecycle.stop(member).await?;
             }
             Duty::Start(member) => self.start_member(&fleet, member).await?,
-            Duty::Remove(member) => self.dismiss(member).await?,
+            Duty::Remove(member) => {
+                self.note_left_volumes(&fleet, member).await?;
+                self.dismiss(member).await?;
+            }
             Duty::Move(member) => {
                 self.lifecycle.migrate(member, Destination::Best { prefer: None }, Loss::of_force(false)).await?;
             }
@@ -154,7 +157,7 @@ impl Commands {
             (Duty::Record(_), Err(Setback { problem, .. })) => {
                 return debug!(fleet = %fleet.name, %problem, "a fleet's record is refused");
             }
-            (Duty::Fill(_, revision), _) => (Lane::Vacancy, *revision, BACKOFF_MAX_S.0),
+            (Duty::Fill(slot, revision), _) => (Lane::of_claim(slot), *revision, BACKOFF_MAX_S.0),
             (Duty::Update(_, revision, _) | Duty::Judge(_, revision, _), _) => (lane, *revision, BACKOFF_MAX_S.0),
             (Duty::Prepare(revision) | Duty::Bid { revision, .. }, _) => (lane, *revision, BACKOFF_MAX_S.1),
             _ => (lane, fleet.rollout.target, BACKOFF_MAX_S.1),
@@ -208,7 +211,11 @@ impl Commands {
                 && (is_own || has.cpu.load_with(MilliCpu(cpu.0.saturating_mul((*count).into()))) <= limits.cpu)
                 && deploy.gpu <= has.gpu.total
         };
-        let needs_none = !is_bid && (is_own || fleet.terms.rule != Rule::EverySite);
+        let needs_none = match fleet.terms.rule {
+            Rule::Replicas(_) => !is_bid,
+            Rule::EverySite => is_own,
+            Rule::EachClient => false,
+        };
         (1..=MAX_REPLICAS).take_while(fits).last().or(needs_none.then_some(1)).ok_or_else(|| {
             let problem = ApiProblem::new(
                 Kind::Conflict,
@@ -242,6 +249,7 @@ impl Commands {
             }
             let current = self.event_loop.core(|core| core.has_all_blocks().then(|| core.ledger.committed().clone()));
             let Ok(Some(state)) = current.await else { continue };
+            self.expire_left_volumes(&state).await;
             let needed: BTreeSet<_> = state
                 .fleets()
                 .flat_map(|fleet| &fleet.revisions)
@@ -302,6 +310,14 @@ impl LocalView for Site<'_> {
 
     fn has_stopped(&self, container: &ContainerId) -> bool {
         self.core.context.stopped().has(container)
+    }
+
+    fn is_asleep(&self, container: &ContainerId) -> bool {
+        self.core.context.sleepers().of(container).is_some()
+    }
+
+    fn served_clients(&self) -> Vec<godwit_protocol::ClientId> {
+        self.commands.gateway.served()
     }
 
     fn silence(&self, site: &SiteId) -> Millis {

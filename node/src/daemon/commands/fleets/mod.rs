@@ -4,6 +4,7 @@
 //! define ─► ledger ─► godwit_ledger::fleet::duties ─► keeper ─► supply (specification, image), turns, withdrawal
 //! ```
 
+mod clients;
 mod define;
 mod keeper;
 mod spec;

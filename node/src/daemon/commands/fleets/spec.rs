@@ -39,6 +39,7 @@ impl FleetSpec {
     pub fn member(&self, slot: &Slot) -> Deploy {
         let mut deploy = self.deploy.clone();
         deploy.name = deploy.name.map(|name| Text::clipped(&slot.name(name.as_str())));
+        deploy.clients = godwit_protocol::bounded::List::first(slot.client());
         let options = &mut deploy.options;
         options.volume_prefix = options.volume_prefix.take().map(|prefix| slot.name(&prefix));
         options.named_volumes =
@@ -84,12 +85,9 @@ impl SpecStore {
     }
 
     async fn put(self, name: Hash, text: String) -> Result<(), ApiProblem> {
-        /// Two writers of one file would share its temporary name.
-        static WRITING: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
         let write = move || {
-            let _alone = WRITING.lock();
             DirBuilder::new().recursive(true).mode(0o700).create(&self.0)?;
-            godwit_file::write(&self.0.join(name.to_string()), text, WriteOptions::DURABLE.mode(0o600))
+            godwit_file::write(&self.0.join(name.to_string()), text, WriteOptions::DURABLE.mode(0o600).concurrent())
         };
         tokio::task::spawn_blocking(write).await.map_err(|_| stopping())?.map_err(unsaved)
     }

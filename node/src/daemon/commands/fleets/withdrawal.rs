@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use futures::future::join_all;
 use godwit_deadline::scaled;
 use godwit_protocol::ContainerId;
+use godwit_protocol::fleet::Rule;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
@@ -34,7 +35,10 @@ impl Commands {
             return;
         };
         // No other member would take the clients.
-        if state.fleet_of(&container).is_some_and(|fleet| fleet.is_removed || fleet.terms.is_stopped) {
+        if state
+            .fleet_of(&container)
+            .is_some_and(|fleet| fleet.is_removed || fleet.terms.is_stopped || fleet.terms.rule == Rule::EachClient)
+        {
             return;
         }
         let others =

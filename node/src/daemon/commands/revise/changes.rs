@@ -20,10 +20,11 @@ pub(in crate::daemon::commands) const RESTARTS: &str = "godwit.fleet.restarts";
 
 /// The fields that change while the container runs. `image` is the reference here: another image needs a restart.
 #[rustfmt::skip]
-const LIVE: [&str; 23] = [
+const LIVE: [&str; 24] = [
     "image", "cpu_m", "memory_bytes", "reservation", "mode", "max_delay_ms", "max_downtime_ms", "max_dependency_ms",
     "profile", "aliases", "options.restart", "options.volume_prefix", "entry_sites", "compose", "on_drain", "backup",
     "networks", "hooks", "may_restart", "device_share", "schedule", "on_site_loss", "checkpoint_every_ms",
+    "sleep_after_ms",
 ];
 
 /// The difference between two revisions.
@@ -69,6 +70,7 @@ fn fields_of(deploy: &Deploy) -> BTreeMap<String, Value> {
         "hooks": std::mem::take(&mut options.host.hooks),
         "may_restart": std::mem::take(&mut options.host.may_restart),
         "schedule": options.host.schedule.take(),
+        "sleep_after_ms": options.host.sleep_after_ms.take(),
         "on_drain": options.labels.remove(OnDrain::LABEL),
         "restart": options.labels.remove(RESTARTS),
         "command": std::mem::take(&mut rest.multiline_command),

@@ -37,6 +37,7 @@ pub(in crate::daemon) fn of_draft(core: &LoopCore, draft: &RevisionDraft, way: &
     attributes = replaced(attributes, Some(naming).filter(|naming| *naming != Naming::default()))?;
     attributes = replaced(attributes, deploy.options.host.backup.clone())?;
     attributes = replaced(attributes, deploy.options.host.schedule.clone())?;
+    attributes = replaced(attributes, deploy.options.host.sleep_after_ms)?;
     attributes = replaced(attributes, Some(reservation).filter(|_| !deploy.reservation.is_empty()))?;
     attributes = replaced(attributes, Some(deploy.options.added_capabilities()).filter(|added| added.0 != 0))?;
     attributes = replaced(attributes, (!deploy.options.pin_reasons().is_empty()).then_some(HostBound))?;

@@ -124,7 +124,7 @@ impl LifecycleHost {
         }
         let (this, number) = (self.handle.clone(), core.ledger.state().revision_of_copy(&container, None));
         self.spawn_update(container, move |_| async move {
-            let mut why = String::new();
+            let (mut why, _awake) = (String::new(), this.keep_awake(container).await);
             for _ in 0..READDRESS_ATTEMPTS {
                 let volumes =
                     move |core: &mut LoopCore| Vec::from_iter(core.ledger.state().volumes_of(&container).cloned());
@@ -159,6 +159,7 @@ impl Lifecycle {
     /// Puts a revision on trial. Returns its failure if it was rolled back.
     pub async fn revise(&self, revision: AdmittedRevision) -> Result<Option<Failure>, ApiProblem> {
         let (this, container) = (self.clone(), revision.signed.body.container);
+        let _awake = self.keep_awake(container).await?;
         self.after_withdrawal(container, |_, _| Ok(())).await?;
         let begun = self.event_loop.ask(move |host, core| {
             host.check_may_update(core, &container)?;
@@ -262,6 +263,7 @@ impl Lifecycle {
 
     /// Stops a container and starts it again. With its journal that is an update which is undone at once.
     pub async fn restart(&self, container: ContainerId) -> Result<(), ApiProblem> {
+        let _awake = self.keep_awake(container).await?;
         self.after_withdrawal(container, |_, _| Ok(())).await?;
         let this = self.clone();
         let task = async move {

@@ -36,6 +36,15 @@ pub(crate) struct FilePlan {
     pub is_stopped: bool,
     /// Whether the writable layer moves: the container is stateful, and keeps its image.
     pub has_layer: bool,
+    /// None unless it was offered asleep, so that its checkpoint moves as a further tree.
+    #[serde(default)]
+    pub sleep: Option<SleepPlan>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SleepPlan {
+    /// Whether the target must be able to resume the checkpoint.
+    pub keeps_memory: bool,
 }
 
 impl FilePlan {
@@ -64,6 +73,9 @@ struct MoveRecord {
     layer: Option<PathBuf>,
     /// The mount point and the directory of each volume that the container carries.
     volumes: Vec<(String, PathBuf)>,
+    /// The directory of its checkpoint, if it sleeps.
+    #[serde(default)]
+    checkpoint: Option<PathBuf>,
     /// At the target: all files are verified and on disk.
     is_complete: bool,
     /// At the target: the bytes that came ahead of the checkpoint.
@@ -75,7 +87,8 @@ struct MoveRecord {
 impl MoveRecord {
     fn trees(&self) -> Vec<SyncRoot> {
         let layer = self.layer.iter().map(|path| SyncRoot { path: path.clone(), form: Form::Overlay });
-        layer.chain(self.volumes.iter().map(|(_, path)| SyncRoot { path: path.clone(), form: Form::Plain })).collect()
+        let plain = self.volumes.iter().map(|(_, path)| path).chain(&self.checkpoint);
+        layer.chain(plain.map(|path| SyncRoot { path: path.clone(), form: Form::Plain })).collect()
     }
 }
 
@@ -96,7 +109,15 @@ impl<E: Engine> Containers<E> {
 
     /// Whether a container's present handoff is a move of files.
     pub(super) fn moves_as_files(&self, deploy: &Deploy) -> bool {
-        deploy.kind == Kind::Stateless || self.move_file(deploy.container).exists()
+        deploy.kind == Kind::Stateless || self.is_in_move_of_files(deploy.container)
+    }
+
+    pub(super) fn is_in_move_of_files(&self, container: ContainerId) -> bool {
+        self.move_file(container).exists()
+    }
+
+    pub(super) fn arrives_asleep(&self, container: ContainerId) -> Result<bool, ErrorKind> {
+        Ok(self.move_record(container)?.is_some_and(|record| record.is_complete && record.checkpoint.is_some()))
     }
 
     /// Begins either side of any handoff, by the plan in the specification's directory. Returns whether it is a move of files.
@@ -105,16 +126,26 @@ impl<E: Engine> Containers<E> {
         let (container, is_stateless) = (deploy.container, deploy.kind == Kind::Stateless);
         let mut volumes = self.carried(container, found.clone())?.volumes;
         volumes.retain(|(at, _)| !is_stateless || kept_name(&deploy, at).is_some());
-        let Some(FilePlan { is_stopped, has_layer }) = FilePlan::read(dir)? else {
+        let plan = FilePlan::read(dir)?;
+        if found.state != crate::runtime::State::Prepared {
+            self.check_sleeps_as_offered(container, plan.and_then(|plan| plan.sleep), dir).await?;
+        }
+        let Some(FilePlan { is_stopped, has_layer, sleep }) = plan else {
             if let Some((at, _)) = volumes.first().filter(|_| is_stateless) {
                 return Err(volume_stays(deploy.volume_named_at(at).unwrap_or(at)).into());
             }
             return self.forget_move(container).map(|()| is_stateless);
         };
         let layer = if has_layer { Some(self.engine.find_layer(found).await?) } else { None };
+        let checkpoint = sleep.map(|_| self.sleepers.checkpoint(container).0);
+        if let Some(checkpoint) = &checkpoint {
+            self.check_engine_sleeps().and_then(|()| self.sleepers.make_directories())?;
+            fs::create_dir_all(checkpoint).map_err(ErrorKind::io("create", checkpoint))?;
+        }
         let file = self.move_file(container);
         file.parent().map_or(Ok(()), fs::create_dir_all).map_err(ErrorKind::io("create the directory of", &file))?;
-        write_json_synced(&file, &MoveRecord { is_stopped, layer, volumes, ..MoveRecord::default() }).map(|()| true)
+        write_json_synced(&file, &MoveRecord { is_stopped, layer, volumes, checkpoint, ..MoveRecord::default() })
+            .map(|()| true)
     }
 
     pub(super) fn forget_move(&self, container: ContainerId) -> Result<(), ErrorKind> {

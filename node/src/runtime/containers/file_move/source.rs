@@ -38,6 +38,29 @@ impl<E: Engine> Containers<E> {
         }
     }
 
+    /// Refuses a container that has fallen asleep or woken since its offer, or whose checkpoint the target could not resume.
+    pub(super) async fn check_sleeps_as_offered(
+        &self,
+        container: ContainerId,
+        plan: Option<super::SleepPlan>,
+        dir: &std::path::Path,
+    ) -> Result<(), ErrorKind> {
+        let (sleep, plan) = match (self.sleepers.of(&container), plan) {
+            (None, None) => return Ok(()),
+            (Some(sleep), Some(plan)) if self.sleepers.is_asleep(&container) => (sleep, plan),
+            (Some(_), None) => return Err(changed_since_offer("has fallen asleep")),
+            _ => return Err(changed_since_offer("has woken")),
+        };
+        let agreed = crate::runtime::containers::read_terms(dir)?.forced(false);
+        let needed = self.sleepers.checkpoint(container).processes()?.map(|its| its.terms);
+        if plan.keeps_memory && needed.is_some_and(|needed| needed.common(agreed) != needed) {
+            let object = "sleeps in a checkpoint that the target's CRIU cannot resume";
+            return Err(Obstacle::of_container(object, "`godwit wake` it first").into());
+        }
+        // The target takes the files that it gets for those of the checkpoint.
+        if sleep.leader() == container { self.check_files_unchanged(&sleep).await } else { Ok(()) }
+    }
+
     /// A stream on which one of the trees is sent, and kept up to date.
     pub(in crate::runtime::containers) fn serve_trees(
         &self,

@@ -11,6 +11,7 @@ use godwit_protocol::{Bytes, ContainerId};
 use super::MoveRecord;
 use crate::runtime::blocking::on_thread;
 use crate::runtime::containers::checkpoint_dir::{self, CheckpointInfo, LOG, changes_of};
+use crate::runtime::containers::sleep::SleepCheckpoint;
 use crate::runtime::containers::{Containers, millis};
 use crate::runtime::disk::{sync, write_json_synced};
 use crate::runtime::engine::{Container, Engine};
@@ -58,6 +59,7 @@ impl<E: Engine> Containers<E> {
         on_thread(move || {
             let (trees, received) = (record.trees(), incoming.as_ref().map_or(0, Incoming::bytes));
             apply_at(incoming, &trees, None, |index| changes_of(&dir, index))?.wait()?;
+            record.checkpoint.clone().map_or(Ok(()), |dir| SleepCheckpoint(dir).check_plain())?;
             if deploy.kind == Kind::Stateful {
                 transfer::place(&dir.join(LOG), &log, E::log_line)?;
             }
@@ -98,6 +100,7 @@ impl<E: Engine> Containers<E> {
         let (container, started) = (spec.deploy.container, Instant::now());
         self.complete_files(found, dir).await?;
         if let Some(code) = self.exit_at_source(container, dir) {
+            self.adopt_sleep(&[container]).await?;
             // The route first: with the flag set, a repeated call returns at once.
             self.let_packets_in(spec).await?;
             self.set_stopped_flag(container, code)?;

@@ -5,7 +5,7 @@ use crate::runtime::State;
 use crate::runtime::containers::testing::{Idle, containers};
 use crate::runtime::spec::tests::spec;
 
-const STOPPED: FilePlan = FilePlan { is_stopped: true, has_layer: false };
+const STOPPED: FilePlan = FilePlan { sleep: None, is_stopped: true, has_layer: false };
 
 /// A site with a stateless container that has a volume at `/d`.
 fn site(root: &Path, state: State, adjust: fn(&mut Deploy)) -> Containers<Idle> {

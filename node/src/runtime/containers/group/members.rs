@@ -200,6 +200,14 @@ impl<E: Engine> Containers<E> {
         Ok(found)
     }
 
+    /// The directory of the shared `/dev/shm` that a member carries.
+    pub(in crate::runtime::containers) fn carried_shm(
+        &self,
+        container: ContainerId,
+    ) -> Result<Option<PathBuf>, ErrorKind> {
+        Ok(self.open_ipc(container)?.filter(|(_, carrier)| *carrier == container).map(|(ipc, _)| ipc.as_volume().1))
+    }
+
     /// The `/dev/shm` that a member shares, as a volume.
     pub(in crate::runtime::containers) fn shared_shm(
         &self,

@@ -61,6 +61,15 @@ impl<E: Engine> Containers<E> {
         Ok(())
     }
 
+    /// Removes the namespace that a member provides. The next start of a member makes it again.
+    pub(in crate::runtime::containers) async fn close_shared_network(
+        &self,
+        container: ContainerId,
+    ) -> Result<(), ErrorKind> {
+        let Some(record) = self.record_of(container)? else { return Ok(()) };
+        self.close_network(&record).await
+    }
+
     /// Holds TCP on the loopback interfaces that these containers share, or passes it again.
     pub(in crate::runtime::containers) async fn hold_loopback(
         &self,

@@ -6,9 +6,9 @@ use std::time::Instant;
 use futures::TryFutureExt;
 use futures::future::join_all;
 use godwit_checkpoint::criu::Tree;
-use godwit_checkpoint::inventory::{ConnectionSurvey, Obstacle, shared_objects};
-use godwit_protocol::Millis;
+use godwit_checkpoint::inventory::{ConnectionSurvey, Databases, Obstacle, Terms, shared_objects};
 use godwit_protocol::container::Kind;
+use godwit_protocol::{ContainerId, Millis};
 
 use super::{Member, all, by_network, containers};
 use crate::runtime::blocking::on_thread;
@@ -20,6 +20,7 @@ use crate::runtime::containers::spec_dir::{self, Stdio};
 use crate::runtime::containers::{Containers, millis};
 use crate::runtime::engine::Engine;
 use crate::runtime::migration::file_sync::tmpfs;
+use crate::runtime::migration::process::Init;
 use crate::runtime::migration::{connections, dump, preflight};
 use crate::runtime::traits::MemberPaths;
 use crate::runtime::{Deploy, ErrorKind, Frozen, NextHop, State};
@@ -128,17 +129,7 @@ impl<E: Engine> Containers<E> {
         let count = members.partition_point(|member| member.found.state == State::Running);
         let (running, dumped) = (&members[..count], &freezes[..count]);
 
-        let _hooks = all(running.iter().zip(dumped).map(|(member, freeze)| {
-            self.before_move(freeze.deploy, freeze.terms.has_gpu_state).map_err(|cause| member.blame(cause))
-        }))
-        .await?;
-        let _paused = self.sessions.pause(running.iter().map(|member| member.paths.container).collect()).await;
-        refuse_shared(running, true).await?;
-        let checked = all(running
-            .iter()
-            .zip(dumped)
-            .map(|(member, freeze)| freeze.preflight().map_err(|cause| member.blame(cause))))
-        .await?;
+        let (_quiet, checked) = self.ready_to_dump(running, dumped).await?;
         let unsent = all(freezes.iter().map(Freeze::finish_file_sync)).await?;
         let jobs =
             all(dumped.iter().zip(checked).map(|(freeze, (init, databases))| freeze.prepare_dump(init, databases)))
@@ -163,6 +154,55 @@ impl<E: Engine> Containers<E> {
             .zip(stdio)
             .map(|((freeze, unsent), stdio)| freeze.complete_checkpoint(unsent, stdio, stop_ms)))
         .await
+    }
+
+    /// Runs the members' hooks, pauses their health checks for as long as the first result lives, and checks that they can be dumped.
+    async fn ready_to_dump(
+        &self,
+        members: &[Member<'_>],
+        freezes: &[Freeze<'_, E>],
+    ) -> Result<(impl Send + use<E>, Vec<(Init, Databases)>), ErrorKind> {
+        let hooks = all(members.iter().zip(freezes).map(|(member, freeze)| {
+            self.before_move(freeze.deploy, freeze.terms.has_gpu_state).map_err(|cause| member.blame(cause))
+        }))
+        .await?;
+        let paused = self.sessions.pause(members.iter().map(|member| member.paths.container).collect()).await;
+        refuse_shared(members, true).await?;
+        let checks =
+            members.iter().zip(freezes).map(|(member, freeze)| freeze.preflight().map_err(|cause| member.blame(cause)));
+        Ok(((paused, hooks), all(checks).await?))
+    }
+
+    /// Freezes and dumps a container or the running members of a group, with their tmpfs mounts, after `begin` has succeeded.
+    /// Returns the first process and the standard streams of each. After an error the caller thaws them.
+    pub(in crate::runtime::containers) async fn freeze_for_sleep(
+        &self,
+        paths: &[MemberPaths],
+        terms: Terms,
+        begin: impl FnOnce() -> Result<(), ErrorKind>,
+    ) -> Result<BTreeMap<ContainerId, (Init, [String; 3])>, ErrorKind> {
+        let mut members = all(paths.iter().map(|paths| self.member(paths))).await?;
+        if members[0].spec.deploy.options.group.is_some() {
+            self.check_whole(&deploys(&members))?;
+        }
+        members.retain(|member| member.found.state == State::Running);
+        let freezes = members.iter().map(|Member { found, spec, paths, .. }| {
+            self.work_dir(paths.container).make()?;
+            preflight::refuse(Vec::from_iter(self.hook_mount(paths.container, found)))?;
+            let (found, dir) = (found.clone(), paths.dir.clone());
+            Ok(Freeze { containers: self, found, deploy: &spec.deploy, terms, mounts: Vec::new(), dir })
+        });
+        let freezes = freezes.collect::<Result<Vec<_>, ErrorKind>>()?;
+        let (_quiet, checked) = self.ready_to_dump(&members, &freezes).await?;
+        if members.is_empty() { Err(ErrorKind::NotRunning) } else { begin() }?;
+        let jobs =
+            all(freezes.iter().zip(checked).map(|(freeze, (init, found))| freeze.prepare_dump(init, found))).await?;
+        let captured = self.capture_group(&members, &freezes, jobs).await?;
+        Ok(members
+            .iter()
+            .zip(captured)
+            .map(|(one, its)| (one.paths.container, (its.init, its.stdio.streams())))
+            .collect())
     }
 
     /// Freezes and dumps the members. After a failure that may pass, all run for a moment and are dumped again.

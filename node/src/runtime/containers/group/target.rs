@@ -164,6 +164,7 @@ impl<E: Engine> Containers<E> {
             self.finish_members(&members).await?;
             if members.iter().all(|member| member.as_files) {
                 self.pod_runs().rewind(&containers(paths)).await?;
+                self.adopt_sleep(&containers(paths)).await?;
             }
         }
         let due: Vec<_> = members.iter().filter(|member| !self.has_run(member) && member.exit_code.is_none()).collect();

@@ -108,6 +108,7 @@ impl<E: Engine> Containers<E> {
 
     async fn first_entry(&self, container: ContainerId, intent: UpdateIntent) -> Result<UpdateEntry, ErrorKind> {
         let old = self.expect(container).await?;
+        self.check_not_asleep(container)?;
         if self.is_frozen(container) || old.state == State::Prepared {
             return Err(ErrorKind::Frozen);
         }

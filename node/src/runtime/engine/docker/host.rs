@@ -45,6 +45,7 @@ fn grant(config: &mut HostConfig, access: &HostAccess) {
         hooks: _,
         may_restart: _,
         schedule: _,
+        sleep_after_ms: _,
     } = access;
     config.binds.get_or_insert_default().extend(binds.iter().map(bind));
     config.devices = Some(devices.iter().map(device).collect());

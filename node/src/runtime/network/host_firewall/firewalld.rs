@@ -268,11 +268,11 @@ fn policies(range: Range) -> [(&'static str, String); 2] {
     let forwarded = [("ipv4", &range.to_string()), ("ipv6", &six)].map(|(family, range)| {
         ["source", "destination"].map(|end| rule(family, format!("<{end} address=\"{range}\"/>"))).concat()
     });
-    let queries = ["udp", "tcp"].map(|protocol| {
-        let port = format!("<port port=\"{}\" protocol=\"{protocol}\"/>", godwit_dns::PORT);
+    let queries = crate::runtime::network::GATEWAY_PORTS.map(|(protocol, port)| {
+        let port = format!("<port port=\"{port}\" protocol=\"{protocol}\"/>");
         rule("ipv4", format!("<source address=\"{range}\"/><destination address=\"{gateway}\"/>{port}"))
     });
-    [(FORWARD, "ANY", forwarded), (DNS, "HOST", queries)].map(|(name, egress, rules)| {
+    [(FORWARD, "ANY", &forwarded[..]), (DNS, "HOST", &queries[..])].map(|(name, egress, rules)| {
         let text = format!(
             "<?xml version=\"1.0\" encoding=\"utf-8\"?>\n<policy target=\"CONTINUE\">\n  \
              <description>For Godwit's containers in {range} and {six}. godwit teardown removes it.</description>\n  \

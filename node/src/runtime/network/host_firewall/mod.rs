@@ -3,7 +3,7 @@
 //! A packet must pass every nftables table. ufw, and firewalld with its iptables backend, share the tables of [`iptables`], where
 //! the site's rules come first. With its default backend [`firewalld`] has a table of its own.
 //!
-//! Invariant: no port of the host is opened, except the DNS server's for containers.
+//! Invariant: no port of the host is opened, except those of DNS and of the notices for containers.
 
 pub(crate) mod firewalld;
 
