@@ -39,7 +39,8 @@ const CLI: Layers = &[
 ];
 
 const RUNTIME: Layers = &[
-    &["lazy", "teardown"],
+    &["teardown"],
+    &["lazy"],
     &["containers"],
     &["traits"],
     &["doctor"],

@@ -104,7 +104,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
             lifecycle::sleep::sleep_until_boot(&context, &platform).await;
         }
         // No engine stops the containers at shutdown, and systemd would wait 90 s for each one that ignores SIGTERM.
-        match teardown::stop_containers(context.disk.runtime(), context.sleepers()).await {
+        match teardown::stop_containers(context.disk.runtime()).await {
             Ok(containers) => info!(containers, "stopped the containers, because the machine shuts down"),
             Err(error) => warn!(%error, "cannot stop the containers before the machine shuts down"),
         }

@@ -3,8 +3,8 @@
 use futures::future::join_all;
 
 use super::config::EngineKind;
-use super::containers::Sleepers;
 use super::engine::runc::{apparmor, conmon};
+use super::lazy::LazyRuntime;
 use super::network::{BRIDGE, host_firewall, iptables, netlink, nft};
 use super::traits::LifecycleOps;
 use super::{Error, ErrorKind, Range, State};
@@ -14,9 +14,9 @@ use super::{Error, ErrorKind, Range, State};
 ///
 /// # Errors
 /// The first failure, after all containers were tried.
-pub(crate) async fn stop_containers(runtime: &dyn LifecycleOps, sleepers: &Sleepers) -> Result<usize, Error> {
+pub(crate) async fn stop_containers(runtime: &LazyRuntime) -> Result<usize, Error> {
     let running = runtime.list().await?.into_iter().filter(|found| found.state == State::Running);
-    let running = running.filter(|found| !sleepers.is_asleep(&found.spec.deploy.container));
+    let running = running.filter(|found| !runtime.sleepers.is_asleep(&found.spec.deploy.container));
     let stopped = join_all(running.map(|found| runtime.stop(found.spec.deploy.container))).await;
     let count = stopped.len();
     stopped.into_iter().collect::<Result<(), Error>>().map(|()| count)

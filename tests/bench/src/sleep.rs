@@ -56,7 +56,8 @@ fn back_and_forth(runs: u8) -> impl Iterator<Item = (u8, u8)> {
 fn wake_here(mesh: &Mesh, runs: u8) -> Result<()> {
     let first = mesh.node(1);
     let (container, workload) = mesh.deploy(first, first, &Load::new("large", 256))?;
-    let (mut kept, mut downtimes, mut wakings) = (first.keep_connection(&container.address)?, Vec::new(), Vec::new());
+    let (mut kept, mut downtimes, mut wakings) =
+        (mesh.node(2).keep_connection(&container.address)?, Vec::new(), Vec::new());
     for (from, to) in back_and_forth(runs) {
         first.say(&["wake", "large"])?;
         workload.reset()?;

@@ -112,7 +112,7 @@ impl Lifecycle {
         match sleep.phase {
             Phase::Asleep => sleep.ends_at_boot || sleep.members.iter().any(|member| has_run_due(member.container)),
             Phase::Falling => !self.is_falling(sleep.leader()),
-            Phase::Waking => !self.in_use.lock().get(&sleep.leader()).is_some_and(|uses| Arc::strong_count(uses) > 1),
+            Phase::Waking => !self.is_in_use(sleep.leader()),
         }
     }
 

@@ -130,6 +130,10 @@ impl Lifecycle {
         Awake { _use: Arc::clone(self.in_use.lock().entry(leader).or_default()) }
     }
 
+    fn is_in_use(&self, leader: ContainerId) -> bool {
+        self.in_use.lock().get(&leader).is_some_and(|uses| Arc::strong_count(uses) > 1)
+    }
+
     fn reserved_beside(&self, leader: ContainerId) -> Bytes {
         let mut reserved = self.reserved.lock();
         reserved.retain(|_, memory| memory.strong_count() > 0);
@@ -179,7 +183,7 @@ impl LifecycleHost {
         Ok(core.in_turn(leader, async move {
             this.falling.lock().insert(leader);
             let slept = async {
-                if this.in_use.lock().get(&leader).is_some_and(|uses| Arc::strong_count(uses) > 1) {
+                if this.is_in_use(leader) {
                     return Err(ApiProblem::new(
                         Kind::Conflict,
                         "a command, such as `exec` or `cp`, is using the container",
