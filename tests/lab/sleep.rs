@@ -195,3 +195,24 @@ fn a_checkpoint_that_does_not_fit_is_never_resumed_and_its_loss_is_reported() ->
     ensure!(format!("{refusal:#}").contains("cannot sleep"), "{refusal:#}");
     Ok(())
 }
+
+#[test]
+fn a_container_that_docker_would_start_without_our_runtime_stays_awake() -> Result<()> {
+    let mesh = Mesh::joined_in_lab(&[], &[Settings::usual()])?;
+    let (node, site) = (mesh.node(1), mesh.node(1).site());
+    let rename_runtime = |from: &str, to: &str| {
+        site.shell(&format!(
+            r#"sed -i 's/"{from}":/"{to}":/' /etc/docker/daemon.json; kill -HUP $(cat /run/docker.pid)"#
+        ))?;
+        mesh.until("Docker has reloaded", LONG, |_| site.shell(&format!("docker info | grep 'Runtimes:.*{to}'")))
+    };
+    rename_runtime("godwit", "other")?;
+    // The daemon believes Docker's last answer for this long.
+    std::thread::sleep(std::time::Duration::from_secs(3));
+    let (_, workload) = mesh.deploy(node, node, &Load::new("early", 4))?;
+    let before = workload.remember()?;
+    rename_runtime("other", "godwit")?;
+    let refusal = node.say(&["sleep", "early"]).err().context("it sleeps")?;
+    ensure!(format!("{refusal:#}").contains("created before"), "{refusal:#}");
+    workload.check(&before)
+}

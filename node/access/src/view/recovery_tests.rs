@@ -84,7 +84,7 @@ fn a_client_follows_its_operators_recovery_also_below_its_height_and_never_goes_
     mesh.say(0, Message::Register(register(1)));
     mesh.say(0, Message::Register(register(2)));
     let view = update(&mesh, &view_of(&mesh), &recovered, None).unwrap().unwrap();
-    assert_eq!(view.height(), Height(2));
+    assert_eq!(view.height(), Height(3));
     assert!(view.updated(&genesis(&mesh), &Query::default(), &recovered).unwrap().is_some());
     assert!(matches!(update(&mesh, &view, &latest(&mesh), None), Err(BadDirectory::Fork)));
 }

@@ -160,6 +160,11 @@ pub trait Engine: Clone + Send + Sync + 'static {
     /// Refuses, with the reason, if it cannot start containers whose images are still to come.
     fn can_enter(&self) -> impl Future<Output = Result<(), ErrorKind>> + Send;
 
+    /// As [`Self::can_enter`], for a container that has run already.
+    fn can_reenter(&self, _found: &Container) -> impl Future<Output = Result<(), ErrorKind>> + Send {
+        self.can_enter()
+    }
+
     /// Starts a container that was created as far as it goes without images: our OCI runtime waits for them.
     fn enter(&self, found: &Container) -> impl Future<Output = Result<Starting, ErrorKind>> + Send;
 

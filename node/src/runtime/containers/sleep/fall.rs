@@ -73,7 +73,7 @@ impl<E: Engine> Containers<E> {
             State::Prepared | State::Absent => return Err(ErrorKind::NotRunning),
         };
         // Only our OCI runtime can wake it.
-        self.engine.can_enter().await?;
+        self.engine.can_reenter(&found).await?;
         self.await_all_pages(container).await?;
         self.stop_precopy(container).await?;
         self.forget_move(container)?;

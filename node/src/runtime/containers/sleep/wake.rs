@@ -154,7 +154,6 @@ impl<E: Engine> Containers<E> {
                 return Err(Failure::Lasting(ErrorKind::StateLost { reason }));
             }
         }
-        self.engine.can_enter().await?;
         self.route_members(sleep).await?;
         self.free_reserved_ports(sleep);
         Ok(all(members.iter().map(|one| self.begin_start(one.deploy.container, &one.processes.stdio))).await?)

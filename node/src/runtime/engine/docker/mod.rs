@@ -259,6 +259,17 @@ impl Engine for DockerRuntime {
         Err(ErrorKind::Unsupported(why.into()))
     }
 
+    async fn can_reenter(&self, found: &Container) -> Result<(), ErrorKind> {
+        self.can_enter().await?;
+        let options = None::<bollard::query_parameters::InspectContainerOptions>;
+        let host = self.docker.inspect_container(&found.id, options).await?.host_config;
+        if host.and_then(|host| host.runtime).as_deref() == Some(RUNTIME) {
+            return Ok(());
+        }
+        let why = "it was created before godwit's OCI runtime was registered: migrate it once, or deploy it again";
+        Err(ErrorKind::Unsupported(why.into()))
+    }
+
     async fn enter(&self, found: &Container) -> Result<Starting, ErrorKind> {
         self.renew_resolv_conf(found).await?;
         // Our OCI runtime sees that the container is awaited, and the call lasts until it runs.
