@@ -1,5 +1,6 @@
 //! Times the waking of sleepers, at their site and at their vehicle's next one, and measures the memory that they still take.
 
+use std::collections::BTreeMap;
 use std::thread;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
@@ -17,9 +18,10 @@ use crate::report::Session;
 /// The memory of the vehicle's container in MiB, and the link's time for it.
 const FOLLOWER: (u64, Duration) = (64, Duration::from_millis(537));
 
-/// Prints the KiB of the anonymous memory of a site's processes, and of its files in memory.
-const MEMORY: &str = "{ cat /proc/[0-9]*/smaps_rollup 2>/dev/null | sed -n 's/^Pss_Anon://p'; du -skx /run; } \
-                      | awk '{ sum += $1 } END { print sum }'";
+/// Prints the KiB of anonymous memory of each of a site's processes, and of its files in memory, each with a name.
+const MEMORY: &str = r#"for process in /proc/[0-9]*; do
+    awk -v name="$(cat $process/comm)" '/^Pss_Anon:/ { print $2 "\t" name }' $process/smaps_rollup || true
+done 2>/dev/null; du -skx /run"#;
 
 /// Lets the work that follows a move or a sleep end.
 const REST: Duration = Duration::from_secs(2);
@@ -102,18 +104,25 @@ fn wake_elsewhere(mesh: &Mesh, runs: u8) -> Result<()> {
 fn weigh(mesh: &Mesh, sleepers: u32) -> Result<()> {
     let node = mesh.node(1);
     // A new daemon holds none of the memory that the moves and checkpoints have used.
-    let memory = || -> Result<f64> {
+    let memory = || -> Result<BTreeMap<String, f64>> {
         node.stop()?;
         node.start()?;
         thread::sleep(10 * REST);
-        node.site().shell(MEMORY)?.trim().parse().context("measure the memory")
+        let mut mib = BTreeMap::new();
+        for (kib, name) in node.site().shell(MEMORY)?.lines().filter_map(|line| line.split_once('\t')) {
+            *mib.entry(name.to_owned()).or_default() += kib.parse::<f64>().context("measure the memory")? / 1024.0;
+        }
+        Ok(mib)
     };
     let before = memory()?;
     for name in (1..=sleepers).map(|number| format!("small-{number}")) {
         node.say(&["deploy", IMAGE, "--name", &name, "--", "record"])?;
         node.say(&["sleep", &name])?;
     }
-    let each = (memory()? - before) / 1024.0 / f64::from(sleepers);
+    let mut parts = memory()?;
+    parts.iter_mut().for_each(|(name, mib)| *mib = (*mib - before.get(name).unwrap_or(&0.0)) / f64::from(sleepers));
+    let each: f64 = parts.values().sum();
     println!("Each of {sleepers} sleepers takes {each:.2} MiB of its site's memory; the aim is 0.2.");
+    parts.iter().filter(|(_, mib)| mib.abs() >= 0.005).for_each(|(name, mib)| println!("  {name}: {mib:.2}"));
     Ok(())
 }
