@@ -469,11 +469,22 @@ impl Node {
 
 impl Drop for Node {
     fn drop(&mut self) {
-        if Arc::strong_count(&self.process) == 1
-            && let Some(mut child) = self.process().take()
-        {
+        if Arc::strong_count(&self.process) > 1 {
+            return;
+        }
+        if let Some(mut child) = self.process().take() {
             let _ = child.kill();
             let _ = child.wait();
         }
+        if let Place::Here(_) = self.place {
+            ["ledger", "users"].into_iter().for_each(|store| free_reserved(&Path::new(&self.data()).join(store)));
+        }
+    }
+}
+
+/// Frees the space that a killed RocksDB has reserved beyond the ends of its files: 80 MB for each site, and 10 GB for the suite.
+fn free_reserved(store: &Path) {
+    for entry in fs::read_dir(store).into_iter().flatten().flatten() {
+        let _ = File::options().write(true).open(entry.path()).and_then(|file| file.set_len(file.metadata()?.len()));
     }
 }
