@@ -29,6 +29,7 @@ mod takeover;
 #[cfg(test)]
 mod tests;
 mod track_records;
+mod users;
 mod volumes;
 
 use std::sync::Arc;
@@ -108,6 +109,7 @@ impl Work {
     }
 
     fn apply(&mut self, author: SiteId, id: &RecordId, message: &Message) {
+        let message = &*self.without_actor(message);
         self.keep_attributes(author, id, message);
         self.keep_track(message);
         match message.untagged() {
@@ -131,6 +133,7 @@ impl Work {
             Message::Revision(record) => self.revision_change(&record.change),
             Message::Volume(record) => self.volume_change(author, &record.change),
             Message::Fleet(record) => self.fleet_record(author, *id, record),
+            Message::User(record) => self.user_change(&record.change),
             Message::Recover(recovery) => self.turn = Some(Turn::Recovery(recovery.clone())),
             Message::Tagged(_) => unreachable!("attributes do not nest"),
         }
@@ -153,6 +156,7 @@ impl Work {
 
     fn check_message(&self, author: &SiteId, message: &Message) -> Result<(), Refusal> {
         self.check_rules(message)?;
+        let message = &*self.without_actor(message);
         match message.untagged() {
             Message::Register(register) => self.check_register(author, register, message.attributes()),
             Message::Retire(retire) => self.check_retire(author, retire),
@@ -174,6 +178,7 @@ impl Work {
             Message::Revision(record) => self.check_revision_change(author, &record.change),
             Message::Volume(record) => self.check_volume_change(author, &record.change),
             Message::Fleet(record) => self.check_fleet_record(author, record),
+            Message::User(record) => self.check_user_change(author, &record.change),
             Message::Recover(recovery) => self.check_recovery(author, recovery),
             Message::Tagged(_) => unreachable!("attributes do not nest"),
         }

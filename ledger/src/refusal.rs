@@ -359,6 +359,10 @@ pub enum Refusal {
     // Fleets.
     #[error("{0}")]
     Fleet(&'static str),
+
+    // Users.
+    #[error("the operator's identity provider was changed meanwhile")]
+    ProviderChanged,
 }
 
 /// The reason why a volume cannot be mounted or changed.

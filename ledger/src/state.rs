@@ -13,6 +13,7 @@ mod failover;
 mod fleets;
 mod groups;
 mod homes;
+mod providers;
 mod recovery;
 mod revisions;
 mod roll;

@@ -214,6 +214,10 @@ impl Attributes {
         self.0.iter().map(|attribute| attribute.value.len()).sum()
     }
 
+    pub(crate) fn count(&self) -> usize {
+        self.0.len()
+    }
+
     /// Whether there are none.
     #[must_use]
     pub fn is_empty(&self) -> bool {

@@ -23,6 +23,8 @@ pub mod seats;
 pub mod signed;
 pub mod units;
 
+#[doc(hidden)]
+pub mod actor;
 pub mod application;
 pub mod availability;
 pub mod capacity;

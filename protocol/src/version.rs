@@ -52,6 +52,9 @@ pub const SLEEP_RULES: u16 = 4;
 /// The first rules under which an offer that follows a client holds none of its signals.
 pub const VOUCHER_RULES: u16 = 4;
 
+/// The first rules with actors, the heads of logs of actions, and identity providers.
+pub const USER_RULES: u16 = 4;
+
 /// The newest rules that this release supports. A new mesh begins with them. Rules 1 to 3 are released, and never change.
 pub const NEWEST_RULES: u16 = 4;
 

@@ -26,6 +26,7 @@ mod rotation;
 mod succession;
 mod takeover;
 mod time;
+mod users;
 mod volumes;
 
 use godwit_protocol::Message;

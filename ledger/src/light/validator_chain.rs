@@ -74,6 +74,7 @@ pub fn after(validators: &[SiteId], message: &Message) -> Vec<SiteId> {
         | Message::Revision(_)
         | Message::Volume(_)
         | Message::Fleet(_)
+        | Message::User(_)
         | Message::Profile(_) => validators.to_vec(),
     }
 }

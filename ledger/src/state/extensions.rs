@@ -45,6 +45,8 @@ pub(crate) struct Extensions {
     pub charter: Arc<Charter>,
     pub volumes: VolumeTables,
     pub fleets: Table<godwit_protocol::FleetId, crate::fleet::Fleet>,
+    /// By the operator's key.
+    pub providers: Table<Hash, godwit_protocol::record::user::ProviderChoice>,
 }
 
 /// A named profile in the state.
@@ -100,6 +102,7 @@ impl Extensions {
             charter: Arc::default(),
             volumes: VolumeTables::new(),
             fleets: Table::new(),
+            providers: Table::new(),
         }
     }
 

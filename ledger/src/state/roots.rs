@@ -89,7 +89,7 @@ impl State {
             ($of:expr => $($table:ident),*) => { $($of.$table.seal(rules);)* };
         }
         seal!(self => members, authors, containers, auctions, seats);
-        seal!(self.extensions => containers, offers, track_records, clients, profiles, revisions, fleets);
+        seal!(self.extensions => containers, offers, track_records, clients, profiles, revisions, fleets, providers);
         seal!(self.extensions.failover => protected, standings, takeovers, leftovers, successions);
         seal!(self.extensions.trust => sites, void, first_operators);
         seal!(self.extensions.volumes => kept, undeclared);
@@ -99,6 +99,7 @@ impl State {
 
     /// The roots of a sealed state.
     pub(crate) fn roots(&self) -> Roots {
+        let seats = self.extensions.volumes.fold_into(self.charter().fold_into(self.seats.root()));
         Roots {
             mesh: self.mesh,
             membership_epoch: self.membership_epoch,
@@ -106,8 +107,7 @@ impl State {
             authors: self.authors.root(),
             containers: self.containers.root(),
             auctions: self.auctions.root(),
-            seats: self
-                .fold_fleets_into(self.extensions.volumes.fold_into(self.charter().fold_into(self.seats.root()))),
+            seats: self.fold_providers_into(self.fold_fleets_into(seats)),
             extensions: self.extensions.is_in_force().then(|| self.extension_roots()),
         }
     }

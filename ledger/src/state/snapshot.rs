@@ -61,6 +61,7 @@ enum Entry {
     Volume(Box<KeptVolume>),
     UndeclaredVolumes(SiteId),
     Fleet(Box<crate::fleet::Fleet>),
+    Provider(Hash, godwit_protocol::record::user::ProviderChoice),
 }
 
 /// The reason why bytes are not a valid snapshot.
@@ -233,6 +234,7 @@ impl State {
             .chain(self.extensions.volumes.kept.iter().map(|(_, kept)| Entry::Volume(Box::new(kept.clone()))))
             .chain(self.extensions.volumes.undeclared.iter().map(|(site, ())| Entry::UndeclaredVolumes(*site)))
             .chain(self.fleets().map(|fleet| Entry::Fleet(Box::new(fleet.clone()))))
+            .chain(self.extensions.providers.iter().map(|(key, choice)| Entry::Provider(*key, choice.clone())))
     }
 
     fn put(&mut self, entry: Entry) {
@@ -264,6 +266,7 @@ impl State {
             Entry::Volume(kept) => self.extensions.volumes.put(*kept),
             Entry::UndeclaredVolumes(site) => self.extensions.volumes.undeclared.insert(site, ()),
             Entry::Fleet(fleet) => self.extensions.fleets.insert(fleet.id, *fleet),
+            Entry::Provider(key, choice) => self.extensions.providers.insert(key, choice),
         }
     }
 

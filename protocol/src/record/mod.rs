@@ -19,6 +19,8 @@ pub mod register;
 pub mod revision;
 pub mod tagged;
 pub mod trust;
+#[doc(hidden)]
+pub mod user;
 pub mod volume;
 
 use alloc::boxed::Box;
@@ -28,7 +30,7 @@ use serde::{Deserialize, Serialize};
 use crate::attributes::Attributes;
 use crate::id::OfferId;
 use crate::version::{
-    CONSTRAINT_RULES, FIRST_RULES, FLEET_RULES, REVISION_RULES, SEAT_RULES, TAGGED_RULES, VOLUME_RULES,
+    CONSTRAINT_RULES, FIRST_RULES, FLEET_RULES, REVISION_RULES, SEAT_RULES, TAGGED_RULES, USER_RULES, VOLUME_RULES,
 };
 use abort::{Abort, Reclaim};
 use amendment::{Amendment, MeshChange};
@@ -75,6 +77,7 @@ pub enum Message {
     Recover(Box<QuorumRecovery>),
     Volume(Box<VolumeRecord>),
     Fleet(Box<fleet::FleetRecord>),
+    User(Box<user::UserRecord>),
 }
 
 impl Message {
@@ -105,6 +108,7 @@ impl Message {
             Self::Recover(_) => "recover",
             Self::Volume(record) => record.change.name(),
             Self::Fleet(record) => record.change.name(),
+            Self::User(record) => record.change.name(),
             Self::Failover(record) => record.change.name(),
             Self::Trust(record) => record.change.name(),
             Self::Revision(record) => record.change.name(),
@@ -130,6 +134,7 @@ impl Message {
             Self::Recover(_) => SEAT_RULES,
             Self::Volume(_) => VOLUME_RULES,
             Self::Fleet(_) => FLEET_RULES,
+            Self::User(_) => USER_RULES,
             Self::Failover(record) => record.change.since_rules(),
             Self::Trust(_) => CONSTRAINT_RULES,
             Self::Revision(_) => REVISION_RULES,
@@ -162,6 +167,7 @@ impl Message {
             Self::Recover(record) => &record.attributes,
             Self::Volume(record) => &record.attributes,
             Self::Fleet(record) => &record.attributes,
+            Self::User(record) => &record.attributes,
             _ => Attributes::NONE,
         }
     }
@@ -179,6 +185,7 @@ impl Message {
             Self::Revision(record) => Self::Revision(Box::new(RevisionRecord { attributes, ..*record })),
             Self::Volume(record) => Self::Volume(Box::new(VolumeRecord { attributes, ..*record })),
             Self::Fleet(record) => Self::Fleet(Box::new(fleet::FleetRecord { attributes, ..*record })),
+            Self::User(record) => Self::User(Box::new(user::UserRecord { attributes, ..*record })),
             _ if attributes.is_empty() => self,
             message => Self::Tagged(Box::new(Tagged { message, attributes })),
         }
@@ -209,6 +216,7 @@ impl Message {
             | Self::Recover(_)
             | Self::Volume(_)
             | Self::Fleet(_)
+            | Self::User(_)
             | Self::Trust(_) => None,
         }
     }

@@ -214,6 +214,7 @@ fn all_messages() -> Vec<Message> {
         recovery(),
         volumes(),
         fleet(),
+        godwit_protocol::record::user::UserChange::Attribution(godwit_protocol::RecordId([1; 32])).into(),
     ]
 }
 
