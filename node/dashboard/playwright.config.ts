@@ -4,13 +4,15 @@ import { defineConfig } from "@playwright/test";
 
 export default defineConfig({
   testDir: "tests",
+  // tests/lab/sign_on.rs runs that one, with its provider.
+  testIgnore: process.env.GODWIT_SIGN_ON ? [] : "sign-on.spec.ts",
   outputDir: process.env.GODWIT_RESULTS ?? "test-results",
   workers: 1,
   reporter: "list",
   timeout: 240_000,
   expect: { timeout: 60_000 },
   use: {
-    baseURL: process.env.GODWIT_INVITATION?.split("/#")[0],
+    baseURL: process.env.GODWIT_SIGN_ON ?? process.env.GODWIT_INVITATION?.split("/#")[0],
     // The site's certificate is self-signed.
     ignoreHTTPSErrors: true,
     actionTimeout: 60_000,

@@ -174,6 +174,10 @@ pub struct Api {
     pub certificate: Option<(PathBuf, PathBuf)>,
     /// How new users get an account.
     pub registration: Registration,
+    /// Whether records have a keyed hash in place of a user's name.
+    pub hashes_names: bool,
+    /// The file with the client secret for the identity provider.
+    pub oidc_secret_file: Option<PathBuf>,
 }
 
 /// The operator's programs for sleep and wake.
@@ -354,6 +358,8 @@ impl Api {
             token_file,
             certificate: certificate.zip(key),
             registration: layers.get("registration", parse::registration)?,
+            hashes_names: layers.get("ledger_names", parse::hashes_names)?,
+            oidc_secret_file: layers.get("oidc_client_secret_file", parse::optional_path)?,
         })
     }
 }

@@ -18,7 +18,7 @@ use godwit_tests::registrar;
 const SCRIPT: &str = "<script>alert(1)</script>";
 
 /// Loads `tools:0` and `tools:1`: images with the site's shell.
-const IMAGES: &str = r#"
+pub const IMAGES: &str = r#"
 set -- /bin/sh /bin/sleep /bin/seq
 { printf '%s\n' "$@"; ldd "$@" | grep -o '/[^ ]*\.so[^ ]*'; } | sort -u | tar -cf /tmp/root.tar --dereference -T -
 for name in tools:0 tools:1; do

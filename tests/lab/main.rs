@@ -65,6 +65,7 @@ mod runc;
 mod runtime;
 mod services;
 mod shared;
+mod sign_on;
 mod sleep;
 mod sleep_crashes;
 mod stock;

@@ -35,7 +35,7 @@ const CLI: Layers = &[
     &["commands"],
     &["amendments", "draining", "drained_volumes", "fleet_changes"],
     &["approvals", "changes", "checks", "container_text", "founding", "members", "offers", "proposals"],
-    &["ledger_source", "logging", "settings", "several"],
+    &["actions", "ledger_source", "logging", "period", "settings", "several"],
 ];
 
 const RUNTIME: Layers = &[

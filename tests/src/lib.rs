@@ -21,6 +21,7 @@ pub mod network;
 pub mod node;
 pub mod profiler;
 pub mod protection;
+pub mod provider;
 pub mod records;
 pub mod registrar;
 pub mod road;

@@ -91,7 +91,7 @@ function Routes() {
       <Route path="/members" component={Members} />
       <Route path="/users/:tab?">{({ tab }) => <Users tab={tab} />}</Route>
       <Route path="/account" component={Account} />
-      <Route path={/^\/(sign-in|register)$/}>
+      <Route path={/^\/(sign-in|sign-in\/oidc|register)$/}>
         <Redirect to="/" replace />
       </Route>
       <Route>

@@ -24,7 +24,7 @@ pub fn cell(value: impl Serialize) -> String {
 
 /// Puts an apostrophe before each character that would begin a formula. A spreadsheet that is set to another separator
 /// ignores our quotes, so a cell may also begin after a semicolon, tab or line break.
-fn defuse(text: &str) -> String {
+pub fn defuse(text: &str) -> String {
     let mut safe = String::with_capacity(text.len());
     let mut begins_cell = true;
     for character in text.chars() {

@@ -282,6 +282,7 @@ pub fn timeline() -> TimelineView {
         since_previous_ms: Millis(since),
     };
     TimelineView {
+        actor: None,
         offer: OfferId([0x9c; 32]),
         container: ContainerId([0x31; 16]),
         container_name: "cam".to_owned(),
@@ -312,6 +313,7 @@ pub fn block(height: u64) -> BlockView {
         round: 0,
         signers: 3,
         records: vec![RecordView {
+            actor: None,
             record: RecordId([7; 32]),
             author: SiteId([0xa1; 32]),
             author_name: "porto".to_owned(),

@@ -1,6 +1,7 @@
 //! The middleware around every request: authenticates the caller, checks the route's permissions, and logs the action.
 
 use std::net::IpAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use axum::body::{Body, HttpBody};
@@ -14,6 +15,7 @@ use cookie::time::Duration;
 use cookie::{Cookie, SameSite};
 use futures::StreamExt;
 use godwit_protocol::Time;
+use godwit_protocol::actor::{Actor, Via};
 use godwit_protocol::bounded::Text;
 use http_body_util::BodyExt;
 use tokio_util::task::AbortOnDropHandle;
@@ -21,12 +23,13 @@ use tokio_util::task::AbortOnDropHandle;
 use super::auth::Token;
 use super::caller::{CALLER, Caller};
 use super::connections::{Connection, InProgress};
-use super::dashboard;
 use super::error::{ApiProblem, Kind};
 use super::permissions::Access;
 use super::shares::{Place, Shares};
+use super::users::provided::is_provided;
 use super::users::{DelegatedRights, SESSION_LIFETIME, Users};
-use super::view::ActionView;
+use super::view::{ActionView, via_parts};
+use super::{acting, dashboard};
 use crate::clock::now;
 
 /// A page of another origin cannot send this header, because the API answers no preflight request.
@@ -48,10 +51,20 @@ const HEADERS: [(&str, &str); 5] = [
 ];
 
 /// Requests that change nothing, or are too frequent for the log of actions.
-const UNLOGGED: [&str; 4] = ["/v1/assignments", "/v1/auth/invitation", "/v1/proofs/check", "/v1/terminals/{terminal}"];
+const UNLOGGED: [&str; 6] = [
+    "/v1/assignments",
+    "/v1/auth/invitation",
+    "/v1/auth/oidc/begin",
+    "/v1/auth/oidc/device",
+    "/v1/proofs/check",
+    "/v1/terminals/{terminal}",
+];
 
-/// Reads that show the inside of a container, and are logged like changes. Backups and exec sessions are `POST`s.
-const LOGGED_READS: [&str; 4] = [
+/// Exports, and reads that show the inside of a container, which are logged like changes. Backups and exec sessions are `POST`s.
+const LOGGED_READS: [&str; 7] = [
+    "/v1/export/containers.csv",
+    "/v1/export/handoffs.csv",
+    "/v1/export/records.csv",
     "/v1/containers/{container}/check",
     "/v1/containers/{container}/logs",
     "/v1/containers/{container}/spec",
@@ -76,12 +89,17 @@ pub(super) struct TcpEntrance {
 #[derive(Clone, Copy)]
 pub(crate) struct Peer(pub IpAddr);
 
+/// The user id of the process at the other end of a UNIX socket.
+#[derive(Clone, Copy)]
+pub(super) struct PeerUid(pub u32);
+
 /// The user for whom a project's run makes its requests, on a socket of its own.
 #[derive(Clone)]
 pub(super) struct Delegation {
     pub caller: Caller,
     /// None for the owners of the UNIX socket and of the token file.
     pub rights: Option<DelegatedRights>,
+    pub via: Option<Via>,
     pub from: Option<IpAddr>,
 }
 
@@ -92,6 +110,10 @@ pub(super) struct Visit {
     pub entrance: Option<TcpEntrance>,
     /// The key and the expiry of the caller's session or token.
     pub credential: Option<(String, Option<Time>)>,
+    /// None on a public route.
+    pub via: Option<Via>,
+    /// The secret of a session that the identity provider must confirm again and again.
+    provided_secret: Option<String>,
     is_session: bool,
     notes: Arc<Notes>,
 }
@@ -101,6 +123,7 @@ pub(super) struct Visit {
 struct Notes {
     user: OnceLock<String>,
     detail: OnceLock<String>,
+    is_omitted: AtomicBool,
 }
 
 impl Visit {
@@ -112,6 +135,11 @@ impl Visit {
     /// Names the user that an unauthenticated request has proved to be.
     pub fn identify(&self, user: &str) {
         drop(self.notes.user.set(user.to_owned()));
+    }
+
+    /// Leaves an unauthenticated request that has done nothing out of the log of actions.
+    pub fn omit(&self) {
+        self.notes.is_omitted.store(true, Ordering::Relaxed);
     }
 
     /// The key of the caller's session or token.
@@ -168,7 +196,12 @@ async fn serve(route: Option<&str>, mut request: Request, next: Next) -> Respons
     let from = extensions.get::<Peer>().map(|peer| peer.0);
     let mut visit = Visit { from, entrance: extensions.get().cloned(), ..Visit::default() };
     let access = route.map(|route| Access::of(request.method(), route));
-    let caller = match identify(&request, access, users.as_ref(), &mut visit) {
+    let identified = match identify(&request, access, &mut visit) {
+        Ok(Presented::Caller(caller)) => Ok(caller),
+        Ok(Presented::Secret(secret)) => Box::pin(authenticate(users.as_ref(), secret, &mut visit)).await.map(Some),
+        Err(problem) => Err(problem),
+    };
+    let caller = match identified {
         Ok(caller) => caller,
         Err(problem) => return problem.into_response(),
     };
@@ -184,7 +217,11 @@ async fn serve(route: Option<&str>, mut request: Request, next: Next) -> Respons
         {
             Ok(admitted) => {
                 request.extensions_mut().insert(caller.clone());
-                admitted.until_sent(CALLER.scope(caller.clone(), next.run(request)).await)
+                if let Some(users) = logged.filter(|_| changes) {
+                    users.clone().sync_actions().await;
+                }
+                let answering = acting::scope(entry.as_ref().and_then(|entry| entry.actor.clone()), next.run(request));
+                admitted.until_sent(CALLER.scope(caller.clone(), answering).await)
             }
             Err(problem) => problem.into_response(),
         },
@@ -219,9 +256,13 @@ impl Admitted {
             shares.map(|shares| shares.take(caller, request.method(), route.unwrap_or_default())).transpose()?;
         let credential = extensions.get::<Users>().cloned().zip(visit.credential_key());
         let revocation = credential.zip(connection).map(|((users, key), connection)| {
+            let unconfirmed = users.clone().unconfirmed(visit.provided_secret.clone());
             let (ended, closing) = (users.ended(key, caller.clone()), connection.closing());
             AbortOnDropHandle::new(tokio::spawn(async move {
-                ended.await;
+                tokio::select! {
+                    () = ended => {}
+                    () = unconfirmed => {}
+                }
                 tokio::time::sleep(godwit_deadline::scaled(LAST_RESPONSE)).await;
                 closing.cancel();
             }))
@@ -243,21 +284,23 @@ fn is_safe(method: &Method) -> bool {
     method == Method::GET || method == Method::HEAD
 }
 
-/// The caller; none on a public route.
-fn identify(
-    request: &Request,
-    access: Option<Access>,
-    users: Option<&Users>,
-    visit: &mut Visit,
-) -> Result<Option<Caller>, ApiProblem> {
+/// The caller, or the secret by which the store finds it.
+enum Presented {
+    /// None on a public route.
+    Caller(Option<Caller>),
+    Secret(Option<String>),
+}
+
+fn identify(request: &Request, access: Option<Access>, visit: &mut Visit) -> Result<Presented, ApiProblem> {
     let (headers, is_public) = (request.headers(), access == Some(Access::Public));
-    if let Some(Delegation { caller, rights, from }) = request.extensions().get() {
+    if let Some(Delegation { caller, rights, via, from }) = request.extensions().get() {
         rights.iter().try_for_each(DelegatedRights::check)?;
-        visit.from = *from;
-        return Ok(Some(caller.clone()));
+        (visit.from, visit.via) = (*from, *via);
+        return Ok(Presented::Caller(Some(caller.clone())));
     }
     if visit.from.is_none() {
-        return Ok((!is_public).then(Caller::local));
+        visit.via = request.extensions().get().filter(|_| !is_public).map(|PeerUid(uid)| Via::Socket(*uid));
+        return Ok(Presented::Caller((!is_public).then(Caller::local)));
     }
     let bearer = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok()?.strip_prefix("Bearer "));
     let cookies = headers.get_all(COOKIE).iter().filter_map(|value| value.to_str().ok()).flat_map(Cookie::split_parse);
@@ -268,19 +311,38 @@ fn identify(
             .remedy(format!("send `{CSRF_HEADER}: 1`; it keeps other web pages from acting for you")));
     }
     if is_public {
-        return Ok(None);
+        return Ok(Presented::Caller(None));
     }
     if visit.entrance.as_ref().and_then(|entrance| entrance.token).is_some_and(|token| token.admits(request)) {
-        return Ok(Some(Caller { name: "(token file)".to_owned(), ..Caller::local() }));
+        visit.via = Some(Via::Token);
+        return Ok(Presented::Caller(Some(Caller { name: "(token file)".to_owned(), ..Caller::local() })));
     }
-    let secret = bearer.or(session.as_ref().map(Cookie::value));
-    let found = users.zip(secret).map(|(users, secret)| users.authenticate(secret)).transpose()?.flatten();
+    Ok(Presented::Secret(bearer.or(session.as_ref().map(Cookie::value)).map(str::to_owned)))
+}
+
+async fn authenticate(users: Option<&Users>, secret: Option<String>, visit: &mut Visit) -> Result<Caller, ApiProblem> {
+    let mut found = None;
+    if let Some((users, secret)) = users.zip(secret.as_deref()) {
+        users.ask_provider(secret).await?;
+        found = users.authenticate(secret)?;
+    }
     let Some((key, credential, caller)) = found else {
         return Err(ApiProblem::new(Kind::Unauthorized, "the token or session is missing, wrong, expired or revoked")
             .remedy("sign in, run `godwit login URL`, or send the header `authorization: Bearer TOKEN`"));
     };
-    (visit.credential, visit.is_session) = (Some((key, credential.expires)), credential.is_session());
-    Ok(Some(caller))
+    (visit.credential, visit.is_session) =
+        (Some((key, credential.expires)), credential.is_session() && !credential.is_providers_token());
+    visit.via = Some(via_of(&caller.name, visit.is_session));
+    visit.provided_secret = secret.filter(|_| credential.provided.is_some());
+    Ok(caller)
+}
+
+fn via_of(user: &str, has_given_password: bool) -> Via {
+    match (is_provided(user), has_given_password) {
+        (true, _) => Via::Oidc,
+        (_, true) => Via::Password,
+        _ => Via::Token,
+    }
 }
 
 /// An entry of the log of actions. Dropping it completes it, also if the caller has left.
@@ -288,6 +350,7 @@ struct Entry {
     users: Users,
     notes: Arc<Notes>,
     action: ActionView,
+    actor: Option<Actor>,
 }
 
 impl Entry {
@@ -302,17 +365,27 @@ impl Entry {
             detail: None,
             status: None,
             times: 1,
+            via: visit.via.map(|via| via_parts(via).0.to_owned()),
+            uid: visit.via.and_then(|via| via_parts(via).1),
+            ledger_name: caller.map(|caller| users.ledger_name(&caller.name)),
+            records: Vec::new(),
         };
         if caller.is_some() {
             users.begin_action(&mut action);
         }
-        Self { users: users.clone(), notes: Arc::clone(&visit.notes), action }
+        let actor = visit.via.and_then(|via| users.actor(&action, via));
+        Self { users: users.clone(), notes: Arc::clone(&visit.notes), action, actor }
     }
 }
 
 impl Drop for Entry {
     fn drop(&mut self) {
-        let user = self.action.user.take().or_else(|| self.notes.user.get().cloned());
-        self.users.end_action(ActionView { user, detail: self.notes.detail.get().cloned(), ..self.action.clone() });
+        let mut action = ActionView { detail: self.notes.detail.get().cloned(), ..std::mem::take(&mut self.action) };
+        if let Some(user) = self.notes.user.get().filter(|_| action.user.is_none()) {
+            (action.user, action.via) = (Some(user.clone()), Some(via_parts(via_of(user, true)).0.to_owned()));
+        }
+        if action.user.is_some() || !self.notes.is_omitted.load(Ordering::Relaxed) {
+            self.users.end_action(action);
+        }
     }
 }

@@ -161,7 +161,7 @@ handles! {
         /// The ids of at most `FOUND_MAX` committed records with this id prefix.
         fn find_records(&self, prefix: String) -> Pending<Vec<RecordId>>;
         /// One page of the records that the caller may see.
-        fn search(&self, caller: Caller, filter: RecordFilter) -> Pending<RecordPage>;
+        fn search(&self, caller: Caller, filter: RecordQuery) -> Pending<RecordPage>;
         /// The proof of a committed record, as a file.
         fn prove(&self, record: RecordId) -> Pending<Vec<u8>>;
         fn check_proof(&self, caller: Caller, proof: Bytes) -> Pending<ProofCheck>;
@@ -263,6 +263,10 @@ handles! {
         fn revoke_mandate(&self, revocation: Signed<Revocation>) -> Pending<RecordId>;
         /// Reads the operator's files again.
         fn reload_operator(&self) -> Pending<()>;
+        /// Sets or removes the operator's identity provider.
+        fn choose_provider(&self, settings: Option<OidcSettings>) -> Pending<()>;
+        /// Appends the head of the log of actions, and exports the log up to there.
+        fn export_actions(&self) -> Pending<Download>;
     }
 
     /// Proposals, and the invitations of sites.

@@ -22,12 +22,15 @@ pub mod tls;
 pub mod users;
 pub mod view;
 
+pub(crate) mod acting;
 pub(crate) mod body;
 pub(crate) mod connections;
-mod csv;
+pub(crate) mod csv;
 pub(crate) mod download;
+pub(crate) mod evidence;
 mod guard;
 pub(crate) mod handles;
+pub(crate) mod oidc;
 pub(crate) mod operation;
 pub(crate) mod pending;
 pub(crate) mod permissions;

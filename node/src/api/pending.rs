@@ -8,6 +8,7 @@ use futures::future::BoxFuture;
 use godwit_deadline::scaled;
 use tokio::sync::oneshot;
 
+use super::acting;
 use super::error::{ApiProblem, Kind};
 
 /// The site's loop answers from memory; this long means that it hangs.
@@ -59,7 +60,7 @@ impl<T> Pending<T> {
 impl<T: Send + 'static> Pending<T> {
     /// Runs `work` in a task that ends when nobody waits for the answer any more.
     pub fn spawn(work: impl Future<Output = Result<T, ApiProblem>> + Send + 'static) -> Self {
-        let (mut sender, pending) = Self::channel();
+        let ((mut sender, pending), work) = (Self::channel(), acting::inherit(work));
         tokio::spawn(async move {
             tokio::select! {
                 biased;
@@ -72,7 +73,7 @@ impl<T: Send + 'static> Pending<T> {
 
     /// Runs `work` in a task that goes on when nobody waits for the answer any more.
     pub fn detach(work: impl Future<Output = Result<T, ApiProblem>> + Send + 'static) -> Self {
-        let (sender, pending) = Self::channel();
+        let ((sender, pending), work) = (Self::channel(), acting::inherit(work));
         tokio::spawn(async move { drop(sender.send(work.await)) });
         pending
     }

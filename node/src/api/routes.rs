@@ -15,6 +15,7 @@ mod images;
 mod leftovers;
 mod lookup;
 mod membership;
+mod oidc;
 mod operator;
 mod overview;
 mod placement;
@@ -152,6 +153,7 @@ fn described() -> OpenApiRouter<Api> {
         .merge(terminal::described())
         .merge(vehicles::described())
         .merge(auth::described())
+        .merge(oidc::described())
         .merge(users::described())
         .merge(membership::described())
         .merge(recovery::described())

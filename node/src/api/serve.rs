@@ -24,7 +24,7 @@ use tracing::debug;
 
 use super::auth::{BadToken, Token};
 use super::connections::Connections;
-use super::guard::{Peer, TcpEntrance};
+use super::guard::{Peer, PeerUid, TcpEntrance};
 use super::project_runs::ProjectRuns;
 use super::routes::{Api, router};
 use super::shares::Shares;
@@ -271,6 +271,8 @@ pub(crate) async fn accept<L, S, F>(
             () = stopping.cancelled() => break,
             accepted = listener.accept() => accepted,
         };
+        let socket = (&stream as &dyn std::any::Any).downcast_ref::<UnixStream>();
+        let uid = socket.and_then(|socket| socket.peer_cred().ok()).map(|credentials| PeerUid(credentials.uid()));
         let (begun, router, watcher) = (timeout(scaled(HEAD_WAIT), begin(stream)), router.clone(), open.watcher());
         let peer = peer(from);
         let handle = connections.add(peer);
@@ -280,6 +282,9 @@ pub(crate) async fn accept<L, S, F>(
             let service = router.map_request(move |mut request: hyper::Request<hyper::body::Incoming>| {
                 if let Some(peer) = peer {
                     request.extensions_mut().insert(Peer(peer));
+                }
+                if let Some(uid) = uid {
+                    request.extensions_mut().insert(uid);
                 }
                 request.extensions_mut().insert(handle.clone());
                 request

@@ -6,8 +6,8 @@ use clap::{Parser, Subcommand};
 
 use super::commands::{
     abandon, audit, check, client, config, containers, custody, deploy, doctor, drain, exec, export, follow, genesis,
-    host, log, login, member, mesh, migrate, operator, placement, profile, proof, rebuild, reclaim, run, setup, status,
-    tenants, users,
+    host, log, login, member, mesh, migrate, oidc, operator, placement, profile, proof, rebuild, reclaim, run, setup,
+    status, tenants, users,
 };
 use super::help::{CommandGroup, GLOBAL, Grouped};
 use super::settings::SettingArgs;
@@ -26,7 +26,7 @@ pub fn groups() -> Vec<CommandGroup> {
         ("Operate a site", "status health doctor events drain leave teardown"),
         ("Manage the mesh", "member operator mesh upgrade clusters"),
         ("Recover from a failure", "recover reclaim abandon rebuild disk-moved"),
-        ("Control access", "login logout whoami user token tenant"),
+        ("Control access", "login logout whoami user token tenant oidc"),
         ("Audit the ledger", "log audit custody prove verify export follow"),
         ("Set up by hand", "init genesis config run completions man"),
     ];
@@ -216,6 +216,9 @@ pub enum Command {
     /// Manage this site's tenants and their quotas
     #[command(subcommand)]
     Tenant(tenants::TenantCommand),
+    /// Let the users of an OpenID Connect provider sign in at all your sites
+    #[command(subcommand)]
+    Oidc(oidc::OidcCommand),
     /// Print a shell completion script
     Completions(host::CompletionsArgs),
     /// Write a man page for each command

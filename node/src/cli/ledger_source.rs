@@ -7,8 +7,12 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use godwit_ledger::block::{Committed, Height};
 use godwit_ledger::genesis::VersionedGenesis;
+use godwit_ledger::record::SignedRecord;
 use godwit_ledger::store::Archive;
+use godwit_protocol::RecordId;
+use godwit_protocol::actor::Actor;
 use godwit_protocol::decode;
+use godwit_protocol::record::user::UserChange;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::task::block_in_place;
@@ -159,6 +163,14 @@ async fn page(api: &ApiClient, from: u64) -> Result<Vec<Vec<u8>>, ApiError> {
     let query = [("from", from.to_string()), ("most", BLOCKS_MAX.to_string())];
     let body = api.bytes(&["v1", "blocks", "raw"], &query).await?;
     raw::split(&body).ok_or_else(|| ApiError::Stream { what: "blocks", reason: "the response is truncated".to_owned() })
+}
+
+/// The earlier record that an `attribution` is about, if its author vouches for the actor itself.
+pub(in crate::cli) fn attributed(record: &SignedRecord, actor: &Actor) -> Option<RecordId> {
+    match UserChange::of(&record.body.message)? {
+        UserChange::Attribution(id) if actor.site == record.author => Some(*id),
+        _ => None,
+    }
 }
 
 /// The genesis that is trusted: the one that is named, or the configured one.

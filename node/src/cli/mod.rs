@@ -8,6 +8,7 @@
 //!
 //! Invariant: no command imports another.
 
+mod actions;
 mod amendments;
 mod approvals;
 pub(crate) mod args;
@@ -25,6 +26,7 @@ mod logging;
 mod manage;
 mod members;
 mod offers;
+mod period;
 mod proposals;
 mod settings;
 mod several;
@@ -140,6 +142,7 @@ pub async fn run(cli: Cli) -> Result<(), CliError> {
         Command::User(command) => commands::users::user(&api()?, command, out).await,
         Command::Token(command) => commands::users::token(&api()?, command, out).await,
         Command::Tenant(command) => commands::tenants::run(&api()?, command, out).await,
+        Command::Oidc(command) => commands::oidc::run(&api()?, command, out).await,
         Command::Explain(args) => commands::placement::explain(&api()?, &args, out).await,
         Command::Availability => commands::placement::availability(&api()?, out).await,
         Command::Profile(command) => commands::profile::run(command, api, out).await,

@@ -8,6 +8,7 @@ pub mod fleets;
 pub mod images;
 pub mod login;
 pub mod profiles;
+pub mod records;
 pub mod stream;
 pub mod vehicles;
 pub mod volumes;

@@ -155,7 +155,13 @@ impl ReadApi for Adapter {
         self.send(|reply| ApiRequest::Find(prefix, reply))
     }
 
-    fn search(&self, caller: Caller, filter: RecordFilter) -> Pending<RecordPage> {
+    fn search(&self, caller: Caller, query: RecordQuery) -> Pending<RecordPage> {
+        let RecordQuery { id, container, site, kind, text, cursor, most, user: None, since_ms: None, until_ms: None } =
+            query
+        else {
+            return Pending::unsupported("a search by user or time");
+        };
+        let filter = RecordFilter { id, container, site, kind, text, cursor, most };
         self.query(|reply| Query::Search(caller, filter, reply))
     }
 

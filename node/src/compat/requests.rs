@@ -407,3 +407,18 @@ pub enum RevisionRequest {
     /// Carry out a draft.
     Submit(Box<RevisionDraft>, Reply<Revised>),
 }
+
+/// The conditions of [`Query::Search`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Deserialize, utoipa::IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+#[allow(missing_docs)]
+pub struct RecordFilter {
+    pub id: Option<String>,
+    pub container: Option<String>,
+    pub site: Option<String>,
+    pub kind: Option<String>,
+    pub text: Option<String>,
+    pub cursor: Option<String>,
+    pub most: Option<u16>,
+}

@@ -452,6 +452,13 @@ pub const KEYS: &[Key] = &[
          admin's link.",
     ),
     key(
+        "ledger_names",
+        r#""plain""#,
+        "How records name this site's users, for every member and for good: \"plain\", or \"hashed\" for a keyed hash that \
+         `godwit user disclose` reveals.",
+    ),
+    key("oidc_client_secret_file", r#""""#, "File with the client secret, if the identity provider demands one."),
+    key(
         "guest_disk_mb",
         "0",
         "The disk space that each tenant and each other operator may use at this site for layers, volumes, logs and \

@@ -184,6 +184,14 @@ pub(super) fn registration(value: &Value) -> Result<Registration, String> {
     }
 }
 
+pub(super) fn hashes_names(value: &Value) -> Result<bool, String> {
+    match text(value) {
+        Some("plain") => Ok(false),
+        Some("hashed") => Ok(true),
+        _ => Err("\"plain\" or \"hashed\"".to_owned()),
+    }
+}
+
 pub(super) fn listen(value: &Value) -> Result<Vec<Multiaddr>, String> {
     let addresses = multiaddresses(value)?;
     if addresses.is_empty() {

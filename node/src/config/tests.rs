@@ -212,6 +212,8 @@ fn every_bad_value_is_refused_by_the_name_of_its_key() {
         ("wake_peer_hook", "'wakeonlan'"),
         ("api_tls_key", "'/etc/godwit/key.pem'"), // without its certificate
         ("registration", "'open'"),
+        ("ledger_names", "'none'"),
+        ("oidc_client_secret_file", "'secret'"),
         ("ingress_listen", "'4181'"),
         ("dns_listen", "['0.0.0.0:53']"),
         ("dns_routed", "'perhaps'"),

@@ -204,7 +204,8 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
 
     // Start the parts that run outside the event loop, and the API.
     EntryKeeper::start(&context, runtime.clone(), &remote, publisher.subscribe(), core.states.clone());
-    let listeners = listen(&context.config).await?;
+    let (listeners, users) = listen(&context.config).await?;
+    users.vouch_as(me, context.config.api.hashes_names);
     let images = NamedImages::open(runtime.clone(), context.config.data_dir.join(UPLOADS), context.config.upload_limit);
     let images = Arc::new(images.context("empty the directory for uploads")?);
     let reads = start_reads(&core, &publisher, &remote, &warm, listeners.url());
@@ -227,7 +228,13 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
         fleets: Default::default(),
         gateway: access.gateway.clone(),
         tokens: Arc::default(),
+        adopting: tokio::sync::Mutex::default(),
+        users: users.clone(),
+        next_head: tokio::time::Instant::now().into(),
     });
+    let provider = commands.adopt_provider().await;
+    tokio::spawn(context.stopping.clone().run_until_cancelled_owned(Arc::clone(&commands).follow_provider(provider)));
+    tokio::spawn(context.stopping.clone().run_until_cancelled_owned(Arc::clone(&commands).keep_log_committed()));
     tokio::spawn(context.stopping.clone().run_until_cancelled_owned(Arc::clone(&commands).serve(executions)));
     tokio::spawn(context.stopping.clone().run_until_cancelled_owned(Arc::clone(&commands).keep_declared()));
     tokio::spawn(context.stopping.clone().run_until_cancelled_owned(Arc::clone(&commands).prune_archive()));
@@ -260,6 +267,7 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
         warm,
         subscriptions,
         governance,
+        users,
         journal,
         publisher,
         shared_state,
@@ -444,7 +452,7 @@ fn serve_api(context: &SiteContext, listeners: api::Listeners, site: api::SiteHa
 }
 
 /// Opens the store of users, and binds the API's listeners.
-async fn listen(config: &Config) -> anyhow::Result<api::Listeners> {
+async fn listen(config: &Config) -> anyhow::Result<(api::Listeners, Users)> {
     let (settings, public) = (&config.api, config.net.address.0);
     let tcp = settings.listen.map(|address| {
         let names = vec![public.to_string(), "localhost".to_owned()];
@@ -460,7 +468,7 @@ async fn listen(config: &Config) -> anyhow::Result<api::Listeners> {
     });
     let listeners = api::Listeners::bind_with(&settings.socket, tcp.transpose()?).await?;
     let users = Users::open(&config.data_dir.join(USERS), settings.registration).context("open the store of users")?;
-    Ok(listeners.with_users(users).with_project_files(config.data_dir.join(PROJECTS)))
+    Ok((listeners.with_users(users.clone()).with_project_files(config.data_dir.join(PROJECTS)), users))
 }
 
 /// Builds the container engine's configuration from the site's settings and the genesis.

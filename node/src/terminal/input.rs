@@ -9,6 +9,7 @@ use godwit_protocol::record::membership::Role;
 use godwit_protocol::{Bytes, Dbm, MilliCpu, Millis};
 
 use super::error::CliError;
+use crate::api::caller::UserRole;
 use crate::options::SleepAfter;
 
 /// The largest input file. It fits the member lines of the most founders a genesis takes, each with 8 addresses.
@@ -118,6 +119,11 @@ pub fn role(text: &str) -> Result<Role, String> {
         "observer" => Ok(Role::Observer),
         _ => Err("expected validator, member or observer".to_owned()),
     }
+}
+
+pub fn user_role(text: &str) -> Result<UserRole, String> {
+    let all = [UserRole::Viewer, UserRole::Deployer, UserRole::Admin];
+    all.into_iter().find(|role| role.to_string() == text).ok_or_else(|| "expected viewer, deployer or admin".to_owned())
 }
 
 pub fn range(text: &str) -> Result<(Ipv4Addr, u8), String> {

@@ -3,6 +3,8 @@
 mod backups;
 mod connections;
 mod credentials;
+mod names;
+mod provider;
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, TcpStream};

@@ -2,6 +2,7 @@
 
 import { PasswordInput } from "@mantine/core";
 import { api, FOLLOW_LEDGER, http } from "../api/client";
+import { isProvided } from "../api/oidc";
 import { useIdentity } from "../api/session";
 import { DialogButton, type Fields } from "../components/actions";
 import { Card, Facts, Page } from "../components/layout";
@@ -20,7 +21,8 @@ export default function Account() {
   const identity = useIdentity();
   const tenants = api.useQuery("get", "/v1/tenants", {}, { ...FOLLOW_LEDGER, enabled: Boolean(identity.tenant) });
   const tenant = tenants.data?.find(({ name }) => name === identity.tenant);
-  const actions = (
+  const isLocal = !isProvided(identity);
+  const actions = isLocal && (
     <DialogButton label="Change password" title="Change your password" action={changePassword}>
       <p>Your other sessions end.</p>
       <PasswordInput
@@ -35,7 +37,7 @@ export default function Account() {
     </DialogButton>
   );
   return (
-    <Page title="Account" lead="Your account exists at this site only." actions={actions}>
+    <Page title="Account" lead={isLocal ? "Your account exists at this site only." : "Your identity provider manages your account."} actions={actions}>
       <Card>
         <Facts
           facts={{
@@ -55,7 +57,7 @@ export default function Account() {
           />
         </Card>
       )}
-      <Tokens />
+{isLocal && <Tokens />}
     </Page>
   );
 }

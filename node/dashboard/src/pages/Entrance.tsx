@@ -1,10 +1,11 @@
 // The pages of a user who is not signed in: sign-in, registration, and an invitation's link.
 
-import { PasswordInput, TextInput } from "@mantine/core";
+import { Divider, PasswordInput, TextInput } from "@mantine/core";
 import { useQuery } from "@tanstack/react-query";
 import { useState, type ReactNode } from "react";
 import { Link, useLocation } from "wouter";
 import { api, bodyOf, http, setIdentity } from "../api/client";
+import { leaveForProvider, RETURN_PATH, returnFromProvider } from "../api/oidc";
 import { Form, type Fields } from "../components/actions";
 import { Loading, Notice, Problem } from "../components/feedback";
 import { useTitle } from "../components/layout";
@@ -14,6 +15,7 @@ import { Brand } from "../components/Shell";
 export default function Entrance({ secret }: { secret: string | undefined }) {
   const [path] = useLocation();
   if (secret !== undefined) return <Invitation key={secret} secret={secret} />;
+  if (path === RETURN_PATH) return <ProviderReturn />;
   return path === "/register" ? <Register /> : <SignIn />;
 }
 
@@ -53,13 +55,17 @@ function SignIn() {
   };
   return (
     <Frame title="Sign in">
-      {auth?.has_admin === false && (
+      {auth?.has_admin === false && !auth.oidc_issuer && (
         <Notice
           tone="info"
           title="This site has no admin yet"
           remedy="Run `godwit user invite --role admin` on its machine, and open the link that it prints."
         />
       )}
+      {auth?.oidc_issuer && (<>
+<Form submit="Use single sign-on" action={leaveForProvider}><p className="muted">Your account at {new URL(auth.oidc_issuer).host}</p></Form>
+<Divider label="or as a user of this site" />
+</>)}
       <Form submit="Sign in" action={signIn}>
         <NameInput />
         <PasswordInput name="password" label="Password" autoComplete="current-password" required withAsterisk={false} />
@@ -69,6 +75,24 @@ function SignIn() {
         {auth?.registration === "approval" ? <Link href="/register">Register</Link> : "Ask an admin for an invitation"}.
         For a lost password, ask an admin for a reset link.
       </p>
+    </Frame>
+  );
+}
+
+function ProviderReturn() {
+  const [, navigate] = useLocation();
+  const finish = async () => {
+    const [identity, page] = await returnFromProvider();
+    // Also takes the code out of the browser's history.
+    navigate(page, { replace: true });
+    setIdentity(identity);
+    return null;
+  };
+  const { error } = useQuery({ queryKey: ["oidc"], queryFn: finish, staleTime: "static", retry: false, refetchOnWindowFocus: false });
+  return (
+    <Frame title="Single sign-on">
+      {error ? <Problem error={error} /> : <Loading />}
+      <Link href="/sign-in">Back to sign-in</Link>
     </Frame>
   );
 }

@@ -5,6 +5,7 @@ import { Link } from "wouter";
 import { api, FOLLOW_LEDGER } from "../api/client";
 import { ApiError } from "../api/error";
 import type { Move, Schemas } from "../api/types";
+import { Actor } from "../components/Actor";
 import { Auction } from "../components/Auction";
 import { DataTable } from "../components/DataTable";
 import { Loaded, Notice } from "../components/feedback";
@@ -35,6 +36,7 @@ export default function Handoff({ id }: { id: string }) {
     <>
       <ContainerLink id={move.container} name={move.container_name} /> · <MoveRoute move={move} /> · {move.why} ·{" "}
       {time(move.opened_ms)}
+{move.actor && <> · by <Actor actor={move.actor} /></>}
     </>
   );
   return (

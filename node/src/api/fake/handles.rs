@@ -120,7 +120,7 @@ impl ReadApi for FakeSite {
         Pending::ready(Ok(ids.into_iter().filter(|id| id.to_string().starts_with(&prefix)).collect()))
     }
 
-    fn search(&self, _: Caller, _: RecordFilter) -> Pending<RecordPage> {
+    fn search(&self, _: Caller, _: RecordQuery) -> Pending<RecordPage> {
         Pending::ready(Ok(RecordPage { records: Vec::new(), next: None, searched_to: 1 }))
     }
 
@@ -313,6 +313,7 @@ fn overview() -> Overview {
 fn handoff() -> HandoffView {
     let offer = offers().remove(0);
     let summary = Move {
+        actor: None,
         offer: offer.offer,
         container: offer.container,
         container_name: offer.container_name.clone(),

@@ -53,7 +53,11 @@ async fn login(users: Users, visit: Visit, Body(login): Body<Login>) -> Result<R
 
 async fn sign_in(users: &Users, visit: &Visit, name: String) -> Result<Response, ApiProblem> {
     visit.identify(&name);
-    let secret = users.begin_session(name).await?;
+    with_session(users, visit, users.begin_session(name).await?)
+}
+
+/// The response that gives a browser its session.
+pub(super) fn with_session(users: &Users, visit: &Visit, secret: String) -> Result<Response, ApiProblem> {
     let gone = || ApiProblem::new(Kind::Forbidden, "the account is removed, or awaits approval");
     let (_, session, Caller { name, role, tenant }) = users.authenticate(&secret)?.ok_or_else(gone)?;
     let identity = IdentityView { name, role, tenant, expires_ms: session.expires };

@@ -13,7 +13,7 @@ use crate::api::body::Params;
 use crate::api::caller::Caller;
 use crate::api::csv::{cell, encode};
 use crate::api::error::ApiProblem;
-use crate::api::view::{ContainerView, FoundRecord, Move, RecordFilter};
+use crate::api::view::{ContainerView, FoundRecord, Move, RecordQuery};
 
 /// Each column's heading, and its cell in a row.
 type Columns<T> = &'static [(&'static str, fn(&T) -> String)];
@@ -48,6 +48,9 @@ const HANDOFFS: Columns<Move> = &[
     ("total_ms", |one| cell(one.total_ms)),
     ("bytes", |one| cell(one.bytes)),
     ("ended", |one| cell(&one.ended)),
+    ("user", |one| cell(one.actor.as_ref().map(|actor| &actor.user))),
+    ("via", |one| cell(one.actor.as_ref().map(|actor| &actor.via))),
+    ("user_site", |one| cell(one.actor.as_ref().map(|actor| &actor.site_name))),
 ];
 
 const RECORDS: Columns<FoundRecord> = &[
@@ -60,6 +63,9 @@ const RECORDS: Columns<FoundRecord> = &[
     ("kind", |one| cell(&one.record.kind)),
     ("container", |one| cell(one.container)),
     ("summary", |one| cell(&one.record.summary)),
+    ("user", |one| cell(one.record.actor.as_ref().map(|actor| &actor.user))),
+    ("via", |one| cell(one.record.actor.as_ref().map(|actor| &actor.via))),
+    ("user_site", |one| cell(one.record.actor.as_ref().map(|actor| &actor.site_name))),
 ];
 
 /// Records that are read and sent at a time, unless the request says otherwise.
@@ -88,19 +94,19 @@ async fn export_handoffs(State(api): State<Api>, caller: Caller) -> Result<Respo
 }
 
 /// Download all records that match a search as CSV, newest first. A later error breaks the download off.
-#[utoipa::path(get, path = "/v1/export/records.csv", params(RecordFilter),
+#[utoipa::path(get, path = "/v1/export/records.csv", params(RecordQuery),
     responses((status = OK, body = String, content_type = "text/csv"), (status = "default", body = ApiProblem)))]
 async fn export_records(
     State(api): State<Api>,
     caller: Caller,
-    Params(filter): Params<RecordFilter>,
+    Params(filter): Params<RecordQuery>,
 ) -> Result<Response, ApiProblem> {
-    let filter = RecordFilter { most: filter.most.or(Some(PAGE)), ..filter };
+    let filter = RecordQuery { most: filter.most.or(Some(PAGE)), ..filter };
     // The first page comes before the headers, so that a bad filter gets its status.
     let first = api.site.reads.search(caller.clone(), filter.clone()).await?;
     let head = table(RECORDS, &first.records);
     let rest = stream::try_unfold(first.next, move |cursor| {
-        let (api, caller, filter) = (api.clone(), caller.clone(), RecordFilter { cursor, ..filter.clone() });
+        let (api, caller, filter) = (api.clone(), caller.clone(), RecordQuery { cursor, ..filter.clone() });
         async move {
             if filter.cursor.is_none() {
                 return Ok::<_, ApiProblem>(None);

@@ -11,7 +11,7 @@ use crate::api::caller::Caller;
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::request::Notice;
 use crate::api::resolve::{Candidate, SHORT_ID_LEN, one};
-use crate::api::view::{ContainerView, OfferView, RecordFilter};
+use crate::api::view::{ContainerView, OfferView, RecordQuery};
 
 /// A whole id, unless the caller's tenant must be checked first.
 fn unchecked<I: std::str::FromStr>(name: &str) -> Option<I> {
@@ -62,7 +62,7 @@ impl Api {
         }
         let caller = Caller::current();
         let found = if caller.tenant.is_some() {
-            let filter = RecordFilter { id: Some(name.to_owned()), ..RecordFilter::default() };
+            let filter = RecordQuery { id: Some(name.to_owned()), ..RecordQuery::default() };
             let page = self.site.reads.search(caller, filter).await?;
             page.records.into_iter().map(|found| found.record.record).collect()
         } else {

@@ -17,6 +17,7 @@ use crate::api::caller::Caller;
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::guard::{Delegation, Visit};
 use crate::api::project_runs::{ProjectJob, ProjectRuns};
+use crate::api::users::provided::is_provided;
 use crate::api::users::{DelegatedRights, Users};
 use crate::api::view::{
     AppliedFile, ComposeSupport, ProjectFile, ProjectRemoval, ProjectRun, ProjectRunKind, ProjectView,
@@ -52,11 +53,10 @@ async fn start(
     if file.tenant.as_deref().is_some_and(|name| !crate::options::is_name(name)) {
         return Err(ApiProblem::new(Kind::Invalid, "`tenant` is no tenant's name"));
     }
-    let rights = visit
-        .credential
-        .as_ref()
-        .map(|(_, expires)| DelegatedRights::new(users?, caller.clone(), visit.token_key().map(|key| (key, *expires))));
-    let delegation = Delegation { rights: rights.transpose()?, caller, from: visit.from };
+    // The provider can end its user's session, and has no password here.
+    let token = visit.credential.clone().filter(|_| visit.token_key().is_some() || is_provided(&caller.name));
+    let rights = visit.credential.as_ref().map(|_| DelegatedRights::new(users?, caller.clone(), token));
+    let delegation = Delegation { rights: rights.transpose()?, caller, via: visit.via, from: visit.from };
     let run = runs.start(ProjectJob { kind, file }, delegation).await?;
     visit.describe(&run.project);
     Ok((StatusCode::ACCEPTED, Json(run)))

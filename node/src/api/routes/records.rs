@@ -16,7 +16,7 @@ use super::{Answer, Api};
 use crate::api::body::Params;
 use crate::api::caller::Caller;
 use crate::api::error::{ApiProblem, Kind};
-use crate::api::view::{ProofCheck, RecordFilter, RecordPage};
+use crate::api::view::{ProofCheck, RecordPage, RecordQuery};
 
 /// Proofs in memory at a time: each may have 4 MiB.
 static CHECKING: Semaphore = Semaphore::const_new(crate::api::shares::PROOFS.size);
@@ -29,12 +29,12 @@ pub(super) fn described() -> OpenApiRouter<Api> {
 }
 
 /// Search the ledger's records, newest first.
-#[utoipa::path(get, path = "/v1/records", params(RecordFilter),
+#[utoipa::path(get, path = "/v1/records", params(RecordQuery),
     responses((status = OK, body = RecordPage), (status = "default", body = ApiProblem)))]
 async fn search_records(
     State(api): State<Api>,
     caller: Caller,
-    Params(filter): Params<RecordFilter>,
+    Params(filter): Params<RecordQuery>,
 ) -> Answer<RecordPage> {
     api.site.reads.search(caller, filter).await.map(Json)
 }

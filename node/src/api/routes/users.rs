@@ -14,12 +14,16 @@ use crate::api::caller::{Caller, UserRole};
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::guard::Visit;
 use crate::api::users::{Leftovers, Users};
+use crate::api::view::Disclosure;
 use crate::api::view::{
     ActionView, AddTenant, AddUser, NewUserInvitation, Quota, Rights, TenantView, UserInvitationView, UserView,
 };
 
 const ACTIONS_MAX: usize = 1_000;
 const ACTIONS_DEFAULT: usize = 50;
+
+/// An export may wait a minute for its turn, then for a block, and then for its file.
+const EXPORT_WAIT: std::time::Duration = std::time::Duration::from_secs(300);
 
 pub(super) fn described() -> OpenApiRouter<Api> {
     OpenApiRouter::new()
@@ -33,6 +37,8 @@ pub(super) fn described() -> OpenApiRouter<Api> {
         .routes(routes!(tenants, add_tenant))
         .routes(routes!(set_quota, remove_tenant))
         .routes(routes!(actions))
+        .routes(routes!(export_actions))
+        .routes(routes!(disclose_user))
 }
 
 fn rights_text(role: UserRole, tenant: Option<&String>) -> String {
@@ -237,4 +243,20 @@ async fn actions(users: Users, Params(page): Params<Page>) -> Answer<Vec<ActionV
         return Err(ApiProblem::new(Kind::Invalid, format!("`most` is 1 to {ACTIONS_MAX}, not {most}")));
     }
     users.actions(page.before, most).map(Json)
+}
+
+/// Download the whole log of actions, for `godwit audit --log`. It waits up to a minute until the ledger has the log's head.
+#[utoipa::path(post, path = "/v1/actions/export",
+    responses((status = OK, body = String, content_type = "application/x-ndjson"), (status = "default", body = ApiProblem)))]
+async fn export_actions(State(api): State<Api>) -> Result<impl axum::response::IntoResponse, ApiProblem> {
+    let download = api.site.mesh.export_actions().within(EXPORT_WAIT).await?;
+    let length = download.file.metadata().map_err(|error| ApiProblem::failed(&error))?.len().to_string();
+    Ok(([("content-type", "application/x-ndjson".to_owned()), ("content-length", length)], download.into_body()))
+}
+
+/// Get the key that shows which hashed name in the ledger is a user's, also a removed one's.
+#[utoipa::path(post, path = "/v1/users/{user}/disclose", params(("user" = String, Path, description = "The user's name.")),
+    responses((status = OK, body = Disclosure), (status = "default", body = ApiProblem)))]
+async fn disclose_user(users: Users, PathParam(name): PathParam) -> Json<Disclosure> {
+    Json(users.disclose(&name))
 }

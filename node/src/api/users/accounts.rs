@@ -30,6 +30,9 @@ pub(super) struct Account {
     /// Whether the user may see the positions and signals of vehicles without being an admin.
     #[serde(default)]
     pub positions: bool,
+    /// The issuer and the subject of an identity provider's user. The `rights` are then those of the last sign-in.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub subject: Option<(String, String)>,
 }
 
 impl Row for Account {
@@ -38,7 +41,7 @@ impl Row for Account {
 
 impl Account {
     pub fn new(rights: Rights, password: Option<String>) -> Self {
-        Self { rights, password, pending: false, created: now(), positions: false }
+        Self { rights, password, pending: false, created: now(), positions: false, subject: None }
     }
 
     pub fn view(self, name: String) -> UserView {
@@ -63,6 +66,17 @@ pub(super) fn account(store: &Store, name: &str) -> Result<Account, ApiProblem> 
     store.get(name)?.ok_or_else(|| {
         ApiProblem::new(Kind::NotFound, format!("this site has no user `{name}`"))
             .remedy("`godwit user list` lists them")
+    })
+}
+
+/// An account whose rights and credentials this site manages.
+pub(super) fn local_account(store: &Store, name: &str) -> Result<Account, ApiProblem> {
+    Some(account(store, name)?).filter(|account| account.subject.is_none()).ok_or_else(|| {
+        ApiProblem::new(
+            Kind::Conflict,
+            format!("the identity provider manages the rights, password and tokens of `{name}`"),
+        )
+        .remedy("change them there, or add a local user with `godwit user add`")
     })
 }
 
@@ -96,19 +110,27 @@ pub(super) fn check_new(store: &Store, name: &str, account: &Account) -> Result<
         return Err(ApiProblem::new(Kind::TooMany, format!("{PENDING_MAX} registrations wait for approval already"))
             .remedy("ask an admin of this site for an invitation"));
     }
-    if all.len() >= USERS_MAX {
-        return Err(ApiProblem::new(Kind::Conflict, format!("this site has {USERS_MAX} users")).remedy("remove some"));
-    }
+    check_room(all.len())?;
     check_rights(store, &account.rights)
 }
 
-/// Checks that an admin remains if this user ceases to be one.
+pub(super) fn check_room(users: usize) -> Result<(), ApiProblem> {
+    if users >= USERS_MAX {
+        return Err(ApiProblem::new(Kind::Conflict, format!("this site has {USERS_MAX} users")).remedy("remove some"));
+    }
+    Ok(())
+}
+
+/// Checks that a local admin remains if this user ceases to be one.
 fn check_other_admin(store: &Store, name: &str) -> Result<(), ApiProblem> {
-    let admins: Vec<_> =
-        store.all::<Account>()?.into_iter().filter(|(_, one)| one.rights.role == UserRole::Admin).collect();
+    let admins: Vec<_> = store
+        .all::<Account>()?
+        .into_iter()
+        .filter(|(_, one)| one.rights.role == UserRole::Admin && one.subject.is_none())
+        .collect();
     if matches!(admins.as_slice(), [(only, _)] if only == name) {
         return Err(ApiProblem::new(Kind::Conflict, format!("`{name}` is the only admin of this site"))
-            .remedy("make another user an admin first"));
+            .remedy("make another local user an admin first"));
     }
     Ok(())
 }
@@ -116,7 +138,8 @@ fn check_other_admin(store: &Store, name: &str) -> Result<(), ApiProblem> {
 impl Users {
     pub(in crate::api) fn auth(&self) -> Result<AuthView, ApiProblem> {
         let has_admin = self.users()?.iter().any(|user| user.role == UserRole::Admin);
-        Ok(AuthView { has_admin, registration: self.0.registration })
+        let oidc_issuer = self.provider().ok().map(|provider| provider.settings.issuer.clone());
+        Ok(AuthView { has_admin, registration: self.0.registration, oidc_issuer })
     }
 
     pub(in crate::api) fn users(&self) -> Result<Vec<UserView>, ApiProblem> {
@@ -161,7 +184,7 @@ impl Users {
     ) -> Result<UserView, ApiProblem> {
         let name = normal(name);
         self.change(move |store| {
-            let before = account(store, &name)?;
+            let before = local_account(store, &name)?;
             if before.pending != approves {
                 let (state, verb) =
                     if approves { ("is approved already", "set") } else { ("awaits approval", "approve") };

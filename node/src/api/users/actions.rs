@@ -1,21 +1,22 @@
 //! The log of who did what. An entry is written before its request runs, and completed with the response.
 //!
-//! Invariant: an entry displaces only one of its own class, and that of the user who has the most.
+//! Invariant: only the `records` of a linked entry change.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeSet;
+use std::time::Duration;
 
-use godwit_protocol::Time;
+use godwit_protocol::actor::Actor;
+use godwit_protocol::{Hash, RecordId, Time};
 use rocksdb::Direction;
+use serde::{Deserialize, Serialize};
 use tracing::{info, warn};
 
 use super::Users;
+use super::chain::{Chain, UNLINKED_MAX};
 use super::store::{Batch, Row, Store};
 use crate::api::error::ApiProblem;
+use crate::api::evidence::confirms;
 use crate::api::view::ActionView;
-
-/// The entries that are kept of changes, and of reads: some 10 MB each.
-const KEPT: usize = 50_000;
-const REFUSALS_KEPT: usize = 10_000;
 
 /// The site's own log gets one refusal in this many ms.
 const TRACED_MS: u64 = 1_000;
@@ -23,80 +24,73 @@ const TRACED_MS: u64 = 1_000;
 /// Refusals of unauthenticated callers share an entry for this many ms, so that they cannot push other entries out.
 const SHARED_MS: u64 = 60_000;
 
+/// The records that one entry lists. `godwit audit` finds all.
+const RECORDS_MAX: usize = 256;
+
+/// A request waits this long for its entry to reach the disk. A failing disk must not prevent a drain.
+const SYNC_WAIT: Duration = Duration::from_secs(1);
+
 impl Row for ActionView {
     const TABLE: &'static str = "action";
 }
 
-/// The end of the log, and the index by which entries are displaced.
-#[derive(Default)]
+/// Entries of one class never displace those of another.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) enum Class {
+    Change,
+    Read,
+    Refusal,
+}
+
+impl Class {
+    /// An unauthenticated caller who leaves before the response counts as refused.
+    pub fn of(action: &ActionView) -> Self {
+        match (&action.user, action.status, action.method.as_str()) {
+            (Some(_), Some(400..500), _) | (None, None | Some(400..), _) => Self::Refusal,
+            (.., "GET" | "HEAD") => Self::Read,
+            _ => Self::Change,
+        }
+    }
+
+    /// The entries that are kept, of some 300 bytes each.
+    pub const fn room(self) -> u64 {
+        match self {
+            Self::Change | Self::Read => 50_000,
+            Self::Refusal => 10_000,
+        }
+    }
+}
+
+/// The end of the log.
 pub(super) struct Tail {
     last: u64,
-    /// The latest refusal of an unauthenticated caller.
+    /// The latest refusal of an unauthenticated caller, until it is linked.
     refusal: Option<ActionView>,
     /// When the site's own log last got a refusal.
     traced: Option<Time>,
-    changes: Retained,
-    reads: Retained,
-    refusals: Retained,
+    pub chain: Chain,
 }
 
-/// The numbers of the completed entries of one class, by user and oldest first.
-#[derive(Default)]
-struct Retained {
-    count: usize,
-    by_user: BTreeMap<Option<String>, VecDeque<u64>>,
-}
-
-impl Retained {
-    fn add(&mut self, action: &ActionView) {
-        self.count += 1;
-        self.by_user.entry(action.user.clone()).or_default().push_back(action.sequence);
-    }
-
-    /// Gives up one entry if there are more than `kept`.
-    fn displace(&mut self, kept: usize) -> Option<u64> {
-        if self.count <= kept {
-            return None;
-        }
-        self.count -= 1;
-        self.by_user.values_mut().max_by_key(|own| own.len())?.pop_front()
-    }
-}
-
-/// An unauthenticated caller who leaves before the response counts as refused.
-fn is_refusal(action: &ActionView) -> bool {
-    match action.user {
-        Some(_) => matches!(action.status, Some(400..500)),
-        None => action.status.is_none_or(|status| status >= 400),
-    }
-}
-
-fn key(sequence: u64) -> String {
-    format!("{sequence:020}")
+pub(super) fn key(number: u64) -> String {
+    format!("{number:020}")
 }
 
 impl Tail {
-    pub fn of(store: &Store) -> Result<Self, ApiProblem> {
-        let mut tail = Self::default();
-        for row in store.scan::<ActionView>("", Direction::Forward) {
-            let (_, action) = row?;
-            tail.last = action.sequence;
-            tail.class_of(&action).0.add(&action);
-        }
-        Ok(tail)
+    pub fn of(store: &Store, seed: Hash) -> Result<Self, ApiProblem> {
+        let entries = store.scan::<ActionView>("", Direction::Forward);
+        let stored: BTreeSet<u64> =
+            entries.map(|row| row.map(|(_, entry)| entry.sequence)).collect::<Result<_, _>>()?;
+        let last = stored.last().copied().unwrap_or(0);
+        Ok(Self { last, refusal: None, traced: None, chain: Chain::open(store, seed, stored)? })
     }
 
-    /// An entry's class, and the number of entries that it keeps.
-    fn class_of(&mut self, action: &ActionView) -> (&mut Retained, usize) {
-        match action.method.as_str() {
-            _ if is_refusal(action) => (&mut self.refusals, REFUSALS_KEPT),
-            "GET" | "HEAD" => (&mut self.reads, KEPT),
-            _ => (&mut self.changes, KEPT),
-        }
+    pub fn link(&mut self, store: &Store) -> Result<(), ApiProblem> {
+        self.refusal = None;
+        self.chain.extend(store)
     }
 
     fn trace(&mut self, action: &ActionView) {
-        if is_refusal(action) {
+        if Class::of(action) == Class::Refusal {
             if self.traced.is_some_and(|at| at.0.abs_diff(action.time_ms.0) < TRACED_MS) {
                 return;
             }
@@ -107,43 +101,72 @@ impl Tail {
     }
 }
 
+fn report(written: Result<(), ApiProblem>) {
+    if let Err(error) = written {
+        warn!(%error, "cannot write the log of actions");
+    }
+}
+
 impl Users {
     /// Appends an entry, and gives it its number.
     pub(in crate::api) fn begin_action(&self, action: &mut ActionView) {
         let mut tail = self.0.actions.lock();
         tail.last += 1;
         action.sequence = tail.last;
-        self.write_action(action, None);
+        self.write_action(action);
+    }
+
+    /// Makes the entries so far survive a power cut.
+    pub(in crate::api) async fn sync_actions(self) {
+        drop(tokio::time::timeout(SYNC_WAIT, tokio::task::spawn_blocking(move || report(self.0.store.sync()))).await);
     }
 
     /// Completes an entry, or appends it if it has no number.
     pub(in crate::api) fn end_action(&self, mut action: ActionView) {
         let mut tail = self.0.actions.lock();
         tail.trace(&action);
-        let is_shared = action.user.is_none() && is_refusal(&action);
+        let is_shared = action.user.is_none() && Class::of(&action) == Class::Refusal;
         let shared = tail.refusal.as_mut().filter(|last| is_shared && action.time_ms.since(last.time_ms).0 < SHARED_MS);
         if let Some(last) = shared {
             last.times = last.times.saturating_add(1);
-            return self.write_action(last, None);
+            return self.write_action(last);
         }
         if action.sequence == 0 {
             tail.last += 1;
             action.sequence = tail.last;
+        } else if let Some(begun) = self.action(action.sequence) {
+            action.records = begun.records;
         }
-        let (class, kept) = tail.class_of(&action);
-        class.add(&action);
-        self.write_action(&action, class.displace(kept));
+        self.write_action(&action);
+        tail.chain.unlinked.push(action.sequence);
         if is_shared {
             tail.refusal = Some(action);
         }
+        if tail.chain.unlinked.len() >= UNLINKED_MAX {
+            report(tail.link(&self.0.store));
+        }
+        self.0.logged.notify_one();
     }
 
-    fn write_action(&self, action: &ActionView, displaced: Option<u64>) {
-        let batch = Batch::default().put(&key(action.sequence), action);
-        let batch = displaced.into_iter().fold(batch, |batch, number| batch.delete::<ActionView>(&key(number)));
-        if let Err(error) = self.0.store.write_unsynced(batch) {
-            warn!(%error, "cannot write the log of actions");
+    /// Adds a committed record to the entry that its actor names.
+    pub(crate) fn note_record(&self, actor: &Actor, record: RecordId) {
+        let _tail = self.0.actions.lock();
+        if let Some(mut action) = actor.entry.and_then(|entry| self.action(entry.sequence))
+            && confirms(&action, actor)
+            && action.records.len() < RECORDS_MAX
+            && !action.records.contains(&record)
+        {
+            action.records.push(record);
+            self.write_action(&action);
         }
+    }
+
+    fn action(&self, sequence: u64) -> Option<ActionView> {
+        self.0.store.get(&key(sequence)).ok().flatten()
+    }
+
+    fn write_action(&self, action: &ActionView) {
+        report(self.0.store.write_unsynced(Batch::default().put(&key(action.sequence), action)));
     }
 
     /// The entries before a number, newest first.
@@ -159,17 +182,8 @@ mod tests {
     use crate::api::view::Registration;
 
     fn log(users: &Users, user: &str, method: &str, status: u16) {
-        users.end_action(ActionView {
-            sequence: 0,
-            time_ms: Time(1),
-            user: Some(user.to_owned()),
-            from: "socket".to_owned(),
-            method: method.to_owned(),
-            path: "/".to_owned(),
-            detail: None,
-            status: Some(status),
-            times: 1,
-        });
+        let (user, method, status) = (Some(user.to_owned()), method.to_owned(), Some(status));
+        users.end_action(ActionView { user, method, status, ..ActionView::default() });
     }
 
     #[test]
@@ -187,9 +201,13 @@ mod tests {
             log(&users, user, method, status);
         }
         drop(users);
-        let users = open();
-        (0..KEPT).for_each(|_| log(&users, "eve", "POST", 403));
+        let (users, room) = (open(), Class::Refusal.room());
+        (0..2 * room).for_each(|_| log(&users, "eve", "POST", 403));
+        let head = users.log_head().unwrap().head;
         let kept: Vec<_> = users.actions(None, usize::MAX).unwrap().iter().rev().map(|one| one.sequence).collect();
-        assert_eq!((&kept[..4], kept.len()), (&[1, 2, 3, 4][..], REFUSALS_KEPT + 3));
+        assert_eq!((&kept[..4], kept.len() as u64 + head.dropped), (&[1, 2, 3, 4][..], 2 * room + 5));
+        assert!((room - UNLINKED_MAX as u64..=room + 3).contains(&(kept.len() as u64)) && head.links < 50);
+        drop(users);
+        assert_eq!(open().log_head().unwrap().head, head);
     }
 }

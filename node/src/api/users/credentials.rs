@@ -3,7 +3,9 @@
 use godwit_protocol::{Millis, Time};
 use serde::{Deserialize, Serialize};
 
+use super::accounts::local_account;
 use super::accounts::{Account, account, normal};
+use super::provided::ProvidedSession;
 use super::store::{Batch, Row};
 use super::{Users, id_of, key_of, lineage, new_secret};
 use crate::api::caller::{Caller, UserRole};
@@ -30,6 +32,9 @@ pub struct Credential {
     /// The key of the token that has made it, and with which it ends.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parent: Option<String>,
+    /// None for a local user's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub provided: Option<ProvidedSession>,
 }
 
 impl Row for Credential {
@@ -37,6 +42,19 @@ impl Row for Credential {
 }
 
 impl Credential {
+    /// With a label it is a token, and otherwise a session.
+    pub(super) fn new(user: String, label: Option<&str>, expires: Option<Time>) -> Result<Self, ApiProblem> {
+        let label = label.map(|label| label.trim().to_owned());
+        if label.iter().any(|label| !(1..=63).contains(&label.chars().count()) || label.contains(char::is_control)) {
+            return Err(ApiProblem::new(Kind::Invalid, "a token's label has 1 to 63 printable characters"));
+        }
+        Ok(Self { user, label, created: now(), expires, parent: None, provided: None })
+    }
+
+    pub(super) fn new_secret(&self) -> String {
+        if self.is_session() { new_secret() } else { format!("{TOKEN_PREFIX}{}", new_secret()) }
+    }
+
     pub fn is_session(&self) -> bool {
         self.label.is_none()
     }
@@ -61,9 +79,12 @@ impl Users {
             return Ok(None);
         };
         let account = self.0.store.get::<Account>(&credential.user)?.filter(|account| !account.pending);
+        let rights = account.and_then(|account| match &credential.provided {
+            Some(session) => session.rights_under(self.provider().ok()?.id),
+            None => Some(account.rights),
+        });
         let name = credential.user.clone();
-        Ok(account
-            .map(|Account { rights, .. }| (credential, Caller { name, role: rights.role, tenant: rights.tenant })))
+        Ok(rights.map(|rights| (credential, Caller { name, role: rights.role, tenant: rights.tenant })))
     }
 
     /// Resolves once a credential has expired or was revoked, or its user's rights have changed.
@@ -78,11 +99,8 @@ impl Users {
 
     /// Returns the session's secret.
     pub(in crate::api) async fn begin_session(&self, user: String) -> Result<String, ApiProblem> {
-        let expires = Some(now().after(SESSION_LIFETIME));
-        Ok(self
-            .issue(new_secret(), Credential { user, label: None, created: now(), expires, parent: None })
-            .await?
-            .secret)
+        let session = Credential::new(user, None, Some(now().after(SESSION_LIFETIME)))?;
+        Ok(self.issue(session.new_secret(), session).await?.secret)
     }
 
     pub(in crate::api) async fn create_token(
@@ -99,16 +117,12 @@ impl Users {
             return Err(ApiProblem::new(Kind::Invalid, "a token acts for a user, and this request has none")
                 .remedy("name one with `--user`; `godwit user add` adds one"));
         }
-        let label = token.label.trim().to_owned();
-        if !(1..=63).contains(&label.chars().count()) || label.contains(char::is_control) {
-            return Err(ApiProblem::new(Kind::Invalid, "a token's label has 1 to 63 printable characters"));
-        }
-        let expires = token.ttl_ms.map(|ttl| now().after(ttl));
-        let credential = Credential { user, label: Some(label), created: now(), expires, parent };
-        self.issue(format!("{TOKEN_PREFIX}{}", new_secret()), credential).await
+        let credential = Credential::new(user, Some(&token.label), token.ttl_ms.map(|ttl| now().after(ttl)))?;
+        local_account(&self.0.store, &credential.user)?;
+        self.issue(credential.new_secret(), Credential { parent, ..credential }).await
     }
 
-    async fn issue(&self, secret: String, mut new: Credential) -> Result<NewToken, ApiProblem> {
+    pub(super) async fn issue(&self, secret: String, mut new: Credential) -> Result<NewToken, ApiProblem> {
         self.change(move |store| {
             account(store, &new.user)?;
             let latest = lineage::parent(store, new.parent.as_deref())?.and_then(|parent| parent.expires);

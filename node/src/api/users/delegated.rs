@@ -37,11 +37,15 @@ impl DelegatedRights {
 
     pub fn check(&self) -> Result<(), ApiProblem> {
         let Caller { name, role, tenant } = &self.caller;
-        let is_same = |it: &Account| !it.pending && it.rights.role == *role && it.rights.tenant == *tenant;
+        // The rights of a provider's user are those of the session.
+        let is_same = |it: &Account| {
+            it.subject.is_some() || !it.pending && it.rights.role == *role && it.rights.tenant == *tenant
+        };
         let error = match (self.users.0.store.get::<Account>(name)?.filter(is_same), &self.secret) {
             (None, _) => format!("`{name}` was removed, or has other rights now"),
             (_, Secret::Token(key, expires))
-                if self.users.holder(key)?.is_none() && expires.is_none_or(|at| now() < at) =>
+                if self.users.holder(key)?.is_none_or(|(_, now)| now != self.caller)
+                    && expires.is_none_or(|at| now() < at) =>
             {
                 format!("the token of `{name}` was revoked")
             }

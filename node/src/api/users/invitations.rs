@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use godwit_protocol::{Millis, Time};
 use serde::{Deserialize, Serialize};
 
+use super::accounts::local_account;
 use super::accounts::{Account, account, check_new, check_rights, normal};
 use super::credentials::Credential;
 use super::store::{Batch, Row, Store};
@@ -88,7 +89,8 @@ impl Users {
         user: &str,
     ) -> Result<NewUserInvitation, ApiProblem> {
         let user = normal(user);
-        self.change(move |store| create(store, by, parent, Some(user.clone()), account(store, &user)?.rights)).await
+        self.change(move |store| create(store, by, parent, Some(user.clone()), local_account(store, &user)?.rights))
+            .await
     }
 
     pub(in crate::api) async fn revoke_invitation(&self, id: String) -> Result<(), ApiProblem> {

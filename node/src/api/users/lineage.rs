@@ -41,6 +41,9 @@ pub(super) fn parent(store: &Store, key: Option<&str>) -> Result<Option<Credenti
 }
 
 fn is_admins(store: &Store, credential: Option<&Credential>) -> Result<bool, ApiProblem> {
+    if let Some(session) = credential.and_then(|one| one.provided.as_ref()) {
+        return Ok(session.rights.role == UserRole::Admin);
+    }
     let account = credential.map(|one| store.get::<Account>(&one.user)).transpose()?.flatten();
     Ok(account.is_some_and(|account| account.rights.role == UserRole::Admin))
 }

@@ -1,31 +1,36 @@
 //! The site's users, their sessions and tokens, its tenants, and the log of their actions.
 //!
-//! Invariant: the store holds no secret, only argon2id hashes of passwords and BLAKE3 hashes of random secrets.
+//! Invariant: the store holds no credential: only argon2id hashes of passwords, BLAKE3 hashes of random secrets, and a
+//! provider's tokens encrypted with their session's secret.
 //! Invariant: a change is synced to disk before it is acknowledged.
 
 mod accounts;
 mod actions;
 mod attempts;
+mod chain;
 mod credentials;
 mod delegated;
 mod invitations;
 mod lineage;
+mod naming;
 mod passwords;
 pub(super) mod positions;
+pub(super) mod provided;
 mod store;
 mod tenants;
 
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use data_encoding::BASE64URL_NOPAD;
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use super::error::{ApiProblem, Kind};
 use super::view::Registration;
+pub(crate) use chain::PinnedHead;
 pub(super) use credentials::SESSION_LIFETIME;
 pub(super) use delegated::DelegatedRights;
 use store::Store;
@@ -44,6 +49,11 @@ struct Shared {
     revoked: watch::Sender<()>,
     attempts: Mutex<attempts::Attempts>,
     actions: Mutex<actions::Tail>,
+    /// Notified after each completed entry of the log of actions.
+    logged: Notify,
+    keys: naming::Keys,
+    naming: OnceLock<naming::Naming>,
+    provided: provided::Provided,
     deploying: Mutex<tenants::Deploying>,
 }
 
@@ -62,8 +72,13 @@ impl Users {
         let store = Store::open(directory)?;
         // The site may have stopped in the middle of a change.
         lineage::delete_orphans(&store)?;
+        let keys = naming::Keys::of(&store)?;
         Ok(Self(Arc::new(Shared {
-            actions: Mutex::new(actions::Tail::of(&store)?),
+            actions: Mutex::new(actions::Tail::of(&store, keys.log_seed)?),
+            logged: Notify::new(),
+            keys,
+            naming: OnceLock::new(),
+            provided: provided::Provided::default(),
             store,
             registration,
             changing: Mutex::default(),

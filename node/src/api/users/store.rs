@@ -117,6 +117,11 @@ impl Store {
         self.0.write_opt(batch.0, &options).map_err(failed)
     }
 
+    /// Makes all earlier writes survive a power cut.
+    pub fn sync(&self) -> Result<(), ApiProblem> {
+        self.0.flush_wal(true).map_err(failed)
+    }
+
     /// Survives the end of the process, but not a power cut.
     pub fn write_unsynced(&self, batch: Batch) -> Result<(), ApiProblem> {
         self.0.write(batch.0).map_err(failed)

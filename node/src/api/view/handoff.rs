@@ -48,6 +48,9 @@ pub struct Move {
     pub bytes: Option<Bytes>,
     /// Why the offer failed, if it did.
     pub ended: Option<String>,
+    /// Who asked for the move; absent if a policy did.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub actor: Option<super::ActorView>,
 }
 
 /// The details of one handoff.

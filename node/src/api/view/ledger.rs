@@ -57,6 +57,9 @@ pub struct RecordView {
     #[serde(default, skip_serializing_if = "Attributes::is_empty")]
     #[schema(value_type = Vec<Object>)]
     pub attributes: Attributes,
+    /// Who caused the record; absent if a policy did.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub actor: Option<super::ActorView>,
 }
 
 /// The record that a request submitted to the ledger.

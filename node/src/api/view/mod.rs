@@ -3,6 +3,7 @@
 //! Invariant: fields are added but never renamed, because scripts read them. The doc comments become the OpenAPI
 //! document.
 
+mod actor;
 mod application;
 mod backup;
 mod client;
@@ -21,6 +22,7 @@ mod ledger;
 mod membership;
 mod mesh;
 mod offer;
+mod oidc;
 mod overview;
 mod placement;
 mod ports;
@@ -39,6 +41,9 @@ mod user;
 mod vehicle;
 mod volumes;
 
+#[doc(hidden)]
+pub use crate::compat::requests::RecordFilter;
+pub use actor::*;
 pub use application::*;
 pub use backup::*;
 pub use client::*;
@@ -58,6 +63,7 @@ pub use ledger::*;
 pub use membership::*;
 pub use mesh::*;
 pub use offer::*;
+pub(crate) use oidc::*;
 pub use overview::*;
 pub use placement::*;
 pub use ports::*;

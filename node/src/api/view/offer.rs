@@ -194,6 +194,9 @@ pub struct TimelineView {
     /// Bytes transferred; null until the handoff is done.
     #[schema(value_type = Option<u64>)]
     pub bytes: Option<Bytes>,
+    /// Who asked for the move; absent if a policy did.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub actor: Option<super::ActorView>,
 }
 
 /// One step of a handoff.

@@ -10,7 +10,7 @@ use super::RecordView;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
-pub struct RecordFilter {
+pub(crate) struct RecordQuery {
     /// The record's id, or a prefix of it. An index finds it at any height.
     pub id: Option<String>,
     /// Name, id or id prefix of the container that the record is about.
@@ -25,6 +25,12 @@ pub struct RecordFilter {
     pub cursor: Option<String>,
     /// The most records on a page, 1 to 200; 50 by default.
     pub most: Option<u16>,
+    /// The user who caused the record, or a Kubernetes object's `NAMESPACE/NAME`.
+    pub user: Option<String>,
+    /// The earliest block time, in ms since the Unix epoch.
+    pub since_ms: Option<u64>,
+    /// The latest block time, in ms since the Unix epoch.
+    pub until_ms: Option<u64>,
 }
 
 /// A page of matching records. The work for one page is bounded, so a short or empty page may have a `next`.
@@ -105,4 +111,7 @@ pub struct ProvedRecord {
     /// The name of the container that the record is about, or the beginning of its id.
     #[serde(default)]
     pub container_name: Option<String>,
+    /// Who caused the record; absent if a policy did.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub actor: Option<super::ActorView>,
 }

@@ -23,6 +23,9 @@ pub struct AuthView {
     pub has_admin: bool,
     /// How new users get an account.
     pub registration: Registration,
+    /// The issuer of the operator's OpenID Connect provider, if there is one.
+    #[serde(default)]
+    pub oidc_issuer: Option<String>,
 }
 
 /// The caller.
@@ -277,7 +280,7 @@ pub struct TenantView {
 }
 
 /// An entry of the log of actions.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ActionView {
     /// Its number in the log.
     pub sequence: u64,
@@ -298,4 +301,29 @@ pub struct ActionView {
     pub status: Option<u16>,
     /// How often it occurred in a row.
     pub times: u32,
+    /// The way in: `password`, `token`, `oidc` or `socket`.
+    #[serde(default)]
+    pub via: Option<String>,
+    /// The user id of the process at the socket.
+    #[serde(default)]
+    pub uid: Option<u32>,
+    /// The name by which records name the user, which may be a keyed hash.
+    #[serde(default)]
+    pub ledger_name: Option<String>,
+    /// The ids of the first 256 records that the request has caused.
+    #[serde(default)]
+    #[schema(value_type = Vec<String>)]
+    pub records: Vec<godwit_protocol::RecordId>,
+}
+
+/// The key that shows whose a hashed name in the ledger is. It reveals no other user.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct Disclosure {
+    /// The user's name.
+    pub user: String,
+    /// The name in the ledger.
+    pub ledger_name: String,
+    /// The key with which the first hashes to the second.
+    #[schema(value_type = String)]
+    pub key: godwit_protocol::Hash,
 }

@@ -1,21 +1,36 @@
-//! `godwit audit`: verifies a ledger from its genesis and names the first bad block.
+//! `godwit audit`: verifies a ledger from its genesis and names the first bad block. It also verifies exported logs of
+//! actions, and writes a report.
 
+mod chronicle;
+mod logs;
+mod report;
+#[cfg(test)]
+mod tests;
+
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use godwit_file::{PendingFile, WriteOptions};
 use godwit_ledger::audit::{Auditor, Checkpoint, Fault, Finding, Progress, Report, Stored};
+use godwit_ledger::block::Block;
 use godwit_ledger::genesis::VersionedGenesis;
 use godwit_ledger::recover::{Accepted, Break};
+use godwit_ledger::rules::Applied;
+use godwit_protocol::Hash;
 use serde::Serialize;
 
 use crate::cli::ledger_source::recoveries::{self, AcceptArgs};
 use crate::cli::ledger_source::{LedgerSource, SourceArgs, trusted_genesis};
+use crate::cli::period::Period;
 use crate::client::ApiClient;
 use crate::error::chain;
 use crate::terminal::error::CliError;
 use crate::terminal::output::Out;
 use crate::terminal::output::table::{fields, moment, or_dash, span};
+use chronicle::Chronicle;
+use logs::{CheckedLog, ExportedLog};
 
 /// Arguments of `godwit audit`.
 #[derive(Args, Debug)]
@@ -25,10 +40,13 @@ Examples:
   godwit audit --genesis genesis.toml ./copy-of-faro
   godwit audit --live
   godwit audit --checkpoint 4711:0f3c...9a /var/lib/godwit
+  godwit audit --log porto.log --log faro.log ./data
+  godwit audit --report q4.html --since 2026-10-01 --until 2026-12-31 ./data
 
 Names the first bad block and exits with 1 if there is one. Otherwise it prints the tip, the hash of the last block.
 Pass the height and tip as `--checkpoint` to a later audit to skip the certificates up to that block.
 It also exits with 1 at a recovery of a lost quorum, unless `--accept-recovery` has the hash that it prints.")]
+#[command(group = clap::ArgGroup::new("details").multiple(true), mut_arg("since", |arg| arg.requires("details")), mut_arg("until", |arg| arg.requires("details")))]
 #[allow(missing_docs)] // flattened fields have no help
 pub struct AuditArgs {
     #[command(flatten)]
@@ -41,6 +59,22 @@ pub struct AuditArgs {
     pub checkpoint: Option<Checkpoint>,
     #[command(flatten)]
     pub accept: AcceptArgs,
+    /// Also verify and list a file of `godwit user log --export` (repeatable)
+    #[arg(long = "log", value_name = "FILE", group = "details")]
+    logs: Vec<PathBuf>,
+    /// Write a report of the period, as one HTML file
+    #[arg(long, value_name = "FILE", group = "details")]
+    report: Option<PathBuf>,
+    #[command(flatten)]
+    period: Period,
+    /// Show a user in the report in place of a hashed name, by the key of `godwit user disclose` (repeatable)
+    #[arg(long, value_name = "NAME=KEY", value_parser = disclosed, requires = "report")]
+    disclosed: Vec<(String, Hash)>,
+}
+
+fn disclosed(text: &str) -> Result<(String, Hash), &'static str> {
+    let parse = |(name, key): (&str, &str)| Some((name.to_owned(), key.parse().ok()?));
+    text.rsplit_once('=').and_then(parse).ok_or("expected NAME=KEY, as `godwit user disclose` prints it")
 }
 
 /// What `godwit audit` found.
@@ -59,6 +93,8 @@ pub enum Audited {
     },
     /// Every block verifies up to a recovery that is not accepted.
     Recovery(Break),
+    /// Every block verifies, and a log of actions does not.
+    BadLog(AuditSummary),
 }
 
 /// The figures of a ledger that verified, and the audit's speed.
@@ -73,6 +109,8 @@ pub struct AuditSummary {
     pub took_ms: u64,
     /// Signatures verified in a second.
     pub signatures_per_s: u64,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    logs: Vec<CheckedLog>,
 }
 
 /// `godwit audit`.
@@ -85,20 +123,51 @@ pub async fn audit(
     let genesis = trusted_genesis(args.genesis.as_deref(), config)?;
     let source = LedgerSource::open(&args.source, 1, api)?;
     source.require_genesis_base()?;
-    let bar = out.progress("audit");
-    let (shown, trusted) = (bar.clone(), (args.checkpoint, args.accept.accepted()));
-    let verified = tokio::task::spawn_blocking(move || {
-        // A block below the first one does not belong there, and is found.
-        source.blocks(0, |blocks| {
-            audit_trusting(&genesis, trusted, blocks, &mut |at, took| shown.set_message(progress_text(at, took)))
-        })
+    args.period.check()?;
+    let logs = args.logs.iter().map(|file| ExportedLog::read(file)).collect::<Result<Vec<_>, _>>()?;
+    let create =
+        |path| PendingFile::create(path, WriteOptions::ATOMIC.concurrent()).map_err(CliError::file("create", path));
+    let report = args.report.as_deref().map(|path| create(path).map(|file| (path, file))).transpose()?;
+    let mut chronicle =
+        (report.is_some() || !logs.is_empty()).then(|| Chronicle::new(&genesis.body, args.period, report.is_some()));
+    let (bar, trusted) = (out.progress("audit"), (args.checkpoint, args.accept.accepted()));
+    let mut observe = |block: &Block, applied: &Applied| chronicle.iter_mut().for_each(|it| it.follow(block, applied));
+    let mut progress = |at, took| bar.set_message(progress_text(at, took));
+    // A block below the first one does not belong there, and is found.
+    let audited = tokio::task::block_in_place(|| {
+        source.blocks(0, |blocks| audit_trusting(&genesis, trusted, blocks, &mut progress, &mut observe))
     });
-    let audited =
-        verified.await.map_err(|error| CliError::Part { what: "audit", source: error.into(), remedy: None })?;
     bar.finish_and_clear();
+    let audited = match (audited, chronicle) {
+        (Audited::Ok(mut summary), Some(mut chronicle)) => {
+            summary.logs = logs.into_iter().map(|log| log.check(&chronicle, &summary.report)).collect();
+            if let Some((path, file)) = report {
+                for (user, _) in args.disclosed.iter().filter(|(user, key)| !chronicle.disclose(user, key)) {
+                    out.remark(&format!("warning: no record has the hash of `{user}` with that key"));
+                }
+                let page = report::render(genesis.body.name.as_str(), &summary, chronicle);
+                let written = file.file().write_all(page.as_bytes()).and_then(|()| Ok(file.commit()?));
+                written.map_err(CliError::file("write", path))?;
+                out.remark(&format!("wrote the report {}", path.display()));
+            }
+            if summary.logs.iter().all(|log| log.problem.is_none()) {
+                Audited::Ok(summary)
+            } else {
+                Audited::BadLog(summary)
+            }
+        }
+        (audited, _) => audited,
+    };
     out.show(&audited, audited_text)?;
     match audited {
         Audited::Ok(_) => Ok(()),
+        Audited::BadLog(summary) => {
+            let problem = |log: &CheckedLog| Some(format!("{} does not verify: {}", log.file, log.problem.as_ref()?));
+            Err(CliError::Verdict(format!(
+                "audit: {}",
+                summary.logs.iter().filter_map(problem).collect::<Vec<_>>().join("; ")
+            )))
+        }
         Audited::Recovery(at) => Err(recoveries::stopped("audit", at)),
         Audited::Bad { height, reason } if reason.ends_with("upgrade godwit") => {
             Err(CliError::Verdict(format!("audit: cannot verify block {height}: {reason}")))
@@ -118,7 +187,7 @@ where
     B: Into<Stored>,
     E: Into<Box<dyn std::error::Error + Send + Sync>>,
 {
-    audit_trusting(genesis, (checkpoint, Accepted::default()), blocks, progress)
+    audit_trusting(genesis, (checkpoint, Accepted::default()), blocks, progress, &mut |_, _| ())
 }
 
 fn audit_trusting<B, E>(
@@ -126,6 +195,7 @@ fn audit_trusting<B, E>(
     (checkpoint, accepted): (Option<Checkpoint>, Accepted),
     blocks: impl IntoIterator<Item = Result<B, E>>,
     progress: &mut dyn FnMut(Progress, Duration),
+    observe: &mut dyn FnMut(&Block, &Applied),
 ) -> Audited
 where
     B: Into<Stored>,
@@ -133,13 +203,17 @@ where
 {
     let begun = Instant::now();
     let audited = Auditor::founded(genesis).and_then(|auditor| {
-        auditor.trusting(checkpoint).accepting(accepted).run(blocks, &mut |at| progress(at, begun.elapsed()))
+        auditor.trusting(checkpoint).accepting(accepted).replay(
+            blocks,
+            &mut |at| progress(at, begun.elapsed()),
+            observe,
+        )
     });
     match audited {
         Ok(report) => {
             let took = begun.elapsed();
             let (took_ms, signatures_per_s) = (millis(took), per_second(report.signatures, took));
-            Audited::Ok(AuditSummary { report, checkpoint, took_ms, signatures_per_s })
+            Audited::Ok(AuditSummary { report, checkpoint, took_ms, signatures_per_s, logs: Vec::new() })
         }
         Err(Finding { fault: Fault::Recovery(at), .. }) => Audited::Recovery(at),
         Err(finding) => Audited::Bad { height: finding.height.0, reason: chain(&finding.fault) },
@@ -161,7 +235,7 @@ fn progress_text(at: Progress, took: Duration) -> String {
 }
 
 pub(in crate::cli) fn audited_text(audited: &Audited) -> String {
-    let Audited::Ok(verified) = audited else { return String::new() };
+    let (Audited::Ok(verified) | Audited::BadLog(verified)) = audited else { return String::new() };
     let report = &verified.report;
     let kinds: Vec<_> = report.records.iter().map(|(kind, n)| format!("{n} {kind}")).collect();
     let took = span(godwit_protocol::Millis(verified.took_ms));
@@ -182,7 +256,10 @@ pub(in crate::cli) fn audited_text(audited: &Audited) -> String {
     rows.extend(trusted.map(|trusted| ("trusted", trusted)));
     rows.extend(report.recoveries.iter().map(|at| ("recovery", recoveries::passed(at))));
     let mut text = fields(&rows);
-    text.push_str(&format!("{}\n", console::style("audit: OK").green().bold()));
+    text.extend(verified.logs.iter().map(CheckedLog::text));
+    if matches!(audited, Audited::Ok(_)) {
+        text.push_str(&format!("{}\n", console::style("audit: OK").green().bold()));
+    }
     text
 }
 

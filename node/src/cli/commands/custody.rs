@@ -9,11 +9,14 @@ use godwit_ledger::block::Block;
 use godwit_ledger::custody::{Boundary, CitedRecord, Custody, CustodyTracker, Period};
 use godwit_ledger::recover::{Break, recovery_in};
 use godwit_ledger::rules::Applied;
+use godwit_protocol::actor::Actor;
 use godwit_protocol::record::register::{ActedAt, Register};
 use godwit_protocol::{ContainerId, Hash, RecordId, SiteId, Time};
 use serde::Serialize;
 
 use crate::api::resolve::SHORT_ID_LEN;
+use crate::api::view::ActorView;
+use crate::cli::ledger_source::attributed;
 use crate::cli::ledger_source::recoveries::{self, AcceptArgs};
 use crate::cli::ledger_source::{LedgerSource, SourceArgs, trusted_genesis};
 use crate::client::ApiClient;
@@ -71,6 +74,9 @@ struct Notes {
     /// The times of the changes that sites made while cut off, by their records.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     acted_at_ms: BTreeMap<RecordId, Time>,
+    /// Who has caused each record.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    actors: BTreeMap<RecordId, ActorView>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     doubts: Vec<Doubt>,
 }
@@ -88,6 +94,11 @@ impl Notes {
     fn follow(&mut self, block: &Block, applied: &Applied) {
         for (record, id) in block.records.iter().zip(&applied.records) {
             self.acted_at_ms.extend(record.body.message.attributes().get::<ActedAt>().map(|at| (*id, at.0)));
+            if let Some(actor) = Actor::of(&record.body.message) {
+                let site =
+                    applied.state.member(&actor.site).map_or_else(|| actor.site.short(), |its| its.name.to_string());
+                self.actors.entry(attributed(record, &actor).unwrap_or(*id)).or_insert(ActorView::new(&actor, site));
+            }
         }
         if recovery_in(block).is_some() {
             let height = block.header.height.0;
@@ -101,6 +112,7 @@ impl Notes {
         let boundaries = periods.flat_map(|period| std::iter::once(&period.from).chain(&period.to));
         let cited: Vec<RecordId> = boundaries.flat_map(|boundary| &boundary.records).map(|one| one.record).collect();
         self.acted_at_ms.retain(|record, _| cited.contains(record));
+        self.actors.retain(|record, _| cited.contains(record));
         self.doubts.retain(|doubt| containers.iter().any(|custody| custody.container == doubt.container));
     }
 }
@@ -155,7 +167,8 @@ fn report_text(report: &CustodyReport) -> String {
     let record = |one: &CitedRecord| {
         let acted = report.notes.acted_at_ms.get(&one.record);
         let acted = acted.map(|at| format!(" (done at {} while cut off)", moment(*at))).unwrap_or_default();
-        format!("{} {}{acted}", one.kind, short(&one.record))
+        let by = report.notes.actors.get(&one.record).map(|actor| format!(" by {actor}")).unwrap_or_default();
+        format!("{} {}{by}{acted}", one.kind, short(&one.record))
     };
     let cited = |boundary: &Boundary| {
         let records: Vec<_> = boundary.records.iter().map(record).collect();

@@ -1,14 +1,15 @@
 //! `godwit log` and `events`: print the ledger's blocks and stream the site's events.
 
 use clap::Args;
-use futures::StreamExt;
+use futures::{StreamExt, TryStreamExt};
 
 use crate::api::request::Notice;
-use crate::api::view::BlockView;
-use crate::client::ApiClient;
+use crate::api::view::{BlockView, FoundRecord, StatusView};
+use crate::cli::period::Period;
+use crate::client::{ApiClient, records};
 use crate::terminal::error::CliError;
 use crate::terminal::output::Out;
-use crate::terminal::output::table::{moment, short};
+use crate::terminal::output::table::{moment, or_dash, short, table};
 
 /// Arguments of `godwit log`.
 #[derive(Args, Debug)]
@@ -17,22 +18,86 @@ Examples:
   godwit log
   godwit log --from 1 --most 100
   godwit log --follow
-  godwit log --json | jq -c '.[].records[]'")]
+  godwit log --json | jq -c '.[].records[]'
+  godwit log --user ana --since 2026-10-01 --all
+  godwit log --container web --since 24h
+
+With a filter or `--all` it lists records in place of blocks, also in JSON.")]
+#[allow(missing_docs)] // flattened fields have no help
 pub struct LogArgs {
     /// The first height to print [default: show the newest blocks]
-    #[arg(long, value_name = "HEIGHT")]
+    #[arg(long, value_name = "HEIGHT", conflicts_with_all = FILTERS)]
     pub from: Option<u64>,
-    /// The number of blocks to print, 1 to 256
+    /// The number of blocks or records to print, 1 to 256
     #[arg(long, short = 'n', value_name = "BLOCKS", default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..=256))]
     pub most: u16,
     /// Keep printing blocks as they are committed
-    #[arg(long, short)]
+    #[arg(long, short, conflicts_with_all = FILTERS)]
     pub follow: bool,
+    /// Only the records that this user has caused, or the Kubernetes object NAMESPACE/NAME
+    #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    user: Option<String>,
+    /// Only the records about this container, by name, id or id prefix
+    #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    container: Option<String>,
+    #[command(flatten)]
+    period: Period,
+    /// List all records that match, and not only the newest
+    #[arg(long, conflicts_with = "most")]
+    all: bool,
+}
+
+const FILTERS: [&str; 5] = ["user", "container", "since", "until", "all"];
+
+impl LogArgs {
+    fn conditions(&self) -> Vec<(&'static str, String)> {
+        let [since, until] = [self.period.since, self.period.until].map(|time| time.map(|time| time.0.to_string()));
+        let all = [
+            ("user", self.user.clone()),
+            ("container", self.container.clone()),
+            ("since_ms", since),
+            ("until_ms", until),
+        ];
+        all.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
+    }
+}
+
+/// Lists the newest records that match, the oldest of them first.
+async fn search(api: &ApiClient, args: &LogArgs, out: Out) -> Result<(), CliError> {
+    args.period.check()?;
+    let (bar, most) = (out.progress("search the ledger"), if args.all { usize::MAX } else { args.most.into() });
+    let found = records::search(api, &args.conditions()).take(most.saturating_add(1)).try_collect::<Vec<_>>().await;
+    bar.finish_and_clear();
+    let mut found = found?;
+    if found.len() > most {
+        out.remark(&format!("these are the newest {most} records that match; `--all` lists the older ones too"));
+    } else if let StatusView { base: base @ 2.., .. } = api.get(&["v1", "status"], &[]).await? {
+        out.remark(&format!("this site has no blocks before {base}; one with `retain = \"all\"` has"));
+    }
+    found.truncate(most);
+    found.reverse();
+    let row = |FoundRecord { height, time_ms, record, .. }: &FoundRecord| {
+        let by = or_dash(record.actor.as_ref().map(ToString::to_string));
+        vec![
+            height.to_string(),
+            moment(*time_ms),
+            short(&record.record),
+            record.kind.clone(),
+            record.author_name.clone(),
+            by,
+            record.summary.clone(),
+        ]
+    };
+    let headings = [">BLOCK", "TIME (UTC)", "RECORD", "KIND", "SITE", "USER", "SUMMARY"];
+    out.show(&found, |found| table(&headings, &found.iter().map(row).collect::<Vec<_>>()))
 }
 
 /// `godwit log`.
 pub async fn log(api: &ApiClient, args: &LogArgs, out: Out) -> Result<(), CliError> {
-    let &LogArgs { from, most, follow } = args;
+    if args.all || !args.conditions().is_empty() {
+        return search(api, args, out).await;
+    }
+    let &LogArgs { from, most, follow, .. } = args;
     // Listening first: no block falls between what is printed and what is followed.
     let notices = if follow { Some(api.notices().await?) } else { None };
     let mut query = vec![("most", most.to_string())];
@@ -84,7 +149,8 @@ pub(in crate::cli) fn block_text(block: &BlockView) -> String {
     );
     for record in &block.records {
         let (id, kind, author) = (short(&record.record), &record.kind, &record.author_name);
-        text.push_str(&format!("  {id}  {kind:<10}  {author:<16}  {}\n", record.summary));
+        let by = record.actor.as_ref().map(|actor| format!("; by {actor}")).unwrap_or_default();
+        text.push_str(&format!("  {id}  {kind:<10}  {author:<16}  {}{by}\n", record.summary));
         if kind == "recover" {
             text.push_str(&format!("  no quorum vouches for this block; its hash is {}\n", block.hash));
         }

@@ -4,6 +4,7 @@ use clap::Args;
 use reqwest::Method;
 
 use crate::api::view::{AuthView, IdentityView, NewToken, TokenLogin};
+use crate::api::view::{OidcDevice, OidcPoll, OidcPolled};
 use crate::client::ApiClient;
 use crate::client::login::{Pin, SavedLogin};
 use crate::terminal::endpoint::Endpoint;
@@ -11,6 +12,7 @@ use crate::terminal::error::CliError;
 use crate::terminal::input::{ask, read_password};
 use crate::terminal::output::Out;
 use crate::terminal::output::table::{fields, or_dash};
+use std::time::{Duration, Instant};
 
 /// Arguments of `godwit login`.
 #[derive(Args, Debug)]
@@ -24,7 +26,7 @@ terminal, or from standard input.")]
 pub struct LoginArgs {
     /// The site's dashboard address
     pub url: String,
-    /// The user's name [default: ask]
+    /// A local user's name [default: sign in at the site's identity provider, or without one, ask]
     #[arg(long, short)]
     pub user: Option<String>,
     /// The SHA-256 fingerprint of a self-signed certificate, as `godwit up` prints it [default: ask]
@@ -58,14 +60,41 @@ pub async fn login(args: LoginArgs, out: Out) -> Result<(), CliError> {
     if !is_tls && !api.is_loopback() {
         return Err(refused("the password would cross the network unencrypted".to_owned(), "use https://"));
     }
-    let name = args.user.map_or_else(|| ask("User:"), |user| Ok(Some(user)))?;
-    let name = name.ok_or_else(|| refused("no user is named".to_owned(), "pass `--user NAME`"))?;
     let host = nix::unistd::gethostname().unwrap_or_default().to_string_lossy().chars().take(40).collect::<String>();
-    let request =
-        TokenLogin { name: name.clone(), password: read_password()?, label: format!("godwit login at {host}") };
-    let NewToken { id, secret, .. } = api.post(&["v1", "auth", "token"], &request).await?;
-    let path = SavedLogin { url: endpoint.to_string(), token: secret, token_id: id, fingerprint }.save()?;
+    let label = format!("godwit login at {host}");
+    let has_provider = args.user.is_none() && api.get::<AuthView>(&["v1", "auth"], &[]).await?.oidc_issuer.is_some();
+    let NewToken { id, secret, .. } =
+        if has_provider { by_provider(&api, label, out).await? } else { by_password(&api, args.user, label).await? };
+    let login = SavedLogin { url: endpoint.to_string(), token: secret, token_id: id, fingerprint };
+    let path = login.save()?;
+    let IdentityView { name, .. } = ApiClient::logged_in(&login)?.get(&["v1", "auth", "me"], &[]).await?;
     out.done(&format!("logged in to {endpoint} as {name}; the token is in {}", path.display()))
+}
+
+async fn by_password(api: &ApiClient, user: Option<String>, label: String) -> Result<NewToken, CliError> {
+    let name = user.map_or_else(|| ask("User:"), |user| Ok(Some(user)))?;
+    let name = name.ok_or_else(|| refused("no user is named".to_owned(), "pass `--user NAME`"))?;
+    Ok(api.post(&["v1", "auth", "token"], &TokenLogin { name, password: read_password()?, label }).await?)
+}
+
+/// The device flow of RFC 8628, through the site.
+async fn by_provider(api: &ApiClient, label: String, out: Out) -> Result<NewToken, CliError> {
+    let OidcDevice { url, user_code, device_code, mut interval_s, expires_in_s } =
+        api.post(&["v1", "auth", "oidc", "device"], &()).await?;
+    if out.json {
+        eprintln!("{}", serde_json::json!({ "url": url, "user_code": user_code }));
+    } else {
+        eprintln!("Open this page in a browser, and enter or confirm the code {user_code}:\n\n  {url}\n");
+    }
+    let (poll, begun) = (OidcPoll { device_code, label }, Instant::now());
+    while begun.elapsed().as_secs() < expires_in_s {
+        tokio::time::sleep(Duration::from_secs(interval_s.clamp(1, 60))).await;
+        match api.post(&["v1", "auth", "oidc", "token"], &poll).await? {
+            OidcPolled { token: Some(token), .. } => return Ok(token),
+            OidcPolled { slow_down_s, .. } => interval_s = interval_s.saturating_add(slow_down_s),
+        }
+    }
+    Err(refused("the code has expired".to_owned(), "run the command again"))
 }
 
 /// None if the system's authorities vouch for the site's certificate, and else its fingerprint if the user confirms it.

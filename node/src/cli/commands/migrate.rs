@@ -225,6 +225,7 @@ pub(in crate::cli) fn timeline_table(timeline: &TimelineView) -> String {
         timeline.source_name,
         state(timeline.state)
     );
+    text.extend(timeline.actor.iter().map(|actor| format!("asked for by {actor}\n")));
     let Some(first) = timeline.steps.first().map(|step| step.at_ms) else { return text };
     text.push_str(&format!("from {} UTC\n\n", moment(first)));
     let rows: Vec<_> = timeline

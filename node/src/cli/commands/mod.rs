@@ -31,6 +31,7 @@ pub mod logs;
 pub mod member;
 pub mod mesh;
 pub mod migrate;
+pub mod oidc;
 pub mod operator;
 pub mod placement;
 pub mod profile;

@@ -13,6 +13,7 @@ use serde::Serialize;
 
 use crate::api::request::FOUND_MAX;
 use crate::api::resolve::{Candidate, one};
+use crate::api::view::ActorView;
 use crate::cli::ledger_source::recoveries::{self, AcceptArgs};
 use crate::cli::ledger_source::{archive, trusted_genesis};
 use crate::client::ApiClient;
@@ -148,6 +149,8 @@ pub(in crate::cli) struct VerifiedProof {
     mesh_name: String,
     author_name: Option<String>,
     summary: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    actor: Option<ActorView>,
     #[serde(flatten)]
     proved: Proved,
     #[serde(skip)]
@@ -172,9 +175,10 @@ pub fn verify(args: &VerifyArgs, out: Out) -> Result<(), CliError> {
     if let Some(wanted) = wanted.filter(|wanted| *wanted != proved.mesh) {
         return Err(bad(format!("it belongs to mesh {}, not to {wanted}", proved.mesh)));
     }
-    // `Proved` lacks the record's attributes, which have the time of a change that was made while cut off.
+    // `Proved` lacks the record's attributes, which have its actor, and the time of a change that was made while cut off.
     let summary = summary(&bundle.genesis, &bundle.attested.record.body.message);
-    out.show(&VerifiedProof { summary, ..describe(&bundle.genesis, proved, wanted) }, proof_text)
+    let actor = founders(&bundle.genesis).actor_of(&bundle.attested.record.body.message);
+    out.show(&VerifiedProof { summary, actor, ..describe(&bundle.genesis, proved, wanted) }, proof_text)
 }
 
 fn read(file: &Path) -> Result<Vec<u8>, CliError> {
@@ -200,6 +204,7 @@ pub(in crate::cli) fn describe(genesis: &Genesis, proved: Proved, wanted: Option
         author_name: name(&proved.author),
         summary: summary(genesis, &proved.message),
         signer_names,
+        actor: None,
         proved,
     }
 }
@@ -224,6 +229,7 @@ pub(in crate::cli) fn proof_text(proof: &VerifiedProof) -> String {
         ("signed by", format!("{signed} of {of} validators: {signers}")),
         ("validators", changed),
     ];
+    rows.splice(4..4, proof.actor.iter().map(|actor| ("caused by", actor.to_string())));
     rows.extend(proved.recoveries.iter().map(|at| ("recovery", recoveries::passed(at))));
     let mut text = fields(&rows);
     let verdict = console::style("verify: OK").green().bold();
@@ -240,11 +246,15 @@ pub(in crate::cli) fn proof_text(proof: &VerifiedProof) -> String {
 
 /// One line about what a record says, with the names that a genesis gives.
 pub fn summary(genesis: &Genesis, message: &Message) -> String {
+    crate::daemon::summary(message, &founders(genesis))
+}
+
+fn founders(genesis: &Genesis) -> History {
     let mut names = History::default();
     for member in genesis.members.iter() {
         names.name_site(member.site, member.name.as_str());
     }
-    crate::daemon::summary(message, &names)
+    names
 }
 
 #[cfg(test)]

@@ -5,11 +5,14 @@ use godwit_protocol::Millis;
 use reqwest::Method;
 
 use crate::api::caller::UserRole;
-use crate::api::view::{ActionView, AddUser, CreateToken, NewToken, NewUserInvitation, Rights, TokenView, UserView};
+use crate::api::view::Disclosure;
+use crate::api::view::{AddUser, CreateToken, NewToken, NewUserInvitation, Rights, TokenView, UserView};
+use crate::cli::actions;
 use crate::client::ApiClient;
 use crate::terminal::error::CliError;
 use crate::terminal::input::{self, read_password};
 use crate::terminal::output::Out;
+use crate::terminal::output::table::fields;
 use crate::terminal::output::table::{moment, or_dash, table};
 
 /// `godwit user`.
@@ -75,7 +78,7 @@ pub enum UserCommand {
         name: String,
     },
     /// Show who did what at this site, newest first
-    #[command(after_help = "Examples:\n  godwit user log --most 200")]
+    #[command(after_help = "Examples:\n  godwit user log --most 200\n  godwit user log --export porto.log")]
     Log {
         /// The most entries, up to 1000
         #[arg(long, default_value_t = 50, value_name = "N")]
@@ -83,6 +86,15 @@ pub enum UserCommand {
         /// Show only entries with a lower number
         #[arg(long, value_name = "N")]
         before: Option<u64>,
+        /// Write the whole log as evidence for `godwit audit --log`, to a file or to standard output
+        #[arg(long, value_name = "FILE", num_args = 0..=1, default_missing_value = "-", conflicts_with_all = ["most", "before"])]
+        export: Option<std::path::PathBuf>,
+    },
+    /// Print the key that shows which hashed name in the ledger is a user's
+    #[command(after_help = "Examples:\n  godwit user disclose ana\n  godwit user disclose oidc:ben")]
+    Disclose {
+        /// The user's name, as `godwit user list` shows it or has shown it
+        name: String,
     },
 }
 
@@ -90,7 +102,7 @@ pub enum UserCommand {
 #[derive(Args, Debug)]
 pub struct RightsArgs {
     /// viewer, deployer or admin
-    #[arg(long, value_parser = role)]
+    #[arg(long, value_parser = input::user_role)]
     pub role: UserRole,
     /// Confine the user to this tenant [default: the user sees all containers]
     #[arg(long)]
@@ -132,11 +144,6 @@ pub enum TokenCommand {
     },
 }
 
-fn role(text: &str) -> Result<UserRole, String> {
-    let all = [UserRole::Viewer, UserRole::Deployer, UserRole::Admin];
-    all.into_iter().find(|role| role.to_string() == text).ok_or_else(|| "expected viewer, deployer or admin".to_owned())
-}
-
 /// Runs a subcommand of `godwit user`.
 pub async fn user(api: &ApiClient, command: UserCommand, out: Out) -> Result<(), CliError> {
     let changed: UserView = match command {
@@ -149,10 +156,17 @@ pub async fn user(api: &ApiClient, command: UserCommand, out: Out) -> Result<(),
             api.act(Method::DELETE, &["v1", "users", &name], &[]).await?;
             return out.done(&format!("removed the user {name}"));
         }
-        UserCommand::Log { most, before } => {
+        UserCommand::Disclose { name } => {
+            let disclosure = api.post(&["v1", "users", &name, "disclose"], &()).await?;
+            return out.show(&disclosure, |Disclosure { user, ledger_name, key }: &Disclosure| {
+                fields(&[("in the ledger", ledger_name.clone()), ("for `audit --disclosed`", format!("{user}={key}"))])
+            });
+        }
+        UserCommand::Log { export: Some(file), .. } => return actions::export(api, &file, out).await,
+        UserCommand::Log { most, before, export: None } => {
             let mut query = vec![("most", most.to_string())];
             query.extend(before.map(|before| ("before", before.to_string())));
-            return out.show(&api.get(&["v1", "actions"], &query).await?, |all: &Vec<_>| actions_table(all));
+            return out.show(&api.get(&["v1", "actions"], &query).await?, |all: &Vec<_>| actions::table(all));
         }
         UserCommand::Add { name, rights: RightsArgs { role, tenant }, password } => {
             let password = password.then(read_password).transpose()?;
@@ -187,25 +201,6 @@ fn users_table(users: &[UserView]) -> String {
         vec![user.name.clone(), role, or_dash(user.tenant.clone()), moment(user.created_ms)]
     };
     table(&["NAME", "ROLE", "TENANT", "CREATED (UTC)"], &users.iter().map(row).collect::<Vec<_>>())
-}
-
-fn actions_table(actions: &[ActionView]) -> String {
-    let row = |action: &ActionView| {
-        let times = if action.times > 1 { format!(" ({} times)", action.times) } else { String::new() };
-        vec![
-            action.sequence.to_string(),
-            moment(action.time_ms),
-            or_dash(action.user.clone()),
-            action.from.clone(),
-            format!("{} {}{times}", action.method, action.path),
-            or_dash(action.status.map(|status| status.to_string())),
-            or_dash(action.detail.clone()),
-        ]
-    };
-    table(
-        &[">N", "TIME (UTC)", "USER", "FROM", "REQUEST", ">STATUS", "SUBJECT"],
-        &actions.iter().map(row).collect::<Vec<_>>(),
-    )
 }
 
 /// Runs a subcommand of `godwit token`.

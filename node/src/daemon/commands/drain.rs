@@ -9,6 +9,7 @@ use godwit_protocol::site::OperatorCommand;
 use godwit_protocol::{ContainerId, SiteId};
 
 use super::Commands;
+use crate::api::acting;
 use crate::api::error::ApiProblem;
 use crate::daemon::loop_core::LoopCore;
 use crate::daemon::problem::{stopping, unsaved};
@@ -34,10 +35,12 @@ impl Commands {
     }
 }
 
-/// Stores whether the site is drained, for its next start.
+/// Stores whether the site is drained, for its next start, and by whom, for its offers.
 fn remember(data_dir: &Path, on: bool) -> std::io::Result<()> {
     let mark = data_dir.join(DRAINED);
-    match if on { File::create(mark).map(drop) } else { std::fs::remove_file(mark) } {
+    // A full disk must not prevent the drain.
+    let name_actor = |file: File| drop(serde_json::to_writer(&file, &acting::current()).map(|()| file.sync_all()));
+    match if on { File::create(mark).map(name_actor) } else { std::fs::remove_file(mark) } {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }

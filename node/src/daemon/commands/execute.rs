@@ -7,6 +7,7 @@ use serde::Serialize;
 use tokio::sync::mpsc;
 
 use super::{Commands, authority};
+use crate::api::acting;
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::operation::{Local, Operation};
 use crate::api::view::FileAction;
@@ -23,12 +24,12 @@ impl Commands {
     pub async fn serve(self: Arc<Self>, mut queue: mpsc::UnboundedReceiver<Execution>) {
         while let Some(execution) = queue.recv().await {
             let (this, out) = (Arc::clone(&self), execution.out.clone());
-            tokio::spawn(async move {
+            tokio::spawn(acting::scope(execution.actor.clone(), async move {
                 tokio::select! {
                     () = out.closed() => {}
                     last = this.run(execution) => drop(out.send(last.unwrap_or_else(Frame::Problem)).await),
                 }
-            });
+            }));
         }
     }
 

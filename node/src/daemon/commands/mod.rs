@@ -6,6 +6,7 @@
 //!
 //! Each command runs in a task of its own, which ends when its caller disconnects.
 
+mod action_log;
 mod authority;
 mod backups;
 mod client_tokens;
@@ -23,6 +24,7 @@ mod inspect;
 mod lines;
 mod logs;
 mod moving;
+mod provider;
 mod pull_policy;
 mod restore;
 mod revise;
@@ -56,6 +58,11 @@ pub(super) struct Commands {
     pub services: Arc<Services>,
     pub volumes: Arc<Volumes>,
     pub reads: Reads,
+    /// Held while an identity provider is put in force.
+    pub adopting: tokio::sync::Mutex<()>,
+    pub users: crate::api::users::Users,
+    /// The earliest time for the next head of the log of actions. Held while one is appended.
+    pub next_head: tokio::sync::Mutex<tokio::time::Instant>,
     /// Held while the file of enrolment tokens changes.
     pub tokens: Arc<parking_lot::Mutex<()>>,
     pub gateway: godwit_access::gateway::Gateway,

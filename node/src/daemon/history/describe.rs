@@ -95,6 +95,7 @@ fn content(message: &Message, names: &History) -> String {
         Message::Revision(record) => revision(&record.change, names),
         Message::Volume(record) => volume(&record.change, names),
         Message::Fleet(record) => super::fleets::describe(record, names),
+        Message::User(record) => super::actors::describe(&record.change),
         Message::Tagged(_) => content(message.untagged(), names),
         Message::Evidence(evidence) => {
             format!("{} equivocated at height {}", names.site(&evidence.culprit()), evidence.height())
@@ -282,7 +283,7 @@ fn named_change(change: &MeshChange, names: &History) -> String {
     match change {
         MeshChange::Abandon { site, restart } => {
             let verb = if *restart { "start anew at their homes" } else { "give up" };
-            format!("{verb} the containers of site {}: possible second copy", site.short())
+            format!("{verb} the containers of site {}: possible second copy", names.site(site))
         }
         MeshChange::Upgrade { rules } => format!("upgrade the mesh to rules {rules}"),
         MeshChange::Parameters(settings) => settings.iter().map(setting).collect::<Vec<_>>().join(", "),

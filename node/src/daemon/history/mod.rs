@@ -2,6 +2,7 @@
 //!
 //! Invariant: no decision depends on this history.
 
+mod actors;
 pub(crate) mod describe;
 mod devices;
 mod explain;
@@ -15,6 +16,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use godwit_ledger::state::{Auction, Phase};
+use godwit_protocol::actor::Actor;
 use godwit_protocol::attributes::Attributes;
 use godwit_protocol::auction::award::Award;
 use godwit_protocol::constraints::Exclusion;
@@ -55,11 +57,14 @@ pub struct History {
     opening: (Omissions, bool, String),
     /// The attributes of the bids in the present block, which its events lack.
     bidding: Vec<(OfferId, SiteId, Attributes)>,
+    /// The actors of the offers in the present block.
+    offering: Vec<(OfferId, Actor)>,
     takeovers: Arc<takeovers::Takeovers>,
 }
 
 #[derive(Clone, Debug)]
 struct Entry {
+    actor: Option<Actor>,
     source: SiteId,
     body: Offer,
     opened: Time,
@@ -141,9 +146,10 @@ impl History {
         });
     }
 
-    /// Keeps the reasons of a block's aborts and the attributes of its bids, which its events lack. Call it before the block's events.
+    /// Keeps the reasons of a block's aborts, its bids' attributes and its offers' actors, which its events lack. Call it before the block's events.
     pub fn note_records(&mut self, block: &godwit_ledger::block::Block) {
         self.bidding.clear();
+        self.offering = actors::of_offers(block);
         for record in block.records.iter() {
             if let godwit_protocol::Message::Bid(bid) = record.body.message.untagged() {
                 self.bidding.push((bid.offer, record.author, record.body.message.attributes().clone()));
@@ -335,6 +341,7 @@ impl History {
         let named = |(name, span): (&str, Millis)| (name.to_owned(), span.0);
         let downtime_ms = entry.done.map(|done| done.spans.still().map(named).into());
         Some(TimelineView {
+            actor: entry.actor.as_ref().map(|actor| self.actor(actor)),
             offer: *offer,
             container: entry.body.container,
             container_name: self.container(&entry.body.container),
@@ -396,6 +403,7 @@ impl History {
 
     fn open(&mut self, time: Time, offer: OfferId, source: SiteId, body: &Offer, closes: Time) {
         let mut entry = Entry {
+            actor: self.offering.iter().find(|(id, _)| *id == offer).map(|(_, actor)| actor.clone()),
             source,
             body: body.clone(),
             opened: time,

@@ -40,6 +40,10 @@ impl History {
         })
     }
 
+    pub fn move_of(&self, offer: &OfferId) -> Option<Move> {
+        Some(self.summary(*offer, self.offers.get(offer)?))
+    }
+
     /// The detailed view of one handoff: summary, auction, timeline and waterfall.
     pub fn handoff(&self, offer: &OfferId) -> Option<HandoffView> {
         let entry = self.offers.get(offer)?;
@@ -75,6 +79,7 @@ impl History {
             total_ms: entry.done.map(|done| done.spans.total_ms),
             bytes: entry.done.map(|done| done.bytes),
             ended: entry.ended.clone(),
+            actor: entry.actor.as_ref().map(|actor| self.actor(actor)),
         }
     }
 }

@@ -118,6 +118,7 @@ impl History {
     pub(super) fn takeover_timeline(&self, id: &OfferId) -> Option<TimelineView> {
         let takeover = self.takeovers.all.iter().find(|one| one.record.0 == id.0)?;
         Some(TimelineView {
+            actor: None,
             offer: *id,
             container: takeover.container,
             container_name: self.container(&takeover.container),

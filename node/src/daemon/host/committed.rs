@@ -38,10 +38,7 @@ impl Host {
         // Publish the snapshot before acknowledging any record, so that a read after a write sees the block.
         self.publish();
         self.core.records.author.seen(self.core.ledger.state().next_sequence(&self.context.me));
-        for id in ids {
-            self.core.records.author.settle(id);
-            self.core.records.settle(id, Fate::Committed);
-        }
+        ids.iter().for_each(|id| self.core.settle_committed(id));
         for event in changes {
             drop(self.context.notices.send(Notice::Committed { height, time, event: Box::new(event.clone()) }));
             // Until the site state machine has recovered, blocks are catch-up, and it must not act on their events.

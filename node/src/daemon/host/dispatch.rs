@@ -8,6 +8,7 @@ use godwit_protocol::{Bytes, ContainerId, Message, Millis, RecordId, SiteId};
 use tracing::{info, warn};
 
 use super::{Event, Host};
+use crate::api::acting;
 use crate::api::request::Notice;
 use crate::clock::now;
 use crate::daemon::handoff::Finished;
@@ -137,9 +138,9 @@ impl Host {
             match step {
                 Step::Failover(input) => self.failover.step(&mut self.core, input)?,
                 Step::Effects(effects) => drop(self.apply_effects(effects)?),
-                Step::Operator(command, sender) => {
+                Step::Operator(command, actor, sender) => {
                     let effects = self.core.site.step(now(), site::Input::Operator(command));
-                    let offers = self.apply_effects(effects)?;
+                    let offers = acting::call(actor, || self.apply_effects(effects))?;
                     self.observe();
                     drop(sender.send(offers.first().map(|offer| self.core.records.watch(RecordId(offer.0)))));
                 }

@@ -8,7 +8,9 @@ use godwit_protocol::record::evidence::Evidence;
 use godwit_protocol::{Message, OfferId, Signed};
 use tracing::{debug, warn};
 
+use super::actors;
 use super::{Host, orders};
+use crate::api::acting;
 use crate::api::request::Notice;
 use crate::clock::now;
 use crate::daemon::gossip::publish;
@@ -32,6 +34,7 @@ impl Host {
                 self.publisher.stored = commit.state;
                 self.core.history.note_records(&commit.committed.block);
                 self.committed(header.height.0, header.time, &commit.records, commit.events);
+                actors::follow(self, &commit.committed.block, &commit.records);
             }
             Some(Left::Adopted) => self.restart_requested = true,
             Some(Left::Refused { id, why }) => {
@@ -59,7 +62,7 @@ impl Host {
                 Effect::Append(message) => {
                     let is_offer = matches!(message.untagged(), Message::Offer(_));
                     let message = self.with_stopped_members(message);
-                    let id = self.core.append(message)?;
+                    let id = acting::call(actors::of_effect(&self.context, &message), || self.core.append(message))?;
                     if is_offer {
                         offers.push(id.into());
                     }

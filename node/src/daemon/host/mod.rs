@@ -8,6 +8,7 @@
 //!
 //! Invariant: effects are performed in order, and a write that must be durable is synced before the next effect.
 
+mod actors;
 mod alone;
 mod committed;
 mod dispatch;
@@ -72,6 +73,7 @@ pub(super) struct Host {
     pub warm: WarmStore,
     pub subscriptions: Subscriptions,
     pub governance: Arc<Governance>,
+    pub users: crate::api::users::Users,
 
     pub journal: Journal<JournalEntry>,
     pub publisher: Publisher,

@@ -14,6 +14,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::deploy::deployments;
 use super::status::event;
 use super::{ANSWER, Controller, Failure, PACE, invalid};
+use crate::api::acting;
 use crate::api::operation::{Operation, Target};
 use crate::api::view::{ContainerView, Deploy, SpecView};
 use crate::api::{ApiProblem, Kind};
@@ -86,7 +87,7 @@ impl MemberWork {
     }
 
     fn spawn(&mut self, controller: &Arc<Controller>, work: impl Future<Output = Outcome> + Send + 'static) {
-        let ((sender, outcome), controller, work) = (oneshot::channel(), Arc::clone(controller), Box::pin(work));
+        let ((sender, outcome), controller, work) = (oneshot::channel(), Arc::clone(controller), acting::inherit(work));
         let task = tokio::spawn(async move {
             drop(sender.send(work.await));
             controller.changed.notify_one();

@@ -28,6 +28,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use godwit_kube::{Cluster, Resources, cluster_name};
+use godwit_protocol::actor::{Actor, Via};
 use godwit_protocol::bounded::Text;
 use godwit_protocol::cluster::ClusterNode;
 use godwit_protocol::site::Load;
@@ -39,6 +40,7 @@ use tracing::{debug, info};
 use super::context::SiteContext;
 use super::loop_core::LoopHandle;
 use super::states::States;
+use crate::api::acting;
 use crate::api::operation::{Operation, Target};
 use crate::api::{ApiProblem, Kind, Notice, SiteHandle};
 use crate::runtime::config::EngineKind;
@@ -169,6 +171,12 @@ impl Node {
 }
 
 impl Controller {
+    /// An object of this cluster, as the records that it causes name it.
+    fn actor(&self, object: &str) -> Actor {
+        let name = Text::clipped(&format!("{object} in {}", self.name.cluster));
+        Actor { name, via: Via::Kubernetes, site: self.context.me, entry: None }
+    }
+
     async fn command(&self, target: Target, operation: Operation) -> Result<(), ApiProblem> {
         self.site.command::<serde::de::IgnoredAny>(ANSWER, target, operation).await.map(drop)
     }
@@ -232,7 +240,8 @@ impl Controller {
             if is_cordoned {
                 fs::write(marker, "").map_err(|error| ApiProblem::failed(&error))?;
             }
-            self.command(Target::ThisSite, Operation::Drain { on: is_cordoned }).await?;
+            let actor = self.actor(&format!("Node {}", self.cluster.node()));
+            acting::scope(Some(actor), self.command(Target::ThisSite, Operation::Drain { on: is_cordoned })).await?;
         }
         if !is_cordoned {
             drop(fs::remove_file(marker));

@@ -20,6 +20,7 @@ use super::stand_ins::Refusals;
 use super::status::Shown;
 use super::{ANSWER, Controller, Failure, invalid};
 use crate::api::ApiProblem;
+use crate::api::acting;
 use crate::api::operation::{Operation, Target};
 use crate::api::view::{AnnouncedView, ContainerState, ContainerView, OnSiteLoss, SiteView};
 
@@ -107,7 +108,10 @@ impl Controller {
         for (uid, remembered) in &mut memory.objects {
             let Some(object) = objects.iter().find(|object| object.uid() == uid) else { continue };
             let pod = pods.iter().find(|pod| pod.owns(object)).cloned();
-            running.push(Box::pin(self.reconcile(object.clone(), pod, &objects, &mesh, remembered)));
+            let kind = if object.has_stand_in() { "Pod" } else { "MobilePod" };
+            let name = pod.as_ref().map_or(object.name(), StandIn::name);
+            let actor = self.actor(&format!("{kind} {}/{name}", object.namespace()));
+            running.push(acting::scope(Some(actor), self.reconcile(object.clone(), pod, &objects, &mesh, remembered)));
             if running.len() >= CONCURRENCY {
                 running.next().await;
             }

@@ -20,6 +20,7 @@ use tokio::sync::oneshot;
 use super::held_volumes::lasting_names;
 use super::variants::VariantSearch;
 use super::{Lifecycle, address, admission};
+use crate::api::acting;
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::view::Deploy;
 use crate::daemon::admission::Way;
@@ -101,11 +102,11 @@ impl Lifecycle {
         let volumes = self.lock_volumes(scope, volumes).await?;
         let plan = self.event_loop.ask(move |host, core| plan(&host.handle, core)).await??;
         let (this, container, (mut reply, answer)) = (self.clone(), plan.wanted.container, oneshot::channel());
-        tokio::spawn(async move {
+        tokio::spawn(acting::inherit(async move {
             let deployed = this.unsettled().carry_out(container, this.bring_up(plan, origin, &mut reply)).await;
             drop(volumes);
             drop(reply.send(deployed.map(|()| container)));
-        });
+        }));
         answer.await.map_err(|_| stopping())?
     }
 

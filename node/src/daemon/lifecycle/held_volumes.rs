@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 
 use super::Lifecycle;
 use super::reconcile::{POLL, Progress, SOON};
+use crate::api::acting;
 use crate::api::error::{ApiProblem, Kind};
 use crate::daemon::loop_core::Completion;
 use crate::daemon::problem::engine;
@@ -123,7 +124,7 @@ impl Lifecycle {
                 Progress::InDoubt
             } else {
                 // In a task, because a caller that disconnects must not interrupt it.
-                Completion::spawn(self.unsettled().finish(holder.container)).wait().await?
+                Completion::spawn(acting::scope(None, self.unsettled().finish(holder.container))).wait().await?
             };
             match progress {
                 Progress::Done => {}

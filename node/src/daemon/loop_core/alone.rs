@@ -172,7 +172,7 @@ impl LoopCore {
             self.alone.registrations_expire = Some(Instant::now() + RECORD_LIFE);
         }
         match self.obstacle_to(&message) {
-            None if must_wait => self.ledger.pend(message).map(|()| None),
+            None if must_wait => self.ledger.pend(self.with_actor(message)).map(|()| None),
             Some(what) if has_failed => Err(self.check_ledger(what).err().unwrap_or_else(super::records::expired)),
             Some(what) => self.check_ledger(what).and_then(|()| self.submit(message)).map(Some),
             None => self.submit(message).map(Some),

@@ -6,6 +6,7 @@ use godwit_protocol::{Message, RecordId};
 use tokio::sync::oneshot;
 
 use super::LoopCore;
+use crate::api::acting;
 use crate::api::error::ApiProblem;
 use crate::daemon::problem::stopping;
 
@@ -27,7 +28,8 @@ impl<S> LoopHandle<S> {
 
     /// Queues a closure. A site that is stopping drops it.
     pub fn tell(&self, call: impl FnOnce(&mut S, &mut LoopCore) + Send + 'static) {
-        (self.0)(Box::new(call));
+        let actor = acting::current();
+        (self.0)(Box::new(move |state, core| acting::call(actor, || call(state, core))));
     }
 
     /// Runs a closure, and returns its result. Fails only if the site is stopping.
@@ -61,7 +63,7 @@ impl<T: Send + 'static> Completion<T> {
     /// Returns the future that does the work, and its completion.
     pub(super) fn of(work: impl Future<Output = Result<T, ApiProblem>>) -> (impl Future<Output = ()>, Self) {
         let (result, received) = oneshot::channel();
-        (async move { drop(result.send(work.await)) }, Self(received))
+        (acting::inherit(async move { drop(result.send(work.await)) }), Self(received))
     }
 
     /// Runs the work in a task of its own.

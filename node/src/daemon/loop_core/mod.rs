@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use godwit_ledger::{failover, replica};
+use godwit_protocol::actor::Actor;
 use godwit_protocol::effect::Effect;
 use godwit_protocol::handoff::JournalEntry;
 use godwit_protocol::site::{self, Load, Site};
@@ -27,6 +28,7 @@ use super::replica::Ledger;
 use super::routing::Routes;
 use super::routing::tenants::Tenants;
 use super::states::States;
+use crate::api::acting;
 use crate::api::error::ApiProblem;
 use crate::storage::journal;
 pub(super) use alone::{Alone, Standing};
@@ -68,7 +70,7 @@ pub(super) enum Step {
     /// Effects that the site state machine has returned outside a step.
     Effects(Vec<Effect>),
     /// An operator's command. Once its effects are performed and published, the channel gets the first offer that it appended.
-    Operator(site::OperatorCommand, oneshot::Sender<Option<PendingRecord>>),
+    Operator(site::OperatorCommand, Option<Actor>, oneshot::Sender<Option<PendingRecord>>),
     /// A recovery has tried to bring a container up, so the last observation of that container is void.
     Recovered(ContainerId),
     /// The operator's files have changed, so the process must re-execute itself.
@@ -107,7 +109,7 @@ impl LoopCore {
     /// Queues a [`Step::Operator`].
     pub fn enqueue_operator(&mut self, command: site::OperatorCommand) -> oneshot::Receiver<Option<PendingRecord>> {
         let (sender, offer) = oneshot::channel();
-        self.queue.push_back(Step::Operator(command, sender));
+        self.queue.push_back(Step::Operator(command, acting::current(), sender));
         offer
     }
 

@@ -4,11 +4,15 @@ use std::collections::BTreeMap;
 
 use godwit_ledger::author::Author;
 use godwit_ledger::replica;
+use godwit_protocol::actor::Actor;
+use godwit_protocol::record::user::UserChange;
+use godwit_protocol::version::USER_RULES;
 use godwit_protocol::{Malformed, Message, RecordId};
 use tokio::sync::oneshot;
 use tracing::debug;
 
 use super::{LoopCore, Step};
+use crate::api::acting;
 use crate::api::error::{ApiProblem, Kind};
 use crate::clock::now;
 use crate::daemon::problem::stopping;
@@ -17,6 +21,8 @@ use crate::daemon::problem::stopping;
 pub struct Records {
     pub author: Author,
     waiting: BTreeMap<RecordId, oneshot::Sender<Fate>>,
+    /// The actors of records that cannot name them.
+    unnamed: BTreeMap<RecordId, Actor>,
 }
 
 /// The outcome of a record.
@@ -54,7 +60,7 @@ pub struct PendingRecord {
 
 impl Records {
     pub const fn new(author: Author) -> Self {
-        Self { author, waiting: BTreeMap::new() }
+        Self { author, waiting: BTreeMap::new(), unnamed: BTreeMap::new() }
     }
 
     /// Subscribes to a record's outcome. Must be called before the replica's next step, which may commit or refuse the record.
@@ -65,6 +71,7 @@ impl Records {
     }
 
     pub fn settle(&mut self, id: &RecordId, fate: Fate) {
+        self.unnamed.remove(id);
         if let Some(waiting) = self.waiting.remove(id) {
             drop(waiting.send(fate));
         }
@@ -88,12 +95,37 @@ impl PendingRecord {
 }
 
 impl LoopCore {
-    /// Signs a record, and queues it for the replica.
+    /// Signs a record that names the current actor, and queues it for the replica.
     pub fn append(&mut self, message: Message) -> Result<RecordId, Malformed> {
         debug!(message = message.name(), "append");
+        let message = self.with_actor(message);
+        let unnamed = acting::current().filter(|_| !message.attributes().has::<Actor>());
         let (id, record) = self.records.author.write(now(), message)?;
+        self.records.unnamed.extend(unnamed.map(|actor| (id, actor)));
         self.queue.push_back(Step::Replica(replica::Input::Submit(record)));
         Ok(id)
+    }
+
+    pub(super) fn with_actor(&self, message: Message) -> Message {
+        let actor = acting::current().filter(|_| self.ledger.state().rules() >= USER_RULES);
+        actor.and_then(|actor| actor.named_in(&message)).unwrap_or(message)
+    }
+
+    /// Appends the statement that an actor has caused or approved a committed record.
+    pub fn attribute(&mut self, record: RecordId, actor: Actor) {
+        if self.ledger.state().rules() >= USER_RULES && self.ledger.state().is_eligible(&self.context.me) {
+            // The record's size is bounded.
+            let _ = acting::call(Some(actor), || self.append(UserChange::Attribution(record).into()));
+        }
+    }
+
+    /// Answers the task that waits for a record, which a block has.
+    pub fn settle_committed(&mut self, id: &RecordId) {
+        if let Some(actor) = self.records.unnamed.remove(id) {
+            self.attribute(*id, actor);
+        }
+        self.records.author.settle(id);
+        self.records.settle(id, Fate::Committed);
     }
 
     /// Answers all requests that wait for a record, once this site is cut off.

@@ -12,6 +12,7 @@ use tracing::info;
 use super::book::Entry;
 use super::wire::{Answer, Approval, Ask, Endorsement, OperatorApproval, Request};
 use super::{Governance, conflict};
+use crate::api::acting;
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::view::{ProposalState, ProposalView, ProposedChange};
 use crate::clock::now;
@@ -154,6 +155,7 @@ impl Governance {
             let entry = entry
                 .ok_or_else(|| conflict("the proposal has ended").remedy("`godwit member pending --all` shows how"))?;
             let before = entry.decision.replace(approves);
+            entry.approver = entry.approver.take().or_else(acting::current).filter(|_| approves);
             let decided = entry.clone();
             if let Err(problem) = self.save(&book) {
                 book.entry(id).into_iter().for_each(|entry| entry.decision = before);

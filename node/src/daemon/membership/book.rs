@@ -3,6 +3,7 @@
 //! Invariant: a committed change ends all pending proposals on the same subject, so an old approval cannot undo a later change.
 
 use godwit_ledger::state::State;
+use godwit_protocol::actor::Actor;
 use godwit_protocol::operator::Mandate;
 use godwit_protocol::record::amendment::MeshChange;
 use godwit_protocol::record::membership::Change;
@@ -41,6 +42,9 @@ pub struct Entry {
     pub state: ProposalState,
     /// The decision of this site's admin: true if approved, false if rejected, `None` if undecided.
     pub decision: Option<bool>,
+    /// The user who has proposed or approved it at this site.
+    #[serde(default)]
+    pub approver: Option<Actor>,
     /// The operator's mandate for the new member. Only the proposer stores it.
     pub mandate: Option<Signed<Mandate>>,
     #[serde(skip)]
@@ -59,6 +63,7 @@ impl Entry {
             created: now,
             state: ProposalState::Pending,
             decision: None,
+            approver: None,
             mandate: None,
             approved_by: Vec::new(),
             blocked: None,

@@ -9,6 +9,7 @@ use godwit_ledger::genesis::VersionedGenesis;
 use godwit_ledger::recover::recovery_of;
 use godwit_ledger::state::State;
 use godwit_net::identity::peer_of;
+use godwit_protocol::actor::Actor;
 use godwit_protocol::record::membership::{Change, Member, Role};
 use godwit_protocol::{Hash, Millis, Signed, SiteId, Time};
 use serde::{Deserialize, Serialize};
@@ -16,6 +17,7 @@ use tracing::info;
 
 use super::wire::{Admission, Application, Invitation, Token, Welcome};
 use super::{Governance, conflict};
+use crate::api::acting;
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::view::{InvitationState, InvitationView, Invite, Invited, ProposalState, ProposedChange};
 use crate::clock::now;
@@ -48,6 +50,8 @@ pub(super) struct Issued {
     used_by: Option<Application>,
     /// The id of the latest proposal to admit the site in `used_by`.
     proposal: Option<Hash>,
+    #[serde(default)]
+    by: Option<Actor>,
 }
 
 impl Issued {
@@ -125,7 +129,16 @@ impl Governance {
                 );
             }
             let commands = invite.commands.unwrap_or(true);
-            all.push(Issued { key, role, commands, expires, revoked: false, used_by: None, proposal: None });
+            all.push(Issued {
+                key,
+                role,
+                commands,
+                expires,
+                revoked: false,
+                used_by: None,
+                proposal: None,
+                by: acting::current(),
+            });
             Ok(())
         })?;
         let token = Token(signed.into_signed()).to_string();
@@ -184,7 +197,8 @@ impl Governance {
         let operator =
             self.context.own_operator().or(self.context.config.operators.first().copied()).filter(|_| is_ours);
         let action = ProposedChange::Membership(Change::Put(application.member));
-        let proposal = self.propose(action, false, operator.map(|operator| (operator, issued.commands))).await?;
+        let proposing = self.propose(action, false, operator.map(|operator| (operator, issued.commands)));
+        let proposal = acting::scope(issued.by.clone(), proposing).await?;
         self.change_invitations(|all| {
             all.iter_mut()
                 .filter(|issued| issued.key == key)

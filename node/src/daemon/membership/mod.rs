@@ -29,6 +29,8 @@ use std::sync::Arc;
 use anyhow::Context;
 use godwit_ledger::state::State;
 use godwit_net::Protocol;
+use godwit_protocol::actor::Actor;
+use godwit_protocol::record::quorum_recovery::RecoveryPlan;
 use godwit_protocol::{Event, Hash, SiteId};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -57,6 +59,10 @@ pub(super) struct Governance {
     proposed: Notify,
     /// Held by the one recovery that this site may lead at a time.
     recovering: tokio::sync::Mutex<()>,
+    /// The last recovery that this site has led, with its actor.
+    recoverer: Mutex<Option<(RecoveryPlan, Actor)>>,
+    /// This site's users who have approved the change in the present block.
+    deciders: Mutex<Vec<Actor>>,
 }
 
 impl Governance {
@@ -76,6 +82,8 @@ impl Governance {
             invitations,
             proposed,
             recovering: Default::default(),
+            recoverer: Mutex::default(),
+            deciders: Mutex::default(),
         });
         this.admit_invited(&this.invitations.lock());
         // A weak reference avoids a cycle: the network endpoint owns these closures, and `this` owns the endpoint.
@@ -117,7 +125,9 @@ impl Governance {
         let change = match event {
             Event::MembershipChanged { change } => ProposedChange::Membership(change.clone()),
             Event::Amended { change } => ProposedChange::Mesh(change.clone()),
-            Event::QuorumRecovered { .. } => {
+            Event::QuorumRecovered { plan } => {
+                let led = self.recoverer.lock().take().filter(|(led, _)| led == plan);
+                self.deciders.lock().extend(led.map(|(_, actor)| actor));
                 self.admit_invited(&self.invitations.lock());
                 self.book.lock().epoch = epoch;
                 return None;
@@ -125,14 +135,22 @@ impl Governance {
             _ => return None,
         };
         let mut book = self.book.lock();
-        let is_it = |entry: &&Entry| entry.is_pending() && entry.is_departure() && entry.petition.action == change;
-        let departed = book.entries.iter().find(is_it).map(|entry| entry.proposer);
+        let decided = || book.entries.iter().filter(|entry| entry.is_pending() && entry.petition.action == change);
+        let departed = decided().find(|entry| entry.is_departure()).map(|entry| entry.proposer);
+        self.deciders
+            .lock()
+            .extend(decided().filter(|entry| entry.decision == Some(true)).filter_map(|entry| entry.approver.clone()));
         if book.committed(&change, epoch)
             && let Err(error) = self.save(&book)
         {
             warn!(%error, "cannot save the proposals: a restart ends those that are pending");
         }
         departed
+    }
+
+    /// The users who have approved the changes that [`Self::committed`] has seen since the last call.
+    pub fn take_deciders(&self) -> Vec<Actor> {
+        std::mem::take(&mut self.deciders.lock())
     }
 
     fn me(&self) -> SiteId {

@@ -19,6 +19,7 @@ use super::book::Entry;
 use super::preview::ChangePreview;
 use super::wire::{self, Answer, Approval, Ask, OperatorApproval, Petition, Request};
 use super::{Governance, conflict};
+use crate::api::acting;
 use crate::api::error::ApiProblem;
 use crate::api::view::{ProposalView, ProposedChange, SiteView};
 use crate::clock::now;
@@ -87,7 +88,8 @@ impl Governance {
         if let Some(pending) = book.entries.iter().find(is_same) {
             return Ok(self.view(&state, pending));
         }
-        let entry = Entry { decision: Some(true), ..Entry::new(now(), self.me(), petition, what) };
+        let entry =
+            Entry { decision: Some(true), approver: acting::current(), ..Entry::new(now(), self.me(), petition, what) };
         book.add(entry.clone())?;
         self.save(&book).inspect_err(|_| drop(book.entries.pop()))?;
         self.proposed.notify_one();

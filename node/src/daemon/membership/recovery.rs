@@ -23,6 +23,7 @@ use tokio::time::timeout;
 
 use super::wire::{Answer, RecoveryStep, Request, Survey};
 use super::{Governance, conflict};
+use crate::api::acting;
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::resolve::{Candidate, one};
 use crate::api::view::{Recover, RecoveryView};
@@ -66,6 +67,7 @@ impl Governance {
         let tips = self.collect_tips(&plan, &consents, &surveys).await?;
         let block = self.build_recovery(plan.clone(), consents, tips).await?;
         (view.height, view.block) = (block.header.height.0, Some(block.header.hash()));
+        *self.recoverer.lock() = acting::current().map(|actor| (plan.clone(), actor));
         self.commit_recovery(&plan, block).await.map(|()| view)
     }
 

@@ -138,7 +138,7 @@ impl ReadApi for Reads {
         self.stored(move |ledger| ledger.find(&prefix))
     }
 
-    fn search(&self, caller: Caller, filter: RecordFilter) -> Pending<RecordPage> {
+    fn search(&self, caller: Caller, filter: RecordQuery) -> Pending<RecordPage> {
         self.stored(move |ledger| ledger.search(&caller, &filter))
     }
 

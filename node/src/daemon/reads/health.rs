@@ -152,7 +152,7 @@ impl Snapshot {
             (id, format!("{}: {why}", name(&id)), Some(remedy))
         });
         let losses = parts.context.sleepers().losses().into_iter().map(|(id, why)| {
-            let remedy = "it has its files. This is shown for a day, or until it is stopped or restarted".to_owned();
+            let remedy = "it has its files. This is shown for a day, or until it is stopped or removed".to_owned();
             (id, format!("{} has lost its memory in its sleep: {why}", name(&id)), Some(remedy))
         });
         let troubles = parts.context.sleep_troubles.lock().clone().into_iter();

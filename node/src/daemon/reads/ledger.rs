@@ -134,6 +134,7 @@ impl Snapshot {
             summary: summary(message, &self.history),
             message: message.untagged().clone(),
             attributes: message.attributes().clone(),
+            actor: self.history.actor_of(message),
         }
     }
 }
@@ -151,9 +152,9 @@ impl Stored<'_> {
     }
 
     pub fn check_proof(self, caller: &Caller, bytes: &[u8]) -> ProofCheck {
-        let proved = match Bundle::from_bytes(bytes).and_then(|bundle| bundle.check_accepting(&self.followed(&bundle)))
-        {
-            Ok(proved) => proved,
+        let check = |bundle: Bundle| bundle.check_accepting(&self.followed(&bundle)).map(|proved| (proved, bundle));
+        let (proved, bundle) = match Bundle::from_bytes(bytes).and_then(check) {
+            Ok(checked) => checked,
             Err(error) => return ProofCheck { valid: false, problem: Some(chain(&error)), proved: None },
         };
         let this_mesh = proved.mesh == self.snapshot.state.mesh();
@@ -179,6 +180,7 @@ impl Stored<'_> {
             time_ms: proved.time,
             kind: proved.message.name().to_owned(),
             summary: text,
+            actor: names.actor_of(&bundle.attested.record.body.message),
             signers: proved.signers.len(),
             validators: proved.validators,
             container,

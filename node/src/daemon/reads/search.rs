@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
+use std::ops::RangeInclusive;
 
 use godwit_ledger::block::{Committed, Height};
 use godwit_ledger::record::{SignedRecord, record_id};
@@ -13,7 +14,7 @@ use godwit_protocol::{ContainerId, Message, OfferId, RecordId};
 use super::ledger::{Stored, failed};
 use crate::api::caller::Caller;
 use crate::api::error::{ApiProblem, Kind};
-use crate::api::view::{FoundRecord, RecordFilter, RecordPage};
+use crate::api::view::{FoundRecord, RecordPage, RecordQuery};
 use crate::daemon::history::describe::summary;
 
 /// Maximum and default number of records on one page of results.
@@ -33,18 +34,20 @@ const PREFIX_MIN: usize = 4;
 type Cursor = (u64, u32);
 
 impl Stored<'_> {
-    pub fn search(self, caller: &Caller, filter: &RecordFilter) -> Result<RecordPage, ApiProblem> {
+    pub fn search(self, caller: &Caller, filter: &RecordQuery) -> Result<RecordPage, ApiProblem> {
         self.search_within(caller, filter, WORK_MAX)
     }
 
     /// The container that a record is about, if the caller may see it.
     pub fn subject(self, caller: &Caller, message: &Message) -> Option<ContainerId> {
-        let (container, site, kind, text, offers, found) = Default::default();
-        let mut search = Search { ledger: self, caller, container, site, kind, text, most: 0, work: 0, offers, found };
+        let (container, site, kind, text, user, offers, found) = Default::default();
+        let (ledger, period) = (self, 0..=u64::MAX);
+        let mut search =
+            Search { ledger, caller, container, site, kind, text, user, period, most: 0, work: 0, offers, found };
         search.container_of(message.untagged()).ok()?.filter(|id| self.snapshot.shows(caller, id))
     }
 
-    pub fn search_within(self, caller: &Caller, filter: &RecordFilter, work: usize) -> Result<RecordPage, ApiProblem> {
+    pub fn search_within(self, caller: &Caller, filter: &RecordQuery, work: usize) -> Result<RecordPage, ApiProblem> {
         let most = filter.most.unwrap_or(PAGE_DEFAULT);
         if !(1..=PAGE_MAX).contains(&most) {
             return Err(ApiProblem::new(Kind::Invalid, format!("`most` is 1 to {PAGE_MAX}, not {most}")));
@@ -56,6 +59,8 @@ impl Stored<'_> {
             site: condition("site", filter.site.as_deref())?,
             kind: condition("kind", filter.kind.as_deref())?,
             text: condition("text", filter.text.as_deref())?,
+            user: condition("user", filter.user.as_deref())?,
+            period: filter.since_ms.unwrap_or(0)..=filter.until_ms.unwrap_or(u64::MAX),
             most: most.into(),
             work,
             offers: BTreeMap::new(),
@@ -100,6 +105,9 @@ struct Search<'a> {
     site: Option<String>,
     kind: Option<String>,
     text: Option<String>,
+    user: Option<String>,
+    /// Of block times, in ms.
+    period: RangeInclusive<u64>,
     most: usize,
     /// The number of blocks and records that may still be decoded for this page.
     work: usize,
@@ -114,6 +122,9 @@ impl Search<'_> {
         let oldest = self.ledger.snapshot.base.0.max(1);
         for height in (oldest..=before.0).rev() {
             let Some(committed) = self.block(Height(height))? else { break };
+            if committed.block.header.time.0 < *self.period.start() {
+                break;
+            }
             let count = u32::try_from(committed.block.records.len()).unwrap_or(u32::MAX);
             for index in (0..count).rev().filter(|index| (height, *index) < before) {
                 self.consider(&committed, index)?;
@@ -171,6 +182,10 @@ impl Search<'_> {
         {
             return Ok(());
         }
+        let is_by = |user: &String| snapshot.history.actor_of(&record.body.message).is_some_and(|actor| actor.is(user));
+        if !self.period.contains(&header.time.0) || !self.user.iter().all(is_by) {
+            return Ok(());
+        }
         let container = self.container_of(record.body.message.untagged())?;
         let is_shown = self.caller.tenant.is_none() || container.is_some_and(|id| snapshot.shows(self.caller, &id));
         let name = container.map(|id| match record.body.message.untagged() {
@@ -201,7 +216,8 @@ impl Search<'_> {
         let Some(text) = &self.text else { return true };
         let (message, names) = (&record.body.message, &self.ledger.snapshot.history);
         let words = [message.name().to_owned(), summary(message, names), names.site(&record.author)];
-        words.into_iter().chain(name).any(|words| words.to_lowercase().contains(text))
+        let user = names.actor_of(message).map(|actor| actor.user);
+        words.into_iter().chain(name).chain(user).any(|words| words.to_lowercase().contains(text))
             || begins(&id, text)
             || message.offer().is_some_and(|offer| begins(&offer, text))
             || container.is_some_and(|container| begins(&container, text))

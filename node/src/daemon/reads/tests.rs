@@ -24,7 +24,7 @@ use super::usage::hosts;
 use crate::api::caller::Caller;
 use crate::api::error::Kind;
 use crate::api::query::Audience;
-use crate::api::view::{EndCause, FoundRecord, OfferState, OverviewEvent, RecordFilter, SiteCondition};
+use crate::api::view::{EndCause, FoundRecord, OfferState, OverviewEvent, RecordQuery, SiteCondition};
 use crate::daemon::history::History;
 use crate::daemon::snapshot::{Peer, Resources, Snapshot};
 use crate::daemon::states::States;
@@ -113,7 +113,7 @@ impl Fixture {
     }
 
     /// Collects all pages of a search, with a budget of `work` for each page.
-    fn search(&self, caller: &Caller, mut filter: RecordFilter, work: usize) -> Vec<FoundRecord> {
+    fn search(&self, caller: &Caller, mut filter: RecordQuery, work: usize) -> Vec<FoundRecord> {
         let mut found = Vec::new();
         for _ in 0..100 {
             let page = self.ledger().search_within(caller, &filter, work).unwrap();
@@ -127,7 +127,7 @@ impl Fixture {
         panic!("the search does not end");
     }
 
-    fn kinds(&self, caller: &Caller, filter: RecordFilter) -> Vec<String> {
+    fn kinds(&self, caller: &Caller, filter: RecordQuery) -> Vec<String> {
         self.search(caller, filter, 1_000).into_iter().map(|found| found.record.kind).collect()
     }
 }
@@ -183,9 +183,9 @@ fn a_tenant_sees_only_its_own_containers_handoffs_and_records() {
     assert_eq!(overview.containers.iter().map(|one| one.container).collect::<Vec<_>>(), [container(2)]);
     assert_eq!((overview.totals.containers, overview.handoffs.len()), (1, 0));
     assert_eq!(overview.sites.iter().map(|site| site.containers).sum::<u32>(), 1);
-    let found = fixture.search(&tenant("acme"), RecordFilter::default(), 1_000);
+    let found = fixture.search(&tenant("acme"), RecordQuery::default(), 1_000);
     assert_eq!(found.iter().map(|found| found.container).collect::<Vec<_>>(), [Some(container(2))]);
-    let by_id = RecordFilter { id: Some(fixture.offer.short()), ..RecordFilter::default() };
+    let by_id = RecordQuery { id: Some(fixture.offer.short()), ..RecordQuery::default() };
     assert_eq!(fixture.kinds(&tenant("acme"), by_id), [""; 0]);
 }
 
@@ -195,14 +195,14 @@ fn pages_of_any_size_and_work_hold_each_record_once_newest_first() {
     let several = (4..8).map(|n| fixture.mesh.sign(0, Message::Register(register(n)))).collect();
     fixture.mesh.commit(several);
     fixture.follow();
-    let all = fixture.search(&Caller::local(), RecordFilter::default(), 1_000);
+    let all = fixture.search(&Caller::local(), RecordQuery::default(), 1_000);
     assert_eq!(all.len(), 14);
     assert!(all.is_sorted_by(|newer, older| (newer.height, newer.index) > (older.height, older.index)));
     for (most, work) in [(1, 1_000), (3, 1_000), (50, 1), (2, 5)] {
-        let filter = RecordFilter { most: Some(most), ..RecordFilter::default() };
+        let filter = RecordQuery { most: Some(most), ..RecordQuery::default() };
         assert_eq!(fixture.search(&Caller::local(), filter, work), all, "{most} {work}");
     }
-    let nothing = RecordFilter { text: Some("no such text".to_owned()), ..RecordFilter::default() };
+    let nothing = RecordQuery { text: Some("no such text".to_owned()), ..RecordQuery::default() };
     let page = fixture.ledger().search_within(&Caller::local(), &nothing, 8).unwrap();
     assert!(page.records.is_empty() && page.next.is_some() && page.searched_to > 1, "{page:?}");
 }
@@ -210,27 +210,27 @@ fn pages_of_any_size_and_work_hold_each_record_once_newest_first() {
 #[test]
 fn records_are_found_by_id_container_site_kind_and_text() {
     let mut fixture = Fixture::new();
-    let (any, some) = (RecordFilter::default, |text: &str| Some(text.to_owned()));
+    let (any, some) = (RecordQuery::default, |text: &str| Some(text.to_owned()));
     let handoff = ["done", "receipt", "ready", "bid", "bid", "bid", "offer"];
     for (filter, kinds) in [
-        (RecordFilter { id: Some(fixture.offer.short()), ..any() }, &["offer"][..]),
-        (RecordFilter { id: some("zz"), ..any() }, &[]),
-        (RecordFilter { container: some("cam-3"), ..any() }, &["register"]),
-        (RecordFilter { site: some("site-1"), ..any() }, &handoff[..4]),
-        (RecordFilter { site: Some(site(2).short()), kind: some("bid"), ..any() }, &["bid"]),
-        (RecordFilter { text: some(" CAM-"), ..any() }, &["register", "register"]),
-        (RecordFilter { text: Some(fixture.offer.to_string()), ..any() }, &handoff),
+        (RecordQuery { id: Some(fixture.offer.short()), ..any() }, &["offer"][..]),
+        (RecordQuery { id: some("zz"), ..any() }, &[]),
+        (RecordQuery { container: some("cam-3"), ..any() }, &["register"]),
+        (RecordQuery { site: some("site-1"), ..any() }, &handoff[..4]),
+        (RecordQuery { site: Some(site(2).short()), kind: some("bid"), ..any() }, &["bid"]),
+        (RecordQuery { text: some(" CAM-"), ..any() }, &["register", "register"]),
+        (RecordQuery { text: Some(fixture.offer.to_string()), ..any() }, &handoff),
     ] {
         assert_eq!(fixture.kinds(&Caller::local(), filter.clone()), kinds, "{filter:?}");
     }
     // A search by container finds the handoff's records even after the history has dropped the offer.
     fixture.snapshot.history = History::default();
-    let filter = RecordFilter { container: Some(container(1).short()), ..any() };
+    let filter = RecordQuery { container: Some(container(1).short()), ..any() };
     assert_eq!(fixture.kinds(&Caller::local(), filter), [&handoff[..], &["register"]].concat());
     for bad in [
-        RecordFilter { cursor: some("x"), ..any() },
-        RecordFilter { most: Some(0), ..any() },
-        RecordFilter { text: Some("x".repeat(257)), ..any() },
+        RecordQuery { cursor: some("x"), ..any() },
+        RecordQuery { most: Some(0), ..any() },
+        RecordQuery { text: Some("x".repeat(257)), ..any() },
     ] {
         assert_eq!(fixture.ledger().search(&Caller::local(), &bad).unwrap_err().kind, Kind::Invalid);
     }
@@ -296,7 +296,7 @@ fn a_crash_is_taken_only_from_the_owner_announced_once_and_hidden_from_other_ten
 #[test]
 fn a_receipt_and_its_proof_name_the_container_but_not_to_another_tenant() {
     let fixture = Fixture::new();
-    let filter = RecordFilter { kind: Some("receipt".to_owned()), ..RecordFilter::default() };
+    let filter = RecordQuery { kind: Some("receipt".to_owned()), ..RecordQuery::default() };
     let (found, name) = (fixture.search(&Caller::local(), filter, 1_000).remove(0), register(1).name.to_string());
     assert!(found.record.summary.starts_with(&name) && found.container_name.as_ref() == Some(&name), "{found:?}");
     let proof = fixture.ledger().prove(&found.record.record).unwrap();

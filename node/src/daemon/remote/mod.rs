@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use godwit_deadline::scaled;
 use godwit_net::Protocol;
+use godwit_protocol::actor::Actor;
 use godwit_protocol::version::TAGGED_RULES;
 use godwit_protocol::{ContainerId, Hash, Signed, SiteId};
 use serde::de::DeserializeOwned;
@@ -28,6 +29,7 @@ use tracing::debug;
 use super::admission::Principal;
 use super::context::SiteContext;
 use super::problem::{stopping, unknown};
+use crate::api::acting;
 use crate::api::caller::Caller;
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::operation::{Operation, Scope, Target, unexpected};
@@ -59,6 +61,7 @@ pub(super) struct Execution {
     /// The site that gave the command, which may be this one.
     pub sender: SiteId,
     pub principal: Principal,
+    pub actor: Option<Actor>,
     /// The nonce of the command's stream, by which both sites identify its image transfer. Zero for a local command.
     pub nonce: Hash,
     /// The command as another site has signed it. The executor must authorise it.
@@ -179,7 +182,18 @@ impl Remote {
         let ((out, frames), (input, inputs)) = (mpsc::channel(QUEUE_MAX), mpsc::channel(QUEUE_MAX));
         let (sender, nonce) = signed.as_ref().map_or((self.context.me, Hash::ZERO), |it| (it.author, it.body.nonce));
         let signed = signed.map(|signed| signed.body);
-        drop(self.executions.send(Execution { container, operation, sender, principal, nonce, signed, inputs, out }));
+        let actor = acting::current();
+        drop(self.executions.send(Execution {
+            container,
+            operation,
+            sender,
+            principal,
+            actor,
+            nonce,
+            signed,
+            inputs,
+            out,
+        }));
         Session { site: self.context.me, nonce, frames, input }
     }
 }

@@ -10,7 +10,7 @@ use futures::{SinkExt, StreamExt};
 use godwit_deadline::scaled;
 use godwit_net::{OpenError, PeerStream, Protocol, Refusal, framing, greet};
 use godwit_protocol::bounded::{List, Text};
-use godwit_protocol::version::TAGGED_RULES;
+use godwit_protocol::version::{TAGGED_RULES, USER_RULES};
 use godwit_protocol::{ContainerId, Hash, Signed, SiteId, encode};
 use serde::Serialize;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
@@ -21,6 +21,7 @@ use tracing::{debug, warn};
 
 use super::wire::{self, BadCommand, Command, FRAME_MAX, Frame, REQUEST_MAX};
 use super::{QUEUE_MAX, Remote, Session};
+use crate::api::acting;
 use crate::api::caller::Caller;
 use crate::api::error::{ApiProblem, Kind, UNREACHABLE};
 use crate::api::operation::{Operation, unexpected};
@@ -62,7 +63,9 @@ impl Remote {
             return Err(unreachable(&name));
         }
         let too_large = |_| ApiProblem::new(Kind::TooLarge, "the command is too large to be sent to another site");
-        let operation = List::new(json(operation).into()).map_err(too_large)?;
+        let actor = acting::current().filter(|_| rules >= USER_RULES);
+        let operation = actor.map_or_else(|| json(operation), |actor| json(&(actor, operation)));
+        let operation = List::new(operation.into()).map_err(too_large)?;
         let tenant = caller.tenant.as_deref().map(Text::new).transpose().map_err(too_large)?;
         let mandate = self.context.mandate();
 
@@ -122,10 +125,11 @@ impl Remote {
             ApiProblem::new(Kind::Invalid, why.to_string())
         })?;
         let command = command.into_signed();
-        let operation: Operation = serde_json::from_slice(&command.body.operation).map_err(|_| {
+        let (actor, operation) = command.body.decode(sender).map_err(|_| {
             ApiProblem::new(Kind::Conflict, wire::UNKNOWN_COMMAND).remedy("upgrade godwit at that site")
         })?;
-        Ok(self.execute_here(command.body.container, operation, command.body.principal(sender), Some(command)))
+        let (container, principal) = (command.body.container, command.body.principal(sender));
+        Ok(acting::call(actor, || self.execute_here(container, operation, principal, Some(command))))
     }
 }
 

@@ -12,6 +12,7 @@
 //! commands. Closing the stream cancels the command. Operations, frames and inputs are JSON, so that a later release can add
 //! variants and fields.
 
+use godwit_protocol::actor::Actor;
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::operator::{Home, Mandate, TenantName};
 use godwit_protocol::{ContainerId, Hash, MeshId, Signable, Signed, SiteId, Verified, decode};
@@ -48,11 +49,20 @@ pub struct Command {
     pub tenant: Option<TenantName>,
     /// The sender's mandate, if it has an operator.
     pub mandate: Option<Signed<Mandate>>,
-    /// An [`Operation`], as JSON.
+    /// An [`Operation`], as JSON. From rules 4 on it may be the second of an array, whose first is its actor.
     pub operation: List<u8, OPERATION_MAX>,
 }
 
 impl Command {
+    /// Decodes the operation and its actor. A site vouches only for its own users.
+    pub(super) fn decode(&self, sender: SiteId) -> serde_json::Result<(Option<Actor>, Operation)> {
+        if !self.operation.starts_with(b"[") {
+            return Ok((None, serde_json::from_slice(&self.operation)?));
+        }
+        let (actor, operation): (Actor, Operation) = serde_json::from_slice(&self.operation)?;
+        Ok((Some(actor).filter(|actor| actor.site == sender), operation))
+    }
+
     /// The command's author, given the site that has signed it.
     pub(in crate::daemon) fn principal(&self, sender: SiteId) -> Principal {
         let claimed = Home { site: sender, mandate: self.mandate.clone(), tenant: self.tenant.clone() };

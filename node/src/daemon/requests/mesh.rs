@@ -7,8 +7,10 @@ use godwit_protocol::record::trust::Revocation;
 use godwit_protocol::{ClientId, Message, RecordId, Signed};
 
 use super::Requests;
+use crate::api::download::Download;
 use crate::api::handles::{ClientApi, MeshApi};
 use crate::api::pending::Pending;
+use crate::api::view::OidcSettings;
 use crate::api::view::{ClientTokenView, Enroll, Enrolled, MeshView, NewClientToken};
 
 #[deny(clippy::missing_trait_methods)]
@@ -39,6 +41,14 @@ impl MeshApi for Requests {
 
     fn revoke_mandate(&self, revocation: Signed<Revocation>) -> Pending<RecordId> {
         self.run(|commands, _| commands.revoke(revocation))
+    }
+
+    fn choose_provider(&self, settings: Option<OidcSettings>) -> Pending<()> {
+        self.run(|commands, _| commands.choose_provider(settings))
+    }
+
+    fn export_actions(&self) -> Pending<Download> {
+        self.run(|commands, _| commands.export_actions())
     }
 
     fn reload_operator(&self) -> Pending<()> {

@@ -8,12 +8,14 @@ mod list;
 mod transfer;
 mod upkeep;
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
 use godwit_ledger::refusal::VolumeObstacle;
 use godwit_ledger::state::{KeptVolume, State};
 use godwit_protocol::SiteId;
+use godwit_protocol::actor::Actor;
 use godwit_protocol::operator::TenantName;
 use godwit_protocol::record::volume::VolumeStep;
 use godwit_protocol::version::VOLUME_RULES;
@@ -28,6 +30,7 @@ use super::loop_core::LoopHandle;
 use super::problem::{engine, unsaved};
 use super::remote::Remote;
 use super::volume_names;
+use crate::api::acting;
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::operation::VolumeScope;
 use crate::runtime::tree_move::move_tree;
@@ -42,6 +45,8 @@ pub(super) struct Volumes {
     round: tokio::sync::Mutex<()>,
     outgoing: transfer::Outgoing,
     drain: drain::DrainState,
+    /// Who has deleted each volume that the ledger still has, by its scope and name.
+    removers: parking_lot::Mutex<BTreeMap<(godwit_protocol::Hash, String), Actor>>,
 }
 
 pub(super) fn check_rules(state: &State, what: &str) -> Result<(), ApiProblem> {
@@ -64,8 +69,8 @@ impl Volumes {
         remote: Arc<Remote>,
         lifecycle: Lifecycle,
     ) -> Arc<Self> {
-        let (outgoing, (round, drain)) = (transfer::Outgoing::serve(&context.net), Default::default());
-        let this = Arc::new(Self { context, event_loop, remote, lifecycle, round, outgoing, drain });
+        let (outgoing, (round, drain, removers)) = (transfer::Outgoing::serve(&context.net), Default::default());
+        let this = Arc::new(Self { context, event_loop, remote, lifecycle, round, outgoing, drain, removers });
         tokio::spawn(this.context.stopping.clone().run_until_cancelled_owned(Arc::clone(&this).keep_up()));
         tokio::spawn(this.context.stopping.clone().run_until_cancelled_owned(Arc::clone(&this).keep_draining()));
         this
@@ -124,6 +129,9 @@ impl Volumes {
         // A disk that is too full for a tombstone has room after the deletion.
         let marked = self.set_tombstones(of, name);
         self.context.runtime.remove_volume(of.scope, name.to_owned()).await.map_err(engine)?;
+        if self.state().kept_volume(&VolumeId::new(of.scope, name), &self.context.me).is_some() {
+            self.removers.lock().extend(acting::current().map(|actor| ((of.scope, name.to_owned()), actor)));
+        }
         marked.or_else(|_| self.set_tombstones(of, name))
     }
 

@@ -16,6 +16,7 @@ use tokio::time::{sleep, timeout};
 use tracing::debug;
 
 use super::Volumes;
+use crate::api::acting;
 use crate::api::error::ApiProblem;
 use crate::daemon::lifecycle::adoption::{place_arrival, report_aside};
 use crate::daemon::loop_core::LoopCore;
@@ -139,7 +140,10 @@ impl Volumes {
             match (chore, kept) {
                 (Some(Chore::Place), Some(kept)) => place_arrival(&self.context, kept)?,
                 (Some(Chore::Abort), Some(kept)) => drop(self.event_loop.append(kept.step(VolumeStep::Abort)).await?),
-                (Some(Chore::Forget), Some(kept)) => drop(self.event_loop.append(kept.step(VolumeStep::Forget)).await?),
+                (Some(Chore::Forget), Some(kept)) => {
+                    let remover = self.removers.lock().remove(&(id.scope, name.clone()));
+                    acting::scope(remover, self.event_loop.append(kept.step(VolumeStep::Forget))).await?;
+                }
                 (Some(Chore::Delete), _) => {
                     delete_tree(&store.directory(id)).await.map_err(|error| ApiProblem::failed(&error))?
                 }

@@ -3,6 +3,7 @@
 import { useQuery } from "@tanstack/react-query";
 import { api, bodyOf, FOLLOW_LEDGER, http } from "../../api/client";
 import type { Schemas } from "../../api/types";
+import { Actor } from "../../components/Actor";
 import { DialogButton, IN_ROW } from "../../components/actions";
 import { DataTable } from "../../components/DataTable";
 import { Loaded } from "../../components/feedback";
@@ -53,8 +54,9 @@ export function Revisions({ view }: { view: View }) {
               },
               {
                 title: "When",
-                cell: (row) => (row.time_ms ? <When ms={row.time_ms} /> : <Deployed container={view.container} />),
+                cell: (row) => (row.time_ms ? <When ms={row.time_ms} /> : <Deployed container={view.container} revision={row} />),
               },
+{ title: "User", cell: (row) => <Author container={view.container} revision={row} /> },
               may.revise && {
                 title: "",
                 cell: (row) => row.restorable && row.state === "earlier" && <RollBack view={view} to={row} />,
@@ -67,21 +69,32 @@ export function Revisions({ view }: { view: View }) {
   );
 }
 
-/** The site has no index of registrations, and reads its blocks backwards for as long as the page asks. */
-async function registeredAt(container: string, signal: AbortSignal, cursor?: string): Promise<number | null> {
-  const query = { container, kind: "register", most: 1, cursor };
+interface OfRevision {
+  container: string;
+  revision: Revision;
+}
+
+/** The record that has made a revision. The site has no index of them, and reads its blocks backwards for as long as the page asks. */
+async function recordOf(of: OfRevision, signal: AbortSignal, cursor?: string): Promise<Schemas["FoundRecord"] | null> {
+  const at = of.revision.time_ms ?? undefined;
+  const query = { container: of.container, kind: at ? "revise" : "register", since_ms: at, until_ms: at, most: 1, cursor };
   const { records, next } = await bodyOf(http.GET("/v1/records", { params: { query }, signal }));
-  return records[0]?.time_ms ?? (next ? registeredAt(container, signal, next) : null);
+  return records[0] ?? (next ? recordOf(of, signal, next) : null);
+}
+
+function useRecord(of: OfRevision) {
+  const queryKey = ["revision's record", of.container, of.revision.time_ms];
+  return useQuery({ queryKey, queryFn: ({ signal }) => recordOf(of, signal), staleTime: "static" }).data;
 }
 
 /** The time of the first revision, which only its block has. */
-function Deployed({ container }: { container: string }) {
-  const { data } = useQuery({
-    queryKey: ["registered", container],
-    queryFn: ({ signal }) => registeredAt(container, signal),
-    staleTime: "static",
-  });
-  return data ? <When ms={data} /> : NONE;
+function Deployed(of: OfRevision) {
+  const found = useRecord(of);
+  return found ? <When ms={found.time_ms} /> : NONE;
+}
+
+function Author(of: OfRevision) {
+  return <Actor actor={useRecord(of)?.record.actor} />;
 }
 
 function RollBack({ view, to }: { view: View; to: Revision }) {

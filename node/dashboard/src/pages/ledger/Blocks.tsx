@@ -5,6 +5,7 @@ import { keepPreviousData } from "@tanstack/react-query";
 import { Link, useSearchParams } from "wouter";
 import { api, FOLLOW_LEDGER } from "../../api/client";
 import type { Schemas } from "../../api/types";
+import { Actor } from "../../components/Actor";
 import { Fields } from "../../components/actions";
 import { DataTable } from "../../components/DataTable";
 import { Empty, Loaded } from "../../components/feedback";
@@ -116,7 +117,8 @@ function Block({ height }: { height: number }) {
                     title: "Signed by",
                     cell: (record) => <SiteLink id={record.author} name={record.author_name} />,
                   },
-                  { title: "Summary", cell: (record) => record.summary },
+                  { title: "User", cell: (record) => <Actor actor={record.actor} /> },
+{ title: "Summary", cell: (record) => record.summary },
                   { title: "", cell: (record) => <RecordButtons record={record} /> },
                 ]}
               />

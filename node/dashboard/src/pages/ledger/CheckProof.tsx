@@ -4,6 +4,7 @@ import { useMutation } from "@tanstack/react-query";
 import { send } from "../../api/client";
 import { ApiError } from "../../api/error";
 import type { Schemas } from "../../api/types";
+import { Actor } from "../../components/Actor";
 import { Loading, Notice, Problem } from "../../components/feedback";
 import { FileDrop } from "../../components/FileDrop";
 import { Card, Facts } from "../../components/layout";
@@ -63,7 +64,8 @@ export function CheckProof() {
                 Kind: proved.kind,
                 Container: proved.container && <ContainerLink id={proved.container} name={proved.container_name} />,
                 "Signed by": <SiteLink id={proved.author} name={proved.author_name} />,
-                Block: count(proved.height),
+                "Caused by": proved.actor && <Actor actor={proved.actor} />,
+Block: count(proved.height),
                 Time: time(proved.time_ms),
                 Validators: `${proved.signers} of ${proved.validators} signed`,
                 Record: <Id id={proved.record} />,

@@ -7,6 +7,7 @@ import { X } from "lucide-react";
 import { Link, useSearchParams } from "wouter";
 import { api, FOLLOW_LEDGER } from "../../api/client";
 import { sortedSites, useMesh } from "../../api/live";
+import { Actor } from "../../components/Actor";
 import { DownloadButton, SearchInput } from "../../components/actions";
 import { DataTable } from "../../components/DataTable";
 import { Empty, Loaded } from "../../components/feedback";
@@ -35,6 +36,9 @@ const KINDS = [
   "define-fleet",
   "remove-fleet",
   "membership",
+  "attribution",
+  "provider",
+  "log-head",
 ];
 
 export function Records() {
@@ -133,7 +137,8 @@ function Results({ filter }: { filter: string }) {
                   cell: (row) =>
                     row.container ? <ContainerLink id={row.container} name={row.container_name} /> : NONE,
                 },
-                { title: "Summary", cell: ({ record }) => record.summary },
+                { title: "User", cell: ({ record }) => <Actor actor={record.actor} /> },
+{ title: "Summary", cell: ({ record }) => record.summary },
                 { title: "", cell: ({ record }) => <RecordButtons record={record} /> },
               ]}
             />

@@ -6,6 +6,7 @@ import { useState } from "react";
 import { api, bodyOf, http } from "../../api/client";
 import { ROLES, useIdentity } from "../../api/session";
 import type { Schemas, UserRole } from "../../api/types";
+import { isProvided } from "../../api/oidc";
 import { ActionButton, DialogButton, IN_ROW, Secret, type Fields } from "../../components/actions";
 import { DataTable } from "../../components/DataTable";
 import { Empty, Loaded } from "../../components/feedback";
@@ -130,7 +131,7 @@ function UserButtons({ user }: { user: User }) {
   if (isSelf) return <span className="muted">you</span>;
   return (
     <span className="actions">
-      <DialogButton
+      {!isProvided(user) && <DialogButton
         label="Edit"
         title={`Rights of ${user.name}`}
         submit="Save"
@@ -138,7 +139,7 @@ function UserButtons({ user }: { user: User }) {
         action={(fields) => http.POST("/v1/users/{user}", { params, body: rightsOf(fields) })}
       >
         <RightsInputs user={user} />
-      </DialogButton>
+      </DialogButton>}
       {user.role !== "admin" && (
         <ActionButton
           {...IN_ROW}
@@ -147,7 +148,7 @@ function UserButtons({ user }: { user: User }) {
           {user.positions ? "Deny positions" : "Allow positions"}
         </ActionButton>
       )}
-      <DialogButton
+      {!isProvided(user) && <DialogButton
         label="Reset password"
         title={`Reset the password of ${user.name}`}
         submit="Create link"
@@ -155,9 +156,10 @@ function UserButtons({ user }: { user: User }) {
         action={() => showLink(http.POST("/v1/users/{user}/reset", { params }))}
       >
         <p>You get a link with which the user sets a new password.</p>
-      </DialogButton>
+      </DialogButton>}
       <DialogButton label="Remove" title={`Remove ${user.name}?`} danger button={IN_ROW} action={remove}>
         <p>The user&apos;s sessions and tokens end at once. Containers keep running.</p>
+{isProvided(user) && <p>The user can sign in again until the identity provider disables the account.</p>}
       </DialogButton>
     </span>
   );

@@ -1,15 +1,17 @@
 // The site's log of who did what.
 
 import { keepPreviousData } from "@tanstack/react-query";
+import { Link } from "wouter";
 import { api } from "../../api/client";
 import { DataTable } from "../../components/DataTable";
 import { Empty, Loaded } from "../../components/feedback";
 import { Card } from "../../components/layout";
 import { Older, useCursor } from "../../components/Older";
 import { Status, When } from "../../components/values";
-import { NONE } from "../../format";
+import { NONE, shortId } from "../../format";
 
 const PAGE_SIZE = 25;
+const RECORDS_SHOWN = 3;
 
 export function Actions() {
   const cursor = useCursor<number>();
@@ -33,7 +35,7 @@ export function Actions() {
               }
               columns={[
                 { title: "When", cell: (row) => <When ms={row.time_ms} /> },
-                { title: "User", cell: (row) => row.user ?? NONE },
+                { title: "User", cell: (row) => <span>{row.user ?? NONE}<div className="muted">{row.uid == null ? row.via : `uid ${row.uid}`}</div></span> },
                 {
                   title: "Request",
                   cell: (row) => (
@@ -44,7 +46,8 @@ export function Actions() {
                     </>
                   ),
                 },
-                { title: "From", cell: (row) => row.from },
+                { title: "Records", cell: ({ records = [] }) => records.length === 0 ? NONE : <span>{records.slice(0, RECORDS_SHOWN).map((id) => <div key={id}><Link href={`/ledger?text=${id}`} className="nowrap">{shortId(id)}</Link></div>)}{records.length > RECORDS_SHOWN && `and ${records.length - RECORDS_SHOWN} more`}</span> },
+{ title: "From", cell: (row) => row.from },
                 {
                   title: "Status",
                   cell: ({ status }) =>

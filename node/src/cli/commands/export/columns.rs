@@ -31,6 +31,9 @@ message record {
   required binary message (JSON);
   optional int64 acted_at (TIMESTAMP(MILLIS,true));
   optional binary note (STRING);
+  optional binary user (STRING);
+  optional binary via (STRING);
+  optional binary user_site (STRING);
 }";
 
 /// A file in the making.
@@ -79,6 +82,9 @@ impl<W: Write + Send> ParquetSink<W> {
             _ => Err(ParquetError::General("the schema has another column here".to_owned())),
         })?;
         texts(&mut group, rows.iter().map(|row| row.note.clone().map(text)), true)?;
+        texts(&mut group, rows.iter().map(|row| row.user.clone().map(text)), true)?;
+        texts(&mut group, rows.iter().map(|row| row.via.clone().map(text)), true)?;
+        texts(&mut group, rows.iter().map(|row| row.user_site.map(|id| text(id.to_string()))), true)?;
         group.close()?;
         Ok(())
     }

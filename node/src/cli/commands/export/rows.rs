@@ -12,6 +12,7 @@ use godwit_protocol::record::register::ActedAt;
 use godwit_protocol::{ContainerId, Message, OfferId, RecordId, SiteId, Time, decode};
 use serde::Serialize;
 
+use crate::api::csv::defuse;
 use crate::cli::ledger_source::{BoxError, recoveries};
 use crate::daemon::{History, summary};
 use crate::terminal::error::CliError;
@@ -44,6 +45,12 @@ pub struct Row {
     pub acted_at: Option<Time>,
     /// A recovery, a change of seats or time, or a reclaim after a recovery, in words. It holds no member's text.
     pub note: Option<String>,
+    /// The user or Kubernetes object that caused it.
+    pub user: Option<String>,
+    /// That user's way in, such as `oidc` or `socket:0`.
+    pub via: Option<String>,
+    /// The site that vouches for that user.
+    pub user_site: Option<SiteId>,
 }
 
 impl Row {
@@ -54,8 +61,22 @@ impl Row {
 }
 
 /// The heading of the columns.
-pub const COLUMNS: [&str; 11] =
-    ["height", "time", "index", "record", "author", "kind", "offer", "container", "message", "acted_at", "note"];
+pub const COLUMNS: [&str; 14] = [
+    "height",
+    "time",
+    "index",
+    "record",
+    "author",
+    "kind",
+    "offer",
+    "container",
+    "message",
+    "acted_at",
+    "note",
+    "user",
+    "via",
+    "user_site",
+];
 
 /// Where rows go.
 pub trait Sink {
@@ -119,7 +140,7 @@ impl RowExporter {
     }
 
     fn rows(&mut self, committed: &Committed) -> Result<Vec<Row>, BoxError> {
-        let header = &committed.block.header;
+        let (header, names) = (&committed.block.header, History::default());
         let mut rows = Vec::with_capacity(committed.block.records.len());
         for (index, record) in (0..).zip(committed.block.records.iter()) {
             let message = record.body.message.untagged().clone();
@@ -146,7 +167,26 @@ impl RowExporter {
             let (author, kind) = (record.author, message.name());
             let (height, time) = (header.height.0, header.time);
             let (acted_at, note) = (record.body.message.attributes().get::<ActedAt>().map(|at| at.0), note(&message));
-            rows.push(Row { height, time, index, record: id, author, kind, offer, container, message, acted_at, note });
+            let actor = names.actor_of(&record.body.message);
+            let via =
+                actor.as_ref().map(|its| its.uid.map_or_else(|| its.via.clone(), |uid| format!("{}:{uid}", its.via)));
+            let (user, user_site) = actor.map(|its| (its.user, its.site)).unzip();
+            rows.push(Row {
+                height,
+                time,
+                index,
+                record: id,
+                author,
+                kind,
+                offer,
+                container,
+                message,
+                acted_at,
+                note,
+                user,
+                via,
+                user_site,
+            });
         }
         Ok(rows)
     }
@@ -236,6 +276,9 @@ impl<W: Write> Sink for CsvSink<W> {
             message,
             optional(row.acted_at.map(|at| at.0.to_string())),
             optional(row.note),
+            defuse(&optional(row.user)),
+            optional(row.via),
+            optional(row.user_site.map(|id| id.to_string())),
         ]);
         written.map_err(cause)
     }

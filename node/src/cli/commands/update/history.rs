@@ -1,23 +1,13 @@
 //! `godwit history`: lists a container's revisions, and a job's runs.
 
-use std::time::Duration;
-
 use clap::Args;
-use godwit_deadline::scaled;
-use godwit_protocol::Time;
-use godwit_protocol::record::revision::FIRST_REVISION;
-use tokio::time::timeout;
 
-use crate::api::view::{
-    ContainerView, FleetView, JobRunView, JobView, RecordPage, RevisionState, RevisionView, SlotState,
-};
+use super::authors::{self, Authored};
+use crate::api::view::{ContainerView, FleetView, JobRunView, JobView, RevisionState, SlotState};
 use crate::client::ApiClient;
-use crate::terminal::error::{ApiError, CliError};
+use crate::terminal::error::CliError;
 use crate::terminal::output::Out;
 use crate::terminal::output::table::{moment, or_dash, short, span, table};
-
-/// The longest search for a registration. The site has no index for it, and reads its blocks backwards.
-const SEARCH_WAIT: Duration = Duration::from_secs(3);
 
 const RUN_HEADINGS: [&str; 6] = ["DUE", "STARTED", "TOOK", "RESULT", "EXIT CODE", "SITE"];
 
@@ -44,11 +34,15 @@ pub async fn history(api: &ApiClient, args: &HistoryArgs, out: Out) -> Result<()
     if args.runs {
         return runs.await;
     }
-    let revisions =
-        if let Some(fleet) = &fleet { fleet.revisions.clone() } else { revisions(api, &args.container).await? };
-    let headings = ["REVISION", "STATE", "IMAGE", "IMAGE ID", "TIME", "BY", "CHANGES"];
+    let revisions = match &fleet {
+        Some(fleet) => authors::of_fleet(api, fleet, out).await,
+        None => authors::of_container(api, &args.container, out).await?,
+    };
+    let headings = ["REVISION", "STATE", "IMAGE", "IMAGE ID", "TIME", "BY", "USER", "CHANGES"];
     out.show(&revisions, |revisions| table(&headings, &revisions.iter().map(row).collect::<Vec<_>>()))?;
-    for (number, reason) in revisions.iter().filter_map(|one| Some((one.revision, one.reason.as_ref()?))) {
+    for (number, reason) in
+        revisions.iter().filter_map(|Authored { revision: one, .. }| Some((one.revision, one.reason.as_ref()?)))
+    {
         out.remark(&format!("revision {number} was rolled back: {reason}"));
     }
     let is_job = match &fleet {
@@ -103,31 +97,7 @@ fn run_row(run: &JobRunView) -> Vec<String> {
     ]
 }
 
-/// A container's revisions. The ledger's state has no time for the first, which is that of the container's registration.
-async fn revisions(api: &ApiClient, name: &str) -> Result<Vec<RevisionView>, ApiError> {
-    let mut revisions: Vec<RevisionView> = api.get(&["v1", "containers", name, "revisions"], &[]).await?;
-    if let Some(first) = revisions.iter_mut().find(|one| one.revision == FIRST_REVISION && one.time_ms.is_none()) {
-        first.time_ms = timeout(scaled(SEARCH_WAIT), registered_at(api, name)).await.unwrap_or_default();
-    }
-    Ok(revisions)
-}
-
-/// The time of the block that has registered a container; none if the site no longer has that block.
-async fn registered_at(api: &ApiClient, name: &str) -> Option<Time> {
-    let container = api.get::<ContainerView>(&["v1", "containers", name], &[]).await.ok()?.container;
-    let mut cursor = None;
-    loop {
-        let mut query = vec![("container", container.to_string()), ("kind", "register".into()), ("most", "1".into())];
-        query.extend(cursor.map(|cursor| ("cursor", cursor)));
-        let page: RecordPage = api.get(&["v1", "records"], &query).await.ok()?;
-        match page.records.first() {
-            Some(found) => return Some(found.time_ms),
-            None => cursor = Some(page.next?),
-        }
-    }
-}
-
-fn row(revision: &RevisionView) -> Vec<String> {
+fn row(Authored { revision, actor }: &Authored) -> Vec<String> {
     let state = match revision.state {
         RevisionState::Current => "current",
         RevisionState::Earlier => "earlier",
@@ -143,6 +113,7 @@ fn row(revision: &RevisionView) -> Vec<String> {
         short(&revision.image_id),
         or_dash(revision.time_ms.map(moment)),
         or_dash(revision.site_name.clone()),
+        or_dash(actor.as_ref().map(ToString::to_string)),
         or_dash(Some(back + &revision.changes.join(", ")).filter(|changes| !changes.is_empty())),
     ]
 }

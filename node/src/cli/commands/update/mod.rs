@@ -1,5 +1,6 @@
 //! `godwit update`, `rollback` and `restart`: change a container in place.
 
+mod authors;
 pub mod history;
 mod revision_args;
 

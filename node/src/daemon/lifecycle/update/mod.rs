@@ -18,12 +18,14 @@ use std::time::Duration;
 
 use godwit_deadline::scaled;
 use godwit_ledger::pending::renamed_volume;
+use godwit_protocol::actor::Actor;
 use godwit_protocol::record::revision::{Revision, RevisionChange};
 use godwit_protocol::{Address, ContainerId, Signed};
 use tokio_util::sync::CancellationToken;
 use tracing::info;
 
 use super::{Lifecycle, LifecycleHost};
+use crate::api::acting;
 use crate::api::caller::{Caller, UserRole};
 use crate::api::error::{ApiProblem, Kind};
 use crate::api::operation::revision::TrialOptions;
@@ -48,6 +50,7 @@ pub(super) struct Updates(BTreeMap<ContainerId, Signals>);
 
 #[derive(Clone, Default)]
 struct Signals {
+    cancelled_by: Option<Actor>,
     cancel: CancellationToken,
     done: CancellationToken,
 }
@@ -102,7 +105,7 @@ impl LifecycleHost {
         T: Send + 'static,
         F: Future<Output = Result<T, ApiProblem>> + Send + 'static,
     {
-        let Signals { cancel, done } = self.updates.0.entry(container).or_default().clone();
+        let Signals { cancel, done, .. } = self.updates.0.entry(container).or_default().clone();
         self.endings.suspend(container);
         let (task, event_loop) = (task(cancel), self.handle.event_loop.clone());
         Completion::spawn(async move {
@@ -186,8 +189,11 @@ impl Lifecycle {
         self.event_loop.record_change(RevisionChange::Begin(Box::new(revision.signed.clone())).into()).await?;
         info!(%container, number, "update: the trial has begun");
         let tried = self.try_revision(revision, &cancel).await;
+        let has_failed = tried.is_err();
         let mut failure = tried.err().unwrap_or_else(|| Failure::new("its site has lost the container meanwhile"));
-        let is_kept = self.conclude(container, &mut failure).await?;
+        // The trial decides the outcome, unless somebody has cancelled it.
+        let by = self.event_loop.ask(move |host, _| host.updates.0.get(&container)?.cancelled_by.clone()).await?;
+        let is_kept = acting::scope(by.filter(|_| has_failed), self.conclude(container, &mut failure)).await?;
         Ok((!is_kept).then_some(failure))
     }
 
@@ -287,8 +293,12 @@ impl Lifecycle {
 
     /// Has a container's update rolled back, unless it has passed, and waits for its end.
     pub async fn cancel_update(&self, container: ContainerId) -> Result<(), ApiProblem> {
-        let signals = self.event_loop.ask(move |host, _| host.updates.0.get(&container).cloned()).await?;
-        let Some(Signals { cancel, done }) = signals else { return Ok(()) };
+        let signals = self.event_loop.ask(move |host, _| {
+            let signals = host.updates.0.get_mut(&container)?;
+            signals.cancelled_by = acting::current();
+            Some(signals.clone())
+        });
+        let Some(Signals { cancel, done, .. }) = signals.await? else { return Ok(()) };
         cancel.cancel();
         tokio::time::timeout(scaled(CANCEL_WAIT), done.cancelled()).await.map_err(|_| {
             ApiProblem::new(Kind::Timeout, "the container's update is cancelled, and is still being rolled back")

@@ -1,0 +1,297 @@
+//! Verifies an exported log of actions against the heads that its site has put into the ledger.
+//!
+//! Invariant: no entry is shown that no such head covers.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io::{BufRead, BufReader, Read};
+use std::path::Path;
+
+use godwit_ledger::audit::Report;
+use godwit_protocol::record::user::LogHead;
+use godwit_protocol::{RecordId, SiteId};
+use serde::Serialize;
+
+use super::chronicle::{Chronicle, CommittedHead};
+use crate::api::evidence::{FORMAT, Header, Line, Link, confirms, first_head};
+use crate::api::view::ActionView;
+use crate::cli::actions;
+use crate::terminal::error::CliError;
+use crate::terminal::output::table::{moment, short};
+
+/// A full log has some 40 MB.
+const FILE_MAX: u64 = 1 << 30;
+const LINE_MAX: u64 = 64 << 10;
+
+/// The numbers or ids that one sentence lists.
+const LISTED_MAX: usize = 20;
+
+/// A file up to its first fault.
+pub struct ExportedLog {
+    file: String,
+    header: Header,
+    /// The head after each link, with that link's entries.
+    links: Vec<(LogHead, Vec<ActionView>)>,
+    problem: Option<String>,
+}
+
+#[derive(Debug, Serialize)]
+pub struct CheckedLog {
+    pub file: String,
+    pub site: SiteId,
+    pub site_name: String,
+    /// The reason why the log does not verify.
+    pub problem: Option<String>,
+    /// The block with the last head that the file matches.
+    pub height: Option<u64>,
+    /// The verified entries of the period, each with the ledger's records that name it.
+    pub entries: Vec<ActionView>,
+    /// Whatever the file does not cover.
+    pub gaps: Vec<String>,
+    /// The records that name a user of this site, and that no entry confirms.
+    pub unconfirmed: BTreeSet<RecordId>,
+}
+
+fn listed(items: impl ExactSizeIterator<Item = String>) -> String {
+    let more = (items.len() > LISTED_MAX).then(|| format!("and {} more", items.len() - LISTED_MAX));
+    items.take(LISTED_MAX).chain(more).collect::<Vec<_>>().join(", ")
+}
+
+impl ExportedLog {
+    pub fn read(path: &Path) -> Result<Self, CliError> {
+        let file = path.display().to_string();
+        let refused = |reason: &str, remedy: &str| CliError::Input {
+            what: file.clone(),
+            reason: reason.into(),
+            remedy: remedy.into(),
+        };
+        let mut reader = BufReader::new(File::open(path).map_err(CliError::file("read", path))?.take(FILE_MAX));
+        if let [0xff, 0xfe, ..] | [0xfe, 0xff, ..] = reader.fill_buf().map_err(CliError::file("read", path))? {
+            return Err(refused(
+                "it is in UTF-16, as PowerShell's `>` writes",
+                "export it with `godwit user log --export FILE`",
+            ));
+        }
+        let lines = std::iter::from_fn(|| {
+            let mut line = String::new();
+            reader.by_ref().take(LINE_MAX).read_line(&mut line).map(|read| (read > 0).then_some(line)).transpose()
+        });
+        let lines = lines.zip(1..).filter(|(line, _)| !line.as_ref().is_ok_and(|line| line.trim().is_empty()));
+        let mut lines = lines.map(|(line, number)| {
+            let line = line.and_then(|line| Ok(serde_json::from_str(line.trim_start_matches('\u{feff}'))?));
+            line.map(|line| (line, number)).map_err(|_| format!("line {number} is damaged, or is not in UTF-8"))
+        });
+        let Some(Ok((Line::Log(header), _))) = lines.next() else {
+            return Err(refused(
+                "it does not begin as an exported log of actions does",
+                "give an unchanged file of `godwit user log --export`",
+            ));
+        };
+        if header.format != FORMAT {
+            return Err(refused(
+                &format!("it has format {}, and this release knows {FORMAT}", header.format),
+                "upgrade godwit",
+            ));
+        }
+        let mut log = Self { file, header, links: Vec::new(), problem: None };
+        log.problem = log.read_links(lines).err();
+        Ok(log)
+    }
+
+    fn read_links(&mut self, lines: impl Iterator<Item = Result<(Line, u64), String>>) -> Result<(), String> {
+        let (mut head, mut entries) = (first_head(self.header.seed), Vec::new());
+        for line in lines {
+            match line? {
+                (Line::Entry(entry), _) => entries.push(entry),
+                (Line::Log(_), number) => return Err(format!("another log begins in line {number}")),
+                (Line::Link(link), number) => {
+                    let expected = if link.dropped { 0 } else { link.entries };
+                    if entries.len() as u64 != expected {
+                        return Err(format!(
+                            "entries were removed or added before line {number}: its link has {expected}, and the file {}",
+                            entries.len()
+                        ));
+                    }
+                    if !link.dropped && Link::of(&entries) != link {
+                        let numbers = listed(entries.iter().map(|entry| entry.sequence.to_string()));
+                        return Err(format!("an entry before line {number} was changed: one of the numbers {numbers}"));
+                    }
+                    head = link.after(head);
+                    self.links.push((head, std::mem::take(&mut entries)));
+                }
+            }
+        }
+        if head.links != self.header.links || !entries.is_empty() {
+            return Err(format!(
+                "lines were removed or added: it should end with link {}, and has {}",
+                self.header.links, head.links
+            ));
+        }
+        Ok(())
+    }
+
+    pub fn check(mut self, chronicle: &Chronicle, ledger: &Report) -> CheckedLog {
+        let site = self.header.site;
+        let is_sites = |other| chronicle.first_key(other) == chronicle.first_key(site);
+        let heads: Vec<_> = chronicle.heads.iter().filter(|one| is_sites(one.site)).collect();
+        let (matched, mismatch) = self.compare(&heads, chronicle);
+        let problem = self.problem.take().or(mismatch).or_else(|| self.fault_of_end(matched, ledger));
+        let covered =
+            self.links.drain(..).take_while(|(head, _)| matched.is_some_and(|last| head.links <= last.head.links));
+        let mut entries: Vec<_> = covered.flat_map(|(_, entries)| entries).collect();
+        entries.sort_by_key(|entry| entry.sequence);
+        let (file, site_name, height) =
+            (self.file.clone(), chronicle.names.site(&site), matched.map(|last| last.height));
+        let mut log = CheckedLog {
+            file,
+            site,
+            site_name,
+            problem,
+            height,
+            entries,
+            gaps: Vec::new(),
+            unconfirmed: BTreeSet::new(),
+        };
+        log.find_records(chronicle);
+        if log.problem.is_none() {
+            log.gaps = self.gaps(&log, &heads, matched);
+        }
+        log.entries.retain(|entry| chronicle.period.contains(entry.time_ms));
+        log
+    }
+
+    /// The last head that the file matches, and the first that contradicts it. A head before the period says nothing about that
+    /// period, so a site whose store was restored from a backup can verify again.
+    fn compare<'a>(
+        &self,
+        heads: &[&'a CommittedHead],
+        chronicle: &Chronicle,
+    ) -> (Option<&'a CommittedHead>, Option<String>) {
+        let own: BTreeMap<_, _> = self.links.iter().map(|(head, _)| ((head.log, head.links), head.hash)).collect();
+        let mut matched: Option<&CommittedHead> = None;
+        for &one in heads {
+            match own.get(&(one.head.log, one.head.links)) {
+                Some(hash) if *hash == one.head.hash => matched = Some(one),
+                Some(_) if chronicle.period.since.is_none_or(|since| since <= one.time) => {
+                    let (height, time) = (one.height, moment(one.time));
+                    return (
+                        matched,
+                        Some(format!(
+                            "it differs from the head in block {height}, of {time} UTC: the site had other entries then"
+                        )),
+                    );
+                }
+                _ => {}
+            }
+        }
+        (matched, None)
+    }
+
+    fn fault_of_end(&self, matched: Option<&CommittedHead>, ledger: &Report) -> Option<String> {
+        if self.header.mesh != ledger.mesh {
+            return Some(format!("it is of another mesh, {}", self.header.mesh));
+        }
+        let (end, _) = self.links.last()?;
+        match (matched.filter(|last| last.head.links == end.links), self.header.height) {
+            (Some(last), _) if end.dropped <= last.head.dropped => None,
+            (Some(last), _) => Some(format!(
+                "entries were removed: it lacks {}, and the site had dropped {}",
+                end.dropped, last.head.dropped
+            )),
+            (None, Some(height)) if height > ledger.height.0 => Some(format!(
+                "it needs block {height}, and this ledger ends at {}: run `godwit follow --until {height}`",
+                ledger.height
+            )),
+            (None, None) => {
+                Some("its site could not append its head: export it again once the site has a quorum".to_owned())
+            }
+            (None, Some(_)) => Some("its site has put no such head into the ledger".to_owned()),
+        }
+    }
+
+    fn gaps(&self, log: &CheckedLog, heads: &[&CommittedHead], matched: Option<&CommittedHead>) -> Vec<String> {
+        let (mut gaps, mut ranges, mut next) = (Vec::new(), Vec::new(), 1);
+        for entry in &log.entries {
+            match entry.sequence.saturating_sub(next) {
+                0 => {}
+                1 => ranges.push(next.to_string()),
+                _ => ranges.push(format!("{next} to {}", entry.sequence - 1)),
+            }
+            next = entry.sequence.saturating_add(1);
+        }
+        if !ranges.is_empty() {
+            gaps.push(format!(
+                "these entries are absent, as dropped ones and unfinished requests are: {}",
+                listed(ranges.into_iter())
+            ));
+        }
+        gaps.extend(
+            matched
+                .filter(|last| last.head.dropped > 0)
+                .map(|last| format!("the site has dropped {} entries for lack of room", last.head.dropped)),
+        );
+        let id = first_head(self.header.seed).log;
+        if let Some(later) = heads.iter().rfind(|one| one.head.log == id && one.head.links > self.header.links) {
+            gaps.push(format!("the site has logged more than this file has, up to {} UTC", moment(later.time)));
+        }
+        let others: BTreeMap<_, _> =
+            heads.iter().filter(|one| one.head.log != id).map(|one| (one.head.log, one.time)).collect();
+        gaps.extend(
+            others
+                .values()
+                .map(|time| format!("the site has had another log, whose last head is of {} UTC", moment(*time))),
+        );
+        if !log.unconfirmed.is_empty() {
+            gaps.push(format!(
+                "these records name a user of the site, and no entry confirms them: {}",
+                listed(log.unconfirmed.iter().map(short))
+            ));
+        }
+        gaps
+    }
+}
+
+impl CheckedLog {
+    /// Replaces each entry's records by those of the ledger. No hash covers the file's lists, which may lack some.
+    fn find_records(&mut self, chronicle: &Chronicle) {
+        let stated: Vec<_> = self.entries.iter_mut().map(|entry| std::mem::take(&mut entry.records)).collect();
+        let of_site = chronicle
+            .caused
+            .iter()
+            .filter(|(_, actor)| chronicle.first_key(actor.site) == chronicle.first_key(self.site));
+        for (fact, actor) in of_site {
+            let Some(named) = actor.entry else { continue };
+            let index = self.entries.binary_search_by_key(&named.sequence, |entry| entry.sequence).ok();
+            match index.map(|index| &mut self.entries[index]).filter(|entry| confirms(entry, actor)) {
+                Some(entry) => entry.records.push(fact.record),
+                None if Some(fact.height) <= self.height && chronicle.period.contains(fact.time) => {
+                    self.unconfirmed.extend([fact.record])
+                }
+                None => {}
+            }
+        }
+        for (entry, stated) in self.entries.iter().zip(stated) {
+            if let Some(record) = stated.iter().find(|record| !entry.records.contains(record)) {
+                let (number, record) = (entry.sequence, short(record));
+                self.problem.get_or_insert(format!(
+                    "entry {number} names the record {record}, which this ledger does not have for it"
+                ));
+            }
+        }
+    }
+
+    /// The verdict, in one line.
+    pub fn verdict(&self) -> String {
+        match (&self.problem, self.height) {
+            (Some(problem), _) => format!("does not verify: {problem}"),
+            (None, Some(height)) => format!("is verified against its head in block {height}"),
+            (None, None) => "is empty, so nothing of it is verified".to_owned(),
+        }
+    }
+
+    pub fn text(&self) -> String {
+        let entries = if self.entries.is_empty() { String::new() } else { actions::table(&self.entries) };
+        let gaps: String = self.gaps.iter().map(|gap| format!("gap: {gap}\n")).collect();
+        format!("\nthe log of {} ({}) {}\n{entries}{gaps}", self.site_name, self.file, self.verdict())
+    }
+}
