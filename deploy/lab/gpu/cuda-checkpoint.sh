@@ -2,7 +2,8 @@
 # Imitates NVIDIA's cuda-checkpoint for cuda.c. A call fails if it has a line of /run/gpu/fail in its arguments.
 set -eu
 echo "$*" >>/run/gpu/calls
-if echo "$*" | grep -qFf /run/gpu/fail; then
+# Without a pattern grep reads nothing, and echo may then complain on standard error, which CRIU reads too.
+if echo "$*" 2>/dev/null | grep -qFf /run/gpu/fail; then
   echo "the pretend driver has failed" >&2
   exit 1
 fi
