@@ -63,6 +63,10 @@ fn replicas_are_released_rolled_back_and_drained_without_a_failed_request() -> R
     let fleet = until(&mesh, first, "shop-web", |fleet| fleet.revision == 2 && fleet.ready_at().len() == 3)?;
     let histories = fleet.slots.iter().map(|slot| first.get(&format!("/v1/containers/{}/revisions", slot.name)));
     let histories = histories.collect::<Result<String>>()?;
+    says(
+        "godwit history shop-web; godwit log --container shop-web | grep define-fleet.*socket >/dev/null",
+        "uid 0 (socket at s1)",
+    )?;
     ensure!(histories.matches("rolled-back").count() == 1, "not exactly one member has tried it: {histories}");
     says("VERSION=2 godwit apply", "shop-web-3 unchanged")?;
 

@@ -86,6 +86,10 @@ fn work_as_ben(mesh: &Mesh, desktop: &Site) -> Result<()> {
 
     let (first, second) = (mesh.node(1), mesh.node(2));
     desktop.lab().cut(first.site(), second.site())?;
+    mesh.until("s2 knows that it is cut off", LONG, |_| {
+        ensure!(second.logged("is cut off from the ledger")? > 0);
+        Ok(())
+    })?;
     ben("deploy --name late --memory 64m tools:1 -- sleep 1d")?;
     desktop.lab().heal()?;
     mesh.until("the ledger has the pending change", LONG, |_| first.container("late"))?;
@@ -128,9 +132,12 @@ fn audit(desktop: &Site) -> Result<()> {
     );
     has_line(&records, &[",attribution,", "socket:0"])?;
     has_line(&godwit("custody --genesis genesis.toml scale ledger")?, &["winner", "offer", BEN])?;
-    for (edit, problem) in
-        [(r#"/"seq"/s/oidc:ben/oidc:ana/"#, "was changed"), (r#"/"seq"/d"#, "were removed"), ("$d", "were removed")]
-    {
+    for (edit, problem) in [
+        (r#"/"seq"/s/oidc:ben/oidc:ana/"#, "was changed"),
+        (r#"/"seq"/d"#, "were removed"),
+        ("$d", "signature"),
+        (r#"/"seq"/s/"user"/"approved":true,&/"#, "signature"),
+    ] {
         let failed =
             desktop.shell(&format!("sed '{edit}' /root/s2.log >/root/edited.log; {AUDIT} --log edited.log")).err();
         has_line(

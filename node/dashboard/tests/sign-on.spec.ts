@@ -54,7 +54,10 @@ test("a user of the provider deploys, updates, moves and opens a terminal @user"
   await page.goto("/users/actions");
   await expect(page.getByRole("row", { name: /terminal/ })).toContainText("oidc:ana");
   await picture(page, "actions");
-  await page.getByRole("row", { name: /oidc:ana.*migrate/ }).getByRole("link").click();
+  await page
+    .getByRole("row", { name: /oidc:ana.*migrate/ })
+    .getByRole("link")
+    .click();
   await expect(page.getByRole("row", { name: /manual/ })).toContainText("ana (oidc at s1)");
   await picture(page, "records");
 });

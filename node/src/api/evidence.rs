@@ -8,15 +8,21 @@
 //!
 //! A link holds entries of one user and class, so that a flood can be dropped without another user's entries, and leaves few links.
 
+use std::io::{self, Write};
+
+use ed25519_dalek::SigningKey;
 use godwit_protocol::actor::Actor;
 use godwit_protocol::record::user::LogHead;
-use godwit_protocol::{Hash, MeshId, SiteId};
+use godwit_protocol::{Hash, MeshId, Signable, Signed, SiteId};
 use serde::{Deserialize, Serialize};
 
 use super::view::{ActionView, via_parts};
 
 /// The version of the file's format.
 pub const FORMAT: u32 = 1;
+
+/// The fewest entries that a log keeps after it has dropped any: the smallest class, less the largest link.
+pub const KEPT_MIN: usize = 9_500;
 
 /// One line of the file.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -26,6 +32,43 @@ pub enum Line {
     Entry(ActionView),
     /// Ends the entries since the last link.
     Link(Link),
+    /// The last line. Without it anyone could cut the file at an earlier head.
+    Signature(Signed<FileHash>),
+}
+
+/// The hash of a file's lines so far.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FileHash(Hash);
+
+impl Signable for FileHash {
+    const DOMAIN: &'static str = "godwit/log-file";
+    type Author = SiteId;
+}
+
+impl FileHash {
+    pub fn after(self, line: &str) -> Self {
+        Self(Hash::of_parts("godwit/log-line", &[&self.0.0, line.as_bytes()]))
+    }
+}
+
+pub struct LogWriter<W>(W, FileHash);
+
+impl<W: Write> LogWriter<W> {
+    pub fn new(file: W) -> Self {
+        Self(file, FileHash::default())
+    }
+
+    pub fn write(&mut self, line: &Line) -> io::Result<()> {
+        let text = serde_json::to_string(line)?;
+        self.1 = self.1.after(&text);
+        writeln!(self.0, "{text}")
+    }
+
+    pub fn sign(mut self, mesh: &MeshId, key: &SigningKey) -> io::Result<()> {
+        let signed = Signed::sign(mesh, key, self.1).map_err(io::Error::other)?;
+        self.write(&Line::Signature(signed.into_signed()))?;
+        self.0.flush()
+    }
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

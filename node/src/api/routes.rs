@@ -437,7 +437,8 @@ async fn migrate(
 /// Start or stop draining this site. Repeat the request to see which containers remain.
 #[utoipa::path(post, path = "/v1/drain", request_body = Drain,
     responses((status = OK, body = Draining), (status = "default", body = ApiProblem)))]
-async fn drain(State(api): State<Api>, Body(Drain { on }): Body<Drain>) -> Answer<Draining> {
+async fn drain(State(api): State<Api>, visit: Visit, Body(Drain { on }): Body<Drain>) -> Answer<Draining> {
+    visit.describe(if on { "on" } else { "off" });
     let containers = api.site.command(ANSWER_WAIT, Target::ThisSite, Operation::Drain { on }).await?;
     Ok(Json(Draining { on, containers }))
 }

@@ -1,5 +1,6 @@
 //! Reads a ledger's blocks from a directory on disk or from a running site's API.
 
+pub(in crate::cli) mod actors;
 pub(in crate::cli) mod recoveries;
 
 use std::path::{Path, PathBuf};
@@ -7,12 +8,8 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use godwit_ledger::block::{Committed, Height};
 use godwit_ledger::genesis::VersionedGenesis;
-use godwit_ledger::record::SignedRecord;
 use godwit_ledger::store::Archive;
-use godwit_protocol::RecordId;
-use godwit_protocol::actor::Actor;
 use godwit_protocol::decode;
-use godwit_protocol::record::user::UserChange;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::task::block_in_place;
@@ -165,19 +162,19 @@ async fn page(api: &ApiClient, from: u64) -> Result<Vec<Vec<u8>>, ApiError> {
     raw::split(&body).ok_or_else(|| ApiError::Stream { what: "blocks", reason: "the response is truncated".to_owned() })
 }
 
-/// The earlier record that an `attribution` is about, if its author vouches for the actor itself.
-pub(in crate::cli) fn attributed(record: &SignedRecord, actor: &Actor) -> Option<RecordId> {
-    match UserChange::of(&record.body.message)? {
-        UserChange::Attribution(id) if actor.site == record.author => Some(*id),
-        _ => None,
-    }
-}
-
 /// The genesis that is trusted: the one that is named, or the configured one.
 pub fn trusted_genesis(file: Option<&Path>, config: Option<&Path>) -> Result<VersionedGenesis, CliError> {
     match file {
         Some(file) => Ok(genesis::load(file)?),
-        None => Ok(genesis::load(&Config::load(config, std::env::vars(), &[])?.genesis)?),
+        None => {
+            let configured =
+                || Ok::<_, CliError>(genesis::load(&Config::load(config, std::env::vars(), &[])?.genesis)?);
+            configured().map_err(|error| CliError::Input {
+                what: "find the trusted genesis".to_owned(),
+                reason: crate::error::chain(&error),
+                remedy: "pass `--genesis FILE`; a site has it as /etc/godwit/genesis.toml".to_owned(),
+            })
+        }
     }
 }
 

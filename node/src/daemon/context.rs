@@ -6,6 +6,7 @@ use std::sync::Arc;
 use ed25519_dalek::SigningKey;
 use godwit_ledger::state::{KeptVolume, State};
 use godwit_net::Endpoint;
+use godwit_protocol::actor::Actor;
 use godwit_protocol::handoff::direct::DirectMessage;
 use godwit_protocol::operator::{Home, Mandate, Realm, TenantName};
 use godwit_protocol::record::trust::KeyReplacement;
@@ -29,7 +30,8 @@ use crate::runtime::Range;
 use crate::runtime::admission::Gate;
 use crate::runtime::containers::merge_kept_volumes;
 use crate::runtime::traits::ContainerRuntime;
-use crate::storage::layout::{ENDED, ENGINE, RESTARTED, STARTED_ALONE, STOPPED, UNSETTLED};
+use crate::storage::json;
+use crate::storage::layout::{DRAINED, ENDED, ENGINE, RESTARTED, STARTED_ALONE, STOPPED, UNSETTLED};
 use crate::storage::markers::Markers;
 use crate::storage::operator::Credentials;
 
@@ -158,6 +160,11 @@ impl SiteContext {
     pub fn alert(&self, problem: String, remedy: String) {
         warn!("{problem}");
         drop(self.notices.send(Notice::Alert { problem, remedy: Some(remedy) }));
+    }
+
+    /// Who has begun this site's drain.
+    pub fn drainer(&self) -> Option<Actor> {
+        json::read(&self.config.data_dir.join(DRAINED)).ok().flatten()
     }
 
     /// Whether a reboot was detected, and the containers that it stopped are not marked yet.

@@ -60,6 +60,11 @@ fn the_chart_of_helm_create_scales_moves_rolls_out_and_leaves_nothing() -> Resul
     })??;
     goes_on()?;
     mesh.has_event(home, &moved, "s2")?;
+    let records = home.show(&["log", "--user", &format!("default/{moved}")])?;
+    ensure!(
+        ["register", "manual", &format!("Pod default/{moved} in ")].iter().all(|word| records.contains(word)),
+        "{records}"
+    );
     let workers = mesh.sees(abroad, "pods", "the other cluster runs a worker", |list| {
         list["items"][0]["status"]["phase"] == "Running"
     })?;

@@ -75,6 +75,10 @@ fn only_a_valid_token_for_this_audience_counts_and_only_at_the_operators_sites()
     }
     ensure!(site.mesh.node(2).say(&["oidc", "show"]).is_ok() && site.mesh.node(3).say(&["oidc", "show"]).is_err());
     ensure!(format!("{:?}", site.mesh.node(2).say(&["oidc", "rm"])).contains("only the operator key"));
+    provider.set_at(site.root(), &["--name-claim", "upn"])?;
+    ensure!(
+        format!("{:?}", site.sign_on(&mut provider, "ana")).contains("no claim `upn`") && site.status(&ci, ME)? == 200
+    );
     site.root().say(&["oidc", "rm"])?;
     site.comes_to(&ci, ME, 401)
 }
@@ -87,10 +91,16 @@ fn a_session_follows_the_provider_and_outlasts_it_only_for_a_time() -> Result<()
     site.root().say(&["tenant", "add", "acme"])?;
     let cy = site.sign_on(&mut provider, "cy")?;
     ensure!(site.status(&cy, "GET /v1/containers")? == 200 && site.status(&cy, "GET /v1/blocks")? == 403);
+    let ben = site.sign_on(&mut provider, "ben")?;
+    provider.ask(&json!(["regroup", "ben", null]))?;
+    site.comes_to(&ben, ME, 401)?;
+    provider.ask(&json!(["regroup", "ben", "developers"]))?;
     provider.ask(&json!(["disable", "cy"]))?;
     site.comes_to(&cy, ME, 401)?;
 
-    provider.set_at(site.root(), &["--recheck", "1s"])?;
+    provider.set_at(site.root(), &["--recheck", "1s", "--consent"])?;
+    let begun = site.post(NOBODY, "/v1/auth/oidc/begin", &json!({ "redirect_uri": "https://127.0.0.1/" }))?;
+    ensure!(text(&begun["url"]).contains("prompt=consent"));
     let (ana, ben) = (site.sign_on(&mut provider, "ana")?, site.sign_on(&mut provider, "ben")?);
     ensure!(site.status(&ana, "GET /v1/users")? == 200);
     let stream = site.request(&ben, "GET /v1/events", &Value::Null)?;

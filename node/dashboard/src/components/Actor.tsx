@@ -8,7 +8,9 @@ export function Actor({ actor }: { actor: Schemas["ActorView"] | null | undefine
   return (
     <span>
       <bdi>{actor.uid == null ? actor.user : `uid ${actor.uid}`}</bdi>{" "}
-      <span className="muted">({actor.via} at <bdi>{actor.site_name}</bdi>)</span>
+      <span className="muted">
+        ({actor.via} at <bdi>{actor.site_name}</bdi>)
+      </span>
     </span>
   );
 }

@@ -36,7 +36,19 @@ export function MovesTable({ rows, withoutContainer }: { rows: Move[]; withoutCo
         },
         { title: "Route", cell: (row) => <MoveRoute move={row} /> },
         { title: "State", cell: (row) => <OfferStatus state={row.state} /> },
-        { title: "Reason", cell: (row) => <span>{row.why}{row.actor && <div><Actor actor={row.actor} /></div>}</span> },
+        {
+          title: "Reason",
+          cell: (row) => (
+            <span>
+              {row.why}
+              {row.actor && (
+                <div>
+                  <Actor actor={row.actor} />
+                </div>
+              )}
+            </span>
+          ),
+        },
         { title: "Predicted", cell: (row) => duration(row.predicted_downtime_ms), numeric: true },
         { title: "Downtime", cell: (row) => duration(row.downtime_ms), numeric: true },
         { title: "Sent", cell: (row) => (row.bytes == null ? NONE : bytes(row.bytes)), numeric: true },

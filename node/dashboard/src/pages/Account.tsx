@@ -37,7 +37,11 @@ export default function Account() {
     </DialogButton>
   );
   return (
-    <Page title="Account" lead={isLocal ? "Your account exists at this site only." : "Your identity provider manages your account."} actions={actions}>
+    <Page
+      title="Account"
+      lead={isLocal ? "Your account exists at this site only." : "Your identity provider manages your account."}
+      actions={actions}
+    >
       <Card>
         <Facts
           facts={{
@@ -57,7 +61,7 @@ export default function Account() {
           />
         </Card>
       )}
-{isLocal && <Tokens />}
+      {isLocal && <Tokens />}
     </Page>
   );
 }

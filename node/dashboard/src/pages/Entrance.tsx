@@ -62,10 +62,14 @@ function SignIn() {
           remedy="Run `godwit user invite --role admin` on its machine, and open the link that it prints."
         />
       )}
-      {auth?.oidc_issuer && (<>
-<Form submit="Use single sign-on" action={leaveForProvider}><p className="muted">Your account at {new URL(auth.oidc_issuer).host}</p></Form>
-<Divider label="or as a user of this site" />
-</>)}
+      {auth?.oidc_issuer && (
+        <>
+          <Form submit="Use single sign-on" action={leaveForProvider}>
+            <p className="muted">Your account at {new URL(auth.oidc_issuer).host}</p>
+          </Form>
+          <Divider label="or as a user of this site" />
+        </>
+      )}
       <Form submit="Sign in" action={signIn}>
         <NameInput />
         <PasswordInput name="password" label="Password" autoComplete="current-password" required withAsterisk={false} />
@@ -88,7 +92,13 @@ function ProviderReturn() {
     setIdentity(identity);
     return null;
   };
-  const { error } = useQuery({ queryKey: ["oidc"], queryFn: finish, staleTime: "static", retry: false, refetchOnWindowFocus: false });
+  const { error } = useQuery({
+    queryKey: ["oidc"],
+    queryFn: finish,
+    staleTime: "static",
+    retry: false,
+    refetchOnWindowFocus: false,
+  });
   return (
     <Frame title="Single sign-on">
       {error ? <Problem error={error} /> : <Loading />}

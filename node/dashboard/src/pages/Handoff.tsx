@@ -36,7 +36,12 @@ export default function Handoff({ id }: { id: string }) {
     <>
       <ContainerLink id={move.container} name={move.container_name} /> · <MoveRoute move={move} /> · {move.why} ·{" "}
       {time(move.opened_ms)}
-{move.actor && <> · by <Actor actor={move.actor} /></>}
+      {move.actor && (
+        <>
+          {" "}
+          · by <Actor actor={move.actor} />
+        </>
+      )}
     </>
   );
   return (

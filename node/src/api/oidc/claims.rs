@@ -71,6 +71,18 @@ impl Person {
         Self { subject, name, claims }
     }
 
+    /// Refuses a user who lacks the chosen claim, so that a mistyped claim puts no subjects into the ledger.
+    pub(super) fn check_named(&self, settings: &OidcSettings) -> Result<(), ApiProblem> {
+        let Some(claim) = settings.name_claim.as_ref().filter(|claim| self.claims.text(claim).is_none()) else {
+            return Ok(());
+        };
+        Err(ApiProblem::new(
+            Kind::Forbidden,
+            format!("the identity provider gives no claim `{claim}` for the user's name"),
+        )
+        .remedy("ask an admin to check `--name-claim` and `--scope` of `godwit oidc set`"))
+    }
+
     pub fn rights(&self, settings: &OidcSettings) -> Result<Rights, ApiProblem> {
         if let Some(grant) = settings.grants.iter().find(|grant| self.claims.has(&grant.claim, &grant.value)) {
             return Ok(Rights { role: grant.role, tenant: grant.tenant.clone() });

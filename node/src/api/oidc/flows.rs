@@ -28,7 +28,7 @@ type Client =
 pub struct Tokens {
     access: AccessToken,
     refresh: Option<RefreshToken>,
-    /// Those of the last ID token.
+    /// Those that only the last ID token has, and the subject.
     claims: Claims,
 }
 
@@ -41,9 +41,8 @@ pub enum Polled {
 
 fn refused(why: impl std::fmt::Display) -> ApiProblem {
     let why = Text::<500>::clipped(&why.to_string());
-    ApiProblem::new(Kind::Unauthorized, format!("the identity provider has refused: {why}")).remedy(
-        "try again, or ask the provider's admin. A client with a secret needs the setting `oidc_client_secret_file`",
-    )
+    ApiProblem::new(Kind::Unauthorized, format!("the identity provider has refused: {why}"))
+        .remedy("try again, or ask an admin to check the client's id, and the site's setting `oidc_client_secret_file`")
 }
 
 fn token_problem<E: ErrorResponse + 'static>(error: RequestTokenError<Silence, E>) -> ApiProblem {
@@ -94,6 +93,7 @@ impl Provider {
         let (challenge, verifier) = PkceCodeChallenge::new_random_sha256();
         let request =
             client.authorize_url(CoreAuthenticationFlow::AuthorizationCode, CsrfToken::new_random, Nonce::new_random);
+        let request = if self.settings.consent { request.add_prompt(CoreAuthPrompt::Consent) } else { request };
         let (url, state, nonce) = request.add_scopes(self.scopes(&known)).set_pkce_challenge(challenge).url();
         let [state, nonce, verifier] = [state.secret(), nonce.secret(), verifier.secret()].map(String::clone);
         Ok(OidcBegun { url: page(url.as_str())?, state, nonce, verifier })
@@ -111,12 +111,17 @@ impl Provider {
     pub async fn begin_device(&self) -> Result<OidcDevice, ApiProblem> {
         let known = self.discover(self.recheck()).await?;
         let client = self.client(&known)?.set_device_authorization_url(known.device_url()?);
+        // Keycloak demands PKCE here too, of a client that has it. Other providers ignore unknown parameters.
+        let (challenge, verifier) = PkceCodeChallenge::new_random_sha256();
         let request = client.exchange_device_code().add_scopes(self.scopes(&known));
+        let request = request
+            .add_extra_param("code_challenge", challenge.as_str())
+            .add_extra_param("code_challenge_method", "S256");
         let begun: CoreDeviceAuthorizationResponse = request.request_async(&known.http).await.map_err(token_problem)?;
         Ok(OidcDevice {
             url: page(begun.verification_uri_complete().map_or(begun.verification_uri().as_str(), |url| url.secret()))?,
             user_code: Text::<64>::clipped(begun.user_code().secret()).to_string(),
-            device_code: begun.device_code().secret().clone(),
+            device_code: format!("{}.{}", verifier.secret(), begun.device_code().secret()),
             interval_s: begun.interval().as_secs(),
             expires_in_s: begun.expires_in().as_secs(),
         })
@@ -125,6 +130,9 @@ impl Provider {
     /// The library polls in a loop, which is left at its first pause.
     pub async fn poll_device(&self, device_code: &str) -> Result<Polled, ApiProblem> {
         let known = self.discover(self.recheck()).await?;
+        let (verifier, device_code) = device_code
+            .split_once('.')
+            .ok_or_else(|| ApiProblem::new(Kind::Invalid, "`device_code` is not one of this site"))?;
         let begun = serde_json::json!({
             "device_code": device_code, "user_code": "", "verification_uri": self.settings.issuer, "expires_in": 60, "interval": 0,
         });
@@ -134,7 +142,10 @@ impl Provider {
             let _ = pauses.send(time.as_secs());
             std::future::pending()
         };
-        let request = client.exchange_device_access_token(&begun).map_err(unavailable)?;
+        let request = client
+            .exchange_device_access_token(&begun)
+            .map_err(unavailable)?
+            .add_extra_param("code_verifier", verifier);
         let response = tokio::select! {
             response = request.request_async(&known.http, pause, None) => response.map_err(token_problem)?,
             Some(seconds) = paused.recv() => return Ok(Polled::Waiting(seconds)),
@@ -150,25 +161,22 @@ impl Provider {
     ) -> Result<(Person, Tokens), ApiProblem> {
         let id_token = response.extra_fields().id_token().ok_or_else(|| refused("it gave no ID token"))?.to_string();
         let claims = self.verify(&id_token, &self.settings.client_id, nonce).await?;
-        let tokens =
+        let mut tokens =
             Tokens { access: response.access_token().clone(), refresh: response.refresh_token().cloned(), claims };
         let further = self.userinfo(known, &tokens).await?;
-        Ok((self.person(&tokens, further), tokens))
+        let person = self.person(&mut tokens, further);
+        person.check_named(&self.settings).map(|()| (person, tokens))
     }
 
     /// Asks whether a session still holds: with its refresh token, or without one at the userinfo endpoint. The tokens may have
     /// changed even after an error.
     pub async fn confirm(&self, tokens: &mut Tokens) -> Result<Person, ApiProblem> {
-        self.silence_within(ASK_AGAIN).map_or(Ok(()), Err)?;
         let known = self.discover(self.recheck()).await?;
-        let asking = async {
-            self.refresh(&known, tokens).await?;
-            match self.userinfo(&known, tokens).await? {
-                None if tokens.refresh.is_none() => Err(refused("it no longer takes the session's access token")),
-                further => Ok(self.person(tokens, further)),
-            }
-        };
-        asking.await.inspect_err(|problem| self.note_silence(problem))
+        self.refresh(&known, tokens).await?;
+        match self.userinfo(&known, tokens).await? {
+            None if tokens.refresh.is_none() => Err(refused("it no longer takes the session's access token")),
+            further => Ok(self.person(tokens, further)),
+        }
     }
 
     async fn refresh(&self, known: &Discovered, tokens: &mut Tokens) -> Result<(), ApiProblem> {
@@ -202,9 +210,11 @@ impl Provider {
         }
     }
 
-    fn person(&self, tokens: &Tokens, further: Option<Claims>) -> Person {
-        let mut claims = tokens.claims.clone();
-        claims.all.extend(further.unwrap_or_default().all);
+    /// A claim of the userinfo endpoint is not kept from the ID token, because a provider may leave out one that has become empty.
+    fn person(&self, tokens: &mut Tokens, further: Option<Claims>) -> Person {
+        let mut claims = further.unwrap_or_default();
+        tokens.claims.all.retain(|name, _| name == "sub" || !claims.all.contains_key(name));
+        claims.all.extend(tokens.claims.all.clone());
         Person::new(claims, &self.settings)
     }
 }

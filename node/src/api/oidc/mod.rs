@@ -71,7 +71,7 @@ pub struct Provider {
     secret_file: Option<PathBuf>,
     discovering: tokio::sync::Mutex<()>,
     discovered: Mutex<Option<Arc<Discovered>>>,
-    /// The last failure of a discovery or of a session's confirmation.
+    /// The last failure of a discovery.
     silence: Mutex<Option<(Instant, ApiProblem)>>,
 }
 
@@ -103,9 +103,9 @@ impl Provider {
         Self { id, settings, secret_file, discovering, discovered, silence }
     }
 
-    /// Whether the provider has just failed to answer.
-    pub fn is_silent(&self) -> bool {
-        self.silence_within(SILENT_FOR).is_some()
+    /// The pause after the provider has not answered.
+    pub fn retry(&self) -> Duration {
+        SILENT_FOR.min(self.recheck())
     }
 
     fn recheck(&self) -> Duration {
@@ -118,12 +118,6 @@ impl Provider {
             .clone()
             .filter(|(at, _)| at.elapsed() < time.min(self.recheck()))
             .map(|(_, problem)| problem)
-    }
-
-    fn note_silence(&self, problem: &ApiProblem) {
-        if problem.kind == Kind::Unavailable {
-            *self.silence.lock() = Some((Instant::now(), problem.clone()));
-        }
     }
 
     fn discovered_within(&self, age: Duration) -> Option<Arc<Discovered>> {
@@ -142,7 +136,9 @@ impl Provider {
             let metadata = Metadata::discover_async(issuer, &http).await.map_err(unavailable)?;
             Ok(Arc::new(Discovered { at: Instant::now(), metadata, http }))
         };
-        let found = fetch.await.inspect_err(|problem| self.note_silence(problem))?;
+        let found = fetch
+            .await
+            .inspect_err(|problem: &ApiProblem| *self.silence.lock() = Some((Instant::now(), problem.clone())))?;
         *self.discovered.lock() = Some(Arc::clone(&found));
         Ok(found)
     }
@@ -158,7 +154,7 @@ impl Provider {
     async fn verify(&self, token: &str, audience: &str, nonce: Option<&Nonce>) -> Result<Claims, ApiProblem> {
         let token: Jwt = token.parse().map_err(|error| invalid_token(quoted(&error)))?;
         let older = || self.discovered_within(Duration::from_millis(self.settings.offline_ms.0));
-        let known = match older().filter(|_| self.is_silent()) {
+        let known = match older().filter(|_| self.silence_within(SILENT_FOR).is_some()) {
             Some(known) => known,
             None => self.discover(self.recheck()).await.or_else(|problem| older().ok_or(problem))?,
         };

@@ -88,8 +88,10 @@ async fn job_runs(State(api): State<Api>, PathParam(name): PathParam) -> Answer<
 async fn drain_site(
     State(api): State<Api>,
     PathParam(name): PathParam,
+    visit: Visit,
     Body(Drain { on }): Body<Drain>,
 ) -> Answer<Draining> {
+    visit.describe(if on { "on" } else { "off" });
     let site = api.site_named(&name).await?;
     let containers = api.site.command(ANSWER_WAIT, Target::Site(site), Operation::Drain { on }).await?;
     Ok(Json(Draining { on, containers }))

@@ -12,6 +12,7 @@ use utoipa_axum::routes;
 use super::{Answer, Api, DEPLOY_WAIT, container_named};
 use crate::api::body::{Body, LargeBody, PathParam};
 use crate::api::error::{ApiProblem, Kind};
+use crate::api::guard::Visit;
 use crate::api::operation::{Local, Operation, Target};
 use crate::api::tenancy::Tenancy;
 use crate::api::view::{Revise, Revised, RevisionView, Rollback};
@@ -43,8 +44,12 @@ async fn revise(
     State(api): State<Api>,
     tenancy: Tenancy,
     PathParam(name): PathParam,
+    visit: Visit,
     LargeBody(request): LargeBody<Revise>,
 ) -> Answer<Revised> {
+    if request.dry_run {
+        visit.describe("dry run");
+    }
     check_timeout(&request)?;
     let container = api.container(&name).await?;
     let update = Operation::Update(Box::new(request), Local::new(tenancy));

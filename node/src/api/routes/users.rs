@@ -257,6 +257,6 @@ async fn export_actions(State(api): State<Api>) -> Result<impl axum::response::I
 /// Get the key that shows which hashed name in the ledger is a user's, also a removed one's.
 #[utoipa::path(post, path = "/v1/users/{user}/disclose", params(("user" = String, Path, description = "The user's name.")),
     responses((status = OK, body = Disclosure), (status = "default", body = ApiProblem)))]
-async fn disclose_user(users: Users, PathParam(name): PathParam) -> Json<Disclosure> {
-    Json(users.disclose(&name))
+async fn disclose_user(users: Users, PathParam(name): PathParam) -> Answer<Disclosure> {
+    users.disclose(&name).map(Json)
 }

@@ -7,8 +7,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::Write;
 use std::sync::Arc;
 
+use ed25519_dalek::SigningKey;
 use godwit_protocol::record::user::LogHead;
-use godwit_protocol::{Hash, MeshId, SiteId};
+use godwit_protocol::{Hash, MeshId};
 use rocksdb::Direction;
 use serde::{Deserialize, Serialize};
 
@@ -16,11 +17,12 @@ use super::Users;
 use super::actions::{Class, key};
 use super::store::{Batch, Row, Store};
 use crate::api::error::{ApiProblem, Kind};
-use crate::api::evidence::{FORMAT, Header, Line, Link, first_head};
+use crate::api::evidence::{FORMAT, Header, KEPT_MIN, Line, Link, LogWriter, first_head};
 use crate::api::view::ActionView;
 
 /// The most entries that wait for a link, and so the most in one link.
 pub(super) const UNLINKED_MAX: usize = 500;
+const _: () = assert!((KEPT_MIN + UNLINKED_MAX) as u64 <= Class::Refusal.room());
 
 #[derive(Serialize, Deserialize)]
 struct StoredLink {
@@ -130,13 +132,14 @@ impl Chain {
 }
 
 impl Users {
-    /// Resolves once the log has an entry that no head in the ledger covers.
+    /// Whether a head in the ledger covers all completed entries.
+    pub(crate) fn is_log_covered(&self) -> bool {
+        let chain = &self.0.actions.lock().chain;
+        chain.unlinked.is_empty() && self.is_committed(&chain.head)
+    }
+
     pub(crate) async fn log_has_grown(&self) {
-        let is_covered = || {
-            let chain = &self.0.actions.lock().chain;
-            chain.unlinked.is_empty() && self.is_committed(&chain.head)
-        };
-        while is_covered() {
+        while self.is_log_covered() {
             self.0.logged.notified().await;
         }
     }
@@ -162,15 +165,13 @@ impl Users {
     /// Writes the log up to a head, which the ledger has at `height`. Blocks the thread.
     pub(crate) fn export_log(
         &self,
-        (mesh, site): (MeshId, SiteId),
+        (mesh, site_key): (MeshId, &SigningKey),
         (pinned, height): (&PinnedHead, Option<u64>),
-        mut file: impl Write,
+        file: impl Write,
     ) -> Result<(), ApiProblem> {
         let (store, links) = (&self.0.store, pinned.head.links);
-        let mut write = |line: Line| {
-            let written = serde_json::to_writer(&mut file, &line).map_err(Into::into).and_then(|()| writeln!(file));
-            written.map_err(|error| ApiProblem::failed(&error))
-        };
+        let (mut file, site) = (LogWriter::new(file), site_key.verifying_key().into());
+        let mut write = |line: Line| file.write(&line).map_err(|error| ApiProblem::failed(&error));
         write(Line::Log(Header { format: FORMAT, mesh, site, seed: self.0.keys.log_seed, links, height }))?;
         for number in 1..=links {
             let stored: StoredLink = store.get(&key(number))?.ok_or_else(|| missing("link", number))?;
@@ -179,6 +180,6 @@ impl Users {
             }
             write(Line::Link(stored.link))?;
         }
-        file.flush().map_err(|error| ApiProblem::failed(&error))
+        file.sign(&mesh, site_key).map_err(|error| ApiProblem::failed(&error))
     }
 }

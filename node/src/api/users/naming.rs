@@ -6,7 +6,7 @@ use godwit_protocol::{Hash, SiteId};
 use serde::{Deserialize, Serialize};
 
 use super::Users;
-use super::accounts::normal;
+use super::accounts::{Account, normal};
 use super::provided::PREFIX;
 use super::store::{Batch, Row, Store};
 use crate::api::error::ApiProblem;
@@ -49,7 +49,7 @@ impl Users {
     pub(in crate::api) fn ledger_name(&self, user: &str) -> String {
         // The socket and the token file are no persons.
         if self.0.naming.get().is_some_and(|naming| naming.is_hashed) && !user.starts_with('(') {
-            return self.disclose(user).ledger_name;
+            return hashed_name(user, &self.key_for(user));
         }
         user.strip_prefix(PREFIX).unwrap_or(user).to_owned()
     }
@@ -60,10 +60,14 @@ impl Users {
         Some(Actor { name: Text::clipped(action.ledger_name.as_ref()?), via, site: self.0.naming.get()?.site, entry })
     }
 
+    fn key_for(&self, user: &str) -> Hash {
+        Hash(*blake3::keyed_hash(&self.0.keys.names.0, user.as_bytes()).as_bytes())
+    }
+
     /// Also for a user who has been removed.
-    pub(in crate::api) fn disclose(&self, user: &str) -> Disclosure {
+    pub(in crate::api) fn disclose(&self, user: &str) -> Result<Disclosure, ApiProblem> {
         let user = normal(user);
-        let key = Hash(*blake3::keyed_hash(&self.0.keys.names.0, user.as_bytes()).as_bytes());
-        Disclosure { ledger_name: hashed_name(&user, &key), user, key }
+        let (key, exists) = (self.key_for(&user), self.0.store.get::<Account>(&user)?.is_some());
+        Ok(Disclosure { ledger_name: hashed_name(&user, &key), user, key, exists })
     }
 }

@@ -54,6 +54,8 @@ pub struct ProvidedSession {
     provider: Hash,
     pub(super) rights: Rights,
     confirmed: Time,
+    /// The last request for a confirmation.
+    asked: Time,
     /// The encrypted [`Tokens`]; none if the secret is itself a token of the provider.
     tokens: Option<String>,
 }
@@ -70,8 +72,8 @@ impl ProvidedSession {
 
     fn is_due(&self, provider: &Provider) -> bool {
         let settings = &provider.settings;
-        self.tokens.is_some()
-            && self.age() >= if provider.is_silent() { settings.offline_ms } else { settings.recheck_ms }
+        let may_ask = Duration::from_millis(now().0.abs_diff(self.asked.0)) >= provider.retry();
+        self.tokens.is_some() && self.age() >= if may_ask { settings.recheck_ms } else { settings.offline_ms }
     }
 }
 
@@ -149,7 +151,8 @@ impl Users {
     pub(crate) fn provider(&self) -> Result<Arc<Provider>, ApiProblem> {
         self.0.provided.provider.lock().clone().ok_or_else(|| {
             ApiProblem::new(Kind::NotFound, "this site has no identity provider")
-                .remedy("`godwit oidc set` names one, at the site with the operator key")
+                .remedy("at the site with the operator key, `godwit oidc set` names one, and `godwit operator mandate SITE` gives it back to a \
+                 site that has rotated its key")
         })
     }
 
@@ -189,8 +192,13 @@ impl Users {
         tokens: Option<String>,
     ) -> Result<NewToken, ApiProblem> {
         let (name, rights) = (credential.user.clone(), person.rights(&provider.settings)?);
-        credential.provided =
-            Some(ProvidedSession { provider: provider.id, rights: rights.clone(), confirmed: now(), tokens });
+        credential.provided = Some(ProvidedSession {
+            provider: provider.id,
+            rights: rights.clone(),
+            confirmed: now(),
+            asked: now(),
+            tokens,
+        });
         let subject = (provider.settings.issuer.clone(), person.subject);
         self.change(move |store| keep_account(store, &name, subject, rights)).await?;
         self.issue(secret, credential).await
@@ -223,7 +231,7 @@ impl Users {
         let tokens = session.tokens.as_ref().and_then(|text| decrypt(&secret, text));
         let mut tokens = tokens.ok_or_else(|| ended("its tokens are damaged"))?;
         let answer = provider.confirm(&mut tokens).await;
-        session.tokens = Some(encrypt(&secret, &tokens));
+        (session.tokens, session.asked) = (Some(encrypt(&secret, &tokens)), now());
         // The outer result is the store's, so that a refusal also ends what the session has made.
         let stored = self.change(move |store| {
             let Some(mut credential) = store.get::<Credential>(&key)? else { return Ok(Ok(())) };

@@ -46,6 +46,7 @@ impl ActorView {
     pub(crate) fn is(&self, wanted: &str) -> bool {
         let (wanted, user) = (wanted.trim().to_lowercase(), self.user.to_lowercase());
         wanted.trim_matches(['(', ')']) == user.trim_matches(['(', ')'])
+            || self.uid.is_some_and(|uid| wanted.trim_start_matches("uid ").parse() == Ok(uid))
             || wanted.split_once(':') == Some((&self.via, &user))
             || self.via == "kubernetes" && user.split(' ').nth(1) == Some(&wanted)
     }

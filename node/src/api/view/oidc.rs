@@ -23,7 +23,10 @@ pub struct OidcSettings {
     /// The scopes besides `openid`; if empty, those of `profile`, `email`, `groups` and `offline_access` that the provider has.
     #[serde(default)]
     pub scopes: Vec<String>,
-    /// The claim with a user's name; if absent, `preferred_username` or else `email`. Without it the name is the subject.
+    /// Whether the dashboard sends `prompt=consent`, without which some providers give no refresh token.
+    #[serde(default)]
+    pub consent: bool,
+    /// The claim with a user's name; if absent, `preferred_username`, else `email`, else the subject.
     #[serde(default)]
     pub name_claim: Option<String>,
     /// The certificate authorities of the provider, as PEM; the system's if absent.

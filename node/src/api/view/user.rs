@@ -321,6 +321,8 @@ pub struct ActionView {
 pub(crate) struct Disclosure {
     /// The user's name.
     pub user: String,
+    /// Whether the site still has a user of that name.
+    pub exists: bool,
     /// The name in the ledger.
     pub ledger_name: String,
     /// The key with which the first hashes to the second.

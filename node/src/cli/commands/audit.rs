@@ -262,28 +262,3 @@ pub(in crate::cli) fn audited_text(audited: &Audited) -> String {
     }
     text
 }
-
-#[cfg(test)]
-mod tests {
-    use std::convert::Infallible;
-
-    use godwit_protocol::Hash;
-
-    use super::*;
-
-    #[test]
-    fn an_audit_stops_at_a_recovery_until_it_has_its_hash_and_then_names_it() {
-        let (genesis, chain) = recoveries::testing::recovered();
-        let hash = chain[1].block.header.hash();
-        let accepting = |hash: Hash| {
-            let blocks = chain.iter().cloned().map(Ok::<_, Infallible>);
-            audit_trusting(&genesis, (None, Accepted::new([hash], [])), blocks, &mut |_, _| ())
-        };
-        let stopped = serde_json::to_value(accepting(Hash::ZERO)).unwrap();
-        assert_eq!(stopped, serde_json::json!({ "verdict": "recovery", "height": 2, "block": hash }));
-
-        let passed = accepting(hash);
-        assert!(audited_text(&passed).contains(&format!("block 2 was accepted without a quorum; its hash is {hash}")));
-        assert_eq!(serde_json::to_value(&passed).unwrap()["recoveries"][0]["block"], hash.to_string());
-    }
-}

@@ -9,14 +9,13 @@ use godwit_ledger::block::Block;
 use godwit_ledger::custody::{Boundary, CitedRecord, Custody, CustodyTracker, Period};
 use godwit_ledger::recover::{Break, recovery_in};
 use godwit_ledger::rules::Applied;
-use godwit_protocol::actor::Actor;
 use godwit_protocol::record::register::{ActedAt, Register};
 use godwit_protocol::{ContainerId, Hash, RecordId, SiteId, Time};
 use serde::Serialize;
 
 use crate::api::resolve::SHORT_ID_LEN;
 use crate::api::view::ActorView;
-use crate::cli::ledger_source::attributed;
+use crate::cli::ledger_source::actors::Attributions;
 use crate::cli::ledger_source::recoveries::{self, AcceptArgs};
 use crate::cli::ledger_source::{LedgerSource, SourceArgs, trusted_genesis};
 use crate::client::ApiClient;
@@ -74,6 +73,8 @@ struct Notes {
     /// The times of the changes that sites made while cut off, by their records.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     acted_at_ms: BTreeMap<RecordId, Time>,
+    #[serde(skip)]
+    attributions: Attributions,
     /// Who has caused each record.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     actors: BTreeMap<RecordId, ActorView>,
@@ -94,10 +95,10 @@ impl Notes {
     fn follow(&mut self, block: &Block, applied: &Applied) {
         for (record, id) in block.records.iter().zip(&applied.records) {
             self.acted_at_ms.extend(record.body.message.attributes().get::<ActedAt>().map(|at| (*id, at.0)));
-            if let Some(actor) = Actor::of(&record.body.message) {
+            if let Some((caused, actor)) = self.attributions.follow(record, *id) {
                 let site =
                     applied.state.member(&actor.site).map_or_else(|| actor.site.short(), |its| its.name.to_string());
-                self.actors.entry(attributed(record, &actor).unwrap_or(*id)).or_insert(ActorView::new(&actor, site));
+                self.actors.entry(caused).or_insert(ActorView::new(&actor, site));
             }
         }
         if recovery_in(block).is_some() {

@@ -37,7 +37,7 @@ pub struct LogArgs {
     /// Only the records that this user has caused, or the Kubernetes object NAMESPACE/NAME
     #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     user: Option<String>,
-    /// Only the records about this container, by name, id or id prefix
+    /// Only the records about this container or fleet, by name, id or id prefix
     #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     container: Option<String>,
     #[command(flatten)]
@@ -73,6 +73,11 @@ async fn search(api: &ApiClient, args: &LogArgs, out: Out) -> Result<(), CliErro
         out.remark(&format!("these are the newest {most} records that match; `--all` lists the older ones too"));
     } else if let StatusView { base: base @ 2.., .. } = api.get(&["v1", "status"], &[]).await? {
         out.remark(&format!("this site has no blocks before {base}; one with `retain = \"all\"` has"));
+    }
+    if found.is_empty() {
+        out.remark(
+            "no record matches. `godwit user disclose` has a hashed name, and `godwit custody` an old container's id",
+        );
     }
     found.truncate(most);
     found.reverse();

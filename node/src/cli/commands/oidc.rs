@@ -47,6 +47,9 @@ pub struct SetArgs {
     /// A scope to ask for (repeatable) [default: profile, email, groups and offline_access, if the provider has them]
     #[arg(long = "scope", value_name = "SCOPE", value_delimiter = ',')]
     scopes: Vec<String>,
+    /// Have the dashboard ask for the user's consent, without which some providers give no refresh token
+    #[arg(long)]
+    consent: bool,
     /// The claim with a user's name [default: preferred_username, else email, else sub]
     #[arg(long, value_name = "CLAIM")]
     name_claim: Option<String>,
@@ -81,8 +84,19 @@ pub async fn run(api: &ApiClient, command: OidcCommand, out: Out) -> Result<(), 
             return out.done("your sites have no identity provider now");
         }
         OidcCommand::Set(args) => {
-            let SetArgs { issuer, client_id, grants, audience, scopes, name_claim, ca_file, session, recheck, offline } =
-                *args;
+            let SetArgs {
+                issuer,
+                client_id,
+                grants,
+                audience,
+                scopes,
+                consent,
+                name_claim,
+                ca_file,
+                session,
+                recheck,
+                offline,
+            } = *args;
             let ca_pem = ca_file.as_deref().map(input::read_edited).transpose()?;
             let (session_ms, recheck_ms, offline_ms) = (session, recheck, offline);
             api.post(
@@ -93,6 +107,7 @@ pub async fn run(api: &ApiClient, command: OidcCommand, out: Out) -> Result<(), 
                     grants,
                     audience,
                     scopes,
+                    consent,
                     name_claim,
                     ca_pem,
                     session_ms,
@@ -118,6 +133,7 @@ fn text(OidcView { settings, redirect_uri, .. }: &OidcView) -> String {
         ("session", format!("{session}; confirmed every {recheck}; {offline} without the provider")),
     ];
     rows.extend((!settings.scopes.is_empty()).then(|| ("scopes", settings.scopes.join(" "))));
+    rows.extend(settings.consent.then(|| ("consent", "asked for at each sign-in".to_owned())));
     rows.extend(settings.name_claim.clone().map(|claim| ("name claim", claim)));
     rows.extend(settings.ca_pem.as_ref().map(|_| ("authority", "its own, from `--ca-file`".to_owned())));
     rows.extend(settings.grants.iter().map(|grant| ("grant", grant.to_string())));

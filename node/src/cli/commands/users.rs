@@ -157,8 +157,11 @@ pub async fn user(api: &ApiClient, command: UserCommand, out: Out) -> Result<(),
             return out.done(&format!("removed the user {name}"));
         }
         UserCommand::Disclose { name } => {
-            let disclosure = api.post(&["v1", "users", &name, "disclose"], &()).await?;
-            return out.show(&disclosure, |Disclosure { user, ledger_name, key }: &Disclosure| {
+            let disclosure: Disclosure = api.post(&["v1", "users", &name, "disclose"], &()).await?;
+            if !disclosure.exists {
+                out.remark(&format!("warning: this site has no user `{name}` now; a provider's user is `oidc:NAME`"));
+            }
+            return out.show(&disclosure, |Disclosure { user, ledger_name, key, .. }| {
                 fields(&[("in the ledger", ledger_name.clone()), ("for `audit --disclosed`", format!("{user}={key}"))])
             });
         }

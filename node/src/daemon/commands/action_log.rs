@@ -66,6 +66,10 @@ impl Commands {
     pub async fn export_actions(self: Arc<Self>) -> Result<Download, ApiProblem> {
         check_rules(&self.context.ledger.borrow(), "an export of the log of actions")?;
         let mut next = self.next_head.lock().await;
+        // The file then has the requests that end during the wait.
+        if !self.users.is_log_covered() {
+            sleep_until(*next).await;
+        }
         let pinned = self.log_head().await?;
         let committed = self.commit_head(pinned.head, &mut next).await;
         let committed = committed.inspect_err(|problem| warn!(%problem, "exporting a log whose head the ledger lacks"));
@@ -73,7 +77,7 @@ impl Commands {
         let (context, users) = (Arc::clone(&self.context), self.users.clone());
         blocking(move || {
             let mut file = tempfile::tempfile_in(&context.config.data_dir).map_err(unsaved)?;
-            users.export_log((context.net.mesh(), context.me), (&pinned, height), BufWriter::new(&file))?;
+            users.export_log((context.net.mesh(), &context.key), (&pinned, height), BufWriter::new(&file))?;
             file.rewind().map_err(unsaved)?;
             Ok(Download { file, charge: Box::new(()) })
         })

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs::File;
+use std::io::ErrorKind;
 use std::path::Path;
 
 use godwit_ledger::state::Auction;
@@ -35,13 +36,13 @@ impl Commands {
     }
 }
 
-/// Stores whether the site is drained, for its next start, and by whom, for its offers.
+/// Stores whether the site is drained, for its next start, and who began that, for its offers.
 fn remember(data_dir: &Path, on: bool) -> std::io::Result<()> {
     let mark = data_dir.join(DRAINED);
     // A full disk must not prevent the drain.
     let name_actor = |file: File| drop(serde_json::to_writer(&file, &acting::current()).map(|()| file.sync_all()));
-    match if on { File::create(mark).map(name_actor) } else { std::fs::remove_file(mark) } {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error),
+    match if on { File::create_new(mark).map(name_actor) } else { std::fs::remove_file(mark) } {
+        Err(error) if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::AlreadyExists) => return Err(error),
         _ => {}
     }
     File::open(data_dir)?.sync_all()

@@ -36,9 +36,11 @@ pub(super) fn describe(change: &UserChange) -> String {
             let settings =
                 choice.body.settings.as_ref().map(|json| serde_json::from_str::<OidcSettings>(json.as_str()));
             let provider = match settings {
-                Some(Ok(OidcSettings { issuer, grants, .. })) => {
+                Some(Ok(OidcSettings { issuer, client_id, name_claim, grants, .. })) => {
                     let grants: Vec<_> = grants.iter().map(ToString::to_string).collect();
-                    format!("{issuer}, with {}", grants.join(", ")).replace(char::is_control, "?")
+                    let named = name_claim.map(|claim| format!(", names by {claim}")).unwrap_or_default();
+                    format!("{issuer}, client {client_id}{named}, with {}", grants.join(", "))
+                        .replace(char::is_control, "?")
                 }
                 Some(Err(_)) => "unreadable settings".to_owned(),
                 None => "none".to_owned(),

@@ -1,9 +1,28 @@
 //! Describes the records about fleets for people.
 
+use godwit_protocol::ContainerId;
 use godwit_protocol::fleet::{Rule, Slot};
 use godwit_protocol::record::fleet::{Definition, FleetChange, FleetRecord, Target, Verdict};
 
 use super::History;
+
+impl History {
+    /// Notes a fleet's name. The ledger gives no container a fleet's id.
+    pub(super) fn name_fleet(&mut self, record: &FleetRecord) {
+        if let FleetChange::Define(new) = &record.change {
+            self.name_container(ContainerId(record.fleet.0), new.name.as_str());
+        }
+    }
+
+    /// The name of the fleet that a record defines or removes.
+    pub fn changed_fleet(&self, record: &FleetRecord) -> Option<String> {
+        match &record.change {
+            FleetChange::Define(new) => Some(new.name.to_string()),
+            FleetChange::Remove => Some(self.container(&ContainerId(record.fleet.0))),
+            _ => None,
+        }
+    }
+}
 
 pub(super) fn describe(record: &FleetRecord, names: &History) -> String {
     let turn = |slot: &Slot, revision: &u32| match slot {

@@ -154,6 +154,9 @@ impl History {
             if let godwit_protocol::Message::Bid(bid) = record.body.message.untagged() {
                 self.bidding.push((bid.offer, record.author, record.body.message.attributes().clone()));
             }
+            if let godwit_protocol::Message::Fleet(fleet) = &record.body.message {
+                self.name_fleet(fleet);
+            }
             if let godwit_protocol::Message::Abort(abort) = record.body.message.untagged() {
                 self.at(abort.offer, |entry| entry.last_abort = Some(abort.reason.clone()));
             }
@@ -250,6 +253,9 @@ impl History {
                 let cause = entry.last_abort.as_ref().filter(|_| !possible_loss).map(|why| format!(": {}", say(why)));
                 entry.end(time, format!("back at its source: {loss}{}", cause.unwrap_or_default()));
             }),
+            Event::MembershipChanged { change: Change::Put(member) } => {
+                self.name_site(member.site, member.name.as_str())
+            }
             // Follow a key rotation, because routing must be able to reach the site that `source_of` returns.
             Event::MembershipChanged { change: Change::Rotate(rotation) } => {
                 let moved = self.offers.values_mut().filter(|entry| entry.source == rotation.body.old);

@@ -8,15 +8,13 @@ use godwit_protocol::{Message, RecordId};
 use super::Host;
 use crate::api::acting;
 use crate::daemon::context::SiteContext;
-use crate::storage::json;
-use crate::storage::layout::DRAINED;
 
 /// The actor of a record of the site state machine: whoever has asked for a move, or has begun the drain.
 pub(super) fn of_effect(context: &SiteContext, message: &Message) -> Option<Actor> {
     let Message::Offer(offer) = message.untagged() else { return None };
     match offer.why {
         OfferReason::Manual { .. } => acting::current(),
-        OfferReason::Drain => json::read(&context.config.data_dir.join(DRAINED)).ok().flatten(),
+        OfferReason::Drain => context.drainer(),
         _ => None,
     }
 }

@@ -192,8 +192,12 @@ impl Search<'_> {
             Message::Register(register) => register.name.to_string(),
             _ => snapshot.history.container(&id),
         });
-        let is_about =
-            |wanted: &String| container.zip(name.as_ref()).is_some_and(|(id, name)| is_named(wanted, &id, name));
+        let is_about = |wanted: &String| match &record.body.message {
+            Message::Fleet(its) => {
+                snapshot.history.changed_fleet(its).is_some_and(|name| is_named(wanted, &its.fleet, &name))
+            }
+            _ => container.zip(name.as_ref()).is_some_and(|(id, name)| is_named(wanted, &id, name)),
+        };
         if !is_shown || !self.container.iter().all(is_about) {
             return Ok(());
         }

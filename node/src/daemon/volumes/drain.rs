@@ -16,6 +16,7 @@ use tokio::time::timeout;
 
 use super::Volumes;
 use super::transfer::{check_target, is_home};
+use crate::api::acting;
 use crate::api::error::ApiProblem;
 use crate::api::operation::VolumeScope;
 use crate::api::view::RemainingVolume;
@@ -68,7 +69,7 @@ impl Volumes {
             let state = self.state();
             let next = state.volumes_kept_at(&self.context.me).find(|kept| self.is_due(kept));
             match next {
-                Some(kept) => self.move_away(&state, kept, sites).await,
+                Some(kept) => acting::scope(self.context.drainer(), self.move_away(&state, kept, sites)).await,
                 None => drop(timeout(POLL, self.drain.requested.notified()).await),
             }
         }

@@ -141,8 +141,9 @@ impl Volumes {
                 (Some(Chore::Place), Some(kept)) => place_arrival(&self.context, kept)?,
                 (Some(Chore::Abort), Some(kept)) => drop(self.event_loop.append(kept.step(VolumeStep::Abort)).await?),
                 (Some(Chore::Forget), Some(kept)) => {
-                    let remover = self.removers.lock().remove(&(id.scope, name.clone()));
+                    let remover = self.removers.lock().get(&(id.scope, name.clone())).cloned();
                     acting::scope(remover, self.event_loop.append(kept.step(VolumeStep::Forget))).await?;
+                    self.removers.lock().remove(&(id.scope, name.clone()));
                 }
                 (Some(Chore::Delete), _) => {
                     delete_tree(&store.directory(id)).await.map_err(|error| ApiProblem::failed(&error))?

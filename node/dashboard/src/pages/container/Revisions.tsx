@@ -54,9 +54,10 @@ export function Revisions({ view }: { view: View }) {
               },
               {
                 title: "When",
-                cell: (row) => (row.time_ms ? <When ms={row.time_ms} /> : <Deployed container={view.container} revision={row} />),
+                cell: (row) =>
+                  row.time_ms ? <When ms={row.time_ms} /> : <Deployed container={view.container} revision={row} />,
               },
-{ title: "User", cell: (row) => <Author container={view.container} revision={row} /> },
+              { title: "User", cell: (row) => <Author container={view.container} revision={row} /> },
               may.revise && {
                 title: "",
                 cell: (row) => row.restorable && row.state === "earlier" && <RollBack view={view} to={row} />,
@@ -77,7 +78,14 @@ interface OfRevision {
 /** The record that has made a revision. The site has no index of them, and reads its blocks backwards for as long as the page asks. */
 async function recordOf(of: OfRevision, signal: AbortSignal, cursor?: string): Promise<Schemas["FoundRecord"] | null> {
   const at = of.revision.time_ms ?? undefined;
-  const query = { container: of.container, kind: at ? "revise" : "register", since_ms: at, until_ms: at, most: 1, cursor };
+  const query = {
+    container: of.container,
+    kind: at ? "revise" : "register",
+    since_ms: at,
+    until_ms: at,
+    most: 1,
+    cursor,
+  };
   const { records, next } = await bodyOf(http.GET("/v1/records", { params: { query }, signal }));
   return records[0] ?? (next ? recordOf(of, signal, next) : null);
 }

@@ -118,7 +118,7 @@ function Block({ height }: { height: number }) {
                     cell: (record) => <SiteLink id={record.author} name={record.author_name} />,
                   },
                   { title: "User", cell: (record) => <Actor actor={record.actor} /> },
-{ title: "Summary", cell: (record) => record.summary },
+                  { title: "Summary", cell: (record) => record.summary },
                   { title: "", cell: (record) => <RecordButtons record={record} /> },
                 ]}
               />

@@ -65,7 +65,7 @@ export function CheckProof() {
                 Container: proved.container && <ContainerLink id={proved.container} name={proved.container_name} />,
                 "Signed by": <SiteLink id={proved.author} name={proved.author_name} />,
                 "Caused by": proved.actor && <Actor actor={proved.actor} />,
-Block: count(proved.height),
+                Block: count(proved.height),
                 Time: time(proved.time_ms),
                 Validators: `${proved.signers} of ${proved.validators} signed`,
                 Record: <Id id={proved.record} />,

@@ -138,7 +138,7 @@ function Results({ filter }: { filter: string }) {
                     row.container ? <ContainerLink id={row.container} name={row.container_name} /> : NONE,
                 },
                 { title: "User", cell: ({ record }) => <Actor actor={record.actor} /> },
-{ title: "Summary", cell: ({ record }) => record.summary },
+                { title: "Summary", cell: ({ record }) => record.summary },
                 { title: "", cell: ({ record }) => <RecordButtons record={record} /> },
               ]}
             />

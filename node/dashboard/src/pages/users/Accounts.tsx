@@ -131,15 +131,17 @@ function UserButtons({ user }: { user: User }) {
   if (isSelf) return <span className="muted">you</span>;
   return (
     <span className="actions">
-      {!isProvided(user) && <DialogButton
-        label="Edit"
-        title={`Rights of ${user.name}`}
-        submit="Save"
-        button={IN_ROW}
-        action={(fields) => http.POST("/v1/users/{user}", { params, body: rightsOf(fields) })}
-      >
-        <RightsInputs user={user} />
-      </DialogButton>}
+      {!isProvided(user) && (
+        <DialogButton
+          label="Edit"
+          title={`Rights of ${user.name}`}
+          submit="Save"
+          button={IN_ROW}
+          action={(fields) => http.POST("/v1/users/{user}", { params, body: rightsOf(fields) })}
+        >
+          <RightsInputs user={user} />
+        </DialogButton>
+      )}
       {user.role !== "admin" && (
         <ActionButton
           {...IN_ROW}
@@ -148,18 +150,20 @@ function UserButtons({ user }: { user: User }) {
           {user.positions ? "Deny positions" : "Allow positions"}
         </ActionButton>
       )}
-      {!isProvided(user) && <DialogButton
-        label="Reset password"
-        title={`Reset the password of ${user.name}`}
-        submit="Create link"
-        button={IN_ROW}
-        action={() => showLink(http.POST("/v1/users/{user}/reset", { params }))}
-      >
-        <p>You get a link with which the user sets a new password.</p>
-      </DialogButton>}
+      {!isProvided(user) && (
+        <DialogButton
+          label="Reset password"
+          title={`Reset the password of ${user.name}`}
+          submit="Create link"
+          button={IN_ROW}
+          action={() => showLink(http.POST("/v1/users/{user}/reset", { params }))}
+        >
+          <p>You get a link with which the user sets a new password.</p>
+        </DialogButton>
+      )}
       <DialogButton label="Remove" title={`Remove ${user.name}?`} danger button={IN_ROW} action={remove}>
         <p>The user&apos;s sessions and tokens end at once. Containers keep running.</p>
-{isProvided(user) && <p>The user can sign in again until the identity provider disables the account.</p>}
+        {isProvided(user) && <p>The user can sign in again until the identity provider disables the account.</p>}
       </DialogButton>
     </span>
   );

@@ -35,7 +35,15 @@ export function Actions() {
               }
               columns={[
                 { title: "When", cell: (row) => <When ms={row.time_ms} /> },
-                { title: "User", cell: (row) => <span>{row.user ?? NONE}<div className="muted">{row.uid == null ? row.via : `uid ${row.uid}`}</div></span> },
+                {
+                  title: "User",
+                  cell: (row) => (
+                    <span>
+                      {row.user ?? NONE}
+                      <div className="muted">{row.uid == null ? row.via : `uid ${row.uid}`}</div>
+                    </span>
+                  ),
+                },
                 {
                   title: "Request",
                   cell: (row) => (
@@ -46,8 +54,25 @@ export function Actions() {
                     </>
                   ),
                 },
-                { title: "Records", cell: ({ records = [] }) => records.length === 0 ? NONE : <span>{records.slice(0, RECORDS_SHOWN).map((id) => <div key={id}><Link href={`/ledger?text=${id}`} className="nowrap">{shortId(id)}</Link></div>)}{records.length > RECORDS_SHOWN && `and ${records.length - RECORDS_SHOWN} more`}</span> },
-{ title: "From", cell: (row) => row.from },
+                {
+                  title: "Records",
+                  cell: ({ records = [] }) =>
+                    records.length === 0 ? (
+                      NONE
+                    ) : (
+                      <span>
+                        {records.slice(0, RECORDS_SHOWN).map((id) => (
+                          <div key={id}>
+                            <Link href={`/ledger?text=${id}`} className="nowrap">
+                              {shortId(id)}
+                            </Link>
+                          </div>
+                        ))}
+                        {records.length > RECORDS_SHOWN && `and ${records.length - RECORDS_SHOWN} more`}
+                      </span>
+                    ),
+                },
+                { title: "From", cell: (row) => row.from },
                 {
                   title: "Status",
                   cell: ({ status }) =>

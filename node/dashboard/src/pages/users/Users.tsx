@@ -15,7 +15,10 @@ const PAGES = [
 
 export default function Users({ tab }: { tab: string | undefined }) {
   return (
-    <Page title="Users and tenants" lead="Each site keeps its own users.">
+    <Page
+      title="Users and tenants"
+      lead="This site’s own users, and those of the identity provider who have signed in here."
+    >
       {useHasRole("admin") ? (
         <>
           <Subpages current={tab ? `/users/${tab}` : "/users"} pages={PAGES} />

@@ -20,7 +20,7 @@ use godwit_protocol::{Event, Hash, Message, OfferId, RecordId, SiteId, Time};
 
 use crate::api::evidence::hashed_name;
 use crate::api::view::Move;
-use crate::cli::ledger_source::attributed;
+use crate::cli::ledger_source::actors::Attributions;
 use crate::cli::period::Period;
 use crate::daemon::{History, summary};
 
@@ -56,6 +56,7 @@ pub struct Chronicle {
     pub custody: CustodyTracker<fn(&Register) -> bool>,
     /// The open offers that restart their containers.
     restarting: Vec<OfferId>,
+    attributions: Attributions,
     /// The actors of each record, with those of its attributions.
     actors: BTreeMap<RecordId, Vec<Actor>>,
     /// The first key of each site that has rotated its key.
@@ -81,6 +82,7 @@ impl Chronicle {
             moves,
             custody,
             restarting,
+            attributions: Attributions::default(),
             actors,
             first_keys,
             disclosed,
@@ -115,7 +117,7 @@ impl Chronicle {
         self.names.note_records(block);
         for event in &applied.events {
             self.names.committed(block.header.time, event);
-            self.follow_names(event);
+            self.follow_rotation(event);
         }
         block.records.iter().zip(&applied.records).for_each(|(record, id)| self.take_record(block, record, *id));
         for event in &applied.events {
@@ -131,16 +133,10 @@ impl Chronicle {
         self.restarting.retain(|offer| applied.state.offer(offer).is_some());
     }
 
-    fn follow_names(&mut self, event: &Event) {
-        match event {
-            Event::MembershipChanged { change: Change::Put(member) } => {
-                self.names.name_site(member.site, member.name.as_str())
-            }
-            Event::MembershipChanged { change: Change::Rotate(rotation) } => {
-                self.first_keys.insert(rotation.author, self.first_key(rotation.body.old));
-                self.names.name_site(rotation.author, &self.names.site(&rotation.body.old));
-            }
-            _ => {}
+    fn follow_rotation(&mut self, event: &Event) {
+        if let Event::MembershipChanged { change: Change::Rotate(rotation) } = event {
+            self.first_keys.insert(rotation.author, self.first_key(rotation.body.old));
+            self.names.name_site(rotation.author, &self.names.site(&rotation.body.old));
         }
     }
 
@@ -151,8 +147,8 @@ impl Chronicle {
         if let Some(UserChange::LogHead(head)) = UserChange::of(message) {
             self.heads.push(CommittedHead { height, time, site, head: *head });
         }
-        if let Some(actor) = Actor::of(message) {
-            self.actors.entry(attributed(record, &actor).unwrap_or(id)).or_default().push(actor.clone());
+        if let Some((caused, actor)) = self.attributions.follow(record, id) {
+            self.actors.entry(caused).or_default().push(actor.clone());
             self.caused.push((fact(message.name()), actor));
         }
         if message

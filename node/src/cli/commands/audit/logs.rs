@@ -8,12 +8,13 @@ use std::io::{BufRead, BufReader, Read};
 use std::path::Path;
 
 use godwit_ledger::audit::Report;
+use godwit_protocol::actor::Via;
 use godwit_protocol::record::user::LogHead;
-use godwit_protocol::{RecordId, SiteId};
+use godwit_protocol::{RecordId, SiteId, Time};
 use serde::Serialize;
 
 use super::chronicle::{Chronicle, CommittedHead};
-use crate::api::evidence::{FORMAT, Header, Line, Link, confirms, first_head};
+use crate::api::evidence::{FORMAT, FileHash, Header, KEPT_MIN, Line, Link, confirms, first_head};
 use crate::api::view::ActionView;
 use crate::cli::actions;
 use crate::terminal::error::CliError;
@@ -44,6 +45,8 @@ pub struct CheckedLog {
     pub problem: Option<String>,
     /// The block with the last head that the file matches.
     pub height: Option<u64>,
+    /// That block's time, after which the file says nothing.
+    pub until_ms: Option<Time>,
     /// The verified entries of the period, each with the ledger's records that name it.
     pub entries: Vec<ActionView>,
     /// Whatever the file does not cover.
@@ -77,11 +80,16 @@ impl ExportedLog {
             reader.by_ref().take(LINE_MAX).read_line(&mut line).map(|read| (read > 0).then_some(line)).transpose()
         });
         let lines = lines.zip(1..).filter(|(line, _)| !line.as_ref().is_ok_and(|line| line.trim().is_empty()));
-        let mut lines = lines.map(|(line, number)| {
-            let line = line.and_then(|line| Ok(serde_json::from_str(line.trim_start_matches('\u{feff}'))?));
-            line.map(|line| (line, number)).map_err(|_| format!("line {number} is damaged, or is not in UTF-8"))
+        let mut hash = FileHash::default();
+        let mut lines = lines.map(|(text, number)| {
+            let text = text.map_err(|_| format!("line {number} cannot be read as UTF-8"))?;
+            let (text, before) = (text.trim_start_matches('\u{feff}').trim(), hash);
+            hash = before.after(text);
+            serde_json::from_str(text)
+                .map(|line| (line, number, before))
+                .map_err(|_| format!("line {number} is damaged"))
         });
-        let Some(Ok((Line::Log(header), _))) = lines.next() else {
+        let Some(Ok((Line::Log(header), ..))) = lines.next() else {
             return Err(refused(
                 "it does not begin as an exported log of actions does",
                 "give an unchanged file of `godwit user log --export`",
@@ -98,13 +106,19 @@ impl ExportedLog {
         Ok(log)
     }
 
-    fn read_links(&mut self, lines: impl Iterator<Item = Result<(Line, u64), String>>) -> Result<(), String> {
-        let (mut head, mut entries) = (first_head(self.header.seed), Vec::new());
+    /// Takes each line with its number, and with the hash of the lines before it.
+    fn read_links(&mut self, lines: impl Iterator<Item = Result<(Line, u64, FileHash), String>>) -> Result<(), String> {
+        let (mut head, mut entries, mut is_signed) = (first_head(self.header.seed), Vec::new(), false);
         for line in lines {
             match line? {
-                (Line::Entry(entry), _) => entries.push(entry),
-                (Line::Log(_), number) => return Err(format!("another log begins in line {number}")),
-                (Line::Link(link), number) => {
+                (_, number, _) if is_signed => return Err(format!("line {number} follows its signature")),
+                (Line::Signature(signed), _, hash) => {
+                    is_signed = (signed.author, signed.body) == (self.header.site, hash)
+                        && signed.verify(&self.header.mesh).is_ok()
+                }
+                (Line::Entry(entry), ..) => entries.push(entry),
+                (Line::Log(_), number, _) => return Err(format!("another log begins in line {number}")),
+                (Line::Link(link), number, _) => {
                     let expected = if link.dropped { 0 } else { link.entries };
                     if entries.len() as u64 != expected {
                         return Err(format!(
@@ -121,13 +135,20 @@ impl ExportedLog {
                 }
             }
         }
-        if head.links != self.header.links || !entries.is_empty() {
+        if !entries.is_empty() {
+            return Err("lines were removed or added: its last entries have no link".to_owned());
+        }
+        if head.links != self.header.links {
             return Err(format!(
                 "lines were removed or added: it should end with link {}, and has {}",
                 self.header.links, head.links
             ));
         }
-        Ok(())
+        if is_signed {
+            Ok(())
+        } else {
+            Err("lines were removed or changed: it does not end with its site's signature of them".to_owned())
+        }
     }
 
     pub fn check(mut self, chronicle: &Chronicle, ledger: &Report) -> CheckedLog {
@@ -148,11 +169,12 @@ impl ExportedLog {
             site_name,
             problem,
             height,
+            until_ms: matched.map(|last| last.time),
             entries,
             gaps: Vec::new(),
             unconfirmed: BTreeSet::new(),
         };
-        log.find_records(chronicle);
+        log.find_records(chronicle, self.header.height.max(height));
         if log.problem.is_none() {
             log.gaps = self.gaps(&log, &heads, matched);
         }
@@ -167,21 +189,30 @@ impl ExportedLog {
         heads: &[&'a CommittedHead],
         chronicle: &Chronicle,
     ) -> (Option<&'a CommittedHead>, Option<String>) {
-        let own: BTreeMap<_, _> = self.links.iter().map(|(head, _)| ((head.log, head.links), head.hash)).collect();
-        let mut matched: Option<&CommittedHead> = None;
-        for &one in heads {
-            match own.get(&(one.head.log, one.head.links)) {
-                Some(hash) if *hash == one.head.hash => matched = Some(one),
-                Some(_) if chronicle.period.since.is_none_or(|since| since <= one.time) => {
-                    let (height, time) = (one.height, moment(one.time));
-                    return (
-                        matched,
-                        Some(format!(
-                            "it differs from the head in block {height}, of {time} UTC: the site had other entries then"
-                        )),
-                    );
+        let own: BTreeMap<_, _> = self.links.iter().map(|(head, _)| (head.links, head.hash)).collect();
+        let (id, mut matched, mut longer) = (first_head(self.header.seed).log, None, None);
+        for &one in heads.iter().filter(|one| one.head.log == id) {
+            let counts = chronicle.period.since.is_none_or(|since| since <= one.time);
+            // A chain only grows, so no head of the file follows one beyond its end.
+            let contradicted = match own.get(&one.head.links) {
+                Some(hash) if *hash == one.head.hash => {
+                    matched = longer.map_or(Some(one), |_| matched);
+                    longer
                 }
-                _ => {}
+                Some(_) => counts.then_some(one),
+                None => {
+                    longer = longer.or(counts.then_some(one));
+                    None
+                }
+            };
+            if let Some(CommittedHead { height, time, .. }) = contradicted {
+                let time = moment(*time);
+                return (
+                    matched,
+                    Some(format!(
+                        "it differs from the head in block {height}, of {time} UTC: the site had other entries then"
+                    )),
+                );
             }
         }
         (matched, None)
@@ -192,6 +223,13 @@ impl ExportedLog {
             return Some(format!("it is of another mesh, {}", self.header.mesh));
         }
         let (end, _) = self.links.last()?;
+        let kept: usize = self.links.iter().map(|(_, entries)| entries.len()).sum();
+        if end.dropped > 0 && kept < KEPT_MIN {
+            return Some(format!(
+                "entries were removed: {} are marked as dropped, and a log of {kept} has room",
+                end.dropped
+            ));
+        }
         match (matched.filter(|last| last.head.links == end.links), self.header.height) {
             (Some(last), _) if end.dropped <= last.head.dropped => None,
             (Some(last), _) => Some(format!(
@@ -252,39 +290,32 @@ impl ExportedLog {
 }
 
 impl CheckedLog {
-    /// Replaces each entry's records by those of the ledger. No hash covers the file's lists, which may lack some.
-    fn find_records(&mut self, chronicle: &Chronicle) {
-        let stated: Vec<_> = self.entries.iter_mut().map(|entry| std::mem::take(&mut entry.records)).collect();
-        let of_site = chronicle
-            .caused
-            .iter()
-            .filter(|(_, actor)| chronicle.first_key(actor.site) == chronicle.first_key(self.site));
-        for (fact, actor) in of_site {
-            let Some(named) = actor.entry else { continue };
-            let index = self.entries.binary_search_by_key(&named.sequence, |entry| entry.sequence).ok();
+    /// Replaces each entry's records by those of the ledger. A record up to the height of the `export` should have its entry.
+    fn find_records(&mut self, chronicle: &Chronicle, export: Option<u64>) {
+        self.entries.iter_mut().for_each(|entry| entry.records.clear());
+        let site = chronicle.first_key(self.site);
+        let of_site = chronicle.caused.iter().filter(|(_, actor)| chronicle.first_key(actor.site) == site);
+        for (fact, actor) in of_site.filter(|(_, actor)| actor.via != Via::Kubernetes) {
+            let index = actor
+                .entry
+                .and_then(|named| self.entries.binary_search_by_key(&named.sequence, |entry| entry.sequence).ok());
             match index.map(|index| &mut self.entries[index]).filter(|entry| confirms(entry, actor)) {
                 Some(entry) => entry.records.push(fact.record),
-                None if Some(fact.height) <= self.height && chronicle.period.contains(fact.time) => {
+                None if Some(fact.height) <= export && chronicle.period.contains(fact.time) => {
                     self.unconfirmed.extend([fact.record])
                 }
                 None => {}
-            }
-        }
-        for (entry, stated) in self.entries.iter().zip(stated) {
-            if let Some(record) = stated.iter().find(|record| !entry.records.contains(record)) {
-                let (number, record) = (entry.sequence, short(record));
-                self.problem.get_or_insert(format!(
-                    "entry {number} names the record {record}, which this ledger does not have for it"
-                ));
             }
         }
     }
 
     /// The verdict, in one line.
     pub fn verdict(&self) -> String {
-        match (&self.problem, self.height) {
+        match (&self.problem, self.height.zip(self.until_ms)) {
             (Some(problem), _) => format!("does not verify: {problem}"),
-            (None, Some(height)) => format!("is verified against its head in block {height}"),
+            (None, Some((height, time))) => {
+                format!("is verified up to its head in block {height}, of {} UTC", moment(time))
+            }
             (None, None) => "is empty, so nothing of it is verified".to_owned(),
         }
     }

@@ -26,11 +26,16 @@ pub fn render(mesh: &str, summary: &AuditSummary, mut chronicle: Chronicle) -> S
     let caused = caused(summary, &chronicle);
     let sections = [
         ("exceptions", "Exceptional events", chronicle.exceptions.len(), facts(&chronicle, &chronicle.exceptions)),
-        ("membership", "Changes of membership", chronicle.changes.len(), facts(&chronicle, &chronicle.changes)),
+        (
+            "membership",
+            "Changes of membership and rules",
+            chronicle.changes.len(),
+            facts(&chronicle, &chronicle.changes),
+        ),
         ("moves", "Moves", chronicle.moves.len(), moves(&chronicle)),
         ("people", "Records that users caused", caused.len(), table(FACTS, caused)),
         ("containers", "Containers", containers.len(), custody(&containers)),
-        ("logs", "Logs of actions", summary.logs.len(), logs(&summary.logs)),
+        ("logs", "Logs of actions", summary.logs.len(), logs(&summary.logs, &chronicle)),
     ];
     let from = period.since.map_or_else(|| "the founding".to_owned(), second);
     let to = second(period.until.unwrap_or(summary.report.time));
@@ -71,7 +76,7 @@ fn table<const N: usize>(headings: [&str; N], rows: Vec<[String; N]>) -> Markup 
                 thead { tr { @for heading in headings { th { (heading) } } } }
                 tbody { @for row in &rows {
                     tr { @for (cell, heading) in row.iter().zip(headings) {
-                        td class=[FIXED.contains(&heading).then_some("fixed")] { (cell) }
+                        td.fixed[FIXED.contains(&heading)].user[heading == "User"] { (cell) }
                     } }
                 } }
             } }
@@ -81,7 +86,8 @@ fn table<const N: usize>(headings: [&str; N], rows: Vec<[String; N]>) -> Markup 
 
 fn verified(summary: &AuditSummary, chronicle: &Chronicle) -> Markup {
     let ledger = &summary.report;
-    let given: BTreeSet<_> = summary.logs.iter().map(|log| chronicle.first_key(log.site)).collect();
+    let given: BTreeSet<_> =
+        summary.logs.iter().filter(|log| log.height.is_some()).map(|log| chronicle.first_key(log.site)).collect();
     let logging = chronicle.heads.iter().filter(|one| chronicle.period.contains(one.time)).map(|one| one.site);
     let acting =
         chronicle.caused.iter().filter(|(fact, actor)| actor.entry.is_some() && chronicle.period.contains(fact.time));
@@ -106,7 +112,7 @@ fn verified(summary: &AuditSummary, chronicle: &Chronicle) -> Markup {
             }
             @for recovery in &ledger.recoveries { dt { "Trusted" } dd { (recoveries::passed(recovery)) } }
             @for log in &summary.logs { dt { "Log" } dd { "that of " bdi { (log.site_name) } " " (log.verdict()) } }
-            @if !lacking.is_empty() { dt { "Logs not given" } dd { (lacking.join(", ")) } }
+            @if !lacking.is_empty() { dt { "Logs not verified" } dd { (lacking.join(", ")) } }
             dt { "Written" } dd { (second(now())) " by godwit " (env!("CARGO_PKG_VERSION")) }
         }
         p.muted {
@@ -210,7 +216,16 @@ fn custody(containers: &[Custody]) -> Markup {
     }
 }
 
-fn logs(logs: &[CheckedLog]) -> Markup {
+/// A request with names in place of containers' ids.
+fn request(entry: &ActionView, chronicle: &Chronicle) -> String {
+    let named = |part: &str| match part.parse() {
+        Ok(id) if entry.path.starts_with("/v1/containers/") => chronicle.names.container(&id),
+        _ => part.to_owned(),
+    };
+    actions::request(entry).split('/').map(named).collect::<Vec<_>>().join("/")
+}
+
+fn logs(logs: &[CheckedLog], chronicle: &Chronicle) -> Markup {
     let row = |entry: &ActionView| {
         let (status, subject) = (or_dash(entry.status.map(|status| status.to_string())), or_dash(entry.detail.clone()));
         [
@@ -218,7 +233,7 @@ fn logs(logs: &[CheckedLog]) -> Markup {
             second(entry.time_ms),
             actions::user(entry),
             entry.from.clone(),
-            actions::request(entry),
+            request(entry, chronicle),
             subject,
             status,
             actions::records(entry),

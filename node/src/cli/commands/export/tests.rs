@@ -138,5 +138,5 @@ fn a_row_has_the_time_of_a_change_that_was_made_while_cut_off() {
     let mut mesh = Mesh::founded_at(3);
     mesh.say(0, Message::Register(register(1)).with_attributes(Attributes::default().with(&ActedAt(Time(4711)))));
     let (_, text) = csv_of(&mesh.chain, Accepted::default());
-    assert!(text.ends_with(",4711,\n"), "{text}");
+    assert!(text.ends_with(",4711,,,,\n"), "{text}");
 }
