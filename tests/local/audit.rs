@@ -97,7 +97,7 @@ fn the_ledger_of_another_mesh_is_refused() -> Result<()> {
 fn ledger(dir: &Path) -> Result<Node> {
     let nodes = (1..=4).map(|n| Node::here(&format!("n{n}"), &dir.join(n.to_string()))).collect::<Result<_>>()?;
     let mesh = Mesh::found(nodes, &Settings::usual())?;
-    while mesh.agree(&mesh.nodes)?.height < BLOCKS {
+    while mesh.node(1).status()?.height < BLOCKS {
         let height = mesh.node(1).status()?.height;
         Change::admit(dir, &format!("guest-{height}"))?.commit(&mesh, &mesh.nodes)?;
         mesh.until("all have the block", godwit_tests::wait::LONG, |mesh| {

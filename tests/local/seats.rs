@@ -123,7 +123,10 @@ fn a_sole_validator_with_an_empty_data_directory_abstains_until_it_recovers() ->
     let mesh = joined(&artifacts::scratch("recover-sole")?, &[&[]])?;
     let sole = mesh.node(1);
     sole.say(&["mesh", "set", "policy=eco"])?;
-    let before = mesh.until("all agree", LONG, |mesh| mesh.agree(&mesh.nodes))?;
+    let before = mesh.until("all have the change and its attribution", LONG, |mesh| {
+        ensure!(sole.show(&["log"])?.split_once("policy=eco").is_some_and(|(_, later)| later.contains("attribution")));
+        mesh.agree(&mesh.nodes)
+    })?;
     sole.stop()?;
     godwit_disk::remove_tree(Path::new(&sole.data()))?;
     sole.start()?;

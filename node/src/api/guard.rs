@@ -1,5 +1,7 @@
 //! The middleware around every request: authenticates the caller, checks the route's permissions, and logs the action.
 
+mod entry;
+
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -15,7 +17,7 @@ use cookie::time::Duration;
 use cookie::{Cookie, SameSite};
 use futures::StreamExt;
 use godwit_protocol::Time;
-use godwit_protocol::actor::{Actor, Via};
+use godwit_protocol::actor::Via;
 use godwit_protocol::bounded::Text;
 use http_body_util::BodyExt;
 use tokio_util::task::AbortOnDropHandle;
@@ -28,9 +30,9 @@ use super::permissions::Access;
 use super::shares::{Place, Shares};
 use super::users::provided::is_provided;
 use super::users::{DelegatedRights, SESSION_LIFETIME, Users};
-use super::view::{ActionView, via_parts};
 use super::{acting, dashboard};
 use crate::clock::now;
+use entry::Entry;
 
 /// A page of another origin cannot send this header, because the API answers no preflight request.
 const CSRF_HEADER: &str = "x-godwit-csrf";
@@ -342,50 +344,5 @@ fn via_of(user: &str, has_given_password: bool) -> Via {
         (true, _) => Via::Oidc,
         (_, true) => Via::Password,
         _ => Via::Token,
-    }
-}
-
-/// An entry of the log of actions. Dropping it completes it, also if the caller has left.
-struct Entry {
-    users: Users,
-    notes: Arc<Notes>,
-    action: ActionView,
-    actor: Option<Actor>,
-}
-
-impl Entry {
-    fn begin(users: &Users, request: &Request, visit: &Visit, caller: Option<&Caller>) -> Self {
-        let mut action = ActionView {
-            sequence: 0,
-            time_ms: now(),
-            user: caller.map(|caller| caller.name.clone()),
-            from: visit.from.map_or_else(|| "socket".to_owned(), |from| from.to_canonical().to_string()),
-            method: Text::<16>::clipped(request.method().as_str()).to_string(),
-            path: Text::<256>::clipped(request.uri().path()).to_string(),
-            detail: None,
-            status: None,
-            times: 1,
-            via: visit.via.map(|via| via_parts(via).0.to_owned()),
-            uid: visit.via.and_then(|via| via_parts(via).1),
-            ledger_name: caller.map(|caller| users.ledger_name(&caller.name)),
-            records: Vec::new(),
-        };
-        if caller.is_some() {
-            users.begin_action(&mut action);
-        }
-        let actor = visit.via.and_then(|via| users.actor(&action, via));
-        Self { users: users.clone(), notes: Arc::clone(&visit.notes), action, actor }
-    }
-}
-
-impl Drop for Entry {
-    fn drop(&mut self) {
-        let mut action = ActionView { detail: self.notes.detail.get().cloned(), ..std::mem::take(&mut self.action) };
-        if let Some(user) = self.notes.user.get().filter(|_| action.user.is_none()) {
-            (action.user, action.via) = (Some(user.clone()), Some(via_parts(via_of(user, true)).0.to_owned()));
-        }
-        if action.user.is_some() || !self.notes.is_omitted.load(Ordering::Relaxed) {
-            self.users.end_action(action);
-        }
     }
 }

@@ -68,3 +68,9 @@ impl Identity {
         Self::read(file, file)
     }
 }
+
+/// Whether a URL names this machine, and so needs no TLS.
+pub(crate) fn is_loopback(url: &reqwest::Url) -> bool {
+    let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
+    host == "localhost" || host.parse().is_ok_and(|ip: std::net::IpAddr| ip.is_loopback())
+}

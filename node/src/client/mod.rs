@@ -287,9 +287,7 @@ impl ApiClient {
 
     /// Whether the API is a URL on loopback.
     pub fn is_loopback(&self) -> bool {
-        let Endpoint::Http(url) = &self.endpoint else { return false };
-        let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
-        host == "localhost" || host.parse().is_ok_and(|ip: std::net::IpAddr| ip.is_loopback())
+        matches!(&self.endpoint, Endpoint::Http(url) if crate::api::tls::is_loopback(url))
     }
 
     /// The response, or the site's refusal.

@@ -66,6 +66,14 @@ pub async fn in_time<T: Send + 'static>(question: impl Future<Output = T> + Send
     tokio::time::timeout(scaled(ENGINE_WAIT), tokio::spawn(question)).await.ok()?.ok()
 }
 
+/// Fails in a mesh whose rules are too old for something.
+pub fn require_rules(state: &State, rules: u16, what: &str) -> Result<(), ApiProblem> {
+    if state.rules() >= rules {
+        return Ok(());
+    }
+    Err(ApiProblem::new(Kind::Conflict, format!("{what} needs rules {rules}")).remedy("run `godwit upgrade` first"))
+}
+
 pub fn unknown_profile(name: &str) -> ApiProblem {
     ApiProblem::new(Kind::NotFound, format!("there is no profile `{name}`"))
         .remedy("`godwit profile list` lists the profiles")

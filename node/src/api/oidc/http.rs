@@ -27,9 +27,7 @@ pub enum Silence {
 
 /// Whether a URL has TLS, or stays on this machine.
 pub fn is_secure(url: &Url) -> bool {
-    let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
-    let is_loopback = host == "localhost" || host.parse().is_ok_and(|ip: std::net::IpAddr| ip.is_loopback());
-    url.scheme() == "https" || url.scheme() == "http" && is_loopback
+    url.scheme() == "https" || url.scheme() == "http" && crate::api::tls::is_loopback(url)
 }
 
 impl Http {

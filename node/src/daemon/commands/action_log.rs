@@ -4,7 +4,6 @@ use std::io::{BufWriter, Seek};
 use std::sync::Arc;
 use std::time::Duration;
 
-use godwit_ledger::state::State;
 use godwit_protocol::record::user::{LogHead, UserChange};
 use godwit_protocol::version::USER_RULES;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -13,21 +12,13 @@ use tracing::{debug, warn};
 use super::Commands;
 use crate::api::acting;
 use crate::api::download::Download;
-use crate::api::error::{ApiProblem, Kind};
+use crate::api::error::ApiProblem;
 use crate::api::users::PinnedHead;
 use crate::daemon::backups::blocking;
-use crate::daemon::problem::unsaved;
+use crate::daemon::problem::{require_rules, unsaved};
 
 /// The least time between two heads.
 const INTERVAL: Duration = Duration::from_secs(60);
-
-pub(super) fn check_rules(state: &State, what: &str) -> Result<(), ApiProblem> {
-    if state.rules() >= USER_RULES {
-        return Ok(());
-    }
-    Err(ApiProblem::new(Kind::Conflict, format!("{what} needs rules {USER_RULES}"))
-        .remedy("run `godwit upgrade` first"))
-}
 
 impl Commands {
     /// Appends a head one interval after the log has grown. An export meanwhile has the next turn.
@@ -64,7 +55,7 @@ impl Commands {
 
     /// A site that cannot append the head exports its log all the same, and the file says so.
     pub async fn export_actions(self: Arc<Self>) -> Result<Download, ApiProblem> {
-        check_rules(&self.context.ledger.borrow(), "an export of the log of actions")?;
+        require_rules(&self.context.ledger.borrow(), USER_RULES, "an export of the log of actions")?;
         let mut next = self.next_head.lock().await;
         // The file then has the requests that end during the wait.
         if !self.users.is_log_covered() {

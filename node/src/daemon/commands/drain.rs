@@ -39,10 +39,16 @@ impl Commands {
 /// Stores whether the site is drained, for its next start, and who began that, for its offers.
 fn remember(data_dir: &Path, on: bool) -> std::io::Result<()> {
     let mark = data_dir.join(DRAINED);
-    // A full disk must not prevent the drain.
-    let name_actor = |file: File| drop(serde_json::to_writer(&file, &acting::current()).map(|()| file.sync_all()));
-    match if on { File::create_new(mark).map(name_actor) } else { std::fs::remove_file(mark) } {
-        Err(error) if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::AlreadyExists) => return Err(error),
+    let create = || {
+        let file = File::options().create(true).append(true).open(&mark)?;
+        if file.metadata()?.len() == 0 {
+            // A full disk must not prevent the drain.
+            drop(serde_json::to_writer(&file, &acting::current()).map(|()| file.sync_all()));
+        }
+        Ok(())
+    };
+    match if on { create() } else { std::fs::remove_file(&mark) } {
+        Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
         _ => {}
     }
     File::open(data_dir)?.sync_all()

@@ -4,12 +4,14 @@ use std::sync::Arc;
 
 use godwit_protocol::SiteId;
 use godwit_protocol::operator::TenantName;
+use godwit_protocol::version::VOLUME_RULES;
 
 use super::Commands;
 use crate::api::caller::Caller;
 use crate::api::error::ApiProblem;
 use crate::api::operation::{Operation, Target};
 use crate::daemon::lifecycle::left_volumes::LeftVolumes;
+use crate::daemon::problem::require_rules;
 use crate::daemon::remote::wire::Frame;
 
 impl Commands {
@@ -40,7 +42,7 @@ impl Commands {
         name: String,
         caller: Caller,
     ) -> Result<(), ApiProblem> {
-        crate::daemon::volumes::check_rules(&self.context.ledger.borrow(), "moving a volume")?;
+        require_rules(&self.context.ledger.borrow(), VOLUME_RULES, "moving a volume")?;
         let operation = Operation::MoveVolume(self.volumes.scope(tenant), name.clone(), to);
         let (mut session, mut frame) = self.remote.start(Target::Site(from), &caller, operation).await?;
         while let Frame::Progress { done, total } = frame {

@@ -27,7 +27,7 @@ use super::lifecycle::adoption::{check_at_rest, missing_files, place_arrival};
 use super::lifecycle::held_volumes::VolumeLock;
 use super::lifecycle::left_volumes::LeftVolumes;
 use super::loop_core::LoopHandle;
-use super::problem::{engine, unsaved};
+use super::problem::{engine, require_rules, unsaved};
 use super::remote::Remote;
 use super::volume_names;
 use crate::api::acting;
@@ -47,14 +47,6 @@ pub(super) struct Volumes {
     drain: drain::DrainState,
     /// Who has deleted each volume that the ledger still has, by its scope and name.
     removers: parking_lot::Mutex<BTreeMap<(godwit_protocol::Hash, String), Actor>>,
-}
-
-pub(super) fn check_rules(state: &State, what: &str) -> Result<(), ApiProblem> {
-    if state.records_volumes() {
-        return Ok(());
-    }
-    Err(ApiProblem::new(Kind::Conflict, format!("{what} needs rules {VOLUME_RULES}"))
-        .remedy("run `godwit upgrade` first"))
 }
 
 pub(super) fn not_kept(name: &str) -> ApiProblem {
@@ -150,7 +142,7 @@ impl Volumes {
         site: SiteId,
         name: String,
     ) -> Result<(), ApiProblem> {
-        check_rules(&self.state(), "giving up a volume")?;
+        require_rules(&self.state(), VOLUME_RULES, "giving up a volume")?;
         LeftVolumes::at(&self.context.config.data_dir, self.scope(tenant.clone()).scope, site).forget(&name);
         self.give_up_where(tenant, &name, |keeper| keeper == site).await?;
         self.settle().await;
