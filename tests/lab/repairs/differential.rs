@@ -9,7 +9,8 @@ use super::{MOVES, both_engines};
 
 static GENERATOR: Recipe = Recipe {
     user: "root",
-    memory: "1g",
+    // A batch forks some 60 copies of the generator, which has 20 MiB once it has compared one.
+    memory: "2g",
     command: &["python3", "-BS", "/srv/differential"],
     loading: None,
     ..cases::CLOCK
