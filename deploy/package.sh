@@ -57,10 +57,17 @@ main() {
   install_toolchain
   criu_fetch "$cache/work"
   cargo fetch --locked --quiet
-  # The build root has no network and no Node.js.
-  npm --prefix node/dashboard ci --silent --prefer-offline
-  npm --prefix node/dashboard run --silent build -- --logLevel warn
+  build_dashboard
   build
+}
+
+# The build root has no network and no Node.js. An unchanged result keeps its dates, or cargo would compile godwit again.
+build_dashboard() {
+  local built dist=node/dashboard/dist
+  built=$(realpath "$cache")/dashboard
+  npm --prefix node/dashboard ci --silent --prefer-offline
+  npm --prefix node/dashboard run --silent build -- --logLevel warn --outDir "$built" --emptyOutDir
+  diff -qr "$built" "$dist" &>/dev/null || { rm -rf "$dist" && mv "$built" "$dist"; }
 }
 
 make_root() {
