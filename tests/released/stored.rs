@@ -127,6 +127,13 @@ fn the_audit_gives_the_released_report(release: Release) -> Result<()> {
     ensure_prints(release, "audit --genesis genesis.toml data", "files/audit.json", &["took_ms", "signatures_per_s"])
 }
 
+#[tokio::test(flavor = "current_thread")]
+async fn a_program_audits_on_a_runtime_with_one_thread() -> Result<()> {
+    let site = V3.copy("site")?;
+    let [genesis, data] = ["genesis.toml", "data"].map(|name| site.path().join(name).display().to_string());
+    Ok(godwit::cli::run(clap::Parser::try_parse_from(["godwit", "audit", "--genesis", &genesis, &data])?).await?)
+}
+
 fn the_released_proof_verifies_and_is_made_the_same(release: Release) -> Result<()> {
     ensure_prints(release, "verify --genesis genesis.toml record.proof", "files/verify.json", &["summary"])?;
     let (record, made) = (release.json("site.json")?["proved"].take(), tempfile::tempdir()?);

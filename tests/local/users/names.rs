@@ -9,6 +9,13 @@ fn a_hashed_name_shows_only_after_its_disclosure_and_the_log_outlasts_a_kill() -
     let mut add = root.godwit()?;
     add.env("GODWIT_API_TOKEN", text(&token["secret"])).args(["--api", &format!("http://{}", site.api)]);
     artifacts::run(add.args(["profile", "add", "small", "--cpus", "1", "--memory", "64m"]))?;
+
+    root.say(&["profile", "add", "large", "--cpus", "2", "--memory", "1g"])?;
+    let table = site.request(&bearer(&token), "GET /v1/export/records.csv", &Value::Null)?;
+    let (table, exported) = (std::io::read_to_string(table)?, root.show(&["export", "--live", "--format", "csv"])?);
+    let actor = |csv: &str| Some(csv.replace('"', "").split_once("(socket),")?.1.lines().next()?.to_owned());
+    ensure!(actor(&table).is_some() && actor(&table) == actor(&exported), "{table}\n{exported}");
+
     root.kill()?;
     root.start()?;
     site.mesh.until("the site is back", LONG, |mesh| mesh.agree(&mesh.nodes))?;

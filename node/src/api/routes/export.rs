@@ -13,7 +13,7 @@ use crate::api::body::Params;
 use crate::api::caller::Caller;
 use crate::api::csv::{cell, encode};
 use crate::api::error::ApiProblem;
-use crate::api::view::{ContainerView, FoundRecord, Move, RecordQuery};
+use crate::api::view::{ActorView, ContainerView, FoundRecord, Move, RecordQuery};
 
 /// Each column's heading, and its cell in a row.
 type Columns<T> = &'static [(&'static str, fn(&T) -> String)];
@@ -49,8 +49,8 @@ const HANDOFFS: Columns<Move> = &[
     ("bytes", |one| cell(one.bytes)),
     ("ended", |one| cell(&one.ended)),
     ("user", |one| cell(one.actor.as_ref().map(|actor| &actor.user))),
-    ("via", |one| cell(one.actor.as_ref().map(|actor| &actor.via))),
-    ("user_site", |one| cell(one.actor.as_ref().map(|actor| &actor.site_name))),
+    ("via", |one| cell(one.actor.as_ref().map(ActorView::via_with_uid))),
+    ("user_site", |one| cell(one.actor.as_ref().map(|actor| actor.site))),
 ];
 
 const RECORDS: Columns<FoundRecord> = &[
@@ -64,8 +64,8 @@ const RECORDS: Columns<FoundRecord> = &[
     ("container", |one| cell(one.container)),
     ("summary", |one| cell(&one.record.summary)),
     ("user", |one| cell(one.record.actor.as_ref().map(|actor| &actor.user))),
-    ("via", |one| cell(one.record.actor.as_ref().map(|actor| &actor.via))),
-    ("user_site", |one| cell(one.record.actor.as_ref().map(|actor| &actor.site_name))),
+    ("via", |one| cell(one.record.actor.as_ref().map(ActorView::via_with_uid))),
+    ("user_site", |one| cell(one.record.actor.as_ref().map(|actor| actor.site))),
 ];
 
 /// Records that are read and sent at a time, unless the request says otherwise.

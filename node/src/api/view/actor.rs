@@ -24,6 +24,13 @@ pub struct ActorView {
     pub entry: Option<u64>,
 }
 
+impl ActorView {
+    /// The way in as exports have it, such as `oidc` or `socket:0`.
+    pub(crate) fn via_with_uid(&self) -> String {
+        self.uid.map_or_else(|| self.via.clone(), |uid| format!("{}:{uid}", self.via))
+    }
+}
+
 /// The name of a way in, with the socket's user id.
 pub(crate) const fn via_parts(via: Via) -> (&'static str, Option<u32>) {
     match via {

@@ -109,6 +109,13 @@ pub struct AuditSummary {
     pub took_ms: u64,
     /// Signatures verified in a second.
     pub signatures_per_s: u64,
+}
+
+/// The output of `godwit audit`.
+#[derive(Serialize)]
+struct Outcome {
+    #[serde(flatten)]
+    audited: Audited,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     logs: Vec<CheckedLog>,
 }
@@ -131,41 +138,42 @@ pub async fn audit(
     let mut chronicle =
         (report.is_some() || !logs.is_empty()).then(|| Chronicle::new(&genesis.body, args.period, report.is_some()));
     let (bar, trusted) = (out.progress("audit"), (args.checkpoint, args.accept.accepted()));
-    let mut observe = |block: &Block, applied: &Applied| chronicle.iter_mut().for_each(|it| it.follow(block, applied));
-    let mut progress = |at, took| bar.set_message(progress_text(at, took));
-    // A block below the first one does not belong there, and is found.
-    let audited = tokio::task::block_in_place(|| {
-        source.blocks(0, |blocks| audit_trusting(&genesis, trusted, blocks, &mut progress, &mut observe))
+    let (mesh, shown) = (genesis.body.name.clone(), bar.clone());
+    let replayed = tokio::task::spawn_blocking(move || {
+        let mut observe =
+            |block: &Block, applied: &Applied| chronicle.iter_mut().for_each(|it| it.follow(block, applied));
+        let mut progress = |at, took| shown.set_message(progress_text(at, took));
+        // A block below the first one does not belong there, and is found.
+        (source.blocks(0, |blocks| audit_trusting(&genesis, trusted, blocks, &mut progress, &mut observe)), chronicle)
     });
+    let replayed =
+        replayed.await.map_err(|error| CliError::Part { what: "audit", source: error.into(), remedy: None })?;
     bar.finish_and_clear();
-    let audited = match (audited, chronicle) {
-        (Audited::Ok(mut summary), Some(mut chronicle)) => {
-            summary.logs = logs.into_iter().map(|log| log.check(&chronicle, &summary.report)).collect();
+    let outcome = match replayed {
+        (Audited::Ok(summary), Some(mut chronicle)) => {
+            let logs: Vec<_> = logs.into_iter().map(|log| log.check(&chronicle, &summary.report)).collect();
             if let Some((path, file)) = report {
                 for (user, _) in args.disclosed.iter().filter(|(user, key)| !chronicle.disclose(user, key)) {
                     out.remark(&format!("warning: no record has the hash of `{user}` with that key"));
                 }
-                let page = report::render(genesis.body.name.as_str(), &summary, chronicle);
+                let page = report::render(mesh.as_str(), &summary, &logs, chronicle);
                 let written = file.file().write_all(page.as_bytes()).and_then(|()| Ok(file.commit()?));
                 written.map_err(CliError::file("write", path))?;
                 out.remark(&format!("wrote the report {}", path.display()));
             }
-            if summary.logs.iter().all(|log| log.problem.is_none()) {
-                Audited::Ok(summary)
-            } else {
-                Audited::BadLog(summary)
-            }
+            let verdict = if logs.iter().all(|log| log.problem.is_none()) { Audited::Ok } else { Audited::BadLog };
+            Outcome { audited: verdict(summary), logs }
         }
-        (audited, _) => audited,
+        (audited, _) => Outcome { audited, logs: Vec::new() },
     };
-    out.show(&audited, audited_text)?;
-    match audited {
+    out.show(&outcome, |outcome| audited_text(&outcome.audited, &outcome.logs))?;
+    match outcome.audited {
         Audited::Ok(_) => Ok(()),
-        Audited::BadLog(summary) => {
+        Audited::BadLog(_) => {
             let problem = |log: &CheckedLog| Some(format!("{} does not verify: {}", log.file, log.problem.as_ref()?));
             Err(CliError::Verdict(format!(
                 "audit: {}",
-                summary.logs.iter().filter_map(problem).collect::<Vec<_>>().join("; ")
+                outcome.logs.iter().filter_map(problem).collect::<Vec<_>>().join("; ")
             )))
         }
         Audited::Recovery(at) => Err(recoveries::stopped("audit", at)),
@@ -213,7 +221,7 @@ where
         Ok(report) => {
             let took = begun.elapsed();
             let (took_ms, signatures_per_s) = (millis(took), per_second(report.signatures, took));
-            Audited::Ok(AuditSummary { report, checkpoint, took_ms, signatures_per_s, logs: Vec::new() })
+            Audited::Ok(AuditSummary { report, checkpoint, took_ms, signatures_per_s })
         }
         Err(Finding { fault: Fault::Recovery(at), .. }) => Audited::Recovery(at),
         Err(finding) => Audited::Bad { height: finding.height.0, reason: chain(&finding.fault) },
@@ -234,7 +242,7 @@ fn progress_text(at: Progress, took: Duration) -> String {
     format!("audit: block {}, {} signatures; {blocks} blocks/s, {signatures} signatures/s", at.height, at.signatures)
 }
 
-pub(in crate::cli) fn audited_text(audited: &Audited) -> String {
+pub(in crate::cli) fn audited_text(audited: &Audited, logs: &[CheckedLog]) -> String {
     let (Audited::Ok(verified) | Audited::BadLog(verified)) = audited else { return String::new() };
     let report = &verified.report;
     let kinds: Vec<_> = report.records.iter().map(|(kind, n)| format!("{n} {kind}")).collect();
@@ -256,7 +264,7 @@ pub(in crate::cli) fn audited_text(audited: &Audited) -> String {
     rows.extend(trusted.map(|trusted| ("trusted", trusted)));
     rows.extend(report.recoveries.iter().map(|at| ("recovery", recoveries::passed(at))));
     let mut text = fields(&rows);
-    text.extend(verified.logs.iter().map(CheckedLog::text));
+    text.extend(logs.iter().map(CheckedLog::text));
     if matches!(audited, Audited::Ok(_)) {
         text.push_str(&format!("{}\n", console::style("audit: OK").green().bold()));
     }

@@ -84,38 +84,20 @@ pub async fn run(api: &ApiClient, command: OidcCommand, out: Out) -> Result<(), 
             return out.done("your sites have no identity provider now");
         }
         OidcCommand::Set(args) => {
-            let SetArgs {
-                issuer,
-                client_id,
-                grants,
-                audience,
-                scopes,
-                consent,
-                name_claim,
-                ca_file,
-                session,
-                recheck,
-                offline,
-            } = *args;
-            let ca_pem = ca_file.as_deref().map(input::read_edited).transpose()?;
-            let (session_ms, recheck_ms, offline_ms) = (session, recheck, offline);
-            api.post(
-                &path,
-                &OidcSettings {
-                    issuer,
-                    client_id,
-                    grants,
-                    audience,
-                    scopes,
-                    consent,
-                    name_claim,
-                    ca_pem,
-                    session_ms,
-                    recheck_ms,
-                    offline_ms,
-                },
-            )
-            .await?
+            let settings = OidcSettings {
+                issuer: args.issuer,
+                client_id: args.client_id,
+                grants: args.grants,
+                audience: args.audience,
+                scopes: args.scopes,
+                consent: args.consent,
+                name_claim: args.name_claim,
+                ca_pem: args.ca_file.as_deref().map(input::read_edited).transpose()?,
+                session_ms: args.session,
+                recheck_ms: args.recheck,
+                offline_ms: args.offline,
+            };
+            api.post(&path, &settings).await?
         }
     };
     out.show(&view, text)?;

@@ -177,7 +177,7 @@ pub fn verify(args: &VerifyArgs, out: Out) -> Result<(), CliError> {
     }
     // `Proved` lacks the record's attributes, which have its actor, and the time of a change that was made while cut off.
     let summary = summary(&bundle.genesis, &bundle.attested.record.body.message);
-    let actor = founders(&bundle.genesis).actor_of(&bundle.attested.record.body.message);
+    let actor = History::founded(&bundle.genesis).actor_of(&bundle.attested.record.body.message);
     out.show(&VerifiedProof { summary, actor, ..describe(&bundle.genesis, proved, wanted) }, proof_text)
 }
 
@@ -246,15 +246,7 @@ pub(in crate::cli) fn proof_text(proof: &VerifiedProof) -> String {
 
 /// One line about what a record says, with the names that a genesis gives.
 pub fn summary(genesis: &Genesis, message: &Message) -> String {
-    crate::daemon::summary(message, &founders(genesis))
-}
-
-fn founders(genesis: &Genesis) -> History {
-    let mut names = History::default();
-    for member in genesis.members.iter() {
-        names.name_site(member.site, member.name.as_str());
-    }
-    names
+    crate::daemon::summary(message, &History::founded(genesis))
 }
 
 #[cfg(test)]

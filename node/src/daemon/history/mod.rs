@@ -15,6 +15,7 @@ mod takeovers;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use godwit_ledger::genesis::Genesis;
 use godwit_ledger::state::{Auction, Phase};
 use godwit_protocol::actor::Actor;
 use godwit_protocol::attributes::Attributes;
@@ -103,6 +104,13 @@ struct Moment {
 }
 
 impl History {
+    /// A history with only the founders' names.
+    pub(crate) fn founded(genesis: &Genesis) -> Self {
+        let mut history = Self::default();
+        genesis.members.iter().for_each(|member| history.name_site(member.site, member.name.as_str()));
+        history
+    }
+
     /// Records a member's name.
     pub fn name_site(&mut self, site: SiteId, name: &str) {
         self.sites.insert(site, name.to_owned());

@@ -346,7 +346,7 @@ module! {
     Audited { variants(Ok{0} Bad{height reason}) }
     Check { fields(name verdict found remedy) calls(T::new(String::new(), any(), String::new(), String::new());) }
     Verdict { variants(Pass Warn Fail) }
-    Verified { fields(report checkpoint took_ms signatures_per_s) }
+    Verified { literal(report checkpoint took_ms signatures_per_s) }
 }
 module! {
     use godwit::clock::{now};

@@ -67,8 +67,7 @@ pub struct Chronicle {
 
 impl Chronicle {
     pub fn new(genesis: &Genesis, period: Period, follows_custody: bool) -> Self {
-        let mut names = History::default();
-        genesis.members.iter().for_each(|member| names.name_site(member.site, member.name.as_str()));
+        let names = History::founded(genesis);
         let selects: fn(&Register) -> bool = if follows_custody { |_| true } else { |_| false };
         let (caused, heads, changes, exceptions, moves, restarting, actors, first_keys, disclosed) = Default::default();
         let custody = CustodyTracker::new(selects);

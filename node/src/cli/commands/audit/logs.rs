@@ -222,7 +222,9 @@ impl ExportedLog {
         if self.header.mesh != ledger.mesh {
             return Some(format!("it is of another mesh, {}", self.header.mesh));
         }
-        let (end, _) = self.links.last()?;
+        let Some((end, _)) = self.links.last() else {
+            return Some("it is empty, so no head in the ledger covers it: export it again".to_owned());
+        };
         let kept: usize = self.links.iter().map(|(_, entries)| entries.len()).sum();
         if end.dropped > 0 && kept < KEPT_MIN {
             return Some(format!(
@@ -312,11 +314,10 @@ impl CheckedLog {
     /// The verdict, in one line.
     pub fn verdict(&self) -> String {
         match (&self.problem, self.height.zip(self.until_ms)) {
-            (Some(problem), _) => format!("does not verify: {problem}"),
             (None, Some((height, time))) => {
                 format!("is verified up to its head in block {height}, of {} UTC", moment(time))
             }
-            (None, None) => "is empty, so nothing of it is verified".to_owned(),
+            (problem, _) => format!("does not verify: {}", problem.as_deref().unwrap_or_default()),
         }
     }
 

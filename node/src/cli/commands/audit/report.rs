@@ -21,9 +21,9 @@ use crate::terminal::output::table::{moment, or_dash, short, span};
 const FIXED: [&str; 11] =
     ["Time", "Block", "Record", "Kind", "Reason", "Role", "Operator", "Since", "Until", "No.", "Status"];
 
-pub fn render(mesh: &str, summary: &AuditSummary, mut chronicle: Chronicle) -> String {
+pub fn render(mesh: &str, summary: &AuditSummary, logs: &[CheckedLog], mut chronicle: Chronicle) -> String {
     let (period, containers) = (chronicle.period, containers(&mut chronicle));
-    let caused = caused(summary, &chronicle);
+    let caused = caused(logs, &chronicle);
     let sections = [
         ("exceptions", "Exceptional events", chronicle.exceptions.len(), facts(&chronicle, &chronicle.exceptions)),
         (
@@ -35,7 +35,7 @@ pub fn render(mesh: &str, summary: &AuditSummary, mut chronicle: Chronicle) -> S
         ("moves", "Moves", chronicle.moves.len(), moves(&chronicle)),
         ("people", "Records that users caused", caused.len(), table(FACTS, caused)),
         ("containers", "Containers", containers.len(), custody(&containers)),
-        ("logs", "Logs of actions", summary.logs.len(), logs(&summary.logs, &chronicle)),
+        ("logs", "Logs of actions", logs.len(), entries(logs, &chronicle)),
     ];
     let from = period.since.map_or_else(|| "the founding".to_owned(), second);
     let to = second(period.until.unwrap_or(summary.report.time));
@@ -52,12 +52,12 @@ pub fn render(mesh: &str, summary: &AuditSummary, mut chronicle: Chronicle) -> S
             body {
                 h1 { "Audit of the mesh " bdi { (mesh) } }
                 p.muted { "From " (from) " to " (to) ". All times are UTC." }
-                @for log in summary.logs.iter().filter(|log| log.problem.is_some()) {
+                @for log in logs.iter().filter(|log| log.problem.is_some()) {
                     p.bad { "The log of " bdi { (log.site_name) } " " (log.verdict()) "." }
                 }
                 nav { @for (id, title, count, _) in &sections { a href={ "#" (id) } { b { (count) } (title) } } }
                 h2 { "What was verified" }
-                (verified(summary, &chronicle))
+                (verified(summary, logs, &chronicle))
                 @for (id, title, _, content) in &sections { h2 id=(id) { (title) } (content) }
             }
         }
@@ -84,10 +84,10 @@ fn table<const N: usize>(headings: [&str; N], rows: Vec<[String; N]>) -> Markup 
     }
 }
 
-fn verified(summary: &AuditSummary, chronicle: &Chronicle) -> Markup {
+fn verified(summary: &AuditSummary, logs: &[CheckedLog], chronicle: &Chronicle) -> Markup {
     let ledger = &summary.report;
     let given: BTreeSet<_> =
-        summary.logs.iter().filter(|log| log.height.is_some()).map(|log| chronicle.first_key(log.site)).collect();
+        logs.iter().filter(|log| log.height.is_some()).map(|log| chronicle.first_key(log.site)).collect();
     let logging = chronicle.heads.iter().filter(|one| chronicle.period.contains(one.time)).map(|one| one.site);
     let acting =
         chronicle.caused.iter().filter(|(fact, actor)| actor.entry.is_some() && chronicle.period.contains(fact.time));
@@ -111,14 +111,15 @@ fn verified(summary: &AuditSummary, chronicle: &Chronicle) -> Markup {
                 dt { "Trusted" } dd { "block " (trusted.height.0) " by its hash; the certificates up to it were not verified" }
             }
             @for recovery in &ledger.recoveries { dt { "Trusted" } dd { (recoveries::passed(recovery)) } }
-            @for log in &summary.logs { dt { "Log" } dd { "that of " bdi { (log.site_name) } " " (log.verdict()) } }
+            @for log in logs { dt { "Log" } dd { "that of " bdi { (log.site_name) } " " (log.verdict()) } }
             @if !lacking.is_empty() { dt { "Logs not verified" } dd { (lacking.join(", ")) } }
             dt { "Written" } dd { (second(now())) " by godwit " (env!("CARGO_PKG_VERSION")) }
         }
         p.muted {
             "A user's name and a log are a site's own statement. The ledger proves that the site made it and has not changed it, "
-            "and not that the site's root was honest. A record without a user was caused by a policy, or before the mesh "
-            "recorded users. A crash or reboot within one site makes no record. This file is not signed: repeat the audit to check it."
+            "and not that the site's root was honest. A record names no user if a policy caused it, if its site left or rotated "
+            "its key, if its site restarted during the request, or if the mesh did not record users yet. "
+            "A crash or reboot within one site makes no record. This file is not signed: repeat the audit to check it."
         }
     }
 }
@@ -145,10 +146,10 @@ fn facts(chronicle: &Chronicle, facts: &[Fact]) -> Markup {
     )
 }
 
-fn caused(summary: &AuditSummary, chronicle: &Chronicle) -> Vec<[String; 7]> {
+fn caused(logs: &[CheckedLog], chronicle: &Chronicle) -> Vec<[String; 7]> {
     let within = chronicle.caused.iter().filter(|(fact, _)| chronicle.period.contains(fact.time));
     let rows = within.map(|(fact, actor)| {
-        let is_unconfirmed = summary.logs.iter().any(|log| log.unconfirmed.contains(&fact.record));
+        let is_unconfirmed = logs.iter().any(|log| log.unconfirmed.contains(&fact.record));
         fact_row(
             chronicle,
             fact,
@@ -225,7 +226,7 @@ fn request(entry: &ActionView, chronicle: &Chronicle) -> String {
     actions::request(entry).split('/').map(named).collect::<Vec<_>>().join("/")
 }
 
-fn logs(logs: &[CheckedLog], chronicle: &Chronicle) -> Markup {
+fn entries(logs: &[CheckedLog], chronicle: &Chronicle) -> Markup {
     let row = |entry: &ActionView| {
         let (status, subject) = (or_dash(entry.status.map(|status| status.to_string())), or_dash(entry.detail.clone()));
         [

@@ -92,6 +92,7 @@ fn a_rewritten_log_fails_even_with_a_later_head_of_its_own() {
     for (users, problem, shown) in [
         (&["ana", "eve"][..], "differs from the head", 0),
         (&["ana"], "no such head", 0),
+        (&[], "does not verify: it is empty", 0),
         (&["ana", "-ben"], "entries were removed", 1),
         (&["ana", "ben", "eve"], "no such head", 2),
     ] {
@@ -143,7 +144,7 @@ fn the_report_has_the_periods_exceptions_with_their_users_as_text() {
     let page = |period| {
         let (summary, mut chronicle) = audited(&mesh, period);
         assert!(chronicle.disclose("ana", &key) && !chronicle.disclose("ben", &key));
-        report::render("<b>", &summary, chronicle)
+        report::render("<b>", &summary, &[], chronicle)
     };
     let whole = page(Period::default());
     for text in [
@@ -173,6 +174,6 @@ fn an_audit_stops_at_a_recovery_until_it_has_its_hash_and_then_names_it() {
     assert_eq!(stopped, serde_json::json!({ "verdict": "recovery", "height": 2, "block": hash }));
 
     let passed = accepting(hash);
-    assert!(audited_text(&passed).contains(&format!("block 2 was accepted without a quorum; its hash is {hash}")));
+    assert!(audited_text(&passed, &[]).contains(&format!("block 2 was accepted without a quorum; its hash is {hash}")));
     assert_eq!(serde_json::to_value(&passed).unwrap()["recoveries"][0]["block"], hash.to_string());
 }

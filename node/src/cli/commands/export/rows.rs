@@ -13,6 +13,7 @@ use godwit_protocol::{ContainerId, Message, OfferId, RecordId, SiteId, Time, dec
 use serde::Serialize;
 
 use crate::api::csv::defuse;
+use crate::api::view::ActorView;
 use crate::cli::ledger_source::{BoxError, recoveries};
 use crate::daemon::{History, summary};
 use crate::terminal::error::CliError;
@@ -168,8 +169,7 @@ impl RowExporter {
             let (height, time) = (header.height.0, header.time);
             let (acted_at, note) = (record.body.message.attributes().get::<ActedAt>().map(|at| at.0), note(&message));
             let actor = names.actor_of(&record.body.message);
-            let via =
-                actor.as_ref().map(|its| its.uid.map_or_else(|| its.via.clone(), |uid| format!("{}:{uid}", its.via)));
+            let via = actor.as_ref().map(ActorView::via_with_uid);
             let (user, user_site) = actor.map(|its| (its.user, its.site)).unzip();
             rows.push(Row {
                 height,
