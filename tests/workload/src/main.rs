@@ -109,6 +109,8 @@ fn serve(options: &Serve) -> anyhow::Result<ExitCode> {
         verification: Mutex::default(),
         churning: AtomicBool::default(),
     });
+    // A gap needs a tick before it, and the process may be stopped before its threads have run.
+    lock(&service.gaps).tick(wall_clock_ns());
     say(&format!("instance {instance:016x} http {port} lines {}", port + 1));
     start_threads(&service, options);
 

@@ -4,6 +4,12 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, Output, Stdio};
+use std::thread::sleep;
+use std::time::Duration;
+
+use nix::sys::signal::{Signal, kill};
+use nix::sys::wait::{WaitPidFlag, waitpid};
+use nix::unistd::Pid;
 
 const WORKLOAD: &str = env!("CARGO_BIN_EXE_workload");
 
@@ -35,8 +41,14 @@ impl Running {
         String::from_utf8(output.stdout).unwrap()
     }
 
-    fn signal(&self, name: &str) {
-        signal(name, &self.child);
+    fn signal(&self, signal: Signal) {
+        kill(pid(&self.child), signal).unwrap();
+    }
+
+    /// Returns when every thread has stopped.
+    fn stop(&self) {
+        self.signal(Signal::SIGSTOP);
+        waitpid(pid(&self.child), Some(WaitPidFlag::WUNTRACED)).unwrap();
     }
 }
 
@@ -47,8 +59,8 @@ impl Drop for Running {
     }
 }
 
-fn signal(name: &str, child: &Child) {
-    assert!(Command::new("kill").args([name, &child.id().to_string()]).status().unwrap().success());
+fn pid(child: &Child) -> Pid {
+    Pid::from_raw(child.id().try_into().unwrap())
 }
 
 fn run(arguments: &[&str]) -> Output {
@@ -146,7 +158,7 @@ fn the_log_counts_and_a_signal_ends_the_process_well() {
         workload.log.read_line(&mut line).unwrap();
         assert_eq!(line, expected);
     }
-    workload.signal("-TERM");
+    workload.signal(Signal::SIGTERM);
     assert_eq!(workload.child.wait().unwrap().code(), Some(0));
 }
 
@@ -154,14 +166,19 @@ fn the_log_counts_and_a_signal_ends_the_process_well() {
 fn a_stopped_process_shows_as_a_gap_inside_and_as_a_stall_outside() {
     let scratch = Scratch::new("stall");
     let workload = Running::start(&scratch.journal(), &[]);
-    let probe = start_probe(&workload, &[]);
+    let mut probe = start_probe(&workload, &[]);
     workload.ask("/reset", "POST");
-    workload.signal("-STOP");
-    std::thread::sleep(std::time::Duration::from_millis(700));
-    workload.signal("-CONT");
+    workload.stop();
+    // The stall begins when the probe has read the last line and sleeps.
+    while !std::fs::read_to_string(format!("/proc/{}/stat", probe.id())).unwrap().contains(") S ") {
+        assert_eq!(probe.try_wait().unwrap(), None);
+        sleep(Duration::from_millis(1));
+    }
+    sleep(Duration::from_millis(700));
+    workload.signal(Signal::SIGCONT);
     // The probe has seen the end of the stall when the workload has served again.
     let gaps = workload.ask("/gaps", "GET");
-    signal("-TERM", &probe);
+    kill(pid(&probe), Signal::SIGTERM).unwrap();
     let output = probe.wait_with_output().unwrap();
     let text = String::from_utf8(output.stdout).unwrap();
     assert!(output.status.success(), "{text}");
@@ -169,6 +186,17 @@ fn a_stopped_process_shows_as_a_gap_inside_and_as_a_stall_outside() {
     // Lower bounds only: for this long the process did stand still, less one tick or line before it.
     assert!(number_after(&text, "max stall ") >= 680.0, "{text}");
     assert!(number_after(&gaps, r#""max_gap_ms":"#) >= 680.0, "{gaps}");
+}
+
+#[test]
+fn a_stop_right_after_the_start_shows_as_a_gap() {
+    let scratch = Scratch::new("early");
+    let workload = Running::start(&scratch.journal(), &[]);
+    workload.stop();
+    sleep(Duration::from_millis(300));
+    workload.signal(Signal::SIGCONT);
+    let gaps = workload.ask("/gaps", "GET");
+    assert!(number_after(&gaps, r#""max_gap_ms":"#) >= 280.0, "{gaps}");
 }
 
 /// A probe that has its connection.
