@@ -27,12 +27,13 @@ use crate::runtime::NextHop;
 use crate::runtime::network::LocalNetworks;
 use crate::runtime::traits::NetworkOps;
 use overlay::Packets;
-use queue::{RouteChange, RouteQueue};
+use queue::RouteChange::{self, Refresh, Set, Withdraw};
+use queue::RouteQueue;
 
 /// The most container routes that one periodic refresh reinstalls. Each takes a few tenths of a millisecond.
 const AGAIN_MAX: usize = 16;
 
-/// The shortest interval between route refreshes, for any number of neighbours, so that they do not delay real changes.
+/// The shortest interval between route refreshes, for any number of neighbours.
 const AGAIN: Duration = Duration::from_secs(1);
 
 /// This site's routes to the mesh's containers and clients.
@@ -112,7 +113,7 @@ impl Routes {
             .map(|(id, _)| *id)
             .collect();
         for container in there {
-            self.refresh(container);
+            self.route_to_owner(container, Set);
         }
     }
 
@@ -130,26 +131,26 @@ impl Routes {
         }
         let next = in_turn(&self.containers, last, |id, owner| self.sites.contains_key(owner) && !moves(id));
         for container in &next {
-            self.refresh(*container);
+            self.route_to_owner(*container, Refresh);
         }
         self.again = Some((now, next.last().copied().unwrap_or(last)));
         let behind = self.clients.range((Bound::Excluded(self.last_client), Bound::Unbounded));
         if let Some((client, address)) = behind.chain(&self.clients).next() {
             self.last_client = *client;
-            self.wish(*address, NextHop::Tunnel);
+            self.wish(Refresh(*address, NextHop::Tunnel));
         }
     }
 
     /// Routes a client's address into the tunnel. The bridge then answers containers' ARP requests for it.
     pub fn client_enrolled(&mut self, client: ClientId, address: Address) {
         self.clients.insert(client, address);
-        self.wish(address, NextHop::Tunnel);
+        self.wish(Set(address, NextHop::Tunnel));
     }
 
     /// Removes a client's route.
     pub fn client_unenrolled(&mut self, client: &ClientId) {
         if let Some(address) = self.clients.remove(client) {
-            self.wish(address, NextHop::Here);
+            self.wish(Set(address, NextHop::Here));
         }
     }
 
@@ -172,7 +173,7 @@ impl Routes {
     pub fn container_at(&mut self, container: ContainerId, address: Address, owner: SiteId) {
         self.containers.insert(container, (address, owner));
         self.packets.container_at(address, owner);
-        self.refresh(container);
+        self.route_to_owner(container, Set);
     }
 
     /// Records a container's new owner. An arriving container is still frozen, so its local route is left to the resume.
@@ -182,14 +183,14 @@ impl Routes {
         self.packets.container_at(address, owner);
         if owner == self.me {
             // Withdraw any queued route to the source: set after the resume, it would make the container's packets loop forever.
-            let _ = self.wishes.send((address, None));
+            self.wish(Withdraw(address));
             self.origins.insert(container, before);
             self.is_stale = true;
         } else if before == self.me && !self.sites.contains_key(&owner) {
             // The new owner's next hop is not known yet, but the address must stop being local.
-            self.wish(address, NextHop::Tunnel);
+            self.wish(Set(address, NextHop::Tunnel));
         } else {
-            self.refresh(container);
+            self.route_to_owner(container, Set);
         }
     }
 
@@ -200,7 +201,7 @@ impl Routes {
         self.packets.gone(address);
         self.container_at(container, address, owner);
         if owner != self.me && !self.sites.contains_key(&owner) {
-            self.wish(address, NextHop::Tunnel);
+            self.wish(Set(address, NextHop::Tunnel));
         }
     }
 
@@ -227,7 +228,7 @@ impl Routes {
     /// Restores the route to a container's owner after this site has discarded its prepared copy. Buffered packets follow it.
     pub fn not_coming(&self, container: ContainerId) {
         if self.containers.get(&container).is_some_and(|(_, owner)| *owner != self.me) {
-            self.refresh(container);
+            self.route_to_owner(container, Set);
         }
     }
 
@@ -235,23 +236,23 @@ impl Routes {
     pub fn gone(&mut self, container: ContainerId) {
         if let Some((address, _)) = self.containers.remove(&container) {
             self.packets.gone(address);
-            self.wish(address, NextHop::Here);
+            self.wish(Set(address, NextHop::Here));
         }
     }
 
     /// Queues the route to a container's owner, unless the owner's next hop is still unknown.
-    fn refresh(&self, container: ContainerId) {
+    fn route_to_owner(&self, container: ContainerId, change: fn(Address, NextHop) -> RouteChange) {
         let Some((address, owner)) = self.containers.get(&container) else { return };
         let way = if *owner == self.me { Some(NextHop::Here) } else { self.sites.get(owner).copied() };
         if let Some(way) = way {
-            self.wish(*address, way);
+            self.wish(change(*address, way));
         }
     }
 
-    fn wish(&self, address: Address, way: NextHop) {
+    fn wish(&self, change: RouteChange) {
         // The routing task ends only when the daemon shuts down.
-        if self.wishes.send((address, Some(way))).is_err() {
-            warn!(%address, "cannot set a route: the routing task has stopped");
+        if self.wishes.send(change).is_err() {
+            warn!(?change, "cannot set a route: the routing task has stopped");
         }
     }
 }
@@ -301,13 +302,13 @@ mod tests {
         let (mut routes, mut wishes) = routes(data.path());
         let mut wished = || wishes.try_recv().ok();
         routes.container_at(id(2), address(2), ME);
-        assert_eq!(wished(), Some((address(2), Some(NextHop::Here))));
+        assert_eq!(wished(), Some(Set(address(2), NextHop::Here)));
         routes.moved(id(2), NEXT);
-        assert_eq!(wished(), Some((address(2), Some(NextHop::Tunnel))));
+        assert_eq!(wished(), Some(Set(address(2), NextHop::Tunnel)));
         // An address in the loopback network counts as a neighbour.
         let near = Address([127, 0, 0, 2].into());
         routes.site_at(NEXT, near, true, |_| false);
-        assert_eq!(wished(), Some((address(2), Some(NextHop::Via(near.0)))), "it turns out to be a neighbour");
+        assert_eq!(wished(), Some(Set(address(2), NextHop::Via(near.0))), "it turns out to be a neighbour");
     }
 
     #[test]
@@ -316,7 +317,7 @@ mod tests {
         let (mut routes, mut wishes) = routes(data.path());
         [2, 3].into_iter().for_each(|number| routes.found(id(number), address(number), FIRST, None));
         routes.site_at(FIRST, Address([192, 0, 2, 2].into()), false, |container| *container == id(2));
-        assert_eq!([wishes.try_recv().ok(), wishes.try_recv().ok()], [Some((address(3), Some(NextHop::Tunnel))), None]);
+        assert_eq!([wishes.try_recv().ok(), wishes.try_recv().ok()], [Some(Set(address(3), NextHop::Tunnel)), None]);
     }
 
     #[test]
@@ -378,7 +379,7 @@ mod tests {
         let wished: Vec<_> = std::iter::from_fn(|| wishes.try_recv().ok()).collect();
         assert_eq!(
             wished,
-            [Some(NextHop::Tunnel), Some(NextHop::Tunnel), Some(NextHop::Here)].map(|way| (address(7), way))
+            [Set(address(7), NextHop::Tunnel), Refresh(address(7), NextHop::Tunnel), Set(address(7), NextHop::Here)]
         );
     }
 
@@ -388,8 +389,8 @@ mod tests {
         let (mut routes, mut wishes) = routes(data.path());
         routes.site_at(NEXT, Address([192, 0, 2, 1].into()), false, |_| false);
         routes.container_at(id(2), address(2), NEXT);
-        for _ in ["set", "set again"] {
-            assert_eq!(wishes.try_recv(), Ok((address(2), Some(NextHop::Tunnel))));
+        for change in [Set, Refresh] {
+            assert_eq!(wishes.try_recv(), Ok(change(address(2), NextHop::Tunnel)));
             routes.set_again(Instant::now(), |_| false);
         }
     }
@@ -443,5 +444,25 @@ mod tests {
         let mut queue = RouteQueue::new(changes);
         let set: Vec<_> = std::iter::from_fn(|| queue.pop()).collect();
         assert_eq!(set, [(address(3), NextHop::Here), (address(4), NextHop::Tunnel)]);
+    }
+
+    #[test]
+    fn the_route_of_a_container_that_has_moved_does_not_wait_for_the_refresh() {
+        let data = tempfile::tempdir().unwrap();
+        let (mut routes, changes) = routes(data.path());
+        let mut queue = RouteQueue::new(changes);
+        let mut set = || std::iter::from_fn(|| queue.pop()).map(|(address, _)| address).collect::<Vec<_>>();
+        routes.site_at(FIRST, Address([192, 0, 2, 1].into()), false, |_| false);
+        routes.site_at(NEXT, Address([127, 0, 0, 2].into()), true, |_| false);
+        (2..5).for_each(|number| routes.container_at(id(number), address(number), FIRST));
+        routes.container_at(id(5), address(5), ME);
+        assert_eq!(set(), [2, 3, 4, 5].map(address));
+
+        let now = Instant::now();
+        routes.set_again(now, |_| false);
+        routes.moved(id(5), NEXT);
+        routes.moved(id(4), NEXT);
+        routes.set_again(now + AGAIN, |_| false);
+        assert_eq!(set(), [5, 4, 2, 3].map(address));
     }
 }

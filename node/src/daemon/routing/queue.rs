@@ -1,6 +1,7 @@
 //! Applies route changes one at a time, and skips those that a later change has outdated.
 //!
 //! Invariant: at most one change waits for each address, so the periodic refresh builds no backlog on a busy machine.
+//! Invariant: a new next hop is set before all refreshes that wait, since its clients have no answer until then.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -12,19 +13,26 @@ use tracing::warn;
 use crate::runtime::NextHop;
 use crate::runtime::traits::NetworkOps;
 
-/// A new next hop for an address. `None` withdraws the address's pending change.
-pub(super) type RouteChange = (Address, Option<NextHop>);
+/// What to do with the route of an address. Each replaces the address's pending change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum RouteChange {
+    Set(Address, NextHop),
+    /// Reinstalls a route that the kernel probably still has.
+    Refresh(Address, NextHop),
+    Withdraw(Address),
+}
 
-/// The pending route changes, in the order in which their addresses were first queued.
+/// The pending route changes. A queued address that `latest` lacks is skipped.
 pub(super) struct RouteQueue {
     incoming: mpsc::UnboundedReceiver<RouteChange>,
-    order: VecDeque<Address>,
-    latest: BTreeMap<Address, Option<NextHop>>,
+    changed: VecDeque<Address>,
+    refreshed: VecDeque<Address>,
+    latest: BTreeMap<Address, NextHop>,
 }
 
 impl RouteQueue {
     pub fn new(incoming: mpsc::UnboundedReceiver<RouteChange>) -> Self {
-        Self { incoming, order: VecDeque::new(), latest: BTreeMap::new() }
+        Self { incoming, changed: VecDeque::new(), refreshed: VecDeque::new(), latest: BTreeMap::new() }
     }
 
     /// Applies route changes until the sender is dropped.
@@ -43,9 +51,18 @@ impl RouteQueue {
         }
     }
 
-    fn push(&mut self, (address, next_hop): RouteChange) {
-        if self.latest.insert(address, next_hop).is_none() {
-            self.order.push_back(address);
+    fn push(&mut self, change: RouteChange) {
+        match change {
+            RouteChange::Set(address, next_hop) => {
+                self.latest.insert(address, next_hop);
+                self.changed.push_back(address);
+            }
+            RouteChange::Refresh(address, next_hop) => {
+                if self.latest.insert(address, next_hop).is_none() {
+                    self.refreshed.push_back(address);
+                }
+            }
+            RouteChange::Withdraw(address) => drop(self.latest.remove(&address)),
         }
     }
 
@@ -54,7 +71,7 @@ impl RouteQueue {
         while let Ok(change) = self.incoming.try_recv() {
             self.push(change);
         }
-        std::iter::from_fn(|| self.order.pop_front())
-            .find_map(|address| Some((address, self.latest.remove(&address)??)))
+        std::iter::from_fn(|| self.changed.pop_front().or_else(|| self.refreshed.pop_front()))
+            .find_map(|address| self.latest.remove_entry(&address))
     }
 }
