@@ -279,7 +279,11 @@ fn a_member_of_a_group_is_updated_alone() -> Result<()> {
     let home = mesh.node(1);
     deploy(home, "web", "--group team --network shared -p 8080:80")?;
     deploy(home, "side", "--group team --network container:web")?;
-    let interface = |name| home.show(&["exec", name, "cat", "/proc/net/if_inet6", "/proc/net/route"]);
+    // The kernel adds the link-local address, and changes its flags, in an interface's first seconds.
+    let interface = |name| -> Result<Vec<String>> {
+        let listed = home.show(&["exec", name, "cat", "/proc/net/if_inet6", "/proc/net/route"])?;
+        Ok(listed.lines().filter(|line| !line.starts_with("fe80")).map(str::to_owned).collect())
+    };
     for (owner, next, version, port) in [(home, "s2", "2", 8081), (mesh.node(2), "s1", "1", 8082)] {
         let (log, network) = (home.show(&["logs", "side"])?, interface("side")?);
         home.say(&words(&format!("update web --image app:{version} -p {port}:80 --remove-port {}", port - 1)))?;
@@ -287,7 +291,10 @@ fn a_member_of_a_group_is_updated_alone() -> Result<()> {
         let rules = owner.site().shell("nft list ruleset")?;
         ensure!(rules.contains(&format!("dport {port} dnat")) && !rules.contains("dport 9000"), "{rules}");
         ensure!(home.show(&["logs", "side"])? == log, "the other member has restarted");
-        ensure!(interface("web")? == network && interface("side")? == network);
+        for name in ["web", "side"] {
+            let now = interface(name)?;
+            ensure!(now == network, "{name} has {now:?}, and the group had {network:?}");
+        }
 
         home.say(&words(&format!("update side --image app:{version}")))?;
         prints(home, "web", &format!("echo {port} >/data/shared"), "")?;
