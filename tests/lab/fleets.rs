@@ -1,5 +1,7 @@
 //! Replicas behind one port, a service at every site, and releases that drop no request. All sites have default settings.
 
+use std::time::{Duration, Instant};
+
 use anyhow::{Context, Result, ensure};
 use godwit_tests::fleet::{Fleet, REPLICAS, under_load};
 use godwit_tests::genesis::Settings;
@@ -224,6 +226,26 @@ fn a_single_container_keeps_its_data_until_it_is_made_a_fleet_that_works() -> Re
     says("godwit apply --force-recreate", "shop-till-s2 created")?;
     says("godwit down; godwit volume list", "shop_data-s2")?;
     says("godwit down --volumes; ! godwit volume list | grep shop_data", "")
+}
+
+#[test]
+fn a_member_that_has_failed_its_trial_is_ready_only_once_it_stays_up() -> Result<()> {
+    let mesh = mesh_of(2)?;
+    let first = mesh.node(1);
+    first.site().shell(crate::updates::IMAGES)?;
+    let deploy = |name: &str, script: &str| {
+        let command = format!("! godwit deploy --name {name} --every-site --restart always app:1 -- sh -c '{script}'");
+        says(&mesh, &command, "it crashed with exit code 3")
+    };
+    deploy("always", "sleep 2; exit 3")?;
+    let began = Instant::now();
+    while began.elapsed() < Duration::from_secs(20) {
+        let fleet = first.fleet("always")?;
+        ensure!(fleet.slots.iter().map(|slot| &slot.state).eq(["failed"; 2]), "{fleet:?}");
+        std::thread::sleep(Duration::from_millis(200));
+    }
+    deploy("once", "[ -e /cache/ran ] && exec sleep 9000; : >/cache/ran; sleep 2; exit 3")?;
+    until(&mesh, first, "once", |fleet| fleet.ready_at().len() == 2).map(drop)
 }
 
 #[test]

@@ -10,7 +10,7 @@ use godwit_tests::{Lab, Mesh, Node};
 use serde_json::{Value, json};
 
 /// Builds `app:1` to `app:3` from a few of the site's programs. Each has its number in `/version`, and the volume `/cache`.
-const IMAGES: &str = r#"set -e; mkdir -p /tmp/app/bin /tmp/app/cache; cd /tmp/app
+pub const IMAGES: &str = r#"set -e; mkdir -p /tmp/app/bin /tmp/app/cache; cd /tmp/app
 for program in sh sleep cat; do cp /bin/$program bin; cp -L --parents $(ldd /bin/$program | grep -o '/[^ ]*') .; done
 echo 'trap "exit 0" TERM; echo "started $(cat /version)$TAG"; [ -z "$CRASH" ] || exit 3; sleep 9000 & wait' >serve
 for version in 1 2 3; do echo $version >version; echo image >cache/mark

@@ -46,6 +46,8 @@ pub struct Failure {
     pub site: SiteId,
     /// The site's reason.
     pub reason: Explanation,
+    /// The block time of the verdict.
+    pub at: Time,
 }
 
 /// A site's right to fill or update a slot.
@@ -165,7 +167,7 @@ impl Fleet {
                 self.rollout.failures.remove(slot);
             }
             Verdict::Failed(reason) if is_target => {
-                let failure = Failure { revision: turn.revision, slot: slot.clone(), site, reason: reason.clone() };
+                let failure = Failure { revision: turn.revision, slot: slot.clone(), site, reason: reason.clone(), at };
                 self.rollout.failures.insert(slot.clone(), failure.clone());
                 if counts {
                     self.react_to(failure);

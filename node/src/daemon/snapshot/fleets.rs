@@ -7,7 +7,7 @@ use godwit_protocol::application::Naming;
 use godwit_protocol::cluster::ClusterNode;
 use godwit_protocol::fleet::{Rule, Slot};
 use godwit_protocol::record::fleet::Stage;
-use godwit_protocol::{ContainerId, SiteId};
+use godwit_protocol::{ContainerId, Millis, SiteId, Time};
 
 use super::Snapshot;
 use crate::api::view::{
@@ -19,6 +19,9 @@ use crate::options::JobSchedule;
 
 /// The most sites that the reason for an empty slot names.
 const NAMED_MAX: usize = 4;
+
+/// The time after a failed trial, and after each later exit, in which a running member still counts as failed.
+const RECOVERY: Millis = Millis(15_000);
 
 impl Snapshot {
     pub(in crate::daemon) fn fleets(&self, states: &StateTable) -> Vec<FleetView> {
@@ -149,7 +152,8 @@ impl Snapshot {
         let (condition, is_current) =
             (self.condition(&id, states), self.state.fleet_revision(&id) == Some(fleet.rollout.target));
         let is_job = self.state.container_attributes(&id).has::<JobSchedule>();
-        let failure = fleet.rollout.failures.get(slot).filter(|_| !is_current || condition != SlotState::Ready);
+        let is_well = is_current && condition == SlotState::Ready;
+        let failure = fleet.rollout.failures.get(slot).filter(|its| !(is_well && self.stays_up(&id, its.at, states)));
         let state = match (stage, failure) {
             (Stage::Resting, _) if fleet.terms.is_stopped && condition == SlotState::Stopped => SlotState::Stopped,
             _ if stage == Stage::Leaving || fleet.terms.is_stopped => SlotState::Stopping,
@@ -162,6 +166,15 @@ impl Snapshot {
             _ => return self.hindrance(fleet, site).unwrap_or((SlotState::Waiting, None)),
         };
         (state, None)
+    }
+
+    /// Whether a running member has recovered from its failed trial. Its owner's report may be older than that verdict, or fall
+    /// between two crashes.
+    fn stays_up(&self, id: &ContainerId, failed: Time, states: &StateTable) -> bool {
+        // The mesh's time may have been set back since.
+        let is_old = |at: Time| self.observed.at.since(at).max(at.since(self.observed.at)) >= RECOVERY;
+        let ending = self.state.container(id).and_then(|known| states.ending(id, known));
+        is_old(failed) && ending.is_none_or(|its| !its.is_loop && its.at.is_none_or(is_old))
     }
 
     fn condition(&self, id: &ContainerId, states: &StateTable) -> SlotState {
