@@ -55,8 +55,8 @@ pub const VOUCHER_RULES: u16 = 4;
 /// The first rules with actors, the heads of logs of actions, and identity providers.
 pub const USER_RULES: u16 = 4;
 
-/// The newest rules that this release supports. A new mesh begins with them. Rules 1 to 3 are released, and never change.
-pub const NEWEST_RULES: u16 = 4;
+/// The newest rules that this release supports. A new mesh begins with them. Rules 1 to 4 are released, and never change.
+pub const NEWEST_RULES: u16 = 5;
 
 /// The beginning of a source's reason not to serve a winner that would damage the container. The runner-up gets the next attempt.
 pub const UNFIT_TARGET: &str = "unfit target: ";
