@@ -26,6 +26,9 @@ use crate::apply::Work;
 use crate::refusal::Refusal;
 use crate::state::{State, StoredRevision};
 
+pub use godwit_protocol::container::with_suffix;
+pub use godwit_protocol::volume::renamed_volume;
+
 /// The most pending changes. Each block costs the work of all of them.
 pub const MAX_PENDING: usize = 1_024;
 
@@ -309,20 +312,6 @@ fn is_done(state: &State, me: &SiteId, message: &Message) -> bool {
         }
         _ => false,
     }
-}
-
-/// The name that a container's volume gets if another site has taken its own.
-#[must_use]
-pub fn renamed_volume(name: &str, container: &ContainerId) -> String {
-    with_suffix(&Text::clipped(name), &container.short()).to_string()
-}
-
-/// Appends `-suffix` to a container's name, and shortens the name if necessary.
-#[must_use]
-pub fn with_suffix(name: &Text<63>, suffix: &str) -> Text<63> {
-    let mut name = name.to_string();
-    while name.len() + 1 + suffix.len() > 63 && name.pop().is_some() {}
-    Text::clipped(&format!("{name}-{suffix}"))
 }
 
 #[cfg(test)]

@@ -1,5 +1,8 @@
 //! A container's kind, migration mode, resource profile, image and platform requirements.
 
+use alloc::format;
+use alloc::string::ToString;
+
 use serde::{Deserialize, Serialize};
 
 use crate::bounded::{List, Text};
@@ -8,6 +11,14 @@ use crate::units::{Bytes, MilliCpu, Millis};
 
 /// Layers of an image: engines stack no more, as overlayfs takes 128 directories.
 pub const MAX_LAYERS: usize = 128;
+
+/// Appends `-suffix` to a container's name, and shortens the name if necessary.
+#[must_use]
+pub fn with_suffix(name: &Text<63>, suffix: &str) -> Text<63> {
+    let mut name = name.to_string();
+    while name.len() + 1 + suffix.len() > 63 && name.pop().is_some() {}
+    Text::clipped(&format!("{name}-{suffix}"))
+}
 
 /// A container's kind: stateful, if its state must migrate with it, or stateless.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]

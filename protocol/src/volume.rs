@@ -9,7 +9,8 @@ use serde::{Deserialize, Serialize};
 use crate::application::{MAX_NAMED_VOLUMES, Naming};
 use crate::attributes::{Attributes, BadAttributes, Tag};
 use crate::bounded::{List, Text};
-use crate::id::Hash;
+use crate::container::with_suffix;
+use crate::id::{ContainerId, Hash};
 
 /// The most named volumes of a container.
 pub const MAX_VOLUMES: usize = 64;
@@ -43,6 +44,12 @@ pub fn is_kept_name(name: &str) -> bool {
     name.len() <= NAME_MAX
         && name.starts_with(|c: char| c.is_ascii_alphanumeric())
         && name.chars().all(|c| c.is_ascii_alphanumeric() || c == PATH_MARK || "_.-".contains(c))
+}
+
+/// The name that a container's volume gets if another site has taken its own.
+#[must_use]
+pub fn renamed_volume(name: &str, container: &ContainerId) -> String {
+    with_suffix(&Text::clipped(name), &container.short()).to_string()
 }
 
 /// Whether a volume is one service's copy of a path that no service writes. Any site can fill one again, so several may keep one.
