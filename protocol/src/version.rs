@@ -55,6 +55,9 @@ pub const VOUCHER_RULES: u16 = 4;
 /// The first rules with actors, the heads of logs of actions, and identity providers.
 pub const USER_RULES: u16 = 4;
 
+/// The first rules under which a resumed rollout keeps the failures of members that get no new trial.
+pub const KEPT_FAILURE_RULES: u16 = 5;
+
 /// The newest rules that this release supports. A new mesh begins with them. Rules 1 to 4 are released, and never change.
 pub const NEWEST_RULES: u16 = 5;
 

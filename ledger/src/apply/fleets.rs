@@ -8,6 +8,7 @@ use godwit_protocol::fleet::{MAX_PAUSE, MAX_REPLICAS, Rule, Slot, Terms};
 use godwit_protocol::operator::Home;
 use godwit_protocol::record::fleet::{Definition, FleetChange, FleetRecord, Stage, Target, Verdict};
 use godwit_protocol::record::revision::MAX_REVISIONS;
+use godwit_protocol::version::KEPT_FAILURE_RULES;
 use godwit_protocol::volume::{is_kept_name, names_in};
 use godwit_protocol::{ClientId, ContainerId, FleetId, Millis, RecordId, SiteId, Time};
 
@@ -67,7 +68,10 @@ impl State {
                 }
             }
             Target::Stored(number) => {
-                fleet.aim_at(*number, fleet.rollout.is_rollback || *number != fleet.rollout.target)
+                let (resumes, mut kept) = (*number == fleet.rollout.target, fleet.rollout.failures.clone());
+                kept.retain(|slot, _| resumes && self.rules() >= KEPT_FAILURE_RULES && fleet.runs_target(self, slot));
+                fleet.aim_at(*number, fleet.rollout.is_rollback || !resumes);
+                fleet.rollout.failures = kept;
             }
             Target::Same => {}
         }

@@ -97,6 +97,24 @@ impl Fleet {
             && self.members_in(slot).eq([(*id, Stage::Serving)])
     }
 
+    /// Whether a slot's member has the target already, so that a resumed rollout gives it no new trial.
+    pub(crate) fn runs_target(&self, state: &State, slot: &Slot) -> bool {
+        self.members_in(slot).any(|(id, stage)| {
+            stage != Stage::Leaving
+                && state.fleet_revision(&id) == Some(self.rollout.target)
+                && state.trial(&id).is_none()
+        })
+    }
+
+    /// Whether resuming the rollout would have any site try the target again.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_resumable(&self, state: &State) -> bool {
+        self.rollout.is_paused
+            || !self.obstacles.is_empty()
+            || self.rollout.failures.keys().any(|slot| !self.runs_target(state, slot))
+    }
+
     /// Begins the rollout of a stored revision, or tries the present one again.
     pub(crate) fn aim_at(&mut self, target: u32, is_rollback: bool) {
         let present = self.revision(self.rollout.target).filter(|its| its.failure.is_none());

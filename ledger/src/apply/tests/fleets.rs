@@ -6,8 +6,9 @@ use godwit_protocol::ClientId;
 use godwit_protocol::attributes::Attributes;
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::constraints::{Constraints, HostBound};
-use godwit_protocol::fleet::{FleetSlot, Rule, Slot, Terms};
+use godwit_protocol::fleet::{FleetSlot, OnFailure, Rule, Slot, Terms};
 use godwit_protocol::operator::{Home, Realm};
+use godwit_protocol::record::amendment::MeshChange;
 use godwit_protocol::record::client::{ClientChange, ClientLabels, ClientRecord, EnrolledBy};
 use godwit_protocol::record::fleet::FleetChange::{self, Claim, End, Keep, Remove, Silent};
 use godwit_protocol::record::fleet::{Definition, Release, SlotBid, Stage, Target, Verdict};
@@ -243,6 +244,39 @@ fn one_failure_rolls_the_fleet_back_even_to_a_revision_without_a_verdict() {
         assert_eq!((rollout.target, rollout.is_rollback, turns.len()), (1, true, 0));
         assert_eq!([0, 1, 9].map(|n| members[&container(n)].stage), [Stage::Serving, Stage::Serving, Stage::Leaving]);
     }
+}
+
+fn aim_at(mesh: &mut Mesh, revision: u32) {
+    let Fleet { version, name, terms, .. } = fleet(mesh).clone();
+    let definition = Definition { version, name, tenant: None, terms, target: Target::Stored(revision) };
+    say(mesh, 0, FleetChange::Define(Box::new(definition)));
+}
+
+#[test]
+fn from_rules_5_on_a_resumed_rollout_keeps_the_failures_of_members_that_get_no_new_trial() {
+    for (upgrades, kept) in [(false, 0), (true, 2)] {
+        let mut mesh = filled(&Verdict::Failed(Text::default()), |_| ());
+        if upgrades {
+            mesh.agree(MeshChange::Upgrade { rules: 5 });
+        }
+        assert!(!fleet(&mesh).is_resumable(&mesh.state));
+        aim_at(&mut mesh, 1);
+        assert_eq!(fleet(&mesh).rollout.failures.len(), kept);
+    }
+}
+
+#[test]
+fn a_resumed_rollout_tries_a_slot_again_whose_successor_has_failed() {
+    let mut mesh = rolling(filled(&Verdict::Passed, |terms| {
+        (terms.update.starts_first, terms.update.on_failure) = (true, OnFailure::Continue);
+    }));
+    mesh.agree(MeshChange::Upgrade { rules: 5 });
+    mesh.say(0, registration(&mesh, 9, &slot(0)));
+    say(&mut mesh, 0, End(slot(0), 2, Verdict::Failed(Text::default())));
+    assert!(fleet(&mesh).is_resumable(&mesh.state));
+    aim_at(&mut mesh, 2);
+    mesh.say(0, Message::Retire(Retire { container: container(9) }));
+    say(&mut mesh, 0, Claim(slot(0), 2));
 }
 
 #[test]
