@@ -7,6 +7,7 @@ use super::{Gossip, Load, Site, Use};
 use crate::bounded::{List, Text};
 use crate::capacity::{Capacity, Share};
 use crate::container::{Image, Kind, Profile};
+use crate::device::DeviceNeeds;
 use crate::effect::Effect;
 use crate::event::{EndReason, Event};
 use crate::handoff::{Open, Stage};
@@ -125,9 +126,9 @@ impl Site {
         }
     }
 
-    /// This site's capacity, leaving out its reservation for `offer`.
+    /// This site's capacity, leaving out its reservation for `offer`. Before the first measurement it is the first sample's.
     pub(super) fn capacity_without(&self, now: Time, offer: Option<&OfferId>) -> Option<Capacity> {
-        let load = self.load.as_ref()?;
+        let load = self.load.as_ref().or(self.first_sample.as_ref())?;
         let mut capacity = Capacity {
             sequence: self.gossip.sequence,
             at: now,
@@ -174,17 +175,27 @@ impl Site {
         if self.only_target(&open.id, &open.body).is_some_and(|site| site != self.config.me) {
             return Err(Reason::Failed(Text::clipped("the operator has named another site")));
         }
-        // Decline before the first load measurement, because the capacity is unknown.
-        let capacity = self.capacity_without(now, Some(&open.id)).ok_or(Reason::Memory)?;
+        let unmeasured = || Reason::Failed(Text::clipped("it has just started, and has not measured its load yet"));
+        // The first sample has no devices, and counts a container's use beside its reservation. So it proves no lack of room.
+        let needs_devices = |member: ContainerId| self.container_attributes(&member).has::<DeviceNeeds>();
+        let is_known = self.load.is_some() || !self.group_members(&open.body.container).any(needs_devices);
+        let capacity = self.capacity_without(now, Some(&open.id)).filter(|_| is_known).ok_or_else(unmeasured)?;
+        match self.judge_by(now, open, &capacity) {
+            Err(Reason::Cpu | Reason::Memory | Reason::Gpu) if self.load.is_none() => Err(unmeasured()),
+            verdict => verdict,
+        }
+    }
+
+    fn judge_by(&self, now: Time, open: &Open, capacity: &Capacity) -> Result<(), Reason> {
         if self.load.as_ref().is_some_and(|load| load.engine_absent) {
             return Err(Reason::Failed(Text::clipped("it has no container engine, or the engine does not answer")));
         }
         self.check_constraints(&open.source, &open.body.container)?;
         self.check_versions(open)?;
         self.check_layer_fits(open)?;
-        self.fits(&open.body, &capacity)?;
+        self.fits(&open.body, capacity)?;
         self.check_guest_memory(&open.body.container, open.body.memory)?;
-        self.admit(now, open, &capacity)?;
+        self.admit(now, open, capacity)?;
         // Without the signal margin, the container would bounce between two similar sites while the best one is full.
         if let OfferReason::Mobility { report } = &open.body.why
             && self.expected_site(open).is_none()
@@ -199,7 +210,7 @@ impl Site {
         if !self.moves(&profile) {
             return Err(Reason::GpuState);
         }
-        self.check_downtime(now, &profile, open, self.bid_devices(open, &capacity)?.as_ref())
+        self.check_downtime(now, &profile, open, self.bid_devices(open, capacity)?.as_ref())
     }
 
     /// As [`crate::policy::fits()`], for a container that may have images for several architectures.

@@ -205,7 +205,7 @@ impl Site {
         if let Err(reason) = verdict {
             return self.decline_if_named(open.body.named.contains(&self.config.me), open.id, reason);
         }
-        let Some(capacity) = self.capacity(now) else { return vec![] };
+        let Some(capacity) = self.capacity_without(now, None) else { return vec![] };
         let near = self.peers.get(&open.source).is_some_and(|peer| peer.capacity.network == self.config.network);
         let Some((offered, profile)) = self.offered_profile(open).zip(self.target_profile(open)) else { return vec![] };
         let devices = self.bid_devices(open, &capacity).ok().flatten();

@@ -126,6 +126,8 @@ pub struct Site {
     /// Offers that do not name this site, each with the time at which it bids anyway if there are too few bids.
     unasked: BTreeMap<OfferId, Time>,
     load: Option<Load>,
+    /// The CPU and memory at the start, by which this site bids until it has a `load`.
+    first_sample: Option<Load>,
     /// Transfer rates and downtimes of recent migrations to this site.
     pace: Pace,
     gauge: Gauge,
@@ -311,6 +313,7 @@ impl Site {
             early: BTreeMap::new(),
             unasked: BTreeMap::new(),
             load: None,
+            first_sample: None,
             pace: Pace::default(),
             gauge: Gauge::default(),
             draining: false,
@@ -404,7 +407,7 @@ impl Site {
     /// This site's current capacity; none before the first measurement.
     #[must_use]
     pub fn capacity(&self, now: Time) -> Option<Capacity> {
-        self.capacity_without(now, None)
+        self.capacity_without(now, None).filter(|_| self.load.is_some())
     }
 
     /// The members whose gossip is fresh, with their capacities.

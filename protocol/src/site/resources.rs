@@ -2,9 +2,9 @@
 //!
 //! Thresholds bound what a site takes by choice. A drain, an operator's `migrate` and a standby may use all of a site.
 
-use super::{Site, Use};
+use super::{Load, Site, Use};
 use crate::bounded::Text;
-use crate::capacity::Capacity;
+use crate::capacity::{Capacity, Share};
 use crate::container::{Kind, Profile};
 use crate::id::ContainerId;
 use crate::policy::reservation::{Reservation, with_margin};
@@ -24,6 +24,15 @@ impl Site {
     #[must_use]
     pub const fn with_guest_memory(mut self, limit: Bytes) -> Self {
         self.guest_memory = Some(limit);
+        self
+    }
+
+    /// Sets the CPU and memory by which this site bids until its first [`Load`]. That measurement waits for the container
+    /// engine, which can take longer than an auction.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_first_sample(mut self, cpu: Share<MilliCpu>, memory: Share<Bytes>) -> Self {
+        self.first_sample = Some(Load { cpu, memory, ..Load::default() });
         self
     }
 

@@ -841,9 +841,7 @@ fn a_container_does_not_come_back_before_its_last_handoff_is_settled_here() {
 }
 
 #[test]
-fn an_observer_and_an_unmeasured_site_do_not_bid() {
-    let mut bench = Bench::of(3);
-    assert_eq!(declined(&bench.opens(7, 1, foreign(7, 1, &[ME]))), Some(&Reason::Memory));
+fn an_observer_does_not_bid() {
     let members = [(site(ME), Role::Observer), (site(1), Role::Member)].into();
     let mut bench = Bench::among(members);
     bench.loaded(1, &[]);

@@ -96,3 +96,19 @@ fn a_standby_keeps_room_for_the_reported_use_within_the_limit_and_a_guests_ceili
         assert_eq!(bench.reserved(), expected);
     }
 }
+
+#[test]
+fn a_site_that_has_just_started_bids_by_its_first_sample_and_claims_no_lack_of_room() {
+    let unmeasured = Reason::Failed(Text::clipped("it has just started, and has not measured its load yet"));
+    let (mut bench, sample) = (Bench::of(3), load(1, &[]));
+    assert_eq!(declined(&bench.opens(4, 1, foreign(4, 1, &[ME]))), Some(&unmeasured));
+
+    bench.site = bench.site.with_first_sample(sample.cpu, sample.memory);
+    assert_eq!(bench.site.capacity(bench.now), None, "the sample is not gossiped");
+    assert!(bid(&bench.opens(5, 1, foreign(5, 3, &[ME]))).is_some());
+    assert_eq!(declined(&bench.opens(6, 1, foreign(6, 3, &[ME]))), Some(&unmeasured), "the bid has reserved its room");
+    assert_eq!(declined(&bench.opens(7, 1, Offer { gpu: 1, ..foreign(7, 1, &[ME]) })), Some(&unmeasured));
+
+    bench.loaded(4, &[]);
+    assert_eq!(declined(&bench.opens(8, 1, foreign(8, 1, &[ME]))), Some(&Reason::Memory));
+}
