@@ -8,7 +8,7 @@ const PERMITTED = new Set(["MIT", "ISC", "0BSD", "BSD-2-Clause", "BSD-3-Clause",
 
 const LICENSES = "licenses.txt";
 
-/** Refuses a bundle with code under another licence, and writes the `.gz` files that node/build.rs embeds. */
+/** Refuses a bundle with code under another licence, and writes the `.gz` files that node/api/build.rs embeds. */
 function finish(): Plugin {
   return {
     name: "godwit-finish",

@@ -1,9 +1,6 @@
 //! Public paths of the first release. Each submodule is re-exported by the module that had these names.
 #![allow(missing_docs)] // hidden from the documentation
 
-mod adapter;
-pub mod requests;
-
 pub mod root {
     pub use crate::storage::{genesis, journal, key, rebuild};
 
@@ -15,7 +12,7 @@ pub mod root {
 }
 
 pub mod api {
-    pub use super::requests::{ApiRequest, ApiRequest as Ask, Reply};
+    pub use crate::api::request::{ApiRequest, ApiRequest as Ask, Reply};
     pub use crate::api::{ApiProblem as Fault, auth as token};
 
     pub mod fault {
@@ -36,6 +33,8 @@ pub mod cli {
     pub use crate::cli::CliError as Failure;
 
     pub mod seam {
+        use godwit_ledger::audit::{Checkpoint, Progress, Stored};
+
         pub use crate::cli::checks::check::{CheckResult as Check, Verdict};
         pub use crate::cli::checks::engine::{engine_checks, register_runtime};
         pub use crate::cli::commands::audit::{AuditSummary as Verified, Audited, per_second};
@@ -43,8 +42,6 @@ pub mod cli {
         pub use crate::cli::commands::proof::summary;
         pub use crate::cli::commands::run::run_daemon as run;
         pub use crate::cli::ledger_source::archive;
-
-        use godwit_ledger::audit::{Checkpoint, Progress, Stored};
 
         pub fn judge<B, E>(
             genesis: &godwit_ledger::genesis::Genesis,
@@ -75,18 +72,17 @@ pub mod runtime {
     }
 
     pub mod depart {
+        use godwit_checkpoint::criu::Tree;
+        use godwit_checkpoint::inventory::Databases;
+        use godwit_containers::migration::preflight::{await_transient, own_obstacles, refuse};
+
+        use crate::runtime::ErrorKind;
         pub use crate::runtime::migration::dump::{
             PreparedDump as Departure, dismiss, is_held, kill as end, output_pipes as output, pack_prefetch as along,
             resume as let_go, serve_pages as pages, start_precopy as ahead,
         };
         pub use crate::runtime::migration::preflight::await_no_foreign_processes as alone;
         pub use crate::runtime::migration::process::Init;
-
-        use godwit_checkpoint::criu::Tree;
-        use godwit_checkpoint::inventory::Databases;
-
-        use crate::runtime::ErrorKind;
-        use crate::runtime::migration::preflight::{await_transient, own_obstacles, refuse};
 
         pub type Known = std::collections::BTreeSet<(u64, u64)>;
 
@@ -124,24 +120,7 @@ pub mod engine {
 }
 
 pub mod network {
-    use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-
     pub use crate::runtime::network::NextHop as Way;
-
-    #[doc(hidden)]
-    impl crate::runtime::Range {
-        #[deprecated(note = "renamed to `to_ipv6`")]
-        #[must_use]
-        pub fn six(&self, address: Ipv4Addr) -> Ipv6Addr {
-            self.to_ipv6(address)
-        }
-
-        #[deprecated(note = "renamed to `to_ipv4`")]
-        #[must_use]
-        pub fn four(&self, address: IpAddr) -> Option<Ipv4Addr> {
-            self.to_ipv4(address)
-        }
-    }
 }
 
 /// The one trait that held all operations. Programs may still implement it, and call it on any `ContainerRuntime`.

@@ -18,7 +18,8 @@
 //! }
 //! ```
 //!
-//! Invariant: this crate performs effects; `godwit_protocol::site` and `godwit_ledger::replica` make the decisions.
+//! This crate has the command line. Its other modules re-export, name by name, the stable part of the crates below `node/`.
+//!
 //! Invariant: the CLI reaches a site only through [`api`].
 
 pub mod api;
@@ -33,17 +34,9 @@ pub mod options;
 pub mod runtime;
 pub mod storage;
 
-mod client;
 mod compat;
-mod compose;
-mod copy;
-mod deployment;
-mod files;
-mod project;
 #[cfg(test)]
 mod reference;
-mod terminal;
-mod volume;
 
 #[doc(hidden)]
 pub use compat::root::*;

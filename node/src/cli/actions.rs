@@ -4,17 +4,16 @@ use std::io::{self, BufRead, Write};
 use std::path::Path;
 
 use futures::TryStreamExt;
+use godwit_api::evidence::Line;
+use godwit_api::view::ActionView;
 use godwit_file::{PendingFile, WriteOptions};
+use godwit_project::client::ApiClient;
+use godwit_project::terminal::error::CliError;
+use godwit_project::terminal::output::table::{moment, or_dash, short};
+use godwit_project::terminal::output::{self, Out};
 use serde_json::json;
 use tokio::task::block_in_place;
 use tokio_util::io::{StreamReader, SyncIoBridge};
-
-use crate::api::evidence::Line;
-use crate::api::view::ActionView;
-use crate::client::ApiClient;
-use crate::terminal::error::CliError;
-use crate::terminal::output::table::{moment, or_dash, short};
-use crate::terminal::output::{self, Out};
 
 /// The records that a row names. JSON has all.
 const RECORDS_SHOWN: usize = 3;

@@ -1,16 +1,16 @@
 //! Proposes an amendment of the mesh, and adds this site's approval to a printed one.
 
+use godwit_api::view::{Appended, MeshView, ProposedChange};
+use godwit_daemon::mesh_change;
+use godwit_project::client::ApiClient;
+use godwit_project::terminal::error::CliError;
+use godwit_project::terminal::output::Out;
 use godwit_protocol::Signed;
 use godwit_protocol::attributes::Attributes;
 use godwit_protocol::record::amendment::{Amendment, MeshChange, MeshProposal};
 
 use super::approvals::{PendingApproval, bad};
 use super::proposals::{self, Delivery};
-use crate::api::view::{Appended, MeshView, ProposedChange};
-use crate::client::ApiClient;
-use crate::daemon::mesh_change;
-use crate::terminal::error::CliError;
-use crate::terminal::output::Out;
 
 /// Proposes an amendment other than an upgrade.
 pub async fn amend(

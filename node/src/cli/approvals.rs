@@ -2,16 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use godwit_project::terminal::error::CliError;
+use godwit_project::terminal::input::read_text;
+use godwit_project::terminal::output::Out;
 use godwit_protocol::bounded::List;
 use godwit_protocol::record::membership::MAX_VALIDATORS;
 use godwit_protocol::signed::Signable;
 use godwit_protocol::{MeshId, Signed, SiteId};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-
-use crate::terminal::error::CliError;
-use crate::terminal::input::read_text;
-use crate::terminal::output::Out;
 
 /// A proposal and the approvals collected so far.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -3,6 +3,8 @@
 use std::path::PathBuf;
 
 use clap::{Parser, Subcommand};
+use godwit_containers::migration::helpers;
+use godwit_project::terminal::endpoint::Endpoint;
 
 use super::commands::{
     abandon, audit, check, client, config, containers, custody, deploy, doctor, drain, exec, export, follow, genesis,
@@ -12,8 +14,6 @@ use super::commands::{
 use super::help::{CommandGroup, GLOBAL, Grouped};
 use super::settings::SettingArgs;
 use super::{founding, manage};
-use crate::runtime::migration::helpers;
-use crate::terminal::endpoint::Endpoint;
 
 /// The headings of `godwit --help` and of the command reference. A test checks that each visible command has one.
 pub fn groups() -> Vec<CommandGroup> {
@@ -103,7 +103,7 @@ pub enum Command {
     #[command(name = helpers::ALLOCATE, hide = true)]
     AllocatePages,
     /// Plan, apply or remove a project for a caller of the API; started by the site
-    #[command(name = crate::api::project_runs::SUBCOMMAND, hide = true)]
+    #[command(name = godwit_api::project_runs::SUBCOMMAND, hide = true)]
     RunProject,
     /// Read a frozen container's closed and unaccepted connections; started by the site
     #[command(name = helpers::TAKE_CONNECTIONS, hide = true)]

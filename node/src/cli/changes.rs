@@ -1,9 +1,9 @@
 //! The table in which `apply` and `down` print what has become of each container.
 
-use crate::api::view::{ChangeOutcome, ProjectAction as Action, ProjectChange};
-use crate::project::summary;
-use crate::terminal::output::Out;
-use crate::terminal::output::table::{or_dash, table};
+use godwit_api::view::{ChangeOutcome, ProjectAction as Action, ProjectChange};
+use godwit_project::project::summary;
+use godwit_project::terminal::output::Out;
+use godwit_project::terminal::output::table::{or_dash, table};
 
 /// A script gets three columns from a run that succeeds and skips nothing.
 pub fn changes_table(changes: &[ProjectChange], out: Out) -> String {

@@ -1,13 +1,12 @@
 //! The words and lines about a container that several commands print.
 
+use godwit_api::view::{ContainerState, ContainerView};
+use godwit_options::DeviceShare;
+use godwit_project::terminal::error::CliError;
+use godwit_project::terminal::output::Out;
+use godwit_project::terminal::output::table::bytes;
 use godwit_protocol::Bytes;
 use godwit_protocol::device::Portion;
-
-use crate::api::view::{ContainerState, ContainerView};
-use crate::options::DeviceShare;
-use crate::terminal::error::CliError;
-use crate::terminal::output::Out;
-use crate::terminal::output::table::bytes;
 
 pub fn state(state: ContainerState) -> &'static str {
     match state {

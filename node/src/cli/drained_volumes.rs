@@ -3,13 +3,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use godwit_api::error::{Kind, UNKNOWN_COMMAND};
+use godwit_api::view::{RemainingVolume, StatusView};
+use godwit_project::client::ApiClient;
+use godwit_project::terminal::error::{ApiError, CliError};
+use godwit_project::terminal::output::Out;
 use tokio::time::{Instant, sleep};
-
-use crate::api::error::{Kind, UNKNOWN_COMMAND};
-use crate::api::view::{RemainingVolume, StatusView};
-use crate::client::ApiClient;
-use crate::terminal::error::{ApiError, CliError};
-use crate::terminal::output::Out;
 
 const POLL: Duration = Duration::from_millis(500);
 

@@ -3,20 +3,20 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use godwit_api::resolve::is_id_prefix;
+use godwit_api::view::{
+    CheckView, ContainerState, ContainerView, Drain, Draining, OfferState, OfferView, ProtectionView, SiteView,
+    StatusView,
+};
+use godwit_project::client::ApiClient;
+use godwit_project::terminal::error::CliError;
+use godwit_project::terminal::output::Out;
+use godwit_project::terminal::output::table::short;
 use godwit_protocol::{ContainerId, OfferId, SiteId};
 use indicatif::{ProgressBar, ProgressFinish};
 
 use super::container_text;
 use super::offers::{offers_table, stayed};
-use crate::api::resolve::is_id_prefix;
-use crate::api::view::{
-    CheckView, ContainerState, ContainerView, Drain, Draining, OfferState, OfferView, ProtectionView, SiteView,
-    StatusView,
-};
-use crate::client::ApiClient;
-use crate::terminal::error::CliError;
-use crate::terminal::output::Out;
-use crate::terminal::output::table::short;
 
 /// The interval at which a draining site is polled.
 pub const POLL: Duration = Duration::from_secs(1);
@@ -245,8 +245,9 @@ impl DrainProgress {
 
 #[cfg(test)]
 mod tests {
+    use godwit_api::fake;
+
     use super::*;
-    use crate::api::fake;
 
     fn offer(state: OfferState) -> OfferView {
         OfferView { state, ..fake::offers().remove(0) }

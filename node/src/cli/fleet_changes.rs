@@ -1,18 +1,17 @@
 //! The flags of a fleet's policies, and the run of a change of a fleet, for the commands that take a fleet's name.
 
 use clap::Args;
-use godwit_protocol::Millis;
-
-use crate::api::error::{ApiProblem, Kind};
-use crate::api::view::{
+use godwit_api::error::{ApiProblem, Kind};
+use godwit_api::view::{
     ChangeFleet, FailureAction, FleetChanged, FleetOptions, FleetState, FleetView, RevisionOutcome, RolloutOptions,
     UpdateOrder,
 };
-use crate::client::ApiClient;
-use crate::client::fleets::{self, Followed, STALL, Wait};
-use crate::terminal::error::{ApiError, CliError};
-use crate::terminal::input;
-use crate::terminal::output::Out;
+use godwit_project::client::ApiClient;
+use godwit_project::client::fleets::{self, Followed, STALL, Wait};
+use godwit_project::terminal::error::{ApiError, CliError};
+use godwit_project::terminal::input;
+use godwit_project::terminal::output::Out;
+use godwit_protocol::Millis;
 
 /// The heading of the flags that concern fleets.
 pub const HEADING: &str = "Fleets";
@@ -147,7 +146,7 @@ pub async fn act(api: &ApiClient, name: &str, action: &str, out: Out) -> Result<
     done.and_then(|(_, failure)| failure.map_or(Ok(()), Err)).map_err(|failure| {
         ApiError::Refused(ApiProblem {
             kind: Kind::Failed,
-            error: crate::error::chain(&failure),
+            error: godwit_options::error::chain(&failure),
             remedy: failure.remedy(),
         })
     })

@@ -4,15 +4,14 @@ use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use godwit_config::{Config, DEFAULT_FILE};
+use godwit_project::terminal::error::CliError;
+use godwit_project::terminal::input;
 use godwit_protocol::SiteId;
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::record::membership::{Member, Role};
 use libp2p::Multiaddr;
 use libp2p::multiaddr::Protocol;
-
-use crate::config::{Config, DEFAULT_FILE};
-use crate::terminal::error::CliError;
-use crate::terminal::input;
 
 /// The defaults of a new mesh.
 pub const DEFAULT_RANGE: &str = "10.77.0.0/16";

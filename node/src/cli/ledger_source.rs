@@ -6,21 +6,20 @@ pub(in crate::cli) mod recoveries;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use godwit_api::raw;
+use godwit_api::routes::BLOCKS_MAX;
+use godwit_api::view::StatusView;
+use godwit_config::Config;
+use godwit_config::storage::genesis;
 use godwit_ledger::block::{Committed, Height};
 use godwit_ledger::genesis::VersionedGenesis;
 use godwit_ledger::store::Archive;
+use godwit_project::client::ApiClient;
+use godwit_project::terminal::error::{ApiError, CliError};
 use godwit_protocol::decode;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::task::block_in_place;
-
-use crate::api::raw;
-use crate::api::routes::BLOCKS_MAX;
-use crate::api::view::StatusView;
-use crate::client::ApiClient;
-use crate::config::Config;
-use crate::storage::genesis;
-use crate::terminal::error::{ApiError, CliError};
 
 /// Pages of at most 4 MB that are buffered, so that the next one downloads while one is processed.
 const PAGES_MAX: usize = 2;
@@ -120,7 +119,7 @@ impl LedgerSource {
 /// # Errors
 /// If there is no ledger.
 pub fn archive(dir: &Path) -> Result<Archive, CliError> {
-    let ledger = Some(dir.join(crate::storage::layout::LEDGER))
+    let ledger = Some(dir.join(godwit_config::storage::layout::LEDGER))
         .filter(|ledger| ledger.is_dir())
         .unwrap_or_else(|| dir.to_owned());
     Archive::open(&ledger).map_err(|error| CliError::Part {
@@ -171,7 +170,7 @@ pub fn trusted_genesis(file: Option<&Path>, config: Option<&Path>) -> Result<Ver
                 || Ok::<_, CliError>(genesis::load(&Config::load(config, std::env::vars(), &[])?.genesis)?);
             configured().map_err(|error| CliError::Input {
                 what: "find the trusted genesis".to_owned(),
-                reason: crate::error::chain(&error),
+                reason: godwit_options::error::chain(&error),
                 remedy: "pass `--genesis FILE`; a site has it as /etc/godwit/genesis.toml".to_owned(),
             })
         }
@@ -182,17 +181,17 @@ pub fn trusted_genesis(file: Option<&Path>, config: Option<&Path>) -> Result<Ver
 mod tests {
     use std::sync::Arc;
 
+    use godwit_api::fake;
+    use godwit_api::routes::Api;
+    use godwit_api::serve::Listeners;
     use godwit_ledger::block::Block;
     use godwit_ledger::light::bundle::Bundle;
+    use godwit_project::terminal::endpoint::Endpoint;
     use godwit_protocol::bounded::List;
     use godwit_protocol::encode;
     use tokio_util::sync::CancellationToken;
 
     use super::*;
-    use crate::api::fake;
-    use crate::api::routes::Api;
-    use crate::api::serve::Listeners;
-    use crate::terminal::endpoint::Endpoint;
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_running_site_gives_each_of_its_blocks_once() {

@@ -2,9 +2,8 @@
 
 use std::io::IsTerminal;
 
+use godwit_config::{Log, LogFormat};
 use tracing_subscriber::EnvFilter;
-
-use crate::config::{Log, LogFormat};
 
 /// Starts logging. A second call changes nothing: the first one's subscriber stays.
 pub fn start(log: &Log) {

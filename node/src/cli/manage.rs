@@ -1,13 +1,13 @@
 //! Lists and dispatches the commands under "Manage containers".
 
 use clap::Subcommand;
+use godwit_project::client::ApiClient;
+use godwit_project::terminal::error::CliError;
+use godwit_project::terminal::output::Out;
 
 use super::commands::{
     apply, backup, check, containers, cp, down, fleets, image, load, sleep, stats, stored_backups, update, volumes,
 };
-use crate::client::ApiClient;
-use crate::terminal::error::CliError;
-use crate::terminal::output::Out;
 
 // The help lists the variants in this order.
 #[derive(Debug, Subcommand)]

@@ -1,13 +1,12 @@
 //! Reads member lines and the mesh's members, and prints them.
 
+use godwit_api::view::MembersView;
 use godwit_ledger::genesis::MAX_FOUNDERS;
+use godwit_project::client::ApiClient;
+use godwit_project::terminal::error::CliError;
+use godwit_project::terminal::input::read_text;
+use godwit_project::terminal::output::table::{short, table};
 use godwit_protocol::record::membership::Member;
-
-use crate::api::view::MembersView;
-use crate::client::ApiClient;
-use crate::terminal::error::CliError;
-use crate::terminal::input::read_text;
-use crate::terminal::output::table::{short, table};
 
 pub async fn members(api: &ApiClient) -> Result<MembersView, CliError> {
     Ok(api.get(&["v1", "members"], &[]).await?)

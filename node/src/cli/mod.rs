@@ -34,23 +34,21 @@ mod several;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use clap::{CommandFactory, Parser};
-use godwit_checkpoint::criu::holder;
-use godwit_checkpoint::pages::guard;
-
-#[doc(hidden)]
-pub use crate::compat::cli::*;
-
-pub use crate::terminal::error::CliError;
 pub use args::Cli;
-
-use crate::client::ApiClient;
-use crate::terminal::output::Out;
 use args::Command;
+use clap::{CommandFactory, Parser};
 use commands::{
     audit, containers, deploy, doctor, drain, export, follow, genesis, host, init, log, member, mesh, migrate, proof,
     rebuild, reclaim, setup, status,
 };
+use godwit_checkpoint::criu::holder;
+use godwit_checkpoint::pages::guard;
+use godwit_project::client::ApiClient;
+pub use godwit_project::terminal::error::CliError;
+use godwit_project::terminal::output::Out;
+
+#[doc(hidden)]
+pub use crate::compat::cli::*;
 
 /// How long the process waits for its threads after the command returns. A handoff may wait minutes for its peer; it
 /// resumes from the journal at the next start.
@@ -84,19 +82,19 @@ pub fn main() -> ExitCode {
 fn helper(command: &Command) -> Option<ExitCode> {
     let ended = match command {
         Command::HoldDump { socket } => {
-            crate::runtime::migration::helpers::take_name(c"godwit-holder");
+            godwit_containers::migration::helpers::take_name(c"godwit-holder");
             guard::harden().map_err(anyhow::Error::from).and_then(|()| Ok(holder::run(socket)?))
         }
         Command::AllocatePages => {
-            crate::runtime::migration::helpers::take_name(c"godwit-allocate");
-            crate::runtime::migration::file_sync::serve_allocations().map_err(anyhow::Error::from)
+            godwit_containers::migration::helpers::take_name(c"godwit-allocate");
+            godwit_containers::migration::file_sync::serve_allocations().map_err(anyhow::Error::from)
         }
         Command::TakeConnections { pid, dir } => {
-            crate::runtime::migration::helpers::take_name(c"godwit-tcp");
-            crate::runtime::migration::connections::run_helper(*pid, dir).map_err(anyhow::Error::from)
+            godwit_containers::migration::helpers::take_name(c"godwit-tcp");
+            godwit_containers::migration::connections::run_helper(*pid, dir).map_err(anyhow::Error::from)
         }
         Command::GuardPages { control, lost, restore_s, timeout_s, criu } => {
-            crate::runtime::migration::helpers::take_name(c"godwit-guard");
+            godwit_containers::migration::helpers::take_name(c"godwit-guard");
             let [restore, timeout] = [*restore_s, *timeout_s].map(Duration::from_secs);
             let (criu, control, lost) = (criu.clone(), control.clone(), lost.clone());
             let config = guard::Config { criu, control, restore, patience: timeout, lost };

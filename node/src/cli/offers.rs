@@ -2,10 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use godwit_api::view::{OfferState, OfferView};
+use godwit_project::terminal::output::table::{or_dash, short, table, time_of_day};
 use godwit_protocol::record::bid::Reason;
-
-use crate::api::view::{OfferState, OfferView};
-use crate::terminal::output::table::{or_dash, short, table, time_of_day};
 
 /// One line for each remedy, naming the containers whose last offer failed for that reason.
 pub fn stayed(offers: &[OfferView]) -> Vec<String> {
@@ -37,7 +36,7 @@ pub fn remedies(offer: &OfferView) -> Option<String> {
     });
     // If the winner has not declined, it fell silent, or the dump or the restore has failed.
     let has_failed = offer.winner.is_some_and(|winner| offer.declines.iter().all(|one| one.site != winner));
-    let was_silent = offer.ended.as_ref().is_some_and(|why| why.ends_with(&crate::daemon::say(&Reason::Silent)));
+    let was_silent = offer.ended.as_ref().is_some_and(|why| why.ends_with(&godwit_daemon::say(&Reason::Silent)));
     all.extend((has_failed && was_silent).then_some("move it again once `godwit sites` shows the target as up"));
     all.extend((offer.carries_memory && (is_unfit || has_failed && !was_silent)).then_some(RESTART_REMEDY));
     (!all.is_empty()).then(|| all.into_iter().collect::<Vec<_>>().join("; "))

@@ -1,13 +1,12 @@
 //! The flags `--since` and `--until`.
 
 use clap::Args;
+use godwit_options::clock::now;
+use godwit_project::terminal::error::CliError;
+use godwit_project::terminal::input;
 use godwit_protocol::Time;
 use jiff::Timestamp;
 use jiff::civil::DateTime;
-
-use crate::clock::now;
-use crate::terminal::error::CliError;
-use crate::terminal::input;
 
 const DAY_MS: u64 = 86_400_000;
 

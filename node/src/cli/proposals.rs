@@ -3,14 +3,13 @@
 use std::time::Duration;
 
 use clap::Args;
+use godwit_api::view::{ProposalState, ProposalView, Propose, ProposedChange, StatusView};
 use godwit_deadline::scaled;
+use godwit_project::client::ApiClient;
+use godwit_project::terminal::error::CliError;
+use godwit_project::terminal::output::Out;
+use godwit_project::terminal::output::table::short;
 use tokio::time::{Instant, sleep};
-
-use crate::api::view::{ProposalState, ProposalView, Propose, ProposedChange, StatusView};
-use crate::client::ApiClient;
-use crate::terminal::error::CliError;
-use crate::terminal::output::Out;
-use crate::terminal::output::table::short;
 
 /// Validators that approve by themselves have answered by then.
 pub const ANSWER_WAIT: Duration = Duration::from_secs(8);

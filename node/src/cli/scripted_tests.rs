@@ -5,13 +5,13 @@ use std::sync::Arc;
 use axum::extract::Request;
 use axum::http::StatusCode;
 use clap::Parser;
+use godwit_api::error::{ApiProblem, Kind};
+use godwit_api::fake;
+use godwit_api::view::{ContainerView, OfferState, OfferView, VolumeList};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use super::{Cli, run};
-use crate::api::error::{ApiProblem, Kind};
-use crate::api::fake;
-use crate::api::view::{ContainerView, OfferState, OfferView, VolumeList};
 
 /// The body of a success, or the kind of a refusal. A text is sent as it is, and any other value as JSON.
 type Answer = Result<Value, Kind>;

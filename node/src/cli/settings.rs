@@ -3,10 +3,9 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-
-use crate::config::{Config, Setting};
-use crate::terminal::error::CliError;
-use crate::terminal::input;
+use godwit_config::{Config, Setting};
+use godwit_project::terminal::error::CliError;
+use godwit_project::terminal::input;
 
 /// Flags that override settings.
 #[derive(Args, Clone, Debug, Default)]

@@ -1,8 +1,8 @@
 //! Lets a command that takes several names go on after the site has refused one, and fail at its end.
 
-use crate::api::error::{ApiProblem, Kind};
-use crate::error::chain;
-use crate::terminal::error::{ApiError, CliError};
+use godwit_api::error::{ApiProblem, Kind};
+use godwit_options::error::chain;
+use godwit_project::terminal::error::{ApiError, CliError};
 
 /// The errors so far, each with the name that it is about.
 #[derive(Default)]

@@ -5,6 +5,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::error::ErrorKind;
+use godwit_api::fake;
+use godwit_api::routes::Api;
+use godwit_api::serve::Listeners;
+use godwit_api::view::{ContainerState, DeclineView, OfferState};
+use godwit_project::client::containers::is_too_large;
+use godwit_project::deployment::limits;
+use godwit_project::deployment::mode::MoveMode;
+use godwit_project::terminal::output::layout::Layout;
 use godwit_protocol::container::Mode;
 use godwit_protocol::record::bid::Reason;
 use godwit_protocol::{ContainerId, MilliCpu};
@@ -13,14 +21,6 @@ use serde_json::Value;
 use tokio_util::sync::CancellationToken;
 
 use super::*;
-use crate::api::fake;
-use crate::api::routes::Api;
-use crate::api::serve::Listeners;
-use crate::api::view::{ContainerState, DeclineView, OfferState};
-use crate::client::containers::is_too_large;
-use crate::deployment::limits;
-use crate::deployment::mode::MoveMode;
-use crate::terminal::output::layout::Layout;
 
 fn parse(line: &str) -> Result<Cli, clap::Error> {
     Cli::try_parse_from(shlex::split(line).unwrap_or_else(|| line.split(' ').map(str::to_owned).collect()))
@@ -395,7 +395,7 @@ fn a_crash_loop_differs_from_a_stop_except_in_a_pipe() {
 
 #[test]
 fn a_missing_default_route_names_the_flag() {
-    assert!(CliError::from(crate::config::BadConfig::NoAddress).text(false).contains("`--address IPV4`"));
+    assert!(CliError::from(godwit_config::BadConfig::NoAddress).text(false).contains("`--address IPV4`"));
 }
 
 #[test]
@@ -458,7 +458,7 @@ async fn sites_are_made_and_found_a_mesh() {
         "godwit genesis create --name harbour {place}/porto/member.json {place}/faro/member.json --out {place}/genesis.toml"
     );
     run(parse(&create).unwrap()).await.unwrap();
-    let genesis = crate::storage::genesis::load(&dir.path().join("genesis.toml")).unwrap().body;
+    let genesis = godwit_config::storage::genesis::load(&dir.path().join("genesis.toml")).unwrap().body;
     assert_eq!((genesis.members.len(), genesis.name.as_str()), (2, "harbour"));
     run(parse(&format!("godwit genesis show {place}/genesis.toml --json")).unwrap()).await.unwrap();
     let twice = format!("godwit genesis create --name b {place}/faro/member.json {place}/faro/member.json");
@@ -510,7 +510,7 @@ async fn a_proof_is_written_by_a_site_and_verified_without_it() {
 
     let bundle = godwit_ledger::light::bundle::Bundle::from_bytes(&std::fs::read(&file).unwrap()).unwrap();
     let genesis = dir.path().join("genesis.toml");
-    crate::storage::genesis::write_new(&genesis, &bundle.genesis).unwrap();
+    godwit_config::storage::genesis::write_new(&genesis, &bundle.genesis).unwrap();
     for trust in
         [String::new(), format!("--mesh {}", bundle.genesis.mesh()), format!("--genesis {}", genesis.display())]
     {

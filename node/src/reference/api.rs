@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use godwit_api::caller::UserRole;
+use godwit_api::permissions::Access;
 use serde_json::Value;
 
 use super::{Page, link, one_line};
-use crate::api::caller::UserRole;
-use crate::api::permissions::Access;
 
 pub fn page() -> Page {
-    let document = serde_json::to_value(crate::api::routes::document()).unwrap();
+    let document = serde_json::to_value(godwit_api::routes::document()).unwrap();
     let mut page = Page::new("HTTP API", "node/src/api");
     page.block(
         "A site serves its API on the UNIX socket `api_socket`, which only its owner can open. With `api_listen` in the\n\

@@ -17,7 +17,7 @@ pub fn page() -> Page {
     );
     page.code("sh", "curl --unix-socket /run/godwit/api.sock http://localhost/metrics");
 
-    let daemon = crate::daemon::metrics::Metrics::default();
+    let daemon = godwit_daemon::metrics::Metrics::default();
     daemon.create_sample_series();
     section(&mut page, "Ledger and migrations", |registry| daemon.register(registry));
 

@@ -100,7 +100,7 @@ fn the_api_reference_is_current() {
 /// The dashboard's types are generated from this file.
 #[test]
 fn the_openapi_document_is_current() {
-    let document = crate::api::routes::document().to_pretty_json().unwrap();
+    let document = godwit_api::routes::document().to_pretty_json().unwrap();
     assert_current("docs/reference/openapi.json", &format!("{document}\n"));
 }
 
@@ -111,5 +111,5 @@ fn the_metrics_reference_is_current() {
 
 #[test]
 fn the_example_configuration_is_current() {
-    assert_current("deploy/config/godwit.toml", &crate::config::example(&[]));
+    assert_current("deploy/config/godwit.toml", &godwit_config::example(&[]));
 }

@@ -1,7 +1,8 @@
 //! The settings reference, from the table of settings.
 
+use godwit_config::{DEFAULT_FILE, KEYS};
+
 use super::Page;
-use crate::config::{DEFAULT_FILE, KEYS};
 
 /// The first setting of each section, and the section's title.
 const SECTIONS: [(&str, &str); 9] = [

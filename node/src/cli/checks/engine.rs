@@ -2,18 +2,18 @@
 
 use std::path::Path;
 
+use godwit_config::Config;
+use godwit_containers::config::EngineKind;
+use godwit_containers::engine::docker::daemon_config;
+use godwit_options::error::chain;
+use godwit_project::terminal::error::CliError;
+
 use super::check::{CheckResult, Verdict};
-use crate::config::Config;
-use crate::error::chain;
-use crate::runtime;
-use crate::runtime::config::EngineKind;
-use crate::runtime::engine::docker::daemon_config;
-use crate::terminal::error::CliError;
 
 /// Checks of the container engine, CRIU and the kernel.
 pub async fn engine_checks(config: &Config) -> Vec<CheckResult> {
-    let found = runtime::doctor::checks(&config.engine, &config.criu, &config.data_dir).await;
-    let convert = |check: runtime::Check| CheckResult {
+    let found = godwit_containers::doctor::checks(&config.engine, &config.criu, &config.data_dir).await;
+    let convert = |check: godwit_containers::Check| CheckResult {
         name: check.name,
         verdict: match (check.ok, check.remedy.is_empty()) {
             (true, true) => Verdict::Pass,
@@ -32,19 +32,19 @@ pub async fn register_runtime(config: &Config) -> Result<&'static str, CliError>
         return super::kubernetes::set_up(settings, &program()?).await;
     }
     let EngineKind::Docker(socket) = &config.engine else {
-        let failed = |cause: runtime::ErrorKind| CliError::Part {
+        let failed = |cause: godwit_containers::ErrorKind| CliError::Part {
             what: "install the systemd drop-in for the runc engine",
             source: cause.into(),
             remedy: Some("run as root".to_owned()),
         };
-        return Ok(if runtime::systemd::install_runc_drop_in().await.map_err(failed)? {
+        return Ok(if godwit_containers::systemd::install_runc_drop_in().await.map_err(failed)? {
             "installed the systemd drop-in for the runc engine; restart godwit if it runs"
         } else {
             "the runc engine needs no configuration"
         });
     };
     let program = program()?;
-    let live_restore = runtime::doctor::lacks_live_restore(socket).await;
+    let live_restore = godwit_containers::doctor::lacks_live_restore(socket).await;
     let registered = daemon_config::register(Path::new(daemon_config::DAEMON_FILE), &program, live_restore);
     let failed = |cause| CliError::Input {
         what: "register godwit's runtime with Docker".to_owned(),

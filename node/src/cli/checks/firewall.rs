@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
 
+use godwit_config::Config;
+use godwit_containers::network::host_firewall::{firewalld, listing};
 use libp2p::Multiaddr;
 use libp2p::multiaddr::Protocol;
 
 use super::check::{CheckResult, Verdict};
-use crate::config::Config;
-use crate::runtime::network::host_firewall::{firewalld, listing};
 
 /// A port's number, and `tcp` or `udp`.
 type Port = (u16, &'static str);

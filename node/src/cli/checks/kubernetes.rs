@@ -5,10 +5,10 @@ use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use crate::runtime::config::KubernetesSettings;
-use crate::runtime::engine::kubernetes::containerd::{Changed, Containerd};
-use crate::runtime::engine::kubernetes::distribution::{BUNDLED, Distribution, STANDARD};
-use crate::terminal::error::CliError;
+use godwit_containers::config::KubernetesSettings;
+use godwit_containers::engine::kubernetes::containerd::{Changed, Containerd};
+use godwit_containers::engine::kubernetes::distribution::{BUNDLED, Distribution, STANDARD};
+use godwit_project::terminal::error::CliError;
 
 /// Returns a message for the operator.
 pub(super) async fn set_up(settings: &KubernetesSettings, program: &Path) -> Result<&'static str, CliError> {
@@ -16,7 +16,7 @@ pub(super) async fn set_up(settings: &KubernetesSettings, program: &Path) -> Res
         fetch_credentials(&settings.kubeconfig, Distribution::find(settings.containerd.as_deref())).await?;
     }
     let registered = Containerd::find(settings.containerd.as_deref()).register(program).await;
-    let failed = |cause: crate::runtime::ErrorKind| CliError::Input {
+    let failed = |cause: godwit_containers::ErrorKind| CliError::Input {
         what: "add godwit's runtime handler".to_owned(),
         reason: cause.to_string(),
         remedy: "run as root; docs/kubernetes-distributions.md shows the handler for adding it by hand".to_owned(),

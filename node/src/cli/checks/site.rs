@@ -6,8 +6,18 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
+use godwit_api::view::{MeshView, StatusView};
+use godwit_config::Config;
+use godwit_config::storage::machine::{self, Board};
+use godwit_config::storage::{genesis, key};
+use godwit_containers::containers::CHECKPOINT_SPACE;
+use godwit_daemon::checkpoint_space;
 use godwit_deadline::program::within;
 use godwit_deadline::scaled;
+use godwit_options::error::chain;
+use godwit_project::client::ApiClient;
+use godwit_project::terminal::endpoint::Endpoint;
+use godwit_project::terminal::error::CliError;
 use godwit_protocol::SiteId;
 use godwit_protocol::seats::VALIDATORS;
 use godwit_protocol::version::SEAT_RULES;
@@ -16,16 +26,6 @@ use libp2p::multiaddr::Protocol;
 use tokio::process::Command;
 
 use super::check::{CheckResult, Verdict};
-use crate::api::view::{MeshView, StatusView};
-use crate::client::ApiClient;
-use crate::config::Config;
-use crate::daemon::checkpoint_space;
-use crate::error::chain;
-use crate::runtime::containers::CHECKPOINT_SPACE;
-use crate::storage::machine::{self, Board};
-use crate::storage::{genesis, key};
-use crate::terminal::endpoint::Endpoint;
-use crate::terminal::error::CliError;
 
 /// The clock's programs answer at once.
 const PROGRAM_WAIT: Duration = Duration::from_secs(5);
@@ -52,7 +52,7 @@ pub async fn checks(config: &Config) -> Vec<CheckResult> {
     checks.extend(super::firewall::checks(config).await);
     checks.push(clock().await);
     checks.push(super::restic::check().await);
-    if !crate::monitor::platform::own_terms(&config.criu).await.has_patches() {
+    if !godwit_containers::monitor::platform::own_terms(&config.criu).await.has_patches() {
         checks.push(CheckResult {
             name: "CRIU's patches".to_owned(),
             verdict: Verdict::Warn,
@@ -61,7 +61,7 @@ pub async fn checks(config: &Config) -> Vec<CheckResult> {
         });
     }
     checks.extend(kept_validators(&config.api.socket).await);
-    let runs_pods = matches!(config.engine, crate::runtime::config::EngineKind::Kubernetes(_));
+    let runs_pods = matches!(config.engine, godwit_containers::config::EngineKind::Kubernetes(_));
     let recommended = config.recommended.iter().filter(|better| runs_pods || better.key != "prefix_guest_labels");
     checks.extend(recommended.map(|better| CheckResult {
         name: format!("setting {}", better.key),

@@ -3,16 +3,16 @@
 use std::collections::BTreeSet;
 
 use clap::Args;
+use godwit_api::resolve::{Candidate, one};
+use godwit_api::view::{ContainerView, MeshView, SiteView};
+use godwit_project::client::{ApiClient, volumes};
+use godwit_project::terminal::error::{ApiError, CliError};
+use godwit_project::terminal::output::Out;
 use godwit_protocol::record::amendment::MeshChange;
 use godwit_protocol::version::VOLUME_RULES;
 
-use crate::api::resolve::{Candidate, one};
-use crate::api::view::{ContainerView, MeshView, SiteView};
 use crate::cli::amendments;
 use crate::cli::proposals::Delivery;
-use crate::client::{ApiClient, volumes};
-use crate::terminal::error::{ApiError, CliError};
-use crate::terminal::output::Out;
 
 /// Arguments of `godwit abandon`.
 #[derive(Args, Debug)]

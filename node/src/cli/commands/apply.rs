@@ -1,16 +1,16 @@
 //! `godwit apply`: makes the mesh's containers match a Compose file.
 
 use clap::Args;
+use godwit_api::view::ProjectAction as Action;
+use godwit_project::client::ApiClient;
+use godwit_project::compose::{self, ProjectArgs};
+use godwit_project::project::{self, ApplyFlags, Report, summary};
+use godwit_project::terminal::error::CliError;
+use godwit_project::terminal::input;
+use godwit_project::terminal::output::Out;
 use godwit_protocol::Millis;
 
-use crate::api::view::ProjectAction as Action;
 use crate::cli::changes::changes_table;
-use crate::client::ApiClient;
-use crate::compose::{self, ProjectArgs};
-use crate::project::{self, ApplyFlags, Report, summary};
-use crate::terminal::error::CliError;
-use crate::terminal::input;
-use crate::terminal::output::Out;
 
 /// Arguments of `godwit apply`.
 #[derive(Args, Debug, Default)]

@@ -11,6 +11,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use chronicle::Chronicle;
 use clap::Args;
 use godwit_file::{PendingFile, WriteOptions};
 use godwit_ledger::audit::{Auditor, Checkpoint, Fault, Finding, Progress, Report, Stored};
@@ -18,19 +19,18 @@ use godwit_ledger::block::Block;
 use godwit_ledger::genesis::VersionedGenesis;
 use godwit_ledger::recover::{Accepted, Break};
 use godwit_ledger::rules::Applied;
+use godwit_options::error::chain;
+use godwit_project::client::ApiClient;
+use godwit_project::terminal::error::CliError;
+use godwit_project::terminal::output::Out;
+use godwit_project::terminal::output::table::{fields, moment, or_dash, span};
 use godwit_protocol::Hash;
+use logs::{CheckedLog, ExportedLog};
 use serde::Serialize;
 
 use crate::cli::ledger_source::recoveries::{self, AcceptArgs};
 use crate::cli::ledger_source::{LedgerSource, SourceArgs, trusted_genesis};
 use crate::cli::period::Period;
-use crate::client::ApiClient;
-use crate::error::chain;
-use crate::terminal::error::CliError;
-use crate::terminal::output::Out;
-use crate::terminal::output::table::{fields, moment, or_dash, span};
-use chronicle::Chronicle;
-use logs::{CheckedLog, ExportedLog};
 
 /// Arguments of `godwit audit`.
 #[derive(Args, Debug)]

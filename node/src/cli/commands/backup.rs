@@ -12,18 +12,17 @@ use age::{DecryptError, Decryptor, Encryptor};
 use clap::Args;
 use console::Term;
 use futures::TryStreamExt;
+use godwit_api::view::ContainerView;
 use godwit_file::{PendingFile, WriteOptions};
+use godwit_project::client::ApiClient;
+use godwit_project::terminal::error::CliError;
+use godwit_project::terminal::input;
+use godwit_project::terminal::output::table::bytes;
+use godwit_project::terminal::output::{Out, measure_bytes};
 use godwit_protocol::Bytes;
 use serde_json::json;
 use tokio::task::block_in_place;
 use tokio_util::io::{StreamReader, SyncIoBridge};
-
-use crate::api::view::ContainerView;
-use crate::client::ApiClient;
-use crate::terminal::error::CliError;
-use crate::terminal::input;
-use crate::terminal::output::table::bytes;
-use crate::terminal::output::{Out, measure_bytes};
 
 /// The variable that can hold the passphrase.
 const VARIABLE: &str = "GODWIT_PASSPHRASE";

@@ -1,14 +1,14 @@
 //! `godwit check` and `inspect`: whether a container can move now, and how it is run.
 
 use clap::Args;
+use godwit_api::view::{CheckView, SpecView};
+use godwit_project::client::ApiClient;
+use godwit_project::terminal::error::CliError;
+use godwit_project::terminal::output::Out;
+use godwit_project::terminal::output::table::{bytes, span};
 
-use crate::api::view::{CheckView, SpecView};
 use crate::cli::offers::RESTART_REMEDY;
 use crate::cli::several::Failures;
-use crate::client::ApiClient;
-use crate::terminal::error::CliError;
-use crate::terminal::output::Out;
-use crate::terminal::output::table::{bytes, span};
 
 /// Arguments of `godwit check`.
 #[derive(Args, Debug)]

@@ -12,23 +12,22 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use ed25519_dalek::SigningKey;
+use godwit_config::storage::{genesis, key};
 use godwit_ledger::genesis::Genesis;
 use godwit_net::OpenError;
 use godwit_net::client::{Client, ConnectError};
 use godwit_net::report::{Answer, INTERVAL_MIN, ReportError, Why};
+use godwit_options::clock::now;
+use godwit_options::error::chain;
+use godwit_project::client::ApiClient;
+use godwit_project::terminal::error::CliError;
+use godwit_project::terminal::input;
+use godwit_project::terminal::output::Out;
 use godwit_protocol::bounded::List;
 use godwit_protocol::report::{Report, Signal};
 use godwit_protocol::{ClientId, Dbm, MeshId, Millis, Signed, SiteId, Time, Verified};
 use libp2p::Multiaddr;
 use serde::Serialize;
-
-use crate::client::ApiClient;
-use crate::clock::now;
-use crate::error::chain;
-use crate::storage::{genesis, key};
-use crate::terminal::error::CliError;
-use crate::terminal::input;
-use crate::terminal::output::Out;
 use trace::Trace;
 
 /// A report waits for the site's rate limit only until it is this late, so that a faster trace does not fall behind.

@@ -2,15 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use godwit_api::view::{ShareView, SiteView};
+use godwit_project::client::ApiClient;
+use godwit_project::terminal::error::CliError;
+use godwit_project::terminal::output::Out;
+use godwit_project::terminal::output::table::{bytes, cores, table};
 use godwit_protocol::record::membership::Role;
 use godwit_protocol::{Bytes, MilliCpu};
 use serde::Serialize;
-
-use crate::api::view::{ShareView, SiteView};
-use crate::client::ApiClient;
-use crate::terminal::error::CliError;
-use crate::terminal::output::Out;
-use crate::terminal::output::table::{bytes, cores, table};
 
 /// The end of `godwit clusters --help`.
 pub const EXAMPLES: &str = "Examples:\n  godwit clusters";

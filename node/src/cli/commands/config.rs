@@ -3,11 +3,11 @@
 use std::path::Path;
 
 use clap::Args;
+use godwit_config::example;
+use godwit_project::terminal::error::CliError;
+use godwit_project::terminal::output::Out;
 
 use crate::cli::settings::{SettingArgs, load};
-use crate::config::example;
-use crate::terminal::error::CliError;
-use crate::terminal::output::Out;
 
 /// Arguments of `godwit config`.
 #[derive(Args, Debug)]

@@ -3,18 +3,18 @@
 use std::collections::BTreeMap;
 
 use clap::Args;
+use godwit_api::view::{BackupStatus, ContainerView, EndCause, MemoryLossView, ProtectionView, TakeoverView};
+use godwit_project::client::{ApiClient, fleets};
+use godwit_project::deployment::ports;
+use godwit_project::terminal::error::CliError;
+use godwit_project::terminal::output::Out;
+use godwit_project::terminal::output::layout::{Layout, NarrowColumns};
+use godwit_project::terminal::output::table::{bytes, cores, or_dash, short, shown, span};
 use godwit_protocol::Time;
 use reqwest::Method;
 
-use crate::api::view::{BackupStatus, ContainerView, EndCause, MemoryLossView, ProtectionView, TakeoverView};
 use crate::cli::container_text::{done, state, warn_if_excluded};
 use crate::cli::several::Failures;
-use crate::client::{ApiClient, fleets};
-use crate::deployment::ports;
-use crate::terminal::error::CliError;
-use crate::terminal::output::Out;
-use crate::terminal::output::layout::{Layout, NarrowColumns};
-use crate::terminal::output::table::{bytes, cores, or_dash, short, shown, span};
 
 /// Arguments of `godwit ps`.
 #[derive(Args, Debug)]
@@ -292,12 +292,12 @@ pub async fn stop(api: &ApiClient, args: &StopArgs, out: Out) -> Result<(), CliE
 
 #[cfg(test)]
 mod tests {
+    use godwit_api::fake;
+    use godwit_project::client::containers::pending_note;
     use godwit_protocol::Time;
     use serde_json::json;
 
     use super::*;
-    use crate::api::fake;
-    use crate::client::containers::pending_note;
 
     #[test]
     fn a_pending_change_shows_with_the_state_and_in_one_note() {

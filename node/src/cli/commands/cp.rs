@@ -4,13 +4,12 @@ use std::io::{BufRead, Write};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-
-use crate::api::view::FileAction;
-use crate::client::{ApiClient, volumes};
-use crate::copy::{FileTree, archive};
-use crate::files::remote::{RemoteFiles, note_skipped};
-use crate::terminal::error::CliError;
-use crate::terminal::output::Out;
+use godwit_api::view::FileAction;
+use godwit_containers::copy::{FileTree, archive};
+use godwit_project::client::{ApiClient, volumes};
+use godwit_project::files::remote::{RemoteFiles, note_skipped};
+use godwit_project::terminal::error::CliError;
+use godwit_project::terminal::output::Out;
 
 /// Arguments of `godwit cp`.
 #[derive(Args, Debug)]

@@ -4,25 +4,25 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use godwit_api::resolve::SHORT_ID_LEN;
+use godwit_api::view::ActorView;
 use godwit_ledger::audit::{Auditor, Fault};
 use godwit_ledger::block::Block;
 use godwit_ledger::custody::{Boundary, CitedRecord, Custody, CustodyTracker, Period};
 use godwit_ledger::recover::{Break, recovery_in};
 use godwit_ledger::rules::Applied;
+use godwit_options::error::chain;
+use godwit_project::client::ApiClient;
+use godwit_project::terminal::error::CliError;
+use godwit_project::terminal::output::Out;
+use godwit_project::terminal::output::table::{moment, or_dash, short, table};
 use godwit_protocol::record::register::{ActedAt, Register};
 use godwit_protocol::{ContainerId, Hash, RecordId, SiteId, Time};
 use serde::Serialize;
 
-use crate::api::resolve::SHORT_ID_LEN;
-use crate::api::view::ActorView;
 use crate::cli::ledger_source::actors::Attributions;
 use crate::cli::ledger_source::recoveries::{self, AcceptArgs};
 use crate::cli::ledger_source::{LedgerSource, SourceArgs, trusted_genesis};
-use crate::client::ApiClient;
-use crate::error::chain;
-use crate::terminal::error::CliError;
-use crate::terminal::output::Out;
-use crate::terminal::output::table::{moment, or_dash, short, table};
 
 /// Arguments of `godwit custody`.
 #[derive(Args, Debug)]

@@ -4,33 +4,33 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use clap::builder::ArgPredicate::IsPresent;
+use godwit_api::view::{ChangeFleet, Deploy, FleetOptions, OnSiteLoss, ProfileView, ReservationView, Revise};
+use godwit_options::{HostAccess, OnDrain, build};
+use godwit_project::client::containers::{self, all_gpus, pending_note, warn_if_too_large};
+use godwit_project::client::defaults::SiteDefaults;
+use godwit_project::client::{ApiClient, profiles, vehicles, volumes};
+use godwit_project::deployment::backup::ScheduleArgs;
+use godwit_project::deployment::constraints::ConstraintArgs;
+use godwit_project::deployment::devices::{self, HookArgs, ShareArgs};
+use godwit_project::deployment::limits::{self, Limit, LimitParser};
+use godwit_project::deployment::mode::MoveMode;
+use godwit_project::deployment::mounts::{self, Mount, MountList, PathUser, ProjectPaths};
+use godwit_project::deployment::ports::PortMapping;
+use godwit_project::deployment::process::set_process;
+use godwit_project::deployment::run_options::{self, Gpus, RunArgs};
+use godwit_project::deployment::text::{plain, texts, too_long};
+use godwit_project::files::fill;
+use godwit_project::terminal::error::CliError;
+use godwit_project::terminal::input;
+use godwit_project::terminal::output::Out;
+use godwit_project::terminal::output::table::moment;
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::container::{Kind, Mode};
 use godwit_protocol::device::GPU;
 use godwit_protocol::fleet::MAX_REPLICAS;
 use godwit_protocol::{Bytes, ClientId, MilliCpu, Millis};
 
-use crate::api::view::{ChangeFleet, Deploy, FleetOptions, OnSiteLoss, ProfileView, ReservationView, Revise};
 use crate::cli::fleet_changes::{self, HEADING, PolicyArgs, WaitArgs};
-use crate::client::containers::{self, all_gpus, pending_note, warn_if_too_large};
-use crate::client::defaults::SiteDefaults;
-use crate::client::{ApiClient, profiles, vehicles, volumes};
-use crate::deployment::backup::ScheduleArgs;
-use crate::deployment::constraints::ConstraintArgs;
-use crate::deployment::devices::{self, HookArgs, ShareArgs};
-use crate::deployment::limits::{self, Limit, LimitParser};
-use crate::deployment::mode::MoveMode;
-use crate::deployment::mounts::{self, Mount, MountList, PathUser, ProjectPaths};
-use crate::deployment::ports::PortMapping;
-use crate::deployment::process::set_process;
-use crate::deployment::run_options::{self, Gpus, RunArgs};
-use crate::deployment::text::{plain, texts, too_long};
-use crate::files::fill;
-use crate::options::{HostAccess, OnDrain};
-use crate::terminal::error::CliError;
-use crate::terminal::input;
-use crate::terminal::output::Out;
-use crate::terminal::output::table::moment;
 
 /// Arguments of `godwit deploy`.
 #[derive(Args, Debug)]
@@ -97,10 +97,10 @@ pub struct DeployArgs {
     may_restart: bool,
     /// Run it as a job at these times: a cron expression and a time zone, such as '30 2 * * * Europe/Berlin'; UTC without one
     #[arg(long, value_name = "CRON")]
-    schedule: Option<crate::options::JobSchedule>,
+    schedule: Option<godwit_options::JobSchedule>,
     /// Sleep after this long without a packet for it, such as 10m, or `never`; a packet wakes it
-    #[arg(long, value_name = "DURATION", value_parser = crate::terminal::input::sleep_after)]
-    sleep_after: Option<crate::options::SleepAfter>,
+    #[arg(long, value_name = "DURATION", value_parser = godwit_project::terminal::input::sleep_after)]
+    sleep_after: Option<godwit_options::SleepAfter>,
     /// Publish a port or range at the site that runs it, such as 8080:80, 127.0.0.1:53:53/udp, or :80 for any free host port
     #[arg(long = "publish", short = 'p', value_name = "PORT", value_parser = PortMapping::parse)]
     pub ports: Vec<PortMapping>,
@@ -233,7 +233,7 @@ pub async fn deploy(api: &ApiClient, args: DeployArgs, out: Out) -> Result<(), C
     let paths = add_mounts(&volumes, &mut deploy, out)?;
     if let Some(options) = fleet {
         deploy.gpu = if wants_all_gpus { all_gpus(api, None).await? } else { deploy.gpu };
-        let revise = Some(Revise { deploy: Some(Box::new(deploy)), ..Revise::default() });
+        let revise = Some(build!(Revise { deploy: Some(Box::new(deploy)), ..Revise::default() }));
         return fleet_changes::run(api, None, &ChangeFleet { revise, options, ..ChangeFleet::default() }, wait, out)
             .await;
     }
@@ -332,7 +332,7 @@ fn request(
         image: plain(&args.image, "IMAGE")?,
         name: args.name.as_deref().map(|name| plain(name, "--name")).transpose()?,
         profile: profile.map(|profile| Text::clipped(&profile.name)),
-        reservation: ReservationView { cpu_m: args.cpu_reservation, memory_bytes: args.memory_reservation },
+        reservation: build!(ReservationView { cpu_m: args.cpu_reservation, memory_bytes: args.memory_reservation }),
         cpu_m: cpu.or(profile.map(|profile| profile.cpu_m)).unwrap_or_default(),
         memory_bytes: memory.or(profile.map(|profile| profile.memory_bytes)).unwrap_or_default(),
         gpu: gpus
@@ -366,9 +366,9 @@ fn request(
     };
     args.aliases.iter().try_for_each(|alias| plain::<63>(alias, "--network-alias").map(drop))?;
     deploy.options.network.networks.values_mut().for_each(|attachment| attachment.aliases.clone_from(&args.aliases));
-    crate::deployment::networks::set_aliases(&mut deploy, &args.aliases);
+    godwit_project::deployment::networks::set_aliases(&mut deploy, &args.aliases);
     deploy.options.labels.extend(args.on_drain.and_then(OnDrain::label));
-    deploy.options.network.entry_sites = crate::deployment::ports::entry_sites(args.publish_at);
+    deploy.options.network.entry_sites = godwit_project::deployment::ports::entry_sites(args.publish_at);
     deploy.options.host.backup = args.backup.schedule();
     args.ports.iter().try_for_each(|port| port.add_to(&mut deploy)).map_err(|reason| CliError::Input {
         what: "--publish".to_owned(),

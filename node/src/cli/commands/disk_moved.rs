@@ -2,10 +2,11 @@
 
 use std::path::Path;
 
+use godwit_config::storage::machine::{self, Board};
+use godwit_project::terminal::error::CliError;
+use godwit_project::terminal::output::Out;
+
 use crate::cli::settings::{SettingArgs, load};
-use crate::storage::machine::{self, Board};
-use crate::terminal::error::CliError;
-use crate::terminal::output::Out;
 
 /// The end of `godwit disk-moved --help`.
 pub const EXAMPLES: &str = "\

@@ -3,12 +3,12 @@
 use std::path::Path;
 
 use clap::Args;
+use godwit_project::terminal::error::CliError;
+use godwit_project::terminal::output::Out;
 
 use crate::cli::checks::check::{Verdict, checks_table};
 use crate::cli::checks::{engine, site};
 use crate::cli::settings::{SettingArgs, load};
-use crate::terminal::error::CliError;
-use crate::terminal::output::Out;
 
 /// Arguments of `godwit doctor`.
 #[derive(Args, Debug)]

@@ -1,13 +1,13 @@
 //! `godwit down`: removes the containers of a Compose project.
 
 use clap::Args;
+use godwit_project::client::ApiClient;
+use godwit_project::compose::ProjectArgs;
+use godwit_project::project::{self, Report};
+use godwit_project::terminal::error::CliError;
+use godwit_project::terminal::output::Out;
 
 use crate::cli::changes::changes_table;
-use crate::client::ApiClient;
-use crate::compose::ProjectArgs;
-use crate::project::{self, Report};
-use crate::terminal::error::CliError;
-use crate::terminal::output::Out;
 
 /// Arguments of `godwit down`.
 #[derive(Args, Debug)]

@@ -3,17 +3,17 @@
 use std::time::Duration;
 
 use clap::Args;
+use godwit_api::view::{Draining, SiteView};
+use godwit_project::client::ApiClient;
+use godwit_project::terminal::error::CliError;
+use godwit_project::terminal::input;
+use godwit_project::terminal::output::Out;
 use godwit_protocol::{Millis, SiteId};
 use tokio::time::{Instant, sleep};
 
-use crate::api::view::{Draining, SiteView};
 use crate::cli::drained_volumes;
 use crate::cli::draining::{DrainProgress, POLL, Remaining, copies_at, request, site_id};
 use crate::cli::offers::stayed;
-use crate::client::ApiClient;
-use crate::terminal::error::CliError;
-use crate::terminal::input;
-use crate::terminal::output::Out;
 
 /// Arguments of `godwit drain`.
 #[derive(Args, Debug)]

@@ -5,19 +5,18 @@ use std::io::{self, Read, Write};
 
 use clap::Args;
 use futures::StreamExt;
+use godwit_api::view::{Base64, Exec, ExecInput, ExecOutput, TerminalSize};
+use godwit_project::client::ApiClient;
+use godwit_project::client::stream::{CHUNK, LINES_MAX, line};
+use godwit_project::deployment::text::{plain, too_long};
+use godwit_project::terminal::error::{ApiError, CliError};
+use godwit_project::terminal::input;
+use godwit_project::terminal::output::Out;
 use godwit_protocol::bounded::List;
 use rustix::termios::{OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-
-use crate::api::view::{Base64, Exec, ExecInput, ExecOutput, TerminalSize};
-use crate::client::ApiClient;
-use crate::client::stream::{CHUNK, LINES_MAX, line};
-use crate::deployment::text::{plain, too_long};
-use crate::terminal::error::{ApiError, CliError};
-use crate::terminal::input;
-use crate::terminal::output::Out;
 
 /// Arguments of `godwit exec`.
 #[derive(Args, Debug)]

@@ -1,15 +1,15 @@
 //! `godwit fleets` and `scale`: list fleets and their slots, and change the number of replicas.
 
 use clap::Args;
+use godwit_api::view::{ChangeFleet, FleetOptions, FleetView, SlotView};
+use godwit_project::client::ApiClient;
+use godwit_project::client::fleets::{print_failures, word};
+use godwit_project::terminal::error::CliError;
+use godwit_project::terminal::output::Out;
+use godwit_project::terminal::output::table::{fields, or_dash, short, span, table};
 use godwit_protocol::fleet::MAX_REPLICAS;
 
-use crate::api::view::{ChangeFleet, FleetOptions, FleetView, SlotView};
 use crate::cli::fleet_changes::{self, WaitArgs};
-use crate::client::ApiClient;
-use crate::client::fleets::{print_failures, word};
-use crate::terminal::error::CliError;
-use crate::terminal::output::Out;
-use crate::terminal::output::table::{fields, or_dash, short, span, table};
 
 /// Arguments of `godwit fleets`.
 #[derive(Args, Debug)]

@@ -3,16 +3,16 @@
 use std::path::Path;
 
 use clap::Args;
+use godwit_config::Config;
+use godwit_daemon::observer::{self, Followed};
 use godwit_ledger::recover::Break;
+use godwit_project::terminal::error::CliError;
+use godwit_project::terminal::output::Out;
+use godwit_project::terminal::output::table::{fields, moment};
 
 use crate::cli::ledger_source::recoveries::{self, AcceptArgs};
 use crate::cli::logging;
 use crate::cli::settings::{SettingArgs, load};
-use crate::config::Config;
-use crate::daemon::observer::{self, Followed};
-use crate::terminal::error::CliError;
-use crate::terminal::output::Out;
-use crate::terminal::output::table::{fields, moment};
 
 /// Arguments of `godwit follow`.
 #[derive(Args, Debug)]

@@ -4,8 +4,13 @@ use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use clap::{Args, Subcommand};
+use godwit_config::storage::genesis;
 use godwit_ledger::block::tolerated;
 use godwit_ledger::genesis::{Genesis, VersionedGenesis};
+use godwit_project::terminal::error::CliError;
+use godwit_project::terminal::input;
+use godwit_project::terminal::output::Out;
+use godwit_project::terminal::output::table::{fields, moment};
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::record::membership::Role;
 use godwit_protocol::version::{FIRST_RULES, NEWEST_RULES};
@@ -14,11 +19,6 @@ use serde::Serialize;
 
 use crate::cli::founding::{DEFAULT_CLOCK_BOUND_MS, DEFAULT_RANGE};
 use crate::cli::members::{members_table, read_members};
-use crate::storage::genesis;
-use crate::terminal::error::CliError;
-use crate::terminal::input;
-use crate::terminal::output::Out;
-use crate::terminal::output::table::{fields, moment};
 
 /// `godwit genesis`.
 #[derive(Debug, Subcommand)]

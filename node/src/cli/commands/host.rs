@@ -5,19 +5,19 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use clap_complete::Shell;
+use godwit_config::Config;
+use godwit_config::storage::genesis;
+use godwit_containers::config::EngineKind;
+use godwit_containers::engine::docker::daemon_config;
+use godwit_containers::engine::kubernetes::containerd::{Changed, Containerd};
+use godwit_containers::lazy::LazyRuntime;
+use godwit_containers::network::tunnel::Tunnel;
+use godwit_containers::{network, teardown};
+use godwit_project::terminal::error::CliError;
+use godwit_project::terminal::output::Out;
 use serde_json::json;
 
 use crate::cli::settings::{SettingArgs, load};
-use crate::config::Config;
-use crate::runtime::config::EngineKind;
-use crate::runtime::engine::docker::daemon_config;
-use crate::runtime::engine::kubernetes::containerd::{Changed, Containerd};
-use crate::runtime::lazy::LazyRuntime;
-use crate::runtime::network::tunnel::Tunnel;
-use crate::runtime::{network, teardown};
-use crate::storage::genesis;
-use crate::terminal::error::CliError;
-use crate::terminal::output::Out;
 
 /// Arguments of `godwit man`.
 #[derive(Args, Debug)]
@@ -97,7 +97,7 @@ pub async fn teardown(config: Option<&Path>, settings: &SettingArgs, out: Out) -
 
 /// How many containers it stopped.
 async fn clear_site(config: &Config) -> Result<usize, CliError> {
-    let engine = crate::daemon::engine_config(config, &genesis::load(&config.genesis)?, Tunnel::new().0);
+    let engine = godwit_daemon::engine_config(config, &genesis::load(&config.genesis)?, Tunnel::new().0);
     let (range, run) = (engine.range, engine.run.clone());
     let stopped = teardown::stop_containers(&LazyRuntime::new(config.engine.clone(), engine)).await;
     teardown::clear_namespaces(&run);

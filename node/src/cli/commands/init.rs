@@ -4,13 +4,14 @@ use std::fs::File;
 use std::io::Write;
 use std::path::Path;
 
-use crate::api::auth::Token;
+use godwit_api::auth::Token;
+use godwit_config::storage::key;
+use godwit_config::{Config, DEFAULT_FILE, example};
+use godwit_project::terminal::error::CliError;
+use godwit_project::terminal::output::Out;
+
 use crate::cli::founding::{InitArgs, absolute, check_text, given, member_of};
 use crate::cli::members::read_members;
-use crate::config::{Config, DEFAULT_FILE, example};
-use crate::storage::key;
-use crate::terminal::error::CliError;
-use crate::terminal::output::Out;
 
 /// `godwit init`.
 pub fn init(args: &InitArgs, config: Option<&Path>, out: Out) -> Result<(), CliError> {

@@ -3,11 +3,10 @@
 use std::path::PathBuf;
 
 use clap::Args;
-
-use crate::client::{ApiClient, images};
-use crate::deployment::text::plain;
-use crate::terminal::error::CliError;
-use crate::terminal::output::Out;
+use godwit_project::client::{ApiClient, images};
+use godwit_project::deployment::text::plain;
+use godwit_project::terminal::error::CliError;
+use godwit_project::terminal::output::Out;
 
 /// Arguments of `godwit load`.
 #[derive(Args, Debug)]

@@ -2,14 +2,14 @@
 
 use clap::Args;
 use futures::{StreamExt, TryStreamExt};
+use godwit_api::request::Notice;
+use godwit_api::view::{BlockView, FoundRecord, StatusView};
+use godwit_project::client::{ApiClient, records};
+use godwit_project::terminal::error::CliError;
+use godwit_project::terminal::output::Out;
+use godwit_project::terminal::output::table::{moment, or_dash, short, table};
 
-use crate::api::request::Notice;
-use crate::api::view::{BlockView, FoundRecord, StatusView};
 use crate::cli::period::Period;
-use crate::client::{ApiClient, records};
-use crate::terminal::error::CliError;
-use crate::terminal::output::Out;
-use crate::terminal::output::table::{moment, or_dash, short, table};
 
 /// Arguments of `godwit log`.
 #[derive(Args, Debug)]

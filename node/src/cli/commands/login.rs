@@ -1,18 +1,18 @@
 //! `godwit login`, `logout` and `whoami`: the command line on another machine than the site.
 
-use clap::Args;
-use reqwest::Method;
-
-use crate::api::view::{AuthView, IdentityView, NewToken, TokenLogin};
-use crate::api::view::{OidcDevice, OidcPoll, OidcPolled};
-use crate::client::ApiClient;
-use crate::client::login::{Pin, SavedLogin};
-use crate::terminal::endpoint::Endpoint;
-use crate::terminal::error::CliError;
-use crate::terminal::input::{ask, read_password};
-use crate::terminal::output::Out;
-use crate::terminal::output::table::{fields, or_dash};
 use std::time::{Duration, Instant};
+
+use clap::Args;
+use godwit_api::view::{AuthView, IdentityView, NewToken, TokenLogin};
+use godwit_api::view::{OidcDevice, OidcPoll, OidcPolled};
+use godwit_project::client::ApiClient;
+use godwit_project::client::login::{Pin, SavedLogin};
+use godwit_project::terminal::endpoint::Endpoint;
+use godwit_project::terminal::error::CliError;
+use godwit_project::terminal::input::{ask, read_password};
+use godwit_project::terminal::output::Out;
+use godwit_project::terminal::output::table::{fields, or_dash};
+use reqwest::Method;
 
 /// Arguments of `godwit login`.
 #[derive(Args, Debug)]

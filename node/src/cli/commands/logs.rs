@@ -4,11 +4,10 @@ use std::collections::BTreeMap;
 
 use clap::Args;
 use futures::StreamExt;
-
-use crate::api::view::{FleetView, LogItem, SlotState, SlotView, Stream};
-use crate::client::{ApiClient, fleets};
-use crate::terminal::error::{ApiError, CliError};
-use crate::terminal::output::Out;
+use godwit_api::view::{FleetView, LogItem, SlotState, SlotView, Stream};
+use godwit_project::client::{ApiClient, fleets};
+use godwit_project::terminal::error::{ApiError, CliError};
+use godwit_project::terminal::output::Out;
 
 /// Arguments of `godwit logs`.
 #[derive(Args, Debug)]

@@ -4,18 +4,18 @@
 //! and appends the record once the approvals are enough.
 
 use clap::{Args, Subcommand};
+use godwit_api::view::{MeshView, OutdatedView, ParameterView, ProposedChange};
+use godwit_project::client::ApiClient;
+use godwit_project::terminal::error::{ApiError, CliError};
+use godwit_project::terminal::output::Out;
+use godwit_project::terminal::output::table::{fields, table};
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::parameters::{Parameters, Setting};
 use godwit_protocol::record::amendment::{MeshChange, MeshProposal};
 
-use crate::api::view::{MeshView, OutdatedView, ParameterView, ProposedChange};
 use crate::cli::amendments::{advance, amend, propose, view};
 use crate::cli::approvals::{PendingApproval, bad};
 use crate::cli::proposals::{self, Delivery};
-use crate::client::ApiClient;
-use crate::terminal::error::{ApiError, CliError};
-use crate::terminal::output::Out;
-use crate::terminal::output::table::{fields, table};
 
 /// Arguments of `godwit upgrade`.
 #[derive(Args, Debug)]

@@ -8,21 +8,21 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use clap::Args;
 use futures::{Stream, StreamExt};
+use godwit_api::error::Kind;
+use godwit_api::request::Notice;
+use godwit_api::view::{MigrateRequest, OfferState, OfferView, Offered, TimelineView};
+use godwit_daemon::say;
+use godwit_project::client::ApiClient;
+use godwit_project::terminal::error::{ApiError, CliError};
+use godwit_project::terminal::output::table::{bytes, moment, short, span, table};
+use godwit_project::terminal::output::{Out, measure_bytes};
 use godwit_protocol::event::EndReason;
 use godwit_protocol::{Event, Millis, OfferId};
 use indicatif::ProgressBar;
 use serde_json::json;
 
 use self::request::{EndedOffer, offer_when_settled};
-use crate::api::error::Kind;
-use crate::api::request::Notice;
-use crate::api::view::{MigrateRequest, OfferState, OfferView, Offered, TimelineView};
 use crate::cli::offers::{offers_table, remedies, state, stayed};
-use crate::client::ApiClient;
-use crate::daemon::say;
-use crate::terminal::error::{ApiError, CliError};
-use crate::terminal::output::table::{bytes, moment, short, span, table};
-use crate::terminal::output::{Out, measure_bytes};
 
 /// The end of `godwit offers --help`.
 pub const OFFERS_EXAMPLES: &str = "Examples:\n  godwit offers";

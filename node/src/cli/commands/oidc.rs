@@ -3,15 +3,14 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use godwit_api::view::{OidcGrant, OidcSettings, OidcView};
+use godwit_project::client::ApiClient;
+use godwit_project::terminal::error::CliError;
+use godwit_project::terminal::input;
+use godwit_project::terminal::output::Out;
+use godwit_project::terminal::output::table::{fields, or_dash, span};
 use godwit_protocol::Millis;
 use reqwest::Method;
-
-use crate::api::view::{OidcGrant, OidcSettings, OidcView};
-use crate::client::ApiClient;
-use crate::terminal::error::CliError;
-use crate::terminal::input;
-use crate::terminal::output::Out;
-use crate::terminal::output::table::{fields, or_dash, span};
 
 #[derive(Debug, Subcommand)]
 pub enum OidcCommand {

@@ -9,7 +9,17 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use data_encoding::BASE32_NOPAD;
 use ed25519_dalek::SigningKey;
+use godwit_api::resolve::{Candidate, one};
+use godwit_api::view::{Appended, ContainerView, InvitationState, InvitationView, SiteView, StatusView};
+use godwit_config::Config;
+use godwit_config::storage::operator::{self, Credentials};
+use godwit_config::storage::{json, key};
 use godwit_deadline::scaled;
+use godwit_project::client::ApiClient;
+use godwit_project::terminal::error::{ApiError, CliError};
+use godwit_project::terminal::input;
+use godwit_project::terminal::output::Out;
+use godwit_project::terminal::output::table::short;
 use godwit_protocol::operator::Mandate;
 use godwit_protocol::record::membership::Role;
 use godwit_protocol::record::trust::{KeyReplacement, MAX_REPLACEMENTS, Revocation};
@@ -18,17 +28,6 @@ use godwit_protocol::{OperatorId, Signable, Signature, Signed, SiteId, Verified}
 use reqwest::Method;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
-
-use crate::api::resolve::{Candidate, one};
-use crate::api::view::{Appended, ContainerView, InvitationState, InvitationView, SiteView, StatusView};
-use crate::client::ApiClient;
-use crate::config::Config;
-use crate::storage::operator::{self, Credentials};
-use crate::storage::{json, key};
-use crate::terminal::error::{ApiError, CliError};
-use crate::terminal::input;
-use crate::terminal::output::Out;
-use crate::terminal::output::table::short;
 
 /// The longest wait for the site to restart and commit its declaration.
 const DECLARATION_WAIT: Duration = Duration::from_secs(45);

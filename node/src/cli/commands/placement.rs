@@ -1,12 +1,11 @@
 //! `godwit explain` and `godwit availability`: the reasons for an award, and the forecasts of failures.
 
 use clap::Args;
-
-use crate::api::view::{AvailabilityView, ExplainedSite, Explanation};
-use crate::client::ApiClient;
-use crate::terminal::error::CliError;
-use crate::terminal::output::Out;
-use crate::terminal::output::table::{moment, or_dash, table};
+use godwit_api::view::{AvailabilityView, ExplainedSite, Explanation};
+use godwit_project::client::ApiClient;
+use godwit_project::terminal::error::CliError;
+use godwit_project::terminal::output::Out;
+use godwit_project::terminal::output::table::{moment, or_dash, table};
 
 /// The bidders whose scores are shown side by side.
 const COMPARED_MAX: usize = 5;

@@ -5,24 +5,24 @@ use std::io::{IsTerminal, Read, Write};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use godwit_api::request::FOUND_MAX;
+use godwit_api::resolve::{Candidate, one};
+use godwit_api::view::ActorView;
+use godwit_config::storage::genesis;
+use godwit_daemon::History;
 use godwit_ledger::genesis::Genesis;
 use godwit_ledger::light::bundle::{BadBundle, Bundle, MAX_BUNDLE, Proved, VERSION};
 use godwit_ledger::light::validator_chain::{BadLineage, BadLink};
+use godwit_options::error::chain;
+use godwit_project::client::ApiClient;
+use godwit_project::terminal::error::{ApiError, CliError};
+use godwit_project::terminal::output::Out;
+use godwit_project::terminal::output::table::{fields, moment};
 use godwit_protocol::{MeshId, Message, RecordId, SiteId};
 use serde::Serialize;
 
-use crate::api::request::FOUND_MAX;
-use crate::api::resolve::{Candidate, one};
-use crate::api::view::ActorView;
 use crate::cli::ledger_source::recoveries::{self, AcceptArgs};
 use crate::cli::ledger_source::{archive, trusted_genesis};
-use crate::client::ApiClient;
-use crate::daemon::History;
-use crate::error::chain;
-use crate::storage::genesis;
-use crate::terminal::error::{ApiError, CliError};
-use crate::terminal::output::Out;
-use crate::terminal::output::table::{fields, moment};
 
 /// Arguments of `godwit prove`.
 #[derive(Args, Debug)]
@@ -246,7 +246,7 @@ pub(in crate::cli) fn proof_text(proof: &VerifiedProof) -> String {
 
 /// One line about what a record says, with the names that a genesis gives.
 pub fn summary(genesis: &Genesis, message: &Message) -> String {
-    crate::daemon::summary(message, &History::founded(genesis))
+    godwit_daemon::summary(message, &History::founded(genesis))
 }
 
 #[cfg(test)]

@@ -3,18 +3,18 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use godwit_config::Config;
+use godwit_config::storage::genesis;
+use godwit_config::storage::rebuild::Rebuilt;
+use godwit_options::clock::{BaseFile, now};
+use godwit_project::terminal::error::CliError;
+use godwit_project::terminal::output::Out;
+use godwit_project::terminal::output::table::{fields, moment};
 use godwit_protocol::Time;
 use serde::Serialize;
 
 use crate::cli::checks;
 use crate::cli::checks::check::Verdict;
-use crate::clock::{BaseFile, now};
-use crate::config::Config;
-use crate::storage::genesis;
-use crate::storage::rebuild::Rebuilt;
-use crate::terminal::error::CliError;
-use crate::terminal::output::Out;
-use crate::terminal::output::table::{fields, moment};
 
 /// Arguments of `godwit rebuild`.
 #[derive(Args, Debug)]
@@ -66,14 +66,14 @@ pub async fn rebuild(args: &RebuildArgs, config: Option<&Path>, out: Out) -> Res
     if !args.yes && !confirmed(&format!("Move the ledger in {data} aside and fetch it again from the other sites?"))? {
         return Err(CliError::Verdict("nothing was done".to_owned()));
     }
-    let done = crate::storage::rebuild::rebuild(&config.data_dir, now()).map_err(|error| CliError::Part {
+    let done = godwit_config::storage::rebuild::rebuild(&config.data_dir, now()).map_err(|error| CliError::Part {
         what: "move the ledger aside",
         remedy: Some(match &error {
-            crate::storage::rebuild::Error::Running(_) => {
+            godwit_config::storage::rebuild::Error::Running(_) => {
                 "stop the site first, for example: systemctl stop godwit".to_owned()
             }
-            crate::storage::rebuild::Error::Io { .. } => "run as the user that runs godwit".to_owned(),
-            crate::storage::rebuild::Error::NoTime(path) => {
+            godwit_config::storage::rebuild::Error::Io { .. } => "run as the user that runs godwit".to_owned(),
+            godwit_config::storage::rebuild::Error::NoTime(path) => {
                 format!("correct it, or remove it if this site's ledger was never rebuilt: {}", path.display())
             }
         }),
@@ -95,7 +95,7 @@ fn text(done: &RebuildSummary) -> String {
 
 /// Asks a person.
 fn confirmed(question: &str) -> Result<bool, CliError> {
-    crate::terminal::input::confirm(question)?.ok_or_else(|| CliError::Input {
+    godwit_project::terminal::input::confirm(question)?.ok_or_else(|| CliError::Input {
         what: "rebuild".to_owned(),
         reason: "cannot ask for confirmation: standard input is not a terminal".to_owned(),
         remedy: "pass --yes".to_owned(),

@@ -1,17 +1,17 @@
 //! `godwit reclaim`: returns a container to its source when the target is permanently lost, with a quorum's approval.
 
 use clap::{Args, Subcommand};
+use godwit_api::view::{Appended, ContainerView, OfferState, OfferView, SiteView, StatusView};
+use godwit_project::client::ApiClient;
+use godwit_project::terminal::error::CliError;
+use godwit_project::terminal::output::Out;
 use godwit_protocol::record::abort::{Reclaim, ReclaimApproval};
 use godwit_protocol::record::amendment::MeshChange;
 
-use crate::api::view::{Appended, ContainerView, OfferState, OfferView, SiteView, StatusView};
 use crate::cli::amendments;
 use crate::cli::approvals::{PendingApproval, bad};
 use crate::cli::members::members;
 use crate::cli::proposals::Delivery;
-use crate::client::ApiClient;
-use crate::terminal::error::CliError;
-use crate::terminal::output::Out;
 
 /// `godwit reclaim`.
 #[derive(Debug, Subcommand)]

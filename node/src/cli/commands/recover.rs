@@ -1,15 +1,15 @@
 //! `godwit recover`: continues the ledger at the surviving sites, when its quorum is lost for good.
 
 use clap::Args;
+use godwit_api::view::{AcceptRecovery, Recover, RecoveryView};
+use godwit_options::build;
+use godwit_project::client::ApiClient;
+use godwit_project::terminal::error::CliError;
+use godwit_project::terminal::input;
+use godwit_project::terminal::output::Out;
+use godwit_project::terminal::output::table::fields;
 use godwit_protocol::Hash;
 use reqwest::Method;
-
-use crate::api::view::{AcceptRecovery, Recover, RecoveryView};
-use crate::client::ApiClient;
-use crate::terminal::error::CliError;
-use crate::terminal::input;
-use crate::terminal::output::Out;
-use crate::terminal::output::table::fields;
 
 /// Arguments of `godwit recover`.
 #[derive(Args, Debug)]
@@ -42,7 +42,7 @@ pub struct RecoverArgs {
 /// `godwit recover`.
 pub async fn recover(api: &ApiClient, args: RecoverArgs, out: Out) -> Result<(), CliError> {
     if let Some(hash) = args.accept {
-        api.post_empty(&["v1", "recovery", "accept"], &AcceptRecovery { hash }).await?;
+        api.post_empty(&["v1", "recovery", "accept"], &AcceptRecovery::from_fields(hash)).await?;
         return out.done(&format!("this site accepts the recovery {hash}"));
     }
     if args.cancel {
@@ -51,8 +51,9 @@ pub async fn recover(api: &ApiClient, args: RecoverArgs, out: Out) -> Result<(),
     }
     let run = async |dry_run| {
         let bar = out.progress("ask the surviving sites");
-        let view =
-            api.post::<_, RecoveryView>(&["v1", "recovery"], &Recover { lost: args.lost.clone(), dry_run }).await;
+        let view = api
+            .post::<_, RecoveryView>(&["v1", "recovery"], &build!(Recover { lost: args.lost.clone(), dry_run }))
+            .await;
         bar.finish_and_clear();
         view
     };

@@ -2,10 +2,11 @@
 
 use std::path::Path;
 
+use godwit_config::Config;
+use godwit_project::terminal::error::CliError;
+
 use crate::cli::logging;
 use crate::cli::settings::{SettingArgs, load};
-use crate::config::Config;
-use crate::terminal::error::CliError;
 
 /// The end of `godwit run --help`.
 pub const EXAMPLES: &str = "\
@@ -31,11 +32,11 @@ pub async fn run(config: Option<&Path>, settings: &SettingArgs) -> Result<(), Cl
 pub async fn run_daemon(config: Config) -> Result<(), CliError> {
     let failed = |error: anyhow::Error| CliError::Part {
         what: "run the site",
-        remedy: crate::daemon::is_loss(&error).then(|| {
+        remedy: godwit_daemon::is_loss(&error).then(|| {
             "`godwit rebuild` moves the damaged ledger aside and lets this site fetch it again from its peers"
                 .to_owned()
         }),
         source: error.into(),
     };
-    crate::daemon::run(config).await.map_err(failed)
+    godwit_daemon::run(config).await.map_err(failed)
 }

@@ -1,19 +1,18 @@
-//! The child process that plans, applies or removes a project for a caller of the API; see [`crate::api::project_runs`].
+//! The child process that plans, applies or removes a project for a caller of the API; see [`godwit_api::project_runs`].
 
 use std::io;
 
+use godwit_api::error::{ApiProblem, Kind};
+use godwit_api::project_runs::{JobOutline, JobReport, ProjectJob, SOCKET};
+use godwit_api::view::ProjectRunKind;
+use godwit_project::client::ApiClient;
+use godwit_project::compose::{ProjectArgs, used_variables};
+use godwit_project::project::{self, ApplyFlags, Report};
+use godwit_project::terminal::endpoint::Endpoint;
+use godwit_project::terminal::error::CliError;
+use godwit_project::terminal::output::Out;
 use nix::unistd::{Gid, Uid, setgid, setgroups, setuid};
 use rustix::process::{DumpableBehavior, Resource, Rlimit, chroot, getrlimit, set_dumpable_behavior, setrlimit};
-
-use crate::api::error::{ApiProblem, Kind};
-use crate::api::project_runs::{JobOutline, JobReport, ProjectJob, SOCKET};
-use crate::api::view::ProjectRunKind;
-use crate::client::ApiClient;
-use crate::compose::{ProjectArgs, used_variables};
-use crate::project::{self, ApplyFlags, Report};
-use crate::terminal::endpoint::Endpoint;
-use crate::terminal::error::CliError;
-use crate::terminal::output::Out;
 
 /// The most memory: 32 times the size to which a project may expand.
 const MEMORY_MAX: u64 = 512 << 20;
@@ -61,7 +60,7 @@ pub async fn run() -> Result<(), CliError> {
 
 /// A second line behind the reader's own refusal of paths and large files. A site without root gets only the limit on memory.
 fn confine() -> io::Result<()> {
-    crate::runtime::migration::helpers::take_name(c"godwit-project");
+    godwit_containers::migration::helpers::take_name(c"godwit-project");
     drop(std::fs::write("/proc/self/oom_score_adj", "500"));
     let most = Some(getrlimit(Resource::Data).maximum.map_or(MEMORY_MAX, |hard| hard.min(MEMORY_MAX)));
     setrlimit(Resource::Data, Rlimit { current: most, maximum: most })?;
@@ -77,6 +76,6 @@ fn confine() -> io::Result<()> {
 }
 
 fn problem(error: &CliError) -> ApiProblem {
-    let text = crate::error::chain(error).chars().take(ERROR_MAX).collect();
+    let text = godwit_options::error::chain(error).chars().take(ERROR_MAX).collect();
     ApiProblem { kind: Kind::Invalid, error: text, remedy: error.remedy() }
 }

@@ -1,13 +1,13 @@
 //! `godwit sleep` and `godwit wake`.
 
 use clap::Args;
+use godwit_project::client::ApiClient;
+use godwit_project::terminal::error::CliError;
+use godwit_project::terminal::output::Out;
 use hyper::Method;
 
 use crate::cli::container_text::done;
 use crate::cli::several::Failures;
-use crate::client::ApiClient;
-use crate::terminal::error::CliError;
-use crate::terminal::output::Out;
 
 /// Arguments of `godwit sleep`.
 #[derive(Args, Debug)]

@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use clap::Args;
 use futures::{StreamExt, stream};
+use godwit_api::view::{ContainerState, ContainerView, StatsView};
+use godwit_project::client::ApiClient;
+use godwit_project::terminal::error::{ApiError, CliError};
+use godwit_project::terminal::output::Out;
+use godwit_project::terminal::output::table::{bytes, cores, or_dash, percent, short, shown, table};
 use godwit_protocol::PerMille;
 
-use crate::api::view::{ContainerState, ContainerView, StatsView};
 use crate::cli::several::Failures;
-use crate::client::ApiClient;
-use crate::terminal::error::{ApiError, CliError};
-use crate::terminal::output::Out;
-use crate::terminal::output::table::{bytes, cores, or_dash, percent, short, shown, table};
 
 /// Containers that are asked for at the same time.
 const AT_ONCE: usize = 8;

@@ -1,16 +1,16 @@
 //! `godwit status`, `health` and `sites`: the state of this site and its view of the others.
 
 use clap::Args;
+use godwit_api::view::{CapacityView, HealthView, SiteView, StatusView};
 use godwit_net::ALONE_REMEDY;
+use godwit_project::client::ApiClient;
+use godwit_project::terminal::error::CliError;
+use godwit_project::terminal::output::Out;
+use godwit_project::terminal::output::layout::{Layout, NarrowColumns};
+use godwit_project::terminal::output::table::{bytes, cores, fields, moment, or_dash, percent, short, span};
 use godwit_protocol::{Bytes, MilliCpu, PerMille};
 
-use crate::api::view::{CapacityView, HealthView, SiteView, StatusView};
 use crate::cli::checks::check::{Verdict, finding};
-use crate::client::ApiClient;
-use crate::terminal::error::CliError;
-use crate::terminal::output::Out;
-use crate::terminal::output::layout::{Layout, NarrowColumns};
-use crate::terminal::output::table::{bytes, cores, fields, moment, or_dash, percent, short, span};
 
 /// The end of `godwit status --help`.
 pub const STATUS_EXAMPLES: &str = "Examples:\n  godwit status\n  godwit status --json | jq -r .state_root";
@@ -136,7 +136,7 @@ fn devices_table(sites: &[SiteView]) -> String {
     if rows.is_empty() {
         String::new()
     } else {
-        format!("\n{}", crate::terminal::output::table::table(&headings, &rows))
+        format!("\n{}", godwit_project::terminal::output::table::table(&headings, &rows))
     }
 }
 

@@ -4,21 +4,22 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use godwit_protocol::{Bytes, Time};
-use reqwest::Method;
-
-use crate::api::view::{
+use godwit_api::view::{
     BackupList, BackupStore, BackupStoreView, BackupView, ContainerView, CreateBackup, CreatedBackup, RestoreBackup,
     RestoredBackup,
 };
+use godwit_options::build;
+use godwit_project::client::ApiClient;
+use godwit_project::client::containers::with_progress;
+use godwit_project::deployment::run_options::env_file;
+use godwit_project::terminal::error::{ApiError, CliError};
+use godwit_project::terminal::input;
+use godwit_project::terminal::output::Out;
+use godwit_project::terminal::output::table::{bytes, moment, or_dash, span, table};
+use godwit_protocol::{Bytes, Time};
+use reqwest::Method;
+
 use crate::cli::several::Failures;
-use crate::client::ApiClient;
-use crate::client::containers::with_progress;
-use crate::deployment::run_options::env_file;
-use crate::terminal::error::{ApiError, CliError};
-use crate::terminal::input;
-use crate::terminal::output::Out;
-use crate::terminal::output::table::{bytes, moment, or_dash, span, table};
 
 /// The subcommands.
 #[derive(Debug, Subcommand)]
@@ -163,7 +164,7 @@ pub async fn run(api: &ApiClient, command: BackupCommand, out: Out) -> Result<()
             out.done(&format!("removed the store {name}; its backups stay at its location"))
         }
         BackupCommand::Create { container, store, memory } => {
-            create(api, &container, &CreateBackup { store, memory }, out).await
+            create(api, &container, &build!(CreateBackup { store, memory }), out).await
         }
         BackupCommand::List { container, store } => {
             let bar = out.progress("read the stores");
@@ -206,7 +207,7 @@ fn credentials(args: &AddArgs) -> Result<BTreeMap<String, String>, CliError> {
 
 async fn add_store(api: &ApiClient, args: AddArgs, out: Out) -> Result<(), CliError> {
     let read = |file: &Option<String>| file.as_deref().map(input::read_text).transpose();
-    let store = BackupStore {
+    let store = build!(BackupStore {
         // As restic reads the same file.
         password: input::read_text(&args.password_file)?.trim_start_matches('\u{feff}').trim().to_owned(),
         credentials: credentials(&args)?,
@@ -215,7 +216,7 @@ async fn add_store(api: &ApiClient, args: AddArgs, out: Out) -> Result<(), CliEr
         known_hosts: read(&args.known_hosts_file)?,
         name: args.name,
         location: args.location,
-    };
+    });
     let bar = out.progress("open the store from each site");
     let added = api.post::<_, BackupStoreView>(&["v1", "backup-stores"], &store).await;
     bar.finish_and_clear();
@@ -246,7 +247,7 @@ async fn create(api: &ApiClient, name: &str, request: &CreateBackup, out: Out) -
 async fn restore(api: &ApiClient, args: RestoreArgs, out: Out) -> Result<(), CliError> {
     let RestoreArgs { backup, replace, name, site, store, tenant, files_only, default_constraints } = args;
     let title = format!("restore {backup}");
-    let request = RestoreBackup { backup, store, tenant, name, replace, site, files_only, default_constraints };
+    let request = build!(RestoreBackup { backup, store, tenant, name, replace, site, files_only, default_constraints });
     let answer = with_progress(api, &request.backup, &title, api.post(&["v1", "restores"], &request), out);
     let remedy = "`godwit ps` shows its result, and `godwit volume list` the replaced volumes, as NAME.TIME";
     let restored: RestoredBackup = until_interrupted(answer, "the restore", remedy).await?;

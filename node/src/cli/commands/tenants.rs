@@ -1,15 +1,14 @@
 //! `godwit tenant`: this site's tenants and their quotas.
 
 use clap::{Args, Subcommand};
+use godwit_api::view::{AddTenant, Quota, TenantView};
+use godwit_project::client::ApiClient;
+use godwit_project::terminal::error::CliError;
+use godwit_project::terminal::input;
+use godwit_project::terminal::output::Out;
+use godwit_project::terminal::output::table::{bytes, cores, table};
 use godwit_protocol::{Bytes, MilliCpu};
 use reqwest::Method;
-
-use crate::api::view::{AddTenant, Quota, TenantView};
-use crate::client::ApiClient;
-use crate::terminal::error::CliError;
-use crate::terminal::input;
-use crate::terminal::output::Out;
-use crate::terminal::output::table::{bytes, cores, table};
 
 /// `godwit tenant`.
 #[derive(Debug, Subcommand)]

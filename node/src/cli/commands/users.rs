@@ -1,19 +1,19 @@
 //! `godwit user` and `godwit token`: this site's users, their API tokens, and the log of their actions.
 
 use clap::{Args, Subcommand};
+use godwit_api::caller::UserRole;
+use godwit_api::view::Disclosure;
+use godwit_api::view::{AddUser, CreateToken, NewToken, NewUserInvitation, Rights, TokenView, UserView};
+use godwit_project::client::ApiClient;
+use godwit_project::terminal::error::CliError;
+use godwit_project::terminal::input::{self, read_password};
+use godwit_project::terminal::output::Out;
+use godwit_project::terminal::output::table::fields;
+use godwit_project::terminal::output::table::{moment, or_dash, table};
 use godwit_protocol::Millis;
 use reqwest::Method;
 
-use crate::api::caller::UserRole;
-use crate::api::view::Disclosure;
-use crate::api::view::{AddUser, CreateToken, NewToken, NewUserInvitation, Rights, TokenView, UserView};
 use crate::cli::actions;
-use crate::client::ApiClient;
-use crate::terminal::error::CliError;
-use crate::terminal::input::{self, read_password};
-use crate::terminal::output::Out;
-use crate::terminal::output::table::fields;
-use crate::terminal::output::table::{moment, or_dash, table};
 
 /// `godwit user`.
 #[derive(Debug, Subcommand)]
@@ -230,7 +230,7 @@ pub async fn token(api: &ApiClient, command: TokenCommand, out: Out) -> Result<(
                 api.post(&["v1", "tokens"], &CreateToken { label, user, ttl_ms: expires, password }).await?;
             out.remark(&format!("created the token {}; it is not shown again", new.id));
             // The socket and the token file have names in parentheses, and never end.
-            let has_login = |me: crate::api::view::IdentityView| !me.name.starts_with('(');
+            let has_login = |me: godwit_api::view::IdentityView| !me.name.starts_with('(');
             if !is_confirmed && api.get(&["v1", "auth", "me"], &[]).await.is_ok_and(has_login) {
                 out.remark("it ends when your own login or token does; `--password` creates one that does not");
             }

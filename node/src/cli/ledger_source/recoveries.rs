@@ -2,10 +2,9 @@
 
 use clap::Args;
 use godwit_ledger::recover::{Accepted, Break};
+use godwit_project::terminal::error::CliError;
+use godwit_project::terminal::output::Out;
 use godwit_protocol::Hash;
-
-use crate::terminal::error::CliError;
-use crate::terminal::output::Out;
 
 /// The recoveries that a command continues through.
 #[derive(Args, Debug)]

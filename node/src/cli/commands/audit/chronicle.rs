@@ -2,6 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use godwit_api::evidence::hashed_name;
+use godwit_api::view::Move;
+use godwit_daemon::{History, summary};
 use godwit_ledger::block::Block;
 use godwit_ledger::custody::CustodyTracker;
 use godwit_ledger::genesis::Genesis;
@@ -18,11 +21,8 @@ use godwit_protocol::record::user::{LogHead, UserChange};
 use godwit_protocol::record::volume::{VolumeChange, VolumeStep};
 use godwit_protocol::{Event, Hash, Message, OfferId, RecordId, SiteId, Time};
 
-use crate::api::evidence::hashed_name;
-use crate::api::view::Move;
 use crate::cli::ledger_source::actors::Attributions;
 use crate::cli::period::Period;
-use crate::daemon::{History, summary};
 
 /// A record, or an effect of one.
 #[derive(Clone)]

@@ -7,18 +7,18 @@ use std::fs::File;
 use std::io::{BufRead, BufReader, Read};
 use std::path::Path;
 
+use godwit_api::evidence::{FORMAT, FileHash, Header, KEPT_MIN, Line, Link, confirms, first_head};
+use godwit_api::view::ActionView;
 use godwit_ledger::audit::Report;
+use godwit_project::terminal::error::CliError;
+use godwit_project::terminal::output::table::{moment, short};
 use godwit_protocol::actor::Via;
 use godwit_protocol::record::user::LogHead;
 use godwit_protocol::{RecordId, SiteId, Time};
 use serde::Serialize;
 
 use super::chronicle::{Chronicle, CommittedHead};
-use crate::api::evidence::{FORMAT, FileHash, Header, KEPT_MIN, Line, Link, confirms, first_head};
-use crate::api::view::ActionView;
 use crate::cli::actions;
-use crate::terminal::error::CliError;
-use crate::terminal::output::table::{moment, short};
 
 /// A full log has some 40 MB.
 const FILE_MAX: u64 = 1 << 30;

@@ -4,18 +4,18 @@
 
 use std::collections::BTreeSet;
 
+use godwit_api::view::{ActionView, Move, OfferState};
 use godwit_ledger::custody::{Custody, CustodyTracker, Period};
+use godwit_options::clock::now;
+use godwit_project::terminal::output::table::{moment, or_dash, short, span};
 use godwit_protocol::{RecordId, Time};
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
 use super::AuditSummary;
 use super::chronicle::{Chronicle, Fact};
 use super::logs::CheckedLog;
-use crate::api::view::{ActionView, Move, OfferState};
 use crate::cli::actions;
 use crate::cli::ledger_source::recoveries;
-use crate::clock::now;
-use crate::terminal::output::table::{moment, or_dash, short, span};
 
 /// The columns whose cells are never a member's text, and stay on one line.
 const FIXED: [&str; 11] =

@@ -1,5 +1,7 @@
 //! Recoveries, logs that their site's root has rewritten with right hashes, and the report's exceptional events.
 
+use godwit_api::evidence::{FORMAT, Header, KEPT_MIN, Line, Link, LogWriter, first_head, hashed_name};
+use godwit_api::view::ActionView;
 use godwit_ledger::testing::{Mesh, key, register, site};
 use godwit_protocol::actor::{Actor, LogEntry, Via};
 use godwit_protocol::attributes::Attributes;
@@ -10,8 +12,6 @@ use godwit_protocol::record::user::UserChange;
 use godwit_protocol::{Message, Time};
 
 use super::*;
-use crate::api::evidence::{FORMAT, Header, KEPT_MIN, Line, Link, LogWriter, first_head, hashed_name};
-use crate::api::view::ActionView;
 
 const SEED: Hash = Hash([7; 32]);
 

@@ -4,19 +4,19 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use futures::StreamExt;
+use godwit_api::view::{ClientView, Enrolled, LabelledEnroll, Update, Updated};
+use godwit_project::client::ApiClient;
+use godwit_project::terminal::error::CliError;
+use godwit_project::terminal::input;
+use godwit_project::terminal::output::Out;
+use godwit_project::terminal::output::table::{or_dash, short, table};
 use godwit_protocol::ClientId;
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::constraints::Label;
 use reqwest::Method;
 
 use super::roster::{self, Roster};
-use crate::api::view::{ClientView, Enrolled, LabelledEnroll, Update, Updated};
 use crate::cli::several::Failures;
-use crate::client::ApiClient;
-use crate::terminal::error::CliError;
-use crate::terminal::input;
-use crate::terminal::output::Out;
-use crate::terminal::output::table::{or_dash, short, table};
 
 /// The enrolments of a file that are under way at once, and so share blocks.
 const AT_ONCE: usize = 8;

@@ -3,7 +3,9 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use godwit_api::resolve::is_id_prefix;
 use godwit_ledger::genesis::Genesis;
+use godwit_project::terminal::error::CliError;
 use godwit_protocol::record::membership::Member;
 use godwit_protocol::report::Signal;
 use godwit_protocol::{Dbm, SiteId};
@@ -11,8 +13,6 @@ use godwit_signals::short_cell_id;
 use godwit_signals::trace::Entry;
 
 use super::bad;
-use crate::api::resolve::is_id_prefix;
-use crate::terminal::error::CliError;
 
 /// Sites that a client hears; a report holds no more.
 const SIGNALS_MAX: usize = 16;

@@ -3,12 +3,11 @@
 use std::collections::BTreeMap;
 
 use csv::StringRecord;
+use godwit_api::view::LabelledEnroll;
+use godwit_project::terminal::sheet::{Header, line_number, reader};
 use godwit_protocol::ClientId;
 use godwit_protocol::bounded::Text;
 use godwit_protocol::constraints::Label;
-
-use crate::api::view::LabelledEnroll;
-use crate::terminal::sheet::{Header, line_number, reader};
 
 const ID: [&str; 5] = ["client_id", "client", "key", "id", "vehicle_id"];
 const NAME: [&str; 4] = ["name", "vehicle", "client_name", "vehicle_name"];

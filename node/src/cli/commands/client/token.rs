@@ -1,16 +1,15 @@
 //! `godwit client token`: the tokens by which vehicles enrol themselves.
 
 use clap::Subcommand;
+use godwit_api::view::{ClientTokenView, NewClientToken};
+use godwit_project::client::ApiClient;
+use godwit_project::terminal::error::CliError;
+use godwit_project::terminal::input;
+use godwit_project::terminal::output::Out;
+use godwit_project::terminal::output::table::{moment, or_dash, table};
 use godwit_protocol::Millis;
 use godwit_protocol::constraints::Label;
 use hyper::Method;
-
-use crate::api::view::{ClientTokenView, NewClientToken};
-use crate::client::ApiClient;
-use crate::terminal::error::CliError;
-use crate::terminal::input;
-use crate::terminal::output::Out;
-use crate::terminal::output::table::{moment, or_dash, table};
 
 /// The commands of `godwit client token`.
 #[derive(Subcommand, Debug)]

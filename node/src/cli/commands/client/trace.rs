@@ -5,6 +5,8 @@ use std::io::Read;
 use std::path::Path;
 
 use godwit_ledger::genesis::Genesis;
+use godwit_options::clock::now;
+use godwit_project::terminal::error::CliError;
 use godwit_protocol::report::Signal;
 use godwit_protocol::{Millis, Time};
 use godwit_signals::trace::{self, Entry};
@@ -12,8 +14,6 @@ use tokio::sync::mpsc;
 
 use super::names::{Names, signals};
 use super::{ReportArgs, bad};
-use crate::clock::now;
-use crate::terminal::error::CliError;
 
 /// Lines of a stream that wait to be reported.
 const QUEUE_MAX: usize = 64;

@@ -3,6 +3,7 @@
 use std::io::Write;
 use std::sync::Arc;
 
+use godwit_project::terminal::error::CliError;
 use parquet::basic::Compression;
 use parquet::column::writer::ColumnWriter;
 use parquet::data_type::ByteArray;
@@ -13,7 +14,6 @@ use parquet::schema::parser::parse_message_type;
 
 use super::rows::{Row, Sink, write_error};
 use crate::cli::ledger_source::BoxError;
-use crate::terminal::error::CliError;
 
 /// Rows that are held until they are written together: some 50 MB of large ones.
 const GROUP: usize = 16_384;

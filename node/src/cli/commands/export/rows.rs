@@ -4,19 +4,19 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, Write};
 use std::ops::RangeInclusive;
 
+use godwit_api::csv::defuse;
+use godwit_api::view::ActorView;
+use godwit_daemon::{History, summary};
 use godwit_ledger::block::Committed;
 use godwit_ledger::record::record_id;
 use godwit_ledger::recover::{Accepted, Break, recovery_in};
+use godwit_project::terminal::error::CliError;
 use godwit_protocol::record::amendment::MeshChange;
 use godwit_protocol::record::register::ActedAt;
 use godwit_protocol::{ContainerId, Message, OfferId, RecordId, SiteId, Time, decode};
 use serde::Serialize;
 
-use crate::api::csv::defuse;
-use crate::api::view::ActorView;
 use crate::cli::ledger_source::{BoxError, recoveries};
-use crate::daemon::{History, summary};
-use crate::terminal::error::CliError;
 
 /// Offers whose container is remembered, the oldest forgotten first: so many later it has ended long ago.
 const OFFERS_MAX: usize = 65_536;

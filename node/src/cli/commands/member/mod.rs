@@ -5,23 +5,22 @@ mod pending;
 
 use std::path::Path;
 
+pub use args::MemberCommand;
+use args::{PromoteArgs, ProposeArgs, RotateArgs};
+use godwit_api::resolve::is_id_prefix;
+use godwit_api::view::{Appended, MembersView, ProposedChange, SiteView, StatusView};
+use godwit_config::Config;
+use godwit_config::storage::key;
+use godwit_daemon::preview::ChangePreview;
+use godwit_project::client::ApiClient;
+use godwit_project::terminal::error::CliError;
+use godwit_project::terminal::output::Out;
 use godwit_protocol::record::membership::{Change, Member, Membership, Proposal, Role, Rotation};
 use godwit_protocol::{Signed, SiteId};
 
-use crate::api::resolve::is_id_prefix;
-use crate::api::view::{Appended, MembersView, ProposedChange, SiteView, StatusView};
 use crate::cli::approvals::{PendingApproval, bad};
 use crate::cli::members::{members, members_table, read_members};
 use crate::cli::proposals::{self, Delivery};
-use crate::client::ApiClient;
-use crate::config::Config;
-use crate::daemon::preview::ChangePreview;
-use crate::storage::key;
-use crate::terminal::error::CliError;
-use crate::terminal::output::Out;
-use args::{PromoteArgs, ProposeArgs, RotateArgs};
-
-pub use args::MemberCommand;
 
 /// Runs a subcommand of `godwit member`.
 pub async fn run(

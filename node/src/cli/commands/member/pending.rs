@@ -2,18 +2,18 @@
 
 use std::time::Duration;
 
+use godwit_api::error::Kind;
+use godwit_api::view::{ProposalState, ProposalView, SiteView, StatusView};
 use godwit_deadline::scaled;
+use godwit_project::client::ApiClient;
+use godwit_project::terminal::error::{ApiError, CliError};
+use godwit_project::terminal::input;
+use godwit_project::terminal::output::Out;
+use godwit_project::terminal::output::table::{or_dash, short, table};
 use godwit_protocol::record::membership::Role;
 
-use crate::api::error::Kind;
-use crate::api::view::{ProposalState, ProposalView, SiteView, StatusView};
 use crate::cli::members::members;
 use crate::cli::proposals::{ANSWER_WAIT, report, settled, state_text, without_count};
-use crate::client::ApiClient;
-use crate::terminal::error::{ApiError, CliError};
-use crate::terminal::input;
-use crate::terminal::output::Out;
-use crate::terminal::output::table::{or_dash, short, table};
 
 /// A member must have caught up before it is promoted.
 const PROMOTION_WAIT: Duration = Duration::from_secs(30);

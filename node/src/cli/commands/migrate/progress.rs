@@ -4,12 +4,11 @@ use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use godwit_api::view::{OfferView, TransferView};
+use godwit_project::client::ApiClient;
+use godwit_project::terminal::output::table::bytes;
 use godwit_protocol::{Bytes, OfferId};
 use indicatif::{HumanDuration, ProgressBar, ProgressStyle};
-
-use crate::api::view::{OfferView, TransferView};
-use crate::client::ApiClient;
-use crate::terminal::output::table::bytes;
 
 /// The interval at which the owner is asked.
 const INTERVAL: Duration = Duration::from_millis(500);

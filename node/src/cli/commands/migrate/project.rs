@@ -4,17 +4,17 @@
 
 use std::collections::BTreeMap;
 
+use godwit_api::view::{ContainerState, ContainerView, MigrateRequest, OfferView};
+use godwit_options::error::chain;
+use godwit_project::client::ApiClient;
+use godwit_project::terminal::error::{ApiError, CliError};
+use godwit_project::terminal::output::Out;
+use godwit_project::terminal::output::table::{short, table};
 use godwit_protocol::{ContainerId, OfferId, SiteId};
 use serde::Serialize;
 
 use super::request::{EndedOffer, offer_when_settled, poll_end, site_named};
 use super::{MigrateArgs, follow};
-use crate::api::view::{ContainerState, ContainerView, MigrateRequest, OfferView};
-use crate::client::ApiClient;
-use crate::error::chain;
-use crate::terminal::error::{ApiError, CliError};
-use crate::terminal::output::Out;
-use crate::terminal::output::table::{short, table};
 
 const IS_THERE: &str = "it is there already";
 

@@ -2,17 +2,17 @@
 
 use std::time::Duration;
 
+use godwit_api::error::Kind;
+use godwit_api::resolve::{Candidate, one};
+use godwit_api::view::{ContainerView, MigrateRequest, OfferState, OfferView, Offered, SiteView};
+use godwit_daemon::say;
+use godwit_project::client::ApiClient;
+use godwit_project::terminal::error::ApiError;
+use godwit_project::terminal::output::Out;
+use godwit_project::terminal::output::table::short;
 use godwit_protocol::{OfferId, SiteId};
 
 use super::MigrateArgs;
-use crate::api::error::Kind;
-use crate::api::resolve::{Candidate, one};
-use crate::api::view::{ContainerView, MigrateRequest, OfferState, OfferView, Offered, SiteView};
-use crate::client::ApiClient;
-use crate::daemon::say;
-use crate::terminal::error::ApiError;
-use crate::terminal::output::Out;
-use crate::terminal::output::table::short;
 
 /// The interval at which an offer is polled.
 const POLL: Duration = Duration::from_millis(250);

@@ -1,10 +1,9 @@
 //! Fits a delay to the CPU limit by least squares, as `a * exp(b * cpu)` and as `a / cpu + b`.
 
+use godwit_api::view::{DelayForm, DelayPoint, WorkloadView};
 use godwit_protocol::bounded::List;
 use godwit_protocol::profile::ProfileName;
 use serde::Serialize;
-
-use crate::api::view::{DelayForm, DelayPoint, WorkloadView};
 
 /// The steepest exponential that is tried falls by this power of e over the measured range.
 const STEEPEST: f64 = 40.0;

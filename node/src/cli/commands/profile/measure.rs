@@ -6,7 +6,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Args;
+use godwit_api::view::{AddProfile, ContainerState, ContainerView, DelayPoint, Deploy, ProfileView, ServiceView};
 use godwit_deadline::scaled;
+use godwit_options::error::chain;
+use godwit_project::client::ApiClient;
+use godwit_project::deployment::constraints::ConstraintArgs;
+use godwit_project::deployment::text::{plain, too_long};
+use godwit_project::terminal::error::CliError;
+use godwit_project::terminal::input;
+use godwit_project::terminal::output::Out;
+use godwit_project::terminal::output::table::{cores, table};
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::profile::{MAX_POINTS, MAX_WORKLOADS, ProfileName, check_name};
 use godwit_protocol::{MilliCpu, Millis};
@@ -17,15 +26,6 @@ use tokio::time::{Instant, sleep, timeout};
 use super::fit::{Fits, fit};
 use super::samples::{self, Samples};
 use super::{ProfileArgs, plot};
-use crate::api::view::{AddProfile, ContainerState, ContainerView, DelayPoint, Deploy, ProfileView, ServiceView};
-use crate::client::ApiClient;
-use crate::deployment::constraints::ConstraintArgs;
-use crate::deployment::text::{plain, too_long};
-use crate::error::chain;
-use crate::terminal::error::CliError;
-use crate::terminal::input;
-use crate::terminal::output::Out;
-use crate::terminal::output::table::{cores, table};
 
 /// How long a container may take to listen, and to answer one request.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(300);

@@ -6,20 +6,20 @@ mod plot;
 mod samples;
 
 use clap::{Args, Subcommand};
+use godwit_api::view::{AddProfile, NewProfile, ProfileView, ServiceView};
+use godwit_project::client::ApiClient;
+use godwit_project::client::profiles::list;
+use godwit_project::deployment::devices::ShareArgs;
+use godwit_project::deployment::text::plain;
+use godwit_project::terminal::error::CliError;
+use godwit_project::terminal::input;
+use godwit_project::terminal::output::Out;
+use godwit_project::terminal::output::table::{bytes, cores, or_dash, span, table};
 use godwit_protocol::container::Kind;
 use godwit_protocol::{Bytes, MilliCpu, Millis};
 use reqwest::Method;
 
-use crate::api::view::{AddProfile, NewProfile, ProfileView, ServiceView};
 use crate::cli::container_text::gpus;
-use crate::client::ApiClient;
-use crate::client::profiles::list;
-use crate::deployment::devices::ShareArgs;
-use crate::deployment::text::plain;
-use crate::terminal::error::CliError;
-use crate::terminal::input;
-use crate::terminal::output::Out;
-use crate::terminal::output::table::{bytes, cores, or_dash, span, table};
 
 /// `godwit profile`.
 #[derive(Debug, Subcommand)]

@@ -1,12 +1,11 @@
 //! Reads measurements of delays from a CSV file.
 
+use godwit_api::view::DelayPoint;
+use godwit_project::terminal::error::CliError;
+use godwit_project::terminal::input;
+use godwit_project::terminal::sheet::{Header, line_number, reader};
 use godwit_protocol::MilliCpu;
 use godwit_protocol::profile::{MAX_POINTS, MAX_WORKLOADS, ProfileName, check_name};
-
-use crate::api::view::DelayPoint;
-use crate::terminal::error::CliError;
-use crate::terminal::input;
-use crate::terminal::sheet::{Header, line_number, reader};
 
 /// The measurements of each workload, in the order of the file.
 pub type Samples = Vec<(ProfileName, Vec<DelayPoint>)>;

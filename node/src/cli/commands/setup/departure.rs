@@ -2,16 +2,16 @@
 //!
 //! The site's ledger cannot say so: that of a site which has joined again also ends with its removal, until it has caught up.
 
+use godwit_api::view::StatusView;
+use godwit_config::Config;
+use godwit_config::storage::layout::LEFT;
+use godwit_config::storage::operator;
 use godwit_file::WriteOptions;
+use godwit_project::client::ApiClient;
+use godwit_project::terminal::error::CliError;
+use godwit_project::terminal::output::Out;
 
 use super::files::SiteFiles;
-use crate::api::view::StatusView;
-use crate::client::ApiClient;
-use crate::config::Config;
-use crate::storage::layout::LEFT;
-use crate::storage::operator;
-use crate::terminal::error::CliError;
-use crate::terminal::output::Out;
 
 /// A failure is only a warning, because the site has left all the same.
 pub(super) fn record(config: &Config, out: Out) {

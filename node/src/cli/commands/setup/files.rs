@@ -3,17 +3,17 @@
 use std::path::{Path, PathBuf};
 
 use ed25519_dalek::SigningKey;
+use godwit_config::storage::{key, operator};
+use godwit_config::{Config, DEFAULT_FILE, RECOMMENDED, example};
+use godwit_containers::engine::kubernetes::containerd;
 use godwit_file::WriteOptions;
+use godwit_project::terminal::error::CliError;
+use godwit_project::terminal::output::Out;
 use godwit_protocol::record::membership::{Member, Role};
 
 use super::{SiteArgs, service};
 use crate::cli::founding::{self, InitArgs, quoted};
 use crate::cli::settings::SettingArgs;
-use crate::config::{Config, DEFAULT_FILE, RECOMMENDED, example};
-use crate::runtime::engine::kubernetes::containerd;
-use crate::storage::{key, operator};
-use crate::terminal::error::CliError;
-use crate::terminal::output::Out;
 
 const DEFAULT_API: &str = "0.0.0.0:4180";
 

@@ -1,16 +1,15 @@
 //! `godwit invite`: issues, lists and revokes invitations of sites.
 
 use clap::Args;
+use godwit_api::view::{InvitationView, Invite, Invited};
+use godwit_project::client::ApiClient;
+use godwit_project::terminal::error::CliError;
+use godwit_project::terminal::input;
+use godwit_project::terminal::output::Out;
+use godwit_project::terminal::output::table::{moment, or_dash, short, table};
 use godwit_protocol::Millis;
 use godwit_protocol::record::membership::Role;
 use reqwest::Method;
-
-use crate::api::view::{InvitationView, Invite, Invited};
-use crate::client::ApiClient;
-use crate::terminal::error::CliError;
-use crate::terminal::input;
-use crate::terminal::output::Out;
-use crate::terminal::output::table::{moment, or_dash, short, table};
 
 /// Arguments of `godwit invite`.
 #[derive(Args, Debug)]

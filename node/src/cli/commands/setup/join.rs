@@ -5,8 +5,15 @@ use std::time::Duration;
 
 use clap::Args;
 use ed25519_dalek::SigningKey;
+use godwit_config::storage::{genesis, json, operator, recoveries};
+use godwit_daemon::membership_wire::{ADMISSION_MAX, Admission, Application, Invitation, Token, Welcome, ask};
 use godwit_deadline::scaled;
 use godwit_net::invited::call;
+use godwit_options::clock::now;
+use godwit_options::error::chain;
+use godwit_project::terminal::error::{ApiError, CliError};
+use godwit_project::terminal::input;
+use godwit_project::terminal::output::Out;
 use godwit_protocol::record::membership::Role;
 use godwit_protocol::{Signed, SiteId};
 use libp2p::Multiaddr;
@@ -15,13 +22,6 @@ use tokio::time::{Instant, sleep};
 use super::files::SiteFiles;
 use super::{POLL, SiteArgs, check_not_held, departure, launch};
 use crate::cli::proposals::pending_text;
-use crate::clock::now;
-use crate::daemon::membership_wire::{ADMISSION_MAX, Admission, Application, Invitation, Token, Welcome, ask};
-use crate::error::chain;
-use crate::storage::{genesis, json, operator, recoveries};
-use crate::terminal::error::{ApiError, CliError};
-use crate::terminal::input;
-use crate::terminal::output::Out;
 
 /// How long an inviter that has answered once may be out of reach.
 const AWAY_WAIT: Duration = Duration::from_secs(60);

@@ -4,6 +4,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use clap::Args;
+use godwit_api::view::{ContainerView, MeshView, ProposalState, ProposalView, ProposedChange, StatusView};
+use godwit_config::storage::layout::DRAINED;
+use godwit_config::{Config, DEFAULT_FILE};
+use godwit_project::client::ApiClient;
+use godwit_project::terminal::error::CliError;
+use godwit_project::terminal::input;
+use godwit_project::terminal::output::Out;
 use godwit_protocol::protection::VALIDATORS_MIN;
 use godwit_protocol::record::membership::{Change, Role};
 use godwit_protocol::{Millis, SiteId};
@@ -12,15 +19,8 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::{departure, service};
-use crate::api::view::{ContainerView, MeshView, ProposalState, ProposalView, ProposedChange, StatusView};
 use crate::cli::draining::{DrainProgress, POLL, Remaining, copies_at, request};
 use crate::cli::{drained_volumes, proposals};
-use crate::client::ApiClient;
-use crate::config::{Config, DEFAULT_FILE};
-use crate::storage::layout::DRAINED;
-use crate::terminal::error::CliError;
-use crate::terminal::input;
-use crate::terminal::output::Out;
 
 /// Arguments of `godwit leave`.
 #[derive(Args, Debug)]

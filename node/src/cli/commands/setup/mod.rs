@@ -13,23 +13,23 @@ use std::path::Path;
 use std::time::Duration;
 
 use clap::Args;
+use godwit_api::caller::UserRole;
+use godwit_api::view::{AuthView, NewUserInvitation, Rights, StatusView};
+use godwit_config::Config;
+use godwit_config::storage::machine::{self, Board};
 use godwit_deadline::scaled;
+use godwit_project::client::ApiClient;
+use godwit_project::terminal::error::CliError;
+use godwit_project::terminal::input;
+use godwit_project::terminal::output::Out;
+use godwit_project::terminal::output::table::fields;
 use godwit_protocol::record::membership::Role;
 use godwit_protocol::{MeshId, SiteId};
 use libp2p::Multiaddr;
 use serde::Serialize;
 
-use crate::api::caller::UserRole;
-use crate::api::view::{AuthView, NewUserInvitation, Rights, StatusView};
 use crate::cli::checks;
 use crate::cli::checks::check::{Verdict, checks_table};
-use crate::client::ApiClient;
-use crate::config::Config;
-use crate::storage::machine::{self, Board};
-use crate::terminal::error::CliError;
-use crate::terminal::input;
-use crate::terminal::output::Out;
-use crate::terminal::output::table::fields;
 
 const POLL: Duration = Duration::from_millis(200);
 

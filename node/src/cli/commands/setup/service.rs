@@ -7,17 +7,17 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use godwit_config::storage::layout::{DETACHED_LOG, DETACHED_PID};
+use godwit_config::{Config, DEFAULT_FILE};
+use godwit_containers::monitor::platform::said;
 use godwit_deadline::scaled;
+use godwit_project::terminal::error::CliError;
+use godwit_project::terminal::output::Out;
 use nix::sys::signal::{Signal, kill};
 use nix::sys::socket::{getsockopt, sockopt};
 use nix::unistd::Pid;
 
 use super::POLL;
-use crate::config::{Config, DEFAULT_FILE};
-use crate::monitor::platform::said;
-use crate::storage::layout::{DETACHED_LOG, DETACHED_PID};
-use crate::terminal::error::CliError;
-use crate::terminal::output::Out;
 
 const UNITS: [(&str, &str); 2] = [
     ("godwit.service", include_str!("../../../../../deploy/godwit.service")),

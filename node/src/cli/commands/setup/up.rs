@@ -3,7 +3,13 @@
 use std::path::Path;
 
 use clap::Args;
+use godwit_config::storage::genesis;
 use godwit_ledger::genesis::{Genesis, VersionedGenesis};
+use godwit_options::clock::now;
+use godwit_project::deployment::text::plain;
+use godwit_project::terminal::error::CliError;
+use godwit_project::terminal::input;
+use godwit_project::terminal::output::Out;
 use godwit_protocol::Address;
 use godwit_protocol::bounded::List;
 use godwit_protocol::record::membership::Role;
@@ -12,12 +18,6 @@ use godwit_protocol::version::NEWEST_RULES;
 use super::files::SiteFiles;
 use super::{SiteArgs, departure, launch};
 use crate::cli::founding::{DEFAULT_CLOCK_BOUND_MS, DEFAULT_RANGE};
-use crate::clock::now;
-use crate::deployment::text::plain;
-use crate::storage::genesis;
-use crate::terminal::error::CliError;
-use crate::terminal::input;
-use crate::terminal::output::Out;
 
 /// Arguments of `godwit up`.
 #[derive(Args, Debug)]

@@ -3,17 +3,16 @@
 use std::time::Duration;
 
 use futures::StreamExt;
+use godwit_api::view::{ActorView, ContainerView, FleetView, FoundRecord, RevisionView};
 use godwit_deadline::scaled;
+use godwit_project::client::{ApiClient, records};
+use godwit_project::terminal::error::ApiError;
+use godwit_project::terminal::output::Out;
 use godwit_protocol::Message;
 use godwit_protocol::record::fleet::{FleetChange, Target};
 use godwit_protocol::record::revision::{FIRST_REVISION, RevisionChange};
 use serde::Serialize;
 use tokio::time::timeout;
-
-use crate::api::view::{ActorView, ContainerView, FleetView, FoundRecord, RevisionView};
-use crate::client::{ApiClient, records};
-use crate::terminal::error::ApiError;
-use crate::terminal::output::Out;
 
 /// The longest search. The site has no index for it, and reads its blocks backwards.
 const SEARCH_WAIT: Duration = Duration::from_secs(3);

@@ -1,13 +1,13 @@
 //! `godwit history`: lists a container's revisions, and a job's runs.
 
 use clap::Args;
+use godwit_api::view::{ContainerView, FleetView, JobRunView, JobView, RevisionState, SlotState};
+use godwit_project::client::ApiClient;
+use godwit_project::terminal::error::CliError;
+use godwit_project::terminal::output::Out;
+use godwit_project::terminal::output::table::{moment, or_dash, short, span, table};
 
 use super::authors::{self, Authored};
-use crate::api::view::{ContainerView, FleetView, JobRunView, JobView, RevisionState, SlotState};
-use crate::client::ApiClient;
-use crate::terminal::error::CliError;
-use crate::terminal::output::Out;
-use crate::terminal::output::table::{moment, or_dash, short, span, table};
 
 const RUN_HEADINGS: [&str; 6] = ["DUE", "STARTED", "TOOK", "RESULT", "EXIT CODE", "SITE"];
 
@@ -24,7 +24,7 @@ pub struct HistoryArgs {
 
 /// `godwit history`.
 pub async fn history(api: &ApiClient, args: &HistoryArgs, out: Out) -> Result<(), CliError> {
-    let fleet = crate::client::fleets::named(api, &args.container).await?;
+    let fleet = godwit_project::client::fleets::named(api, &args.container).await?;
     let runs = async {
         match &fleet {
             Some(fleet) => show_members_runs(api, fleet, out).await,

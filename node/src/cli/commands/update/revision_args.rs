@@ -3,17 +3,16 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use godwit_api::view::{Deploy, Revise};
+use godwit_options::{HealthCheck, MoveHooks, OnDrain, Restart, build};
+use godwit_project::deployment::backup::ScheduleArgs;
+use godwit_project::deployment::ports::{self, PortMapping};
+use godwit_project::deployment::{limits, run_options};
+use godwit_project::terminal::error::CliError;
+use godwit_project::terminal::input;
 use godwit_protocol::bounded::Text;
 use godwit_protocol::{Bytes, MilliCpu, Millis};
 use serde_json::{Map, Value, json};
-
-use crate::api::view::{Deploy, Revise};
-use crate::deployment::backup::ScheduleArgs;
-use crate::deployment::ports::{self, PortMapping};
-use crate::deployment::{limits, run_options};
-use crate::options::{HealthCheck, MoveHooks, OnDrain, Restart};
-use crate::terminal::error::CliError;
-use crate::terminal::input;
 
 /// The flags. Each is in the group `change`, of which `godwit update` needs one.
 #[derive(Args, Debug)]
@@ -113,7 +112,7 @@ struct LiveArgs {
     #[arg(long, value_name = "POLICY", group = "change")]
     restart: Option<Restart>,
     /// The part of each device's time that it reserves, such as 0.25
-    #[arg(long, value_name = "PART", value_parser = crate::deployment::devices::share, group = "change")]
+    #[arg(long, value_name = "PART", value_parser = godwit_project::deployment::devices::share, group = "change")]
     gpu_share: Option<u16>,
     /// The memory that it reserves on each device
     #[arg(long, value_name = "SIZE", value_parser = limits::memory, group = "change")]
@@ -126,10 +125,10 @@ struct LiveArgs {
     may_restart: Option<bool>,
     /// The times at which a job runs: a cron expression and a time zone
     #[arg(long, value_name = "CRON", group = "change")]
-    schedule: Option<crate::options::JobSchedule>,
+    schedule: Option<godwit_options::JobSchedule>,
     /// Sleep after this long without a packet for it, such as 10m, or `never`; a packet wakes it
-    #[arg(long, value_name = "DURATION", value_parser = crate::terminal::input::sleep_after, group = "change")]
-    sleep_after: Option<crate::options::SleepAfter>,
+    #[arg(long, value_name = "DURATION", value_parser = godwit_project::terminal::input::sleep_after, group = "change")]
+    sleep_after: Option<godwit_options::SleepAfter>,
     /// The command that runs before each move or checkpoint of its memory; '' for none
     #[arg(long, value_name = "COMMAND", group = "change")]
     before_move: Option<String>,
@@ -160,7 +159,7 @@ impl RevisionArgs {
             self.env_files.iter().map(|file| run_options::env_file(file)).collect::<Result<Vec<_>, _>>()?;
         let with_protocol =
             |port: &String| if port.contains('/') { port.to_lowercase() } else { format!("{port}/tcp") };
-        let request = Revise {
+        let request = build!(Revise {
             patch: self.patch(&published),
             set_env: [from_files.concat(), self.env].concat(),
             unset_env: self.remove_env,
@@ -169,7 +168,7 @@ impl RevisionArgs {
             set_files: self.secrets.iter().map(run_options::secret).collect::<Result<_, _>>()?,
             pull: self.pull,
             ..Revise::default()
-        };
+        });
         Ok((request != Revise::default() || !self.env_files.is_empty()).then_some(request))
     }
 

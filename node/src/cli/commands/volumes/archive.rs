@@ -7,14 +7,14 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use flate2::Compression;
 use flate2::write::GzEncoder;
+use godwit_api::view::{FileAction, VolumeList, VolumeView};
+use godwit_containers::copy::volume;
+use godwit_project::client::{ApiClient, volumes};
+use godwit_project::files::remote::{RemoteFiles, note_skipped};
+use godwit_project::terminal::error::CliError;
+use godwit_project::terminal::output::Out;
 
 use super::Tenant;
-use crate::api::view::{FileAction, VolumeList, VolumeView};
-use crate::client::{ApiClient, volumes};
-use crate::copy::volume;
-use crate::files::remote::{RemoteFiles, note_skipped};
-use crate::terminal::error::CliError;
-use crate::terminal::output::Out;
 
 /// Arguments of `godwit volume export`.
 #[derive(Args, Debug)]
@@ -150,7 +150,7 @@ impl VolumeImportArgs {
     fn site(&self, list: &VolumeList) -> Result<Option<String>, CliError> {
         let is_rival = |one: &&VolumeView| one.name == self.volume && !list.foreign.contains(&one.site);
         let mut rivals: Vec<_> = list.volumes.iter().chain(&list.unreachable).filter(is_rival).collect();
-        rivals.retain(|one| one.state != Some(crate::api::view::VolumeState::Lost));
+        rivals.retain(|one| one.state != Some(godwit_api::view::VolumeState::Lost));
         // A shared volume is listed for each of its containers.
         rivals.dedup_by_key(|one| one.site);
         match (&self.site, &rivals[..]) {

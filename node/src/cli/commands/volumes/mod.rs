@@ -3,17 +3,17 @@
 mod archive;
 mod placing;
 
+use archive::{VolumeExportArgs, VolumeImportArgs};
 use clap::{Args, Subcommand};
+use godwit_api::view::{VolumeList, VolumeState, VolumeView};
+use godwit_project::client::ApiClient;
+use godwit_project::client::volumes::{list, query_at, warn_of_namesakes};
+use godwit_project::terminal::error::CliError;
+use godwit_project::terminal::output::Out;
+use godwit_project::terminal::output::table::{or_dash, table};
 use reqwest::Method;
 
-use crate::api::view::{VolumeList, VolumeState, VolumeView};
 use crate::cli::several::Failures;
-use crate::client::ApiClient;
-use crate::client::volumes::{list, query_at, warn_of_namesakes};
-use crate::terminal::error::CliError;
-use crate::terminal::output::Out;
-use crate::terminal::output::table::{or_dash, table};
-use archive::{VolumeExportArgs, VolumeImportArgs};
 
 /// The subcommands.
 #[derive(Debug, Subcommand)]

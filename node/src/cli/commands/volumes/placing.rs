@@ -1,14 +1,14 @@
 //! `godwit volume move`, `give-up` and `choose`: decide which site has a volume.
 
 use clap::Args;
+use godwit_api::view::{VolumeMove, VolumeView};
+use godwit_project::client::volumes::{self, is_at};
+use godwit_project::client::{ApiClient, containers};
+use godwit_project::terminal::error::CliError;
+use godwit_project::terminal::output::Out;
 
 use super::Tenant;
-use crate::api::view::{VolumeMove, VolumeView};
 use crate::cli::several::Failures;
-use crate::client::volumes::{self, is_at};
-use crate::client::{ApiClient, containers};
-use crate::terminal::error::CliError;
-use crate::terminal::output::Out;
 
 /// Arguments of `godwit volume move`.
 #[derive(Args, Debug)]

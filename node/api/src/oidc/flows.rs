@@ -1,0 +1,220 @@
+//! The requests to a provider's endpoints: the authorization code with PKCE, the device flow, and a session's confirmation.
+//!
+//! The site keeps nothing between the steps of a sign-in. The browser or the command does.
+
+use godwit_protocol::bounded::Text;
+use openidconnect::core::*;
+use openidconnect::{
+    AccessToken, AuthType, AuthorizationCode, ClientId, ClientSecret, CsrfToken, EndpointMaybeSet, EndpointNotSet,
+    EndpointSet, ErrorResponse, Nonce, OAuth2TokenResponse, PkceCodeChallenge, PkceCodeVerifier, RedirectUrl,
+    RefreshToken, RequestTokenError, Scope, SubjectIdentifier, UserInfoError,
+};
+use reqwest::StatusCode;
+use serde::{Deserialize, Serialize};
+
+use super::claims::{Claims, Person};
+use super::http::{Silence, is_secure};
+use super::{ASK_AGAIN, Discovered, Provider, all_claims, invalid_token, unavailable};
+use crate::error::{ApiProblem, Kind};
+use crate::view::{OidcBegun, OidcDevice, OidcFinish};
+
+const USUAL_SCOPES: [&str; 4] = ["profile", "email", "groups", "offline_access"];
+
+type Client =
+    CoreClient<EndpointSet, EndpointNotSet, EndpointNotSet, EndpointNotSet, EndpointMaybeSet, EndpointMaybeSet>;
+
+/// The tokens with which the provider confirms a session.
+#[derive(Serialize, Deserialize)]
+pub struct Tokens {
+    access: AccessToken,
+    refresh: Option<RefreshToken>,
+    /// Those that only the last ID token has, and the subject.
+    claims: Claims,
+}
+
+/// The result of one poll of the device flow.
+pub enum Polled {
+    /// The user has not finished. The pause between polls grows by these seconds.
+    Waiting(u64),
+    SignedIn(Box<(Person, Tokens)>),
+}
+
+fn refused(why: impl std::fmt::Display) -> ApiProblem {
+    let why = Text::<500>::clipped(&why.to_string());
+    ApiProblem::new(Kind::Unauthorized, format!("the identity provider has refused: {why}"))
+        .remedy("try again, or ask an admin to check the client's id, and the site's setting `oidc_client_secret_file`")
+}
+
+fn token_problem<E: ErrorResponse + 'static>(error: RequestTokenError<Silence, E>) -> ApiProblem {
+    match error {
+        RequestTokenError::ServerResponse(response) => refused(response),
+        other => unavailable(other),
+    }
+}
+
+fn redirect(uri: String) -> Result<RedirectUrl, ApiProblem> {
+    RedirectUrl::new(uri).map_err(|error| ApiProblem::new(Kind::Invalid, format!("`redirect_uri` is no URL: {error}")))
+}
+
+/// A page to which a user is sent.
+fn page(url: &str) -> Result<String, ApiProblem> {
+    let url = url.parse().map_err(unavailable)?;
+    if is_secure(&url) { Ok(url.into()) } else { Err(unavailable(Silence::Unencrypted(url))) }
+}
+
+impl Provider {
+    pub(super) fn client(&self, known: &Discovered) -> Result<Client, ApiProblem> {
+        let secret = self.secret_file.as_ref().map(std::fs::read_to_string).transpose().map_err(|error| {
+            ApiProblem::new(Kind::Failed, format!("cannot read the site's `oidc_client_secret_file`: {error}"))
+        })?;
+        let secret = secret.map(|text| ClientSecret::new(text.trim_start_matches('\u{feff}').trim().to_owned()));
+        let methods = known.metadata.token_endpoint_auth_methods_supported();
+        let has_basic = methods.is_none_or(|methods| methods.contains(&CoreClientAuthMethod::ClientSecretBasic));
+        let client = CoreClient::from_provider_metadata(
+            known.metadata.clone(),
+            ClientId::new(self.settings.client_id.clone()),
+            secret,
+        );
+        Ok(client.set_auth_type(if has_basic { AuthType::BasicAuth } else { AuthType::RequestBody }))
+    }
+
+    fn scopes(&self, known: &Discovered) -> Vec<Scope> {
+        if !self.settings.scopes.is_empty() {
+            return self.settings.scopes.iter().filter(|name| *name != "openid").cloned().map(Scope::new).collect();
+        }
+        let usual = USUAL_SCOPES.map(|name| Scope::new(name.to_owned()));
+        let supported = known.metadata.scopes_supported().map_or(&usual[..2], Vec::as_slice);
+        usual.iter().filter(|scope| supported.contains(scope)).cloned().collect()
+    }
+
+    pub async fn begin(&self, redirect_uri: String) -> Result<OidcBegun, ApiProblem> {
+        let known = self.discover(ASK_AGAIN).await?;
+        let client = self.client(&known)?.set_redirect_uri(redirect(redirect_uri)?);
+        let (challenge, verifier) = PkceCodeChallenge::new_random_sha256();
+        let request =
+            client.authorize_url(CoreAuthenticationFlow::AuthorizationCode, CsrfToken::new_random, Nonce::new_random);
+        let request = if self.settings.consent { request.add_prompt(CoreAuthPrompt::Consent) } else { request };
+        let (url, state, nonce) = request.add_scopes(self.scopes(&known)).set_pkce_challenge(challenge).url();
+        let [state, nonce, verifier] = [state.secret(), nonce.secret(), verifier.secret()].map(String::clone);
+        Ok(OidcBegun { url: page(url.as_str())?, state, nonce, verifier })
+    }
+
+    pub async fn finish(&self, finish: OidcFinish) -> Result<(Person, Tokens), ApiProblem> {
+        let known = self.discover(self.recheck()).await?;
+        let client = self.client(&known)?.set_redirect_uri(redirect(finish.redirect_uri)?);
+        let request = client.exchange_code(AuthorizationCode::new(finish.code)).map_err(unavailable)?;
+        let request = request.set_pkce_verifier(PkceCodeVerifier::new(finish.verifier));
+        let response = request.request_async(&known.http).await.map_err(token_problem)?;
+        self.signed_in(&known, response, Some(&Nonce::new(finish.nonce))).await
+    }
+
+    pub async fn begin_device(&self) -> Result<OidcDevice, ApiProblem> {
+        let known = self.discover(self.recheck()).await?;
+        let client = self.client(&known)?.set_device_authorization_url(known.device_url()?);
+        // Keycloak demands PKCE here too, of a client that has it. Other providers ignore unknown parameters.
+        let (challenge, verifier) = PkceCodeChallenge::new_random_sha256();
+        let request = client.exchange_device_code().add_scopes(self.scopes(&known));
+        let request = request
+            .add_extra_param("code_challenge", challenge.as_str())
+            .add_extra_param("code_challenge_method", "S256");
+        let begun: CoreDeviceAuthorizationResponse = request.request_async(&known.http).await.map_err(token_problem)?;
+        Ok(OidcDevice {
+            url: page(begun.verification_uri_complete().map_or(begun.verification_uri().as_str(), |url| url.secret()))?,
+            user_code: Text::<64>::clipped(begun.user_code().secret()).to_string(),
+            device_code: format!("{}.{}", verifier.secret(), begun.device_code().secret()),
+            interval_s: begun.interval().as_secs(),
+            expires_in_s: begun.expires_in().as_secs(),
+        })
+    }
+
+    /// The library polls in a loop, which is left at its first pause.
+    pub async fn poll_device(&self, device_code: &str) -> Result<Polled, ApiProblem> {
+        let known = self.discover(self.recheck()).await?;
+        let (verifier, device_code) = device_code
+            .split_once('.')
+            .ok_or_else(|| ApiProblem::new(Kind::Invalid, "`device_code` is not one of this site"))?;
+        let begun = serde_json::json!({
+            "device_code": device_code, "user_code": "", "verification_uri": self.settings.issuer, "expires_in": 60, "interval": 0,
+        });
+        let begun: CoreDeviceAuthorizationResponse = serde_json::from_value(begun).map_err(unavailable)?;
+        let (client, (pauses, mut paused)) = (self.client(&known)?, tokio::sync::mpsc::unbounded_channel());
+        let pause = move |time: std::time::Duration| {
+            let _ = pauses.send(time.as_secs());
+            std::future::pending()
+        };
+        let request = client
+            .exchange_device_access_token(&begun)
+            .map_err(unavailable)?
+            .add_extra_param("code_verifier", verifier);
+        let response = tokio::select! {
+            response = request.request_async(&known.http, pause, None) => response.map_err(token_problem)?,
+            Some(seconds) = paused.recv() => return Ok(Polled::Waiting(seconds)),
+        };
+        Ok(Polled::SignedIn(Box::new(self.signed_in(&known, response, None).await?)))
+    }
+
+    async fn signed_in(
+        &self,
+        known: &Discovered,
+        response: CoreTokenResponse,
+        nonce: Option<&Nonce>,
+    ) -> Result<(Person, Tokens), ApiProblem> {
+        let id_token = response.extra_fields().id_token().ok_or_else(|| refused("it gave no ID token"))?.to_string();
+        let claims = self.verify(&id_token, &self.settings.client_id, nonce).await?;
+        let mut tokens =
+            Tokens { access: response.access_token().clone(), refresh: response.refresh_token().cloned(), claims };
+        let further = self.userinfo(known, &tokens).await?;
+        let person = self.person(&mut tokens, further);
+        person.check_named(&self.settings).map(|()| (person, tokens))
+    }
+
+    /// Asks whether a session still holds: with its refresh token, or without one at the userinfo endpoint. The tokens may have
+    /// changed even after an error.
+    pub async fn confirm(&self, tokens: &mut Tokens) -> Result<Person, ApiProblem> {
+        let known = self.discover(self.recheck()).await?;
+        self.refresh(&known, tokens).await?;
+        match self.userinfo(&known, tokens).await? {
+            None if tokens.refresh.is_none() => Err(refused("it no longer takes the session's access token")),
+            further => Ok(self.person(tokens, further)),
+        }
+    }
+
+    async fn refresh(&self, known: &Discovered, tokens: &mut Tokens) -> Result<(), ApiProblem> {
+        let (client, Some(refresh)) = (self.client(known)?, tokens.refresh.clone()) else { return Ok(()) };
+        let request = client.exchange_refresh_token(&refresh).map_err(unavailable)?;
+        let response = request.request_async(&known.http).await.map_err(token_problem)?;
+        tokens.access = response.access_token().clone();
+        tokens.refresh = Some(response.refresh_token().unwrap_or(&refresh).clone());
+        if let Some(id_token) = response.extra_fields().id_token().map(ToString::to_string) {
+            let claims = self.verify(&id_token, &self.settings.client_id, None).await?;
+            if claims.text("sub") != tokens.claims.text("sub") {
+                return Err(invalid_token("it is another user's"));
+            }
+            tokens.claims = claims;
+        }
+        Ok(())
+    }
+
+    /// None if the provider has no such endpoint, or that does not take the access token.
+    async fn userinfo(&self, known: &Discovered, tokens: &Tokens) -> Result<Option<Claims>, ApiProblem> {
+        let (client, subject) =
+            (self.client(known)?, tokens.claims.text("sub").map(|sub| SubjectIdentifier::new(sub.to_owned())));
+        let Ok(request) = client.user_info(tokens.access.clone(), subject) else { return Ok(None) };
+        match request.request_async::<Claims, _, CoreGenderClaim>(&known.http).await {
+            Ok(claims) => Ok(Some(all_claims(&claims))),
+            Err(UserInfoError::Response(
+                StatusCode::BAD_REQUEST | StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN,
+                ..,
+            )) => Ok(None),
+            Err(other) => Err(unavailable(other)),
+        }
+    }
+
+    /// A claim of the userinfo endpoint is not kept from the ID token, because a provider may leave out one that has become empty.
+    fn person(&self, tokens: &mut Tokens, further: Option<Claims>) -> Person {
+        let mut claims = further.unwrap_or_default();
+        tokens.claims.all.retain(|name, _| name == "sub" || !claims.all.contains_key(name));
+        claims.all.extend(tokens.claims.all.clone());
+        Person::new(claims, &self.settings)
+    }
+}

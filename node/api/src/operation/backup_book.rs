@@ -1,0 +1,82 @@
+//! The stores and the results of backups, as the sites that command for one operator share them outside the ledger.
+//!
+//! Invariant: merging is commutative and idempotent, so all sites end with the same book, in whatever order they hear each other.
+
+use std::collections::BTreeMap;
+
+use godwit_protocol::{ContainerId, Time};
+use serde::{Deserialize, Serialize};
+
+use crate::view::BackupStore;
+
+/// The most stores and records in one message, which then stays below the limit of an operation.
+const STORES_SENT: usize = 4;
+const RECORDS_SENT: usize = 256;
+
+/// An operator's stores with their secrets, and the results of its containers' backups.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupBook {
+    /// Each store with the time of its last change. A removed one stays as `None`, or a returning site would bring it back.
+    pub stores: BTreeMap<String, (Time, Option<BackupStore>)>,
+    pub records: BTreeMap<ContainerId, BackupRecord>,
+}
+
+/// The results of one container's backups.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct BackupRecord {
+    /// The time of this record, by which the later one wins.
+    pub changed: Time,
+    /// The instants of the last backup, and of the last one that its schedule took.
+    pub last: Option<Time>,
+    pub scheduled: Option<Time>,
+    /// The error and the remedy of the last attempt.
+    pub failure: Option<(String, Option<String>)>,
+}
+
+fn newer<K: Ord + Clone, V: Ord + Clone>(own: &BTreeMap<K, V>, than: &BTreeMap<K, V>, most: usize) -> BTreeMap<K, V> {
+    let newer = own.iter().filter(|(key, value)| than.get(*key) < Some(*value));
+    newer.take(most).map(|(key, value)| (key.clone(), value.clone())).collect()
+}
+
+impl BackupBook {
+    pub fn merge(&mut self, other: &Self) {
+        self.stores.extend(newer(&other.stores, &self.stores, usize::MAX));
+        self.records.extend(newer(&other.records, &self.records, usize::MAX));
+    }
+
+    /// The next message for a site that has `known`; none if it lacks nothing.
+    pub fn news_for(&self, known: &Self) -> Option<Self> {
+        let stores = newer(&self.stores, &known.stores, STORES_SENT);
+        let records = newer(&self.records, &known.records, RECORDS_SENT);
+        Some(Self { stores, records }).filter(|news| *news != Self::default())
+    }
+
+    /// Adds, replaces or removes a store. The change wins over the present entry, whatever the clock says.
+    pub fn set_store(&mut self, name: &str, store: Option<BackupStore>, now: Time) {
+        let entry = self.stores.entry(name.to_owned()).or_default();
+        *entry = (now.max(Time(entry.0.0.saturating_add(1))), store);
+    }
+
+    /// A container's record, for a change that wins over the present one.
+    pub fn change_record(&mut self, container: ContainerId, now: Time) -> &mut BackupRecord {
+        let record = self.records.entry(container).or_default();
+        record.changed = now.max(Time(record.changed.0.saturating_add(1)));
+        record
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_returning_site_does_not_bring_a_removed_store_back_although_the_clock_was_set_back() {
+        let mut away = BackupBook::default();
+        away.set_store("vault", Some(BackupStore::default()), Time(9));
+        let mut present = away.clone();
+        present.set_store("vault", None, Time(3));
+        present.merge(&away);
+        away.merge(&present.news_for(&away).unwrap());
+        assert_eq!((&away, &present.stores["vault"].1, present.news_for(&away)), (&present, &None, None));
+    }
+}

@@ -1,0 +1,62 @@
+//! The routes that find a volume of a site's Docker, and copy it into the mesh.
+
+use axum::Json;
+use axum::extract::State;
+use axum::response::Response;
+use futures::StreamExt;
+use serde::Deserialize;
+use utoipa::IntoParams;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::remote::session;
+use super::{Answer, Api, STOP_WAIT};
+use crate::body::{Params, PathParam};
+use crate::error::ApiProblem;
+use crate::operation::{Operation, Target};
+use crate::view::{DockerVolumeView, ExecOutput};
+
+pub(super) fn described() -> OpenApiRouter<Api> {
+    OpenApiRouter::new().routes(routes!(docker_volume, copy_docker_volume))
+}
+
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+struct AtSite {
+    /// The site that is asked, or that gets the copy; this one if absent.
+    site: Option<String>,
+}
+
+/// Get the volume that a site's Docker has under this name.
+#[utoipa::path(get, path = "/v1/volumes/{volume}/docker", params(("volume" = String, Path, description = "The volume's name."), AtSite),
+    responses((status = OK, body = DockerVolumeView), (status = "default", body = ApiProblem)))]
+async fn docker_volume(
+    State(api): State<Api>,
+    PathParam(name): PathParam,
+    Params(at): Params<AtSite>,
+) -> Answer<DockerVolumeView> {
+    let target = match &at.site {
+        Some(site) => Target::Site(api.site_named(site).await?),
+        None => Target::ThisSite,
+    };
+    api.site.command(STOP_WAIT, target, Operation::DockerVolume(name)).await.map(Json)
+}
+
+/// Make a named volume from the one that this site's Docker has under its name.
+///
+/// The response is streamed as in an exec session. Each item of the standard output is `[DONE, TOTAL]` in bytes, and each of the
+/// standard error a path that is left out.
+#[utoipa::path(post, path = "/v1/volumes/{volume}/docker", params(("volume" = String, Path, description = "The volume's name."), AtSite),
+    responses((status = OK, body = ExecOutput, content_type = "application/x-ndjson"), (status = "default", body = ApiProblem)))]
+async fn copy_docker_volume(
+    State(api): State<Api>,
+    PathParam(name): PathParam,
+    Params(at): Params<AtSite>,
+) -> Result<Response, ApiProblem> {
+    let site = match &at.site {
+        Some(site) => Some(api.site_named(site).await?),
+        None => None,
+    };
+    session(&api, futures::stream::empty().boxed(), |_| api.site.volumes.copy_from_docker(name, site)).await
+}

@@ -1,0 +1,89 @@
+//! A container's specification, and whether it can move.
+
+use godwit_options::RunOptions;
+use godwit_protocol::{Bytes, ContainerId, Millis, OperatorId, SiteId};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// Whether a container can move now.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct CheckView {
+    /// The container's id.
+    #[schema(value_type = String)]
+    pub container: ContainerId,
+    /// The container's name.
+    pub name: String,
+    /// Whether it has no obstacle. Whether a site has room for it, only the auction tells.
+    pub movable: bool,
+    /// The reasons why it cannot move.
+    pub obstacles: Vec<ObstacleView>,
+    /// Whether it is stopped, with its whole group.
+    #[serde(default)]
+    pub stopped: bool,
+    /// Whether a migration with `restart` is open to it, which obstacles in its processes do not hinder.
+    #[serde(default)]
+    pub restartable: bool,
+    /// The memory that would move.
+    #[schema(value_type = u64)]
+    pub memory_bytes: Bytes,
+    /// The processes that would move.
+    pub processes: usize,
+    /// The downtime that its site predicts, from the handoffs that it has received.
+    #[schema(value_type = u64)]
+    pub predicted_downtime_ms: Millis,
+    /// Its kernel state by process id, if that was asked for: limits, namespaces, timers, threads and descriptors.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<Object>)]
+    pub inventory: Option<serde_json::Value>,
+    /// The way in which a container with devices or hooks would move: `alive`, `driver`, `hooks` or `restart`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub way: Option<godwit_protocol::device::MoveWay>,
+    /// The obstacles that its `before-move` hook must end.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub left_to_hook: Vec<String>,
+}
+
+/// One reason why a container cannot move.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ObstacleView {
+    /// A sentence that names the process and the object.
+    pub problem: String,
+    /// What would let it move.
+    pub remedy: String,
+}
+
+/// How a container is run.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct SpecView {
+    /// Its host name.
+    pub hostname: String,
+    /// Whether it is on the network that all operators share; null if its site runs an earlier release.
+    #[serde(default)]
+    pub shared_network: Option<bool>,
+    /// Its published ports; `options.network.port_addresses` limits them to addresses.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ports: Vec<super::Port>,
+    /// The same ports, with the sites at which they answer.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub published: Vec<super::PortView>,
+    /// The arguments that replace the image's `CMD`.
+    pub command: Vec<String>,
+    /// The environment variables given at deployment.
+    pub env: Vec<String>,
+    /// The volumes without a name that were given at deployment.
+    pub volumes: Vec<String>,
+    /// Its options, with the image's health check where it has none of its own, and without the content of its files.
+    pub options: RunOptions,
+    /// The id of the site that defined its service, if it was started for one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub service_site: Option<SiteId>,
+    /// That site's operator.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub service_operator: Option<OperatorId>,
+    /// The reason why it does not run or is unhealthy, or its failure of the last hour.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ending: Option<super::EndingView>,
+}

@@ -1,0 +1,192 @@
+//! Stores of backups, the backups in them, and restores.
+
+use std::collections::BTreeMap;
+
+use godwit_options::BackupSchedule;
+use godwit_protocol::{Address, ContainerId, Millis, Time};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// A restic repository, with the secrets that open it.
+#[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct BackupStore {
+    /// The name by which commands and schedules refer to it.
+    pub name: String,
+    /// An absolute path, `sftp:USER@HOST:PATH`, `sftp://USER@HOST:PORT/PATH` or `s3:URL/BUCKET`.
+    pub location: String,
+    /// The repository's password.
+    pub password: String,
+    /// For S3: `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY`, and optionally `AWS_SESSION_TOKEN` and `AWS_DEFAULT_REGION`.
+    #[serde(default)]
+    pub credentials: BTreeMap<String, String>,
+    /// For S3: the server's certificate authority, as PEM; the system's if absent.
+    pub certificate: Option<String>,
+    /// For SFTP: a private key without a passphrase; that of each site's root if absent.
+    pub ssh_key: Option<String>,
+    /// For SFTP: the host's lines of `known_hosts`; the key that it shows at first if absent.
+    pub known_hosts: Option<String>,
+}
+
+impl BackupStore {
+    /// The keys of `credentials`, of which the first two are required.
+    #[doc(hidden)]
+    pub const CREDENTIALS: [&str; 4] =
+        ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN", "AWS_DEFAULT_REGION"];
+}
+
+impl std::fmt::Debug for BackupStore {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("BackupStore").field("name", &self.name).finish_non_exhaustive()
+    }
+}
+
+/// A store of backups.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct BackupStoreView {
+    /// Its name.
+    pub name: String,
+    /// Its location; only for an admin.
+    pub location: Option<String>,
+    /// Remarks on its addition, such as the sites that cannot use it yet.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<String>,
+}
+
+/// A request for a backup.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields, default)]
+#[non_exhaustive]
+pub struct CreateBackup {
+    /// The store's name; that of the container's schedule, or the only one, if absent.
+    pub store: Option<String>,
+    /// Whether to save the memory too.
+    pub memory: bool,
+}
+
+/// A backup of a container, or of all members of a group.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct BackupView {
+    /// The short id of its restic snapshot.
+    pub backup: String,
+    /// Its store's name.
+    pub store: String,
+    /// The names of its containers.
+    pub containers: Vec<String>,
+    /// Their tenant.
+    pub tenant: Option<String>,
+    /// The name of the site that took it.
+    pub site_name: String,
+    /// The instant of its state, in ms since 1970.
+    #[schema(value_type = u64)]
+    pub taken_ms: Time,
+    /// The size of all its files.
+    pub size_bytes: u64,
+    /// Whether it holds the memory.
+    pub memory: bool,
+    /// Whether a schedule took it, and will delete it.
+    pub scheduled: bool,
+    /// Whether it is from another mesh.
+    pub other_mesh: bool,
+}
+
+/// The backups in one store or in all.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct BackupList {
+    /// The backups, the oldest first.
+    pub backups: Vec<BackupView>,
+    /// The errors of the stores that could not be read.
+    pub failed: Vec<String>,
+}
+
+/// A backup that was just taken.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct CreatedBackup {
+    /// The backup.
+    pub backup: BackupView,
+    /// The bytes that the store lacked, before compression.
+    pub added_bytes: u64,
+    /// The time for which the containers were frozen.
+    #[schema(value_type = u64)]
+    pub frozen_ms: Millis,
+    /// Remarks on what it does not hold.
+    pub notes: Vec<String>,
+}
+
+/// A request to restore a backup.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields, default)]
+#[non_exhaustive]
+pub struct RestoreBackup {
+    /// A backup's id, or a container's name for its newest backup.
+    pub backup: String,
+    /// The store's name; all stores if absent.
+    pub store: Option<String>,
+    /// The tenant of the container that `backup` names; the caller's if absent.
+    pub tenant: Option<String>,
+    /// Restore a separate copy with this name, with volumes of its own, and without ports, aliases and schedule.
+    pub name: Option<String>,
+    /// Replace the containers that have the backup's names. Their files are kept aside.
+    pub replace: bool,
+    /// The site, by name or id prefix; that of the replaced containers, or else this one, if absent.
+    pub site: Option<String>,
+    /// Start from the files, without the saved memory.
+    pub files_only: bool,
+    /// Use the site's default constraints, in place of those in the backup.
+    pub default_constraints: bool,
+}
+
+/// The result of a restore.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct RestoredBackup {
+    /// The backup.
+    pub backup: BackupView,
+    /// The name of the site that has the containers.
+    pub site_name: String,
+    /// The new containers.
+    pub containers: Vec<RestoredContainer>,
+    /// Whether they have resumed with their memory.
+    pub resumed: bool,
+    /// Each volume that was replaced, with the name under which the site keeps it.
+    pub kept_aside: BTreeMap<String, String>,
+    /// Remarks for the user.
+    pub notes: Vec<String>,
+}
+
+/// A container that a restore has created.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct RestoredContainer {
+    /// Its id.
+    #[schema(value_type = String)]
+    pub container: ContainerId,
+    /// Its name.
+    pub name: String,
+    /// Its address.
+    #[schema(value_type = String)]
+    pub address: Address,
+}
+
+/// The state of a container's backups.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct BackupStatus {
+    /// Its own schedule.
+    pub schedule: Option<BackupSchedule>,
+    /// The instant of its last backup, in ms since 1970.
+    #[schema(value_type = Option<u64>)]
+    pub last_ms: Option<Time>,
+    /// The reason why the last attempt has failed, or why none is made.
+    pub problem: Option<String>,
+    /// What to do about that.
+    pub remedy: Option<String>,
+}
+
+/// The last backup of one of a site's containers.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct BackupAge {
+    /// The container's name.
+    pub name: String,
+    /// The backup's age.
+    #[schema(value_type = u64)]
+    pub age_ms: Millis,
+}

@@ -1,0 +1,38 @@
+//! The volumes that a site's Docker has from outside the mesh.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::error::{ApiProblem, Kind};
+
+/// A volume of Docker itself.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct DockerVolumeView {
+    /// Its directory; absent if it has another driver than `local`, or mounts a device.
+    pub directory: Option<String>,
+    /// The running containers that use it.
+    pub users: Vec<String>,
+    /// Whether the site has copied it into the mesh before.
+    pub was_copied: bool,
+    /// Whether any of its files has changed since that copy.
+    pub has_changed: bool,
+}
+
+impl DockerVolumeView {
+    /// Its directory, if it can be copied now.
+    pub fn source(&self, name: &str) -> Result<&str, ApiProblem> {
+        if !self.users.is_empty() {
+            let error = format!("Docker's volume of that name is in use by {}", self.users.join(", "));
+            let remedy =
+                format!("run `docker compose stop` or `docker stop {}`, and apply again", self.users.join(" "));
+            return Err(ApiProblem::new(Kind::Conflict, error).remedy(remedy));
+        }
+        self.directory.as_deref().ok_or_else(|| {
+            ApiProblem::new(Kind::Conflict, "Docker's volume of that name is a mount, or has another driver").remedy(
+                format!(
+                    "copy it: `docker run --rm -v {name}:/v:ro busybox tar -cC /v . | godwit volume import {name}`"
+                ),
+            )
+        })
+    }
+}

@@ -1,0 +1,12 @@
+//! The files that a site keeps beside its ledger: key, genesis, handoff journal and marker files.
+
+pub mod genesis;
+pub mod journal;
+pub mod json;
+pub mod key;
+pub mod layout;
+pub mod machine;
+pub mod markers;
+pub mod operator;
+pub mod rebuild;
+pub mod recoveries;

@@ -1,0 +1,78 @@
+//! Admission: the [`Policy`] that judges a specification, and the [`Gate`] that holds the engine to its verdict.
+//!
+//! Invariant: a site's runtime creates a container only while an [`Admitted`] for exactly that specification exists, and only
+//! [`Gate::admit`] makes one. The proof is not an argument, because the runtime's traits have released signatures.
+
+mod entry_ports;
+mod policy;
+mod ulimits;
+
+use std::sync::{Arc, Weak};
+
+pub use entry_ports::PortRefusal;
+pub use godwit_options::Refusal;
+use parking_lot::Mutex;
+pub use policy::{Asker, Demands, Grants, Policy, Privilege, Privileges, Request, ServiceImage, SiteLimits};
+pub use ulimits::has_ceiling;
+
+use super::{Deploy, ErrorKind};
+
+/// The site's policy, and the specifications that are admitted at present. Clones share them.
+#[derive(Clone)]
+pub struct Gate {
+    policy: Arc<Policy>,
+    admitted: Arc<Mutex<Vec<Weak<Verdict>>>>,
+}
+
+struct Verdict {
+    deploy: Deploy,
+    limits: SiteLimits,
+}
+
+/// The proof that a specification was admitted. Hold it until the runtime has created the container.
+#[must_use = "the runtime refuses the container once this is dropped"]
+pub struct Admitted {
+    verdict: Arc<Verdict>,
+}
+
+impl Admitted {
+    pub fn limits(&self) -> &SiteLimits {
+        &self.verdict.limits
+    }
+}
+
+impl std::fmt::Debug for Gate {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Gate").field("policy", &self.policy).finish_non_exhaustive()
+    }
+}
+
+impl Gate {
+    pub fn new(policy: Policy) -> Self {
+        Self { policy: Arc::new(policy), admitted: Arc::default() }
+    }
+
+    pub fn policy(&self) -> &Policy {
+        &self.policy
+    }
+
+    /// Judges the specification that the engine is to be given.
+    pub fn admit(&self, request: &Request, deploy: &Deploy) -> Result<Admitted, Refusal> {
+        self.policy.admit_devices(request, &deploy.options.host.device_needs(deploy.gpu))?;
+        let limits = self.policy.admit(request, self.policy.demands(&deploy.options))?;
+        let limits = SiteLimits { has_released_form: request.may_downgrade, ..limits };
+        let verdict = Arc::new(Verdict { deploy: deploy.clone(), limits });
+        let mut admitted = self.admitted.lock();
+        admitted.retain(|earlier| earlier.strong_count() > 0);
+        admitted.push(Arc::downgrade(&verdict));
+        Ok(Admitted { verdict })
+    }
+
+    /// The proof for a specification that is about to be created.
+    pub fn proof_of(&self, deploy: &Deploy) -> Result<Admitted, ErrorKind> {
+        let admitted = self.admitted.lock();
+        let verdict = admitted.iter().filter_map(Weak::upgrade).find(|verdict| verdict.deploy == *deploy);
+        let unjudged = || ErrorKind::Unsupported("this site has not admitted the specification".into());
+        verdict.map(|verdict| Admitted { verdict }).ok_or_else(unjudged)
+    }
+}

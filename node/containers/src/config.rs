@@ -1,0 +1,154 @@
+//! Settings of the runtime: which engine, its directories, and the mesh's network.
+
+use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
+use std::path::PathBuf;
+
+use godwit_protocol::bounded::Text;
+use godwit_protocol::device::{Build, DeviceKind, DeviceNeeds};
+use godwit_protocol::{ContainerId, MeshId};
+use serde::{Deserialize, Serialize};
+
+use super::ErrorKind;
+use super::admission::SiteLimits;
+use super::disk::read_json;
+use super::network::Range;
+use super::network::tunnel::Tunnel;
+use super::spec::{Deploy, INIT, Port};
+
+/// The directory of the [`WithheldPorts`], in the state directory.
+pub(super) const WITHHELD: &str = "withheld";
+
+/// The ports that a container's engine does not publish: those that were taken at its takeover, and those that the daemon binds.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct WithheldPorts {
+    pub ports: Vec<Port>,
+    /// Those that are still taken. Godwit publishes the others.
+    pub taken: Vec<Port>,
+}
+
+/// The devices that this site has given to a container.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct AssignedDevices {
+    pub needs: DeviceNeeds,
+    pub names: Vec<(DeviceKind, Text<48>)>,
+    /// Their builds at the container's last start, and those of its devices at the site from which it came.
+    pub builds: Vec<Build>,
+    pub former: Vec<Build>,
+    /// Whether Docker gives it its GPUs, because they had no CDI specification.
+    pub has_docker_gpus: bool,
+}
+
+impl AssignedDevices {
+    pub const FILE: &str = "assigned-devices.json";
+}
+
+/// Which engine, and where it is.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum EngineKind {
+    /// Docker, at this socket.
+    Docker(PathBuf),
+    /// Runc, without a daemon.
+    Runc,
+    /// The kubelet and containerd of a cluster's node.
+    Kubernetes(Box<KubernetesSettings>),
+}
+
+impl EngineKind {
+    /// Whether a container with these options has its ports published by DNAT alone, so that no socket marks them as taken.
+    #[doc(hidden)]
+    pub fn publishes_by_dnat(&self, options: &godwit_options::RunOptions) -> bool {
+        *self == Self::Runc || options.group.as_ref().is_some_and(|group| group.provides_network)
+    }
+}
+
+/// Settings of the Kubernetes engine.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KubernetesSettings {
+    /// The site's credentials, which also name the cluster.
+    pub kubeconfig: PathBuf,
+    /// The node's name.
+    pub node: String,
+    /// containerd's socket; found if absent.
+    pub containerd: Option<PathBuf>,
+    /// The site's address, which connections through a Service get as their source.
+    pub address: Ipv4Addr,
+    /// The namespaces in which the Pods of other clusters may run.
+    pub guest_namespaces: BTreeSet<String>,
+    /// Those of [`godwit_kube::template::SENSITIVE`] that their templates may use.
+    pub guest_fields: BTreeSet<String>,
+}
+
+/// Directories, programs and addresses of the runtime.
+#[derive(Clone, Debug)]
+pub struct Config {
+    /// A directory on disk for what must be known after a reboot.
+    pub state: PathBuf,
+    /// A directory in memory for what moves, with a short path: there are sockets in it.
+    pub run: PathBuf,
+    /// The CRIU program.
+    pub criu: PathBuf,
+    /// Which mesh's containers these are.
+    pub mesh: MeshId,
+    /// The mesh's container addresses.
+    pub range: Range,
+    /// To sites on other networks.
+    pub tunnel: Tunnel,
+}
+
+impl Config {
+    /// The directory of a container's configuration files, secrets and init program.
+    pub(super) fn files_dir(&self, container: ContainerId) -> PathBuf {
+        self.state.join("files").join(container.to_string())
+    }
+
+    /// Each file in that directory, with its path in the container.
+    pub(super) fn bound_files(&self, deploy: &Deploy) -> Vec<(PathBuf, String)> {
+        let directory = self.files_dir(deploy.container);
+        let files = deploy.options.files.iter().enumerate();
+        let files = files.map(|(number, file)| (directory.join(number.to_string()), file.path.clone()));
+        let remounts = (self.remounts_file(deploy.container), godwit_oci::remount::LIST.to_owned());
+        let files = files.chain((!deploy.options.volume_mounts.is_empty()).then_some(remounts));
+        files.chain(deploy.options.init.then(|| (directory.join("init"), INIT.to_owned()))).collect()
+    }
+
+    pub(super) fn remounts_file(&self, container: ContainerId) -> PathBuf {
+        self.files_dir(container).join("remounts.json")
+    }
+
+    pub(super) fn limits_file(&self, container: ContainerId) -> PathBuf {
+        self.files_dir(container).join("limits.json")
+    }
+
+    /// The limits with which a container was admitted. One that an earlier release created has none.
+    pub(super) fn site_limits(&self, container: ContainerId) -> Result<SiteLimits, ErrorKind> {
+        Ok(read_json(&self.limits_file(container))?.unwrap_or_default())
+    }
+
+    pub(super) fn devices_file(&self, container: ContainerId) -> PathBuf {
+        self.files_dir(container).join(AssignedDevices::FILE)
+    }
+
+    pub(super) fn assigned_devices(&self, container: ContainerId) -> Result<Option<AssignedDevices>, ErrorKind> {
+        read_json(&self.devices_file(container))
+    }
+
+    /// The file in which our OCI runtime finds the edits for a container's devices.
+    pub(super) fn edits_file(&self, container: ContainerId) -> PathBuf {
+        self.run.join(godwit_oci::devices::EDITS).join(container.to_string())
+    }
+
+    pub(super) fn withheld_file(&self, container: ContainerId) -> PathBuf {
+        self.state.join(WITHHELD).join(container.to_string())
+    }
+
+    /// The ports of a container that its engine publishes.
+    pub(super) fn published_ports(&self, deploy: &Deploy) -> Vec<Port> {
+        let withheld: Option<WithheldPorts> = read_json(&self.withheld_file(deploy.container)).ok().flatten();
+        let withheld = withheld.map(|withheld| withheld.ports).unwrap_or_default();
+        deploy.local_ports().into_iter().filter(|port| !withheld.contains(port)).collect()
+    }
+}
+
+/// The entry of [`KubernetesSettings::guest_fields`] for the setting `prefix_guest_labels`. That struct is released, and cannot grow.
+pub const PREFIXED_LABELS: &str = "prefixedLabels";

@@ -1,0 +1,273 @@
+//! Keeps the [fences](godwit_oci::fence) of protected containers, and pauses those whose fence has closed.
+//!
+//! `fences/ID` in the run directory holds a container's deadline, and `fences/ID.paused` exists while Godwit has it paused.
+//! `fences/ID.held` exists while a checkpoint holds the loopback interface that it shares.
+//!
+//! Invariant: the marker is written before the rules are applied, and they are applied again after each start.
+
+use std::collections::HashMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use godwit_oci::fence::{self, Deadline, MARKERS};
+use godwit_oci::member::{MemberStart, STARTS};
+use godwit_protocol::ContainerId;
+use parking_lot::Mutex;
+
+use super::Containers;
+use crate::blocking::{in_namespace, on_thread};
+use crate::disk::{read_json, write_json};
+use crate::engine::{Container, Engine};
+use crate::migration::process::Init;
+use crate::network::shared_namespace::SharedNamespace;
+use crate::{ErrorKind, State};
+
+const PAUSED: &str = "paused";
+const HELD: &str = "held";
+
+/// The fences of one site. Clones share them.
+#[derive(Clone)]
+pub(super) struct Fences {
+    directory: PathBuf,
+    /// A process in each fenced container, so that a renewal does not depend on the engine. Locked while rules are applied.
+    processes: Arc<Mutex<HashMap<ContainerId, Init>>>,
+    /// Held to pause or unpause a container, and during a checkpoint's freeze: CRIU cannot dump a paused one.
+    pub pausing: Arc<tokio::sync::Mutex<()>>,
+}
+
+impl Fences {
+    pub fn new(run: &Path) -> Self {
+        Self { directory: run.join(MARKERS), processes: Arc::default(), pausing: Arc::default() }
+    }
+
+    fn marker(&self, container: ContainerId) -> PathBuf {
+        self.directory.join(container.to_string())
+    }
+
+    fn paused(&self, container: ContainerId) -> PathBuf {
+        self.marker(container).with_extension(PAUSED)
+    }
+
+    /// Whether a container is paused, because its lease has run out.
+    pub fn is_paused(&self, container: ContainerId) -> bool {
+        self.paused(container).exists()
+    }
+
+    fn is_closed(&self, container: ContainerId) -> bool {
+        Deadline::read(&self.marker(container)).is_some_and(Deadline::has_passed)
+    }
+
+    /// The containers that have a file with this extension.
+    fn noted(&self, extension: &str) -> Vec<ContainerId> {
+        let paths = fs::read_dir(&self.directory).into_iter().flatten().flatten().map(|entry| entry.path());
+        let paths = paths.filter(|path| path.extension().is_some_and(|ending| ending == extension));
+        paths.filter_map(|path| path.file_stem()?.to_str()?.parse().ok()).collect()
+    }
+
+    /// The network namespace that a member of a group has joined since the machine's start. It outlives the member's processes.
+    fn shared_namespace(&self, container: ContainerId) -> Result<Option<SharedNamespace>, ErrorKind> {
+        let start: Option<MemberStart> = read_json(&self.directory.with_file_name(STARTS).join(container.to_string()))?;
+        Ok(start.and_then(|start| start.network).map(SharedNamespace).filter(SharedNamespace::exists))
+    }
+
+    /// Holds the loopback interface that a running container shares, for a checkpoint, or undoes that.
+    pub async fn hold_loopback(&self, container: ContainerId, is_held: bool) -> Result<(), ErrorKind> {
+        let note = self.marker(container).with_extension(HELD);
+        let Some(namespace) = self.shared_namespace(container)? else { return Ok(()) };
+        if is_held {
+            fs::write(&note, "").map_err(ErrorKind::io("write", &note))?;
+            namespace.hold_loopback(true).await?;
+        } else if note.exists() {
+            namespace.hold_loopback(false).await?;
+            fs::remove_file(&note).map_err(ErrorKind::io("remove", &note))?;
+        }
+        Ok(())
+    }
+
+    /// Applies the marker in the namespace of a process, or else of the one that is known. False if there is no such process.
+    async fn apply(&self, container: ContainerId, process: Option<u32>) -> Result<bool, ErrorKind> {
+        let (marker, processes) = (self.marker(container), Arc::clone(&self.processes));
+        on_thread(move || {
+            let mut processes = processes.lock();
+            let known = processes.remove(&container).filter(|known| Init::of(known.pid).is_ok_and(|now| now == *known));
+            let Some(init) = process.map_or(known, |pid| Init::of(pid).ok()) else { return Ok(false) };
+            let is_fenced = marker.exists();
+            match in_namespace(init.pid, "net", move || fence::apply(&marker)) {
+                Ok(()) => {
+                    processes.extend(is_fenced.then_some((container, init)));
+                    Ok(true)
+                }
+                Err(_) if fs::metadata(format!("/proc/{}/ns/net", init.pid)).is_err() => Ok(false),
+                Err(error) => Err(ErrorKind::Network(format!("fence the container: {error}"))),
+            }
+        })
+        .await
+    }
+
+    /// As [`Self::apply`], in a namespace that may have no process.
+    async fn apply_shared(&self, container: ContainerId, namespace: &SharedNamespace) -> Result<(), ErrorKind> {
+        let (marker, processes, thread) =
+            (self.marker(container), Arc::clone(&self.processes), namespace.enter().await?);
+        on_thread(move || {
+            let (mut processes, thread) = (processes.lock(), thread);
+            processes.remove(&container);
+            in_namespace(thread.id, "net", move || fence::apply(&marker))
+                .map_err(|error| ErrorKind::Network(format!("fence the container: {error}")))
+        })
+        .await
+    }
+
+    /// Pauses a running container. The caller holds [`Self::pausing`].
+    pub async fn pause(
+        &self,
+        engine: &impl Engine,
+        container: ContainerId,
+        found: &Container,
+    ) -> Result<(), ErrorKind> {
+        let paused = self.paused(container);
+        fs::create_dir_all(&self.directory)
+            .and_then(|()| fs::write(&paused, ""))
+            .map_err(ErrorKind::io("write", &paused))?;
+        engine.pause(&found.id, true).await
+    }
+
+    /// Undoes [`Self::pause`]. The marker stays while the engine does not answer.
+    pub async fn unpause(
+        &self,
+        engine: &impl Engine,
+        container: ContainerId,
+        found: Option<&Container>,
+    ) -> Result<(), ErrorKind> {
+        if let Some(found) = found
+            && let Err(cause) = engine.pause(&found.id, false).await
+            && cause.is_unclear()
+        {
+            return Err(cause);
+        }
+        let _ = fs::remove_file(self.paused(container));
+        Ok(())
+    }
+}
+
+impl<E: Engine> Containers<E> {
+    pub(super) async fn set_fence(&self, container: ContainerId, until: Deadline) -> Result<(), ErrorKind> {
+        let Fences { directory, .. } = &self.fences;
+        let marker = self.fences.marker(container);
+        if !marker.exists() {
+            // Only our OCI runtime fences a container before its first instruction.
+            self.engine.can_enter().await?;
+            fs::create_dir_all(directory).map_err(ErrorKind::io("create", directory))?;
+        }
+        write_json(&marker, &until)?;
+        self.apply_fence(container).await?;
+        if until.has_passed() { Ok(()) } else { self.unpause(container).await }
+    }
+
+    pub(super) async fn remove_fence(&self, container: ContainerId, present: bool) -> Result<bool, ErrorKind> {
+        let marker = self.fences.marker(container);
+        if marker.exists() && !present && self.find(container).await?.is_some() {
+            return Ok(false);
+        }
+        if !present && self.fences.shared_namespace(container)?.is_some() {
+            // The rules in that namespace fence the other members too.
+            let _ = fs::remove_file(&marker);
+        } else if let Some(deadline) = Deadline::read(&marker) {
+            fs::remove_file(&marker).map_err(ErrorKind::io("remove", &marker))?;
+            if let Err(cause) = self.apply_fence(container).await {
+                return write_json(&marker, &deadline).and(Err(cause));
+            }
+        }
+        self.unpause(container).await.map(|()| true)
+    }
+
+    /// Makes the container's rules match its marker, if it has a network namespace.
+    async fn apply_fence(&self, container: ContainerId) -> Result<(), ErrorKind> {
+        if let Some(namespace) = self.fences.shared_namespace(container)? {
+            return self.fences.apply_shared(container, &namespace).await;
+        }
+        if self.fences.apply(container, None).await? {
+            return Ok(());
+        }
+        let process = match self.pending_start(container).await? {
+            // A start that has no process yet applies the marker itself, in `fence_prepared`.
+            Some(pending) => pending.restore.process(),
+            None => self.find(container).await?.and_then(|found| found.pid),
+        };
+        self.fences.apply(container, process).await.map(drop)
+    }
+
+    /// Fences a container that waits for its checkpoint, if it has a marker.
+    pub(super) async fn fence_prepared(&self, container: ContainerId, holder: u32) -> Result<(), ErrorKind> {
+        if !self.fences.marker(container).exists() {
+            return Ok(());
+        }
+        self.fences.apply(container, Some(holder)).await.map(drop)
+    }
+
+    /// Starts a container from its beginning, unless it must wait for its turn in a Pod.
+    pub(super) async fn start_fenced(&self, container: ContainerId, found: &Container) -> Result<(), ErrorKind> {
+        if self.defer_start(container, found).await? { Ok(()) } else { self.start_now(container, found).await }
+    }
+
+    /// Starts a container, and applies its fence again: a renewal during the start may have missed its new namespace.
+    pub(super) async fn start_now(&self, container: ContainerId, found: &Container) -> Result<(), ErrorKind> {
+        self.check_not_asleep(container)?;
+        // Its ports may have changed.
+        self.unpublish_for_sleep(container).await;
+        self.ready_devices(container).await?;
+        self.forget_after_move(container);
+        self.ready_member(container, found).await?;
+        if let Ok(spec) = found.spec() {
+            // The members may have died while they were frozen.
+            self.hold_loopback(&[&spec.deploy], false).await?;
+        }
+        self.before_member_runs(container);
+        self.start_in_engine(container, found).await?;
+        self.note_member_start(container).await;
+        if self.fences.marker(container).exists()
+            && let Err(cause) = self.apply_fence(container).await
+        {
+            tracing::warn!(%container, %cause, "cannot renew a fence after a start");
+        }
+        Ok(())
+    }
+
+    pub(super) async fn pause_if_fenced(&self, container: ContainerId) -> Result<(), ErrorKind> {
+        if !self.fences.is_closed(container) || self.fences.paused(container).exists() || self.is_frozen(container) {
+            return Ok(());
+        }
+        let _turn = self.fences.pausing.lock().await;
+        let Some(found) = self.find(container).await?.filter(|found| found.state == State::Running) else {
+            return Ok(());
+        };
+        tracing::warn!(%container, "the lease has run out: the container is cut off and paused");
+        self.fences.pause(&self.engine, container, &found).await
+    }
+
+    /// Unpauses a container that Godwit has paused.
+    pub(super) async fn unpause(&self, container: ContainerId) -> Result<(), ErrorKind> {
+        if !self.fences.paused(container).exists() {
+            return Ok(());
+        }
+        let _turn = self.fences.pausing.lock().await;
+        if !self.fences.paused(container).exists() {
+            return Ok(());
+        }
+        self.fences.unpause(&self.engine, container, self.find(container).await?.as_ref()).await
+    }
+
+    /// Unpauses the containers that the previous process paused for a checkpoint, and releases their loopback interfaces.
+    pub(super) async fn unpause_all(&self) {
+        for container in self.fences.noted(HELD) {
+            if let Err(cause) = self.fences.hold_loopback(container, false).await {
+                tracing::warn!(%container, %cause, "cannot release a group's loopback interface");
+            }
+        }
+        for container in self.fences.noted(PAUSED).into_iter().filter(|container| !self.fences.is_closed(*container)) {
+            if let Err(cause) = self.unpause(container).await {
+                tracing::warn!(%container, %cause, "cannot unpause a container");
+            }
+        }
+    }
+}

@@ -1,0 +1,83 @@
+//! Connects the network namespaces that members share to the bridge, with their provider's address and ports, on any engine.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+use godwit_protocol::{Address, ContainerId};
+use tokio::sync::Mutex;
+
+use super::all;
+use super::members::MemberRecord;
+use crate::containers::Containers;
+use crate::engine::Engine;
+use crate::engine::runc::network::{plug_with, republish, unplug};
+use crate::network::shared_namespace::SharedNamespace;
+use crate::{Deploy, ErrorKind};
+
+/// Held while a namespace is made or removed: members start side by side.
+static CHANGING: Mutex<()> = Mutex::const_new(());
+
+/// Stands for a container in the names of a namespace's veth and table of ports.
+fn link_id(address: Address) -> ContainerId {
+    ContainerId((u128::from(address.0.to_bits()) << 80).to_be_bytes())
+}
+
+impl<E: Engine> Containers<E> {
+    fn namespace(&self, group: &str, address: Address) -> SharedNamespace {
+        SharedNamespace::at(&self.config.run, &format!("{group}-{address}"))
+    }
+
+    /// The path of the namespace that a member shares, connected.
+    pub(super) async fn open_network(&self, member: &MemberRecord) -> Result<Option<PathBuf>, ErrorKind> {
+        let Some(address) = member.network else { return Ok(None) };
+        let provider = self
+            .members_of(&member.group)
+            .into_iter()
+            .find(|(_, one)| one.provides_network && one.network == member.network);
+        let absent = || {
+            ErrorKind::Unsupported("the member whose network it shares is not at this site: deploy both again".into())
+        };
+        let provider = self.expect(provider.ok_or_else(absent)?.0).await?.spec()?.deploy;
+        let (_turn, namespace) = (CHANGING.lock().await, self.namespace(&member.group, address));
+        let (thread, ports) = (namespace.open().await?, self.config.published_ports(&provider));
+        plug_with(link_id(address), address, &ports, &provider.options.network, self.config.range, thread.id).await?;
+        Ok(Some(namespace.0))
+    }
+
+    /// Gives a shared namespace the ports of its provider's revision. The other members keep their connections.
+    pub(in crate::containers) async fn republish_shared(&self, deploy: &Deploy) -> Result<(), ErrorKind> {
+        if !deploy.options.group.as_ref().is_some_and(|group| group.provides_network) {
+            return Ok(());
+        }
+        let (_turn, ports) = (CHANGING.lock().await, self.config.published_ports(deploy));
+        republish(link_id(deploy.address), deploy.address, &ports, &deploy.options.network, self.config.range).await
+    }
+
+    pub(super) async fn close_network(&self, member: &MemberRecord) -> Result<(), ErrorKind> {
+        let Some(address) = member.network.filter(|_| member.provides_network) else { return Ok(()) };
+        let _turn = CHANGING.lock().await;
+        unplug(link_id(address)).await?;
+        self.namespace(&member.group, address).remove();
+        Ok(())
+    }
+
+    /// Removes the namespace that a member provides. The next start of a member makes it again.
+    pub(in crate::containers) async fn close_shared_network(&self, container: ContainerId) -> Result<(), ErrorKind> {
+        let Some(record) = self.record_of(container)? else { return Ok(()) };
+        self.close_network(&record).await
+    }
+
+    /// Holds TCP on the loopback interfaces that these containers share, or passes it again.
+    pub(in crate::containers) async fn hold_loopback(
+        &self,
+        members: &[&Deploy],
+        is_held: bool,
+    ) -> Result<(), ErrorKind> {
+        let namespaces: BTreeSet<_> = members
+            .iter()
+            .filter(|one| one.shares_network())
+            .filter_map(|one| Some(self.namespace(&one.group_key()?, one.address)))
+            .collect();
+        all(namespaces.iter().map(|namespace| namespace.hold_loopback(is_held))).await.map(drop)
+    }
+}

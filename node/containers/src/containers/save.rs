@@ -1,0 +1,473 @@
+//! Takes a checkpoint of a container, or of all members of a group: for its standby, or for a backup.
+//!
+//! Invariant: memory and files are read in one freeze of all members, so they are of one instant.
+//! Invariant: the freeze waits for the network only when more has changed than the sender buffers.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use godwit_checkpoint::criu::Tree;
+use godwit_checkpoint::inventory::{Carried, Databases, Obstacle, device_obstacles, failures, shared_objects};
+use godwit_checkpoint::saved::{FrozenMemory, MemorySaver};
+use godwit_layer::Moment;
+use godwit_options::clock::now;
+use godwit_options::error::chain;
+use godwit_pack::{Id, Sender, write_directory};
+use godwit_protocol::container::Kind;
+use godwit_protocol::{ContainerId, Time};
+use oci_spec::runtime::Spec as Bundle;
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
+
+use super::checkpoint_dir::{self, IMAGES};
+use super::fence::Fences;
+use super::freeze::{check_space, dump_of, still_left_out};
+use super::group::all;
+use super::hooks::HookTurn;
+use super::job::JobLogs;
+use super::kept_volumes::kept_name;
+use super::sleep::{Sleep, SleepCheckpoint};
+use super::{Config, Containers, config_files};
+use crate::blocking::{on_thread, side_by_side};
+use crate::disk::write_json;
+use crate::engine::{Container, Engine};
+use crate::exec::Pauses;
+use crate::migration::dump::BriefDump;
+use crate::migration::preflight;
+use crate::migration::process::Init;
+use crate::migration::saved::{GROUP, INFO, MemberSaver, Saved, SavedInfo, Saver, SaverState};
+use crate::network::Routes;
+use crate::{Deploy, ErrorKind, NextHop, Spec, State};
+
+/// CRIU's work directory, in a member's directory.
+const WORK: &str = "work";
+
+/// How often a checkpoint is tried while members start or exit. A repetition sends only the changes, and so is brief.
+const ATTEMPTS: u32 = 3;
+
+impl<E: Engine> Containers<E> {
+    /// Saves a container that runs, or a group of which a member runs.
+    pub(super) async fn save_into(
+        &self,
+        container: ContainerId,
+        saver: Saver,
+        dir: PathBuf,
+        with_memory: bool,
+    ) -> Result<Saved, ErrorKind> {
+        for _ in 0..ATTEMPTS {
+            let job = self.save_job(container, &saver, dir.clone()).await?;
+            if let (State::Ended { code }, true) = (job.members[0].found.state, job.has_no_process()) {
+                return Err(ErrorKind::AlreadyRan { code });
+            }
+            match self.perform_save(job, saver.clone(), with_memory).await {
+                Err(ErrorKind::StillRunning) => {}
+                saved => return saved,
+            }
+        }
+        Err(ErrorKind::StillRunning)
+    }
+
+    pub(super) async fn save_stopped_into(
+        &self,
+        container: ContainerId,
+        saver: Saver,
+        dir: PathBuf,
+    ) -> Result<Saved, ErrorKind> {
+        match self.save_job(container, &saver, dir).await {
+            Ok(job) if job.has_no_process() => self.perform_save(job, saver, false).await,
+            Ok(_) | Err(ErrorKind::Frozen | ErrorKind::NotRunning) => Err(ErrorKind::StillRunning),
+            Err(cause) => Err(cause),
+        }
+    }
+
+    async fn save_job(&self, leader: ContainerId, saver: &Saver, dir: PathBuf) -> Result<SaveJob<E>, ErrorKind> {
+        let containers = [&[leader][..], &saver.state().followers].concat();
+        let members = all(containers.iter().map(|id| self.member_to_save(*id, dir.join(id.to_string())))).await;
+        let mut members = members.map_err(|cause| match cause {
+            ErrorKind::Absent if containers.len() > 1 => ErrorKind::Unsupported(
+                "the engine has lost a member of its group, which `godwit ps` shows: `godwit rm` that one".into(),
+            ),
+            cause => cause,
+        })?;
+        let is_backup = saver.state().is_backup;
+        // A job may never run while it is copied, and a session keeps the trees that it has opened.
+        let is_new = saver.state().members.iter().filter(|sent| !sent.trees.is_empty()).count() < members.len();
+        for member in members.iter_mut().filter(|one| {
+            is_backup || is_new && (one.sleep.is_some() || one.spec.deploy.options.host.schedule.is_some())
+        }) {
+            member.found.upper = match self.engine.find_layer(&member.found).await {
+                Err(ErrorKind::Unsupported(_)) => None,
+                layer => Some(layer?),
+            };
+        }
+        let (engine, config, routes) = (self.engine.clone(), self.config.clone(), self.routes.clone());
+        Ok(SaveJob {
+            engine,
+            config,
+            routes,
+            fences: self.fences.clone(),
+            sessions: self.sessions.clone(),
+            members,
+            dir,
+        })
+    }
+
+    async fn member_to_save(&self, container: ContainerId, dir: PathBuf) -> Result<SavedMember, ErrorKind> {
+        let (sleep, checkpoint) = (self.sleepers.of(&container), self.sleepers.checkpoint(container));
+        let mut found = self.expect_carried(container).await?;
+        if let Some(sleep) = &sleep {
+            if !self.sleepers.is_asleep(&container) || found.state == State::Running {
+                return Err(ErrorKind::Frozen);
+            }
+            if sleep.leader() == container {
+                self.check_files_unchanged(sleep).await?;
+            }
+            if self.carried_shm(container)?.is_some() {
+                found.volumes.last_mut().into_iter().for_each(|(_, path)| *path = checkpoint.shm());
+            }
+        }
+        if found.state == State::Running {
+            self.await_all_pages(container).await?;
+        }
+        let init = match found.state {
+            _ if self.is_frozen(container) => return Err(ErrorKind::Frozen),
+            State::Prepared | State::Absent => return Err(ErrorKind::NotRunning),
+            State::Ended { .. } => None,
+            State::Running => Some(Init::of(found.pid.ok_or(ErrorKind::NotRunning)?)?),
+        };
+        Ok(SavedMember { container, spec: found.spec()?, found, init, dir, sleep, checkpoint })
+    }
+
+    async fn perform_save(&self, job: SaveJob<E>, saver: Saver, with_memory: bool) -> Result<Saved, ErrorKind> {
+        self.check_no_other_writer(&job.members).await?;
+        let running: Vec<_> =
+            job.running().iter().map(|(one, _)| (one.spec.deploy.clone(), one.found.clone())).collect();
+        let (hooks, asked): (HookRequest, _) = oneshot::channel();
+        let running_hooks = async {
+            let Ok(answer) = asked.await else { return };
+            drop(answer.send(all(running.iter().map(|(deploy, found)| self.before_save(deploy, found))).await));
+        };
+        let saving = on_thread(move || {
+            let saved = job.run(&mut saver.state(), with_memory.then_some(hooks));
+            let _ = godwit_disk::remove_tree(&job.dir);
+            Ok((saved, job.members))
+        });
+        let (saved, members) = tokio::join!(saving, running_hooks).0?;
+        let has_exited = |one: &SavedMember| one.init.is_some_and(|init| Init::of(init.pid).ok() != Some(init));
+        match saved {
+            _ if members.iter().any(|one| self.sleepers.of(&one.container) != one.sleep) => {
+                Err(ErrorKind::StillRunning)
+            }
+            Ok(saved) => self.check_no_other_writer(&members).await.map(|()| saved),
+            Err(_) if members.len() > 1 && members.iter().any(has_exited) => Err(ErrorKind::StillRunning),
+            failed => failed,
+        }
+    }
+
+    async fn before_save(&self, deploy: &Deploy, found: &Container) -> Result<Released, ErrorKind> {
+        preflight::refuse(Vec::from_iter(self.hook_mount(deploy.container, found)))?;
+        // The site that will restore it is unknown, so a hook that releases the devices is preferred.
+        let has_gpu_state =
+            deploy.options.host.hooks.before_move.is_empty() && self.may_checkpoint_devices(deploy.container).await;
+        Ok(Released { _turn: self.before_move(deploy, has_gpu_state).await?, has_gpu_state })
+    }
+
+    /// Fails with [`ErrorKind::StillRunning`] if the freeze misses a writer: a group's new member, or a container that was started.
+    async fn check_no_other_writer(&self, members: &[SavedMember]) -> Result<(), ErrorKind> {
+        let deploys: Vec<_> = members.iter().map(|member| &member.spec.deploy).collect();
+        if deploys[0].options.group.is_some() && self.check_whole(&deploys).is_err() {
+            return self.forget_absent_members(deploys[0]).await.and(Err(ErrorKind::StillRunning));
+        }
+        for SavedMember { container, found, init, .. } in members {
+            let is_starting = || JobLogs(&self.config).get(*container).is_some_and(|log| log.is_starting());
+            if init.is_none() && (is_starting() || self.expect(*container).await?.started_at != found.started_at) {
+                return Err(ErrorKind::StillRunning);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// A running member whose `before-move` hook has run.
+struct Released {
+    _turn: Option<HookTurn>,
+    /// Whether the driver checkpoints its GPUs.
+    has_gpu_state: bool,
+}
+
+/// The channel by which a checkpoint with memory has the running members' hooks run, once it has sent what it can ahead.
+type HookRequest = oneshot::Sender<oneshot::Sender<Result<Vec<Released>, ErrorKind>>>;
+
+/// One checkpoint. Its methods block.
+struct SaveJob<E> {
+    engine: E,
+    config: Config,
+    routes: Routes,
+    fences: Fences,
+    sessions: Pauses,
+    /// In the order of [`SaverState::members`].
+    members: Vec<SavedMember>,
+    dir: PathBuf,
+}
+
+/// One container of a checkpoint, with only the volumes that it carries.
+struct SavedMember {
+    container: ContainerId,
+    found: Container,
+    spec: Spec,
+    /// None if it has exited.
+    init: Option<Init>,
+    dir: PathBuf,
+    /// The sleep of its group. Its checkpoint then stands for its processes.
+    sleep: Option<Arc<Sleep>>,
+    checkpoint: SleepCheckpoint,
+}
+
+impl SavedMember {
+    /// The nonce of the sleep whose checkpoint has its processes.
+    fn sleeping(&self) -> Option<u64> {
+        self.sleep.as_ref().filter(|sleep| sleep.memory_of(&self.container).is_some()).map(|sleep| sleep.nonce)
+    }
+
+    /// Adds a sleeper's images and memory, unless the store has them from this sleep.
+    fn send_sleeping(&self, sender: &mut Sender, sent: &mut Option<(u64, [Id; 2])>) -> io::Result<Vec<Id>> {
+        let Some(nonce) = self.sleeping() else { return Ok(Vec::new()) };
+        let nodes = match sent.filter(|(its, nodes)| *its == nonce && nodes.iter().all(|id| sender.has(id))) {
+            Some((_, nodes)) => nodes,
+            None => {
+                let pages = self.checkpoint.pages(&self.spec.deploy).map_err(io::Error::other)?;
+                [write_directory(sender, &self.checkpoint.dump().join(IMAGES))?, pages.save(sender)?]
+            }
+        };
+        Ok(sent.insert((nonce, nodes)).1.to_vec())
+    }
+}
+
+/// A running member that has passed its preflight, with what is needed to check it again once it is frozen.
+struct CheckedMember<'a> {
+    member: &'a SavedMember,
+    init: Init,
+    databases: Databases,
+    bundle: Bundle,
+    /// The mounts that its dump leaves out.
+    external: Vec<String>,
+}
+
+/// The instant of a freeze, its duration, and the memory of each running member, if that was read in it.
+type Captured = (Time, Duration, Vec<FrozenMemory>);
+
+impl<E: Engine> SaveJob<E> {
+    fn run(&self, saver: &mut SaverState, memory: Option<HookRequest>) -> Result<Saved, ErrorKind> {
+        let with_memory = memory.is_some();
+        saver.sender.begin().map_err(ErrorKind::Pack)?;
+        self.members.iter().try_for_each(|one| self.describe(one, saver))?;
+        let (taken, frozen, memory) = match self.members[0].spec.deploy.kind {
+            Kind::Stateless if saver.is_backup || self.has_lasting_volume() => self.capture(saver, None)?,
+            Kind::Stateless => (now(), Duration::ZERO, Vec::new()),
+            Kind::Stateful => self.capture(saver, memory)?,
+        };
+        Ok(Saved { root: self.assemble(saver, &memory, with_memory).map_err(ErrorKind::Pack)?, taken, frozen })
+    }
+
+    fn has_lasting_volume(&self) -> bool {
+        self.members.iter().any(|one| one.found.volumes.iter().any(|(at, _)| kept_name(&one.spec.deploy, at).is_some()))
+    }
+
+    fn has_no_process(&self) -> bool {
+        self.members.iter().all(|member| member.init.is_none() && member.sleep.is_none())
+    }
+
+    fn running(&self) -> Vec<(&SavedMember, Init)> {
+        self.members.iter().filter_map(|member| Some((member, member.init?))).collect()
+    }
+
+    /// Writes the files that describe a container into a new directory.
+    fn describe(&self, member: &SavedMember, saver: &SaverState) -> Result<(), ErrorKind> {
+        let SavedMember { found, spec, init, dir, .. } = member;
+        let has_streams = spec.deploy.kind == Kind::Stateful && init.is_some();
+        let mut info = SavedInfo {
+            volumes: found.volumes.iter().map(|(at, _)| at.clone()).collect(),
+            stdio: has_streams.then(|| self.engine.stdio(found)).transpose()?,
+            exit_code: if let State::Ended { code } = found.state { Some(code) } else { None },
+            stays_stopped: saver.stopped.contains(&member.container)
+                && init.is_none()
+                && (self.members.len() > 1 || spec.deploy.options.host.schedule.is_some()),
+            lacks_layer: saver.is_backup && found.upper().is_none(),
+        };
+        checkpoint_dir::begin(dir)?;
+        if member.sleeping().is_some() {
+            (info.stdio, info.exit_code) = (member.checkpoint.processes()?.map(|its| its.stdio), None);
+            checkpoint_dir::write_carried(dir, &checkpoint_dir::read_carried(&member.checkpoint.dump())?)?;
+        }
+        spec.write(dir)?;
+        config_files::send(&self.config, &spec.deploy, dir)?;
+        write_json(&dir.join(INFO), &info)
+    }
+
+    fn capture(&self, saver: &mut SaverState, memory: Option<HookRequest>) -> Result<Captured, ErrorKind> {
+        let with_memory = memory.is_some();
+        for (member, sent) in self.members.iter().zip(&mut saver.members) {
+            let mut found = member.found.clone();
+            if saver.is_backup && found.upper().is_none() {
+                let empty = found.upper.insert(member.dir.join("layer"));
+                fs::create_dir(&*empty).map_err(ErrorKind::io("create", empty))?;
+            }
+            sent.follow(member.init, found.trees(), with_memory)?;
+        }
+        if self.running().is_empty() {
+            let taken = now();
+            return saver.round_of_files(Moment::Stopped).map(|_| (taken, Duration::ZERO, Vec::new()));
+        }
+        saver.catch_up(with_memory)?;
+        let (Some(hooks), (answer, released)) = (memory, oneshot::channel()) else { return self.capture_files(saver) };
+        drop(hooks.send(answer));
+        self.capture_all(saver, &released.blocking_recv().map_err(|_| ErrorKind::NotRunning)??)
+    }
+
+    /// The right to freeze. One container or group of a site is frozen for a checkpoint at a time.
+    fn turn(&self) -> Result<tokio::sync::MutexGuard<'_, ()>, ErrorKind> {
+        let turn = self.fences.pausing.blocking_lock();
+        let is_paused = self.members.iter().any(|member| self.fences.is_paused(member.container));
+        if is_paused { Err(ErrorKind::NoLease) } else { Ok(turn) }
+    }
+
+    fn capture_files(&self, saver: &mut SaverState) -> Result<Captured, ErrorKind> {
+        let (_turn, running, tokio) = (self.turn()?, self.running(), Handle::current());
+        let Self { engine, fences, .. } = self;
+        saver.sender.defer();
+        let began = Instant::now();
+        let paused =
+            tokio.block_on(all(running.iter().map(|(one, _)| fences.pause(engine, one.container, &one.found))));
+        let (taken, read) = (now(), paused.and_then(|_| saver.round_of_files(Moment::Stopped)));
+        tokio.block_on(all(running.iter().map(|(one, _)| fences.unpause(engine, one.container, Some(&one.found)))))?;
+        read.map(|_| (taken, began.elapsed(), Vec::new()))
+    }
+
+    fn capture_all(&self, saver: &mut SaverState, released: &[Released]) -> Result<Captured, ErrorKind> {
+        let _paused =
+            Handle::current().block_on(self.sessions.pause(self.members.iter().map(|one| one.container).collect()));
+        let checked = self.running().into_iter().zip(released).map(|((member, init), released)| {
+            preflight::refuse(device_obstacles(&Tree::of(init.pid)?, released.has_gpu_state))?;
+            self.preflight(member, init)
+        });
+        let mut checked = checked.collect::<Result<Vec<_>, _>>()?;
+        preflight::refuse(preflight::await_transient(|| self.shared_objects())?)?;
+
+        let (_turn, criu) = (self.turn()?, &self.config.criu);
+        let dumps = side_by_side(checked.iter_mut().collect(), |one| {
+            let dump = dump_of(&one.bundle, one.init, one.member.dir.join(IMAGES), one.member.dir.join(WORK))?;
+            one.external.clone_from(&dump.external);
+            BriefDump::ready(criu, dump)
+        })?;
+        saver.sender.defer();
+        if saver.is_tracking {
+            saver.each_memory(MemorySaver::round)?;
+        }
+        saver.each_memory(|memory, sender| {
+            memory.prepare_freeze(sender);
+            Ok(())
+        })?;
+
+        let (began, taken) = (Instant::now(), now());
+        let captured = self.route(NextHop::Nowhere).and_then(|()| {
+            BriefDump::run_all(self.freeze_together(dumps)?, |trees| self.read_frozen(saver, &mut checked, trees))
+        });
+        self.hold_loopback(false).and(self.route(NextHop::Here))?;
+        let (frozen, (carried, memory)) = (began.elapsed(), captured?);
+        checked.iter().zip(&carried).try_for_each(|(one, its)| checkpoint_dir::write_carried(&one.member.dir, its))?;
+        Ok((taken, frozen, memory))
+    }
+
+    fn preflight<'a>(&self, member: &'a SavedMember, init: Init) -> Result<CheckedMember<'a>, ErrorKind> {
+        let (limit, work, mut databases) =
+            (member.spec.deploy.memory_bound(), member.dir.join(WORK), Databases::default());
+        preflight::refuse(preflight::await_transient(|| {
+            Ok([preflight::own_obstacles(init, limit, &mut databases)?, failures(&Tree::of(init.pid)?)].concat())
+        })?)?;
+        check_space(&member.dir)?;
+        fs::create_dir(&work).map_err(ErrorKind::io("create", &work))?;
+        let bundle =
+            Bundle::load(self.engine.bundle(&member.found)?).map_err(|error| ErrorKind::Unsupported(chain(&error)))?;
+        Ok(CheckedMember { member, init, databases, bundle, external: Vec::new() })
+    }
+
+    /// The kernel objects that two members share, which no dump can have.
+    fn shared_objects(&self) -> Result<Vec<Obstacle>, ErrorKind> {
+        if self.members.len() == 1 {
+            return Ok(Vec::new());
+        }
+        let trees =
+            self.running().into_iter().map(|(one, init)| Ok((one.spec.deploy.name.clone(), Tree::of(init.pid)?)));
+        Ok(shared_objects(&trees.collect::<Result<Vec<_>, ErrorKind>>()?))
+    }
+
+    fn route(&self, next_hop: NextHop) -> Result<(), ErrorKind> {
+        let addresses: BTreeSet<_> = self.members.iter().map(|member| member.spec.deploy.address).collect();
+        Handle::current().block_on(all(addresses.iter().map(|address| self.routes.set(*address, next_hop)))).map(drop)
+    }
+
+    fn hold_loopback(&self, is_held: bool) -> Result<(), ErrorKind> {
+        let networks: BTreeMap<_, _> =
+            self.running().iter().map(|(one, _)| (one.spec.deploy.address, one.container)).collect();
+        let changes = networks.into_values().map(|container| self.fences.hold_loopback(container, is_held));
+        Handle::current().block_on(all(changes)).map(drop)
+    }
+
+    /// Freezes all members before the first is dumped, and holds the segments between them.
+    fn freeze_together(&self, dumps: Vec<BriefDump>) -> Result<Vec<BriefDump>, ErrorKind> {
+        if dumps.len() == 1 {
+            return Ok(dumps);
+        }
+        let frozen = side_by_side(dumps, BriefDump::freeze)?;
+        self.hold_loopback(true).map(|()| frozen)
+    }
+
+    /// Reads the state that the dumps lack: files, pages, and what CRIU loses.
+    fn read_frozen(
+        &self,
+        saver: &mut SaverState,
+        checked: &mut [CheckedMember<'_>],
+        trees: &[&Tree],
+    ) -> Result<(Vec<Carried>, Vec<FrozenMemory>), ErrorKind> {
+        preflight::refuse(self.shared_objects()?)?;
+        let mut carried = Vec::new();
+        for (one, tree) in checked.iter_mut().zip(trees) {
+            still_left_out(&one.bundle, one.init, &one.external)?;
+            carried.push(Carried::take(tree, &mut one.databases)?);
+        }
+        // Before any member runs again, so that none of its segments waits for a retransmission.
+        self.hold_loopback(false)?;
+        saver.round_of_files(Moment::Stopped)?;
+        let mut dumped = checked.iter().zip(trees);
+        let memory = saver.each_memory(|memory, sender| {
+            let (one, tree) = dumped.next().expect("only running members have memory");
+            memory.capture(sender, tree, &one.member.dir.join(IMAGES))
+        })?;
+        Ok((carried, memory))
+    }
+
+    /// Sends the rest of the checkpoint, for which no member need be frozen, and returns the root.
+    fn assemble(&self, saver: &mut SaverState, frozen: &[FrozenMemory], with_memory: bool) -> io::Result<Id> {
+        let (SaverState { sender, members, .. }, mut frozen, mut nodes) = (saver, frozen.iter(), Vec::new());
+        sender.flush()?;
+        for (member @ SavedMember { dir, .. }, MemberSaver { memory, trees, asleep, .. }) in
+            self.members.iter().zip(members)
+        {
+            let trees = trees.iter_mut().map(|tree| tree.finish(sender)).collect::<io::Result<_>>()?;
+            let mut children = vec![write_directory(sender, dir)?, sender.node(&[], trees)?];
+            if let Some(memory) = memory
+                && let Some(frozen) = frozen.next()
+            {
+                children.extend([write_directory(sender, &dir.join(IMAGES))?, memory.finish(sender, frozen)?]);
+            } else if with_memory {
+                children.extend(member.send_sleeping(sender, asleep)?);
+            }
+            nodes.push(sender.node(&[], children)?);
+        }
+        if let [only] = nodes[..] { Ok(only) } else { sender.node(GROUP, nodes) }
+    }
+}

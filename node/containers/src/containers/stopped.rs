@@ -1,0 +1,40 @@
+//! Marks a container that was created from the files of one that had exited.
+//!
+//! An engine knows such a container as one that has never run, as it knows the target of a handoff. A file `stopped/ID` in the
+//! state directory tells the two apart, and holds the exit code.
+
+use std::fs;
+use std::path::PathBuf;
+
+use godwit_file::WriteOptions;
+use godwit_protocol::ContainerId;
+
+use super::Containers;
+use crate::engine::{Container, Engine};
+use crate::{ErrorKind, State};
+
+impl<E: Engine> Containers<E> {
+    pub(super) fn stopped_flag(&self, container: ContainerId) -> PathBuf {
+        self.config.state.join("stopped").join(container.to_string())
+    }
+
+    /// A container as the engine has it, but as one that has exited if it was created so.
+    pub(super) fn with_stopped_flag(&self, container: ContainerId, found: Container) -> Container {
+        let flag = (found.state == State::Prepared).then(|| fs::read_to_string(self.stopped_flag(container)).ok());
+        match flag.flatten().and_then(|code| code.parse().ok()) {
+            Some(code) => Container { state: State::Ended { code }, ..found },
+            None => found,
+        }
+    }
+
+    pub(super) fn clear_stopped_flag(&self, container: ContainerId) {
+        let _ = fs::remove_file(self.stopped_flag(container));
+    }
+
+    pub(super) fn set_stopped_flag(&self, container: ContainerId, code: i64) -> Result<(), ErrorKind> {
+        let flag = self.stopped_flag(container);
+        let written = flag.parent().map_or(Ok(()), fs::create_dir_all);
+        let written = written.and_then(|()| godwit_file::write(&flag, code.to_string(), WriteOptions::DURABLE));
+        written.map_err(ErrorKind::io("write", &flag))
+    }
+}

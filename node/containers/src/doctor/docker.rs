@@ -1,0 +1,190 @@
+//! Checks of Docker: its version, storage, network and Godwit's runtime.
+
+use std::path::Path;
+
+use bollard::models::{LocalNodeState, SystemInfo};
+use bollard::query_parameters::InspectNetworkOptions;
+use bollard::{API_DEFAULT_VERSION, Docker};
+use godwit_deadline::scaled;
+
+use super::host::{MEMORY_CONTROLLER, disk};
+use super::{Check, DEADLINE, PRUNE};
+use crate::engine::docker::{GATEWAY_MODE, NETWORK, RUNTIME, Store, routes_directly};
+
+async fn ask(socket: &Path) -> Result<(Docker, SystemInfo), bollard::errors::Error> {
+    let docker = Docker::connect_with_unix(&socket.to_string_lossy(), scaled(DEADLINE).as_secs(), API_DEFAULT_VERSION)?;
+    let docker = docker.negotiate_version().await?;
+    let info = docker.info().await?;
+    Ok((docker, info))
+}
+
+pub(super) async fn checks(socket: &Path) -> Vec<Check> {
+    let (docker, info) = match ask(socket).await {
+        Ok(answer) => answer,
+        Err(error) => {
+            let remedy =
+                "install and start Docker Engine (systemctl start docker), or set its socket in the configuration";
+            return vec![Check::new("engine", false, format!("{}: {error}", socket.display()), remedy)];
+        }
+    };
+    let store = Store::of(&info);
+    let (overlay, whose) = match store {
+        Store::Engine => ("overlay2", ""),
+        Store::Containerd => ("overlayfs", "containerd's "),
+    };
+    let (restarts, more) = (restarts(&info), [images(store, &info), selinux(&info), network(&docker, &info).await]);
+    let driver = info.driver.unwrap_or_default();
+    let root = info.docker_root_dir.unwrap_or_default();
+    let mut checks = vec![
+        Check::new("engine", true, format!("Docker {}", info.server_version.unwrap_or_default()), ""),
+        runtime(info.runtimes.unwrap_or_default().get(RUNTIME)),
+        restarts,
+        Check::new(
+            "engine: storage",
+            driver == overlay,
+            format!("{whose}{driver}"),
+            r#"set "storage-driver": "overlay2" and "features": {"containerd-snapshotter": false} in /etc/docker/daemon.json"#,
+        ),
+        Check::new(
+            "engine: data directory",
+            Path::new(&root).is_dir(),
+            root.clone(),
+            "godwit must see the engine's data directory under the same path as the engine",
+        ),
+    ];
+    let cgroup = info.cgroup_version.map(|version| format!("version {version}")).unwrap_or_default();
+    checks.push(Check::new("engine: cgroups", info.memory_limit != Some(false), cgroup, MEMORY_CONTROLLER));
+    checks.extend(more.into_iter().flatten());
+    checks.push(disk("disk for the engine", Path::new(&root), PRUNE));
+    checks
+}
+
+/// Godwit reads manifests from the files of containerd's image store.
+fn images(store: Store, engine: &SystemInfo) -> Option<Check> {
+    (store == Store::Containerd).then(|| {
+        let root = store.root(engine);
+        let is_readable = store.is_readable(&root);
+        let found = if is_readable { root.display().to_string() } else { "containerd's root was not found".to_owned() };
+        Check::new(
+            "engine: image store",
+            is_readable,
+            found,
+            "run godwit as root, in the same namespaces as containerd",
+        )
+    })
+}
+
+fn selinux(engine: &SystemInfo) -> Option<Check> {
+    engine.security_options.iter().flatten().any(|option| option.starts_with("name=selinux")).then(|| {
+        let remedy = "move a test container first, and look for denials (ausearch -m avc)";
+        Check::advice(
+            "engine: SELinux",
+            false,
+            "Docker labels containers; restored sockets may keep the source's label",
+            remedy,
+        )
+    })
+}
+
+/// The mesh's network, once there is one.
+async fn network(docker: &Docker, engine: &SystemInfo) -> Option<Check> {
+    let network = docker.inspect_network(NETWORK, None::<InspectNetworkOptions>).await.ok()?;
+    let api = docker.client_version();
+    let is_current = routes_directly(&network) || (api.major_version, api.minor_version) < GATEWAY_MODE;
+    let backend = engine.firewall_backend.as_ref().and_then(|firewall| firewall.driver.as_deref());
+    Some(old_network(is_current, backend.is_some_and(|driver| driver.starts_with("nftables"))))
+}
+
+/// An iptables rule keeps a network of Docker 27 or older open. No rule can override Docker's own nftables table.
+fn old_network(is_current: bool, uses_nftables: bool) -> Check {
+    let name = "engine: network";
+    let remedy = "empty the site (godwit drain, godwit rm), then restart godwit, which creates the network again";
+    match (is_current, uses_nftables) {
+        (true, _) => Check::new(name, true, "open to other sites", ""),
+        (false, false) => {
+            Check::advice(name, false, "created by an older Docker; an iptables rule keeps it open", remedy)
+        }
+        (false, true) => {
+            Check::new(name, false, "created by an older Docker; this one drops packets from other sites", remedy)
+        }
+    }
+}
+
+/// What becomes of containers when the engine is restarted or upgraded.
+fn restarts(engine: &SystemInfo) -> Check {
+    let (found, remedy) = match (engine.live_restore_enabled, is_in_swarm(engine)) {
+        (Some(true), _) => ("containers keep running", ""),
+        (_, true) => (
+            "they stop all containers, and swarm mode rules out live-restore",
+            "empty the site (godwit drain) before Docker is restarted or upgraded",
+        ),
+        (_, false) => (
+            "they stop all containers, whose memory is lost",
+            r#"set "live-restore": true in /etc/docker/daemon.json; godwit doctor --fix does so unless the file sets it"#,
+        ),
+    };
+    Check { name: "engine: restarts".into(), ok: true, found: found.into(), remedy: remedy.into() }
+}
+
+/// Whether the engine ends its containers with itself, and could be told not to.
+pub async fn lacks_live_restore(socket: &Path) -> bool {
+    ask(socket).await.is_ok_and(|(_, engine)| engine.live_restore_enabled != Some(true) && !is_in_swarm(&engine))
+}
+
+/// An engine in a swarm does not start with `live-restore`.
+fn is_in_swarm(engine: &SystemInfo) -> bool {
+    let state = engine.swarm.as_ref().and_then(|swarm| swarm.local_node_state);
+    !matches!(state, None | Some(LocalNodeState::EMPTY | LocalNodeState::INACTIVE))
+}
+
+/// Whether the engine knows our OCI runtime, and where.
+fn runtime(known: Option<&bollard::models::Runtime>) -> Check {
+    let path = known.and_then(|runtime| runtime.path.as_deref());
+    let (ok, found) = match path {
+        Some(path) if Path::new(path).is_file() => (true, path.to_owned()),
+        Some(path) => (false, format!("{path}, which does not exist")),
+        None => (false, "not registered with the engine".to_owned()),
+    };
+    Check::new(
+        "engine: godwit's runtime",
+        ok,
+        found,
+        "godwit doctor --fix; without it stateful containers cannot migrate to this site",
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use bollard::models::SwarmInfo;
+
+    use super::*;
+
+    #[test]
+    fn an_engine_that_ends_its_containers_with_itself_is_told_to_stop_that_unless_a_swarm_forbids_it() {
+        let remedy = |live_restore: bool, node: LocalNodeState| {
+            let swarm = SwarmInfo { local_node_state: Some(node), ..SwarmInfo::default() };
+            let engine =
+                SystemInfo { live_restore_enabled: Some(live_restore), swarm: Some(swarm), ..SystemInfo::default() };
+            let check = restarts(&engine);
+            assert!(check.ok, "the site can do its work");
+            check.remedy
+        };
+        assert_eq!(remedy(true, LocalNodeState::INACTIVE), "");
+        assert!(remedy(false, LocalNodeState::INACTIVE).contains("live-restore"));
+        assert!(remedy(false, LocalNodeState::ACTIVE).contains("godwit drain"));
+    }
+
+    #[test]
+    fn a_network_of_an_older_docker_fails_only_where_no_rule_can_keep_it_open() {
+        let verdict = |check: Check| (check.ok, check.remedy.contains("godwit drain"));
+        let all = [old_network(true, true), old_network(false, false), old_network(false, true)];
+        assert_eq!(all.map(verdict), [(true, false), (true, true), (false, true)]);
+    }
+
+    #[test]
+    fn selinux_labels_get_a_warning() {
+        let engine = |option: &str| SystemInfo { security_options: Some(vec![option.into()]), ..SystemInfo::default() };
+        assert!(selinux(&engine("name=selinux")).is_some_and(|check| check.ok && !check.remedy.is_empty()));
+        assert_eq!(selinux(&engine("name=apparmor")), None);
+    }
+}

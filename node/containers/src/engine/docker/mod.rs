@@ -1,0 +1,347 @@
+//! The Docker engine, driven through its HTTP API.
+//!
+//! Containers are identified by labels: [`LABEL_MESH`], [`LABEL_CONTAINER`], and [`LABEL_SPEC`], which holds the
+//! specification without its secrets. Docker's data directory is thus the only record of what runs here.
+//!
+//! Docker has no API for a container's writable layer and log files, so godwit reads and writes them in Docker's data directory. It
+//! must see that directory under the same path, as root. Processes are dumped without Docker, and restored by our OCI runtime,
+//! which must be registered with it.
+
+mod blobs;
+mod create;
+pub mod daemon_config;
+mod group;
+mod health;
+mod host;
+mod image;
+mod inspect;
+mod layer;
+mod load;
+mod login;
+mod named_volume;
+mod names;
+mod options;
+mod store;
+mod stored_spec;
+#[cfg(test)]
+mod testing;
+mod update;
+mod usage;
+mod wait;
+
+use std::collections::HashMap;
+use std::fs::File;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Instant;
+
+use bollard::query_parameters::{
+    ListContainersOptionsBuilder, LogsOptionsBuilder, RemoveContainerOptions, StartContainerOptions,
+    StopContainerOptionsBuilder,
+};
+use bollard::{API_DEFAULT_VERSION, Docker};
+pub use create::RUNTIME;
+pub(crate) use create::{GATEWAY_MODE, NETWORK, routes_directly};
+use futures::stream::BoxStream;
+use futures::{StreamExt, TryStreamExt};
+use godwit_deadline::scaled;
+use godwit_options::HealthCheck;
+use godwit_protocol::{Bytes, ContainerId, ImageId};
+pub use login::has_login;
+pub use named_volume::NamedVolume;
+use parking_lot::Mutex;
+pub use store::Store;
+
+use super::{Container, Engine, Starting, UsageCounters};
+use crate::blocking::{TRANSFER, on_thread};
+use crate::config::Config;
+use crate::logs::flush;
+use crate::logs::output::Output;
+use crate::logs::{Logged, flush};
+use crate::migration::work_dir::WorkDir;
+use crate::network::bridge_ports;
+use crate::{ErrorKind, Layered, LogLine, Logs, NamedImage, Spec};
+
+/// The mesh that a container belongs to.
+pub const LABEL_MESH: &str = "io.godwit.mesh";
+/// The container's id in the mesh.
+pub const LABEL_CONTAINER: &str = "io.godwit.container";
+/// The container's specification, as JSON, or a redacted copy if it may have secrets.
+pub const LABEL_SPEC: &str = "io.godwit.spec";
+
+/// The backend.
+#[derive(Clone)]
+pub struct DockerRuntime {
+    docker: Docker,
+    config: Config,
+    /// The engine's data directory.
+    root: PathBuf,
+    store: Store,
+    /// See [`Store::root`].
+    store_root: PathBuf,
+    /// The running containers' cgroups, by the engine's ids.
+    cgroups: Arc<Mutex<HashMap<String, usage::ContainerCgroup>>>,
+    /// When the engine last listed our OCI runtime.
+    runtime_seen: Arc<Mutex<Option<Instant>>>,
+}
+
+impl DockerRuntime {
+    /// Finds the engine, and makes the mesh's network on it and in this machine's firewall.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Unreachable`] without an engine; [`ErrorKind::Network`] if the network cannot be made.
+    pub async fn connect(socket: PathBuf, config: Config) -> Result<Self, ErrorKind> {
+        let unreachable = |error| ErrorKind::Unreachable(socket.clone(), error);
+        let docker =
+            Docker::connect_with_unix(&socket.to_string_lossy(), scaled(TRANSFER).as_secs(), API_DEFAULT_VERSION)
+                .map_err(unreachable)?
+                .negotiate_version()
+                .await
+                .map_err(unreachable)?;
+        let info = docker.info().await?;
+        let store = Store::of(&info);
+        let store_root = store.root(&info);
+        let root = info.docker_root_dir.unwrap_or_else(|| "/var/lib/docker".into()).into();
+        let runtime =
+            Self { docker, config, root, store, store_root, cgroups: Arc::default(), runtime_seen: Arc::default() };
+        runtime.ensure_network().await?;
+        // Not awaited: Docker answers nothing about a container that is arriving.
+        tokio::spawn(runtime.clone().redirect_all());
+        Ok(runtime)
+    }
+
+    async fn launch(&self, found: &Container) -> Result<(), ErrorKind> {
+        self.link_handoff(found)?;
+        self.docker.start_container(&found.id, None::<StartContainerOptions>).await?;
+        if let Ok(spec) = found.spec()
+            && let Err(cause) = bridge_ports::delete_stale(spec.deploy.address.0).await
+        {
+            tracing::warn!(container = %spec.deploy.container, %cause, "cannot delete the veth of an earlier run");
+        }
+        Ok(())
+    }
+
+    fn work_dir(&self, container: ContainerId) -> WorkDir {
+        WorkDir::of(&self.config.run, container)
+    }
+
+    fn labels(&self, container: Option<ContainerId>) -> HashMap<String, Vec<String>> {
+        let mut labels = vec![format!("{LABEL_MESH}={}", self.config.mesh)];
+        labels.extend(container.map(|container| format!("{LABEL_CONTAINER}={container}")));
+        HashMap::from([("label".into(), labels)])
+    }
+}
+
+impl Engine for DockerRuntime {
+    async fn ids(&self, only: Option<ContainerId>) -> Result<Vec<(ContainerId, String)>, ErrorKind> {
+        let options = ListContainersOptionsBuilder::new().all(true).filters(&self.labels(only)).build();
+        let listed = self.docker.list_containers(Some(options)).await?.into_iter();
+        let id = |summary: bollard::models::ContainerSummary| {
+            Some((summary.labels?.get(LABEL_CONTAINER)?.parse().ok()?, summary.id?))
+        };
+        Ok(listed.filter(|summary| !update::is_aside(summary)).filter_map(id).collect())
+    }
+
+    async fn inspect(&self, id: &str) -> Result<Container, ErrorKind> {
+        self.inspect_id(id).await
+    }
+
+    async fn create(&self, spec: &Spec) -> Result<String, ErrorKind> {
+        // The one of `create.rs`; so with all that have their name from there.
+        Self::create(self, spec).await
+    }
+
+    async fn start(&self, found: &Container) -> Result<(), ErrorKind> {
+        self.renew_resolv_conf(found).await?;
+        self.launch(found).await?;
+        self.redirect_if_running(&found.id).await;
+        Ok(())
+    }
+
+    async fn stop(&self, found: &Container) -> Result<(), ErrorKind> {
+        let options = StopContainerOptionsBuilder::new().t(found.stop_timeout_s().into()).build();
+        Ok(self.docker.stop_container(&found.id, Some(options)).await?)
+    }
+
+    async fn pause(&self, id: &str, paused: bool) -> Result<(), ErrorKind> {
+        self.set_paused(id, paused).await
+    }
+
+    async fn remove(&self, id: &str) -> Result<(), ErrorKind> {
+        let options = RemoveContainerOptions { v: true, force: true, link: false };
+        Ok(self.docker.remove_container(id, Some(options)).await?)
+    }
+
+    async fn clear(&self, found: &Container) -> Result<(), ErrorKind> {
+        if let Ok(spec) = found.spec() {
+            self.remove_group_volumes(&spec.deploy).await;
+        }
+        let found = found.clone();
+        on_thread(move || {
+            wait::end_shim(&found.id)?;
+            found.merged.as_deref().map_or(Ok(()), wait::unmount)?;
+            wait::remove_cgroups(wait::CGROUPS.as_ref(), &found.id)
+        })
+        .await
+    }
+
+    async fn set_aside(&self, found: &Container, is_aside: bool) -> Result<(), ErrorKind> {
+        self.rename_aside(found, is_aside).await
+    }
+
+    async fn find_aside(&self, container: ContainerId) -> Result<Option<Container>, ErrorKind> {
+        self.inspect_aside(container).await
+    }
+
+    async fn adjust(&self, found: &Container, spec: &Spec) -> Result<(), ErrorKind> {
+        self.change_limits(found, spec).await
+    }
+
+    async fn obtain_image(&self, reference: &str) -> Result<ImageId, ErrorKind> {
+        Self::obtain_image(self, reference).await
+    }
+
+    async fn pull_image(&self, reference: &str) -> Result<ImageId, ErrorKind> {
+        self.pull(reference).await
+    }
+
+    async fn image_named(&self, reference: &str) -> Result<Option<ImageId>, ErrorKind> {
+        self.find_named_image(reference).await
+    }
+
+    async fn running_checks(&self, id: &str) -> Result<Vec<i32>, ErrorKind> {
+        self.check_processes(id).await
+    }
+
+    async fn image_health(&self, image: ImageId) -> Result<Option<HealthCheck>, ErrorKind> {
+        let declared = self.expect_image(image).await?.config.healthcheck;
+        Ok(serde_json::to_value(declared).ok().and_then(|declared| HealthCheck::of_image(&declared)))
+    }
+
+    async fn has_image(&self, image: ImageId) -> Result<bool, ErrorKind> {
+        Self::has_image(self, image).await
+    }
+
+    async fn image_size(&self, image: ImageId) -> Result<u64, ErrorKind> {
+        Self::image_size(self, image).await
+    }
+
+    async fn images(&self) -> Result<Vec<Layered>, ErrorKind> {
+        self.all_images().await
+    }
+
+    async fn named_images(&self) -> Result<Vec<NamedImage>, ErrorKind> {
+        self.tagged_images().await
+    }
+
+    async fn save_image(&self, image: ImageId, dir: PathBuf) -> Result<(), ErrorKind> {
+        self.save_image_into(image, dir).await
+    }
+
+    async fn remove_image(&self, image: ImageId, name: Option<String>) -> Result<(), ErrorKind> {
+        Self::remove_image(self, image, name).await
+    }
+
+    async fn load_image(&self, image: ImageId, dir: PathBuf) -> Result<(), ErrorKind> {
+        self.load_image_from(image, dir).await
+    }
+
+    async fn add_image(&self, archive: PathBuf, name: Option<String>) -> Result<(ImageId, Vec<String>), ErrorKind> {
+        self.load(archive, name).await
+    }
+
+    async fn can_enter(&self) -> Result<(), ErrorKind> {
+        if self.knows_runtime().await? {
+            return Ok(());
+        }
+        let why = "godwit's OCI runtime is not registered with the engine: godwit doctor --fix registers it";
+        Err(ErrorKind::Unsupported(why.into()))
+    }
+
+    async fn can_reenter(&self, found: &Container) -> Result<(), ErrorKind> {
+        self.can_enter().await?;
+        let options = None::<bollard::query_parameters::InspectContainerOptions>;
+        let host = self.docker.inspect_container(&found.id, options).await?.host_config;
+        if host.and_then(|host| host.runtime).as_deref() == Some(RUNTIME) {
+            return Ok(());
+        }
+        let why = "it was created before godwit's OCI runtime was registered: migrate it once, or deploy it again";
+        Err(ErrorKind::Unsupported(why.into()))
+    }
+
+    async fn enter(&self, found: &Container) -> Result<Starting, ErrorKind> {
+        self.renew_resolv_conf(found).await?;
+        // Our OCI runtime sees that the container is awaited, and the call lasts until it runs.
+        let (engine, found) = (self.clone(), found.clone());
+        Ok(tokio::spawn(async move { engine.launch(&found).await }))
+    }
+
+    async fn connect(&self, found: &Container, holder: u32) -> Result<(), ErrorKind> {
+        // The engine has made it.
+        self.redirect_embedded_dns(found, holder).await;
+        Ok(())
+    }
+
+    fn replay_to(&self, found: &Container, output: [File; 2]) -> Result<Output, ErrorKind> {
+        // It shows only as much of a log as it has written itself, so that the file cannot be put in its place.
+        Output::streams(output, &found.log).map_err(ErrorKind::io("read", &found.log))
+    }
+
+    fn log_line(logged: &Logged) -> Vec<u8> {
+        logged.by_docker()
+    }
+
+    async fn find_layer(&self, found: &Container) -> Result<PathBuf, ErrorKind> {
+        match found.upper() {
+            Some(upper) => Ok(upper),
+            None => self.find_unmounted_layer(found).await,
+        }
+    }
+
+    async fn adopt(&self, _: &str) {
+        // It answers nothing before.
+    }
+
+    async fn settle(&self, id: &str) -> Result<(), ErrorKind> {
+        self.persist_state(id).await
+    }
+
+    fn storage(&self) -> Option<Vec<PathBuf>> {
+        Some(vec![self.root.clone(), self.store_root.clone()])
+    }
+
+    fn bundle(&self, found: &Container) -> Result<PathBuf, ErrorKind> {
+        wait::bundle(&found.id)
+    }
+
+    fn records(&self, found: &Container) -> Result<PathBuf, ErrorKind> {
+        wait::records(&found.id)
+    }
+
+    fn drain(pipes: &[File], log: &Path) -> io::Result<()> {
+        flush::docker(pipes, log, scaled(flush::STANDING))
+    }
+
+    async fn logs(
+        &self,
+        found: &Container,
+        logs: Logs,
+    ) -> Result<BoxStream<'static, Result<LogLine, ErrorKind>>, ErrorKind> {
+        let tail = logs.tail.map_or_else(|| "all".to_owned(), |lines| lines.to_string());
+        let options = LogsOptionsBuilder::new().stdout(true).stderr(true).follow(logs.follow).tail(&tail).build();
+        let lines = self.docker.logs(&found.id, Some(options)).map_ok(|output| {
+            let stderr = matches!(output, bollard::container::LogOutput::StdErr { .. });
+            LogLine::of_docker(stderr, &output.into_bytes())
+        });
+        Ok(lines.map_err(ErrorKind::from).boxed())
+    }
+
+    async fn usage(&self) -> Result<Vec<UsageCounters>, ErrorKind> {
+        self.usage_of_all().await
+    }
+
+    async fn memory_of(&self, id: &str) -> Result<Bytes, ErrorKind> {
+        Self::memory_of(self, id).await
+    }
+}

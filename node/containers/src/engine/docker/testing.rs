@@ -1,0 +1,27 @@
+//! A [`DockerRuntime`] for tests that need no daemon, or that play the daemon themselves.
+
+use std::path::{Path, PathBuf};
+
+use bollard::{API_DEFAULT_VERSION, Docker};
+use godwit_protocol::MeshId;
+
+use super::{DockerRuntime, Store};
+use crate::blocking::TRANSFER;
+use crate::config::Config;
+use crate::network::tunnel::Tunnel;
+use crate::testing::RANGE;
+
+/// The one behind this socket, which has not been asked anything.
+pub fn engine(socket: &Path) -> DockerRuntime {
+    let config = Config {
+        state: PathBuf::new(),
+        run: PathBuf::new(),
+        criu: PathBuf::new(),
+        mesh: MeshId([1; 32]),
+        range: RANGE,
+        tunnel: Tunnel::new().0,
+    };
+    let docker = Docker::connect_with_unix(&socket.to_string_lossy(), TRANSFER.as_secs(), API_DEFAULT_VERSION).unwrap();
+    let (root, store_root, cgroups, runtime_seen) = Default::default();
+    DockerRuntime { docker, config, root, store: Store::Engine, store_root, cgroups, runtime_seen }
+}

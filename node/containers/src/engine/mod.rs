@@ -1,0 +1,423 @@
+//! The [`Engine`] trait: the operations that differ between Docker, runc and Kubernetes. Everything else is shared, in
+//! [`containers`](super::containers).
+
+pub mod docker;
+pub mod kubernetes;
+pub mod runc;
+
+use std::fs::File;
+use std::future::Future;
+use std::io;
+use std::net::{Ipv4Addr, TcpListener, UdpSocket};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use futures::stream::BoxStream;
+use godwit_deadline::scaled;
+use godwit_layer::Form;
+use godwit_options::error::chain;
+use godwit_options::{HealthCheck, NetworkOptions, RunOptions};
+use godwit_protocol::{Bytes, ContainerId, ImageId};
+use procfs::process::Process;
+use serde::{Deserialize, Serialize};
+use tokio::runtime::Handle;
+use tokio::task::JoinHandle;
+use tokio::time::timeout;
+
+use super::blocking::QUICK;
+use super::logs::Logged;
+use super::logs::output::Output;
+use super::migration::file_sync::SyncRoot;
+use super::migration::foreign::ForeignProcesses;
+use super::{ErrorKind, Layered, LogLine, Logs, NamedImage, Port, Protocol, Spec, State};
+
+/// The answer of an engine that was asked to start a container whose images are still to come.
+pub type Starting = JoinHandle<Result<(), ErrorKind>>;
+
+/// Ends the engine's name of a container that an update has set aside.
+const ASIDE: &str = ".previous";
+
+/// An engine. It is cheap to clone.
+pub trait Engine: Clone + Send + Sync + 'static {
+    /// The mesh's containers, or this one of them, with the engine's own ids.
+    fn ids(
+        &self,
+        only: Option<ContainerId>,
+    ) -> impl Future<Output = Result<Vec<(ContainerId, String)>, ErrorKind>> + Send;
+
+    /// A container by the engine's id; [`ErrorKind::Absent`] if there is none.
+    fn inspect(&self, id: &str) -> impl Future<Output = Result<Container, ErrorKind>> + Send;
+
+    /// Creates a container; the engine's id for it.
+    fn create(&self, spec: &Spec) -> impl Future<Output = Result<String, ErrorKind>> + Send;
+
+    /// Runs a container from its beginning.
+    fn start(&self, found: &Container) -> impl Future<Output = Result<(), ErrorKind>> + Send;
+
+    /// Asks a container to end, and ends it after ten seconds.
+    fn stop(&self, found: &Container) -> impl Future<Output = Result<(), ErrorKind>> + Send;
+
+    /// Has a container stand, or go on.
+    fn pause(&self, id: &str, stands: bool) -> impl Future<Output = Result<(), ErrorKind>> + Send;
+
+    /// Removes a container with its files, running or not.
+    fn remove(&self, id: &str) -> impl Future<Output = Result<(), ErrorKind>> + Send;
+
+    /// Clears away what the engine itself has forgotten of a container that was removed.
+    fn clear(&self, found: &Container) -> impl Future<Output = Result<(), ErrorKind>> + Send;
+
+    /// The image of that name, which is fetched if it is absent and the engine can.
+    fn obtain_image(&self, reference: &str) -> impl Future<Output = Result<ImageId, ErrorKind>> + Send;
+
+    /// As [`Self::obtain_image`], by the pull policy and with the logins of a Pod's template.
+    fn obtain_pod_image(
+        &self,
+        reference: &str,
+        _pod: &godwit_options::PodOptions,
+    ) -> impl Future<Output = Result<ImageId, ErrorKind>> + Send {
+        self.obtain_image(reference)
+    }
+
+    /// Pulls the image of that name, even if there is one.
+    fn pull_image(&self, _reference: &str) -> impl Future<Output = Result<ImageId, ErrorKind>> + Send {
+        std::future::ready(Err(no_updates()))
+    }
+
+    /// Hides a stopped container from [`Self::ids`], so that its next revision can be created; or undoes that.
+    fn set_aside(&self, _found: &Container, _is_aside: bool) -> impl Future<Output = Result<(), ErrorKind>> + Send {
+        std::future::ready(Err(no_updates()))
+    }
+
+    /// The container that is set aside, with an id that [`Self::remove`] accepts.
+    fn find_aside(&self, _container: ContainerId) -> impl Future<Output = Result<Option<Container>, ErrorKind>> + Send {
+        std::future::ready(Ok(None))
+    }
+
+    /// Applies the CPU and memory limits of a specification to a container, running or not, and stores that specification.
+    fn adjust(&self, _found: &Container, _spec: &Spec) -> impl Future<Output = Result<(), ErrorKind>> + Send {
+        std::future::ready(Err(no_updates()))
+    }
+
+    /// The image of that name, if it is present.
+    fn image_named(&self, _reference: &str) -> impl Future<Output = Result<Option<ImageId>, ErrorKind>> + Send {
+        std::future::ready(Ok(None))
+    }
+
+    /// The first processes of the health checks that the engine itself is running in a container.
+    fn running_checks(&self, _id: &str) -> impl Future<Output = Result<Vec<i32>, ErrorKind>> + Send {
+        std::future::ready(Ok(Vec::new()))
+    }
+
+    /// The health check that an image declares.
+    fn image_health(&self, _image: ImageId) -> impl Future<Output = Result<Option<HealthCheck>, ErrorKind>> + Send {
+        std::future::ready(Ok(None))
+    }
+
+    /// Whether an image is here.
+    fn has_image(&self, image: ImageId) -> impl Future<Output = Result<bool, ErrorKind>> + Send;
+
+    /// How many bytes an image has; [`ErrorKind::ImageAbsent`].
+    fn image_size(&self, image: ImageId) -> impl Future<Output = Result<u64, ErrorKind>> + Send;
+
+    /// The disk space of an image in bytes, with the layers that it shares.
+    fn image_disk_size(&self, image: ImageId) -> impl Future<Output = Result<u64, ErrorKind>> + Send {
+        self.image_size(image)
+    }
+
+    /// Removes this name of an image, and the image if it then has no name and no container. A no-op if it is absent.
+    fn remove_image(
+        &self,
+        _image: ImageId,
+        _name: Option<String>,
+    ) -> impl Future<Output = Result<(), ErrorKind>> + Send {
+        std::future::ready(Err(ErrorKind::Unsupported("this engine cannot remove images".into())))
+    }
+
+    /// See [`ImageOps::images`](super::traits::ImageOps::images).
+    fn images(&self) -> impl Future<Output = Result<Vec<Layered>, ErrorKind>> + Send;
+
+    /// See [`ImageOps::named_images`](super::traits::ImageOps::named_images).
+    fn named_images(&self) -> impl Future<Output = Result<Vec<NamedImage>, ErrorKind>> + Send {
+        std::future::ready(Ok(Vec::new()))
+    }
+
+    /// See [`ImageOps::save_image`](super::traits::ImageOps::save_image).
+    fn save_image(&self, image: ImageId, dir: PathBuf) -> impl Future<Output = Result<(), ErrorKind>> + Send;
+
+    /// See [`ImageOps::load_image`](super::traits::ImageOps::load_image).
+    fn load_image(&self, image: ImageId, dir: PathBuf) -> impl Future<Output = Result<(), ErrorKind>> + Send;
+
+    /// See [`ImageOps::add_image`](super::traits::ImageOps::add_image).
+    fn add_image(
+        &self,
+        archive: PathBuf,
+        name: Option<String>,
+    ) -> impl Future<Output = Result<(ImageId, Vec<String>), ErrorKind>> + Send;
+
+    /// Refuses, with the reason, if it cannot start containers whose images are still to come.
+    fn can_enter(&self) -> impl Future<Output = Result<(), ErrorKind>> + Send;
+
+    /// As [`Self::can_enter`], for a container that has run already.
+    fn can_reenter(&self, _found: &Container) -> impl Future<Output = Result<(), ErrorKind>> + Send {
+        self.can_enter()
+    }
+
+    /// Starts a container that was created as far as it goes without images: our OCI runtime waits for them.
+    fn enter(&self, found: &Container) -> impl Future<Output = Result<Starting, ErrorKind>> + Send;
+
+    /// Frees what [`Self::enter`] has taken for a container that has arrived without processes. Its files and its log stay.
+    fn clear_cancelled_start(&self, _container: ContainerId) -> impl Future<Output = Result<(), ErrorKind>> + Send {
+        std::future::ready(Ok(()))
+    }
+
+    /// Makes the network of a container that waits for its images, by a process in it, unless that is done.
+    fn connect(&self, found: &Container, holder: u32) -> impl Future<Output = Result<(), ErrorKind>> + Send;
+
+    /// Where it takes what a container has written elsewhere, whose output will go to these two streams.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Io`].
+    fn replay_to(&self, found: &Container, output: [File; 2]) -> Result<Output, ErrorKind>;
+
+    /// A line as it stands in this engine's logs.
+    #[doc(hidden)]
+    fn log_line(logged: &Logged) -> Vec<u8> {
+        logged.by_conmon()
+    }
+
+    /// The writable layer of a container, which need not run.
+    #[doc(hidden)]
+    fn find_layer(&self, found: &Container) -> impl Future<Output = Result<PathBuf, ErrorKind>> + Send {
+        std::future::ready(found.upper().ok_or_else(not_overlay))
+    }
+
+    /// The container that waited runs: returns when the engine knows it as its own.
+    fn adopt(&self, id: &str) -> impl Future<Output = ()> + Send;
+
+    /// The container that came has all that it needs: sees to it that the engine still knows it after a restart.
+    fn settle(&self, id: &str) -> impl Future<Output = Result<(), ErrorKind>> + Send;
+
+    /// The `config.json` of a container that runs.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Unsupported`] if it is not where it should be.
+    fn bundle(&self, found: &Container) -> Result<PathBuf, ErrorKind>;
+
+    /// The directory in which runc keeps its record of a container that runs, and those of others.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Unsupported`], [`ErrorKind::Io`] if the engine does not say.
+    fn records(&self, found: &Container) -> Result<PathBuf, ErrorKind>;
+
+    /// The `--root` and the id by which runc's commands find a container that runs.
+    ///
+    /// # Errors
+    /// As [`Self::records`].
+    fn runc_name(&self, found: &Container) -> Result<(PathBuf, String), ErrorKind> {
+        Ok((self.records(found)?, found.id.clone()))
+    }
+
+    /// The directories of its images, writable layers and volumes, unless they lie in the runtime's state directory.
+    fn storage(&self) -> Option<Vec<PathBuf>> {
+        None
+    }
+
+    /// Refuses a container that a handoff may not bring here. A takeover does not ask: its container runs nowhere else.
+    #[doc(hidden)]
+    fn check_arrival(&self, _spec: &Spec) -> impl Future<Output = Result<(), ErrorKind>> + Send {
+        std::future::ready(Ok(()))
+    }
+
+    /// Sends a Pod's container its stop signal, or SIGKILL, without waiting for its exit.
+    #[doc(hidden)]
+    fn signal(&self, _found: &Container, _kills: bool) -> impl Future<Output = Result<(), ErrorKind>> + Send {
+        std::future::ready(Err(ErrorKind::Unsupported("this engine has no Pods".into())))
+    }
+
+    /// Whether it runs its containers in Pods. It then runs no others.
+    fn has_pods(&self) -> bool {
+        false
+    }
+
+    /// Checks that the file sync has not replaced anything that a prepared container mounts, also in a volume that another
+    /// member carries. Blocks.
+    fn check_mounts(&self, _id: &str) -> Result<(), ErrorKind> {
+        Ok(())
+    }
+
+    /// The standard streams that it has given a container that runs, as CRIU names them.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Unsupported`] if runc does not know the container.
+    fn stdio(&self, found: &Container) -> Result<[String; 3], ErrorKind> {
+        godwit_oci::state::stdio(&self.records(found)?, &found.id).map_err(|error| {
+            ErrorKind::Unsupported(format!("{}: run `godwit doctor --fix`, and deploy it again", chain(&error)))
+        })
+    }
+
+    /// Waits until all that a container, which stands, has written to these pipes is in its log.
+    ///
+    /// # Errors
+    /// It does not get there in time.
+    fn drain(pipes: &[File], log: &Path) -> io::Result<()>;
+
+    /// As [`Self::logs`], with each line's time and a space before it; none if the times do not survive a move.
+    fn timed_logs(&self, _found: &Container, _logs: Logs) -> Option<BoxStream<'static, Result<LogLine, ErrorKind>>> {
+        None
+    }
+
+    /// What a container has written to its output.
+    fn logs(
+        &self,
+        found: &Container,
+        logs: Logs,
+    ) -> impl Future<Output = Result<BoxStream<'static, Result<LogLine, ErrorKind>>, ErrorKind>> + Send;
+
+    /// What the running containers use.
+    fn usage(&self) -> impl Future<Output = Result<Vec<UsageCounters>, ErrorKind>> + Send;
+
+    /// The memory of one that runs, without page cache.
+    fn memory_of(&self, id: &str) -> impl Future<Output = Result<Bytes, ErrorKind>> + Send;
+}
+
+/// What one running container has used so far.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct UsageCounters {
+    /// Which.
+    pub container: ContainerId,
+    /// Of the processors, since it was started.
+    pub cpu_time: Duration,
+    /// Memory without page cache.
+    pub memory: Bytes,
+}
+
+/// What we need to know of a container.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Container {
+    /// The engine's own id for it.
+    pub id: String,
+    /// What has become of it.
+    pub state: State,
+    /// Its first process, while it runs.
+    pub pid: Option<u32>,
+    /// When it was last started, in the engine's words: another start gives another text.
+    pub started_at: String,
+    /// Its writable layer, where that is known before it is mounted.
+    pub upper: Option<PathBuf>,
+    /// Where its root file system is mounted, from its start to its end.
+    pub merged: Option<PathBuf>,
+    /// Its volumes: where they are mounted, where they are.
+    pub volumes: Vec<(String, PathBuf)>,
+    /// What it has written, in the engine's own format.
+    pub log: PathBuf,
+    /// What it was created from, as JSON.
+    pub spec: Option<String>,
+    /// Whether the kernel has killed one of its processes for lack of memory, since its last start.
+    #[serde(skip)]
+    pub was_oom_killed: bool,
+}
+
+impl Container {
+    pub(crate) fn foreign_processes<E: Engine>(&self, engine: &E) -> ForeignProcesses {
+        let (engine, id, tokio) = (engine.clone(), self.id.clone(), Handle::current());
+        ForeignProcesses::with_checks(move || {
+            tokio.block_on(async { timeout(scaled(QUICK), engine.running_checks(&id)).await.ok()?.ok() })
+        })
+    }
+
+    /// What it was created from.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Spec`].
+    pub fn spec(&self) -> Result<Spec, ErrorKind> {
+        Ok(Spec::from_json(self.spec.as_deref().unwrap_or_default())?)
+    }
+
+    /// Where its root file system is mounted.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Unsupported`] if it is no overlay.
+    pub fn merged(&self) -> Result<&PathBuf, ErrorKind> {
+        self.merged.as_ref().ok_or_else(not_overlay)
+    }
+
+    /// Its writable layer, as the engine says it, or the kernel while it is mounted.
+    pub fn upper(&self) -> Option<PathBuf> {
+        self.upper.clone().or_else(|| {
+            let (merged, mounts) = (self.merged.as_ref()?, Process::myself().and_then(|me| me.mountinfo()).ok()?);
+            let mount = mounts.into_iter().rfind(|mount| mount.mount_point == *merged)?;
+            mount.super_options.get("upperdir")?.as_ref().map(PathBuf::from)
+        })
+    }
+
+    /// What travels of its files: the layer first, then the volumes.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Unsupported`] if its root file system is no overlay.
+    pub fn trees(&self) -> Result<Vec<SyncRoot>, ErrorKind> {
+        let upper = self.upper().ok_or_else(not_overlay)?;
+        let layer = SyncRoot { path: upper, form: Form::Overlay };
+        let volumes = self.volumes.iter().map(|(_, path)| SyncRoot { path: path.clone(), form: Form::Plain });
+        Ok([layer].into_iter().chain(volumes).collect())
+    }
+
+    /// The seconds from its stop signal until it is killed.
+    pub(super) fn stop_timeout_s(&self) -> u16 {
+        self.spec().ok().and_then(|spec| spec.deploy.options.stop_timeout_s).unwrap_or(RunOptions::STOP_TIMEOUT_S)
+    }
+
+    /// The same with at most the default stop timeout, so that it cannot hold up a handoff or a forced removal.
+    pub(super) fn with_short_stop(&self) -> Result<Self, ErrorKind> {
+        self.with_stop_within(RunOptions::STOP_TIMEOUT_S)
+    }
+
+    /// The same with a stop timeout of at most so many seconds.
+    pub(super) fn with_stop_within(&self, most_s: u16) -> Result<Self, ErrorKind> {
+        let mut spec = self.spec()?;
+        spec.deploy.options.stop_timeout_s = spec.deploy.options.stop_timeout_s.map(|seconds| seconds.min(most_s));
+        Ok(Self { spec: Some(spec.to_json()?), ..self.clone() })
+    }
+
+    /// What is to be synced of its files. A layer whose place is not known is mounted no more, and was synced by that.
+    #[must_use]
+    pub fn folders(&self) -> Vec<PathBuf> {
+        self.volumes.iter().map(|(_, path)| path.clone()).chain(self.upper()).collect()
+    }
+}
+
+/// A setting of a container's own network, with its value. Without it servers built with Go listen with Multipath TCP,
+/// which CRIU cannot capture; with it, with TCP. None if the kernel does not know it: no container would start.
+#[must_use]
+pub fn without_mptcp() -> Option<(&'static str, &'static str)> {
+    Path::new("/proc/sys/net/mptcp/enabled").exists().then_some(("net.mptcp.enabled", "0"))
+}
+
+fn no_updates() -> ErrorKind {
+    ErrorKind::Unsupported("updates need the engine `docker` or `runc`".into())
+}
+
+fn not_overlay() -> ErrorKind {
+    ErrorKind::Unsupported("the engine's storage driver is neither overlay2 nor containerd's overlayfs".into())
+}
+
+impl Port {
+    /// Whether nothing listens there on this site.
+    #[doc(hidden)]
+    pub fn check_free(&self, network: &NetworkOptions) -> Result<(), ErrorKind> {
+        self.socket_addresses(network).into_iter().try_for_each(|address| {
+            let address = address.unwrap_or(Ipv4Addr::UNSPECIFIED.into());
+            let free = match self.protocol {
+                Protocol::Tcp => TcpListener::bind((address, self.site)).map(drop),
+                Protocol::Udp => UdpSocket::bind((address, self.site)).map(drop),
+            };
+            match free.map_err(|error| error.kind()) {
+                Err(io::ErrorKind::AddrInUse) => Err(ErrorKind::PortTaken(self.site)),
+                Err(io::ErrorKind::AddrNotAvailable) => Err(ErrorKind::Unsupported(format!(
+                    "the site has no address {address} for port {}; name one of its own, or none",
+                    self.site
+                ))),
+                _ => Ok(()),
+            }
+        })
+    }
+}

@@ -1,0 +1,345 @@
+//! Connects to the container engine on first use, because it may start after the site, or be restarted.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+use std::os::unix::net::UnixStream;
+use std::path::PathBuf;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use godwit_kube::lifecycle::Handler;
+use godwit_oci::fence::Deadline;
+use godwit_protocol::capacity::Platform;
+use godwit_protocol::container::Mode;
+use godwit_protocol::device::HostDevices;
+use godwit_protocol::site::Footprint;
+use godwit_protocol::{Address, Bytes, ContainerId, Hash, ImageId, Millis};
+use tokio::sync::{Mutex, Notify};
+use tokio_util::task::AbortOnDropHandle;
+use tracing::{info, warn};
+
+use super::admission::Gate;
+use super::config::{Config, EngineKind};
+use super::containers::job::JobLogs;
+use super::containers::pod::{PodOps, PodRun, PodRuns, Verdict};
+use super::containers::{
+    ContainerFiles, Containers, DeviceOps, DiskOps, EntryOps, PortOwners, PortRefusals, ProjectLookup, SleepOps,
+    Sleepers, UpdateOps, UpdateStep,
+};
+use super::engine::Engine;
+use super::engine::docker::DockerRuntime;
+use super::engine::kubernetes::Kubernetes;
+use super::engine::runc::Runc;
+use super::exec::{ExecSession, ExecSpec};
+use super::image::book::ImageBook;
+use super::migration::saved::{Saved, Saver, Unpacked};
+use super::migration::warm::WarmStore;
+use super::network::entry::EntryRules;
+use super::network::host_firewall;
+use super::traits::{
+    ContainerRuntime, ExitDetails, GroupStep, ImageOps, LifecycleOps, MemberPaths, MigrationOps, NetworkOps,
+    ProtectionOps, StateOps,
+};
+use super::{
+    Answer, Check, Deploy, Deployed, Description, Error, ErrorKind, Filled, Frozen, Layered, ListedContainer,
+    LogStream, Logs, Movability, NamedImage, NextHop, Port, Protocol, Resumed, Spec, State, Usage, doctor,
+};
+
+trait Connected: ContainerRuntime + EntryOps + ProtectionOps + DiskOps + UpdateOps + PodOps + DeviceOps + SleepOps {}
+
+impl<T: ContainerRuntime + EntryOps + ProtectionOps + DiskOps + UpdateOps + PodOps + DeviceOps + SleepOps> Connected
+    for T
+{
+}
+
+/// A runtime that connects to its engine on first use.
+#[derive(Debug)]
+pub struct LazyRuntime {
+    kind: EngineKind,
+    config: Config,
+    engine: Mutex<Option<Arc<dyn Connected>>>,
+    /// Notified once, when the engine has set up the network.
+    connected: Notify,
+    /// What was asked for while there was no engine to make the network that routes lead to.
+    next_hops: Mutex<BTreeMap<Address, NextHop>>,
+    warm: WarmStore,
+    gate: Option<Gate>,
+    #[doc(hidden)]
+    pub projects: ProjectLookup,
+    #[doc(hidden)]
+    pub image_book: ImageBook,
+    #[doc(hidden)]
+    pub sleepers: Sleepers,
+    port_owners: OnceLock<Arc<dyn PortOwners>>,
+    owed_hooks: OnceLock<AbortOnDropHandle<()>>,
+}
+
+impl LazyRuntime {
+    /// Connects with the first request.
+    #[must_use]
+    pub fn new(kind: EngineKind, config: Config) -> Self {
+        Self {
+            image_book: ImageBook::open(&config.state),
+            sleepers: Sleepers::open(&config),
+            kind,
+            config,
+            engine: Mutex::new(None),
+            connected: Notify::new(),
+            next_hops: Mutex::default(),
+            warm: WarmStore::default(),
+            gate: None,
+            port_owners: OnceLock::new(),
+            owed_hooks: OnceLock::new(),
+            projects: ProjectLookup::default(),
+        }
+    }
+
+    /// Keeps warm copies in this store. Without one, none are kept.
+    #[must_use]
+    pub fn with_warm(self, warm: WarmStore) -> Self {
+        Self { warm, ..self }
+    }
+
+    /// Creates only the containers that this gate has admitted.
+    #[doc(hidden)]
+    pub fn with_gate(self, gate: Gate) -> Self {
+        Self { gate: Some(gate), ..self }
+    }
+
+    /// Keeps published ports for their owners. Precedes the first request.
+    #[doc(hidden)]
+    pub fn set_port_owners(&self, owners: impl PortOwners + 'static) {
+        self.port_owners.get_or_init(|| Arc::new(owners));
+    }
+
+    /// Keeps the host's firewall open for containers, from the first connection to the engine on. Never returns.
+    #[doc(hidden)]
+    pub async fn keep_firewall_open(self: Arc<Self>) {
+        self.connected.notified().await;
+        host_firewall::keep_open(self.config.range, matches!(self.kind, EngineKind::Docker(_))).await;
+    }
+
+    /// The containers whose `after-move` hook has failed, each with a clause that says how.
+    #[doc(hidden)]
+    pub fn failing_hooks(&self) -> Vec<(ContainerId, String)> {
+        self.config.failing_hooks()
+    }
+
+    #[doc(hidden)]
+    pub const fn job_logs(&self) -> JobLogs<'_> {
+        JobLogs(&self.config)
+    }
+
+    #[doc(hidden)]
+    pub const fn pod_runs(&self) -> PodRuns<'_> {
+        PodRuns(&self.config)
+    }
+
+    async fn open<E: Engine>(
+        &self,
+        connect: impl Future<Output = Result<E, ErrorKind>>,
+    ) -> Result<Arc<dyn Connected>, Error> {
+        let containers = Containers::open(self.kind.clone(), self.config.clone(), connect).await?;
+        let containers = Arc::new(
+            containers
+                .with_gate(self.gate.clone())
+                .with_projects(&self.projects)
+                .with_image_book(&self.image_book)
+                .with_warm(self.warm.clone())
+                .with_port_owners(self.port_owners.get().cloned())
+                .await
+                .with_sleepers(&self.sleepers)
+                .await,
+        );
+        self.owed_hooks.get_or_init(|| AbortOnDropHandle::new(tokio::spawn(Arc::clone(&containers).run_owed_hooks())));
+        Ok(containers)
+    }
+
+    async fn get(&self) -> Result<Arc<dyn Connected>, Error> {
+        let mut engine = self.engine.lock().await;
+        if let Some(engine) = engine.as_ref() {
+            return Ok(Arc::clone(engine));
+        }
+        let config = self.config.clone();
+        let connected = match &self.kind {
+            EngineKind::Docker(socket) => self.open(DockerRuntime::connect(socket.clone(), config)).await?,
+            EngineKind::Kubernetes(settings) => {
+                self.open(Kubernetes::connect(settings.as_ref().clone(), config)).await?
+            }
+            EngineKind::Runc => self.open(Runc::connect(config)).await?,
+        };
+        info!(engine = ?self.kind, "connected to the container engine");
+        for (address, next_hop) in self.next_hops.lock().await.iter() {
+            if let Err(error) = connected.route(*address, *next_hop).await {
+                warn!(%address, %error, "cannot set a route");
+            }
+        }
+        *engine = Some(Arc::clone(&connected));
+        self.connected.notify_one();
+        Ok(connected)
+    }
+}
+
+/// Forwards each call to the engine, connecting first if necessary.
+macro_rules! delegate {
+    ($($name:ident($($argument:ident: $kind:ty),*) -> $answer:ty;)*) => {$(
+        fn $name(&self, $($argument: $kind),*) -> Answer<'_, $answer> {
+            Box::pin(async move { self.get().await?.$name($($argument),*).await })
+        }
+    )*};
+}
+
+impl StateOps for LazyRuntime {
+    delegate! {
+        state(container: ContainerId) -> State;
+    }
+}
+
+impl LifecycleOps for LazyRuntime {
+    delegate! {
+        deploy(deploy: Deploy) -> Deployed;
+        deploy_image(deploy: Deploy, image: ImageId) -> Deployed;
+        image_named(reference: String) -> Option<ImageId>;
+        salvage_volumes(container: ContainerId) -> ();
+        exit_details(container: ContainerId) -> ExitDetails;
+        exec(container: ContainerId, spec: ExecSpec) -> ExecSession;
+        list() -> Vec<ListedContainer>;
+        start(container: ContainerId) -> ();
+        stop(container: ContainerId) -> ();
+        remove(container: ContainerId) -> ();
+        logs(container: ContainerId, logs: Logs) -> LogStream;
+        usage() -> Vec<Usage>;
+        inspect(container: ContainerId) -> Spec;
+        movability(container: ContainerId, with_inventory: bool) -> Movability;
+        footprint(container: ContainerId) -> Footprint;
+        kept_volumes(scope: Hash) -> Vec<String>;
+        remove_volume(scope: Hash, name: String) -> ();
+    }
+
+    fn checks(&self) -> BoxFuture<'_, Vec<Check>> {
+        Box::pin(doctor::checks(&self.kind, &self.config.criu, &self.config.state))
+    }
+}
+
+impl ImageOps for LazyRuntime {
+    delegate! {
+        image_present(image: ImageId) -> bool;
+        obtain_image(reference: String) -> ImageId;
+        images() -> Vec<Layered>;
+        named_images() -> Vec<NamedImage>;
+        save_image(image: ImageId, dir: PathBuf) -> ();
+        load_image(image: ImageId, dir: PathBuf) -> ();
+        add_image(archive: PathBuf, name: Option<String>) -> (ImageId, Vec<String>);
+    }
+}
+
+impl MigrationOps for LazyRuntime {
+    delegate! {
+        describe(container: ContainerId, dir: PathBuf) -> Description;
+        prepare(container: ContainerId, dir: PathBuf, files: PathBuf) -> Spec;
+        files(container: ContainerId) -> UnixStream;
+        send_precopy(container: ContainerId, mode: Mode) -> UnixStream;
+        send_patching_precopy(container: ContainerId, mode: Mode) -> UnixStream;
+        memory_progress(container: ContainerId) -> Option<(u64, u64)>;
+        begin_precopy(container: ContainerId, dir: PathBuf, source: PathBuf, warm: bool) -> ();
+        receive_precopy(container: ContainerId, source: PathBuf) -> ();
+        receive_warm_precopy(container: ContainerId, source: PathBuf) -> ();
+        precopy_remaining(container: ContainerId) -> Option<Millis>;
+        freeze(container: ContainerId, dir: PathBuf) -> Frozen;
+        pages(container: ContainerId) -> UnixStream;
+        restore(container: ContainerId, dir: PathBuf, pages: PathBuf) -> ();
+        resume(container: ContainerId, dir: PathBuf, pages: PathBuf) -> Resumed;
+        await_postcopy(container: ContainerId, dir: PathBuf, pages: PathBuf) -> Filled;
+        await_pages_here(container: ContainerId, dir: PathBuf, pages: PathBuf) -> Filled;
+        thaw(container: ContainerId) -> Resumed;
+        discard(container: ContainerId, elsewhere: bool) -> ();
+        release(container: ContainerId) -> ();
+        group_step(step: GroupStep, members: Vec<MemberPaths>) -> Option<Frozen>;
+    }
+}
+
+impl ProtectionOps for LazyRuntime {
+    delegate! {
+        fence(container: ContainerId, until: Deadline) -> ();
+        unfence(container: ContainerId, present: bool) -> bool;
+        suspend(container: ContainerId) -> ();
+        save(container: ContainerId, saver: Saver, dir: PathBuf, with_memory: bool) -> Saved;
+        recover(checkpoint: Arc<Unpacked>, former: Address, with_memory: bool) -> ();
+        save_stopped(container: ContainerId, saver: Saver, dir: PathBuf) -> Saved;
+        recover_stopped(checkpoint: Arc<Unpacked>) -> ();
+        create_restored(saved: Arc<Unpacked>, unnamed: Vec<(String, PathBuf)>) -> ();
+        resume_restored(members: Vec<(Arc<Unpacked>, Address)>) -> ();
+        copy_aside(container: ContainerId, to: PathBuf) -> ();
+        evict(container: ContainerId) -> Option<PathBuf>;
+        measure(container: ContainerId) -> Description;
+        storage() -> Vec<PathBuf>;
+        check_ports(container: ContainerId, ports: Vec<Port>) -> ();
+        reserve_ports(container: ContainerId, ports: Vec<Port>) -> ();
+        expect_takeover(container: ContainerId, image: PathBuf) -> ();
+        release_standby(container: ContainerId) -> ();
+        publish_freed_ports() -> ();
+    }
+}
+
+impl DiskOps for LazyRuntime {
+    delegate! {
+        container_files() -> Vec<ContainerFiles>;
+        file_root(container: ContainerId, volume: Option<String>, path: PathBuf) -> (crate::copy::FileRoot, PathBuf);
+        image_disk_size(image: ImageId) -> u64;
+        remove_image(image: ImageId, name: Option<String>) -> ();
+    }
+}
+
+impl DeviceOps for LazyRuntime {
+    delegate! {
+        host_devices() -> HostDevices;
+        file_bytes(container: ContainerId) -> Bytes;
+    }
+}
+
+impl EntryOps for LazyRuntime {
+    delegate! {
+        set_entry_ports(wanted: EntryRules, local: BTreeSet<Ipv4Addr>) -> PortRefusals;
+        port_forwards() -> Vec<(Address, (Protocol, u16))>;
+    }
+}
+
+impl SleepOps for LazyRuntime {
+    delegate! {
+        sleep(members: Vec<ContainerId>, platform: Platform, ends_at_boot: bool) -> ();
+        wake(container: ContainerId, platform: Platform) -> ();
+        awaited_addresses(most: Duration) -> BTreeSet<Address>;
+        received_packets(container: ContainerId) -> Option<u64>;
+    }
+}
+
+impl UpdateOps for LazyRuntime {
+    delegate! {
+        update_step(container: ContainerId, step: UpdateStep) -> ();
+        stored_spec(container: ContainerId) -> Spec;
+        pull_image(reference: String) -> ImageId;
+    }
+}
+
+impl PodOps for LazyRuntime {
+    delegate! {
+        start_in_turn(container: ContainerId, seen: PodRun) -> ();
+        run_handler(container: ContainerId, handler: Handler, limit: Duration) -> Verdict;
+        signal_member(container: ContainerId, kills: bool) -> ();
+        timed_logs(container: ContainerId, logs: Logs) -> LogStream;
+    }
+}
+
+impl NetworkOps for LazyRuntime {
+    fn route(&self, address: Address, next_hop: NextHop) -> Answer<'_, ()> {
+        Box::pin(async move {
+            self.next_hops.lock().await.insert(address, next_hop);
+            // Without an engine there is no network yet; the way is set when there is.
+            match self.engine.lock().await.clone() {
+                Some(engine) => engine.route(address, next_hop).await,
+                None => Ok(()),
+            }
+        })
+    }
+}

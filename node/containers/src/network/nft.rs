@@ -1,0 +1,56 @@
+//! Runs the `nft` program, and writes its sets.
+
+use std::fmt::Display;
+use std::time::Duration;
+
+use godwit_deadline::program::{RunError, within};
+use godwit_deadline::scaled;
+use tokio::process::Command;
+
+use crate::ErrorKind;
+
+/// The firewall waits for its lock; longer than this and something is stuck.
+pub(super) const FIREWALL_DEADLINE: Duration = Duration::from_secs(15);
+
+/// Applies a ruleset atomically.
+pub(crate) async fn apply(rules: &str) -> Result<(), ErrorKind> {
+    if rules.is_empty() {
+        return Ok(());
+    }
+    run(&["-f", "-"], rules).await.map(drop)
+}
+
+/// Applies a ruleset in the network namespace of a process.
+pub(crate) async fn apply_inside(pid: u32, rules: &str) -> Result<(), ErrorKind> {
+    output(Command::new("nsenter").args(["--target", &pid.to_string(), "--net", "nft", "-f", "-"]), rules)
+        .await
+        .map(drop)
+}
+
+/// Runs `nft` with `input` on its standard input, and returns its output.
+pub(crate) async fn run(arguments: &[&str], input: &str) -> Result<String, ErrorKind> {
+    output(Command::new("nft").args(arguments), input).await
+}
+
+async fn output(command: &mut Command, input: &str) -> Result<String, ErrorKind> {
+    let ran = within(scaled(FIREWALL_DEADLINE), command).input(input.as_bytes()).output().await;
+    let output = ran.map_err(|error| match error {
+        RunError::Deadline(deadline) => ErrorKind::Deadline(deadline),
+        error => ErrorKind::Network(format!("run nft: {error}; install nftables")),
+    })?;
+    if output.status.success() {
+        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
+    }
+    Err(ErrorKind::Network(format!("nft: {}", String::from_utf8_lossy(&output.stderr).trim())))
+}
+
+/// Declares a named set or map, which may be empty.
+pub(super) fn set(kind: &str, name: &str, types: &str, elements: impl IntoIterator<Item = impl Display>) -> String {
+    let mut elements = elements.into_iter().peekable();
+    let elements = if elements.peek().is_some() { format!("elements = {}\n", list(elements)) } else { String::new() };
+    format!("{kind} {name} {{\ntype {types}\n{elements}}}\n")
+}
+
+pub(super) fn list(elements: impl IntoIterator<Item = impl Display>) -> String {
+    format!("{{ {} }}", elements.into_iter().map(|element| element.to_string()).collect::<Vec<_>>().join(", "))
+}

@@ -1,0 +1,54 @@
+//! Stops a site's containers, and undoes what the site has set up in the kernel. No data is deleted.
+
+use futures::future::join_all;
+
+use super::config::EngineKind;
+use super::engine::runc::{apparmor, conmon};
+use super::lazy::LazyRuntime;
+use super::network::{BRIDGE, host_firewall, iptables, netlink, nft};
+use super::traits::LifecycleOps;
+use super::{Error, ErrorKind, Range, State};
+
+/// Stops all running containers side by side, each with its usual grace period; how many there were. Frozen ones are left to
+/// their handoffs.
+///
+/// # Errors
+/// The first failure, after all containers were tried.
+pub async fn stop_containers(runtime: &LazyRuntime) -> Result<usize, Error> {
+    let running = runtime.list().await?.into_iter().filter(|found| found.state == State::Running);
+    let running = running.filter(|found| !runtime.sleepers.is_asleep(&found.spec.deploy.container));
+    let stopped = join_all(running.map(|found| runtime.stop(found.spec.deploy.container))).await;
+    let count = stopped.len();
+    stopped.into_iter().collect::<Result<(), Error>>().map(|()| count)
+}
+
+/// Removes the network and IPC namespaces of groups, and the mounts of Pods.
+pub fn clear_namespaces(run: &std::path::Path) {
+    super::network::shared_namespace::SharedNamespace::all(run).for_each(|namespace| namespace.remove());
+    super::containers::group::SharedIpc::all(run).for_each(|ipc| ipc.remove());
+    super::engine::kubernetes::clear_mounts(run);
+}
+
+/// Removes the site's firewall rules, routes and policy rules; without Docker its bridge, cgroups and AppArmor profile too.
+/// Docker's network stays for as long as stopped containers belong to it.
+pub async fn clear_kernel(engine: &EngineKind, range: Range) -> Result<(), ErrorKind> {
+    iptables::close(range).await;
+    let tables = nft::run(&["list", "tables"], "").await?;
+    let ours = tables.lines().filter(|line| line.split(' ').nth(2).is_some_and(|name| name.starts_with("godwit")));
+    nft::apply(&ours.map(|table| format!("delete {table}\n")).collect::<String>()).await?;
+
+    let (is_runc, has_bridge) = (*engine == EngineKind::Runc, !matches!(engine, EngineKind::Docker(_)));
+    let flushed = netlink::session(None, async move |handle| {
+        netlink::flush(&handle).await;
+        if has_bridge { netlink::delete_link(&handle, BRIDGE).await } else { Ok(()) }
+    });
+    if let Err(error) = flushed.await {
+        tracing::warn!(%error, "some of the site's routes, or its bridge, may remain");
+    }
+    if is_runc {
+        // A cgroup that still has processes stays.
+        conmon::cgroups().for_each(|cgroup| cgroup.ancestors().take(2).for_each(|it| drop(std::fs::remove_dir(it))));
+        apparmor::unload()?;
+    }
+    host_firewall::close(range).await
+}

@@ -1,0 +1,186 @@
+//! The caller's side of a backup and of a restore, and the plan of a restore, which both sides make.
+
+use std::sync::Arc;
+
+use godwit_api::caller::Caller;
+use godwit_api::error::{ApiProblem, Kind};
+use godwit_api::operation::{Operation, Target};
+use godwit_api::tenancy::Tenancy;
+use godwit_api::view::{CreateBackup, CreatedBackup, RestoreBackup, RestoredBackup};
+use godwit_ledger::state::State;
+use godwit_options::build;
+use godwit_protocol::application::Naming;
+use godwit_protocol::bounded::Text;
+use godwit_protocol::{ContainerId, SiteId};
+use serde::de::DeserializeOwned;
+use tokio::sync::mpsc;
+
+use crate::backups::Found;
+use crate::backups::manifest::{Manifest, Member};
+use crate::commands::Commands;
+use crate::loop_core::Completion;
+use crate::remote::wire::Frame;
+
+/// The containers that a restore creates, and those that it replaces.
+pub(crate) struct RestorePlan {
+    pub found: Found,
+    pub manifest: Manifest,
+    pub replaced: Vec<ContainerId>,
+    /// The site of the replaced containers.
+    pub site: Option<SiteId>,
+}
+
+/// Reports a transfer to a command's sender, without keeping its stream open.
+pub(crate) fn progress_to(out: &mpsc::Sender<Frame>) -> impl Fn(u64, u64) + Send + Sync + use<> {
+    let out = out.downgrade();
+    move |done, total| {
+        if let Some(out) = out.upgrade() {
+            drop(out.try_send(Frame::Progress { done, total }));
+        }
+    }
+}
+
+fn conflict(error: String, remedy: impl Into<String>) -> ApiProblem {
+    ApiProblem::new(Kind::Conflict, error).remedy(remedy)
+}
+
+impl Commands {
+    pub async fn create_backup(
+        self: Arc<Self>,
+        container: ContainerId,
+        request: CreateBackup,
+        caller: Caller,
+    ) -> Result<CreatedBackup, ApiProblem> {
+        let (target, subject) = (Target::Container(container), container.to_string());
+        self.ask_with_progress(target, &caller, Operation::CreateBackup(request), (&subject, "send to the store")).await
+    }
+
+    /// Takes a backup at the container's site. It goes on if the caller is cut off.
+    pub(crate) async fn create_backup_here(
+        &self,
+        container: ContainerId,
+        request: CreateBackup,
+        out: &mpsc::Sender<Frame>,
+    ) -> Result<CreatedBackup, ApiProblem> {
+        let (backups, progress) = (Arc::clone(&self.backups), progress_to(out));
+        Completion::spawn(async move { backups.create(container, request, &progress).await }).wait().await
+    }
+
+    /// Chooses a restore's backup and site, and holds its share of the tenant's quota until that site has answered.
+    pub async fn restore_backup(
+        self: Arc<Self>,
+        request: RestoreBackup,
+        tenancy: Tenancy,
+    ) -> Result<RestoredBackup, ApiProblem> {
+        let viewer = tenancy.caller.tenant.clone();
+        let named = request.site.as_deref().map(|name| self.site_named(name)).transpose()?;
+        let mut plan = self.plan_restore(&request, viewer.as_deref()).await?;
+        let (site, mut claims) = (named.or(plan.site).unwrap_or(self.context.me), Vec::new());
+        self.backups.check_shares_with(&site)?;
+        for member in &mut plan.manifest.containers {
+            claims.push(tenancy.admit_restored(&mut member.deploy, &plan.replaced).await?);
+        }
+        let order =
+            build!(RestoreBackup { backup: plan.found.id, store: Some(plan.found.view.store), ..request.clone() });
+        let operation = Operation::RestoreBackup(viewer.as_deref().map(Text::clipped), Box::new(order));
+        let restore = async move {
+            let (_claims, task) = (claims, (request.backup.as_str(), "read from the store"));
+            let restored = self.ask_with_progress(Target::Site(site), &tenancy.caller, operation, task).await?;
+            // The loop publishes its snapshot before it runs this closure.
+            self.event_loop.core(|_| restored).await
+        };
+        Completion::spawn(restore).wait().await
+    }
+
+    async fn ask_with_progress<T: DeserializeOwned>(
+        &self,
+        target: Target,
+        caller: &Caller,
+        operation: Operation,
+        (subject, task): (&str, &str),
+    ) -> Result<T, ApiProblem> {
+        let (mut session, mut frame) = self.remote.start(target, caller, operation).await?;
+        while let Frame::Progress { done, total } = frame {
+            self.progress(subject, task.to_owned(), done, total);
+            frame = session.next().await?;
+        }
+        self.remote.answer_in(frame).await
+    }
+
+    /// Finds a backup that a user of the tenant `viewer` sees, and fits its containers into this mesh. Changes nothing.
+    pub(crate) async fn plan_restore(
+        &self,
+        request: &RestoreBackup,
+        viewer: Option<&str>,
+    ) -> Result<RestorePlan, ApiProblem> {
+        let found =
+            self.backups.find(&request.backup, request.tenant.as_deref(), request.store.as_deref(), viewer).await?;
+        let manifest = self.backups.manifest(&found).await?;
+        let mut plan = RestorePlan { found, manifest, replaced: Vec::new(), site: None };
+        request.name.iter().try_for_each(|name| plan.manifest.separate(name))?;
+        let state = self.context.ledger.borrow().clone();
+        for member in &mut plan.manifest.containers {
+            if member.deploy.options.pod.is_some() {
+                return Err(conflict(
+                    "the backup is of a Pod, which only Kubernetes can create".to_owned(),
+                    "get its files with `restic restore`, and copy them in with `godwit cp`",
+                ));
+            }
+            if let Some(schedule) = &mut member.deploy.options.host.backup
+                && (plan.found.view.other_mesh || self.backups.store(Some(&schedule.store)).is_err())
+            {
+                schedule.store.clone_from(&plan.found.view.store);
+            }
+            if let Some((container, site)) = self.succeed_namesake(&state, member) {
+                let project = state.container_attributes(&container).get::<Naming>().and_then(|its| its.project);
+                if let Some(project) = project.filter(|_| request.name.is_some()) {
+                    let error = format!("{} is a service of the project {project}, and no copy", member.name());
+                    return Err(conflict(error, "choose another `--name`, or leave it out to restore in place"));
+                }
+                self.check_replaceable(member.name(), site, request).await?;
+                plan.replaced.push(container);
+                plan.site = Some(site);
+            }
+            if request.default_constraints {
+                member.deploy.constraints = Default::default();
+            }
+        }
+        Ok(plan)
+    }
+
+    /// Finds the container that has a member's name, and gives the member its address, clients, constraints and schedule.
+    fn succeed_namesake(&self, state: &State, Member { deploy, .. }: &mut Member) -> Option<(ContainerId, SiteId)> {
+        let scope = State::name_scope(Some(&self.context.home(deploy.tenant.clone())));
+        let (id, known) = state.containers().find(|(id, known)| {
+            Some(&known.register.name) == deploy.name.as_ref()
+                && state.home(id).is_none_or(|home| State::name_scope(Some(&home)) == scope)
+        })?;
+        let may_choose = state.rules() >= godwit_protocol::version::CONSTRAINT_RULES
+            && deploy.options.group.as_ref().is_none_or(|group| group.network.is_none());
+        deploy.options.network.former_address = may_choose.then_some(known.register.address.0);
+        deploy.options.host.backup = self.backups.schedule_of(state, id);
+        deploy.constraints = (&state.constraints(id).unwrap_or_default()).into();
+        deploy.clients = known.register.clients.clone();
+        Some((*id, known.owner))
+    }
+
+    async fn check_replaceable(&self, name: &str, site: SiteId, request: &RestoreBackup) -> Result<(), ApiProblem> {
+        let at = self.context.name_of(&site);
+        let is_away = site != self.context.me
+            && (!self.context.net.is_reachable(&site) || self.event_loop.core(move |core| core.is_away(&site)).await?);
+        if is_away {
+            let remedy = format!(
+                "if that site is lost for good, run `godwit abandon {}` and restore again; `--name` restores a copy",
+                if godwit_options::is_name(&at) { at.clone() } else { site.short() }
+            );
+            Err(conflict(format!("{name} is still registered at {at}, which does not answer"), remedy))
+        } else if !request.replace {
+            Err(conflict(
+                format!("the container {name} exists, at {at}"),
+                "`--replace` replaces it and keeps its files aside; `--name` restores a copy",
+            ))
+        } else {
+            Ok(())
+        }
+    }
+}

@@ -1,0 +1,122 @@
+//! The files of a backup.
+//!
+//! | path | content |
+//! | --- | --- |
+//! | `backup.json` | a [`Manifest`] |
+//! | `volumes/NAME/` | each volume, as ordinary files |
+//! | `images/ID/` | each image, in the format of [`godwit_containers::image`] |
+//! | `state/` | a store of [`godwit_pack`] with the writable layers and the memory |
+
+use std::collections::BTreeMap;
+
+use godwit_api::error::{ApiProblem, Kind};
+use godwit_api::view::Deploy;
+use godwit_options::is_name;
+use godwit_protocol::bounded::Text;
+use godwit_protocol::{Hash, ImageId};
+use serde::{Deserialize, Serialize};
+
+use crate::spec::{Assigned, split};
+
+pub const MANIFEST: &str = "backup.json";
+pub const VOLUMES: &str = "volumes";
+pub const IMAGES: &str = "images";
+pub const STATE: &str = "state";
+
+pub const FORMAT: u32 = 1;
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Manifest {
+    pub format: u32,
+    pub architecture: String,
+    /// In the order of the checkpoint in `state/`.
+    pub containers: Vec<Member>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Member {
+    pub deploy: Deploy,
+    pub image: ImageId,
+    /// Each volume's mount point, with its directory in `volumes/`.
+    pub volumes: BTreeMap<String, String>,
+}
+
+impl Member {
+    pub fn name(&self) -> &str {
+        self.deploy.name.as_ref().map_or("", Text::as_str)
+    }
+}
+
+/// Joins two names. A hash replaces the end of the first if they are too long.
+fn joined(first: &str, separator: char, second: &str) -> String {
+    let whole = format!("{first}{separator}{second}");
+    let mark = if godwit_options::is_path_volume(second) { godwit_options::PATH_MARK } else { separator };
+    if whole.len() <= 63 {
+        whole
+    } else {
+        format!("{first:.50}{mark}{}", Hash::of_parts("godwit/copy", &[whole.as_bytes()]).short())
+    }
+}
+
+impl Manifest {
+    pub fn parse(json: &str) -> Result<Self, ApiProblem> {
+        let is_plain = |name: &String| name.starts_with(|first| first != '.') && !name.contains('/');
+        let is_valid = |one: &Member| one.deploy.name.is_some() && one.volumes.values().all(is_plain);
+        let parsed = serde_json::from_str::<Self>(json).ok();
+        parsed
+            .filter(|it| it.format == FORMAT && !it.containers.is_empty() && it.containers.iter().all(is_valid))
+            .ok_or_else(|| {
+                ApiProblem::new(Kind::Conflict, "this release cannot read the backup's specification")
+                    .remedy("upgrade godwit; `restic restore` gives the files in any case")
+            })
+    }
+
+    /// Turns the containers into a copy that shares nothing with them. The members of a group get `name` as a prefix.
+    pub fn separate(&mut self, name: &str) -> Result<(), ApiProblem> {
+        if !is_name(name) {
+            return Err(ApiProblem::new(Kind::Invalid, "the copy's name is not valid")
+                .remedy("use at most 63 letters, digits, `_`, `.` and `-`"));
+        }
+        // A `.` before the mark of a path volume would make it a read-only copy.
+        let prefix = name.replace('.', "_");
+        let is_alone = self.containers.len() == 1;
+        let renamed = |member: &str| if is_alone { name.to_owned() } else { joined(name, '-', member) };
+        for member in &mut self.containers {
+            // Some programs find their data by their host name.
+            let original = Assigned { name: Text::clipped(member.name()), ..Assigned::placeholder() };
+            member.deploy.hostname = Some(split(member.deploy.clone(), original).0.hostname());
+            member.deploy.name = Some(Text::clipped(&renamed(member.name())));
+            member.deploy.drop_exclusive_parts(name);
+            let options = &mut member.deploy.options;
+            if let Some(bind) = options.host.binds.iter().find(|bind| !bind.read_only) {
+                return Err(ApiProblem::new(
+                    Kind::Conflict,
+                    format!("a copy would write to the original's host path {}", bind.source),
+                )
+                .remedy("restore it without `--name`, or read its files with `restic restore`"));
+            }
+            options.named_volumes =
+                options.named_volumes.iter().map(|(old, at)| (joined(&prefix, '_', old), at.clone())).collect();
+            options.volume_mounts.iter_mut().for_each(|mount| mount.volume = joined(&prefix, '_', &mount.volume));
+            if let Some(group) = &mut options.group {
+                name.clone_into(&mut group.name);
+                group.network.iter_mut().chain(&mut group.ipc).for_each(|provider| *provider = renamed(provider));
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use godwit_options::{is_path_volume, is_volume_name};
+
+    use super::*;
+
+    #[test]
+    fn the_long_names_of_a_copys_volumes_stay_valid_and_keep_their_kind() {
+        let [plain, other, path] = ["a", "b", "+c"].map(|end| joined(&"n".repeat(63), '_', &format!("data{end}")));
+        assert!([&plain, &other, &path].iter().all(|name| is_volume_name(name)) && plain != other);
+        assert_eq!((is_path_volume(&plain), is_path_volume(&path)), (false, true));
+    }
+}

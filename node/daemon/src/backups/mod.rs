@@ -1,0 +1,133 @@
+//! Backups in restic's format: the operator's stores, taking backups on demand and on schedule, and reading them back.
+//!
+//! ```text
+//! checkpoint ─► local pack ─► directory (manifest) ─► restic ─► store ─► restic ─► directory ─► restore
+//! ```
+//!
+//! Invariant: neither a freeze nor a handoff waits for a store.
+//! Invariant: a store's location and secrets are in no record and on no command line.
+
+mod caller;
+mod catalog;
+mod checkpoint_file;
+mod create;
+mod location;
+pub mod manifest;
+mod restic;
+mod restore;
+mod resume;
+mod schedule;
+mod sharing;
+mod stores;
+
+use std::collections::BTreeMap;
+use std::fs::DirBuilder;
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Instant;
+
+pub(super) use catalog::Found;
+pub(super) use checkpoint_file::Restoration;
+use godwit_api::error::{ApiProblem, Kind};
+use godwit_api::operation::BackupBook;
+use godwit_config::storage::layout::UPLOADS;
+use godwit_options::error::chain;
+use parking_lot::Mutex;
+use tokio::sync::OwnedMutexGuard;
+
+use super::context::SiteContext;
+use super::failover::Protector;
+use super::loop_core::LoopHandle;
+use super::remote::Remote;
+use super::states::States;
+
+/// Receives the bytes of a transfer that are done, and their total.
+pub(super) type Progress<'a> = &'a (dyn Fn(u64, u64) + Send + Sync);
+
+/// The handle of backups.
+pub(super) struct Backups {
+    context: Arc<SiteContext>,
+    event_loop: LoopHandle,
+    remote: Arc<Remote>,
+    protector: Arc<Protector>,
+    book: Mutex<BackupBook>,
+    /// Held while the book is changed and written.
+    file: tokio::sync::Mutex<sharing::BookFile>,
+    /// Bounds the listings that users run at once: each restic takes 60 MB and a core to derive its key.
+    readers: tokio::sync::Semaphore,
+    writers: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<Writer>>>>,
+}
+
+/// The right to write into a store. A site takes one backup at a time for each, which bounds the copies on its disk.
+#[derive(Default)]
+struct Writer {
+    /// Whether this process's last backup has ended in order, and so has left no lock.
+    is_clean: bool,
+    pruned: Option<Instant>,
+}
+
+impl Backups {
+    /// Reads the book, and starts to share it and to follow the schedules.
+    pub fn start(
+        context: &Arc<SiteContext>,
+        event_loop: LoopHandle,
+        remote: &Arc<Remote>,
+        protector: &Arc<Protector>,
+        states: States,
+    ) -> Arc<Self> {
+        let (file, book) = sharing::BookFile::open(context);
+        let this = Arc::new(Self {
+            context: Arc::clone(context),
+            event_loop,
+            remote: Arc::clone(remote),
+            protector: Arc::clone(protector),
+            book: book.into(),
+            file: file.into(),
+            readers: tokio::sync::Semaphore::new(4),
+            writers: Mutex::default(),
+        });
+        tokio::spawn(context.stopping.clone().run_until_cancelled_owned(Arc::clone(&this).keep_shared()));
+        tokio::spawn(context.stopping.clone().run_until_cancelled_owned(Arc::clone(&this).follow_schedules(states)));
+        this
+    }
+
+    async fn writer(&self, store: &str) -> OwnedMutexGuard<Writer> {
+        let writer = Arc::clone(self.writers.lock().entry(store.to_owned()).or_default());
+        writer.lock_owned().await
+    }
+}
+
+/// A private directory on the data directory's disk. It is removed with this value, or else at the site's next start.
+pub(super) struct Scratch(pub PathBuf);
+
+impl Scratch {
+    fn new(context: &SiteContext) -> Result<Self, ApiProblem> {
+        let path = context.config.data_dir.join(UPLOADS).join(format!("backup-{:08x}", rand::random::<u32>()));
+        let create = || -> io::Result<_> {
+            DirBuilder::new().mode(0o700).create(&path)?;
+            std::path::absolute(&path)
+        };
+        create().map(Self).map_err(local)
+    }
+}
+
+impl Drop for Scratch {
+    fn drop(&mut self) {
+        let path = std::mem::take(&mut self.0);
+        tokio::task::spawn_blocking(|| godwit_disk::remove_tree(path));
+    }
+}
+
+/// The problem of a failure on this site's own disk.
+pub(super) fn local(error: impl std::error::Error) -> ApiProblem {
+    ApiProblem::new(Kind::Failed, format!("cannot keep the backup's temporary files: {}", chain(&error)))
+        .remedy("the site's data directory needs room for the image, and twice for the container's files")
+}
+
+pub(super) async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, ApiProblem> + Send + 'static,
+) -> Result<T, ApiProblem> {
+    tokio::task::spawn_blocking(work).await.map_err(|error| ApiProblem::failed(&error))?
+}

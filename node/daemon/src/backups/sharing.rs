@@ -1,0 +1,168 @@
+//! Keeps the [`BackupBook`] on disk, and passes its changes on to the other sites that command for the operator.
+//!
+//! These sites form a ring by their ids. Each tells its next few reachable ones what it has not told them yet, so a site that
+//! joins or returns hears from its predecessors, and a mesh without stores sends nothing.
+//!
+//! Invariant: sender and addressee each check the other's mandate in their own ledger.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures::future::join_all;
+use godwit_api::caller::Caller;
+use godwit_api::error::{ApiProblem, Kind};
+use godwit_api::operation::{BackupBook, Operation, Target};
+use godwit_config::storage::json;
+use godwit_config::storage::layout::BACKUP_BOOK;
+use godwit_file::WriteOptions;
+use godwit_options::clock::now;
+use godwit_protocol::record::trust::KeyReplacement;
+use godwit_protocol::{Millis, OperatorId, SiteId};
+use serde::{Deserialize, Serialize};
+use tracing::{debug, warn};
+
+use super::{Backups, blocking};
+use crate::context::SiteContext;
+use crate::problem::unsaved;
+
+/// The sites that each site tells.
+const FANOUT: usize = 3;
+
+const TICK: Duration = Duration::from_secs(1);
+
+/// The pause before a site that did not take a message gets the next. Its successor takes its place meanwhile.
+const RETRY: Duration = Duration::from_secs(10);
+
+/// The interval at which a site is told everything again, in case it has lost its file.
+const REPEAT: Duration = Duration::from_secs(600);
+
+/// The time for which the record of an unknown container stays: this site's ledger may lag.
+const UNKNOWN_KEPT: Millis = Millis(3_600_000);
+
+#[derive(Default, Serialize, Deserialize)]
+struct Stored {
+    operator: Option<OperatorId>,
+    book: BackupBook,
+}
+
+pub(super) struct BookFile {
+    path: PathBuf,
+    operator: Option<OperatorId>,
+}
+
+impl BookFile {
+    /// Reads the book. One that is damaged is set aside, and so is one of a former operator, whose secrets must not spread.
+    pub fn open(context: &SiteContext) -> (Self, BackupBook) {
+        let (path, own) = (context.config.data_dir.join(BACKUP_BOOK), context.own_operator());
+        let is_ours = |stored: &Stored| {
+            stored
+                .operator
+                .zip(own)
+                .is_none_or(|(its, own)| KeyReplacement::follow(&context.operator.replaced, its) == own)
+        };
+        let stored = json::read(&path).ok().map(Option::unwrap_or_default).filter(is_ours).unwrap_or_else(|| {
+            let aside = path.with_extension(now().0.to_string());
+            warn!(file = %aside.display(), "the list of backup stores is damaged or another operator's, and is set aside");
+            let _ = std::fs::rename(&path, aside);
+            Stored::default()
+        });
+        (Self { path, operator: own.or(stored.operator) }, stored.book)
+    }
+}
+
+impl Backups {
+    /// Changes the book, and writes it. The change holds in memory even if the disk is full, which a failed backup must report.
+    pub(super) async fn change(&self, edit: impl FnOnce(&mut BackupBook)) -> Result<(), ApiProblem> {
+        let (file, state) = (self.file.lock().await, self.context.ledger.borrow().clone());
+        let mut book = self.book.lock().clone();
+        edit(&mut book);
+        book.records.retain(|id, record| state.container(id).is_some() || now().since(record.changed) < UNKNOWN_KEPT);
+        if std::mem::replace(&mut *self.book.lock(), book.clone()) == book {
+            return Ok(());
+        }
+        let (path, stored) = (file.path.clone(), Stored { operator: file.operator, book });
+        let write = move || {
+            godwit_file::write(&path, serde_json::to_vec(&stored)?, WriteOptions::DURABLE.mode(0o600).concurrent())
+        };
+        blocking(move || write().map_err(unsaved)).await
+    }
+
+    /// Whether a site is this one, or both command for the same operator.
+    pub fn shares_with(&self, site: &SiteId) -> bool {
+        let state = self.context.ledger.borrow();
+        let commands = |site: &SiteId| {
+            let mandate = state.declaration(site).and_then(|declared| declared.mandate.as_ref());
+            state.is_eligible(site)
+                && mandate.is_some_and(|it| {
+                    it.body.commands && Some(it.author) == self.context.own_operator() && !state.is_void(it)
+                })
+        };
+        *site == self.context.me || commands(site) && commands(&self.context.me)
+    }
+
+    pub fn check_shares_with(&self, site: &SiteId) -> Result<(), ApiProblem> {
+        if self.shares_with(site) {
+            return Ok(());
+        }
+        let [its, own] = [site, &self.context.me].map(|site| self.context.name_of(site));
+        Err(ApiProblem::new(
+            Kind::Conflict,
+            format!("{its} and {own} share no stores: both must command for the same operator"),
+        )
+        .remedy("use a site that does, and keep the container at such sites with `godwit update --sites`"))
+    }
+
+    /// The other sites that get the book, in the order of the ring.
+    pub(super) fn peers(&self) -> Vec<SiteId> {
+        let mut sites: Vec<_> = self.context.ledger.borrow().members().map(|member| member.site).collect();
+        sites.retain(|site| *site != self.context.me && self.shares_with(site));
+        sites.sort_by_key(|site| (*site < self.context.me, *site));
+        sites
+    }
+
+    /// Takes a part of another site's book, and then opens the store `probe`.
+    pub async fn hear(&self, sender: SiteId, news: BackupBook, probe: Option<String>) -> Result<(), ApiProblem> {
+        self.check_shares_with(&sender)?;
+        self.change(|book| book.merge(&news)).await?;
+        match probe {
+            Some(name) => self.probe(&self.store(Some(&name))?).await,
+            None => Ok(()),
+        }
+    }
+
+    pub(super) async fn tell(&self, site: SiteId, news: BackupBook, probe: Option<String>) -> Result<(), ApiProblem> {
+        self.check_shares_with(&site)?;
+        self.remote.ask(Target::Site(site), &Caller::local(), Operation::ShareBackups(news, probe)).await
+    }
+
+    pub(super) async fn keep_shared(self: Arc<Self>) {
+        let mut told = BTreeMap::<SiteId, (Instant, BackupBook)>::new();
+        let mut failed = BTreeMap::<SiteId, Instant>::new();
+        loop {
+            tokio::time::sleep(TICK).await;
+            if self.book.lock().stores.is_empty() {
+                continue;
+            }
+            failed.retain(|_, at| at.elapsed() < RETRY);
+            let mut next = self.peers();
+            next.retain(|site| self.context.net.is_reachable(site) && !failed.contains_key(site));
+            next.truncate(FANOUT);
+            told.retain(|site, (since, _)| next.contains(site) && since.elapsed() < REPEAT);
+            let mut messages = Vec::new();
+            for site in next {
+                let (_, known) = told.entry(site).or_insert_with(|| (Instant::now(), BackupBook::default()));
+                let Some(news) = self.book.lock().news_for(known) else { continue };
+                known.merge(&news);
+                let telling = self.tell(site, news, None);
+                messages.push(async move { telling.await.err().map(|error| (site, error)) });
+            }
+            for (site, error) in join_all(messages).await.into_iter().flatten() {
+                debug!(to = %site.short(), %error, "cannot share the backup stores");
+                failed.insert(site, Instant::now());
+                told.remove(&site);
+            }
+        }
+    }
+}

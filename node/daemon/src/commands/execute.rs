@@ -1,0 +1,276 @@
+//! Executes each operation, whether this site or another has given it.
+
+use std::sync::Arc;
+
+use godwit_api::acting;
+use godwit_api::error::{ApiProblem, Kind};
+use godwit_api::operation::{Local, Operation};
+use godwit_api::view::FileAction;
+use godwit_containers::admission::Refusal;
+use godwit_protocol::ContainerId;
+use serde::Serialize;
+use tokio::sync::mpsc;
+
+use super::{Commands, authority};
+use crate::admission::{Principal, Way};
+use crate::images::StoredImages;
+use crate::lifecycle::{Destination, Loss};
+use crate::reads::Reception;
+use crate::remote::Execution;
+use crate::remote::wire::Frame;
+
+impl Commands {
+    /// Runs each command of the queue in a task of its own.
+    pub async fn serve(self: Arc<Self>, mut queue: mpsc::UnboundedReceiver<Execution>) {
+        while let Some(execution) = queue.recv().await {
+            let (this, out) = (Arc::clone(&self), execution.out.clone());
+            tokio::spawn(acting::scope(execution.actor.clone(), async move {
+                tokio::select! {
+                    () = out.closed() => {}
+                    last = this.run(execution) => drop(out.send(last.unwrap_or_else(Frame::Problem)).await),
+                }
+            }));
+        }
+    }
+
+    /// Authorises and executes a command, and returns its last frame.
+    async fn run(self: &Arc<Self>, execution: Execution) -> Result<Frame, ApiProblem> {
+        if let Some(command) = &execution.signed
+            && !authority::admit(&self.context, execution.sender, command, &execution.operation)?
+        {
+            return Ok(Frame::Moved);
+        }
+        if let Some(container) = execution.container.filter(|_| !only_reads(&execution.operation)) {
+            self.give_way(container).await?;
+        }
+        let followed = execution.container.filter(|_| !self.remote.is_never_forwarded(&execution.operation));
+        let (is_about_volumes, out) = (changes_volumes(&execution.operation), execution.out.clone());
+        let mut last = self.execute(execution).await;
+        if is_about_volumes {
+            self.volumes.settle().await;
+            let state = self.context.ledger.borrow().clone();
+            match &mut last {
+                Ok(Frame::Answer { height, .. }) => *height = state.height().0,
+                // A session ends without an answer, and a site of an earlier release expects none.
+                Ok(Frame::Exec(_)) if state.records_volumes() => drop(out.send(self.answer(Ok(()))?).await),
+                _ => {}
+            }
+        }
+        match last {
+            Err(ApiProblem { kind: Kind::Conflict, .. }) if followed.is_some_and(|id| self.is_elsewhere(&id)) => {
+                Ok(Frame::Moved)
+            }
+            last => last,
+        }
+    }
+
+    async fn execute(self: &Arc<Self>, execution: Execution) -> Result<Frame, ApiProblem> {
+        let Execution { container, operation, sender, principal, nonce, inputs, out, .. } = execution;
+        if let Some((way, container)) = way_into(&operation, &principal).zip(container) {
+            self.context.admission().check(&way, &container).map_err(privileged)?;
+        }
+        if sender != self.context.me
+            && matches!(operation, Operation::Deploy { .. } | Operation::Remove { .. } | Operation::Revise(_))
+        {
+            // The sender's ledger would not show a pending change.
+            self.event_loop.core(|core| core.check_ledger("a change from another site")).await??;
+        }
+        let named = container.ok_or_else(|| ApiProblem::new(Kind::Invalid, "the command names no container"));
+        let _awake = match (&operation, container) {
+            (Operation::Exec(_) | Operation::Copy(..), Some(container)) => {
+                Some(self.lifecycle.keep_awake(container).await?)
+            }
+            _ => None,
+        };
+        match operation {
+            Operation::Sleep => self.answer(self.lifecycle.sleep(named?).await),
+            Operation::Wake => self.answer(self.lifecycle.wake(named?).await),
+            Operation::Start => self.answer(self.lifecycle.start(named?).await),
+            Operation::Stop => self.answer(self.lifecycle.stop(named?).await),
+            Operation::Remove { force } => self.answer(self.lifecycle.remove(named?, force).await),
+            Operation::Migrate { prefer, force } => {
+                self.answer(self.lifecycle.migrate(named?, Destination::Best { prefer }, Loss::of_force(force)).await)
+            }
+            Operation::MigrateTo { site, force } => {
+                self.answer(self.lifecycle.migrate(named?, Destination::Only(site), Loss::of_force(force)).await)
+            }
+            Operation::MigrateRestarting { prefer, to } => {
+                let destination = to.map_or(Destination::Best { prefer }, Destination::Only);
+                self.answer(self.lifecycle.migrate(named?, destination, Loss::Memory).await)
+            }
+            Operation::Bind { add, remove } => self.answer(self.bind(named?, add, remove).await),
+            Operation::Protect { on_site_loss, every } => {
+                self.answer(self.protector.protect(named?, on_site_loss, every).await)
+            }
+            Operation::Vehicle(client) => {
+                self.answer(self.event_loop.core(move |core| Reception::of(core, &named?, &client)).await?)
+            }
+            Operation::Restart => self.answer(self.lifecycle.restart(named?).await),
+            Operation::Revise(order) => {
+                Box::pin(self.revise_here(named?, *order, Way::Update(principal), (sender, nonce, &out))).await
+            }
+            Operation::CancelUpdate => self.answer(self.cancel_update(named?).await),
+            Operation::Specification(id, number) => self.answer(self.specification(id, number, sender).await),
+            Operation::LendImage(id, image) => self.lend_image(id, image, (sender, nonce, &out)).await,
+            Operation::PodReport => self.answer(self.lifecycle.pod_report(named?).await),
+            Operation::TerminatePod { grace_s } => self.answer(self.lifecycle.terminate_pod(named?, grace_s).await),
+            Operation::Stats => self.answer(self.usage_here(named?).await),
+            Operation::Transfer => self.answer(self.transfer_here(named?).await),
+            Operation::Runs => self.answer(self.lifecycle.job_view(named?).await),
+            Operation::Check { inventory } => self.answer(self.check_here(named?, inventory).await),
+            Operation::Inspect => self.answer(self.inspect_here(named?).await),
+            Operation::Logs { tail } => self.send_log(named?, tail, false, &out).await,
+            Operation::Follow { tail, after } => self.send_followed_log(named?, tail, after, false, &out).await,
+            Operation::TimedLogs { follow: false, tail, .. } => self.send_log(named?, tail, true, &out).await,
+            Operation::TimedLogs { tail, after, .. } => self.send_followed_log(named?, tail, after, true, &out).await,
+            Operation::Exec(exec) => self.run_exec(named?, *exec, inputs, &out).await,
+            Operation::Copy(volume, action) => self.copy_here(named?, (volume, action), inputs, &out).await,
+            Operation::CopyKept(of, name, action) => self.copy_kept(of, (name, action), inputs, &out).await,
+            Operation::Deploy { deploy, image } => {
+                self.answer(self.deploy_here(*deploy, Way::Deploy(principal), image, sender, nonce, &out).await)
+            }
+            Operation::Admit(deploy) => {
+                self.admit_here(&deploy, Way::Check(principal)).await?;
+                self.answer(self.check_pull_policy(&deploy).await)
+            }
+            Operation::DockerVolume(name) => self.answer(self.docker_volume(&name).await),
+            Operation::Fleet(question) => Box::pin(self.answer_about_fleets(question, (sender, nonce, &out))).await,
+            Operation::Mandate => self.answer(Ok(self.context.mandate())),
+            Operation::Drain { on } => self.answer(self.drain(on).await),
+            Operation::Usage(container) => self.answer(Ok(self.reads.usage.container(&container))),
+            Operation::Resolve(image) => self.answer(self.context.disk.pull_for_check(image.to_string()).await),
+            Operation::Images(tenant, action) => {
+                let (tenant, is_local) = (tenant.as_ref().map(|name| name.as_str()), sender == self.context.me);
+                self.answer(StoredImages { context: &self.context, tenant, is_local }.act(action).await)
+            }
+            Operation::Serve(serve) => self.answer(Arc::clone(&self.services).host_request(serve).await),
+            Operation::Volumes(of) => self.answer(self.volumes.names_here(&of).await),
+            Operation::RemoveVolume(of, name) => self.answer(self.volumes.remove(&of, &name).await),
+            Operation::MoveVolume(of, name, to) => {
+                self.answer(Box::pin(self.volumes.send((&of, &name), (to, principal.is_tenant()), Some(&out))).await)
+            }
+            Operation::FetchVolume { entry, tenant, bytes } => {
+                self.answer(Box::pin(self.volumes.fetch(sender, (entry, tenant, bytes), &out)).await)
+            }
+            Operation::RemainingVolumes => self.answer(self.volumes.remaining().await),
+            Operation::Update(patch, tenancy) => {
+                self.answer(Box::pin(self.update(named?, *patch, tenancy.take()?)).await)
+            }
+            Operation::RollBack(to, tenancy) => {
+                self.answer(Box::pin(self.roll_back(named?, to, tenancy.take()?)).await)
+            }
+            Operation::Constrain(wanted) => self.answer(self.constrain(named?, *wanted, principal).await),
+            Operation::CreateBackup(request) => self.answer(self.create_backup_here(named?, request, &out).await),
+            Operation::RestoreBackup(tenant, request) => {
+                let by = (sender, principal, tenant.map(|name| name.to_string()));
+                self.answer(self.restore_here(*request, by, &out).await)
+            }
+            Operation::ShareBackups(news, probe) => self.answer(Box::pin(self.backups.hear(sender, news, probe)).await),
+            Operation::BackUp { files_only } => {
+                Ok(Frame::File(Local::new(self.protector.back_up(named?, files_only, principal.is_tenant()).await?)))
+            }
+            Operation::Restore { backup, files_only } => {
+                self.answer(self.restore(backup.take()?, files_only, principal).await)
+            }
+        }
+    }
+
+    pub(super) fn answer(&self, result: Result<impl Serialize, ApiProblem>) -> Result<Frame, ApiProblem> {
+        let value = serde_json::to_value(result?).map_err(|error| ApiProblem::failed(&error))?;
+        Ok(Frame::Answer { height: self.context.ledger.borrow().height().0, value })
+    }
+
+    fn is_elsewhere(&self, container: &ContainerId) -> bool {
+        self.context.ledger.borrow().container(container).is_some_and(|known| known.owner != self.context.me)
+    }
+}
+
+/// Whether an operation may make, take or delete a kept volume. Its caller expects the ledger to show that.
+fn changes_volumes(operation: &Operation) -> bool {
+    match operation {
+        Operation::Deploy { .. }
+        | Operation::Remove { .. }
+        | Operation::RemoveVolume(..)
+        | Operation::FetchVolume { .. } => true,
+        Operation::Revise(order) => order.signed.is_some(),
+        Operation::CopyKept(.., action) => matches!(action, FileAction::Fill | FileAction::Import { .. }),
+        _ => false,
+    }
+}
+
+/// The way by which an operation enters or changes a container, and so needs what that container has.
+fn way_into(operation: &Operation, by: &Principal) -> Option<Way> {
+    // No wildcard: a new operation does not compile until it is judged here.
+    match operation {
+        // A backup holds the container's memory, files and secrets.
+        Operation::Exec(_) | Operation::Copy(..) | Operation::BackUp { .. } | Operation::CreateBackup(_) => {
+            Some(Way::Exec(by.clone()))
+        }
+        Operation::Bind { .. } | Operation::Protect { .. } | Operation::Revise(_) => Some(Way::Update(by.clone())),
+        // These first wait until this site's ledger is current, and then make the check of an update.
+        Operation::Update(..) | Operation::RollBack(..) | Operation::Constrain(_) => None,
+        Operation::Start
+        | Operation::Stop
+        | Operation::Restart
+        | Operation::Sleep
+        | Operation::Wake
+        | Operation::CancelUpdate
+        | Operation::Specification(..)
+        | Operation::LendImage(..)
+        | Operation::Remove { .. }
+        | Operation::Migrate { .. }
+        | Operation::MigrateTo { .. }
+        | Operation::MigrateRestarting { .. }
+        | Operation::PodReport
+        | Operation::TerminatePod { .. }
+        | Operation::Stats
+        | Operation::Transfer
+        | Operation::Runs
+        | Operation::Vehicle(_)
+        | Operation::Check { .. }
+        | Operation::Inspect
+        | Operation::Logs { .. }
+        | Operation::Follow { .. }
+        | Operation::TimedLogs { .. }
+        | Operation::Deploy { .. }
+        | Operation::Restore { .. }
+        | Operation::RestoreBackup(..)
+        | Operation::ShareBackups(..)
+        | Operation::Admit(_)
+        | Operation::DockerVolume(_)
+        | Operation::Fleet(_)
+        | Operation::Mandate
+        | Operation::Drain { .. }
+        | Operation::Usage(_)
+        | Operation::Resolve(_)
+        | Operation::Images(..)
+        | Operation::Serve(_)
+        | Operation::Volumes(_)
+        | Operation::MoveVolume(..)
+        | Operation::FetchVolume { .. }
+        | Operation::RemainingVolumes
+        | Operation::CopyKept(..)
+        | Operation::RemoveVolume(..) => None,
+    }
+}
+
+pub(crate) fn privileged(refusal: Refusal) -> ApiProblem {
+    Refusal { problem: format!("{}, which the container or its group has", refusal.problem), ..refusal }.into()
+}
+
+/// Whether an operation works beside an open offer, and leaves it alone.
+const fn only_reads(operation: &Operation) -> bool {
+    use Operation::{Check, Follow, Inspect, Logs, PodReport, Stats, TimedLogs, Transfer, Vehicle};
+    matches!(
+        operation,
+        Stats
+            | Transfer
+            | Inspect
+            | PodReport
+            | Vehicle(_)
+            | Check { .. }
+            | Logs { .. }
+            | Follow { .. }
+            | TimedLogs { .. }
+    )
+}

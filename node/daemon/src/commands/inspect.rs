@@ -1,0 +1,127 @@
+//! Reports a container's resource use, its specification, and whether it can move.
+
+use std::sync::Arc;
+
+use godwit_api::caller::Caller;
+use godwit_api::error::ApiProblem;
+use godwit_api::operation::{Operation, Target};
+use godwit_api::view::{CheckView, ObstacleView, SpecView, StatsView, UsageView};
+use godwit_checkpoint::inventory::Obstacle;
+use godwit_containers::Movability;
+use godwit_containers::containers::LEFT_TO_HOOK;
+use godwit_containers::network::zone::Reach;
+use godwit_options::clock::now;
+use godwit_protocol::cluster::PodHome;
+use godwit_protocol::device::MoveWay;
+use godwit_protocol::site::{Input, Observation};
+use godwit_protocol::version::FILE_RULES;
+use godwit_protocol::{ContainerId, Millis};
+
+use super::Commands;
+use crate::admission::DefinedBy;
+use crate::problem::{engine, unknown};
+use crate::routing::zones::zone;
+
+impl Commands {
+    /// Combines a container's resource use, as its owner reports it, with its name and limits from the ledger.
+    pub async fn stats(self: Arc<Self>, container: ContainerId, caller: Caller) -> Result<StatsView, ApiProblem> {
+        let usage = self.remote.ask(Target::Container(container), &caller, Operation::Stats).await?;
+        let known = self.context.ledger.borrow().container(&container).cloned().ok_or_else(|| unknown(&container))?;
+        Ok(StatsView {
+            container,
+            name: known.register.name.to_string(),
+            owner: known.owner,
+            owner_name: self.context.name_of(&known.owner),
+            cpu_m: known.register.profile.cpu,
+            memory_bytes: known.register.profile.memory,
+            usage,
+        })
+    }
+
+    pub(super) async fn usage_here(&self, container: ContainerId) -> Result<Option<UsageView>, ApiProblem> {
+        self.event_loop
+            .core(move |core| {
+                let used = core.load.containers.get(&container);
+                let usage = used.map(|used| UsageView { cpu_m: used.cpu, memory_bytes: used.memory });
+                core.check_owned(&container).map(|()| usage)
+            })
+            .await?
+    }
+
+    pub(super) async fn check_here(&self, container: ContainerId, inventory: bool) -> Result<CheckView, ApiProblem> {
+        self.event_loop.core(move |core| core.is_ours_and_at_rest(&container)).await??;
+        let (stopped, obstacle) = self.lifecycle.inspect_for_move(container).await?;
+        let mut found = match stopped {
+            true => Movability::default(),
+            false => self.context.runtime.movability(container, inventory).await.map_err(engine)?,
+        };
+        let state = self.context.ledger.borrow().clone();
+        let restartable = obstacle.is_none()
+            && state.rules() >= FILE_RULES
+            && !state.container_attributes(&container).has::<PodHome>();
+        let way =
+            if stopped { Ok(None) } else { self.event_loop.core(move |core| core.site.way_of(&container)).await? };
+        if way == Ok(Some(MoveWay::Restart)) {
+            found.obstacles.clear();
+        }
+        let left_to_hook = Vec::from_iter(found.obstacles.extract_if(.., |it| it.remedy == LEFT_TO_HOOK));
+        found.obstacles.extend(obstacle.into_iter().chain(way.is_err().then(|| {
+            let object = "fits only sites with another driver, or without checkpoints for the device that it holds";
+            Obstacle::of_container(object, "compare the devices in `godwit sites`")
+        })));
+        let register = state.container(&container).ok_or_else(|| unknown(&container))?.register.clone();
+        // A member of a group that can move may have exited.
+        if let Ok(footprint) = self.context.runtime.footprint(container).await {
+            let observed = Input::Observed(Observation::Footprint(container, footprint));
+            self.event_loop.core(move |core| core.enqueue_site_input(observed)).await?;
+        }
+        let memory = found.memory;
+        let predicted = self.event_loop.core(move |core| core.site.predict_downtime_of(now(), &container, memory));
+        let predicted_downtime_ms = if stopped { Millis(0) } else { predicted.await? };
+        let view = |obstacle: Obstacle| ObstacleView {
+            problem: format!("{} {}", obstacle.process.as_deref().unwrap_or("the container"), obstacle.object),
+            remedy: obstacle.remedy,
+        };
+        Ok(CheckView {
+            container,
+            name: register.name.to_string(),
+            way: way.ok().flatten().filter(|_| found.obstacles.is_empty()),
+            left_to_hook: left_to_hook.into_iter().map(|it| view(it).problem).collect(),
+            movable: found.obstacles.is_empty(),
+            obstacles: found.obstacles.into_iter().map(view).collect(),
+            stopped,
+            restartable,
+            memory_bytes: memory,
+            processes: found.processes,
+            predicted_downtime_ms,
+            inventory: found
+                .inventory
+                .map(serde_json::to_value)
+                .transpose()
+                .map_err(|error| ApiProblem::failed(&error))?,
+        })
+    }
+
+    pub(super) async fn inspect_here(&self, container: ContainerId) -> Result<SpecView, ApiProblem> {
+        self.event_loop.core(move |core| core.check_owned(&container)).await??;
+        let mut deploy = self.context.runtime.inspect(container).await.map_err(engine)?.deploy;
+        deploy.options.files.iter_mut().for_each(|file| file.content.clear());
+        deploy.options.pod_member.iter_mut().for_each(|member| member.data = None);
+        let ending = self.reads.ending(&container).await?;
+        let defined_by: Option<DefinedBy> = self.context.ledger.borrow().container_attributes(&container).get();
+        let state = self.context.ledger.borrow();
+        Ok(SpecView {
+            shared_network: Some(zone(&state, state.container_attributes(&container)).is_open()),
+            hostname: deploy.hostname(),
+            ports: deploy.ports.into_iter().map(crate::spec::request_port).collect(),
+            published: Vec::new(),
+            command: deploy.command,
+            env: deploy.env,
+            volumes: deploy.volumes,
+            options: deploy.options,
+            ending,
+            service_site: defined_by.map(|by| by.site),
+            service_operator: defined_by.and_then(|by| by.operator),
+        })
+    }
+}

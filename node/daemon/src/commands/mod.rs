@@ -1,0 +1,69 @@
+//! Executes operations at this site, and runs the caller's side of commands that stream or take several steps.
+//!
+//! ```text
+//! route ─► Operation ─► remote ─► authority (for another site) ─► execute ─► a feature's handle ─► event loop, engine
+//! ```
+//!
+//! Each command runs in a task of its own, which ends when its caller disconnects.
+
+mod action_log;
+mod authority;
+mod client_tokens;
+mod clients;
+mod copy;
+mod deploy;
+mod docker_volumes;
+mod drain;
+mod exec;
+pub(crate) mod execute;
+mod host;
+mod images;
+mod inspect;
+mod lines;
+mod logs;
+mod moving;
+mod provider;
+mod pull_policy;
+mod trust;
+mod volumes;
+
+use std::sync::Arc;
+
+pub(super) use exec::ExecSessions;
+
+use super::backups::Backups;
+use super::context::SiteContext;
+use super::failover::Protector;
+use super::handoff::ImageTransfers;
+use super::lifecycle::Lifecycle;
+use super::loop_core::LoopHandle;
+use super::reads::Reads;
+use super::remote::Remote;
+use super::services::Services;
+use super::volumes::Volumes;
+
+/// The handles with which commands are executed.
+pub(super) struct Commands {
+    pub context: Arc<SiteContext>,
+    pub event_loop: LoopHandle<ExecSessions>,
+    pub remote: Arc<Remote>,
+    pub lifecycle: Lifecycle,
+    pub protector: Arc<Protector>,
+    pub backups: Arc<Backups>,
+    pub services: Arc<Services>,
+    pub volumes: Arc<Volumes>,
+    pub reads: Reads,
+    /// Held while an identity provider is put in force.
+    pub adopting: tokio::sync::Mutex<()>,
+    pub users: godwit_api::users::Users,
+    /// The earliest time for the next head of the log of actions. Held while one is appended.
+    pub next_head: tokio::sync::Mutex<tokio::time::Instant>,
+    /// Held while the file of enrolment tokens changes.
+    pub tokens: Arc<parking_lot::Mutex<()>>,
+    pub gateway: godwit_access::gateway::Gateway,
+    pub images: ImageTransfers,
+    pub fleets: crate::fleets::FleetMemory,
+    /// Serialises changes of clients and of constraints. Their records replace a container's whole list, so concurrent
+    /// updates would undo each other.
+    pub binding: tokio::sync::Mutex<()>,
+}

@@ -1,0 +1,75 @@
+//! Appends the operator's choice of an identity provider, and puts the ledger's choice in force at this site.
+
+use std::sync::Arc;
+
+use godwit_api::error::{ApiProblem, Kind};
+use godwit_api::oidc::Provider;
+use godwit_api::view::OidcSettings;
+use godwit_ledger::state::State;
+use godwit_protocol::bounded::Text;
+use godwit_protocol::record::user::{MAX_PROVIDER, ProviderChoice, UserChange};
+use godwit_protocol::version::USER_RULES;
+use godwit_protocol::{Hash, Signed, encode};
+use tracing::warn;
+
+use super::Commands;
+use crate::problem::require_rules;
+
+impl Commands {
+    pub async fn choose_provider(self: Arc<Self>, settings: Option<OidcSettings>) -> Result<(), ApiProblem> {
+        self.await_declaration().await;
+        let state = self.context.ledger.borrow().clone();
+        require_rules(&state, USER_RULES, "an identity provider")?;
+        let key = self.context.operator.key.as_ref().ok_or_else(|| {
+            ApiProblem::new(
+                Kind::Conflict,
+                "only the operator key changes the identity provider, and this site lacks it",
+            )
+            .remedy("run the command at the site that has it, which is usually the one of `godwit up`")
+        })?;
+        let settings = settings.map(|settings| Text::new(&serde_json::json!(settings).to_string())).transpose();
+        let settings = settings.map_err(|_| {
+            ApiProblem::new(Kind::TooLarge, format!("the provider's settings have more than {MAX_PROVIDER} bytes"))
+                .remedy("give only the provider's own authority, and grant roles by groups")
+        })?;
+        let operator = key.verifying_key().into();
+        if state.provider(operator).and_then(|present| present.settings.as_ref()) == settings.as_ref() {
+            return Ok(());
+        }
+        let choice = ProviderChoice { version: state.next_provider_version(operator), settings };
+        let signed = Signed::sign(&state.mesh(), key, choice).map_err(|error| ApiProblem::failed(&error))?;
+        self.event_loop.append(UserChange::Provider(signed.into_signed()).into()).await?;
+        self.adopt_provider().await;
+        Ok(())
+    }
+
+    /// The choice of this site's operator. The site's own files say who that is.
+    fn chosen_provider<'a>(&self, state: &'a State) -> Option<&'a ProviderChoice> {
+        state.provider(self.context.mandate().filter(|mandate| !state.is_void(mandate))?.author)
+    }
+
+    /// Puts the present choice in force, and returns it.
+    pub async fn adopt_provider(&self) -> Option<ProviderChoice> {
+        let _turn = self.adopting.lock().await;
+        let choice = self.chosen_provider(&self.context.ledger.borrow()).cloned();
+        let id = Hash::of(&encode(&(self.context.own_operator(), &choice)).unwrap_or_default());
+        let settings = choice.as_ref().and_then(|choice| choice.settings.as_ref()).and_then(|json| {
+            let unreadable = |error: &_| warn!(%error, "cannot read the identity provider's settings: upgrade godwit");
+            serde_json::from_str(json.as_str()).inspect_err(unreadable).ok()
+        });
+        let provider =
+            settings.map(|settings| Provider::new(id, settings, self.context.config.api.oidc_secret_file.clone()));
+        if let Err(problem) = self.users.set_provider(provider).await {
+            warn!(%problem, "cannot delete the ended sessions of the identity provider");
+        }
+        choice
+    }
+
+    /// Adopts each choice after the `adopted` one.
+    pub async fn follow_provider(self: Arc<Self>, mut adopted: Option<ProviderChoice>) {
+        let mut ledger = self.context.ledger.clone();
+        while ledger.wait_for(|state| self.chosen_provider(state) != adopted.as_ref()).await.is_ok() {
+            adopted = self.adopt_provider().await;
+        }
+    }
+}

@@ -1,0 +1,110 @@
+//! Keeps this site's declaration in the ledger, changes containers' constraints, and acts on the operator's new keys.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use godwit_api::error::ApiProblem;
+use godwit_api::view::ConstraintsView;
+use godwit_config::storage::operator::Credentials;
+use godwit_deadline::scaled;
+use godwit_ledger::state::State;
+use godwit_options::clock::now;
+use godwit_protocol::bounded::List;
+use godwit_protocol::record::trust::{Declaration, Revocation, TrustChange};
+use godwit_protocol::version::CONSTRAINT_RULES;
+use godwit_protocol::{ContainerId, RecordId, Signed};
+use tokio::time::{sleep, timeout};
+use tracing::debug;
+
+use super::Commands;
+use crate::admission::{Principal, Way};
+use crate::constraints;
+use crate::loop_core::{Step, TICK};
+use crate::problem::unknown;
+
+/// The longest wait for this site's declaration, by a deployment that follows the site's start at once.
+const DECLARATION_WAIT: Duration = Duration::from_secs(5);
+
+impl Commands {
+    /// Appends this site's declaration whenever the ledger's differs from it.
+    pub async fn keep_declared(self: Arc<Self>) {
+        let mut ledger = self.context.ledger.clone();
+        while ledger.wait_for(|state| self.undeclared(state).is_some()).await.is_ok() {
+            if let Err(problem) = self.declare().await {
+                debug!(%problem, "cannot declare this site's operator and labels yet");
+                sleep(TICK).await;
+            }
+        }
+    }
+
+    async fn declare(self: &Arc<Self>) -> Result<(), ApiProblem> {
+        let this = Arc::clone(self);
+        let submitted = self.event_loop.core(move |core| {
+            core.check_awake()?;
+            this.undeclared(core.ledger.state()).map(|new| core.submit(TrustChange::Declare(new).into())).transpose()
+        });
+        match submitted.await?? {
+            Some(pending) => pending.committed().await.map(drop),
+            None => Ok(()),
+        }
+    }
+
+    /// This site's declaration, if the ledger lacks it and would accept it.
+    fn undeclared(&self, state: &State) -> Option<Declaration> {
+        let context = &self.context;
+        let declaration = Declaration {
+            mandate: context.mandate().filter(|mandate| !state.is_void(mandate)),
+            labels: context.config.labels.clone(),
+            replaced: List::first(context.operator.replaced.iter().copied()),
+        };
+        let differs = *state.declaration(&context.me).unwrap_or(&Declaration::default()) != declaration;
+        (differs && state.rules() >= CONSTRAINT_RULES && state.is_eligible(&context.me)).then_some(declaration)
+    }
+
+    /// Waits a short time for the ledger to show this site's operator and labels. A site that is cut off from the other
+    /// validators waits only just after its start, when its connections may still come.
+    pub(super) async fn await_declaration(&self) {
+        let (context, mut wait) = (&self.context, scaled(DECLARATION_WAIT));
+        let mut ledger = context.ledger.clone();
+        let mut validators = ledger.borrow().validators().to_vec();
+        validators.retain(|site| *site != context.me);
+        if !validators.is_empty() && validators.iter().all(|site| context.net.is_silent(site)) {
+            wait = wait.saturating_sub(Duration::from_millis(now().since(context.started).0));
+        }
+        drop(timeout(wait, ledger.wait_for(|state| self.undeclared(state).is_none())).await);
+    }
+
+    /// Replaces the given fields of a container's constraints. The container's owner need not be reachable.
+    pub(super) async fn constrain(
+        &self,
+        container: ContainerId,
+        wanted: ConstraintsView,
+        by: Principal,
+    ) -> Result<(), ApiProblem> {
+        let _turn = self.binding.lock().await;
+        let state = self.event_loop.core(|core| core.check_awake().map(|()| core.ledger.state().clone())).await??;
+        state.container(&container).ok_or_else(|| unknown(&container))?;
+        self.context.admission_at(&state).check(&Way::Update(by), &container)?;
+        let present = state.constraints(&container).unwrap_or_default();
+        let constraints = constraints::resolve(&state, &self.context.operator, &wanted.or((&present).into()))?;
+        if constraints == present {
+            return Ok(());
+        }
+        self.event_loop.append(TrustChange::Constrain { container, constraints }.into()).await.map(drop)
+    }
+
+    pub async fn revoke(self: Arc<Self>, revocation: Signed<Revocation>) -> Result<RecordId, ApiProblem> {
+        self.event_loop.append(TrustChange::Revoke(revocation).into()).await
+    }
+
+    /// Restarts this process if the operator's files have changed. That also ends every session of the former key's sites.
+    pub async fn reload_operator(self: Arc<Self>) -> Result<(), ApiProblem> {
+        let (context, present) = (&self.context, &self.context.operator);
+        let read = Credentials::load(&context.config.key, &context.net.mesh(), context.me);
+        let read = read.map_err(|error| ApiProblem::failed(&error))?;
+        if (&read.key, &read.mandate, &read.replaced) != (&present.key, &present.mandate, &present.replaced) {
+            self.event_loop.core(|core| core.queue.push_back(Step::Reexecute)).await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,194 @@
+//! The identity, settings and handles that all parts of a running site share, on any thread.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use ed25519_dalek::SigningKey;
+use godwit_api::error::ApiProblem;
+use godwit_api::request::Notice;
+use godwit_config::Config;
+use godwit_config::storage::json;
+use godwit_config::storage::layout::{DRAINED, ENDED, ENGINE, RESTARTED, STARTED_ALONE, STOPPED, UNSETTLED};
+use godwit_config::storage::markers::Markers;
+use godwit_config::storage::operator::Credentials;
+use godwit_containers::Range;
+use godwit_containers::admission::Gate;
+use godwit_containers::containers::merge_kept_volumes;
+use godwit_containers::lazy::LazyRuntime;
+use godwit_ledger::state::{KeptVolume, State};
+use godwit_net::Endpoint;
+use godwit_protocol::actor::Actor;
+use godwit_protocol::handoff::direct::DirectMessage;
+use godwit_protocol::operator::{Home, Mandate, Realm, TenantName};
+use godwit_protocol::record::trust::KeyReplacement;
+use godwit_protocol::volume::VolumeId;
+use godwit_protocol::{ContainerId, Hash, OperatorId, Signed, SiteId, Time, Verified};
+use parking_lot::Mutex;
+use tokio::sync::{broadcast, watch};
+use tokio_util::sync::CancellationToken;
+use tracing::warn;
+
+use super::admission::Admission;
+use super::disk::DiskKeeper;
+use super::gossip::send_direct;
+use super::mesh_clock::MeshClock;
+use super::metrics::Metrics;
+use super::volume_store::VolumeStore;
+
+/// The site's shared identity, settings and handles. Reading them never waits for the event loop.
+pub(super) struct SiteContext {
+    pub me: SiteId,
+    pub key: SigningKey,
+    pub operator: Credentials,
+    pub config: Config,
+    /// The address range of the mesh's containers.
+    pub range: Range,
+    /// The time at which this process started.
+    pub started: Time,
+    pub net: Endpoint,
+    pub mesh_clock: MeshClock,
+    /// The ledger's state after the last committed block, with this site's pending changes.
+    pub ledger: watch::Receiver<State>,
+    pub runtime: Arc<LazyRuntime>,
+    pub gate: Gate,
+    /// The repairs and the patches of CRIU that this site has.
+    pub terms: godwit_checkpoint::inventory::Terms,
+    pub notices: broadcast::Sender<Notice>,
+    pub metrics: Metrics,
+    pub disk: Arc<DiskKeeper>,
+    /// The containers that a task of this process is deploying or removing.
+    pub changing: Arc<Mutex<BTreeSet<ContainerId>>>,
+    pub balancing: Arc<super::balancing::Balancing>,
+    /// Cancelled when the site stops.
+    pub stopping: CancellationToken,
+    /// The last failure of each container to sleep or wake by itself, with its remedy.
+    pub sleep_troubles: Mutex<BTreeMap<ContainerId, (String, Option<String>)>>,
+}
+
+impl SiteContext {
+    pub fn sleepers(&self) -> &godwit_containers::containers::Sleepers {
+        &self.runtime.sleepers
+    }
+
+    /// A member's name, or the beginning of its id.
+    pub fn name_of(&self, site: &SiteId) -> String {
+        self.ledger.borrow().member(site).map_or_else(|| site.short(), |member| member.name.to_string())
+    }
+
+    /// The operator's mandate for this site, as other sites verify it.
+    pub fn mandate(&self) -> Option<Signed<Mandate>> {
+        self.operator.mandate.clone().map(Verified::into_signed)
+    }
+
+    /// The operator who signed this site's mandate.
+    pub fn own_operator(&self) -> Option<OperatorId> {
+        self.operator.mandate.as_ref().map(|mandate| mandate.author)
+    }
+
+    /// This site as the home of a tenant's container or profile.
+    pub fn home(&self, tenant: Option<TenantName>) -> Home {
+        Home { site: self.me, mandate: self.mandate(), tenant }
+    }
+
+    /// Whether a home is of this site's operator, also while only one of the two sites has accepted a new operator key.
+    pub fn has_operator_of(&self, home: &Home) -> bool {
+        let (Some(own), Realm::Operator(its)) = (self.own_operator(), home.realm()) else {
+            return home.site == self.me;
+        };
+        let state = self.ledger.borrow();
+        let is_behind =
+            || state.operator_of(&home.site) == Some(its) && self.operator.former_keys(own).any(|key| key == its);
+        let is_ahead = || {
+            let declared = state.declaration(&home.site).filter(|_| state.is_replaced(own));
+            declared.is_some_and(|declared| KeyReplacement::follow(&declared.replaced, own) == its)
+        };
+        home.site == self.me || its == own || is_behind() || is_ahead()
+    }
+
+    /// Moves the volumes that are kept for a tenant under replaced operator keys to their successors' scopes.
+    pub fn carry_kept_volumes(&self, tenant: Option<&TenantName>) -> Result<(), ApiProblem> {
+        let engine = self.config.data_dir.join(ENGINE);
+        let merged =
+            self.replaced_scopes(tenant).into_iter().try_for_each(|(from, to)| merge_kept_volumes(&engine, from, to));
+        merged.map_err(|error| ApiProblem::failed(&error))
+    }
+
+    /// A tenant's scope under each replaced operator key, with the one under its successor. A site that has joined after a
+    /// replacement knows of it from the ledger.
+    pub fn replaced_scopes(&self, tenant: Option<&TenantName>) -> BTreeMap<Hash, Hash> {
+        let (state, replaced) = (self.ledger.borrow().clone(), &self.operator.replaced);
+        let scope = |key| State::operator_scope(key, tenant);
+        let own = self.own_operator().filter(|key| !state.is_replaced(*key)).into_iter();
+        let recorded =
+            own.flat_map(|own| state.operator_scopes(own, tenant).into_iter().map(move |from| (from, scope(own))));
+        let accepted = replaced.iter().map(|one| (scope(one.old), scope(KeyReplacement::follow(replaced, one.old))));
+        recorded.chain(accepted).filter(|(from, to)| from != to).collect()
+    }
+
+    /// The scope in which this site keeps a home's volumes.
+    pub fn kept_scope(&self, home: Option<&Home>) -> Hash {
+        let scope = State::name_scope(home);
+        self.replaced_scopes(home.and_then(|home| home.tenant.as_ref())).remove(&scope).unwrap_or(scope)
+    }
+
+    /// This site's entries in the ledger for a home's volume.
+    pub fn entries_here<'a>(&self, state: &'a State, home: Option<&Home>, name: &str) -> Vec<&'a KeptVolume> {
+        let scopes = state.volume_scopes(home).into_iter();
+        scopes.filter_map(|scope| state.kept_volume(&VolumeId::new(scope, name), &self.me)).collect()
+    }
+
+    pub fn volume_store(&self) -> VolumeStore {
+        VolumeStore(self.config.data_dir.join(ENGINE))
+    }
+
+    /// This site's admission, by the last committed block.
+    pub fn admission(&self) -> Admission {
+        let state = self.ledger.borrow().clone();
+        self.admission_at(&state)
+    }
+
+    pub fn admission_at(&self, state: &State) -> Admission {
+        let (obeyed, gate) = (self.config.operators.clone(), self.gate.clone());
+        Admission { me: self.me, operator: self.own_operator(), obeyed, gate, state: state.clone() }
+    }
+
+    pub fn send(&self, to: SiteId, message: DirectMessage) {
+        send_direct(&self.net, to, message);
+    }
+
+    /// Logs a problem, and sends it with its remedy to the API's event stream.
+    pub fn alert(&self, problem: String, remedy: String) {
+        warn!("{problem}");
+        drop(self.notices.send(Notice::Alert { problem, remedy: Some(remedy) }));
+    }
+
+    /// Who has begun this site's drain.
+    pub fn drainer(&self) -> Option<Actor> {
+        json::read(&self.config.data_dir.join(DRAINED)).ok().flatten()
+    }
+
+    /// Whether a reboot was detected, and the containers that it stopped are not marked yet.
+    pub fn has_rebooted(&self) -> bool {
+        self.config.data_dir.join(RESTARTED).exists()
+    }
+
+    /// Markers of the containers that an operator has stopped, which stay stopped after a reboot.
+    pub fn stopped(&self) -> Markers {
+        Markers(self.config.data_dir.join(STOPPED))
+    }
+
+    /// Markers of the containers that a reboot has stopped, and that are still to be restarted.
+    pub fn ended(&self) -> Markers {
+        Markers(self.config.data_dir.join(ENDED))
+    }
+
+    /// Markers of the containers that were started without a quorum, until one has confirmed that they are this site's.
+    pub fn started_alone(&self) -> Markers {
+        Markers(self.config.data_dir.join(STARTED_ALONE))
+    }
+
+    /// Markers of the containers whose deployment or removal is unfinished.
+    pub fn unsettled(&self) -> Markers {
+        Markers(self.config.data_dir.join(UNSETTLED))
+    }
+}

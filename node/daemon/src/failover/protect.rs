@@ -1,0 +1,89 @@
+//! Sets the protection of a container, or of its group: at its deployment, and by `godwit update`.
+
+use godwit_api::error::{ApiProblem, Kind};
+use godwit_api::view::{Deploy, OnSiteLoss};
+use godwit_ledger::refusal::Refusal;
+use godwit_protocol::application::AddedCapabilities;
+use godwit_protocol::container::{Kind as ContainerKind, Mode};
+use godwit_protocol::protection::Protection;
+use godwit_protocol::record::failover::FailoverChange;
+use godwit_protocol::version::TAGGED_RULES;
+use godwit_protocol::{ContainerId, Millis};
+
+use super::Protector;
+use crate::loop_core::LoopCore;
+
+/// The protection that a deployment asks for, if the mesh can give it.
+pub(crate) fn protection_for(core: &LoopCore, deploy: &Deploy) -> Result<Option<Protection>, ApiProblem> {
+    let protection = deploy.on_site_loss.protection(deploy.checkpoint_every_ms)?;
+    if protection.is_some() && matches!(deploy.mode, Some(Mode::Hybrid | Mode::PostCopy)) {
+        return Err(ApiProblem::new(Kind::Invalid, "a protected container must never depend on two sites")
+            .remedy("choose the mode pre-copy or stop-and-copy"));
+    }
+    check_protection(core, protection, deploy.kind, deploy.options.added_capabilities()).map(|()| protection)
+}
+
+fn check_protection(
+    core: &LoopCore,
+    wanted: Option<Protection>,
+    kind: ContainerKind,
+    added: AddedCapabilities,
+) -> Result<(), ApiProblem> {
+    let (state, Some(wanted)) = (core.ledger.state(), wanted) else { return Ok(()) };
+    if state.rules() < TAGGED_RULES {
+        let problem = ApiProblem::new(Kind::Conflict, format!("protection needs rules {TAGGED_RULES}"));
+        return Err(problem.remedy("run `godwit upgrade` first"));
+    }
+    core.check_ledger("protection")?;
+    state.check_protection(&wanted, kind, added).map_err(|refusal| {
+        let (kind, remedy) = match refusal {
+            Refusal::TooFewToProtect(_) if state.may_lower_quorum() && state.wanted_validators() > 2 => {
+                (Kind::Conflict, "add sites until there are three that vote: godwit invite")
+            }
+            Refusal::TooFewToProtect(_) => (
+                Kind::Conflict,
+                "add sites until there are four (godwit invite), then run: godwit member promote --auto",
+            ),
+            Refusal::NothingToResume => (Kind::Invalid, "choose `--on-site-loss restart`"),
+            Refusal::CannotFence => (Kind::Invalid, "deploy it without that capability"),
+            _ => (Kind::Invalid, "choose another `--checkpoint-every`"),
+        };
+        ApiProblem::new(kind, refusal.to_string()).remedy(remedy)
+    })
+}
+
+/// Builds the `Protect` record that gives a local container these settings; `None` if they would not change.
+fn plan_protection(
+    core: &LoopCore,
+    container: ContainerId,
+    on_site_loss: Option<OnSiteLoss>,
+    every: Option<Millis>,
+) -> Result<Option<FailoverChange>, ApiProblem> {
+    core.check_awake().and_then(|()| core.is_ours_and_at_rest(&container))?;
+    let state = core.ledger.state();
+    let container = state.leader(&container);
+    let present = state.protected(&container).map(|protected| protected.protection);
+    let wanted = on_site_loss.unwrap_or(OnSiteLoss::of(present));
+    let kept = present.map(|present| present.every).filter(|_| wanted != OnSiteLoss::Wait);
+    let protection = wanted.protection(every.or(kept))?;
+    let kind = state.container(&container).map_or(ContainerKind::Stateful, |known| known.register.profile.kind);
+    for member in state.group_members(&container) {
+        check_protection(core, protection, kind, state.container_attributes(&member).get().unwrap_or_default())?;
+    }
+    Ok((protection != present).then_some(FailoverChange::Protect { container, protection }))
+}
+
+impl Protector {
+    /// Changes a local container's protection. An absent setting stays as it is.
+    pub async fn protect(
+        &self,
+        container: ContainerId,
+        on_site_loss: Option<OnSiteLoss>,
+        every: Option<Millis>,
+    ) -> Result<(), ApiProblem> {
+        match self.event_loop.core(move |core| plan_protection(core, container, on_site_loss, every)).await?? {
+            Some(change) => self.event_loop.append(change.into()).await.map(drop),
+            None => Ok(()),
+        }
+    }
+}

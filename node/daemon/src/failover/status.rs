@@ -1,0 +1,79 @@
+//! Reports this site's copies and faults to the other sites, and reads the reports of its standbys.
+
+use std::collections::BTreeMap;
+use std::time::Instant;
+
+use godwit_ledger::failover::StandbyDoubt;
+use godwit_ledger::refusal::Refusal;
+use godwit_protocol::bounded::{List, Text};
+use godwit_protocol::protection::Checkpoint;
+use godwit_protocol::{ContainerId, Signed};
+
+use super::{FailoverHost, clocks};
+use crate::loop_core::LoopCore;
+use crate::states::report::{COPIES_MAX, CopyEntry, FAULTS_MAX, Fault};
+
+/// The checkpoints and faults that this site includes in its state report to other sites.
+#[derive(Clone, Default)]
+pub struct ProtectionReport {
+    pub copies: List<CopyEntry, COPIES_MAX>,
+    pub faults: List<Fault, FAULTS_MAX>,
+}
+
+impl FailoverHost {
+    pub fn report(&self, core: &LoopCore) -> ProtectionReport {
+        ProtectionReport { copies: self.reported_copies(core), faults: self.reported_faults(core) }
+    }
+
+    /// The stored checkpoints with which this site could take over, and those that mark a container as stopped.
+    fn reported_copies(&self, core: &LoopCore) -> List<CopyEntry, COPIES_MAX> {
+        let state = core.ledger.state();
+        let counts = |copy: &&Signed<Checkpoint>| match state.check_copy(&core.context.me, copy) {
+            Err(Refusal::WasStopped) => !state.records_recoveries(),
+            checked => checked.is_ok(),
+        };
+        let copies = self.stores.iter().filter_map(|id| core.failover.copy(id)).filter(counts);
+        List::first(copies.map(|Signed { body, .. }| CopyEntry {
+            container: body.container,
+            term: body.term,
+            taken: body.taken,
+            content: body.content,
+        }))
+    }
+
+    /// The faults to report: expired leases and failed checkpoints of local containers, and failed readiness checks as a standby.
+    fn reported_faults(&self, core: &LoopCore) -> List<Fault, FAULTS_MAX> {
+        let (mut faults, uptime) = (self.faults.clone(), clocks().uptime);
+        let unready = self.unready.iter().filter(|(id, _)| !core.owns(id));
+        faults.extend(unready.map(|(id, why)| (*id, why.clone())));
+        for (id, _) in self.protector.leases.borrow().iter().filter(|(_, (_, lease))| lease.until.uptime <= uptime) {
+            faults.insert(*id, "it is cut off and paused: its site has no lease from the validators".to_owned());
+        }
+        List::first(faults.iter().map(|(container, why)| Fault { container: *container, why: Text::clipped(why) }))
+    }
+
+    /// Notes which protected containers run, by the latest measurement, and updates the gauge of the stored copies.
+    pub fn measure(&mut self, core: &LoopCore) {
+        for (id, _, protected) in core.ledger.state().protected_of(&core.context.me) {
+            let has_lease = core.failover.lease(&id).is_some_and(|lease| clocks().uptime < lease.until.uptime);
+            if has_lease && core.runs_a_member(&id) {
+                self.freshness.runs(id, protected.protection.every, Instant::now());
+            }
+        }
+        core.context.metrics.standby_copies.set(self.reported_copies(core).len().try_into().unwrap_or(i64::MAX));
+    }
+}
+
+/// The local containers whose standbys do not report a copy that they could start.
+pub(super) fn standby_doubts(core: &LoopCore) -> BTreeMap<ContainerId, StandbyDoubt> {
+    let (state, table) = (core.ledger.state(), core.states.table());
+    let doubt = |id: ContainerId| {
+        let standby = state.standby(&id)?;
+        if table.fault(&standby.site, &id).is_some() {
+            return Some((id, StandbyDoubt::Unready));
+        }
+        let is_reported = table.copy(&standby.site, &id).is_some_and(|copy| copy.term == standby.term);
+        (!is_reported).then_some((id, StandbyDoubt::Unreported))
+    };
+    state.protected_of(&core.context.me).filter_map(|(id, ..)| doubt(id)).collect()
+}

@@ -1,0 +1,328 @@
+//! Runs this site's duties for all fleets: one task in each lane, and a growing pause after each setback.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use godwit_api::error::{ApiProblem, Kind};
+use godwit_api::view::Deploy;
+use godwit_containers::State;
+use godwit_ledger::fleet::{Duty, Fleet, Lane, LocalView, duties};
+use godwit_options::clock::now;
+use godwit_protocol::bounded::Text;
+use godwit_protocol::fleet::{MAX_REPLICAS, Rule};
+use godwit_protocol::record::fleet::{FleetChange, SlotBid, Stage};
+use godwit_protocol::{Bytes, ContainerId, FleetId, Hash, MilliCpu, Millis, SiteId};
+use tokio::time::{sleep, timeout};
+use tokio_util::task::AbortOnDropHandle;
+use tracing::{debug, warn};
+
+use super::turns::OwnTurn;
+use super::{Commands, Setback};
+use crate::lifecycle::{Destination, Loss};
+use crate::loop_core::LoopCore;
+use crate::problem::stopping;
+
+/// The shortest and the longest pause between two looks at the duties. A block ends the pause.
+const PAUSE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
+
+/// The longest pause after setbacks, in seconds: if a try appends records, and if it does not.
+const BACKOFF_MAX_S: (u64, u64) = (300, 15);
+
+/// The setbacks in a row from which the ledger is told.
+const REPORTED_FROM: u32 = 2;
+
+/// The interval at which a site removes what fleets and start-first updates have left.
+const TIDY_EVERY: Duration = Duration::from_secs(10);
+
+/// The time for which a member that was started again stays out of service, as in a trial without a health check.
+const STARTING: Duration = Duration::from_secs(5);
+
+/// The setbacks of a lane since the fleet's last definition.
+struct Backoff {
+    version: u32,
+    count: u32,
+    until: Instant,
+}
+
+impl Commands {
+    /// Never returns.
+    pub async fn keep_fleets(self: Arc<Self>) {
+        tokio::join!(self.run_duties(), self.tidy_up());
+    }
+
+    async fn run_duties(self: &Arc<Self>) {
+        let (mut ledger, mut tasks) = (self.context.ledger.clone(), FuturesUnordered::new());
+        let (mut busy, mut backoffs) = (BTreeSet::new(), BTreeMap::<(FleetId, Lane), Backoff>::new());
+        loop {
+            let state = ledger.borrow_and_update().clone();
+            backoffs.retain(|(id, _), backoff| state.fleet(id).is_some_and(|fleet| fleet.version == backoff.version));
+            let (this, has_fleets) = (Arc::clone(self), state.fleets().next().is_some());
+            let due = if has_fleets {
+                self.event_loop.core(move |core| Site { core, commands: &this }.duties()).await.unwrap_or_default()
+            } else {
+                Vec::new()
+            };
+            for (key, duty) in due {
+                // Other sites wait for the end of a turn, and users for that of a member.
+                let can_wait = matches!(
+                    duty,
+                    Duty::Record(FleetChange::Claim(..))
+                        | Duty::Bid { .. }
+                        | Duty::Prepare(_)
+                        | Duty::Start(_)
+                        | Duty::Move(_)
+                );
+                let waits = can_wait && backoffs.get(&key).is_some_and(|its| Instant::now() < its.until);
+                if !waits && busy.insert(key.clone()) {
+                    let task = AbortOnDropHandle::new(tokio::spawn(Arc::clone(self).do_duty(key.0, duty.clone())));
+                    tasks.push(async move { (key, duty, task.await.unwrap_or_else(|_| Err(stopping().into()))) });
+                }
+            }
+            sleep(PAUSE.0).await;
+            tokio::select! {
+                Some((key, duty, done)) = tasks.next() => {
+                    busy.remove(&key);
+                    self.account(&mut backoffs, key, &duty, done);
+                }
+                _ = timeout(if has_fleets { PAUSE.1 } else { TIDY_EVERY }, ledger.changed()) => {}
+            }
+        }
+    }
+
+    async fn do_duty(self: Arc<Self>, id: FleetId, duty: Duty) -> Result<(), Setback> {
+        let done = Box::pin(self.try_duty(self.fleet(&id)?, duty)).await;
+        if done.is_err() {
+            sleep(PAUSE.1).await;
+        }
+        done
+    }
+
+    async fn try_duty(self: &Arc<Self>, fleet: Fleet, duty: Duty) -> Result<(), Setback> {
+        let turn = |slot, revision| OwnTurn { site: Arc::clone(self), fleet: fleet.clone(), slot, revision };
+        match duty {
+            Duty::Record(change) => drop(self.event_loop.append(change.of(fleet.id)).await?),
+            Duty::Prepare(revision) => drop(self.prepare_fleet(&fleet, revision).await?),
+            Duty::Bid { revision, is_open } => self.bid(&fleet, revision, is_open).await?,
+            Duty::Fill(slot, revision) => {
+                let turn = turn(slot, revision);
+                turn.or_release(Box::pin(turn.fill())).await?;
+            }
+            Duty::Update(slot, revision, member) => {
+                let turn = turn(slot, revision);
+                turn.or_release(Box::pin(turn.update(member))).await?;
+            }
+            Duty::Judge(slot, revision, member) => {
+                let turn = turn(slot, revision);
+                turn.or_release(Box::pin(turn.judge(member))).await?;
+            }
+            Duty::Stop(member) => {
+                self.withdraw(member).await;
+                self.lifecycle.stop(member).await?;
+            }
+            Duty::Start(member) => self.start_member(&fleet, member).await?,
+            Duty::Remove(member) => {
+                self.note_left_volumes(&fleet, member).await?;
+                self.dismiss(member).await?;
+            }
+            Duty::Move(member) => {
+                self.lifecycle.migrate(member, Destination::Best { prefer: None }, Loss::of_force(false)).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Sets a lane's pause after a duty, and tells the ledger of an obstacle that persists.
+    fn account(
+        &self,
+        backoffs: &mut BTreeMap<(FleetId, Lane), Backoff>,
+        (id, lane): (FleetId, Lane),
+        duty: &Duty,
+        done: Result<(), Setback>,
+    ) {
+        let Ok(fleet) = self.fleet(&id) else { return };
+        let (lane, revision, longest_s) = match (duty, &done) {
+            // An offer may find no bidder.
+            (Duty::Move(_), _) => (lane, fleet.rollout.target, BACKOFF_MAX_S.0),
+            (Duty::Judge(..), Ok(())) => {
+                return backoffs.retain(|(its, other), _| *its != id || ![&lane, &Lane::Vacancy].contains(&other));
+            }
+            (Duty::Prepare(_) | Duty::Start(_), Ok(())) => {
+                backoffs.remove(&(id, lane));
+                return;
+            }
+            (_, Ok(())) => return,
+            (Duty::Record(_), Err(Setback { problem, .. })) => {
+                return debug!(fleet = %fleet.name, %problem, "a fleet's record is refused");
+            }
+            (Duty::Fill(slot, revision), _) => (Lane::of_claim(slot), *revision, BACKOFF_MAX_S.0),
+            (Duty::Update(_, revision, _) | Duty::Judge(_, revision, _), _) => (lane, *revision, BACKOFF_MAX_S.0),
+            (Duty::Prepare(revision) | Duty::Bid { revision, .. }, _) => (lane, *revision, BACKOFF_MAX_S.1),
+            _ => (lane, fleet.rollout.target, BACKOFF_MAX_S.1),
+        };
+        let backoff =
+            backoffs.entry((id, lane)).or_insert(Backoff { version: fleet.version, count: 0, until: Instant::now() });
+        backoff.until = Instant::now() + Duration::from_secs(longest_s.min(1 << backoff.count.min(16)));
+        backoff.count += 1;
+        let Err(Setback { obstacle, problem }) = done else { return };
+        if backoff.count <= REPORTED_FROM {
+            warn!(fleet = %fleet.name, ?duty, %problem, "cannot do this site's part for a fleet yet");
+        }
+        let is_wanted = [fleet.rollout.target, fleet.revision_to_fill()].contains(&revision);
+        let Some(obstacle) = obstacle.filter(|_| is_wanted).map(Text::clipped) else { return };
+        self.fleets.failures.lock().insert(id, [problem.error].into_iter().chain(problem.remedy).collect());
+        // Nothing repeats a judgement.
+        let persists = backoff.count >= REPORTED_FROM || matches!(duty, Duty::Judge(..));
+        if persists && fleet.obstacles.get(&self.context.me) != Some(&obstacle) {
+            self.event_loop.tell(move |_, core| drop(core.submit(FleetChange::Obstacle(revision, obstacle).of(id))));
+        }
+    }
+
+    async fn bid(&self, fleet: &Fleet, revision: u32, is_open: bool) -> Result<(), Setback> {
+        let room = async { self.room_for(fleet, &self.admit_fleet(fleet, revision).await?.0.deploy, true).await }.await;
+        if room.is_ok() || is_open {
+            let has = self.event_loop.core(|core| core.site.capacity(now())).await?.ok_or_else(stopping)?;
+            let (network, load) = (
+                Hash::of(has.network.as_str().as_bytes()),
+                has.cpu.load_with(MilliCpu(0)).max(has.memory.load_with(Bytes(0))),
+            );
+            let bid = SlotBid { room: room.as_ref().map_or(0, |room| *room), network, load };
+            // Others may have filled the slots meanwhile.
+            if self.event_loop.append(FleetChange::Bid(bid).of(fleet.id)).await.is_err() {
+                sleep(PAUSE.1).await;
+            }
+        }
+        room.map(drop)
+    }
+
+    /// The number of further members that fit, if any does. The operator's own may share the processors, and its members of a
+    /// fleet of every site need no room, as in a deployment.
+    pub(super) async fn room_for(&self, fleet: &Fleet, deploy: &Deploy, is_bid: bool) -> Result<u16, Setback> {
+        let (is_own, limits) = (self.context.has_operator_of(fleet.home()), &self.context.config.limits);
+        let has = self.event_loop.core(|core| core.site.capacity(now())).await?.ok_or_else(stopping)?;
+        let (cpu, memory) = (
+            deploy.reservation.cpu_m.unwrap_or(deploy.cpu_m),
+            deploy.reservation.memory_bytes.unwrap_or(deploy.memory_bytes),
+        );
+        let fits = |count: &u16| {
+            has.memory.load_with(Bytes(memory.0.saturating_mul((*count).into()))) <= limits.memory
+                && (is_own || has.cpu.load_with(MilliCpu(cpu.0.saturating_mul((*count).into()))) <= limits.cpu)
+                && deploy.gpu <= has.gpu.total
+        };
+        let needs_none = match fleet.terms.rule {
+            Rule::Replicas(_) => !is_bid,
+            Rule::EverySite => is_own,
+            Rule::EachClient => false,
+        };
+        (1..=MAX_REPLICAS).take_while(fits).last().or(needs_none.then_some(1)).ok_or_else(|| {
+            let problem = ApiProblem::new(
+                Kind::Conflict,
+                format!("a member needs {memory} of memory, {cpu} of CPU and {} GPUs", deploy.gpu),
+            );
+            Setback::of("the site has no room for it")(problem.remedy("lower its reservation, or see `godwit sites`"))
+        })
+    }
+
+    async fn start_member(&self, fleet: &Fleet, member: ContainerId) -> Result<(), Setback> {
+        if self.context.stopped().has(&member)
+            && !matches!(self.context.runtime.state(member).await, Ok(State::Running))
+        {
+            let is_behind = self.context.ledger.borrow().fleet_revision(&member) != Some(fleet.rollout.target);
+            match self.lifecycle.start(member).await {
+                Ok(()) => sleep(STARTING).await,
+                // Only a member in service gets the revision that may mend it.
+                Err(_) if is_behind => {}
+                Err(problem) => return Err(Setback::of("the site cannot start the container")(problem)),
+            }
+        }
+        Ok(self.event_loop.append(FleetChange::Stage(member, Stage::Serving).of(fleet.id)).await.map(drop)?)
+    }
+
+    async fn tidy_up(&self) {
+        loop {
+            sleep(TIDY_EVERY).await;
+            let state = self.context.ledger.borrow().clone();
+            for stray in self.stray_substitutes(&state) {
+                drop(self.dismiss(stray).await);
+            }
+            let current = self.event_loop.core(|core| core.has_all_blocks().then(|| core.ledger.committed().clone()));
+            let Ok(Some(state)) = current.await else { continue };
+            self.expire_left_volumes(&state).await;
+            let needed: BTreeSet<_> = state
+                .fleets()
+                .flat_map(|fleet| &fleet.revisions)
+                .flat_map(|its| [its.release.digest, Hash(its.release.image.id.0)])
+                .collect();
+            self.spec_store().prune(|digest| needed.contains(digest));
+            self.fleets.prepared.lock().retain(|digest, _| needed.contains(digest));
+            self.fleets.fetching.lock().retain(|_, lock| Arc::strong_count(lock) > 1);
+            self.fleets.failures.lock().retain(|id, _| state.fleet(id).is_some());
+        }
+    }
+}
+
+/// This site, as the event loop knows it.
+struct Site<'a> {
+    core: &'a LoopCore,
+    commands: &'a Commands,
+}
+
+impl Site<'_> {
+    fn duties(&self) -> Vec<((FleetId, Lane), Duty)> {
+        let (core, state) = (self.core, self.core.ledger.state());
+        if core.check_awake().is_err() || !state.is_eligible(&core.context.me) {
+            return Vec::new();
+        }
+        let of = |fleet: &Fleet| {
+            Vec::from_iter(
+                duties(state, fleet, core.context.me, now(), self)
+                    .into_iter()
+                    .map(|(lane, duty)| ((fleet.id, lane), duty)),
+            )
+        };
+        let is_possible =
+            |duty: &Duty| matches!(duty, Duty::Start(_) | Duty::Stop(_) | Duty::Remove(_)) || !core.is_cut_off();
+        state.fleets().flat_map(of).filter(|(_, duty)| is_possible(duty)).collect()
+    }
+}
+
+impl LocalView for Site<'_> {
+    fn is_accepting(&self) -> bool {
+        !self.is_draining() && !self.core.load.engine_absent && self.core.site.admission().check_pod(None).is_ok()
+    }
+
+    fn is_draining(&self) -> bool {
+        self.core.site.is_draining()
+    }
+
+    fn has_movable(&self) -> bool {
+        let (core, state) = (self.core, self.core.ledger.state());
+        state
+            .containers_of(&core.context.me)
+            .any(|(id, known)| known.open.is_some() || core.runs_a_member(id) && !state.must_stay(id))
+    }
+
+    fn is_prepared(&self, digest: &Hash) -> bool {
+        self.commands.fleets.prepared.lock().contains_key(digest)
+    }
+
+    fn has_stopped(&self, container: &ContainerId) -> bool {
+        self.core.context.stopped().has(container)
+    }
+
+    fn is_asleep(&self, container: &ContainerId) -> bool {
+        self.core.context.sleepers().of(container).is_some()
+    }
+
+    fn served_clients(&self) -> Vec<godwit_protocol::ClientId> {
+        self.commands.gateway.served()
+    }
+
+    fn silence(&self, site: &SiteId) -> Millis {
+        let span =
+            if self.core.is_away(site) { self.core.contact.silence(site, Instant::now()) } else { Duration::ZERO };
+        Millis(u64::try_from(span.as_millis()).unwrap_or(u64::MAX))
+    }
+}

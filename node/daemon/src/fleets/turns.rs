@@ -1,0 +1,186 @@
+//! Carries out this site's turns: fills a slot or updates its member, and judges the result.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use godwit_api::error::{ApiProblem, Kind};
+use godwit_api::operation::revision::TrialOptions;
+use godwit_api::view::{Deploy, Revised};
+use godwit_ledger::fleet::Fleet;
+use godwit_ledger::refusal::Refusal;
+use godwit_protocol::ContainerId;
+use godwit_protocol::attributes::Attributes;
+use godwit_protocol::bounded::Text;
+use godwit_protocol::fleet::Slot;
+use godwit_protocol::record::fleet::{FleetChange, Stage, Verdict};
+use godwit_protocol::record::revision::RevisionOutcome;
+use tokio_util::sync::CancellationToken;
+
+use super::spec::start_first_obstacle;
+use super::{Commands, Setback};
+use crate::updates::Failure;
+use crate::updates::attributes::refused;
+
+/// One turn of this site.
+pub(super) struct OwnTurn {
+    pub site: Arc<Commands>,
+    /// The fleet at the step's beginning.
+    pub fleet: Fleet,
+    pub slot: Slot,
+    pub revision: u32,
+}
+
+impl OwnTurn {
+    /// Gives the turn back if a step cannot be taken, so that other sites go on.
+    pub async fn or_release(&self, step: BoxFuture<'_, Result<(), Setback>>) -> Result<(), Setback> {
+        let Err(setback) = step.await else { return Ok(()) };
+        let is_current =
+            self.site.fleet(&self.fleet.id).is_ok_and(|its| its.is_turn_current(&self.slot, self.revision));
+        drop(self.end(Verdict::Released).await);
+        if is_current { Err(setback) } else { Ok(()) }
+    }
+
+    pub async fn fill(&self) -> Result<(), Setback> {
+        drop(self.site.fleets.restoring.lock().await);
+        let (spec, way, image) = tokio::select! {
+            prepared = self.site.prepare_fleet(&self.fleet, self.revision) => prepared?,
+            () = self.outdated() => return Ok(()),
+        };
+        self.site.room_for(&self.fleet, &spec.deploy, false).await?;
+        let created = async {
+            let deploy = self.site.fit_to_host(spec.member(&self.slot)).await?;
+            self.site.lifecycle.deploy_member(deploy, way, image, self.attributes()?).await
+        };
+        created.await.map(drop).map_err(Setback::of("the site cannot start the container"))
+    }
+
+    pub async fn update(&self, member: ContainerId) -> Result<(), Setback> {
+        let (site, cannot) = (&self.site, || Setback::of("the site cannot update the container"));
+        let (spec, way, image) = site.prepare_fleet(&self.fleet, self.revision).await?;
+        let mut deploy = spec.member(&self.slot);
+        let draft = site.draft_member(member, deploy.clone(), image).await.map_err(cannot())?;
+        if draft.changes.restarts
+            && deploy.options.host.schedule.is_some()
+            && matches!(site.context.runtime.state(member).await, Ok(godwit_containers::State::Running))
+        {
+            let problem = ApiProblem::new(Kind::Conflict, "this change would end the job's run");
+            return Err(Setback::of("the job is running, and is updated after its run")(problem));
+        }
+        if draft.changes.restarts && self.starts_first(member, &deploy).await {
+            // It would take the anonymous volumes that an earlier member has left.
+            deploy.options.volume_prefix = None;
+            let deploy = site.fit_to_host(deploy).await.map_err(cannot())?;
+            return match site.lifecycle.deploy_member(deploy, way, image, self.attributes()?).await {
+                Err(problem @ ApiProblem { kind: Kind::Failed, .. }) => {
+                    self.fail(member, Failure::of("it did not start")(problem)).await
+                }
+                created => created.map(drop).map_err(cannot()),
+            };
+        }
+        if draft.changes.restarts {
+            if self.fleet.members.get(&member).is_some_and(|its| its.stage == Stage::Serving) {
+                site.event_loop.append(FleetChange::Stage(member, Stage::Withdrawn).of(self.fleet.id)).await?;
+            }
+            site.withdraw(member).await;
+        }
+        let trial = TrialOptions { timeout: spec.timeout_ms, ..TrialOptions::default() };
+        let mut revising = Box::pin(site.revise_member(draft, self.attributes()?, (way, trial)));
+        let revised = tokio::select! {
+            revised = &mut revising => revised.map_err(cannot())?,
+            () = self.outdated() => return Ok(tokio::join!(site.lifecycle.cancel_update(member), revising).0?),
+        };
+        let Revised { reason: detail @ Some(_), log, .. } = revised else { return Ok(()) };
+        let last = site.context.ledger.borrow().revisions(&member).pop();
+        let reason = if let Some(RevisionOutcome::RolledBack(why)) = last.map(|its| its.outcome) {
+            why.to_string()
+        } else {
+            "it has failed its trial".to_owned()
+        };
+        self.fail(member, Failure { detail, log, ..Failure::new(reason) }).await
+    }
+
+    /// A successor would lack the volumes of the present revision, and would run a member that its user has stopped.
+    async fn starts_first(&self, member: ContainerId, new: &Deploy) -> bool {
+        let context = &self.site.context;
+        let is_protected = context.ledger.borrow().protected(&member).is_some();
+        let old = context.runtime.inspect(member).await.map(|spec| spec.deploy);
+        self.fleet.policy().starts_first
+            && start_first_obstacle(new).is_none()
+            && old.is_ok_and(|old| old.volumes.is_empty() && old.options.named_volumes.is_empty())
+            && !(is_protected || context.stopped().has(&member))
+    }
+
+    pub async fn judge(&self, member: ContainerId) -> Result<(), Setback> {
+        let Self { site, fleet, slot, .. } = self;
+        let spec = site.fleet_spec(fleet, self.revision).await?;
+        let Deploy { on_site_loss, checkpoint_every_ms, options, .. } = &spec.deploy;
+        let updates = fleet.turns.get(slot).is_some_and(|turn| !turn.fills);
+        let watch = async {
+            if options.host.schedule.is_some() || site.context.stopped().has(&member) && fleet.newcomer(slot).is_none()
+            {
+                return Ok(());
+            }
+            // An update in place has had its trial.
+            if fleet.newcomer(slot).is_some() {
+                let trial = TrialOptions { timeout: spec.timeout_ms, ..TrialOptions::default() };
+                site.lifecycle.judge(member, trial, updates, &CancellationToken::new()).await?;
+            }
+            site.lifecycle
+                .monitor(member, Duration::from_millis(if updates { fleet.policy().monitor.0 } else { 0 }))
+                .await
+        };
+        let is_protected = site.context.ledger.borrow().protected(&member).is_some();
+        // A protection that the fleet has never asked for is the member's own.
+        let is_fleets = is_protected && fleet.revisions.iter().any(|its| its.release.is_unique);
+        if is_fleets || !on_site_loss.is_wait() {
+            let protecting = site.protector.protect(member, Some(*on_site_loss), *checkpoint_every_ms);
+            protecting.await.map_err(Setback::of("the site cannot protect the container"))?;
+        }
+        tokio::select! {
+            watched = watch => match watched {
+                Ok(()) => Ok(self.end(Verdict::Passed).await?),
+                Err(failure) => self.fail(member, failure).await,
+            },
+            () = self.outdated() => Ok(()),
+        }
+    }
+
+    /// Ends the turn with a failure, unless a reboot, a move or a user has ended the member's process.
+    async fn fail(&self, member: ContainerId, Failure { reason, detail, log, .. }: Failure) -> Result<(), Setback> {
+        let context = &self.site.context;
+        let is_at_rest = self.site.event_loop.core(move |core| core.is_ours_and_at_rest(&member).is_ok()).await?;
+        if !is_at_rest || context.has_rebooted() || context.ended().has(&member) || context.stopped().has(&member) {
+            return Err(ApiProblem::new(Kind::Unavailable, format!("the trial was interrupted: {reason}")).into());
+        }
+        tracing::warn!(fleet = %self.fleet.name, revision = self.revision, reason, "a fleet's member has failed its trial");
+        self.site.fleets.failures.lock().insert(self.fleet.id, detail.into_iter().chain(log).collect());
+        Ok(self.end(Verdict::Failed(Text::clipped(&reason))).await?)
+    }
+
+    async fn end(&self, verdict: Verdict) -> Result<(), ApiProblem> {
+        self.site
+            .event_loop
+            .append(FleetChange::End(self.slot.clone(), self.revision, verdict).of(self.fleet.id))
+            .await
+            .map(drop)
+    }
+
+    /// Returns once the fleet no longer wants the turn's result.
+    async fn outdated(&self) {
+        let is_current = |fleet: &Fleet| fleet.is_turn_current(&self.slot, self.revision);
+        drop(
+            self.site
+                .context
+                .ledger
+                .clone()
+                .wait_for(|state| !state.fleet(&self.fleet.id).is_some_and(is_current))
+                .await,
+        );
+    }
+
+    fn attributes(&self) -> Result<Attributes, ApiProblem> {
+        let fleet = self.site.fleet(&self.fleet.id)?;
+        fleet.member_attributes(&self.slot, self.revision).ok_or_else(|| refused(&Refusal::RevisionTooLarge))
+    }
+}

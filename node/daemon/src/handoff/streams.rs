@@ -1,0 +1,261 @@
+//! Streams a migrating container's memory and files between two sites. The target opens each stream to the source, and
+//! a Unix socket at either end connects it to the process that reads or writes the data.
+//!
+//! ```text
+//! target                                                     source
+//! page service ─► socket ─► Bridge ══ offer, which, bytes ══► serve ─► socket ─► processes
+//! ```
+//!
+//! A stream begins with its offer and its [kind](Which). The remaining bytes are passed through unchanged.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use godwit_containers::traits::MigrationOps;
+use godwit_deadline::scaled;
+use godwit_net::{Endpoint, OnCut, Protocol, Refusal, Refusals, Transfer};
+use godwit_protocol::container::Mode;
+use godwit_protocol::{ContainerId, OfferId, SiteId};
+use parking_lot::Mutex;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, copy_bidirectional_with_sizes};
+use tokio::net::{UnixListener, UnixStream};
+use tokio::task::JoinHandle;
+use tokio::time::timeout;
+use tokio_util::io::InspectReader;
+use tokio_util::sync::CancellationToken;
+use tracing::{debug, warn};
+
+use super::freeze_turns::FreezeTurns;
+use crate::chunks::{self, Part, PartKey};
+
+/// Size in bytes of the copy buffers between socket and stream: more than one batch of pages.
+const BUFFER: usize = 256 * 1024;
+
+/// Timeout for reading a new stream's offer id and kind, which the target sends at once.
+const OPENING: Duration = Duration::from_secs(5);
+
+/// The kind of data that a stream carries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Which {
+    /// Pre-copy: memory pages, while the container runs at the source.
+    Ahead,
+    /// The remaining memory pages, once the container is frozen at the source.
+    Late,
+    /// The container's files, while it runs at the source.
+    Files,
+}
+
+impl Which {
+    const fn byte(self) -> u8 {
+        match self {
+            Self::Ahead => 1,
+            Self::Late => 2,
+            Self::Files => 3,
+        }
+    }
+
+    /// Decodes a stream's kind, with the part that must be published to a site before it may open such a stream.
+    fn of(byte: u8) -> Option<(Self, Part)> {
+        match byte {
+            1 => Some((Self::Ahead, Part::Spec)),
+            2 => Some((Self::Late, Part::Checkpoint)),
+            3 => Some((Self::Files, Part::Spec)),
+            _ => None,
+        }
+    }
+}
+
+/// How a leaving container's memory is sent.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Sending {
+    pub mode: Mode,
+    /// Whether the target accepts the changed parts of a page in place of the page.
+    pub has_patches: bool,
+}
+
+/// The containers that are leaving this site, with their migration modes, by offer.
+#[derive(Clone, Default)]
+pub struct Leaving(Arc<Mutex<BTreeMap<OfferId, Departure>>>);
+
+#[derive(Clone)]
+struct Departure {
+    offer: OfferId,
+    container: ContainerId,
+    sending: Sending,
+    /// The bytes of its files, and of its memory's frames, that were sent.
+    sent: Arc<[AtomicU64; 2]>,
+    /// Cancels the open streams to the handoff's target.
+    end: CancellationToken,
+}
+
+impl Leaving {
+    /// Lets the offer's target stream the container's memory and files. A repeated call leaves open streams running.
+    pub fn insert(&self, offer: OfferId, container: ContainerId, sending: Sending) {
+        self.insert_as(offer, offer, container, sending);
+    }
+
+    /// As [`Self::insert`], for streams that name `id` in place of the offer.
+    pub fn insert_as(&self, id: OfferId, offer: OfferId, container: ContainerId, sending: Sending) {
+        let departure = || Departure { offer, container, sending, sent: Arc::default(), end: CancellationToken::new() };
+        self.0.lock().entry(id).or_insert_with(departure);
+    }
+
+    /// Revokes the target's access to the container, and ends its open streams.
+    pub fn remove(&self, offer: OfferId) {
+        if let Some(departure) = self.0.lock().remove(&offer) {
+            departure.end.cancel();
+        }
+    }
+
+    /// The ids under which an offer's containers are streamed, each with the bytes of its files and of its memory that were sent.
+    pub fn sent(&self, offer: OfferId) -> Vec<(OfferId, [u64; 2])> {
+        let all = self.0.lock();
+        let its = all.iter().filter(|(_, departure)| departure.offer == offer);
+        its.map(|(id, departure)| (*id, departure.sent.each_ref().map(|bytes| bytes.load(Ordering::Relaxed)))).collect()
+    }
+
+    fn get(&self, offer: OfferId) -> Option<Departure> {
+        self.0.lock().get(&offer).cloned()
+    }
+}
+
+/// Serves the memory and files of leaving containers to their targets. Call it once for each endpoint.
+pub fn serve(
+    net: &Endpoint,
+    parts: &chunks::Server,
+    leaving: &Leaving,
+    turns: &FreezeTurns,
+    runtime: &Arc<dyn MigrationOps>,
+) {
+    let shared = (parts.clone(), leaving.clone(), turns.clone(), Arc::clone(runtime), net.refusals());
+    net.serve_transfers(Protocol::Pages, move |site, stream| {
+        let (parts, leaving, turns, runtime, refusals) = shared.clone();
+        async move {
+            if let Err(error) = serve_one(site, stream, &parts, &leaving, &turns, runtime.as_ref(), &refusals).await {
+                debug!(%site, %error, "pages.stream_ended");
+            }
+        }
+    });
+}
+
+async fn serve_one(
+    site: SiteId,
+    mut stream: Transfer,
+    parts: &chunks::Server,
+    leaving: &Leaving,
+    turns: &FreezeTurns,
+    runtime: &dyn MigrationOps,
+    refusals: &Refusals,
+) -> io::Result<()> {
+    let mut offer = [0; 32];
+    timeout(scaled(OPENING), stream.read_exact(&mut offer)).await??;
+    let which = timeout(scaled(OPENING), stream.read_u8()).await??;
+    let offer = OfferId(offer);
+    let Some((which, part)) = Which::of(which) else {
+        refusals.refuse(site, Refusal::Malformed);
+        return Ok(());
+    };
+    // Get the token before checking access, so that a winner that is replaced in between holds its own attempt's token.
+    let departure = leaving.get(offer).filter(|it| parts.offers(&PartKey { offer: it.offer, part }, site));
+    let Some(Departure { offer, container, sending, sent, end }) = departure else {
+        refusals.refuse(site, Refusal::NotOffered);
+        return Ok(());
+    };
+    let memory = match which {
+        Which::Ahead if sending.has_patches => runtime.send_patching_precopy(container, sending.mode).await,
+        Which::Ahead => runtime.send_precopy(container, sending.mode).await,
+        Which::Late => runtime.pages(container).await,
+        Which::Files => runtime.files(container).await,
+    };
+    let memory = memory.map_err(io::Error::other)?;
+    memory.set_nonblocking(true)?;
+    // Every read for the target counts as a sign that the target is alive.
+    let memory = InspectReader::new(UnixStream::from_std(memory)?, |bytes| {
+        parts.took(offer);
+        sent[usize::from(which != Which::Files)].fetch_add(bytes.len() as u64, Ordering::Relaxed);
+    });
+    let copy = async {
+        match which {
+            // Never pause this stream: the container is waiting for these pages.
+            Which::Late => join(memory, stream).await,
+            Which::Ahead | Which::Files => turns.between_freezes(offer, join(memory, stream)).await,
+        }
+    };
+    end.run_until_cancelled(copy).await.unwrap_or(Ok(()))
+}
+
+/// A Unix socket that forwards its connections to the source of one handoff. Dropping it removes the socket.
+#[derive(Debug)]
+pub struct Bridge {
+    path: PathBuf,
+    task: JoinHandle<()>,
+}
+
+impl Bridge {
+    /// Listens at `path`, and forwards each connection to the source as a stream of kind `which`, until `end` is cancelled.
+    ///
+    /// # Errors
+    /// Fails if the socket or its directory cannot be created.
+    pub fn open(
+        net: &Endpoint,
+        offer: OfferId,
+        source: SiteId,
+        which: Which,
+        path: &Path,
+        end: CancellationToken,
+    ) -> io::Result<Self> {
+        if let Some(dir) = path.parent() {
+            std::fs::create_dir_all(dir)?;
+        }
+        match std::fs::remove_file(path) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            _ => {}
+        }
+        let listener = UnixListener::bind(path)?;
+        let net = net.clone();
+        let task = tokio::spawn(async move {
+            loop {
+                match listener.accept().await {
+                    Ok((socket, _)) => {
+                        let crossing = cross(net.clone(), offer, source, which, socket);
+                        drop(tokio::spawn(end.clone().run_until_cancelled_owned(crossing)));
+                    }
+                    Err(error) => {
+                        warn!(%error, "cannot accept a connection for an incoming container's memory or files");
+                        tokio::time::sleep(Duration::from_secs(1)).await;
+                    }
+                }
+            }
+        });
+        Ok(Self { path: path.to_owned(), task })
+    }
+}
+
+impl Drop for Bridge {
+    fn drop(&mut self) {
+        self.task.abort();
+        // Ignore errors: the socket may have been replaced already, or its directory removed.
+        let _ = std::fs::remove_file(&self.path);
+    }
+}
+
+async fn cross(net: Endpoint, offer: OfferId, source: SiteId, which: Which, socket: UnixStream) {
+    let crossed = async {
+        // The page service connects again by itself, and asks first for the pages that threads wait for.
+        let on_cut = if which == Which::Late { OnCut::End } else { OnCut::Resume };
+        let mut stream = net.open_transfer(source, Protocol::Pages, on_cut).await.map_err(io::Error::other)?;
+        stream.write_all(&[&offer.0[..], &[which.byte()]].concat()).await?;
+        join(socket, stream).await
+    };
+    if let Err(error) = crossed.await {
+        debug!(%source, %error, "pages.stream_ended");
+    }
+}
+
+async fn join(mut socket: impl AsyncRead + AsyncWrite + Unpin, mut stream: Transfer) -> io::Result<()> {
+    copy_bidirectional_with_sizes(&mut socket, &mut stream, BUFFER, BUFFER).await.map(drop)
+}

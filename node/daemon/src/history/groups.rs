@@ -1,0 +1,18 @@
+//! Describes the constraints of a group by the names of its members and sites.
+
+use godwit_api::view::ConstraintsView;
+use godwit_ledger::state::State;
+use godwit_protocol::ContainerId;
+
+use super::History;
+
+impl History {
+    /// Each constrained member of a container's group, with its constraints.
+    pub fn group_constraints(&self, state: &State, id: &ContainerId) -> String {
+        let describe = |member: &ContainerId| {
+            let flags = ConstraintsView::describe(&state.constraints(member)?, |site| self.site(site));
+            Some(format!("{} has {flags}", self.container(member)))
+        };
+        state.group_members(id).iter().filter_map(describe).collect::<Vec<_>>().join("; ")
+    }
+}

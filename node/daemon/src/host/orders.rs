@@ -1,0 +1,115 @@
+//! Collects the inputs of each handoff step from the ledger and the site's state.
+
+use std::sync::Arc;
+
+use godwit_checkpoint::inventory::Terms;
+use godwit_containers::containers::FilePlan;
+use godwit_net::Protocol;
+use godwit_options::clock::now;
+use godwit_protocol::container::Kind;
+use godwit_protocol::device::{BidDevices, MoveWay};
+use godwit_protocol::handoff::files::FileMove;
+use godwit_protocol::handoff::{Action, Task};
+use godwit_protocol::record::offer::OfferReason;
+use godwit_protocol::version::Streams;
+use godwit_protocol::version::{FILE_RULES, Streams};
+use godwit_protocol::{ContainerId, Millis, SiteId};
+
+use crate::handoff::{Arrival, Guard, Incoming, Order, Preparation, Sending, Step, image_transfer, terms};
+use crate::loop_core::LoopCore;
+
+/// The order for a task that the site state machine has just requested.
+pub(super) fn of(core: &LoopCore, task: &Task, guard: Arc<dyn Guard>) -> Order {
+    let (state, members) = (core.ledger.committed(), core.with_followers(&task.container));
+    let profile = |id: &ContainerId| state.container(id).map(|known| known.register.profile);
+    let mode = profile(&task.container).map(|profile| profile.mode).unwrap_or_default();
+    let (source, elsewhere) = (state.offer(&task.offer).map(|auction| auction.source), !core.owns(&task.container));
+    let step = match task.action {
+        Action::Serve { target } => {
+            let sending = Sending { mode, has_patches: Protocol::accepts_page_patches(&streams_of(core, &target)) };
+            Step::Serve {
+                target,
+                sending,
+                terms: terms_with(core, &target, task),
+                files: file_plan(core, task, &target),
+            }
+        }
+        Action::Prepare { source } => Step::Prepare(preparation(core, task, source)),
+        Action::Freeze { target } => {
+            let limits = members.iter().filter_map(|(id, _)| Some(profile(id)?.max_downtime_ms));
+            Step::Freeze { target, mode, max_downtime: limits.filter(|limit| *limit > Millis(0)).min() }
+        }
+        Action::Fetch { source, root } => Step::Fetch { source, root },
+        Action::Restore => Step::Restore { source },
+        Action::Resume => Step::Resume { source, is_returned: elsewhere },
+        Action::Fill { source } => Step::Fill { source, places_late: core.site.places_pages_late(&task.container) },
+        Action::Discard => Step::Discard { elsewhere },
+        Action::Thaw => Step::Thaw,
+        Action::Release => Step::Release,
+    };
+    Order { task: task.clone(), step, members, is_group: state.group(&task.container).is_some(), guard }
+}
+
+fn preparation(core: &LoopCore, task: &Task, source: SiteId) -> Preparation {
+    let (state, context) = (core.ledger.committed(), &core.context);
+    let crosses = changes_architecture(core, task, &context.me);
+    let incoming = |arrival: Arrival| Incoming {
+        variant: core.site.image_of(&arrival.container).filter(|_| crosses),
+        image_holders: image_transfer::members_with(arrival.expected.image, source, state, &context.net),
+        disk: context.disk.guest_at(state.home(&arrival.container).as_ref()),
+        arrival,
+    };
+    let members = core.arrivals(&task.container).into_iter().map(incoming).collect();
+    Preparation {
+        source,
+        terms: context.terms,
+        accepts_warm_pages: Protocol::accepts_warm_pages(&streams_of(core, &source)),
+        files: file_plan(core, task, &context.me),
+        keeps_architecture: is_stateful(core, task) && state.protected(&task.container).is_some(),
+        members,
+    }
+}
+
+/// The versions of the streams that a site has announced.
+fn streams_of(core: &LoopCore, site: &SiteId) -> Streams {
+    core.site.announced(now(), site).and_then(|attributes| attributes.get()).unwrap_or_default()
+}
+
+fn is_stateful(core: &LoopCore, task: &Task) -> bool {
+    core.ledger
+        .committed()
+        .container(&task.container)
+        .is_some_and(|known| known.register.profile.kind == Kind::Stateful)
+}
+
+/// Whether a handoff's target is known to have another architecture than its source.
+fn changes_architecture(core: &LoopCore, task: &Task, target: &SiteId) -> bool {
+    let offer = core.ledger.committed().offer(&task.offer);
+    offer
+        .zip(core.site.architecture_of(target))
+        .is_some_and(|(offer, its)| offer.body.needs.architecture.as_str() != its)
+}
+
+/// The plan of a move of files to this target; none for another handoff.
+fn file_plan(core: &LoopCore, task: &Task, target: &SiteId) -> Option<FilePlan> {
+    let state = core.ledger.committed();
+    let files: FileMove = state.offer_attributes(&task.offer).filter(|_| state.rules() >= FILE_RULES)?.offer.get()?;
+    let drops_layer = files.may_restart && changes_architecture(core, task, target);
+    let sleep =
+        files.is_asleep.then_some(godwit_containers::containers::SleepPlan { keeps_memory: files.keeps_memory() });
+    Some(FilePlan { sleep, is_stopped: files.is_stopped, has_layer: is_stateful(core, task) && !drops_layer })
+}
+
+/// The terms of an attempt, by the winner's bid. Under rules 1 a bid has no attributes, and its announcement counts.
+fn terms_with(core: &LoopCore, target: &SiteId, task: &Task) -> Terms {
+    let state = core.ledger.committed();
+    let mut bids = state.offer_attributes(&task.offer).into_iter().flat_map(|tagged| &tagged.bids);
+    let bid = bids.find(|(site, _)| site == target).map(|(_, attributes)| attributes.clone());
+    let way = bid.as_ref().and_then(|bid| bid.get()).map(|devices: BidDevices| devices.way);
+    let theirs = terms::announced(&bid.or_else(|| core.site.announced(now(), target)).unwrap_or_default());
+    let is_manual = state.offer(&task.offer).is_some_and(|it| matches!(it.body.why, OfferReason::Manual { .. }));
+    let is_forced = core.context.config.force_moves || is_manual && core.forced.contains(&task.container);
+    let mut terms = core.context.terms.common(theirs).forced(is_forced);
+    terms.has_gpu_state = way == Some(MoveWay::Driver);
+    terms
+}

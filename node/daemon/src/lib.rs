@@ -1,0 +1,149 @@
+//! `godwit run`: a site's daemon.
+//!
+//! Its modules form floors, and each imports only from the floors below. `docs/architecture.md` describes them, and
+//! `tests/local/layout.rs` enforces them.
+//!
+//! This crate is internal, and may change in any release. Programs use the paths that the crate `godwit` re-exports.
+
+mod access;
+mod admission;
+mod backups;
+mod balancing;
+#[doc(hidden)]
+pub mod checkpoint_space;
+pub mod chunks;
+mod clients;
+mod commands;
+mod constraints;
+mod context;
+mod disk;
+mod entry;
+mod failover;
+mod failures;
+mod fleets;
+mod gossip;
+mod handoff;
+mod history;
+mod host;
+mod identity;
+mod images;
+mod jobs;
+mod kubernetes;
+mod lifecycle;
+mod load;
+mod loop_core;
+mod membership;
+mod mesh_clock;
+#[doc(hidden)]
+pub mod metrics;
+pub mod observer;
+mod offline;
+mod ports;
+mod power;
+mod problem;
+mod reads;
+mod registry_index;
+mod remote;
+mod replica;
+mod requests;
+mod retention;
+mod routing;
+mod services;
+mod sleep;
+mod snapshot;
+mod spec;
+mod start;
+mod states;
+mod updates;
+mod volume_names;
+mod volume_store;
+mod volumes;
+mod warm;
+
+use std::sync::Arc;
+
+use anyhow::Context;
+use godwit_config::Config;
+use godwit_config::storage::machine::{self, Board};
+use godwit_containers::migration::helpers;
+use godwit_containers::{systemd, teardown};
+use godwit_ledger::replica::BadWal;
+use godwit_ledger::store::StoreError;
+use godwit_ledger::wal::WalError;
+pub use history::History;
+pub use history::describe::{mesh_change, say, summary};
+pub use membership::preview;
+pub use membership::wire as membership_wire;
+use nix::sys::wait::waitpid;
+use nix::unistd::Pid;
+use procfs::process::Process;
+pub use remote::wire as command_wire;
+pub use start::engine_config;
+pub use states::report as state_report;
+use tracing::{info, warn};
+
+/// Runs the site until it is told to stop.
+///
+/// # Errors
+/// Fails if the site cannot start, or on a fatal error such as a failed write to the journal or the ledger.
+pub async fn run(config: Config) -> anyhow::Result<()> {
+    // A re-execution through `/proc/self/exe` changes the process name, so set it.
+    helpers::take_name(c"godwit");
+    reap_inherited();
+    if let Some(hold) = machine::hold(&config.data_dir, &Board::here()) {
+        return if offline::wait(&config, hold).await? { reexec() } else { Ok(()) };
+    }
+    let (mut host, mut sources, api) = start::start(config).await?;
+    let exit = match host.run(&mut sources).await {
+        Err(error) if host.context.disk.can_recover_from(&error) => {
+            warn!("the disk was full during a write, so this site restarts: {error:#}");
+            return reexec();
+        }
+        exit => exit?,
+    };
+    let (context, platform) = (Arc::clone(&host.context), host.core.site.platform().clone());
+    host.stop(api).await;
+    if exit == host::Exit::Reexecute {
+        return reexec();
+    }
+    if systemd::is_shutting_down().await {
+        if context.config.sleep_on_shutdown {
+            crate::sleep::sleep_until_boot(&context, &platform).await;
+        }
+        // No engine stops the containers at shutdown, and systemd would wait 90 s for each one that ignores SIGTERM.
+        match teardown::stop_containers(&context.runtime).await {
+            Ok(containers) => info!(containers, "stopped the containers, because the machine shuts down"),
+            Err(error) => warn!(%error, "cannot stop the containers before the machine shuts down"),
+        }
+    }
+    Ok(())
+}
+
+/// Whether the error means that the ledger or its write-ahead log is lost, so that a restart cannot help.
+#[must_use]
+pub fn is_loss(error: &anyhow::Error) -> bool {
+    error.chain().any(|cause| {
+        cause.downcast_ref::<WalError>().is_some_and(WalError::is_loss)
+            || cause.downcast_ref::<StoreError>().is_some_and(StoreError::is_loss)
+            || matches!(cause.downcast_ref(), Some(BadWal::StoreBehind { .. }))
+    })
+}
+
+/// Re-executes this program, keeping only its process id and its children. This discards in-memory state that is stale
+/// after a key rotation, a state sync, a clock that was set back, or a network partition.
+fn reexec() -> anyhow::Result<()> {
+    use std::os::unix::process::CommandExt;
+    let failed = std::process::Command::new("/proc/self/exe").args(std::env::args_os().skip(1)).exec();
+    Err(failed).context("re-execute godwit; start this site again by hand")
+}
+
+/// Reaps the children from before a [re-execution](reexec), which would otherwise stay zombies: an unfinished
+/// `iptables` call, or the holder of a frozen container. Must be called before this process spawns any child.
+fn reap_inherited() {
+    let children = Process::myself().and_then(|process| process.task_main_thread()?.children());
+    // A kernel that cannot list a task's children cannot run CRIU either.
+    for child in children.unwrap_or_default() {
+        let reap = move || waitpid(Pid::from_raw(child.cast_signed()), None);
+        drop(std::thread::Builder::new().name("inherited".into()).spawn(reap));
+    }
+}

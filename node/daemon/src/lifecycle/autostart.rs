@@ -1,0 +1,289 @@
+//! Starts a site's containers after a reboot, once each and with fresh processes, because a site may be unattended.
+//! Containers that an operator stopped stay stopped, and those that are to resume are passed on to their standbys.
+//!
+//! Invariant: a container that may run elsewhere is never started. Either a quorum has confirmed the ledger and the container
+//! has no open handoff, or only this site can be running it ([`godwit_ledger::alone`]). A later handoff waits for the start, as it waits for any operator command.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use futures::future::{FutureExt, join_all};
+use godwit_config::storage::layout::{BEGUN, ENGINE, HANDOFFS, RESTARTED};
+use godwit_config::storage::markers::Markers;
+use godwit_containers::containers::UpdateJournal;
+use godwit_containers::{ErrorKind, State};
+use godwit_ledger::alone::LISTEN;
+use godwit_ledger::failover::{may_pass_on, yields_after_reboot};
+use godwit_protocol::ContainerId;
+use tokio::sync::oneshot;
+use tracing::{info, warn};
+
+use super::{Lifecycle, LifecycleHost};
+use crate::loop_core::LoopCore;
+
+/// The retry interval while a container's ownership is uncertain or the engine is not up.
+const AGAIN: Duration = Duration::from_secs(2);
+
+/// The additional delay after a failure that may be transient, such as a full disk or a port in use.
+const AFTER_FAILURE: Duration = Duration::from_secs(7);
+
+/// Detects a reboot, by the loss of the handoff directory in the tmpfs `run`, and records it in `data`. Must be called
+/// before that directory is recreated. The boot id is of no use, because the lab's sites share a kernel.
+pub fn notice(data: &Path, run: &Path) -> io::Result<()> {
+    if run.join(HANDOFFS).exists() || !data.join(BEGUN).exists() {
+        return Ok(());
+    }
+    File::create(data.join(RESTARTED))?.sync_all()?;
+    File::open(data)?.sync_all()
+}
+
+/// The task that restarts the containers that a reboot has stopped.
+struct Revival<F> {
+    restarted: PathBuf,
+    ended: Markers,
+    /// Tries to start one container, and answers whether no further attempt is needed.
+    revive: F,
+}
+
+impl<F: Fn(ContainerId, oneshot::Sender<bool>)> Revival<F> {
+    async fn run(self, site: Lifecycle, protected: Vec<ContainerId>, updated: Vec<ContainerId>) {
+        if self.restarted.exists() {
+            let ended = [ended(&site, protected).await, updated].concat();
+            while let Err(error) = self.note(&ended) {
+                warn!(%error, "cannot record the containers to start after the reboot: trying again");
+                tokio::time::sleep(AFTER_FAILURE).await;
+            }
+        }
+        self.settle_all().await;
+    }
+
+    /// Marks the containers that the reboot stopped, and removes the reboot marker, so that a later daemon process does
+    /// not attribute other exits to the reboot.
+    fn note(&self, ended: &[ContainerId]) -> io::Result<()> {
+        ended.iter().try_for_each(|container| self.ended.set(container))?;
+        fs::remove_file(&self.restarted)
+    }
+
+    async fn settle_all(self) {
+        join_all(self.ended.all().into_iter().map(|container| self.settle(container))).await;
+    }
+
+    /// Retries until the container has started, or is known not to need a start at this site.
+    async fn settle(&self, container: ContainerId) {
+        loop {
+            let (tell, told) = oneshot::channel();
+            (self.revive)(container, tell);
+            // A dropped sender means that the site is stopping. The marker stays for the next daemon process.
+            if told.await.unwrap_or_default() {
+                return self.ended.clear(&container);
+            }
+            tokio::time::sleep(AGAIN).await;
+        }
+    }
+}
+
+/// The containers that have exited, other than jobs between two runs, and those of `protected` that the engine has lost. Waits for
+/// the engine, which may start later.
+async fn ended(site: &Lifecycle, mut protected: Vec<ContainerId>) -> Vec<ContainerId> {
+    loop {
+        if let Ok(found) = site.context.runtime.list().await {
+            protected.retain(|id| found.iter().all(|found| found.spec.deploy.container != *id));
+            let ended = found.into_iter().filter(|found| {
+                let (State::Ended { code }, deploy) = (found.state, &found.spec.deploy) else { return false };
+                let was_in_a_run =
+                    || code != 0 && site.job_logs().get(deploy.container).is_some_and(|log| log.is_open());
+                // A member of a sleeping group had exited before the reboot.
+                site.context.sleepers().of(&deploy.container).is_none()
+                    && (deploy.options.host.schedule.is_none() || was_in_a_run())
+            });
+            return ended.map(|found| found.spec.deploy.container).chain(protected).collect();
+        }
+        tokio::time::sleep(AGAIN).await;
+    }
+}
+
+/// The containers that ran before an interrupted update. The engine may list neither of their revisions as exited.
+fn stopped_by_updates(engine: &Path) -> Vec<ContainerId> {
+    let ran =
+        |id: &ContainerId| matches!(UpdateJournal::of(engine, *id).read(), Ok(Some(entry)) if entry.intent.revives);
+    UpdateJournal::all(engine).into_iter().filter(ran).collect()
+}
+
+impl Lifecycle {
+    /// Spawns the task that restarts containers after a reboot, if the setting `revive` is on.
+    pub(super) fn revive_all(&self, core: &LoopCore) {
+        let (restarted, ended) = (core.context.config.data_dir.join(RESTARTED), core.context.ended());
+        if core.context.config.revive {
+            let event_loop = self.event_loop.clone();
+            let revive = move |container, tell| {
+                event_loop.tell(move |host, core| {
+                    // An interrupted update ends first. The dropped sender has the revival try again.
+                    if !host.is_updating(core, &container) {
+                        host.handle.revive(core, container, tell);
+                    }
+                });
+            };
+            let revival = Revival { restarted, ended, revive };
+            let protected = core.ledger.state().all_protected().map(|(id, ..)| id).filter(|id| core.owns(id));
+            let protected = protected.flat_map(|id| core.ledger.state().group_members(&id));
+            tokio::spawn(revival.run(
+                self.clone(),
+                protected.collect(),
+                stopped_by_updates(&core.context.config.data_dir.join(ENGINE)),
+            ));
+        } else {
+            // Clear the markers, or enabling `revive` later would start the containers of an old reboot.
+            ended.all().iter().for_each(|container| ended.clear(container));
+            if restarted.exists() {
+                tokio::spawn(self.clone().rewind_pods().map(move |()| fs::remove_file(restarted)));
+            }
+        }
+    }
+
+    /// Starts a container that a reboot stopped, if it should run here. Sends `true` on `tell` if no retry is needed.
+    fn revive(&self, core: &mut LoopCore, container: ContainerId, tell: oneshot::Sender<bool>) {
+        let is_to_run = is_to_run(core, &container);
+        core.alone.set_waiting(container, is_to_run.clone().err());
+        if is_to_run != Ok(true) {
+            let _ = tell.send(is_to_run.is_ok());
+            return;
+        }
+        let leader = core.ledger.state().leader(&container);
+        // A group stays once one of its members runs here again.
+        if yields_after_reboot(core.ledger.state(), &leader) && !core.runs_a_member(&container) {
+            return self.protector.pass_on_after_reboot(core, container, tell);
+        }
+        let (starting, name) = (self.starting(core, container), core.history.container(&container));
+        let (passes_on, event_loop) = (may_pass_on(core.ledger.state(), &leader), self.event_loop.clone());
+        let ended = core.context.ended();
+        core.queue_for(container, async move {
+            // An operator's start came first in the queue.
+            if !ended.has(&container) {
+                let _ = tell.send(true);
+                return;
+            }
+            let is_settled = match starting.await {
+                Ok(()) => {
+                    info!(%container, %name, "started a container after the reboot");
+                    true
+                }
+                // The container runs already: an operator started it, or an earlier attempt did without an answer.
+                Err(error) if matches!(error.cause, ErrorKind::StillRunning) => true,
+                Err(error) if error.cause.is_unclear() || matches!(error.cause, ErrorKind::NoLease) => false,
+                Err(error) => {
+                    warn!(%container, %name, %error, "cannot start a container after the reboot");
+                    if passes_on {
+                        let pass_on = move |host: &mut LifecycleHost, core: &mut LoopCore| {
+                            host.handle.protector.pass_on_after_reboot(core, container, tell);
+                        };
+                        return drop(event_loop.ask(pass_on).await);
+                    }
+                    if !matches!(error.cause, ErrorKind::Absent) {
+                        // Sleep outside the container's task queue, so as not to delay an operator's command.
+                        return drop(tokio::spawn(tokio::time::sleep(AFTER_FAILURE).map(|()| tell.send(false))));
+                    }
+                    true
+                }
+            };
+            let _ = tell.send(is_settled);
+        });
+    }
+}
+
+/// Whether a container that a reboot stopped should run here. The error names the thing that it waits for.
+fn is_to_run(core: &LoopCore, container: &ContainerId) -> Result<bool, String> {
+    // An operator has started the container already, so any exit since then is not due to the reboot.
+    if !core.context.ended().has(container) || core.context.stopped().has(container) && core.doubt(container).is_none()
+    {
+        return Ok(false);
+    }
+    if core.context.changing.lock().contains(container) {
+        return Err("the end of its deployment or removal".to_owned());
+    }
+    if !is_certainly_ours(core, container)? {
+        return Ok(false);
+    }
+    core.is_ours_and_at_rest(container).map_err(|_| "the end of its handoff or takeover".to_owned())?;
+    Ok(!core.context.stopped().has(container))
+}
+
+/// Whether a container is this site's, if that is certain. The error names the thing that it waits for.
+pub(crate) fn is_certainly_ours(core: &LoopCore, container: &ContainerId) -> Result<bool, String> {
+    match core.is_named(container) {
+        Some(is_named) => Ok(is_named && core.owns(container)),
+        None => check_alone(core, container).map(|()| true),
+    }
+}
+
+/// Fails unless this site may start a container although no quorum has confirmed its ledger. Marks it as started alone.
+fn check_alone(core: &LoopCore, container: &ContainerId) -> Result<(), String> {
+    let awaited = match core.doubt(container) {
+        Some(doubt) => format!("the ledger, because {doubt}"),
+        None if !core.context.config.revive_alone => "the ledger, because the setting `revive_alone` is off".to_owned(),
+        None if !core.contact.listening_left(Instant::now()).is_zero() => {
+            format!("the other sites, for at most {} s", LISTEN.0 / 1000)
+        }
+        // A member's claim to more blocks counts only while they come.
+        None if core.ledger.replica().is_behind() && !core.contact.is_quiet(Instant::now()) => {
+            "the later blocks that another site has".to_owned()
+        }
+        None => {
+            let marked = core.context.started_alone().set(container);
+            return marked.map_err(|error| format!("room for a marker on the data directory's disk: {error}"));
+        }
+    };
+    Err(awaited)
+}
+
+#[cfg(test)]
+mod tests {
+    use godwit_config::storage::layout::ENDED;
+
+    use super::*;
+
+    #[test]
+    fn a_restart_of_the_machine_is_noticed_but_neither_a_first_start_nor_a_restart_of_godwit() {
+        let root = tempfile::tempdir().unwrap();
+        let [data, run] = ["data", "run"].map(|name| root.path().join(name));
+        fs::create_dir(&data).unwrap();
+        let is_noticed = || {
+            notice(&data, &run).unwrap();
+            fs::create_dir_all(run.join(HANDOFFS)).unwrap();
+            fs::write(data.join(BEGUN), "1").unwrap();
+            data.join(RESTARTED).exists()
+        };
+        assert!(!is_noticed(), "a first start");
+        assert!(!is_noticed(), "a restart of godwit");
+        godwit_disk::remove_tree(&run).unwrap();
+        assert!(is_noticed());
+        assert!(is_noticed(), "forgotten by a restart of godwit before the engine has answered");
+    }
+
+    #[tokio::test]
+    async fn what_ended_with_the_machine_is_started_again_once_and_what_ends_later_is_not() {
+        let root = tempfile::tempdir().unwrap();
+        let [restarted, ended] = [RESTARTED, ENDED].map(|name| root.path().join(name));
+        let (requests, mut requested) = tokio::sync::mpsc::unbounded_channel();
+        let revive = move |container, tell: oneshot::Sender<bool>| requests.send((container, tell)).unwrap();
+        let revival = Revival { restarted, ended: Markers(ended), revive };
+        File::create(&revival.restarted).unwrap();
+        let with_the_machine = [1, 2].map(|n| ContainerId([n; 16]));
+        revival.note(&with_the_machine).unwrap();
+        assert!(!revival.restarted.exists(), "the next life would ask the engine what has ended by then");
+
+        let marks = revival.ended.clone();
+        let site = async {
+            let mut started = Vec::new();
+            while let Some((container, tell)) = requested.recv().await {
+                started.push(container);
+                tell.send(true).unwrap();
+            }
+            started
+        };
+        let (started, ()) = tokio::join!(site, revival.settle_all());
+        assert_eq!(started, with_the_machine);
+        assert!(marks.all().is_empty(), "the next life would start them once more");
+    }
+}

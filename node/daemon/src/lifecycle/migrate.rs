@@ -1,0 +1,282 @@
+//! Offers a local container at an operator's request, after the checks that need no auction.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use godwit_api::error::{ApiProblem, Kind};
+use godwit_api::view::ConstraintsView;
+use godwit_checkpoint::inventory::Obstacle;
+use godwit_containers::containers::{DeviceOps, volume_stays};
+use godwit_options::clock::now;
+use godwit_protocol::cluster::PodHome;
+use godwit_protocol::constraints::HostBound;
+use godwit_protocol::container::Kind as ContainerKind;
+use godwit_protocol::site::{Input, Observation, OperatorCommand};
+use godwit_protocol::version::{FILE_RULES, TAGGED_RULES};
+use godwit_protocol::{ContainerId, Millis, OfferId, SiteId};
+use tokio::time::timeout;
+
+use super::Lifecycle;
+use crate::loop_core::{LoopCore, TICK};
+use crate::problem::stopping;
+use crate::volume_names;
+
+/// The longest wait for the end of a handoff that is already decided. It is below the API's deadline.
+const SETTLE_WAIT: Millis = Millis(4_000);
+
+/// The longest wait for the size of a container's files. After it the last measurement counts.
+const MEASURING: Duration = Duration::from_millis(500);
+
+/// The sites to which an operator lets a container move.
+#[derive(Clone, Copy, Debug)]
+pub enum Destination {
+    Best { prefer: Option<SiteId> },
+    Only(SiteId),
+}
+
+impl Destination {
+    const fn site(self) -> Option<SiteId> {
+        match self {
+            Self::Best { prefer } => prefer,
+            Self::Only(site) => Some(site),
+        }
+    }
+}
+
+/// The loss that an operator accepts for a move.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Loss {
+    Nothing,
+    /// `--force`: kernel state that CRIU changes.
+    KernelState,
+    /// `--restart`: the processes with their memory.
+    Memory,
+}
+
+impl Loss {
+    pub const fn of_force(force: bool) -> Self {
+        if force { Self::KernelState } else { Self::Nothing }
+    }
+}
+
+impl Lifecycle {
+    /// Offers a container with its group, and returns the offer once it is committed.
+    pub async fn migrate(
+        &self,
+        container: ContainerId,
+        destination: Destination,
+        loss: Loss,
+    ) -> Result<OfferId, ApiProblem> {
+        self.await_settled(container).await?;
+        let (is_stopped, obstacle) = self.inspect_for_move(container).await?;
+        if let Some(Obstacle { object, remedy, .. }) = obstacle {
+            return Err(ApiProblem::new(Kind::Conflict, format!("the container {object}")).remedy(remedy));
+        }
+        let offered = self.after_withdrawal(container, move |_, core| {
+            let container = core.ledger.state().leader(&container);
+            check_allowed_to_move(core, &container, destination.site())?;
+            check_movable(core, &container)?;
+            match loss {
+                Loss::Memory => check_may_restart(core, &container)?,
+                _ if is_stopped => {}
+                _ => check_can_dump(core, &container)?,
+            }
+            check_destination(core, destination)?;
+            core.forced.remove(&container);
+            core.forced.extend((loss == Loss::KernelState).then_some(container));
+            Ok(core.enqueue_operator(match destination {
+                _ if loss == Loss::Memory => OperatorCommand::Restart {
+                    container,
+                    prefer: destination.site(),
+                    is_only: matches!(destination, Destination::Only(_)),
+                },
+                Destination::Best { prefer } => OperatorCommand::Migrate { container, prefer },
+                Destination::Only(target) => OperatorCommand::MigrateTo { container, target },
+            }))
+        });
+        let offer = offered.await?.await.map_err(|_| stopping())?.ok_or_else(|| {
+            ApiProblem::new(Kind::Conflict, "an offer for the container is already pending")
+                .remedy("watch it with `godwit offers`")
+        })?;
+        offer.committed().await.map(OfferId::from)
+    }
+
+    /// Whether a container's whole group is stopped or asleep now, and the obstacle to its move as files, if it would need one.
+    pub async fn inspect_for_move(&self, container: ContainerId) -> Result<(bool, Option<Obstacle>), ApiProblem> {
+        let inspections = self.event_loop.ask(move |host, core| {
+            let members = core.ledger.state().group_members(&container).into_iter();
+            join_all(
+                members.filter(|id| core.is_ours_and_at_rest(id).is_ok()).map(|id| host.handle.inspection(core, id)),
+            )
+        });
+        inspections.await?.await;
+        self.measure_for_offer(container).await?;
+        self.event_loop
+            .ask(move |host, core| {
+                if core.is_ours_and_at_rest(&container).is_err() {
+                    return (false, None);
+                }
+                if core.context.sleepers().is_asleep(&container) {
+                    return (true, None);
+                }
+                let is_stopped =
+                    core.ledger.state().group_members(&container).iter().all(|id| host.observed.has_ended(id));
+                (
+                    is_stopped,
+                    if is_stopped { stopped_obstacle(core, &container) } else { volume_obstacle(core, &container) },
+                )
+            })
+            .await
+    }
+
+    /// Tells the site which devices are held now and, if that is quick to find out, the size of a group's files.
+    async fn measure_for_offer(&self, container: ContainerId) -> Result<(), ApiProblem> {
+        let (runtime, members) = (&self.context.runtime, self.context.ledger.borrow().group_members(&container));
+        let files = join_all(members.into_iter().map(|id| async move {
+            Some(Observation::Files(id, timeout(MEASURING, runtime.file_bytes(id)).await.ok()?.ok()?))
+        }));
+        let mut all = files.await;
+        all.push(runtime.host_devices().await.ok().map(Observation::Devices));
+        let inputs = all.into_iter().flatten().map(Input::Observed);
+        self.event_loop.core(move |core| inputs.for_each(|input| core.enqueue_site_input(input))).await
+    }
+
+    /// Waits while a container that has arrived gets its last pages, or one that has stayed is thawed.
+    async fn await_settled(&self, container: ContainerId) -> Result<(), ApiProblem> {
+        let until = now().after(SETTLE_WAIT);
+        while now() < until && self.event_loop.core(move |core| is_settling(core, &container)).await? {
+            tokio::time::sleep(TICK).await;
+        }
+        Ok(())
+    }
+}
+
+fn is_pod(core: &LoopCore, container: &ContainerId) -> bool {
+    core.ledger.state().container_attributes(container).has::<PodHome>()
+}
+
+/// Whether a container that has exited may move so. One that awaits its start after a reboot would never get it at the target.
+pub(super) fn may_move_stopped(core: &LoopCore, container: &ContainerId) -> bool {
+    let awaits_start = core.context.has_rebooted() || core.context.ended().has(container);
+    !is_pod(core, container) && (!awaits_start || core.context.stopped().has(container))
+}
+
+fn stopped_obstacle(core: &LoopCore, container: &ContainerId) -> Option<Obstacle> {
+    let state = core.ledger.state();
+    let (object, remedy) = if is_pod(core, container) {
+        ("is stopped, and a Pod moves only while it runs", "start it first")
+    } else if state.rules() < FILE_RULES {
+        ("is stopped, and this mesh moves only running ones", "start it, or run `godwit upgrade` first")
+    } else if state.group_members(container).iter().all(|member| may_move_stopped(core, member)) {
+        return None;
+    } else {
+        ("awaits its start after a reboot", "wait for that, or `godwit stop` it to move it stopped")
+    };
+    Some(Obstacle::of_container(object, remedy))
+}
+
+/// The obstacle of a stateless container with a named volume, under older rules. The runtime also finds the volumes of its image.
+fn volume_obstacle(core: &LoopCore, container: &ContainerId) -> Option<Obstacle> {
+    let state = core.ledger.state();
+    if state.rules() >= FILE_RULES || state.container(container)?.register.profile.kind != ContainerKind::Stateless {
+        return None;
+    }
+    let first = |member: &ContainerId| volume_names::of(state.container_attributes(member)).into_iter().next();
+    state.group_members(container).iter().find_map(first).map(|volume| volume_stays(&volume))
+}
+
+fn check_may_restart(core: &LoopCore, container: &ContainerId) -> Result<(), ApiProblem> {
+    let (error, remedy) = if core.ledger.state().rules() < FILE_RULES {
+        (format!("a move with a restart needs rules {FILE_RULES}"), "run `godwit upgrade` first")
+    } else if is_pod(core, container) {
+        ("a Pod cannot move with `--restart`".to_owned(), "give it the mode `restart`, or leave the flag out")
+    } else {
+        return Ok(());
+    };
+    Err(ApiProblem::new(Kind::Conflict, error).remedy(remedy))
+}
+
+fn is_settling(core: &LoopCore, container: &ContainerId) -> bool {
+    let state = core.ledger.state();
+    let open = state.container(container).and_then(|known| state.offer(&known.open?));
+    core.owns(container)
+        && open.map_or_else(|| core.site.is_busy(&state.leader(container)), |open| open.receiver().is_some())
+}
+
+fn check_destination(core: &LoopCore, destination: Destination) -> Result<(), ApiProblem> {
+    let (state, Some(site)) = (core.ledger.state(), destination.site()) else { return Ok(()) };
+    let name = core.history.site(&site);
+    let (error, remedy) = match destination {
+        _ if site == core.context.me => (format!("the container is at {name} already"), "name another site, or none"),
+        Destination::Only(_) if state.rules() < TAGGED_RULES => {
+            (format!("a move to one site alone needs rules {TAGGED_RULES}"), "run `godwit upgrade`, or use `--prefer`")
+        }
+        Destination::Only(_) if !state.is_eligible(&site) => {
+            (format!("{name} may not run containers"), "`godwit sites` shows each site's role")
+        }
+        _ => return Ok(()),
+    };
+    Err(ApiProblem::new(Kind::Conflict, error).remedy(remedy))
+}
+
+fn check_allowed_to_move(core: &LoopCore, id: &ContainerId, prefer: Option<SiteId>) -> Result<(), ApiProblem> {
+    let state = core.ledger.state();
+    let is_bound = |member: &ContainerId| state.container_attributes(member).has::<HostBound>();
+    if let Some(name) = state.group_members(id).into_iter().find(is_bound).map(|id| core.history.container(&id)) {
+        let with = if state.group(id).is_some() { " with its group" } else { "" };
+        return Err(ApiProblem::new(Kind::Conflict, format!("{name} uses its host, and so stays pinned{with}"))
+            .remedy(format!("deploy it again without that access, which `godwit inspect {name}` shows")));
+    }
+    let excluded = prefer.and_then(|site| Some((core.history.site(&site), state.exclusion(id, &site)?)));
+    let error = match (excluded, state.constraints(id).filter(|_| state.must_stay(id))) {
+        _ if state.group(id).is_some() && state.must_stay(id) => {
+            format!("the constraints of its group allow no other site: {}", core.history.group_constraints(state, id))
+        }
+        (Some((site, exclusion)), _) => format!("the container may not move to {site}: {exclusion}"),
+        (None, Some(its)) => {
+            format!(
+                "the container's constraints allow no other site: {}",
+                ConstraintsView::describe(&its, |site| core.history.site(site))
+            )
+        }
+        (None, None) => return Ok(()),
+    };
+    Err(ApiProblem::new(Kind::Conflict, error).remedy("its home can change them: `godwit update --help`"))
+}
+
+fn check_movable(core: &LoopCore, container: &ContainerId) -> Result<(), ApiProblem> {
+    core.check_awake()?;
+    core.is_ours_and_at_rest(container)?;
+    core.check_ledger("a move")?;
+    if core.ledger.kept_here().contains(container) {
+        return Err(ApiProblem::new(Kind::Conflict, "the container has a change that the ledger does not have yet")
+            .remedy("try again once `godwit ps` no longer shows it as pending"));
+    }
+    if let Some(name) = core.ledger.state().member_on_trial(container).map(|id| core.history.container(&id)) {
+        return Err(ApiProblem::new(Kind::Conflict, format!("{name} is being updated"))
+            .remedy(format!("wait for it, or cancel it: `godwit rollback {name}`")));
+    }
+    if !core.ledger.state().is_eligible(&core.context.me) {
+        return Err(ApiProblem::new(
+            Kind::Conflict,
+            "this site may not offer containers: see its role in `godwit status`",
+        ));
+    }
+    Ok(())
+}
+
+fn check_can_dump(core: &LoopCore, container: &ContainerId) -> Result<(), ApiProblem> {
+    if core.site.is_movable(container) || core.site.leaves_as_files(container) {
+        return Ok(());
+    }
+    if core.site.has_criu() {
+        return Err(ApiProblem::new(
+            Kind::Conflict,
+            "the container holds a device whose state this site cannot checkpoint",
+        )
+        .remedy("`godwit check` says what would help; `--restart` moves the container without its memory"));
+    }
+    let why = "this site cannot checkpoint a stateful container: its CRIU is missing, too old, or fails on this kernel";
+    Err(ApiProblem::new(Kind::Conflict, why)
+        .remedy("`godwit doctor` says what is missing; restart godwit once that is fixed, or move it without its memory by `--restart`"))
+}

@@ -1,0 +1,130 @@
+//! A container's lifecycle at its owner, outside handoffs: deployment, start, stop, supervision and removal.
+
+pub mod address;
+pub mod admission;
+pub(super) mod adoption;
+pub mod autostart;
+pub(crate) mod clashes;
+mod deploy;
+mod ending_book;
+mod endings;
+pub mod group;
+pub(crate) mod health_check;
+pub(super) mod held_volumes;
+pub(super) mod left_volumes;
+mod migrate;
+mod observe;
+mod operate;
+pub(super) mod pod;
+mod reconcile;
+pub(super) mod resources;
+mod retired;
+pub(crate) mod supervisor;
+mod variants;
+
+use std::sync::Arc;
+
+pub(super) use deploy::{Origin, first_attributes};
+use endings::Endings;
+use godwit_config::storage::layout::{ENGINE, REMOVALS};
+use godwit_config::storage::markers::Markers;
+use godwit_containers::containers::sweep_kept_volumes;
+pub use migrate::{Destination, Loss};
+use observe::Observations;
+use reconcile::Unsettled;
+use supervisor::Supervisor;
+
+use super::context::SiteContext;
+use super::failover::{ProtectionReport, Protector, StaysStopped};
+use super::loop_core::{LoopCore, LoopHandle};
+use super::remote::Remote;
+
+/// The lifecycle's part of the event loop's state.
+pub(super) struct LifecycleHost {
+    handle: Lifecycle,
+    observed: Observations,
+    pub endings: Endings,
+    pub supervisor: Supervisor,
+    updates: crate::updates::Updates,
+    /// The containers that are being stopped because the ledger has refused their pending changes.
+    stopping: std::collections::BTreeSet<godwit_protocol::ContainerId>,
+    /// The failover's part of this site's report, as of the last [`Self::report`].
+    protection: ProtectionReport,
+}
+
+/// The lifecycle's handle, by which commands and other features act on local containers.
+#[derive(Clone)]
+pub(super) struct Lifecycle {
+    context: Arc<SiteContext>,
+    event_loop: LoopHandle<LifecycleHost>,
+    protector: Arc<Protector>,
+    remote: Arc<Remote>,
+    volume_locks: held_volumes::VolumeLocks,
+    failures: reconcile::LastFailures,
+    in_use: crate::sleep::InUse,
+    reserved: crate::sleep::Reserved,
+    /// The leaders of the groups that this process is putting to sleep.
+    falling: Arc<parking_lot::Mutex<std::collections::BTreeSet<godwit_protocol::ContainerId>>>,
+}
+
+impl LifecycleHost {
+    pub fn new(handle: Lifecycle) -> Self {
+        let (observed, supervisor, updates, stopping, protection) = Default::default();
+        Self { endings: Endings::open(&handle.context), handle, observed, supervisor, updates, stopping, protection }
+    }
+
+    /// Reconciles interrupted deployments and removals, and restarts containers after a reboot. Deployments and
+    /// removals are refused until the site has recovered, so every marker is from an earlier process.
+    pub fn wake(&mut self, core: &LoopCore) {
+        self.resume_updates(core);
+        self.handle.unsettled().begin();
+        let (handle, engine) = (self.handle.clone(), core.context.config.data_dir.join(ENGINE));
+        tokio::task::spawn_blocking(move || sweep_kept_volumes(&engine));
+        tokio::spawn(async move { handle.finish_removals().await });
+        let Lifecycle { protector, remote, context, .. } = self.handle.clone();
+        let following = protector.follow_revisions(remote, crate::updates::attributes::covers);
+        tokio::spawn(context.stopping.clone().run_until_cancelled_owned(following));
+        tokio::spawn(context.stopping.clone().run_until_cancelled_owned(self.handle.clone().forget_retired()));
+        self.handle.revive_all(core);
+    }
+}
+
+impl Lifecycle {
+    pub fn new(
+        context: Arc<SiteContext>,
+        event_loop: LoopHandle<LifecycleHost>,
+        protector: Arc<Protector>,
+        remote: Arc<Remote>,
+    ) -> Self {
+        let (volume_locks, failures, in_use, reserved, falling) = Default::default();
+        Self { context, event_loop, protector, remote, volume_locks, failures, in_use, reserved, falling }
+    }
+
+    fn unsettled(&self) -> Unsettled {
+        let (runtime, event_loop) = (self.context.runtime.clone(), self.event_loop.clone());
+        Unsettled {
+            marks: self.context.unsettled(),
+            removals: Markers(self.context.config.data_dir.join(REMOVALS)),
+            failures: Arc::clone(&self.failures),
+            changing: Arc::clone(&self.context.changing),
+            runtime,
+            event_loop,
+        }
+    }
+}
+
+/// Tells the failover whether an operator or the restart policy keeps an exited container stopped.
+pub(super) fn stays_stopped(event_loop: LoopHandle<LifecycleHost>) -> StaysStopped {
+    Box::new(move |container, code| {
+        let event_loop = event_loop.clone();
+        let stays = move |host: &mut LifecycleHost, core: &mut LoopCore| {
+            let is_revived = core.context.ended().has(&container)
+                || core.context.has_rebooted()
+                || host.is_updating(core, &container);
+            core.context.disk.has_stopped(&container)
+                || core.context.stopped().has(&container)
+                || !is_revived && host.supervisor.gives_up(&container, code)
+        };
+        Box::pin(async move { event_loop.ask(stays).await == Ok(true) })
+    })
+}

@@ -1,0 +1,51 @@
+//! Checks a deployment's limits and reservation.
+
+use godwit_api::error::{ApiProblem, Kind};
+use godwit_api::view::Deploy;
+use godwit_containers::config::EngineKind;
+use godwit_containers::monitor;
+use godwit_ledger::state::State;
+use godwit_protocol::attributes::Attributes;
+use godwit_protocol::policy::reservation::Reservation;
+use godwit_protocol::version::RECOVERY_RULES;
+
+/// The engines' quota is per 100 ms, and the kernel refuses one below 1 ms.
+const MIN_CPU_M: u32 = 10;
+
+/// Checks that the limits are in range, and that the mesh's rules allow them and the reservation.
+pub(super) fn check(state: &State, deploy: &Deploy) -> Result<(), ApiProblem> {
+    godwit_containers::Deploy::check_memory(deploy.memory_bytes)
+        .map_err(|bad| ApiProblem::new(Kind::Invalid, bad.to_string()))?;
+    if state.rules() < RECOVERY_RULES && deploy.options.pod_member.is_some() {
+        let error =
+            format!("the RuntimeClass godwit-mobile, and a Pod template like this one, need rules {RECOVERY_RULES}");
+        return Err(ApiProblem::new(Kind::Conflict, error).remedy("run `godwit upgrade` first"));
+    }
+    // A Pod with requests runs under earlier rules too, and then reserves its limits.
+    let reserves = !deploy.reservation.is_empty() && deploy.options.pod.is_none();
+    if state.rules() < RECOVERY_RULES && (reserves || deploy.cpu_m.0 == 0 || deploy.memory_bytes.0 == 0) {
+        let error = format!("reservations, and containers without limits, need rules {RECOVERY_RULES}");
+        return Err(ApiProblem::new(Kind::Conflict, error).remedy("run `godwit upgrade` first"));
+    }
+    Ok(())
+}
+
+/// Refuses a CPU limit that this site's engine would refuse.
+pub(crate) fn check_cpu(engine: &EngineKind, deploy: &Deploy) -> Result<(), ApiProblem> {
+    let (wanted, most) = (deploy.cpu_m.0, monitor::machine_cpu().0);
+    let is_refused = match engine {
+        EngineKind::Docker(_) => (1..MIN_CPU_M).contains(&wanted) || wanted > most,
+        EngineKind::Runc => (1..MIN_CPU_M).contains(&wanted),
+        EngineKind::Kubernetes(_) => false,
+    };
+    if is_refused {
+        let error = format!("the CPU limit must be from 0.01 to the site's {} cores", most / 1000);
+        return Err(ApiProblem::new(Kind::Invalid, error).remedy("change `cpus`, or choose another site"));
+    }
+    Ok(())
+}
+
+pub(super) fn with_reservation(state: &State, attributes: Attributes, reservation: Reservation) -> Attributes {
+    let applies = reservation != Reservation::default() && state.rules() >= RECOVERY_RULES;
+    if applies { attributes.with(&reservation) } else { attributes }
+}

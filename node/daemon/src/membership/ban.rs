@@ -1,0 +1,77 @@
+//! Tells a validator that a recovery has banned why the other sites shut it out.
+//!
+//! The members admit a banned key only as they do an invitation's. Its site asks those that accept a connection and say nothing.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use godwit_ledger::genesis::VersionedGenesis;
+use godwit_ledger::light::certified_record::CertifiedRecord;
+use godwit_ledger::light::validator_chain::ValidatorChain;
+use godwit_ledger::recover::{Accepted, Break, recovery_of};
+use godwit_ledger::state::State;
+use godwit_protocol::SiteId;
+use tracing::error;
+
+use super::{Governance, wire};
+use crate::loop_core::LoopCore;
+
+const POLL: Duration = Duration::from_secs(2);
+
+/// The most members that are asked in one round.
+const ASKED_MAX: usize = 4;
+
+impl Governance {
+    /// The changes of the validators, for a banned site.
+    pub(super) async fn lineage(&self) -> Option<ValidatorChain> {
+        self.validator.0.core(|core| core.ledger.lineage().ok()).await.ok()?
+    }
+
+    /// Keeps [`Standing::ban`](crate::loop_core::Standing::ban) current. Never returns.
+    pub(super) async fn watch_for_ban(self: Arc<Self>) {
+        let (mut before, mut ban) = (BTreeSet::new(), None);
+        loop {
+            tokio::time::sleep(POLL).await;
+            let is_validator = self.context.ledger.borrow().validators().contains(&self.me());
+            let mute: BTreeSet<SiteId> = self.context.net.unidentified().into_iter().filter(|_| is_validator).collect();
+            for site in mute.intersection(&before).take(if ban.is_none() { ASKED_MAX } else { 0 }) {
+                ban = ban.or(self.ask_for_ban(*site).await.map(|link| (*site, link)));
+            }
+            before = mute;
+            if let Some((teller, link)) = ban.clone()
+                && self.validator.0.core(move |core| note_ban(core, teller, &link)).await == Ok(false)
+            {
+                ban = None;
+            }
+        }
+    }
+
+    async fn ask_for_ban(&self, site: SiteId) -> Option<CertifiedRecord> {
+        let mut stream = self.context.net.open_as_outsider(site).await.ok()?;
+        let chain: Option<ValidatorChain> = wire::ask(&mut stream, wire::ADMISSION_MAX, &()).await.ok()?;
+        ban_in(&chain?, &self.state(), &self.me())
+    }
+}
+
+/// The recovery that bans a site, if the chain is a valid one of its mesh.
+fn ban_in(chain: &ValidatorChain, state: &State, site: &SiteId) -> Option<CertifiedRecord> {
+    let genesis = VersionedGenesis::of_mesh(state.founding(), &state.mesh())?;
+    chain.follow_accepting(&genesis, &Accepted::new(chain.links.iter().map(|link| link.header.hash()), [])).ok()?;
+    let bans =
+        |link: &&CertifiedRecord| recovery_of(&link.record.body.message).is_some_and(|it| it.plan.lost.contains(site));
+    chain.links.iter().find(bans).cloned()
+}
+
+/// Publishes a ban. Returns false if its teller takes this site for a member after all.
+fn note_ban(core: &mut LoopCore, teller: SiteId, link: &CertifiedRecord) -> bool {
+    let recovery = recovery_of(&link.record.body.message).filter(|_| !core.contact.hears(&teller, Instant::now()));
+    let ban = recovery.map(|recovery| (Break::at(&link.header), core.ledger.accepted().has(&link.header, recovery)));
+    if core.alone.standing.ban != ban {
+        core.alone.edit().ban = ban;
+        if let Some((at, is_accepted)) = ban {
+            error!(height = %at.height, block = %at.block, is_accepted, "a recovery has banned this site: see `godwit health`");
+        }
+    }
+    ban.is_some()
+}

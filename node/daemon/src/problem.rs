@@ -1,0 +1,115 @@
+//! The API problems that several parts of the daemon report, each with its remedy.
+
+use std::time::Duration;
+
+use godwit_api::error::{ApiProblem, Kind};
+use godwit_containers::ErrorKind;
+use godwit_deadline::scaled;
+use godwit_ledger::state::State;
+use godwit_protocol::version::TAGGED_RULES;
+use godwit_protocol::{ContainerId, Millis, Time};
+
+/// The deadline of a query to the engine. It is below the API's 10 s, so that the ledger's part of an answer still arrives.
+const ENGINE_WAIT: Duration = Duration::from_secs(7);
+
+/// A block time that is less far ahead passes before an operator could act, and no record expires by it.
+const FUTURE_MIN: Millis = Millis(15_000);
+
+pub const UNAWARE_REMEDY: &str = "wait a moment; if this persists, check the other sites and the network between them";
+
+pub const LOSS_REMEDY: &str =
+    "it runs with its last files; check its data, and see `godwit timeline` for the copies that were tried";
+
+/// The remedy that operators are shown for a suspended member.
+pub fn suspended_remedy(name: &str) -> String {
+    format!("decide with the other operators: `godwit member remove {name}`, or `godwit member readmit {name}`")
+}
+
+pub fn stopping() -> ApiProblem {
+    ApiProblem::new(Kind::Unavailable, "the site is stopping")
+}
+
+pub fn unmeasured() -> ApiProblem {
+    ApiProblem::new(Kind::Unavailable, "the site has not measured its load yet")
+}
+
+pub fn unknown(container: &ContainerId) -> ApiProblem {
+    ApiProblem::new(Kind::NotFound, format!("container {container} is not in the mesh"))
+        .remedy("`godwit ps` lists the containers")
+}
+
+pub fn engine(error: godwit_containers::Error) -> ApiProblem {
+    let mut fault = ApiProblem::failed(&error);
+    if matches!(error.cause, ErrorKind::StillRunning | ErrorKind::NotRunning | ErrorKind::Frozen | ErrorKind::Device(_))
+    {
+        fault.kind = Kind::Conflict;
+    }
+    if matches!(error.cause, ErrorKind::Spec(_)) {
+        fault.kind = Kind::Invalid;
+    }
+    let remedy = match error.cause {
+        ErrorKind::NotRunning => {
+            Some("the container may be migrating here: try again in a moment, or see `godwit health`")
+        }
+        ref cause => cause.remedy(),
+    };
+    match remedy {
+        Some(remedy) => fault.remedy(remedy),
+        None => fault,
+    }
+}
+
+/// Awaits a query to the engine; `None` after [`ENGINE_WAIT`]. The query is not cancelled, because it may be opening
+/// the connection that all callers share.
+pub async fn in_time<T: Send + 'static>(question: impl Future<Output = T> + Send + 'static) -> Option<T> {
+    tokio::time::timeout(scaled(ENGINE_WAIT), tokio::spawn(question)).await.ok()?.ok()
+}
+
+/// Fails in a mesh whose rules are too old for something.
+pub fn require_rules(state: &State, rules: u16, what: &str) -> Result<(), ApiProblem> {
+    if state.rules() >= rules {
+        return Ok(());
+    }
+    Err(ApiProblem::new(Kind::Conflict, format!("{what} needs rules {rules}")).remedy("run `godwit upgrade` first"))
+}
+
+pub fn unknown_profile(name: &str) -> ApiProblem {
+    ApiProblem::new(Kind::NotFound, format!("there is no profile `{name}`"))
+        .remedy("`godwit profile list` lists the profiles")
+}
+
+pub fn check_client_rules(state: &State) -> Result<(), ApiProblem> {
+    match state.rules() {
+        rules if rules < TAGGED_RULES => {
+            let text =
+                format!("enrolling and binding clients needs rules {TAGGED_RULES}, and the mesh follows rules {rules}");
+            Err(ApiProblem::new(Kind::Conflict, text).remedy("run `godwit upgrade` first"))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// The time by which the last block is dated ahead of `now`, if no two correct clocks can explain that.
+pub fn future_lead(state: &State, now: Time) -> Option<Millis> {
+    let slack = state.founding().clock_bound_ms.saturating_mul(2).max(FUTURE_MIN.0);
+    Some(state.time().since(now)).filter(|lead| lead.0 > slack)
+}
+
+/// The problem for a failed write to the data directory.
+#[allow(clippy::needless_pass_by_value)] // `map_err` passes the error by value.
+pub fn unsaved(error: std::io::Error) -> ApiProblem {
+    ApiProblem::failed(&error).remedy("free space on the data directory's disk or repair it, then try again")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn whoever_stops_a_container_that_does_not_run_yet_is_told_to_ask_again() {
+        let fault =
+            engine(godwit_containers::Error { operation: "stop", container: None, cause: ErrorKind::NotRunning });
+        assert_eq!(fault.kind, Kind::Conflict);
+        assert!(fault.remedy.is_some_and(|remedy| remedy.contains("try again")));
+    }
+}

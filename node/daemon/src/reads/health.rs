@@ -1,0 +1,463 @@
+//! Diagnoses a site's problems for `godwit health`, each with a remedy.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+
+use godwit_api::caller::Caller;
+use godwit_api::error::ApiProblem;
+use godwit_api::view::{HealthView, Problem, ProblemSeverity, ProblemView, ValidatorsView};
+use godwit_containers::disk::free_bytes;
+use godwit_containers::{Check, State};
+use godwit_ledger::state::Auction;
+use godwit_net::{ALONE_PROBLEM, ALONE_REMEDY};
+use godwit_options::clock::now;
+use godwit_protocol::record::membership::Role;
+use godwit_protocol::version::{BoundedHistory, NEWEST_RULES, SiteStatus};
+use godwit_protocol::version::{NEWEST_RULES, SiteStatus};
+use godwit_protocol::{ContainerId, Millis, SiteId};
+use tokio::task::spawn_blocking;
+
+use super::{Parts, Reads};
+use crate::context::SiteContext;
+use crate::gossip::SETTLED;
+use crate::history::History;
+use crate::jobs::is_job;
+use crate::membership::ENOUGH_VALIDATORS;
+use crate::problem::{UNAWARE_REMEDY, in_time, suspended_remedy};
+use crate::replica::{ABSTAINS, UNAWARE};
+use crate::retention::{Retention, too_few_archives};
+use crate::snapshot::Snapshot;
+use crate::states::StateTable;
+
+/// Time without a tick after which the event loop is reported as hung.
+const HANGS: Millis = Millis(5_000);
+
+/// For how long health reports a container that has exited right after arriving.
+const EARLY_EXIT_SHOWN: Millis = Millis(3_600_000);
+
+impl Reads {
+    /// Builds the health report. The snapshot is taken again after the engine has answered, because the ledger may have advanced.
+    /// `lists_endings` adds the containers that are stopped or have failed.
+    pub(super) async fn health(self, lists_endings: bool) -> Result<HealthView, ApiProblem> {
+        let (before, config) = (self.snapshots.latest().await?, &self.parts.context.config);
+        let archive = Retention::of(config)
+            .blocks(&before.state, &before.me)
+            .is_none()
+            .then(|| config.data_dir.join(godwit_config::storage::layout::LEDGER));
+        let (checked, listed) = (Arc::clone(&self.parts.context.runtime), Arc::clone(&self.parts.context.runtime));
+        let (checks, found, room) = tokio::join!(
+            in_time(async move { checked.checks().await }),
+            in_time(async move { listed.list().await }),
+            in_time(spawn_blocking(move || room(&archive?)))
+        );
+        let mut states = BTreeMap::new();
+        if let Some(Ok(found)) = found {
+            // A container counts as absent only if this site owned it, outside any handoff, before the engine was asked.
+            let at_rest =
+                before.state.containers_of(&before.me).filter(|(id, _)| before.is_awake && before.is_at_rest(id));
+            states.extend(at_rest.map(|(id, _)| (*id, State::Absent)));
+            states.extend(found.into_iter().map(|found| (found.spec.deploy.container, found.state)));
+        }
+        let filling = room.and_then(Result::ok).flatten().and_then(|(ledger, free)| filling(ledger, free));
+        let snapshot = self.snapshots.latest().await?;
+        let mut health = snapshot.diagnose(&self.parts, checks, &states, filling);
+        if lists_endings {
+            health.notes.splice(..0, snapshot.ending_notes(&self.parts.context, &self.parts.states.table(), &states));
+        }
+        Ok(health)
+    }
+
+    /// Lists the failures of the caller's containers and, unless it is a tenant's user, this site's health.
+    pub(super) async fn problems(self, caller: Caller) -> Result<Vec<ProblemView>, ApiProblem> {
+        let sees_site = caller.tenant.is_none();
+        let failures =
+            self.run(&self.from_memory, move |snapshot, parts| snapshot.failures(&caller, &parts.states.table()));
+        let mut all = failures.await?;
+        if sees_site {
+            let HealthView { problems, notes, .. } = self.health(false).await?;
+            for (severity, found) in [(ProblemSeverity::Error, problems), (ProblemSeverity::Warning, notes)] {
+                let view = |Problem { problem, remedy }| ProblemView { problem, remedy, severity, container: None };
+                all.extend(found.into_iter().map(view));
+            }
+        }
+        all.sort_by_key(|one| one.severity);
+        Ok(all)
+    }
+}
+
+impl Snapshot {
+    /// Collects the site's problems and notes. `checks` are the host checks, or `None` if they timed out; `states` are
+    /// the engine's container states; `filling` is the warning about the ledger's disk.
+    fn diagnose(
+        &self,
+        parts: &Parts,
+        checks: Option<Vec<Check>>,
+        states: &BTreeMap<ContainerId, State>,
+        filling: Option<Problem>,
+    ) -> HealthView {
+        let state = &self.state;
+        let is_away = |site: &SiteId| now().since(parts.context.started) > SETTLED && !self.is_heard(site);
+        let mut problems: Vec<Problem> = state
+            .members()
+            .filter(|member| state.is_suspended(&member.site))
+            .map(|member| Problem {
+                problem: format!("{} is suspended for equivocation", member.name),
+                remedy: Some(suspended_remedy(member.name.as_str())),
+            })
+            .collect();
+        let has_ended = |auction: &Auction| matches!(states.get(&auction.body.container), Some(State::Ended { .. }));
+        problems.extend(
+            state
+                .offers()
+                .filter_map(|(_, auction)| stranded(auction, &self.me, has_ended(auction), is_away, &self.history)),
+        );
+        let remedy = "check the container engine's log and the machine's load";
+        let checks = checks.unwrap_or_else(|| vec![Check::new("engine", false, "no answer", remedy)]);
+        let needs_engine = state.member(&self.me).is_none_or(|me| me.role != Role::Observer);
+        problems.extend(checks.into_iter().filter(|check| !check.ok && needs_engine).map(|check| {
+            let problem = format!("{}: {}", check.name, check.found);
+            Problem { problem, remedy: Some(check.remedy) }
+        }));
+        let names = |is_so: fn(&State) -> bool| -> Vec<String> {
+            let so = states.iter().filter(|(id, state)| is_so(state) && self.is_at_rest(id));
+            so.map(|(id, _)| self.history.container(id)).collect()
+        };
+        let absent = names(|state| *state == State::Absent);
+        problems.extend(common("the engine no longer has", &absent, "to deploy them again, first run: godwit rm"));
+        problems.extend(super::standing::no_member(self, &parts.context.config.data_dir));
+        problems.extend(self.too_old());
+        problems.extend(self.judge_constraints(parts.context.mandate().as_ref()));
+        let defaults = crate::constraints::with_defaults(&parts.context, &Default::default());
+        problems.extend(defaults.err().map(|bad| Problem { problem: bad.error, remedy: bad.remedy }));
+        let (exited, supervised) = self.judge_containers(&parts.states.table(), states);
+        let (unprotected, leftovers) = self.judge_protection(&parts.states.table());
+        problems.extend(exited.into_iter().chain(unprotected));
+        problems.extend(self.judge_ports(&parts.context.config.data_dir));
+        problems.extend(parts.names.problem());
+        let (twins, former_twins) = crate::identity::twins(&parts.context);
+        problems.extend(twins);
+        let (closed, excluded) = self.judge_entry_ports(&parts.states.table());
+        problems.extend(closed.into_iter().chain(parts.lan_names.problems()));
+        let (reserve, mut guests) = parts.context.disk.health();
+        problems.extend(reserve);
+        let (unfilled, elsewhere) = self.judge_fleets(&parts.states.table());
+        problems.extend(unfilled);
+        guests.extend(elsewhere);
+        let (failing, backups) = self.judge_backups(&parts.states.table(), &parts.context.config.data_dir);
+        problems.extend(failing);
+        let name = |container: &ContainerId| self.history.container(container);
+        let hooks = parts.context.runtime.failing_hooks().into_iter().map(|(id, why)| {
+            let remedy = format!("the site keeps trying; `godwit update {} --after-move` changes the hook", name(&id));
+            (id, format!("{}: {why}", name(&id)), Some(remedy))
+        });
+        let losses = parts.context.sleepers().losses().into_iter().map(|(id, why)| {
+            let remedy = "it has its files. This is shown for a day, or until it is stopped or removed".to_owned();
+            (id, format!("{} has lost its memory in its sleep: {why}", name(&id)), Some(remedy))
+        });
+        let troubles = parts.context.sleep_troubles.lock().clone().into_iter();
+        let troubles = troubles.map(|(id, (what, remedy))| (id, format!("{} {what}", name(&id)), remedy));
+        for (container, problem, remedy) in hooks.chain(losses).chain(troubles) {
+            let is_own = self.home(&container).is_none_or(|home| home.tenant.is_none() && !self.is_foreign(&home));
+            if is_own { &mut problems } else { &mut guests }.push(Problem { problem, remedy });
+        }
+        let (disputed, clocks) = self.judge_clocks(&parts.context.mesh_clock.differences());
+        problems.extend(disputed);
+        let (standing, pending) = self.judge_standing(now());
+        problems.splice(..0, standing);
+        // A connection outlasts a cut by half a minute, and a banned site's is of no use.
+        let is_up =
+            |site: &SiteId| parts.context.net.is_reachable(site) && (!self.standing.is_cut_off || self.is_heard(site));
+        let validators = self.validators(is_up);
+        let (problem, notes) = judge(&validators);
+        problems.extend(problem);
+        let stalled = now().since(self.observed.at);
+        if stalled.0 > HANGS.0 * u64::from(godwit_deadline::scale()) {
+            let remedy = Some("check the data directory's disk and the machine's load".to_owned());
+            problems
+                .push(Problem { problem: format!("the event loop has not run for {} s", stalled.0 / 1000), remedy });
+        }
+        if parts.context.net.reach().is_alone() {
+            problems.push(Problem { problem: ALONE_PROBLEM.to_owned(), remedy: Some(ALONE_REMEDY.to_owned()) });
+        }
+        if !self.is_awake {
+            problems.push(Problem { problem: UNAWARE.to_owned(), remedy: Some(UNAWARE_REMEDY.to_owned()) });
+        }
+        if self.abstains {
+            problems.push(Problem {
+                problem: ABSTAINS.to_owned(),
+                remedy: Some(
+                    "if records wait and no block is committed, too few validators vote: bring them back, or see \
+                     `godwit recover --help`"
+                        .to_owned(),
+                ),
+            });
+        }
+        let notes = supervised
+            .into_iter()
+            .chain(pending)
+            .chain(leftovers)
+            .chain(evicted(&parts.context.config.data_dir))
+            .chain(filling)
+            .chain(self.judge_archives())
+            .chain(guests)
+            .chain(clocks)
+            .chain(backups)
+            .chain(former_twins)
+            .chain(excluded)
+            .chain(notes)
+            .collect();
+        HealthView {
+            healthy: problems.is_empty(),
+            problems,
+            notes,
+            validators: Some(validators),
+            backups: self.backup_ages(&parts.states.table()),
+        }
+    }
+
+    /// Notes on containers that have failed or are stopped. They are no problems, or any guest could make its site unhealthy.
+    fn ending_notes(
+        &self,
+        context: &SiteContext,
+        table: &StateTable,
+        states: &BTreeMap<ContainerId, State>,
+    ) -> Vec<Problem> {
+        let failures = self.failures(&Caller::local(), table);
+        let is_stopped = |(id, state): &(&ContainerId, &State)| {
+            let has_failed = failures.iter().any(|one| one.container == Some(**id));
+            // A job or a Pod's member has done its work, or waits for its turn.
+            let is_expected = || {
+                (is_job(&self.state, id) || context.runtime.pod_runs().get(**id).is_some())
+                    && !context.stopped().has(id)
+            };
+            let is_explained = has_failed || context.ended().has(id) || self.standing.has_accepted_ban();
+            matches!(state, State::Ended { .. }) && self.is_at_rest(id) && !is_explained && !is_expected()
+        };
+        let stopped: Vec<_> = states.iter().filter(is_stopped).map(|(id, _)| self.history.container(id)).collect();
+        let failures = failures.into_iter().map(|one| Problem { problem: one.problem, remedy: one.remedy });
+        failures.chain(common("stopped", &stopped, "to start them with fresh processes: godwit start")).collect()
+    }
+
+    /// Returns problems for containers that exited right after a handoff, and notes for those that run again.
+    fn judge_containers(
+        &self,
+        table: &StateTable,
+        states: &BTreeMap<ContainerId, State>,
+    ) -> (Vec<Problem>, Vec<Problem>) {
+        let (mut problems, mut notes) = (Vec::new(), Vec::new());
+        let is_here = |id: &ContainerId| self.state.container(id).is_some_and(|known| known.owner == self.me);
+        for exit in table
+            .early_exits(&self.me)
+            .iter()
+            .filter(|exit| is_here(&exit.container) && now().since(exit.at) < EARLY_EXIT_SHOWN)
+        {
+            let name = self.history.container(&exit.container);
+            let remedy = format!(
+                "the move may have caused that: see `godwit logs {name}` and `godwit timeline {}`",
+                exit.offer.short()
+            );
+            let list = if matches!(states.get(&exit.container), Some(State::Ended { .. })) {
+                &mut problems
+            } else {
+                &mut notes
+            };
+            list.push(Problem { problem: format!("{name} {exit}"), remedy: Some(remedy) });
+        }
+        (problems, notes)
+    }
+
+    fn judge_archives(&self) -> Option<Problem> {
+        let others = self.observed.sites.iter().filter(|(site, peer)| **site != self.me && peer.announces);
+        let others = others.map(|(_, peer)| peer.attributes.as_ref().and_then(|attributes| attributes.get()));
+        too_few_archives(&self.state, others.chain([(!self.is_archive).then_some(BoundedHistory)]))
+    }
+
+    /// Whether this site owns a container that is neither offered nor frozen.
+    fn is_at_rest(&self, id: &ContainerId) -> bool {
+        self.state.container(id).is_some_and(|known| known.owner == self.me && known.open.is_none())
+            && !self.frozen.contains(id)
+    }
+
+    fn validators(&self, is_connected: impl Fn(&SiteId) -> bool) -> ValidatorsView {
+        let all = self.state.validators();
+        let down = all.iter().filter(|site| **site != self.me && !is_connected(site));
+        let down: Vec<String> = down.map(|site| self.history.site(site)).collect();
+        let (total, up, needed) = (all.len(), all.len() - down.len(), self.state.quorum().needed());
+        let sites = self.state.members().filter(|member| self.state.is_eligible(&member.site)).count();
+        let margin = up.cast_signed() as i64 - needed.cast_signed() as i64;
+        ValidatorsView {
+            total,
+            up,
+            needed,
+            margin,
+            down,
+            should_promote: total == needed && sites >= ENOUGH_VALIDATORS,
+        }
+    }
+
+    /// Reports a problem if a validator follows a newer rules version than this release supports.
+    fn too_old(&self) -> Option<Problem> {
+        let peers = self.state.validators().iter().filter_map(|site| self.observed.sites.get(site));
+        let statuses =
+            peers.filter(|peer| peer.announces).filter_map(|peer| peer.attributes.as_ref()?.get::<SiteStatus>());
+        let rules = statuses.map(|status| status.rules).max()?;
+        (rules > NEWEST_RULES).then(|| Problem {
+            problem: format!("a validator follows rules {rules}, and this godwit supports rules up to {NEWEST_RULES}"),
+            remedy: Some("upgrade godwit on this site; its data is kept, and it catches up by itself".to_owned()),
+        })
+    }
+}
+
+/// Derives a problem and notes from the number of validators that may still fail without losing the quorum.
+fn judge(validators: &ValidatorsView) -> (Option<Problem>, Vec<Problem>) {
+    let ValidatorsView { total, up, needed, margin, .. } = *validators;
+    let tell = |problem: String, remedy: &str| Problem { problem, remedy: Some(remedy.to_owned()) };
+    let down = |consequence: &str| {
+        let problem =
+            format!("{up} of {total} validators are connected: {consequence} (down: {})", validators.down.join(", "));
+        tell(problem, "check those sites and the network to them")
+    };
+    let (problem, mut notes) = match margin {
+        _ if up == total => (None, Vec::new()),
+        ..0 => {
+            let remedy =
+                "check those sites and the network to them; if they are lost for good, see `godwit recover --help`";
+            (Some(Problem { remedy: Some(remedy.to_owned()), ..down("the ledger has no quorum") }), Vec::new())
+        }
+        0 => (Some(down("no margin is left, and one more failure stops the ledger")), Vec::new()),
+        _ => (None, vec![down(&format!("{margin} more may fail"))]),
+    };
+    if validators.should_promote {
+        notes.push(tell(
+            format!("the mesh should have four validators, and has {total}"),
+            "godwit member promote --auto",
+        ));
+    } else if total > 1 && needed == total {
+        let remedy = "add sites until there are four (godwit invite), then run: godwit member promote --auto";
+        notes.push(tell(format!("the ledger stops if any of its {total} validators fails"), remedy));
+    }
+    (problem, notes)
+}
+
+/// Reports a handoff of this site that is stuck between `Receipt` and `Done`: the other site is away, or the container exited.
+fn stranded(
+    auction: &Auction,
+    me: &SiteId,
+    has_ended: bool,
+    is_away: impl Fn(&SiteId) -> bool,
+    names: &History,
+) -> Option<Problem> {
+    let target = auction.receiver()?;
+    let (container, source) = (names.container(&auction.body.container), names.site(&auction.source));
+    let (problem, remedy) = if auction.source == *me && is_away(&target) {
+        let target = names.site(&target);
+        (
+            format!("{target} has taken {container} over and does not answer"),
+            format!("bring {target} back; if it is gone for good: godwit reclaim propose {container}"),
+        )
+    } else if target == *me && is_away(&auction.source) {
+        (
+            format!("{container} may stall: part of its memory is at {source}, which does not answer"),
+            format!(
+                "bring {source} back; if it is gone for good, so is that memory: godwit stop {container}, then \
+                 remove it and deploy it again"
+            ),
+        )
+    } else if target == *me && has_ended {
+        (
+            format!("{container} exited here before post-copy finished; {source} still has the frozen copy"),
+            format!(
+                "if this persists, resume it there: godwit reclaim propose {container} --force; what it did \
+                 here is lost"
+            ),
+        )
+    } else {
+        return None;
+    };
+    Some(Problem { problem, remedy: Some(remedy) })
+}
+
+/// Returns a note if this site still keeps files of containers that were taken over from it.
+fn evicted(data: &Path) -> Option<Problem> {
+    let directory = data.join(godwit_config::storage::layout::ENGINE).join(godwit_containers::containers::EVICTED);
+    std::fs::read_dir(&directory).ok()?.next().map(|_| Problem {
+        problem: format!("{} has the last files of containers that were taken from this site", directory.display()),
+        remedy: Some("delete them when they are not needed".to_owned()),
+    })
+}
+
+/// Returns the ledger's size and the free space on its disk, in bytes.
+fn room(ledger: &Path) -> Option<(u64, u64)> {
+    let files = std::fs::read_dir(ledger).ok()?.flatten().filter_map(|file| file.metadata().ok());
+    Some((files.map(|file| file.len()).sum(), free_bytes(ledger).ok()?))
+}
+
+/// Warns when the ledger exceeds the free disk space. An unpruned ledger fills the disks of all sites at about the same time.
+fn filling(ledger: u64, free: u64) -> Option<Problem> {
+    (free < ledger).then(|| Problem {
+        problem: format!("the ledger uses {} MB of its disk, and {} MB are free", ledger >> 20, free >> 20),
+        remedy: Some("keep fewer blocks (`retain`, docs/catching-up.md), or use a larger disk".to_owned()),
+    })
+}
+
+/// Builds one problem for several containers, with one command that names them all; `None` if there are no names.
+fn common(problem: &str, names: &[String], remedy: &str) -> Option<Problem> {
+    (!names.is_empty()).then(|| Problem {
+        problem: format!("{problem}: {}", names.join(", ")),
+        remedy: Some(format!("{remedy} {}", names.join(" "))),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use godwit_ledger::quorum::Quorum;
+    use godwit_ledger::testing::{Mesh, site};
+
+    use super::*;
+
+    #[test]
+    fn a_validator_that_is_down_is_a_problem_only_without_a_margin() {
+        let judged = |total: usize, up: usize| {
+            let (needed, down) = (Quorum::above_two_thirds(total).needed(), vec!["faro".to_owned(); total - up]);
+            let margin = i64::try_from(up).unwrap() - i64::try_from(needed).unwrap();
+            let (problem, notes) = judge(&ValidatorsView { total, up, needed, margin, down, should_promote: false });
+            (problem.map(|problem| problem.problem).unwrap_or_default(), notes.len())
+        };
+        assert_eq!([judged(1, 1), judged(4, 4)], [(String::new(), 0), (String::new(), 0)]);
+        assert!(judged(4, 3).0.contains("no margin is left") && judged(4, 3).0.contains("faro"));
+        assert!(judged(4, 2).0.contains("no quorum"));
+        assert_eq!([judged(7, 6), judged(3, 3)], [(String::new(), 1), (String::new(), 1)]);
+    }
+
+    #[test]
+    fn a_container_that_has_ended_without_all_of_its_memory_is_told_of_with_the_way_back() {
+        let mut mesh = Mesh::new();
+        let offer = mesh.received(1);
+        let remedy = |me: u8, has_ended: bool, away: Option<u8>| {
+            let (auction, names) = (mesh.state.offer(&offer).unwrap(), History::default());
+            let told = stranded(auction, &site(me), has_ended, |one| away.map(site) == Some(*one), &names);
+            told.and_then(|problem| problem.remedy).unwrap_or_default()
+        };
+        assert!(remedy(1, true, None).contains("godwit reclaim propose"));
+        assert!(remedy(1, true, Some(0)).contains("godwit stop"), "its source may be gone for good");
+        assert!(remedy(0, true, Some(1)).contains("godwit reclaim propose"));
+        assert!([remedy(1, false, None), remedy(0, true, None)].iter().all(String::is_empty), "all is well");
+    }
+
+    #[test]
+    fn whoever_keeps_all_blocks_is_told_to_keep_fewer_before_the_disk_is_full() {
+        let told = filling(30 << 30, 20 << 30).unwrap();
+        assert!(told.remedy.is_some_and(|remedy| remedy.contains("`retain`")));
+        assert_eq!(filling(10 << 30, 40 << 30), None);
+    }
+
+    #[test]
+    fn containers_with_one_problem_are_named_with_one_command_for_all() {
+        let names = ["cam", "redis"].map(str::to_owned);
+        let told = common("the engine no longer has", &names, "godwit rm").unwrap();
+        assert_eq!(told.problem, "the engine no longer has: cam, redis");
+        assert_eq!(told.remedy.as_deref(), Some("godwit rm cam redis"));
+        assert_eq!(common("stopped", &[], "godwit start"), None);
+    }
+}

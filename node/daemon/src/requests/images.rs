@@ -1,0 +1,63 @@
+//! Implements the API's handle for images.
+
+use std::sync::Arc;
+
+use godwit_api::caller::Caller;
+use godwit_api::handles::ImageApi;
+use godwit_api::operation::{ImageAction, ImageSites};
+use godwit_api::pending::Pending;
+use godwit_api::query::Upload;
+use godwit_api::view::{ImageList, ImageView, LoadImage, PullImage, StoredImageList};
+
+use super::Requests;
+use crate::disk::{Account, GuestDisk};
+use crate::images::StoredImages;
+
+#[deny(clippy::missing_trait_methods)]
+impl ImageApi for Requests {
+    fn list(&self, caller: Caller) -> Pending<ImageList> {
+        let images = Arc::clone(&self.images);
+        Pending::spawn(async move { images.list(&caller).await })
+    }
+
+    fn resolve(&self, caller: Caller, image: String) -> Pending<String> {
+        let (images, context) = (Arc::clone(&self.images), Arc::clone(&self.commands.context));
+        Pending::spawn(async move {
+            if images.own_ids.admits(&context, &caller, &image) {
+                return Ok(image);
+            }
+            images.resolve(&caller, &image).await
+        })
+    }
+
+    fn pull(&self, pull: PullImage) -> Pending<ImageView> {
+        self.run(|commands, _| commands.refresh_image(pull))
+    }
+
+    fn load(&self, load: LoadImage) -> Pending<ImageView> {
+        self.run(|commands, _| commands.load_image(load))
+    }
+
+    fn upload(&self, upload: Upload) -> Pending<ImageView> {
+        let (images, disk) = (Arc::clone(&self.images), Arc::clone(&self.commands.context.disk));
+        let guest = upload.caller.tenant.as_ref().and_then(|name| disk.guest(Account::tenant(name)));
+        // The upload outlives a cancelled request, because the engine may still be reading the archive.
+        Pending::detach(GuestDisk::upload(guest, |room| async move {
+            disk.collect_images(images.room_for(upload.length, room)).await;
+            images.upload(upload, room).await
+        }))
+    }
+
+    fn remove(&self, caller: Caller, name: String) -> Pending<()> {
+        let (images, context) = (Arc::clone(&self.images), Arc::clone(&self.commands.context));
+        Pending::spawn(async move {
+            let image = images.find(&caller, &name).await?;
+            let stored = StoredImages { context: &context, tenant: caller.tenant.as_deref(), is_local: true };
+            stored.act(ImageAction::Remove { image, dry_run: false }).await.map(drop)
+        })
+    }
+
+    fn stored(&self, sites: ImageSites, action: ImageAction) -> Pending<StoredImageList> {
+        self.run(|commands, caller| commands.stored_images(sites, action, caller))
+    }
+}

@@ -1,0 +1,516 @@
+//! The overlay: tunnels packets that the kernel cannot route to another site through the mesh's connections.
+//!
+//! ```text
+//! kernel ─► tunnel ─► carry ══ a member's stream ══► serve ─► tunnel ─► kernel ─► container
+//! ```
+//!
+//! A packet for a container goes to the site that owns it. Any other packet from the kernel is a container's reply to a
+//! client that reached it through another site, the client's gateway. The reply goes to that gateway, which has a route
+//! to the client. Addresses are not translated, so client and container see the same packets as without a tunnel. If
+//! the client has sent nothing since the container arrived, the reply goes to the container's previous site, which has
+//! seen all of its connections.
+//!
+//! A packet for a vehicle's mesh address goes to the [`Gateway`], which knows where the vehicle is attached.
+//!
+//! Invariant: through this site a member can send only packets to or from a container of the mesh, and none to this
+//! site's own address in the containers' range.
+//! Invariant: a packet whose source is a container or a vehicle is accepted only from a site at which that sender has been, or
+//! from a former site of the destination container, which forwards packets.
+//!
+//! Non-goal: guaranteeing that only a client's gateway receives the replies to it. A client may change its gateway at
+//! any time, and a member that spoofs its packets looks the same until the client sends again.
+
+mod notice;
+
+use std::collections::{HashMap, HashSet};
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures::StreamExt;
+use godwit_access::gateway::Gateway;
+use godwit_containers::Range;
+use godwit_containers::network::outbound::{ECHO, ECHO_REPLY, Flow};
+use godwit_containers::network::tunnel::Tunnel;
+use godwit_net::metrics::Channel;
+use godwit_net::{Endpoint, PACKET_BYTES_MAX, PeerStream, Protocol, Refusal, Refusals, framing, greet};
+use godwit_protocol::{Address, SiteId};
+pub(crate) use notice::return_path_notice;
+use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::{Notify, mpsc};
+use tokio_util::codec::FramedRead;
+use tracing::debug;
+
+/// Entries in each of the two generations of the table of return paths. Together they take about 4 MB.
+const CONNECTIONS_MAX: usize = 32 * 1024;
+
+/// The most packets from one peer that are handled as a batch.
+const AT_ONCE: usize = 128;
+
+/// The number of former sites that are remembered for each container.
+const FORMER_MAX: usize = 4;
+
+/// Retries, 1 ms apart, of a packet's source check. A packet may overtake the block or attachment that validates its source.
+const LOOKS: u32 = 250;
+
+/// After a site's packet has failed all retries of the source check, its packets get no retries for this long.
+const RETRY_COOLDOWN: Duration = Duration::from_secs(5);
+
+/// A handle to the overlay's forwarding tables. Clones share them.
+#[derive(Clone, Debug)]
+pub struct Packets(Arc<Mutex<Places>>);
+
+impl Packets {
+    /// Starts forwarding packets between the tunnel device and other sites. Call it once for each endpoint.
+    #[must_use]
+    pub fn start(
+        net: &Endpoint,
+        range: Range,
+        tunnel: &Tunnel,
+        leaving: mpsc::Receiver<Vec<u8>>,
+        vehicles: Gateway,
+    ) -> Self {
+        let packets = Self(Arc::new(Mutex::new(Places::new(net.site(), range))));
+        tokio::spawn(packets.clone().carry(net.clone(), leaving, vehicles.clone()));
+        tokio::spawn(packets.clone().keep_flows(net.clone()));
+        let (served, tunnel, refusals) = (packets.clone(), tunnel.clone(), net.refusals());
+        net.serve(Protocol::Packet, move |site, stream| {
+            let (packets, tunnel, refusals) = (served.clone(), tunnel.clone(), refusals.clone());
+            let vehicles = vehicles.clone();
+            async move {
+                if let Err(error) = packets.serve(site, stream, &tunnel, &refusals, &vehicles).await {
+                    debug!(%site, %error, "packets.stream_ended");
+                }
+            }
+        });
+        packets
+    }
+
+    /// Records the site at which a container runs or is arriving.
+    pub fn container_at(&self, address: Address, site: SiteId) {
+        self.places().container_at(address.0, site);
+    }
+
+    /// Forgets the container with this address.
+    pub fn gone(&self, address: Address) {
+        self.places().containers.remove(&address.0);
+    }
+
+    /// Replaces a site's id in the forwarding tables, after a key rotation.
+    pub fn renamed(&self, old: SiteId, new: SiteId) {
+        self.places().renamed(old, new);
+    }
+
+    async fn carry(self, net: Endpoint, mut leaving: mpsc::Receiver<Vec<u8>>, vehicles: Gateway) {
+        let send = |site, packet| net.send_packet(site, packet).map_err(io::Error::other);
+        while let Some(packet) = leaving.recv().await {
+            if vehicles.deliver(&packet, None) {
+                continue;
+            }
+            let onward = self.places().onward(&packet);
+            let sent = match onward {
+                Onward::To(site) => send(site, packet),
+                Onward::Ask(Some(site), _) if net.is_reachable(&site) => send(site, packet),
+                Onward::Ask(_, to) => Tunnel::pass_by(&packet, to),
+                Onward::Nowhere => Ok(()),
+            };
+            if let Err(error) = sent {
+                debug!(%error, "dropped a packet");
+            }
+        }
+    }
+
+    async fn serve(
+        &self,
+        site: SiteId,
+        mut stream: PeerStream,
+        tunnel: &Tunnel,
+        refusals: &Refusals,
+        vehicles: &Gateway,
+    ) -> io::Result<()> {
+        greet(&mut stream).await?;
+        let mut packets = FramedRead::new(stream, framing(PACKET_BYTES_MAX)).ready_chunks(AT_ONCE);
+        let (mut entrance, mut waited_in_vain) = (tunnel.entrance(), None::<Instant>);
+        while let Some(packets) = packets.next().await {
+            let (mut admitted, mut leases) = (Vec::with_capacity(packets.len()), Vec::new());
+            for packet in packets {
+                let packet = packet?;
+                refusals.metrics().receive(Channel::Packet, packet.len());
+                let Some(header) = Header::of(&packet) else {
+                    refusals.refuse(site, Refusal::Malformed);
+                    return Ok(());
+                };
+                if vehicles.deliver(&packet, Some(site)) {
+                    continue;
+                }
+                let may_retry = waited_in_vain.is_none_or(|at| at.elapsed() > RETRY_COOLDOWN);
+                let is_genuine = self.await_source(header, site, vehicles, if may_retry { LOOKS } else { 0 }).await;
+                if may_retry && !is_genuine {
+                    waited_in_vain = Some(Instant::now());
+                }
+                if is_genuine && self.places().admit(header, site) {
+                    match notice::parse(&packet) {
+                        Some(lease) => leases.push(lease),
+                        None => admitted.push(packet),
+                    }
+                } else {
+                    // The drop is not counted as misbehaviour: the peer may know of a container that this site does not know yet.
+                    refusals.metrics().drop_frame(Channel::Packet);
+                }
+            }
+            entrance.arrive(admitted.iter().map(|packet| &packet[..])).await;
+            self.renew(leases).await;
+        }
+        Ok(())
+    }
+
+    /// Whether `site` may send a packet with this source address. Retries the check up to `looks` times, 1 ms apart.
+    async fn await_source(&self, header: Header, site: SiteId, vehicles: &Gateway, looks: u32) -> bool {
+        for look in 0..=looks {
+            if look > 0 {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+            let may_send = self.places().may_send(header, site);
+            if may_send || matches!(header.from, IpAddr::V4(from) if vehicles.is_attached(Address(from), site)) {
+                return true;
+            }
+        }
+        false
+    }
+
+    fn places(&self) -> MutexGuard<'_, Places> {
+        self.0.lock()
+    }
+}
+
+#[cfg(test)]
+impl Packets {
+    /// Forwarding tables without a tunnel or an endpoint, for tests.
+    pub fn idle(me: SiteId, range: Range) -> Self {
+        Self(Arc::new(Mutex::new(Places::new(me, range))))
+    }
+
+    /// The container's previous site, which gets its replies on connections without a known return path.
+    pub fn asked(&self, address: Address) -> Option<SiteId> {
+        self.places().containers.get(&address.0)?.before
+    }
+}
+
+/// The forwarding decision for a packet that was read from the tunnel device.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Onward {
+    To(SiteId),
+    /// A reply without a known return path. It goes to the container's previous site if that is connected, and otherwise directly
+    /// to this address, without NAT.
+    Ask(Option<SiteId>, IpAddr),
+    Nowhere,
+}
+
+/// A container's current and former sites.
+#[derive(Clone, Copy, Debug)]
+struct Place {
+    at: SiteId,
+    /// The site from which the container last moved to this site.
+    before: Option<SiteId>,
+    /// The sites that the container has left, the newest first.
+    former: [Option<SiteId>; FORMER_MAX],
+}
+
+/// The forwarding tables: the location of each container, and the return path of each tunnelled connection.
+#[derive(Debug)]
+struct Places {
+    me: SiteId,
+    range: Range,
+    /// The containers' locations, by IPv4 address.
+    containers: HashMap<Ipv4Addr, Place>,
+    /// Return paths: the site for a container's reply, by the reply's header. When `younger` is full, it replaces `older`.
+    younger: HashMap<Header, SiteId>,
+    older: HashMap<Header, SiteId>,
+    /// The containers at other sites that have flows which this site masquerades.
+    masqueraded: HashSet<Ipv4Addr>,
+    /// Signals that one of those has moved, or that a container has left or reached this site.
+    moved: Arc<Notify>,
+    /// The end of each lease that this site has.
+    leases: HashMap<Flow, Instant>,
+}
+
+impl Places {
+    fn new(me: SiteId, range: Range) -> Self {
+        let (containers, younger, older, masqueraded, moved, leases) = Default::default();
+        Self { me, range, containers, younger, older, masqueraded, moved, leases }
+    }
+
+    fn container(&self, address: IpAddr) -> Option<&Place> {
+        self.containers.get(&self.range.to_ipv4(address)?)
+    }
+
+    fn container_at(&mut self, address: Ipv4Addr, site: SiteId) {
+        let place =
+            self.containers.entry(address).or_insert(Place { at: site, before: None, former: [None; FORMER_MAX] });
+        if place.at != site && !place.former.contains(&Some(place.at)) {
+            place.former.rotate_right(1);
+            place.former[0] = Some(place.at);
+        }
+        if site == self.me && place.at != site {
+            place.before = Some(place.at);
+        }
+        if place.at != site && ([place.at, site].contains(&self.me) || self.masqueraded.contains(&address)) {
+            self.moved.notify_one();
+        }
+        place.at = site;
+    }
+
+    fn renamed(&mut self, old: SiteId, new: SiteId) {
+        let places = self.containers.values_mut().flat_map(|place| {
+            [Some(&mut place.at), place.before.as_mut()].into_iter().chain(place.former.iter_mut().map(Option::as_mut))
+        });
+        let ways = self.younger.values_mut().chain(self.older.values_mut());
+        places.flatten().chain(ways).filter(|site| **site == old).for_each(|site| *site = new);
+    }
+
+    fn onward(&self, packet: &[u8]) -> Onward {
+        let Some(header) = Header::of(packet) else { return Onward::Nowhere };
+        if let Some(place) = self.container(header.to) {
+            // A packet for a local container entered the tunnel before the container arrived, and is dropped.
+            return if place.at == self.me { Onward::Nowhere } else { Onward::To(place.at) };
+        }
+        if let Some(site) = self.younger.get(&header).or_else(|| self.older.get(&header)) {
+            return Onward::To(*site);
+        }
+        match self.container(header.from) {
+            Some(place) if place.at == self.me => Onward::Ask(place.before, header.to),
+            // The container has moved on from here with its connection. Pass the reply on to the site that it came from.
+            Some(Place { before: Some(site), .. }) => Onward::To(*site),
+            _ => Onward::Nowhere,
+        }
+    }
+
+    /// Whether `site` may send a packet with this source address. The caller checks vehicles' addresses separately.
+    fn may_send(&self, header: Header, site: SiteId) -> bool {
+        let has_left = |address| self.container(address).is_some_and(|place| place.former.contains(&Some(site)));
+        let is_nobodys = self.range.to_ipv4(header.from).is_none_or(|from| !self.range.admits(from));
+        is_nobodys
+            || self.container(header.from).is_some_and(|place| place.at == site)
+            || has_left(header.from)
+            || has_left(header.to)
+    }
+
+    /// Whether to accept a packet from `site`. For a client's packet to a container, records `site` as the return path.
+    fn admit(&mut self, header: Header, site: SiteId) -> bool {
+        if self.container(header.to).is_none() {
+            // Other addresses in the range would reach this host: the bridge's, which all sites share, and the broadcast address.
+            return !self.range.holds(header.to) && self.container(header.from).is_some();
+        }
+        if self.container(header.from).is_none() {
+            if self.younger.len() >= CONNECTIONS_MAX {
+                self.older = std::mem::take(&mut self.younger);
+            }
+            let answer = header.answer();
+            // Add an entry without ports too, for the later fragments of a reply.
+            self.younger.extend([(answer, site), (Header { ports: [0; 2], ..answer }, site)]);
+        }
+        true
+    }
+}
+
+/// The 5-tuple that identifies one direction of a connection (RFC 791, section 3.1; RFC 8200, section 3).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct Header {
+    from: IpAddr,
+    to: IpAddr,
+    protocol: u8,
+    /// Source and destination port, or twice the identifier of an ICMP echo; zeros if the packet has no ports.
+    ports: [u16; 2],
+}
+
+impl Header {
+    /// Parses the header of a complete IPv4 or IPv6 packet. Returns `None` for any other bytes.
+    fn of(packet: &[u8]) -> Option<Self> {
+        let short = |at: usize| Some(u16::from_be_bytes(*packet.get(at..)?.first_chunk()?));
+        let four = |at: usize| Some(IpAddr::from(Ipv4Addr::from(*packet.get(at..)?.first_chunk::<4>()?)));
+        let six = |at: usize| Some(IpAddr::from(Ipv6Addr::from(*packet.get(at..)?.first_chunk::<16>()?)));
+        let first = *packet.first()?;
+        let (length, from, to, protocol, payload) = match first >> 4 {
+            4 => (usize::from(short(2)?), four(12)?, four(16)?, packet[9], usize::from(first & 0xf) * 4),
+            6 => (usize::from(short(4)?) + 40, six(8)?, six(24)?, packet[6], 40),
+            _ => return None,
+        };
+        if length != packet.len() || !(20..=length).contains(&payload) {
+            return None;
+        }
+        // Only the first IPv4 fragment has ports. An IPv6 fragment has its own next-header value, so it gets none.
+        let is_first = first >> 4 == 6 || short(6)? & 0x1fff == 0;
+        let has_ports = is_first && [TCP, UDP].contains(&protocol) || notice::parse(packet).is_some();
+        let is_echo = is_first && protocol == ICMP && matches!(packet.get(payload), Some(&(ECHO | ECHO_REPLY)));
+        let ports = if has_ports {
+            [short(payload)?, short(payload + 2)?]
+        } else if is_echo {
+            [short(payload + 4).unwrap_or(0); 2]
+        } else {
+            [0; 2]
+        };
+        Some(Self { from, to, protocol, ports })
+    }
+
+    fn answer(self) -> Self {
+        let [from, to] = self.ports;
+        Self { from: self.to, to: self.from, ports: [to, from], ..self }
+    }
+}
+
+/// The IP protocol numbers of ICMP (RFC 792), TCP (RFC 9293) and UDP (RFC 768).
+const ICMP: u8 = 1;
+const TCP: u8 = 6;
+const UDP: u8 = 17;
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::routing::tests::RANGE;
+
+    const ME: SiteId = SiteId([1; 32]);
+    const OTHER: SiteId = SiteId([2; 32]);
+    const GATEWAY: SiteId = SiteId([3; 32]);
+
+    /// The addresses of a local container, a container at another site, and a client outside the mesh.
+    const HERE: Ipv4Addr = Ipv4Addr::new(10, 50, 0, 2);
+    const THERE: Ipv4Addr = Ipv4Addr::new(10, 50, 0, 3);
+    const CLIENT: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 9);
+
+    fn places() -> Places {
+        let mut places = Places::new(ME, RANGE);
+        places.container_at(HERE, ME);
+        places.container_at(THERE, OTHER);
+        places
+    }
+
+    fn packet(from: Ipv4Addr, to: Ipv4Addr, ports: [u16; 2]) -> Vec<u8> {
+        let mut packet = vec![0; 40];
+        packet[0] = 0x45;
+        packet[3] = 40;
+        packet[9] = TCP;
+        packet[12..16].copy_from_slice(&from.octets());
+        packet[16..20].copy_from_slice(&to.octets());
+        packet[20..22].copy_from_slice(&ports[0].to_be_bytes());
+        packet[22..24].copy_from_slice(&ports[1].to_be_bytes());
+        packet
+    }
+
+    fn admitted(places: &mut Places, packet: &[u8], site: SiteId) -> bool {
+        places.admit(Header::of(packet).expect("a packet"), site)
+    }
+
+    #[test]
+    fn a_packet_for_a_container_goes_to_its_site_and_follows_it() {
+        let mut places = places();
+        let sent = packet(CLIENT, THERE, [5, 80]);
+        assert_eq!(places.onward(&sent), Onward::To(OTHER));
+        places.container_at(THERE, GATEWAY);
+        assert_eq!(places.onward(&sent), Onward::To(GATEWAY));
+        places.container_at(THERE, ME);
+        assert_eq!(places.onward(&sent), Onward::Nowhere);
+    }
+
+    #[test]
+    fn who_speaks_first_after_a_move_asks_the_site_that_it_came_from() {
+        let mut places = places();
+        let reply = packet(THERE, CLIENT, [80, 5]);
+        assert_eq!(
+            places.onward(&packet(HERE, CLIENT, [80, 5])),
+            Onward::Ask(None, CLIENT.into()),
+            "it was always here"
+        );
+        places.container_at(THERE, ME);
+        assert_eq!(places.onward(&reply), Onward::Ask(Some(OTHER), CLIENT.into()));
+        // After the container has moved on, this site still passes its replies to the site that it came from.
+        places.container_at(THERE, GATEWAY);
+        assert_eq!(places.onward(&reply), Onward::To(OTHER));
+    }
+
+    #[test]
+    fn a_reply_goes_back_through_the_site_that_its_connection_came_through() {
+        let mut places = places();
+        let reply = packet(HERE, CLIENT, [80, 5]);
+        assert!(admitted(&mut places, &packet(CLIENT, HERE, [5, 80]), GATEWAY));
+        assert!(admitted(&mut places, &packet(CLIENT, HERE, [6, 80]), OTHER));
+        assert_eq!(places.onward(&reply), Onward::To(GATEWAY));
+        assert_eq!(places.onward(&packet(HERE, CLIENT, [80, 6])), Onward::To(OTHER));
+        let mut fragment = packet(HERE, CLIENT, [7, 7]);
+        fragment[7] = 185;
+        assert_eq!(places.onward(&fragment), Onward::To(OTHER), "as the last one to speak");
+    }
+
+    #[test]
+    fn connections_outlive_a_change_of_the_key_of_the_site_that_they_go_through() {
+        let mut places = places();
+        places.container_at(THERE, ME);
+        assert!(admitted(&mut places, &packet(CLIENT, HERE, [5, 80]), OTHER));
+        places.renamed(OTHER, GATEWAY);
+        assert_eq!(places.onward(&packet(HERE, CLIENT, [80, 5])), Onward::To(GATEWAY));
+        let first = places.onward(&packet(THERE, CLIENT, [80, 6]));
+        assert_eq!(first, Onward::Ask(Some(GATEWAY), CLIENT.into()), "it came from there");
+    }
+
+    #[test]
+    fn a_container_is_known_by_its_ipv6_address_too() {
+        let mut places = places();
+        let six = |from: Ipv6Addr, to: Ipv6Addr| {
+            let mut packet = vec![0; 60];
+            (packet[0], packet[5], packet[6]) = (0x60, 20, TCP);
+            packet[8..24].copy_from_slice(&from.octets());
+            packet[24..40].copy_from_slice(&to.octets());
+            packet
+        };
+        let client = Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 9);
+        assert_eq!(places.onward(&six(client, RANGE.to_ipv6(THERE))), Onward::To(OTHER));
+        assert!(admitted(&mut places, &six(client, RANGE.to_ipv6(HERE)), GATEWAY));
+        assert_eq!(places.onward(&six(RANGE.to_ipv6(HERE), client)), Onward::To(GATEWAY));
+        assert!(!admitted(&mut places, &six(client, client), GATEWAY));
+    }
+
+    #[test]
+    fn what_is_neither_for_a_container_nor_from_one_is_not_admitted() {
+        let mut places = places();
+        let stranger = Ipv4Addr::new(198, 51, 100, 1);
+        assert!(!admitted(&mut places, &packet(CLIENT, stranger, [5, 22]), OTHER));
+        assert!(admitted(&mut places, &packet(THERE, CLIENT, [80, 5]), OTHER), "a reply to somebody here");
+        assert!(admitted(&mut places, &packet(THERE, HERE, [5, 80]), OTHER));
+        assert!(places.younger.is_empty(), "containers are found by their own addresses");
+    }
+
+    #[test]
+    fn no_other_site_reaches_the_services_of_this_one() {
+        let mut places = places();
+        let (gateway, everybody) = (RANGE.gateway(), Ipv4Addr::new(10, 50, 255, 255));
+        for to in [IpAddr::from(gateway), RANGE.to_ipv6(gateway).into(), everybody.into()] {
+            for from in [IpAddr::from(THERE), RANGE.to_ipv6(THERE).into(), CLIENT.into()] {
+                let header = Header { from, to, protocol: TCP, ports: [5, 22] };
+                assert!(!places.admit(header, OTHER), "{header:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn ways_back_are_bounded_and_the_oldest_are_forgotten() {
+        let mut places = places();
+        let from = |number: usize| Ipv4Addr::from_bits(0xc633_0000 + u32::try_from(number).expect("few"));
+        for number in 0..4 * CONNECTIONS_MAX {
+            assert!(admitted(&mut places, &packet(from(number), HERE, [5, 80]), OTHER));
+            assert!(places.younger.len() + places.older.len() <= 2 * (CONNECTIONS_MAX + 2));
+        }
+        assert_eq!(places.onward(&packet(HERE, from(0), [80, 5])), Onward::Ask(None, from(0).into()));
+        assert_eq!(places.onward(&packet(HERE, from(4 * CONNECTIONS_MAX - 1), [80, 5])), Onward::To(OTHER));
+    }
+
+    proptest! {
+        #[test]
+        fn any_bytes_are_a_packet_or_none(bytes in proptest::collection::vec(any::<u8>(), 0..80)) {
+            if let Some(header) = Header::of(&bytes) {
+                prop_assert_eq!(header.answer().answer(), header);
+            }
+        }
+    }
+}

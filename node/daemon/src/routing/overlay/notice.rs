@@ -1,0 +1,110 @@
+//! Notices: packets that make their sender the return path of a flow, and are not delivered.
+//!
+//! A notice is an IPv4 header without a time to live, and two ports. For UDP and ICMP, its identification is the flow's
+//! [lease](outbound) in seconds.
+
+use std::collections::HashMap;
+use std::net::SocketAddrV4;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use godwit_containers::network::outbound::{self, FLOWS_MAX, Flow, Lease, RENEWAL};
+use godwit_net::Endpoint;
+use godwit_protocol::SiteId;
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+use tracing::debug;
+
+use super::{Packets, Places, TCP};
+
+/// The first pause between notices after a move. The packets that the container's last site has held make that one the return path.
+const SOON: Duration = Duration::from_millis(250);
+
+/// The notice for a client's TCP connection to a container.
+pub(crate) fn return_path_notice(client: SocketAddrV4, server: SocketAddrV4) -> Vec<u8> {
+    encode(Lease { flow: Flow { protocol: TCP, container: server, peer: client }, seconds: 0 })
+}
+
+fn encode(Lease { flow, seconds }: Lease) -> Vec<u8> {
+    let head = [0x45, 0, 0, 24, 0, if flow.needs_lease() { seconds } else { 0 }, 0, 0, 0, flow.protocol, 0, 0];
+    let ends = [flow.peer, flow.container];
+    let (addresses, ports) = (ends.map(|end| end.ip().octets()), ends.map(|end| end.port().to_be_bytes()));
+    [&head, addresses.as_flattened(), ports.as_flattened()].concat()
+}
+
+/// `None` for any other packet.
+pub(super) fn parse(packet: &[u8]) -> Option<Lease> {
+    let &[0x45, 0, 0, 24, 0, seconds, 0, 0, 0, protocol, 0, 0, ..] = packet else { return None };
+    let end = |address: usize, port: usize| {
+        let (address, port) = (*packet.get(address..)?.first_chunk::<4>()?, *packet.get(port..)?.first_chunk()?);
+        Some(SocketAddrV4::new(address.into(), u16::from_be_bytes(port)))
+    };
+    Some(Lease { flow: Flow { protocol, container: end(16, 22)?, peer: end(12, 20)? }, seconds })
+}
+
+fn end_of(lease: Lease) -> Instant {
+    Instant::now() + Duration::from_secs(lease.term_s().into())
+}
+
+impl Packets {
+    /// Renews the leases in received notices. A flow that has begun anew at this site has none.
+    pub(super) async fn renew(&self, mut leases: Vec<Lease>) {
+        leases.retain(|lease| self.places().leases.get_mut(&lease.flow).map(|end| *end = end_of(*lease)).is_some());
+        if !leases.is_empty()
+            && let Ok(Err(error)) = spawn_blocking(move || outbound::renew(&leases)).await
+        {
+            debug!(%error, "cannot renew the flows to the outside");
+        }
+    }
+
+    /// Tells the owners of containers that have left which of their flows this site masquerades, and ends this site's leases that
+    /// have run out: after each move, and periodically.
+    pub(super) async fn keep_flows(self, net: Endpoint) {
+        let (moved, mut pause) = (Arc::clone(&self.places().moved), SOON);
+        loop {
+            let is_idle = pause == RENEWAL && !self.places().may_have_flows();
+            let has_moved = timeout(if is_idle { Duration::MAX } else { pause }, moved.notified()).await.is_ok();
+            pause = if has_moved { SOON } else { (pause * 4).min(RENEWAL) };
+            let Ok(Ok(leases)) = spawn_blocking(outbound::masqueraded).await else { continue };
+            let notices = self.places().owners_of(leases);
+            for (owner, lease) in notices {
+                drop(net.send_packet(owner, encode(lease)));
+            }
+            let Ok(Ok(leases)) = spawn_blocking(outbound::leased).await else { continue };
+            let due = self.places().run_out(&leases);
+            drop(spawn_blocking(move || outbound::end(&due)).await);
+        }
+    }
+}
+
+impl Places {
+    fn may_have_flows(&self) -> bool {
+        let has_arrivals = || self.containers.values().any(|place| place.at == self.me && place.before.is_some());
+        !self.masqueraded.is_empty() || !self.leases.is_empty() || has_arrivals()
+    }
+
+    /// Follows the kernel's list of leases, and returns those that have run out.
+    fn run_out(&mut self, listed: &[Lease]) -> Vec<Flow> {
+        let with_end =
+            |lease: &Lease| (lease.flow, self.leases.get(&lease.flow).copied().unwrap_or_else(|| end_of(*lease)));
+        let (due, running): (HashMap<_, _>, _) =
+            listed.iter().map(with_end).partition(|(_, end)| *end <= Instant::now());
+        self.leases = running;
+        due.into_keys().collect()
+    }
+
+    /// Selects the flows of containers at other sites, and remembers those containers.
+    fn owners_of(&mut self, leases: Vec<Lease>) -> Vec<(SiteId, Lease)> {
+        let mut counts = HashMap::new();
+        let with_owner = |lease: Lease| {
+            let address = *lease.flow.container.ip();
+            let owner = self.containers.get(&address).filter(|place| place.at != self.me)?.at;
+            let count = counts.entry(address).or_insert(0);
+            *count += 1;
+            (*count <= FLOWS_MAX).then_some((owner, lease))
+        };
+        let found = leases.into_iter().filter_map(with_owner).collect();
+        self.masqueraded = counts.into_keys().collect();
+        found
+    }
+}

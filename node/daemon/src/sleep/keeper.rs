@@ -1,0 +1,233 @@
+//! Puts idle containers to sleep, and wakes sleepers for their packets, their clients and their schedules.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use godwit_access::gateway::Gateway;
+use godwit_api::error::{ApiProblem, Kind};
+use godwit_containers::containers::{Sleep, SleepOps};
+use godwit_ledger::state::State;
+use godwit_options::SleepAfter;
+use godwit_options::clock::now;
+use godwit_protocol::sleep::Phase;
+use godwit_protocol::{ContainerId, SiteId};
+use tokio::sync::Semaphore;
+use tokio_util::task::AbortOnDropHandle;
+use tracing::warn;
+
+use crate::jobs::is_job;
+use crate::lifecycle::Lifecycle;
+
+const TICK: Duration = Duration::from_secs(1);
+/// The interval at which a sleeper's clients are looked for.
+const TICK_WITH_CLIENTS: Duration = Duration::from_millis(100);
+/// The longest interval between two counts of a container's packets.
+const COUNT_MAX: Duration = Duration::from_secs(15);
+/// The time for which a sleeper waits for its offer to the site of its client, and for the attachment that follows a client's packet.
+const FOLLOWING: (Duration, Duration) = (Duration::from_secs(2), Duration::from_millis(300));
+/// The pause after a failure to wake, and the least one after a failure to sleep, which may have frozen the container.
+const AFTER_FAILURE: (Duration, Duration) = (Duration::from_secs(3), Duration::from_secs(60));
+
+/// What the keeper knows of one sleep.
+struct Watch {
+    /// The site at which its client was attached when a command put it to sleep. That attachment does not wake it.
+    ignored: Option<SiteId>,
+    wanted: Option<Instant>,
+    waking: Option<AbortOnDropHandle<()>>,
+}
+
+/// What the keeper knows of a group that may fall asleep.
+struct Idleness {
+    since: Instant,
+    packets: Vec<Option<u64>>,
+    counted: Instant,
+    falling: Option<AbortOnDropHandle<()>>,
+}
+
+fn is_running(task: Option<&AbortOnDropHandle<()>>) -> bool {
+    task.is_some_and(|task| !task.is_finished())
+}
+
+impl Lifecycle {
+    /// Never returns.
+    pub async fn keep_sleepers(self, gateway: Gateway) {
+        tokio::join!(self.wake_wanted(&gateway), self.put_idle_to_sleep(&gateway));
+    }
+
+    async fn wake_wanted(&self, gateway: &Gateway) {
+        let (mut watches, mut has_clients, mut is_connected) = (BTreeMap::<u64, Watch>::new(), false, false);
+        loop {
+            let tick = if has_clients { TICK_WITH_CLIENTS } else { TICK };
+            let (sleepers, runtime) = (self.context.sleepers(), &self.context.runtime);
+            if sleepers.all().is_empty() {
+                sleepers.changed().await;
+            } else if is_connected {
+                tokio::select! {
+                    _ = runtime.awaited_addresses(tick) => {}
+                    () = sleepers.changed() => {}
+                }
+            }
+            // The first call connects to the engine, and so is never cancelled.
+            let Ok(awaited) = runtime.awaited_addresses(Duration::ZERO).await else {
+                tokio::time::sleep(TICK).await;
+                continue;
+            };
+            is_connected = true;
+            let (state, sleeps) = (self.context.ledger.borrow().clone(), self.context.sleepers().all());
+            watches.retain(|nonce, watch| {
+                is_running(watch.waking.as_ref()) || sleeps.iter().any(|its| its.nonce == *nonce)
+            });
+            has_clients = false;
+            for sleep in sleeps {
+                let (leader, sites) = (sleep.leader(), presence(&state, gateway, &sleep.leader()));
+                let serving = sites.iter().flatten().copied().max_by_key(|site| *site == self.context.me);
+                let ignored = serving.filter(|_| sleep.phase == Phase::Falling);
+                let watch = watches.entry(sleep.nonce).or_insert(Watch { ignored, wanted: None, waking: None });
+                watch.ignored.take_if(|site| Some(*site) != serving);
+                has_clients |= !sites.is_empty();
+                let has_packet = sleep.members.iter().any(|member| awaited.contains(&member.address));
+                let is_wanted = has_packet || serving != watch.ignored || self.is_due(&state, &sleep);
+                let is_ours = state.container(&leader).is_some_and(|known| known.owner == self.context.me);
+                let patience = match serving {
+                    Some(site) if site != self.context.me && sleep.phase == Phase::Asleep => FOLLOWING.0,
+                    None if !sites.is_empty() => FOLLOWING.1,
+                    _ => Duration::ZERO,
+                };
+                watch.wanted = watch.wanted.or(Some(Instant::now())).filter(|_| is_wanted && is_ours);
+                if watch.wanted.is_some_and(|at| at.elapsed() >= patience) && !is_running(watch.waking.as_ref()) {
+                    watch.waking = Some(AbortOnDropHandle::new(tokio::spawn(self.clone().wake_and_report(leader))));
+                }
+            }
+        }
+    }
+
+    /// Whether a sleep ends without a packet: after a boot, for a job's time, or because a step of it was interrupted.
+    fn is_due(&self, state: &State, sleep: &Sleep) -> bool {
+        let has_run_due = |id: ContainerId| {
+            is_job(state, &id)
+                && !self.context.stopped().has(&id)
+                && self.job_logs().get(id).is_some_and(|log| log.is_due(now()))
+        };
+        match sleep.phase {
+            Phase::Asleep => sleep.ends_at_boot || sleep.members.iter().any(|member| has_run_due(member.container)),
+            Phase::Falling => !self.is_falling(sleep.leader()),
+            Phase::Waking => !self.is_in_use(sleep.leader()),
+        }
+    }
+
+    async fn wake_and_report(self, leader: ContainerId) {
+        let woken = self.wake(leader).await;
+        // A conflict is its handoff.
+        let failure = woken.err().filter(|problem| problem.kind != Kind::Conflict || self.is_at_rest_here(&leader));
+        self.note_trouble(leader, "does not wake", failure, AFTER_FAILURE.0).await;
+    }
+
+    async fn put_idle_to_sleep(&self, gateway: &Gateway) {
+        let (mut groups, turns) = (BTreeMap::<ContainerId, Idleness>::new(), Arc::new(Semaphore::new(1)));
+        loop {
+            tokio::time::sleep(TICK).await;
+            let state = self.context.ledger.borrow().clone();
+            let (mut spans, used) = (self.idle_spans(&state), self.take_uses());
+            let is_concerned = |id: &ContainerId| spans.contains_key(id) || self.context.sleepers().of(id).is_some();
+            self.context.sleep_troubles.lock().retain(|id, _| is_concerned(id));
+            spans.retain(|leader, _| !self.context.sleepers().is_asleep(leader));
+            groups.retain(|leader, _| spans.contains_key(leader));
+            for (leader, span) in spans {
+                let now = Instant::now();
+                let group = groups.entry(leader).or_insert(Idleness {
+                    since: now,
+                    packets: Vec::new(),
+                    counted: now,
+                    falling: None,
+                });
+                let is_busy =
+                    is_running(group.falling.as_ref()) || used.contains(&leader) || !self.is_at_rest_here(&leader);
+                if is_busy || presence(&state, gateway, &leader).iter().any(Option::is_some) {
+                    group.since = now;
+                } else if self.is_idle(&state, leader, group, span).await {
+                    let falling = self.clone().sleep_and_report(leader, group.packets.clone(), Arc::clone(&turns));
+                    group.falling = Some(AbortOnDropHandle::new(tokio::spawn(falling)));
+                }
+            }
+        }
+    }
+
+    /// The longest `--sleep-after` in each local group that has one.
+    fn idle_spans(&self, state: &State) -> BTreeMap<ContainerId, Duration> {
+        let mut spans = BTreeMap::<_, Duration>::new();
+        for (id, _) in state.containers_of(&self.context.me) {
+            if let Some(span) = state.container_attributes(id).get().and_then(SleepAfter::span) {
+                let longest = spans.entry(state.leader(id)).or_default();
+                *longest = Duration::from_millis(span.0).max(*longest);
+            }
+        }
+        spans
+    }
+
+    /// The groups that a command has used since the last call.
+    fn take_uses(&self) -> Vec<ContainerId> {
+        let mut in_use = self.in_use.lock();
+        let used = in_use.keys().copied().collect();
+        in_use.retain(|_, uses| Arc::strong_count(uses) > 1);
+        used
+    }
+
+    /// Whether a group is this site's, and has no offer, trial or turn in its fleet's rollout.
+    fn is_at_rest_here(&self, leader: &ContainerId) -> bool {
+        let state = self.context.ledger.borrow();
+        let has_turn =
+            state.fleet_of(leader).is_some_and(|fleet| fleet.turns.contains_key(&fleet.members[leader].slot));
+        let known = state.container(leader).filter(|known| known.owner == self.context.me && known.open.is_none());
+        known.is_some() && state.member_on_trial(leader).is_none() && !has_turn
+    }
+
+    async fn is_idle(&self, state: &State, leader: ContainerId, group: &mut Idleness, span: Duration) -> bool {
+        if group.packets.is_empty()
+            || group.since.elapsed() >= span
+            || group.counted.elapsed() >= COUNT_MAX.min(span / 8)
+        {
+            let (members, packets) = (state.group_members(&leader), self.count_packets(leader).await);
+            let runs_a_job = members.iter().zip(&packets).any(|(id, count)| count.is_some() && is_job(state, id));
+            if packets != group.packets || runs_a_job || packets.iter().all(Option::is_none) {
+                group.since = Instant::now();
+            }
+            (group.packets, group.counted) = (packets, Instant::now());
+        }
+        group.counted.saturating_duration_since(group.since) >= span
+    }
+
+    async fn count_packets(&self, leader: ContainerId) -> Vec<Option<u64>> {
+        let (members, runtime) = (self.context.ledger.borrow().group_members(&leader), &self.context.runtime);
+        let counts = futures::future::join_all(members.into_iter().map(|id| runtime.received_packets(id))).await;
+        counts.into_iter().map(Result::unwrap_or_default).collect()
+    }
+
+    /// One group falls asleep at a time, so that each is frozen only for its own writes.
+    async fn sleep_and_report(self, leader: ContainerId, packets: Vec<Option<u64>>, turns: Arc<Semaphore>) {
+        let turn = turns.acquire().await;
+        if self.count_packets(leader).await != packets {
+            return;
+        }
+        let slept = self.fall_asleep(leader).await;
+        drop(turn);
+        let is_overtaken = !self.is_at_rest_here(&leader) || self.in_use.lock().contains_key(&leader);
+        self.note_trouble(leader, "does not fall asleep", slept.err().filter(|_| !is_overtaken), AFTER_FAILURE.1).await;
+    }
+
+    /// Shows a failure in `godwit health` until the next success, and pauses after it.
+    async fn note_trouble(&self, container: ContainerId, what: &str, failure: Option<ApiProblem>, pause: Duration) {
+        let Some(problem) = failure else { return drop(self.context.sleep_troubles.lock().remove(&container)) };
+        let trouble = (format!("{what}: {}", problem.error), problem.remedy);
+        if self.context.sleep_troubles.lock().insert(container, trouble.clone()).as_ref() != Some(&trouble) {
+            warn!(%container, "a container {}", trouble.0);
+        }
+        tokio::time::sleep(pause).await;
+    }
+}
+
+/// The serving site of each client of a group; none for one that is away.
+fn presence(state: &State, gateway: &Gateway, leader: &ContainerId) -> Vec<Option<SiteId>> {
+    let members = state.group_members(leader).into_iter().filter_map(|id| state.container(&id));
+    members.flat_map(|known| known.register.clients.iter()).map(|client| gateway.presence(client)).collect()
+}

@@ -1,0 +1,48 @@
+//! Puts a site's containers to sleep when its machine shuts down, so that they resume after the boot.
+
+use std::time::{Duration, Instant};
+
+use futures::StreamExt;
+use godwit_containers::ErrorKind;
+use godwit_containers::containers::SleepOps;
+use godwit_protocol::capacity::Platform;
+use godwit_protocol::version::SLEEP_RULES;
+use tracing::{info, warn};
+
+use crate::context::SiteContext;
+
+/// The containers that fall asleep side by side. They share the disk.
+const AT_ONCE: usize = 4;
+
+/// No sleep begins after this time, so that the other containers get their stop signals within the unit's `TimeoutStopSec`.
+const BUDGET: Duration = Duration::from_secs(180);
+
+/// Runs after the event loop has ended. A protected container is left to its standby, and one in a handoff or update to that.
+pub(crate) async fn sleep_until_boot(context: &SiteContext, platform: &Platform) {
+    let state = context.ledger.borrow().clone();
+    if state.rules() < SLEEP_RULES {
+        return warn!("`sleep_on_shutdown` needs `godwit upgrade`: the containers are stopped");
+    }
+    let at_rest = state.containers_of(&context.me).filter(|(id, known)| {
+        state.leader(id) == **id
+            && known.open.is_none()
+            && state.protected(id).is_none()
+            && state.member_on_trial(id).is_none()
+    });
+    let groups: Vec<_> = at_rest.map(|(id, known)| (state.group_members(id), known.register.name.clone())).collect();
+    let began = Instant::now();
+    let sleep = async |(members, name): (Vec<_>, _)| {
+        let leader = members[0];
+        let slept = match began.elapsed() < BUDGET || context.sleepers().is_asleep(&leader) {
+            true => context.runtime.sleep(members, platform.clone(), true).await.map_err(|error| error.cause),
+            false => Err(ErrorKind::Deadline(BUDGET)),
+        };
+        match slept {
+            Ok(()) => info!(%name, "a container sleeps through the shutdown"),
+            Err(ErrorKind::NotRunning) => {}
+            Err(ErrorKind::Unsupported(reason)) => info!(%name, reason, "a container is stopped for the shutdown"),
+            Err(cause) => context.sleepers().note_loss_of(leader, &format!("it was not saved at a shutdown: {cause}")),
+        }
+    };
+    futures::stream::iter(groups).for_each_concurrent(AT_ONCE, sleep).await;
+}

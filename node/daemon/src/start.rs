@@ -1,0 +1,532 @@
+//! Starts a site: opens its files, builds the daemon's parts, starts the API and recovers the state machines.
+
+use std::collections::VecDeque;
+use std::fs::{self, DirBuilder, Permissions};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::path::Path;
+use std::sync::{Arc, Weak};
+
+use anyhow::Context;
+use ed25519_dalek::SigningKey;
+use godwit_api::request::NOTICES_MAX;
+use godwit_api::serve::Tcp;
+use godwit_api::tls::Identity;
+use godwit_api::users::Users;
+use godwit_config::Config;
+use godwit_config::storage::genesis;
+use godwit_config::storage::journal::Journal;
+use godwit_config::storage::layout::{
+    API_IDENTITY, ENGINE, HANDOFFS, IMAGES, JOURNAL, ORIGINS, PROJECTS, UPLOADS, USERS,
+};
+use godwit_config::storage::machine::{self, Board};
+use godwit_config::storage::operator::Credentials;
+use godwit_containers::admission::Gate;
+use godwit_containers::config::Config as RuntimeConfig;
+use godwit_containers::lazy::LazyRuntime;
+use godwit_containers::migration::warm::WarmStore;
+use godwit_containers::network::tunnel::Tunnel;
+use godwit_containers::{Range, monitor};
+use godwit_ledger::author::Author;
+use godwit_ledger::genesis::VersionedGenesis;
+use godwit_ledger::recover::Accepted;
+use godwit_ledger::replica;
+use godwit_net::{Endpoint, NetConfig, NetEvent, Protocol};
+use godwit_options::clock::{BaseFile, now};
+use godwit_protocol::handoff::{JournalEntry, Timeouts};
+use godwit_protocol::record::trust::KeyReplacement;
+use godwit_protocol::site::{Admission, Config as SiteConfig, Load, Site};
+use godwit_protocol::version::Capabilities;
+use godwit_protocol::{Millis, SiteId};
+use prometheus_client::registry::Registry;
+use tokio::sync::{broadcast, mpsc, watch};
+use tokio::task::JoinHandle;
+use tokio_util::sync::CancellationToken;
+use tracing::{info, warn};
+
+use super::access::Access;
+use super::backups::Backups;
+use super::commands::{Commands, ExecSessions};
+use super::context::SiteContext;
+use super::disk::{DiskKeeper, DiskParts, open_reserve};
+use super::entry::EntryKeeper;
+use super::entry::lan_names::LanNames;
+use super::failover::FailoverHost;
+use super::failures::Failures;
+use super::gossip::{first_sequence, software};
+use super::handoff::image_store::Images;
+use super::handoff::{Advance, Finished, HandoffDirs, Tasks};
+use super::history::History;
+use super::host::{Calls, Host, Neighbours, Probes, Sources};
+use super::images::NamedImages;
+use super::lifecycle::{self, Lifecycle, LifecycleHost, autostart};
+use super::loop_core::{Contact, LoopCore, Records, Step};
+use super::membership::{Governance, Validator};
+use super::mesh_clock::MeshClock;
+use super::metrics::Metrics;
+use super::power::Hooks;
+use super::reads::{self, Reads};
+use super::remote::Remote;
+use super::replica::Ledger;
+use super::requests::{Backlog, Requests};
+use super::routing::Routes;
+use super::routing::names::NameService;
+use super::routing::overlay::Packets;
+use super::routing::port_owners::LedgerPortOwners;
+use super::routing::tenants::Tenants;
+use super::services::Services;
+use super::snapshot::Publisher;
+use super::states::{States, Subscriptions};
+use super::volumes::Volumes;
+use super::{checkpoint_space, kubernetes, load};
+use crate::chunks;
+
+/// A peer's gossip is stale after this many intervals: this site's own interval, or the default if that is longer.
+const STALE_INTERVALS: u64 = 3;
+
+/// The default gossip interval.
+const USUAL_INTERVAL: Millis = Millis(5_000);
+
+/// Builds and recovers a site. Also returns the task that serves the API.
+pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, JoinHandle<()>)> {
+    godwit_deadline::set_scale(config.deadline_scale);
+    let founding = genesis::load(&config.genesis)?;
+    prepare_directories(&config)?;
+    let reserve = open_reserve(&config);
+    let Files { mut ledger, key, operator, journal, journaled } = open_files(&config, &founding)?;
+    config.operators.iter_mut().for_each(|key| *key = KeyReplacement::follow(&operator.replaced, *key));
+    let own_operator = operator.mandate.as_ref().map(|mandate| mandate.author);
+    ledger.accept(Accepted::new([], config.operators.iter().copied().chain(own_operator)));
+
+    // Set up the engine and the load monitor.
+    let (tunnel, leaving) = Tunnel::new();
+    let engine = engine_config(&config, &founding, tunnel.clone());
+    let (range, warm) = (engine.range, WarmStore::new(config.warm));
+    let node = kubernetes::Node::open(&config.engine).await?;
+    let gate = Gate::new(config.admission.clone());
+    let runtime =
+        Arc::new(LazyRuntime::new(config.engine.clone(), engine).with_warm(warm.clone()).with_gate(gate.clone()));
+    tokio::spawn(Arc::clone(&runtime).keep_firewall_open());
+    let measured = monitor::watch(monitor::Scope::Auto).await.context("start the load monitor")?;
+    let me = SiteId::from(key.verifying_key());
+    let terms = monitor::platform::own_terms(&config.criu).await;
+    let site_config = site_config(&config, &founding, me).await;
+
+    // Start the network, and the parts that depend on it.
+    let (net, heard) = start_endpoint(&config, &founding, &key)?;
+    let failover_events = net.failover_events();
+    let notices = broadcast::Sender::new(NOTICES_MAX);
+    let shared_state = watch::Sender::new(ledger.state().clone());
+    let base_file = BaseFile::new(&config.run_dir, &founding.mesh());
+    let mesh_clock = MeshClock::start(&net, shared_state.subscribe(), base_file);
+    let metrics = Metrics::default();
+    let disk_parts = |context: Weak<SiteContext>| DiskParts {
+        me,
+        warm: warm.clone(),
+        runtime: runtime.clone(),
+        ledger: shared_state.subscribe(),
+        notices: notices.clone(),
+        metrics: metrics.clone(),
+        reserve,
+        is_own: Box::new(move |home| context.upgrade().map(|context| context.has_operator_of(home))),
+    };
+    let context = Arc::new_cyclic(|context| SiteContext {
+        sleep_troubles: Default::default(),
+        disk: DiskKeeper::open(&config, disk_parts(context.clone())),
+        me,
+        key,
+        operator,
+        config,
+        range,
+        started: now(),
+        net,
+        mesh_clock,
+        ledger: shared_state.subscribe(),
+        runtime: runtime.clone(),
+        gate,
+        terms,
+        notices: notices.clone(),
+        metrics: metrics.clone(),
+        changing: Arc::default(),
+        balancing: Arc::default(),
+        stopping: CancellationToken::new(),
+    });
+    runtime.set_port_owners(LedgerPortOwners {
+        me,
+        ledger: context.ledger.clone(),
+        unsettled: context.unsettled(),
+        access_port: context.config.access.listen.map(|listen| listen.port()),
+    });
+    let (server, states) = (chunks::Server::start(&context.net), States::default());
+    let subscriptions = Subscriptions::start(&context.net, &states);
+    let failures = Failures::start(&context.config.data_dir, me, site_config.stale);
+    let site = site_machine(&context, site_config, node.as_ref());
+    super::identity::keep_address_book(&context);
+    let history = admit_members(&context, &mut ledger)?;
+    let (access, vehicles) =
+        Access::start(&context.net, ledger.committed().clone(), &tunnel, context.metrics.clone(), states.clone());
+    access.gateway.serve_whole_state(context.config.access_whole_state);
+    let packets = Packets::start(&context.net, range, &tunnel, leaving, access.gateway.clone());
+    let routes = recover_routes(&context, packets, &history);
+
+    // Build the features that keep state on the event loop.
+    let (tasks, finished, advances) = start_tasks(&context, server)?;
+    let tenants = Tenants::start(range, context.ledger.clone(), context.unsettled())?;
+    let (calls, (remote, executions)) = (Calls::new(), Remote::serve(Arc::clone(&context)));
+    let stays_stopped = lifecycle::stays_stopped(calls.lifecycle());
+    let (failover, machine) = FailoverHost::start(
+        Arc::clone(&context),
+        calls.failover(),
+        runtime.clone(),
+        tasks.image_transfers(),
+        stays_stopped,
+    );
+    let protector = Arc::clone(&failover.protector);
+    let lifecycle =
+        Lifecycle::new(Arc::clone(&context), calls.lifecycle(), Arc::clone(&protector), Arc::clone(&remote));
+    let publisher = Publisher::new(ledger.archive(), ledger.committed().clone());
+    let core = LoopCore {
+        context: Arc::clone(&context),
+        records: Records::new(Author::new(ledger.state(), context.key.clone())),
+        queue: VecDeque::from([Step::Replica(replica::Input::Start)]),
+        failover: machine,
+        load: Load::default(),
+        forced: Default::default(),
+        contact: Contact::new(me, std::time::Instant::now()),
+        alone: Default::default(),
+        site,
+        ledger,
+        journaled,
+        tasks,
+        routes,
+        tenants,
+        states,
+        history,
+    };
+
+    // Start the parts that run outside the event loop, and the API.
+    EntryKeeper::start(&context, runtime.clone(), &remote, publisher.subscribe(), core.states.clone());
+    let (listeners, users) = listen(&context.config).await?;
+    users.vouch_as(me, context.config.api.hashes_names);
+    let images = NamedImages::open(runtime.clone(), context.config.data_dir.join(UPLOADS), context.config.upload_limit);
+    let images = Arc::new(images.context("empty the directory for uploads")?);
+    let reads = start_reads(&core, &publisher, &remote, &warm, listeners.url());
+    let (snapshots, validator) = (publisher.subscribe(), Validator(calls.core()));
+    let governance = Governance::start(Arc::clone(&context), snapshots.clone(), validator.clone())?;
+    let services =
+        Services::start(Arc::clone(&context), calls.core(), Arc::clone(&remote), lifecycle.clone(), snapshots).await?;
+    let commands = Arc::new(Commands {
+        context: Arc::clone(&context),
+        event_loop: calls.execs(),
+        backups: Backups::start(&context, calls.core(), &remote, &protector, core.states.clone()),
+        volumes: Volumes::start(Arc::clone(&context), calls.core(), Arc::clone(&remote), lifecycle.clone()),
+        remote,
+        lifecycle: lifecycle.clone(),
+        protector,
+        services,
+        reads,
+        images: core.tasks.image_transfers(),
+        binding: tokio::sync::Mutex::default(),
+        fleets: Default::default(),
+        gateway: access.gateway.clone(),
+        tokens: Arc::default(),
+        adopting: tokio::sync::Mutex::default(),
+        users: users.clone(),
+        next_head: tokio::time::Instant::now().into(),
+    });
+    let provider = commands.adopt_provider().await;
+    tokio::spawn(context.stopping.clone().run_until_cancelled_owned(Arc::clone(&commands).follow_provider(provider)));
+    tokio::spawn(context.stopping.clone().run_until_cancelled_owned(Arc::clone(&commands).keep_log_committed()));
+    tokio::spawn(context.stopping.clone().run_until_cancelled_owned(Arc::clone(&commands).serve(executions)));
+    tokio::spawn(context.stopping.clone().run_until_cancelled_owned(Arc::clone(&commands).keep_declared()));
+    tokio::spawn(context.stopping.clone().run_until_cancelled_owned(Arc::clone(&commands).prune_archive()));
+    tokio::spawn(context.stopping.clone().run_until_cancelled_owned(Arc::clone(&commands).keep_fleets()));
+    let sleepers = commands.lifecycle.clone().keep_sleepers(access.gateway.clone());
+    tokio::spawn(context.stopping.clone().run_until_cancelled_owned(sleepers));
+    tokio::spawn(context.stopping.clone().run_until_cancelled_owned(Arc::clone(&commands).serve_joins()));
+    let notices = super::routing::notices::serve(range, context.ledger.clone());
+    tokio::spawn(context.stopping.clone().run_until_cancelled_owned(notices));
+    let requests = Requests { commands, images, validator, backlog: Backlog::new(calls.core()) };
+    let api_handle = requests.into_handle(Arc::clone(&governance));
+    let requested =
+        node.map(|node| node.serve(api_handle.clone(), Arc::clone(&context), calls.core(), core.states.clone()));
+    let api = serve_api(&context, listeners, api_handle);
+
+    let (verified, records) = mpsc::unbounded_channel();
+    let mut host = Host {
+        latest: context.started,
+        lifecycle: LifecycleHost::new(lifecycle),
+        execs: ExecSessions::default(),
+        hooks: Hooks::default(),
+        neighbours: Neighbours::new(me),
+        probes: Probes::new(context.net.clone()),
+        restart_requested: false,
+        context,
+        core,
+        failover,
+        access,
+        failures,
+        warm,
+        subscriptions,
+        governance,
+        users,
+        journal,
+        publisher,
+        shared_state,
+        verified,
+    };
+    tokio::spawn(host.context.stopping.clone().run_until_cancelled_owned(Arc::clone(&host.context.disk).watch()));
+    host.recover()?;
+    let loads = load::watch(measured, runtime, requested);
+    let (net, failover, verified) = (heard, failover_events, records);
+    Ok((host, Sources { net, failover, vehicles, finished, advances, loads, verified, calls }, api))
+}
+
+fn prepare_directories(config: &Config) -> anyhow::Result<()> {
+    if let Err(error) = autostart::notice(&config.data_dir, &config.run_dir) {
+        warn!(%error, "cannot record the reboot: containers that it stopped stay stopped");
+    }
+    if let Err(error) = checkpoint_space::mount_if_needed(&config.run_dir) {
+        warn!(%error, "cannot mount a tmpfs for checkpoints; they share {} with the host", config.run_dir.display());
+    }
+    for (dir, own) in [(&config.data_dir, &[ENGINE, IMAGES, HANDOFFS][..]), (&config.run_dir, &[HANDOFFS][..])] {
+        make_private(dir, own).with_context(|| format!("create {} with owner-only permissions", dir.display()))?;
+    }
+    if let Err(error) = machine::record(&config.data_dir, &Board::here()) {
+        warn!(%error, "cannot record the board's serial number: a copy of this disk would start on another machine");
+    }
+    Ok(())
+}
+
+/// The site's durable state.
+struct Files {
+    ledger: Ledger,
+    key: SigningKey,
+    operator: Credentials,
+    journal: Journal<JournalEntry>,
+    journaled: Vec<JournalEntry>,
+}
+
+fn open_files(config: &Config, founding: &VersionedGenesis) -> anyhow::Result<Files> {
+    let (ledger, key) = Ledger::open(config, founding)?;
+    let me = SiteId::from(key.verifying_key());
+    let operator = Credentials::load(&config.key, &founding.mesh(), me)?;
+    let (journal, journaled) = Journal::<JournalEntry>::open(config.data_dir.join(JOURNAL))?;
+    if ledger.state().member(&me).is_none() {
+        warn!(site = %me, "this site is not a member of mesh {}: waiting to be admitted", founding.body.name);
+    }
+    Ok(Files { ledger, key, operator, journal, journaled })
+}
+
+/// Probes the machine for the settings of the site state machine.
+async fn site_config(config: &Config, founding: &VersionedGenesis, me: SiteId) -> SiteConfig {
+    let platform = monitor::platform(&config.criu).await;
+    let gpu_state = monitor::gpu::state(&config.criu).await.is_ok();
+    let gossip = Millis(u64::try_from(config.net.gossip.as_millis()).unwrap_or(u64::MAX));
+    SiteConfig {
+        me,
+        address: config.net.address,
+        network: config.net.network.clone(),
+        platform,
+        gpu_state,
+        limits: config.limits.clone(),
+        patience: handoff_timeouts(config.patience, Millis(founding.body.clock_bound_ms)),
+        // The ledger refuses an offer whose bidding window is below the minimum.
+        window: config.offer_window.max(founding.body.min_window()),
+        gossip,
+        stale: Millis(gossip.max(USUAL_INTERVAL).0.saturating_mul(STALE_INTERVALS * u64::from(config.deadline_scale))),
+    }
+}
+
+fn start_endpoint(
+    config: &Config,
+    founding: &VersionedGenesis,
+    key: &SigningKey,
+) -> anyhow::Result<(Endpoint, mpsc::Receiver<NetEvent>)> {
+    let (net, events) = Endpoint::start(NetConfig {
+        key: key.clone(),
+        mesh: founding.mesh(),
+        listen: config.net.listen.clone(),
+        peers: config.net.peers.clone(),
+        mdns: config.net.mdns,
+        reach: config.net.reach,
+    })?;
+    net.limit_transfers(config.transfer_limit);
+    Ok((net, events))
+}
+
+fn site_machine(context: &SiteContext, site_config: SiteConfig, node: Option<&kubernetes::Node>) -> Site {
+    let (config, host) = (&context.config, monitor::restore_host(&site_config.platform));
+    let capabilities = Capabilities {
+        software: software(),
+        streams: super::handoff::terms::announce(Protocol::versions(), context.terms),
+        host,
+    };
+    Site::new(site_config, first_sequence(&config.data_dir, context.started))
+        .with_capabilities(capabilities)
+        .with_placement(config.placement)
+        .with_mobility(config.mobility)
+        .with_transfer_limit(config.transfer_limit.map(|limit| godwit_protocol::Bytes(limit.get())))
+        .with_guest_memory(config.admission.guest_ceiling.1)
+        .with_admission(Admission {
+            sources: config.restore_from.clone(),
+            guest_capabilities: config.guest_capabilities,
+            operator: context.own_operator(),
+            node: node.map(|node| node.name.clone()),
+            guest_namespaces: node.map(|node| node.guest_namespaces.clone()).unwrap_or_default(),
+        })
+        .with_coverage(config.access.coverage.clone())
+}
+
+/// Replays the ledger into the history, and lets its members and clients connect.
+fn admit_members(context: &SiteContext, ledger: &mut Ledger) -> anyhow::Result<History> {
+    let mut history = History::default();
+    ledger.tell_past(&mut history)?;
+    ledger.keep_needed(&context.net);
+    ledger.admit(&context.net, &mut history);
+    ledger.admit_clients(&context.net);
+    Ok(history)
+}
+
+fn recover_routes(context: &SiteContext, packets: Packets, history: &History) -> Routes {
+    let (me, state) = (context.me, context.ledger.borrow());
+    let mut routes = Routes::new(me, context.runtime.clone(), packets, context.config.data_dir.join(ORIGINS));
+    for (id, known) in state.containers().filter(|(id, _)| state.network_provider(id).is_none()) {
+        // The origins file may lack the latest arrival, so take the container's source from the history.
+        let origin = history.source_of(&state.leader(id)).filter(|_| known.owner == me);
+        routes.found(*id, known.register.address, known.owner, origin);
+    }
+    for (client, enrollment) in state.clients() {
+        routes.client_enrolled(*client, enrollment.address);
+    }
+    routes
+}
+
+/// Starts the workers of handoffs. Also returns the channels of their results and of their progress.
+fn start_tasks(
+    context: &SiteContext,
+    server: chunks::Server,
+) -> anyhow::Result<(Tasks, mpsc::UnboundedReceiver<Finished>, mpsc::UnboundedReceiver<Advance>)> {
+    let SiteContext { config, runtime, net, .. } = context;
+    let ((finished, results), (advances, progress)) = (mpsc::unbounded_channel(), mpsc::unbounded_channel());
+    let dirs = HandoffDirs { disk: config.data_dir.join(HANDOFFS), memory: config.run_dir.join(HANDOFFS) };
+    let images = Images::open(runtime.clone(), config.data_dir.join(IMAGES)).context("open the image store")?;
+    let images = images.with_book(context.runtime.image_book.clone());
+    let tasks = Tasks::new(runtime.clone(), server, images, net.clone(), dirs, finished, advances);
+    context.disk.begin_collecting(&tasks.image_cache());
+    Ok((tasks, results, progress))
+}
+
+fn start_reads(
+    core: &LoopCore,
+    publisher: &Publisher,
+    remote: &Arc<Remote>,
+    warm: &WarmStore,
+    url: Option<&str>,
+) -> Reads {
+    let context = &core.context;
+    let parts = reads::Parts {
+        context: Arc::clone(context),
+        url: url.map(str::to_owned),
+        remote: Arc::clone(remote),
+        warm: warm.clone(),
+        states: core.states.clone(),
+        lan_names: LanNames::start(context, &publisher.subscribe(), &core.states),
+        names: NameService::start(
+            context.range,
+            context.ledger.clone(),
+            context.unsettled(),
+            Arc::clone(&context.balancing),
+        ),
+    };
+    Reads::start(publisher, parts)
+}
+
+fn serve_api(context: &SiteContext, listeners: godwit_api::Listeners, site: godwit_api::SiteHandle) -> JoinHandle<()> {
+    let mut registry = Registry::default();
+    context.net.metrics().register(&mut registry);
+    context.metrics.register(&mut registry);
+    tokio::spawn(listeners.serve(godwit_api::routes::Api {
+        site,
+        metrics: Arc::new(registry),
+        stopping: context.stopping.clone(),
+    }))
+}
+
+/// Opens the store of users, and binds the API's listeners.
+async fn listen(config: &Config) -> anyhow::Result<(godwit_api::Listeners, Users)> {
+    let (settings, public) = (&config.api, config.net.address.0);
+    let tcp = settings.listen.map(|address| {
+        let names = vec![public.to_string(), "localhost".to_owned()];
+        let tls = match &settings.certificate {
+            Some((certificate, key)) => Some(Identity::read(certificate, key)?),
+            None if address.ip().is_loopback() => None,
+            None => Some(Identity::self_signed(&config.data_dir.join(API_IDENTITY), names)?),
+        };
+        if let Some(tls) = &tls {
+            info!(%address, fingerprint = tls.fingerprint, "the API speaks TLS");
+        }
+        anyhow::Ok(Tcp { address, public: public.into(), token_file: settings.token_file.as_deref(), tls })
+    });
+    let listeners = godwit_api::Listeners::bind_with(&settings.socket, tcp.transpose()?).await?;
+    let users = Users::open(&config.data_dir.join(USERS), settings.registration).context("open the store of users")?;
+    Ok((listeners.with_users(users.clone()).with_project_files(config.data_dir.join(PROJECTS)), users))
+}
+
+/// Builds the container engine's configuration from the site's settings and the genesis.
+pub fn engine_config(config: &Config, genesis: &VersionedGenesis, tunnel: Tunnel) -> RuntimeConfig {
+    let mesh = genesis.mesh();
+    RuntimeConfig {
+        state: config.data_dir.join(ENGINE),
+        run: config.run_dir.clone(),
+        criu: config.criu.clone(),
+        mesh,
+        range: Range::of(&mesh, genesis.body.network.0, genesis.body.prefix),
+        tunnel,
+    }
+}
+
+/// Raises the freshness limit of a `Ready` to at least twice the clock bound. A block's age compares its proposer's
+/// clock with this site's, and each may be off by the bound.
+fn handoff_timeouts(wanted: Timeouts, clock_bound: Millis) -> Timeouts {
+    Timeouts { fresh: wanted.fresh.max(clock_bound.plus(clock_bound)), ..wanted }
+}
+
+/// Creates `dir` and its subdirectories `own` with mode 0700, because they hold containers' memory and files.
+fn make_private(dir: &Path, own: &[&str]) -> io::Result<()> {
+    let make = |path: &Path| DirBuilder::new().recursive(true).mode(0o700).create(path);
+    // An existing `dir` keeps its mode: it may be shared, as `/tmp` is.
+    make(dir)?;
+    own.iter().map(|name| dir.join(name)).try_for_each(|path| {
+        make(&path)?;
+        fs::set_permissions(&path, Permissions::from_mode(0o700))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn site_directories_are_private_and_an_existing_parent_keeps_its_mode() {
+        let root = tempfile::tempdir().unwrap();
+        let modes = |dir: &Path| {
+            [dir.to_owned(), dir.join(ENGINE)].map(|path| fs::metadata(path).unwrap().permissions().mode() & 0o777)
+        };
+        let (new, shared) = (root.path().join("site/data"), root.path().join("shared"));
+        fs::create_dir_all(shared.join(ENGINE)).unwrap();
+        for open in [shared.clone(), shared.join(ENGINE)] {
+            fs::set_permissions(open, Permissions::from_mode(0o755)).unwrap();
+        }
+        for dir in [&new, &shared] {
+            make_private(dir, &[ENGINE]).unwrap();
+        }
+        assert_eq!((modes(&new), modes(&shared)), ([0o700, 0o700], [0o755, 0o700]));
+    }
+
+    #[test]
+    fn a_source_takes_a_target_for_ready_whose_block_is_as_old_as_the_clocks_may_differ() {
+        let fresh = |clock_bound| handoff_timeouts(Timeouts::default(), Millis(clock_bound)).fresh;
+        assert_eq!((fresh(500), fresh(5_000)), (Millis(2_000), Millis(10_000)));
+    }
+}

@@ -1,0 +1,98 @@
+//! Derives the ledger's attributes of a revision, at the site that signs it.
+
+use godwit_api::error::{ApiProblem, Kind};
+use godwit_api::revision::RevisionDraft;
+use godwit_api::view::Deploy;
+use godwit_ledger::refusal::Refusal;
+use godwit_ledger::state::State;
+use godwit_protocol::ContainerId;
+use godwit_protocol::application::Naming;
+use godwit_protocol::attributes::{Attributes, Tag};
+use godwit_protocol::constraints::HostBound;
+use godwit_protocol::container::Mode;
+use godwit_protocol::policy::reservation::Reservation;
+use godwit_protocol::protection::ChosenPreCopy;
+use godwit_protocol::version::TAGGED_RULES;
+
+use crate::admission::Way;
+use crate::context::SiteContext;
+use crate::lifecycle::admission;
+use crate::loop_core::LoopCore;
+use crate::routing::networks;
+use crate::{ports, spec, volume_names};
+
+/// Checks a draft against the mesh, and returns its container's attributes after the update.
+pub(crate) fn of_draft(core: &LoopCore, draft: &RevisionDraft, way: &Way) -> Result<Attributes, ApiProblem> {
+    let (RevisionDraft { container, deploy, present, .. }, state) = (draft, core.ledger.state());
+    let (home, mut attributes) = (state.home(container), state.container_attributes(container).clone());
+    admission::check_spec(deploy.clone())?;
+    admission::check_rules(core, &Deploy { profile: None, ..deploy.clone() })?;
+    let owner = state.container(container).map_or(core.context.me, |known| known.owner);
+    admission::check_volumes(core, (deploy, &owner), home.as_ref(), Some(state.leader(container)))?;
+    // A profile that has been removed or lowered since does not block other changes.
+    if (&deploy.profile, deploy.cpu_m, deploy.memory_bytes) != (&present.profile, present.cpu_m, present.memory_bytes) {
+        attributes = replaced(attributes, admission::urgency(core, deploy, home.as_ref())?)?;
+    }
+    let (naming, reservation) = (spec::naming(deploy), Reservation::from(deploy.reservation));
+    attributes = replaced(attributes, Some(naming).filter(|naming| *naming != Naming::default()))?;
+    attributes = replaced(attributes, deploy.options.host.backup.clone())?;
+    attributes = replaced(attributes, deploy.options.host.schedule.clone())?;
+    attributes = replaced(attributes, deploy.options.host.sleep_after_ms)?;
+    attributes = replaced(attributes, Some(reservation).filter(|_| !deploy.reservation.is_empty()))?;
+    attributes = replaced(attributes, Some(deploy.options.added_capabilities()).filter(|added| added.0 != 0))?;
+    attributes = replaced(attributes, (!deploy.options.pin_reasons().is_empty()).then_some(HostBound))?;
+    attributes = replaced(attributes, deploy.options.restart_on_drain())?;
+    attributes = replaced(attributes, Some(core.context.admission_at(state).revised_as(way, deploy)?))?;
+    attributes = with_devices(attributes, deploy)?;
+    if deploy.mode != present.mode {
+        attributes = with_mode(state, attributes, deploy)?;
+    }
+    attributes = networks::attach(state, attributes, deploy)?;
+    ports::attach(&core.context, volume_names::attach(attributes, &deploy.options)?, deploy)
+}
+
+/// Sets or removes the attributes for a container's devices, hooks and restarts.
+pub(crate) fn with_devices(attributes: Attributes, deploy: &Deploy) -> Result<Attributes, ApiProblem> {
+    let (needs, hooks, restart) = deploy.options.host.move_attributes(deploy.gpu);
+    replaced(replaced(replaced(attributes, needs)?, hooks)?, restart)
+}
+
+/// Sets or removes the attribute that keeps the mode `pre-copy` apart from the one that protection sets.
+pub(crate) fn with_mode(state: &State, attributes: Attributes, deploy: &Deploy) -> Result<Attributes, ApiProblem> {
+    replaced(attributes, (deploy.mode == Some(Mode::PreCopy) && state.rules() >= TAGGED_RULES).then_some(ChosenPreCopy))
+}
+
+/// Sets or removes one attribute.
+pub(crate) fn replaced<T: Tag>(attributes: Attributes, value: Option<T>) -> Result<Attributes, ApiProblem> {
+    match value {
+        Some(value) => attributes.try_with(&value).map_err(|_| refused(&Refusal::RevisionTooLarge)),
+        None => Ok(attributes.without::<T>()),
+    }
+}
+
+/// Whether a deployment that another site has reported stays within the attributes of its revision. Signing any more would grant
+/// that site's additions at this operator's sites.
+pub(crate) fn covers(
+    context: &SiteContext,
+    state: &State,
+    container: &ContainerId,
+    (attributes, deploy): (&Attributes, &Deploy),
+) -> bool {
+    let all = state.container_attributes(container).fixed().merged(attributes);
+    let (volumes, has_entries) = (volume_names::of(&all), !deploy.options.network.entry_sites.is_empty());
+    context.admission_at(state).is_recorded(&all, deploy)
+        && deploy.options.named_volumes.keys().all(|name| volumes.contains(name))
+        && deploy.options.host.move_attributes(deploy.gpu) == (all.get(), all.get(), all.get())
+        && networks::are_recorded(&all, deploy)
+        && (!has_entries || all.get() == Some(ports::PublishedPorts::wanted_by(deploy)))
+}
+
+/// The ledger's objection to an update.
+pub(crate) fn refused(refusal: &Refusal) -> ApiProblem {
+    let problem = ApiProblem::new(Kind::Conflict, refusal.to_string());
+    match refusal {
+        Refusal::NeedsRules { .. } => problem.remedy("run `godwit upgrade` first"),
+        Refusal::OnTrial(name) => problem.remedy(format!("`godwit rollback {name}` cancels that update")),
+        _ => problem,
+    }
+}

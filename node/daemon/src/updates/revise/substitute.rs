@@ -1,0 +1,146 @@
+//! Updates a single stateless container start-first. A substitute with the new revision serves while the container itself is
+//! updated in place, so that keeps its id, name, address and history.
+//!
+//! ```text
+//! substitute: start, trial ─► detour ─► grace ─► the container's own update ─► end of the detour ─► grace ─► substitute removed
+//! ```
+//!
+//! Invariant: the detour is only in this process's memory. After a crash the container is rolled back, and its substitute removed.
+
+use std::sync::Arc;
+
+use godwit_api::error::{ApiProblem, Kind};
+use godwit_api::operation::revision::TrialOptions;
+use godwit_api::view::{ConstraintsView, Deploy, Revised};
+use godwit_ledger::pending::with_suffix;
+use godwit_ledger::refusal::Refusal;
+use godwit_ledger::state::State;
+use godwit_options::build;
+use godwit_protocol::attributes::{Attributes, Tag};
+use godwit_protocol::container::Kind as ContainerKind;
+use godwit_protocol::version::FLEET_RULES;
+use godwit_protocol::{ContainerId, ImageId, Millis};
+use serde::{Deserialize, Serialize};
+use tokio_util::sync::CancellationToken;
+
+use super::owner::rolled_back;
+use super::{Commands, refused};
+use crate::admission::Way;
+use crate::lifecycle::Origin;
+use crate::loop_core::Completion;
+
+/// The time within which the owner must begin the signed revision: after the substitute's trial and a grace period.
+pub(super) const SIGNATURE_LIFE: Millis = Millis(2 * 3_600_000);
+
+/// The container in whose place this one serves during an update. An attribute of its `Register`.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+struct SubstituteFor(ContainerId);
+
+impl Tag for SubstituteFor {
+    const TAG: u16 = 95;
+    const CRITICAL: bool = false;
+}
+
+fn refusal(reason: &str) -> ApiProblem {
+    ApiProblem::new(Kind::Conflict, format!("the container cannot be updated start-first: it {reason}"))
+        .remedy("update it stop-first, which is the default")
+}
+
+pub(super) fn under_way() -> ApiProblem {
+    ApiProblem::new(Kind::Conflict, "the container is being updated start-first")
+        .remedy("wait, or end its substitute's trial: `godwit stop NAME-next`")
+}
+
+/// Refuses a container that cannot run twice for a moment.
+pub(super) fn check(state: &State, container: &ContainerId, deploy: &Deploy) -> Result<(), ApiProblem> {
+    match deploy.start_first_obstacle() {
+        _ if state.rules() < FLEET_RULES => {
+            Err(refused(&Refusal::NeedsRules { needed: FLEET_RULES, rules: state.rules() }))
+        }
+        _ if deploy.kind != ContainerKind::Stateless => Err(refusal("is not stateless")),
+        _ if state.protected(container).is_some() => Err(refusal("is protected")),
+        obstacle => obstacle.map(refusal).map_or(Ok(()), Err),
+    }
+}
+
+impl Commands {
+    /// The deployment of a container's substitute: its new revision without the names and ports that are the container's alone.
+    pub(super) fn substitute_for(
+        &self,
+        state: &State,
+        container: ContainerId,
+        new: &Deploy,
+    ) -> Result<Deploy, ApiProblem> {
+        check(state, &container, new)?;
+        if !state.home(&container).is_some_and(|home| self.context.has_operator_of(&home)) {
+            return Err(refusal("is at another operator's site"));
+        }
+        let any = || vec!["any".to_owned()];
+        let mut deploy = Deploy {
+            name: new.name.as_ref().map(|name| with_suffix(name, "next")),
+            constraints: build!(ConstraintsView { pin: Some(true), sites: any(), operators: any(), require: any() }),
+            ..new.clone()
+        };
+        (deploy.ports, deploy.aliases, deploy.options.volume_prefix, deploy.options.host.backup) = Default::default();
+        let network = &mut deploy.options.network;
+        (network.entry_sites, network.port_addresses, network.address, network.address_needed_by) = Default::default();
+        network.networks.values_mut().for_each(|attachment| attachment.aliases.clear());
+        Ok(deploy)
+    }
+
+    /// Runs a container's update while a substitute gets its connections. `unchanged` is the answer if that fails its trial.
+    pub(super) async fn behind_substitute(
+        self: &Arc<Self>,
+        (deploy, way, image): (Deploy, Way, ImageId),
+        trial: TrialOptions,
+        unchanged: Revised,
+        update: impl Future<Output = Result<Revised, ApiProblem>> + Send + 'static,
+    ) -> Result<Revised, ApiProblem> {
+        let (this, container) = (Arc::clone(self), unchanged.container);
+        if !matches!(self.context.runtime.state(container).await, Ok(godwit_containers::State::Running)) {
+            return update.await;
+        }
+        self.event_loop.core(|core| core.check_ledger("a start-first update")).await??;
+        match self.context.balancing.substitutes.lock().entry(container) {
+            std::collections::btree_map::Entry::Vacant(entry) => entry.insert(None),
+            std::collections::btree_map::Entry::Occupied(_) => return Err(under_way()),
+        };
+        let work = async move {
+            let revised = async {
+                let marked = Attributes::default().with(&SubstituteFor(container));
+                let substitute = this.lifecycle.deploy(deploy, way, Origin::Image(image), marked).await?;
+                let revised = match this.lifecycle.judge(substitute, trial, true, &CancellationToken::new()).await {
+                    Ok(()) => this.detour_during(container, substitute, update).await,
+                    Err(failure) => Ok(rolled_back(unchanged, failure)),
+                };
+                // The keeper of fleets removes one that is left.
+                drop(this.dismiss(substitute).await);
+                revised
+            };
+            let revised = revised.await;
+            this.context.balancing.substitutes.lock().remove(&container);
+            revised
+        };
+        Completion::spawn(work).wait().await
+    }
+
+    async fn detour_during<T>(
+        &self,
+        container: ContainerId,
+        substitute: ContainerId,
+        update: impl Future<Output = T>,
+    ) -> T {
+        self.context.balancing.substitutes.lock().insert(container, Some(substitute));
+        self.withdraw(container).await;
+        let revised = update.await;
+        self.context.balancing.substitutes.lock().insert(container, None);
+        revised
+    }
+
+    /// This site's substitutes whose update has no task.
+    pub(crate) fn stray_substitutes(&self, state: &State) -> Vec<ContainerId> {
+        let is_stray = |SubstituteFor(its)| !self.context.balancing.substitutes.lock().contains_key(&its);
+        let own = state.containers_of(&self.context.me).map(|(id, _)| *id);
+        own.filter(|id| state.container_attributes(id).get().is_some_and(is_stray)).collect()
+    }
+}

@@ -1,0 +1,64 @@
+//! Chooses the limits of a container that names none, by the site's setting `default_limits`.
+
+use std::sync::Once;
+
+use godwit_api::view::{Deploy, ReservationView, StatusView};
+use godwit_options::NETWORK_RULES;
+use godwit_protocol::version::RECOVERY_RULES;
+use godwit_protocol::{Bytes, MilliCpu};
+
+use super::ApiClient;
+use crate::deployment::limits::Limit;
+use crate::terminal::error::CliError;
+
+/// The fixed limits of a Compose service.
+pub const SERVICE_LIMITS: (MilliCpu, Bytes) = (MilliCpu(500), Bytes(512 << 20));
+
+/// The defaults of the site that the command talks to.
+pub struct SiteDefaults {
+    has_fixed_limits: bool,
+    pub has_rules_3: bool,
+    pub has_networks: bool,
+    limits_note: Once,
+    reservations_note: Once,
+}
+
+impl SiteDefaults {
+    pub async fn of(api: &ApiClient) -> Result<Self, CliError> {
+        let status: StatusView = api.get(&["v1", "status"], &[]).await?;
+        Ok(Self {
+            has_fixed_limits: !status.default_limits.none,
+            has_rules_3: status.rules >= RECOVERY_RULES,
+            has_networks: status.rules >= NETWORK_RULES,
+            limits_note: Once::new(),
+            reservations_note: Once::new(),
+        })
+    }
+
+    /// The limit to deploy with. A fixed one is raised to the reservation.
+    pub fn resolve<T: Default + Ord>(&self, limit: Limit<T>, reserved: Option<T>) -> T {
+        match limit {
+            Limit::Given(value) => value,
+            Limit::Fixed(value) if self.has_fixed_limits => value.max(reserved.unwrap_or_default()),
+            Limit::Fixed(_) => T::default(),
+        }
+    }
+
+    /// Sets the limits of a service's deployment: these, or else the site's default.
+    pub fn complete(&self, (cpu, memory): (Option<MilliCpu>, Option<Bytes>), wanted: &mut Deploy) {
+        if !self.has_rules_3 && !wanted.reservation.is_empty() {
+            self.reservations_note.call_once(|| eprintln!("note: reservations have no effect until `godwit upgrade`"));
+        }
+        if self.has_fixed_limits && (cpu.is_none() || memory.is_none()) {
+            self.limits_note.call_once(|| {
+                eprintln!(
+                    "note: a service without `cpus` gets 0.5 cores, and one without `mem_limit` 512 MiB; the setting \
+                     `default_limits = \"none\"` lifts that under rules {RECOVERY_RULES}"
+                );
+            });
+        }
+        let ReservationView { cpu_m, memory_bytes, .. } = wanted.reservation;
+        wanted.cpu_m = self.resolve(cpu.map_or(Limit::Fixed(SERVICE_LIMITS.0), Limit::Given), cpu_m);
+        wanted.memory_bytes = self.resolve(memory.map_or(Limit::Fixed(SERVICE_LIMITS.1), Limit::Given), memory_bytes);
+    }
+}

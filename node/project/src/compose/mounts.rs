@@ -1,0 +1,210 @@
+//! Reads a project's volumes, configs and secrets, and a service's use of them.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use data_encoding::BASE64;
+use godwit_options::{ConfigFile, RunOptions};
+
+use super::Service;
+use super::keys::{Findings, Keys};
+use super::variables::Variables;
+use crate::deployment::mounts::{self, Mount, MountList, MountSource, PathUser, ProjectPaths};
+use crate::deployment::run_options::{local_path, read_file, readable, split};
+use crate::terminal::input;
+
+/// What the top level of a project declares for its services.
+pub(super) struct Declared<'a> {
+    pub project: String,
+    /// The directory of the first file.
+    pub base: &'a Path,
+    /// Each volume's name in the mesh or the path that it binds, and whether it is external.
+    volumes: BTreeMap<String, (MountSource, bool)>,
+    /// By section and name. Each is read only if a service uses it.
+    files: BTreeMap<(&'static str, String), Result<ConfigFile, String>>,
+}
+
+impl<'a> Declared<'a> {
+    pub fn read(top: &mut Keys<'_>, project: &str, base: &'a Path, variables: &Variables) -> Self {
+        let mut declared = Self { project: project.to_owned(), base, volumes: BTreeMap::new(), files: BTreeMap::new() };
+        for (key, mut volume) in top.children("volumes") {
+            let is_external = volume.flag("external").unwrap_or(false);
+            volume.parse("driver", |driver| {
+                (driver == "local").then_some(()).ok_or("a volume is a directory that moves with its container")
+            });
+            volume.ignore("labels", "a volume has none");
+            let name = volume
+                .text("name")
+                .unwrap_or_else(|| if is_external { key.clone() } else { format!("{project}_{key}") });
+            let source = bound_by(volume.child("driver_opts"), base).unwrap_or(MountSource::Named(name));
+            declared.volumes.insert(key, (source, is_external));
+        }
+        let inline = |content: &str| ConfigFile {
+            path: String::new(),
+            content: BASE64.encode(content.as_bytes()),
+            mode: 0,
+            uid: 0,
+            gid: 0,
+        };
+        for section in ["configs", "secrets"] {
+            for (key, mut source) in top.children(section) {
+                source.refuse("external", "the mesh keeps no store of these; give `file` or `environment`");
+                source.take("name");
+                source.ignore("labels", "they are for Swarm");
+                let file = match (source.text("file"), source.text("environment"), source.text("content")) {
+                    (Some(path), None, None) => source
+                        .findings
+                        .allow_path("give `content` or `environment` in place of `file`")
+                        .and_then(|()| read_file(&local_path(&path, base), String::new())),
+                    (None, Some(name), None) => variables
+                        .0
+                        .get(&name)
+                        .map(|value| inline(value))
+                        .ok_or(format!("the variable {name} is not set")),
+                    (None, None, Some(content)) => Ok(inline(&content)),
+                    _ => Err(format!("{section}.{key} needs one of `file`, `environment` and `content`")),
+                };
+                declared.files.insert((section, key), file.map(readable));
+            }
+        }
+        declared
+    }
+
+    /// The names of the volumes that are external, or of the others.
+    pub fn volume_names(&self, external: bool) -> Vec<String> {
+        let name = |volume: &(MountSource, bool)| match volume {
+            (MountSource::Named(name), is_external) if *is_external == external => Some(name.clone()),
+            _ => None,
+        };
+        self.volumes.values().filter_map(name).collect()
+    }
+
+    /// Reads a service's `volumes`, `tmpfs`, `configs` and `secrets`. Returns its volumes without a name, and its project paths.
+    pub fn mounts(
+        &self,
+        service: &mut Keys<'_>,
+        options: &mut RunOptions,
+        is_pinned: bool,
+    ) -> (Vec<String>, ProjectPaths) {
+        options.tmpfs.extend(service.texts("tmpfs").iter().map(|mount| split(mount, ':')));
+        let mut files = Vec::new();
+        for (section, directory) in [("configs", ""), ("secrets", "/run/secrets")] {
+            for item in service.items(section) {
+                files.extend(self.file(section, directory, service.nested(section, item)));
+            }
+        }
+        let mut list = MountList::new(self.base, is_pinned, &files);
+        for item in service.items("volumes") {
+            let (bind, true_binds) = (item["bind"].clone(), options.host.binds.len());
+            let mount = self.mount(service.nested("volumes", item), options);
+            service.ok("volumes", mount.and_then(|mount| mount.map_or(Ok(()), |mount| list.add(mount, options))));
+            let is_true_bind = options.host.binds.len() > true_binds;
+            if is_true_bind && bind["selinux"].is_string() {
+                service.note("volumes", "`z` and `Z` relabel no host path; under SELinux, do that with `chcon`");
+            }
+            if !is_true_bind && bind["propagation"].as_str().is_some_and(|mode| !mode.ends_with("private")) {
+                service.loss(
+                    "volumes.bind.propagation",
+                    "the path is copied, so no mount passes through; pin the service",
+                );
+            }
+        }
+        options.files.extend(files);
+        list.notes.iter().for_each(|note| service.note("volumes", note));
+        (list.anonymous, list.paths)
+    }
+
+    /// None for a tmpfs, which is added to the options.
+    fn mount(&self, mut keys: Keys<'_>, options: &mut RunOptions) -> Result<Option<Mount>, String> {
+        let (kind, source, target) = (keys.text("type"), keys.text("source"), keys.text("target"));
+        let [mut bind, mut volume, mut tmpfs] = ["bind", "volume", "tmpfs"].map(|key| keys.child(key));
+        // The engine labels volumes itself, and the other key has no effect on Linux.
+        drop((bind.take("selinux"), keys.take("consistency")));
+        volume.ignore("labels", "a volume has none");
+        bind.parse("recursive", |mode| {
+            (mode == "enabled").then_some(()).ok_or("a bind always has the mounts below it")
+        });
+        volume.refuse("subpath", "a volume is mounted whole; give that directory a volume of its own");
+        let mount = Mount {
+            source: MountSource::Anonymous,
+            read_only: keys.flag("read_only") == Some(true),
+            no_copy: volume.flag("nocopy") == Some(true),
+            propagation: bind.text("propagation"),
+            must_exist: bind.flag("create_host_path") != Some(true),
+            target: target.ok_or("`target` is missing")?,
+        };
+        let source = match (kind.as_deref().unwrap_or("volume"), source.filter(|source| !source.is_empty())) {
+            ("tmpfs", None) => {
+                let size = tmpfs.parse("size", input::bytes).map(|size| format!("size={}", size.0));
+                let mode = tmpfs.parse("mode", mode).map(|mode| format!("mode={mode:o}"));
+                let flags = size.into_iter().chain(mode).chain(mount.read_only.then(|| "ro".to_owned()));
+                options.tmpfs.insert(mount.target, flags.collect::<Vec<_>>().join(","));
+                return Ok(None);
+            }
+            ("volume", None) => MountSource::Anonymous,
+            ("volume", Some(key)) => {
+                self.volumes.get(&key).ok_or_else(|| format!("`{key}` is not among the top-level `volumes`"))?.0.clone()
+            }
+            ("bind", Some(source)) => MountSource::Path(local_path(&source, self.base)),
+            (kind, _) => return Err(format!("a mount of the type `{kind}` with these keys is not supported")),
+        };
+        if source == MountSource::Anonymous {
+            if mount.read_only {
+                keys.loss("read_only", "a volume without a name is writable; name it");
+            }
+            if mount.no_copy {
+                volume.loss("nocopy", "a volume without a name begins with the image's files; name it");
+            }
+        }
+        if matches!(source, MountSource::Path(_)) {
+            keys.findings.allow_path("mount a named volume or a config in place of the bind")?;
+        }
+        Ok(Some(Mount { source, ..mount }))
+    }
+
+    fn file(&self, section: &'static str, directory: &str, mut usage: Keys<'_>) -> Option<ConfigFile> {
+        let source = usage.text("source").unwrap_or_default();
+        let target = usage.text("target").unwrap_or_else(|| source.clone());
+        let [uid, gid] = ["uid", "gid"].map(|key| usage.parse(key, str::parse::<u32>).unwrap_or(0));
+        let mode = usage.parse("mode", mode).unwrap_or(0o444);
+        let declared = self.files.get(&(section, source.clone())).cloned();
+        let file = usage
+            .ok("", declared.unwrap_or_else(|| Err(format!("`{source}` is not among the top-level `{section}`"))))?;
+        let path = if target.starts_with('/') { target } else { format!("{directory}/{target}") };
+        Some(ConfigFile { path, mode, uid, gid, ..file })
+    }
+}
+
+/// The path that a volume's `driver_opts` bind.
+fn bound_by(mut options: Keys<'_>, base: &Path) -> Option<MountSource> {
+    let [kind, flags, device] = ["type", "o", "device"].map(|key| options.text(key));
+    let mut flags: Vec<_> = flags.iter().flat_map(|flags| flags.split(',')).map(str::trim).collect();
+    let is_bind = flags.iter().any(|flag| ["bind", "rbind"].contains(flag));
+    flags.retain(|flag| !["", "bind", "rbind", "rw", "defaults"].contains(flag));
+    if !flags.is_empty() && kind.as_deref() != Some("tmpfs") {
+        options.loss("o", &format!("the volume is mounted without `{}`", flags.join(",")));
+    }
+    match (kind.as_deref(), device) {
+        (_, Some(device)) if is_bind => return Some(MountSource::Path(local_path(&device, base))),
+        (Some("tmpfs"), _) => options.loss("", "the volume is on disk, has no size limit, and outlasts its containers"),
+        (None, None) => {}
+        _ => options
+            .fail("", "a volume is a directory that moves; mount that file system on the host, and bind its path"),
+    }
+    None
+}
+
+/// Gives the services the volumes for their project paths. Those of inactive profiles count too, so that no name depends on them.
+pub(super) fn share_paths(project: &str, services: &mut [Service], first_active: usize, findings: &Findings) {
+    let users = services.iter_mut().enumerate().map(|(index, service)| {
+        let Service { replica_name: name, paths, deploy, replicas, .. } = service;
+        PathUser { name, paths, deploy, runs: index >= first_active && *replicas > 0 }
+    });
+    mounts::share(project, &mut users.collect::<Vec<_>>()).into_iter().for_each(|note| findings.note(note));
+}
+
+/// YAML has turned `0o440` into a decimal number, and has left `0440` as it is.
+fn mode(text: &str) -> Result<u32, std::num::ParseIntError> {
+    let is_octal = text.starts_with('0') || text.parse::<u32>().is_ok_and(|number| number > 0o1777);
+    u32::from_str_radix(text.trim_start_matches("0o"), if is_octal { 8 } else { 10 })
+}

@@ -1,0 +1,225 @@
+//! Reads a project's networks, and puts its services on them with their names.
+//!
+//! Invariant: a service's `deploy.aliases` do not depend on its networks, so it keeps its digest in a mesh that has none.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use godwit_options::{DEFAULT_NETWORK, NetworkAttachment, is_name, project_network};
+use serde_json::Value;
+
+use super::keys::{Findings, Keys, boolean};
+use super::{Service, host};
+use crate::deployment::networks::set_aliases;
+
+/// The key of the network of the services that name none.
+const DEFAULT_KEY: &str = "default";
+
+/// The networks that a service's own keys name.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Written {
+    /// Its aliases, by each network's key in the file.
+    networks: BTreeMap<String, Vec<String>>,
+    /// Its `network_mode`.
+    mode: Option<String>,
+}
+
+/// Reads a service's `networks`, and returns its aliases on all of them.
+pub(super) fn read(service: &mut Service, keys: &mut Keys<'_>) -> Vec<String> {
+    let mut all = Vec::new();
+    for (key, mut network) in keys.children("networks") {
+        let aliases = network.texts("aliases");
+        all.extend(aliases.iter().cloned());
+        service.networks.networks.insert(key, aliases);
+        for key in ["priority", "gw_priority"] {
+            network.ignore(key, "a container has one interface for all of its networks");
+        }
+        network.lose("interface_name", "the container's one interface is eth0");
+        network.lose("driver_opts", "the container's interface has the default settings");
+        host::read_network(service, &mut network);
+    }
+    service.networks.mode = keys.peek("network_mode").filter(|mode| !mode.is_empty()).map(str::to_owned);
+    if service.networks.mode.is_some() && !service.networks.networks.is_empty() {
+        keys.fail("networks", "it excludes `network_mode`");
+    }
+    all
+}
+
+/// Puts the active services on their networks, if the file declares any.
+pub(super) fn attach(project: &str, declared: Option<Value>, services: &mut [Service], findings: &Findings) {
+    let mut declared = Keys::new("networks".to_owned(), declared.unwrap_or_default(), findings);
+    let keys: Vec<String> = declared.names().into_iter().filter(|key| !key.starts_with("x-")).collect();
+    for Service { networks: Written { networks, mode }, .. } in services.iter_mut() {
+        if networks.is_empty() && mode.is_none() {
+            networks.insert(DEFAULT_KEY.to_owned(), Vec::new());
+        }
+    }
+    let used: BTreeSet<&String> = services.iter().flat_map(|service| service.networks.networks.keys()).collect();
+    let mut known = BTreeMap::from([(DEFAULT_KEY, (project_network(project), Some(false)))]);
+    for key in &keys {
+        if used.contains(key) {
+            known.insert(key, definition(declared.child(key)));
+        }
+        declared.take(key);
+    }
+    for Service { name, deploy, networks: Written { networks, mode }, .. } in services {
+        let mut attached = BTreeMap::<String, NetworkAttachment>::new();
+        for (key, aliases) in networks.iter() {
+            let Some((network, internal)) = known.get(key.as_str()) else {
+                let reason = format!("`{key}` is not declared: add it to the file's `networks`");
+                findings.error(&format!("services.{name}.networks"), &reason);
+                continue;
+            };
+            let attachment = attached.entry(network.clone()).or_default();
+            attachment.internal = attachment.internal.max(*internal);
+            // A service's name on the default network would resolve in every project.
+            let own = [&*name].into_iter().chain(&deploy.hostname).filter(|_| network != DEFAULT_NETWORK);
+            own.chain(aliases).for_each(|alias| add(&mut attachment.aliases, alias));
+        }
+        match mode.as_deref() {
+            Some("default") => drop(attached.insert(DEFAULT_NETWORK.to_owned(), NetworkAttachment::default())),
+            Some(mode) if !mode.contains(':') => drop(attached.insert(mode.to_owned(), NetworkAttachment::default())),
+            _ => {}
+        }
+        if !keys.is_empty() {
+            deploy.options.network.networks = attached;
+        }
+    }
+}
+
+/// A network's name, and whether it is internal, unless it is external.
+fn definition(mut keys: Keys<'_>) -> (String, Option<bool>) {
+    let (name, is_internal) = (keys.text("name").unwrap_or_default(), keys.flag("internal") == Some(true));
+    let is_external = keys.flag("external") == Some(true);
+    if matches!(name.as_str(), "host" | "none") {
+        keys.fail("name", format!("give the services `network_mode: {name}` instead"));
+    } else if is_external && name != DEFAULT_NETWORK {
+        keys.note(
+            "external",
+            &format!("`{name}` is a network of the mesh; containers that Docker alone runs are not on it"),
+        );
+    }
+    if keys.text("driver").is_some_and(|driver| !matches!(driver.as_str(), "" | "bridge" | "overlay")) {
+        keys.loss("driver", "its services get addresses of the mesh, and none on the driver's network");
+    }
+    if keys.flag("enable_ipv4") == Some(false) {
+        keys.loss("enable_ipv4", "its services have IPv4 addresses, and their names resolve only to those");
+    }
+    if keys.flag("enable_ipv6") == Some(true) {
+        keys.note("enable_ipv6", "services have IPv6 addresses within the mesh, and their names resolve to IPv4");
+    }
+    for (option, value) in keys.pairs("driver_opts") {
+        match lost_with(&option, &value.unwrap_or_default()) {
+            Some(lost) => keys.loss(&format!("driver_opts.{option}"), lost),
+            None => keys.note(&format!("driver_opts.{option}"), "ignored, because all networks use the mesh's bridge"),
+        }
+    }
+    keys.ignore("ipam", "addresses come from the mesh's range; a setting that names the subnet needs that range");
+    keys.ignore("labels", "a network is no object of the engine");
+    keys.flag("attachable");
+    (name, (is_internal || !is_external).then_some(is_internal))
+}
+
+/// The isolation that an option of Docker's drivers would give.
+fn lost_with(option: &str, value: &str) -> Option<&'static str> {
+    let is_off = boolean(value) == Ok(false) || value == "0";
+    match option.trim_start_matches("com.docker.network.").trim_start_matches("bridge.") {
+        "enable_icc" if is_off => Some("its services reach each other; give each a network of its own"),
+        "enable_ip_masquerade" if is_off => Some("its services reach the outside; `internal: true` prevents that"),
+        "inhibit_ipv4" if !is_off => {
+            Some("its services reach the host and the outside; `internal: true` prevents that")
+        }
+        "host_binding_ipv4" if value != "0.0.0.0" => Some("ports answer at all addresses; name the address in `ports`"),
+        "host_ipv4" | "host_ipv6" => Some("outgoing connections have the site's default address"),
+        "gateway_mode_ipv4" | "gateway_mode_ipv6" if !value.starts_with("nat") => {
+            Some("the host reaches its services, and translates their addresses")
+        }
+        "encrypted" if !is_off => Some("packets between sites on one network segment are not encrypted"),
+        _ => None,
+    }
+}
+
+/// Makes a further name of the service `target` resolve for the service `asker`, on one network that they share. The project's own
+/// networks come first, because the name resolves for all of a network's containers.
+pub(super) fn link(services: &mut [Service], asker: usize, target: usize, alias: &str) -> Result<(), String> {
+    let askers = services[asker].deploy.options.network.networks.clone();
+    let shared = services[target].deploy.options.network.networks.iter_mut().filter(|(it, _)| askers.contains_key(*it));
+    if let Some((_, attachment)) = shared.max_by_key(|(_, attachment)| attachment.internal) {
+        add(&mut attachment.aliases, alias);
+    }
+    services[target].add_alias(alias)
+}
+
+fn add(aliases: &mut Vec<String>, alias: &str) {
+    if aliases.iter().all(|its| its != alias) {
+        aliases.push(alias.to_owned());
+    }
+}
+
+impl Service {
+    pub(super) fn is_called(&self, name: &str) -> bool {
+        self.aliases.iter().any(|its| its == name) || self.container_name() == name
+    }
+
+    /// Makes a name resolve to this service, within a project without networks.
+    pub(super) fn add_alias(&mut self, alias: &str) -> Result<(), String> {
+        if !is_name(alias) {
+            return Err(format!("`{alias}` is no name: at most 63 letters, digits, `_`, `.` and `-`"));
+        }
+        add(&mut self.aliases, alias);
+        Ok(())
+    }
+
+    /// Gives its deployment the aliases, once all are known.
+    pub(super) fn settle_aliases(&mut self) {
+        set_aliases(&mut self.deploy, &self.aliases);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::super::tests::load;
+
+    fn networks_of_first(file: &str) -> Result<serde_json::Value, String> {
+        let project = load(&[("compose.yaml", file.as_bytes())])?;
+        Ok(json!(project.services[0].deploy.options.network.networks))
+    }
+
+    #[test]
+    fn a_service_has_its_names_on_each_of_its_networks() {
+        let file = "networks: { back: { internal: true }, edge: { external: true }, unused: { driver: macvlan } }
+services:
+  a: { image: i, hostname: h, networks: { back: { aliases: [store] }, edge: } }
+  b: { image: i, links: ['a:linked'], networks: [back, edge] }";
+        let expected = json!({
+            "shop_back": { "internal": true, "aliases": ["a", "h", "store", "linked"] },
+            "edge": { "internal": null, "aliases": ["a", "h"] },
+        });
+        assert_eq!(networks_of_first(file), Ok(expected));
+    }
+
+    #[test]
+    fn a_file_without_networks_stays_on_the_default_network_with_any_number_of_aliases() {
+        let with = |aliases: &str| {
+            networks_of_first(&format!(
+                "services: {{ a: {{ image: i, networks: {{ default: {{ aliases: [{aliases}] }} }} }} }}"
+            ))
+        };
+        assert_eq!(with("b, c, d"), Ok(json!({})));
+        let many = with("b, c, d, e").unwrap();
+        assert!(many["bridge"].is_object() && many["shop_default"]["aliases"] == json!(["a", "b", "c", "d", "e"]));
+        let too_many: Vec<_> = (0..30).map(|number| format!("n{number:060}")).collect();
+        assert!(with(&too_many.join(",")).unwrap_err().contains("use fewer"));
+    }
+
+    #[test]
+    fn networks_that_compose_refuses_are_refused() {
+        for (service, reason) in
+            [("networks: [other]", "not declared"), ("networks: [n], network_mode: host", "excludes")]
+        {
+            let file = format!("networks: {{ n: }}\nservices: {{ a: {{ image: i, {service} }} }}");
+            assert!(networks_of_first(&file).unwrap_err().contains(reason), "{reason}");
+        }
+    }
+}

@@ -1,0 +1,51 @@
+//! Reads and removes a project's present containers.
+
+use godwit_api::view::{ContainerState, ContainerView, SpecView};
+use reqwest::Method;
+
+use crate::client::ApiClient;
+use crate::terminal::error::{ApiError, CliError};
+
+/// The named tenant or else the user's, and its containers.
+pub async fn tenants_containers(
+    api: &ApiClient,
+    tenant: Option<&str>,
+) -> Result<(Option<String>, Vec<ContainerView>), CliError> {
+    let mut all: Vec<ContainerView> = api.get(&["v1", "containers"], &[]).await?;
+    let me: serde_json::Value = api.get(&["v1", "auth", "me"], &[]).await?;
+    let tenant = tenant.or(me["tenant"].as_str());
+    all.retain(|one| one.tenant.as_deref() == tenant && (!one.foreign || one.tenant.is_none() && one.local));
+    Ok((tenant.map(str::to_owned), all))
+}
+
+pub async fn containers_of(
+    api: &ApiClient,
+    project: &str,
+    tenant: Option<&str>,
+) -> Result<Vec<ContainerView>, CliError> {
+    let (_, all) = tenants_containers(api, tenant).await?;
+    Ok(all.into_iter().filter(|one| one.project.as_deref() == Some(project)).collect())
+}
+
+pub async fn spec_of(api: &ApiClient, container: &ContainerView) -> Result<SpecView, ApiError> {
+    api.get(&["v1", "containers", &container.container.to_string(), "spec"], &[]).await
+}
+
+/// Puts the containers that have joined another's network namespace first, because that one cannot be removed before them.
+pub async fn joiners_first(api: &ApiClient, containers: &mut [ContainerView]) {
+    let mut joiners = Vec::new();
+    for container in &*containers {
+        let group = spec_of(api, container).await.ok().and_then(|spec| spec.options.group);
+        joiners.extend(group.and_then(|group| group.network).map(|_| container.container));
+    }
+    containers.sort_by_key(|one| !joiners.contains(&one.container));
+}
+
+/// Asks a container to stop first.
+pub async fn remove(api: &ApiClient, container: &ContainerView) -> Result<(), ApiError> {
+    let id = container.container.to_string();
+    if container.state != ContainerState::Failed {
+        api.act(Method::POST, &["v1", "containers", &id, "stop"], &[]).await?;
+    }
+    api.act(Method::DELETE, &["v1", "containers", &id], &[("force", true.to_string())]).await
+}

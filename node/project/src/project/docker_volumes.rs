@@ -1,0 +1,187 @@
+//! Decides about each named volume that the mesh lacks: it is copied from Docker, or begins empty, or is an error.
+
+use std::collections::BTreeSet;
+
+use futures::StreamExt;
+use godwit_api::error::{ApiProblem, Kind};
+use godwit_api::view::{DockerVolumeView, ExecOutput};
+use godwit_options::is_path_volume;
+use godwit_protocol::SiteId;
+
+use super::plan::{Plan, Step};
+use super::{ApplyFlags, of_service};
+use crate::client::{ApiClient, volumes};
+use crate::compose::Project;
+use crate::files::remote::note_skipped;
+use crate::terminal::error::{ApiError, CliError};
+use crate::terminal::output::{Out, measure_bytes};
+
+/// What Docker has for a volume that the mesh lacks.
+enum InDocker {
+    Nothing,
+    Copyable,
+    /// The mesh's copy has been deleted. Holds the command that makes another.
+    CopiedBefore(String),
+    Obstructed(ApiProblem),
+}
+
+impl Plan<'_> {
+    /// Gives each Docker volume to the first step that mounts it, and refuses an external volume that exists nowhere.
+    pub(super) async fn find_docker_volumes(
+        &mut self,
+        api: &ApiClient,
+        project: &Project,
+        flags: &ApplyFlags,
+        out: Out,
+    ) -> Result<(), CliError> {
+        if project.volumes.is_empty() && project.external_volumes.is_empty() {
+            return Ok(());
+        }
+        let list = volumes::list(api, self.tenant.as_deref(), out).await?;
+        let mut known: BTreeSet<_> = list.volumes.iter().chain(&list.unreachable).map(|one| one.name.clone()).collect();
+        let present = self.steps.iter().flat_map(|step| &step.old);
+        known.extend(present.flat_map(|old| old.spec.options.named_volumes.keys().cloned()));
+        for step in self.steps.iter_mut().filter(|step| step.action.deploys()) {
+            let names = step.wanted.options.named_volumes.keys().filter(|name| !is_path_volume(name));
+            for name in names.clone().filter(|_| self.tenant.is_none() && !flags.leave_volumes) {
+                if list.volumes.iter().any(|one| one.name == *name && one.container.is_none()) {
+                    step.check_copy(api, name).await?;
+                }
+            }
+            for name in Vec::from_iter(names.filter(|name| known.insert((*name).clone())).cloned()) {
+                // Docker's volumes are the operator's.
+                let found = match self.tenant {
+                    Some(_) => InDocker::Nothing,
+                    None => step.look_in_docker(api, &name, &list.foreign).await?,
+                };
+                step.decide(&name, found, project.external_volumes.contains(&name), flags)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Step<'_> {
+    /// Refuses a kept copy whose original Docker has gone on using, as after an `apply` that failed.
+    async fn check_copy(&self, api: &ApiClient, name: &str) -> Result<(), CliError> {
+        match api.get::<DockerVolumeView>(&["v1", "volumes", name, "docker"], &[]).await {
+            Ok(original) if original.has_changed || original.was_copied && !original.users.is_empty() => {
+                let remedy = format!(
+                    "for Docker's data, delete the copy with `godwit volume rm {name}`, and apply again; for the copy's, \
+                     apply with `--leave-volumes`"
+                );
+                Err(self.refusal(name, "it was copied from Docker, which has used its own since".to_owned(), &remedy))
+            }
+            Ok(_) | Err(ApiError::Refused(ApiProblem { kind: Kind::NotFound, .. })) => Ok(()),
+            Err(error) => Err(of_service(self.service, error.into())),
+        }
+    }
+
+    async fn look_in_docker(&self, api: &ApiClient, name: &str, foreign: &[SiteId]) -> Result<InDocker, CliError> {
+        let obstructed = |reason: String, remedy: &str| {
+            Ok(InDocker::Obstructed(ApiProblem::new(Kind::Conflict, reason).remedy(remedy)))
+        };
+        let path = ["v1", "volumes", name, "docker"];
+        let volume: DockerVolumeView = match api.get(&path, &[]).await {
+            Err(ApiError::Refused(ApiProblem { kind: Kind::NotFound, .. })) => {
+                let Some(site) = self.site() else { return Ok(InDocker::Nothing) };
+                // Another operator's site refuses the question, and so does one of an earlier release.
+                return match api.get::<DockerVolumeView>(&path, &[("site", site.clone())]).await {
+                    Ok(volume) if !volume.was_copied || volume.has_changed => obstructed(
+                        format!("Docker has a volume of that name at {site}"),
+                        "apply the file at that site, which copies it",
+                    ),
+                    Err(error) if error.is_transient() => Err(of_service(self.service, error.into())),
+                    _ => Ok(InDocker::Nothing),
+                };
+            }
+            found => found.map_err(|error| of_service(self.service, error.into()))?,
+        };
+        if let Some(directory) = volume.directory.as_ref().filter(|_| volume.was_copied && !volume.has_changed) {
+            return Ok(InDocker::CopiedBefore(format!("tar -cC {directory} . | godwit volume import {name}")));
+        }
+        if api.get::<serde_json::Value>(&["v1", "auth", "me"], &[]).await?["role"] != "admin" {
+            let reason = "Docker has a volume of that name, which only an admin may copy";
+            return obstructed(reason.to_owned(), "have an admin apply the file once");
+        }
+        let site = self.first_site(api).await?;
+        if foreign.contains(&site) {
+            let reason =
+                "Docker has a volume of that name, and the service's site has not proved to be your operator's";
+            return obstructed(reason.to_owned(), "run the service at one of your sites first");
+        }
+        Ok(volume.source(name).map_or_else(InDocker::Obstructed, |_| InDocker::Copyable))
+    }
+
+    fn decide(&mut self, name: &str, found: InDocker, is_external: bool, flags: &ApplyFlags) -> Result<(), CliError> {
+        let refuse = |reason: &str, remedy: &str| Err(self.refusal(name, reason.to_owned(), remedy));
+        match found {
+            InDocker::Nothing if is_external => {
+                let remedy =
+                    format!("correct its name, remove `external`, or make it: `godwit volume import {name} FILE`");
+                return refuse("it is external, and exists nowhere", &remedy);
+            }
+            InDocker::CopiedBefore(command) if is_external => {
+                let remedy = format!("copy Docker's old data again: `{command}`");
+                return refuse("it is external, and the mesh no longer has its copy of Docker's volume", &remedy);
+            }
+            InDocker::Obstructed(ApiProblem { error, remedy, .. }) if is_external || !flags.leave_volumes => {
+                let waiver = if is_external { "" } else { "; or start without the data: `--leave-volumes`" };
+                return refuse(&error, &(remedy.unwrap_or_default() + waiver));
+            }
+            InDocker::Nothing => {}
+            InDocker::CopiedBefore(_) => {
+                eprintln!("note: the volume {name} begins empty: Docker's volume of that name was copied once before");
+            }
+            InDocker::Obstructed(problem) => eprintln!("note: the volume {name} begins empty: {}", problem.error),
+            InDocker::Copyable => {
+                self.from_docker.push(name.to_owned());
+                if flags.dry_run {
+                    eprintln!("note: Docker's volume {name} would be copied into the mesh");
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn first_site(&self, api: &ApiClient) -> Result<SiteId, ApiError> {
+        match &self.old {
+            Some(old) => Ok(old.view.owner),
+            None => api.post(&["v1", "deployments", "site"], &self.wanted).await,
+        }
+    }
+
+    /// Copies the step's Docker volumes to its site, which is fixed for that.
+    pub(super) async fn copy_from_docker(&mut self, api: &ApiClient, out: Out) -> Result<(), CliError> {
+        for name in std::mem::take(&mut self.from_docker) {
+            let site = self.first_site(api).await?.to_string();
+            self.wanted.site.get_or_insert_with(|| site.clone());
+            let task = format!("copying Docker's volume {name}");
+            out.remark(&task);
+            let bar = out.progress(&task);
+            let copied = copy(api, &name, site, |[done, total]| measure_bytes(&bar, &task, done, total)).await;
+            bar.finish_and_clear();
+            copied.map_err(|error| {
+                let remedy = error.remedy().unwrap_or_else(|| "apply the file again".to_owned());
+                self.refusal(&name, godwit_options::error::chain(&error), &remedy)
+            })?;
+            eprintln!("note: Docker's volume {name} was copied; the original stays, and gets no further writes");
+        }
+        Ok(())
+    }
+}
+
+async fn copy(api: &ApiClient, name: &str, site: String, show: impl Fn([u64; 2])) -> Result<(), CliError> {
+    let (path, query) = (["v1", "volumes", name, "docker"], [("site", site)]);
+    let mut output = api.exchange_lines::<ExecOutput>(&path, &query, "".into(), "progress").await?;
+    while let Some(Ok(item)) = output.next().await {
+        match item {
+            ExecOutput::Stdout { data } => serde_json::from_slice::<[u64; 2]>(&data.0).into_iter().for_each(&show),
+            ExecOutput::Stderr { data } => note_skipped(&String::from_utf8_lossy(&data.0)),
+            ExecOutput::Exit { .. } => return Ok(()),
+            ExecOutput::Error { problem } => return Err(ApiError::Refused(problem).into()),
+            ExecOutput::KeepAlive => {}
+        }
+    }
+    Err(CliError::Verdict("the site ended the copy early".to_owned()))
+}

@@ -1,0 +1,123 @@
+//! Makes the mesh's containers match a Compose project: plans, checks and executes the changes, through a site's API.
+//!
+//! Invariant: a dry run and a real run make the same checked `Plan`. Only `execute` changes a container or a volume.
+
+mod addresses;
+mod conflicts;
+mod containers;
+mod data;
+mod docker_volumes;
+pub mod down;
+mod execute;
+mod fleets;
+mod images;
+mod losses;
+mod plan;
+mod request;
+mod restore;
+mod revise;
+mod unreachable;
+
+use std::collections::BTreeSet;
+
+pub use down::down;
+use godwit_api::view::{ChangeOutcome, ContainerView, ProjectAction as Action, ProjectChange};
+use godwit_protocol::Millis;
+use plan::{Plan, Step};
+
+use crate::client::ApiClient;
+use crate::client::containers::pending_note;
+use crate::compose::{Project, Service};
+use crate::terminal::error::CliError;
+use crate::terminal::output::Out;
+
+/// The default of `--timeout`.
+pub const TIMEOUT: Millis = Millis(300_000);
+
+/// How a project is applied. The help of `godwit apply` describes each flag.
+#[derive(Debug, Default)]
+pub struct ApplyFlags {
+    pub tenant: Option<String>,
+    pub remove_orphans: bool,
+    pub force_recreate: bool,
+    pub leave_volumes: bool,
+    pub skip_unreachable: bool,
+    pub accept_losses: bool,
+    pub dry_run: bool,
+    pub skip_images: bool,
+    pub build: bool,
+    pub no_build: bool,
+    pub no_wait: bool,
+    pub timeout: Millis,
+}
+
+/// The result of a plan that has passed its checks.
+pub struct Report {
+    pub changes: Vec<ProjectChange>,
+    /// The error at which the run has stopped.
+    pub failure: Option<CliError>,
+}
+
+fn removal(container: &ContainerView, outcome: Option<ChangeOutcome>) -> ProjectChange {
+    let (container, site) = (container.name.clone(), Some(container.owner_name.clone()));
+    ProjectChange {
+        container,
+        action: Action::Removed,
+        site,
+        changes: Vec::new(),
+        restarts: false,
+        outcome,
+        reason: None,
+        losses: Vec::new(),
+    }
+}
+
+/// Checks a project, and applies it unless this is a dry run. After an error nothing has changed.
+pub async fn apply(api: &ApiClient, project: &Project, flags: &ApplyFlags, out: Out) -> Result<Report, CliError> {
+    project.notes.iter().for_each(|note| eprintln!("note: {note}"));
+    let mut plan = Plan::checked(api, project, flags, out).await?;
+    let failure = if flags.dry_run {
+        let notes: BTreeSet<_> = plan.steps.iter().flat_map(|step| &step.fill.preview).collect();
+        notes.iter().for_each(|note| eprintln!("note: {note}"));
+        None
+    } else {
+        execute::execute(api, &project.name, &mut plan, flags, out).await.err()
+    };
+    let orphans = plan.orphans.iter().enumerate();
+    let removals =
+        orphans.map(|(index, one)| removal(one, (index < plan.orphans_removed).then_some(ChangeOutcome::Done)));
+    let mut changes: Vec<_> = removals
+        .chain(plan.fleets.removals())
+        .chain(plan.steps.iter().flat_map(Step::rows))
+        .chain(plan.skipped.changes())
+        .collect();
+    changes.sort_by_key(|change| change.action != Action::Removed);
+    for ProjectChange { action, outcome, .. } in changes.iter_mut().filter(|_| !flags.dry_run) {
+        outcome.get_or_insert(if *action == Action::Unchanged { ChangeOutcome::Done } else { ChangeOutcome::NotDone });
+    }
+    if !flags.dry_run {
+        note_pending(api, &project.name, &changes, flags).await;
+    }
+    Ok(Report { changes, failure })
+}
+
+/// Prints one note for all containers whose changes of this run the ledger does not have yet.
+async fn note_pending(api: &ApiClient, project: &str, changes: &[ProjectChange], flags: &ApplyFlags) {
+    let is_changed = |name: &str| changes.iter().any(|change| change.container == name && change.action.deploys());
+    let mut all = containers::containers_of(api, project, flags.tenant.as_deref()).await.unwrap_or_default();
+    all.retain(|one| is_changed(&one.name));
+    if let Some(note) = pending_note(&all) {
+        eprintln!("{note}");
+    }
+}
+
+fn of_service(service: &Service, error: CliError) -> CliError {
+    let remedy = error.remedy().unwrap_or_else(|| "correct the file, and apply it again".to_owned());
+    CliError::Input { what: format!("service {}", service.name), reason: godwit_options::error::chain(&error), remedy }
+}
+
+/// The changed settings of a revision, and whether it restarts the container.
+pub fn summary(change: &ProjectChange) -> String {
+    let restart = if change.restarts { "(restarts)" } else { "(no restart)" };
+    format!("{} {restart}", change.changes.join(", ")).trim_start().to_owned()
+}

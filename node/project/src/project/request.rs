@@ -1,0 +1,142 @@
+//! Turns a service into its deployment, with the labels by which a later `apply` recognises it.
+//!
+//! Invariant: an upgrade of Godwit or of the rules alone recreates no container. Under rules 2 the digest is that of 0.1.0.
+
+use godwit_api::view::{ConstraintsView, Deploy, ReservationView, SpecView};
+use godwit_options::NEVER_PULL;
+use godwit_protocol::bounded::{List, Text};
+use godwit_protocol::{Bytes, MilliCpu};
+
+use super::plan::Deployed;
+use crate::client::defaults::{SERVICE_LIMITS, SiteDefaults};
+use crate::client::{ApiClient, containers, profiles};
+use crate::compose::{PullPolicy, Service};
+use crate::deployment::process;
+use crate::terminal::error::CliError;
+
+/// The label with a hash of the service's settings. It is in the container's specification, and not in the ledger.
+const DIGEST: &str = "godwit.compose.digest";
+
+/// The label with the image's name in the file.
+pub(super) const IMAGE: &str = "godwit.compose.image";
+
+/// The label of the containers that were created under rules 3 or later.
+pub(super) const FORMAT: &str = "godwit.compose.format";
+
+/// The labels with the clients and the protection that the file has given, and that a later file can so take away.
+pub(super) const CLIENTS: &str = "godwit.compose.clients";
+pub(super) const PROTECTED: &str = "godwit.compose.protected";
+
+/// Completes a service's deployment. Returns whether its present container has these settings.
+pub(super) async fn complete(
+    api: &ApiClient,
+    service: &Service,
+    wanted: &mut Deploy,
+    old: Option<&SpecView>,
+    defaults: &SiteDefaults,
+) -> Result<bool, CliError> {
+    let (cpu, memory) = limits_of(api, service, wanted).await?;
+    let mut earlier = Deploy {
+        cpu_m: cpu.unwrap_or(SERVICE_LIMITS.0),
+        memory_bytes: memory.unwrap_or(SERVICE_LIMITS.1),
+        reservation: ReservationView::default(),
+        ..wanted.clone()
+    };
+    earlier.options.stop_timeout_s = None;
+    earlier.options.network.networks.clear();
+    if !defaults.has_networks {
+        wanted.options.network.networks.clear();
+    }
+    if let Some(ports) = &service.fixed_ports {
+        (earlier.ports, earlier.options.network.any_ports) = (ports.clone(), Vec::new());
+    }
+    let aliases = List::new(service.written_aliases.iter().map(|alias| Text::clipped(alias)).collect());
+    let earlier_digest = digest(Deploy { aliases: aliases.unwrap_or(wanted.aliases.clone()), ..earlier.clone() });
+    defaults.complete((cpu, memory), wanted);
+
+    let mut present_digest = digest(wanted.clone());
+    let old_label = |label: &str| old?.options.labels.get(label);
+    let is_earlier = old_label(FORMAT).is_none() && old_label(DIGEST) == Some(&earlier_digest);
+    // The policy is not in the digest, since earlier releases ignored it. A ban that the file has lifted must still go.
+    let has_stale_ban = old_label(NEVER_PULL).is_some() && service.pull_policy != PullPolicy::Never;
+    let is_same = old_label(DIGEST) == Some(&present_digest) && !has_stale_ban;
+    if defaults.has_rules_3 {
+        if is_earlier && !is_same {
+            eprintln!(
+                "note: {} keeps its limits, host ports, names and stop timeout from before `godwit upgrade` until it is \
+                 recreated, as by `--force-recreate`",
+                service.container_name()
+            );
+        }
+        wanted.options.labels.insert(FORMAT.to_owned(), "2".to_owned());
+    } else {
+        if earlier.ports != wanted.ports {
+            eprintln!("note: until `godwit upgrade`, {} gets its ports' own numbers on the host instead", service.name);
+        }
+        if wanted.options.stop_timeout_s.is_some() {
+            eprintln!("note: until `godwit upgrade`, the `stop_grace_period` of {} is 10 s", service.name);
+        }
+        (*wanted, present_digest) = (earlier, earlier_digest);
+    }
+    wanted.options.labels.insert(DIGEST.to_owned(), present_digest);
+    wanted.options.labels.insert(IMAGE.to_owned(), wanted.image.to_string());
+    wanted
+        .options
+        .labels
+        .extend((service.pull_policy == PullPolicy::Never).then(|| (NEVER_PULL.to_owned(), String::new())));
+    let clients: Vec<_> = wanted.clients.iter().map(ToString::to_string).collect();
+    wanted.options.labels.extend((!clients.is_empty()).then(|| (CLIENTS.to_owned(), clients.join(","))));
+    wanted.options.labels.extend((!wanted.on_site_loss.is_wait()).then(|| (PROTECTED.to_owned(), String::new())));
+    if service.wants_all_gpus {
+        wanted.gpu = containers::all_gpus(api, wanted.site.as_deref()).await?;
+    }
+    Ok(is_same || is_earlier)
+}
+
+/// The deployment that brings a removed container back. Its aliases, and the files that could not be saved, are the successor's,
+/// so it gets no digest. None if the successor lacks one of those files.
+pub(super) fn former(Deployed { view, spec }: Deployed, successor: &Deploy) -> Option<Deploy> {
+    let mut options = spec.options;
+    options.labels.remove(DIGEST);
+    options.network.former_address = successor.options.network.former_address;
+    for file in options.files.iter_mut().filter(|file| file.content.is_empty()) {
+        file.content.clone_from(&successor.options.files.iter().find(|new| new.path == file.path)?.content);
+    }
+    let has_same_limits = (view.cpu_m, view.memory_bytes) == (successor.cpu_m, successor.memory_bytes);
+    let mut former = Deploy {
+        image: Text::clipped(&format!("sha256:{}", view.image_id)),
+        cpu_m: view.cpu_m,
+        memory_bytes: view.memory_bytes,
+        gpu: view.gpu,
+        reservation: if has_same_limits { successor.reservation } else { ReservationView::default() },
+        kind: view.kind,
+        mode: Some(view.mode),
+        shared_network: spec.shared_network == Some(true),
+        hostname: Some(spec.hostname).filter(|_| successor.hostname.is_some()),
+        ports: List::first(spec.ports),
+        volumes: List::first(spec.volumes.iter().map(|path| Text::clipped(path))),
+        command: List::default(),
+        multiline_command: Vec::new(),
+        options,
+        ..successor.clone()
+    };
+    process::set_process(&mut former, spec.command, spec.env).ok().map(|()| former)
+}
+
+/// The first site is no setting of the container, and its constraints change in place.
+fn digest(deploy: Deploy) -> String {
+    let settings = Deploy { site: None, constraints: ConstraintsView::default(), ..deploy };
+    blake3::hash(&serde_json::to_vec(&settings).unwrap_or_default()).to_string()
+}
+
+/// The limits that a service's file gives, or else its profile.
+async fn limits_of(
+    api: &ApiClient,
+    service: &Service,
+    wanted: &Deploy,
+) -> Result<(Option<MilliCpu>, Option<Bytes>), CliError> {
+    let Some(name) = &wanted.profile else { return Ok((service.cpus, service.memory)) };
+    let tenant = wanted.tenant.as_ref().map(ToString::to_string);
+    let profile = profiles::named(api, name.as_str(), tenant.as_deref()).await?;
+    Ok((service.cpus.or(Some(profile.cpu_m)), service.memory.or(Some(profile.memory_bytes))))
+}
