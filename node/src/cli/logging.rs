@@ -11,6 +11,8 @@ pub fn start(log: &Log) {
     let directives = format!("libp2p_gossipsub::peer_score=error,{}", log.filter);
     let filter = EnvFilter::try_new(directives).unwrap_or_else(|_| EnvFilter::new("info"));
     let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
+    // The subscriber would report a failed write by `eprintln!`, which panics when standard error is on a full disk.
+    let builder = builder.log_internal_errors(false);
     let started = match log.format {
         LogFormat::Text => builder.with_ansi(std::io::stderr().is_terminal()).try_init(),
         LogFormat::Json => builder.json().flatten_event(true).try_init(),

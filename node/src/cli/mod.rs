@@ -26,6 +26,7 @@ mod logging;
 mod manage;
 mod members;
 mod offers;
+mod panics;
 mod period;
 mod proposals;
 mod settings;

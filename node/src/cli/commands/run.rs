@@ -6,6 +6,7 @@ use godwit_config::Config;
 use godwit_project::terminal::error::CliError;
 
 use crate::cli::logging;
+use crate::cli::panics::FatalPanics;
 use crate::cli::settings::{SettingArgs, load};
 
 /// The end of `godwit run --help`.
@@ -22,6 +23,7 @@ pub async fn run(config: Option<&Path>, settings: &SettingArgs) -> Result<(), Cl
     for warning in &config.warnings {
         tracing::warn!("{warning}");
     }
+    let _fatal = FatalPanics::arm();
     run_daemon(config).await
 }
 
