@@ -125,6 +125,14 @@ groups:
         annotations:
           summary: "The backup of a container at {{ $labels.instance }} has failed or is overdue"
           description: "`godwit health` there names the container, the cause and the remedy."
+      - alert: GodwitKeeperFailing
+        expr: godwit_keeper_failing > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The background task {{ $labels.keeper }} at {{ $labels.instance }} keeps failing"
+          description: "`godwit health` there names the cause."
       - alert: GodwitProposalWaiting
         expr: max by (job) (godwit_proposals_pending) > 0
         for: 30m

@@ -39,6 +39,7 @@ mod images;
 mod itself;
 mod jobs;
 mod joining;
+mod keepers;
 mod kill;
 mod kubernetes;
 mod links;

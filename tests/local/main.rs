@@ -8,6 +8,7 @@ mod compose;
 mod docs;
 mod history;
 mod joining;
+mod keepers;
 mod large;
 mod layout;
 mod loopback;

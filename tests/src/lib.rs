@@ -13,6 +13,7 @@ pub mod events;
 pub mod fleet;
 pub mod genesis;
 pub mod inspect;
+pub mod keepers;
 pub mod kubernetes;
 pub mod lab;
 pub mod large;

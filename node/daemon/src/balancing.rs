@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
+use std::sync::Arc;
 use std::time::Instant;
 
 use godwit_protocol::{ContainerId, FleetId};
@@ -23,7 +24,7 @@ pub(super) struct Round {
 pub(super) struct Balancing {
     pub last: watch::Sender<Round>,
     /// Asks for a round.
-    pub changed: Notify,
+    pub changed: Arc<Notify>,
     /// The local containers that are being updated start-first, each with its substitute while that gets their connections.
     pub substitutes: Mutex<BTreeMap<ContainerId, Option<ContainerId>>>,
 }

@@ -34,6 +34,7 @@ use super::gossip::send_direct;
 use super::mesh_clock::MeshClock;
 use super::metrics::Metrics;
 use super::volume_store::VolumeStore;
+use crate::keeper::Keepers;
 
 /// The site's shared identity, settings and handles. Reading them never waits for the event loop.
 pub(super) struct SiteContext {
@@ -55,6 +56,7 @@ pub(super) struct SiteContext {
     pub terms: godwit_checkpoint::inventory::Terms,
     pub notices: broadcast::Sender<Notice>,
     pub metrics: Metrics,
+    pub keepers: Keepers,
     pub disk: Arc<DiskKeeper>,
     /// The containers that a task of this process is deploying or removing.
     pub changing: Arc<Mutex<BTreeSet<ContainerId>>>,

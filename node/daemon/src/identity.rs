@@ -10,6 +10,8 @@ use godwit_net::{AddressBook, TwinOutcome, TwinReport};
 use tracing::warn;
 
 use super::context::SiteContext;
+use crate::keeper::Next;
+use crate::problem::unsaved;
 
 /// The interval at which a changed address book is written.
 const SAVE: Duration = Duration::from_secs(5);
@@ -60,19 +62,17 @@ pub fn twins(context: &SiteContext) -> (Vec<Problem>, Vec<Problem>) {
 pub fn keep_address_book(context: &SiteContext) {
     let (net, path) = (context.net.clone(), context.config.data_dir.join(ADDRESS_BOOK));
     // Without the file, addresses are learnt again by gossip.
-    let mut saved: AddressBook = json::read(&path).ok().flatten().unwrap_or_default();
+    let saved: AddressBook = json::read(&path).ok().flatten().unwrap_or_default();
     net.recall(&saved);
-    tokio::spawn(context.stopping.clone().run_until_cancelled_owned(async move {
-        loop {
-            tokio::time::sleep(SAVE).await;
-            let book = net.address_book().or_relays_of(&saved, &net.reach());
-            if book == saved {
-                continue;
+    let keeper = context.keepers.define("address-book", "save the peers' addresses").delayed(SAVE);
+    keeper.spawn((net, path, saved), |(net, path, saved)| {
+        Box::pin(async move {
+            let book = net.address_book().or_relays_of(saved, &net.reach());
+            if book != *saved {
+                tokio::task::block_in_place(|| json::write(path, &book)).map_err(unsaved)?;
+                *saved = book;
             }
-            if let Err(error) = tokio::task::block_in_place(|| json::write(&path, &book)) {
-                warn!(%error, "cannot save the peers' addresses");
-            }
-            saved = book;
-        }
-    }));
+            Ok(Next::After(SAVE))
+        })
+    });
 }

@@ -28,6 +28,7 @@ mod host;
 mod identity;
 mod images;
 mod jobs;
+mod keeper;
 mod kubernetes;
 mod lifecycle;
 mod load;

@@ -1,6 +1,7 @@
 //! The daemon's Prometheus metrics: ledger height, offers, containers, misbehaviour and downtime.
 
 mod backups;
+mod keepers;
 
 use godwit_api::view::EndCause;
 use godwit_protocol::site::Load;
@@ -10,6 +11,8 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
+
+pub(crate) use keepers::{KeeperMetrics, KeeperSeries};
 
 /// The `kind` of a failing container that is in a crash loop, whatever its cause.
 pub const CRASH_LOOP: &str = "crash-loop";
@@ -60,6 +63,7 @@ pub struct Metrics {
     guest_disk_bytes: Family<GuestLabels, Gauge>,
     disk_stops: Family<Kind, Counter>,
     pub backups: backups::BackupMetrics,
+    pub(crate) keepers: KeeperMetrics,
     container_endings: Family<Kind, Counter>,
     containers_failing: Family<Kind, Gauge>,
     /// The size of the pulled, received and cached images.
@@ -130,6 +134,7 @@ impl Metrics {
         registry.register("warm_bytes", "Memory that this site's warm copies take, in bytes", self.warm_bytes.clone());
         self.register_protection(registry);
         self.backups.register(registry);
+        self.keepers.register(registry);
         self.register_disk(registry);
         self.register_endings(registry);
         registry.register("cpu_millicores", "This site's CPU, by kind: used or total", self.cpu_m.clone());
@@ -372,6 +377,7 @@ impl Metrics {
     pub fn create_sample_series(&self) {
         self.set_guest_disk("tenant".to_owned(), 0, 0);
         self.count_disk_stop("limit");
+        self.keepers.of("sample");
         self.backups.set(&[(ContainerId([0; 16]), Some(Millis(0)), false)]);
         self.count_removed_image("limit", 0);
         // The pattern has no `..`, so that the compiler points here when a metric is added.
@@ -380,6 +386,7 @@ impl Metrics {
             guest_disk_bytes: _,
             disk_stops: _,
             backups: _,
+            keepers: _,
             container_endings: _,
             containers_failing: _,
             image_bytes: _,

@@ -80,6 +80,7 @@ use super::states::{States, Subscriptions};
 use super::volumes::Volumes;
 use super::{checkpoint_space, kubernetes, load};
 use crate::chunks;
+use crate::keeper::Keepers;
 
 /// A peer's gossip is stale after this many intervals: this site's own interval, or the default if that is longer.
 const STALE_INTERVALS: u64 = 3;
@@ -119,7 +120,7 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
     let shared_state = watch::Sender::new(ledger.state().clone());
     let base_file = BaseFile::new(&config.run_dir, &founding.mesh());
     let mesh_clock = MeshClock::start(&net, shared_state.subscribe(), base_file);
-    let metrics = Metrics::default();
+    let (metrics, stopping) = (Metrics::default(), CancellationToken::new());
     let disk_parts = |context: Weak<SiteContext>| DiskParts {
         me,
         warm: warm.clone(),
@@ -132,6 +133,7 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
     };
     let context = Arc::new_cyclic(|context| SiteContext {
         sleep_troubles: Default::default(),
+        keepers: Keepers::new(metrics.keepers.clone(), stopping.clone(), &config.data_dir),
         disk: DiskKeeper::open(&config, disk_parts(context.clone())),
         me,
         key,
@@ -149,7 +151,7 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
         metrics: metrics.clone(),
         changing: Arc::default(),
         balancing: Arc::default(),
-        stopping: CancellationToken::new(),
+        stopping,
     });
     runtime.set_port_owners(LedgerPortOwners {
         me,
@@ -235,14 +237,13 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
         next_head: tokio::time::Instant::now().into(),
     });
     let provider = commands.adopt_provider().await;
-    tokio::spawn(context.stopping.clone().run_until_cancelled_owned(Arc::clone(&commands).follow_provider(provider)));
-    tokio::spawn(context.stopping.clone().run_until_cancelled_owned(Arc::clone(&commands).keep_log_committed()));
+    Arc::clone(&commands).follow_provider(provider);
+    Arc::clone(&commands).keep_log_committed();
     tokio::spawn(context.stopping.clone().run_until_cancelled_owned(Arc::clone(&commands).serve(executions)));
-    tokio::spawn(context.stopping.clone().run_until_cancelled_owned(Arc::clone(&commands).keep_declared()));
-    tokio::spawn(context.stopping.clone().run_until_cancelled_owned(Arc::clone(&commands).prune_archive()));
-    tokio::spawn(context.stopping.clone().run_until_cancelled_owned(Arc::clone(&commands).keep_fleets()));
-    let sleepers = commands.lifecycle.clone().keep_sleepers(access.gateway.clone());
-    tokio::spawn(context.stopping.clone().run_until_cancelled_owned(sleepers));
+    Arc::clone(&commands).keep_declared();
+    Arc::clone(&commands).prune_archive();
+    Arc::clone(&commands).keep_fleets();
+    commands.lifecycle.keep_sleepers(&access.gateway);
     tokio::spawn(context.stopping.clone().run_until_cancelled_owned(Arc::clone(&commands).serve_joins()));
     let notices = super::routing::notices::serve(range, context.ledger.clone());
     tokio::spawn(context.stopping.clone().run_until_cancelled_owned(notices));
@@ -275,7 +276,7 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
         shared_state,
         verified,
     };
-    tokio::spawn(host.context.stopping.clone().run_until_cancelled_owned(Arc::clone(&host.context.disk).watch()));
+    host.context.disk.watch(&host.context.keepers);
     host.recover()?;
     let loads = load::watch(measured, runtime, requested);
     let (net, failover, verified) = (heard, failover_events, records);

@@ -139,11 +139,10 @@ impl Users {
         chain.unlinked.is_empty() && self.is_committed(&chain.head)
     }
 
+    /// Returns once an entry has been completed since the last call.
     #[doc(hidden)]
     pub async fn log_has_grown(&self) {
-        while self.is_log_covered() {
-            self.0.logged.notified().await;
-        }
+        self.0.logged.notified().await;
     }
 
     #[doc(hidden)]

@@ -35,7 +35,7 @@ use godwit_api::operation::BackupBook;
 use godwit_config::storage::layout::UPLOADS;
 use godwit_options::error::chain;
 use parking_lot::Mutex;
-use tokio::sync::OwnedMutexGuard;
+use tokio::sync::{OwnedMutexGuard, watch};
 
 use super::context::SiteContext;
 use super::failover::Protector;
@@ -53,6 +53,8 @@ pub(super) struct Backups {
     remote: Arc<Remote>,
     protector: Arc<Protector>,
     book: Mutex<BackupBook>,
+    /// Wakes the keepers after a change of the book.
+    changed: watch::Sender<()>,
     /// Held while the book is changed and written.
     file: tokio::sync::Mutex<sharing::BookFile>,
     /// Bounds the listings that users run at once: each restic takes 60 MB and a core to derive its key.
@@ -84,12 +86,13 @@ impl Backups {
             remote: Arc::clone(remote),
             protector: Arc::clone(protector),
             book: book.into(),
+            changed: watch::Sender::default(),
             file: file.into(),
             readers: tokio::sync::Semaphore::new(4),
             writers: Mutex::default(),
         });
-        tokio::spawn(context.stopping.clone().run_until_cancelled_owned(Arc::clone(&this).keep_shared()));
-        tokio::spawn(context.stopping.clone().run_until_cancelled_owned(Arc::clone(&this).follow_schedules(states)));
+        Arc::clone(&this).keep_shared();
+        Arc::clone(&this).follow_schedules(states);
         this
     }
 

@@ -14,12 +14,12 @@ use godwit_ledger::state::State;
 use godwit_options::BackupSchedule;
 use godwit_options::clock::now;
 use godwit_protocol::{ContainerId, Millis, Time};
-use tokio_util::task::AbortOnDropHandle;
 
 use super::catalog::forget;
 use super::create::{WITHOUT_LAYER, WITHOUT_MEMORY, check_at_rest};
 use super::restic::{Cause, Restic};
 use super::{Backups, Writer};
+use crate::keeper::{Backoffs, Next, Retry, Tasks, changes};
 use crate::states::States;
 
 const TICK: Duration = Duration::from_secs(1);
@@ -45,6 +45,17 @@ fn is_due(every: Millis, last: Option<Time>, since: Time, now: Time) -> bool {
     last.map_or(now.since(since) >= every.min(FIRST), |last| now.0.abs_diff(last.0) >= every.0)
 }
 
+/// The keeper's memory of the scheduled containers.
+struct Schedules {
+    /// The time since which this site has known each schedule.
+    known_since: BTreeMap<ContainerId, Time>,
+    /// The attempts. One that fails returns its pause.
+    tasks: Tasks<ContainerId, Option<Retry>>,
+    backoffs: Backoffs<ContainerId>,
+    /// The schedule and the store of each last attempt. A change of either ends the pause after a failure.
+    tried: BTreeMap<ContainerId, (BackupSchedule, Option<BackupStore>)>,
+}
+
 impl Backups {
     /// Whether a container is of this site's operator. Another operator's store of the same name is another store.
     pub(super) fn is_operators(&self, state: &State, container: &ContainerId) -> bool {
@@ -58,75 +69,86 @@ impl Backups {
         state.container_attributes(container).get().filter(|_| self.is_operators(state, container))
     }
 
-    pub(super) async fn follow_schedules(self: Arc<Self>, states: States) {
-        let mut known_since = BTreeMap::<ContainerId, Time>::new();
-        let mut running = BTreeMap::<ContainerId, AbortOnDropHandle<()>>::new();
-        loop {
-            tokio::time::sleep(TICK).await;
-            let (state, records) = (self.context.ledger.borrow().clone(), self.book.lock().records.clone());
-            let (before, mut statuses, mut local) = (std::mem::take(&mut known_since), BTreeMap::new(), Vec::new());
-            running.retain(|_, task| !task.is_finished());
-            // A site without stores looks only at its own containers, so that a large mesh pays nothing for the feature.
-            let containers: Vec<_> = if self.book.lock().stores.is_empty() {
-                state.containers_of(&self.context.me).collect()
-            } else {
-                state.containers().collect()
-            };
-            for (id, known) in containers {
-                let (schedule, record) = (self.schedule_of(&state, id), records.get(id));
-                if schedule.is_none() && record.is_none() {
-                    continue;
-                }
-                let BackupRecord { last, scheduled, failure, changed } = record.cloned().unwrap_or_default();
-                let mut failure = failure.filter(|_| schedule.is_some() || now().since(changed) < FAILURE_SHOWN);
-                if let Some(schedule) = &schedule {
-                    let since = *known_since.entry(*id).or_insert(before.get(id).copied().unwrap_or_else(now));
-                    if known.owner == self.context.me && is_due(schedule.every_ms, scheduled, since, now()) {
-                        running.entry(*id).or_insert_with(|| {
-                            AbortOnDropHandle::new(tokio::spawn(Arc::clone(&self).run(*id, schedule.clone())))
-                        });
-                    }
-                    let is_overdue =
-                        now().since(scheduled.unwrap_or(since)) > schedule.every_ms.plus(schedule.every_ms).plus(SLACK);
-                    let overdue = || {
-                        (
-                            "its scheduled backup is overdue".to_owned(),
-                            Some("`godwit backup create` shows what holds it up".to_owned()),
-                        )
-                    };
-                    let apart =
-                        self.check_shares_with(&known.owner).err().filter(|_| self.context.own_operator().is_some());
-                    let is_heard = self.shares_with(&known.owner);
-                    failure =
-                        apart.map(|it| (it.error, it.remedy)).or(failure).or((is_overdue && is_heard).then(overdue));
-                }
-                if known.owner == self.context.me {
-                    local.push((*id, last.map(|last| now().since(last)), failure.is_some()));
-                }
-                let (problem, remedy) = failure.unzip();
-                statuses.insert(*id, BackupStatus { schedule, last_ms: last, problem, remedy: remedy.flatten() });
+    pub(super) fn follow_schedules(self: Arc<Self>, states: States) {
+        let keeper = self.context.keepers.define("backup-schedules", "follow the schedules of backups").paced(TICK);
+        let keeper = keeper.woken_by(changes(&self.context.ledger)).woken_by(changes(&self.changed.subscribe()));
+        let (known_since, backoffs, tried) = Default::default();
+        let memory = Schedules { known_since, tasks: keeper.tasks(), backoffs, tried };
+        keeper.spawn((self, memory, states), |(this, memory, states)| {
+            Box::pin(std::future::ready(Ok(this.check_schedules(memory, states))))
+        });
+    }
+
+    fn check_schedules(self: &Arc<Self>, memory: &mut Schedules, states: &States) -> Next {
+        for (id, failure) in memory.tasks.take_finished() {
+            if let Some(retry) = failure {
+                memory.backoffs.fail(id, retry, Instant::now());
             }
-            self.context.metrics.backups.set(&local);
-            states.set_backups(statuses);
+        }
+        memory.tried.retain(|id, _| memory.known_since.contains_key(id));
+        memory.backoffs.retain(|id| memory.tried.contains_key(id));
+        let (state, records) = (self.context.ledger.borrow().clone(), self.book.lock().records.clone());
+        let (before, mut statuses, mut local) = (std::mem::take(&mut memory.known_since), BTreeMap::new(), Vec::new());
+        // A site without stores looks only at its own containers, so that a large mesh pays nothing for the feature.
+        let containers: Vec<_> = if self.book.lock().stores.is_empty() {
+            state.containers_of(&self.context.me).collect()
+        } else {
+            state.containers().collect()
+        };
+        for (id, known) in containers {
+            let (schedule, record) = (self.schedule_of(&state, id), records.get(id));
+            if schedule.is_none() && record.is_none() {
+                continue;
+            }
+            let BackupRecord { last, scheduled, failure, changed } = record.cloned().unwrap_or_default();
+            let mut failure = failure.filter(|_| schedule.is_some() || now().since(changed) < FAILURE_SHOWN);
+            if let Some(schedule) = &schedule {
+                let since = *memory.known_since.entry(*id).or_insert(before.get(id).copied().unwrap_or_else(now));
+                if known.owner == self.context.me && is_due(schedule.every_ms, scheduled, since, now()) {
+                    self.start_attempt(memory, *id, schedule);
+                }
+                let is_overdue =
+                    now().since(scheduled.unwrap_or(since)) > schedule.every_ms.plus(schedule.every_ms).plus(SLACK);
+                let overdue = || {
+                    (
+                        "its scheduled backup is overdue".to_owned(),
+                        Some("`godwit backup create` shows what holds it up".to_owned()),
+                    )
+                };
+                let apart =
+                    self.check_shares_with(&known.owner).err().filter(|_| self.context.own_operator().is_some());
+                let is_heard = self.shares_with(&known.owner);
+                failure = apart.map(|it| (it.error, it.remedy)).or(failure).or((is_overdue && is_heard).then(overdue));
+            }
+            if known.owner == self.context.me {
+                local.push((*id, last.map(|last| now().since(last)), failure.is_some()));
+            }
+            let (problem, remedy) = failure.unzip();
+            statuses.insert(*id, BackupStatus { schedule, last_ms: last, problem, remedy: remedy.flatten() });
+        }
+        self.context.metrics.backups.set(&local);
+        let next = Next::poll_if(!statuses.is_empty(), TICK);
+        states.set_backups(statuses);
+        next
+    }
+
+    /// Starts a backup that is due, unless one is running or the same attempt has just failed.
+    fn start_attempt(self: &Arc<Self>, memory: &mut Schedules, id: ContainerId, schedule: &BackupSchedule) {
+        let attempt = (schedule.clone(), self.store(Some(&schedule.store)).ok());
+        let is_paused = memory.backoffs.is_paused(&id, Instant::now()) && memory.tried.get(&id) == Some(&attempt);
+        if !is_paused && !memory.tasks.is_busy(&id) {
+            memory.backoffs.reset(&id);
+            memory.tried.insert(id, attempt);
+            memory.tasks.start(id, Arc::clone(self).run(id, schedule.clone()));
         }
     }
 
-    /// Makes one attempt, and after a failure pauses until the next may be made, or the schedule or its store changes.
-    async fn run(self: Arc<Self>, container: ContainerId, schedule: BackupSchedule) {
-        let store = self.store(Some(&schedule.store));
-        let Err(problem) = self.attempt(container, &schedule).await else { return };
+    /// Makes one attempt. After a failure, returns the pause before the next.
+    async fn run(self: Arc<Self>, container: ContainerId, schedule: BackupSchedule) -> Option<Retry> {
+        let problem = self.attempt(container, &schedule).await.err()?;
         self.record(container, &schedule.store, None, Some(&problem)).await;
         let is_busy = matches!(problem.kind, Kind::Conflict | Kind::Unavailable);
-        let (began, pause) =
-            (Instant::now(), if is_busy { BUSY } else { Duration::from_millis(schedule.every_ms.min(RETRY).0) });
-        let is_unchanged = || {
-            let state = self.context.ledger.borrow().clone();
-            self.schedule_of(&state, &container).as_ref() == Some(&schedule)
-                && self.store(Some(&schedule.store)) == store
-        };
-        while began.elapsed() < pause && is_unchanged() {
-            tokio::time::sleep(TICK).await;
-        }
+        Some(Retry::every(if is_busy { BUSY } else { Duration::from_millis(schedule.every_ms.min(RETRY).0) }))
     }
 
     async fn attempt(self: &Arc<Self>, container: ContainerId, schedule: &BackupSchedule) -> Result<(), ApiProblem> {

@@ -25,6 +25,7 @@ use tracing::{debug, warn};
 
 use super::{Backups, blocking};
 use crate::context::SiteContext;
+use crate::keeper::{Backoffs, Next, Outcome, Retry, changes};
 use crate::problem::unsaved;
 
 /// The sites that each site tells.
@@ -32,8 +33,11 @@ const FANOUT: usize = 3;
 
 const TICK: Duration = Duration::from_secs(1);
 
+/// The interval once all stores are removed. A site that returns must still hear of that, so that it deletes their secrets.
+const TICK_AFTER_REMOVAL: Duration = Duration::from_secs(10);
+
 /// The pause before a site that did not take a message gets the next. Its successor takes its place meanwhile.
-const RETRY: Duration = Duration::from_secs(10);
+const RETRY: Retry = Retry::up_to(Duration::from_secs(10));
 
 /// The interval at which a site is told everything again, in case it has lost its file.
 const REPEAT: Duration = Duration::from_secs(600);
@@ -82,6 +86,7 @@ impl Backups {
         if std::mem::replace(&mut *self.book.lock(), book.clone()) == book {
             return Ok(());
         }
+        self.changed.send_replace(());
         let (path, stored) = (file.path.clone(), Stored { operator: file.operator, book });
         let write = move || {
             godwit_file::write(&path, serde_json::to_vec(&stored)?, WriteOptions::DURABLE.mode(0o600).concurrent())
@@ -137,32 +142,45 @@ impl Backups {
         self.remote.ask(Target::Site(site), &Caller::local(), Operation::ShareBackups(news, probe)).await
     }
 
-    pub(super) async fn keep_shared(self: Arc<Self>) {
-        let mut told = BTreeMap::<SiteId, (Instant, BackupBook)>::new();
-        let mut failed = BTreeMap::<SiteId, Instant>::new();
-        loop {
-            tokio::time::sleep(TICK).await;
-            if self.book.lock().stores.is_empty() {
-                continue;
-            }
-            failed.retain(|_, at| at.elapsed() < RETRY);
-            let mut next = self.peers();
-            next.retain(|site| self.context.net.is_reachable(site) && !failed.contains_key(site));
-            next.truncate(FANOUT);
-            told.retain(|site, (since, _)| next.contains(site) && since.elapsed() < REPEAT);
-            let mut messages = Vec::new();
-            for site in next {
-                let (_, known) = told.entry(site).or_insert_with(|| (Instant::now(), BackupBook::default()));
-                let Some(news) = self.book.lock().news_for(known) else { continue };
-                known.merge(&news);
-                let telling = self.tell(site, news, None);
-                messages.push(async move { telling.await.err().map(|error| (site, error)) });
-            }
-            for (site, error) in join_all(messages).await.into_iter().flatten() {
+    pub(super) fn keep_shared(self: Arc<Self>) {
+        let keeper = self.context.keepers.define("backup-stores", "share the backup stores");
+        let keeper = keeper.woken_by(changes(&self.changed.subscribe())).paced(TICK);
+        keeper.spawn((self, BTreeMap::new(), Backoffs::default()), |(this, told, failed)| {
+            Box::pin(this.share(told, failed))
+        });
+    }
+
+    /// `told` has what each successor has been told, and since when.
+    async fn share(
+        &self,
+        told: &mut BTreeMap<SiteId, (Instant, BackupBook)>,
+        failed: &mut Backoffs<SiteId>,
+    ) -> Outcome {
+        if self.book.lock().stores.is_empty() {
+            return Ok(Next::Idle);
+        }
+        let mut next = self.peers();
+        failed.retain(|site| next.contains(site));
+        next.retain(|site| self.context.net.is_reachable(site) && !failed.is_paused(site, Instant::now()));
+        next.truncate(FANOUT);
+        told.retain(|site, (since, _)| next.contains(site) && since.elapsed() < REPEAT);
+        let mut messages = Vec::new();
+        for site in next {
+            let (_, known) = told.entry(site).or_insert_with(|| (Instant::now(), BackupBook::default()));
+            let Some(news) = self.book.lock().news_for(known) else { continue };
+            known.merge(&news);
+            let telling = self.tell(site, news, None);
+            messages.push(async move { (site, telling.await) });
+        }
+        for (site, answer) in join_all(messages).await {
+            if let Err(error) = answer {
                 debug!(to = %site.short(), %error, "cannot share the backup stores");
-                failed.insert(site, Instant::now());
+                failed.fail(site, RETRY, Instant::now());
                 told.remove(&site);
+            } else {
+                failed.reset(&site);
             }
         }
+        Ok(Next::After(if self.stores().is_empty() { TICK_AFTER_REMOVAL } else { TICK }))
     }
 }

@@ -8,33 +8,44 @@ use godwit_api::acting;
 use godwit_api::download::Download;
 use godwit_api::error::ApiProblem;
 use godwit_api::users::PinnedHead;
+use godwit_ledger::state::State;
 use godwit_protocol::record::user::{LogHead, UserChange};
 use godwit_protocol::version::USER_RULES;
 use tokio::time::{Instant, sleep, sleep_until};
-use tracing::{debug, warn};
+use tracing::warn;
 
 use super::Commands;
 use crate::backups::blocking;
+use crate::keeper::{Next, Outcome, Retry, changes};
 use crate::problem::{require_rules, unsaved};
 
 /// The least time between two heads.
 const INTERVAL: Duration = Duration::from_secs(60);
 
 impl Commands {
+    pub fn keep_log_committed(self: Arc<Self>) {
+        let entries = futures::stream::unfold(self.users.clone(), |users| async move {
+            users.log_has_grown().await;
+            Some(((), users))
+        });
+        let keeper = self.context.keepers.define("action-log", "append the head of the log of actions");
+        // Each run has its own pause.
+        let keeper =
+            keeper.woken_by(entries).woken_by(changes(&self.context.ledger)).retrying(Retry::every(Duration::ZERO));
+        keeper.spawn(self, |this| Box::pin(this.commit_grown_log()));
+    }
+
     /// Appends a head one interval after the log has grown. An export meanwhile has the next turn.
-    pub async fn keep_log_committed(self: Arc<Self>) {
-        let (mut ledger, me) = (self.context.ledger.clone(), self.context.me);
-        while ledger.wait_for(|state| state.rules() >= USER_RULES && state.is_eligible(&me)).await.is_ok() {
-            self.users.log_has_grown().await;
-            sleep(INTERVAL).await;
-            let Some(mut next) = self.next_head.try_lock().ok().filter(|next| **next <= Instant::now()) else {
-                continue;
-            };
-            let committing = async { self.commit_head(self.log_head().await?.head, &mut next).await };
-            if let Err(problem) = committing.await {
-                debug!(%problem, "cannot append the head of the log of actions yet");
-            }
+    async fn commit_grown_log(&self) -> Outcome {
+        let may_append = |state: &State| state.rules() >= USER_RULES && state.is_eligible(&self.context.me);
+        if self.users.is_log_covered() || !may_append(&self.context.ledger.borrow()) {
+            return Ok(Next::Idle);
         }
+        sleep(INTERVAL).await;
+        if let Some(mut next) = self.next_head.try_lock().ok().filter(|next| **next <= Instant::now()) {
+            self.commit_head(self.log_head().await?.head, &mut next).await?;
+        }
+        Ok(Next::After(Duration::ZERO))
     }
 
     async fn log_head(&self) -> Result<PinnedHead, ApiProblem> {

@@ -13,6 +13,7 @@ use godwit_protocol::{Hash, Signed, encode};
 use tracing::warn;
 
 use super::Commands;
+use crate::keeper::{Next, changes};
 use crate::problem::require_rules;
 
 impl Commands {
@@ -66,10 +67,15 @@ impl Commands {
     }
 
     /// Adopts each choice after the `adopted` one.
-    pub async fn follow_provider(self: Arc<Self>, mut adopted: Option<ProviderChoice>) {
-        let mut ledger = self.context.ledger.clone();
-        while ledger.wait_for(|state| self.chosen_provider(state) != adopted.as_ref()).await.is_ok() {
-            adopted = self.adopt_provider().await;
-        }
+    pub fn follow_provider(self: Arc<Self>, adopted: Option<ProviderChoice>) {
+        let keeper = self.context.keepers.define("identity-provider", "adopt the operator's identity provider");
+        keeper.woken_by(changes(&self.context.ledger)).spawn((self, adopted), |(this, adopted)| {
+            Box::pin(async move {
+                if this.chosen_provider(&this.context.ledger.borrow()) != adopted.as_ref() {
+                    *adopted = this.adopt_provider().await;
+                }
+                Ok(Next::Idle)
+            })
+        });
     }
 }

@@ -13,12 +13,12 @@ use godwit_protocol::bounded::List;
 use godwit_protocol::record::trust::{Declaration, Revocation, TrustChange};
 use godwit_protocol::version::CONSTRAINT_RULES;
 use godwit_protocol::{ContainerId, RecordId, Signed};
-use tokio::time::{sleep, timeout};
-use tracing::debug;
+use tokio::time::timeout;
 
 use super::Commands;
 use crate::admission::{Principal, Way};
 use crate::constraints;
+use crate::keeper::{Next, Outcome, Retry, changes};
 use crate::loop_core::{Step, TICK};
 use crate::problem::unknown;
 
@@ -27,26 +27,27 @@ const DECLARATION_WAIT: Duration = Duration::from_secs(5);
 
 impl Commands {
     /// Appends this site's declaration whenever the ledger's differs from it.
-    pub async fn keep_declared(self: Arc<Self>) {
-        let mut ledger = self.context.ledger.clone();
-        while ledger.wait_for(|state| self.undeclared(state).is_some()).await.is_ok() {
-            if let Err(problem) = self.declare().await {
-                debug!(%problem, "cannot declare this site's operator and labels yet");
-                sleep(TICK).await;
-            }
-        }
+    pub fn keep_declared(self: Arc<Self>) {
+        let keeper = self.context.keepers.define("declaration", "declare this site's operator and labels");
+        keeper
+            .woken_by(changes(&self.context.ledger))
+            .retrying(Retry::every(TICK))
+            .spawn(self, |this| Box::pin(this.declare()));
     }
 
-    async fn declare(self: &Arc<Self>) -> Result<(), ApiProblem> {
+    async fn declare(self: &Arc<Self>) -> Outcome {
+        if self.undeclared(&self.context.ledger.borrow()).is_none() {
+            return Ok(Next::Idle);
+        }
         let this = Arc::clone(self);
         let submitted = self.event_loop.core(move |core| {
             core.check_awake()?;
             this.undeclared(core.ledger.state()).map(|new| core.submit(TrustChange::Declare(new).into())).transpose()
         });
-        match submitted.await?? {
-            Some(pending) => pending.committed().await.map(drop),
-            None => Ok(()),
+        if let Some(pending) = submitted.await?? {
+            pending.committed().await?;
         }
+        Ok(Next::After(TICK))
     }
 
     /// This site's declaration, if the ledger lacks it and would accept it.

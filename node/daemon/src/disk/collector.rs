@@ -19,6 +19,7 @@ use tracing::{debug, info};
 
 use super::DiskKeeper;
 use super::survey::SurveyedImage;
+use crate::keeper::{Keepers, Next, Outcome};
 
 /// The interval at which the bound and the free space are checked.
 const CHECK: Duration = Duration::from_secs(2);
@@ -113,34 +114,38 @@ impl DiskKeeper {
         });
     }
 
-    pub(super) async fn watch_images(&self) {
-        let (book, mut saved) = (&self.parts.runtime.image_book, Instant::now());
-        if !self.collector.shares_engine {
+    pub(super) fn watch_images(self: &Arc<Self>, keepers: &Keepers) {
+        let keeper = keepers.define("images", "collect unused images");
+        keeper.spawn((Arc::clone(self), None), |(this, saved)| Box::pin(this.check_images(saved)));
+    }
+
+    /// `saved` is the time at which the book was last saved; none before the first run.
+    async fn check_images(&self, saved: &mut Option<Instant>) -> Outcome {
+        if saved.is_none() && !self.collector.shares_engine {
             // Enters the images of an earlier release into the book, so that they count.
             drop(self.survey().await);
         }
-        loop {
-            let state = self.parts.ledger.borrow().clone();
-            for (_, known) in state.containers_of(&self.parts.me) {
-                book.note_use(known.register.image.id, known.register.image.reference.as_str());
-            }
-            drop(state);
-            self.measure_new_images().await;
-            let began = Instant::now();
-            let has_freed = (self.collector.is_configured() || self.collector.has_kubelet)
-                && self.collect_images(Room::free(self.collector.min_free)).await;
-            self.parts.metrics.image_bytes.set(self.image_bytes().cast_signed());
-            if saved.elapsed() >= SAVE {
-                if book.images().values().any(|brought| brought.bytes == 0) {
-                    // Drops the entries of failed loads.
-                    drop(self.survey().await);
-                }
-                book.save().await;
-                saved = Instant::now();
-            }
-            let pause = if has_freed { CHECK } else { (began.elapsed() * PAUSE_FACTOR).clamp(CHECK, PAUSE_MAX) };
-            tokio::time::sleep(pause).await;
+        let (book, saved) = (&self.parts.runtime.image_book, saved.get_or_insert_with(Instant::now));
+        let state = self.parts.ledger.borrow().clone();
+        for (_, known) in state.containers_of(&self.parts.me) {
+            book.note_use(known.register.image.id, known.register.image.reference.as_str());
         }
+        drop(state);
+        self.measure_new_images().await;
+        let began = Instant::now();
+        let has_freed = (self.collector.is_configured() || self.collector.has_kubelet)
+            && self.collect_images(Room::free(self.collector.min_free)).await;
+        self.parts.metrics.image_bytes.set(self.image_bytes().cast_signed());
+        if saved.elapsed() >= SAVE {
+            if book.images().values().any(|brought| brought.bytes == 0) {
+                // Drops the entries of failed loads.
+                drop(self.survey().await);
+            }
+            book.save().await;
+            *saved = Instant::now();
+        }
+        let pause = if has_freed { CHECK } else { (began.elapsed() * PAUSE_FACTOR).clamp(CHECK, PAUSE_MAX) };
+        Ok(Next::After(pause))
     }
 
     /// Empties the cache and then removes images, until the site has this room within its bound. Returns whether it has freed

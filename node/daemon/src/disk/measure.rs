@@ -11,12 +11,12 @@ use godwit_containers::containers::{ContainerFiles, DiskOps, ProcessTable, kept_
 use godwit_containers::traits::ProtectionOps;
 use godwit_disk::{DiskUsage, free_space, measure_tree};
 use godwit_protocol::ContainerId;
-use tokio::time::sleep;
 use tracing::debug;
 
 use super::account::{Balance, SLACK_SHARE, fastest_growing};
 use super::stop::StopCause;
 use super::{Account, DiskKeeper};
+use crate::keeper::{Keepers, Next, Outcome};
 
 /// The interval at which free space is read, which takes one system call for each disk.
 pub(super) const POLL: Duration = Duration::from_millis(100);
@@ -36,43 +36,49 @@ pub(super) fn growth(before: &Sizes, after: &Sizes) -> BTreeMap<ContainerId, u64
     after.iter().map(|(id, size)| (*id, (*size - before.get(id).copied().unwrap_or_default()).charge())).collect()
 }
 
+/// The keeper's memory of the engine's disks.
+#[derive(Default)]
+struct Disks {
+    /// The engine's directories, once it has answered.
+    paths: Option<Vec<PathBuf>>,
+    /// Their free space before the last measurement, and the time at which the next is due.
+    last: Option<(Vec<DiskUsage>, Instant)>,
+}
+
 impl DiskKeeper {
-    pub(super) async fn watch_guests(self: &Arc<Self>) {
-        if self.limit == 0 && self.shared().books.accounts.is_empty() {
-            return;
+    pub(super) fn watch_guests(self: &Arc<Self>, keepers: &Keepers) {
+        if self.limit > 0 || !self.shared().books.accounts.is_empty() {
+            let keeper = keepers.define("guest-disks", "measure the guests' disk use");
+            keeper.spawn((Arc::clone(self), Disks::default()), |(this, disks)| Box::pin(this.check_guests(disks)));
         }
-        let disks = self.engine_disks().await;
+    }
+
+    async fn check_guests(self: &Arc<Self>, Disks { paths, last }: &mut Disks) -> Outcome {
+        if paths.is_none() {
+            *paths = self.parts.runtime.storage().await.ok();
+        }
+        // A site may have no engine on purpose.
+        let Some(disks) = paths.as_deref() else { return Ok(Next::After(QUIET_INTERVAL)) };
         if self.limit == 0 {
             let accounts = std::mem::take(&mut self.shared().books.accounts);
             for project in accounts.keys().map(|account| account.project(None)) {
                 disks.iter().for_each(|disk| drop(project.set_limit(disk)));
             }
-            return self.save().await;
+            self.save().await;
+            return Ok(Next::Idle);
         }
         let free = || disks.iter().map(|disk| free_space(disk).unwrap_or_default()).collect::<Vec<_>>();
         let differs = |(one, other): (&DiskUsage, DiskUsage)| {
             ((*one - other) + (other - *one)).charge() > self.limit / SLACK_SHARE
         };
-        loop {
-            let before = free();
-            let cost = self.measure_guests(None).await;
-            let due = Instant::now() + QUIET_INTERVAL.max(cost * QUIET_PAUSE);
-            sleep(POLL.max(cost * BUSY_PAUSE)).await;
-            while Instant::now() < due && !before.iter().zip(free()).any(differs) {
-                let has_guests = !self.shared().books.accounts.is_empty();
-                sleep(if has_guests { POLL } else { POLL_WITHOUT_GUESTS }).await;
-            }
+        if last.as_ref().is_some_and(|(before, due)| Instant::now() < *due && !before.iter().zip(free()).any(differs)) {
+            let has_guests = !self.shared().books.accounts.is_empty();
+            return Ok(Next::After(if has_guests { POLL } else { POLL_WITHOUT_GUESTS }));
         }
-    }
-
-    /// The engine's directories, once it answers.
-    async fn engine_disks(&self) -> Vec<PathBuf> {
-        loop {
-            match self.parts.runtime.storage().await {
-                Ok(disks) => return disks,
-                Err(_) => sleep(QUIET_INTERVAL).await,
-            }
-        }
+        let before = free();
+        let cost = self.measure_guests(None).await;
+        *last = Some((before, Instant::now() + QUIET_INTERVAL.max(cost * QUIET_PAUSE)));
+        Ok(Next::After(POLL.max(cost * BUSY_PAUSE)))
     }
 
     /// Lists the engine's containers, and forgets those that are gone.

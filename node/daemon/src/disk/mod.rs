@@ -45,6 +45,7 @@ use tokio::sync::{broadcast, watch};
 use tracing::warn;
 
 use super::metrics::Metrics;
+use crate::keeper::Keepers;
 
 const LIMIT_REMEDY: &str = "delete files in its containers, or use `godwit rm`, `godwit volume rm` and `godwit rmi`; the site's \
                             operator can raise `guest_disk_mb`";
@@ -80,7 +81,7 @@ pub struct DiskKeeper {
     /// The books as they are on disk. Its lock admits one writer at a time.
     saved: Mutex<Vec<u8>>,
     /// Wakes the reserve's watch when a write waits for room.
-    is_full: tokio::sync::Notify,
+    is_full: Arc<tokio::sync::Notify>,
 }
 
 #[derive(Default)]
@@ -127,7 +128,7 @@ impl DiskKeeper {
             saved: Mutex::new(serde_json::to_vec(&books).unwrap_or_default()),
             shared: Mutex::new(Shared { books, ..Shared::default() }),
             sizes: tokio::sync::Mutex::default(),
-            is_full: tokio::sync::Notify::new(),
+            is_full: Arc::default(),
         });
         let weak = Arc::downgrade(&keeper);
         keeper
@@ -139,9 +140,11 @@ impl DiskKeeper {
         keeper
     }
 
-    /// Measures and enforces until the future is dropped.
-    pub async fn watch(self: Arc<Self>) {
-        tokio::join!(self.watch_guests(), self.watch_reserve(), self.watch_images());
+    /// Starts the keepers that measure and enforce.
+    pub fn watch(self: &Arc<Self>, keepers: &Keepers) {
+        self.watch_guests(keepers);
+        self.watch_reserve(keepers);
+        self.watch_images(keepers);
     }
 
     /// The handle of an account; none if guests have no limit.

@@ -19,6 +19,7 @@ use super::account::fastest_growing;
 use super::measure::{POLL, Sizes, growth};
 use super::stop::StopCause;
 use super::{DiskKeeper, FULL_REMEDY};
+use crate::keeper::{Keepers, Next, Outcome, notifications};
 
 /// The longest wait of a write for containers to be measured and stopped. It then takes a slice without that.
 const ROOM_WAIT: Duration = Duration::from_secs(10);
@@ -68,29 +69,30 @@ impl DiskKeeper {
         }
     }
 
-    pub(super) async fn watch_reserve(self: &Arc<Self>) {
-        if self.reserve_bytes == 0 {
-            return;
+    pub(super) fn watch_reserve(self: &Arc<Self>, keepers: &Keepers) {
+        if self.reserve_bytes > 0 {
+            let keeper = keepers.define("ledger-reserve", "keep disk space for the ledger");
+            let keeper = keeper.woken_by(notifications(&self.is_full)).paced(POLL);
+            keeper.spawn((Arc::clone(self), Instant::now(), None), |(this, refill_due, baseline)| {
+                Box::pin(this.check_reserve(refill_due, baseline))
+            });
         }
-        let (reserve, mut refill_due, mut baseline) = (&self.parts.reserve, Instant::now(), None);
-        loop {
-            if reserve.is_needed() && reserve.held() > 0 {
-                self.make_room(&mut baseline).await;
-            } else if Instant::now() >= refill_due {
-                self.blocking(|keeper| drop(keeper.parts.reserve.refill())).await;
-                refill_due = Instant::now() + REFILL;
-                let held = reserve.held();
-                self.parts.metrics.ledger_reserve_bytes.set(held.cast_signed());
-                if held >= self.reserve_bytes {
-                    (self.shared().is_drawn, baseline) = (false, None);
-                }
-            }
-            if self.shared().is_drawn || reserve.is_needed() {
-                tokio::time::sleep(POLL).await;
-            } else {
-                drop(tokio::time::timeout(REFILL, self.is_full.notified()).await);
+    }
+
+    async fn check_reserve(self: &Arc<Self>, refill_due: &mut Instant, baseline: &mut Option<Sizes>) -> Outcome {
+        let reserve = &self.parts.reserve;
+        if reserve.is_needed() && reserve.held() > 0 {
+            self.make_room(baseline).await;
+        } else if Instant::now() >= *refill_due {
+            self.blocking(|keeper| drop(keeper.parts.reserve.refill())).await;
+            *refill_due = Instant::now() + REFILL;
+            let held = reserve.held();
+            self.parts.metrics.ledger_reserve_bytes.set(held.cast_signed());
+            if held >= self.reserve_bytes {
+                (self.shared().is_drawn, *baseline) = (false, None);
             }
         }
+        Ok(Next::After(if self.shared().is_drawn || reserve.is_needed() { POLL } else { REFILL }))
     }
 
     /// Stops the containers that fill the disk, and then releases a slice. `baseline` has their sizes at the last release.

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use balance::Balancer;
+use futures::StreamExt;
 use godwit_config::storage::layout::ENGINE;
 use godwit_containers::Port;
 use godwit_containers::admission::PortRefusal;
@@ -31,6 +32,7 @@ use super::routing::overlay::return_path_notice;
 use super::snapshot::Snapshots;
 use super::states::States;
 use super::states::ports::PortStatus;
+use crate::keeper::{Next, Outcome, changes, notifications};
 
 /// The shortest and the longest pause between two rounds. A block ends the pause.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
@@ -130,9 +132,13 @@ impl EntryKeeper {
     ) {
         let balancer = Balancer::new(context, remote);
         let (wanted, open, served, has_failed, unrecorded, notified) = Default::default();
-        let (stopping, context) = (context.stopping.clone(), Arc::clone(context));
-        let keeper = Self {
-            context,
+        let ledger = context.ledger.clone();
+        let reports = changes(&states.subscribe()).filter(move |()| {
+            let has_fleets = ledger.borrow().fleets().next().is_some();
+            std::future::ready(has_fleets)
+        });
+        let this = Self {
+            context: Arc::clone(context),
             runtime,
             snapshots,
             states,
@@ -144,35 +150,30 @@ impl EntryKeeper {
             unrecorded,
             notified,
         };
-        tokio::spawn(stopping.run_until_cancelled_owned(keeper.run()));
+        let keeper = context.keepers.define("ports", "follow the published ports").woken_by(reports);
+        let keeper = keeper.woken_by(changes(&context.ledger)).woken_by(notifications(&context.balancing.changed));
+        keeper.spawn(this, |this| Box::pin(this.run()));
     }
 
-    async fn run(mut self) {
-        let (mut ledger, mut reports) = (self.context.ledger.clone(), self.states.subscribe());
-        loop {
-            let (began, state) = (Instant::now(), ledger.borrow_and_update().clone());
-            let has_fleets = state.fleets().next().is_some();
-            // Until the first snapshot the kernel keeps the members that the last process has chosen.
-            let snapshot = if has_fleets { self.snapshots.latest().await.ok() } else { None };
-            let table = Arc::clone(&reports.borrow_and_update());
-            self.balancer.review(&state, snapshot.as_deref(), &table);
-            if self.wanted.state.as_ref().map(State::height) != Some(state.height()) {
-                self.wanted.follow(&self.context, &state);
-            }
-            // In a large mesh that reading takes at most a hundredth of the time.
-            let pause = (began.elapsed() * 100).clamp(PAUSE.0, PAUSE.1);
-            self.notify_owners(&state).await;
-            let mut statuses = self.open_ports(&state).await;
-            self.balancer.finish(&state, &self.open, began).await;
-            statuses.extend(self.ordinary_ports(&state).await);
-            self.states.set_own_ports(statuses);
-            sleep(pause).await;
-            tokio::select! {
-                _ = timeout(PAUSE.1, ledger.changed()) => {}
-                _ = reports.changed(), if has_fleets => {}
-                () = self.context.balancing.changed.notified() => {}
-            }
+    async fn run(&mut self) -> Outcome {
+        let (began, state) = (Instant::now(), self.context.ledger.borrow().clone());
+        let has_fleets = state.fleets().next().is_some();
+        // Until the first snapshot the kernel keeps the members that the last process has chosen.
+        let snapshot = if has_fleets { self.snapshots.latest().await.ok() } else { None };
+        let table = self.states.table();
+        self.balancer.review(&state, snapshot.as_deref(), &table);
+        if self.wanted.state.as_ref().map(State::height) != Some(state.height()) {
+            self.wanted.follow(&self.context, &state);
         }
+        // In a large mesh that reading takes at most a hundredth of the time.
+        let pause = (began.elapsed() * 100).clamp(PAUSE.0, PAUSE.1);
+        self.notify_owners(&state).await;
+        let mut statuses = self.open_ports(&state).await;
+        self.balancer.finish(&state, &self.open, began).await;
+        statuses.extend(self.ordinary_ports(&state).await);
+        self.states.set_own_ports(statuses);
+        sleep(pause).await;
+        Ok(Next::After(PAUSE.1))
     }
 
     /// Has the runtime open the admitted ports, and returns the status of each entry port.

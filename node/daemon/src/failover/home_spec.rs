@@ -20,19 +20,20 @@ use godwit_protocol::ContainerId;
 use godwit_protocol::attributes::Attributes;
 use godwit_protocol::record::revision::FIRST_REVISION;
 use tokio::task::spawn_blocking;
-use tracing::{debug, warn};
+use tracing::warn;
 
 use super::Protector;
 use super::recover::write_private;
 use super::revisions::trials_begun;
 use crate::context::SiteContext;
 use crate::handoff::Expected;
+use crate::keeper::{Next, Outcome, Retry, changes};
 use crate::loop_core::LoopCore;
 use crate::problem::unknown;
 use crate::remote::Remote;
 use crate::spec::{Registered, request_of};
 
-/// The least time between two searches for outdated specifications, and the wait after a request that has failed.
+/// The least time between two searches for outdated specifications, and the longest wait after a request that has failed.
 const PAUSE: Duration = Duration::from_secs(1);
 const AGAIN: Duration = Duration::from_secs(10);
 
@@ -84,34 +85,38 @@ fn replace(data: &Path, number: u32, spec: &Spec) -> io::Result<()> {
 
 impl Protector {
     /// Fetches each new revision of the containers whose home this site is. Any site of its operator may have made one.
-    pub(crate) async fn follow_revisions(self: Arc<Self>, remote: Arc<Remote>, covers: Covers) {
-        let (mut ledger, mut saved) = (self.context.ledger.clone(), BTreeMap::new());
-        loop {
-            let state = ledger.borrow_and_update().clone();
-            saved.retain(|id, _| state.container(id).is_some());
-            let is_outdated = |id: &ContainerId| {
-                state.last_revision(id) > FIRST_REVISION
-                    && saved.get(id) != Some(&state.revision(id))
-                    && state.home(id).is_some_and(|home| home.site == self.context.me)
-                    && state.fleet_of(id).is_none()
-                    && trials_begun(&state, id).is_some()
-                    && state.recovery(&state.leader(id)).is_none()
-            };
-            let outdated: Vec<_> = state.revised_containers().filter(is_outdated).collect();
-            let requests: Vec<_> = outdated.iter().map(|id| self.refresh_home(&remote, &state, *id, covers)).collect();
-            let results: Vec<_> = stream::iter(requests).buffered(REQUESTS_MAX).collect().await;
-            let has_failed = results.iter().any(Result::is_err);
-            for (container, result) in outdated.into_iter().zip(results) {
-                match result {
-                    Ok(()) => drop(saved.insert(container, state.revision(&container))),
-                    Err(problem) => debug!(%container, %problem, "cannot get a container's new specification yet"),
+    pub(crate) fn follow_revisions(self: Arc<Self>, remote: Arc<Remote>, covers: Covers) {
+        let keeper = self.context.keepers.define("home-specifications", "fetch an updated container's specification");
+        let keeper = keeper.woken_by(changes(&self.context.ledger)).paced(PAUSE).retrying(Retry::up_to(AGAIN));
+        keeper.spawn((self, remote, covers, BTreeMap::new()), |(this, remote, covers, saved)| {
+            Box::pin(this.refresh_homes(remote, *covers, saved))
+        });
+    }
+
+    /// `saved` has the revision that this process has saved of each container.
+    async fn refresh_homes(&self, remote: &Remote, covers: Covers, saved: &mut BTreeMap<ContainerId, u32>) -> Outcome {
+        let (state, mut outcome) = (self.context.ledger.borrow().clone(), Ok(Next::Idle));
+        saved.retain(|id, _| state.container(id).is_some());
+        let is_outdated = |id: &ContainerId| {
+            state.last_revision(id) > FIRST_REVISION
+                && saved.get(id) != Some(&state.revision(id))
+                && state.home(id).is_some_and(|home| home.site == self.context.me)
+                && state.fleet_of(id).is_none()
+                && trials_begun(&state, id).is_some()
+                && state.recovery(&state.leader(id)).is_none()
+        };
+        let outdated: Vec<_> = state.revised_containers().filter(is_outdated).collect();
+        let requests: Vec<_> = outdated.iter().map(|id| self.refresh_home(remote, &state, *id, covers)).collect();
+        let results: Vec<_> = stream::iter(requests).buffered(REQUESTS_MAX).collect().await;
+        for (container, result) in outdated.into_iter().zip(results) {
+            match result {
+                Ok(()) => drop(saved.insert(container, state.revision(&container))),
+                Err(problem) => {
+                    outcome = Err(ApiProblem { error: format!("{}: {problem}", container.short()), ..problem })
                 }
             }
-            tokio::time::sleep(if has_failed { AGAIN } else { PAUSE }).await;
-            if ledger.has_changed().is_err() || (!has_failed && ledger.changed().await.is_err()) {
-                return;
-            }
         }
+        outcome
     }
 
     async fn refresh_home(

@@ -4,23 +4,24 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use futures::StreamExt;
-use futures::stream::FuturesUnordered;
+use futures::FutureExt;
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::view::Deploy;
+use godwit_config::storage::layout::{FLEETS, FORMER_CLIENTS};
 use godwit_containers::State;
 use godwit_ledger::fleet::{Duty, Fleet, Lane, LocalView, duties};
+use godwit_ledger::state::State as Ledger;
 use godwit_options::clock::now;
 use godwit_protocol::bounded::Text;
 use godwit_protocol::fleet::{MAX_REPLICAS, Rule};
 use godwit_protocol::record::fleet::{FleetChange, SlotBid, Stage};
 use godwit_protocol::{Bytes, ContainerId, FleetId, Hash, MilliCpu, Millis, SiteId};
-use tokio::time::{sleep, timeout};
-use tokio_util::task::AbortOnDropHandle;
+use tokio::time::sleep;
 use tracing::{debug, warn};
 
 use super::turns::OwnTurn;
 use super::{Commands, Setback};
+use crate::keeper::{Backoffs, Next, Outcome, Retry, Tasks, changes};
 use crate::lifecycle::{Destination, Loss};
 use crate::loop_core::LoopCore;
 use crate::problem::stopping;
@@ -40,56 +41,52 @@ const TIDY_EVERY: Duration = Duration::from_secs(10);
 /// The time for which a member that was started again stays out of service, as in a trial without a health check.
 const STARTING: Duration = Duration::from_secs(5);
 
-/// The setbacks of a lane since the fleet's last definition.
-struct Backoff {
-    version: u32,
-    count: u32,
-    until: Instant,
+/// The keeper's memory of the lanes of all fleets.
+struct Lanes {
+    tasks: Tasks<(FleetId, Lane), (Duty, Result<(), Setback>)>,
+    /// The setbacks of each lane since its fleet's last definition.
+    backoffs: Backoffs<(FleetId, Lane)>,
+    /// The version of each fleet's definition at the last run.
+    versions: BTreeMap<FleetId, u32>,
 }
 
 impl Commands {
-    /// Never returns.
-    pub async fn keep_fleets(self: Arc<Self>) {
-        tokio::join!(self.run_duties(), self.tidy_up());
+    /// Starts the keeper of this site's duties, and the keeper that removes what fleets have left.
+    pub fn keep_fleets(self: Arc<Self>) {
+        let define = |name, purpose| self.context.keepers.define(name, purpose).woken_by(changes(&self.context.ledger));
+        let keeper = define("fleets", "derive this site's duties for fleets").paced(PAUSE.0);
+        let lanes = Lanes { tasks: keeper.tasks(), backoffs: Backoffs::default(), versions: BTreeMap::new() };
+        keeper.spawn((Arc::clone(&self), lanes), |(this, lanes)| Box::pin(this.run_duties(lanes)));
+        let keeper = define("fleet-leftovers", "remove what fleets and start-first updates have left");
+        keeper.paced(TIDY_EVERY).retrying(Retry::every(TIDY_EVERY)).spawn(self, |this| Box::pin(this.tidy_up()));
     }
 
-    async fn run_duties(self: &Arc<Self>) {
-        let (mut ledger, mut tasks) = (self.context.ledger.clone(), FuturesUnordered::new());
-        let (mut busy, mut backoffs) = (BTreeSet::new(), BTreeMap::<(FleetId, Lane), Backoff>::new());
-        loop {
-            let state = ledger.borrow_and_update().clone();
-            backoffs.retain(|(id, _), backoff| state.fleet(id).is_some_and(|fleet| fleet.version == backoff.version));
-            let (this, has_fleets) = (Arc::clone(self), state.fleets().next().is_some());
-            let due = if has_fleets {
-                self.event_loop.core(move |core| Site { core, commands: &this }.duties()).await.unwrap_or_default()
-            } else {
-                Vec::new()
-            };
-            for (key, duty) in due {
-                // Other sites wait for the end of a turn, and users for that of a member.
-                let can_wait = matches!(
-                    duty,
-                    Duty::Record(FleetChange::Claim(..))
-                        | Duty::Bid { .. }
-                        | Duty::Prepare(_)
-                        | Duty::Start(_)
-                        | Duty::Move(_)
-                );
-                let waits = can_wait && backoffs.get(&key).is_some_and(|its| Instant::now() < its.until);
-                if !waits && busy.insert(key.clone()) {
-                    let task = AbortOnDropHandle::new(tokio::spawn(Arc::clone(self).do_duty(key.0, duty.clone())));
-                    tasks.push(async move { (key, duty, task.await.unwrap_or_else(|_| Err(stopping().into()))) });
-                }
-            }
-            sleep(PAUSE.0).await;
-            tokio::select! {
-                Some((key, duty, done)) = tasks.next() => {
-                    busy.remove(&key);
-                    self.account(&mut backoffs, key, &duty, done);
-                }
-                _ = timeout(if has_fleets { PAUSE.1 } else { TIDY_EVERY }, ledger.changed()) => {}
+    async fn run_duties(self: &Arc<Self>, Lanes { tasks, backoffs, versions }: &mut Lanes) -> Outcome {
+        let present = self.context.ledger.borrow().fleets().map(|fleet| (fleet.id, fleet.version)).collect();
+        let before = std::mem::replace(versions, present);
+        backoffs.retain(|(id, _)| versions.contains_key(id) && versions.get(id) == before.get(id));
+        for (key, (duty, done)) in tasks.take_finished() {
+            self.account(backoffs, key, &duty, done);
+        }
+        if versions.is_empty() {
+            return Ok(Next::Idle);
+        }
+        let this = Arc::clone(self);
+        for (key, duty) in self.event_loop.core(move |core| Site { core, commands: &this }.duties()).await? {
+            // Other sites wait for the end of a turn, and users for that of a member.
+            let can_wait = matches!(
+                duty,
+                Duty::Record(FleetChange::Claim(..))
+                    | Duty::Bid { .. }
+                    | Duty::Prepare(_)
+                    | Duty::Start(_)
+                    | Duty::Move(_)
+            );
+            if !(can_wait && backoffs.is_paused(&key, Instant::now())) {
+                tasks.start(key.clone(), Arc::clone(self).do_duty(key.0, duty.clone()).map(|done| (duty, done)));
             }
         }
+        Ok(Next::After(PAUSE.1))
     }
 
     async fn do_duty(self: Arc<Self>, id: FleetId, duty: Duty) -> Result<(), Setback> {
@@ -137,7 +134,7 @@ impl Commands {
     /// Sets a lane's pause after a duty, and tells the ledger of an obstacle that persists.
     fn account(
         &self,
-        backoffs: &mut BTreeMap<(FleetId, Lane), Backoff>,
+        backoffs: &mut Backoffs<(FleetId, Lane)>,
         (id, lane): (FleetId, Lane),
         duty: &Duty,
         done: Result<(), Setback>,
@@ -147,12 +144,9 @@ impl Commands {
             // An offer may find no bidder.
             (Duty::Move(_), _) => (lane, fleet.rollout.target, BACKOFF_MAX_S.0),
             (Duty::Judge(..), Ok(())) => {
-                return backoffs.retain(|(its, other), _| *its != id || ![&lane, &Lane::Vacancy].contains(&other));
+                return backoffs.retain(|(its, other)| *its != id || ![&lane, &Lane::Vacancy].contains(&other));
             }
-            (Duty::Prepare(_) | Duty::Start(_), Ok(())) => {
-                backoffs.remove(&(id, lane));
-                return;
-            }
+            (Duty::Prepare(_) | Duty::Start(_), Ok(())) => return backoffs.reset(&(id, lane)),
             (_, Ok(())) => return,
             (Duty::Record(_), Err(Setback { problem, .. })) => {
                 return debug!(fleet = %fleet.name, %problem, "a fleet's record is refused");
@@ -162,19 +156,16 @@ impl Commands {
             (Duty::Prepare(revision) | Duty::Bid { revision, .. }, _) => (lane, *revision, BACKOFF_MAX_S.1),
             _ => (lane, fleet.rollout.target, BACKOFF_MAX_S.1),
         };
-        let backoff =
-            backoffs.entry((id, lane)).or_insert(Backoff { version: fleet.version, count: 0, until: Instant::now() });
-        backoff.until = Instant::now() + Duration::from_secs(longest_s.min(1 << backoff.count.min(16)));
-        backoff.count += 1;
+        let setbacks = backoffs.fail((id, lane), Retry::up_to(Duration::from_secs(longest_s)), Instant::now());
         let Err(Setback { obstacle, problem }) = done else { return };
-        if backoff.count <= REPORTED_FROM {
+        if setbacks <= REPORTED_FROM {
             warn!(fleet = %fleet.name, ?duty, %problem, "cannot do this site's part for a fleet yet");
         }
         let is_wanted = [fleet.rollout.target, fleet.revision_to_fill()].contains(&revision);
         let Some(obstacle) = obstacle.filter(|_| is_wanted).map(Text::clipped) else { return };
         self.fleets.failures.lock().insert(id, [problem.error].into_iter().chain(problem.remedy).collect());
         // Nothing repeats a judgement.
-        let persists = backoff.count >= REPORTED_FROM || matches!(duty, Duty::Judge(..));
+        let persists = setbacks >= REPORTED_FROM || matches!(duty, Duty::Judge(..));
         if persists && fleet.obstacles.get(&self.context.me) != Some(&obstacle) {
             self.event_loop.tell(move |_, core| drop(core.submit(FleetChange::Obstacle(revision, obstacle).of(id))));
         }
@@ -240,26 +231,38 @@ impl Commands {
         Ok(self.event_loop.append(FleetChange::Stage(member, Stage::Serving).of(fleet.id)).await.map(drop)?)
     }
 
-    async fn tidy_up(&self) {
-        loop {
-            sleep(TIDY_EVERY).await;
-            let state = self.context.ledger.borrow().clone();
-            for stray in self.stray_substitutes(&state) {
-                drop(self.dismiss(stray).await);
-            }
-            let current = self.event_loop.core(|core| core.has_all_blocks().then(|| core.ledger.committed().clone()));
-            let Ok(Some(state)) = current.await else { continue };
-            self.expire_left_volumes(&state).await;
-            let needed: BTreeSet<_> = state
-                .fleets()
-                .flat_map(|fleet| &fleet.revisions)
-                .flat_map(|its| [its.release.digest, Hash(its.release.image.id.0)])
-                .collect();
-            self.spec_store().prune(|digest| needed.contains(digest));
-            self.fleets.prepared.lock().retain(|digest, _| needed.contains(digest));
-            self.fleets.fetching.lock().retain(|_, lock| Arc::strong_count(lock) > 1);
-            self.fleets.failures.lock().retain(|id, _| state.fleet(id).is_some());
+    /// Whether this site has anything that [`Self::tidy_up`] may have to remove, now or later.
+    fn may_have_leftovers(&self, state: &Ledger) -> bool {
+        let has_files = |name| {
+            std::fs::read_dir(self.context.config.data_dir.join(name)).is_ok_and(|mut files| files.next().is_some())
+        };
+        state.fleets().next().is_some()
+            || self.has_substitutes(state)
+            || [FLEETS, FORMER_CLIENTS].into_iter().any(has_files)
+            || !self.fleets.failures.lock().is_empty()
+    }
+
+    async fn tidy_up(&self) -> Outcome {
+        let (state, mut outcome) = (self.context.ledger.borrow().clone(), Ok(Next::After(TIDY_EVERY)));
+        if !self.may_have_leftovers(&state) {
+            return Ok(Next::Idle);
         }
+        for stray in self.stray_substitutes(&state) {
+            outcome = self.dismiss(stray).await.and(outcome);
+        }
+        let current = self.event_loop.core(|core| core.has_all_blocks().then(|| core.ledger.committed().clone()));
+        let Some(state) = current.await? else { return outcome };
+        self.expire_left_volumes(&state).await;
+        let needed: BTreeSet<_> = state
+            .fleets()
+            .flat_map(|fleet| &fleet.revisions)
+            .flat_map(|its| [its.release.digest, Hash(its.release.image.id.0)])
+            .collect();
+        self.spec_store().prune(|digest| needed.contains(digest));
+        self.fleets.prepared.lock().retain(|digest, _| needed.contains(digest));
+        self.fleets.fetching.lock().retain(|_, lock| Arc::strong_count(lock) > 1);
+        self.fleets.failures.lock().retain(|id, _| state.fleet(id).is_some());
+        outcome
     }
 }
 

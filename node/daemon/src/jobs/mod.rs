@@ -15,6 +15,7 @@ use godwit_protocol::bounded::Text;
 use godwit_protocol::{ContainerId, Time};
 use tracing::{info, warn};
 
+use crate::keeper::{Next, Outcome, Retry};
 use crate::lifecycle::autostart::is_certainly_ours;
 use crate::lifecycle::supervisor::may_be_restarted;
 use crate::lifecycle::{Lifecycle, LifecycleHost};
@@ -25,7 +26,11 @@ use crate::problem::engine;
 const TICK_MS: u64 = 1_000;
 
 /// The pause after a failure, such as a full disk.
-const AFTER_FAILURE: Duration = Duration::from_secs(10);
+const RETRY: Retry = Retry::every(Duration::from_secs(10));
+
+fn until_next_tick() -> Duration {
+    Duration::from_millis(TICK_MS - now().0 % TICK_MS)
+}
 
 pub(crate) fn is_job(ledger: &Ledger, container: &ContainerId) -> bool {
     ledger.container_attributes(container).has::<JobSchedule>()
@@ -77,25 +82,28 @@ impl Lifecycle {
         self.context.runtime.job_logs()
     }
 
-    /// Follows a job's schedule until the site stops.
+    /// Follows a job's schedule until the site stops, or the future is dropped.
     pub(crate) async fn run_job(self, container: ContainerId) {
-        loop {
-            tokio::time::sleep(Duration::from_millis(TICK_MS - now().0 % TICK_MS)).await;
-            let log = self.job_logs().get(container);
-            let tend =
-                move |host: &mut LifecycleHost, core: &mut LoopCore| host.tend_job(core, container, log.as_ref());
-            let Ok(work) = self.event_loop.ask(tend).await else { return };
-            if let Some(work) = work
-                && let Err(problem) = work.wait().await
-            {
-                warn!(%container, %problem, "cannot run a job");
-                if self.job_logs().get(container).is_some_and(|log| log.is_due(now())) {
-                    let awaited = "another try after a failure, which its site's log names".to_owned();
-                    self.event_loop.tell(move |_, core| core.alone.set_waiting(container, Some(awaited)));
-                }
-                tokio::time::sleep(AFTER_FAILURE).await;
+        let name = self.context.ledger.borrow().container(&container).map(|known| known.register.name.to_string());
+        let purpose = format!("run the job {}", name.unwrap_or_else(|| container.short()));
+        let keeper = self.context.keepers.define("jobs", purpose).delayed(until_next_tick()).retrying(RETRY);
+        keeper.attached((self, container), |(this, container)| Box::pin(this.check_job(*container))).await;
+    }
+
+    async fn check_job(&self, container: ContainerId) -> Outcome {
+        let log = self.job_logs().get(container);
+        let tend = move |host: &mut LifecycleHost, core: &mut LoopCore| host.tend_job(core, container, log.as_ref());
+        if let Some(work) = self.event_loop.ask(tend).await?
+            && let Err(problem) = work.wait().await
+        {
+            warn!(%container, %problem, "cannot run a job");
+            if self.job_logs().get(container).is_some_and(|log| log.is_due(now())) {
+                let awaited = "another try after a failure, which its site's log names".to_owned();
+                self.event_loop.tell(move |_, core| core.alone.set_waiting(container, Some(awaited)));
             }
+            return Err(problem);
         }
+        Ok(Next::After(until_next_tick()))
     }
 
     async fn plan_job(&self, container: ContainerId, schedule: JobSchedule, time: Time) -> Result<(), ApiProblem> {

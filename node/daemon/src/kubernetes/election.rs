@@ -3,14 +3,16 @@
 //! Invariant: no container's uniqueness depends on the election. Two leaders at once only repeat each other's requests.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use godwit_kube::template::short_name;
 use godwit_kube::{Error, KeeperLease};
 use tokio::time::sleep;
-use tracing::{debug, warn};
+use tracing::warn;
 
-use super::{Controller, RESYNC};
+use super::{Controller, RESYNC, repeat_after};
+use crate::keeper::{Outcome, Retry};
 
 /// The time after which a Lease or a heartbeat lapses. Kubernetes waits at least 40 s for a Node's.
 const TERM: Duration = Duration::from_secs(20);
@@ -62,19 +64,24 @@ impl Controller {
         self.election.borrow().leads_until.is_some_and(|until| Instant::now() < until)
     }
 
-    pub(super) async fn stand_for_election(&self) {
-        let mut has_warned = false;
-        loop {
-            match self.renew().await {
-                Ok(()) => has_warned = false,
-                Err(cause @ (Error::Refused(_) | Error::Api { code: 403, .. })) if !has_warned => {
-                    warn!(%cause, "Pods of godwit-mobile do not run; an earlier release's chart needs `helm upgrade`");
-                    has_warned = true;
-                }
-                Err(cause) => debug!(%cause, "kubernetes.lease"),
+    pub(super) fn stand_for_election(self: &Arc<Self>) {
+        let keeper = self.context.keepers.define("kubernetes-lease", "renew the cluster's Lease");
+        keeper
+            .retrying(Retry::every(RESYNC))
+            .spawn((Arc::clone(self), false), |(this, has_warned)| Box::pin(this.renew_or_warn(has_warned)));
+    }
+
+    async fn renew_or_warn(&self, has_warned: &mut bool) -> Outcome {
+        let renewed = self.renew().await;
+        match &renewed {
+            Ok(()) => *has_warned = false,
+            Err(cause @ (Error::Refused(_) | Error::Api { code: 403, .. })) if !*has_warned => {
+                warn!(%cause, "Pods of godwit-mobile do not run; an earlier release's chart needs `helm upgrade`");
+                *has_warned = true;
             }
-            sleep(RESYNC).await;
+            Err(_) => {}
         }
+        repeat_after(RESYNC, renewed)
     }
 
     /// Watches the stand-ins once the chart is known to allow it.

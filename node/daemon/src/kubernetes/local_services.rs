@@ -1,30 +1,26 @@
 //! Warns in a Pod's Events of the Services whose traffic policy `Local` keeps them from reaching it. The Pod runs on.
 
 use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use godwit_kube::{Error, MobilePod};
-use tokio::time::sleep;
-use tracing::debug;
 
 use super::status::event;
-use super::{Controller, REMINDING};
+use super::{Controller, REMINDING, repeat_after};
+use crate::keeper::Retry;
 
 /// Interval between two checks of all Pods.
 const CHECKING: Duration = Duration::from_secs(10);
 
 impl Controller {
-    /// Never returns.
-    pub(super) async fn warn_of_local_services(&self) {
-        let mut warned = HashMap::new();
-        loop {
-            sleep(CHECKING).await;
-            if self.leads()
-                && let Err(cause) = self.check_local_services(&mut warned).await
-            {
-                debug!(%cause, "kubernetes.local_services");
-            }
-        }
+    pub(super) fn warn_of_local_services(self: &Arc<Self>) {
+        let keeper = self.context.keepers.define("kubernetes-services", "check the Services' traffic policies");
+        keeper.retrying(Retry::up_to(CHECKING)).spawn((Arc::clone(self), HashMap::new()), |(this, warned)| {
+            Box::pin(async move {
+                repeat_after(CHECKING, if this.leads() { this.check_local_services(warned).await } else { Ok(()) })
+            })
+        });
     }
 
     /// `warned` has the time of the last warning for each object's uid and message.

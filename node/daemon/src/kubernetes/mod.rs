@@ -40,11 +40,12 @@ use godwit_protocol::site::Load;
 use godwit_protocol::{Bytes, MilliCpu};
 use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
-use tracing::{debug, info};
+use tracing::info;
 
 use super::context::SiteContext;
 use super::loop_core::LoopHandle;
 use super::states::States;
+use crate::keeper::{Next, Outcome, Retry, changes, notifications};
 
 /// Interval for polling the node, and for reconciling when no change is signalled.
 const RESYNC: Duration = Duration::from_secs(5);
@@ -81,7 +82,7 @@ struct Controller {
     context: Arc<SiteContext>,
     event_loop: LoopHandle,
     election: watch::Sender<election::Election>,
-    changed: Notify,
+    changed: Arc<Notify>,
 }
 
 /// An error in a reconcile step. The next round retries the step.
@@ -97,6 +98,14 @@ impl From<ApiProblem> for Failure {
     fn from(problem: ApiProblem) -> Self {
         Self::Site(problem)
     }
+}
+
+/// The outcome of a keeper's run that is repeated at `interval`.
+fn repeat_after(interval: Duration, done: Result<(), impl Into<Failure>>) -> Outcome {
+    done.map(|()| Next::After(interval)).map_err(|failure| match failure.into() {
+        Failure::Cluster(error) => ApiProblem::failed(&error),
+        Failure::Site(problem) => problem,
+    })
 }
 
 fn invalid(why: impl Into<String>) -> ApiProblem {
@@ -146,24 +155,23 @@ impl Node {
             context,
             event_loop,
             election: watch::Sender::default(),
-            changed: Notify::new(),
+            changed: Arc::default(),
         });
         let ((requests, receiver), marker) = (watch::channel(NodeRequests::default()), data.join(CORDONED));
+        controller.stand_for_election();
+        controller.warn_of_policies();
+        controller.warn_of_local_services();
+        controller.follow_taints();
+        controller.follow_node(requests, marker);
+        controller.keep_pods(&states);
         tokio::spawn(stopping.run_until_cancelled_owned(async move {
             let this = &controller;
             tokio::join!(
                 this.cluster.watch(&this.changed),
                 this.hear_ledger(),
-                this.hear_states(states),
                 this.hear_stand_ins(),
-                Box::pin(this.stand_for_election()),
                 Box::pin(this.serve_kubelet()),
-                Box::pin(this.warn_of_policies()),
-                Box::pin(this.warn_of_local_services()),
-                Box::pin(this.follow_taints()),
-                this.keep_claims(),
-                this.follow_node(requests, marker),
-                this.run()
+                this.keep_claims()
             );
         }));
         receiver
@@ -181,15 +189,14 @@ impl Controller {
         self.site.command::<serde::de::IgnoredAny>(ANSWER, target, operation).await.map(drop)
     }
 
-    async fn run(self: &Arc<Self>) {
-        let mut memory = reconcile::Memory::default();
-        loop {
-            if let Err(cause) = Box::pin(self.round(&mut memory)).await {
-                debug!(%cause, "kubernetes.round");
-            }
-            sleep(PACE).await;
-            drop(tokio::time::timeout(RESYNC, self.changed.notified()).await);
-        }
+    fn keep_pods(self: &Arc<Self>, states: &States) {
+        let keeper = self.context.keepers.define("kubernetes-pods", "reconcile the cluster's Pods");
+        let keeper = keeper.woken_by(notifications(&self.changed)).woken_by(changes(&states.subscribe()));
+        let state = (Arc::clone(self), reconcile::Memory::default());
+        keeper
+            .paced(PACE)
+            .retrying(Retry::up_to(RESYNC))
+            .spawn(state, |(this, memory)| Box::pin(async move { repeat_after(RESYNC, this.round(memory).await) }));
     }
 
     async fn hear_ledger(&self) {
@@ -203,29 +210,20 @@ impl Controller {
         }
     }
 
-    async fn hear_states(&self, states: States) {
-        let mut table = states.subscribe();
-        while table.changed().await.is_ok() {
-            self.changed.notify_one();
-        }
+    fn follow_node(self: &Arc<Self>, requests: watch::Sender<NodeRequests>, marker: PathBuf) {
+        let keeper = self.context.keepers.define("kubernetes-node", "follow this site's Node");
+        keeper.retrying(Retry::up_to(RESYNC)).spawn(
+            (Arc::clone(self), requests, marker),
+            |(this, requests, marker)| {
+                Box::pin(async move { repeat_after(RESYNC, this.check_node(requests, marker).await) })
+            },
+        );
     }
 
-    async fn follow_node(&self, requests: watch::Sender<NodeRequests>, marker: PathBuf) {
-        loop {
-            let looked = async {
-                let (state, others) = tokio::try_join!(self.cluster.node_state(), self.cluster.requested_by_others())?;
-                requests.send_replace(NodeRequests {
-                    others,
-                    gpus: state.allocatable.gpus,
-                    is_unready: !state.is_ready,
-                });
-                self.follow_cordon(state.is_cordoned, &marker).await
-            };
-            if let Err(cause) = looked.await {
-                debug!(%cause, "kubernetes.node");
-            }
-            sleep(RESYNC).await;
-        }
+    async fn check_node(&self, requests: &watch::Sender<NodeRequests>, marker: &Path) -> Result<(), Failure> {
+        let (state, others) = tokio::try_join!(self.cluster.node_state(), self.cluster.requested_by_others())?;
+        requests.send_replace(NodeRequests { others, gpus: state.allocatable.gpus, is_unready: !state.is_ready });
+        self.follow_cordon(state.is_cordoned, marker).await
     }
 
     /// Drains the site while its node is cordoned. The marker file distinguishes this drain from one that an operator

@@ -1,17 +1,17 @@
 //! Warns in a running stand-in's Events if its NetworkPolicies are no longer those of its start. The Pod runs on.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use godwit_api::operation::{Operation, Target};
 use godwit_api::view::SpecView;
 use godwit_kube::template::short_name;
 use godwit_kube::{Error, OpenPorts, StandIn};
-use tokio::time::sleep;
-use tracing::debug;
 
 use super::status::event;
-use super::{ANSWER, Controller, REMINDING};
+use super::{ANSWER, Controller, REMINDING, repeat_after};
+use crate::keeper::Retry;
 
 /// Interval between two checks of all stand-ins.
 const CHECKING: Duration = Duration::from_secs(60);
@@ -19,17 +19,13 @@ const CHECKING: Duration = Duration::from_secs(60);
 const CHANGED: &str = "its NetworkPolicies have changed, and it keeps the open ports of its start: replace the Pod";
 
 impl Controller {
-    /// Never returns.
-    pub(super) async fn warn_of_policies(&self) {
-        let mut warned = HashMap::new();
-        loop {
-            sleep(CHECKING).await;
-            if self.leads()
-                && let Err(cause) = self.check_policies(&mut warned).await
-            {
-                debug!(%cause, "kubernetes.policies");
-            }
-        }
+    pub(super) fn warn_of_policies(self: &Arc<Self>) {
+        let keeper = self.context.keepers.define("kubernetes-policies", "check the NetworkPolicies");
+        keeper.retrying(Retry::up_to(CHECKING)).spawn((Arc::clone(self), HashMap::new()), |(this, warned)| {
+            Box::pin(async move {
+                repeat_after(CHECKING, if this.leads() { this.check_policies(warned).await } else { Ok(()) })
+            })
+        });
     }
 
     /// `warned` has the time of the last warning for each Pod's uid.

@@ -4,6 +4,7 @@
 //! Invariant: no taint stops a container. One that no other site takes runs on.
 
 use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use godwit_api::operation::{Operation, Target};
@@ -14,11 +15,10 @@ use godwit_protocol::ContainerId;
 use godwit_protocol::bounded::Text;
 use godwit_protocol::cluster::PodHome;
 use godwit_protocol::site::{Input, Observation};
-use tokio::time::sleep;
-use tracing::debug;
 
 use super::status::event;
-use super::{ANSWER, Controller, Failure, RESYNC};
+use super::{ANSWER, Controller, Failure, RESYNC, repeat_after};
+use crate::keeper::Retry;
 
 /// Interval between two offers of a Pod that must leave.
 const OFFERING: Duration = Duration::from_secs(60);
@@ -29,15 +29,11 @@ fn object_of(objects: &[MobilePod], leader: ContainerId) -> Option<&MobilePod> {
 }
 
 impl Controller {
-    /// Never returns.
-    pub(super) async fn follow_taints(&self) {
-        let mut offered = HashMap::new();
-        loop {
-            if let Err(cause) = self.heed_taints(&mut offered).await {
-                debug!(%cause, "kubernetes.taints");
-            }
-            sleep(RESYNC).await;
-        }
+    pub(super) fn follow_taints(self: &Arc<Self>) {
+        let keeper = self.context.keepers.define("kubernetes-taints", "follow the Node's taints");
+        keeper.retrying(Retry::up_to(RESYNC)).spawn((Arc::clone(self), HashMap::new()), |(this, offered)| {
+            Box::pin(async move { repeat_after(RESYNC, this.heed_taints(offered).await) })
+        });
     }
 
     /// `offered` has the time of the last offer of each Pod's first container.

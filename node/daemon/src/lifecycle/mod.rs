@@ -81,10 +81,9 @@ impl LifecycleHost {
         let (handle, engine) = (self.handle.clone(), core.context.config.data_dir.join(ENGINE));
         tokio::task::spawn_blocking(move || sweep_kept_volumes(&engine));
         tokio::spawn(async move { handle.finish_removals().await });
-        let Lifecycle { protector, remote, context, .. } = self.handle.clone();
-        let following = protector.follow_revisions(remote, crate::updates::attributes::covers);
-        tokio::spawn(context.stopping.clone().run_until_cancelled_owned(following));
-        tokio::spawn(context.stopping.clone().run_until_cancelled_owned(self.handle.clone().forget_retired()));
+        let Lifecycle { protector, remote, .. } = self.handle.clone();
+        protector.follow_revisions(remote, crate::updates::attributes::covers);
+        self.handle.clone().forget_retired();
         self.handle.revive_all(core);
     }
 }

@@ -13,34 +13,45 @@ use godwit_protocol::ContainerId;
 
 use super::Lifecycle;
 use crate::failover::{forget_home, remembered_homes};
+use crate::keeper::{Next, Outcome, changes};
 use crate::loop_core::LoopCore;
 
 const INTERVAL: Duration = Duration::from_secs(30);
 
 impl Lifecycle {
-    /// Never returns.
-    pub(super) async fn forget_retired(self) {
-        let data = &self.context.config.data_dir;
-        loop {
-            tokio::time::sleep(INTERVAL).await;
-            for container in remembered_homes(data).into_iter().chain(self.context.stopped().all()) {
-                if self.are_retired(vec![container]).await {
-                    forget_home(data, container);
-                    self.context.stopped().clear(&container);
-                }
-            }
-            let projects: Vec<_> =
-                fs::read_dir(data.join(PROJECTS)).into_iter().flatten().flatten().map(|it| it.path()).collect();
-            for path in projects {
-                // A run may replace the file meanwhile.
-                if let Some(containers) = containers_of(&path)
-                    && self.are_retired(containers.clone()).await
-                    && containers_of(&path) == Some(containers)
-                {
-                    drop(fs::remove_file(path));
-                }
+    pub(super) fn forget_retired(self) {
+        let keeper = self.context.keepers.define("retired", "delete the files of removed containers");
+        keeper
+            .woken_by(changes(&self.context.ledger))
+            .delayed(INTERVAL)
+            .paced(INTERVAL)
+            .spawn(self, |this| Box::pin(this.delete_retired()));
+    }
+
+    async fn delete_retired(&self) -> Outcome {
+        let (data, mut is_in_doubt) = (&self.context.config.data_dir, false);
+        for container in remembered_homes(data).into_iter().chain(self.context.stopped().all()) {
+            if self.are_retired(vec![container]).await {
+                forget_home(data, container);
+                self.context.stopped().clear(&container);
+            } else {
+                is_in_doubt |= self.context.ledger.borrow().container(&container).is_none();
             }
         }
+        let projects: Vec<_> =
+            fs::read_dir(data.join(PROJECTS)).into_iter().flatten().flatten().map(|it| it.path()).collect();
+        // A project's file changes without a block.
+        let next = Next::poll_if(is_in_doubt || !projects.is_empty(), INTERVAL);
+        for path in projects {
+            // A run may replace the file meanwhile.
+            if let Some(containers) = containers_of(&path)
+                && self.are_retired(containers.clone()).await
+                && containers_of(&path) == Some(containers)
+            {
+                drop(fs::remove_file(path));
+            }
+        }
+        Ok(next)
     }
 
     async fn are_retired(&self, containers: Vec<ContainerId>) -> bool {

@@ -15,6 +15,7 @@ use godwit_protocol::SiteId;
 use tracing::error;
 
 use super::{Governance, wire};
+use crate::keeper::{Next, Outcome, changes};
 use crate::loop_core::LoopCore;
 
 const POLL: Duration = Duration::from_secs(2);
@@ -28,23 +29,27 @@ impl Governance {
         self.validator.0.core(|core| core.ledger.lineage().ok()).await.ok()?
     }
 
-    /// Keeps [`Standing::ban`](crate::loop_core::Standing::ban) current. Never returns.
-    pub(super) async fn watch_for_ban(self: Arc<Self>) {
-        let (mut before, mut ban) = (BTreeSet::new(), None);
-        loop {
-            tokio::time::sleep(POLL).await;
-            let is_validator = self.context.ledger.borrow().validators().contains(&self.me());
-            let mute: BTreeSet<SiteId> = self.context.net.unidentified().into_iter().filter(|_| is_validator).collect();
-            for site in mute.intersection(&before).take(if ban.is_none() { ASKED_MAX } else { 0 }) {
-                ban = ban.or(self.ask_for_ban(*site).await.map(|link| (*site, link)));
-            }
-            before = mute;
-            if let Some((teller, link)) = ban.clone()
-                && self.validator.0.core(move |core| note_ban(core, teller, &link)).await == Ok(false)
-            {
-                ban = None;
-            }
+    /// Keeps [`Standing::ban`](crate::loop_core::Standing::ban) current.
+    pub(super) fn watch_for_ban(self: Arc<Self>) {
+        let keeper = self.context.keepers.define("ban", "ask whether a recovery has banned this site");
+        let keeper = keeper.woken_by(changes(&self.context.ledger)).paced(POLL);
+        keeper.spawn((self, BTreeSet::new(), None), |(this, before, ban)| Box::pin(this.check_ban(before, ban)));
+    }
+
+    /// `before` has the members that were mute at the last run, and `ban` a known ban with its teller.
+    async fn check_ban(&self, before: &mut BTreeSet<SiteId>, ban: &mut Option<(SiteId, CertifiedRecord)>) -> Outcome {
+        let is_validator = self.context.ledger.borrow().validators().contains(&self.me());
+        let mute: BTreeSet<SiteId> = self.context.net.unidentified().into_iter().filter(|_| is_validator).collect();
+        for site in mute.intersection(before).take(if ban.is_none() { ASKED_MAX } else { 0 }) {
+            *ban = ban.take().or(self.ask_for_ban(*site).await.map(|link| (*site, link)));
         }
+        *before = mute;
+        if let Some((teller, link)) = ban.clone()
+            && self.validator.0.core(move |core| note_ban(core, teller, &link)).await == Ok(false)
+        {
+            *ban = None;
+        }
+        Ok(Next::poll_if(is_validator || ban.is_some(), POLL))
     }
 
     async fn ask_for_ban(&self, site: SiteId) -> Option<CertifiedRecord> {

@@ -56,7 +56,7 @@ pub(super) struct Governance {
     book: Mutex<Book>,
     invitations: Mutex<Vec<invitations::Issued>>,
     /// Notified when this site makes or withdraws a proposal.
-    proposed: Notify,
+    proposed: Arc<Notify>,
     /// Held by the one recovery that this site may lead at a time.
     recovering: tokio::sync::Mutex<()>,
     /// The last recovery that this site has led, with its actor.
@@ -73,7 +73,7 @@ impl Governance {
         let mut book: Book = json::read(&proposals).with_context(|| unreadable(&proposals))?.unwrap_or_default();
         book.recover(&context.ledger.borrow());
         let issued = json::read(&invitations).with_context(|| unreadable(&invitations))?.unwrap_or_default();
-        let (book, invitations, proposed) = (Mutex::new(book), Mutex::new(issued), Notify::new());
+        let (book, invitations, proposed) = (Mutex::new(book), Mutex::new(issued), Arc::default());
         let this = Arc::new(Self {
             context,
             snapshots,
@@ -109,9 +109,9 @@ impl Governance {
                 served.unwrap_or_else(|error| debug!(%error, "the stream of an invitation's holder broke"));
             }
         });
-        tokio::spawn(this.context.stopping.clone().run_until_cancelled_owned(Arc::clone(&this).collect_approvals()));
-        tokio::spawn(this.context.stopping.clone().run_until_cancelled_owned(Arc::clone(&this).keep_seats()));
-        tokio::spawn(this.context.stopping.clone().run_until_cancelled_owned(Arc::clone(&this).watch_for_ban()));
+        Arc::clone(&this).collect_approvals();
+        Arc::clone(&this).keep_seats();
+        Arc::clone(&this).watch_for_ban();
         Ok(this)
     }
 

@@ -17,13 +17,13 @@ use godwit_protocol::operator::Mandate;
 use godwit_protocol::record::amendment::{Amendment, MeshProposal};
 use godwit_protocol::record::membership::{Change, Member, Membership, Proposal, Role};
 use godwit_protocol::{Hash, Message, Millis, OperatorId, Signable, Signed, SiteId};
-use tokio::time::timeout;
 
 use super::book::Entry;
 use super::preview::ChangePreview;
 use super::wire::{self, Answer, Approval, Ask, OperatorApproval, Petition, Request};
 use super::{Governance, conflict};
 use crate::history::describe::mesh_change;
+use crate::keeper::{Next, Outcome, notifications};
 
 /// Interval between rounds of approval requests: `EAGER` during a proposal's first `EAGER_FOR`, while a command waits
 /// for the outcome, then `SLOW`, while admins decide.
@@ -133,29 +133,30 @@ impl Governance {
         Ok(proposals)
     }
 
-    /// Polls the validators for approvals of this site's pending proposals, oldest first. Never returns.
-    pub(super) async fn collect_approvals(self: Arc<Self>) {
-        loop {
-            let own: Vec<Entry> = {
-                let mut book = self.book.lock();
-                book.expire(now());
-                book.entries.iter().filter(|entry| entry.is_pending() && entry.proposer == self.me()).cloned().collect()
+    pub(super) fn collect_approvals(self: Arc<Self>) {
+        let keeper = self.context.keepers.define("proposals", "collect the approvals of proposals");
+        keeper.woken_by(notifications(&self.proposed)).spawn(self, |this| Box::pin(this.poll_validators()));
+    }
+
+    /// Polls the validators for approvals of this site's pending proposals, oldest first.
+    async fn poll_validators(&self) -> Outcome {
+        let own: Vec<Entry> = {
+            let mut book = self.book.lock();
+            book.expire(now());
+            book.entries.iter().filter(|entry| entry.is_pending() && entry.proposer == self.me()).cloned().collect()
+        };
+        for (index, entry) in own.iter().enumerate() {
+            let blocked = if self.would_overtake(entry, &own[..index]) {
+                Some("the promotion of one of this operator's sites comes first".to_owned())
+            } else if now().since(entry.created) < HANDOVER && self.hands_seat_on(&entry.petition.action).await {
+                Some("this site's seat passes on first".to_owned())
+            } else {
+                self.round(entry).await.err()
             };
-            for (index, entry) in own.iter().enumerate() {
-                let blocked = if self.would_overtake(entry, &own[..index]) {
-                    Some("the promotion of one of this operator's sites comes first".to_owned())
-                } else if now().since(entry.created) < HANDOVER && self.hands_seat_on(&entry.petition.action).await {
-                    Some("this site's seat passes on first".to_owned())
-                } else {
-                    self.round(entry).await.err()
-                };
-                self.with_entry(&entry.id, |entry| entry.blocked = blocked);
-            }
-            match own.last().map(|newest| now().since(newest.created)) {
-                Some(age) => drop(timeout(if age < EAGER_FOR { EAGER } else { SLOW }, self.proposed.notified()).await),
-                None => self.proposed.notified().await,
-            }
+            self.with_entry(&entry.id, |entry| entry.blocked = blocked);
         }
+        let pause = |newest: &Entry| if now().since(newest.created) < EAGER_FOR { EAGER } else { SLOW };
+        Ok(own.last().map(pause).map_or(Next::Idle, Next::After))
     }
 
     /// Whether a proposal would give another operator a vote on the pending promotion of one of this operator's sites.

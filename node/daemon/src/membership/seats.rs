@@ -16,7 +16,7 @@ use godwit_protocol::record::amendment::{MeshChange, MeshProposal};
 use godwit_protocol::record::membership::{Change, Role};
 use godwit_protocol::seats::{Candidacy, Seating, Willingness};
 use godwit_protocol::{Message, Millis, SiteId};
-use tracing::{debug, info};
+use tracing::info;
 
 use super::book::Entry;
 use super::preview::LAG_MAX;
@@ -24,6 +24,7 @@ use super::proposer::record;
 use super::wire::{Answer, Approval, Request};
 use super::{Governance, conflict};
 use crate::history::describe::mesh_change;
+use crate::keeper::{Next, Outcome, Retry, changes};
 use crate::loop_core::LoopCore;
 
 const POLL: Duration = Duration::from_millis(500);
@@ -94,22 +95,24 @@ impl Governance {
         core.site.announce_also(state.last_recovery().iter().fold(attributes, Attributes::with));
     }
 
-    /// Proposes each change of seats once it is this validator's turn. Never returns.
-    pub(super) async fn keep_seats(self: Arc<Self>) {
-        let mut wanted_since = None;
-        loop {
-            tokio::time::sleep(POLL).await;
-            let is_kept = self.context.ledger.borrow().wanted_validators() > 0 && !self.has_pending_promotion();
-            let next =
-                if is_kept { self.validator.0.core(|core| next_change(core)).await.unwrap_or_default() } else { None };
-            wanted_since = next.as_ref().map(|_| wanted_since.unwrap_or_else(Instant::now));
-            if let Some(((seating, earlier), since)) = next.zip(wanted_since)
-                && since.elapsed() >= scaled(TURN) * earlier
-                && let Err(problem) = self.change_seats(seating).await
-            {
-                debug!(%problem, "cannot change the validators yet");
-            }
+    pub(super) fn keep_seats(self: Arc<Self>) {
+        let keeper = self.context.keepers.define("seats", "change the mesh's validators").delayed(POLL);
+        let keeper = keeper.woken_by(changes(&self.context.ledger)).paced(POLL).retrying(Retry::every(POLL));
+        keeper.spawn((self, None), |(this, wanted_since)| Box::pin(this.propose_seats(wanted_since)));
+    }
+
+    /// Proposes the next change of seats once it is this validator's turn.
+    async fn propose_seats(&self, wanted_since: &mut Option<Instant>) -> Outcome {
+        let is_kept = self.context.ledger.borrow().wanted_validators() > 0;
+        let may_propose = is_kept && !self.has_pending_promotion();
+        let next = if may_propose { self.validator.0.core(|core| next_change(core)).await? } else { None };
+        *wanted_since = next.as_ref().map(|_| wanted_since.unwrap_or_else(Instant::now));
+        if let Some(((seating, earlier), since)) = next.zip(*wanted_since)
+            && since.elapsed() >= scaled(TURN) * earlier
+        {
+            self.change_seats(seating).await?;
         }
+        Ok(Next::poll_if(is_kept, POLL))
     }
 
     /// Whether an admin is choosing a validator.

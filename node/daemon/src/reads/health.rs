@@ -196,6 +196,7 @@ impl Snapshot {
         let notes = supervised
             .into_iter()
             .chain(pending)
+            .chain(parts.context.keepers.failing())
             .chain(leftovers)
             .chain(evicted(&parts.context.config.data_dir))
             .chain(filling)

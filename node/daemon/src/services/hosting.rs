@@ -28,6 +28,7 @@ use tracing::{debug, info};
 use super::Services;
 use super::candidates::{Instances, Wanted};
 use crate::admission::Way;
+use crate::keeper::{Next, Outcome, changes};
 use crate::lifecycle::Origin;
 use crate::problem::{unknown, unmeasured};
 use crate::snapshot::Resources;
@@ -36,6 +37,9 @@ use crate::snapshot::Resources;
 const READY_WAIT: Duration = Duration::from_secs(120);
 const LEAVE_WAIT: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(20);
+
+/// The interval at which service containers are checked for idleness.
+const IDLE_CHECK: Duration = Duration::from_secs(2);
 
 /// A container counts as running for this long before its first measurement.
 const UNMEASURED: Millis = Millis(5_000);
@@ -284,34 +288,46 @@ impl Services {
         }
     }
 
+    pub(super) fn remove_idle(self: Arc<Self>) {
+        let keeper = self.context.keepers.define("services", "remove the idle containers of services");
+        keeper
+            .woken_by(changes(&self.context.ledger))
+            .paced(IDLE_CHECK)
+            .spawn(self, |this| Box::pin(this.check_idleness()));
+    }
+
     /// Removes this site's service containers once they have been idle for their service's idle timeout.
-    pub(super) async fn remove_idle(self: Arc<Self>) {
-        while let Ok(snapshot) = self.snapshots.latest().await {
-            let (state, now) = (&snapshot.state, now());
-            let mut idle = Vec::new();
-            if snapshot.is_awake {
-                let mut bookings = self.bookings();
-                bookings.containers.retain(|id, _| state.container(id).is_some_and(|known| known.owner == snapshot.me));
-                for (id, known) in state.containers_of(&snapshot.me) {
-                    let Some(instance) = state.container_attributes(id).get::<Instance>() else { continue };
-                    let is_starting = bookings.starting.as_ref() == Some(&known.register.name);
-                    let used = snapshot.observed.usage.get(id).map_or(0, |usage| usage.cpu.0);
-                    let booking = bookings.of(*id, now);
-                    if is_starting || known.open.is_some() || used > known.register.profile.cpu.0 / BUSY_DIVISOR {
-                        booking.busy_until = booking.busy_until.max(now);
-                    }
-                    let service = state.profile(&instance.profile).and_then(|stored| stored.profile.service.as_ref());
-                    if now.since(booking.busy_until) > service.map_or(MIN_IDLE, |service| service.idle) {
-                        idle.push(*id);
-                    }
+    async fn check_idleness(&self) -> Outcome {
+        let snapshot = self.snapshots.latest().await?;
+        let (state, now) = (&snapshot.state, now());
+        let mut idle = Vec::new();
+        if snapshot.is_awake {
+            let mut bookings = self.bookings();
+            bookings.containers.retain(|id, _| state.container(id).is_some_and(|known| known.owner == snapshot.me));
+            for (id, known) in state.containers_of(&snapshot.me) {
+                let Some(instance) = state.container_attributes(id).get::<Instance>() else { continue };
+                let is_starting = bookings.starting.as_ref() == Some(&known.register.name);
+                let used = snapshot.observed.usage.get(id).map_or(0, |usage| usage.cpu.0);
+                let booking = bookings.of(*id, now);
+                if is_starting || known.open.is_some() || used > known.register.profile.cpu.0 / BUSY_DIVISOR {
+                    booking.busy_until = booking.busy_until.max(now);
+                }
+                let service = state.profile(&instance.profile).and_then(|stored| stored.profile.service.as_ref());
+                if now.since(booking.busy_until) > service.map_or(MIN_IDLE, |service| service.idle) {
+                    idle.push(*id);
                 }
             }
-            for container in idle {
-                info!(container = %container.short(), "removing an idle container of a service");
-                self.remove(container).await;
-            }
-            sleep(Duration::from_secs(2)).await;
         }
+        for container in idle {
+            info!(container = %container.short(), "removing an idle container of a service");
+            self.remove(container).await;
+        }
+        // The snapshot may be older than the block that has woken the keeper.
+        let latest = self.context.ledger.borrow().clone();
+        let is_used = [state, &latest].into_iter().any(|state| {
+            state.containers_of(&snapshot.me).any(|(id, _)| state.container_attributes(id).has::<Instance>())
+        });
+        Ok(Next::poll_if(is_used, IDLE_CHECK))
     }
 }
 

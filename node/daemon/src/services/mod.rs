@@ -53,9 +53,9 @@ impl Services {
         if let Some(address) = ingress {
             let listener = TcpListener::bind(address).await;
             let listener = listener.with_context(|| format!("listen on {address}, which `ingress_listen` names"))?;
-            tokio::spawn(ingress::serve(Arc::clone(&this), listener, stopping.clone()));
+            tokio::spawn(ingress::serve(Arc::clone(&this), listener, stopping));
         }
-        tokio::spawn(stopping.run_until_cancelled_owned(Arc::clone(&this).remove_idle()));
+        Arc::clone(&this).remove_idle();
         Ok(this)
     }
 }

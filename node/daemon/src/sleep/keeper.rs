@@ -13,11 +13,12 @@ use godwit_options::clock::now;
 use godwit_protocol::sleep::Phase;
 use godwit_protocol::{ContainerId, SiteId};
 use tokio::sync::Semaphore;
-use tokio_util::task::AbortOnDropHandle;
 use tracing::warn;
 
 use crate::jobs::is_job;
+use crate::keeper::{Backoffs, Next, Outcome, Retry, Tasks, changes};
 use crate::lifecycle::Lifecycle;
+use crate::problem::engine;
 
 const TICK: Duration = Duration::from_secs(1);
 /// The interval at which a sleeper's clients are looked for.
@@ -26,15 +27,15 @@ const TICK_WITH_CLIENTS: Duration = Duration::from_millis(100);
 const COUNT_MAX: Duration = Duration::from_secs(15);
 /// The time for which a sleeper waits for its offer to the site of its client, and for the attachment that follows a client's packet.
 const FOLLOWING: (Duration, Duration) = (Duration::from_secs(2), Duration::from_millis(300));
-/// The pause after a failure to wake, and the least one after a failure to sleep, which may have frozen the container.
-const AFTER_FAILURE: (Duration, Duration) = (Duration::from_secs(3), Duration::from_secs(60));
+/// The pause after a failure to wake, and after a failure to sleep, which may have frozen the container.
+const WAKE_RETRY: Retry = Retry::every(Duration::from_secs(3));
+const SLEEP_RETRY: Retry = Retry::every(Duration::from_secs(60));
 
 /// What the keeper knows of one sleep.
 struct Watch {
     /// The site at which its client was attached when a command put it to sleep. That attachment does not wake it.
     ignored: Option<SiteId>,
     wanted: Option<Instant>,
-    waking: Option<AbortOnDropHandle<()>>,
 }
 
 /// What the keeper knows of a group that may fall asleep.
@@ -42,64 +43,100 @@ struct Idleness {
     since: Instant,
     packets: Vec<Option<u64>>,
     counted: Instant,
-    falling: Option<AbortOnDropHandle<()>>,
 }
 
-fn is_running(task: Option<&AbortOnDropHandle<()>>) -> bool {
-    task.is_some_and(|task| !task.is_finished())
+/// A keeper's memory. `K` names a sleep or a group, and each task returns whether it has failed.
+struct Memory<K, V> {
+    known: BTreeMap<K, V>,
+    tasks: Tasks<K, bool>,
+    backoffs: Backoffs<K>,
+}
+
+impl<K, V> Memory<K, V> {
+    fn new(tasks: Tasks<K, bool>) -> Self {
+        Self { known: BTreeMap::new(), tasks, backoffs: Backoffs::default() }
+    }
 }
 
 impl Lifecycle {
-    /// Never returns.
-    pub async fn keep_sleepers(self, gateway: Gateway) {
-        tokio::join!(self.wake_wanted(&gateway), self.put_idle_to_sleep(&gateway));
+    /// Starts the keeper that wakes sleepers, and the keeper that puts idle containers to sleep.
+    pub fn keep_sleepers(&self, gateway: &Gateway) {
+        let events = futures::stream::unfold((self.clone(), false), |(this, was_connected)| async move {
+            let is_connected = this.await_sleep_event(was_connected).await;
+            Some(((), (this, is_connected)))
+        });
+        let keeper = self.context.keepers.define("waking", "watch the sleepers' packets").woken_by(events);
+        let state = (self.clone(), gateway.clone(), Memory::new(keeper.tasks()));
+        keeper
+            .retrying(Retry::every(TICK))
+            .spawn(state, |(this, gateway, memory)| Box::pin(this.wake_wanted(gateway, memory)));
+
+        let keeper = self.context.keepers.define("idleness", "put idle containers to sleep");
+        let state = (self.clone(), gateway.clone(), Memory::new(keeper.tasks()), Arc::new(Semaphore::new(1)));
+        keeper
+            .woken_by(changes(&self.context.ledger))
+            .paced(TICK)
+            .spawn(state, |(this, gateway, memory, turns)| Box::pin(this.put_idle_to_sleep(gateway, memory, turns)));
     }
 
-    async fn wake_wanted(&self, gateway: &Gateway) {
-        let (mut watches, mut has_clients, mut is_connected) = (BTreeMap::<u64, Watch>::new(), false, false);
-        loop {
-            let tick = if has_clients { TICK_WITH_CLIENTS } else { TICK };
-            let (sleepers, runtime) = (self.context.sleepers(), &self.context.runtime);
-            if sleepers.all().is_empty() {
-                sleepers.changed().await;
-            } else if is_connected {
-                tokio::select! {
-                    _ = runtime.awaited_addresses(tick) => {}
-                    () = sleepers.changed() => {}
-                }
+    /// Waits for a sleep's next phase or for a sleeper's packet. Returns whether the engine is connected.
+    async fn await_sleep_event(&self, is_connected: bool) -> bool {
+        let (sleepers, runtime) = (self.context.sleepers(), &self.context.runtime);
+        if sleepers.all().is_empty() {
+            sleepers.changed().await;
+        } else if is_connected {
+            tokio::select! {
+                Ok(_) = runtime.awaited_addresses(TICK) => {}
+                () = sleepers.changed() => {}
             }
-            // The first call connects to the engine, and so is never cancelled.
-            let Ok(awaited) = runtime.awaited_addresses(Duration::ZERO).await else {
-                tokio::time::sleep(TICK).await;
-                continue;
+        } else if runtime.awaited_addresses(Duration::ZERO).await.is_ok() {
+            // That first call connects to the engine, and so is never cancelled.
+            return true;
+        } else {
+            tokio::time::sleep(TICK).await;
+        }
+        is_connected
+    }
+
+    async fn wake_wanted(&self, gateway: &Gateway, memory: &mut Memory<u64, Watch>) -> Outcome {
+        let Memory { known: watches, tasks, backoffs } = memory;
+        for (nonce, has_failed) in tasks.take_finished() {
+            // A sleep that outlasts a waking without a failure is in a handoff.
+            backoffs.fail(nonce, if has_failed { WAKE_RETRY } else { Retry::every(TICK_WITH_CLIENTS) }, Instant::now());
+        }
+        let is_unused = self.context.sleepers().all().is_empty();
+        self.forget_past_troubles();
+        if is_unused {
+            return Ok(Next::Idle);
+        }
+        let awaited = self.context.runtime.awaited_addresses(Duration::ZERO).await.map_err(engine)?;
+        let (state, sleeps) = (self.context.ledger.borrow().clone(), self.context.sleepers().all());
+        watches.retain(|nonce, _| sleeps.iter().any(|its| its.nonce == *nonce));
+        backoffs.retain(|nonce| watches.contains_key(nonce));
+        let mut has_clients = false;
+        for sleep in sleeps {
+            let (leader, sites) = (sleep.leader(), presence(&state, gateway, &sleep.leader()));
+            let serving = sites.iter().flatten().copied().max_by_key(|site| *site == self.context.me);
+            let ignored = serving.filter(|_| sleep.phase == Phase::Falling);
+            let watch = watches.entry(sleep.nonce).or_insert(Watch { ignored, wanted: None });
+            watch.ignored.take_if(|site| Some(*site) != serving);
+            has_clients |= !sites.is_empty();
+            let has_packet = sleep.members.iter().any(|member| awaited.contains(&member.address));
+            let is_wanted = has_packet || serving != watch.ignored || self.is_due(&state, &sleep);
+            let is_ours = state.container(&leader).is_some_and(|known| known.owner == self.context.me);
+            let patience = match serving {
+                Some(site) if site != self.context.me && sleep.phase == Phase::Asleep => FOLLOWING.0,
+                None if !sites.is_empty() => FOLLOWING.1,
+                _ => Duration::ZERO,
             };
-            is_connected = true;
-            let (state, sleeps) = (self.context.ledger.borrow().clone(), self.context.sleepers().all());
-            watches.retain(|nonce, watch| {
-                is_running(watch.waking.as_ref()) || sleeps.iter().any(|its| its.nonce == *nonce)
-            });
-            has_clients = false;
-            for sleep in sleeps {
-                let (leader, sites) = (sleep.leader(), presence(&state, gateway, &sleep.leader()));
-                let serving = sites.iter().flatten().copied().max_by_key(|site| *site == self.context.me);
-                let ignored = serving.filter(|_| sleep.phase == Phase::Falling);
-                let watch = watches.entry(sleep.nonce).or_insert(Watch { ignored, wanted: None, waking: None });
-                watch.ignored.take_if(|site| Some(*site) != serving);
-                has_clients |= !sites.is_empty();
-                let has_packet = sleep.members.iter().any(|member| awaited.contains(&member.address));
-                let is_wanted = has_packet || serving != watch.ignored || self.is_due(&state, &sleep);
-                let is_ours = state.container(&leader).is_some_and(|known| known.owner == self.context.me);
-                let patience = match serving {
-                    Some(site) if site != self.context.me && sleep.phase == Phase::Asleep => FOLLOWING.0,
-                    None if !sites.is_empty() => FOLLOWING.1,
-                    _ => Duration::ZERO,
-                };
-                watch.wanted = watch.wanted.or(Some(Instant::now())).filter(|_| is_wanted && is_ours);
-                if watch.wanted.is_some_and(|at| at.elapsed() >= patience) && !is_running(watch.waking.as_ref()) {
-                    watch.waking = Some(AbortOnDropHandle::new(tokio::spawn(self.clone().wake_and_report(leader))));
-                }
+            watch.wanted = watch.wanted.or(Some(Instant::now())).filter(|_| is_wanted && is_ours);
+            if watch.wanted.is_some_and(|at| at.elapsed() >= patience)
+                && !backoffs.is_paused(&sleep.nonce, Instant::now())
+            {
+                tasks.start(sleep.nonce, self.clone().wake_and_report(leader));
             }
         }
+        Ok(Next::After(if has_clients { TICK_WITH_CLIENTS } else { TICK }))
     }
 
     /// Whether a sleep ends without a packet: after a boot, for a job's time, or because a step of it was interrupted.
@@ -116,41 +153,46 @@ impl Lifecycle {
         }
     }
 
-    async fn wake_and_report(self, leader: ContainerId) {
+    async fn wake_and_report(self, leader: ContainerId) -> bool {
         let woken = self.wake(leader).await;
         // A conflict is its handoff.
         let failure = woken.err().filter(|problem| problem.kind != Kind::Conflict || self.is_at_rest_here(&leader));
-        self.note_trouble(leader, "does not wake", failure, AFTER_FAILURE.0).await;
+        self.note_trouble(leader, "does not wake", failure)
     }
 
-    async fn put_idle_to_sleep(&self, gateway: &Gateway) {
-        let (mut groups, turns) = (BTreeMap::<ContainerId, Idleness>::new(), Arc::new(Semaphore::new(1)));
-        loop {
-            tokio::time::sleep(TICK).await;
-            let state = self.context.ledger.borrow().clone();
-            let (mut spans, used) = (self.idle_spans(&state), self.take_uses());
-            let is_concerned = |id: &ContainerId| spans.contains_key(id) || self.context.sleepers().of(id).is_some();
-            self.context.sleep_troubles.lock().retain(|id, _| is_concerned(id));
-            spans.retain(|leader, _| !self.context.sleepers().is_asleep(leader));
-            groups.retain(|leader, _| spans.contains_key(leader));
-            for (leader, span) in spans {
-                let now = Instant::now();
-                let group = groups.entry(leader).or_insert(Idleness {
-                    since: now,
-                    packets: Vec::new(),
-                    counted: now,
-                    falling: None,
-                });
-                let is_busy =
-                    is_running(group.falling.as_ref()) || used.contains(&leader) || !self.is_at_rest_here(&leader);
-                if is_busy || presence(&state, gateway, &leader).iter().any(Option::is_some) {
-                    group.since = now;
-                } else if self.is_idle(&state, leader, group, span).await {
-                    let falling = self.clone().sleep_and_report(leader, group.packets.clone(), Arc::clone(&turns));
-                    group.falling = Some(AbortOnDropHandle::new(tokio::spawn(falling)));
-                }
+    async fn put_idle_to_sleep(
+        &self,
+        gateway: &Gateway,
+        memory: &mut Memory<ContainerId, Idleness>,
+        turns: &Arc<Semaphore>,
+    ) -> Outcome {
+        let Memory { known: groups, tasks, backoffs } = memory;
+        for (leader, has_failed) in tasks.take_finished() {
+            groups.remove(&leader);
+            if has_failed {
+                backoffs.fail(leader, SLEEP_RETRY, Instant::now());
             }
         }
+        self.forget_past_troubles();
+        let state = self.context.ledger.borrow().clone();
+        let (mut spans, used) = (self.idle_spans(&state), self.take_uses());
+        let next = Next::poll_if(!spans.is_empty(), TICK);
+        tasks.retain(|leader| spans.contains_key(leader));
+        spans.retain(|leader, _| !self.context.sleepers().is_asleep(leader));
+        groups.retain(|leader, _| spans.contains_key(leader));
+        backoffs.retain(|leader| spans.contains_key(leader));
+        for (leader, span) in spans {
+            let now = Instant::now();
+            let group = groups.entry(leader).or_insert(Idleness { since: now, packets: Vec::new(), counted: now });
+            let has_tried = tasks.is_busy(&leader) || backoffs.is_paused(&leader, now);
+            let is_busy = has_tried || used.contains(&leader) || !self.is_at_rest_here(&leader);
+            if is_busy || presence(&state, gateway, &leader).iter().any(Option::is_some) {
+                group.since = now;
+            } else if self.is_idle(&state, leader, group, span).await {
+                tasks.start(leader, self.clone().sleep_and_report(leader, group.packets.clone(), Arc::clone(turns)));
+            }
+        }
+        Ok(next)
     }
 
     /// The longest `--sleep-after` in each local group that has one.
@@ -204,25 +246,37 @@ impl Lifecycle {
     }
 
     /// One group falls asleep at a time, so that each is frozen only for its own writes.
-    async fn sleep_and_report(self, leader: ContainerId, packets: Vec<Option<u64>>, turns: Arc<Semaphore>) {
+    async fn sleep_and_report(self, leader: ContainerId, packets: Vec<Option<u64>>, turns: Arc<Semaphore>) -> bool {
         let turn = turns.acquire().await;
         if self.count_packets(leader).await != packets {
-            return;
+            return false;
         }
         let slept = self.fall_asleep(leader).await;
         drop(turn);
         let is_overtaken = !self.is_at_rest_here(&leader) || self.in_use.lock().contains_key(&leader);
-        self.note_trouble(leader, "does not fall asleep", slept.err().filter(|_| !is_overtaken), AFTER_FAILURE.1).await;
+        self.note_trouble(leader, "does not fall asleep", slept.err().filter(|_| !is_overtaken))
     }
 
-    /// Shows a failure in `godwit health` until the next success, and pauses after it.
-    async fn note_trouble(&self, container: ContainerId, what: &str, failure: Option<ApiProblem>, pause: Duration) {
-        let Some(problem) = failure else { return drop(self.context.sleep_troubles.lock().remove(&container)) };
+    /// Shows a failure in `godwit health` until the next success. Returns whether there is a failure.
+    fn note_trouble(&self, container: ContainerId, what: &str, failure: Option<ApiProblem>) -> bool {
+        let Some(problem) = failure else {
+            self.context.sleep_troubles.lock().remove(&container);
+            return false;
+        };
         let trouble = (format!("{what}: {}", problem.error), problem.remedy);
         if self.context.sleep_troubles.lock().insert(container, trouble.clone()).as_ref() != Some(&trouble) {
             warn!(%container, "a container {}", trouble.0);
         }
-        tokio::time::sleep(pause).await;
+        true
+    }
+
+    /// Forgets the failures of the containers that neither sleep nor have `--sleep-after`.
+    fn forget_past_troubles(&self) {
+        if !self.context.sleep_troubles.lock().is_empty() {
+            let spans = self.idle_spans(&self.context.ledger.borrow());
+            let is_concerned = |id: &ContainerId| spans.contains_key(id) || self.context.sleepers().of(id).is_some();
+            self.context.sleep_troubles.lock().retain(|id, _| is_concerned(id));
+        }
     }
 }
 

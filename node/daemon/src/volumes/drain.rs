@@ -18,10 +18,10 @@ use godwit_protocol::volume::{VolumeId, is_read_only_copy};
 use godwit_protocol::{Hash, SiteId};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use tokio::time::timeout;
 
 use super::Volumes;
 use super::transfer::{check_target, is_home};
+use crate::keeper::{Next, Outcome, notifications};
 use crate::loop_core::LoopCore;
 
 /// The interval at which a draining site looks for volumes.
@@ -36,7 +36,7 @@ const TARGETS_MAX: usize = 3;
 
 #[derive(Default)]
 pub(super) struct DrainState {
-    requested: Notify,
+    requested: Arc<Notify>,
     /// For each volume that has not moved: the reason, and the time of its next attempt.
     failures: Mutex<BTreeMap<(Hash, String), (String, Instant)>>,
 }
@@ -59,20 +59,21 @@ impl Volumes {
         self.drain.requested.notify_one();
     }
 
-    pub(super) async fn keep_draining(self: Arc<Self>) {
-        while let Ok(sites) = self.event_loop.core(accepting).await {
-            let Some(sites) = sites else {
-                self.drain.failures.lock().clear();
-                self.drain.requested.notified().await;
-                continue;
-            };
-            let state = self.state();
-            let next = state.volumes_kept_at(&self.context.me).find(|kept| self.is_due(kept));
-            match next {
-                Some(kept) => acting::scope(self.context.drainer(), self.move_away(&state, kept, sites)).await,
-                None => drop(timeout(POLL, self.drain.requested.notified()).await),
-            }
-        }
+    pub(super) fn keep_draining(self: Arc<Self>) {
+        let keeper = self.context.keepers.define("volume-drain", "move the kept volumes away");
+        keeper.woken_by(notifications(&self.drain.requested)).spawn(self, |this| Box::pin(this.drain_next()));
+    }
+
+    async fn drain_next(self: &Arc<Self>) -> Outcome {
+        let Some(sites) = self.event_loop.core(accepting).await? else {
+            self.drain.failures.lock().clear();
+            return Ok(Next::Idle);
+        };
+        let state = self.state();
+        let next = state.volumes_kept_at(&self.context.me).find(|kept| self.is_due(kept));
+        let Some(kept) = next else { return Ok(Next::After(POLL)) };
+        acting::scope(self.context.drainer(), self.move_away(&state, kept, sites)).await;
+        Ok(Next::After(Duration::ZERO))
     }
 
     fn is_due(&self, kept: &KeptVolume) -> bool {

@@ -63,8 +63,8 @@ impl Volumes {
     ) -> Arc<Self> {
         let (outgoing, (round, drain, removers)) = (transfer::Outgoing::serve(&context.net), Default::default());
         let this = Arc::new(Self { context, event_loop, remote, lifecycle, round, outgoing, drain, removers });
-        tokio::spawn(this.context.stopping.clone().run_until_cancelled_owned(Arc::clone(&this).keep_up()));
-        tokio::spawn(this.context.stopping.clone().run_until_cancelled_owned(Arc::clone(&this).keep_draining()));
+        Arc::clone(&this).keep_up();
+        Arc::clone(&this).keep_draining();
         this
     }
 

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::StreamExt;
 use godwit_api::acting;
 use godwit_api::error::ApiProblem;
 use godwit_containers::disk::remove_tree;
@@ -20,6 +21,7 @@ use tokio::time::{sleep, timeout};
 use tracing::debug;
 
 use super::Volumes;
+use crate::keeper::{Next, Retry, changes};
 use crate::lifecycle::adoption::{place_arrival, report_aside};
 use crate::loop_core::LoopCore;
 use crate::problem::unsaved;
@@ -30,6 +32,9 @@ const PACE: Duration = Duration::from_millis(200);
 /// The pause after a round that has left work undone, and the one while nothing changes.
 const AGAIN: Duration = Duration::from_secs(1);
 const IDLE: Duration = Duration::from_secs(15);
+
+/// The pause after a round that has failed.
+const RETRY: Retry = Retry::up_to(Duration::from_secs(4));
 
 /// The longest wait of a command for the ledger to show its effect on the volumes.
 const SETTLE_WAIT: Duration = Duration::from_secs(5);
@@ -49,19 +54,22 @@ enum Chore {
 }
 
 impl Volumes {
-    pub(super) async fn keep_up(self: Arc<Self>) {
-        let (mut ledger, me) = (self.context.ledger.clone(), self.context.me);
-        while ledger.wait_for(State::records_volumes).await.is_ok() {
-            let seen = self.state();
-            let is_done = self.run_round().await.inspect_err(|problem| debug!(%problem, "volumes.upkeep"));
-            let changed = async {
-                while self.state().volumes_kept_at(&me).eq(seen.volumes_kept_at(&me)) && ledger.changed().await.is_ok()
-                {
-                    sleep(PACE).await;
+    pub(super) fn keep_up(self: Arc<Self>) {
+        let (this, mut seen) = (Arc::clone(&self), self.state());
+        let own_changes = changes(&self.context.ledger).then(|()| sleep(PACE)).filter(move |()| {
+            let (before, me) = (std::mem::replace(&mut seen, this.state()), &this.context.me);
+            let is_same = seen.volumes_kept_at(me).eq(before.volumes_kept_at(me));
+            std::future::ready(!is_same || seen.records_volumes() != before.records_volumes())
+        });
+        let keeper = self.context.keepers.define("volumes", "match this site's volumes with the ledger");
+        keeper.woken_by(own_changes).retrying(RETRY).spawn(self, |this| {
+            Box::pin(async move {
+                if !this.state().records_volumes() {
+                    return Ok(Next::Idle);
                 }
-            };
-            drop(timeout(if is_done == Ok(true) { IDLE } else { AGAIN }, changed).await);
-        }
+                Ok(Next::After(if this.run_round().await? { IDLE } else { AGAIN }))
+            })
+        });
     }
 
     /// Runs a round now, and waits a short time for it.
@@ -86,16 +94,17 @@ impl Volumes {
         let _turn = self.round.lock().await;
         self.follow_operator_key().await?;
         self.discard_arrivals().await;
-        let (state, store, mut is_done) = (self.state(), self.context.volume_store(), true);
+        let (state, store, mut is_done) = (self.state(), self.context.volume_store(), Ok(true));
         let entries = state.volumes_kept_at(&self.context.me).map(|kept| kept.entry.id.clone());
         let all = entries.chain(store.all()).chain(store.tombstones());
         let all: BTreeMap<_, _> = all.map(|id| ((id.scope, id.name.to_string()), id)).collect();
         for id in all.values() {
             if self.chore(&state, id).is_some_and(|chore| chore != Chore::Declare) {
-                is_done &= self.tend(id).await.inspect_err(|problem| debug!(%problem, "volumes.upkeep")) == Ok(true);
+                is_done = self.tend(id).await.and_then(|is_tended| Ok(is_done? && is_tended));
             }
         }
-        Ok(self.declare().await? && is_done)
+        let is_declared = self.declare().await?;
+        Ok(is_done? && is_declared)
     }
 
     fn chore(&self, state: &State, id: &VolumeId) -> Option<Chore> {

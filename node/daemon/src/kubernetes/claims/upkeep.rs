@@ -2,20 +2,23 @@
 //! node runs them.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use godwit_api::Kind;
 use godwit_kube::claims::ClaimVolume;
 use tokio::sync::Notify;
-use tokio::time::{sleep, timeout};
-use tracing::debug;
+use tokio::time::sleep;
 
-use super::RETRY;
 use super::locate::CopyUser;
-use crate::kubernetes::{ANSWER, Controller, Failure, PACE};
+use crate::keeper::{Outcome, Retry, notifications};
+use crate::kubernetes::{ANSWER, Controller, Failure, PACE, repeat_after};
 
 /// The time between two rounds while nothing changes.
 const IDLE: Duration = Duration::from_secs(120);
+
+/// The pause after a round that has failed.
+const RETRY: Retry = Retry::up_to(Duration::from_secs(15));
 
 /// A deleted claim's data counts as gone after it has been missing for this long. A site finishes an interrupted removal within
 /// about a minute.
@@ -25,21 +28,18 @@ const GONE: Duration = Duration::from_secs(180);
 type MissingSince = BTreeMap<String, Instant>;
 
 impl Controller {
-    /// Never returns.
-    pub(in crate::kubernetes) async fn keep_claims(&self) {
-        let changed = Notify::new();
-        let rounds = async {
-            let (mut missing, mut pause) = (MissingSince::new(), RETRY);
-            loop {
-                let (provisioned, kept) = tokio::join!(self.cluster.provision(), self.keep_volumes(&mut missing));
-                let done = kept.and(provisioned.map_err(Failure::from));
-                let is_done = done.inspect_err(|cause| debug!(%cause, "kubernetes.claims")).is_ok();
-                sleep(PACE).await;
-                drop(timeout(if is_done { IDLE } else { pause }, changed.notified()).await);
-                pause = if is_done { RETRY } else { IDLE.min(pause + RETRY) };
-            }
-        };
-        tokio::join!(self.cluster.watch_claims(&changed), self.watch_copies(&changed), rounds);
+    /// Starts the keeper of claims, and watches for its events. Never returns.
+    pub(in crate::kubernetes) async fn keep_claims(self: &Arc<Self>) {
+        let changed = Arc::new(Notify::new());
+        let keeper = self.context.keepers.define("kubernetes-claims", "provision and delete the claims' volumes");
+        let keeper = keeper.woken_by(notifications(&changed)).paced(PACE).retrying(RETRY);
+        keeper.spawn((Arc::clone(self), MissingSince::new()), |(this, missing)| Box::pin(this.check_claims(missing)));
+        tokio::join!(self.cluster.watch_claims(&changed), self.watch_copies(&changed));
+    }
+
+    async fn check_claims(&self, missing: &mut MissingSince) -> Outcome {
+        let (provisioned, kept) = tokio::join!(self.cluster.provision(), self.keep_volumes(missing));
+        repeat_after(IDLE, kept.and(provisioned.map_err(Failure::from)))
     }
 
     /// Notifies whenever a copy gets or loses a container, or moves with one.

@@ -22,9 +22,14 @@ use godwit_ledger::state::State;
 use godwit_protocol::{ContainerId, SiteId};
 
 use super::{Commands, refused, stored};
+use crate::keeper::{Next, Outcome, changes};
 use crate::problem::{engine, stopping, unsaved};
 
+/// The least time between two prunes that blocks cause.
 const PRUNE_EVERY: Duration = Duration::from_secs(60);
+
+/// The pause while no quorum confirms that this site's ledger is current.
+const IN_DOUBT: Duration = Duration::from_secs(5);
 
 impl Commands {
     fn archive_file(&self, container: ContainerId, number: u32) -> PathBuf {
@@ -48,23 +53,35 @@ impl Commands {
         Spec::from_json(&fs::read_to_string(self.archive_file(container, number)).ok()?).ok()
     }
 
+    pub fn prune_archive(self: Arc<Self>) {
+        let keeper = self.context.keepers.define("revisions", "delete the specifications of old revisions");
+        keeper
+            .woken_by(changes(&self.context.ledger))
+            .paced(PRUNE_EVERY)
+            .spawn(self, |this| Box::pin(this.delete_unlisted()));
+    }
+
     /// Removes the specifications that the ledger's histories no longer list.
-    pub async fn prune_archive(self: Arc<Self>) {
-        loop {
-            tokio::time::sleep(PRUNE_EVERY).await;
-            let entries = fs::read_dir(self.context.config.data_dir.join(REVISIONS)).into_iter().flatten().flatten();
-            for path in entries.map(|entry| entry.path()).collect::<Vec<_>>() {
-                let parsed =
-                    || Some((path.file_stem()?.to_str()?.parse().ok()?, path.extension()?.to_str()?.parse().ok()?));
-                let Some((id, number)) = parsed() else { continue };
-                let is_gone = self.event_loop.core(move |core| {
-                    core.is_named(&id).is_some() && stored(core.ledger.state(), &id, number).is_none()
-                });
-                if is_gone.await == Ok(true) {
-                    drop(fs::remove_file(path));
-                }
+    async fn delete_unlisted(&self) -> Outcome {
+        let mut outcome = Ok(Next::Idle);
+        let entries = fs::read_dir(self.context.config.data_dir.join(REVISIONS)).into_iter().flatten().flatten();
+        for path in entries.map(|entry| entry.path()).collect::<Vec<_>>() {
+            let parsed =
+                || Some((path.file_stem()?.to_str()?.parse().ok()?, path.extension()?.to_str()?.parse().ok()?));
+            let Some((id, number)) = parsed() else { continue };
+            if stored(&self.context.ledger.borrow(), &id, number).is_some() {
+                continue;
+            }
+            let is_gone = self
+                .event_loop
+                .core(move |core| core.is_named(&id).is_some() && stored(core.ledger.state(), &id, number).is_none());
+            if !is_gone.await? {
+                outcome = outcome.and(Ok(Next::After(IN_DOUBT)));
+            } else if let Err(error) = fs::remove_file(&path) {
+                outcome = Err(ApiProblem::new(Kind::Failed, format!("{}: {error}", path.display())));
             }
         }
+        outcome
     }
 
     /// The present or an earlier specification, for a site that may revise the container.

@@ -137,6 +137,10 @@ impl Commands {
         revised
     }
 
+    pub(crate) fn has_substitutes(&self, state: &State) -> bool {
+        state.containers_of(&self.context.me).any(|(id, _)| state.container_attributes(id).has::<SubstituteFor>())
+    }
+
     /// This site's substitutes whose update has no task.
     pub(crate) fn stray_substitutes(&self, state: &State) -> Vec<ContainerId> {
         let is_stray = |SubstituteFor(its)| !self.context.balancing.substitutes.lock().contains_key(&its);

@@ -1,0 +1,178 @@
+//! The loop that runs the daemon's background work.
+//!
+//! A keeper is a function that compares what is wanted with what exists, acts, and says when it wants to run again. This
+//! module owns the waiting, the back-off, the metrics and the report in `godwit health`, as the runner of kube-rs does.
+//!
+//! Invariant: the runs of a keeper never overlap, and an event during a run causes one more run.
+//! Invariant: a keeper that has returned [`Next::Idle`] has no timer until its next event.
+
+mod backoff;
+mod events;
+mod status;
+mod tasks;
+#[cfg(test)]
+mod tests;
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::{BoxFuture, ready};
+use futures::stream::{BoxStream, select_all};
+use futures::{FutureExt, Stream, StreamExt};
+use godwit_api::error::ApiProblem;
+use godwit_api::view::Problem;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio_util::sync::CancellationToken;
+
+use super::metrics::KeeperMetrics;
+pub(super) use backoff::{Backoffs, Retry};
+pub(super) use events::{changes, notifications};
+use status::{Reports, Status};
+pub(super) use tasks::Tasks;
+
+/// The time at which a keeper wants to run again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Next {
+    /// At its next event.
+    Idle,
+    /// After this pause, or at an earlier event.
+    After(Duration),
+}
+
+impl Next {
+    /// Polls at `interval` while a feature is in use, and is idle otherwise.
+    pub const fn poll_if(is_used: bool, interval: Duration) -> Self {
+        if is_used { Self::After(interval) } else { Self::Idle }
+    }
+}
+
+/// The result of one run. After an error the keeper runs again when its back-off ends, or at an earlier event.
+pub(super) type Outcome = Result<Next, ApiProblem>;
+
+/// One run of a keeper, on the state that it keeps between runs.
+type Run<S> = for<'a> fn(&'a mut S) -> BoxFuture<'a, Outcome>;
+
+/// A site's keepers. Clones share their reports.
+#[derive(Clone)]
+pub(super) struct Keepers {
+    metrics: KeeperMetrics,
+    reports: Reports,
+    stopping: CancellationToken,
+    panic_file: PathBuf,
+}
+
+impl Keepers {
+    pub fn new(metrics: KeeperMetrics, stopping: CancellationToken, data_dir: &Path) -> Self {
+        Self { metrics, reports: Reports::default(), stopping, panic_file: data_dir.join("panic-in") }
+    }
+
+    /// Defines a keeper. `name` labels its metrics, and `purpose` completes "the keeper keeps failing to".
+    pub fn define(&self, name: &'static str, purpose: impl Into<String>) -> Keeper {
+        Keeper {
+            status: Status::new(name, purpose.into(), self.metrics.of(name), self.reports.clone()),
+            site: self.clone(),
+            events: Vec::new(),
+            woken: Arc::default(),
+            delay: None,
+            pace: Duration::ZERO,
+            retry: Retry::up_to(Duration::from_secs(60)),
+        }
+    }
+
+    /// A note for `godwit health` on each keeper that keeps failing.
+    pub fn failing(&self) -> Vec<Problem> {
+        self.reports.all()
+    }
+
+    /// Panics in a test's build, if the file `panic-in` in the data directory names this keeper.
+    fn panic_if_asked(&self, name: &str) {
+        if cfg!(debug_assertions) && std::fs::read_to_string(&self.panic_file).is_ok_and(|named| named == name) {
+            drop(std::fs::remove_file(&self.panic_file));
+            panic!("a test has asked the keeper `{name}` to panic");
+        }
+    }
+}
+
+/// A keeper that has not been started yet.
+#[must_use]
+pub(super) struct Keeper {
+    site: Keepers,
+    status: Status,
+    events: Vec<BoxStream<'static, ()>>,
+    woken: Arc<Notify>,
+    delay: Option<Duration>,
+    pace: Duration,
+    retry: Retry,
+}
+
+impl Keeper {
+    /// Adds a source of events. All events between two runs count as one.
+    pub fn woken_by(mut self, events: impl Stream<Item = ()> + Send + 'static) -> Self {
+        self.events.push(events.boxed());
+        self
+    }
+
+    /// Sets the least time from the end of a run to a run that an event causes.
+    pub fn paced(self, pace: Duration) -> Self {
+        Self { pace, ..self }
+    }
+
+    /// Delays the first run, which otherwise begins at once.
+    pub fn delayed(self, delay: Duration) -> Self {
+        Self { delay: Some(delay), ..self }
+    }
+
+    /// Replaces the default back-off, which grows from a second to a minute.
+    pub fn retrying(self, retry: Retry) -> Self {
+        Self { retry, ..self }
+    }
+
+    /// An empty set of tasks. The end of each task is an event for this keeper.
+    pub fn tasks<K, T>(&self) -> Tasks<K, T> {
+        Tasks::new(Arc::clone(&self.woken))
+    }
+
+    /// Runs the keeper in a task of its own until the site stops.
+    pub fn spawn<S: Send + 'static>(self, state: S, run: Run<S>) {
+        tokio::spawn(self.attached(state, run));
+    }
+
+    /// Runs the keeper until the site stops, or the returned future is dropped.
+    pub fn attached<S: Send + 'static>(mut self, state: S, run: Run<S>) -> BoxFuture<'static, ()> {
+        let (woken, stopping) = (Arc::clone(&self.woken), self.site.stopping.clone());
+        // The sources are polled during a run too, because one may be queued for a lock that the run needs.
+        let listening = select_all(std::mem::take(&mut self.events)).for_each(move |()| {
+            woken.notify_one();
+            ready(())
+        });
+        let both = futures::future::join(listening, self.repeat(state, run));
+        Box::pin(stopping.run_until_cancelled_owned(both).map(drop))
+    }
+
+    async fn repeat<S>(self, mut state: S, run: Run<S>) {
+        let Self { site, mut status, woken, delay, pace, retry, .. } = self;
+        if let Some(delay) = delay {
+            status.series.timers.inc();
+            sleep(delay).await;
+        }
+        loop {
+            let outcome = run(&mut state).await;
+            let ended = Instant::now();
+            let (next, name) = (status.account(outcome, retry, ended.into_std()), status.name);
+            let event = async {
+                woken.notified().await;
+                // Even an elapsed timer waits for tokio's next millisecond.
+                if ended.elapsed() < pace {
+                    sleep_until(ended + pace).await;
+                }
+                site.panic_if_asked(name);
+            };
+            match next {
+                Next::Idle => event.await,
+                Next::After(pause) => drop(timeout(pause, event).await),
+            }
+        }
+    }
+}
