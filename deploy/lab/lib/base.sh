@@ -3,7 +3,7 @@
 # version that can dump sockets on kernels from 6.16.
 
 # shellcheck source=deploy/lib/debian.sh
-. "$(dirname -- "${BASH_SOURCE[0]}")/../../lib/debian.sh"
+. "${BASH_SOURCE[0]%/*}/../../lib/debian.sh"
 
 BASE_RECIPE=5 # raise when the recipe changes: an older cache is then rebuilt
 BASE_ROOT=$LAB_DIR/base/$BASE_RECIPE

@@ -5,11 +5,11 @@ CGROUP=godwit-$LAB_NAME
 # On cgroup v2: the controllers that the root cgroup had enabled before the first lab enabled more.
 CGROUP_ROOT_BEFORE=$LAB_DIR/root-controllers
 
-cgroup_version() { if [ "$(stat -f -c %T /sys/fs/cgroup)" = cgroup2fs ]; then echo 2; else echo 1; fi; }
+is_cgroup2() { [ -e /sys/fs/cgroup/cgroup.controllers ]; }
 
 # The mounted hierarchies, one directory a line. On a hybrid machine the bare cgroup2 tree holds no controllers: left out.
 cgroup_trees() {
-  if [ "$(cgroup_version)" = 2 ]; then
+  if is_cgroup2; then
     echo /sys/fs/cgroup
   else
     awk '$3 == "cgroup" && $2 ~ "^/sys/fs/cgroup/" { print $2 }' /proc/mounts
@@ -21,14 +21,14 @@ cgroup_make() {
   for tree in $(cgroup_trees); do
     for part in "$CGROUP" "$CGROUP/$1"; do
       mkdir -p "$tree/$part"
-      if [ -e "$tree/$part/cpuset.mems" ] && [ "$(cgroup_version)" = 1 ]; then
+      if [ -e "$tree/$part/cpuset.mems" ] && ! is_cgroup2; then
         cat "$tree/$part/../cpuset.cpus" >"$tree/$part/cpuset.cpus"
         cat "$tree/$part/../cpuset.mems" >"$tree/$part/cpuset.mems"
         echo 1 >"$tree/$part/cgroup.clone_children"
       fi
     done
     # Processes may only sit in leaves of a cgroup2 tree that hands controllers down: the site's own sit in `init`.
-    if [ "$(cgroup_version)" = 2 ]; then
+    if is_cgroup2; then
       mkdir -p "$tree/$CGROUP/$1/init"
       [ -e "$CGROUP_ROOT_BEFORE" ] || cat "$tree/cgroup.subtree_control" >"$CGROUP_ROOT_BEFORE"
       cgroup_delegate "$tree"
@@ -51,28 +51,29 @@ cgroup_delegate() {
 cgroup_enter() {
   local tree
   for tree in $(cgroup_trees); do echo $BASHPID >"$tree/$CGROUP/$1/cgroup.procs"; done
-  export -f cgroup_join cgroup_delegate cgroup_trees cgroup_version
+  export -f cgroup_join cgroup_delegate is_cgroup2
   export CGROUP
   exec unshare --cgroup -- bash -euc '
     cgroup_join "$1"
-    if [ "$(cgroup_version)" = 2 ]; then cgroup_delegate "/sys/fs/cgroup/$CGROUP/$1"; fi
+    if is_cgroup2; then cgroup_delegate "/sys/fs/cgroup/$CGROUP/$1"; fi
     exec "${@:2}"' - "$@"
 }
 
 # cgroup_join SITE: moves the calling shell.
 cgroup_join() {
-  local tree
-  for tree in $(cgroup_trees); do
-    tree=$tree/$CGROUP/$1
-    if [ -d "$tree/init" ] && [ "$(cgroup_version)" = 2 ]; then tree=$tree/init; fi
-    echo $BASHPID >"$tree/cgroup.procs"
-  done
+  local dir
+  if is_cgroup2; then
+    echo $BASHPID >"/sys/fs/cgroup/$CGROUP/$1/init/cgroup.procs"
+  else
+    # The shell has one thread, and a thread that moves itself does not take the kernel's lock on all forks.
+    for dir in /sys/fs/cgroup/*/"$CGROUP/$1"; do echo 0 >"$dir/tasks"; done
+  fi
 }
 
 cgroup_limit() {
   local memory=${MEMORY:-} quota=-1 dir
   [ -z "$CPUS" ] || quota=$(awk -v c="$CPUS" 'BEGIN { printf "%d", c * 100000 }')
-  if [ "$(cgroup_version)" = 2 ]; then
+  if is_cgroup2; then
     dir=/sys/fs/cgroup/$CGROUP/$1
     cgroup_set "$dir/memory.max" "$memory" max
     [ -z "$memory" ] || [ ! -e "$dir/memory.swap.max" ] || echo 0 >"$dir/memory.swap.max"
@@ -98,7 +99,7 @@ cgroup_set() {
 
 cgroup_memory_used() {
   local dir=/sys/fs/cgroup/memory/$CGROUP/$1/memory.usage_in_bytes
-  [ "$(cgroup_version)" = 1 ] || dir=/sys/fs/cgroup/$CGROUP/$1/memory.current
+  ! is_cgroup2 || dir=/sys/fs/cgroup/$CGROUP/$1/memory.current
   cat "$dir" 2>/dev/null || echo 0
 }
 
@@ -106,7 +107,7 @@ cgroup_memory_used() {
 # under way) does not even die of that: it is thawed once the signal is there, so that it runs no instruction more.
 cgroup_kill() {
   local freezer=/sys/fs/cgroup/freezer/$CGROUP/$1 pids
-  if [ "$(cgroup_version)" = 2 ]; then
+  if is_cgroup2; then
     echo 1 >"/sys/fs/cgroup/$CGROUP/$1/cgroup.kill"
     return
   fi

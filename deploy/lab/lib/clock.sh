@@ -20,8 +20,3 @@ clock_command() {
   # In place and at a fixed width, because running daemons have the file mapped.
   printf '%20d\n' "$seconds" 1<>"$RUN/bin/clock-$1"
 }
-
-# clock_environment SITE: the variables for its commands, one on each line; none if its clock was never shifted.
-clock_environment() {
-  [ ! -e "$RUN/bin/clock-$1" ] || printf '%s\n' LD_PRELOAD=/opt/godwit/clock.so "GODWIT_LAB_CLOCK=/opt/godwit/clock-$1"
-}

@@ -19,7 +19,7 @@ die() {
 [[ $LAB_NAME =~ ^[a-z][a-z0-9]{0,8}$ ]] || die "GODWIT_LAB_NAME '$LAB_NAME': a letter and up to 8 letters or digits, lower case"
 [[ $LAB_DIR =~ ^/[A-Za-z0-9/._-]+$ ]] || die "GODWIT_LAB_DIR '$LAB_DIR': an absolute path of letters, digits and / . _ -"
 
-check_root() { [ "$(id -u)" = 0 ] || die "must run as root (namespaces, mounts and cgroups)"; }
+check_root() { [ "$EUID" = 0 ] || die "must run as root (namespaces, mounts and cgroups)"; }
 
 # need COMMAND PACKAGE: collects what is missing, so that one message names all of it.
 need() { command -v "$1" >/dev/null || missing+=("$2"); }

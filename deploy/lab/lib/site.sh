@@ -6,7 +6,7 @@
 site_pid() {
   local pid start stat
   read -r pid start 2>/dev/null <"$RUN/sites/$1/init" || return 1
-  stat=$(cat "/proc/$pid/stat" 2>/dev/null) || return 1
+  read -r stat 2>/dev/null <"/proc/$pid/stat" || return 1
   read -r -a stat <<<"${stat##*) }"
   [ "${stat[19]}" = "$start" ] && [ "${stat[0]}" != Z ] || return 1
   echo "$pid"
