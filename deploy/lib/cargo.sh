@@ -50,15 +50,30 @@ restore_dependencies() {
   ) 7>"$saved.lock" || echo "they cannot be copied, and will be compiled" >&2
 }
 
+# Prints a value for HOST_CXX with which the saved dependencies stay valid: cargo compiles RocksDB and AWS-LC again when the path
+# of .cargo/c++.sh changes. If the script that compiled them is gone or differs, a copy in the cache serves later clones too.
+shared_cxx() {
+  local saved
+  saved=$(cat "$CACHE/dependencies/cxx" 2>/dev/null) || true
+  if [[ -O $saved ]] && cmp -s "$saved" .cargo/c++.sh; then
+    echo "$saved"
+  elif is_cache_writable && install --compare .cargo/c++.sh "$CACHE/c++.sh"; then
+    realpath "$CACHE/c++.sh"
+  else
+    realpath .cargo/c++.sh
+  fi
+}
+
 # Saves this clone's compiled dependencies, unless the cache has those of the same compiler, versions and settings.
 save_dependencies() {
-  local saved=$CACHE/dependencies key
-  key=$({ rustc -V && cat Cargo.lock Cargo.toml .cargo/*; } | sha256sum)
+  local saved=$CACHE/dependencies cxx=${HOST_CXX:-$(realpath .cargo/c++.sh)} key
+  key=$({ rustc -V && echo "$cxx" && cat Cargo.lock Cargo.toml .cargo/*; } | sha256sum)
   [[ $(cat "$saved/key" 2>/dev/null) != "$key" ]] && is_cache_writable || return 0
   (
     flock 7
     rm -rf "$saved"
-    # Without these two files the copy is not used.
-    copy_dependencies "${CARGO_TARGET_DIR:-target}/debug" "$saved" && rustc -V >"$saved/compiler" && echo "$key" >"$saved/key"
+    # Without the last two files the copy is not used.
+    copy_dependencies "${CARGO_TARGET_DIR:-target}/debug" "$saved" && echo "$cxx" >"$saved/cxx" &&
+      rustc -V >"$saved/compiler" && echo "$key" >"$saved/key"
   ) 7>"$saved.lock" || { rm -rf "$saved" && echo "the compiled dependencies cannot be saved in $saved" >&2; }
 }
