@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Builds `godwit` and `godwit-runtime` of a released commit from the git history, and prints their directory.
 #
-#   tests/release.sh COMMIT           the releases are 539b261, bf16ee0 and 78b6a515
+#   tests/release.sh COMMIT           the releases are 539b261, bf16ee0, 78b6a515 and 5fa9fb9b
 #   tests/release.sh --check COMMIT   only checks that the clone has the commit
 #
 # Build the workspace first: the release then reuses its compiled dependencies. The programs have no dashboard,

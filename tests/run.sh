@@ -4,6 +4,7 @@
 #   tests/run.sh                  the default suite, which CI runs
 #   tests/run.sh --no-lab         the same without the demo and the tests that need real sites with container engines
 #   tests/run.sh --full           the default suite, then every part below
+#   tests/run.sh --full --resume  the same without the parts and tests that have passed since they were last begun; takes PARTs too
 #   tests/run.sh --full PART...   only these parts:
 #
 #     slow       the long runs of the simulator, and the other slow tests without a lab
@@ -21,14 +22,16 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 # shellcheck source=deploy/lib/cargo.sh
 . deploy/lib/cargo.sh
+# shellcheck source=tests/progress.sh
+. tests/progress.sh
 
 PARTS=(slow lab faults kubernetes zdtm quotas install package vm-debian13 vm-debian12 vm-kubernetes package-arm64 vm-arm64-16k)
 LAB='(binary(/^lab/) or (binary(released) and test(/^lab::/)))'
 FAULTS='(package(godwit-tests) and test(/^(kill|faults)::/))'
 KUBERNETES='(package(godwit-tests) and test(/^kubernetes::/))'
 # The released commits, which tests/lab/upgrade.rs runs beside this one.
-EARLIER_RELEASES=(539b261 bf16ee0)
-LAST_RELEASE=78b6a515
+EARLIER_RELEASES=(539b261 bf16ee0 78b6a515)
+LAST_RELEASE=5fa9fb9b
 target=${CARGO_TARGET_DIR:-target}
 
 # Errors say in words where they come from.
@@ -59,7 +62,15 @@ await_the_rest() {
 }
 trap await_the_rest EXIT
 
+lint_dashboard() {
+  npm --prefix node/dashboard run --silent check
+  npm --prefix node/dashboard run --silent unit
+  # The check generates types that no build reads. Their new date would make cargo compile godwit again.
+  touch -c -r node/dashboard/package.json node/dashboard/src/api{,/schema.d.ts}
+}
+
 lint_sources() {
+  in_background dashboard lint_dashboard
   step "scripts"
   git ls-files -z '*.sh' .ci/run deploy/lab/{lab,kubernetes-node,site-init,test} deploy/package/{postinst,prerm,postrm} |
     xargs -0 shellcheck --external-sources
@@ -68,28 +79,29 @@ lint_sources() {
   "$python" -m ruff check --quiet --no-cache "$example" deploy/{examples/{gpu-check,notices,proxy},lab/gpu} tests/{applications,lab/compose_networks,zdtm}
   "$python" -m ruff format --quiet --no-cache --diff "$example" deploy/{examples/{gpu-check,notices,proxy},lab/gpu} tests/{applications,lab/compose_networks,zdtm}
   "$python" -m mypy --config-file "$example/pyproject.toml" --cache-dir "$target/mypy" "$example" deploy/{examples/{gpu-check,notices,proxy},lab/gpu}
-  step "TypeScript"
-  npm --prefix node/dashboard run --silent check
-  npm --prefix node/dashboard run --silent unit
-  # The check generates types that no build reads. Their new date would make cargo compile godwit again.
-  touch -c -r node/dashboard/package.json node/dashboard/src/api{,/schema.d.ts}
   step "format"
   cargo fmt --all --check
+  await dashboard
 }
 
 lint_crates() {
   # Incremental compilation slows a first check of the node, and spares a later one no lint.
   local -x CARGO_INCREMENTAL=0
+  # The lints run their own copy of the build script, which would build the dashboard again.
+  local -x GODWIT_DASHBOARD=prebuilt
   step "lints"
   cargo clippy "${SELECTION[@]}" --all-targets --quiet -- -D warnings
-  # With the same features as clippy, it reuses the metadata of all dependencies.
+  # With clippy's features, and the two variables that `cargo clippy` sets, rustdoc reads the metadata that clippy has written.
+  # Cargo would otherwise check every library of the workspace again.
   step "documentation"
-  RUSTDOCFLAGS="-D warnings" cargo doc "${SELECTION[@]}" --no-deps --lib "${WITH_DEV_FEATURES[@]}" --keep-going --quiet
+  RUSTC_WORKSPACE_WRAPPER=$(rustc --print sysroot)/bin/clippy-driver CLIPPY_ARGS=$(printf %s__CLIPPY_HACKERY__ -D warnings) \
+    RUSTDOCFLAGS="-D warnings" cargo doc "${SELECTION[@]}" --no-deps --lib "${WITH_DEV_FEATURES[@]}" --keep-going --quiet
 }
 
+# Clippy checks the examples that no test runs.
 build() {
   step "build"
-  CARGO_TERM_QUIET=true build_programs --tests --examples
+  CARGO_TERM_QUIET=true build_programs --tests
 }
 
 # nextest runs none. The other two packages enable the workspace's features.
@@ -98,8 +110,9 @@ doc_tests() {
   cargo test --doc --quiet -p godwit -p godwit-client -p godwit-tests -p godwit-released --features godwit-sim/planted
 }
 
-build_earlier_releases() {
-  for commit in "${EARLIER_RELEASES[@]}"; do tests/release.sh "$commit"; done
+build_releases() {
+  local commit
+  for commit in "${EARLIER_RELEASES[@]}" "$LAST_RELEASE"; do tests/release.sh "$commit"; done
 }
 
 prepare_browser() {
@@ -164,6 +177,7 @@ prepare_and_test_lab() {
   prepare_browser
   prepare_lab
   if has_kubernetes; then prepare_kubernetes; fi
+  build_images
   deploy/lab/test
 }
 
@@ -182,24 +196,30 @@ demo() {
   rm "$stamp"
 }
 
-# tests FILTER [OPTION...]: a long log gets cut in the middle, so the causes of failures are repeated at its end.
-tests() {
+# with_causes COMMAND...: runs tests. A long log gets cut in the middle, so the causes of failures are repeated at its end.
+with_causes() {
   local log=$target/tests.log
-  if cargo nextest run "${SELECTION[@]}" --profile suite -E "$@" 2>&1 | tee "$log"; then return; fi
+  if "$@" 2>&1 | tee "$log"; then return; fi
   step "what failed; the whole log is $log"
   awk '/^ +(Caused by:|thread .* panicked)/ { more = 5 }
     more-- > 0 || /^ +(FAIL|TIMEOUT|Error: )|FAILED: / { if (!seen[$0]++) print substr($0, 1, 600) }' "$log"
   return 1
 }
 
-# other_tests FILTER: those that the default suite leaves out.
-other_tests() { tests "not default() and ($1)" --ignore-default-filter; }
+# Without --tests, nextest would build the examples.
+SUITE=("${SELECTION[@]}" --tests --profile suite)
+
+# tests FILTER: those of the default suite.
+tests() { with_causes cargo nextest run "${SUITE[@]}" -E "$1"; }
+
+# other_tests PART FILTER: those that the default suite leaves out.
+other_tests() { with_causes remaining_tests "$1" "not default() and ($2)" "${SUITE[@]}" --ignore-default-filter; }
 
 default_suite() {
   local filter='all()' has_history=yes
   prepare_compose
   has_compose || filter+=" and not (binary(local) and test(/^compose::/)) and not test(/^compose_networks::/)"
-  if [[ $lab == no ]]; then
+  if [[ $suite == no-lab ]]; then
     lint_sources
     restore_dependencies
     lint_crates
@@ -222,7 +242,6 @@ default_suite() {
   build
   doc_tests
   save_dependencies
-  build_images
   [[ $has_history == no ]] || await release
   await lab
   demo
@@ -237,11 +256,15 @@ default_suite() {
 part() {
   step "part $1"
   case $1 in
-    slow) build; other_tests "not $LAB" ;;
-    lab) build; prepare_lab; prepare_applications; prepare_services; prepare_s3; build_earlier_releases; other_tests "$LAB and not ($FAULTS or $KUBERNETES)" ;;
-    faults) build; prepare_lab; other_tests "$LAB and $FAULTS" ;;
-    kubernetes) build; prepare_lab; prepare_kubernetes; other_tests "$LAB and $KUBERNETES" ;;
-    zdtm) build; tests/zdtm.sh handoffs; tests/zdtm.sh plain ;;
+    default | no-lab)
+      default_suite
+      has_compose || step "Compose files were NOT COMPARED with Compose: install micromamba, or set GODWIT_COMPOSE to docker-compose"
+      ;;
+    slow) build; other_tests slow "not $LAB" ;;
+    lab) build; prepare_lab; prepare_applications; prepare_services; prepare_s3; build_releases; other_tests lab "$LAB and not ($FAULTS or $KUBERNETES)" ;;
+    faults) build; prepare_lab; other_tests faults "$LAB and $FAULTS" ;;
+    kubernetes) build; prepare_lab; prepare_kubernetes; other_tests kubernetes "$LAB and $KUBERNETES" ;;
+    zdtm) build; once zdtm/handoffs tests/zdtm.sh handoffs; tests/zdtm.sh plain ;;
     quotas) build; tests/vm.sh --quotas ;;
     install) build; tests/install.sh "${SELECTION[@]}" ;;
     package) deploy/package.sh ;;
@@ -251,13 +274,14 @@ part() {
   esac
 }
 
-lab=yes full=no parts=()
+suite=default full=no resume=no parts=()
 for argument in "$@"; do
   case $argument in
-    --no-lab) lab=no ;;
+    --no-lab) suite=no-lab ;;
     --full) full=yes ;;
+    --resume) resume=yes ;;
     -h | --help)
-      sed -n '2,19s/^# \{0,1\}//p' "$0"
+      sed -n '2,20s/^# \{0,1\}//p' "$0"
       exit 0
       ;;
     *)
@@ -270,13 +294,18 @@ for argument in "$@"; do
   esac
 done
 
+if [[ $resume == yes && $full == no ]]; then
+  echo "run.sh: --resume needs --full" >&2
+  exit 2
+fi
+if ((${#parts[@]} == 0)); then
+  parts=("$suite")
+  [[ $full == no ]] || parts+=("${PARTS[@]}")
+fi
+[[ $resume == yes ]] || forget "${parts[@]}"
+
 step "install what is missing"
 tests/setup.sh
 npm --prefix node/dashboard ci --silent --prefer-offline
-if ((${#parts[@]} == 0)); then
-  default_suite
-  has_compose || step "Compose files were NOT COMPARED with Compose: install micromamba, or set GODWIT_COMPOSE to docker-compose"
-  [[ $full == no ]] || parts=("${PARTS[@]}")
-fi
-for name in "${parts[@]}"; do part "$name"; done
+for name in "${parts[@]}"; do once "$name" part "$name"; done
 step "all of it passed"

@@ -16,6 +16,7 @@ mod membership;
 mod messages;
 mod operators;
 mod profiles;
+mod progress;
 mod reads;
 mod rebuild;
 mod requests;
