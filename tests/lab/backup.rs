@@ -1,14 +1,11 @@
 //! `godwit checkpoint` and `godwit restore`.
 
 use anyhow::{Result, ensure};
-use godwit_tests::genesis::Settings;
 use godwit_tests::mesh::Load;
 use godwit_tests::wait::LONG;
 use godwit_tests::{Mesh, Workload};
 
-#[test]
-fn a_backup_restores_memory_and_files_as_a_new_container_and_a_damaged_one_is_refused() -> Result<()> {
-    let mesh = Mesh::in_lab(1, &[], &Settings::usual())?;
+pub fn a_backup_restores_memory_and_files_as_a_new_container_and_a_damaged_one_is_refused(mesh: &Mesh) -> Result<()> {
     let node = mesh.node(1);
     let (original, workload) = mesh.deploy(node, node, &Load { layer_mb: 4, ..Load::new("counter", 16) })?;
     workload.acknowledge(47_114_711)?;

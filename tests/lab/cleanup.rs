@@ -94,13 +94,11 @@ pub fn removals(node: &Node, kind: &str) -> Result<u64> {
 }
 
 /// Two sites of one operator, with the settings that `up` and `join` write: s1 has Docker, and s2 has runc.
-fn both_engines(options: &[&str], settings: Settings) -> Result<Mesh> {
+pub fn both_engines(options: &[&str], settings: Settings) -> Result<Mesh> {
     Mesh::joined_in_lab(options, &[settings.clone(), settings.with("engine", "runc")])
 }
 
-#[test]
-fn images_are_listed_removed_and_pruned_and_logs_are_bounded() -> Result<()> {
-    let mesh = both_engines(&[], Settings::default())?;
+pub fn images_are_listed_removed_and_pruned_and_logs_are_bounded(mesh: &Mesh) -> Result<()> {
     let (docker, runc) = (mesh.node(1), mesh.node(2));
     copy_workload(docker)?;
     make_image(docker, "owners", 1, "docker load -i /tmp/$name.tar")?;
@@ -108,8 +106,8 @@ fn images_are_listed_removed_and_pruned_and_logs_are_bounded() -> Result<()> {
     // In either engine's format these lines take more than 16 MiB.
     deploy(docker, "app:1 --name near -- --log-mb 13")?;
     deploy(docker, "app:1 --name far --site s2 -- --log-mb 13")?;
-    has_a_bounded_log(&mesh, docker, "near", "/var/lib/docker/containers/*/*.log*")?;
-    has_a_bounded_log(&mesh, runc, "far", &format!("{}/engine/runc/containers/*/*/log*", runc.data()))?;
+    has_a_bounded_log(mesh, docker, "near", "/var/lib/docker/containers/*/*.log*")?;
+    has_a_bounded_log(mesh, runc, "far", &format!("{}/engine/runc/containers/*/*/log*", runc.data()))?;
 
     say(docker, "stop far")?;
     let all = ["s1 app:1 uploaded container near", "s1 owners:1 host", "s2 app:1 received container far"];

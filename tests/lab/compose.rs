@@ -68,9 +68,7 @@ fn each_service_moves_under_load_finds_the_others_by_name_and_restarts_when_kill
     Ok(())
 }
 
-#[test]
-fn a_dry_run_refuses_what_the_real_run_does_and_neither_changes_a_container() -> Result<()> {
-    let mesh = Mesh::joined_in_lab(&[], &[Settings::default()])?;
+pub fn a_dry_run_refuses_what_the_real_run_does_and_neither_changes_a_container(mesh: &Mesh) -> Result<()> {
     let node = mesh.node(1);
     workload::load_image(node.site())?;
     let app = format!("image: '{}'", workload::IMAGE);

@@ -17,31 +17,29 @@ fn write(mesh: &Mesh, keys: &str, rest: &str) -> Result<String> {
     mesh.node(1).put("/tmp/compose.yaml", file.as_bytes()).map(|()| file)
 }
 
-#[test]
-fn a_key_is_honoured_or_refused_until_its_loss_is_accepted() -> Result<()> {
-    let mesh = Mesh::joined_in_lab(&[], &[Settings::default()])?;
-    let (node, says) = (mesh.node(1), |script: &str, expected: &str| says(&mesh, script, expected));
-    let plan = |file: String| ended(&mesh, &node.post("/v1/projects/plan", &json!({ "compose": file }).to_string())?);
+pub fn a_key_is_honoured_or_refused_until_its_loss_is_accepted(mesh: &Mesh) -> Result<()> {
+    let (node, says) = (mesh.node(1), |script: &str, expected: &str| says(mesh, script, expected));
+    let plan = |file: String| ended(mesh, &node.post("/v1/projects/plan", &json!({ "compose": file }).to_string())?);
     says(MAKE_IMAGE, "sha256")?;
 
     let lossy = "pids_limit: 9, platform: linux/s390x";
-    let run = plan(write(&mesh, lossy, "")?)?;
+    let run = plan(write(mesh, lossy, "")?)?;
     ensure!(run["state"] == "failed" && run["error"].to_string().contains("services.a.pids_limit"), "{run}");
     says("! godwit apply", "accept_losses: [pids_limit, platform]")?;
     ensure!(node.container("p-a").is_err(), "a refused project runs");
     says("godwit apply --dry-run --accept-losses", "warning: services.a.pids_limit: the service can start any")?;
-    write(&mesh, lossy, "x-godwit: { accept_losses: [pids_limit] }")?;
+    write(mesh, lossy, "x-godwit: { accept_losses: [pids_limit] }")?;
     says("! godwit apply", "accept_losses: [platform]")?;
-    let run = plan(write(&mesh, lossy, "x-godwit: { accept_losses: [pids_limit, a.platform] }")?)?;
+    let run = plan(write(mesh, lossy, "x-godwit: { accept_losses: [pids_limit, a.platform] }")?)?;
     let printed: Value = node.ask(&["apply", "--dry-run", "-f", "/tmp/compose.yaml"])?;
     ensure!(printed[0]["losses"][1]["key"] == "services.a.platform" && run["changes"] == printed, "{run} {printed}");
 
-    write(&mesh, "image: 'localhost:5000/absent', pull_policy: never", "")?;
+    write(mesh, "image: 'localhost:5000/absent', pull_policy: never", "")?;
     says("! godwit apply", "is absent at s1, and `pull_policy` says never")?;
 
     let keys = "pull_policy: never, volumes: [{ type: tmpfs, target: /fixed, read_only: true }], \
         depends_on: { b: { condition: service_healthy, required: false } }";
-    write(&mesh, keys, "  b: *base")?;
+    write(mesh, keys, "  b: *base")?;
     says("godwit apply", "warning: a goes on without p-b")?;
     says("godwit exec p-a cat /proc/mounts", "/fixed tmpfs ro,")
 }

@@ -2,7 +2,6 @@
 
 use anyhow::{Context, Result, ensure};
 use godwit_tests::events::Moment;
-use godwit_tests::genesis::Settings;
 use godwit_tests::wait::LONG;
 use godwit_tests::{Mesh, Node};
 use serde_json::Value;
@@ -17,25 +16,23 @@ const OBEDIENT: &str = "trap 'exit 1' TERM; until [ -s /order ]; do sleep 0.2; d
 /// Reads an endless line into memory.
 const HUNGER: &str = "exec tail /dev/zero";
 
-#[test]
-fn a_kill_for_memory_a_crash_a_loop_and_a_failed_check_differ_from_a_stop() -> Result<()> {
-    let mesh = Mesh::joined_in_lab(&[], &[Settings::default(), Settings::default().with("engine", "runc")])?;
+pub fn a_kill_for_memory_a_crash_a_loop_and_a_failed_check_differ_from_a_stop(mesh: &Mesh) -> Result<()> {
     let (docker, runc) = (mesh.node(1), mesh.node(2));
     docker.site().shell(IMPORT)?;
     deploy(docker, "looping", "--restart always", "exit 3")?;
     deploy(docker, "cache", "--restart on-failure --memory 32m", OBEDIENT)?;
     for (from, to) in [(docker, runc), (runc, docker)] {
-        a_kill_after_a_move_outlasts_the_restart(&mesh, from, to)?;
+        a_kill_after_a_move_outlasts_the_restart(mesh, from, to)?;
     }
-    other_ends_are_told_apart(&mesh, docker, runc)?;
+    other_ends_are_told_apart(mesh, docker, runc)?;
 
     docker.kill()?;
     docker.start()?;
-    let cache = shows(&mesh, docker, "cache", "out of memory")?;
+    let cache = shows(mesh, docker, "cache", "out of memory")?;
     ensure!(cache["ending"]["failures"] == 1, "{cache}");
-    let looping = shows(&mesh, runc, "looping", "crash loop")?;
+    let looping = shows(mesh, runc, "looping", "crash loop")?;
     ensure!(looping["ending"]["exit_code"] == 3 && looping["ending"]["is_problem"] == true, "{looping}");
-    has_metric(&mesh, docker, "godwit_containers_failing{kind=\"crash-loop\"} 1")?;
+    has_metric(mesh, docker, "godwit_containers_failing{kind=\"crash-loop\"} 1")?;
     let problems: Value = serde_json::from_str(&runc.get("/v1/problems")?)?;
     ensure!(problems[0]["container"] == looping["container"], "{problems}");
 

@@ -24,9 +24,7 @@ fn a_site_without_an_engine_takes_nothing_and_the_others_do() -> Result<()> {
     workload.check(&before)
 }
 
-#[test]
-fn a_container_that_criu_refuses_stays_where_it_is_and_runs() -> Result<()> {
-    let mesh = Mesh::in_lab(4, &[], &Settings::usual())?;
+pub fn a_container_that_criu_refuses_stays_where_it_is_and_runs(mesh: &Mesh) -> Result<()> {
     let (source, gateway) = (mesh.node(1), mesh.node(4));
     let (_, workload) = mesh.deploy(source, gateway, &Load::new("watched", 8))?;
     workload.acknowledge(5)?;

@@ -9,6 +9,8 @@ use godwit_tests::wait::LONG;
 use godwit_tests::{Mesh, Node};
 use serde_json::Value;
 
+use crate::cleanup::both_engines;
+
 const PINNED: &str = r#"
 name: SITE
 x-idle: &idle { image: cases, user: root, entrypoint: [sleep, infinity], stop_signal: KILL }
@@ -90,20 +92,17 @@ fn fetch(from: &Node, address: impl std::fmt::Display, port: u64) -> Result<Stri
     from.site().shell(&format!("timeout 20 bash -c '{request}'"))
 }
 
-fn with_both_engines() -> Result<Mesh> {
-    let mesh = Mesh::joined_in_lab(&[], &[Settings::default(), Settings::default().with("engine", "runc")])?;
+fn load_image(mesh: &Mesh) -> Result<()> {
     let (docker, runc) = (mesh.node(1), mesh.node(2));
     import(docker, &cases::SHELL)?;
     import(runc, &cases::SHELL)?;
-    runc.site().shell("docker save -o /root/cases.tar cases; godwit load /root/cases.tar")?;
-    Ok(mesh)
+    runc.site().shell("docker save -o /root/cases.tar cases; godwit load /root/cases.tar").map(drop)
 }
 
-#[test]
-fn host_access_pins_and_network_options_move_with_both_engines() -> Result<()> {
-    let mesh = with_both_engines()?;
+pub fn host_access_pins_and_network_options_move_with_both_engines(mesh: &Mesh) -> Result<()> {
+    load_image(mesh)?;
     let (docker, runc) = (mesh.node(1), mesh.node(2));
-    let outcomes = [pinned(&mesh, docker, runc), pinned(&mesh, runc, docker), mobile(&mesh)];
+    let outcomes = [pinned(mesh, docker, runc), pinned(mesh, runc, docker), mobile(mesh)];
     let failures: Vec<_> = outcomes.into_iter().filter_map(Result::err).map(|why| format!("{why:#}")).collect();
     ensure!(failures.is_empty(), "{}", failures.join("\n"));
     refused(docker.say(&["deploy", "--site", "s2", "--device", "/srv/host/sensor", "cases"]), "`deployer_privileges`")
@@ -179,7 +178,8 @@ fn mobile(mesh: &Mesh) -> Result<()> {
 
 #[test]
 fn a_name_server_has_port_53_stops_in_its_own_time_and_keeps_its_address() -> Result<()> {
-    let (mesh, name) = (with_both_engines()?, "names-server");
+    let (mesh, name) = (both_engines(&[], Settings::default())?, "names-server");
+    load_image(&mesh)?;
     let (docker, runc) = (mesh.node(1), mesh.node(2));
     let echoes = |from: &Node, at: &str| {
         from.site().shell(&format!("timeout 5 bash -c 'exec 3<>/dev/udp/{at}/53; echo >&3; head -c 1 <&3'"))

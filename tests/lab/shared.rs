@@ -1,29 +1,74 @@
-//! Non-destructive scenarios share one lab, because starting four sites takes longer than most of them.
+//! Scenarios that leave their sites intact share a mesh, which spares each the start and the end of a lab.
+//!
+//! `GODWIT_SCENARIO=NAME` runs only the scenario of that name.
 
-use anyhow::{Context, Result};
+use std::time::Instant;
+
+use anyhow::{Context, Result, ensure};
 use godwit_tests::genesis::Settings;
 use godwit_tests::wait::LONG;
 use godwit_tests::{Mesh, inspect};
 
-use crate::{modes, moves};
+use crate::{backup, cleanup, compose, compose_keys, endings, failures, host, modes, moves, sleep};
 
-/// A test with its name, for a mesh of four sites without containers.
+/// A test with its name, for a mesh without containers. One that injects a fault is the last of its list, because failed
+/// dumps and restores are excused from then on.
 type Scenario = (&'static str, fn(&Mesh) -> Result<()>);
 
-const SCENARIOS: [Scenario; 5] = [
+/// For four sites with Docker.
+const MOVES: &[Scenario] = &[
     // First, while no site has the image.
     ("stateless", moves::a_stateless_container_starts_anew_at_a_site_that_lacked_its_image),
     ("target", moves::a_container_moves_to_the_named_site_or_not_at_all),
     ("mobility", moves::a_container_follows_its_client_to_the_site_with_the_best_signal),
     ("drain", moves::a_drained_site_is_empty_and_takes_nothing_until_that_ends),
     ("modes", modes::a_container_moves_there_and_back_in_every_mode),
+    ("failures", failures::a_container_that_criu_refuses_stays_where_it_is_and_runs),
+];
+
+/// For a site with Docker and one with runc, with default settings.
+const BOTH_ENGINES: &[Scenario] = &[
+    // First, while the sites have no images.
+    ("cleanup", cleanup::images_are_listed_removed_and_pruned_and_logs_are_bounded),
+    ("sleep", sleep::an_idle_container_sleeps_moves_asleep_and_is_woken_by_a_packet),
+    ("host", host::host_access_pins_and_network_options_move_with_both_engines),
+    ("endings", endings::a_kill_for_memory_a_crash_a_loop_and_a_failed_check_differ_from_a_stop),
+];
+
+/// For a single site with default settings.
+const ONE_SITE: &[Scenario] = &[
+    ("backup", backup::a_backup_restores_memory_and_files_as_a_new_container_and_a_damaged_one_is_refused),
+    ("compose", compose::a_dry_run_refuses_what_the_real_run_does_and_neither_changes_a_container),
+    ("compose_keys", compose_keys::a_key_is_honoured_or_refused_until_its_loss_is_accepted),
 ];
 
 #[test]
 fn containers_move_for_each_reason_and_in_each_mode() -> Result<()> {
-    let mesh = Mesh::in_lab(4, &[], &Settings::usual())?;
-    for (name, scenario) in SCENARIOS {
-        eprintln!("scenario {name}");
+    play(MOVES, || Mesh::in_lab(4, &[], &Settings::usual()))
+}
+
+#[test]
+fn containers_sleep_use_their_host_and_end_with_both_engines() -> Result<()> {
+    play(BOTH_ENGINES, || cleanup::both_engines(&[], Settings::default()))
+}
+
+#[test]
+fn a_single_site_restores_checkpoints_and_checks_compose_files() -> Result<()> {
+    play(ONE_SITE, || Mesh::joined_in_lab(&[], &[Settings::default()]))
+}
+
+fn play(scenarios: &[Scenario], start: fn() -> Result<Mesh>) -> Result<()> {
+    let only = std::env::var("GODWIT_SCENARIO").ok();
+    let is_chosen = |(name, _): &&Scenario| only.as_ref().is_none_or(|only| only == name);
+    let mut all = [MOVES, BOTH_ENGINES, ONE_SITE].into_iter().flatten();
+    ensure!(all.any(|scenario| is_chosen(&scenario)), "GODWIT_SCENARIO names no scenario");
+    let chosen: Vec<_> = scenarios.iter().filter(is_chosen).collect();
+    if chosen.is_empty() {
+        return Ok(());
+    }
+    let (began, mesh) = (Instant::now(), start()?);
+    for (name, scenario) in chosen {
+        eprintln!("scenario {name}, after {} s", began.elapsed().as_secs());
         scenario(&mesh).and_then(|()| remove_containers(&mesh)).with_context(|| format!("scenario {name}"))?;
     }
     Ok(())

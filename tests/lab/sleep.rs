@@ -25,9 +25,7 @@ fn leaves_nothing(mesh: &Mesh) -> Result<()> {
     })
 }
 
-#[test]
-fn an_idle_container_sleeps_moves_asleep_and_is_woken_by_a_packet() -> Result<()> {
-    let mesh = Mesh::joined_in_lab(&[], &[Settings::default(), Settings::default().with("engine", "runc")])?;
+pub fn an_idle_container_sleeps_moves_asleep_and_is_woken_by_a_packet(mesh: &Mesh) -> Result<()> {
     let (docker, runc) = (mesh.node(1), mesh.node(2));
     let load = Load::new("idle", 16).with("--sleep-after", "2s").with("--volume", "/data").with("-p", "8080:8080");
     let (container, workload) = mesh.deploy(docker, runc, &load)?;
@@ -58,7 +56,7 @@ fn an_idle_container_sleeps_moves_asleep_and_is_woken_by_a_packet() -> Result<()
     workload.check(&before)?;
     runc.say(&["sleep", "idle"])?;
     runc.say(&["rm", "--force", "idle"])?;
-    leaves_nothing(&mesh)
+    leaves_nothing(mesh)
 }
 
 const GROUP: &str = "

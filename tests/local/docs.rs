@@ -256,6 +256,11 @@ fn every_page_has_a_row_of_tests_and_the_default_suite_selects_those_of_the_lab(
     let selected: Vec<_> = filter.split("test(/^").filter_map(|rest| Some(rest.split_once("/)")?.0)).collect();
     let tests: Vec<_> = table.split('`').skip(1).step_by(2).filter_map(|code| code.rsplit_once("::")).collect();
     assert!(tests.len() > 20, "only {} tests were found", tests.len());
+    let scenarios = tracked::read("tests/lab/shared.rs");
+    let is_selected = |test: &str| {
+        let test = if scenarios.contains(&format!(" {test}")) { "shared::" } else { test };
+        selected.iter().any(|prefix| test.starts_with(prefix))
+    };
     let mut problems = Vec::new();
     for (module, name) in tests {
         let is_in = |directory: &&str| {
@@ -265,7 +270,7 @@ fn every_page_has_a_row_of_tests_and_the_default_suite_selects_those_of_the_lab(
         let test = format!("{module}::{name}");
         match ["tests/lab", "tests/local", "sim/tests"].into_iter().find(is_in) {
             None => problems.push(format!("there is no test {test}")),
-            Some("tests/lab") if !selected.iter().any(|prefix| test.starts_with(prefix)) => {
+            Some("tests/lab") if !is_selected(&test) => {
                 problems.push(format!("the default suite leaves out {test}"));
             }
             Some(_) => {}
