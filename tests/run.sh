@@ -87,8 +87,6 @@ lint_sources() {
 lint_crates() {
   # Incremental compilation slows a first check of the node, and spares a later one no lint.
   local -x CARGO_INCREMENTAL=0
-  # The lints run their own copy of the build script, which would build the dashboard again.
-  local -x GODWIT_DASHBOARD=prebuilt
   step "lints"
   cargo clippy "${SELECTION[@]}" --all-targets --quiet -- -D warnings
   # With clippy's features, and the two variables that `cargo clippy` sets, rustdoc reads the metadata that clippy has written.
