@@ -190,6 +190,7 @@ pub fn containers() -> Vec<ContainerView> {
         fallback_limits: None,
         pending_since_ms: None,
         waits_for: None,
+        activity: None,
         in_doubt_at: None,
         schedule: None,
         asleep: false,

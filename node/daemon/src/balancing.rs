@@ -25,8 +25,8 @@ pub(super) struct Balancing {
     pub last: watch::Sender<Round>,
     /// Asks for a round.
     pub changed: Arc<Notify>,
-    /// The local containers that are being updated start-first, each with its substitute while that gets their connections.
-    pub substitutes: Mutex<BTreeMap<ContainerId, Option<ContainerId>>>,
+    /// The substitute that gets each container's connections during its update.
+    pub substitutes: Mutex<BTreeMap<ContainerId, ContainerId>>,
 }
 
 impl Balancing {

@@ -21,6 +21,7 @@ use godwit_protocol::actor::Actor;
 use godwit_protocol::handoff::direct::DirectMessage;
 use godwit_protocol::operator::{Home, Mandate, Realm, TenantName};
 use godwit_protocol::record::trust::KeyReplacement;
+use godwit_protocol::sleep::Phase;
 use godwit_protocol::volume::VolumeId;
 use godwit_protocol::{ContainerId, Hash, OperatorId, Signed, SiteId, Time, Verified};
 use parking_lot::Mutex;
@@ -34,6 +35,7 @@ use super::gossip::send_direct;
 use super::mesh_clock::MeshClock;
 use super::metrics::Metrics;
 use super::volume_store::VolumeStore;
+use crate::activity::{Activity, Claim, Claims, Hindrance, Request};
 use crate::keeper::Keepers;
 
 /// The site's shared identity, settings and handles. Reading them never waits for the event loop.
@@ -58,8 +60,7 @@ pub(super) struct SiteContext {
     pub metrics: Metrics,
     pub keepers: Keepers,
     pub disk: Arc<DiskKeeper>,
-    /// The containers that a task of this process is deploying or removing.
-    pub changing: Arc<Mutex<BTreeSet<ContainerId>>>,
+    pub claims: Claims,
     pub balancing: Arc<super::balancing::Balancing>,
     /// Cancelled when the site stops.
     pub stopping: CancellationToken,
@@ -70,6 +71,60 @@ pub(super) struct SiteContext {
 impl SiteContext {
     pub fn sleepers(&self) -> &godwit_containers::containers::Sleepers {
         &self.runtime.sleepers
+    }
+
+    /// Whether the ledger or this site's files show an activity of a container. The claims show further ones.
+    pub fn shows(&self, state: &State, id: &ContainerId, activity: Activity) -> bool {
+        let open = || state.container(id).and_then(|known| known.open);
+        let arrives = || open().and_then(|offer| state.offer(&offer)?.receiver()) == Some(self.me);
+        match activity {
+            Activity::Elsewhere => state.container(id).is_none_or(|known| known.owner != self.me),
+            Activity::Handoff => open().is_some() && !arrives(),
+            Activity::Arrival => arrives(),
+            Activity::Update => state.trial(id).is_some(),
+            Activity::FleetTurn => state.fleet_of(id).is_some_and(|its| its.turns.contains_key(&its.members[id].slot)),
+            Activity::FallingAsleep => self.sleepers().phase(id) == Some(Phase::Falling),
+            Activity::Asleep => self.sleepers().is_asleep(id),
+            Activity::Waking => self.sleepers().phase(id) == Some(Phase::Waking),
+            Activity::Stopped => self.is_stopped(id),
+            Activity::Reboot => self.has_rebooted() && !self.stopped().has(id),
+            Activity::Revival => self.ended().has(id) && !self.stopped().has(id),
+            // Only the event loop knows these.
+            Activity::Ban
+            | Activity::Startup
+            | Activity::EarlyOffer
+            | Activity::Frozen
+            | Activity::Takeover
+            | Activity::HandoffEnd
+            | Activity::PendingChange => false,
+            // These are always claims.
+            Activity::Restore
+            | Activity::StartFirst
+            | Activity::Registration
+            | Activity::Exec
+            | Activity::FileCopy
+            | Activity::Command
+            | Activity::Upkeep => false,
+        }
+    }
+
+    /// Whether a request would go, as far as that is known outside the event loop.
+    pub fn allows(&self, container: &ContainerId, request: Request) -> bool {
+        let state = self.ledger.borrow().clone();
+        let facts = |id: &ContainerId, activity| self.shows(&state, id, activity);
+        self.claims.check(&request.of(*container), &state.group_members(container), &facts).is_ok()
+    }
+
+    /// Claims a container after the event loop has ended.
+    pub fn claim_at_exit(&self, container: ContainerId, request: Request) -> Result<Claim, Hindrance> {
+        let state = self.ledger.borrow().clone();
+        let facts = |id: &ContainerId, activity| self.shows(&state, id, activity);
+        self.claims.grant(&request.of(container), &state.group_members(&container), &facts)
+    }
+
+    /// Whether a user, or the lack of disk space, keeps a container stopped.
+    pub fn is_stopped(&self, container: &ContainerId) -> bool {
+        self.stopped().has(container) || self.disk.has_stopped(container)
     }
 
     /// A member's name, or the beginning of its id.

@@ -6,6 +6,7 @@
 //! This crate is internal, and may change in any release. Programs use the paths that the crate `godwit` re-exports.
 
 mod access;
+mod activity;
 mod admission;
 mod backups;
 mod balancing;
@@ -18,10 +19,12 @@ mod constraints;
 mod context;
 mod disk;
 mod entry;
+#[allow(clippy::disallowed_methods)] // The ledger's recovery is the claim.
 mod failover;
 mod failures;
 mod fleets;
 mod gossip;
+#[allow(clippy::disallowed_methods)] // The ledger's offer is the claim.
 mod handoff;
 mod history;
 mod host;

@@ -6,13 +6,12 @@ mod keepers;
 use godwit_api::view::EndCause;
 use godwit_protocol::site::Load;
 use godwit_protocol::{ContainerId, Event, Millis, SiteId};
+pub(crate) use keepers::{KeeperMetrics, KeeperSeries};
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
-
-pub(crate) use keepers::{KeeperMetrics, KeeperSeries};
 
 /// The `kind` of a failing container that is in a crash loop, whatever its cause.
 pub const CRASH_LOOP: &str = "crash-loop";

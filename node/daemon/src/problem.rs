@@ -15,6 +15,10 @@ const ENGINE_WAIT: Duration = Duration::from_secs(7);
 /// A block time that is less far ahead passes before an operator could act, and no record expires by it.
 const FUTURE_MIN: Millis = Millis(15_000);
 
+/// The warning for the operator of a site that takes no part in handoffs until it has caught up.
+pub const UNAWARE: &str = "this site may have missed what the others decided: its containers keep running, but it \
+     takes no part in handoffs until the others have reported their height and it has caught up";
+
 pub const UNAWARE_REMEDY: &str = "wait a moment; if this persists, check the other sites and the network between them";
 
 pub const LOSS_REMEDY: &str =
@@ -27,6 +31,23 @@ pub fn suspended_remedy(name: &str) -> String {
 
 pub fn stopping() -> ApiProblem {
     ApiProblem::new(Kind::Unavailable, "the site is stopping")
+}
+
+pub fn banned() -> ApiProblem {
+    ApiProblem::new(Kind::Conflict, "a recovery has banned this site, so it runs no containers")
+        .remedy("`godwit health` says how to use this machine again")
+}
+
+pub fn unaware() -> ApiProblem {
+    ApiProblem::new(Kind::Unavailable, UNAWARE).remedy(UNAWARE_REMEDY)
+}
+
+/// The problem of a container that is not this site's.
+pub fn elsewhere(state: &State, container: &ContainerId) -> ApiProblem {
+    let Some(known) = state.container(container) else { return unknown(container) };
+    let owner = state.member(&known.owner).map_or_else(|| known.owner.short(), |member| member.name.to_string());
+    ApiProblem::new(Kind::Conflict, format!("the container is at {owner}"))
+        .remedy("run the command at that site; after `godwit upgrade`, commands reach other sites")
 }
 
 pub fn unmeasured() -> ApiProblem {

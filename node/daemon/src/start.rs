@@ -79,6 +79,7 @@ use super::snapshot::Publisher;
 use super::states::{States, Subscriptions};
 use super::volumes::Volumes;
 use super::{checkpoint_space, kubernetes, load};
+use crate::activity::Claims;
 use crate::chunks;
 use crate::keeper::Keepers;
 
@@ -121,9 +122,11 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
     let base_file = BaseFile::new(&config.run_dir, &founding.mesh());
     let mesh_clock = MeshClock::start(&net, shared_state.subscribe(), base_file);
     let (metrics, stopping) = (Metrics::default(), CancellationToken::new());
+    let claims = Claims::new(runtime.clone());
     let disk_parts = |context: Weak<SiteContext>| DiskParts {
         me,
         warm: warm.clone(),
+        claims: claims.clone(),
         runtime: runtime.clone(),
         ledger: shared_state.subscribe(),
         notices: notices.clone(),
@@ -149,7 +152,7 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
         terms,
         notices: notices.clone(),
         metrics: metrics.clone(),
-        changing: Arc::default(),
+        claims: claims.clone(),
         balancing: Arc::default(),
         stopping,
     });

@@ -26,7 +26,7 @@ pub(super) struct Alone {
 }
 
 impl Site {
-    /// Sets the containers that must not move, because the ledger lacks a change of theirs.
+    /// Sets the containers that must not move, because the site is changing them or the ledger lacks a change of theirs.
     pub fn keep_here(&mut self, containers: BTreeSet<ContainerId>) {
         self.alone.kept = containers;
     }

@@ -172,6 +172,9 @@ pub struct ContainerView {
     /// Why it has not been started since a reboot stopped it, as free text that follows "waits for".
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waits_for: Option<String>,
+    /// The work that keeps other commands from it, such as a restore, as free text that follows its name. Only its own site reports this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub activity: Option<String>,
     /// The name of a site that may have got it before a recovery, and took no part in that. It stays frozen until a reclaim.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub in_doubt_at: Option<String>,

@@ -66,6 +66,9 @@ pub const UNSETTLED: &str = "unsettled";
 /// Markers of those among them that are being removed.
 pub const REMOVALS: &str = "removals";
 
+/// The protection of each new container for which the ledger may not have it yet.
+pub const OWED_PROTECTION: &str = "owed-protection";
+
 /// One store for each container of which this site is the standby.
 pub const STANDBY: &str = "standby";
 

@@ -14,7 +14,7 @@ use godwit_api::error::{ApiProblem, Kind};
 use godwit_config::storage::layout::{HANDOFFS, UPLOADS};
 use godwit_containers::Deployed;
 use godwit_containers::migration::saved::{Saver, Unpacked};
-use godwit_containers::traits::ProtectionOps;
+use godwit_containers::traits::{LifecycleOps, ProtectionOps};
 use godwit_deadline::scaled;
 use godwit_pack::{Sender, Store};
 use godwit_protocol::ContainerId;
@@ -23,6 +23,7 @@ use tokio::task::spawn_blocking;
 use tokio_stream::StreamExt;
 use tokio_util::io::{StreamReader, SyncIoBridge};
 
+use crate::activity::{Claim, Request};
 use crate::disk::{ChargedWriter, GuestDisk, TemporaryCharge};
 use crate::failover::Protector;
 use crate::loop_core::LoopCore;
@@ -31,9 +32,8 @@ use crate::spec;
 
 /// A backup from which a new container is restored.
 pub(crate) struct Restoration {
-    runtime: Arc<dyn ProtectionOps>,
-    staged: StagedBackup,
-    files_only: bool,
+    pub staged: StagedBackup,
+    pub files_only: bool,
 }
 
 fn disk(error: io::Error) -> ApiProblem {
@@ -56,7 +56,7 @@ impl Protector {
         let charge = OptionFuture::from(guest.map(GuestDisk::temporary)).await.transpose()?;
         let (this, growing) = (Arc::clone(self), charge.clone());
         let begin = move |core: &mut LoopCore| {
-            core.check_awake().and_then(|()| core.is_ours_and_at_rest(&container)).map_err(|problem| {
+            let claim = core.claim(container, Request::BackUp).map_err(|problem| {
                 let is_elsewhere = core.ledger.state().container(&container).is_some() && !core.owns(&container);
                 if is_elsewhere {
                     problem.remedy("run the command at that site, or after `godwit login` to it")
@@ -64,10 +64,6 @@ impl Protector {
                     problem
                 }
             })?;
-            if core.ledger.state().trial(&container).is_some() {
-                return Err(ApiProblem::new(Kind::Conflict, "the container is being updated")
-                    .remedy("try again when that has ended: `godwit ps`"));
-            }
             if core.ledger.state().group(&container).is_some() {
                 return Err(ApiProblem::new(
                     Kind::Conflict,
@@ -78,7 +74,7 @@ impl Protector {
             let registered =
                 spec::Registered::of(core.ledger.state(), &container).ok_or_else(|| unknown(&container))?;
             Ok::<_, ApiProblem>(
-                core.in_turn(container, async move { this.save(container, registered, files_only, growing).await }),
+                core.in_turn(claim, async move { this.save(container, registered, files_only, growing).await }),
             )
         };
         let saved = self.event_loop.core(begin).await??.wait().await;
@@ -89,11 +85,6 @@ impl Protector {
             });
         }
         Ok(Download { file: saved?, charge: Box::new(charge) })
-    }
-
-    /// Ends the session with a container's standby until the result is dropped: a page can have only one tracker.
-    pub async fn pause_copies(&self, container: ContainerId) -> Box<dyn Send> {
-        Box::new(self.end_session(container).await)
     }
 
     /// Receives a backup, and checks every blob of it.
@@ -119,10 +110,6 @@ impl Protector {
         spawn_blocking(stage).await.map_err(|error| ApiProblem::failed(&error))?
     }
 
-    pub fn restoration(&self, staged: StagedBackup, files_only: bool) -> Restoration {
-        Restoration { runtime: Arc::clone(&self.runtime), staged, files_only }
-    }
-
     async fn save(
         &self,
         container: ContainerId,
@@ -143,9 +130,9 @@ impl Protector {
         let sender =
             file.try_clone().and_then(|file| Sender::new(Box::new(BufWriter::new(ChargedWriter(file, charge))), None));
         // End the session with the standby first: it tracks dirty pages of the same processes.
-        let (saver, _slot) = (Saver::new(sender.map_err(disk)?), self.end_session(container).await);
+        let (saver, _slot) = (Saver::new(sender.map_err(disk)?), self.pause_copies(container).await);
         let dir = self.context.config.run_dir.join(HANDOFFS).join(format!("saving-{container}"));
-        let saved = self.runtime.save(container, saver.clone(), dir, !files_only).await;
+        let saved = self.context.runtime.save(container, saver.clone(), dir, !files_only).await;
         let finish = move || {
             let root = saved.map_err(|error| match error.cause {
                 godwit_containers::ErrorKind::AlreadyRan { .. } => {
@@ -172,6 +159,7 @@ impl Restoration {
     /// Creates the container with this specification, and brings it up.
     pub async fn run(
         self,
+        claim: &Claim,
         images: &dyn godwit_containers::traits::ImageOps,
         wanted: godwit_containers::Deploy,
     ) -> Result<Deployed, godwit_containers::Error> {
@@ -191,7 +179,7 @@ impl Restoration {
         }
         let with_memory = checkpoint.has_memory() && !self.files_only && wanted.kind == ContainerKind::Stateful;
         let former = std::mem::replace(&mut checkpoint.spec.deploy, wanted).address;
-        self.runtime.recover(Arc::new(checkpoint), former, with_memory).await?;
+        claim.recover(Arc::new(checkpoint), former, with_memory).await?;
         Ok(Deployed { engine_id: String::new(), image })
     }
 }

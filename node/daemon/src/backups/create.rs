@@ -14,7 +14,7 @@ use godwit_config::storage::layout::HANDOFFS;
 use godwit_containers::ErrorKind;
 use godwit_containers::migration::saved::export::local_session;
 use godwit_containers::migration::saved::{Saved, Saver, Unpacked};
-use godwit_containers::traits::ProtectionOps;
+use godwit_containers::traits::{ImageOps, ProtectionOps};
 use godwit_ledger::state::State;
 use godwit_options::clock::now;
 use godwit_protocol::container::Kind as ContainerKind;
@@ -26,6 +26,7 @@ use super::catalog::{DELETION_WAIT, SHORT_ID, escaped, forget, tags};
 use super::manifest::{FORMAT, IMAGES, MANIFEST, Manifest, Member, STATE, VOLUMES};
 use super::restic::{Cause, Restic};
 use super::{Backups, Progress, Scratch, Writer, blocking, local};
+use crate::activity::Request;
 use crate::loop_core::LoopCore;
 use crate::problem::{engine, unknown};
 use crate::spec::{self, Registered};
@@ -51,18 +52,6 @@ impl Summary {
     fn of(output: &str) -> Option<Self> {
         output.lines().find_map(|line| serde_json::from_str(&line[line.find('{')?..]).ok())
     }
-}
-
-/// Checks that nothing else is being done to a container's group.
-pub(super) fn check_at_rest(core: &LoopCore, container: &ContainerId) -> Result<(), ApiProblem> {
-    let leader = core.ledger.state().leader(container);
-    core.check_awake().and_then(|()| core.is_ours_and_at_rest(&leader))?;
-    if core.ledger.state().member_on_trial(&leader).is_some() {
-        return Err(
-            ApiProblem::new(Kind::Conflict, "the container is being updated").remedy("try again when that has ended")
-        );
-    }
-    Ok(())
 }
 
 impl Backups {
@@ -174,11 +163,11 @@ impl Backups {
     ) -> Result<(Saved, State), ApiProblem> {
         let this = Arc::clone(self);
         let begin = move |core: &mut LoopCore| {
-            check_at_rest(core, &container)?;
+            let claim = core.claim(container, Request::BackUp)?;
             let state = core.ledger.state().clone();
             let is_stateful =
                 state.container(&container).is_some_and(|it| it.register.profile.kind == ContainerKind::Stateful);
-            Ok::<_, ApiProblem>(core.in_turn(container, async move {
+            Ok::<_, ApiProblem>(core.in_turn(claim, async move {
                 Ok((this.save(&state.group_members(&container), &pack, with_memory && is_stateful).await?, state))
             }))
         };

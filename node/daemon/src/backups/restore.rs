@@ -2,6 +2,7 @@
 //!
 //! Invariant: a present container is stopped only once the backup is complete on this disk, and its successors are admitted.
 //! Invariant: it is removed only once all its files are kept. A restore that is cut short can be repeated.
+//! Invariant: the restore has a claim on each replaced container before it stops any, and on each successor from its creation.
 
 use std::collections::BTreeMap;
 use std::env::consts::ARCH;
@@ -14,13 +15,14 @@ use godwit_api::view::{Deploy, RestoreBackup, RestoredBackup, RestoredContainer}
 use godwit_config::storage::layout::REPLACED;
 use godwit_containers::containers::kept_name;
 use godwit_containers::migration::saved::Unpacked;
-use godwit_containers::traits::ProtectionOps;
+use godwit_containers::traits::{ImageOps, ProtectionOps, StateOps};
 use godwit_containers::{Deployed, image};
 use godwit_deadline::scaled;
 use godwit_ledger::state::State;
 use godwit_options::clock::now;
 use godwit_protocol::attributes::Attributes;
 use godwit_protocol::fleet::Rule;
+use godwit_protocol::protection::Protection;
 use godwit_protocol::record::failover::FailoverChange;
 use godwit_protocol::{Address, ContainerId, FleetId, ImageId, SiteId};
 use tokio::sync::{mpsc, oneshot};
@@ -28,6 +30,7 @@ use tokio::time::timeout;
 use tracing::{info, warn};
 
 use super::caller::{RestorePlan, progress_to};
+use crate::activity::{Activity, Claim, Request};
 use crate::admission::{Principal, Way};
 use crate::backups::manifest::{IMAGES, Member, STATE, VOLUMES};
 use crate::backups::{Progress, blocking};
@@ -35,8 +38,8 @@ use crate::commands::Commands;
 use crate::commands::execute::privileged;
 use crate::disk::GuestDisk;
 use crate::jobs::is_job;
-use crate::lifecycle::Origin;
 use crate::lifecycle::admission::check_rules;
+use crate::lifecycle::{Lifecycle, Origin};
 use crate::loop_core::{Completion, LoopCore};
 use crate::problem::{engine, stopping};
 use crate::remote::wire::Frame;
@@ -115,14 +118,18 @@ impl Commands {
         let (backup, site_name) = (plan.found.view.clone(), self.context.name_of(&self.context.me));
         let (containers, resumed, kept_aside, notes) = Default::default();
         let mut report = RestoredBackup { backup, site_name, containers, resumed, kept_aside, notes };
+        let (task, mut claims) = (&self.lifecycle.for_one_task(), Vec::new());
+        for container in &plan.replaced {
+            claims.push(task.claim(*container, Request::Restore).await?);
+        }
         let state = self.context.ledger.borrow().clone();
         let protection = plan.replaced.iter().find_map(|id| state.protected(id)).map(|it| it.protection);
-        self.stop_and_copy_aside(&plan.replaced, &mut report).await?;
+        self.stop_and_copy_aside(task, &plan.replaced, &mut report).await?;
         let exchanged = async {
             if let Some(fleet) = plan.replaced.iter().find_map(|id| state.fleet_of(id)) {
-                return self.restore_member(fleet.id, &plan, &files.0, &mut report).await;
+                return self.restore_member(task, fleet.id, &plan, &files.0, &mut report).await;
             }
-            self.remove_replaced(&plan.replaced).await?;
+            self.remove_replaced(task, &plan.replaced).await?;
             self.install_volumes(&plan, &files.0, &mut report).await?;
             let mut members: Vec<_> = plan.manifest.containers.iter().zip(saved).collect();
             // A member needs the one whose network it joins.
@@ -131,9 +138,11 @@ impl Commands {
             });
             let mut created = Vec::new();
             for (member, saved) in members {
-                created.push(self.create_restored(member, saved, &files.0, by).await?);
+                let (claim, one) = self.create_restored(task, (member, saved), &files.0, by, protection).await?;
+                claims.push(claim);
+                created.push(one);
             }
-            self.start_restored(created, !request.files_only, &mut report).await
+            self.start_restored(task, created, !request.files_only, &mut report).await
         };
         if let Err(problem) = exchanged.await {
             warn!(backup = report.backup.backup, %problem, notes = ?report.notes, "a restore has failed");
@@ -146,7 +155,7 @@ impl Commands {
         if let Some(&RestoredContainer { container, .. }) = report.containers.first().filter(|_| protection.is_some())
             && let Err(problem) = self.event_loop.append(FailoverChange::Protect { container, protection }.into()).await
         {
-            report.notes.push(format!("it has no standby until `godwit update --on-site-loss`: {problem}"));
+            report.notes.push(format!("it has no standby yet, and its site keeps trying: {problem}"));
         }
         info!(backup = report.backup.backup, notes = ?report.notes, "restored a backup");
         Ok(report)
@@ -155,13 +164,14 @@ impl Commands {
     /// Exchanges the volumes of this site's member of a fleet, which then creates the member again.
     async fn restore_member(
         &self,
+        task: &Lifecycle,
         fleet: FleetId,
         plan: &RestorePlan,
         files: &Path,
         report: &mut RestoredBackup,
     ) -> Result<(), ApiProblem> {
         let empty_slot = self.fleets.restoring.lock().await;
-        self.remove_replaced(&plan.replaced).await?;
+        self.remove_replaced(task, &plan.replaced).await?;
         self.install_volumes(plan, files, report).await?;
         drop(empty_slot);
         report
@@ -280,6 +290,7 @@ impl Commands {
     /// Stops the containers, and copies the files that their removal would delete. After a failure they run again.
     async fn stop_and_copy_aside(
         &self,
+        task: &Lifecycle,
         replaced: &[ContainerId],
         report: &mut RestoredBackup,
     ) -> Result<(), ApiProblem> {
@@ -288,9 +299,9 @@ impl Commands {
             for &container in replaced.iter().rev() {
                 let state = self.context.runtime.state(container).await.map_err(engine)?;
                 let is_on_schedule =
-                    is_job(&self.context.ledger.borrow(), &container) && !self.context.stopped().has(&container);
+                    is_job(&self.context.ledger.borrow(), &container) && !self.context.is_stopped(&container);
                 if state != godwit_containers::State::Absent {
-                    self.lifecycle.stop(container).await?;
+                    task.stop(container).await?;
                 }
                 ran.extend((state == godwit_containers::State::Running || is_on_schedule).then_some(container));
                 self.context.runtime.copy_aside(container, aside.join(container.short())).await.map_err(engine)?;
@@ -301,7 +312,7 @@ impl Commands {
         if copied.is_err() {
             drop(godwit_containers::disk::remove_tree(&aside).await);
             for container in ran.into_iter().rev() {
-                drop(self.lifecycle.start(container).await);
+                drop(task.start(container).await);
             }
         } else if aside.exists() {
             report.notes.push(format!(
@@ -314,11 +325,11 @@ impl Commands {
     }
 
     /// Removes containers, first those that join another's network.
-    async fn remove_replaced(&self, replaced: &[ContainerId]) -> Result<(), ApiProblem> {
+    async fn remove_replaced(&self, task: &Lifecycle, replaced: &[ContainerId]) -> Result<(), ApiProblem> {
         let mut ordered = replaced.to_vec();
         ordered.sort_by_key(|id| self.context.ledger.borrow().network_provider(id).is_none());
         for container in ordered {
-            self.lifecycle.remove(container, true).await?;
+            task.remove(container, true).await?;
         }
         Ok(())
     }
@@ -352,36 +363,43 @@ impl Commands {
     /// Deploys a member without starting it.
     async fn create_restored(
         &self,
-        member: &Member,
-        mut saved: Unpacked,
+        task: &Lifecycle,
+        (member, mut saved): (&Member, Unpacked),
         files: &Path,
         by: &Principal,
-    ) -> Result<Created, ApiProblem> {
+        protection: Option<Protection>,
+    ) -> Result<(Claim, Created), ApiProblem> {
         let unnamed = volumes_of(member, files)
             .into_iter()
             .filter(|(_, name, _)| name.is_none())
             .map(|(at, _, tree)| (at, tree))
             .collect();
         let (context, (sender, created)) = (Arc::clone(&self.context), oneshot::channel());
+        let (holder, protector) = (task.holder, Arc::clone(&self.protector));
         let origin = Origin::Stopped(Box::new(move |wanted| {
             Box::pin(async move {
                 let (container, image) = (wanted.container, saved.spec.image.clone());
                 let (former, saved) = (std::mem::replace(&mut saved.spec.deploy, wanted).address, Arc::new(saved));
-                context.runtime.create_restored(Arc::clone(&saved), unnamed).await?;
+                let claim = context.claims.impose(container, Activity::Restore, holder);
+                claim.create_restored(Arc::clone(&saved), unnamed).await?;
+                if let Some(Err(problem)) = protection.map(|protection| protector.owe(container, protection)) {
+                    warn!(%container, %problem, "cannot store the container's protection: a crash now would end it");
+                }
                 if let Err(error) = context.stopped().set(&container) {
                     warn!(%container, %error, "cannot mark the container as stopped: its restart policy may start it early");
                 }
-                drop(sender.send((saved, former)));
+                drop(sender.send((claim, (saved, former))));
                 Ok(Deployed { engine_id: String::new(), image })
             })
         }));
-        self.lifecycle.deploy(member.deploy.clone(), Way::Deploy(by.clone()), origin, Attributes::default()).await?;
+        task.deploy(member.deploy.clone(), Way::Deploy(by.clone()), origin, Attributes::default()).await?;
         created.await.map_err(|_| stopping())
     }
 
     /// Resumes the members that ran, or else starts them.
     async fn start_restored(
         &self,
+        task: &Lifecycle,
         mut created: Vec<Created>,
         with_memory: bool,
         report: &mut RestoredBackup,
@@ -398,14 +416,14 @@ impl Commands {
         }
         created.retain(|(saved, _)| !saved.has_exited());
         if with_memory && created.iter().any(|(saved, _)| saved.has_memory()) {
-            match self.lifecycle.resume_restored(created.clone()).await {
+            match task.resume_restored(created.clone()).await {
                 Ok(()) => report.resumed = true,
                 Err(problem) => report.notes.push(format!("its memory cannot be restored here: {problem}")),
             }
         }
         if !report.resumed {
             for (saved, _) in &created {
-                self.lifecycle.start(saved.spec.deploy.container).await?;
+                task.start(saved.spec.deploy.container).await?;
             }
         }
         Ok(())

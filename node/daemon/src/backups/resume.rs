@@ -8,6 +8,7 @@ use godwit_containers::migration::saved::Unpacked;
 use godwit_containers::traits::ProtectionOps;
 use godwit_protocol::Address;
 
+use crate::activity::{Request, StartCause};
 use crate::lifecycle::Lifecycle;
 use crate::loop_core::LoopCore;
 use crate::problem::engine;
@@ -17,17 +18,16 @@ impl Lifecycle {
     pub async fn resume_restored(&self, members: Vec<(Arc<Unpacked>, Address)>) -> Result<(), ApiProblem> {
         let (this, ids): (_, Vec<_>) =
             (self.clone(), members.iter().map(|(one, _)| one.spec.deploy.container).collect());
-        let begin = move |core: &mut LoopCore| {
-            core.is_ours_and_at_rest(&ids[0])?;
-            let inspections: Vec<_> = ids.iter().map(|id| this.inspection(core, *id)).collect();
-            Ok::<_, ApiProblem>(core.in_turn(ids[0], async move {
-                this.context.runtime.resume_restored(members).await.map_err(engine)?;
-                ids.iter().for_each(|id| this.note_start(*id, &Ok(())));
-                join_all(inspections).await;
+        let begun = self.claim_then(ids[0], Request::Start, move |_, core, claim| {
+            let held = claim.clone();
+            let resume = async move { held.resume_restored(members).await };
+            let resuming = this.launch(core, StartCause::Restore, ids.clone(), resume);
+            Ok(core.in_turn(claim, async move {
+                resuming.await.map_err(engine)?;
                 ids.iter().for_each(|id| this.context.stopped().clear(id));
                 Ok(())
             }))
-        };
-        self.event_loop.core(begin).await??.wait().await
+        });
+        begun.await?.wait().await
     }
 }

@@ -16,9 +16,10 @@ use godwit_options::clock::now;
 use godwit_protocol::{ContainerId, Millis, Time};
 
 use super::catalog::forget;
-use super::create::{WITHOUT_LAYER, WITHOUT_MEMORY, check_at_rest};
+use super::create::{WITHOUT_LAYER, WITHOUT_MEMORY};
 use super::restic::{Cause, Restic};
 use super::{Backups, Writer};
+use crate::activity::Request;
 use crate::keeper::{Backoffs, Next, Retry, Tasks, changes};
 use crate::states::States;
 
@@ -153,7 +154,7 @@ impl Backups {
 
     async fn attempt(self: &Arc<Self>, container: ContainerId, schedule: &BackupSchedule) -> Result<(), ApiProblem> {
         let mut writer = self.writer(&schedule.store).await;
-        self.event_loop.core(move |core| check_at_rest(core, &container)).await??;
+        self.event_loop.core(move |core| core.check(&container, Request::BackUp)).await??;
         let store = self.store(Some(&schedule.store))?;
         let (created, lack) = match self.take(container, (&store, &mut writer), schedule.memory, true, &|_, _| ()).await
         {

@@ -125,7 +125,7 @@ fn plan_unenroll(core: &LoopCore, client: ClientId) -> Plan<()> {
 fn plan_bind(core: &LoopCore, container: ContainerId, add: &[ClientId], remove: &[ClientId]) -> Plan<Updated> {
     let known = core.ledger.state().container(&container).ok_or_else(|| unknown(&container))?;
     if known.owner != core.context.me {
-        return Err(core.elsewhere(&container));
+        return Err(crate::problem::elsewhere(core.ledger.state(), &container));
     }
     let clients = rebound(&known.register.clients, add, remove)?;
     let updated = Updated { container, clients: clients.to_vec() };

@@ -32,6 +32,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::Commands;
 use super::exec::{CHUNK, Ticket};
+use crate::activity::Request;
 use crate::disk::GuestDisk;
 use crate::lifecycle::held_volumes::VolumeLock;
 use crate::problem::{engine, stopping};
@@ -124,7 +125,12 @@ impl Commands {
                 .remedy("remove that container, which keeps its volumes, or import under another name"));
         }
         // An `apply` that changes nothing does not fail for a handoff.
-        let ticket = if action == FileAction::Compare { None } else { Some(self.ticket(container).await?) };
+        let only_compares = action == FileAction::Compare;
+        let claim = self
+            .lifecycle
+            .claim(container, if only_compares { Request::KeepAwake } else { Request::CopyFiles })
+            .await?;
+        let ticket = if only_compares { None } else { Some(self.ticket(claim.clone()).await?) };
         let opened = self.context.runtime.file_root(container, volume, path_of(&action)).await;
         let (root, path) = opened.map_err(|error| match error.cause {
             ErrorKind::NotRunning => {

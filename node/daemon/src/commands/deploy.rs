@@ -13,6 +13,8 @@ use godwit_api::operation::{Operation, Target, unexpected};
 use godwit_api::request::Notice;
 use godwit_api::resolve::{Candidate, one};
 use godwit_api::view::{ConstraintsView, ContainerView, Deploy, ImageView, LoadImage};
+use godwit_containers::traits::LifecycleOps;
+use godwit_containers::traits::{ImageOps, LifecycleOps};
 use godwit_options::NEVER_PULL;
 use godwit_options::clock::now;
 use godwit_protocol::attributes::Attributes;
@@ -142,7 +144,7 @@ impl Commands {
         let deploy = staged.deploy.clone();
         constraints::of_deployment(&self.context, &deploy, &self.context.me)
             .map_err(|problem| problem.remedy("restore it at an allowed site, or with `--default-constraints`"))?;
-        let origin = Origin::Backup(Box::new(self.protector.restoration(staged, files_only)));
+        let origin = Origin::Backup(Box::new(crate::backups::Restoration { staged, files_only }));
         let container = self.lifecycle.deploy(deploy, Way::Backup(caller), origin, Attributes::default()).await?;
         self.reads.deployed(&container).await?.ok_or_else(|| unknown(&container))
     }

@@ -13,7 +13,7 @@ use godwit_api::operation::{Operation, Target, unexpected};
 use godwit_api::view::{Base64, Exec, ExecInput, ExecOutput};
 use godwit_containers::ErrorKind;
 use godwit_containers::exec::{ExecSession, ExecSpec, Terminal};
-use godwit_containers::traits::ContainerRuntime;
+use godwit_containers::traits::{ContainerRuntime, LifecycleOps};
 use godwit_deadline::scaled;
 use godwit_protocol::ContainerId;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -23,6 +23,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::Commands;
 use super::execute::privileged;
+use crate::activity::{Claim, Request};
 use crate::admission::{Principal, Way};
 use crate::loop_core::LoopCore;
 use crate::problem::{engine, stopping};
@@ -47,14 +48,16 @@ pub(crate) struct ExecSessions(BTreeMap<ContainerId, (Arc<Semaphore>, Cancellati
 
 /// An exec session's slot and cancellation token, held until the session's processes are gone.
 pub(super) struct Ticket {
+    _claim: Claim,
     _permit: OwnedSemaphorePermit,
     pub handoff: CancellationToken,
 }
 
 impl ExecSessions {
-    fn admit(&mut self, core: &LoopCore, container: ContainerId) -> Result<Ticket, ApiProblem> {
-        core.check_awake()?;
-        core.is_ours_and_at_rest(&container)?;
+    fn admit(&mut self, core: &LoopCore, claim: Claim) -> Result<Ticket, ApiProblem> {
+        let container = claim.container;
+        // A handoff that has begun since the claim would not end this session.
+        core.check(&container, Request::Access)?;
         self.0.retain(|_, (permits, _)| Arc::strong_count(permits) > 1);
         let fresh = || (Arc::new(Semaphore::new(SESSIONS_MAX as usize)), CancellationToken::new());
         let (permits, handoff) = self.0.entry(container).or_insert_with(fresh);
@@ -62,7 +65,7 @@ impl ExecSessions {
             ApiProblem::new(Kind::Conflict, format!("the container has {SESSIONS_MAX} exec sessions"))
                 .remedy("end one of them")
         })?;
-        Ok(Ticket { _permit: permit, handoff: handoff.clone() })
+        Ok(Ticket { _claim: claim, _permit: permit, handoff: handoff.clone() })
     }
 
     /// Ends a container's exec sessions, and blocks its task queue until they are gone, for at most [`ENDING`].
@@ -106,8 +109,8 @@ impl Commands {
         Ok(receiver)
     }
 
-    pub(super) async fn ticket(&self, container: ContainerId) -> Result<Ticket, ApiProblem> {
-        self.event_loop.ask(move |sessions, core| sessions.admit(core, container)).await?
+    pub(super) async fn ticket(&self, claim: Claim) -> Result<Ticket, ApiProblem> {
+        self.event_loop.ask(move |sessions, core| sessions.admit(core, claim)).await?
     }
 
     /// The owner's side: runs a session, and returns its last frame.
@@ -127,9 +130,9 @@ impl Commands {
             stdin: exec.stdin,
             terminal: exec.terminal.map(|size| (size.rows, size.columns)),
         };
-        let ticket = self.ticket(container).await?;
+        let ticket = self.ticket(self.lifecycle.claim(container, Request::Exec).await?).await?;
         // Spawn a task, because a session that is cancelled while it starts must still find and kill its process.
-        let session = run(Arc::clone(&self.context.runtime), container, spec, ticket, inputs, out.clone());
+        let session = run(self.context.runtime.clone(), container, spec, ticket, inputs, out.clone());
         tokio::spawn(session).await.map_err(|_| stopping())?.map(Frame::Exec)
     }
 }

@@ -76,12 +76,6 @@ impl Commands {
             self.event_loop.core(|core| core.check_ledger("a change from another site")).await??;
         }
         let named = container.ok_or_else(|| ApiProblem::new(Kind::Invalid, "the command names no container"));
-        let _awake = match (&operation, container) {
-            (Operation::Exec(_) | Operation::Copy(..), Some(container)) => {
-                Some(self.lifecycle.keep_awake(container).await?)
-            }
-            _ => None,
-        };
         match operation {
             Operation::Sleep => self.answer(self.lifecycle.sleep(named?).await),
             Operation::Wake => self.answer(self.lifecycle.wake(named?).await),

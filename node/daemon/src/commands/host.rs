@@ -9,6 +9,7 @@ use std::path::Path;
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::view::{Deploy, Port, Transport};
 use godwit_containers::ErrorKind;
+use godwit_containers::traits::LifecycleOps;
 use godwit_ledger::state::State;
 use godwit_options::{AnyPort, HostAccess, HostNamespace, RunOptions};
 use godwit_protocol::application::Naming;

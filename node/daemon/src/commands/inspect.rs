@@ -10,6 +10,7 @@ use godwit_checkpoint::inventory::Obstacle;
 use godwit_containers::Movability;
 use godwit_containers::containers::LEFT_TO_HOOK;
 use godwit_containers::network::zone::Reach;
+use godwit_containers::traits::LifecycleOps;
 use godwit_options::clock::now;
 use godwit_protocol::cluster::PodHome;
 use godwit_protocol::device::MoveWay;
@@ -18,6 +19,7 @@ use godwit_protocol::version::FILE_RULES;
 use godwit_protocol::{ContainerId, Millis};
 
 use super::Commands;
+use crate::activity::Request;
 use crate::admission::DefinedBy;
 use crate::problem::{engine, unknown};
 use crate::routing::zones::zone;
@@ -49,7 +51,7 @@ impl Commands {
     }
 
     pub(super) async fn check_here(&self, container: ContainerId, inventory: bool) -> Result<CheckView, ApiProblem> {
-        self.event_loop.core(move |core| core.is_ours_and_at_rest(&container)).await??;
+        self.event_loop.core(move |core| core.check(&container, Request::Access)).await??;
         let (stopped, obstacle) = self.lifecycle.inspect_for_move(container).await?;
         let mut found = match stopped {
             true => Movability::default(),

@@ -14,6 +14,8 @@ use godwit_api::operation::{Operation, Target, unexpected};
 use godwit_api::request::LOG_LINES_MAX;
 use godwit_api::view::{LogItem, LogLine};
 use godwit_containers::containers::pod::PodOps;
+use godwit_containers::traits::StateOps;
+use godwit_containers::traits::{LifecycleOps, StateOps};
 use godwit_containers::{Answer, LogStream, Logs};
 use godwit_deadline::scaled;
 use godwit_ledger::state::State;
@@ -24,6 +26,7 @@ use tokio::time::{Instant, sleep};
 
 use super::Commands;
 use super::lines::{Lines, pass_on};
+use crate::activity::Activity;
 use crate::problem::engine;
 use crate::remote::wire::Frame;
 use crate::remote::{Remote, Session};
@@ -192,7 +195,9 @@ impl Commands {
                 return Frame::End;
             }
             // The next revision continues the log.
-            if self.lifecycle.is_updating(container).await {
+            if self.event_loop.core(move |core| core.owns(&container) && core.has(&container, Activity::Update)).await
+                == Ok(true)
+            {
                 sleep(PAUSE).await;
                 if matches!(self.context.runtime.state(container).await, Ok(godwit_containers::State::Running)) {
                     return Frame::Again;
@@ -200,7 +205,7 @@ impl Commands {
                 continue;
             }
             // A stateless container starts again after an aborted handoff.
-            if self.event_loop.core(move |core| core.site.is_frozen(&container)).await != Ok(true) {
+            if self.event_loop.core(move |core| core.has(&container, Activity::Frozen)).await != Ok(true) {
                 break;
             }
             sleep(PAUSE).await;

@@ -2,6 +2,7 @@
 
 use godwit_api::error::ApiProblem;
 use godwit_api::view::TransferView;
+use godwit_containers::traits::MigrationOps;
 use godwit_options::clock::now;
 use godwit_protocol::ContainerId;
 use godwit_protocol::site::FileBytes;

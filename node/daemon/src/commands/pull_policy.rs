@@ -5,6 +5,7 @@ use std::sync::Arc;
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::view::{Deploy, ImageView, PullImage};
 use godwit_containers::containers::UpdateOps;
+use godwit_containers::traits::LifecycleOps;
 use godwit_options::NEVER_PULL;
 use godwit_options::clock::now;
 

@@ -45,6 +45,7 @@ use tokio::sync::{broadcast, watch};
 use tracing::warn;
 
 use super::metrics::Metrics;
+use crate::activity::Claims;
 use crate::keeper::Keepers;
 
 const LIMIT_REMEDY: &str = "delete files in its containers, or use `godwit rm`, `godwit volume rm` and `godwit rmi`; the site's \
@@ -59,6 +60,7 @@ pub struct DiskParts {
     pub me: SiteId,
     pub warm: WarmStore,
     pub runtime: Arc<LazyRuntime>,
+    pub claims: Claims,
     pub ledger: watch::Receiver<State>,
     pub notices: broadcast::Sender<Notice>,
     pub metrics: Metrics,

@@ -16,6 +16,7 @@ use godwit_protocol::ContainerId;
 use tracing::warn;
 
 use super::{DiskKeeper, FULL_REMEDY, LIMIT_REMEDY, over_limit};
+use crate::activity::Activity;
 
 /// The beginning of each reason for a stop. Other sites tell it from a protection's fault by this.
 pub const STOP_PREFIX: &str = "stopped for disk space: ";
@@ -148,7 +149,8 @@ impl DiskKeeper {
                 tokio::time::sleep(EXIT_POLL).await;
             }
         };
-        drop(tokio::join!(runtime.stop(container), kill));
+        let claim = self.parts.claims.impose(container, Activity::Upkeep, None);
+        drop(tokio::join!(claim.stop(), kill));
         while !matches!(runtime.state(container).await, Ok(State::Ended { .. } | State::Absent)) {
             tokio::time::sleep(EXIT_POLL).await;
         }

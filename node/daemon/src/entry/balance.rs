@@ -61,7 +61,7 @@ impl Balancer {
     pub async fn finish(&mut self, state: &State, open: &[EntryPort], began: Instant) {
         let substitutes = self.context.balancing.substitutes.lock().clone();
         let mut detours: Vec<_> =
-            substitutes.iter().filter_map(|(from, to)| substitute(state, from, &(*to)?, open)).collect();
+            substitutes.iter().filter_map(|(from, to)| substitute(state, from, to, open)).collect();
         detours.extend(self.fleets.iter().filter_map(|(id, candidates)| Some(candidates.detour(state.fleet(id)?))));
         let failure = self.detours.set(&detours).await.err();
         if !std::mem::replace(&mut self.has_failed, failure.is_some())

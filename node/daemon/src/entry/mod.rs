@@ -17,6 +17,7 @@ use godwit_containers::Port;
 use godwit_containers::admission::PortRefusal;
 use godwit_containers::containers::{EntryOps, PortRefusals, taken_ports};
 use godwit_containers::network::entry::{self, EntryPort, EntryRules};
+use godwit_containers::traits::LifecycleOps;
 use godwit_ledger::state::State;
 use godwit_protocol::bounded::List;
 use godwit_protocol::operator::Home;

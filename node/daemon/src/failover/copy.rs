@@ -16,6 +16,8 @@ use std::time::Duration;
 
 use godwit_config::storage::layout::HANDOFFS;
 use godwit_containers::migration::saved::{Saved, Saver};
+use godwit_containers::traits::StateOps;
+use godwit_containers::traits::{ProtectionOps, StateOps};
 use godwit_containers::{ErrorKind, State};
 use godwit_deadline::scaled;
 use godwit_layer::SessionError;
@@ -116,6 +118,11 @@ fn is_engine_silent(cause: &ErrorKind) -> bool {
 }
 
 impl Protector {
+    /// Ends the session with a container's standby until the result is dropped: a page can have only one tracker.
+    pub async fn pause_copies(&self, container: ContainerId) -> Box<dyn Send> {
+        Box::new(self.end_session(container).await)
+    }
+
     /// Ends a container's session with its standby. No new session begins while the returned guard is held.
     pub(super) async fn end_session(&self, container: ContainerId) -> OwnedMutexGuard<Option<Session>> {
         let (mut slot, _) = self.sessions.seize(container).await;

@@ -11,8 +11,10 @@ use godwit_protocol::handoff::{Action, Task};
 use godwit_protocol::{ContainerId, Millis};
 
 use super::{FailoverHost, FenceJob, Protector, clocks};
+use crate::activity::StartCause;
 use crate::handoff::{self, Permit};
 use crate::loop_core::LoopCore;
+use crate::routing::tenants::Tenants;
 
 /// How long the start of a protected container waits for a lease.
 const STARTING: Duration = Duration::from_secs(8);
@@ -106,8 +108,30 @@ impl Guard {
 }
 
 impl Protector {
+    /// The start gate: returns once members of one group may run. The caller holds the result until their start has ended.
+    pub async fn open_gate(
+        &self,
+        cause: StartCause,
+        members: &[ContainerId],
+        isolation: Option<&Tenants>,
+    ) -> Result<Vec<std::sync::Arc<()>>, Error> {
+        let steps = cause.steps();
+        let starts: Result<_, Error> =
+            members.iter().filter(|_| steps.checks_disk).map(|id| self.context.disk.begin_start(*id)).collect();
+        let starts = starts?;
+        if let Some(isolation) = isolation {
+            isolation.enforce().await?;
+        }
+        if steps.awaits_lease {
+            for member in members {
+                self.lease_for_start(*member).await?;
+            }
+        }
+        Ok(starts)
+    }
+
     /// Returns once a container may be started: at once unless it is protected.
-    pub async fn lease_for_start(&self, container: ContainerId) -> Result<(), Error> {
+    async fn lease_for_start(&self, container: ContainerId) -> Result<(), Error> {
         let leased = tokio::time::timeout(scaled(STARTING), self.await_lease(container, "start")).await;
         leased.unwrap_or_else(|_| Err(no_lease(container, "start")))?;
         // This site may have passed the container on to another holder since the start was requested.

@@ -12,6 +12,7 @@ mod freshness;
 mod guard;
 mod held_image;
 mod home_spec;
+mod owed;
 mod protect;
 mod readiness;
 mod recover;
@@ -75,8 +76,8 @@ pub(super) struct FailoverHost {
 
 /// The failover's handle, which its tasks and other features use outside the loop.
 pub(super) struct Protector {
-    context: Arc<SiteContext>,
-    event_loop: LoopHandle<FailoverHost>,
+    pub context: Arc<SiteContext>,
+    pub event_loop: LoopHandle<FailoverHost>,
     runtime: Arc<dyn ProtectionOps>,
     images: ImageTransfers,
     stays_stopped: StaysStopped,

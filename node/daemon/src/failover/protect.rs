@@ -11,6 +11,7 @@ use godwit_protocol::version::TAGGED_RULES;
 use godwit_protocol::{ContainerId, Millis};
 
 use super::Protector;
+use crate::activity::Request;
 use crate::loop_core::LoopCore;
 
 /// The protection that a deployment asks for, if the mesh can give it.
@@ -59,7 +60,7 @@ fn plan_protection(
     on_site_loss: Option<OnSiteLoss>,
     every: Option<Millis>,
 ) -> Result<Option<FailoverChange>, ApiProblem> {
-    core.check_awake().and_then(|()| core.is_ours_and_at_rest(&container))?;
+    core.check(&container, Request::Protect)?;
     let state = core.ledger.state();
     let container = state.leader(&container);
     let present = state.protected(&container).map(|protected| protected.protection);
@@ -81,9 +82,12 @@ impl Protector {
         on_site_loss: Option<OnSiteLoss>,
         every: Option<Millis>,
     ) -> Result<(), ApiProblem> {
-        match self.event_loop.core(move |core| plan_protection(core, container, on_site_loss, every)).await?? {
-            Some(change) => self.event_loop.append(change.into()).await.map(drop),
-            None => Ok(()),
+        if let Some(change) =
+            self.event_loop.core(move |core| plan_protection(core, container, on_site_loss, every)).await??
+        {
+            self.event_loop.append(change.into()).await?;
         }
+        self.members(&container).iter().for_each(|member| self.owed().clear(member));
+        Ok(())
     }
 }

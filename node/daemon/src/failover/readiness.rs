@@ -19,6 +19,8 @@ use godwit_containers::containers::taken_ports;
 use godwit_containers::disk::free_bytes;
 use godwit_containers::migration::footprint::Footprint;
 use godwit_containers::migration::saved::Unpacked;
+use godwit_containers::traits::ProtectionOps;
+use godwit_containers::traits::{ImageOps, ProtectionOps};
 use godwit_containers::{Port, Spec};
 use godwit_pack::{Head, Store};
 use godwit_protocol::attributes::{Attributes, Tag};

@@ -14,6 +14,8 @@ use futures::future::try_join_all;
 use godwit_config::storage::layout::{ACTIVATED, STANDBY};
 use godwit_config::storage::markers::Markers;
 use godwit_containers::migration::saved::Unpacked;
+use godwit_containers::traits::MigrationOps;
+use godwit_containers::traits::{LifecycleOps, MigrationOps, ProtectionOps, StateOps};
 use godwit_containers::{Error, ErrorKind, Spec, State};
 use godwit_file::WriteOptions;
 use godwit_ledger::failover::{Input, RecoveryOrder, RecoveryResult};
@@ -30,6 +32,7 @@ use tracing::{info, warn};
 use super::readiness::LACKS_MEMBER;
 use super::revisions::restoration;
 use super::{FailoverHost, Protector, home_spec};
+use crate::activity::StartCause;
 use crate::admission::Way;
 use crate::handoff::Arrival;
 use crate::loop_core::{LoopCore, Step};
@@ -258,7 +261,7 @@ impl Protector {
         if members.iter().any(|member| self.awaits_undo(*member)) {
             return Err(Setback::unclear("its interrupted update is still being rolled back"));
         }
-        isolate(&arrivals[0]).await.map_err(|setback| Setback::unclear(setback.reason))?;
+        self.pass_gate(&arrivals).await.map_err(|setback| Setback::unclear(setback.reason))?;
         let states = self.states(&members).await.map_err(|error| Setback::unclear(error.cause))?;
         for (member, state) in members.iter().zip(&states) {
             if matches!(state, State::Prepared | State::Absent) {
@@ -319,7 +322,7 @@ impl Protector {
     ) -> Result<RecoveryOutcome, Setback> {
         let markers = self.recovering();
         let unless_begun = |reason: String| Setback { reason, may_run: markers.has(&container) };
-        isolate(&arrivals[0]).await.map_err(|setback| unless_begun(setback.reason))?;
+        self.pass_gate(&arrivals).await.map_err(|setback| unless_begun(setback.reason))?;
         let members = members_of(&arrivals);
         let states = self.states(&members).await.map_err(|error| unless_begun(error.cause.to_string()))?;
         if State::are_up(&states) {
@@ -409,6 +412,11 @@ impl Protector {
         Ok(RecoveryOutcome::Restarted(Text::clipped(&reason)))
     }
 
+    async fn pass_gate(&self, arrivals: &[Arrival]) -> Result<(), Setback> {
+        let opened = self.open_gate(StartCause::Takeover, &members_of(arrivals), arrivals[0].isolation.as_ref()).await;
+        opened.map(drop).map_err(|error| Setback::certain(chain(&error)))
+    }
+
     async fn start_anew(&self, container: ContainerId, arrivals: Vec<Arrival>) -> Result<(), Setback> {
         let (runtime, saved) = (&self.context.runtime, home_spec::read(&self.context.config.data_dir, container));
         let (number, spec) =
@@ -418,7 +426,7 @@ impl Protector {
         let arrivals =
             arrivals.map_err(|why| Setback::certain(format!("its home has only revision {number}: {why}")))?;
         let arrival = &arrivals[0];
-        isolate(arrival).await?;
+        self.pass_gate(&arrivals).await?;
         check(arrival, &spec)?;
         if runtime.state(container).await? != State::Running {
             let _admitted = arrival.admit(&Way::Restart(container), &spec).map_err(Setback::certain)?;
@@ -429,11 +437,6 @@ impl Protector {
         }
         Ok(())
     }
-}
-
-async fn isolate(arrival: &Arrival) -> Result<(), Setback> {
-    let Some(isolation) = &arrival.isolation else { return Ok(()) };
-    isolation.enforce().await.map_err(|error| Setback::certain(chain(&error)))
 }
 
 fn check(arrival: &Arrival, spec: &Spec) -> Result<(), Setback> {

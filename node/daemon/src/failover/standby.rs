@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use godwit_config::storage::layout::STANDBY;
 use godwit_containers::migration::footprint::Footprint;
+use godwit_containers::traits::ImageOps;
 use godwit_deadline::scaled;
 use godwit_ledger::block::Height;
 use godwit_ledger::failover::Input;

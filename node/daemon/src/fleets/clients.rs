@@ -5,6 +5,7 @@ use godwit_api::operation::VolumeScope;
 use godwit_api::view::Deploy;
 use godwit_config::storage::json;
 use godwit_config::storage::layout::FORMER_CLIENTS;
+use godwit_containers::traits::LifecycleOps;
 use godwit_ledger::fleet::Fleet;
 use godwit_ledger::state::State;
 use godwit_options::SleepAfter;

@@ -9,6 +9,7 @@ use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::view::Deploy;
 use godwit_config::storage::layout::{FLEETS, FORMER_CLIENTS};
 use godwit_containers::State;
+use godwit_containers::traits::StateOps;
 use godwit_ledger::fleet::{Duty, Fleet, Lane, LocalView, duties};
 use godwit_ledger::state::State as Ledger;
 use godwit_options::clock::now;

@@ -13,6 +13,7 @@ use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::operation::{FleetQuestion, Operation, Target};
 use godwit_api::view::{Deploy, FleetFailure};
 use godwit_containers::containers::UpdateOps;
+use godwit_containers::traits::ImageOps;
 use godwit_deadline::scaled;
 use godwit_ledger::fleet::{Fleet, FleetRevision};
 use godwit_ledger::state::State;

@@ -7,6 +7,8 @@ use futures::future::BoxFuture;
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::operation::revision::TrialOptions;
 use godwit_api::view::{Deploy, Revised};
+use godwit_containers::traits::StateOps;
+use godwit_containers::traits::{LifecycleOps, StateOps};
 use godwit_ledger::fleet::Fleet;
 use godwit_ledger::refusal::Refusal;
 use godwit_protocol::ContainerId;
@@ -19,6 +21,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::spec::start_first_obstacle;
 use super::{Commands, Setback};
+use crate::activity::Request;
 use crate::updates::Failure;
 use crate::updates::attributes::refused;
 
@@ -108,7 +111,7 @@ impl OwnTurn {
         self.fleet.policy().starts_first
             && start_first_obstacle(new).is_none()
             && old.is_ok_and(|old| old.volumes.is_empty() && old.options.named_volumes.is_empty())
-            && !(is_protected || context.stopped().has(&member))
+            && !(is_protected || context.is_stopped(&member))
     }
 
     pub async fn judge(&self, member: ContainerId) -> Result<(), Setback> {
@@ -117,8 +120,7 @@ impl OwnTurn {
         let Deploy { on_site_loss, checkpoint_every_ms, options, .. } = &spec.deploy;
         let updates = fleet.turns.get(slot).is_some_and(|turn| !turn.fills);
         let watch = async {
-            if options.host.schedule.is_some() || site.context.stopped().has(&member) && fleet.newcomer(slot).is_none()
-            {
+            if options.host.schedule.is_some() || site.context.is_stopped(&member) && fleet.newcomer(slot).is_none() {
                 return Ok(());
             }
             // An update in place has had its trial.
@@ -148,9 +150,7 @@ impl OwnTurn {
 
     /// Ends the turn with a failure, unless a reboot, a move or a user has ended the member's process.
     async fn fail(&self, member: ContainerId, Failure { reason, detail, log, .. }: Failure) -> Result<(), Setback> {
-        let context = &self.site.context;
-        let is_at_rest = self.site.event_loop.core(move |core| core.is_ours_and_at_rest(&member).is_ok()).await?;
-        if !is_at_rest || context.has_rebooted() || context.ended().has(&member) || context.stopped().has(&member) {
+        if !self.site.event_loop.core(move |core| core.allows(&member, Request::JudgeTrial)).await? {
             return Err(ApiProblem::new(Kind::Unavailable, format!("the trial was interrupted: {reason}")).into());
         }
         tracing::warn!(fleet = %self.fleet.name, revision = self.revision, reason, "a fleet's member has failed its trial");

@@ -83,8 +83,8 @@ impl Host {
     /// Stores and publishes a change of the provisional state.
     pub(super) fn follow_provisional(&mut self) -> Result<(), Fatal> {
         self.core.ledger.save()?;
+        self.core.keep_claimed_here();
         let Some(touched) = self.core.ledger.provisional_mut().take_touched() else { return Ok(()) };
-        self.core.site.keep_here(self.core.ledger.kept_here());
         self.shared_state.send_replace(self.core.ledger.state().clone());
         // A removed container's successor may have its address.
         let (present, gone): (Vec<_>, Vec<_>) = touched.into_iter().partition(|id| self.core.owns(id));

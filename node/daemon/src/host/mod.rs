@@ -32,8 +32,8 @@ use godwit_ledger::state::State;
 use godwit_net::NetEvent;
 use godwit_protocol::Time;
 use godwit_protocol::handoff::JournalEntry;
-use godwit_protocol::site::Observation;
 use godwit_protocol::site::{self, Load};
+use godwit_protocol::site::{self, Load, Observation};
 pub(super) use neighbours::Neighbours;
 pub(super) use probes::Probes;
 use tokio::signal::unix::{SignalKind, signal};
@@ -181,7 +181,7 @@ impl Host {
             warn!("{}", super::replica::ABSTAINS);
         }
         if !self.core.site.is_awake() {
-            warn!("{}", super::replica::UNAWARE);
+            warn!("{}", super::problem::UNAWARE);
         }
         self.measure();
         self.observe();

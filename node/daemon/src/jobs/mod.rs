@@ -8,6 +8,8 @@ use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::view::{EndCause, JobRunView, JobView};
 use godwit_containers::State;
 use godwit_containers::containers::job::{JobEnd, JobLog, JobLogs, JobRun};
+use godwit_containers::traits::StateOps;
+use godwit_containers::traits::{LifecycleOps, StateOps};
 use godwit_ledger::state::State as Ledger;
 use godwit_options::JobSchedule;
 use godwit_options::clock::now;
@@ -15,9 +17,9 @@ use godwit_protocol::bounded::Text;
 use godwit_protocol::{ContainerId, Time};
 use tracing::{info, warn};
 
+use crate::activity::{Activity, Request};
 use crate::keeper::{Next, Outcome, Retry};
 use crate::lifecycle::autostart::is_certainly_ours;
-use crate::lifecycle::supervisor::may_be_restarted;
 use crate::lifecycle::{Lifecycle, LifecycleHost};
 use crate::loop_core::{Completion, LoopCore};
 use crate::problem::engine;
@@ -41,32 +43,25 @@ impl LifecycleHost {
     fn tend_job(&self, core: &mut LoopCore, container: ContainerId, log: Option<&JobLog>) -> Option<Completion<()>> {
         let (ledger, this) = (core.ledger.state(), self.handle.clone());
         let schedule: JobSchedule = ledger.container_attributes(&container).get()?;
-        // After a reboot, an open run tells which jobs to start again.
-        if core.is_ours_and_at_rest(&container).is_err()
-            || self.is_updating(core, &container)
-            || core.context.has_rebooted()
-        {
-            return None;
-        }
+        let claim = core.try_claim(&Request::TendJob.of(container)).ok()?;
         // A clock that is behind the last block is the wrong one.
         let time = now().max(ledger.time());
         let Some(log) = log.filter(|log| !log.is_outdated(&schedule, time)) else {
-            return Some(core.in_turn(container, async move { this.plan_job(container, schedule, time).await }));
+            return Some(core.in_turn(claim, async move { this.plan_job(container, schedule, time).await }));
         };
         if !self.observed.has_ended(&container) {
             return None;
         }
         if log.is_open() {
-            return Some(core.in_turn(container, async move { this.close_run(container).await }));
+            return Some(core.in_turn(claim, async move { this.close_run(container).await }));
         }
-        let is_due =
-            log.is_due(now()) && may_be_restarted(core, &container) && !core.site.is_busy(&ledger.leader(&container));
-        let may_start = if is_due { is_certainly_ours(core, &container) } else { Ok(false) };
-        if !core.context.ended().has(&container) {
+        let run = log.is_due(now()).then(|| core.try_claim(&Request::JobRun.of(container)).ok()).flatten();
+        let may_start = if run.is_some() { is_certainly_ours(core, &container) } else { Ok(false) };
+        if !core.has(&container, Activity::Revival) {
             core.alone.set_waiting(container, may_start.clone().err());
         }
-        let starting = (may_start == Ok(true)).then(|| this.starting(core, container))?;
-        Some(core.in_turn(container, async move {
+        let starting = this.starting(core, run.filter(|_| may_start == Ok(true))?);
+        Some(core.in_turn(claim, async move {
             // An operator's command may have come first in the queue.
             if this.job_logs().get(container).is_some_and(|log| log.is_due(now()) && !log.is_open()) {
                 starting.await.map_err(engine)?;
@@ -169,7 +164,7 @@ impl Lifecycle {
         })?;
         let log = self.job_logs().get(container).unwrap_or_else(|| JobLog::new(schedule.clone(), now()));
         let next = if log.schedule == schedule { log.next } else { schedule.next_after(now()) };
-        let is_stopped = self.context.stopped().has(&container) || self.context.disk.has_stopped(&container);
+        let is_stopped = self.context.is_stopped(&container);
         Ok(JobView { schedule, next_ms: next.filter(|_| !is_stopped), runs: log.runs.iter().map(run_view).collect() })
     }
 }

@@ -17,20 +17,20 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+pub(super) use backoff::{Backoffs, Retry};
+pub(super) use events::{changes, notifications};
 use futures::future::{BoxFuture, ready};
 use futures::stream::{BoxStream, select_all};
 use futures::{FutureExt, Stream, StreamExt};
 use godwit_api::error::ApiProblem;
 use godwit_api::view::Problem;
+use status::{Reports, Status};
+pub(super) use tasks::Tasks;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::metrics::KeeperMetrics;
-pub(super) use backoff::{Backoffs, Retry};
-pub(super) use events::{changes, notifications};
-use status::{Reports, Status};
-pub(super) use tasks::Tasks;
 
 /// The time at which a keeper wants to run again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use godwit_api::acting;
 use godwit_api::operation::{Operation, Target};
 use godwit_api::view::{ContainerView, Deploy, SpecView};
-use godwit_api::{ApiProblem, Kind};
+use godwit_api::{ApiProblem, Kind, acting};
+use godwit_containers::traits::LifecycleOps;
 use godwit_kube::{MobilePod, MobilePodStatus, Scheduling, StandIn};
 use godwit_protocol::ContainerId;
 use godwit_protocol::bounded::List;

@@ -18,6 +18,7 @@ use godwit_protocol::site::{Input, Observation};
 
 use super::status::event;
 use super::{ANSWER, Controller, Failure, RESYNC, repeat_after};
+use crate::activity::Request;
 use crate::keeper::Retry;
 
 /// Interval between two offers of a Pod that must leave.
@@ -79,11 +80,10 @@ impl Controller {
         Ok(containers.iter().map(|one| one.container).filter_map(barred).collect())
     }
 
-    /// The first container of a worker's Pod, if it is this site's and has no open offer.
+    /// The first container of a worker's Pod, if this site may offer it now.
     fn resting_leader(&self, container: &str) -> Option<ContainerId> {
-        let state = self.context.ledger.borrow();
-        let leader = state.leader(&container.parse().ok()?);
-        state.container(&leader).filter(|it| it.owner == self.context.me && it.open.is_none()).map(|_| leader)
+        let leader = self.context.ledger.borrow().leader(&container.parse().ok()?);
+        self.context.allows(&leader, Request::Offer).then_some(leader)
     }
 
     async fn move_away(&self, leader: ContainerId, why: &str) -> Result<(), Failure> {

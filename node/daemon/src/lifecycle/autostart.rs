@@ -13,6 +13,7 @@ use futures::future::{FutureExt, join_all};
 use godwit_config::storage::layout::{BEGUN, ENGINE, HANDOFFS, RESTARTED};
 use godwit_config::storage::markers::Markers;
 use godwit_containers::containers::UpdateJournal;
+use godwit_containers::traits::LifecycleOps;
 use godwit_containers::{ErrorKind, State};
 use godwit_ledger::alone::LISTEN;
 use godwit_ledger::failover::{may_pass_on, yields_after_reboot};
@@ -21,6 +22,7 @@ use tokio::sync::oneshot;
 use tracing::{info, warn};
 
 use super::{Lifecycle, LifecycleHost};
+use crate::activity::{Activity, Claim, Decision, Hindrance, Request};
 use crate::loop_core::LoopCore;
 
 /// The retry interval while a container's ownership is uncertain or the engine is not up.
@@ -118,12 +120,7 @@ impl Lifecycle {
         if core.context.config.revive {
             let event_loop = self.event_loop.clone();
             let revive = move |container, tell| {
-                event_loop.tell(move |host, core| {
-                    // An interrupted update ends first. The dropped sender has the revival try again.
-                    if !host.is_updating(core, &container) {
-                        host.handle.revive(core, container, tell);
-                    }
-                });
+                event_loop.tell(move |host, core| host.handle.revive(core, container, tell));
             };
             let revival = Revival { restarted, ended, revive };
             let protected = core.ledger.state().all_protected().map(|(id, ..)| id).filter(|id| core.owns(id));
@@ -144,18 +141,18 @@ impl Lifecycle {
 
     /// Starts a container that a reboot stopped, if it should run here. Sends `true` on `tell` if no retry is needed.
     fn revive(&self, core: &mut LoopCore, container: ContainerId, tell: oneshot::Sender<bool>) {
-        let is_to_run = is_to_run(core, &container);
-        core.alone.set_waiting(container, is_to_run.clone().err());
-        if is_to_run != Ok(true) {
-            let _ = tell.send(is_to_run.is_ok());
+        let claimed = claim_for_revival(core, container);
+        core.alone.set_waiting(container, claimed.as_ref().err().cloned());
+        let Ok(Some(claim)) = claimed else {
+            let _ = tell.send(claimed.is_ok());
             return;
-        }
+        };
         let leader = core.ledger.state().leader(&container);
         // A group stays once one of its members runs here again.
         if yields_after_reboot(core.ledger.state(), &leader) && !core.runs_a_member(&container) {
             return self.protector.pass_on_after_reboot(core, container, tell);
         }
-        let (starting, name) = (self.starting(core, container), core.history.container(&container));
+        let (starting, name) = (self.starting(core, claim), core.history.container(&container));
         let (passes_on, event_loop) = (may_pass_on(core.ledger.state(), &leader), self.event_loop.clone());
         let ended = core.context.ended();
         core.queue_for(container, async move {
@@ -192,21 +189,18 @@ impl Lifecycle {
     }
 }
 
-/// Whether a container that a reboot stopped should run here. The error names the thing that it waits for.
-fn is_to_run(core: &LoopCore, container: &ContainerId) -> Result<bool, String> {
+/// Claims a container that a reboot stopped, if it should run here. The error names the thing that it waits for.
+fn claim_for_revival(core: &LoopCore, container: ContainerId) -> Result<Option<Claim>, String> {
     // An operator has started the container already, so any exit since then is not due to the reboot.
-    if !core.context.ended().has(container) || core.context.stopped().has(container) && core.doubt(container).is_none()
-    {
-        return Ok(false);
+    if !core.context.ended().has(&container) {
+        return Ok(None);
     }
-    if core.context.changing.lock().contains(container) {
-        return Err("the end of its deployment or removal".to_owned());
+    match core.try_claim(&Request::Revive.of(container)) {
+        Err(Hindrance { activity: Activity::Stopped, .. }) if core.doubt(&container).is_none() => Ok(None),
+        _ if !is_certainly_ours(core, &container)? => Ok(None),
+        Err(Hindrance { decision: Decision::Refuse, .. }) => Ok(None),
+        claimed => claimed.map(Some).map_err(|hindrance| hindrance.activity.words().awaited.to_owned()),
     }
-    if !is_certainly_ours(core, container)? {
-        return Ok(false);
-    }
-    core.is_ours_and_at_rest(container).map_err(|_| "the end of its handoff or takeover".to_owned())?;
-    Ok(!core.context.stopped().has(container))
 }
 
 /// Whether a container is this site's, if that is certain. The error names the thing that it waits for.

@@ -6,10 +6,12 @@ use std::time::Duration;
 
 use godwit_api::error::ApiProblem;
 use godwit_containers::State;
+use godwit_containers::traits::StateOps;
 use godwit_protocol::ContainerId;
 use tracing::warn;
 
 use super::{Lifecycle, LifecycleHost};
+use crate::activity::{Activity, Request};
 use crate::loop_core::LoopCore;
 use crate::problem::{engine, unsaved};
 use crate::replica::Outcome;
@@ -22,7 +24,7 @@ impl LifecycleHost {
     pub fn judge_started_alone(&mut self, core: &mut LoopCore) {
         let marks = core.context.started_alone();
         for container in marks.all() {
-            if core.is_named(&container).is_none() || core.context.changing.lock().contains(&container) {
+            if core.is_named(&container).is_none() || !core.allows(&container, Request::Reconcile) {
                 continue;
             }
             if core.owns(&container) {
@@ -100,7 +102,7 @@ impl Lifecycle {
         }
         self.cancel_update(container).await?;
         if runtime.state(container).await.map_err(engine)? == State::Running {
-            runtime.stop(container).await.map_err(engine)?;
+            self.context.claims.impose(container, Activity::Upkeep, None).stop().await.map_err(engine)?;
         }
         if is_registered { Ok(None) } else { self.protector.set_aside(container).await.map_err(engine) }
     }

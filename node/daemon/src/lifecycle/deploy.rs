@@ -24,6 +24,7 @@ use tokio::sync::oneshot;
 use super::held_volumes::lasting_names;
 use super::variants::VariantSearch;
 use super::{Lifecycle, address, admission};
+use crate::activity::{Activity, Claim};
 use crate::admission::Way;
 use crate::backups::Restoration;
 use crate::failover::{protection_for, remember_home};
@@ -31,6 +32,7 @@ use crate::loop_core::LoopCore;
 use crate::problem::{engine, stopping};
 use crate::routing::tenants::{self, Tenants};
 use crate::routing::{networks, zones};
+use crate::updates::attributes::{derive, with_mode};
 use crate::{constraints, spec, volume_names};
 
 /// The image or backup from which a new container is created.
@@ -108,8 +110,9 @@ impl Lifecycle {
         let plan = self.event_loop.ask(move |host, core| plan(&host.handle, core)).await??;
         let (this, container, (mut reply, answer)) = (self.clone(), plan.wanted.container, oneshot::channel());
         tokio::spawn(acting::inherit(async move {
-            let deployed = this.unsettled().carry_out(container, this.bring_up(plan, origin, &mut reply)).await;
-            drop(volumes);
+            let claim = this.context.claims.impose(container, Activity::Registration, this.holder);
+            let deployed = this.unsettled().carry_out(&claim, this.bring_up(&claim, plan, origin, &mut reply)).await;
+            drop((claim, volumes));
             drop(reply.send(deployed.map(|()| container)));
         }));
         answer.await.map_err(|_| stopping())?
@@ -143,7 +146,7 @@ impl Lifecycle {
     }
 
     /// Creates and starts the container, then registers it. Removes it if the ledger refuses it, or the caller has disconnected.
-    async fn bring_up(&self, plan: Plan, origin: Origin, reply: &mut Reply) -> Result<(), ApiProblem> {
+    async fn bring_up(&self, claim: &Claim, plan: Plan, origin: Origin, reply: &mut Reply) -> Result<(), ApiProblem> {
         let Plan {
             deploy,
             name,
@@ -175,14 +178,15 @@ impl Lifecycle {
         }
         let hold = attributes.get().map(|group| self.hold_group(group, container));
         let _hold = OptionFuture::from(hold).await.transpose()?;
+        protection.map_or(Ok(()), |protection| self.protector.owe(container, protection))?;
         // A restore from a backup is not cancellable: the engine's start of the container would be left waiting.
         let (kept, is_cancellable) = (wanted.clone(), !matches!(origin, Origin::Backup(_) | Origin::Stopped(_)));
         let deploying = async {
             let found = OptionFuture::from(search.as_ref().map(|search| search.resolve(&deploy.image))).await;
             let deployed = match origin {
-                Origin::Named => runtime.deploy(wanted).await,
-                Origin::Image(image) => runtime.deploy_image(wanted, image).await,
-                Origin::Backup(backup) => backup.run(runtime, wanted).await,
+                Origin::Named => claim.deploy(wanted).await,
+                Origin::Image(image) => claim.deploy_image(wanted, image).await,
+                Origin::Backup(backup) => backup.run(claim, runtime, wanted).await,
                 Origin::Stopped(create) => create(wanted).await,
             };
             deployed.map(|deployed| (deployed, found.unwrap_or_default()))
@@ -195,7 +199,7 @@ impl Lifecycle {
         drop(admitted);
         let Some(deployed) = deployed else {
             // Remove the container at once, because a retried deployment needs its ports.
-            runtime.remove(container).await.map_err(engine)?;
+            claim.remove().await.map_err(engine)?;
             return Err(ApiProblem::new(Kind::Unavailable, "the deployment was cancelled: the client disconnected"));
         };
         let (deployed, found) = deployed.map_err(engine)?;
@@ -219,10 +223,10 @@ impl Lifecycle {
         match &registered {
             Ok(()) => {}
             Err(fault) if fault.kind == Kind::Conflict && !self.event_loop.core(|core| core.is_cut_off()).await? => {
-                runtime.remove(container).await.map_err(engine)?;
+                claim.remove().await.map_err(engine)?;
             }
             Err(_) if self.context.stopping.is_cancelled() => {}
-            Err(_) => runtime.stop(container).await.map_err(engine)?,
+            Err(_) => claim.stop().await.map_err(engine)?,
         }
         registered?;
         if attributes.has::<Home>() && !attributes.has::<FleetSlot>() {
@@ -235,10 +239,7 @@ impl Lifecycle {
             return Ok(());
         }
         self.event_loop.append(FailoverChange::Protect { container, protection }.into()).await.map(drop).map_err(
-            |problem| {
-                problem
-                    .remedy("the container runs, and is not protected: `godwit update NAME --on-site-loss` protects it")
-            },
+            |problem| problem.remedy("the container runs, and its site keeps trying to protect it: see `godwit ps`"),
         )
     }
 }
@@ -266,23 +267,9 @@ pub(crate) fn first_attributes(
     attributes: Attributes,
     allowed: &Constraints,
 ) -> Result<Attributes, ApiProblem> {
-    let (state, naming, added) = (core.ledger.state(), spec::naming(deploy), deploy.options.added_capabilities());
-    let urgency = admission::urgency(core, deploy, attributes.get().as_ref())?;
-    let attributes = super::resources::with_reservation(state, attributes, deploy.reservation.into());
+    let (state, urgency) = (core.ledger.state(), admission::urgency(core, deploy, attributes.get().as_ref())?);
     let attributes = urgency.iter().fold(attributes, Attributes::with);
-    let attributes = if naming == Naming::default() { attributes } else { attributes.with(&naming) };
-    let attributes = if added.0 == 0 { attributes } else { attributes.with(&added) };
     let attributes = admission::pod_home(core, deploy).iter().fold(attributes, Attributes::with);
-    let attributes = deploy.options.host.backup.iter().fold(attributes, Attributes::with);
-    let attributes = zones::with_network(state, attributes, deploy.shared_network);
-    let attributes = if deploy.options.pin_reasons().is_empty() { attributes } else { attributes.with(&HostBound) };
-    let attributes = deploy.options.restart_on_drain().iter().fold(attributes, Attributes::with);
-    let attributes = volume_names::attach(attributes, &deploy.options)?;
-    let attributes = constraints::attach(attributes, allowed)?;
-    let attributes = crate::updates::attributes::with_devices(attributes, deploy)?;
-    let attributes = crate::updates::attributes::with_mode(state, attributes, deploy)?;
-    let attributes = crate::updates::attributes::replaced(attributes, deploy.options.host.schedule.clone())?;
-    let attributes = crate::updates::attributes::replaced(attributes, deploy.options.host.sleep_after_ms)?;
-    let attributes = networks::attach(state, attributes, deploy)?;
-    crate::ports::attach(&core.context, attributes, deploy)
+    let attributes = constraints::attach(zones::with_network(state, attributes, deploy.shared_network), allowed)?;
+    derive(core, with_mode(state, attributes, deploy)?, deploy)
 }

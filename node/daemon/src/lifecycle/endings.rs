@@ -9,7 +9,7 @@ use godwit_api::view::{EndCause, Health};
 use godwit_config::storage::layout::ENDINGS;
 use godwit_config::storage::markers::Markers;
 use godwit_containers::monitor::oom::OomLog;
-use godwit_containers::traits::{ExitDetails, ExitOrigin};
+use godwit_containers::traits::{ExitDetails, ExitOrigin, LifecycleOps, StateOps};
 use godwit_containers::{Error, ErrorKind, State};
 use godwit_options::clock::now;
 use godwit_protocol::{Bytes, ContainerId, Epoch, Time};
@@ -17,6 +17,7 @@ use tracing::warn;
 
 use super::ending_book::EndingBook;
 use super::{Lifecycle, LifecycleHost};
+use crate::activity::Request;
 use crate::context::SiteContext;
 use crate::jobs::is_job;
 use crate::loop_core::LoopCore;
@@ -98,7 +99,7 @@ impl Endings {
         };
         let is_judged = known.is_some() && (ordered.is_none() || ordered == known);
         // A handoff stops a stateless container, and never for lack of memory.
-        let may_be_moving = core.is_ours_and_at_rest(&container).is_err() && !details.was_oom_killed;
+        let may_be_moving = !core.allows(&container, Request::Access) && !details.was_oom_killed;
         if is_judged || may_be_moving || !core.site.is_awake() || self.is_excused(core, &container) {
             return;
         }

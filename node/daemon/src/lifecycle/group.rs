@@ -3,6 +3,7 @@
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::view::{Deploy, OnSiteLoss};
 use godwit_containers::network::zone::OperatorNetwork;
+use godwit_containers::traits::LifecycleOps;
 use godwit_ledger::refusal::Refusal;
 use godwit_ledger::state::State;
 use godwit_options::is_name;
@@ -13,6 +14,7 @@ use godwit_protocol::{ContainerId, SiteId};
 use tokio::sync::oneshot;
 
 use super::Lifecycle;
+use crate::activity::{Claim, Request};
 use crate::admission::Way;
 use crate::context::SiteContext;
 use crate::loop_core::LoopCore;
@@ -97,7 +99,7 @@ pub(super) fn check_join(core: &LoopCore, deploy: &Deploy, way: &Way) -> Result<
         return Err(refused(&Refusal::GroupMode(profile.mode)));
     }
     state.check_may_join(&leader).map_err(|refusal| refused(&refusal))?;
-    core.is_ours_and_at_rest(&leader)?;
+    core.check(&leader, Request::Access)?;
     // A member reaches the others' files and loopback, so whoever deploys it needs their privileges.
     let admission = core.context.admission_at(state);
     state.group_members(&leader).iter().try_for_each(|member| {
@@ -157,18 +159,18 @@ impl Lifecycle {
         new: ContainerId,
     ) -> Result<oneshot::Sender<()>, ApiProblem> {
         let (leader, (hold, released), (begin, begun)) = (group.leader, oneshot::channel::<()>(), oneshot::channel());
-        let _awake = self.keep_awake(leader).await?;
-        let queue = move |core: &mut LoopCore| {
-            if leader != new {
-                core.is_ours_and_at_rest(&leader)?;
-            }
+        let queue = move |core: &mut LoopCore, claim: Option<Claim>| {
             core.queue_for(leader, async move {
                 let _ = begin.send(());
                 let _ = released.await;
+                drop(claim);
             });
-            Ok::<_, ApiProblem>(())
+            Ok(())
         };
-        self.event_loop.core(queue).await??;
+        match leader == new {
+            true => self.event_loop.core(|core| queue(core, None)).await??,
+            false => self.claim_then(leader, Request::Join, |_, core, claim| queue(core, Some(claim))).await?,
+        }
         begun.await.map_err(|_| stopping())?;
         if let Some(provider) = group.network {
             let provider = self.context.runtime.inspect(provider).await.map_err(engine)?.deploy;

@@ -19,6 +19,7 @@ use parking_lot::Mutex;
 
 use super::Lifecycle;
 use super::reconcile::{POLL, Progress, SOON};
+use crate::activity::Request;
 use crate::loop_core::Completion;
 use crate::problem::engine;
 
@@ -143,7 +144,7 @@ impl Lifecycle {
         for container in unsettled.marks.all().into_iter().filter(|id| state.container(id).is_none()) {
             let is_removal = unsettled.removals.has(&container);
             // A deployment that is under way has its `VolumeLock`.
-            if !is_removal && self.context.changing.lock().contains(&container) {
+            if !is_removal && !self.context.allows(&container, Request::Reconcile) {
                 continue;
             }
             let deploy = match self.context.runtime.stored_spec(container).await {

@@ -17,12 +17,10 @@ use godwit_protocol::{ContainerId, Millis, OfferId, SiteId};
 use tokio::time::timeout;
 
 use super::Lifecycle;
+use crate::activity::{Activity, Request};
 use crate::loop_core::{LoopCore, TICK};
 use crate::problem::stopping;
 use crate::volume_names;
-
-/// The longest wait for the end of a handoff that is already decided. It is below the API's deadline.
-const SETTLE_WAIT: Millis = Millis(4_000);
 
 /// The longest wait for the size of a container's files. After it the last measurement counts.
 const MEASURING: Duration = Duration::from_millis(500);
@@ -67,15 +65,19 @@ impl Lifecycle {
         destination: Destination,
         loss: Loss,
     ) -> Result<OfferId, ApiProblem> {
-        self.await_settled(container).await?;
+        let allowed = move |core: &mut LoopCore| {
+            check_allowed_to_move(core, &core.ledger.state().leader(&container), destination.site())
+                .and_then(|()| check_may_offer(core))
+        };
+        self.event_loop.core(allowed).await??;
+        // The engine's answers count only once a handoff that is already decided has ended.
+        self.claim(container, Request::Migrate).await?;
         let (is_stopped, obstacle) = self.inspect_for_move(container).await?;
         if let Some(Obstacle { object, remedy, .. }) = obstacle {
             return Err(ApiProblem::new(Kind::Conflict, format!("the container {object}")).remedy(remedy));
         }
-        let offered = self.after_withdrawal(container, move |_, core| {
+        let offered = self.claim_then(container, Request::Migrate, move |_, core, _| {
             let container = core.ledger.state().leader(&container);
-            check_allowed_to_move(core, &container, destination.site())?;
-            check_movable(core, &container)?;
             match loss {
                 Loss::Memory => check_may_restart(core, &container)?,
                 _ if is_stopped => {}
@@ -105,18 +107,16 @@ impl Lifecycle {
     pub async fn inspect_for_move(&self, container: ContainerId) -> Result<(bool, Option<Obstacle>), ApiProblem> {
         let inspections = self.event_loop.ask(move |host, core| {
             let members = core.ledger.state().group_members(&container).into_iter();
-            join_all(
-                members.filter(|id| core.is_ours_and_at_rest(id).is_ok()).map(|id| host.handle.inspection(core, id)),
-            )
+            join_all(members.filter(|id| core.allows(id, Request::Access)).map(|id| host.handle.inspection(core, id)))
         });
         inspections.await?.await;
         self.measure_for_offer(container).await?;
         self.event_loop
             .ask(move |host, core| {
-                if core.is_ours_and_at_rest(&container).is_err() {
+                if !core.allows(&container, Request::Access) {
                     return (false, None);
                 }
-                if core.context.sleepers().is_asleep(&container) {
+                if core.has(&container, Activity::Asleep) {
                     return (true, None);
                 }
                 let is_stopped =
@@ -140,25 +140,15 @@ impl Lifecycle {
         let inputs = all.into_iter().flatten().map(Input::Observed);
         self.event_loop.core(move |core| inputs.for_each(|input| core.enqueue_site_input(input))).await
     }
-
-    /// Waits while a container that has arrived gets its last pages, or one that has stayed is thawed.
-    async fn await_settled(&self, container: ContainerId) -> Result<(), ApiProblem> {
-        let until = now().after(SETTLE_WAIT);
-        while now() < until && self.event_loop.core(move |core| is_settling(core, &container)).await? {
-            tokio::time::sleep(TICK).await;
-        }
-        Ok(())
-    }
 }
 
 fn is_pod(core: &LoopCore, container: &ContainerId) -> bool {
     core.ledger.state().container_attributes(container).has::<PodHome>()
 }
 
-/// Whether a container that has exited may move so. One that awaits its start after a reboot would never get it at the target.
+/// Whether a container that has exited may move so.
 pub(super) fn may_move_stopped(core: &LoopCore, container: &ContainerId) -> bool {
-    let awaits_start = core.context.has_rebooted() || core.context.ended().has(container);
-    !is_pod(core, container) && (!awaits_start || core.context.stopped().has(container))
+    !is_pod(core, container) && core.allows(container, Request::MoveStopped)
 }
 
 fn stopped_obstacle(core: &LoopCore, container: &ContainerId) -> Option<Obstacle> {
@@ -167,10 +157,11 @@ fn stopped_obstacle(core: &LoopCore, container: &ContainerId) -> Option<Obstacle
         ("is stopped, and a Pod moves only while it runs", "start it first")
     } else if state.rules() < FILE_RULES {
         ("is stopped, and this mesh moves only running ones", "start it, or run `godwit upgrade` first")
-    } else if state.group_members(container).iter().all(|member| may_move_stopped(core, member)) {
-        return None;
     } else {
-        ("awaits its start after a reboot", "wait for that, or `godwit stop` it to move it stopped")
+        let hindrance =
+            state.group_members(container).iter().find_map(|id| core.hindrance(id, Request::MoveStopped))?;
+        let words = hindrance.activity.words();
+        (words.state, words.remedy)
     };
     Some(Obstacle::of_container(object, remedy))
 }
@@ -194,13 +185,6 @@ fn check_may_restart(core: &LoopCore, container: &ContainerId) -> Result<(), Api
         return Ok(());
     };
     Err(ApiProblem::new(Kind::Conflict, error).remedy(remedy))
-}
-
-fn is_settling(core: &LoopCore, container: &ContainerId) -> bool {
-    let state = core.ledger.state();
-    let open = state.container(container).and_then(|known| state.offer(&known.open?));
-    core.owns(container)
-        && open.map_or_else(|| core.site.is_busy(&state.leader(container)), |open| open.receiver().is_some())
 }
 
 fn check_destination(core: &LoopCore, destination: Destination) -> Result<(), ApiProblem> {
@@ -244,18 +228,9 @@ fn check_allowed_to_move(core: &LoopCore, id: &ContainerId, prefer: Option<SiteI
     Err(ApiProblem::new(Kind::Conflict, error).remedy("its home can change them: `godwit update --help`"))
 }
 
-fn check_movable(core: &LoopCore, container: &ContainerId) -> Result<(), ApiProblem> {
+fn check_may_offer(core: &LoopCore) -> Result<(), ApiProblem> {
     core.check_awake()?;
-    core.is_ours_and_at_rest(container)?;
     core.check_ledger("a move")?;
-    if core.ledger.kept_here().contains(container) {
-        return Err(ApiProblem::new(Kind::Conflict, "the container has a change that the ledger does not have yet")
-            .remedy("try again once `godwit ps` no longer shows it as pending"));
-    }
-    if let Some(name) = core.ledger.state().member_on_trial(container).map(|id| core.history.container(&id)) {
-        return Err(ApiProblem::new(Kind::Conflict, format!("{name} is being updated"))
-            .remedy(format!("wait for it, or cancel it: `godwit rollback {name}`")));
-    }
     if !core.ledger.state().is_eligible(&core.context.me) {
         return Err(ApiProblem::new(
             Kind::Conflict,

@@ -4,6 +4,7 @@ pub mod address;
 pub mod admission;
 pub(super) mod adoption;
 pub mod autostart;
+mod claiming;
 pub(crate) mod clashes;
 mod deploy;
 mod ending_book;
@@ -11,6 +12,7 @@ mod endings;
 pub mod group;
 pub(crate) mod health_check;
 pub(super) mod held_volumes;
+mod launch;
 pub(super) mod left_volumes;
 mod migrate;
 mod observe;
@@ -38,14 +40,15 @@ use super::context::SiteContext;
 use super::failover::{ProtectionReport, Protector, StaysStopped};
 use super::loop_core::{LoopCore, LoopHandle};
 use super::remote::Remote;
+use crate::activity::{Activity, Holder};
 
 /// The lifecycle's part of the event loop's state.
 pub(super) struct LifecycleHost {
-    handle: Lifecycle,
-    observed: Observations,
+    pub handle: Lifecycle,
+    pub observed: Observations,
     pub endings: Endings,
     pub supervisor: Supervisor,
-    updates: crate::updates::Updates,
+    pub updates: crate::updates::Updates,
     /// The containers that are being stopped because the ledger has refused their pending changes.
     stopping: std::collections::BTreeSet<godwit_protocol::ContainerId>,
     /// The failover's part of this site's report, as of the last [`Self::report`].
@@ -55,16 +58,15 @@ pub(super) struct LifecycleHost {
 /// The lifecycle's handle, by which commands and other features act on local containers.
 #[derive(Clone)]
 pub(super) struct Lifecycle {
-    context: Arc<SiteContext>,
-    event_loop: LoopHandle<LifecycleHost>,
-    protector: Arc<Protector>,
+    pub context: Arc<SiteContext>,
+    pub event_loop: LoopHandle<LifecycleHost>,
+    pub protector: Arc<Protector>,
     remote: Arc<Remote>,
     volume_locks: held_volumes::VolumeLocks,
     failures: reconcile::LastFailures,
-    in_use: crate::sleep::InUse,
-    reserved: crate::sleep::Reserved,
-    /// The leaders of the groups that this process is putting to sleep.
-    falling: Arc<parking_lot::Mutex<std::collections::BTreeSet<godwit_protocol::ContainerId>>>,
+    pub reserved: crate::sleep::Reserved,
+    /// The task for which this handle makes its requests.
+    pub holder: Option<Holder>,
 }
 
 impl LifecycleHost {
@@ -82,6 +84,7 @@ impl LifecycleHost {
         tokio::task::spawn_blocking(move || sweep_kept_volumes(&engine));
         tokio::spawn(async move { handle.finish_removals().await });
         let Lifecycle { protector, remote, .. } = self.handle.clone();
+        Arc::clone(&protector).keep_owed();
         protector.follow_revisions(remote, crate::updates::attributes::covers);
         self.handle.clone().forget_retired();
         self.handle.revive_all(core);
@@ -95,8 +98,8 @@ impl Lifecycle {
         protector: Arc<Protector>,
         remote: Arc<Remote>,
     ) -> Self {
-        let (volume_locks, failures, in_use, reserved, falling) = Default::default();
-        Self { context, event_loop, protector, remote, volume_locks, failures, in_use, reserved, falling }
+        let (volume_locks, failures, reserved) = Default::default();
+        Self { context, event_loop, protector, remote, volume_locks, failures, reserved, holder: None }
     }
 
     fn unsettled(&self) -> Unsettled {
@@ -105,7 +108,7 @@ impl Lifecycle {
             marks: self.context.unsettled(),
             removals: Markers(self.context.config.data_dir.join(REMOVALS)),
             failures: Arc::clone(&self.failures),
-            changing: Arc::clone(&self.context.changing),
+            claims: self.context.claims.clone(),
             runtime,
             event_loop,
         }
@@ -117,12 +120,9 @@ pub(super) fn stays_stopped(event_loop: LoopHandle<LifecycleHost>) -> StaysStopp
     Box::new(move |container, code| {
         let event_loop = event_loop.clone();
         let stays = move |host: &mut LifecycleHost, core: &mut LoopCore| {
-            let is_revived = core.context.ended().has(&container)
-                || core.context.has_rebooted()
-                || host.is_updating(core, &container);
-            core.context.disk.has_stopped(&container)
-                || core.context.stopped().has(&container)
-                || !is_revived && host.supervisor.gives_up(&container, code)
+            let is_revived =
+                [Activity::Reboot, Activity::Revival, Activity::Update].iter().any(|it| core.has(&container, *it));
+            core.has(&container, Activity::Stopped) || !is_revived && host.supervisor.gives_up(&container, code)
         };
         Box::pin(async move { event_loop.ask(stays).await == Ok(true) })
     })

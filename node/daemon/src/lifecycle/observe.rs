@@ -8,12 +8,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use godwit_containers::State;
-use godwit_containers::traits::{ExitDetails, ExitOrigin};
+use godwit_containers::traits::{ExitDetails, ExitOrigin, LifecycleOps, StateOps};
 use godwit_deadline::scaled;
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::{ContainerId, Epoch, site};
 
 use super::{Lifecycle, LifecycleHost};
+use crate::activity::{Activity, Request};
 use crate::failover::ProtectionReport;
 use crate::loop_core::LoopCore;
 use crate::problem::in_time;
@@ -79,7 +80,7 @@ impl Lifecycle {
     /// Returns a future that queries the engine for a container's state, and resolves once the event loop has recorded it.
     pub(super) fn inspection(&self, core: &LoopCore, container: ContainerId) -> impl Future<Output = ()> + use<> {
         let epoch = core.ledger.state().container(&container).map_or(Epoch(0), |known| known.epoch);
-        let was_at_rest = core.site.is_awake() && core.is_ours_and_at_rest(&container).is_ok();
+        let was_at_rest = core.site.is_awake() && core.allows(&container, Request::Access);
         let (runtime, event_loop) = (Arc::clone(&core.context.runtime), self.event_loop.clone());
         async move {
             let asked = Instant::now();
@@ -167,7 +168,7 @@ impl LifecycleHost {
     /// Forgets the observation of a container that a handoff has just resumed. It then counts as running, so a stopped one is inspected.
     pub fn resumed(&mut self, core: &LoopCore, container: ContainerId) {
         self.observed.owned.insert(container, None);
-        if core.context.stopped().has(&container) || core.context.sleepers().is_asleep(&container) {
+        if core.has(&container, Activity::Stopped) || core.has(&container, Activity::Asleep) {
             tokio::spawn(self.handle.inspection(core, container));
         }
     }
@@ -208,16 +209,16 @@ impl LifecycleHost {
         let frozen = Condition::Frozen { offer: known.open };
         let (health, restarts) = self.supervisor.status(&container);
         let condition = match seen.filter(|seen| seen.epoch == known.epoch) {
-            _ if core.site.is_frozen(&container) || core.is_activating(&container) => frozen,
+            _ if core.has(&container, Activity::Frozen) || core.has(&container, Activity::Takeover) => frozen,
             Some(Observation { state: Some(State::Ended { code }), .. }) => Condition::Exited { code: *code },
-            _ if core.context.sleepers().is_asleep(&container) => Condition::Asleep,
+            _ if core.has(&container, Activity::Asleep) => Condition::Asleep,
             Some(Observation { state: Some(State::Running), .. }) | None => {
                 (health.is_some() || restarts > 0).then_some(Condition::Running)?
             }
             // A handoff has made this site the owner, and the container is still being restored.
             Some(Observation { state: Some(State::Prepared), .. }) if known.open.is_some() => frozen,
             // The engine has neither revision for a moment.
-            Some(_) if self.is_updating(core, &container) => Condition::Unknown,
+            Some(_) if core.has(&container, Activity::Update) => Condition::Unknown,
             Some(Observation { state: Some(_), was_at_rest: true, .. }) => Condition::Missing,
             Some(_) => Condition::Unknown,
         };

@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 use tracing::warn;
 
 use super::LifecycleHost;
+use crate::activity::{Claim, Claims, Request};
 use crate::loop_core::{LoopCore, LoopHandle};
 use crate::problem::{engine, unsaved};
 
@@ -39,15 +40,6 @@ pub(super) enum Progress {
     InDoubt,
 }
 
-/// A task's exclusive right to deploy or remove a container.
-struct Changing<'a>(&'a Unsettled, ContainerId);
-
-impl Drop for Changing<'_> {
-    fn drop(&mut self) {
-        self.0.changing.lock().remove(&self.1);
-    }
-}
-
 /// The markers of unfinished deployments and removals, and the handles needed to reconcile them.
 #[derive(Clone)]
 pub struct Unsettled {
@@ -55,7 +47,7 @@ pub struct Unsettled {
     /// The marked containers that were registered, so that no `Register` of theirs is under way.
     pub(super) removals: Markers,
     pub(super) failures: LastFailures,
-    pub(super) changing: Arc<Mutex<BTreeSet<ContainerId>>>,
+    pub(super) claims: Claims,
     pub(super) runtime: Arc<dyn ContainerRuntime>,
     pub(super) event_loop: LoopHandle<LifecycleHost>,
 }
@@ -64,10 +56,10 @@ impl Unsettled {
     /// Runs a deployment or removal under a marker, so that it is reconciled later if it fails or is interrupted.
     pub async fn carry_out(
         self,
-        container: ContainerId,
+        claim: &Claim,
         work: impl Future<Output = Result<(), ApiProblem>>,
     ) -> Result<(), ApiProblem> {
-        let _changing = self.exclusively(container).await;
+        let container = claim.container;
         self.marks.set(&container).map_err(unsaved)?;
         let done = work.await;
         if done.is_ok() {
@@ -79,11 +71,14 @@ impl Unsettled {
         done
     }
 
-    async fn exclusively(&self, container: ContainerId) -> Changing<'_> {
-        while !self.changing.lock().insert(container) {
-            tokio::time::sleep(POLL).await;
+    /// Waits for the container's claim. Only other claims can hinder it, since the ledger need not have the container.
+    async fn claim(&self, container: ContainerId) -> Claim {
+        loop {
+            match self.claims.grant(&Request::Reconcile.of(container), &[], &|_, _| false) {
+                Ok(claim) => return claim,
+                Err(_) => tokio::time::sleep(POLL).await,
+            }
         }
-        Changing(self, container)
     }
 
     fn clear(&self, container: &ContainerId) {
@@ -94,7 +89,7 @@ impl Unsettled {
 
     /// Removes a marked container now, if the ledger lacks it for good: it was retired, or has never started.
     pub(super) async fn finish(self, container: ContainerId) -> Result<Progress, ApiProblem> {
-        let _changing = self.exclusively(container).await;
+        let claim = self.claim(container).await;
         if !self.marks.has(&container) {
             return Ok(Progress::Done);
         }
@@ -107,7 +102,7 @@ impl Unsettled {
         if !is_final || !self.event_loop.core(is_absent).await? {
             return Ok(Progress::InDoubt);
         }
-        self.discard(container).await.map_err(engine)?;
+        Self::discard(&claim).await.map_err(engine)?;
         self.clear(&container);
         Ok(Progress::Done)
     }
@@ -134,16 +129,16 @@ impl Unsettled {
         let mut wait = SOON;
         loop {
             tokio::time::sleep(wait).await;
-            let _changing = self.exclusively(container).await;
+            let claim = self.claim(container).await;
             // A later failure has a task of its own.
             let is_recent = self.failures.lock().get(&container).is_some_and(|at| at.elapsed() < SOON);
             if is_recent || !self.marks.has(&container) {
                 return;
             }
             match self.is_named(container).await {
-                None => self.stop_if_unregistered(container).await,
+                None => self.stop_if_unregistered(&claim).await,
                 Some(true) => return self.clear(&container),
-                Some(false) => match self.discard(container).await {
+                Some(false) => match Self::discard(&claim).await {
                     Ok(()) => return self.clear(&container),
                     Err(error) => {
                         warn!(%container, %error, "the engine may still have a container that is not in the ledger");
@@ -155,21 +150,22 @@ impl Unsettled {
     }
 
     /// Stops a container that a cut-off site has not registered, because no command could reach it.
-    async fn stop_if_unregistered(&self, container: ContainerId) {
+    async fn stop_if_unregistered(&self, claim: &Claim) {
+        let container = claim.container;
         let is_orphan =
             move |core: &mut LoopCore| core.is_cut_off() && core.ledger.state().container(&container).is_none();
         if self.event_loop.core(is_orphan).await == Ok(true)
             && matches!(self.runtime.state(container).await, Ok(State::Running))
-            && let Err(error) = self.runtime.stop(container).await
+            && let Err(error) = claim.stop().await
         {
             warn!(%container, %error, "cannot stop a container whose deployment was interrupted");
         }
     }
 
     /// Not `remove`, which would route the address to this site although another container may have it by now.
-    async fn discard(&self, container: ContainerId) -> Result<(), godwit_containers::Error> {
-        self.runtime.salvage_volumes(container).await?;
-        self.runtime.discard(container, true).await
+    async fn discard(claim: &Claim) -> Result<(), godwit_containers::Error> {
+        claim.salvage_volumes().await?;
+        claim.discard(true).await
     }
 
     async fn is_named(&self, container: ContainerId) -> Option<bool> {
@@ -181,33 +177,19 @@ impl Unsettled {
 mod tests {
     use godwit_api::error::Kind;
     use godwit_config::storage::layout::UNSETTLED;
-    use godwit_containers::Range;
-    use godwit_containers::config::{Config as RuntimeConfig, EngineKind};
-    use godwit_containers::lazy::LazyRuntime;
-    use godwit_containers::network::tunnel::Tunnel;
-    use godwit_protocol::MeshId;
 
     use super::*;
 
     #[tokio::test]
     async fn what_broke_off_is_known_to_the_next_life_and_what_was_done_is_not() {
         let root = tempfile::tempdir().unwrap();
-        let mesh = MeshId([1; 32]);
-        let engine = RuntimeConfig {
-            state: root.path().join("engine"),
-            run: root.path().join("run"),
-            criu: "criu".into(),
-            mesh,
-            range: Range::of(&mesh, [10, 77, 0, 0].into(), 16),
-            tunnel: Tunnel::new().0,
-        };
-        let runtime = Arc::new(LazyRuntime::new(EngineKind::Docker(root.path().join("no-engine.sock")), engine));
+        let runtime = crate::activity::tests::absent_engine(root.path());
         let marks = Markers(root.path().join(UNSETTLED));
         let unsettled = Unsettled {
             marks,
             removals: Markers(root.path().join("removals")),
             failures: Arc::default(),
-            changing: Arc::default(),
+            claims: Claims::new(runtime.clone()),
             runtime,
             event_loop: LoopHandle::new(drop),
         };
@@ -216,9 +198,9 @@ mod tests {
             assert!(unsettled.marks.has(&done), "it was begun before it was written down");
             Ok::<_, ApiProblem>(())
         };
-        unsettled.clone().carry_out(done, work).await.unwrap();
+        unsettled.clone().carry_out(&unsettled.claim(done).await, work).await.unwrap();
         let fault = ApiProblem::new(Kind::Unavailable, "the site is stopping");
-        unsettled.clone().carry_out(broken, async { Err(fault) }).await.unwrap_err();
-        assert_eq!(unsettled.marks.all(), BTreeSet::from([broken]));
+        unsettled.clone().carry_out(&unsettled.claim(broken).await, async { Err(fault) }).await.unwrap_err();
+        assert_eq!(unsettled.marks.all(), [broken].into());
     }
 }

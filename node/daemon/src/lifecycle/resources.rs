@@ -44,8 +44,3 @@ pub(crate) fn check_cpu(engine: &EngineKind, deploy: &Deploy) -> Result<(), ApiP
     }
     Ok(())
 }
-
-pub(super) fn with_reservation(state: &State, attributes: Attributes, reservation: Reservation) -> Attributes {
-    let applies = reservation != Reservation::default() && state.rules() >= RECOVERY_RULES;
-    if applies { attributes.with(&reservation) } else { attributes }
-}

@@ -13,7 +13,7 @@ use futures::future::OptionFuture;
 use godwit_api::view::Health;
 use godwit_containers::State;
 use godwit_containers::containers::pod::{PodRun, lifecycle_of};
-use godwit_containers::traits::ExitOrigin;
+use godwit_containers::traits::{ExitOrigin, LifecycleOps};
 use godwit_options::Restart;
 use godwit_options::clock::now;
 use godwit_protocol::{ContainerId, Epoch, OfferId};
@@ -23,6 +23,7 @@ use tracing::{info, warn};
 use super::LifecycleHost;
 use super::health_check::Checker;
 use super::pod::MemberTask;
+use crate::activity::{Activity, Claim, Request};
 use crate::jobs::is_job;
 use crate::loop_core::LoopCore;
 use crate::states::report::{EARLY_EXITS_MAX, EarlyExit};
@@ -136,7 +137,7 @@ impl LifecycleHost {
             }
             if self.supervisor.watched.contains_key(&container) {
                 self.apply_policy(core, container, observed);
-            } else if core.is_ours_and_at_rest(&container).is_ok() && observed != State::Absent {
+            } else if core.allows(&container, Request::Access) && observed != State::Absent {
                 self.watch(container, epoch);
             }
         }
@@ -144,9 +145,9 @@ impl LifecycleHost {
 
     fn note_early_exit(&mut self, core: &LoopCore, container: ContainerId, code: i64) {
         let Some((offer, arrived)) = self.supervisor.arrivals.remove(&container) else { return };
-        if !core.context.stopped().has(&container)
+        if !core.has(&container, Activity::Stopped)
             && !is_job(core.ledger.state(), &container)
-            && !self.is_updating(core, &container)
+            && !core.has(&container, Activity::Update)
             && self.observed.exit_origin(&container) != Some(ExitOrigin::Elsewhere)
         {
             let after_s = arrived.elapsed().as_secs().saturating_add(1);
@@ -166,7 +167,7 @@ impl LifecycleHost {
     }
 
     fn watch(&mut self, container: ContainerId, epoch: Epoch) {
-        let (runtime, event_loop) = (Arc::clone(&self.handle.context.runtime), self.handle.event_loop.clone());
+        let (runtime, event_loop) = (self.handle.context.runtime.clone(), self.handle.event_loop.clone());
         let (site, is_pod_over) = (self.handle.clone(), self.handle.pod_runs().get(container).map(|_| false));
         let task = async move {
             let options = loop {
@@ -220,17 +221,17 @@ impl LifecycleHost {
             && watch.is_pod_over.is_none()
             && due <= Instant::now()
             && watch.policy.applies(code, watch.restarts)
-            && may_be_restarted(core, &container)
-            && !self.is_updating(core, &container)
+            && let Ok(claim) = core.try_claim(&Request::PolicyStart.of(container))
         {
-            self.restart(core, container, code);
+            self.restart(core, claim, code);
         }
     }
 
-    fn restart(&mut self, core: &mut LoopCore, container: ContainerId, code: i64) {
+    fn restart(&mut self, core: &mut LoopCore, claim: Claim, code: i64) {
+        let container = claim.container;
         self.supervisor.watched.entry(container).and_modify(|watch| watch.phase = Phase::Restarting);
         let (starting, event_loop, name) =
-            (self.handle.starting(core, container), self.handle.event_loop.clone(), core.history.container(&container));
+            (self.handle.starting(core, claim), self.handle.event_loop.clone(), core.history.container(&container));
         core.queue_for(container, async move {
             let started = starting.await;
             match &started {
@@ -251,8 +252,7 @@ impl LifecycleHost {
     /// The start time of a container's current run; `None` if it is stopped, asleep or migrating, and so gets no health check.
     pub(super) fn running_since(&self, core: &LoopCore, container: &ContainerId) -> Option<Instant> {
         let watch = self.supervisor.watched.get(container).filter(|watch| watch.phase == Phase::Running)?;
-        let is_awake = core.context.sleepers().of(container).is_none();
-        (is_awake && core.is_ours_and_at_rest(container).is_ok()).then_some(watch.started)
+        core.allows(container, Request::HealthCheck).then_some(watch.started)
     }
 
     /// Reports the readiness of a Pod's member as its health, and its restarts at all sites.
@@ -275,14 +275,6 @@ impl LifecycleHost {
             self.publish_states(core);
         }
     }
-}
-
-pub(crate) fn may_be_restarted(core: &LoopCore, container: &ContainerId) -> bool {
-    let is_marked = [core.context.stopped(), core.context.ended()].iter().any(|marks| marks.has(container))
-        || core.context.changing.lock().contains(container)
-        || core.context.sleepers().of(container).is_some()
-        || core.context.disk.has_stopped(container);
-    core.site.is_awake() && core.is_ours_and_at_rest(container).is_ok() && !is_marked && !core.context.has_rebooted()
 }
 
 #[cfg(test)]

@@ -20,6 +20,7 @@ use godwit_protocol::record::revision::RevisionChange;
 use godwit_protocol::{ContainerId, Malformed, Message, RecordId, Time};
 
 use super::{Fate, LoopCore, LoopHandle, PendingRecord, TICK};
+use crate::activity::Activity;
 use crate::admission::DefinedBy;
 use crate::replica::Clash;
 
@@ -56,6 +57,8 @@ pub struct Standing {
     pub clashes: Vec<Clash>,
     /// The reason why a container that a reboot stopped is not started yet.
     pub waits: BTreeMap<ContainerId, String>,
+    /// The activity of each container that a claim keeps at this site.
+    pub claimed: BTreeMap<ContainerId, Activity>,
     /// The recovery that this site has seen, and does not follow.
     pub unfollowed: Option<Unfollowed>,
     /// The id of the recovery in which this site takes part.

@@ -7,8 +7,8 @@ use godwit_protocol::{ContainerId, SiteId, Time};
 
 use super::LoopCore;
 use crate::gossip::SETTLED;
-use crate::problem::{UNAWARE_REMEDY, unknown};
-use crate::replica::{Outcome, UNAWARE};
+use crate::problem::{banned, elsewhere, unaware};
+use crate::replica::Outcome;
 
 impl LoopCore {
     /// Whether the ledger names this site as the container's owner.
@@ -16,37 +16,12 @@ impl LoopCore {
         self.ledger.state().container(container).is_some_and(|known| known.owner == self.context.me)
     }
 
-    pub fn is_ours_and_at_rest(&self, container: &ContainerId) -> Result<(), ApiProblem> {
-        if !self.owns(container) {
-            return Err(self.elsewhere(container));
-        }
-        match self.ledger.state().container(container).and_then(|known| known.open) {
-            Some(offer) => {
-                Err(ApiProblem::new(Kind::Conflict, format!("the container is migrating: offer {}", offer.short()))
-                    .remedy(format!("wait for it: `godwit timeline {}`, or see `godwit health`", offer.short())))
-            }
-            None if self.site.is_frozen(container) => {
-                Err(ApiProblem::new(Kind::Conflict, "the container is still frozen after a failed handoff")
-                    .remedy("try again when it runs: `godwit ps`"))
-            }
-            None if self.is_activating(container) => {
-                Err(ApiProblem::new(Kind::Conflict, "the container is being brought up after the loss of its site")
-                    .remedy("try again when it runs; `godwit health` says why it does not"))
-            }
-            None => Ok(()),
-        }
-    }
-
     /// Fails until the site has caught up and recovered. Before that, it cannot know which containers it owns or has frozen.
     pub fn check_awake(&self) -> Result<(), ApiProblem> {
         if self.alone.standing.has_accepted_ban() {
-            return Err(ApiProblem::new(Kind::Conflict, "a recovery has banned this site, so it runs no containers")
-                .remedy("`godwit health` says how to use this machine again"));
+            return Err(banned());
         }
-        if self.site.is_awake() {
-            return Ok(());
-        }
-        Err(ApiProblem::new(Kind::Unavailable, UNAWARE).remedy(UNAWARE_REMEDY))
+        if self.site.is_awake() { Ok(()) } else { Err(unaware()) }
     }
 
     /// Whether a site's gossip has stopped. The connection is no evidence: it stays open for half a minute after a partition.
@@ -59,17 +34,6 @@ impl LoopCore {
     pub fn validators_down(&self) -> usize {
         let validators = self.ledger.state().validators();
         validators.iter().filter(|site| **site != self.context.me && !self.context.net.is_reachable(site)).count()
-    }
-
-    pub fn elsewhere(&self, container: &ContainerId) -> ApiProblem {
-        match self.ledger.state().container(container) {
-            Some(known) => {
-                let owner = self.history.site(&known.owner);
-                ApiProblem::new(Kind::Conflict, format!("the container is at {owner}"))
-                    .remedy("run the command at that site; after `godwit upgrade`, commands reach other sites")
-            }
-            None => unknown(container),
-        }
     }
 
     /// Whether this site has yet to bring a container up after a takeover, or has passed it on to the next holder.
@@ -117,6 +81,6 @@ impl LoopCore {
 
     /// Fails with the owner's name unless this site owns the container.
     pub fn check_owned(&self, container: &ContainerId) -> Result<(), ApiProblem> {
-        if self.owns(container) { Ok(()) } else { Err(self.elsewhere(container)) }
+        if self.owns(container) { Ok(()) } else { Err(elsewhere(self.ledger.state(), container)) }
     }
 }

@@ -3,6 +3,7 @@
 //! A feature keeps its own state, and gets the [`LoopCore`] as an argument. It reaches a feature above it only by
 //! queueing a [`Step`].
 
+mod activities;
 mod alone;
 mod checks;
 mod contact;
@@ -35,6 +36,7 @@ use super::replica::Ledger;
 use super::routing::Routes;
 use super::routing::tenants::Tenants;
 use super::states::States;
+use crate::activity::Claim;
 
 /// The interval of the state machines' ticks: a tenth of their shortest timeout.
 pub(super) const TICK: Duration = Duration::from_millis(200);
@@ -113,18 +115,22 @@ impl LoopCore {
         offer
     }
 
-    /// Runs `work` in a container's queue of tasks. A handoff that begins later waits for it.
+    /// Runs `work` in a container's queue of tasks, and holds the claim until it ends. A handoff that begins later waits for it.
     pub fn in_turn<T: Send + 'static>(
         &mut self,
-        container: ContainerId,
+        claim: Claim,
         work: impl Future<Output = Result<T, ApiProblem>> + Send + 'static,
     ) -> Completion<T> {
-        let (work, completion) = Completion::of(work);
+        let container = claim.container;
+        let (work, completion) = Completion::of(async move {
+            let _claim = claim;
+            work.await
+        });
         self.queue_for(container, work);
         completion
     }
 
-    /// As [`Self::in_turn`], for work without a result. The members of a group share their leader's queue.
+    /// As [`Self::in_turn`], for work without a result, which has any claim that it needs. The members of a group share their leader's queue.
     pub fn queue_for(&mut self, container: ContainerId, work: impl Future<Output = ()> + Send + 'static) {
         self.tasks.start_other(self.ledger.state().leader(&container), work);
     }

@@ -63,10 +63,6 @@ const MARKED_MAX: usize = 16;
 pub const ABSTAINS: &str = "this site follows the ledger and does not vote: its ledger was rebuilt, and it may have voted on \
      the height that is being decided. It votes again by itself after the next block that is built and committed without it";
 
-/// The warning for the operator of a site that takes no part in handoffs until it has caught up.
-pub const UNAWARE: &str = "this site may have missed what the others decided: its containers keep running, but it \
-     takes no part in handoffs until the others have reported their height and it has caught up";
-
 /// A fatal error, after which the replica must stop.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs)] // The error messages document the variants.

@@ -10,6 +10,7 @@ use godwit_api::operation::{Intent, Serve};
 use godwit_api::view::Deploy;
 use godwit_containers::admission::ServiceImage;
 use godwit_containers::engine::docker::has_login;
+use godwit_containers::traits::StateOps;
 use godwit_deadline::scaled;
 use godwit_ledger::state::State;
 use godwit_options::clock::now;
@@ -27,6 +28,7 @@ use tracing::{debug, info};
 
 use super::Services;
 use super::candidates::{Instances, Wanted};
+use crate::activity::Request;
 use crate::admission::Way;
 use crate::keeper::{Next, Outcome, changes};
 use crate::lifecycle::Origin;
@@ -309,7 +311,10 @@ impl Services {
                 let is_starting = bookings.starting.as_ref() == Some(&known.register.name);
                 let used = snapshot.observed.usage.get(id).map_or(0, |usage| usage.cpu.0);
                 let booking = bookings.of(*id, now);
-                if is_starting || known.open.is_some() || used > known.register.profile.cpu.0 / BUSY_DIVISOR {
+                if is_starting
+                    || !self.context.allows(id, Request::Access)
+                    || used > known.register.profile.cpu.0 / BUSY_DIVISOR
+                {
                     booking.busy_until = booking.busy_until.max(now);
                 }
                 let service = state.profile(&instance.profile).and_then(|stored| stored.profile.service.as_ref());

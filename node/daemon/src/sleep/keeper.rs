@@ -15,6 +15,7 @@ use godwit_protocol::{ContainerId, SiteId};
 use tokio::sync::Semaphore;
 use tracing::warn;
 
+use crate::activity::{Activity, Request};
 use crate::jobs::is_job;
 use crate::keeper::{Backoffs, Next, Outcome, Retry, Tasks, changes};
 use crate::lifecycle::Lifecycle;
@@ -143,20 +144,22 @@ impl Lifecycle {
     fn is_due(&self, state: &State, sleep: &Sleep) -> bool {
         let has_run_due = |id: ContainerId| {
             is_job(state, &id)
-                && !self.context.stopped().has(&id)
+                && !self.context.is_stopped(&id)
                 && self.job_logs().get(id).is_some_and(|log| log.is_due(now()))
         };
+        let has_task = |activity| sleep.members.iter().any(|its| self.context.claims.has(&its.container, activity));
         match sleep.phase {
             Phase::Asleep => sleep.ends_at_boot || sleep.members.iter().any(|member| has_run_due(member.container)),
-            Phase::Falling => !self.is_falling(sleep.leader()),
-            Phase::Waking => !self.is_in_use(sleep.leader()),
+            Phase::Falling => !has_task(Activity::FallingAsleep),
+            Phase::Waking => !has_task(Activity::Command),
         }
     }
 
     async fn wake_and_report(self, leader: ContainerId) -> bool {
         let woken = self.wake(leader).await;
         // A conflict is its handoff.
-        let failure = woken.err().filter(|problem| problem.kind != Kind::Conflict || self.is_at_rest_here(&leader));
+        let failure =
+            woken.err().filter(|problem| problem.kind != Kind::Conflict || self.context.allows(&leader, Request::Wake));
         self.note_trouble(leader, "does not wake", failure)
     }
 
@@ -175,7 +178,8 @@ impl Lifecycle {
         }
         self.forget_past_troubles();
         let state = self.context.ledger.borrow().clone();
-        let (mut spans, used) = (self.idle_spans(&state), self.take_uses());
+        let mut spans = self.idle_spans(&state);
+        let used: Vec<_> = self.context.claims.take_used().iter().map(|id| state.leader(id)).collect();
         let next = Next::poll_if(!spans.is_empty(), TICK);
         tasks.retain(|leader| spans.contains_key(leader));
         spans.retain(|leader, _| !self.context.sleepers().is_asleep(leader));
@@ -185,7 +189,7 @@ impl Lifecycle {
             let now = Instant::now();
             let group = groups.entry(leader).or_insert(Idleness { since: now, packets: Vec::new(), counted: now });
             let has_tried = tasks.is_busy(&leader) || backoffs.is_paused(&leader, now);
-            let is_busy = has_tried || used.contains(&leader) || !self.is_at_rest_here(&leader);
+            let is_busy = has_tried || used.contains(&leader) || !self.context.allows(&leader, Request::IdleSleep);
             if is_busy || presence(&state, gateway, &leader).iter().any(Option::is_some) {
                 group.since = now;
             } else if self.is_idle(&state, leader, group, span).await {
@@ -205,23 +209,6 @@ impl Lifecycle {
             }
         }
         spans
-    }
-
-    /// The groups that a command has used since the last call.
-    fn take_uses(&self) -> Vec<ContainerId> {
-        let mut in_use = self.in_use.lock();
-        let used = in_use.keys().copied().collect();
-        in_use.retain(|_, uses| Arc::strong_count(uses) > 1);
-        used
-    }
-
-    /// Whether a group is this site's, and has no offer, trial or turn in its fleet's rollout.
-    fn is_at_rest_here(&self, leader: &ContainerId) -> bool {
-        let state = self.context.ledger.borrow();
-        let has_turn =
-            state.fleet_of(leader).is_some_and(|fleet| fleet.turns.contains_key(&fleet.members[leader].slot));
-        let known = state.container(leader).filter(|known| known.owner == self.context.me && known.open.is_none());
-        known.is_some() && state.member_on_trial(leader).is_none() && !has_turn
     }
 
     async fn is_idle(&self, state: &State, leader: ContainerId, group: &mut Idleness, span: Duration) -> bool {
@@ -251,9 +238,14 @@ impl Lifecycle {
         if self.count_packets(leader).await != packets {
             return false;
         }
-        let slept = self.fall_asleep(leader).await;
+        let begun = self.event_loop.ask(move |host, core| {
+            let claim = core.try_claim(&Request::IdleSleep.of(leader)).ok()?;
+            Some(host.begin_sleep(core, claim))
+        });
+        let Ok(Some(begun)) = begun.await else { return false };
+        let slept = async { begun?.wait().await }.await;
         drop(turn);
-        let is_overtaken = !self.is_at_rest_here(&leader) || self.in_use.lock().contains_key(&leader);
+        let is_overtaken = !self.context.allows(&leader, Request::IdleSleep);
         self.note_trouble(leader, "does not fall asleep", slept.err().filter(|_| !is_overtaken))
     }
 

@@ -26,10 +26,11 @@ use parking_lot::Mutex;
 use tracing::info;
 
 pub(crate) use self::shutdown::sleep_until_boot;
+use crate::activity::{Activity, Ask, Claim, Decision, Request, StartCause};
 use crate::lifecycle::autostart::is_certainly_ours;
 use crate::lifecycle::{Lifecycle, LifecycleHost};
 use crate::loop_core::{Completion, LoopCore};
-use crate::problem::engine;
+use crate::problem::{elsewhere, engine};
 
 /// The longest time for which a waking waits for the end of a handoff, or for the ledger.
 const WAIT: Duration = Duration::from_secs(20);
@@ -39,16 +40,8 @@ const OFFERING: Duration = Duration::from_secs(3);
 const MEASURING: Duration = Duration::from_secs(2);
 const POLL: Duration = Duration::from_millis(10);
 
-/// The commands that need a group awake, by its leader. The keeper removes an entry some time after its last command.
-pub(crate) type InUse = Arc<Mutex<BTreeMap<ContainerId, Arc<()>>>>;
-
 /// The memory of the groups that wake, by their leaders, until the site's measurements have it.
 pub(crate) type Reserved = Arc<Mutex<BTreeMap<ContainerId, std::sync::Weak<Bytes>>>>;
-
-/// Keeps a container from falling asleep until it is dropped.
-pub(crate) struct Awake {
-    _use: Arc<()>,
-}
 
 /// The state of a sleeper's search for a site with room.
 #[derive(Clone, Copy)]
@@ -94,14 +87,10 @@ fn check_rules(core: &LoopCore) -> Result<(), ApiProblem> {
 impl Lifecycle {
     /// Puts a container to sleep with its group; a no-op if it sleeps.
     pub async fn sleep(&self, container: ContainerId) -> Result<(), ApiProblem> {
-        if !self.context.sleepers().is_asleep(&container) {
-            self.after_withdrawal(container, |_, _| Ok(())).await?;
-        }
-        self.fall_asleep(container).await
-    }
-
-    async fn fall_asleep(&self, container: ContainerId) -> Result<(), ApiProblem> {
-        self.event_loop.ask(move |host, core| host.begin_sleep(core, container)).await??.wait().await
+        self.claim_then(container, Request::Sleep, |host, core, claim| host.begin_sleep(core, claim))
+            .await?
+            .wait()
+            .await
     }
 
     /// Wakes a container with its group. A site without room offers it, and then fails with the name of its new site.
@@ -109,29 +98,9 @@ impl Lifecycle {
         self.wake_by(container, Search::Allowed).await
     }
 
-    /// Wakes a container here if it sleeps, for a command that needs its processes or changes its files.
-    pub async fn keep_awake(&self, container: ContainerId) -> Result<Awake, ApiProblem> {
-        let (awake, sleepers) = (self.use_group(container), self.context.sleepers());
-        if sleepers.of(&container).is_some() || self.is_falling(container) {
-            self.wake_by(container, Search::None).await?;
-        }
-        Ok(awake)
-    }
-
-    /// As [`Self::keep_awake`], for a command that ends the container. If `may_forfeit`, it also ends one that cannot wake, which the
-    /// runtime reports as a loss.
-    pub(crate) async fn wake_to_end(&self, container: ContainerId, may_forfeit: bool) -> Result<Awake, ApiProblem> {
-        let woken = self.keep_awake(container).await;
-        woken.or_else(|problem| if may_forfeit { Ok(self.use_group(container)) } else { Err(problem) })
-    }
-
-    pub(crate) fn use_group(&self, container: ContainerId) -> Awake {
-        let leader = self.context.ledger.borrow().leader(&container);
-        Awake { _use: Arc::clone(self.in_use.lock().entry(leader).or_default()) }
-    }
-
-    fn is_in_use(&self, leader: ContainerId) -> bool {
-        self.in_use.lock().get(&leader).is_some_and(|uses| Arc::strong_count(uses) > 1)
+    /// Wakes a container with its group at this site, for a command that needs its processes or changes its files.
+    pub async fn wake_here(&self, container: ContainerId) -> Result<(), ApiProblem> {
+        self.wake_by(container, Search::None).await
     }
 
     fn reserved_beside(&self, leader: ContainerId) -> Bytes {
@@ -150,11 +119,6 @@ impl Lifecycle {
         Some(memory)
     }
 
-    fn is_falling(&self, container: ContainerId) -> bool {
-        let leader = self.context.ledger.borrow().leader(&container);
-        self.falling.lock().contains(&leader)
-    }
-
     async fn wake_by(&self, container: ContainerId, mut search: Search) -> Result<(), ApiProblem> {
         let began = Instant::now();
         loop {
@@ -169,33 +133,22 @@ impl Lifecycle {
 }
 
 impl LifecycleHost {
-    fn begin_sleep(&self, core: &mut LoopCore, container: ContainerId) -> Result<Completion<()>, ApiProblem> {
-        core.check_awake().and_then(|()| check_rules(core))?;
+    fn begin_sleep(&self, core: &mut LoopCore, claim: Claim) -> Result<Completion<()>, ApiProblem> {
+        check_rules(core)?;
         let (state, this) = (core.ledger.state(), self.handle.clone());
-        let (leader, members) = (state.leader(&container), state.group_members(&container));
-        members
-            .iter()
-            .try_for_each(|id| core.is_ours_and_at_rest(id).and_then(|()| self.check_not_updating(core, id)))?;
+        let (leader, members) = (state.leader(&claim.container), state.group_members(&claim.container));
         let used = members.iter().filter_map(|id| core.load.containers.get(id)).map(|used| used.memory.0).sum();
         let (guest, platform) =
             (core.context.disk.guest_at(state.home(&leader).as_ref()), core.site.platform().clone());
         let inspections = join_all(members.iter().map(|id| this.inspection(core, *id)));
-        Ok(core.in_turn(leader, async move {
-            this.falling.lock().insert(leader);
+        Ok(core.in_turn(claim.clone(), async move {
             let slept = async {
-                if this.is_in_use(leader) {
-                    return Err(ApiProblem::new(
-                        Kind::Conflict,
-                        "a command, such as `exec` or `cp`, is using the container",
-                    )
-                    .remedy("try again when that has ended"));
-                }
                 if let Some(guest) = &guest {
                     guest.admit(used).await?;
                 }
                 // The checkpoints for its standby track the same pages.
                 let _copies = this.protector.pause_copies(leader).await;
-                this.context.runtime.sleep(members, platform, false).await.map_err(|error| match error.cause {
+                claim.sleep(members, platform, false).await.map_err(|error| match error.cause {
                     ErrorKind::NotRunning => {
                         ApiProblem::new(Kind::Conflict, "the container is stopped, and takes no memory")
                     }
@@ -203,7 +156,6 @@ impl LifecycleHost {
                 })
             };
             let slept = slept.await;
-            this.falling.lock().remove(&leader);
             inspections.await;
             slept?;
             info!(container = %leader, "a container has fallen asleep");
@@ -216,58 +168,61 @@ impl LifecycleHost {
     fn begin_waking(&self, core: &mut LoopCore, container: ContainerId, search: Search) -> Result<Attempt, ApiProblem> {
         let (leader, this) = (core.ledger.state().leader(&container), self.handle.clone());
         let phase = core.context.sleepers().phase(&container);
-        let is_valid = phase != Some(Phase::Waking);
-        if is_valid {
-            core.check_owned(&container)?;
+        let claim = if phase == Some(Phase::Waking) {
+            core.context.claims.impose(container, Activity::Command, None)
+        } else {
             // A sleeper that arrives has its record only at the end of its handoff.
-            if let Err(problem) = core.is_ours_and_at_rest(&leader).and_then(|()| check_certain(core, &leader, phase)) {
-                return Ok(Attempt::Blocked(problem));
-            }
+            let request = if phase == Some(Phase::Asleep) { Request::Wake } else { Request::Thaw };
+            let claim = match claim_for_waking(core, &request.of(container))? {
+                Ok(claim) => claim,
+                Err(problem) => return Ok(Attempt::Blocked(problem)),
+            };
             if let Some(attempt) = find_room(core, leader, search, this.reserved_beside(leader))? {
                 return Ok(attempt);
             }
-        }
-        let (members, platform) = (core.ledger.state().group_members(&container), core.site.platform().clone());
-        let (inspections, isolation) =
-            (join_all(members.iter().map(|id| this.inspection(core, *id))), core.isolation_of(&container));
-        members.iter().for_each(|id| core.enqueue_site_input(Input::Observed(Observation::Asleep(*id, None))));
-        let (awake, reserved) = (this.use_group(container), this.reserve(leader));
-        let waking = async move {
-            // It ends within the turn, so that a `sleep` in the next one finds the group unused.
-            let _awake = awake;
-            if this.context.sleepers().is_asleep(&container) {
-                if let Some(isolation) = isolation {
-                    isolation.enforce().await?;
-                }
-                for member in members {
-                    this.protector.lease_for_start(member).await?;
-                }
-                info!(%container, "waking a container");
-            }
-            this.context.runtime.wake(container, platform).await
+            claim
         };
-        Ok(Attempt::Begun(core.in_turn(leader, async move {
-            let woken = waking.await;
+        let (members, platform) = (core.ledger.state().group_members(&container), core.site.platform().clone());
+        members.iter().for_each(|id| core.enqueue_site_input(Input::Observed(Observation::Asleep(*id, None))));
+        let wake = || {
+            let (claim, platform) = (claim.clone(), platform.clone());
+            async move { claim.wake(platform).await }
+        };
+        let inspections = join_all(members.iter().map(|id| this.inspection(core, *id)));
+        let (from_disk, in_memory) = (this.launch(core, StartCause::Wake, members, wake()), wake());
+        let reserved = this.reserve(leader);
+        Ok(Attempt::Begun(core.in_turn(claim, async move {
+            // A sleep may have come first in the queue. Processes that still exist need no gate.
+            let woken = if this.context.sleepers().is_asleep(&container) {
+                info!(%container, "waking a container");
+                from_disk.await
+            } else {
+                let woken = in_memory.await;
+                inspections.await;
+                woken
+            };
             tokio::spawn(tokio::time::sleep(MEASURING).map(move |()| drop(reserved)));
-            inspections.await;
             woken.map_err(engine)
         })))
     }
 }
 
-fn check_certain(core: &LoopCore, leader: &ContainerId, phase: Option<Phase>) -> Result<(), ApiProblem> {
-    let awaited = match core.check_awake() {
-        _ if phase != Some(Phase::Asleep) => return Ok(()),
-        Err(problem) => return Err(problem),
-        Ok(()) if core.context.changing.lock().contains(leader) => "the end of its removal".to_owned(),
-        Ok(()) if core.site.is_busy(leader) => "the end of its handoff".to_owned(),
-        Ok(()) => match is_certainly_ours(core, leader) {
-            Ok(true) => return Ok(()),
-            Ok(false) => return Err(core.elsewhere(leader)),
-            Err(awaited) => awaited,
-        },
+/// Claims a sleeper. The inner error passes by itself, and the outer one is final.
+fn claim_for_waking(core: &LoopCore, ask: &Ask) -> Result<Result<Claim, ApiProblem>, ApiProblem> {
+    let state = core.ledger.state();
+    let claim = match core.try_claim(ask) {
+        Ok(claim) if ask.request == Request::Thaw => return Ok(Ok(claim)),
+        Ok(claim) => claim,
+        Err(hindrance) if hindrance.decision == Decision::Wait => return Ok(Err(hindrance.problem(state))),
+        Err(hindrance) => return Err(hindrance.problem(state)),
     };
-    Err(ApiProblem::new(Kind::Unavailable, format!("the container sleeps on, and waits for {awaited}")))
+    Ok(match is_certainly_ours(core, &state.leader(&ask.container)) {
+        Ok(true) => Ok(claim),
+        Ok(false) => Err(elsewhere(state, &ask.container)),
+        Err(awaited) => {
+            Err(ApiProblem::new(Kind::Unavailable, format!("the container sleeps on, and waits for {awaited}")))
+        }
+    })
 }
 
 /// Offers a sleeper that would take this site above its threshold. None once it is to wake here.

@@ -9,6 +9,7 @@ use godwit_protocol::capacity::Platform;
 use godwit_protocol::version::SLEEP_RULES;
 use tracing::{info, warn};
 
+use crate::activity::Request;
 use crate::context::SiteContext;
 
 /// The containers that fall asleep side by side. They share the disk.
@@ -23,18 +24,15 @@ pub(crate) async fn sleep_until_boot(context: &SiteContext, platform: &Platform)
     if state.rules() < SLEEP_RULES {
         return warn!("`sleep_on_shutdown` needs `godwit upgrade`: the containers are stopped");
     }
-    let at_rest = state.containers_of(&context.me).filter(|(id, known)| {
-        state.leader(id) == **id
-            && known.open.is_none()
-            && state.protected(id).is_none()
-            && state.member_on_trial(id).is_none()
-    });
-    let groups: Vec<_> = at_rest.map(|(id, known)| (state.group_members(id), known.register.name.clone())).collect();
+    let leaders =
+        state.containers_of(&context.me).filter(|(id, _)| state.leader(id) == **id && state.protected(id).is_none());
+    let groups: Vec<_> = leaders.map(|(id, known)| (state.group_members(id), known.register.name.clone())).collect();
     let began = Instant::now();
     let sleep = async |(members, name): (Vec<_>, _)| {
         let leader = members[0];
+        let Ok(claim) = context.claim_at_exit(leader, Request::ShutdownSleep) else { return };
         let slept = match began.elapsed() < BUDGET || context.sleepers().is_asleep(&leader) {
-            true => context.runtime.sleep(members, platform.clone(), true).await.map_err(|error| error.cause),
+            true => claim.sleep(members, platform.clone(), true).await.map_err(|error| error.cause),
             false => Err(ErrorKind::Deadline(BUDGET)),
         };
         match slept {

@@ -13,18 +13,18 @@ use godwit_protocol::application::Naming;
 use godwit_protocol::attributes::Attributes;
 use godwit_protocol::availability::Outlook;
 use godwit_protocol::capacity::Share;
-use godwit_protocol::cluster::ClusterNode;
 use godwit_protocol::cluster::PodHome;
+use godwit_protocol::cluster::{ClusterNode, PodHome};
 use godwit_protocol::device::{DeviceNeeds, SiteDevices};
 use godwit_protocol::policy::reservation::Reservation;
 use godwit_protocol::profile::Urgency;
 use godwit_protocol::record::client::ClientLabels;
 use godwit_protocol::record::membership::Member;
-use godwit_protocol::version::FILE_RULES;
+use godwit_protocol::version::{FILE_RULES, RestoreHost, SiteStatus, Software, Streams};
 use godwit_protocol::version::{RestoreHost, SiteStatus, Software, Streams};
 use godwit_protocol::{Bytes, ClientId, ContainerId, MilliCpu, OfferId, PerMille, SiteId, Time};
 
-use super::Peer;
+use super::{Peer, Resources, Snapshot};
 use super::{Resources, Snapshot};
 use crate::problem::check_client_rules;
 use crate::states::StateTable;
@@ -161,6 +161,7 @@ impl Snapshot {
                 .map(|its| godwit_api::view::LimitsView { cpu_m: its.profile.cpu, memory_bytes: its.profile.memory }),
             pending_since_ms: self.standing.pending.get(id).copied(),
             waits_for: self.standing.waits.get(id).filter(|_| local && state != ContainerState::Running).cloned(),
+            activity: self.standing.claimed.get(id).map(|activity| activity.words().state.to_owned()),
             schedule: self.state.container_attributes(id).get(),
             asleep: state == ContainerState::Running && states.is_asleep(known),
             sleep_after_ms: self.state.container_attributes(id).get(),

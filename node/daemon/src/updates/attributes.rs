@@ -1,4 +1,4 @@
-//! Derives the ledger's attributes of a revision, at the site that signs it.
+//! Derives the ledger's attributes of a deployment or a revision, at the site that signs it.
 
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::revision::RevisionDraft;
@@ -12,7 +12,7 @@ use godwit_protocol::constraints::HostBound;
 use godwit_protocol::container::Mode;
 use godwit_protocol::policy::reservation::Reservation;
 use godwit_protocol::protection::ChosenPreCopy;
-use godwit_protocol::version::TAGGED_RULES;
+use godwit_protocol::version::{RECOVERY_RULES, TAGGED_RULES};
 
 use crate::admission::Way;
 use crate::context::SiteContext;
@@ -33,28 +33,31 @@ pub(crate) fn of_draft(core: &LoopCore, draft: &RevisionDraft, way: &Way) -> Res
     if (&deploy.profile, deploy.cpu_m, deploy.memory_bytes) != (&present.profile, present.cpu_m, present.memory_bytes) {
         attributes = replaced(attributes, admission::urgency(core, deploy, home.as_ref())?)?;
     }
+    attributes = replaced(attributes, Some(core.context.admission_at(state).revised_as(way, deploy)?))?;
+    if deploy.mode != present.mode {
+        attributes = with_mode(state, attributes, deploy)?;
+    }
+    derive(core, attributes, deploy)
+}
+
+/// Sets or removes each attribute that follows from a deployment's options alone, for its first revision and for every later one.
+pub(crate) fn derive(core: &LoopCore, mut attributes: Attributes, deploy: &Deploy) -> Result<Attributes, ApiProblem> {
+    let state = core.ledger.state();
     let (naming, reservation) = (spec::naming(deploy), Reservation::from(deploy.reservation));
     attributes = replaced(attributes, Some(naming).filter(|naming| *naming != Naming::default()))?;
     attributes = replaced(attributes, deploy.options.host.backup.clone())?;
     attributes = replaced(attributes, deploy.options.host.schedule.clone())?;
     attributes = replaced(attributes, deploy.options.host.sleep_after_ms)?;
-    attributes = replaced(attributes, Some(reservation).filter(|_| !deploy.reservation.is_empty()))?;
+    // Under older rules only a Pod can ask for a reservation, and gets none.
+    let reserves = reservation != Reservation::default() && state.rules() >= RECOVERY_RULES;
+    attributes = replaced(attributes, reserves.then_some(reservation))?;
     attributes = replaced(attributes, Some(deploy.options.added_capabilities()).filter(|added| added.0 != 0))?;
     attributes = replaced(attributes, (!deploy.options.pin_reasons().is_empty()).then_some(HostBound))?;
     attributes = replaced(attributes, deploy.options.restart_on_drain())?;
-    attributes = replaced(attributes, Some(core.context.admission_at(state).revised_as(way, deploy)?))?;
-    attributes = with_devices(attributes, deploy)?;
-    if deploy.mode != present.mode {
-        attributes = with_mode(state, attributes, deploy)?;
-    }
+    let (needs, hooks, restart) = deploy.options.host.move_attributes(deploy.gpu);
+    attributes = replaced(replaced(replaced(attributes, needs)?, hooks)?, restart)?;
     attributes = networks::attach(state, attributes, deploy)?;
     ports::attach(&core.context, volume_names::attach(attributes, &deploy.options)?, deploy)
-}
-
-/// Sets or removes the attributes for a container's devices, hooks and restarts.
-pub(crate) fn with_devices(attributes: Attributes, deploy: &Deploy) -> Result<Attributes, ApiProblem> {
-    let (needs, hooks, restart) = deploy.options.host.move_attributes(deploy.gpu);
-    replaced(replaced(replaced(attributes, needs)?, hooks)?, restart)
 }
 
 /// Sets or removes the attribute that keeps the mode `pre-copy` apart from the one that protection sets.

@@ -13,7 +13,8 @@ use godwit_protocol::bounded::Text;
 use godwit_protocol::record::revision::RevisionChange;
 use tracing::info;
 
-use super::Failure;
+use super::{Failure, step};
+use crate::activity::{Claim, Request};
 use crate::lifecycle::Lifecycle;
 use crate::loop_core::LoopCore;
 use crate::problem::{engine, stopping};
@@ -26,9 +27,10 @@ const ALERT_AT: u64 = 5;
 
 impl Lifecycle {
     /// Returns whether the new revision is kept. Fails only if the site is stopping.
-    pub(super) async fn conclude(&self, container: ContainerId, failure: &mut Failure) -> Result<bool, ApiProblem> {
+    pub(super) async fn conclude(&self, claim: &Claim, failure: &mut Failure) -> Result<bool, ApiProblem> {
+        let container = claim.container;
         for attempt in (1..=u64::MAX).take_while(|_| !self.context.stopping.is_cancelled()) {
-            match self.try_to_conclude(container, failure).await {
+            match self.try_to_conclude(claim, failure).await {
                 Ok(is_kept) => return Ok(is_kept),
                 Err(ApiProblem { error, remedy, .. }) if attempt == ALERT_AT => self.context.alert(
                     format!("the update of container {} cannot end yet: {error}", container.short()),
@@ -41,7 +43,8 @@ impl Lifecycle {
         Err(stopping())
     }
 
-    async fn try_to_conclude(&self, container: ContainerId, failure: &mut Failure) -> Result<bool, ApiProblem> {
+    async fn try_to_conclude(&self, claim: &Claim, failure: &mut Failure) -> Result<bool, ApiProblem> {
+        let container = claim.container;
         let journal = UpdateJournal::of(&self.context.config.data_dir.join(ENGINE), container);
         let standing = self.event_loop.core(move |core| {
             let state = core.ledger.state();
@@ -54,13 +57,13 @@ impl Lifecycle {
         if let Some(live) = entry.as_mut().filter(|it| !it.intent.restarts && it.phase == UpdatePhase::Begun)
             && self.context.runtime.stored_spec(container).await.is_ok_and(|spec| !live.had(&spec))
         {
-            self.step(container, UpdateStep::Pass).await?;
+            step(claim, UpdateStep::Pass).await?;
             live.phase = UpdatePhase::Passed;
         }
         let entry = entry.map(|entry| (entry.intent, entry.phase));
         let is_kept = matches!(entry, Some((intent, UpdatePhase::Passed)) if intent.revision == Some(in_force));
         if let Some((intent, phase)) = entry.filter(|_| !is_kept) {
-            failure.unrevived = self.undo(container, intent, phase).await?;
+            failure.unrevived = self.undo(claim, intent, phase).await?;
         }
         if let Some(number) = trial {
             let reason = Text::clipped(&failure.reason);
@@ -72,34 +75,36 @@ impl Lifecycle {
             self.event_loop.record_change(change.into()).await?;
             info!(%container, number, is_kept, "update: the trial has ended");
         }
-        self.step(container, UpdateStep::Close).await.map(|()| is_kept)
+        step(claim, UpdateStep::Close).await.map(|()| is_kept)
     }
 
     /// Brings the old revision back. Returns its error if it should run and cannot.
     async fn undo(
         &self,
-        container: ContainerId,
+        claim: &Claim,
         intent: UpdateIntent,
         phase: UpdatePhase,
     ) -> Result<Option<ApiProblem>, ApiProblem> {
-        let standing = self.event_loop.core(move |core| (core.owns(&container), core.is_ours_and_at_rest(&container)));
+        let container = claim.container;
+        let standing =
+            self.event_loop.core(move |core| (core.owns(&container), core.check(&container, Request::Access)));
         if let (is_owned, Err(problem)) = standing.await? {
             // A takeover has ended the trial. The copy here must be the old revision, and starts only once it may.
             if intent.revision.is_some() {
-                self.step(container, UpdateStep::Undo).await?;
+                step(claim, UpdateStep::Undo).await?;
             }
             return if is_owned { Err(problem) } else { Ok(None) };
         }
         let this = self.clone();
-        let work = move |core: &LoopCore| {
-            let starting = this.starting(core, container);
+        let work = move |core: &LoopCore, claim: Claim| {
+            let starting = this.starting(core, claim.clone());
             async move {
                 // The old process is stopped too if it still runs: it may have had its stop signal.
                 if intent.restarts && phase != UpdatePhase::Undone {
                     info!(%container, "update: stopping the container to start its last revision");
-                    refusal_of(this.context.runtime.stop(container).await)?;
+                    refusal_of(claim.stop().await)?;
                 }
-                this.step(container, UpdateStep::Undo).await?;
+                step(&claim, UpdateStep::Undo).await?;
                 if !intent.revives || this.context.stopped().has(&container) {
                     return Ok(None);
                 }
@@ -112,7 +117,7 @@ impl Lifecycle {
                 Ok(refusal)
             }
         };
-        let refusal = self.take_turn(container, work).await?;
+        let refusal = self.take_turn(claim, work).await?;
         self.event_loop.ask(move |host, core| host.watch_anew(core, container)).await?;
         Ok(refusal)
     }

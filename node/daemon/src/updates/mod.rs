@@ -7,7 +7,7 @@
 //!
 //! The second half is in [`conclusion`]. It needs only the journal and the ledger, so it also runs after a crash.
 //!
-//! Invariant: while [`LifecycleHost::is_updating`], only the update's task starts or stops the container.
+//! Invariant: during [`Activity::Update`], only the update's task starts or stops the container.
 
 pub mod attributes;
 mod conclusion;
@@ -24,6 +24,7 @@ use godwit_api::operation::revision::TrialOptions;
 use godwit_config::storage::layout::ENGINE;
 use godwit_containers::admission::Admitted;
 use godwit_containers::containers::{UpdateIntent, UpdateJournal, UpdateOps, UpdateStep};
+use godwit_containers::traits::StateOps;
 use godwit_containers::{Spec, State};
 use godwit_deadline::scaled;
 use godwit_ledger::pending::renamed_volume;
@@ -34,6 +35,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::info;
 pub(crate) use trial::Failure;
 
+use crate::activity::{Activity, Claim, Request};
 use crate::admission::{Principal, Way};
 use crate::lifecycle::{Lifecycle, LifecycleHost};
 use crate::loop_core::{Completion, LoopCore};
@@ -65,19 +67,6 @@ pub(crate) struct AdmittedRevision {
 }
 
 impl LifecycleHost {
-    pub(crate) fn is_updating(&self, core: &LoopCore, container: &ContainerId) -> bool {
-        self.updates.0.contains_key(container) || core.ledger.state().trial(container).is_some()
-    }
-
-    pub(crate) fn check_not_updating(&self, core: &LoopCore, container: &ContainerId) -> Result<(), ApiProblem> {
-        if !self.is_updating(core, container) {
-            return Ok(());
-        }
-        let name = core.history.container(container);
-        Err(ApiProblem::new(Kind::Conflict, format!("{name} is being updated or restarted"))
-            .remedy(format!("wait for that; while `godwit ps` shows an update, `godwit rollback {name}` cancels it")))
-    }
-
     /// Concludes the updates and restarts that an earlier process has left in the journal.
     pub(crate) fn resume_updates(&mut self, core: &LoopCore) {
         self.adopt_updates(UpdateJournal::all(&core.context.config.data_dir.join(ENGINE)));
@@ -94,25 +83,28 @@ impl LifecycleHost {
         containers.retain(|container| !self.updates.0.contains_key(container));
         for container in containers {
             let this = self.handle.clone();
-            self.spawn_update(container, move |_| async move {
-                this.conclude(container, &mut Failure::new("its site was interrupted during the update")).await
+            let claim = this.context.claims.impose(container, Activity::Update, None);
+            self.spawn_update(claim, move |claim, _| async move {
+                this.conclude(&claim, &mut Failure::new("its site was interrupted during the update")).await
             });
         }
     }
 
     /// Runs an update's task, which outlives its caller, and then returns the container to the supervisor.
-    fn spawn_update<T, F>(&mut self, container: ContainerId, task: impl FnOnce(CancellationToken) -> F) -> Completion<T>
+    fn spawn_update<T, F>(&mut self, claim: Claim, task: impl FnOnce(Claim, CancellationToken) -> F) -> Completion<T>
     where
         T: Send + 'static,
         F: Future<Output = Result<T, ApiProblem>> + Send + 'static,
     {
+        let container = claim.container;
         let Signals { cancel, done, .. } = self.updates.0.entry(container).or_default().clone();
         self.endings.suspend(container);
-        let (task, event_loop) = (task(cancel), self.handle.event_loop.clone());
+        let (task, event_loop) = (task(claim.clone(), cancel), self.handle.event_loop.clone());
         Completion::spawn(async move {
             let (_done, result) = (done.drop_guard(), task.await);
             let release = event_loop.ask(move |host, core| {
                 host.updates.0.remove(&container);
+                drop(claim);
                 host.endings.reset(container);
                 host.handle.inspection(core, container)
             });
@@ -123,18 +115,16 @@ impl LifecycleHost {
 
     /// Restarts a container with the address and the volumes' names that its pending changes have got, as an update within its revision.
     pub(crate) fn readdress(&mut self, core: &LoopCore, container: ContainerId, address: Address) {
-        if self.is_updating(core, &container) {
-            return;
-        }
+        let Ok(claim) = core.try_claim(&Request::Readdress.of(container)) else { return };
         let (this, number) = (self.handle.clone(), core.ledger.state().revision_of_copy(&container, None));
-        self.spawn_update(container, move |_| async move {
-            let (mut why, _awake) = (String::new(), this.keep_awake(container).await);
+        self.spawn_update(claim, move |claim, _| async move {
+            let (mut why, _awake) = (String::new(), this.claim(container, Request::KeepAwake).await);
             for _ in 0..READDRESS_ATTEMPTS {
                 let volumes =
                     move |core: &mut LoopCore| Vec::from_iter(core.ledger.state().volumes_of(&container).cloned());
                 let before = this.event_loop.core(volumes).await?;
-                let installed = this.install_address(container, address, number).await;
-                this.conclude(container, &mut Failure::default()).await?;
+                let installed = this.install_address(&claim, address, number).await;
+                this.conclude(&claim, &mut Failure::default()).await?;
                 let Err(problem) = installed else {
                     // A name that was taken meanwhile needs another restart.
                     let note = move |core: &mut LoopCore| {
@@ -151,98 +141,96 @@ impl LifecycleHost {
             this.event_loop.core(move |core| core.ledger.give_up_pending(container, why)).await?
         });
     }
-
-    fn check_may_update(&self, core: &LoopCore, container: &ContainerId) -> Result<(), ApiProblem> {
-        core.check_awake()?;
-        core.is_ours_and_at_rest(container)?;
-        self.check_not_updating(core, container)
-    }
 }
 
 impl Lifecycle {
     /// Puts a revision on trial. Returns its failure if it was rolled back.
     pub async fn revise(&self, revision: AdmittedRevision) -> Result<Option<Failure>, ApiProblem> {
         let (this, container) = (self.clone(), revision.signed.body.container);
-        let _awake = self.keep_awake(container).await?;
-        self.after_withdrawal(container, |_, _| Ok(())).await?;
-        let begun = self.event_loop.ask(move |host, core| {
-            host.check_may_update(core, &container)?;
+        let begun = self.claim_then(container, Request::Update, move |host, core, claim| {
             core.check_may_change(&container)?;
             core.ledger.state().check_revision(&revision.signed.body).map_err(|why| attributes::refused(&why))?;
             if revision.signed.body.restarts {
                 core.context.disk.allow_start(&container)?;
             }
-            Ok::<_, ApiProblem>(host.spawn_update(container, |cancel| this.run_update(revision, cancel)))
+            Ok(host.spawn_update(claim, |claim, cancel| this.run_update(claim, revision, cancel)))
         });
-        begun.await??.wait().await
+        begun.await?.wait().await
     }
 
     async fn run_update(
         self,
+        claim: Claim,
         revision: AdmittedRevision,
         cancel: CancellationToken,
     ) -> Result<Option<Failure>, ApiProblem> {
         let Revision { container, number, restarts, .. } = revision.signed.body;
         if restarts && revision.spec.deploy.options.host.schedule.is_some() {
             let this = self.clone();
-            self.take_turn(container, move |_| async move { this.check_between_runs(container).await }).await?;
+            self.take_turn(&claim, move |_, _| async move { this.check_between_runs(container).await }).await?;
         }
         self.event_loop.record_change(RevisionChange::Begin(Box::new(revision.signed.clone())).into()).await?;
         info!(%container, number, "update: the trial has begun");
-        let tried = self.try_revision(revision, &cancel).await;
+        let tried = self.try_revision(&claim, revision, &cancel).await;
         let has_failed = tried.is_err();
         let mut failure = tried.err().unwrap_or_else(|| Failure::new("its site has lost the container meanwhile"));
         // The trial decides the outcome, unless somebody has cancelled it.
         let by = self.event_loop.ask(move |host, _| host.updates.0.get(&container)?.cancelled_by.clone()).await?;
-        let is_kept = acting::scope(by.filter(|_| has_failed), self.conclude(container, &mut failure)).await?;
+        let is_kept = acting::scope(by.filter(|_| has_failed), self.conclude(&claim, &mut failure)).await?;
         Ok((!is_kept).then_some(failure))
     }
 
-    async fn try_revision(&self, revision: AdmittedRevision, cancel: &CancellationToken) -> Result<(), Failure> {
+    async fn try_revision(
+        &self,
+        claim: &Claim,
+        revision: AdmittedRevision,
+        cancel: &CancellationToken,
+    ) -> Result<(), Failure> {
         let AdmittedRevision { spec, admitted: _admitted, signed, trial } = revision;
         let (Revision { container, number, restarts, .. }, this) = (signed.body, self.clone());
         let is_job = spec.deploy.options.host.schedule.is_some();
         let repeats =
             self.event_loop.ask(move |host, _| host.supervisor.restarts_after(&container, 0)).await == Ok(true);
-        let install = move |_: &LoopCore| async move { this.install(spec, number, restarts).await };
-        let before = self.take_turn(container, install).await.map_err(Failure::of("the engine has refused it"))?;
+        let install = move |_: &LoopCore, claim| async move { this.install(&claim, spec, number, restarts).await };
+        let before = self.take_turn(claim, install).await.map_err(Failure::of("the engine has refused it"))?;
         info!(%container, number, "update: the new revision is installed");
 
         let was_running = before == State::Running;
         let has_crashed =
-            matches!(before, State::Ended { code } if code != 0 || repeats) && !self.context.stopped().has(&container);
+            matches!(before, State::Ended { code } if code != 0 || repeats) && !self.context.is_stopped(&container);
         if is_job {
             info!(%container, number, "update: the job has no trial, and waits for its next time");
         } else if restarts && (was_running || has_crashed || trial.start) {
-            self.start_revision(container).await.map_err(Failure::of("it did not start"))?;
+            self.start_revision(claim).await.map_err(Failure::of("it did not start"))?;
             info!(%container, number, "update: the new revision has started");
             self.judge(container, trial, was_running, cancel).await?;
             self.context.stopped().clear(&container);
-        } else if has_crashed && let Err(problem) = self.start_revision(container).await {
+        } else if has_crashed && let Err(problem) = self.start_revision(claim).await {
             info!(%container, %problem, "a container that had crashed does not start with its new limits");
         }
-        self.step(container, UpdateStep::Pass).await.map_err(Failure::of("its site cannot store it"))?;
+        step(claim, UpdateStep::Pass).await.map_err(Failure::of("its site cannot store it"))?;
         info!(%container, number, "update: the new revision has passed");
         Ok(())
     }
 
     /// Gives the engine a new specification, and returns the container's state before that.
-    async fn install(&self, spec: Spec, number: u32, restarts: bool) -> Result<State, ApiProblem> {
+    async fn install(&self, claim: &Claim, spec: Spec, number: u32, restarts: bool) -> Result<State, ApiProblem> {
         let (container, policy, runtime) = (spec.deploy.container, spec.deploy.options.restart, &self.context.runtime);
         let before = runtime.state(container).await.map_err(engine)?;
-        self.open_journal(container, Some(number), restarts, restarts && before == State::Running).await?;
+        self.open_journal(claim, Some(number), restarts, restarts && before == State::Running).await?;
         if restarts {
             info!(%container, number, "update: stopping the old revision");
-            runtime.stop(container).await.map_err(engine)?;
+            claim.stop().await.map_err(engine)?;
         }
-        self.step(container, UpdateStep::Install(Box::new(spec))).await?;
+        step(claim, UpdateStep::Install(Box::new(spec))).await?;
         self.event_loop.tell(move |host, core| {
             if restarts { host.watch_anew(core, container) } else { host.supervisor.set_policy(&container, policy) }
         });
         Ok(before)
     }
 
-    async fn install_address(&self, container: ContainerId, address: Address, number: u32) -> Result<(), ApiProblem> {
+    async fn install_address(&self, claim: &Claim, address: Address, number: u32) -> Result<(), ApiProblem> {
+        let container = claim.container;
         let mut spec = self.context.runtime.stored_spec(container).await.map_err(engine)?;
         let (old, state) = (spec.clone(), self.event_loop.core(|core| core.ledger.state().clone()).await?);
         spec.deploy.address = address;
@@ -259,37 +247,29 @@ impl Lifecycle {
         let role = if admission.is_admins(&container) { UserRole::Admin } else { UserRole::Deployer };
         let _admitted =
             admission.admit(&Way::Update(Principal::Local(Caller { role, ..Caller::local() })), &spec.deploy)?;
-        let install = move |_: &LoopCore| async move { this.install(spec, number, true).await };
-        if self.take_turn(container, install).await? == State::Running
-            && let Err(problem) = self.start_revision(container).await
+        let install = move |_: &LoopCore, claim| async move { this.install(&claim, spec, number, true).await };
+        if self.take_turn(claim, install).await? == State::Running
+            && let Err(problem) = self.start_revision(claim).await
         {
             tracing::warn!(%container, %problem, "a container does not start with its new address");
         }
-        self.step(container, UpdateStep::Pass).await
+        step(claim, UpdateStep::Pass).await
     }
 
     /// Stops a container and starts it again. With its journal that is an update which is undone at once.
     pub async fn restart(&self, container: ContainerId) -> Result<(), ApiProblem> {
-        let _awake = self.keep_awake(container).await?;
-        self.after_withdrawal(container, |_, _| Ok(())).await?;
         let this = self.clone();
-        let task = async move {
-            this.open_journal(container, None, true, true).await?;
+        let task = move |claim, _| async move {
+            this.open_journal(&claim, None, true, true).await?;
             this.context.stopped().clear(&container);
             let mut failure = Failure::default();
-            this.conclude(container, &mut failure).await?;
+            this.conclude(&claim, &mut failure).await?;
             failure.unrevived.map_or(Ok(()), Err)
         };
-        let begun = self.event_loop.ask(move |host, core| {
-            host.check_may_update(core, &container)?;
-            core.context.disk.allow_start(&container).map(|()| host.spawn_update(container, |_| task))
+        let begun = self.claim_then(container, Request::Update, move |host, core, claim| {
+            core.context.disk.allow_start(&container).map(|()| host.spawn_update(claim, task))
         });
-        begun.await??.wait().await
-    }
-
-    pub async fn is_updating(&self, container: ContainerId) -> bool {
-        self.event_loop.ask(move |host, core| core.owns(&container) && host.is_updating(core, &container)).await
-            == Ok(true)
+        begun.await?.wait().await
     }
 
     /// Has a container's update rolled back, unless it has passed, and waits for its end.
@@ -309,45 +289,46 @@ impl Lifecycle {
 
     async fn open_journal(
         &self,
-        container: ContainerId,
+        claim: &Claim,
         revision: Option<u32>,
         restarts: bool,
         revives: bool,
     ) -> Result<(), ApiProblem> {
-        let home = self.context.ledger.borrow().home(&container);
+        let home = self.context.ledger.borrow().home(&claim.container);
         let scope = self.context.kept_scope(home.as_ref());
-        self.step(container, UpdateStep::Begin(UpdateIntent { revision, restarts, revives, scope })).await
+        step(claim, UpdateStep::Begin(UpdateIntent { revision, restarts, revives, scope })).await
     }
 
-    async fn step(&self, container: ContainerId, step: UpdateStep) -> Result<(), ApiProblem> {
-        self.context.runtime.update_step(container, step).await.map_err(engine)
-    }
-
-    async fn start_revision(&self, container: ContainerId) -> Result<(), ApiProblem> {
-        let this = self.clone();
-        let start = move |core: &LoopCore| {
-            let starting = this.starting(core, container);
+    async fn start_revision(&self, claim: &Claim) -> Result<(), ApiProblem> {
+        let (this, container) = (self.clone(), claim.container);
+        let start = move |core: &LoopCore, claim| {
+            let starting = this.starting(core, claim);
             async move { starting.await.map_err(engine) }
         };
-        self.take_turn(container, start).await?;
+        self.take_turn(claim, start).await?;
         self.context.ended().clear(&container);
         self.event_loop.ask(move |host, core| host.watch_anew(core, container)).await
     }
 
-    /// Runs work in the queue of a container that is this site's and at rest.
+    /// Runs a step of an update in the container's queue, unless a handoff or a takeover has come between.
     async fn take_turn<T, F>(
         &self,
-        container: ContainerId,
-        work: impl FnOnce(&LoopCore) -> F + Send + 'static,
+        claim: &Claim,
+        work: impl FnOnce(&LoopCore, Claim) -> F + Send + 'static,
     ) -> Result<T, ApiProblem>
     where
         T: Send + 'static,
         F: Future<Output = Result<T, ApiProblem>> + Send + 'static,
     {
+        let claim = claim.clone();
         let queued = self.event_loop.core(move |core| {
-            let work = core.is_ours_and_at_rest(&container).map(|()| work(core));
-            work.map(|work| core.in_turn(container, work))
+            let work = core.check(&claim.container, Request::Access).map(|()| work(core, claim.clone()));
+            work.map(|work| core.in_turn(claim, work))
         });
         queued.await??.wait().await
     }
+}
+
+async fn step(claim: &Claim, step: UpdateStep) -> Result<(), ApiProblem> {
+    claim.update_step(step).await.map_err(engine)
 }

@@ -9,6 +9,7 @@ use godwit_api::caller::Caller;
 use godwit_api::error::ApiProblem;
 use godwit_api::operation::{Operation, Target, VolumeScope};
 use godwit_api::view::{VolumeList, VolumeState, VolumeView};
+use godwit_containers::traits::LifecycleOps;
 use godwit_deadline::scaled;
 use godwit_ledger::refusal::VolumeObstacle;
 use godwit_ledger::state::{KeptVolume, State, VolumeStatus};

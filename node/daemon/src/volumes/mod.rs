@@ -15,6 +15,7 @@ use std::sync::Arc;
 use godwit_api::acting;
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::operation::VolumeScope;
+use godwit_containers::traits::LifecycleOps;
 use godwit_containers::tree_move::move_tree;
 use godwit_ledger::refusal::VolumeObstacle;
 use godwit_ledger::state::{KeptVolume, State};

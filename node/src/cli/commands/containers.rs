@@ -40,6 +40,8 @@ pub async fn ps(api: &ApiClient, args: &PsArgs, out: Out) -> Result<(), CliError
             out.remark(&format!(
                 "{name} is being updated to revision {revision}; `godwit rollback {name}` cancels that"
             ));
+        } else if let Some(activity) = &container.activity {
+            out.remark(&format!("{} {activity}", container.name).replace(char::is_control, " "));
         }
         if let Some(line) = ending_line(container) {
             out.remark(&line.replace(char::is_control, " "));

@@ -220,7 +220,8 @@ impl Source {
     }
 
     fn end_renounced(&mut self, now: Time) -> Vec<Effect> {
-        let reason = Reason::Failed(Text::clipped("the source was cut off from the validators"));
+        let reason =
+            Reason::Failed(Text::clipped("the source was cut off from the validators, or is changing the container"));
         (self.has_renounced, self.withdrawn) = (true, Some(reason.clone()));
         self.abort(now, Standing::Runs, Then::End, reason)
     }

@@ -8,6 +8,8 @@ use std::time::Duration;
 use godwit_containers::containers::pod::{
     MemberRun, PodOps, PodProgress, PodRun, RunExit, RunStage, RunStop, RunWarning, StopStep,
 };
+use godwit_containers::traits::StateOps;
+use godwit_containers::traits::{LifecycleOps, StateOps};
 use godwit_containers::{ErrorKind, State};
 use godwit_kube::lifecycle::{ContainerLifecycle, Handler};
 use godwit_options::Restart;
@@ -18,7 +20,8 @@ use tracing::{debug, warn};
 
 use super::probe::Tallies;
 use super::{age, from_now, until};
-use crate::lifecycle::supervisor::{SHORT_RUN, back_off, may_be_restarted};
+use crate::activity::{Request, StartCause};
+use crate::lifecycle::supervisor::{SHORT_RUN, back_off};
 use crate::lifecycle::{Lifecycle, LifecycleHost};
 use crate::loop_core::LoopCore;
 
@@ -85,13 +88,12 @@ impl MemberTask {
     async fn look(&self) -> Option<Sight> {
         let (container, context) = (self.container, &self.site.context);
         let members = context.ledger.borrow().group_members(&container);
-        let is_reviving = context.has_rebooted() || members.iter().any(|id| context.ended().has(id));
         let (own, pod) = (self.site.pod_runs().get(container)?, self.site.pod_runs().progress(&members));
         let look = move |host: &mut LifecycleHost, core: &mut LoopCore| {
             host.follow_member(core, container, &own.run, pod.is_over());
             Sight {
-                is_at_rest: core.is_ours_and_at_rest(&container).is_ok() && !host.is_updating(core, &container),
-                is_settled: core.site.is_awake() && !is_reviving,
+                is_at_rest: core.allows(&container, Request::TendPod),
+                is_settled: core.allows(&container, Request::JudgeExit),
                 seems_ended: host.observed.has_ended(&container),
                 own,
                 pod,
@@ -152,13 +154,13 @@ impl MemberTask {
         }
         let (container, turn) = (self.container, seen.clone());
         let begin = move |host: &mut LifecycleHost, core: &mut LoopCore| {
-            if !may_be_restarted(core, &container) {
-                return None;
-            }
+            let claim = core.try_claim(&Request::PolicyStart.of(container)).ok()?;
             // The inspection has the last exit judged, whose evidence the start erases.
             let inspection = host.handle.inspection(core, container);
-            let starting = host.handle.starting_in_turn(core, container, Some(turn));
-            Some(core.in_turn(container, async move {
+            let held = claim.clone();
+            let start = async move { held.start_in_turn(turn).await };
+            let starting = host.handle.launch(core, StartCause::Fresh, vec![container], start);
+            Some(core.in_turn(claim, async move {
                 inspection.await;
                 Ok(starting.await)
             }))
@@ -192,7 +194,7 @@ impl MemberTask {
     async fn note_exit(&self, seen: &PodRun, code: i64) {
         let details = self.site.context.runtime.exit_details(self.container).await.unwrap_or_default();
         // A stateless move or a reboot may have ended it, and then starts it again.
-        let Some(sight) = self.look().await.filter(|sight| sight.is_at_rest && sight.is_settled) else {
+        let Some(sight) = self.look().await.filter(|sight| sight.is_settled) else {
             return self.change(seen, |run| run.is_ready = false).await;
         };
         // After a failed probe or hook, even a clean exit is a failure.
@@ -259,7 +261,10 @@ impl MemberTask {
     }
 
     async fn continue_stop(&self, sight: &Sight, stop: RunStop) {
-        let (run, left, runtime) = (&sight.own.run, until(stop.by), &self.site.context.runtime);
+        let (run, left, container) = (&sight.own.run, until(stop.by), self.container);
+        let Ok(Ok(claim)) = self.site.event_loop.core(move |core| core.claim(container, Request::TendPod)).await else {
+            return;
+        };
         let next = match stop.next {
             StopStep::Hook => {
                 let hook = self.hook(self.lifecycle.pre_stop.clone().filter(|_| !left.is_zero()), left);
@@ -270,12 +275,12 @@ impl MemberTask {
                 RunStop { next: StopStep::Signal, ..stop }
             }
             StopStep::Signal if left.is_zero() || sight.pod.may_signal(&sight.own) => {
-                if runtime.signal_member(self.container, false).await.is_err() && !left.is_zero() {
+                if claim.signal_member(false).await.is_err() && !left.is_zero() {
                     return;
                 }
                 RunStop { next: StopStep::Kill, by: from_now(left.max(GRACE_MIN)) }
             }
-            StopStep::Kill if left.is_zero() => return drop(runtime.signal_member(self.container, true).await),
+            StopStep::Kill if left.is_zero() => return drop(claim.signal_member(true).await),
             StopStep::Signal | StopStep::Kill => return,
         };
         self.change(run, move |run| run.stop = Some(next)).await;

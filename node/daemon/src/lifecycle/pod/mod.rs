@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_containers::containers::pod::{PodRun, PodRuns, RunStage, lifecycle_of};
+use godwit_containers::traits::LifecycleOps;
 use godwit_kube::Role;
 use godwit_options::clock::now;
 use godwit_protocol::{ContainerId, Millis, Time};
@@ -18,6 +19,7 @@ pub(super) use member::MemberTask;
 pub(crate) use report::{PodPhase, PodReport};
 
 use super::Lifecycle;
+use crate::activity::Request;
 use crate::loop_core::LoopCore;
 use crate::problem::engine;
 
@@ -75,11 +77,10 @@ impl Lifecycle {
                 lifecycle_of(&options).ok().flatten().map(|lifecycle| lifecycle.grace).unwrap_or_default()
             }
         };
-        let begun = self.after_withdrawal(container, move |this, core| {
-            core.is_ours_and_at_rest(&container)?;
-            let (this, members) = (this.clone(), core.ledger.state().group_members(&container));
+        let begun = self.claim_then(container, Request::TerminatePod, move |host, core, claim| {
+            let (this, members) = (host.handle.clone(), core.ledger.state().group_members(&container));
             // In the group's queue, so that no member is being started.
-            Ok(core.in_turn(container, this.mark_terminated(members, from_now(grace))))
+            Ok(core.in_turn(claim, this.mark_terminated(members, from_now(grace))))
         });
         begun.await?.wait().await?;
         self.pod_report(container).await

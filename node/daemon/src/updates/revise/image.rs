@@ -11,6 +11,7 @@ use godwit_api::view::Deploy;
 use godwit_containers::admission::ServiceImage;
 use godwit_containers::containers::UpdateOps;
 use godwit_containers::engine::docker::has_login;
+use godwit_containers::traits::ImageOps;
 use godwit_ledger::state::State;
 use godwit_protocol::{ContainerId, Hash, ImageId, SiteId};
 use tokio::sync::mpsc;

@@ -8,6 +8,8 @@ use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::operation::revision::{ImageChoice, RevisionOrder};
 use godwit_api::operation::unexpected;
 use godwit_api::view::{Deploy, MAX_PORTS, Port, Revised, RevisionOutcome};
+use godwit_containers::traits::StateOps;
+use godwit_containers::traits::{LifecycleOps, StateOps};
 use godwit_containers::{ErrorKind, Spec};
 use godwit_ledger::refusal::{Refusal, VolumeObstacle};
 use godwit_options::clock::now;
@@ -21,8 +23,8 @@ use super::changes::{Changes, check_fixed};
 use super::image::Stream;
 use super::{Commands, check_revisable, refused};
 use crate::admission::Way;
-use crate::lifecycle::adoption;
 use crate::lifecycle::held_volumes::lasting_names;
+use crate::lifecycle::{Lifecycle, adoption};
 use crate::loop_core::LoopCore;
 use crate::problem::{engine, unknown, unmeasured};
 use crate::remote::wire::Frame;
@@ -73,9 +75,6 @@ impl Commands {
     ) -> Result<Frame, ApiProblem> {
         let state = self.context.ledger.borrow().clone();
         check_revisable(&state, &container)?;
-        if self.context.balancing.substitutes.lock().contains_key(&container) {
-            return Err(super::substitute::under_way());
-        }
         let old = self.specification(container, None, stream.0).await?;
         if order.base != state.revision(&container) {
             return Err(refused(&Refusal::StaleRevision));
@@ -122,9 +121,12 @@ impl Commands {
         let revision = AdmittedRevision { spec, admitted, signed, trial: order.trial };
         let (this, image, unchanged) =
             (std::sync::Arc::clone(self), revision.spec.image.id, Revised { revision: order.base, ..revised.clone() });
-        let update = Box::pin(async move { this.make_revision(revision, revised, order.base, old.deploy).await });
+        let task = self.lifecycle.for_one_task();
+        let lifecycle = task.clone();
+        let update =
+            Box::pin(async move { this.make_revision(&lifecycle, revision, revised, order.base, old.deploy).await });
         self.answer(match substitute.filter(|_| restarts) {
-            Some(deploy) => self.behind_substitute((deploy, way, image), order.trial, unchanged, update).await,
+            Some(deploy) => self.behind_substitute(&task, (deploy, way, image), order.trial, unchanged, update).await,
             None => update.await,
         })
     }
@@ -132,6 +134,7 @@ impl Commands {
     /// Runs the update, and completes its answer.
     async fn make_revision(
         &self,
+        lifecycle: &Lifecycle,
         revision: AdmittedRevision,
         mut revised: Revised,
         base: u32,
@@ -148,7 +151,7 @@ impl Commands {
         let (before, starts) = (runtime.kept_volumes(scope).await.map_err(engine)?, revision.trial.start);
         let (container, both) = (revised.container, [old, revision.spec.deploy.clone()]);
         let was_down = matches!(runtime.state(container).await, Ok(godwit_containers::State::Ended { .. }));
-        if let Some(failure) = self.lifecycle.revise(revision).await? {
+        if let Some(failure) = lifecycle.revise(revision).await? {
             revised = rolled_back(Revised { revision: base, ..revised }, failure);
         } else if both[1].options.host.schedule.is_some() {
             revised.notes.push("a job has no trial: its next run has this revision".to_owned());

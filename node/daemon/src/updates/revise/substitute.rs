@@ -12,6 +12,7 @@ use std::sync::Arc;
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::operation::revision::TrialOptions;
 use godwit_api::view::{ConstraintsView, Deploy, Revised};
+use godwit_containers::traits::StateOps;
 use godwit_ledger::pending::with_suffix;
 use godwit_ledger::refusal::Refusal;
 use godwit_ledger::state::State;
@@ -25,8 +26,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::owner::rolled_back;
 use super::{Commands, refused};
+use crate::activity::{Activity, Request};
 use crate::admission::Way;
-use crate::lifecycle::Origin;
+use crate::lifecycle::{Lifecycle, Origin};
 use crate::loop_core::Completion;
 
 /// The time within which the owner must begin the signed revision: after the substitute's trial and a grace period.
@@ -44,11 +46,6 @@ impl Tag for SubstituteFor {
 fn refusal(reason: &str) -> ApiProblem {
     ApiProblem::new(Kind::Conflict, format!("the container cannot be updated start-first: it {reason}"))
         .remedy("update it stop-first, which is the default")
-}
-
-pub(super) fn under_way() -> ApiProblem {
-    ApiProblem::new(Kind::Conflict, "the container is being updated start-first")
-        .remedy("wait, or end its substitute's trial: `godwit stop NAME-next`")
 }
 
 /// Refuses a container that cannot run twice for a moment.
@@ -91,6 +88,7 @@ impl Commands {
     /// Runs a container's update while a substitute gets its connections. `unchanged` is the answer if that fails its trial.
     pub(super) async fn behind_substitute(
         self: &Arc<Self>,
+        task: &Lifecycle,
         (deploy, way, image): (Deploy, Way, ImageId),
         trial: TrialOptions,
         unchanged: Revised,
@@ -101,10 +99,7 @@ impl Commands {
             return update.await;
         }
         self.event_loop.core(|core| core.check_ledger("a start-first update")).await??;
-        match self.context.balancing.substitutes.lock().entry(container) {
-            std::collections::btree_map::Entry::Vacant(entry) => entry.insert(None),
-            std::collections::btree_map::Entry::Occupied(_) => return Err(under_way()),
-        };
+        let claim = task.claim(container, Request::StartFirst).await?;
         let work = async move {
             let revised = async {
                 let marked = Attributes::default().with(&SubstituteFor(container));
@@ -118,7 +113,7 @@ impl Commands {
                 revised
             };
             let revised = revised.await;
-            this.context.balancing.substitutes.lock().remove(&container);
+            drop(claim);
             revised
         };
         Completion::spawn(work).wait().await
@@ -130,10 +125,10 @@ impl Commands {
         substitute: ContainerId,
         update: impl Future<Output = T>,
     ) -> T {
-        self.context.balancing.substitutes.lock().insert(container, Some(substitute));
+        self.context.balancing.substitutes.lock().insert(container, substitute);
         self.withdraw(container).await;
         let revised = update.await;
-        self.context.balancing.substitutes.lock().insert(container, None);
+        self.context.balancing.substitutes.lock().remove(&container);
         revised
     }
 
@@ -143,7 +138,7 @@ impl Commands {
 
     /// This site's substitutes whose update has no task.
     pub(crate) fn stray_substitutes(&self, state: &State) -> Vec<ContainerId> {
-        let is_stray = |SubstituteFor(its)| !self.context.balancing.substitutes.lock().contains_key(&its);
+        let is_stray = |SubstituteFor(its)| !self.context.claims.has(&its, Activity::StartFirst);
         let own = state.containers_of(&self.context.me).map(|(id, _)| *id);
         own.filter(|id| state.container_attributes(id).get().is_some_and(is_stray)).collect()
     }

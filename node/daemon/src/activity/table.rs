@@ -1,0 +1,251 @@
+//! The table that decides every pair of a request and an activity.
+//!
+//! Invariant: no arm has a wildcard, so a new activity or request does not compile until each of its pairs is decided.
+#![deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
+
+use super::{Activity, Request};
+
+/// The answer to a request during one activity.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Decision {
+    Go,
+    /// The activity ends by itself. A command waits a few seconds for that, and background work tries again later.
+    Wait,
+    /// The request ends the activity, and is then decided again.
+    First(Step),
+    Refuse,
+}
+
+/// A way to end an activity for the sake of a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// Wakes the group at this site.
+    Wake,
+    /// Withdraws the offer ahead of time.
+    Withdraw,
+    /// Rolls the update back.
+    Cancel,
+}
+
+impl Decision {
+    /// Of several activities, the one whose decision has the lowest rank counts. Waking and withdrawing precede a refusal, because
+    /// both outwait an open offer. An update is never cancelled for a request that is then refused.
+    pub(super) const fn rank(self) -> u8 {
+        match self {
+            Self::First(Step::Wake) => 0,
+            Self::First(Step::Withdraw) => 1,
+            Self::Refuse => 2,
+            Self::Wait => 3,
+            Self::First(Step::Cancel) => 4,
+            Self::Go => 5,
+        }
+    }
+}
+
+/// Decides a request for a container. `is_own` says whether the activity is that container's, or another member's of its group.
+pub fn decide(request: Request, activity: Activity, is_own: bool) -> Decision {
+    use Decision::{First, Go, Refuse, Wait};
+    use Request::*;
+
+    let own = |decision| if is_own { decision } else { Go };
+    match activity {
+        Activity::Ban => match request {
+            Start | Remove | ForceRemove | Update | StartFirst | Migrate | Sleep | Wake | Exec | CopyFiles | BackUp
+            | Restore | Protect | IdleSleep => Refuse,
+            Stop | Join | TerminatePod | Offer | MoveStopped | ShutdownSleep | Thaw | KeepAwake | PolicyStart
+            | JobRun | Revive | Readdress | Reconcile | Access | HealthCheck | TendJob | TendPod | JudgeExit
+            | JudgeTrial => Go,
+        },
+        Activity::Startup => match request {
+            Start | Remove | ForceRemove | Update | StartFirst | Migrate | Sleep | Exec | CopyFiles | BackUp
+            | Restore | Protect => Refuse,
+            Wake | IdleSleep | PolicyStart | JobRun | JudgeExit => Wait,
+            Stop | Join | TerminatePod | Offer | MoveStopped | ShutdownSleep | Thaw | KeepAwake | Revive
+            | Readdress | Reconcile | Access | HealthCheck | TendJob | TendPod | JudgeTrial => Go,
+        },
+        Activity::Elsewhere => match request {
+            Start | Stop | Remove | ForceRemove | Update | StartFirst | Migrate | Sleep | Wake | Exec | CopyFiles
+            | BackUp | Restore | Protect | Join | TerminatePod | Offer | IdleSleep | ShutdownSleep | Thaw
+            | PolicyStart | JobRun | Revive | Access | HealthCheck | TendJob | TendPod | JudgeExit | JudgeTrial => {
+                Refuse
+            }
+            MoveStopped | KeepAwake | Readdress | Reconcile => Go,
+        },
+        Activity::EarlyOffer => match request {
+            Stop | Remove | ForceRemove | Update | StartFirst | Migrate | Sleep | Restore | TerminatePod => {
+                First(Step::Withdraw)
+            }
+            Start | Wake | Exec | CopyFiles | BackUp | Protect | Join | Offer | MoveStopped | IdleSleep
+            | ShutdownSleep | Thaw | KeepAwake | PolicyStart | JobRun | Revive | Readdress | Reconcile | Access
+            | HealthCheck | TendJob | TendPod | JudgeExit | JudgeTrial => Go,
+        },
+        Activity::Handoff => match request {
+            Start | Stop | Remove | ForceRemove | Update | StartFirst | Migrate | Sleep | Exec | CopyFiles | BackUp
+            | Restore | Protect | Join | TerminatePod | ShutdownSleep | Access => Refuse,
+            Wake | Offer | IdleSleep | Thaw | PolicyStart | JobRun | Revive | HealthCheck | TendJob | TendPod
+            | JudgeExit | JudgeTrial => Wait,
+            MoveStopped | KeepAwake | Readdress | Reconcile => Go,
+        },
+        // A stop ends a post-copy whose source is gone.
+        Activity::Arrival => match request {
+            Start | Remove | ForceRemove | Update | StartFirst | Sleep | Exec | CopyFiles | BackUp | Restore
+            | Protect | Join | TerminatePod | ShutdownSleep | Access => Refuse,
+            Migrate | Wake | Offer | IdleSleep | Thaw | PolicyStart | JobRun | Revive | HealthCheck | TendJob
+            | TendPod | JudgeExit | JudgeTrial => Wait,
+            Stop | MoveStopped | KeepAwake | Readdress | Reconcile => Go,
+        },
+        Activity::Frozen => match request {
+            Start | Stop | Remove | ForceRemove | Update | StartFirst | Sleep | Exec | CopyFiles | BackUp | Restore
+            | Protect | Join | TerminatePod | ShutdownSleep | Access => Refuse,
+            Migrate | Wake | Offer | IdleSleep | Thaw | PolicyStart | JobRun | Revive | HealthCheck | TendJob
+            | TendPod | JudgeExit | JudgeTrial => Wait,
+            MoveStopped | KeepAwake | Readdress | Reconcile => Go,
+        },
+        // A container that does not come up may be removed or replaced.
+        Activity::Takeover => match request {
+            Start | Stop | Update | StartFirst | Migrate | Sleep | Exec | CopyFiles | BackUp | Protect | Join
+            | TerminatePod | ShutdownSleep | Access => Refuse,
+            Wake | Offer | IdleSleep | Thaw | PolicyStart | JobRun | Revive | HealthCheck | TendJob | TendPod
+            | JudgeExit | JudgeTrial => Wait,
+            Remove | ForceRemove | Restore | MoveStopped | KeepAwake | Readdress | Reconcile => Go,
+        },
+        Activity::HandoffEnd => match request {
+            Migrate | Wake | Offer | JobRun => Wait,
+            Start | Stop | Remove | ForceRemove | Update | StartFirst | Sleep | Exec | CopyFiles | BackUp | Restore
+            | Protect | Join | TerminatePod | MoveStopped | IdleSleep | ShutdownSleep | Thaw | KeepAwake
+            | PolicyStart | Revive | Readdress | Reconcile | Access | HealthCheck | TendJob | TendPod | JudgeExit
+            | JudgeTrial => Go,
+        },
+        Activity::PendingChange => match request {
+            Migrate => Refuse,
+            Offer => Wait,
+            Start | Stop | Remove | ForceRemove | Update | StartFirst | Sleep | Wake | Exec | CopyFiles | BackUp
+            | Restore | Protect | Join | TerminatePod | MoveStopped | IdleSleep | ShutdownSleep | Thaw | KeepAwake
+            | PolicyStart | JobRun | Revive | Readdress | Reconcile | Access | HealthCheck | TendJob | TendPod
+            | JudgeExit | JudgeTrial => Go,
+        },
+        Activity::Restore => match request {
+            Start | Stop | Remove | ForceRemove | Update | StartFirst | Migrate | Sleep | Exec | CopyFiles | BackUp
+            | Restore | Protect | Join | TerminatePod | ShutdownSleep => Refuse,
+            Offer | IdleSleep | PolicyStart | JobRun | Revive | Readdress | JudgeTrial => Wait,
+            Wake | MoveStopped | Thaw | KeepAwake | Reconcile | Access | HealthCheck | TendJob | TendPod
+            | JudgeExit => Go,
+        },
+        // Another member's rollback may need the volumes that a removal would leave.
+        Activity::Update => match request {
+            Start | Update | StartFirst => own(Refuse),
+            Stop => own(First(Step::Cancel)),
+            Remove | Migrate | Sleep | BackUp | ShutdownSleep => Refuse,
+            ForceRemove => {
+                if is_own {
+                    First(Step::Cancel)
+                } else {
+                    Refuse
+                }
+            }
+            Restore => First(Step::Cancel),
+            Offer | IdleSleep => Wait,
+            PolicyStart | JobRun | Revive | Readdress | TendJob | TendPod | JudgeExit => own(Wait),
+            Wake | Exec | CopyFiles | Protect | Join | TerminatePod | MoveStopped | Thaw | KeepAwake | Reconcile
+            | Access | HealthCheck | JudgeTrial => Go,
+        },
+        Activity::StartFirst => match request {
+            Remove | ForceRemove | Update | StartFirst | Migrate | Sleep | Restore | Protect | Join | ShutdownSleep => {
+                Refuse
+            }
+            Offer | IdleSleep | Readdress => Wait,
+            Start | Stop | Wake | Exec | CopyFiles | BackUp | TerminatePod | MoveStopped | Thaw | KeepAwake
+            | PolicyStart | JobRun | Revive | Reconcile | Access | HealthCheck | TendJob | TendPod | JudgeExit
+            | JudgeTrial => Go,
+        },
+        Activity::Registration => match request {
+            Start | Stop | Remove | ForceRemove | Update | StartFirst | Wake | Exec | CopyFiles | Restore | Join
+            | PolicyStart | JobRun | Revive | Readdress | Reconcile => own(Wait),
+            Migrate | Sleep | IdleSleep => Wait,
+            BackUp => Refuse,
+            Protect | TerminatePod | Offer | MoveStopped | ShutdownSleep | Thaw | KeepAwake | Access | HealthCheck
+            | TendJob | TendPod | JudgeExit | JudgeTrial => Go,
+        },
+        Activity::FallingAsleep | Activity::Waking => match request {
+            Start | Stop | Remove | ForceRemove | Update | StartFirst | Exec | CopyFiles | Join | KeepAwake => {
+                First(Step::Wake)
+            }
+            PolicyStart | JobRun | HealthCheck => Wait,
+            Migrate | Sleep | Wake | BackUp | Restore | Protect | TerminatePod | Offer | MoveStopped | IdleSleep
+            | ShutdownSleep | Thaw | Revive | Readdress | Reconcile | Access | TendJob | TendPod | JudgeExit
+            | JudgeTrial => Go,
+        },
+        // A sleeper may save data at its stop signal. Before a removal, only the other members of its group need their memory.
+        Activity::Asleep => match request {
+            Start | Stop | Update | StartFirst | Exec | CopyFiles | Join | KeepAwake => First(Step::Wake),
+            Remove | ForceRemove => {
+                if is_own {
+                    Go
+                } else {
+                    First(Step::Wake)
+                }
+            }
+            PolicyStart | JobRun | HealthCheck => Wait,
+            Migrate | Sleep | Wake | BackUp | Restore | Protect | TerminatePod | Offer | MoveStopped | IdleSleep
+            | ShutdownSleep | Thaw | Revive | Readdress | Reconcile | Access | TendJob | TendPod | JudgeExit
+            | JudgeTrial => Go,
+        },
+        // A handoff ends the sessions itself, once it has a winner.
+        Activity::Exec => match request {
+            Sleep => Refuse,
+            IdleSleep => Wait,
+            Start | Stop | Remove | ForceRemove | Update | StartFirst | Migrate | Wake | Exec | CopyFiles | BackUp
+            | Restore | Protect | Join | TerminatePod | Offer | MoveStopped | ShutdownSleep | Thaw | KeepAwake
+            | PolicyStart | JobRun | Revive | Readdress | Reconcile | Access | HealthCheck | TendJob | TendPod
+            | JudgeExit | JudgeTrial => Go,
+        },
+        // A restore would lose what is written after it has copied the files aside.
+        Activity::FileCopy => match request {
+            Sleep => Refuse,
+            Restore | IdleSleep => Wait,
+            Start | Stop | Remove | ForceRemove | Update | StartFirst | Migrate | Wake | Exec | CopyFiles | BackUp
+            | Protect | Join | TerminatePod | Offer | MoveStopped | ShutdownSleep | Thaw | KeepAwake | PolicyStart
+            | JobRun | Revive | Readdress | Reconcile | Access | HealthCheck | TendJob | TendPod | JudgeExit
+            | JudgeTrial => Go,
+        },
+        Activity::Command => match request {
+            Sleep | IdleSleep => Wait,
+            Start | Stop | Remove | ForceRemove | Update | StartFirst | Migrate | Wake | Exec | CopyFiles | BackUp
+            | Restore | Protect | Join | TerminatePod | Offer | MoveStopped | ShutdownSleep | Thaw | KeepAwake
+            | PolicyStart | JobRun | Revive | Readdress | Reconcile | Access | HealthCheck | TendJob | TendPod
+            | JudgeExit | JudgeTrial => Go,
+        },
+        Activity::Stopped => match request {
+            PolicyStart | JobRun | Revive | JudgeTrial => own(Refuse),
+            Start | Stop | Remove | ForceRemove | Update | StartFirst | Migrate | Sleep | Wake | Exec | CopyFiles
+            | BackUp | Restore | Protect | Join | TerminatePod | Offer | MoveStopped | IdleSleep | ShutdownSleep
+            | Thaw | KeepAwake | Readdress | Reconcile | Access | HealthCheck | TendJob | TendPod | JudgeExit => Go,
+        },
+        Activity::Reboot => match request {
+            MoveStopped => own(Refuse),
+            PolicyStart | JobRun | TendJob | JudgeTrial => own(Wait),
+            JudgeExit => Wait,
+            Start | Stop | Remove | ForceRemove | Update | StartFirst | Migrate | Sleep | Wake | Exec | CopyFiles
+            | BackUp | Restore | Protect | Join | TerminatePod | Offer | IdleSleep | ShutdownSleep | Thaw
+            | KeepAwake | Revive | Readdress | Reconcile | Access | HealthCheck | TendPod => Go,
+        },
+        // The target would never start the container.
+        Activity::Revival => match request {
+            MoveStopped => own(Refuse),
+            PolicyStart | JobRun | JudgeTrial => own(Wait),
+            JudgeExit => Wait,
+            Start | Stop | Remove | ForceRemove | Update | StartFirst | Migrate | Sleep | Wake | Exec | CopyFiles
+            | BackUp | Restore | Protect | Join | TerminatePod | Offer | IdleSleep | ShutdownSleep | Thaw
+            | KeepAwake | Revive | Readdress | Reconcile | Access | HealthCheck | TendJob | TendPod => Go,
+        },
+        Activity::FleetTurn => match request {
+            IdleSleep => Wait,
+            Start | Stop | Remove | ForceRemove | Update | StartFirst | Migrate | Sleep | Wake | Exec | CopyFiles
+            | BackUp | Restore | Protect | Join | TerminatePod | Offer | MoveStopped | ShutdownSleep | Thaw
+            | KeepAwake | PolicyStart | JobRun | Revive | Readdress | Reconcile | Access | HealthCheck | TendJob
+            | TendPod | JudgeExit | JudgeTrial => Go,
+        },
+        // The group's queue of tasks orders such work, so it hinders nothing.
+        Activity::Upkeep => Go,
+    }
+}
