@@ -2,6 +2,7 @@
 //! link the whole harness.
 
 mod accelerators;
+mod activities;
 mod admission;
 mod alone;
 mod applications;

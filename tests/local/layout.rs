@@ -1,4 +1,4 @@
-//! The imports of `node/src` point one way, and no source file is too long to read in one sitting.
+//! The imports inside the node's crates point one way, and no crate or source file is too large.
 
 use std::collections::BTreeMap;
 
@@ -14,19 +14,7 @@ use crate::tracked;
 /// Modules from the top down. A module imports only from the rows below its own.
 type Layers = &'static [&'static [&'static str]];
 
-const NODE: Layers = &[
-    &["cli"],
-    &["project"],
-    &["files"],
-    &["client", "compose"],
-    &["deployment"],
-    &["terminal", "daemon"],
-    &["config"],
-    &["api", "chunks", "runtime", "storage"],
-    &["copy"],
-    &["monitor", "options"],
-    &["clock", "error", "volume"],
-];
+const PROJECT: Layers = &[&["project"], &["files"], &["client", "compose"], &["deployment"], &["terminal"]];
 
 /// The rows below `commands` have what several commands share.
 const CLI: Layers = &[
@@ -35,11 +23,11 @@ const CLI: Layers = &[
     &["commands"],
     &["amendments", "draining", "drained_volumes", "fleet_changes"],
     &["approvals", "changes", "checks", "container_text", "founding", "members", "offers", "proposals"],
-    &["actions", "ledger_source", "logging", "period", "settings", "several"],
+    &["actions", "ledger_source", "logging", "panics", "period", "settings", "several"],
 ];
 
-const RUNTIME: Layers = &[
-    &["teardown"],
+const CONTAINERS: Layers = &[
+    &["compat", "teardown"],
     &["lazy"],
     &["containers"],
     &["traits"],
@@ -52,6 +40,7 @@ const RUNTIME: Layers = &[
     &["blocking", "disk", "oci_runtime", "systemd", "types"],
     &["error"],
     &["spec"],
+    &["copy", "monitor"],
 ];
 
 /// `docs/architecture.md` describes these floors.
@@ -73,9 +62,11 @@ const DAEMON: Layers = &[
     &["ports", "identity"],
     &["context", "routing", "history", "clients"],
     &["disk", "mesh_clock"],
+    &["activity", "keeper"],
     &[
         "admission",
         "balancing",
+        "chunks",
         "problem",
         "spec",
         "gossip",
@@ -88,12 +79,25 @@ const DAEMON: Layers = &[
     ],
 ];
 
-/// The modules of [`NODE`] whose children have layers too. An item that such a module defines itself needs a layer as soon as a
-/// child imports it.
-const NESTED: &[(&str, Layers)] = &[("cli", CLI), ("daemon", DAEMON), ("runtime", RUNTIME)];
+/// The parts of the daemon's subjects that extend the handle of another module, and so count as that module. The first match holds.
+const PARTS: &[(&[&str], &str)] = &[
+    (&["daemon", "fleets"], "commands"),
+    (&["daemon", "updates", "revise"], "commands"),
+    (&["daemon", "updates"], "lifecycle"),
+    (&["daemon", "sleep"], "lifecycle"),
+    (&["daemon", "jobs"], "lifecycle"),
+    (&["daemon", "backups", "caller"], "commands"),
+    (&["daemon", "backups", "restore"], "commands"),
+    (&["daemon", "backups", "resume"], "lifecycle"),
+    (&["daemon", "backups", "checkpoint_file"], "failover"),
+];
 
-/// The crate roots, and the released paths, which re-export from every layer.
-const UNLAYERED: [&str; 4] = ["lib", "main", "bin", "compat"];
+/// The crates whose modules have layers, and the module `cli` of `godwit`. An item that such a root defines itself needs a layer as
+/// soon as a child imports it.
+const NESTED: &[(&str, Layers)] = &[("cli", CLI), ("containers", CONTAINERS), ("daemon", DAEMON), ("project", PROJECT)];
+
+/// Lines of a crate, with its tests. The compiler works on one crate with little more than one core.
+const CRATE_LINES_MAX: usize = 60_000;
 
 /// Lines of a file, without its tests.
 const LINES_MAX: usize = 600;
@@ -106,15 +110,15 @@ type ItemPath = Vec<String>;
 
 #[test]
 fn imports_point_one_way() {
-    let files = product_files("node/src/");
-    assert!(files.len() > 100, "only {} files were found", files.len());
+    let files = layered_files();
+    assert!(files.len() > 400, "only {} files were found", files.len());
     let found = violations(&files, NESTED);
     assert!(found.is_empty(), "{}", found.join("\n"));
 }
 
 #[test]
 fn no_command_imports_another() {
-    let files = product_files("node/src/");
+    let files = layered_files();
     let commands = files.values().filter(|source| command_of(&source.module).is_some()).count();
     assert!(commands > 40, "only {commands} files of commands were found");
     let found = imports_between_commands(&files);
@@ -123,7 +127,7 @@ fn no_command_imports_another() {
 
 #[test]
 fn features_add_no_methods_to_the_event_loop() {
-    let files = product_files("node/src/daemon/");
+    let files = product_files("node/daemon/src/");
     for (name, directory) in [("Host", "host/"), ("LoopCore", "loop_core/")] {
         let found = files_with_impl(&files, name);
         let is_contained = found.iter().all(|path| path.starts_with(directory));
@@ -141,54 +145,70 @@ fn no_file_is_too_long() {
 }
 
 #[test]
+fn no_crate_is_too_large() {
+    let (paths, mut lines) = (tracked::paths(), BTreeMap::<_, usize>::new());
+    let crates: Vec<_> = paths.iter().filter_map(|path| path.strip_suffix("Cargo.toml")).collect();
+    for path in paths.iter().filter(|path| path.ends_with(".rs")) {
+        let owner = crates.iter().filter(|root| path.starts_with(**root)).max_by_key(|root| root.len());
+        *lines.entry(owner).or_default() += tracked::read(path).lines().count();
+    }
+    assert!(lines.len() > 25 && lines.values().all(|lines| *lines <= CRATE_LINES_MAX), "{lines:#?}");
+}
+
+#[test]
 fn an_import_in_the_wrong_direction_is_found_however_it_is_written() {
     let check = |path: &str, text: &str| {
         let facade = "pub use doctor::Check; pub use error::{Error, ErrorKind};";
-        let files = [("cli/mod.rs", ""), ("daemon/mod.rs", ""), ("runtime/mod.rs", facade), (path, text)];
+        let files = [
+            ("cli/mod.rs", ""),
+            ("daemon/mod.rs", ""),
+            ("project/mod.rs", ""),
+            ("containers/mod.rs", facade),
+            (path, text),
+        ];
         violations(&parse_all(&files), NESTED)
     };
-    assert_eq!(check("runtime/disk.rs", "use crate::api::View;"), ["runtime/disk.rs: runtime must not import api"]);
+    assert_eq!(check("daemon/spec.rs", "use crate::host::Host;"), ["daemon/spec.rs: spec must not import host"]);
     for (path, wrong) in [
-        ("daemon/mod.rs", "use crate::{api, cli::{self, Cli as Args}};"),
-        ("daemon/mod.rs", "use super::cli::*;"),
-        ("storage/key.rs", "fn f<'a>(_: &'a str) { let _ = ('\"', crate::daemon::run()); }"),
-        ("storage/key.rs", "mod inner { use super::super::super::cli; }"),
-        ("storage/key.rs", "#[cfg(test)]\nmod tests;\nuse crate::cli;"),
-        ("storage/key.rs", "fn f(_: Vec<crate::cli::Cli>) {}"),
-        ("storage/key.rs", "fn f() { warn!(a = %g([crate::cli::name::<u8>()]), \"text\"); }"),
-        ("storage/key.rs", "fn f() { select! { _ = g() => { use crate::{clock, cli}; } } }"),
-        ("storage/key.rs", "macro_rules! m { ($name:ident) => { $crate::cli::$name }; }"),
-        ("storage/key.rs", "#[schema(value_type = super::super::cli::Cli)] struct S;"),
-        ("storage/key.rs", "use crate::journal;"),
-        ("storage/key.rs", "use crate::compat::root::run;"),
-        ("runtime/engine/runc/mod.rs", "use super::super::containers::Containers;"),
-        ("runtime/engine/mod.rs", "use super::{Check, ErrorKind};"),
-        ("runtime/logs/mod.rs", "use crate::runtime::network::Range;"),
-        ("runtime/logs/mod.rs", "use crate::runtime::{self, ErrorKind};"),
-        ("daemon/failover/copy.rs", "use crate::daemon::lifecycle::Lifecycle;"),
-        ("daemon/context.rs", "use super::host::Host;"),
+        ("daemon/disk/mod.rs", "use crate::{spec, host::{self, Host as Loop}};"),
+        ("daemon/disk/mod.rs", "use super::host::*;"),
+        ("daemon/disk/stop.rs", "fn f<'a>(_: &'a str) { let _ = ('\"', crate::host::run()); }"),
+        ("daemon/disk/stop.rs", "mod inner { use super::super::super::host; }"),
+        ("daemon/disk/stop.rs", "#[cfg(test)]\nmod tests;\nuse crate::host;"),
+        ("daemon/disk/stop.rs", "fn f(_: Vec<crate::host::Host>) {}"),
+        ("daemon/disk/stop.rs", "fn f() { warn!(a = %g([crate::host::name::<u8>()]), \"text\"); }"),
+        ("daemon/disk/stop.rs", "fn f() { select! { _ = g() => { use crate::{spec, host}; } } }"),
+        ("daemon/disk/stop.rs", "macro_rules! m { ($name:ident) => { $crate::host::$name }; }"),
+        ("daemon/disk/stop.rs", "#[schema(value_type = super::super::host::Host)] struct S;"),
+        ("daemon/disk/stop.rs", "use crate::journal;"),
+        ("daemon/failover/copy.rs", "use crate::lifecycle::Lifecycle;"),
+        ("daemon/failover/copy.rs", "use crate::sleep::observation;"),
+        ("daemon/updates/trial.rs", "use super::revise::Prepared;"),
+        ("containers/engine/runc/mod.rs", "use super::super::containers::Containers;"),
+        ("containers/engine/mod.rs", "use super::{Check, ErrorKind};"),
+        ("containers/logs/mod.rs", "use crate::network::Range;"),
+        ("containers/logs/mod.rs", "use crate::*;"),
         ("cli/offers.rs", "use super::commands::migrate;"),
-        ("project/plan.rs", "use crate::cli::CliError;"),
-        ("project/plan.rs", "use crate::daemon::say;"),
-        ("compose/mod.rs", "use crate::client::ApiClient;"),
-        ("daemon/mod.rs", "use crate::client::ApiClient;"),
-        ("runtime/new.rs", ""),
-        ("new/mod.rs", ""),
+        ("cli/offers.rs", "use crate::cli::commands::migrate;"),
+        ("project/compose/mod.rs", "use crate::client::ApiClient;"),
+        ("containers/new.rs", ""),
     ] {
         assert_eq!(check(path, wrong).len(), 1, "{path}: {wrong}");
     }
     for (path, right) in [
-        ("cli/mod.rs", "use crate::{daemon, runtime::{self, lazy::LazyRuntime}};"),
+        ("daemon/fleets/turns.rs", "use crate::{commands::Commands, updates::{self, revise::Prepared}};"),
         (
-            "runtime/engine/mod.rs",
-            "use super::{ErrorKind, disk}; pub(in crate::runtime) fn f() {} pub(super) struct S;",
+            "containers/engine/mod.rs",
+            "use super::{ErrorKind, disk}; pub(in crate::lazy) fn f() {} pub(super) struct S;",
         ),
-        ("runtime/disk.rs", "/// [`crate::cli`]\nconst S: [&str; 2] = [\"\\\" crate::cli\", r#\"\" crate::cli\"#];"),
-        ("runtime/disk.rs", "#[cfg(test)]\nmod tests { fn f() {} use crate::cli; }"),
-        ("runtime/disk.rs", "mod inner { use super::read; } pub use crate::compat::disk::*;"),
-        ("runtime/disk.rs", "impl S { #[cfg(test)] fn f() { crate::cli::run() } }"),
-        ("runtime/disk.rs", "m! { pub(in crate::runtime) fn f(self) { g(self.cli, \"crate::cli\") } }"),
-        ("compat.rs", "pub use crate::cli::CliError;"),
+        (
+            "containers/disk.rs",
+            "/// [`crate::lazy`]\nconst S: [&str; 2] = [\"\\\" crate::lazy\", r#\"\" crate::lazy\"#];",
+        ),
+        ("containers/disk.rs", "#[cfg(test)]\nmod tests { fn f() {} use crate::lazy; }"),
+        ("containers/disk.rs", "mod inner { use super::read; } pub use crate::compat::disk::*;"),
+        ("containers/disk.rs", "impl S { #[cfg(test)] fn f() { crate::lazy::run() } }"),
+        ("containers/disk.rs", "m! { pub(in crate::lazy) fn f(self) { g(self.lazy, \"crate::lazy\") } }"),
     ] {
         assert_eq!(check(path, right), [""; 0], "{right}");
     }
@@ -225,10 +245,10 @@ fn a_name_that_a_parent_imports_counts_as_the_child_that_defines_it() {
         let parent = "use high::Host; pub(crate) use high::wire as high_wire; pub use low::Context;";
         violations(&parse_all(&[("daemon/mod.rs", parent), (path, text)]), &[("daemon", &[&["high"], &["low"]])])
     };
-    for wrong in ["use super::high;", "use super::Host;", "use crate::daemon::high_wire::Request;"] {
+    for wrong in ["use super::high;", "use super::Host;", "use crate::high_wire::Request;"] {
         assert_eq!(check("daemon/low.rs", wrong), ["daemon/low.rs: low must not import high"], "{wrong}");
     }
-    assert_eq!(check("daemon/high.rs", "use super::{Context, low}; use crate::api; use std::fs;"), [""; 0]);
+    assert_eq!(check("daemon/high.rs", "use super::{Context, low}; use godwit_api::view; use std::fs;"), [""; 0]);
 }
 
 #[test]
@@ -253,11 +273,23 @@ fn parse_all(texts: &[(&str, &str)]) -> Files {
 
 /// The tracked Rust files by their paths after `prefix`, except those that hold only tests.
 fn product_files(prefix: &str) -> Files {
+    named_files(|path| path.strip_prefix(prefix).map(str::to_owned))
+}
+
+/// The files of [`NESTED`], named as if each crate were a module: `daemon/mod.rs`, `daemon/start.rs`.
+fn layered_files() -> Files {
+    named_files(|path| {
+        let name = path.strip_prefix("node/")?.replacen("src/", "", 1).replace("/lib.rs", "/mod.rs");
+        NESTED.iter().any(|(root, _)| name.starts_with(&format!("{root}/"))).then_some(name)
+    })
+}
+
+fn named_files(name_of: impl Fn(&str) -> Option<String>) -> Files {
     let is_integration_test =
         |path: &str| path.contains("/tests/") || path.starts_with("tests/") && !path.contains("/src/");
     let parse = |path: String| {
-        let name = path.strip_prefix(prefix).filter(|name| name.ends_with(".rs") && !is_integration_test(name))?;
-        Some((name.to_owned(), Source::parse(name, &tracked::read(&path))))
+        let name = name_of(&path).filter(|name| name.ends_with(".rs") && !is_integration_test(name))?;
+        Some((name.clone(), Source::parse(&name, &tracked::read(&path))))
     };
     let mut files: Files = tracked::paths().into_iter().filter_map(parse).collect();
     let test_modules: Vec<_> = files.values().flat_map(|source| source.test_modules.clone()).collect();
@@ -275,27 +307,27 @@ fn files_with_impl<'a>(files: &'a Files, type_name: &str) -> Vec<&'a str> {
 fn violations(files: &Files, nested: &[(&str, Layers)]) -> Vec<String> {
     let mut found = Vec::new();
     for (file, Source { module, references, .. }) in files {
-        if UNLAYERED.contains(&module[0].as_str()) {
+        let Some((root, layers)) = nested.iter().find(|(root, _)| *root == module[0] && module.len() > 1) else {
             continue;
-        }
-        let layers = nested.iter().find(|(parent, _)| *parent == module[0]).map(|(_, layers)| *layers);
+        };
         // The module itself comes first: it needs a layer even if it imports nothing.
-        for path in [module].into_iter().chain(references) {
-            let checked = match (layers, &module[..], &path[..]) {
-                (Some(layers), [parent, from, ..], [top, rest @ ..]) if parent == top => {
-                    check(layers, from, rest.first().map_or("the parent module", |name| origin(files, parent, name)))
-                }
-                (_, [from, ..], [to, ..]) if to == "daemon" && !["cli", "daemon"].contains(&from.as_str()) => {
-                    Err(format!("{from} must not import daemon, which only cli may"))
-                }
-                _ => check(NODE, &module[0], path.first().map_or("the crate root", String::as_str)),
-            };
+        for path in [module].into_iter().chain(references).filter(|path| path.first() == module.first()) {
+            let to = path.get(1).map_or("the parent module", |name| origin(files, root, name));
+            let checked = check(layers, part(module).unwrap_or(&module[1]), part(path).unwrap_or(to));
             found.extend(checked.err().map(|problem| format!("{file}: {problem}")));
         }
     }
     found.sort();
     found.dedup();
     found
+}
+
+/// The module as which a path counts by [`PARTS`].
+fn part(path: &[String]) -> Option<&'static str> {
+    PARTS
+        .iter()
+        .find(|(prefix, _)| path.get(..prefix.len()).is_some_and(|start| start == *prefix))
+        .map(|(_, module)| *module)
 }
 
 /// Every path by which a command names another, or the module that has them all.
@@ -321,7 +353,7 @@ fn command_of(path: &[String]) -> Option<&str> {
     }
 }
 
-/// The child from which `parent` imports a name, or else that name: `runtime::Check` comes from `doctor`.
+/// The child from which `parent` imports a name, or else that name: `containers::Check` comes from `doctor`.
 fn origin<'a>(files: &'a Files, parent: &str, name: &'a str) -> &'a str {
     match files[&format!("{parent}/mod.rs")].imports.get(name).map(Vec::as_slice) {
         Some([top, child, ..]) if top == parent => child,
@@ -467,7 +499,8 @@ impl Visit<'_> for Source {
 /// Follows one segment of a path.
 fn resolve(mut path: ItemPath, segment: &Ident) -> ItemPath {
     match segment.to_string().as_str() {
-        "crate" => path.clear(),
+        // The first segment names the crate, except for `cli`, which is a module.
+        "crate" => path.truncate(usize::from(path.first().is_some_and(|root| root != "cli"))),
         "super" => drop(path.pop()),
         "self" => {}
         name => path.push(name.to_owned()),

@@ -56,7 +56,7 @@ fn await_backup(mesh: &Mesh, node: &Node, container: &str) -> Result<()> {
     })
 }
 
-fn import_busybox(node: &Node) -> Result<()> {
+pub fn import_busybox(node: &Node) -> Result<()> {
     node.site().lab().add(&["busybox-static"])?;
     let import = "cd $(mktemp -d); chmod 755 .; mkdir -p usr/bin; cp /usr/bin/busybox usr/bin
         /usr/bin/busybox --install -s $PWD/usr/bin; tar -c . | docker import - busybox";

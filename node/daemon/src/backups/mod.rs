@@ -9,7 +9,7 @@
 
 mod caller;
 mod catalog;
-mod checkpoint_file;
+pub mod checkpoint_file;
 mod create;
 mod location;
 pub mod manifest;
@@ -29,7 +29,6 @@ use std::sync::Arc;
 use std::time::Instant;
 
 pub(super) use catalog::Found;
-pub(super) use checkpoint_file::Restoration;
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::operation::BackupBook;
 use godwit_config::storage::layout::UPLOADS;

@@ -144,7 +144,7 @@ impl Commands {
         let deploy = staged.deploy.clone();
         constraints::of_deployment(&self.context, &deploy, &self.context.me)
             .map_err(|problem| problem.remedy("restore it at an allowed site, or with `--default-constraints`"))?;
-        let origin = Origin::Backup(Box::new(crate::backups::Restoration { staged, files_only }));
+        let origin = Origin::Backup(Box::new(crate::backups::checkpoint_file::Restoration { staged, files_only }));
         let container = self.lifecycle.deploy(deploy, Way::Backup(caller), origin, Attributes::default()).await?;
         self.reads.deployed(&container).await?.ok_or_else(|| unknown(&container))
     }

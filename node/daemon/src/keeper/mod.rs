@@ -86,8 +86,8 @@ impl Keepers {
         self.reports.all()
     }
 
-    /// Panics in a test's build, if the file `panic-in` in the data directory names this keeper.
-    fn panic_if_asked(&self, name: &str) {
+    /// Panics in a test's build, if the file `panic-in` in the data directory names this keeper or step.
+    pub fn panic_if_asked(&self, name: &str) {
         if cfg!(debug_assertions) && std::fs::read_to_string(&self.panic_file).is_ok_and(|named| named == name) {
             drop(std::fs::remove_file(&self.panic_file));
             panic!("a test has asked the keeper `{name}` to panic");

@@ -26,7 +26,7 @@ use super::variants::VariantSearch;
 use super::{Lifecycle, address, admission};
 use crate::activity::{Activity, Claim};
 use crate::admission::Way;
-use crate::backups::Restoration;
+use crate::backups::checkpoint_file::Restoration;
 use crate::failover::{protection_for, remember_home};
 use crate::loop_core::LoopCore;
 use crate::problem::{engine, stopping};
@@ -229,6 +229,7 @@ impl Lifecycle {
             Err(_) => claim.stop().await.map_err(engine)?,
         }
         registered?;
+        self.context.keepers.panic_if_asked("registered");
         if attributes.has::<Home>() && !attributes.has::<FleetSlot>() {
             let data = self.context.config.data_dir.clone();
             drop(tokio::task::spawn_blocking(move || remember_home(&data, &spec)).await);
