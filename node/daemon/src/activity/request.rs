@@ -61,6 +61,10 @@ listed! {
         Reconcile,
         /// A query of the engine whose answer must be of this site's own copy, or the next step of claimed work.
         Access,
+        /// The checks and the image of a revision, before its update.
+        Draft,
+        /// A report of a Pod's state to its cluster.
+        ReportPod,
         /// A health check.
         HealthCheck,
         /// A change of a job's log.
@@ -93,6 +97,8 @@ impl Request {
             | Self::JobRun
             | Self::Revive
             | Self::Access
+            | Self::Draft
+            | Self::ReportPod
             | Self::HealthCheck
             | Self::TendJob
             | Self::TendPod

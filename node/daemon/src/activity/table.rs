@@ -29,7 +29,7 @@ pub enum Step {
 
 impl Decision {
     /// Of several activities, the one whose decision has the lowest rank counts. Waking and withdrawing precede a refusal, because
-    /// both outwait an open offer. An update is never cancelled for a request that is then refused.
+    /// both outwait an open offer. An update is never cancelled for a request that another activity refuses.
     pub(super) const fn rank(self) -> u8 {
         match self {
             Self::First(Step::Wake) => 0,
@@ -53,15 +53,15 @@ pub fn decide(request: Request, activity: Activity, is_own: bool) -> Decision {
             Start | Remove | ForceRemove | Update | StartFirst | Migrate | Sleep | Wake | Exec | CopyFiles | BackUp
             | Restore | Protect | IdleSleep => Refuse,
             Stop | Join | TerminatePod | Offer | MoveStopped | ShutdownSleep | Thaw | KeepAwake | PolicyStart
-            | JobRun | Revive | Readdress | Reconcile | Access | HealthCheck | TendJob | TendPod | JudgeExit
-            | JudgeTrial => Go,
+            | JobRun | Revive | Readdress | Reconcile | Access | Draft | ReportPod | HealthCheck | TendJob
+            | TendPod | JudgeExit | JudgeTrial => Go,
         },
         Activity::Startup => match request {
             Start | Remove | ForceRemove | Update | StartFirst | Migrate | Sleep | Exec | CopyFiles | BackUp
             | Restore | Protect => Refuse,
             Wake | IdleSleep | PolicyStart | JobRun | JudgeExit => Wait,
             Stop | Join | TerminatePod | Offer | MoveStopped | ShutdownSleep | Thaw | KeepAwake | Revive
-            | Readdress | Reconcile | Access | HealthCheck | TendJob | TendPod | JudgeTrial => Go,
+            | Readdress | Reconcile | Access | Draft | ReportPod | HealthCheck | TendJob | TendPod | JudgeTrial => Go,
         },
         Activity::Elsewhere => match request {
             Start | Stop | Remove | ForceRemove | Update | StartFirst | Migrate | Sleep | Wake | Exec | CopyFiles
@@ -69,7 +69,7 @@ pub fn decide(request: Request, activity: Activity, is_own: bool) -> Decision {
             | PolicyStart | JobRun | Revive | Access | HealthCheck | TendJob | TendPod | JudgeExit | JudgeTrial => {
                 Refuse
             }
-            MoveStopped | KeepAwake | Readdress | Reconcile => Go,
+            MoveStopped | KeepAwake | Readdress | Reconcile | Draft | ReportPod => Go,
         },
         Activity::EarlyOffer => match request {
             Stop | Remove | ForceRemove | Update | StartFirst | Migrate | Sleep | Restore | TerminatePod => {
@@ -77,14 +77,14 @@ pub fn decide(request: Request, activity: Activity, is_own: bool) -> Decision {
             }
             Start | Wake | Exec | CopyFiles | BackUp | Protect | Join | Offer | MoveStopped | IdleSleep
             | ShutdownSleep | Thaw | KeepAwake | PolicyStart | JobRun | Revive | Readdress | Reconcile | Access
-            | HealthCheck | TendJob | TendPod | JudgeExit | JudgeTrial => Go,
+            | Draft | ReportPod | HealthCheck | TendJob | TendPod | JudgeExit | JudgeTrial => Go,
         },
         Activity::Handoff => match request {
             Start | Stop | Remove | ForceRemove | Update | StartFirst | Migrate | Sleep | Exec | CopyFiles | BackUp
             | Restore | Protect | Join | TerminatePod | ShutdownSleep | Access => Refuse,
             Wake | Offer | IdleSleep | Thaw | PolicyStart | JobRun | Revive | HealthCheck | TendJob | TendPod
             | JudgeExit | JudgeTrial => Wait,
-            MoveStopped | KeepAwake | Readdress | Reconcile => Go,
+            MoveStopped | KeepAwake | Readdress | Reconcile | Draft | ReportPod => Go,
         },
         // A stop ends a post-copy whose source is gone.
         Activity::Arrival => match request {
@@ -92,44 +92,44 @@ pub fn decide(request: Request, activity: Activity, is_own: bool) -> Decision {
             | Protect | Join | TerminatePod | ShutdownSleep | Access => Refuse,
             Migrate | Wake | Offer | IdleSleep | Thaw | PolicyStart | JobRun | Revive | HealthCheck | TendJob
             | TendPod | JudgeExit | JudgeTrial => Wait,
-            Stop | MoveStopped | KeepAwake | Readdress | Reconcile => Go,
+            Stop | MoveStopped | KeepAwake | Readdress | Reconcile | Draft | ReportPod => Go,
         },
         Activity::Frozen => match request {
             Start | Stop | Remove | ForceRemove | Update | StartFirst | Sleep | Exec | CopyFiles | BackUp | Restore
             | Protect | Join | TerminatePod | ShutdownSleep | Access => Refuse,
             Migrate | Wake | Offer | IdleSleep | Thaw | PolicyStart | JobRun | Revive | HealthCheck | TendJob
             | TendPod | JudgeExit | JudgeTrial => Wait,
-            MoveStopped | KeepAwake | Readdress | Reconcile => Go,
+            MoveStopped | KeepAwake | Readdress | Reconcile | Draft | ReportPod => Go,
         },
         // A container that does not come up may be removed or replaced.
         Activity::Takeover => match request {
             Start | Stop | Update | StartFirst | Migrate | Sleep | Exec | CopyFiles | BackUp | Protect | Join
             | TerminatePod | ShutdownSleep | Access => Refuse,
-            Wake | Offer | IdleSleep | Thaw | PolicyStart | JobRun | Revive | HealthCheck | TendJob | TendPod
-            | JudgeExit | JudgeTrial => Wait,
-            Remove | ForceRemove | Restore | MoveStopped | KeepAwake | Readdress | Reconcile => Go,
+            Wake | Offer | IdleSleep | Thaw | PolicyStart | JobRun | Revive | ReportPod | HealthCheck | TendJob
+            | TendPod | JudgeExit | JudgeTrial => Wait,
+            Remove | ForceRemove | Restore | MoveStopped | KeepAwake | Readdress | Reconcile | Draft => Go,
         },
         Activity::HandoffEnd => match request {
             Migrate | Wake | Offer | JobRun => Wait,
             Start | Stop | Remove | ForceRemove | Update | StartFirst | Sleep | Exec | CopyFiles | BackUp | Restore
             | Protect | Join | TerminatePod | MoveStopped | IdleSleep | ShutdownSleep | Thaw | KeepAwake
-            | PolicyStart | Revive | Readdress | Reconcile | Access | HealthCheck | TendJob | TendPod | JudgeExit
-            | JudgeTrial => Go,
+            | PolicyStart | Revive | Readdress | Reconcile | Access | Draft | ReportPod | HealthCheck | TendJob
+            | TendPod | JudgeExit | JudgeTrial => Go,
         },
         Activity::PendingChange => match request {
             Migrate => Refuse,
             Offer => Wait,
             Start | Stop | Remove | ForceRemove | Update | StartFirst | Sleep | Wake | Exec | CopyFiles | BackUp
             | Restore | Protect | Join | TerminatePod | MoveStopped | IdleSleep | ShutdownSleep | Thaw | KeepAwake
-            | PolicyStart | JobRun | Revive | Readdress | Reconcile | Access | HealthCheck | TendJob | TendPod
-            | JudgeExit | JudgeTrial => Go,
+            | PolicyStart | JobRun | Revive | Readdress | Reconcile | Access | Draft | ReportPod | HealthCheck
+            | TendJob | TendPod | JudgeExit | JudgeTrial => Go,
         },
         Activity::Restore => match request {
             Start | Stop | Remove | ForceRemove | Update | StartFirst | Migrate | Sleep | Exec | CopyFiles | BackUp
-            | Restore | Protect | Join | TerminatePod | ShutdownSleep => Refuse,
+            | Restore | Protect | Join | TerminatePod | ShutdownSleep | Draft => Refuse,
             Offer | IdleSleep | PolicyStart | JobRun | Revive | Readdress | JudgeTrial => Wait,
-            Wake | MoveStopped | Thaw | KeepAwake | Reconcile | Access | HealthCheck | TendJob | TendPod
-            | JudgeExit => Go,
+            Wake | MoveStopped | Thaw | KeepAwake | Reconcile | Access | ReportPod | HealthCheck | TendJob
+            | TendPod | JudgeExit => Go,
         },
         // Another member's rollback may need the volumes that a removal would leave.
         Activity::Update => match request {
@@ -147,24 +147,23 @@ pub fn decide(request: Request, activity: Activity, is_own: bool) -> Decision {
             Offer | IdleSleep => Wait,
             PolicyStart | JobRun | Revive | Readdress | TendJob | TendPod | JudgeExit => own(Wait),
             Wake | Exec | CopyFiles | Protect | Join | TerminatePod | MoveStopped | Thaw | KeepAwake | Reconcile
-            | Access | HealthCheck | JudgeTrial => Go,
+            | Access | Draft | ReportPod | HealthCheck | JudgeTrial => Go,
         },
         Activity::StartFirst => match request {
-            Remove | ForceRemove | Update | StartFirst | Migrate | Sleep | Restore | Protect | Join | ShutdownSleep => {
-                Refuse
-            }
+            Remove | ForceRemove | Update | StartFirst | Migrate | Sleep | Restore | Protect | Join | ShutdownSleep
+            | Draft => Refuse,
             Offer | IdleSleep | Readdress => Wait,
             Start | Stop | Wake | Exec | CopyFiles | BackUp | TerminatePod | MoveStopped | Thaw | KeepAwake
-            | PolicyStart | JobRun | Revive | Reconcile | Access | HealthCheck | TendJob | TendPod | JudgeExit
-            | JudgeTrial => Go,
+            | PolicyStart | JobRun | Revive | Reconcile | Access | ReportPod | HealthCheck | TendJob | TendPod
+            | JudgeExit | JudgeTrial => Go,
         },
         Activity::Registration => match request {
             Start | Stop | Remove | ForceRemove | Update | StartFirst | Wake | Exec | CopyFiles | Restore | Join
             | PolicyStart | JobRun | Revive | Readdress | Reconcile => own(Wait),
             Migrate | Sleep | IdleSleep => Wait,
             BackUp => Refuse,
-            Protect | TerminatePod | Offer | MoveStopped | ShutdownSleep | Thaw | KeepAwake | Access | HealthCheck
-            | TendJob | TendPod | JudgeExit | JudgeTrial => Go,
+            Protect | TerminatePod | Offer | MoveStopped | ShutdownSleep | Thaw | KeepAwake | Access | Draft
+            | ReportPod | HealthCheck | TendJob | TendPod | JudgeExit | JudgeTrial => Go,
         },
         Activity::FallingAsleep | Activity::Waking => match request {
             Start | Stop | Remove | ForceRemove | Update | StartFirst | Exec | CopyFiles | Join | KeepAwake => {
@@ -172,8 +171,8 @@ pub fn decide(request: Request, activity: Activity, is_own: bool) -> Decision {
             }
             PolicyStart | JobRun | HealthCheck => Wait,
             Migrate | Sleep | Wake | BackUp | Restore | Protect | TerminatePod | Offer | MoveStopped | IdleSleep
-            | ShutdownSleep | Thaw | Revive | Readdress | Reconcile | Access | TendJob | TendPod | JudgeExit
-            | JudgeTrial => Go,
+            | ShutdownSleep | Thaw | Revive | Readdress | Reconcile | Access | Draft | ReportPod | TendJob
+            | TendPod | JudgeExit | JudgeTrial => Go,
         },
         // A sleeper may save data at its stop signal. Before a removal, only the other members of its group need their memory.
         Activity::Asleep => match request {
@@ -187,8 +186,8 @@ pub fn decide(request: Request, activity: Activity, is_own: bool) -> Decision {
             }
             PolicyStart | JobRun | HealthCheck => Wait,
             Migrate | Sleep | Wake | BackUp | Restore | Protect | TerminatePod | Offer | MoveStopped | IdleSleep
-            | ShutdownSleep | Thaw | Revive | Readdress | Reconcile | Access | TendJob | TendPod | JudgeExit
-            | JudgeTrial => Go,
+            | ShutdownSleep | Thaw | Revive | Readdress | Reconcile | Access | Draft | ReportPod | TendJob
+            | TendPod | JudgeExit | JudgeTrial => Go,
         },
         // A handoff ends the sessions itself, once it has a winner.
         Activity::Exec => match request {
@@ -196,8 +195,8 @@ pub fn decide(request: Request, activity: Activity, is_own: bool) -> Decision {
             IdleSleep => Wait,
             Start | Stop | Remove | ForceRemove | Update | StartFirst | Migrate | Wake | Exec | CopyFiles | BackUp
             | Restore | Protect | Join | TerminatePod | Offer | MoveStopped | ShutdownSleep | Thaw | KeepAwake
-            | PolicyStart | JobRun | Revive | Readdress | Reconcile | Access | HealthCheck | TendJob | TendPod
-            | JudgeExit | JudgeTrial => Go,
+            | PolicyStart | JobRun | Revive | Readdress | Reconcile | Access | Draft | ReportPod | HealthCheck
+            | TendJob | TendPod | JudgeExit | JudgeTrial => Go,
         },
         // A restore would lose what is written after it has copied the files aside.
         Activity::FileCopy => match request {
@@ -205,21 +204,22 @@ pub fn decide(request: Request, activity: Activity, is_own: bool) -> Decision {
             Restore | IdleSleep => Wait,
             Start | Stop | Remove | ForceRemove | Update | StartFirst | Migrate | Wake | Exec | CopyFiles | BackUp
             | Protect | Join | TerminatePod | Offer | MoveStopped | ShutdownSleep | Thaw | KeepAwake | PolicyStart
-            | JobRun | Revive | Readdress | Reconcile | Access | HealthCheck | TendJob | TendPod | JudgeExit
-            | JudgeTrial => Go,
+            | JobRun | Revive | Readdress | Reconcile | Access | Draft | ReportPod | HealthCheck | TendJob
+            | TendPod | JudgeExit | JudgeTrial => Go,
         },
         Activity::Command => match request {
             Sleep | IdleSleep => Wait,
             Start | Stop | Remove | ForceRemove | Update | StartFirst | Migrate | Wake | Exec | CopyFiles | BackUp
             | Restore | Protect | Join | TerminatePod | Offer | MoveStopped | ShutdownSleep | Thaw | KeepAwake
-            | PolicyStart | JobRun | Revive | Readdress | Reconcile | Access | HealthCheck | TendJob | TendPod
-            | JudgeExit | JudgeTrial => Go,
+            | PolicyStart | JobRun | Revive | Readdress | Reconcile | Access | Draft | ReportPod | HealthCheck
+            | TendJob | TendPod | JudgeExit | JudgeTrial => Go,
         },
         Activity::Stopped => match request {
             PolicyStart | JobRun | Revive | JudgeTrial => own(Refuse),
             Start | Stop | Remove | ForceRemove | Update | StartFirst | Migrate | Sleep | Wake | Exec | CopyFiles
             | BackUp | Restore | Protect | Join | TerminatePod | Offer | MoveStopped | IdleSleep | ShutdownSleep
-            | Thaw | KeepAwake | Readdress | Reconcile | Access | HealthCheck | TendJob | TendPod | JudgeExit => Go,
+            | Thaw | KeepAwake | Readdress | Reconcile | Access | Draft | ReportPod | HealthCheck | TendJob
+            | TendPod | JudgeExit => Go,
         },
         Activity::Reboot => match request {
             MoveStopped => own(Refuse),
@@ -227,7 +227,7 @@ pub fn decide(request: Request, activity: Activity, is_own: bool) -> Decision {
             JudgeExit => Wait,
             Start | Stop | Remove | ForceRemove | Update | StartFirst | Migrate | Sleep | Wake | Exec | CopyFiles
             | BackUp | Restore | Protect | Join | TerminatePod | Offer | IdleSleep | ShutdownSleep | Thaw
-            | KeepAwake | Revive | Readdress | Reconcile | Access | HealthCheck | TendPod => Go,
+            | KeepAwake | Revive | Readdress | Reconcile | Access | Draft | ReportPod | HealthCheck | TendPod => Go,
         },
         // The target would never start the container.
         Activity::Revival => match request {
@@ -236,16 +236,17 @@ pub fn decide(request: Request, activity: Activity, is_own: bool) -> Decision {
             JudgeExit => Wait,
             Start | Stop | Remove | ForceRemove | Update | StartFirst | Migrate | Sleep | Wake | Exec | CopyFiles
             | BackUp | Restore | Protect | Join | TerminatePod | Offer | IdleSleep | ShutdownSleep | Thaw
-            | KeepAwake | Revive | Readdress | Reconcile | Access | HealthCheck | TendJob | TendPod => Go,
+            | KeepAwake | Revive | Readdress | Reconcile | Access | Draft | ReportPod | HealthCheck | TendJob
+            | TendPod => Go,
         },
         Activity::FleetTurn => match request {
             IdleSleep => Wait,
             Start | Stop | Remove | ForceRemove | Update | StartFirst | Migrate | Sleep | Wake | Exec | CopyFiles
             | BackUp | Restore | Protect | Join | TerminatePod | Offer | MoveStopped | ShutdownSleep | Thaw
-            | KeepAwake | PolicyStart | JobRun | Revive | Readdress | Reconcile | Access | HealthCheck | TendJob
-            | TendPod | JudgeExit | JudgeTrial => Go,
+            | KeepAwake | PolicyStart | JobRun | Revive | Readdress | Reconcile | Access | Draft | ReportPod
+            | HealthCheck | TendJob | TendPod | JudgeExit | JudgeTrial => Go,
         },
-        // The group's queue of tasks orders such work, so it hinders nothing.
+        // Such work runs in the group's queue of tasks, and fails harmlessly if the container is removed meanwhile.
         Activity::Upkeep => Go,
     }
 }

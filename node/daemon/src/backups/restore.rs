@@ -153,7 +153,7 @@ impl Commands {
         }
         report.notes.extend((plan.replaced.is_empty() && request.name.is_none()).then(|| AS_BACKED_UP.to_owned()));
         if let Some(&RestoredContainer { container, .. }) = report.containers.first().filter(|_| protection.is_some())
-            && let Err(problem) = self.event_loop.append(FailoverChange::Protect { container, protection }.into()).await
+            && let Err(problem) = self.protector.record_protection(container, protection).await
         {
             report.notes.push(format!("it has no standby yet, and its site keeps trying: {problem}"));
         }
@@ -222,7 +222,8 @@ impl Commands {
             self.context.admission().check(&Way::Exec(by.clone()), &container).map_err(privileged)?;
             let check = move |core: &mut LoopCore| {
                 core.check_owned(&container)
-                    .map_err(|problem| problem.remedy("leave `--site` out, or migrate it first"))
+                    .map_err(|problem| problem.remedy("leave `--site` out, or migrate it first"))?;
+                core.check_ahead(&container, Request::Restore)
             };
             self.event_loop.core(check).await??;
         }

@@ -21,22 +21,37 @@ use crate::activity::Request;
 use crate::keeper::{Next, Outcome, changes};
 use crate::loop_core::LoopCore;
 use crate::problem::unsaved;
+use godwit_protocol::record::failover::FailoverChange;
 
 const INTERVAL: Duration = Duration::from_secs(2);
 
 impl Protector {
-    pub(super) fn owed(&self) -> Markers {
+    fn owed(&self) -> Markers {
         Markers(self.context.config.data_dir.join(OWED_PROTECTION))
-    }
-
-    fn owed_file(&self, container: ContainerId) -> PathBuf {
-        self.path(OWED_PROTECTION, container)
     }
 
     /// Stores the protection that a container is to get once it is registered.
     pub fn owe(&self, container: ContainerId, protection: Protection) -> Result<(), ApiProblem> {
         let content = serde_json::to_vec(&protection).map_err(|error| ApiProblem::failed(&error))?;
-        write_private(&self.owed_file(container), &content).map_err(unsaved)
+        write_private(&self.path(OWED_PROTECTION, container), &content).map_err(unsaved)
+    }
+
+    /// Appends the protection of a container's group, unless the ledger has it. Nothing is owed for the group afterwards.
+    pub async fn record_protection(
+        &self,
+        container: ContainerId,
+        protection: Option<Protection>,
+    ) -> Result<(), ApiProblem> {
+        let plan = move |core: &mut LoopCore| {
+            let container = core.ledger.state().leader(&container);
+            let present = core.ledger.state().protected(&container).map(|protected| protected.protection);
+            (protection != present).then_some(FailoverChange::Protect { container, protection })
+        };
+        if let Some(change) = self.event_loop.core(plan).await? {
+            self.event_loop.append(change.into()).await?;
+        }
+        self.members(&container).iter().for_each(|member| self.owed().clear(member));
+        Ok(())
     }
 
     /// Starts the keeper that appends the missing records.
@@ -58,11 +73,15 @@ impl Protector {
     }
 
     async fn settle_owed(&self, container: ContainerId) -> Result<(), ApiProblem> {
+        let read = json::read::<Protection>(&self.path(OWED_PROTECTION, container))
+            .map_err(|error| ApiProblem::failed(&error));
+        let Some(protection) = read? else { return Ok(()) };
         let standing = move |core: &mut LoopCore| {
             // A deployment that is under way appends the record itself.
             let is_named = core.is_named(&container).filter(|_| core.allows(&container, Request::Reconcile))?;
             let state = core.ledger.state();
-            let is_due = is_named && state.protected(&state.leader(&container)).is_none();
+            let is_due =
+                is_named && state.protected(&state.leader(&container)).is_none_or(|its| its.protection != protection);
             if is_due && core.owns(&container) {
                 return core.allows(&container, Request::Protect).then_some(true);
             }
@@ -75,9 +94,8 @@ impl Protector {
             (is_named || !core.context.unsettled().has(&container)).then_some(false)
         };
         let Some(is_due) = self.event_loop.core(standing).await? else { return Ok(()) };
-        let read = || json::read::<Protection>(&self.owed_file(container)).map_err(|error| ApiProblem::failed(&error));
-        if is_due && let Some(protection) = read()? {
-            self.protect(container, Some(OnSiteLoss::of(Some(protection))), Some(protection.every)).await?;
+        if is_due {
+            self.record_protection(container, Some(protection)).await?;
         }
         self.owed().clear(&container);
         Ok(())

@@ -53,13 +53,13 @@ fn check_protection(
     })
 }
 
-/// Builds the `Protect` record that gives a local container these settings; `None` if they would not change.
+/// The protection that a local container has with these settings, if it may have it.
 fn plan_protection(
     core: &LoopCore,
     container: ContainerId,
     on_site_loss: Option<OnSiteLoss>,
     every: Option<Millis>,
-) -> Result<Option<FailoverChange>, ApiProblem> {
+) -> Result<Option<Protection>, ApiProblem> {
     core.check(&container, Request::Protect)?;
     let state = core.ledger.state();
     let container = state.leader(&container);
@@ -71,7 +71,7 @@ fn plan_protection(
     for member in state.group_members(&container) {
         check_protection(core, protection, kind, state.container_attributes(&member).get().unwrap_or_default())?;
     }
-    Ok((protection != present).then_some(FailoverChange::Protect { container, protection }))
+    Ok(protection)
 }
 
 impl Protector {
@@ -82,12 +82,7 @@ impl Protector {
         on_site_loss: Option<OnSiteLoss>,
         every: Option<Millis>,
     ) -> Result<(), ApiProblem> {
-        if let Some(change) =
-            self.event_loop.core(move |core| plan_protection(core, container, on_site_loss, every)).await??
-        {
-            self.event_loop.append(change.into()).await?;
-        }
-        self.members(&container).iter().for_each(|member| self.owed().clear(member));
-        Ok(())
+        let planned = self.event_loop.core(move |core| plan_protection(core, container, on_site_loss, every));
+        self.record_protection(container, planned.await??).await
     }
 }

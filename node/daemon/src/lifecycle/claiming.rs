@@ -11,9 +11,6 @@ use crate::activity::{Activity, Ask, Claim, Decision, Hindrance, Holder, Request
 use crate::loop_core::{self, Completion, LoopCore};
 use crate::problem::unsaved;
 
-/// The longest wait for activities to end, not counting a waking or a rollback. It is below the API's deadline.
-const PATIENCE: Duration = Duration::from_secs(5);
-
 const POLL: Duration = Duration::from_millis(50);
 
 impl Lifecycle {
@@ -52,12 +49,12 @@ impl Lifecycle {
                 };
                 match hindrance.decision {
                     // An offer that is open by now refuses the request.
-                    Decision::First(Step::Withdraw) if waited > PATIENCE => ask.waived.push(Step::Withdraw),
+                    Decision::First(Step::Withdraw) if waited > patience(request) => ask.waived.push(Step::Withdraw),
                     Decision::First(step) if !taken.contains(&hindrance) => {
                         taken.push(hindrance);
                         this.take_step(step, hindrance, &mut ask).await?;
                     }
-                    Decision::First(_) | Decision::Wait if waited <= PATIENCE => {
+                    Decision::First(_) | Decision::Wait if waited <= patience(request) => {
                         tokio::time::sleep(POLL).await;
                         waited += began.elapsed();
                         taken.clear();
@@ -105,4 +102,15 @@ fn make_way(core: &mut LoopCore, ask: &Ask) {
         let effects = core.site.make_way(now(), &core.ledger.state().leader(&ask.container));
         core.queue.push_back(loop_core::Step::Effects(effects));
     }
+}
+
+/// The longest wait for activities to end, not counting a waking or a rollback. A command must answer within the API's 10 s.
+const fn patience(request: Request) -> Duration {
+    Duration::from_secs(match request {
+        // It has no deadline, and a failure would waste its download.
+        Request::Restore => 600,
+        // It claims twice.
+        Request::Migrate => 4,
+        _ => 5,
+    })
 }

@@ -234,14 +234,12 @@ impl Lifecycle {
             let data = self.context.config.data_dir.clone();
             drop(tokio::task::spawn_blocking(move || remember_home(&data, &spec)).await);
         }
-        let container = self.context.ledger.borrow().leader(&container);
-        let present = self.context.ledger.borrow().protected(&container).map(|protected| protected.protection);
-        if protection.is_none() || protection == present {
+        if protection.is_none() {
             return Ok(());
         }
-        self.event_loop.append(FailoverChange::Protect { container, protection }.into()).await.map(drop).map_err(
-            |problem| problem.remedy("the container runs, and its site keeps trying to protect it: see `godwit ps`"),
-        )
+        self.protector.record_protection(container, protection).await.map_err(|problem| {
+            problem.remedy("the container runs, and its site keeps trying to protect it: see `godwit ps`")
+        })
     }
 }
 

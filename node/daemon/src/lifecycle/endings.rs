@@ -17,7 +17,7 @@ use tracing::warn;
 
 use super::ending_book::EndingBook;
 use super::{Lifecycle, LifecycleHost};
-use crate::activity::Request;
+use crate::activity::{Activity, Request};
 use crate::context::SiteContext;
 use crate::jobs::is_job;
 use crate::loop_core::LoopCore;
@@ -40,8 +40,6 @@ struct Run {
     /// Kills from before this time were in an earlier run.
     previous_ended: Option<Instant>,
     unhealthy_since: Option<Time>,
-    /// Whether an update or a restart is replacing the container's process.
-    is_suspended: bool,
 }
 
 impl Endings {
@@ -54,11 +52,6 @@ impl Endings {
             runs: BTreeMap::new(),
             rebooted: rebooted.map(|(id, _)| *id).collect(),
         }
-    }
-
-    /// Excuses a container's exits until [`Self::reset`].
-    pub fn suspend(&mut self, container: ContainerId) {
-        self.runs.entry(container).or_default().is_suspended = true;
     }
 
     /// Clears a container's failures after an update or a restart.
@@ -74,10 +67,6 @@ impl Endings {
         self.runs.get(container).is_some_and(|run| Some(asked) < run.began)
     }
 
-    fn is_excused(&self, core: &LoopCore, container: &ContainerId) -> bool {
-        self.runs.get(container).is_some_and(|run| run.is_suspended) || core.ledger.state().trial(container).is_some()
-    }
-
     pub(super) fn runs(&mut self, container: ContainerId) {
         self.rebooted.remove(&container);
         self.book.started(container, now());
@@ -85,7 +74,7 @@ impl Endings {
 
     pub(super) fn fails_its_check(&mut self, core: &LoopCore, container: ContainerId) {
         self.runs.entry(container).or_default().unhealthy_since = Some(now());
-        if !self.is_excused(core, &container) {
+        if !core.has(&container, Activity::Update) {
             count(core, container, &Ending::new(Epoch(0), EndCause::Unhealthy, None));
         }
     }
@@ -100,7 +89,7 @@ impl Endings {
         let is_judged = known.is_some() && (ordered.is_none() || ordered == known);
         // A handoff stops a stateless container, and never for lack of memory.
         let may_be_moving = !core.allows(&container, Request::Access) && !details.was_oom_killed;
-        if is_judged || may_be_moving || !core.site.is_awake() || self.is_excused(core, &container) {
+        if is_judged || may_be_moving || !core.site.is_awake() || core.has(&container, Activity::Update) {
             return;
         }
         self.kernel.refresh();

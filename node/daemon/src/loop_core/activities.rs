@@ -5,7 +5,7 @@ use godwit_options::clock::now;
 use godwit_protocol::ContainerId;
 
 use super::LoopCore;
-use crate::activity::{Activity, Ask, Claim, Hindrance, Request};
+use crate::activity::{Activity, Ask, Claim, Decision, Hindrance, Request};
 
 impl LoopCore {
     /// Claims a container, if the request goes now. Work that is queued before the loop's next event precedes any new handoff.
@@ -34,7 +34,13 @@ impl LoopCore {
         self.hindrance(container, request).map_or(Ok(()), |hindrance| Err(hindrance.problem(self.ledger.state())))
     }
 
-    /// Whether a container has an activity. This is for reports: a guard makes a request.
+    /// Fails if a request is refused outright, so that a command can fail before its long preparations.
+    pub fn check_ahead(&self, container: &ContainerId, request: Request) -> Result<(), ApiProblem> {
+        let refusal = self.hindrance(container, request).filter(|hindrance| hindrance.decision == Decision::Refuse);
+        refusal.map_or(Ok(()), |hindrance| Err(hindrance.problem(self.ledger.state())))
+    }
+
+    /// Whether a container has an activity. This is for reports and for choosing how to act: a guard makes a request.
     pub fn has(&self, container: &ContainerId, activity: Activity) -> bool {
         self.context.claims.has(container, activity) || self.shows(container, activity)
     }

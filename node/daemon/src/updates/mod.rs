@@ -98,7 +98,6 @@ impl LifecycleHost {
     {
         let container = claim.container;
         let Signals { cancel, done, .. } = self.updates.0.entry(container).or_default().clone();
-        self.endings.suspend(container);
         let (task, event_loop) = (task(claim.clone(), cancel), self.handle.event_loop.clone());
         Completion::spawn(async move {
             let (_done, result) = (done.drop_guard(), task.await);

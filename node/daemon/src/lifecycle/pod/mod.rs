@@ -53,11 +53,13 @@ impl Lifecycle {
         let (context, ids) = (&self.context, self.context.ledger.borrow().group_members(&container));
         let mut members: Vec<_> = ids.iter().filter_map(|id| Some((*id, self.pod_runs().get(*id)?))).collect();
         // Afterwards, because a source deletes these files once the Pod has left.
-        let is_activating =
-            self.event_loop.core(move |core| core.check_owned(&container).map(|()| core.is_activating(&container)));
-        if is_activating.await?? {
-            return Err(ApiProblem::new(Kind::Unavailable, "the Pod is being brought up after the loss of its site"));
-        }
+        self.event_loop
+            .core(move |core| {
+                core.check_owned(&container)?;
+                core.check(&container, Request::ReportPod)
+                    .map_err(|problem| ApiProblem { kind: Kind::Unavailable, ..problem })
+            })
+            .await??;
         if members.is_empty() {
             return Err(ApiProblem::new(Kind::NotFound, "the container is no member of a Pod"));
         }

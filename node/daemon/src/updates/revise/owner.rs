@@ -22,6 +22,7 @@ use serde::{Deserialize, Serialize};
 use super::changes::{Changes, check_fixed};
 use super::image::Stream;
 use super::{Commands, check_revisable, refused};
+use crate::activity::Request;
 use crate::admission::Way;
 use crate::lifecycle::held_volumes::lasting_names;
 use crate::lifecycle::{Lifecycle, adoption};
@@ -75,6 +76,7 @@ impl Commands {
     ) -> Result<Frame, ApiProblem> {
         let state = self.context.ledger.borrow().clone();
         check_revisable(&state, &container)?;
+        self.event_loop.core(move |core| core.check(&container, Request::Draft)).await??;
         let old = self.specification(container, None, stream.0).await?;
         if order.base != state.revision(&container) {
             return Err(refused(&Refusal::StaleRevision));
