@@ -28,6 +28,7 @@ mod file_moves;
 mod files;
 mod firewalls;
 mod fleets;
+mod flows;
 mod from_docker;
 mod grouping;
 mod groups;

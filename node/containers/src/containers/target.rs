@@ -12,7 +12,7 @@ use godwit_checkpoint::criu::packed;
 use godwit_checkpoint::pages;
 use godwit_options::error::chain;
 use godwit_protocol::container::Kind;
-use godwit_protocol::{Address, ContainerId, Millis};
+use godwit_protocol::{ContainerId, Millis};
 
 use super::checkpoint_dir::{self, CheckpointInfo, IMAGES};
 use super::pending_start::PendingStart;
@@ -350,21 +350,6 @@ pub(super) fn root_cause(work_dir: &WorkDir, cause: ErrorKind) -> ErrorKind {
     }
 }
 
-/// Gives a held container the flows and the connections of its checkpoint directory. Blocks.
-pub(super) fn rebuild_connections(
-    start: &PendingStart,
-    range: Range,
-    address: Address,
-    dir: &Path,
-) -> Result<(), ErrorKind> {
-    if let Some(flows) = checkpoint_dir::read_flows(dir)?
-        && let Err(error) = outbound::adopt(range, address.0, &flows)
-    {
-        tracing::warn!(%error, "cannot create conntrack entries: UDP flows to the outside get a new address");
-    }
-    start.restore.rebuild_connections(dir)
-}
-
 /// The blocking part of a restore.
 pub(super) struct RestoreJob<E> {
     engine: E,
@@ -412,7 +397,12 @@ impl<E: Engine> RestoreJob<E> {
     }
 
     pub(super) fn rebuild_connections(&self) -> Result<(), ErrorKind> {
-        rebuild_connections(&self.pending, self.range, self.found.spec()?.deploy.address, &self.dir)
+        if let Some(flows) = checkpoint_dir::read_flows(&self.dir)?
+            && let Err(error) = outbound::adopt(self.range, self.found.spec()?.deploy.address.0, &flows)
+        {
+            tracing::warn!(%error, "cannot create conntrack entries: UDP flows to the outside get a new address");
+        }
+        self.pending.restore.rebuild_connections(&self.dir)
     }
 
     /// Applies the last file changes and the rest of the log. Returns none if the container is restored already.

@@ -30,6 +30,8 @@ const FILTER_SOURCE: u32 = 1;
 
 /// `TCP_CONNTRACK_TIME_WAIT` and `TCP_CONNTRACK_CLOSE`.
 const CLOSED_STATES: [u8; 2] = [7, 8];
+/// `TCP_CONNTRACK_SYN_SENT`.
+const SYN_SENT: u8 = 1;
 
 /// A TCP or UDP connection over IPv4.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -106,9 +108,9 @@ pub(super) fn delete(which: impl Fn(&Flow) -> bool) -> io::Result<()> {
     sent
 }
 
-/// Deletes the entries of a returning container's closed TCP connections, by its IPv4 and IPv6 addresses.
+/// Deletes the entries of a returning container's closed TCP connections and unanswered SYNs, by its IPv4 and IPv6 addresses.
 ///
-/// They stay for [`TIME_WAIT`], in which the container may reuse their ports at another site. Conntrack would take the segments of
+/// They stay for [`TIME_WAIT`], in which the container may use their ports at another site. Conntrack would take the segments of
 /// such a connection for invalid ones of the old entry, and they would miss their route through the tunnel.
 pub(super) async fn forget_closed(addresses: Vec<IpAddr>) {
     let forget = move || addresses.into_iter().try_for_each(delete_closed);
@@ -130,7 +132,7 @@ fn delete_closed(address: IpAddr) -> io::Result<()> {
         netlink::dump(&lister, message(listing), |answer| {
             if let NetfilterMessageInner::Conntrack(ConntrackMessage::New(mut attributes)) = answer.inner
                 && sent.is_ok()
-                && is_closed_of(address, &attributes)
+                && is_stale_of(address, &attributes)
             {
                 attributes.retain(|one| matches!(one, ConntrackAttribute::CtaTupleOrig(_)));
                 sent = netlink::send(&kernel, message(ConntrackMessage::Delete(attributes).into()), 0);
@@ -156,11 +158,19 @@ fn by_source(direction: u16, address: IpAddr) -> NetfilterMessageInner {
     NetfilterMessageInner::Other { subsys: NetfilterSubsystem::Conntrack, message_type: GET, attributes }
 }
 
-/// Whether an entry is of a closed TCP connection that this address has begun or answered.
-fn is_closed_of(address: IpAddr, attributes: &[ConntrackAttribute]) -> bool {
+/// Whether an entry is of a closed TCP connection that this address has begun or answered, or of an unanswered SYN from it.
+fn is_stale_of(address: IpAddr, attributes: &[ConntrackAttribute]) -> bool {
     let is_source = |part: &Tuple| matches!(part, Tuple::Ip(ends) if ends.contains(&IPTuple::SourceAddress(address)));
     let is_its = |attribute: &ConntrackAttribute| matches!(attribute, ConntrackAttribute::CtaTupleOrig(it) | ConntrackAttribute::CtaTupleReply(it) if it.iter().any(is_source));
+    let has_begun = |attribute: &ConntrackAttribute| matches!(attribute, ConntrackAttribute::CtaTupleOrig(it) if it.iter().any(is_source));
     attributes.iter().any(is_its) && attributes.iter().any(is_closed)
+        || attributes.iter().any(has_begun) && attributes.iter().any(is_unanswered_syn)
+}
+
+pub(super) fn is_unanswered_syn(attribute: &ConntrackAttribute) -> bool {
+    let is_sent =
+        |part: &ProtoInfo| matches!(part, ProtoInfo::TCP(fields) if fields.contains(&ProtoInfoTCP::State(SYN_SENT)));
+    matches!(attribute, ConntrackAttribute::CtaProtoInfo(parts) if parts.iter().any(is_sent))
 }
 
 fn is_closed(attribute: &ConntrackAttribute) -> bool {

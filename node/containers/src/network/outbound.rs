@@ -18,7 +18,7 @@ use netlink_packet_netfilter::conntrack::{
 use rtnetlink::packet_core::{DefaultNla, NLM_F_CREATE, Nla};
 use serde::{Deserialize, Serialize};
 
-use super::conntrack::{Filter, connect, each_entry, has_closed_state, request};
+use super::conntrack::{Filter, connect, each_entry, has_closed_state, is_unanswered_syn, request};
 use super::reply_routing::MARK;
 use super::{Range, netlink};
 
@@ -28,7 +28,7 @@ pub const RENEWAL: Duration = Duration::from_secs(5);
 /// A lease outlasts a restart of either site's daemon. A flow whose first site is lost is interrupted for this long.
 const LEASE_MAX_S: u8 = 30;
 
-/// A lease outlasts its translation by this much, because a packet may prolong that before the next renewal.
+/// The daemon keeps a lease this much longer than its translation lasts, because a packet may prolong that before the next renewal.
 const LEASE_MARGIN_S: u8 = 8;
 
 /// The most flows of one container that a move carries. Each adds some microseconds to the downtime.
@@ -117,13 +117,15 @@ pub fn end(flows: &[Flow]) -> io::Result<()> {
         .try_for_each(|flow| netlink::send(&kernel, request(ConntrackMessage::Delete(vec![flow.original()])), 0))
 }
 
-/// The open flows with these exits, whose destination is not translated.
+/// The open flows with these exits, whose destination is not translated. An unanswered SYN is no flow yet: the container repeats it
+/// at its next site, which masquerades it anew.
 fn list(filter: Filter, wanted: &[Exit]) -> io::Result<Vec<Lease>> {
     let mut found = Vec::new();
     each_entry(filter, |attributes| {
         let (mut flow, mut left_s, mut exit) = (None, 0, None);
         for attribute in attributes {
             match attribute {
+                _ if is_unanswered_syn(&attribute) => return,
                 ConntrackAttribute::CtaTupleOrig(tuple) => flow = Flow::parse(&tuple),
                 ConntrackAttribute::CtaTimeout(seconds) => left_s = u8::try_from(seconds).unwrap_or(u8::MAX),
                 ConntrackAttribute::CtaStatus(its) if its.contains(Status::DstNat) => return,
@@ -146,8 +148,9 @@ impl Lease {
         self.seconds.clamp(LEASE_MARGIN_S, LEASE_MAX_S)
     }
 
+    /// The entry expires no later than its translation, without which the first site drops the flow. A packet prolongs both.
     fn timeout(self) -> ConntrackAttribute {
-        ConntrackAttribute::CtaTimeout(self.term_s().into())
+        ConntrackAttribute::CtaTimeout(self.seconds.saturating_sub(LEASE_MARGIN_S).min(LEASE_MAX_S).into())
     }
 }
 
@@ -228,12 +231,14 @@ mod tests {
                 container: from.parse().unwrap(),
                 peer: to.parse().unwrap(),
             });
-            let leases = flows.map(|flow| Lease { flow, seconds: 30 });
-            adopt(RANGE, Ipv4Addr::new(10, 50, 0, 2), &flows.map(|flow| Lease { flow, seconds: 0 })).unwrap();
+            let leases = flows.map(|flow| Lease { flow, seconds: 60 });
+            adopt(RANGE, Ipv4Addr::new(10, 50, 0, 2), &flows.map(|flow| Lease { flow, seconds: 20 })).unwrap();
             renew(&leases).unwrap();
             let listed: HashSet<_> = leased().unwrap().iter().map(|lease| lease.flow).collect();
             assert_eq!(listed, HashSet::from([flows[0], flows[1]]));
-            assert!(leased().unwrap().iter().all(|lease| lease.seconds > 2 * LEASE_MARGIN_S), "they are renewed");
+            assert!(leased().unwrap().iter().all(|lease| lease.seconds > 20), "they are renewed");
+            renew(&[Lease { flow: flows[0], seconds: LEASE_MARGIN_S }]).unwrap();
+            assert_eq!(leased().unwrap().len(), 1, "a lease expires with its translation");
             end(&flows).unwrap();
             assert_eq!(leased().unwrap(), []);
         })

@@ -81,6 +81,8 @@ pub(crate) async fn set_route(handle: &Handle, address: Address, device: Option<
 /// like a connection that has found another.
 ///
 /// A stale entry with the same ports makes a handshake invalid, and invalid segments have no mark. The set `astray` stands in for it.
+///
+/// A flow keeps the state `new` until its peer answers, which may be never. Only a flow's first packet has an unconfirmed entry.
 fn rules(ip: &str, range: &str) -> String {
     let (tunnel, hold, out) = (tunnel::DEVICE, packet_buffer::DEVICE, outgoing::DEVICE);
     let mark = format!("meta mark set meta mark | {MARK}");
@@ -96,12 +98,13 @@ fn rules(ip: &str, range: &str) -> String {
          ct state invalid {ip} saddr . tcp sport . {ip} daddr . tcp dport @astray {mark}\n\
          iifname != {{ {tunnel}, {hold}, {out}, {BRIDGE} }} {ip} daddr {range} ct mark & {MARK} != 0 ct mark set ct mark ^ {MARK}\n\
          iifname {{ {BRIDGE}, {out} }} {ip} daddr != {range} ct state new tcp flags & (syn | rst) == 0 ct mark set ct mark | {MARK}\n\
-         iifname {tunnel} {ip} daddr != {range} ct state new ct mark & {MARK} != 0 fib saddr oifname {BRIDGE} ct mark set ct mark ^ {MARK}\n\
+         iifname {tunnel} {ip} daddr != {range} ct state new meta l4proto tcp ct mark & {MARK} != 0 fib saddr oifname {BRIDGE} \
+         ct mark set ct mark ^ {MARK}\n\
          {ip} daddr != {range} ct mark & {MARK} != 0 {mark}\n\
          {ip} daddr {range} ct status dnat {mark}\n\
          {ip} daddr {range} ct status snat {mark}\n\
          iifname {{ {hold}, {tunnel} }} {ip} daddr {range} {mark}\n\
-         iifname {tunnel} {ip} daddr != {range} ct state new meta l4proto != tcp drop\n\
+         iifname {tunnel} {ip} daddr != {range} ct state new ct status & confirmed == 0 meta l4proto != tcp drop\n\
          iifname {tunnel} {ip} daddr != {range} ct state new tcp flags & (syn | ack) == syn drop\n\
          }}; }}\n"
     )

@@ -227,6 +227,8 @@ struct Places {
     /// Return paths: the site for a container's reply, by the reply's header. When `younger` is full, it replaces `older`.
     younger: HashMap<Header, SiteId>,
     older: HashMap<Header, SiteId>,
+    /// The last IPv4 datagram that left in fragments, and its return path. Only its first fragment had the ports of its flow.
+    fragmented: Option<(Datagram, SiteId)>,
     /// The containers at other sites that have flows which this site masquerades.
     masqueraded: HashSet<Ipv4Addr>,
     /// Signals that one of those has moved, or that a container has left or reached this site.
@@ -238,7 +240,7 @@ struct Places {
 impl Places {
     fn new(me: SiteId, range: Range) -> Self {
         let (containers, younger, older, masqueraded, moved, leases) = Default::default();
-        Self { me, range, containers, younger, older, masqueraded, moved, leases }
+        Self { me, range, containers, younger, older, fragmented: None, masqueraded, moved, leases }
     }
 
     fn container(&self, address: IpAddr) -> Option<&Place> {
@@ -269,14 +271,19 @@ impl Places {
         places.flatten().chain(ways).filter(|site| **site == old).for_each(|site| *site = new);
     }
 
-    fn onward(&self, packet: &[u8]) -> Onward {
+    fn onward(&mut self, packet: &[u8]) -> Onward {
         let Some(header) = Header::of(packet) else { return Onward::Nowhere };
         if let Some(place) = self.container(header.to) {
             // A packet for a local container entered the tunnel before the container arrived, and is dropped.
             return if place.at == self.me { Onward::Nowhere } else { Onward::To(place.at) };
         }
-        if let Some(site) = self.younger.get(&header).or_else(|| self.older.get(&header)) {
-            return Onward::To(*site);
+        let datagram = Datagram::of_fragment(header, packet);
+        let of_first =
+            self.fragmented.filter(|(last, _)| header.ports == [0; 2] && Some(*last) == datagram).map(|(_, site)| site);
+        if let Some(site) = of_first.or_else(|| self.younger.get(&header).or_else(|| self.older.get(&header)).copied())
+        {
+            self.fragmented = datagram.map(|datagram| (datagram, site)).or(self.fragmented);
+            return Onward::To(site);
         }
         match self.container(header.from) {
             Some(place) if place.at == self.me => Onward::Ask(place.before, header.to),
@@ -356,6 +363,19 @@ impl Header {
     fn answer(self) -> Self {
         let [from, to] = self.ports;
         Self { from: self.to, to: self.from, ports: [to, from], ..self }
+    }
+}
+
+/// What all fragments of an IPv4 datagram share: the header without ports, and the identification.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Datagram(Header, [u8; 2]);
+
+impl Datagram {
+    /// `None` for a packet that is no IPv4 fragment.
+    fn of_fragment(header: Header, packet: &[u8]) -> Option<Self> {
+        let &[_, _, _, _, high, low, flags, offset, ..] = packet else { return None };
+        let is_fragment = header.from.is_ipv4() && (flags & 0x3f, offset) != (0, 0);
+        is_fragment.then_some(Self(Header { ports: [0; 2], ..header }, [high, low]))
     }
 }
 
@@ -441,6 +461,13 @@ mod tests {
         let mut fragment = packet(HERE, CLIENT, [7, 7]);
         fragment[7] = 185;
         assert_eq!(places.onward(&fragment), Onward::To(OTHER), "as the last one to speak");
+        let mut first = reply;
+        first[6] = 0x20;
+        assert_eq!(
+            [first, fragment].map(|part| places.onward(&part)),
+            [Onward::To(GATEWAY); 2],
+            "as its first fragment"
+        );
     }
 
     #[test]

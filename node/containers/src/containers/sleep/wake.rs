@@ -20,7 +20,6 @@ use crate::containers::checkpoint_dir::{self, IMAGES};
 use crate::containers::group::all;
 use crate::containers::images::lacking_room;
 use crate::containers::pending_start::PendingStart;
-use crate::containers::target::rebuild_connections;
 use crate::engine::Engine;
 use crate::migration::restore::Completion;
 use crate::migration::saved::PageServer;
@@ -180,10 +179,11 @@ impl<E: Engine> Containers<E> {
         }
         self.hold_loopback(&deploys, true).await?;
         all(members.iter().zip(starts).map(|(member, start)| self.restore_member(member, Arc::clone(start)))).await?;
-        // One after the other, because members may share a network namespace.
-        for (Deploy { container, address, .. }, start) in deploys.iter().zip(starts.iter().cloned()) {
-            let (range, address, dir) = (self.config.range, *address, self.dump_dir(*container));
-            on_thread(move || rebuild_connections(&start, range, address, &dir)).await?;
+        // One after the other, because members may share a network namespace. The checkpoint's flows to the outside are not adopted:
+        // their translations may have expired during the sleep.
+        for (Deploy { container, .. }, start) in deploys.iter().zip(starts.iter().cloned()) {
+            let dir = self.dump_dir(*container);
+            on_thread(move || start.restore.rebuild_connections(&dir)).await?;
         }
         self.hold_loopback(&deploys, false).await?;
         all(starts.iter().cloned().map(|start| on_thread(move || start.restore.finish()))).await.map(drop)
