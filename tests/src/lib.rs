@@ -28,6 +28,7 @@ pub mod registrar;
 pub mod road;
 pub mod setup;
 pub mod sleep;
+pub mod store;
 mod unforeseen;
 pub mod upgrade;
 pub mod vehicle;

@@ -7,11 +7,10 @@ mod postgresql;
 
 use anyhow::{Context, Result, ensure};
 use godwit_tests::genesis::Settings;
+use godwit_tests::store::{PASSWORD, add_sftp_store, add_store, serve_sftp};
 use godwit_tests::wait::LONG;
 use godwit_tests::{Mesh, Node};
 use serde_json::Value;
-
-const PASSWORD: &str = "correct-horse-battery";
 
 /// The end of a deployment that does nothing, and stops at once.
 const IDLE: &str = "--stop-timeout 0 busybox sleep 100000";
@@ -70,23 +69,6 @@ fn use_hosts_restic(node: &Node) -> Result<()> {
         "/usr/bin/restic",
     )?;
     node.site().shell("chmod 755 /usr/bin/restic").map(drop)
-}
-
-fn add_store(node: &Node, arguments: &str) -> Result<Value> {
-    node.site().put(format!("{PASSWORD}\n").as_bytes(), "/root/password")?;
-    godwit(node, &format!("backup store add {arguments} --password-file /root/password"))
-}
-
-/// Starts an SSH server, whose repository is `/srv/nas`.
-fn serve_sftp(server: &Node) -> Result<()> {
-    let start = "mkdir -p /run/sshd /root/.ssh; ssh-keygen -q -t ed25519 -N '' -f /root/client
-        cp /root/client.pub /root/.ssh/authorized_keys; ssh-keygen -A; /usr/sbin/sshd -p 2222 >/dev/null 2>&1";
-    server.site().shell(start).map(drop)
-}
-
-fn add_sftp_store(node: &Node, server: &Node) -> Result<Value> {
-    node.site().put(server.site().shell("cat /root/client")?.as_bytes(), "/root/key")?;
-    add_store(node, &format!("nas sftp://root@{}:2222//srv/nas --ssh-key-file /root/key", server.site().address()))
 }
 
 /// Runs restic itself on a directory.

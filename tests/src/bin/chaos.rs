@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use clap::Parser;
 use godwit_tests::chaos::{self, Plan};
 
-/// Overlaps moves and drains with faults at five sites, and checks the clients' histories.
+/// Overlaps moves, drains and commands with faults at five sites, and checks the clients' histories.
 #[derive(Debug, Parser)]
 #[command(bin_name = "tests/chaos.sh")]
 struct Arguments {

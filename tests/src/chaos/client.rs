@@ -4,6 +4,7 @@ use std::io::{self, BufRead, BufReader, ErrorKind, Write as _};
 use std::net::{Ipv4Addr, SocketAddrV4, TcpStream};
 use std::os::fd::AsRawFd;
 use std::path::Path;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::thread;
 use std::time::Duration;
@@ -12,6 +13,7 @@ use anyhow::{Context, Result};
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, SockaddrIn, bind, connect, socket};
 
 use super::history::{Break, ClientHistory, List, Span, Write};
+use super::lock;
 use super::services::{PAUSE, SERVICES};
 use super::site::ChaosSite;
 use crate::Lab;
@@ -85,7 +87,8 @@ pub struct Client<'a> {
     pub side: Side<'a>,
     /// The container's position among the services.
     pub service: usize,
-    pub address: Ipv4Addr,
+    /// A repeated restore may change it.
+    pub address: &'a Mutex<Ipv4Addr>,
     pub patient: bool,
     /// The time at which the latest acknowledged write was sent.
     pub acknowledged_ms: AtomicU64,
@@ -96,9 +99,11 @@ impl Client<'_> {
     pub fn run(&self, stop: &AtomicBool) -> ClientHistory {
         let mut history = ClientHistory { side: self.side.name(), patient: self.patient, ..ClientHistory::default() };
         while !stop.load(Relaxed) {
-            if let Ok(connection) = self.side.connect(self.address) {
+            let address = *lock(self.address);
+            if let Ok(connection) = self.side.connect(address) {
                 let before = history.writes.len();
-                let ended = self.converse(connection, stop, &mut history.writes);
+                let goes_on = || !stop.load(Relaxed) && *lock(self.address) == address;
+                let ended = self.converse(connection, &goes_on, &mut history.writes);
                 if let (Err(error), Some(last)) = (ended, history.writes[before..].last()) {
                     let span = Span::new(last.span.from_ms, now_ms());
                     history.breaks.push(Break { span, error: error.to_string() });
@@ -110,11 +115,16 @@ impl Client<'_> {
     }
 
     /// Uses one connection until it fails, which is an error, or until the client leaves it.
-    fn converse(&self, mut stream: BufReader<TcpStream>, stop: &AtomicBool, writes: &mut Vec<Write>) -> io::Result<()> {
-        while !stop.load(Relaxed) {
+    fn converse(
+        &self,
+        mut stream: BufReader<TcpStream>,
+        goes_on: &impl Fn() -> bool,
+        writes: &mut Vec<Write>,
+    ) -> io::Result<()> {
+        while goes_on() {
             let (value, sent_ms) = (NEXT_VALUE.fetch_add(1, Relaxed), now_ms());
             stream.get_mut().write_all(format!("{value}\n").as_bytes())?;
-            let Some(answer) = self.read_answer(&mut stream, stop)? else { break };
+            let Some(answer) = self.read_answer(&mut stream, goes_on)? else { break };
             if answer != "refused\n" {
                 let write = parse(&answer, Span::new(sent_ms, now_ms())).filter(|write| write.value == value);
                 writes.push(write.ok_or_else(|| io::Error::other(format!("{value} was answered by {answer:?}")))?);
@@ -126,14 +136,18 @@ impl Client<'_> {
     }
 
     /// None if the client gives up.
-    fn read_answer(&self, stream: &mut BufReader<TcpStream>, stop: &AtomicBool) -> io::Result<Option<String>> {
+    fn read_answer(
+        &self,
+        stream: &mut BufReader<TcpStream>,
+        goes_on: &impl Fn() -> bool,
+    ) -> io::Result<Option<String>> {
         let mut answer = String::new();
         loop {
             match stream.read_line(&mut answer) {
                 Ok(0) => return Err(io::Error::other("the container has closed it")),
                 Ok(_) => return Ok(Some(answer)),
                 Err(error) if error.kind() != ErrorKind::WouldBlock => return Err(error),
-                Err(_) if self.patient && !stop.load(Relaxed) => {}
+                Err(_) if self.patient && goes_on() => {}
                 Err(_) => return Ok(None),
             }
         }

@@ -1,6 +1,8 @@
 //! Everything that a run records, and all that the checker reads. Times are milliseconds since 1970 on the one clock
 //! that the lab's sites and clients share.
 
+use std::fmt;
+
 use serde::{Deserialize, Serialize};
 
 use super::schedule::Step;
@@ -21,6 +23,59 @@ pub struct History {
     /// Fleets whose slots did not fill, or whose rollouts did not end.
     #[serde(default)]
     pub unsettled_fleets: Vec<SiteNote>,
+    /// The kinds of commands that the run must show.
+    #[serde(default)]
+    pub verbs: Vec<Verb>,
+}
+
+impl History {
+    /// The end of the last step.
+    pub fn healed_ms(&self) -> u64 {
+        self.steps.iter().map(|it| it.span.to_ms).max().unwrap_or(self.began_ms)
+    }
+
+    pub fn commands(&self) -> impl Iterator<Item = &Command> {
+        self.containers.iter().flat_map(|it| &it.commands)
+    }
+}
+
+/// A kind of command for one container.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Verb {
+    Stop,
+    Start,
+    Restart,
+    Update,
+    Sleep,
+    Backup,
+    Restore,
+    /// `update --on-site-loss`, after a restore that has lost the protection.
+    Protect,
+}
+
+impl Verb {
+    pub const REQUIRED: [Self; 7] =
+        [Self::Stop, Self::Start, Self::Restart, Self::Update, Self::Sleep, Self::Backup, Self::Restore];
+
+    pub fn ends_process(self) -> bool {
+        matches!(self, Self::Stop | Self::Restart | Self::Update | Self::Restore)
+    }
+}
+
+impl fmt::Display for Verb {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(&format!("{self:?}").to_lowercase())
+    }
+}
+
+/// A command with all of its attempts. An attempt that has failed may have had its effect all the same.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Command {
+    pub verb: Verb,
+    /// From the start of the first attempt to the end of the last.
+    pub span: Span,
+    pub failures: Vec<String>,
+    pub has_succeeded: bool,
 }
 
 /// A closed interval of time.
@@ -86,7 +141,10 @@ pub struct ContainerHistory {
     pub post_copy: bool,
     pub group: Option<String>,
     pub clients: Vec<ClientHistory>,
-    /// Its lines of `godwit ps` at all sites, oldest first.
+    /// The commands for it, which follow one another.
+    #[serde(default)]
+    pub commands: Vec<Command>,
+    /// Its lines of `godwit ps` at all sites, oldest first. The epochs go on counting after a restore.
     pub reports: Vec<Report>,
     /// Its state after the clients were stopped; none if it did not answer.
     pub list: Option<List>,

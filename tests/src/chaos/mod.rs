@@ -1,4 +1,4 @@
-//! The chaos test: a seeded schedule overlaps moves and drains with faults at five Docker sites with default settings,
+//! The chaos test: a seeded schedule overlaps moves, drains and commands with faults at five Docker sites with default settings,
 //! clients record every answer, and a checker compares that history with the promises of the docs.
 //!
 //! Invariant: the run only records. Every verdict comes from `check`, a pure function of the history.
@@ -11,6 +11,8 @@ mod history;
 mod inject;
 mod leftovers;
 mod load;
+mod operator;
+mod orders;
 mod run;
 mod schedule;
 mod services;
@@ -23,6 +25,7 @@ use std::{fmt, fs};
 use anyhow::{Context, Result, ensure};
 
 use history::History;
+use orders::Order;
 use schedule::Step;
 
 /// Four validators and one member.
@@ -49,12 +52,17 @@ impl Plan {
     fn steps(&self) -> Vec<Step> {
         schedule::draw(self.seed, self.minutes * 60_000)
     }
+
+    fn orders(&self) -> Vec<Order> {
+        orders::draw(self.seed, self.minutes * 60_000)
+    }
 }
 
 impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "seed {}, {} min, {} load", self.seed, self.minutes, if self.load { "with" } else { "without" })?;
-        self.steps().iter().try_for_each(|step| writeln!(f, "{step}"))
+        self.steps().iter().try_for_each(|step| writeln!(f, "{step}"))?;
+        self.orders().iter().try_for_each(|order| writeln!(f, "{order}"))
     }
 }
 
@@ -87,7 +95,7 @@ fn judge(history: &History, logs: &Path) -> Result<()> {
         violations.iter().map(|it| it.describe(history) + &excerpt::of(it, history, logs)).collect();
     let count = violations.len();
     ensure!(count == 0, "\n{described}chaos: FAILED, seed {seed}, {count} violations; logs in {}", logs.display());
-    println!("chaos: OK, seed {seed}, {} steps", history.steps.len());
+    println!("chaos: OK, seed {seed}, {} steps, {} commands", history.steps.len(), history.commands().count());
     Ok(())
 }
 

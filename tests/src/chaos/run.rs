@@ -1,16 +1,19 @@
 //! Sets up the lab, runs the schedule beside the clients, and collects the history.
 
+use std::collections::HashMap;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::{Mutex, OnceLock};
 use std::thread::{self, Scope, ScopedJoinHandle};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 
 use super::check::{self, RECOVERY_MS, RETRANSMIT_MS};
 use super::client::{Client, Side};
-use super::history::{ClientHistory, ContainerHistory, History, Line, Performed, clock};
+use super::history::{ClientHistory, Command, ContainerHistory, History, Line, Performed, Report, Verb, clock};
+use super::operator::Operator;
 use super::schedule::Step;
 use super::services::{Kind, SERVICES};
 use super::site::{ChaosSite, POLL};
@@ -19,7 +22,7 @@ use crate::genesis::Settings;
 use crate::protection::now_ms;
 use crate::vehicle::Vehicle;
 use crate::wait::{LONG, until};
-use crate::{Lab, Mesh, Node, Workload, inspect, workload};
+use crate::{Lab, Mesh, Node, Workload, inspect, store, workload};
 
 /// The time in which the vehicle crosses a cell.
 const CELL: Duration = Duration::from_secs(15);
@@ -30,7 +33,7 @@ struct Stage {
     sites: Vec<ChaosSite>,
     vehicle: Vehicle,
     /// The address of each of the services.
-    addresses: Vec<Ipv4Addr>,
+    addresses: Vec<Mutex<Ipv4Addr>>,
 }
 
 /// Sets its flag when it is dropped, so that the threads of a scope also end after an error or a panic.
@@ -46,15 +49,20 @@ impl Drop for StopOnDrop<'_> {
 pub fn record(plan: &Plan) -> Result<(History, PathBuf)> {
     let stage = Stage::new(plan.lossy)?;
     let (logs, stop) = (stage.lab().logs().to_owned(), AtomicBool::new(false));
+    // This sleeper gets no orders.
+    let waking = format!(
+        "waking a container container={:.8}",
+        stage.mesh.until("the sleeper is listed", LONG, |mesh| mesh.node(1).container("sleeper-resume"))?.container
+    );
     let history = thread::scope(|scope| {
         let stopping = StopOnDrop(&stop);
         let pollers: Vec<_> = stage.sites.iter().map(|site| repeat(scope, &stop, POLL, || site.poll())).collect();
         let played = stage.play(plan);
         inspect::keep(&stage.mesh.nodes, &logs);
         let mut history = played?;
-        let wakings = stage.mesh.nodes.iter().map(|node| node.logged("waking a container")).sum::<Result<u64>>()?;
-        ensure!(wakings > 0, "no sleeper has slept");
-        println!("the sleepers have woken {wakings} times");
+        let wakings = stage.mesh.nodes.iter().map(|node| node.logged(&waking)).sum::<Result<u64>>()?;
+        ensure!(wakings > 0, "no sleeper has slept by itself");
+        println!("the protected sleeper has woken {wakings} times");
         history.unsettled_fleets = super::fleets::settle_and_remove(&stage.sites);
         history.leftovers = leftovers::find(&stage.sites, &check::stranded(&history));
         drop(stopping);
@@ -72,6 +80,7 @@ impl Stage {
         // A disk in memory can be full without filling the machine's.
         let mesh = Mesh::joined_in_lab(&[&["--tmpfs"], link].concat(), &vec![Settings::default(); SITES])?;
         mesh.node(1).site().lab().injects_faults();
+        add_store(mesh.node(1))?;
         let vehicle = Vehicle::enroll(&mesh, "car")?;
         for node in &mesh.nodes {
             node.site().shell(inject::FREE_DISK)?;
@@ -81,14 +90,14 @@ impl Stage {
         super::fleets::deploy(mesh.node(1))?;
         let mut addresses = Vec::new();
         for (index, service) in SERVICES.iter().enumerate() {
-            let (home, router) = (&mesh.nodes[index % SITES], &mesh.nodes[(index + 2) % SITES]);
+            let (home, router) = (&mesh.nodes[index % SITES], router(&mesh, index));
             service.deploy(home, &vehicle.id).map_err(|why| mesh.explained(why))?;
             // The next home must know the container, in order to join its group.
             let next = &mesh.nodes[(index + 1) % SITES];
             let address = mesh.until("the container is in the ledger", LONG, |_| next.container(service.name))?.address;
             // This routes the backbone's packets for the address.
             Workload::at(router.site(), &address)?;
-            addresses.push(address.parse()?);
+            addresses.push(Mutex::new(address.parse()?));
         }
         vehicle.start_client()?;
         let sites = (1..).zip(&mesh.nodes).map(|(number, node): (_, &Node)| ChaosSite::new(number, node));
@@ -102,7 +111,8 @@ impl Stage {
     /// Runs the clients from before the first step until the mesh has recovered from the last.
     fn play(&self, plan: &Plan) -> Result<History> {
         let (clients, stop) = (self.clients(), AtomicBool::new(false));
-        let mut history = History { seed: plan.seed, ..History::default() };
+        let mut history = History { seed: plan.seed, verbs: Verb::REQUIRED.into(), ..History::default() };
+        let mut commands = Vec::new();
         let written: Vec<ClientHistory> = thread::scope(|scope| {
             let stopping = StopOnDrop(&stop);
             let writers: Vec<_> = clients.iter().map(|client| scope.spawn(|| client.run(&stop))).collect();
@@ -111,13 +121,17 @@ impl Stage {
                 load::start(scope, self.lab(), &stop)?;
             }
             history.began_ms = now_ms();
-            history.steps = self.run_schedule(plan, history.began_ms)?;
-            self.await_recovery(&clients, history.steps.iter().map(|it| it.span.to_ms).max().unwrap_or_default());
+            (history.steps, commands) = self.run_orders_and_schedule(plan, history.began_ms)?;
+            self.await_recovery(
+                &clients,
+                commands.iter().flatten().map(|it| it.span.to_ms).fold(history.healed_ms(), u64::max),
+            );
             history.stopped_ms = now_ms();
             drop(stopping);
             anyhow::Ok(writers.into_iter().map(join).collect())
         })?;
-        history.containers = (0..SERVICES.len()).map(|service| self.final_state(service)).collect();
+        history.containers =
+            commands.into_iter().enumerate().map(|(service, its)| self.final_state(service, its)).collect();
         for (client, written) in clients.iter().zip(written) {
             history.containers[client.service].clients.push(written);
         }
@@ -127,7 +141,7 @@ impl Stage {
     /// Each container has an impatient client at every site, and a patient one outside. The vehicle has one of each.
     fn clients(&self) -> Vec<Client<'_>> {
         let mut clients = Vec::new();
-        for (index, (service, &address)) in SERVICES.iter().zip(&self.addresses).enumerate() {
+        for (index, (service, address)) in SERVICES.iter().zip(&self.addresses).enumerate() {
             let mut sides: Vec<_> = self.sites.iter().map(|site| (Side::Site(site), false)).collect();
             sides.push((Side::Backbone(self.lab()), true));
             if service.kind == Kind::Follower {
@@ -139,6 +153,22 @@ impl Stage {
             }));
         }
         clients
+    }
+
+    /// Runs an operator for each container beside the schedule, and returns the steps and each container's commands.
+    fn run_orders_and_schedule(&self, plan: &Plan, began_ms: u64) -> Result<(Vec<Performed>, Vec<Vec<Command>>)> {
+        let (orders, healed) = (plan.orders(), &OnceLock::new());
+        let operate = &|index: usize| {
+            let (service, address, router) = (&SERVICES[index], &self.addresses[index], router(&self.mesh, index));
+            let operator = Operator { service, sites: &self.sites, address, router, healed, commands: Vec::new() };
+            operator.run(orders.iter().filter(|order| order.service == index), began_ms)
+        };
+        thread::scope(|scope| {
+            let operators: Vec<_> = (0..SERVICES.len()).map(|index| scope.spawn(move || operate(index))).collect();
+            let steps = self.run_schedule(plan, began_ms);
+            healed.get_or_init(Instant::now);
+            Ok((steps?, operators.into_iter().map(join).collect::<Result<_>>()?))
+        })
     }
 
     /// Performs each step in a thread of its own, while the vehicle drives.
@@ -159,7 +189,7 @@ impl Stage {
     /// Waits out the time for recovery, and then until all is well or TCP must have retransmitted. The checker judges
     /// what is not well by then.
     fn await_recovery(&self, clients: &[Client], healed_ms: u64) {
-        println!("{}  the last fault has ended", clock(healed_ms));
+        println!("{}  the last fault and the last command have ended", clock(healed_ms));
         let deadline_ms = healed_ms + RECOVERY_MS;
         while let Err(why) = self.is_settled(clients, deadline_ms) {
             if now_ms() > deadline_ms + RETRANSMIT_MS {
@@ -183,13 +213,14 @@ impl Stage {
     }
 
     /// A container's history, without its clients.
-    fn final_state(&self, index: usize) -> ContainerHistory {
+    fn final_state(&self, index: usize, commands: Vec<Command>) -> ContainerHistory {
         let service = &SERVICES[index];
         let mut reports = Vec::new();
         for site in &self.sites {
             reports.extend(lock(&site.reports).iter().filter(|it| it.line.name == service.name).cloned());
         }
         reports.sort_by_key(|report| report.span.to_ms);
+        continue_epochs(&mut reports);
         ContainerHistory {
             name: service.name.to_owned(),
             on_site_loss: service.on_site_loss,
@@ -197,9 +228,33 @@ impl Stage {
             post_copy: service.has_post_copy(),
             group: service.group().map(str::to_owned),
             clients: Vec::new(),
+            commands,
             reports,
-            list: self.sites.iter().find_map(|site| Side::Site(site).list(self.addresses[index]).ok()),
+            list: self.sites.iter().find_map(|site| Side::Site(site).list(*lock(&self.addresses[index])).ok()),
         }
+    }
+}
+
+/// Adds a backup store on one more host, which is no member of the mesh and has no faults.
+fn add_store(node: &Node) -> Result<()> {
+    let lab = node.site().lab();
+    lab.adjust(SITES + 1, &[])?;
+    let server = Node::in_lab(&lab.site(SITES + 1));
+    store::serve_sftp(&server)?;
+    store::add_sftp_store(node, &server).map(drop)
+}
+
+/// The site through which the backbone reaches a service.
+fn router(mesh: &Mesh, service: usize) -> &Node {
+    &mesh.nodes[(service + 2) % SITES]
+}
+
+/// A restored container has a new id, whose epochs begin at 1. Adds the last epoch of its predecessor to them.
+fn continue_epochs(reports: &mut [Report]) {
+    let (mut offsets, mut newest) = (HashMap::new(), 0);
+    for Report { line, .. } in reports {
+        line.epoch += *offsets.entry(line.container.clone()).or_insert(newest);
+        newest = newest.max(line.epoch);
     }
 }
 

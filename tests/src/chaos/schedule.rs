@@ -158,7 +158,7 @@ fn fault(kind: usize, peers: &[usize]) -> Action {
     all[kind].clone()
 }
 
-fn between(chance: &mut Chance, (least, most): (u64, u64)) -> u64 {
+pub fn between(chance: &mut Chance, (least, most): (u64, u64)) -> u64 {
     least + chance.index(usize::try_from(most - least).unwrap_or(usize::MAX)) as u64
 }
 

@@ -73,6 +73,15 @@ impl Service {
         self.on_site_loss == Wait && self.kind != Kind::Stateless && !self.options.contains(&"--mode")
     }
 
+    /// Its value of `--on-site-loss`, if it is protected.
+    pub fn protection(&self) -> Option<&'static str> {
+        match self.on_site_loss {
+            Wait => None,
+            Restart => Some("restart"),
+            Resume => Some("resume"),
+        }
+    }
+
     pub fn group(&self) -> Option<&'static str> {
         self.options.strip_prefix(&["--group"])?.first().copied()
     }
@@ -95,11 +104,7 @@ impl Service {
             self.name
         ))?;
         let mut arguments = [&["deploy", "--name", self.name], &LIMITS[..], self.options].concat();
-        match self.on_site_loss {
-            Wait => {}
-            Restart => arguments.extend(["--on-site-loss", "restart"]),
-            Resume => arguments.extend(["--on-site-loss", "resume"]),
-        }
+        arguments.extend(self.protection().into_iter().flat_map(|policy| ["--on-site-loss", policy]));
         match self.kind {
             Kind::Plain => {}
             Kind::Sleeper => arguments.extend(["--sleep-after", "1s"]),

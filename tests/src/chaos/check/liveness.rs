@@ -21,7 +21,7 @@ pub fn is_stranded(timeline: &Timeline) -> bool {
     is_lost && is_open && kills.any(|kill| kill.step.site == site_number(&source.line.owner_name))
 }
 
-/// A connection failed or hung for good, although the container was neither restarted nor taken over.
+/// A connection failed or hung for good, although the container was not stopped, restarted or taken over.
 pub fn lost_connections(timeline: &Timeline) -> Vec<Violation> {
     let mut found: Vec<Violation> = Vec::new();
     for client in &timeline.container.clients {
@@ -30,7 +30,10 @@ pub fn lost_connections(timeline: &Timeline) -> Vec<Violation> {
         // A container that is down is reported as that.
         let hang = hang.filter(|_| client.patient && timeline.container.list.is_some());
         for (span, error) in breaks.chain(hang.map(|span| (span, "it hangs"))) {
-            if timeline.was_taken_over(span) || timeline.restarts.iter().any(|restart| restart.overlaps(span)) {
+            if timeline.was_taken_over(span)
+                || timeline.was_ended_by_command(span)
+                || timeline.restarts.iter().any(|restart| restart.overlaps(span))
+            {
                 continue;
             }
             let detail = format!("from {}: {error}", client.side);
@@ -46,7 +49,7 @@ pub fn lost_connections(timeline: &Timeline) -> Vec<Violation> {
 /// A client that reconnects had no answer although the time for recovery was over.
 pub fn down(timeline: &Timeline) -> Option<Violation> {
     let history = timeline.history;
-    let healed_ms = history.steps.iter().map(|it| it.span.to_ms).max().unwrap_or(history.began_ms);
+    let healed_ms = timeline.container.commands.iter().map(|it| it.span.to_ms).fold(history.healed_ms(), u64::max);
     let is_late = |span: &Span| span.to_ms > healed_ms + RECOVERY_MS && span.length_ms() > SILENCE_MS;
     let clients = timeline.container.clients.iter().filter(|client| !client.patient);
     let late: Vec<(&str, Span)> =
@@ -59,7 +62,7 @@ pub fn down(timeline: &Timeline) -> Option<Violation> {
     let sides: Vec<&str> = late.iter().map(|(side, _)| *side).collect();
     let until = if span.to_ms < history.stopped_ms { "until" } else { "even" };
     let after = seconds(span.to_ms - healed_ms);
-    let detail = format!("it did not answer {} {until} {after} after the last fault", sides.join(", "));
+    let detail = format!("it did not answer {} {until} {after} after the last fault or command", sides.join(", "));
     Some(timeline.violation(Kind::Down, span, detail))
 }
 

@@ -2,6 +2,7 @@
 //!
 //! Invariant: knows nothing of clocks, sockets or files.
 
+mod commands;
 mod liveness;
 mod safety;
 #[cfg(test)]
@@ -36,6 +37,9 @@ pub enum Kind {
     LostMemory,
     SilentMemoryLoss,
     Corrupt,
+    RanWhileStopped,
+    NoEffect,
+    Refused,
     LostConnection,
     Down,
     Unsettled,
@@ -43,6 +47,7 @@ pub enum Kind {
     Leftover,
     /// No container changed its site, so the run shows too little.
     NothingMoved,
+    TooFewCommands,
 }
 
 #[derive(Clone, Debug)]
@@ -55,7 +60,7 @@ pub struct Violation {
 }
 
 impl Violation {
-    /// The violation with its times, and the steps near them.
+    /// The violation with its times, and the steps and commands near them.
     pub fn describe(&self, history: &History) -> String {
         let time = |ms: u64| format!("{} (+{})", clock(ms), seconds(ms.saturating_sub(history.began_ms)));
         let times = |span: Span| format!("{} to {}", time(span.from_ms), time(span.to_ms));
@@ -64,6 +69,10 @@ impl Violation {
         for near in near.take(NEAR_MAX) {
             let note = if near.note.is_empty() { String::new() } else { format!(" ({})", near.note) };
             let _ = writeln!(text, "    {}  {}{note}", times(near.span), near.step.what());
+        }
+        let commands = history.containers.iter().filter(|it| it.name == self.subject).flat_map(|it| &it.commands);
+        for near in commands.filter(|it| it.span.overlaps(self.span.widened(AFTERMATH_MS, 0))) {
+            let _ = writeln!(text, "    {}  {}, with {} failures", times(near.span), near.verb, near.failures.len());
         }
         text
     }
@@ -80,14 +89,21 @@ pub fn check(history: &History) -> Vec<Violation> {
         found.extend(safety::lost_memory(timeline));
         found.extend(safety::lost_writes(timeline));
         found.extend(safety::corruption(timeline));
+        found.extend(commands::ran_while_stopped(timeline));
+        found.extend(commands::without_effect(timeline));
         if !liveness::is_stranded(timeline) {
+            found.extend(commands::refused(timeline));
             found.extend(liveness::lost_connections(timeline));
             found.extend(liveness::down(timeline));
             found.extend(liveness::unsettled(timeline));
         }
     }
     found.extend(sites(history));
-    if timelines.iter().all(|timeline| timeline.owners.len() < 2) {
+    found.extend(commands::too_few(history));
+    if timelines
+        .iter()
+        .all(|timeline| timeline.owners.windows(2).all(|two| two[0].line.container != two[1].line.container))
+    {
         let (span, detail) = (Span::at(history.stopped_ms), "no container has changed its site".to_owned());
         found.push(Violation { kind: Kind::NothingMoved, subject: "the mesh".to_owned(), span, detail });
     }
@@ -114,7 +130,7 @@ fn sites(history: &History) -> impl Iterator<Item = Violation> {
     })
 }
 
-/// A table of what happened to each container.
+/// Tables of what happened to each container, and to each kind of command.
 pub fn summary(history: &History) -> String {
     let mut text = "container          writes  lost  restarts  takeovers  breaks  sites\n".to_owned();
     for container in &history.containers {
@@ -131,6 +147,13 @@ pub fn summary(history: &History) -> String {
             container.clients.iter().map(|client| client.breaks.len()).sum::<usize>(),
             owners.join(" "),
         );
+    }
+    text += "command   succeeded  among faults  failed attempts\n";
+    for verb in &history.verbs {
+        let all = || history.commands().filter(|it| it.verb == *verb);
+        let by = |ms| all().filter(|it| it.has_succeeded && it.span.to_ms <= ms).count();
+        let failed: usize = all().map(|it| it.failures.len()).sum();
+        let _ = writeln!(text, "{verb:<10}{:>9}{:>14}{failed:>17}", by(u64::MAX), by(history.healed_ms()));
     }
     text
 }

@@ -5,7 +5,7 @@ use super::{AFTERMATH_MS, Kind, Violation};
 use crate::chaos::history::{OnSiteLoss, Span, Write, clock, site_number};
 
 /// A copy may lack a write that was acknowledged this long before the copy's reported instant.
-const COPY_INSTANT_MS: u64 = 500;
+pub const COPY_INSTANT_MS: u64 = 500;
 
 /// One `ps` showed another member of the container's group at another site.
 pub fn split_group(timeline: &Timeline) -> Option<Violation> {
@@ -60,10 +60,10 @@ pub fn needless_takeovers(timeline: &Timeline) -> Vec<Violation> {
     timeline.takeovers.iter().filter(is_needless).map(violation).collect()
 }
 
-/// It started without its memory, and either no fault allows that or `godwit ps` does not report it.
+/// It started without its memory and without a command for that, and either no fault allows that or `godwit ps` does not report it.
 pub fn lost_memory(timeline: &Timeline) -> Vec<Violation> {
     let mut found = Vec::new();
-    for &span in &timeline.restarts {
+    for &span in timeline.restarts.iter().filter(|span| !timeline.was_ended_by_command(**span)) {
         let mut losses = timeline.container.reports.iter().filter_map(|report| report.line.memory_loss.as_ref());
         let loss = losses.find(|loss| span.widened(0, AFTERMATH_MS).overlaps(Span::at(loss.at_ms)));
         if let Some(why) = forbids_restart(timeline, span) {
@@ -94,15 +94,18 @@ fn forbids_restart(timeline: &Timeline, span: Span) -> Option<String> {
     (is_promised && !was_hit).then(|| format!("`ps` called it protected, and no fault hit its standby {standby}"))
 }
 
-/// The final list lacks acknowledged writes. Only a takeover may lose any, and only those after the newest copy.
+/// The final list lacks acknowledged writes. A takeover may lose those after the newest copy, and a restore those after its backup.
 pub fn lost_writes(timeline: &Timeline) -> Option<Violation> {
     let is_excused = |write: &Write| {
         timeline.takeovers.iter().any(|takeover| takeover.span.widened(COPY_INSTANT_MS, 0).overlaps(write.span))
+            || timeline
+                .restores()
+                .any(|(backup, restore)| Span::new(backup.span.from_ms, restore.span.to_ms).overlaps(write.span))
     };
     let lost: Vec<&Write> = timeline.lost_writes().filter(|write| !is_excused(write)).collect();
     let (first, last) = (lost.first()?, lost.last()?);
     let detail = format!(
-        "{} acknowledged writes are lost that no takeover explains; the first had the index {}",
+        "{} acknowledged writes are lost that no takeover or restore explains; the first had the index {}",
         lost.len(),
         first.index
     );

@@ -112,6 +112,12 @@ impl Run {
         self.container(|it| it.clients[0].breaks.push(Break { span: span(seconds), error: "reset".into() }))
     }
 
+    fn command(self, verb: Verb, seconds: Range<u64>) -> Self {
+        self.container(|it| {
+            it.commands.push(Command { verb, span: span(seconds), failures: Vec::new(), has_succeeded: true })
+        })
+    }
+
     #[track_caller]
     fn finds(self, expected: &[Kind]) {
         let found = check(&self.0);
@@ -272,4 +278,57 @@ fn a_violation_names_the_container_the_times_and_the_faults_near_them() {
   it was restarted, although its host was not killed, and it was not taken over
     00:00:50.000 (+50.0 s) to 00:01:00.000 (+60.0 s)  kill the daemon of s2\n";
     assert_eq!(check(&history)[0].describe(&history), expected);
+}
+
+#[test]
+fn only_a_command_that_ends_the_process_costs_memory_and_connections_and_none_costs_writes() {
+    for verb in [Verb::Restart, Verb::Update] {
+        let commanded = || Run::new(OnSiteLoss::Resume).command(verb, 50..55);
+        commanded().restarted(53).broken(52..53).finds(&[]);
+        commanded().restarted(53).losing(52..53).finds(&[Kind::LostWrites]);
+        commanded().restarted(53).restarted(70).reporting_loss(70).finds(&[Kind::LostMemory]);
+        commanded().finds(&[Kind::NoEffect]);
+    }
+    for verb in [Verb::Start, Verb::Sleep, Verb::Backup, Verb::Protect] {
+        let commanded = || unprotected().command(verb, 50..55);
+        commanded().finds(&[]);
+        commanded().restarted(53).finds(&[Kind::LostMemory]);
+        commanded().broken(52..53).finds(&[Kind::LostConnection]);
+    }
+}
+
+#[test]
+fn a_stopped_container_stays_stopped_unless_an_older_copy_takes_over() {
+    let stopped = |run: Run, at: u64| run.command(Verb::Stop, at..at + 1).command(Verb::Start, 80..82);
+    stopped(unprotected(), 40).silent(41..81).restarted(81).finds(&[]);
+    let rebooted = stopped(unprotected(), 40).fault(2, Action::KillHost, 50..60);
+    rebooted.silent(41..60).restarted(60).finds(&[Kind::RanWhileStopped]);
+    stopped(resumed(), 49).finds(&[]);
+    stopped(resumed(), 40).silent(41..60).restarted(60).finds(&[Kind::RanWhileStopped]);
+}
+
+#[test]
+fn a_restore_loses_exactly_the_writes_since_its_backup() {
+    let restored = || unprotected().command(Verb::Backup, 40..43).command(Verb::Restore, 50..55).restarted(54);
+    restored().losing(41..54).finds(&[]);
+    restored().losing(39..54).finds(&[Kind::LostWrites]);
+    restored().losing(41..57).finds(&[Kind::LostWrites]);
+    restored().losing(46..54).finds(&[Kind::NoEffect]);
+}
+
+#[test]
+fn a_container_must_answer_thirty_seconds_after_its_last_command() {
+    let restarted = |at| unprotected().command(Verb::Restart, 100..110).silent(101..at).restarted(at);
+    restarted(139).finds(&[]);
+    restarted(141).finds(&[Kind::Down]);
+}
+
+#[test]
+fn every_kind_of_command_must_succeed_and_some_among_the_faults() {
+    let run = || Run(History { verbs: vec![Verb::Sleep], ..unprotected().fault(1, Action::Isolate, 50..70).0 });
+    run().command(Verb::Sleep, 50..55).finds(&[]);
+    run().command(Verb::Backup, 50..55).finds(&[Kind::TooFewCommands]);
+    run().command(Verb::Sleep, 50..75).finds(&[Kind::TooFewCommands]);
+    let twice = run().command(Verb::Sleep, 50..55).command(Verb::Sleep, 60..190);
+    twice.container(|it| it.commands[1].has_succeeded = false).finds(&[Kind::Refused]);
 }

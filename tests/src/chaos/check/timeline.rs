@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use super::{Kind, Violation};
-use crate::chaos::history::{ContainerHistory, History, Performed, Protection, Report, Span, Write, site_number};
+use crate::chaos::history::{
+    Command, ContainerHistory, History, Performed, Protection, Report, Span, Verb, Write, site_number,
+};
 
 /// A change shows in some site's report within this time.
 const REPORT_LAG_MS: u64 = 4_000;
@@ -100,6 +102,17 @@ impl<'a> Timeline<'a> {
 
     pub fn was_taken_over(&self, span: Span) -> bool {
         self.takeovers.iter().any(|takeover| takeover.span.overlaps(span))
+    }
+
+    /// Whether a command that ends its process was under way in this time.
+    pub fn was_ended_by_command(&self, span: Span) -> bool {
+        self.container.commands.iter().any(|it| it.verb.ends_process() && it.span.overlaps(span))
+    }
+
+    /// Each backup that was restored, with its restore.
+    pub fn restores(&self) -> impl Iterator<Item = (&'a Command, &'a Command)> {
+        let commands = &self.container.commands;
+        commands.iter().zip(commands.iter().skip(1)).filter(|(_, next)| next.verb == Verb::Restore)
     }
 
     /// Its protection in the last report before this time.
