@@ -24,6 +24,7 @@ const CLI: Layers = &[
     &["amendments", "draining", "drained_volumes", "fleet_changes"],
     &["approvals", "changes", "checks", "container_text", "founding", "members", "offers", "proposals"],
     &["actions", "ledger_source", "logging", "panics", "period", "settings", "several"],
+    &["blocking"],
 ];
 
 const CONTAINERS: Layers = &[

@@ -12,8 +12,9 @@ use godwit_project::terminal::error::CliError;
 use godwit_project::terminal::output::table::{moment, or_dash, short};
 use godwit_project::terminal::output::{self, Out};
 use serde_json::json;
-use tokio::task::block_in_place;
 use tokio_util::io::{StreamReader, SyncIoBridge};
+
+use crate::cli::blocking::on_thread;
 
 /// The records that a row names. JSON has all.
 const RECORDS_SHOWN: usize = 3;
@@ -69,18 +70,18 @@ pub async fn export(api: &ApiClient, path: &Path, out: Out) -> Result<(), CliErr
     let response = api.download(&["v1", "actions", "export"], &[]).await;
     bar.finish_and_clear();
     let mut log = SyncIoBridge::new(StreamReader::new(response?.bytes_stream().map_err(io::Error::other)));
-    let mut header = String::new();
-    let mut copy = |mut target: &mut dyn Write| {
+    let mut copy = move |mut target: &mut dyn Write| {
+        let mut header = String::new();
         log.read_line(&mut header)?;
         target.write_all(header.as_bytes())?;
-        io::copy(&mut log, &mut target).and_then(|_| target.flush())
+        io::copy(&mut log, &mut target).and_then(|_| target.flush()).map(|()| header)
     };
     let is_file = pending.is_some();
-    let written = block_in_place(|| match pending {
-        Some(pending) => copy(&mut pending.file()).and_then(|()| Ok(pending.commit().map(drop)?)),
+    let written = on_thread("export the log", move || match pending {
+        Some(pending) => copy(&mut pending.file()).and_then(|header| Ok(pending.commit().map(|_| header)?)),
         None => copy(&mut io::stdout().lock()),
     });
-    written.map_err(CliError::file("export the log to", path))?;
+    let header = written.await?.map_err(CliError::file("export the log to", path))?;
     let height = if let Ok(Line::Log(header)) = serde_json::from_str(&header) { header.height } else { None };
     let Some(height) = height else {
         return Err(CliError::Input {

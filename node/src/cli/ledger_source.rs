@@ -17,9 +17,7 @@ use godwit_ledger::store::Archive;
 use godwit_project::client::ApiClient;
 use godwit_project::terminal::error::{ApiError, CliError};
 use godwit_protocol::decode;
-use tokio::runtime::Handle;
 use tokio::sync::mpsc;
-use tokio::task::block_in_place;
 
 /// Pages of at most 4 MB that are buffered, so that the next one downloads while one is processed.
 const PAGES_MAX: usize = 2;
@@ -55,7 +53,7 @@ pub enum LedgerSource {
 
 impl LedgerSource {
     /// Opens what the arguments name; from a live site, blocks are asked for from a height on.
-    pub fn open(
+    pub async fn open(
         args: &SourceArgs,
         from: u64,
         api: impl FnOnce() -> Result<ApiClient, CliError>,
@@ -64,9 +62,7 @@ impl LedgerSource {
             Some(dir) => archive(dir).map(Self::Disk),
             None => {
                 let api = api()?;
-                // The command has nothing else to do yet.
-                let status: StatusView =
-                    block_in_place(|| Handle::current().block_on(api.get(&["v1", "status"], &[])))?;
+                let status: StatusView = api.get(&["v1", "status"], &[]).await?;
                 Ok(Self::Live { base: Height(status.base), pages: pages(api, from.max(status.base)) })
             }
         }
@@ -193,7 +189,7 @@ mod tests {
 
     use super::*;
 
-    #[tokio::test(flavor = "multi_thread")]
+    #[tokio::test]
     async fn a_running_site_gives_each_of_its_blocks_once() {
         let dir = tempfile::tempdir().unwrap();
         let socket = dir.path().join("api.sock");
@@ -201,7 +197,7 @@ mod tests {
         let api = Api { site: fake::site(), metrics: Arc::default(), stopping: CancellationToken::new() };
         tokio::spawn(listeners.serve(api));
         let client = || ApiClient::new(Some(Endpoint::Socket(socket)), None, None);
-        let source = LedgerSource::open(&SourceArgs { dir: None, live: true }, 1, client).unwrap();
+        let source = LedgerSource::open(&SourceArgs { dir: None, live: true }, 1, client).await.unwrap();
         source.require_genesis_base().unwrap();
         let count = tokio::task::spawn_blocking(|| source.blocks(1, |blocks| blocks.filter(Result::is_ok).count()));
         assert_eq!(count.await.unwrap() as u64, fake::status().height);

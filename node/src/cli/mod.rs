@@ -12,6 +12,7 @@ mod actions;
 mod amendments;
 mod approvals;
 pub(crate) mod args;
+mod blocking;
 mod changes;
 pub(crate) mod checks;
 pub(crate) mod commands;

@@ -323,6 +323,24 @@ async fn a_refusal_comes_with_its_remedy_and_a_handoff_that_fails_is_a_failure()
     assert!(stayed.text(false).contains("`--memory-reservation`"), "as a site said: {}", stayed.text(false));
 }
 
+#[tokio::test(flavor = "current_thread")]
+async fn commands_that_block_run_on_a_runtime_with_one_thread() {
+    let (site, dir) = (fake_site().await, tempfile::tempdir().unwrap());
+    let genesis = golden("../released/v3/site/genesis.toml").display().to_string();
+    let other = dir.path().join("other").display().to_string();
+    std::fs::write(&other, "no backup").unwrap();
+    // The fake site's blocks are malformed, which only the blocking part of a command finds.
+    for (line, finding) in [
+        (format!("audit --live --genesis {genesis}"), "block 1"),
+        (format!("custody cam --live --genesis {genesis}"), "does not verify"),
+        ("export --live".to_owned(), "block"),
+        (format!("restore {other}"), "it is not a backup"),
+    ] {
+        let said = typed(&site, &line).await.unwrap_err().text(false);
+        assert!(said.contains(finding), "{line}: {said}");
+    }
+}
+
 #[tokio::test]
 async fn a_log_that_was_cut_short_is_a_failure() {
     let cut = typed(&fake_site().await, "logs cam --follow").await.unwrap_err();

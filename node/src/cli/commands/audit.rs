@@ -28,6 +28,7 @@ use godwit_protocol::Hash;
 use logs::{CheckedLog, ExportedLog};
 use serde::Serialize;
 
+use crate::cli::blocking::on_thread;
 use crate::cli::ledger_source::recoveries::{self, AcceptArgs};
 use crate::cli::ledger_source::{LedgerSource, SourceArgs, trusted_genesis};
 use crate::cli::period::Period;
@@ -128,7 +129,7 @@ pub async fn audit(
     out: Out,
 ) -> Result<(), CliError> {
     let genesis = trusted_genesis(args.genesis.as_deref(), config)?;
-    let source = LedgerSource::open(&args.source, 1, api)?;
+    let source = LedgerSource::open(&args.source, 1, api).await?;
     source.require_genesis_base()?;
     args.period.check()?;
     let logs = args.logs.iter().map(|file| ExportedLog::read(file)).collect::<Result<Vec<_>, _>>()?;
@@ -139,15 +140,14 @@ pub async fn audit(
         (report.is_some() || !logs.is_empty()).then(|| Chronicle::new(&genesis.body, args.period, report.is_some()));
     let (bar, trusted) = (out.progress("audit"), (args.checkpoint, args.accept.accepted()));
     let (mesh, shown) = (genesis.body.name.clone(), bar.clone());
-    let replayed = tokio::task::spawn_blocking(move || {
+    let replayed = on_thread("audit", move || {
         let mut observe =
             |block: &Block, applied: &Applied| chronicle.iter_mut().for_each(|it| it.follow(block, applied));
         let mut progress = |at, took| shown.set_message(progress_text(at, took));
         // A block below the first one does not belong there, and is found.
         (source.blocks(0, |blocks| audit_trusting(&genesis, trusted, blocks, &mut progress, &mut observe)), chronicle)
-    });
-    let replayed =
-        replayed.await.map_err(|error| CliError::Part { what: "audit", source: error.into(), remedy: None })?;
+    })
+    .await?;
     bar.finish_and_clear();
     let outcome = match replayed {
         (Audited::Ok(summary), Some(mut chronicle)) => {

@@ -21,8 +21,9 @@ use godwit_project::terminal::output::table::bytes;
 use godwit_project::terminal::output::{Out, measure_bytes};
 use godwit_protocol::Bytes;
 use serde_json::json;
-use tokio::task::block_in_place;
 use tokio_util::io::{StreamReader, SyncIoBridge};
+
+use crate::cli::blocking::on_thread;
 
 /// The variable that can hold the passphrase.
 const VARIABLE: &str = "GODWIT_PASSPHRASE";
@@ -84,7 +85,7 @@ pub struct RestoreArgs {
 }
 
 /// Where the passphrase comes from.
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Debug)]
 pub struct PassphraseArgs {
     /// Read the passphrase from the first line of this file [default: GODWIT_PASSPHRASE, or else the terminal]
     #[arg(long, value_name = "FILE")]
@@ -130,19 +131,19 @@ pub async fn checkpoint(api: &ApiClient, args: &CheckpointArgs, out: Out) -> Res
     let bar = out.progress(&format!("checkpoint {}", args.container));
     let query = [("files_only", args.files_only.to_string())];
     let response = api.download(&["v1", "containers", &args.container, "checkpoint"], &query).await?;
-    let (total, mut done) = (response.content_length().unwrap_or(0), 0);
-    let chunks = response.bytes_stream().map_err(io::Error::other).inspect_ok(|chunk| {
+    let (total, mut done, shown) = (response.content_length().unwrap_or(0), 0, bar.clone());
+    let chunks = response.bytes_stream().map_err(io::Error::other).inspect_ok(move |chunk| {
         done += chunk.len() as u64;
-        measure_bytes(&bar, "download", done, total);
+        measure_bytes(&shown, "download", done, total);
     });
     let mut plain = SyncIoBridge::new(StreamReader::new(chunks));
-    let write = || {
+    let write = move || {
         let mut sealed = encryptor.wrap_output(io::BufWriter::new(pending.file()))?;
         io::copy(&mut plain, &mut sealed)?;
         sealed.finish()?.into_inner()?;
         pending.commit()?.metadata().map(|written| written.len())
     };
-    let size = block_in_place(write).map_err(CliError::file("write", path))?;
+    let size = on_thread("checkpoint", write).await?.map_err(CliError::file("write", path))?;
     bar.finish_and_clear();
     let saved = json!({ "container": args.container, "file": path, "bytes": size });
     out.show(&saved, |_| format!("saved {} in {} ({})\n", args.container, path.display(), bytes(Bytes(size))))
@@ -166,7 +167,8 @@ fn open(path: &Path, passphrase: &PassphraseArgs) -> Result<(impl Read + Send + 
 
 /// `godwit restore`.
 pub async fn restore(api: &ApiClient, args: &RestoreArgs, out: Out) -> Result<(), CliError> {
-    let (mut plain, size) = block_in_place(|| open(&args.file, &args.passphrase))?;
+    let (file, passphrase) = (args.file.clone(), args.passphrase.clone());
+    let (mut plain, size) = on_thread("restore", move || open(&file, &passphrase)).await??;
     let (bar, (chunks, body)) = (out.progress("upload"), tokio::sync::mpsc::channel(4));
     let shown = bar.clone();
     tokio::task::spawn_blocking(move || {

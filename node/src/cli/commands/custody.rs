@@ -20,6 +20,7 @@ use godwit_protocol::record::register::{ActedAt, Register};
 use godwit_protocol::{ContainerId, Hash, RecordId, SiteId, Time};
 use serde::Serialize;
 
+use crate::cli::blocking::on_thread;
 use crate::cli::ledger_source::actors::Attributions;
 use crate::cli::ledger_source::recoveries::{self, AcceptArgs};
 use crate::cli::ledger_source::{LedgerSource, SourceArgs, trusted_genesis};
@@ -126,31 +127,34 @@ pub async fn custody(
     out: Out,
 ) -> Result<(), CliError> {
     let genesis = trusted_genesis(args.genesis.as_deref(), config)?;
-    let source = LedgerSource::open(&SourceArgs { dir: args.dir, live: args.live }, 1, api)?;
+    let source = LedgerSource::open(&SourceArgs { dir: args.dir, live: args.live }, 1, api).await?;
     source.require_genesis_base()?;
     let (bar, name) = (out.progress("custody"), args.container.as_str());
-    let mut tracker = CustodyTracker::new(|register: &Register| {
-        register.name.as_str() == name || name.len() >= SHORT_ID_LEN && register.container.to_string().starts_with(name)
-    });
-    let (accepted, mut notes) = (args.accept.accepted(), Notes::default());
-    let audited = tokio::task::block_in_place(|| {
-        source.blocks(0, |blocks| {
+    let (accepted, wanted, shown) = (args.accept.accepted(), name.to_owned(), bar.clone());
+    let (audited, mut containers, mut notes) = on_thread("custody", move || {
+        let mut tracker = CustodyTracker::new(|register: &Register| {
+            register.name.as_str() == wanted
+                || wanted.len() >= SHORT_ID_LEN && register.container.to_string().starts_with(&wanted)
+        });
+        let mut notes = Notes::default();
+        let audited = source.blocks(0, |blocks| {
             Auditor::founded(&genesis)?.accepting(accepted).replay(
                 blocks,
-                &mut |at| bar.set_message(format!("custody: block {}", at.height)),
+                &mut |at| shown.set_message(format!("custody: block {}", at.height)),
                 &mut |block, applied| {
                     tracker.follow(block, applied);
                     notes.follow(block, applied);
                 },
             )
-        })
-    });
+        });
+        (audited, tracker.finish(), notes)
+    })
+    .await?;
     bar.finish_and_clear();
     let ledger = audited.map_err(|finding| match &finding.fault {
         Fault::Recovery(at) => recoveries::stopped("custody", *at),
         _ => CliError::Verdict(format!("the ledger does not verify: {}", chain(&finding))),
     })?;
-    let mut containers = tracker.finish();
     containers.retain(|custody| args.tenant.is_none() || custody.tenant == args.tenant);
     if containers.is_empty() {
         return Err(CliError::Input {

@@ -15,6 +15,7 @@ use godwit_project::terminal::error::CliError;
 use godwit_project::terminal::output::Out;
 use rows::{CsvSink, JsonLinesSink, RowExporter, Sink};
 
+use crate::cli::blocking::on_thread;
 use crate::cli::ledger_source::recoveries::{self, AcceptArgs};
 use crate::cli::ledger_source::{LedgerSource, SourceArgs};
 
@@ -89,7 +90,7 @@ pub async fn export(
         None => Box::new(BufWriter::new(std::io::stdout())),
     };
     // From the beginning: what an offer is about is known from where it was made.
-    let source = LedgerSource::open(&args.source, 1, api)?;
+    let source = LedgerSource::open(&args.source, 1, api).await?;
     let base = source.base()?.0;
     if base > args.from.max(1) {
         out.remark(&format!("starting at block {base}: this ledger has no older blocks"));
@@ -98,7 +99,7 @@ pub async fn export(
     let shown = bar.clone();
     let wanted = args.from.max(1)..=args.to.unwrap_or(u64::MAX);
     let accepted = args.accept.accepted();
-    let written = tokio::task::spawn_blocking(move || {
+    let written = on_thread("export", move || {
         let sink: Box<dyn Sink> = match format {
             Format::Jsonl => Box::new(JsonLinesSink::new(target)),
             Format::Csv => Box::new(CsvSink::new(target)?),
@@ -109,9 +110,8 @@ pub async fn export(
                 .accepting(accepted)
                 .write(blocks, &mut |height| shown.set_message(format!("export: block {height}")))
         })
-    });
-    let written =
-        written.await.map_err(|error| CliError::Part { what: "export", source: error.into(), remedy: None })?;
+    })
+    .await?;
     bar.finish_and_clear();
     let (records, passed) = written?;
     recoveries::remark(&passed, out);
