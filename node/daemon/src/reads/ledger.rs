@@ -161,7 +161,9 @@ impl Stored<'_> {
         let container = self.subject(caller, &proved.message).filter(|_| this_mesh);
         // Anyone can found a mesh whose records name our containers: its proofs must not reveal their names.
         let nameless = History::default();
-        let names = if this_mesh { &self.snapshot.history } else { &nameless };
+        // A tenant gets names only for the records that its search shows too.
+        let is_shown = this_mesh && (caller.tenant.is_none() || container.is_some());
+        let names = if is_shown { &self.snapshot.history } else { &nameless };
         let problem = (!this_mesh).then(|| format!("the proof is sound, but of another mesh: {}", proved.mesh));
         let mut text = summary(&proved.message, if caller.tenant.is_none() { names } else { &nameless });
         for recovery in &proved.recoveries {

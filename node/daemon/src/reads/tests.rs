@@ -13,6 +13,7 @@ use godwit_ledger::replica::Commit;
 use godwit_ledger::rules::{validate, verify_records};
 use godwit_ledger::store::{Archive, Disk, Store};
 use godwit_ledger::testing::{Mesh, container, done, register, site};
+use godwit_protocol::actor::{Actor, Via};
 use godwit_protocol::attributes::Attributes;
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::capacity::Share;
@@ -302,6 +303,23 @@ fn a_receipt_and_its_proof_name_the_container_but_not_to_another_tenant() {
     let proof = fixture.ledger().prove(&found.record.record).unwrap();
     let named = |caller: Caller| fixture.ledger().check_proof(&caller, &proof).proved.unwrap().container_name;
     assert_eq!([Caller::local(), tenant("acme")].map(named), [Some(name), None]);
+}
+
+#[test]
+fn a_proof_names_no_site_to_another_tenant() {
+    let mut fixture = Fixture::new();
+    let actor = Actor { name: Text::clipped("ana"), via: Via::Token, site: site(1), entry: None };
+    let home = Home { site: site(0), mandate: None, tenant: Some(Text::clipped("acme")) };
+    let message = Message::Register(register(4)).with_attributes(Attributes::default().with(&home).with(&actor));
+    let record = RecordId(fixture.mesh.say(0, message).0);
+    fixture.follow();
+    let proof = fixture.ledger().prove(&record).unwrap();
+    let sites = |caller: Caller| {
+        let proved = fixture.ledger().check_proof(&caller, &proof).proved.unwrap();
+        [proved.author_name, proved.actor.unwrap().site_name]
+    };
+    assert_eq!([Caller::local(), tenant("acme")].map(sites), [["site-0", "site-1"]; 2]);
+    assert_eq!(sites(tenant("zenith")), [site(0).short(), site(1).short()]);
 }
 
 #[test]
