@@ -233,19 +233,25 @@ fn a_member_that_has_failed_its_trial_is_ready_only_once_it_stays_up() -> Result
     let mesh = mesh_of(2)?;
     let first = mesh.node(1);
     first.site().shell(crate::updates::IMAGES)?;
-    let deploy = |name: &str, script: &str| {
-        let command = format!("! godwit deploy --name {name} --every-site --restart always app:1 -- sh -c '{script}'");
+    let deploy = |name: &str, restart: &str, script: &str| {
+        let command =
+            format!("! godwit deploy --name {name} --every-site --restart {restart} app:1 -- sh -c '{script}'");
         says(&mesh, &command, "it crashed with exit code 3")
     };
-    deploy("always", "sleep 2; exit 3")?;
+    deploy("always", "always", "sleep 2; exit 3")?;
+    says(&mesh, "godwit update always --restart always", "is unchanged")?;
     let began = Instant::now();
     while began.elapsed() < Duration::from_secs(20) {
         let fleet = first.fleet("always")?;
         ensure!(fleet.slots.iter().map(|slot| &slot.state).eq(["failed"; 2]), "{fleet:?}");
         std::thread::sleep(Duration::from_millis(200));
     }
-    deploy("once", "[ -e /cache/ran ] && exec sleep 9000; : >/cache/ran; sleep 2; exit 3")?;
-    until(&mesh, first, "once", |fleet| fleet.ready_at().len() == 2).map(drop)
+    let crashes_once = "[ -e /cache/ran ] && exec sleep 9000; : >/cache/ran; sleep 2; exit 3";
+    deploy("once", "always", crashes_once)?;
+    until(&mesh, first, "once", |fleet| fleet.ready_at().len() == 2)?;
+    deploy("down", "no", crashes_once)?;
+    says(&mesh, "godwit start down", "")?;
+    until(&mesh, first, "down", |fleet| fleet.ready_at().len() == 2).map(drop)
 }
 
 #[test]

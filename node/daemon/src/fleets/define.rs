@@ -342,10 +342,11 @@ impl Drafting {
                 Ok((Definition { version, name: name.unwrap_or_default(), tenant, terms, target }, Some(text)))
             }
             (None, Some(old), rollback) => {
-                let is_stuck = old.rollout.is_paused || !old.rollout.failures.is_empty() || !old.obstacles.is_empty();
                 let target = match rollback {
                     Some(Rollback { to, .. }) => Target::Stored(rollback_target(old, to)?),
-                    None if is_stuck && self.request.revise.is_some() => Target::Stored(old.rollout.target),
+                    None if old.is_resumable(&self.state) && self.request.revise.is_some() => {
+                        Target::Stored(old.rollout.target)
+                    }
                     None => Target::Same,
                 };
                 Ok((
