@@ -39,6 +39,27 @@ fn a_target_that_fills_up_during_the_pre_copy_declines_and_its_daemon_lives() ->
 }
 
 #[test]
+fn a_site_that_has_just_started_bids_while_it_waits_for_its_engine() -> Result<()> {
+    let mesh = Mesh::joined_in_lab(&[], &[Settings::usual(), Settings::usual()])?;
+    let (source, target) = (mesh.node(1), mesh.node(2));
+    workload::load_image(source.site())?;
+    deploy(source, "small", &[], 4)?;
+    target.kill()?;
+    target.site().shell("kill -STOP $(cat /run/docker.pid)")?;
+    target.start()?;
+    mesh.until("the site is back", LONG, |mesh| mesh.agree(&mesh.nodes))?;
+    let offer = mesh.offer(source, "small", Some("s2"))?.offer;
+    mesh.until("the bidding ends", LONG, |_| {
+        let offer = source.offer(&offer)?;
+        ensure!(offer.is_over() || offer.winner_name.is_some(), "{offer:?}");
+        Ok(())
+    })?;
+    target.site().shell("kill -CONT $(cat /run/docker.pid)")?;
+    ensure!(mesh.ended(source, &offer)?.state == "done", "{}", source.show(&["timeline", &offer])?);
+    Ok(())
+}
+
+#[test]
 fn a_container_that_nearly_fills_a_small_limit_moves_and_keeps_its_limits() -> Result<()> {
     let mesh = Mesh::joined_in_lab(&[], &[Settings::usual(), Settings::usual().with("engine", "runc")])?;
     let first = mesh.node(1);

@@ -165,7 +165,7 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
     let (server, states) = (chunks::Server::start(&context.net), States::default());
     let subscriptions = Subscriptions::start(&context.net, &states);
     let failures = Failures::start(&context.config.data_dir, me, site_config.stale);
-    let site = site_machine(&context, site_config, node.as_ref());
+    let site = site_machine(&context, site_config, node.as_ref(), *measured.borrow());
     super::identity::keep_address_book(&context);
     let history = admit_members(&context, &mut ledger)?;
     let (access, vehicles) =
@@ -196,6 +196,7 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
         queue: VecDeque::from([Step::Replica(replica::Input::Start)]),
         failover: machine,
         load: Load::default(),
+        is_measured: watch::Sender::new(false),
         forced: Default::default(),
         contact: Contact::new(me, std::time::Instant::now()),
         alone: Default::default(),
@@ -359,14 +360,19 @@ fn start_endpoint(
     Ok((net, events))
 }
 
-fn site_machine(context: &SiteContext, site_config: SiteConfig, node: Option<&kubernetes::Node>) -> Site {
+fn site_machine(
+    context: &SiteContext,
+    site_config: SiteConfig,
+    node: Option<&kubernetes::Node>,
+    sample: monitor::SiteLoad,
+) -> Site {
     let (config, host) = (&context.config, monitor::restore_host(&site_config.platform));
     let capabilities = Capabilities {
         software: software(),
         streams: super::handoff::terms::announce(Protocol::versions(), context.terms),
         host,
     };
-    Site::new(site_config, first_sequence(&config.data_dir, context.started))
+    let site = Site::new(site_config, first_sequence(&config.data_dir, context.started))
         .with_capabilities(capabilities)
         .with_placement(config.placement)
         .with_mobility(config.mobility)
@@ -379,7 +385,9 @@ fn site_machine(context: &SiteContext, site_config: SiteConfig, node: Option<&ku
             node: node.map(|node| node.name.clone()),
             guest_namespaces: node.map(|node| node.guest_namespaces.clone()).unwrap_or_default(),
         })
-        .with_coverage(config.access.coverage.clone())
+        .with_coverage(config.access.coverage.clone());
+    // A node's room also depends on the requests of other Pods, which the sample lacks.
+    if node.is_some() { site } else { site.with_first_sample(sample.cpu, sample.memory) }
 }
 
 /// Replays the ledger into the history, and lets its members and clients connect.

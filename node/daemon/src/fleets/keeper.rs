@@ -25,7 +25,6 @@ use super::{Commands, Setback};
 use crate::keeper::{Backoffs, Next, Outcome, Retry, Tasks, changes};
 use crate::lifecycle::{Destination, Loss};
 use crate::loop_core::LoopCore;
-use crate::problem::stopping;
 
 /// The shortest and the longest pause between two looks at the duties. A block ends the pause.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
@@ -175,7 +174,7 @@ impl Commands {
     async fn bid(&self, fleet: &Fleet, revision: u32, is_open: bool) -> Result<(), Setback> {
         let room = async { self.room_for(fleet, &self.admit_fleet(fleet, revision).await?.0.deploy, true).await }.await;
         if room.is_ok() || is_open {
-            let has = self.event_loop.core(|core| core.site.capacity(now())).await?.ok_or_else(stopping)?;
+            let has = self.event_loop.capacity().await?;
             let (network, load) = (
                 Hash::of(has.network.as_str().as_bytes()),
                 has.cpu.load_with(MilliCpu(0)).max(has.memory.load_with(Bytes(0))),
@@ -193,7 +192,7 @@ impl Commands {
     /// fleet of every site need no room, as in a deployment.
     pub(super) async fn room_for(&self, fleet: &Fleet, deploy: &Deploy, is_bid: bool) -> Result<u16, Setback> {
         let (is_own, limits) = (self.context.has_operator_of(fleet.home()), &self.context.config.limits);
-        let has = self.event_loop.core(|core| core.site.capacity(now())).await?.ok_or_else(stopping)?;
+        let has = self.event_loop.capacity().await?;
         let (cpu, memory) = (
             deploy.reservation.cpu_m.unwrap_or(deploy.cpu_m),
             deploy.reservation.memory_bytes.unwrap_or(deploy.memory_bytes),

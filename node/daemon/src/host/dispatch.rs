@@ -57,6 +57,7 @@ impl Host {
                 self.measure_governance();
                 self.measure_protection();
                 self.core.load = load.clone();
+                self.core.is_measured.send_replace(true);
                 self.lifecycle.observe(&mut self.core);
                 self.lifecycle.judge_started_alone(&mut self.core);
                 self.report();

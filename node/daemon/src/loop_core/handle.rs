@@ -4,6 +4,8 @@ use std::sync::Arc;
 
 use godwit_api::acting;
 use godwit_api::error::ApiProblem;
+use godwit_options::clock::now;
+use godwit_protocol::capacity::Capacity;
 use godwit_protocol::{Message, RecordId};
 use tokio::sync::oneshot;
 
@@ -48,6 +50,13 @@ impl<S> LoopHandle<S> {
         call: impl FnOnce(&mut LoopCore) -> T + Send + 'static,
     ) -> Result<T, ApiProblem> {
         self.ask(|_, core| call(core)).await
+    }
+
+    /// This site's capacity. Just after a start it waits for the first measurement, which an absent engine also ends.
+    pub async fn capacity(&self) -> Result<Capacity, ApiProblem> {
+        let mut is_measured = self.core(|core| core.is_measured.subscribe()).await?;
+        is_measured.wait_for(|is_measured| *is_measured).await.map_err(|_| stopping())?;
+        self.core(|core| core.site.capacity(now())).await?.ok_or_else(stopping)
     }
 
     /// Appends a record, and waits until it is committed.

@@ -27,7 +27,7 @@ use godwit_protocol::site::{self, Load, Site};
 use godwit_protocol::{ContainerId, ImageId};
 pub(super) use handle::{Completion, LoopHandle};
 pub(super) use records::{Fate, PendingRecord, Records};
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 
 use super::context::SiteContext;
 use super::handoff::{Arrival, Expected, Tasks};
@@ -58,6 +58,8 @@ pub(super) struct LoopCore {
     pub history: History,
     /// The latest measurement of this site.
     pub load: Load,
+    /// Whether the first measurement has arrived. It waits for the container engine.
+    pub is_measured: watch::Sender<bool>,
     /// The containers whose present offer was made by `migrate --force`.
     pub forced: std::collections::BTreeSet<ContainerId>,
     pub contact: Contact,

@@ -12,9 +12,9 @@ use godwit_containers::traits::StateOps;
 use godwit_containers::traits::{LifecycleOps, StateOps};
 use godwit_containers::{ErrorKind, Spec};
 use godwit_ledger::refusal::{Refusal, VolumeObstacle};
-use godwit_options::clock::now;
 use godwit_options::is_unnamed_of;
 use godwit_protocol::bounded::{List, Text};
+use godwit_protocol::capacity::Capacity;
 use godwit_protocol::container::Image;
 use godwit_protocol::{ContainerId, ImageId, MilliCpu, SiteId};
 use serde::{Deserialize, Serialize};
@@ -27,7 +27,7 @@ use crate::admission::Way;
 use crate::lifecycle::held_volumes::lasting_names;
 use crate::lifecycle::{Lifecycle, adoption};
 use crate::loop_core::LoopCore;
-use crate::problem::{engine, unknown, unmeasured};
+use crate::problem::{engine, unknown};
 use crate::remote::wire::Frame;
 use crate::spec::{Assigned, split};
 use crate::updates::{AdmittedRevision, Failure, attributes};
@@ -100,7 +100,8 @@ impl Commands {
             self.obtain_image(&state, container, (&order, &way), stream).await?.filter(|id| *id != old.image.id);
         let (Changes { fields, restarts }, new) =
             (Changes::between(&present, &deploy, image.is_some()), deploy.clone());
-        self.event_loop.core(move |core| check_room(core, &container, &present, &new, restarts)).await??;
+        let has = self.event_loop.capacity().await?;
+        self.event_loop.core(move |core| check_room(core, &has, &container, &present, &new, restarts)).await??;
         let substitute =
             order.trial.start_first.then(|| self.substitute_for(&state, container, &deploy)).transpose()?;
         let Some(signed) = order.signed else {
@@ -252,7 +253,14 @@ pub(super) fn rolled_back(mut revised: Revised, Failure { reason, detail, log, u
 }
 
 /// Refuses a memory limit that would kill the running process, and more for another operator's container than this site has free.
-fn check_room(core: &LoopCore, id: &ContainerId, old: &Deploy, new: &Deploy, restarts: bool) -> Result<(), ApiProblem> {
+fn check_room(
+    core: &LoopCore,
+    has: &Capacity,
+    id: &ContainerId,
+    old: &Deploy,
+    new: &Deploy,
+    restarts: bool,
+) -> Result<(), ApiProblem> {
     let used = core.load.containers.get(id).map_or(0, |used| used.memory.0);
     if !restarts && new.memory_bytes != old.memory_bytes && (1..=used).contains(&new.memory_bytes.0) {
         return Err(ApiProblem::new(
@@ -267,7 +275,6 @@ fn check_room(core: &LoopCore, id: &ContainerId, old: &Deploy, new: &Deploy, res
     if is_own || (cpu <= old_cpu && memory <= old_memory) {
         return Ok(());
     }
-    let has = core.site.capacity(now()).ok_or_else(unmeasured)?;
     let lacking = if memory.minus(old_memory) > has.memory.total.minus(has.memory.used).minus(has.memory.reserved) {
         "memory"
     } else if cpu.minus(old_cpu) > has.cpu.total.minus(has.cpu.used).minus(has.cpu.reserved) {
