@@ -13,7 +13,8 @@ use serde_json::Value;
 
 const FIRST_RELEASE: &str = "539b261";
 const SECOND_RELEASE: &str = "bf16ee0";
-pub const LAST_RELEASE: &str = "78b6a515";
+pub const THIRD_RELEASE: &str = "78b6a515";
+const LAST_RELEASE: &str = "5fa9fb9b";
 
 const PROGRAMS: [&str; 2] = ["godwit", "godwit-runtime"];
 
@@ -64,7 +65,12 @@ fn follows_rules(mesh: &Mesh, rules: u64) -> Result<()> {
 
 #[test]
 fn sites_of_the_last_release_protect_and_move_a_container_with_new_ones_and_are_upgraded() -> Result<()> {
-    mixed_mesh(LAST_RELEASE, "0.2.0", 3)
+    mixed_mesh(LAST_RELEASE, "0.3.0", 4)
+}
+
+#[test]
+fn sites_of_the_third_release_do_so_too() -> Result<()> {
+    mixed_mesh(THIRD_RELEASE, "0.2.0", 3)
 }
 
 #[test]
@@ -131,11 +137,11 @@ fn a_validator_approves_the_upgrade_that_a_site_of_the_last_release_proposes() -
     mesh.nodes.iter().try_for_each(Node::start)?;
     mesh.until("the sites have heard each other's versions", LONG, |mesh| {
         mesh.nodes[0].say(&["upgrade", "--check"])?;
-        ensure!(refusal(&mesh.nodes[1], &["upgrade", "--check"])?.contains("0.2.0"), "no version yet");
+        ensure!(refusal(&mesh.nodes[1], &["upgrade", "--check"])?.contains("0.3.0"), "no version yet");
         Ok(())
     })?;
     amend(&mesh, &mesh.nodes, &["upgrade"], &["upgrade"])?;
-    follows_rules(&mesh, 3)
+    follows_rules(&mesh, 4)
 }
 
 #[test]

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::alone::{deploy, says};
 use crate::applying::MAKE_IMAGE;
-use crate::upgrade::{LAST_RELEASE, install_release, install_this_release};
+use crate::upgrade::{THIRD_RELEASE, install_release, install_this_release};
 
 const PROJECT: &str = "
 name: shop
@@ -161,8 +161,8 @@ fn a_site_without_commands_mounts_no_kept_volume_by_an_update() -> Result<()> {
 }
 
 #[test]
-fn a_mesh_of_the_last_release_refuses_what_loses_data_and_declares_its_volumes_at_the_upgrade() -> Result<()> {
-    let mesh = mesh_with(&[&[], &["--no-commands"]], Some(LAST_RELEASE))?;
+fn a_mesh_of_the_third_release_refuses_what_loses_data_and_declares_its_volumes_at_the_upgrade() -> Result<()> {
+    let mesh = mesh_with(&[&[], &["--no-commands"]], Some(THIRD_RELEASE))?;
     let [s1, s2, s3] = [1, 2, 3].map(|number| mesh.node(number));
     rollback_awaits_a_silent_site(&mesh)?;
     namesakes_are_refused(&mesh)?;

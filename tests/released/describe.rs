@@ -7,6 +7,7 @@ use std::process::Command;
 
 use anyhow::Result;
 use godwit::chunks::wire::{Answer, Place, Refused};
+use godwit::options;
 use godwit_ledger::block::{Committed, Height, precommit_bytes, validators_hash};
 use godwit_ledger::frames::Framing;
 use godwit_ledger::genesis::Genesis;
@@ -19,13 +20,15 @@ use godwit_ledger::testing::{client_key, container, site};
 use godwit_net::metrics::{Channel, Metrics};
 use godwit_net::{Protocol, Refusal};
 use godwit_protocol::attributes::Tag;
+use godwit_protocol::handoff::files;
 use godwit_protocol::manifest::Manifest;
 use godwit_protocol::operator::Home;
 use godwit_protocol::parameters::{DEFINITIONS, Definition};
 use godwit_protocol::policy::{facts, reliable, reservation};
+use godwit_protocol::record::{abort, client, quorum_recovery, register};
 use godwit_protocol::{
-    Hash, OfferId, RecordId, application, availability, cluster, constraints, group, neighbourhood, profile, vehicle,
-    version,
+    Hash, OfferId, RecordId, actor, application, availability, cluster, constraints, device, fleet, group,
+    neighbourhood, profile, protection, seats, site, vehicle, version,
 };
 use godwit_tests::artifacts;
 use serde_json::{Value, from_value, json};
@@ -61,6 +64,10 @@ pub fn state(state: &State) -> Value {
         "groups": state.containers().map(|(id, _)| state.group_members(id)).collect::<Vec<_>>(),
         "revisions": state.containers().map(|(id, _)| state.revisions(id)).collect::<Vec<_>>(),
         "constraints": state.containers().map(|(id, _)| state.constraints(id)).collect::<Vec<_>>(),
+        "fleets": state.fleets().map(|it| (it.id, &it.name, &it.terms, &it.revisions, &it.members)).collect::<Vec<_>>(),
+        "volumes": state.members().flat_map(|member| state.volumes_kept_at(&member.site)).collect::<Vec<_>>(),
+        "banned": state.banned().collect::<Vec<_>>(),
+        "last_recovery": state.last_recovery(),
     })
 }
 
@@ -170,6 +177,45 @@ pub fn rules_3() -> Result<BTreeSet<String>> {
     Ok(lines)
 }
 
+/// As [`rules_3`], with the additions of rules 4.
+pub fn rules_4() -> Result<BTreeSet<String>> {
+    let mut lines = rules_3()?;
+    lines.extend([
+        tag::<actor::Actor>("Actor"),
+        tag::<device::Portion>("Portion"),
+        tag::<device::SiteDevices>("SiteDevices"),
+        tag::<device::DeviceNeeds>("DeviceNeeds"),
+        tag::<device::Hooked>("Hooked"),
+        tag::<device::OfferedDevices>("OfferedDevices"),
+        tag::<device::BidDevices>("BidDevices"),
+        tag::<fleet::FleetSlot>("FleetSlot"),
+        tag::<files::FileMove>("FileMove"),
+        tag::<files::RestartOnDrain>("RestartOnDrain"),
+        tag::<files::MayRestart>("MayRestart"),
+        tag::<protection::ChosenPreCopy>("ChosenPreCopy"),
+        tag::<abort::NeverYielded>("NeverYielded"),
+        tag::<neighbourhood::PresentAddresses>("PresentAddresses"),
+        tag::<client::EnrolledBy>("EnrolledBy"),
+        tag::<client::ClientLabels>("ClientLabels"),
+        tag::<quorum_recovery::LastRecovery>("LastRecovery"),
+        tag::<register::ActedAt>("ActedAt"),
+        tag::<seats::Candidacy>("Candidacy"),
+        tag::<site::FileBytes>("FileBytes"),
+        tag::<site::LinkRate>("LinkRate"),
+        tag::<options::BackupSchedule>("BackupSchedule"),
+        tag::<options::JobSchedule>("JobSchedule"),
+        tag::<options::SleepAfter>("SleepAfter"),
+    ]);
+    let protocols = [Protocol::Clock, Protocol::Twin, Protocol::Volume, Protocol::News, Protocol::Probe];
+    lines.extend((8..).zip(protocols).map(|(index, one)| format!("stream {index} {}", one.name(&MESH))));
+    for slot in
+        [json!({ "replica": 1 }), json!({ "replica": 2 }), json!({ "site": "São Brás" }), json!({ "client": site(0) })]
+    {
+        lines.insert(format!("member in slot {slot} {}", from_value::<fleet::Slot>(slot.clone())?.name("web")));
+    }
+    Ok(lines)
+}
+
 /// The network's metrics after one event of each kind. A family without samples is not exported.
 pub fn network_metrics() -> Result<String> {
     use Channel::*;
@@ -241,7 +287,7 @@ pub fn commands(command: &clap::Command, parent: &str) -> BTreeSet<String> {
 /// The flags of `godwit-client`, with their variables and defaults. Its parser is private, so this reads its help.
 pub fn client_commands(program: &Path) -> Result<BTreeSet<String>> {
     let mut lines = BTreeSet::new();
-    for command in ["init", "run", "status", "offload"] {
+    for command in ["init", "run", "status", "offload", "join", "events", "accept-recovery"] {
         let help = artifacts::run(Command::new(program).env_clear().args([command, "-h"]))?;
         for option in help.split("\n      --").skip(1) {
             let text = option.split_whitespace().collect::<Vec<_>>().join(" ");

@@ -6,6 +6,8 @@
 // The released image holds a program for this architecture.
 #![cfg(target_arch = "x86_64")]
 
+mod fourth;
+
 use std::fs;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
@@ -22,7 +24,7 @@ use nix::unistd::Pid;
 use serde_json::{Value, json};
 
 use crate::running::check_output;
-use crate::{Release, V2, V3, ensure_kept, ensure_same};
+use crate::{Release, V2, V3, V4, ensure_kept, ensure_same};
 
 /// The content of each site's `longest-lease`. The mesh's parameter is back at its default.
 const LONGEST_LEASE_MS: u64 = 20_000;
@@ -37,16 +39,31 @@ fn a_mesh_of_the_third_release_also_keeps_its_groups_revisions_and_claims() -> R
     check_mesh(V3)
 }
 
-fn check_mesh(release: Release) -> Result<()> {
-    let (released, lab) = (release.json("lab/lab.json")?, Lab::up(3, &["--no-engine"])?);
+#[test]
+fn a_mesh_of_the_fourth_release_keeps_the_stores_of_earlier_releases() -> Result<()> {
+    check_mesh(V4)
+}
+
+/// Three sites with the released disks. No daemon runs yet.
+fn restore_mesh(release: Release) -> Result<(Lab, Mesh)> {
+    let lab = Lab::up(3, &["--no-engine"])?;
     let mesh = Mesh { nodes: (1..=3).map(|number| Node::in_lab(&lab.site(number))).collect() };
     mesh.nodes.iter().try_for_each(|node| restore_disk(release, node))?;
     postpone_expiry(mesh.node(1))?;
+    Ok((lab, mesh))
+}
+
+fn start(mesh: &Mesh) -> Result<()> {
+    mesh.nodes.iter().try_for_each(Node::start)?;
+    mesh.until("the sites answer", LONG, |mesh| mesh.nodes.iter().try_for_each(|node| node.status().map(drop)))
+}
+
+fn check_mesh(release: Release) -> Result<()> {
+    let (released, (lab, mesh)) = (release.json("lab/lab.json")?, restore_mesh(release)?);
     check_client(release, &lab, &released["client"])?;
 
     let started = now_ms();
-    mesh.nodes.iter().try_for_each(Node::start)?;
-    mesh.until("the sites answer", LONG, |mesh| mesh.nodes.iter().try_for_each(|node| node.status().map(drop)))?;
+    start(&mesh)?;
     let check = || {
         check_lease(&mesh, &released, started)?;
         // The later checks add to the log of actions.
@@ -56,7 +73,7 @@ fn check_mesh(release: Release) -> Result<()> {
         check_former_takeover(&mesh, &released)?;
         check_output(&release.text("lab/output.txt")?, mesh.node(1), Path::new("/"))?;
         check_metrics(release, &mesh)?;
-        if release == V3 {
+        if release != V2 {
             check_group(&mesh, &released)?;
             check_revisions(&mesh, &released)?;
             check_port_claim(&mesh)?;
@@ -73,7 +90,7 @@ fn restore_disk(release: Release, node: &Node) -> Result<()> {
     node.site().shell("tar -C / -xzf /tmp/disk.tar.gz --xattrs --xattrs-include='*' --numeric-owner").map(drop)
 }
 
-/// Invitations and logins last for days, so their stored expiry is moved into the future.
+/// Invitations, logins and clients' tokens last for days, so their stored expiry is moved into the future.
 fn postpone_expiry(node: &Node) -> Result<()> {
     let (data, expires) = (format!("/proc/{}/root{}", node.site().init()?, node.data()), now_ms() + 3_600_000);
     let users = rocksdb::DB::open(&rocksdb::Options::default(), format!("{data}/users"))?;
@@ -85,10 +102,13 @@ fn postpone_expiry(node: &Node) -> Result<()> {
             users.put(key, row.to_string())?;
         }
     }
-    let file = format!("{data}/invitations.json");
-    let mut issued: Vec<Value> = serde_json::from_slice(&fs::read(&file)?)?;
-    issued.iter_mut().for_each(|invitation| invitation["expires"] = json!(expires));
-    Ok(fs::write(file, json!(issued).to_string())?)
+    let files = ["invitations.json", "client-tokens.json"].map(|name| Path::new(&data).join(name));
+    for file in files.iter().filter(|file| file.exists()) {
+        let mut issued: Vec<Value> = serde_json::from_slice(&fs::read(file)?)?;
+        issued.iter_mut().for_each(|entry| entry["expires"] = json!(expires));
+        fs::write(file, json!(issued).to_string())?;
+    }
+    Ok(())
 }
 
 /// Ends a process group when it is dropped.
@@ -116,7 +136,7 @@ fn check_client(release: Release, lab: &Lab, released: &Value) -> Result<()> {
     })
 }
 
-/// Users, tenants, tokens, the log of actions, invitations, proposals, volumes, clients and profiles.
+/// Users, tenants, tokens, the log of actions, invitations, proposals, volumes, clients, profiles and backups.
 fn check_lists(mesh: &Mesh, lists: &Value) -> Result<()> {
     for (command, rows) in lists.as_object().context("the lists")? {
         let mut rows = rows.clone();
@@ -233,10 +253,15 @@ fn check_volume_and_backup(release: Release, mesh: &Mesh, released: &Value) -> R
 
     node.put("/tmp/saved.backup", &release.bytes("lab/saved.backup")?)?;
     node.put("/tmp/passphrase", b"released")?;
-    let mut restore = vec!["restore", "/tmp/saved.backup", "--passphrase-file", "/tmp/passphrase", "--name", "copy"];
+    check_restore(mesh, released, &["restore", "/tmp/saved.backup", "--passphrase-file", "/tmp/passphrase"])
+}
+
+/// Restores a backup of `saved` with this command, and compares the copy's notes.
+fn check_restore(mesh: &Mesh, released: &Value, command: &[&str]) -> Result<()> {
+    let (mut restore, before) = ([command, &["--name", "copy"]].concat(), released_notes(released, "saved"));
     let compared = if can_resume(released)? { 4 } else { 3 };
     restore.extend((compared == 3).then_some("--files-only"));
-    node.say(&restore)?;
+    mesh.node(1).say(&restore)?;
     let now = notes(mesh, "copy")?;
     ensure!(now[..compared] == before[..compared], "the backup holds {now:?}");
     Ok(())

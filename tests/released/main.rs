@@ -9,6 +9,7 @@ macro_rules! for_each_release {
         for_each_release!(@ v1 V1 $($check)*);
         for_each_release!(@ v2 V2 $($check)*);
         for_each_release!(@ v3 V3 $($check)*);
+        for_each_release!(@ v4 V4 $($check)*);
     };
     (@ $module:ident $release:ident $($check:ident)*) => {
         mod $module {
@@ -54,6 +55,8 @@ const V1: Release = Release("v1");
 const V2: Release = Release("v2");
 /// Commit 78b6a515.
 const V3: Release = Release("v3");
+/// Commit 5fa9fb9b.
+const V4: Release = Release("v4");
 
 impl Release {
     fn path(self, name: &str) -> PathBuf {

@@ -1,4 +1,4 @@
-//! The blocks that rules 3 accepted give the same events and roots, and the records that they refused are still refused.
+//! The blocks that released rules accepted give the same events and roots, and the records that they refused are still refused.
 
 use anyhow::{Context, Result, ensure};
 use godwit_ledger::block::Block;
@@ -11,7 +11,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::sample::unhex;
-use crate::{V3, ensure_same};
+use crate::{Release, V3, V4, ensure_same};
 
 /// One test of the release's ledger, as its test mesh saw it. Bytes are in hexadecimal.
 #[derive(Deserialize)]
@@ -31,7 +31,16 @@ enum Step {
 
 #[test]
 fn rules_3_accept_and_refuse_what_they_did_in_the_release() -> Result<()> {
-    let text = V3.text("scenarios.jsonl")?;
+    check_scenarios(V3)
+}
+
+#[test]
+fn rules_4_accept_and_refuse_what_they_did_in_the_release() -> Result<()> {
+    check_scenarios(V4)
+}
+
+fn check_scenarios(release: Release) -> Result<()> {
+    let text = release.text("scenarios.jsonl")?;
     ensure!(text.lines().count() > 40, "scenarios are missing");
     for line in text.lines() {
         let Scenario { name, rules, genesis, steps } = serde_json::from_str(line)?;

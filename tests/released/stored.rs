@@ -7,19 +7,20 @@ use anyhow::{Context, Result, ensure};
 use godwit::journal::Journal;
 use godwit::runtime::Spec;
 use godwit_ledger::block::Height;
-use godwit_ledger::genesis::Genesis;
+use godwit_ledger::genesis::{Genesis, VersionedGenesis};
 use godwit_ledger::light::excerpt::Excerpt;
+use godwit_ledger::recover::{Accepted, check_signed, recovery_in};
 use godwit_ledger::replica::{Config, Replica, is_over};
 use godwit_ledger::rules::{validate, verify_records};
 use godwit_ledger::state::State;
 use godwit_ledger::store::{Disk, Store};
 use godwit_ledger::wal::Wal;
 use godwit_protocol::handoff::Promise;
-use godwit_protocol::{RecordId, decode, encode};
+use godwit_protocol::{Hash, RecordId, decode, encode};
 use godwit_tests::artifacts;
 use serde_json::{Value, from_value, json};
 
-use crate::{Release, V3, describe, ensure_same};
+use crate::{Release, V3, V4, describe, ensure_same};
 
 for_each_release! {
     the_ledger_opens_with_the_released_state_events_and_index
@@ -36,11 +37,17 @@ fn genesis(release: Release) -> Result<Genesis> {
     Ok(godwit::genesis::read(&release.path("site/genesis.toml"))?)
 }
 
-/// Runs `godwit` in a copy of the site.
+/// The hash of the block that recovers a lost quorum, if the release's ledger has such a block.
+fn recovery(release: Release) -> Result<Option<Hash>> {
+    Ok(from_value(release.json("site.json")?["recovery"].take())?)
+}
+
+/// Runs an auditor's command in a copy of the site.
 fn godwit(release: Release, arguments: &str) -> Result<String> {
     let site = release.copy("site")?;
     let mut command = Command::new(artifacts::godwit()?);
-    artifacts::run(command.current_dir(site.path()).args(["--config", "godwit.toml"]).args(arguments.split(' ')))
+    command.current_dir(site.path()).args(["--config", "godwit.toml"]).args(arguments.split(' '));
+    artifacts::run(command.args(recovery(release)?.map(|block| format!("--accept-recovery={block}"))))
 }
 
 /// Compares a command's JSON output with the released one, except for the fields `ignored`.
@@ -71,7 +78,10 @@ fn the_blocks_replay_from_genesis_to_the_released_events_snapshot_and_state(rele
     for committed in store.blocks(Height(1)) {
         let (committed, height) = (committed?, state.height().next());
         ensure!(store.raw(height, 1)? == [encode(&committed)?], "block {height} encodes to other bytes");
-        committed.certificate.check(&committed.block.header, state.validators())?;
+        match recovery_in(&committed.block) {
+            Some(recovery) => check_signed(&committed.block.header, &committed.certificate, &recovery.plan)?,
+            None => committed.certificate.check(&committed.block.header, state.validators())?,
+        }
         let verified = verify_records(&state.mesh(), &committed.block)?;
         let applied = validate(&state, &committed.block, &verified).with_context(|| format!("apply block {height}"))?;
         events.push(applied.events);
@@ -91,10 +101,12 @@ fn the_blocks_replay_from_genesis_to_the_released_events_snapshot_and_state(rele
 
 #[test]
 fn the_released_excerpt_is_proved_and_made_the_same() -> Result<()> {
-    let (site, released) = (V3.copy("site")?, V3.bytes("files/excerpt.bin")?);
-    let (_, state) = Disk::open(&site.path().join("data/ledger"), &genesis(V3)?)?;
-    ensure!(decode::<Excerpt>(&released)?.is_of(state.root()), "the excerpt is not of the state");
-    ensure!(encode(&describe::excerpt(&state))? == released, "the excerpt has other bytes now");
+    for release in [V3, V4] {
+        let (site, released) = (release.copy("site")?, release.bytes("files/excerpt.bin")?);
+        let (_, state) = Disk::open(&site.path().join("data/ledger"), &genesis(release)?)?;
+        ensure!(decode::<Excerpt>(&released)?.is_of(state.root()), "the excerpt is not of the state");
+        ensure!(encode(&describe::excerpt(&state))? == released, "the excerpt has other bytes now");
+    }
     Ok(())
 }
 
@@ -104,7 +116,13 @@ fn a_ledger_that_began_with_a_fetched_snapshot_opens_and_serves_it(release: Rele
     ensure_same("state", &release.json("site.json")?["state"], &describe::state(&state))?;
     ensure!(store.base() == state.height().next(), "the ledger begins at {}", store.base());
     let offer = store.offer(Height(0))?.context("no snapshot is offered")?;
-    offer.lineage.follow(&genesis)?.check(&offer.header, &offer.certificate)?;
+    let validators = match recovery(release)? {
+        Some(block) => offer
+            .lineage
+            .follow_accepting(&VersionedGenesis { rules: 1, body: genesis }, &Accepted::new([block], []))?,
+        None => offer.lineage.follow(&genesis)?,
+    };
+    validators.check(&offer.header, &offer.certificate)?;
     let chunks = state.chunks();
     ensure!(store.chunk(state.height(), 1)?.as_ref() == chunks.get(1), "another chunk is served");
     let download = store.fetched()?.context("the unfinished download is gone")?;

@@ -1,14 +1,15 @@
 //! The public types that have golden samples, by the names in `golden.jsonl`.
 
 use anyhow::{Result, bail};
-use godwit::{api, chunks, runtime};
-use godwit_ledger::{attested, block, bundle, genesis, record, replica, state, store};
+use godwit::{api, chunks, options, runtime};
+use godwit_ledger::{attested, block, bundle, genesis, pending, record, replica, state, store};
+use godwit_protocol::handoff::files;
 use godwit_protocol::policy::{deadline, facts, reliable, reservation, track_record};
-use godwit_protocol::record::{amendment, revision, trust};
+use godwit_protocol::record::{amendment, client, quorum_recovery, register, revision, trust, user};
 use godwit_protocol::{
-    Event, Message, abort, application, availability, bid, capacity, cluster, constraints, container, group, handoff,
-    manifest, membership, neighbourhood, offer, operator, parameters, profile, protection, report, vehicle, version,
-    vote, word, yield_,
+    Event, Message, abort, actor, application, availability, bid, capacity, cluster, constraints, container, device,
+    fleet, group, handoff, manifest, membership, neighbourhood, offer, operator, parameters, profile, protection,
+    report, seats, site, sleep, vehicle, version, vote, word, yield_,
 };
 
 use crate::sample::Sample;
@@ -121,7 +122,42 @@ pub fn check(sample: &Sample) -> Result<()> {
         "oci::MemberStart" => sample.json::<godwit_oci::member::MemberStart>(),
         "oci::Remount" => sample.json::<godwit_oci::remount::Remount>(),
         "oci::PreparedTmpfs" => sample.json::<godwit_oci::synced::PreparedTmpfs>(),
-        "RunOptions" => sample.json::<godwit::options::RunOptions>(),
+        "RunOptions" => sample.json::<options::RunOptions>(),
+        // Since 5fa9fb9b.
+        "Signed<Consent>" => sample.signed::<quorum_recovery::Consent>(),
+        "Signed<Tip>" => sample.signed::<quorum_recovery::Tip>(),
+        "Signed<ProviderChoice>" => sample.signed::<user::ProviderChoice>(),
+        "Actor" => sample.binary::<actor::Actor>(),
+        "Portion" => sample.binary::<device::Portion>(),
+        "SiteDevices" => sample.binary::<device::SiteDevices>(),
+        "DeviceNeeds" => sample.binary::<device::DeviceNeeds>(),
+        "Hooked" => sample.binary::<device::Hooked>(),
+        "OfferedDevices" => sample.binary::<device::OfferedDevices>(),
+        "BidDevices" => sample.binary::<device::BidDevices>(),
+        "FleetSlot" => sample.binary::<fleet::FleetSlot>(),
+        "FileMove" => sample.binary::<files::FileMove>(),
+        "RestartOnDrain" => sample.binary::<files::RestartOnDrain>(),
+        "MayRestart" => sample.binary::<files::MayRestart>(),
+        "ChosenPreCopy" => sample.binary::<protection::ChosenPreCopy>(),
+        "NeverYielded" => sample.binary::<abort::NeverYielded>(),
+        "PresentAddresses" => sample.binary::<neighbourhood::PresentAddresses>(),
+        "EnrolledBy" => sample.binary::<client::EnrolledBy>(),
+        "ClientLabels" => sample.binary::<client::ClientLabels>(),
+        "LastRecovery" => sample.binary::<quorum_recovery::LastRecovery>(),
+        "ActedAt" => sample.binary::<register::ActedAt>(),
+        "Candidacy" => sample.binary::<seats::Candidacy>(),
+        "FileBytes" => sample.binary::<site::FileBytes>(),
+        "LinkRate" => sample.binary::<site::LinkRate>(),
+        "BackupSchedule" => sample.binary::<options::BackupSchedule>(),
+        "JobSchedule" => sample.binary::<options::JobSchedule>(),
+        "SleepAfter" => sample.binary::<options::SleepAfter>(),
+        "join::Token" => sample.binary::<godwit_access::join::Token>(),
+        "StoppedContainers" => sample.binary::<godwit_access::message::StoppedContainers>(),
+        "MeshTime" => sample.binary::<godwit_access::message::MeshTime>(),
+        "ContainerNotices" => sample.binary::<godwit_access::message::ContainerNotices>(),
+        "sleep::Phase" => sample.json::<sleep::Phase>(),
+        "PendingChanges" => sample.json::<pending::PendingChanges>(),
+        "client::Event" => sample.json::<godwit_client::events::Event>(),
         _ => bail!("no check for this type"),
     }
 }

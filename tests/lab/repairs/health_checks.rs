@@ -9,7 +9,7 @@ use godwit_tests::wait::LONG;
 use godwit_tests::{Lab, Mesh, Node};
 use serde_json::Value;
 
-use crate::upgrade::{LAST_RELEASE, install_release, install_this_release};
+use crate::upgrade::{THIRD_RELEASE, install_release, install_this_release};
 
 /// Makes the image `checked` of a few of the site's programs, with the health check `$check`. It serves a UNIX socket, to which
 /// `perl /tmp/client` connects for half a second.
@@ -50,11 +50,11 @@ pub fn a_running_one_is_no_obstacle(mesh: &Mesh) -> Result<()> {
 }
 
 #[test]
-fn dockers_own_check_in_a_container_of_the_last_release_is_ended_and_a_users_command_is_not() -> Result<()> {
+fn dockers_own_check_in_a_container_of_the_third_release_is_ended_and_a_users_command_is_not() -> Result<()> {
     let lab = Lab::up(2, &[])?;
     let mesh = Mesh { nodes: [2, 1].map(|number| Node::in_lab(&lab.site(number))).into() };
     let old = mesh.named("s1")?;
-    install_release(&mesh.nodes[1..], LAST_RELEASE)?;
+    install_release(&mesh.nodes[1..], THIRD_RELEASE)?;
     genesis::found_with(&mesh.nodes, &[], &["--rules", "3"], &Settings::usual())?;
     mesh.nodes.iter().try_for_each(Node::start)?;
     mesh.until("the sites agree", LONG, |mesh| mesh.agree(&mesh.nodes))?;

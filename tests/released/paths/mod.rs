@@ -113,3 +113,27 @@ mod v3 {
     mod sim;
     mod tests;
 }
+
+mod v4 {
+    mod access;
+    mod checkpoint;
+    mod client;
+    mod compress;
+    mod deadline;
+    mod disk;
+    mod dns;
+    mod file;
+    mod forecast;
+    mod kube;
+    mod layer;
+    mod ledger;
+    mod net;
+    mod node;
+    mod node_runtime;
+    mod oci;
+    mod pack;
+    mod protocol;
+    mod signals;
+    mod sim;
+    mod tests;
+}

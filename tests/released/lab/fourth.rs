@@ -1,0 +1,97 @@
+//! Today's program uses the stores that the fourth release added. No check here waits for a lease or a takeover.
+
+use anyhow::{Context, Result, ensure};
+use godwit_tests::artifacts::{self, run};
+use godwit_tests::wait::LONG;
+use godwit_tests::{Lab, Mesh};
+use serde_json::{Value, json};
+
+use super::{can_resume, check_lists, check_restore, notes, released_notes, restore_mesh, runs_anew, start};
+use crate::{V4, ensure_same};
+
+#[test]
+fn a_mesh_keeps_its_pending_changes_fleets_jobs_sleepers_backups_and_log_of_actions() -> Result<()> {
+    let (released, (lab, mesh)) = (V4.json("lab/lab.json")?, restore_mesh(V4)?);
+    start(&mesh)?;
+    let check = || {
+        // The later checks add to the log of actions.
+        check_lists(&mesh, &released["lists"])?;
+        check_sleeper(&mesh, &released)?;
+        check_job(&mesh, &released)?;
+        check_restore(&mesh, &released, &["backup", "restore", "saved"])?;
+        check_client_token(&lab, &released)?;
+        check_fleet(&mesh)?;
+        check_exported_log(&mesh)?;
+        // A site submits a pending removal only a record's lifetime after its start, so this check comes last.
+        check_pending_changes(&mesh, &released)
+    };
+    check().map_err(|why| mesh.explained(why))
+}
+
+/// Without a quorum, s2 has deployed `added`, updated `changed` and deleted `removed`. s1 learns that from the ledger.
+fn check_pending_changes(mesh: &Mesh, released: &Value) -> Result<()> {
+    mesh.until("the pending changes are committed", LONG, |mesh| {
+        let line = |name| mesh.node(1).line(name);
+        ensure!(line("removed").is_err(), "`removed` is still listed");
+        ensure_same("added", &json!({ "owner_name": "s2", "state": "running" }), &line("added")?)?;
+        ensure_same("changed", &json!({ "revision": 2 }), &line("changed")?)
+    })?;
+    runs_anew(mesh, released, "changed", "pending-label").map(drop)
+}
+
+/// `sleeper` sleeps on after the boot, and wakes from its checkpoint.
+fn check_sleeper(mesh: &Mesh, released: &Value) -> Result<()> {
+    let (node, expected) = (mesh.node(3), json!({ "asleep": true, "sleep_after_ms": 3_600_000 }));
+    mesh.until("the sleeper is listed", LONG, |_| ensure_same("sleeper", &expected, &node.line("sleeper")?))?;
+    let log = node.show(&["logs", "sleeper"])?;
+    node.say(&["wake", "sleeper"])?;
+    mesh.until("the sleeper prints again", LONG, |_| {
+        ensure!(node.show(&["logs", "sleeper"])? != log, "its log has no new line");
+        Ok(())
+    })?;
+    let (now, compared) = (notes(mesh, "sleeper")?, if can_resume(released)? { 4 } else { 3 });
+    ensure!(now[..compared] == released_notes(released, "sleeper")[..compared], "the sleeper prints {now:?}");
+    Ok(())
+}
+
+/// `job` runs again with its files, and its history keeps the released run. Its schedule may have come due since the release.
+fn check_job(mesh: &Mesh, released: &Value) -> Result<()> {
+    mesh.node(3).say(&["start", "job"])?;
+    runs_anew(mesh, released, "job", "job-label")?;
+    let (before, now) = (&released["job"], mesh.node(3).ask::<Value>(&["history", "job", "--runs"])?);
+    let runs = now["runs"].as_array().context("the runs")?;
+    let has_first = runs.iter().any(|run| ensure_same("the run", &before["runs"][0], run).is_ok());
+    ensure!(has_first && runs.len() > 1 && now["schedule"] == before["schedule"], "the job's history is {now}");
+    Ok(())
+}
+
+/// A vehicle enrols with a token that the release has issued.
+fn check_client_token(lab: &Lab, released: &Value) -> Result<()> {
+    let (files, mut client) =
+        (tempfile::tempdir()?, lab.backbone(artifacts::godwit()?.with_file_name("godwit-client")));
+    client.args(["join", released["client_token"]["token"].as_str().context("a token")?, "--name", "van-7"]);
+    run(client.arg("--key").arg(files.path().join("key")).arg("--genesis").arg(files.path().join("genesis.toml")))
+        .map(drop)
+}
+
+/// The fleet `web` returns to its first revision, whose specification the sites keep in `fleets`.
+fn check_fleet(mesh: &Mesh) -> Result<()> {
+    let prints = |label: &str| {
+        mesh.until(label, LONG, |mesh| {
+            let line = mesh.node(1).show(&["logs", "--tail", "1", "web-2"])?;
+            ensure!(line.contains(label), "web-2 printed {line}");
+            Ok(())
+        })
+    };
+    prints("newer-label")?;
+    mesh.node(1).say(&["rollback", "web"])?;
+    prints("web-label")
+}
+
+/// The released export of s1's log of actions verifies against the heads in the ledger.
+fn check_exported_log(mesh: &Mesh) -> Result<()> {
+    mesh.node(1).put("/tmp/actions.log", &V4.bytes("lab/actions.log")?)?;
+    let report = mesh.node(1).show(&["audit", "--live", "--log", "/tmp/actions.log"])?;
+    ensure!(report.contains("ana"), "the audit does not list ana's login:\n{report}");
+    Ok(())
+}
