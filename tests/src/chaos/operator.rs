@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use serde_json::Value;
 
-use super::history::{Command, Span, Verb, clock};
+use super::history::{Command, Line, Span, Verb, clock};
 use super::orders::{Order, RIVAL_LEAD_MS};
 use super::services::Service;
 use super::site::{ChaosSite, POLL};
@@ -116,10 +116,22 @@ impl Operator<'_> {
                 break None;
             }
             thread::sleep(POLL);
+            // An attempt that failed may have started it, and `start` refuses a running container.
+            if verb == Verb::Start && self.runs() {
+                break Some(Value::Null);
+            }
         };
         let span = Span::new(from_ms, now_ms());
         self.commands.push(Command { verb, span, failures, has_succeeded: answer.is_some() });
         answer
+    }
+
+    /// Whether its owner shows the container as running.
+    fn runs(&self) -> bool {
+        self.sites.iter().any(|ChaosSite { node, .. }| {
+            let json = node.get(&format!("/v1/containers/{}", self.service.name)).unwrap_or_default();
+            serde_json::from_str::<Line>(&json).is_ok_and(|it| it.owner_name == node.name && it.state == "running")
+        })
     }
 }
 

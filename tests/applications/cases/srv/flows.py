@@ -51,14 +51,14 @@ class Flow:
     def send(self, number):
         header = struct.pack("B7x", 8) if self.kind == "icmp" else b""
         message = header + f"{self.name} <{number}>".encode().ljust(4000 if self.kind == "udp-fragmented" else SIZE)
-        with contextlib.suppress(BlockingIOError):
+        with contextlib.suppress(OSError):
             if self.kind == "udp-unconnected":
                 self.socket.sendto(message, PEER)
             else:
                 self.socket.send(message)
 
     def lacks_answer(self, number):
-        with contextlib.suppress(BlockingIOError):
+        with contextlib.suppress(OSError):
             while answer := self.socket.recv(4096):
                 self.heard = self.heard[-4096:] + answer
         return self.name.endswith("/answered") and f"<{number}>".encode() not in self.heard
