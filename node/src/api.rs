@@ -53,6 +53,14 @@ pub mod request {
 
 /// The API's routes and their OpenAPI document.
 pub mod routes {
+    #[doc(hidden)]
+    pub use godwit_api::routes::{
+        __path_amend, __path_approve, __path_approve_amendment, __path_approve_reclaim, __path_blocks,
+        __path_container, __path_containers, __path_deploy, __path_drain, __path_events, __path_health,
+        __path_load_image, __path_logs, __path_members, __path_mesh, __path_metrics, __path_migrate, __path_offer,
+        __path_offers, __path_openapi, __path_proof, __path_raw_blocks, __path_remove, __path_sites, __path_start,
+        __path_status, __path_stop, __path_submit_membership, __path_submit_reclaim, __path_timeline,
+    };
     pub use godwit_api::routes::{Api, BLOCKS_MAX, router};
 }
 

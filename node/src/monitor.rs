@@ -1,6 +1,7 @@
 //! Samples the site's capacity and usage once a second.
 
-pub use godwit_containers::monitor::{Error, INTERVAL, Sampler, Scope, SiteLoad, platform, restore_host, watch};
+pub use godwit_containers::monitor::{Error, INTERVAL, Sampler, Scope, SiteLoad, restore_host, watch};
+pub use platform::platform;
 
 /// Sums the use of NVIDIA's GPUs, checks whether their state can be checkpointed, and resumes it.
 pub mod gpu {

@@ -5,7 +5,7 @@ pub mod genesis {
     pub use godwit_config::storage::genesis::{BadGenesisFile, Document, create, from_text, load, to_text};
 
     #[doc(hidden)]
-    pub use crate::compat::genesis::*;
+    pub use godwit_config::storage::genesis::{parse, read, to_toml, write_new};
 }
 
 /// The handoff journal: this site's commitments in open handoffs, each on disk before the site acts on it.

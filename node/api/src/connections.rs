@@ -62,6 +62,7 @@ pub struct InProgress {
 
 impl Connections {
     /// A table that takes at most an eighth of the process's descriptors, so that the ledger can always open its files.
+    #[allow(clippy::new_without_default)] // It reads a limit of the process.
     pub fn new() -> Self {
         let descriptors = getrlimit(Resource::Nofile).current.and_then(|limit| usize::try_from(limit).ok());
         Self::with_capacity(descriptors.map_or(ANONYMOUS_MAX, |limit| ANONYMOUS_MAX.min(limit / 8)))

@@ -115,7 +115,7 @@ macro_rules! handles {
         $($(#[$method_doc:meta])* fn $method:ident(&self $(, $argument:ident: $kind:ty)*) -> $answer:ty;)*
     })*) => {$(
         $(#[$doc])*
-        pub(crate) trait $name: std::any::Any + Send + Sync {$(
+        pub trait $name: std::any::Any + Send + Sync {$(
             $(#[$method_doc])*
             fn $method(&self $(, _: $kind)*) -> $answer {
                 Pending::unsupported(stringify!($method))

@@ -8,6 +8,7 @@
 //! Invariant: every body and wait is bounded, and no caller on TCP can take all connections.
 //!
 //! This crate is internal, and may change in any release. Programs use the paths that the crate `godwit` re-exports.
+#![allow(missing_docs)] // Many items are public only for the other internal crates.
 
 pub mod application;
 pub mod auth;

@@ -4,9 +4,11 @@
 //! Invariant: an invalid setting stops the program at start, with an error that names its source, its key and a remedy.
 //!
 //! This crate is internal, and may change in any release. Programs use the paths that the crate `godwit` re-exports.
+#![allow(missing_docs)] // Many items are public only for the other internal crates.
 
 mod access;
 mod admission;
+mod compat;
 mod keys;
 mod layers;
 mod parse;

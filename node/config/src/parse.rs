@@ -11,8 +11,6 @@ use godwit_api::view::Registration;
 use godwit_containers::migration::work_dir::WorkDir;
 use godwit_kube::template::SENSITIVE;
 use godwit_ledger::store::MIN_RETAINED;
-use godwit_protocol::OperatorId;
-use godwit_protocol::SiteId;
 use godwit_protocol::application::AddedCapabilities;
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::constraints::{
@@ -20,6 +18,7 @@ use godwit_protocol::constraints::{
 };
 use godwit_protocol::policy::facts::SiteClass;
 use godwit_protocol::policy::mobility::Mobility;
+use godwit_protocol::{OperatorId, SiteId};
 use libp2p::Multiaddr;
 use libp2p::multiaddr::Protocol;
 use toml::Value;

@@ -31,6 +31,7 @@
 //! order.
 //!
 //! This crate is internal, and may change in any release. Programs use the paths that the crate `godwit` re-exports.
+#![allow(missing_docs)] // Many items are public only for the other internal crates.
 
 #[doc(hidden)]
 pub mod admission;

@@ -1,6 +1,6 @@
 //! The identity, settings and handles that all parts of a running site share, on any thread.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ed25519_dalek::SigningKey;

@@ -4,6 +4,7 @@
 //! `tests/local/layout.rs` enforces them.
 //!
 //! This crate is internal, and may change in any release. Programs use the paths that the crate `godwit` re-exports.
+#![allow(missing_docs)] // Many items are public only for the other internal crates.
 
 mod access;
 mod activity;
@@ -112,7 +113,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     }
     if systemd::is_shutting_down().await {
         if context.config.sleep_on_shutdown {
-            crate::sleep::sleep_until_boot(&context, &platform).await;
+            sleep::sleep_until_boot(&context, &platform).await;
         }
         // No engine stops the containers at shutdown, and systemd would wait 90 s for each one that ignores SIGTERM.
         match teardown::stop_containers(&context.runtime).await {

@@ -1,6 +1,7 @@
 //! The options of `docker run` that travel with a container, and the rules that both the API and the runtime enforce for them.
 //!
 //! This crate is internal, and may change in any release. Programs use the paths that the crate `godwit` re-exports.
+#![allow(missing_docs)] // Many items are public only for the other internal crates.
 
 mod backup;
 pub mod clock;

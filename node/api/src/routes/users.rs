@@ -14,9 +14,9 @@ use crate::caller::{Caller, UserRole};
 use crate::error::{ApiProblem, Kind};
 use crate::guard::Visit;
 use crate::users::{Leftovers, Users};
-use crate::view::Disclosure;
 use crate::view::{
-    ActionView, AddTenant, AddUser, NewUserInvitation, Quota, Rights, TenantView, UserInvitationView, UserView,
+    ActionView, AddTenant, AddUser, Disclosure, NewUserInvitation, Quota, Rights, TenantView, UserInvitationView,
+    UserView,
 };
 
 const ACTIONS_MAX: usize = 1_000;

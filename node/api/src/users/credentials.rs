@@ -5,7 +5,6 @@ use godwit_protocol::{Millis, Time};
 use serde::{Deserialize, Serialize};
 
 use super::accounts::{Account, account, local_account, normal};
-use super::accounts::{Account, account, normal};
 use super::provided::ProvidedSession;
 use super::store::{Batch, Row};
 use super::{Users, id_of, key_of, lineage, new_secret};

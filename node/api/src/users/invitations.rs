@@ -7,7 +7,6 @@ use godwit_protocol::{Millis, Time};
 use serde::{Deserialize, Serialize};
 
 use super::accounts::{Account, account, check_new, check_rights, local_account, normal};
-use super::accounts::{Account, account, check_new, check_rights, normal};
 use super::credentials::Credential;
 use super::store::{Batch, Row, Store};
 use super::{Users, id_of, key_of, lineage, new_secret, passwords};

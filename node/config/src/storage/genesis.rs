@@ -9,6 +9,9 @@ use godwit_ledger::genesis::{BadGenesis, Genesis, VersionedGenesis};
 use godwit_protocol::version::FIRST_RULES;
 use serde::{Deserialize, Serialize};
 
+#[doc(hidden)]
+pub use crate::compat::*;
+
 /// 256 founders with 8 addresses each have some 700 KB.
 const FILE_MAX: u64 = 2 * 1024 * 1024;
 

@@ -411,7 +411,7 @@ mod tests {
             admins_from: None,
             ulimit_ceilings: Default::default(),
             guest_pids: None,
-            guest_ceiling: (godwit_protocol::MilliCpu(1000), godwit_protocol::Bytes(1 << 30)),
+            guest_ceiling: (MilliCpu(1000), godwit_protocol::Bytes(1 << 30)),
             guest_service_images: Vec::new(),
             deployer_devices: Vec::new(),
             guest_devices: Vec::new(),

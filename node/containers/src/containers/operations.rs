@@ -13,8 +13,7 @@ use godwit_protocol::site::Footprint;
 use godwit_protocol::{Address, ContainerId, Hash, ImageId, Millis};
 
 use super::Containers;
-use crate::blocking::on_thread;
-use crate::blocking::{MOVE, QUICK, SLOW, TRANSFER, within};
+use crate::blocking::{MOVE, QUICK, SLOW, TRANSFER, on_thread, within};
 use crate::engine::Engine;
 use crate::exec::{ExecSession, ExecSpec};
 use crate::migration::process::count_objects;

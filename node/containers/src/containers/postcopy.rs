@@ -12,10 +12,9 @@ use super::Containers;
 use super::checkpoint_dir::IMAGES;
 use super::pending_start::PendingStart;
 use crate::blocking::on_thread;
-use crate::disk;
 use crate::engine::{Container, Engine};
 use crate::migration::restore::{Completion, PendingRestore, SourceEvent};
-use crate::{ErrorKind, Filled, State};
+use crate::{ErrorKind, Filled, State, disk};
 
 /// An engine that does not answer is asked again this often.
 const AGAIN: Duration = Duration::from_secs(1);

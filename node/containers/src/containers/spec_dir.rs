@@ -11,10 +11,9 @@ use godwit_protocol::container::Image;
 use serde::{Deserialize, Serialize};
 
 use super::checkpoint_dir::JSON_MAX;
-use crate::Error;
 use crate::disk::{read_at_most, write_json};
 use crate::spec::MAX_FILE;
-use crate::{BadSpec, ErrorKind, Spec};
+use crate::{BadSpec, Error, ErrorKind, Spec};
 
 /// The file in the directory that travels.
 const FILE: &str = "spec.json";

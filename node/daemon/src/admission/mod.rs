@@ -10,7 +10,6 @@
 mod tests;
 
 use godwit_api::caller::{Caller, UserRole};
-use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::view::Deploy;
 use godwit_containers::admission::{
     Admitted, Asker, Demands, Gate, PortRefusal, Privileges, Refusal, Request, ServiceImage,

@@ -178,7 +178,7 @@ impl Case {
         Way::Service(Box::new(self.home(self.at)), ServiceImage { reference: reference.into(), has_login })
     }
 
-    fn spec(&self) -> runtime::Deploy {
+    fn spec(&self) -> godwit_containers::Deploy {
         let (name, address) = (register(1).name, register(1).address);
         spec::split(self.deploy.clone(), spec::Assigned { container: container(1), name, address, scope: Hash::ZERO }).0
     }

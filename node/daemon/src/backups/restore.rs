@@ -23,7 +23,6 @@ use godwit_options::clock::now;
 use godwit_protocol::attributes::Attributes;
 use godwit_protocol::fleet::Rule;
 use godwit_protocol::protection::Protection;
-use godwit_protocol::record::failover::FailoverChange;
 use godwit_protocol::{Address, ContainerId, FleetId, ImageId, SiteId};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;

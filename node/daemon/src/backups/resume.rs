@@ -2,15 +2,12 @@
 
 use std::sync::Arc;
 
-use futures::future::join_all;
 use godwit_api::error::ApiProblem;
 use godwit_containers::migration::saved::Unpacked;
-use godwit_containers::traits::ProtectionOps;
 use godwit_protocol::Address;
 
 use crate::activity::{Request, StartCause};
 use crate::lifecycle::Lifecycle;
-use crate::loop_core::LoopCore;
 use crate::problem::engine;
 
 impl Lifecycle {

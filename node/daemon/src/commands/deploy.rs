@@ -13,7 +13,6 @@ use godwit_api::operation::{Operation, Target, unexpected};
 use godwit_api::request::Notice;
 use godwit_api::resolve::{Candidate, one};
 use godwit_api::view::{ConstraintsView, ContainerView, Deploy, ImageView, LoadImage};
-use godwit_containers::traits::LifecycleOps;
 use godwit_containers::traits::{ImageOps, LifecycleOps};
 use godwit_options::NEVER_PULL;
 use godwit_options::clock::now;
@@ -56,7 +55,7 @@ impl Commands {
     }
 
     /// Carries out an operation whose addressee may pull this site's image `own`, and reports that progress under `subject`.
-    pub(super) async fn ask_with_image<T: serde::de::DeserializeOwned>(
+    pub async fn ask_with_image<T: serde::de::DeserializeOwned>(
         &self,
         target: Target,
         caller: &Caller,
@@ -115,7 +114,7 @@ impl Commands {
     }
 
     /// Checks a deployment against this site's admission, default constraints and disk limit.
-    pub(super) async fn admit_here(&self, deploy: &Deploy, way: Way) -> Result<(), ApiProblem> {
+    pub async fn admit_here(&self, deploy: &Deploy, way: Way) -> Result<(), ApiProblem> {
         let context = &self.context;
         context.admission().check_new(&way, deploy)?;
         // No registry gives an image back by its id.
@@ -175,7 +174,7 @@ impl Commands {
         Ok(site)
     }
 
-    pub(super) fn site_named(&self, name: &str) -> Result<SiteId, ApiProblem> {
+    pub fn site_named(&self, name: &str) -> Result<SiteId, ApiProblem> {
         let state = self.context.ledger.borrow();
         let sites: Vec<_> =
             state.members().map(|member| Candidate { id: member.site, name: member.name.to_string() }).collect();
@@ -183,12 +182,12 @@ impl Commands {
     }
 
     /// This site's image of that name. An engine that fails counts as having none, so a site without one can deploy elsewhere.
-    pub(super) async fn own_image(&self, reference: String) -> Option<ImageId> {
+    pub async fn own_image(&self, reference: String) -> Option<ImageId> {
         let runtime = Arc::clone(&self.context.runtime);
         in_time(async move { runtime.image_named(reference).await }).await?.ok()?
     }
 
-    pub(super) fn progress(&self, subject: &str, task: String, done: u64, total: u64) {
+    pub fn progress(&self, subject: &str, task: String, done: u64, total: u64) {
         drop(self.context.notices.send(Notice::Progress { subject: subject.to_owned(), task, done, total }));
     }
 
@@ -217,7 +216,7 @@ impl Commands {
         self.lifecycle.deploy(deploy, way, image.map_or(Origin::Named, Origin::Image), Attributes::default()).await
     }
 
-    pub(super) async fn fetch_image(
+    pub async fn fetch_image(
         &self,
         image: ImageId,
         sender: SiteId,

@@ -169,7 +169,7 @@ impl Commands {
         }
     }
 
-    pub(super) fn answer(&self, result: Result<impl Serialize, ApiProblem>) -> Result<Frame, ApiProblem> {
+    pub fn answer(&self, result: Result<impl Serialize, ApiProblem>) -> Result<Frame, ApiProblem> {
         let value = serde_json::to_value(result?).map_err(|error| ApiProblem::failed(&error))?;
         Ok(Frame::Answer { height: self.context.ledger.borrow().height().0, value })
     }

@@ -82,12 +82,12 @@ impl Commands {
     }
 
     /// Checks a deployment's host paths and CPU limit, and chooses the host ports that it leaves open.
-    pub(super) async fn fit_to_host(&self, deploy: Deploy) -> Result<Deploy, ApiProblem> {
+    pub async fn fit_to_host(&self, deploy: Deploy) -> Result<Deploy, ApiProblem> {
         self.check_machine(&deploy)?;
         self.choose_ports(deploy, &[]).await
     }
 
-    pub(super) fn check_machine(&self, deploy: &Deploy) -> Result<(), ApiProblem> {
+    pub fn check_machine(&self, deploy: &Deploy) -> Result<(), ApiProblem> {
         let is_absent =
             |name: &&String| matches!(std::fs::exists(format!("/proc/sys/{}", name.replace('.', "/"))), Ok(false));
         if let Some(name) = deploy.options.sysctls.keys().find(is_absent) {
@@ -98,7 +98,7 @@ impl Commands {
     }
 
     /// Gives each of a deployment's `any_ports` a host port that is free, or is among those `leaving`.
-    pub(super) async fn choose_ports(
+    pub async fn choose_ports(
         &self,
         mut deploy: Deploy,
         leaving: &[godwit_containers::Port],

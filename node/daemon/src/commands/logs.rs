@@ -14,7 +14,6 @@ use godwit_api::operation::{Operation, Target, unexpected};
 use godwit_api::request::LOG_LINES_MAX;
 use godwit_api::view::{LogItem, LogLine};
 use godwit_containers::containers::pod::PodOps;
-use godwit_containers::traits::StateOps;
 use godwit_containers::traits::{LifecycleOps, StateOps};
 use godwit_containers::{Answer, LogStream, Logs};
 use godwit_deadline::scaled;

@@ -32,7 +32,7 @@ impl Commands {
     }
 
     /// Fails if a deployment forbids a pull, and this site lacks its image. An id is never pulled.
-    pub(super) async fn check_pull_policy(&self, deploy: &Deploy) -> Result<(), ApiProblem> {
+    pub async fn check_pull_policy(&self, deploy: &Deploy) -> Result<(), ApiProblem> {
         let name = deploy.image.as_str();
         if !deploy.options.labels.contains_key(NEVER_PULL)
             || name.starts_with("sha256:")

@@ -64,7 +64,7 @@ impl Commands {
 
     /// Waits a short time for the ledger to show this site's operator and labels. A site that is cut off from the other
     /// validators waits only just after its start, when its connections may still come.
-    pub(super) async fn await_declaration(&self) {
+    pub async fn await_declaration(&self) {
         let (context, mut wait) = (&self.context, scaled(DECLARATION_WAIT));
         let mut ledger = context.ledger.clone();
         let mut validators = ledger.borrow().validators().to_vec();

@@ -74,12 +74,12 @@ impl DiskKeeper {
             let keeper = keepers.define("ledger-reserve", "keep disk space for the ledger");
             let keeper = keeper.woken_by(notifications(&self.is_full)).paced(POLL);
             keeper.spawn((Arc::clone(self), Instant::now(), None), |(this, refill_due, baseline)| {
-                Box::pin(this.check_reserve(refill_due, baseline))
+                Box::pin(this.tend_reserve(refill_due, baseline))
             });
         }
     }
 
-    async fn check_reserve(self: &Arc<Self>, refill_due: &mut Instant, baseline: &mut Option<Sizes>) -> Outcome {
+    async fn tend_reserve(self: &Arc<Self>, refill_due: &mut Instant, baseline: &mut Option<Sizes>) -> Outcome {
         let reserve = &self.parts.reserve;
         if reserve.is_needed() && reserve.held() > 0 {
             self.make_room(baseline).await;

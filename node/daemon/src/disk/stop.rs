@@ -9,7 +9,7 @@ use godwit_config::storage::layout::STOPPED;
 use godwit_config::storage::markers::Markers;
 use godwit_containers::containers::ContainerFiles;
 use godwit_containers::migration::process::Init;
-use godwit_containers::traits::{LifecycleOps, StateOps};
+use godwit_containers::traits::StateOps;
 use godwit_containers::{Error, ErrorKind, State};
 use godwit_deadline::scaled;
 use godwit_protocol::ContainerId;

@@ -17,7 +17,6 @@ use std::time::Duration;
 use godwit_config::storage::layout::HANDOFFS;
 use godwit_containers::migration::saved::{Saved, Saver};
 use godwit_containers::traits::StateOps;
-use godwit_containers::traits::{ProtectionOps, StateOps};
 use godwit_containers::{ErrorKind, State};
 use godwit_deadline::scaled;
 use godwit_layer::SessionError;

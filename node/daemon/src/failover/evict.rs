@@ -6,8 +6,7 @@ use std::sync::Arc;
 
 use godwit_config::storage::layout::{ENGINE, STANDBY};
 use godwit_containers::containers::{UpdateOps, evicted_volume, set_aside_checkpoint, stage_volumes};
-use godwit_containers::traits::MigrationOps;
-use godwit_containers::traits::{LifecycleOps, MigrationOps, ProtectionOps, StateOps};
+use godwit_containers::traits::{LifecycleOps, MigrationOps, StateOps};
 use godwit_containers::tree_move::move_tree;
 use godwit_containers::{Deploy, Error, ErrorKind, State as EngineState};
 use godwit_ledger::failover::Input;

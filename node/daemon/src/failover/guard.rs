@@ -114,7 +114,7 @@ impl Protector {
         cause: StartCause,
         members: &[ContainerId],
         isolation: Option<&Tenants>,
-    ) -> Result<Vec<std::sync::Arc<()>>, Error> {
+    ) -> Result<Vec<Arc<()>>, Error> {
         let steps = cause.steps();
         let starts: Result<_, Error> =
             members.iter().filter(|_| steps.checks_disk).map(|id| self.context.disk.begin_start(*id)).collect();

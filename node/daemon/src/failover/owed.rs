@@ -3,12 +3,10 @@
 //! Invariant: `owed-protection/ID` in the data directory exists from before the registration until the ledger has the protection, or a
 //! user has chosen another.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use godwit_api::error::ApiProblem;
-use godwit_api::view::OnSiteLoss;
 use godwit_config::storage::json;
 use godwit_config::storage::layout::OWED_PROTECTION;
 use godwit_config::storage::markers::Markers;

@@ -6,7 +6,6 @@ use godwit_ledger::refusal::Refusal;
 use godwit_protocol::application::AddedCapabilities;
 use godwit_protocol::container::{Kind as ContainerKind, Mode};
 use godwit_protocol::protection::Protection;
-use godwit_protocol::record::failover::FailoverChange;
 use godwit_protocol::version::TAGGED_RULES;
 use godwit_protocol::{ContainerId, Millis};
 

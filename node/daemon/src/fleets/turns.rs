@@ -7,7 +7,6 @@ use futures::future::BoxFuture;
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::operation::revision::TrialOptions;
 use godwit_api::view::{Deploy, Revised};
-use godwit_containers::traits::StateOps;
 use godwit_containers::traits::{LifecycleOps, StateOps};
 use godwit_ledger::fleet::Fleet;
 use godwit_ledger::refusal::Refusal;

@@ -8,7 +8,6 @@ use godwit_api::error::ApiProblem;
 use godwit_api::operation::{FleetQuestion, Operation, Target};
 use godwit_containers::State;
 use godwit_containers::network::entry::has_clients;
-use godwit_containers::traits::StateOps;
 use godwit_containers::traits::{LifecycleOps, StateOps};
 use godwit_deadline::scaled;
 use godwit_options::RunOptions;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use godwit_checkpoint::inventory::Terms;
 use godwit_containers::containers::FilePlan;
-use godwit_containers::traits::{GroupStep, MemberPaths, MigrationOps};
+use godwit_containers::traits::{GroupStep, MemberPaths};
 use godwit_containers::{Frozen, Spec};
 use godwit_file::WriteOptions;
 use godwit_protocol::container::Mode;

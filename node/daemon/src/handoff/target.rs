@@ -19,7 +19,6 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
 
 use super::context::{Context, Failure, make, remove};
-use super::{Expected, Incoming, Preparation};
 use super::{Expected, Incoming, Preparation, streams};
 use crate::admission::Way;
 use crate::chunks::Part;

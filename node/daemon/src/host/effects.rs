@@ -13,7 +13,6 @@ use godwit_protocol::{Message, OfferId, Signed};
 use tracing::{debug, warn};
 
 use super::{Host, actors, orders};
-use super::{Host, orders};
 use crate::gossip::publish;
 use crate::history::describe::say;
 use crate::loop_core::Fatal;

@@ -32,7 +32,6 @@ use godwit_ledger::state::State;
 use godwit_net::NetEvent;
 use godwit_protocol::Time;
 use godwit_protocol::handoff::JournalEntry;
-use godwit_protocol::site::{self, Load};
 use godwit_protocol::site::{self, Load, Observation};
 pub(super) use neighbours::Neighbours;
 pub(super) use probes::Probes;

@@ -11,7 +11,6 @@ use godwit_protocol::device::{BidDevices, MoveWay};
 use godwit_protocol::handoff::files::FileMove;
 use godwit_protocol::handoff::{Action, Task};
 use godwit_protocol::record::offer::OfferReason;
-use godwit_protocol::version::Streams;
 use godwit_protocol::version::{FILE_RULES, Streams};
 use godwit_protocol::{ContainerId, Millis, SiteId};
 

@@ -7,7 +7,6 @@ use bytes::Bytes;
 use flate2::write::GzEncoder;
 use futures::stream;
 use godwit_api::caller::UserRole;
-use godwit_containers::image::repack::tests::saved;
 use godwit_containers::{Answer, Layered, NamedImage};
 use godwit_protocol::ImageId;
 
@@ -64,7 +63,7 @@ impl Site {
 
     fn archive(&self, layer: &[u8]) -> Vec<u8> {
         let path = self.root.path().join("archive");
-        saved(&path, layer, layer);
+        saved(&path, layer);
         fs::read(path).unwrap()
     }
 
@@ -140,5 +139,18 @@ async fn an_upload_that_breaks_off_or_is_no_image_is_refused_with_the_reason() {
     for bytes in [Vec::new(), b"a holiday photo".to_vec(), archive[..1500].to_vec(), gzip(&archive)[..60].to_vec()] {
         let problem = site.refusal(None, bytes.into()).await;
         assert!(problem.error.contains("not an archive of one image"), "{problem}");
+    }
+}
+
+/// Writes an archive of `redis:7`, whose configuration lists its layer twice.
+fn saved(path: &Path, layer: &[u8]) {
+    let digest = format!("sha256:{}", data_encoding::HEXLOWER.encode(&<sha2::Sha256 as sha2::Digest>::digest(layer)));
+    let config = serde_json::json!({ "rootfs": { "diff_ids": [digest, digest] } }).to_string();
+    let manifest = br#"[{"Config":"c","RepoTags":["redis:7","other:1"],"Layers":["l","l"]}]"#;
+    let mut archive = tar::Builder::new(File::create(path).unwrap());
+    for (name, content) in [("c", config.as_bytes()), ("l", layer), ("manifest.json", manifest)] {
+        let mut header = tar::Header::new_gnu();
+        header.set_size(content.len() as u64);
+        archive.append_data(&mut header, name, content).unwrap();
     }
 }

@@ -8,7 +8,6 @@ use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::view::{EndCause, JobRunView, JobView};
 use godwit_containers::State;
 use godwit_containers::containers::job::{JobEnd, JobLog, JobLogs, JobRun};
-use godwit_containers::traits::StateOps;
 use godwit_containers::traits::{LifecycleOps, StateOps};
 use godwit_ledger::state::State as Ledger;
 use godwit_options::JobSchedule;

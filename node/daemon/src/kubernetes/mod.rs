@@ -27,9 +27,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use godwit_api::acting;
 use godwit_api::operation::{Operation, Target};
-use godwit_api::{ApiProblem, Kind, Notice, SiteHandle};
+use godwit_api::{ApiProblem, Kind, Notice, SiteHandle, acting};
 use godwit_config::storage::layout::CORDONED;
 use godwit_containers::config::EngineKind;
 use godwit_kube::{Cluster, Resources, cluster_name};

@@ -7,10 +7,9 @@ use std::time::{Duration, Instant};
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use godwit_api::ApiProblem;
-use godwit_api::acting;
 use godwit_api::operation::{Operation, Target};
 use godwit_api::view::{AnnouncedView, ContainerState, ContainerView, OnSiteLoss, SiteView};
+use godwit_api::{ApiProblem, acting};
 use godwit_kube::{MobilePod, MobilePodStatus, StandIn, StandInStatus};
 use godwit_protocol::bounded::List;
 use godwit_protocol::{ClientId, ContainerId};

@@ -11,8 +11,7 @@ use godwit_protocol::device::{DEVICE_RULES, Portion};
 use godwit_protocol::operator::Home;
 use godwit_protocol::profile::{Urgency, profile_id};
 use godwit_protocol::record::membership::Role;
-use godwit_protocol::version::FILE_RULES;
-use godwit_protocol::version::{CONSTRAINT_RULES, TAGGED_RULES};
+use godwit_protocol::version::{CONSTRAINT_RULES, FILE_RULES, TAGGED_RULES};
 use godwit_protocol::{ContainerId, SiteId};
 
 use crate::admission::Way;

@@ -7,15 +7,13 @@ use godwit_api::view::Deploy;
 use godwit_containers::admission::Admitted;
 use godwit_ledger::pending::with_suffix;
 use godwit_ledger::state::State;
-use godwit_protocol::application::Naming;
 use godwit_protocol::attributes::Attributes;
 use godwit_protocol::bounded::Text;
-use godwit_protocol::constraints::{Constraints, HostBound};
+use godwit_protocol::constraints::Constraints;
 use godwit_protocol::container::{Kind as ContainerKind, Profile};
 use godwit_protocol::fleet::FleetSlot;
 use godwit_protocol::operator::Home;
 use godwit_protocol::protection::Protection;
-use godwit_protocol::record::failover::FailoverChange;
 use godwit_protocol::record::register::Register;
 use godwit_protocol::version::FILE_RULES;
 use godwit_protocol::{ContainerId, Hash, ImageId, Message};
@@ -31,9 +29,9 @@ use crate::failover::{protection_for, remember_home};
 use crate::loop_core::LoopCore;
 use crate::problem::{engine, stopping};
 use crate::routing::tenants::{self, Tenants};
-use crate::routing::{networks, zones};
+use crate::routing::zones;
 use crate::updates::attributes::{derive, with_mode};
-use crate::{constraints, spec, volume_names};
+use crate::{constraints, spec};
 
 /// The image or backup from which a new container is created.
 pub(crate) enum Origin {

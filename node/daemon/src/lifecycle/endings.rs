@@ -108,7 +108,7 @@ impl Endings {
     }
 
     /// The cause with which a job's run has ended; none while that cannot be judged.
-    pub(super) fn end_of_run(
+    pub fn end_of_run(
         &mut self,
         core: &LoopCore,
         container: ContainerId,
@@ -124,7 +124,7 @@ impl Endings {
     }
 
     /// Replaces the ending of a job that is no longer stopped.
-    pub(super) fn awaits_its_time(&mut self, core: &LoopCore, container: ContainerId) {
+    pub fn awaits_its_time(&mut self, core: &LoopCore, container: ContainerId) {
         self.note(core, container, Ending::new(Epoch(0), EndCause::Completed, self.book.code(&container)));
     }
 
@@ -186,7 +186,7 @@ impl LifecycleHost {
                 reported.insert(*id, Ending { at: run.unhealthy_since, ..ending });
             }
         }
-        reported.retain(|id, _| !endings.is_excused(core, id));
+        reported.retain(|id, _| !core.has(id, Activity::Update));
         reported
     }
 }

@@ -7,18 +7,17 @@ use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::view::ConstraintsView;
 use godwit_checkpoint::inventory::Obstacle;
 use godwit_containers::containers::{DeviceOps, volume_stays};
-use godwit_options::clock::now;
 use godwit_protocol::cluster::PodHome;
 use godwit_protocol::constraints::HostBound;
 use godwit_protocol::container::Kind as ContainerKind;
 use godwit_protocol::site::{Input, Observation, OperatorCommand};
 use godwit_protocol::version::{FILE_RULES, TAGGED_RULES};
-use godwit_protocol::{ContainerId, Millis, OfferId, SiteId};
+use godwit_protocol::{ContainerId, OfferId, SiteId};
 use tokio::time::timeout;
 
 use super::Lifecycle;
 use crate::activity::{Activity, Request};
-use crate::loop_core::{LoopCore, TICK};
+use crate::loop_core::LoopCore;
 use crate::problem::stopping;
 use crate::volume_names;
 

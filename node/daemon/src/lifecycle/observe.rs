@@ -78,7 +78,7 @@ impl Observation {
 
 impl Lifecycle {
     /// Returns a future that queries the engine for a container's state, and resolves once the event loop has recorded it.
-    pub(super) fn inspection(&self, core: &LoopCore, container: ContainerId) -> impl Future<Output = ()> + use<> {
+    pub fn inspection(&self, core: &LoopCore, container: ContainerId) -> impl Future<Output = ()> + use<> {
         let epoch = core.ledger.state().container(&container).map_or(Epoch(0), |known| known.epoch);
         let was_at_rest = core.site.is_awake() && core.allows(&container, Request::Access);
         let (runtime, event_loop) = (Arc::clone(&core.context.runtime), self.event_loop.clone());
@@ -180,7 +180,7 @@ impl LifecycleHost {
     }
 
     /// Updates the containers' part of this site's report.
-    pub(super) fn publish_states(&self, core: &LoopCore) {
+    pub fn publish_states(&self, core: &LoopCore) {
         if !self.observed.is_ready {
             return;
         }

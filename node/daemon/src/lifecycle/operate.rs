@@ -3,19 +3,16 @@
 use std::sync::Arc;
 
 use godwit_api::error::{ApiProblem, Kind};
-use godwit_containers::containers::pod::{PodOps, PodRun};
+use godwit_containers::State;
 use godwit_containers::traits::StateOps;
-use godwit_containers::{Error, State};
-use godwit_options::clock::now;
 use godwit_protocol::record::register::Retire;
-use godwit_protocol::sleep::Phase;
-use godwit_protocol::{ContainerId, Message, Millis};
+use godwit_protocol::{ContainerId, Message};
 use tracing::warn;
 
 use super::Lifecycle;
 use crate::activity::{Activity, Claim, Request};
 use crate::jobs::is_job;
-use crate::loop_core::{Completion, LoopCore, Step, TICK};
+use crate::loop_core::{Completion, LoopCore};
 use crate::problem::{engine, unsaved};
 use crate::routing::tenants;
 

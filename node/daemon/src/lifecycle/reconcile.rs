@@ -4,7 +4,7 @@
 //! Invariant: only containers that were marked here beforehand are removed. Any other container that the ledger does
 //! not name may belong to a lost ledger, and may be the only copy.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 

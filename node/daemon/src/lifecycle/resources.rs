@@ -5,8 +5,6 @@ use godwit_api::view::Deploy;
 use godwit_containers::config::EngineKind;
 use godwit_containers::monitor;
 use godwit_ledger::state::State;
-use godwit_protocol::attributes::Attributes;
-use godwit_protocol::policy::reservation::Reservation;
 use godwit_protocol::version::RECOVERY_RULES;
 
 /// The engines' quota is per 100 ms, and the kernel refuses one below 1 ms.

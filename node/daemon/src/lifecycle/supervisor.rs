@@ -6,7 +6,6 @@
 //! begins later waits for the start, as for any operator command.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::OptionFuture;
@@ -88,7 +87,7 @@ impl Supervisor {
         watch.is_some_and(|watch| watch.policy.applies(code, watch.restarts))
     }
 
-    pub(super) fn set_policy(&mut self, container: &ContainerId, policy: Restart) {
+    pub fn set_policy(&mut self, container: &ContainerId, policy: Restart) {
         self.watched.entry(*container).and_modify(|watch| watch.policy = policy);
     }
 
@@ -159,7 +158,7 @@ impl LifecycleHost {
     }
 
     /// Reads a container's policy and health check again, and forgets its earlier runs.
-    pub(super) fn watch_anew(&mut self, core: &LoopCore, container: ContainerId) {
+    pub fn watch_anew(&mut self, core: &LoopCore, container: ContainerId) {
         self.supervisor.arrivals.remove(&container);
         if let Some(known) = core.ledger.state().container(&container) {
             self.watch(container, known.epoch);

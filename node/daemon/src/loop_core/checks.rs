@@ -1,6 +1,6 @@
 //! The checks that precede an action on a container: who owns it, and whether this site can be certain of that.
 
-use godwit_api::error::{ApiProblem, Kind};
+use godwit_api::error::ApiProblem;
 use godwit_options::clock::now;
 use godwit_protocol::handoff::JournalEntry;
 use godwit_protocol::{ContainerId, SiteId, Time};

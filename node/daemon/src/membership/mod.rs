@@ -14,7 +14,7 @@
 mod approver;
 mod ban;
 mod book;
-mod handle;
+pub mod handle;
 mod invitations;
 mod pledge;
 pub mod preview;

@@ -14,7 +14,6 @@ use godwit_net::{ALONE_PROBLEM, ALONE_REMEDY};
 use godwit_options::clock::now;
 use godwit_protocol::record::membership::Role;
 use godwit_protocol::version::{BoundedHistory, NEWEST_RULES, SiteStatus};
-use godwit_protocol::version::{NEWEST_RULES, SiteStatus};
 use godwit_protocol::{ContainerId, Millis, SiteId};
 use tokio::task::spawn_blocking;
 
@@ -29,6 +28,7 @@ use crate::replica::ABSTAINS;
 use crate::retention::{Retention, too_few_archives};
 use crate::snapshot::Snapshot;
 use crate::states::StateTable;
+use godwit_containers::traits::LifecycleOps;
 
 /// Time without a tick after which the event loop is reported as hung.
 const HANGS: Millis = Millis(5_000);

@@ -3,8 +3,7 @@
 use godwit_api::download::Download;
 use godwit_api::handles::{ClientApi, MeshApi};
 use godwit_api::pending::Pending;
-use godwit_api::view::OidcSettings;
-use godwit_api::view::{ClientTokenView, Enroll, Enrolled, MeshView, NewClientToken};
+use godwit_api::view::{ClientTokenView, Enroll, Enrolled, MeshView, NewClientToken, OidcSettings};
 use godwit_protocol::record::abort::ReclaimApproval;
 use godwit_protocol::record::amendment::{Amendment, MeshProposal};
 use godwit_protocol::record::membership::Proposal;

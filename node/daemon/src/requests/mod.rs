@@ -16,7 +16,9 @@ use tokio::sync::Semaphore;
 use super::commands::Commands;
 use super::images::NamedImages;
 use super::loop_core::LoopHandle;
+use super::membership::handle::MembershipHandle;
 use super::membership::{Governance, Validator};
+use super::services::handle::ServiceHandle;
 
 /// The parts that answer the API's requests about containers, volumes, images, clients and the mesh.
 pub(super) struct Requests {
@@ -31,8 +33,8 @@ impl Requests {
         let this = Arc::new(self);
         SiteHandle {
             reads: Arc::new(this.commands.reads.clone()),
-            services: Arc::new(Arc::clone(&this.commands.services)),
-            membership: Arc::new(governance),
+            services: Arc::new(ServiceHandle(Arc::clone(&this.commands.services))),
+            membership: Arc::new(MembershipHandle(governance)),
             notices: this.commands.context.notices.clone(),
             containers: this.clone(),
             volumes: this.clone(),

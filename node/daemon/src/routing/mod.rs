@@ -277,7 +277,7 @@ mod tests {
     use super::*;
 
     pub const RANGE: godwit_containers::Range = godwit_containers::Range {
-        network: Ipv4Addr::new(10, 50, 0, 0),
+        network: std::net::Ipv4Addr::new(10, 50, 0, 0),
         prefix: 16,
         six: std::net::Ipv6Addr::new(0xfd00, 0x67, 0, 0, 0, 0, 0, 0),
     };

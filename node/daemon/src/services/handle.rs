@@ -9,25 +9,27 @@ use godwit_protocol::ProfileId;
 
 use super::Services;
 
+pub struct ServiceHandle(pub Arc<Services>);
+
 #[deny(clippy::missing_trait_methods)]
-impl ServiceApi for Arc<Services> {
+impl ServiceApi for ServiceHandle {
     fn profiles(&self) -> Pending<Vec<ProfileView>> {
-        let this = Arc::clone(self);
+        let this = Arc::clone(&self.0);
         Pending::spawn(async move { Services::profiles(&this).await })
     }
 
     fn add_profile(&self, add: AddProfile, gpu_share: Option<godwit_options::DeviceShare>) -> Pending<ProfileView> {
-        let this = Arc::clone(self);
+        let this = Arc::clone(&self.0);
         Pending::detach(async move { Services::add_profile(&this, add, gpu_share).await })
     }
 
     fn remove_profile(&self, profile: ProfileId) -> Pending<()> {
-        let this = Arc::clone(self);
+        let this = Arc::clone(&self.0);
         Pending::detach(async move { Services::remove_profile(&this, profile).await })
     }
 
     fn assign(&self, assign: Assign) -> Pending<AssignmentView> {
-        let this = Arc::clone(self);
+        let this = Arc::clone(&self.0);
         Pending::detach(async move { Services::assign(&this, &assign).await })
     }
 }

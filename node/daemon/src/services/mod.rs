@@ -9,7 +9,7 @@
 
 mod assign;
 mod candidates;
-mod handle;
+pub mod handle;
 mod hosting;
 mod ingress;
 mod profiles;

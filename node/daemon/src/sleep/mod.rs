@@ -14,7 +14,6 @@ use futures::future::join_all;
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::view::Deploy;
 use godwit_containers::ErrorKind;
-use godwit_containers::containers::SleepOps;
 use godwit_deadline::scaled;
 use godwit_options::SleepAfter;
 use godwit_options::clock::now;

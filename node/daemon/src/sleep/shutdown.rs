@@ -4,7 +4,6 @@ use std::time::{Duration, Instant};
 
 use futures::StreamExt;
 use godwit_containers::ErrorKind;
-use godwit_containers::containers::SleepOps;
 use godwit_protocol::capacity::Platform;
 use godwit_protocol::version::SLEEP_RULES;
 use tracing::{info, warn};

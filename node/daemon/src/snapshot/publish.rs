@@ -11,7 +11,6 @@ use godwit_protocol::{ContainerId, Millis, SiteId};
 use tokio::sync::watch;
 
 use super::{Observed, Peer, Resources, Snapshot};
-use super::{Resources, Snapshot};
 use crate::failures::Forecasts;
 use crate::loop_core::LoopCore;
 use crate::problem::stopping;

@@ -13,7 +13,6 @@ use godwit_protocol::application::Naming;
 use godwit_protocol::attributes::Attributes;
 use godwit_protocol::availability::Outlook;
 use godwit_protocol::capacity::Share;
-use godwit_protocol::cluster::PodHome;
 use godwit_protocol::cluster::{ClusterNode, PodHome};
 use godwit_protocol::device::{DeviceNeeds, SiteDevices};
 use godwit_protocol::policy::reservation::Reservation;
@@ -21,11 +20,9 @@ use godwit_protocol::profile::Urgency;
 use godwit_protocol::record::client::ClientLabels;
 use godwit_protocol::record::membership::Member;
 use godwit_protocol::version::{FILE_RULES, RestoreHost, SiteStatus, Software, Streams};
-use godwit_protocol::version::{RestoreHost, SiteStatus, Software, Streams};
 use godwit_protocol::{Bytes, ClientId, ContainerId, MilliCpu, OfferId, PerMille, SiteId, Time};
 
 use super::{Peer, Resources, Snapshot};
-use super::{Resources, Snapshot};
 use crate::problem::check_client_rules;
 use crate::states::StateTable;
 

@@ -8,7 +8,6 @@ use godwit_api::error::ApiProblem;
 use godwit_config::storage::layout::ENGINE;
 use godwit_containers::containers::{UpdateIntent, UpdateJournal, UpdateOps, UpdatePhase, UpdateStep};
 use godwit_containers::{Error, ErrorKind};
-use godwit_protocol::ContainerId;
 use godwit_protocol::bounded::Text;
 use godwit_protocol::record::revision::RevisionChange;
 use tracing::info;

@@ -6,7 +6,6 @@ use futures::TryStreamExt;
 use godwit_api::error::ApiProblem;
 use godwit_api::operation::revision::TrialOptions;
 use godwit_api::view::Health;
-use godwit_containers::traits::StateOps;
 use godwit_containers::traits::{LifecycleOps, StateOps};
 use godwit_containers::{LogLine, Logs, State};
 use godwit_protocol::ContainerId;

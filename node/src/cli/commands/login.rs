@@ -3,8 +3,7 @@
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use godwit_api::view::{AuthView, IdentityView, NewToken, TokenLogin};
-use godwit_api::view::{OidcDevice, OidcPoll, OidcPolled};
+use godwit_api::view::{AuthView, IdentityView, NewToken, OidcDevice, OidcPoll, OidcPolled, TokenLogin};
 use godwit_project::client::ApiClient;
 use godwit_project::client::login::{Pin, SavedLogin};
 use godwit_project::terminal::endpoint::Endpoint;

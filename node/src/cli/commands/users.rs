@@ -2,14 +2,12 @@
 
 use clap::{Args, Subcommand};
 use godwit_api::caller::UserRole;
-use godwit_api::view::Disclosure;
-use godwit_api::view::{AddUser, CreateToken, NewToken, NewUserInvitation, Rights, TokenView, UserView};
+use godwit_api::view::{AddUser, CreateToken, Disclosure, NewToken, NewUserInvitation, Rights, TokenView, UserView};
 use godwit_project::client::ApiClient;
 use godwit_project::terminal::error::CliError;
 use godwit_project::terminal::input::{self, read_password};
 use godwit_project::terminal::output::Out;
-use godwit_project::terminal::output::table::fields;
-use godwit_project::terminal::output::table::{moment, or_dash, table};
+use godwit_project::terminal::output::table::{fields, moment, or_dash, table};
 use godwit_protocol::Millis;
 use reqwest::Method;
 

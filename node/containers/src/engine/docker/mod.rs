@@ -56,7 +56,6 @@ pub use store::Store;
 use super::{Container, Engine, Starting, UsageCounters};
 use crate::blocking::{TRANSFER, on_thread};
 use crate::config::Config;
-use crate::logs::flush;
 use crate::logs::output::Output;
 use crate::logs::{Logged, flush};
 use crate::migration::work_dir::WorkDir;

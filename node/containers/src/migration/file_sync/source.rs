@@ -17,7 +17,6 @@ use godwit_options::error::chain;
 
 use super::{LOG, SyncRoot, micros, tmpfs};
 use crate::ErrorKind;
-use crate::logs::transfer;
 use crate::logs::{Follower, transfer};
 
 /// Between two rounds, at least and at most: four times as long as the scan took, so that moving takes a fifth of its threads.

@@ -8,7 +8,6 @@ use std::time::Duration;
 use godwit_containers::containers::pod::{
     MemberRun, PodOps, PodProgress, PodRun, RunExit, RunStage, RunStop, RunWarning, StopStep,
 };
-use godwit_containers::traits::StateOps;
 use godwit_containers::traits::{LifecycleOps, StateOps};
 use godwit_containers::{ErrorKind, State};
 use godwit_kube::lifecycle::{ContainerLifecycle, Handler};

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use tracing::warn;
 
 use super::{MemberTask, age};
-use crate::lifecycle::supervisor::may_be_restarted;
+use crate::activity::Request;
 
 /// A container that is not ready is tested at the first interval, until it has the second age.
 const EAGER: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
@@ -123,7 +123,7 @@ impl MemberTask {
     /// Begins to stop a container whose probe has failed, unless this site could not start it again.
     async fn give_up(&self, run: &PodRun, name: &str, probe: &Probe, why: &str) {
         let container = self.container;
-        if self.site.event_loop.core(move |core| may_be_restarted(core, &container)).await == Ok(true) {
+        if self.site.event_loop.core(move |core| core.allows(&container, Request::PolicyStart)).await == Ok(true) {
             warn!(%container, probe = name, "stopping a Pod's container whose probe has failed");
             self.warn(run, "Killing", &format!("the {name} probe failed, so the container is stopped: {why}")).await;
             self.begin_stop(run, probe.grace).await;

@@ -8,7 +8,6 @@ use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::operation::revision::{ImageChoice, RevisionOrder};
 use godwit_api::operation::unexpected;
 use godwit_api::view::{Deploy, MAX_PORTS, Port, Revised, RevisionOutcome};
-use godwit_containers::traits::StateOps;
 use godwit_containers::traits::{LifecycleOps, StateOps};
 use godwit_containers::{ErrorKind, Spec};
 use godwit_ledger::refusal::{Refusal, VolumeObstacle};
