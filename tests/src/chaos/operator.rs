@@ -84,7 +84,7 @@ impl Operator<'_> {
 
     /// Gives the order's command, while another site is given its rival once.
     fn contest(&mut self, order: &Order, arguments: &str) -> Option<Value> {
-        let (other, name, (rival, delay_ms)) = (&self.sites[order.site % SITES].node, self.service.name, order.rival);
+        let (other, name, (rival, delay_ms)) = (&self.sites[order.site % SITES], self.service.name, order.rival);
         thread::scope(|scope| {
             scope.spawn(|| {
                 thread::sleep(Duration::from_millis(delay_ms));
@@ -108,7 +108,7 @@ impl Operator<'_> {
                 Verb::Restore => format!("backup restore {arguments} --replace"),
                 Verb::Stop | Verb::Start | Verb::Restart | Verb::Sleep => format!("{verb} {arguments}"),
             };
-            match attempt(&self.sites[(site - 1 + failures.len()) % SITES].node, &line) {
+            match attempt(&self.sites[(site - 1 + failures.len()) % SITES], &line) {
                 Ok(answer) => break Some(answer),
                 Err(why) => failures.push(why),
             }
@@ -136,8 +136,12 @@ impl Operator<'_> {
 }
 
 /// Runs a command line without quotes. Returns its JSON, or its error as one line.
-fn attempt(node: &Node, line: &str) -> Result<Value, String> {
-    let from_ms = now_ms();
+fn attempt(site: &ChaosSite, line: &str) -> Result<Value, String> {
+    let (node, from_ms) = (&site.node, now_ms());
+    // Until a site has booted, a command in it would see this machine's files.
+    if site.network().is_none() {
+        return Err(format!("{} is off", node.name));
+    }
     let outcome = match output(node.command("timeout").args([ATTEMPT_S, "godwit", "--json"]).args(line.split(' '))) {
         Ok(ran) if ran.status.success() => Ok(serde_json::from_slice(&ran.stdout).unwrap_or_default()),
         Ok(ran) => {
