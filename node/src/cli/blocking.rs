@@ -2,7 +2,7 @@
 //!
 //! A program may call [`run`](super::run) on a single-threaded runtime, where `block_in_place` panics.
 
-use super::CliError;
+use godwit_project::terminal::error::CliError;
 
 /// Returns the result of `work`. If that panics, the error names `what`.
 pub async fn on_thread<T: Send + 'static>(
