@@ -20,7 +20,7 @@ pub(crate) const STOP_WAIT: Duration = Duration::from_secs(60);
 /// A deployment may pull an image of gigabytes over a thin link.
 pub(crate) const DEPLOY_WAIT: Duration = Duration::from_secs(3600);
 
-/// The answer to a request that has begun. `.await` waits for [`ANSWER_WAIT`], and [`Self::within`] for another time.
+/// The answer to a request that has begun. `.await` waits for `ANSWER_WAIT`, and [`Self::within`] for another time.
 #[must_use]
 pub struct Pending<T>(oneshot::Receiver<Result<T, ApiProblem>>);
 

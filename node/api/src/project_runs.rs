@@ -71,7 +71,7 @@ pub struct ProjectJob {
 #[derive(Serialize, Deserialize)]
 pub struct JobOutline {
     pub project: String,
-    /// See [`AppliedFile::variables`].
+    /// See `AppliedFile::variables`.
     pub variables: Vec<String>,
 }
 

@@ -54,7 +54,7 @@ pub(crate) fn await_helper(work_dir: &WorkDir) {
     }
 }
 
-/// The helper process of [`take`].
+/// The helper process of `take`.
 pub fn run_helper(pid: u32, dir: &Path) -> Result<(), ErrorKind> {
     let ((connections, losses), path) = (ConnectionSurvey::of(&Tree::of(pid)?)?.take(), dir.join(FILE));
     let written = std::fs::write(&path, connections.to_bytes());

@@ -81,7 +81,7 @@ pub(super) fn start_guard(config: &guard::Config) -> io::Result<()> {
     std::thread::Builder::new().name("guard".into()).spawn(reap).map(drop)
 }
 
-/// Names this process for `ps` and systemd's messages. The kernel names it `exe`, after [`SELF`].
+/// Names this process for `ps` and systemd's messages. The kernel names it `exe`, after `SELF`.
 pub fn take_name(name: &CStr) {
     let _ = nix::sys::prctl::set_name(name);
 }

@@ -110,7 +110,7 @@ pub fn refuse(found: Vec<Obstacle>) -> Result<(), ErrorKind> {
     found.into_iter().min_by_key(|obstacle| obstacle.may_pass).map_or(Ok(()), |obstacle| Err(obstacle.into()))
 }
 
-/// Looks again for as long as all obstacles may pass, up to [`CHECKING`].
+/// Looks again for as long as all obstacles may pass, up to `CHECKING`.
 pub fn await_transient(mut look: impl FnMut() -> Result<Vec<Obstacle>, ErrorKind>) -> Result<Vec<Obstacle>, ErrorKind> {
     let until = Instant::now() + scaled(CHECKING);
     loop {

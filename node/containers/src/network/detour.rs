@@ -3,7 +3,7 @@
 //! A fleet's name resolves to its members' own addresses, so that a connection needs no NAT state and survives a move of either
 //! end. These rules serve the clients that hold an outdated answer, and those of a container that is updated start-first.
 //!
-//! Invariant: [isolation](super::isolation) judges a connection with [`MARK`] by its new destination.
+//! Invariant: [isolation](super::isolation) judges a connection with `MARK` by its new destination.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;

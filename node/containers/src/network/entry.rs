@@ -4,7 +4,7 @@
 //! replies could then bypass this site: a client that is a site's host or a container gets this site's address as its source.
 //!
 //! Docker deletes a container's conntrack entries when the container arrives here or leaves. If the server then sends first,
-//! [`dialled`] translates its segment, and the maps of this table do so for connections with a translated source.
+//! `dialled` translates its segment, and the maps of this table do so for connections with a translated source.
 
 use std::collections::{BTreeSet, HashMap};
 use std::net::{Ipv4Addr, SocketAddrV4};

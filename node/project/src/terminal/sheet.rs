@@ -14,7 +14,7 @@ pub struct Header {
 }
 
 impl Header {
-    /// The first line with the most of [`COLUMNS`].
+    /// The first line with the most of `COLUMNS`.
     pub fn find(text: &str, columns: &[&str]) -> Option<Self> {
         let lines =
             text.split_inclusive('\n').scan(0, |end, line| Some((std::mem::replace(end, *end + line.len()), line)));

@@ -30,7 +30,7 @@ pub(super) fn find(reference: &str) -> Option<DockerCredentials> {
     Some(login)
 }
 
-/// Whether Docker, or skopeo for the other engines, has a login for a reference's registry. Blocks as [`find`] does.
+/// Whether Docker, or skopeo for the other engines, has a login for a reference's registry. Blocks as `find` does.
 pub fn has_login(reference: &str) -> bool {
     let variable = |name| std::env::var_os(name).map(PathBuf::from);
     let directories = [variable("XDG_RUNTIME_DIR"), variable("XDG_CONFIG_HOME"), home().map(|it| it.join(".config"))];

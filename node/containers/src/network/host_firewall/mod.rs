@@ -1,6 +1,6 @@
 //! Keeps the host's own firewall open for the mesh's packets, across its starts, reloads and flushes.
 //!
-//! A packet must pass every nftables table. ufw, and firewalld with its iptables backend, share the tables of [`iptables`], where
+//! A packet must pass every nftables table. ufw, and firewalld with its iptables backend, share the tables of `iptables`, where
 //! the site's rules come first. With its default backend [`firewalld`] has a table of its own.
 //!
 //! Invariant: no port of the host is opened, except those of DNS and of the notices for containers.
