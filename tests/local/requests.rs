@@ -24,17 +24,24 @@ const AMBIGUOUS: [&str; 5] = ["Ask", "Query", "Reader", "Reply", "channel"];
 /// The types by which a variant would carry the channel of its answer.
 const ANSWERS: [&str; 3] = ["Reply", "Pending", "oneshot"];
 
-/// Enums that no route sends: the messages between sites about proposals, and the event loop's own queue.
-const EXEMPT: [(&str, &str); 2] = [("daemon/membership/wire.rs", "Request"), ("daemon/loop_core/mod.rs", "Step")];
+/// Enums that no route sends: the messages between sites about proposals and chunks, and the event loop's own queue.
+const EXEMPT: [(&str, &str); 3] = [
+    ("daemon/membership/wire.rs", "Request"),
+    ("daemon/chunks/wire.rs", "Request"),
+    ("daemon/loop_core/mod.rs", "Step"),
+];
+
+/// The code that can name the API's types, other than the re-exports of the crate `godwit`.
+const SCANNED: [&str; 6] = ["api/", "cli/", "config/", "daemon/", "project/", "reference/"];
 
 #[test]
 fn outside_compat_no_request_enum_is_left_beside_operation() {
     let paths = tracked::paths();
-    let files: Vec<_> = paths.iter().filter_map(|path| path.strip_prefix("node/src/")).collect();
-    assert!(files.len() > 100, "only {} files were found", files.len());
-    let sources = files.into_iter().filter(|file| file.ends_with(".rs") && !file.starts_with("compat"));
-    let found: Vec<_> =
-        sources.flat_map(|file| violations(file, &tracked::read(&format!("node/src/{file}")))).collect();
+    let named = paths.iter().filter_map(|path| Some((path.strip_prefix("node/")?.replacen("src/", "", 1), path)));
+    let files: Vec<_> = named.filter(|(file, _)| SCANNED.iter().any(|root| file.starts_with(root))).collect();
+    assert!(files.len() > 400, "only {} files were found", files.len());
+    let sources = files.into_iter().filter(|(file, _)| file.ends_with(".rs") && !file.starts_with("api/compat/"));
+    let found: Vec<_> = sources.flat_map(|(file, path)| violations(&file, &tracked::read(path))).collect();
     assert!(found.is_empty(), "{}", found.join("\n"));
 }
 
@@ -50,7 +57,8 @@ fn a_second_way_is_found_however_it_is_written() {
         ("cli/tests.rs", "fn f() { crate::api::request::channel(); }", 1),
         ("api/query.rs", "pub use crate::compat::requests::{Query, TrustRequest};", 0),
         ("api/body.rs", "use axum::extract::Query; use tokio::sync::mpsc::channel; enum Operation { Stop }", 0),
-        ("chunks/wire.rs", "enum Request { Manifest }", 0),
+        ("daemon/fleet.rs", "use godwit_api::query::Reader;", 1),
+        ("daemon/chunks/wire.rs", "enum Request { Manifest }", 0),
     ] {
         assert_eq!(violations(file, text).len(), expected, "{file}: {text}");
     }
@@ -75,7 +83,8 @@ impl Scan<'_> {
     /// Checks the segments of an import or a path.
     fn check_path(&mut self, segments: &[String]) {
         let is_from_api = |first: &str| {
-            segments.iter().any(|name| name == "api") || first == "super" && self.file.starts_with("api/")
+            segments.iter().any(|name| name == "api" || name == "godwit_api")
+                || matches!(first, "super" | "crate") && self.file.starts_with("api/")
         };
         if segments.first().is_some_and(|first| is_from_api(first))
             && let Some(name) = segments.iter().find(|name| AMBIGUOUS.contains(&name.as_str()))
