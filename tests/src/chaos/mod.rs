@@ -94,7 +94,14 @@ fn judge(history: &History, logs: &Path) -> Result<()> {
     let described: String =
         violations.iter().map(|it| it.describe(history) + &excerpt::of(it, history, logs)).collect();
     let count = violations.len();
-    ensure!(count == 0, "\n{described}chaos: FAILED, seed {seed}, {count} violations; logs in {}", logs.display());
+    // A long log may be cut, and `tests/run.sh` repeats only an error's first line.
+    let brief: String =
+        violations.iter().map(|it| format!("{:?} of {}: {:.120}; ", it.kind, it.subject, it.detail)).collect();
+    ensure!(
+        count == 0,
+        "{brief}\n{described}chaos: FAILED, seed {seed}, {count} violations; logs in {}",
+        logs.display()
+    );
     println!("chaos: OK, seed {seed}, {} steps, {} commands", history.steps.len(), history.commands().count());
     Ok(())
 }

@@ -117,9 +117,6 @@ impl Stage {
             let stopping = StopOnDrop(&stop);
             let writers: Vec<_> = clients.iter().map(|client| scope.spawn(|| client.run(&stop))).collect();
             until("all containers are protected and answer", LONG, || self.is_settled(&clients, 0))?;
-            if plan.load {
-                load::start(scope, self.lab(), &stop)?;
-            }
             history.began_ms = now_ms();
             (history.steps, commands) = self.run_orders_and_schedule(plan, history.began_ms)?;
             self.await_recovery(
@@ -163,9 +160,16 @@ impl Stage {
             let operator = Operator { service, sites: &self.sites, address, router, healed, commands: Vec::new() };
             operator.run(orders.iter().filter(|order| order.service == index), began_ms)
         };
+        let unloaded = AtomicBool::new(false);
         thread::scope(|scope| {
+            // The load is a fault too, so the time for recovery begins without it.
+            let loading = StopOnDrop(&unloaded);
+            if plan.load {
+                load::start(scope, self.lab(), &unloaded)?;
+            }
             let operators: Vec<_> = (0..SERVICES.len()).map(|index| scope.spawn(move || operate(index))).collect();
             let steps = self.run_schedule(plan, began_ms);
+            drop(loading);
             healed.get_or_init(Instant::now);
             Ok((steps?, operators.into_iter().map(join).collect::<Result<_>>()?))
         })

@@ -3,7 +3,7 @@
 use super::timeline::Timeline;
 use super::{Kind, RECOVERY_MS, Violation};
 use crate::chaos::SITES;
-use crate::chaos::history::{ClientHistory, Span, site_number};
+use crate::chaos::history::{ClientHistory, Command, Span, site_number};
 use crate::chaos::schedule::seconds;
 
 /// A container is down for a client that gets no answer for this long. A move on a busy machine takes less.
@@ -49,8 +49,12 @@ pub fn lost_connections(timeline: &Timeline) -> Vec<Violation> {
 /// A client that reconnects had no answer although the time for recovery was over.
 pub fn down(timeline: &Timeline) -> Option<Violation> {
     let history = timeline.history;
-    let healed_ms = timeline.container.commands.iter().map(|it| it.span.to_ms).fold(history.healed_ms(), u64::max);
-    let is_late = |span: &Span| span.to_ms > healed_ms + RECOVERY_MS && span.length_ms() > SILENCE_MS;
+    let end = |command: &Command| command.span.to_ms;
+    let own_ms = timeline.container.commands.iter().map(end).fold(history.healed_ms(), u64::max);
+    // Once a container has answered again, commands for others may still keep its site busy.
+    let all_ms = history.commands().map(end).fold(own_ms, u64::max);
+    let healed_ms = |span: &Span| if span.from_ms > own_ms { all_ms } else { own_ms };
+    let is_late = |span: &Span| span.to_ms > healed_ms(span) + RECOVERY_MS && span.length_ms() > SILENCE_MS;
     let clients = timeline.container.clients.iter().filter(|client| !client.patient);
     let late: Vec<(&str, Span)> =
         clients.filter_map(|client| Some((client.side.as_str(), silences(timeline, client).find(is_late)?))).collect();
@@ -61,7 +65,7 @@ pub fn down(timeline: &Timeline) -> Option<Violation> {
     };
     let sides: Vec<&str> = late.iter().map(|(side, _)| *side).collect();
     let until = if span.to_ms < history.stopped_ms { "until" } else { "even" };
-    let after = seconds(span.to_ms - healed_ms);
+    let after = seconds(span.to_ms - healed_ms(&span));
     let detail = format!("it did not answer {} {until} {after} after the last fault or command", sides.join(", "));
     Some(timeline.violation(Kind::Down, span, detail))
 }

@@ -324,6 +324,18 @@ fn a_container_must_answer_thirty_seconds_after_its_last_command() {
 }
 
 #[test]
+fn a_command_for_another_container_excuses_only_a_silence_after_the_recovery() {
+    let busy = |silence| {
+        let mut run = unprotected().fault(2, Action::Isolate, 50..70).silent(silence);
+        run.0.containers.append(&mut unprotected().command(Verb::Sleep, 60..110).0.containers);
+        run
+    };
+    busy(90..139).finds(&[]);
+    busy(90..141).finds(&[Kind::Down]);
+    busy(50..101).finds(&[Kind::Down]);
+}
+
+#[test]
 fn every_kind_of_command_must_succeed_and_some_among_the_faults() {
     let run = || Run(History { verbs: vec![Verb::Sleep], ..unprotected().fault(1, Action::Isolate, 50..70).0 });
     run().command(Verb::Sleep, 50..55).finds(&[]);
