@@ -131,8 +131,11 @@ pub fn images_are_listed_removed_and_pruned_and_logs_are_bounded(mesh: &Mesh) ->
 /// Checks a workload that writes 13 MiB of numbered lines. The lines that are read span both of its log's files.
 fn has_a_bounded_log(mesh: &Mesh, node: &Node, name: &str, files: &str) -> Result<()> {
     const LINES: u64 = 13 * 8192;
+    // Conmon's file may have a line in several parts, so this reads the lines as a user gets them.
     mesh.until("the workload has written its log", LONG, |_| {
-        node.site().shell(&format!("tail -qn 9 {files} | grep -q 0{}", LINES - 1))
+        let tail = node.show(&["logs", name, "--tail", "9"])?;
+        ensure!(tail.lines().any(|line| line.parse() == Ok(LINES - 1)), "{tail}");
+        Ok(())
     })?;
     let tail = node.show(&["logs", name, "--tail", "30000"])?;
     let numbers: Vec<u64> = tail.lines().filter_map(|line| line.parse().ok()).collect();
