@@ -7,6 +7,7 @@ use godwit_tests::genesis::Settings;
 use godwit_tests::keepers::{metric, panic_and_restart};
 use godwit_tests::wait::{LONG, until};
 use godwit_tests::{Mesh, Node, artifacts};
+use serde_json::Value;
 
 fn site(name: &str) -> Result<Mesh> {
     Mesh::found(vec![Node::here("n1", &artifacts::scratch(name)?)?], &Settings::default())
@@ -29,6 +30,39 @@ fn a_site_without_fleets_sleepers_jobs_or_stores_sets_none_of_their_timers() -> 
         ensure!(metric(node, "timers_total", keeper)? == 0, "{keeper} has set a timer");
     }
     ensure!(!node.get("/metrics")?.contains("keeper=\"jobs\""), "a job's keeper was started");
+    Ok(())
+}
+
+#[test]
+fn the_timer_of_stores_ends_with_the_last_one_also_at_a_site_that_missed_its_removal() -> Result<()> {
+    let mesh = crate::operators::mesh("removed-store", &[&["--no-vote"]])?;
+    let (present, away) = (mesh.node(1), mesh.node(2));
+    let (store, password) = (format!("{}/store", present.data()), format!("{}/password", present.data()));
+    present.put(&password, b"correct-horse-battery")?;
+    present.say(&["backup", "store", "add", "disk", &store, "--password-file", &password])?;
+    mesh.until("the site has the store", LONG, |_| expect_stores(away, 1))?;
+    away.stop()?;
+    let before = idle_runs(present)?;
+    present.say(&["backup", "store", "rm", "disk"])?;
+    mesh.until("the keeper is idle", LONG, |_| expect_idle(present, before))?;
+    away.start()?;
+    mesh.until("the site hears of the removal", LONG, |_| expect_stores(away, 0))?;
+    mesh.until("the keeper is idle", LONG, |_| expect_idle(away, 0))
+}
+
+fn expect_stores(node: &Node, count: usize) -> Result<()> {
+    let stores: Vec<Value> = node.ask(&["backup", "store", "list"])?;
+    ensure!(stores.len() == count, "{stores:?}");
+    Ok(())
+}
+
+/// The runs of the keeper of stores that have set no timer. A run between the two reads can only lower the count.
+fn idle_runs(node: &Node) -> Result<u64> {
+    Ok(metric(node, "runs_total", "backup-stores")?.saturating_sub(metric(node, "timers_total", "backup-stores")?))
+}
+
+fn expect_idle(node: &Node, idle_runs_before: u64) -> Result<()> {
+    ensure!(idle_runs(node)? > idle_runs_before, "each run has set a timer");
     Ok(())
 }
 

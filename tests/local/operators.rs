@@ -8,7 +8,7 @@ use godwit_tests::{Mesh, Node};
 use serde_json::Value;
 
 /// The site n1, and one more for each list of options for `join`.
-fn mesh(name: &str, joins: &[&[&str]]) -> Result<Mesh> {
+pub fn mesh(name: &str, joins: &[&[&str]]) -> Result<Mesh> {
     let (dir, settings) = (artifacts::scratch(name)?, Settings::usual());
     let node = |number: usize| Node::here(&format!("n{number}"), &dir.join(format!("n{number}")));
     let mut mesh = Mesh::up(node(1)?, &settings)?;

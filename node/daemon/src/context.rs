@@ -56,6 +56,8 @@ pub(super) struct SiteContext {
     pub gate: Gate,
     /// The repairs and the patches of CRIU that this site has.
     pub terms: godwit_checkpoint::inventory::Terms,
+    /// Changes whenever a member connects or disconnects.
+    pub connections: watch::Sender<()>,
     pub notices: broadcast::Sender<Notice>,
     pub metrics: Metrics,
     pub keepers: Keepers,
@@ -81,7 +83,7 @@ impl SiteContext {
             Activity::Elsewhere => state.container(id).is_none_or(|known| known.owner != self.me),
             Activity::Handoff => open().is_some() && !arrives(),
             Activity::Arrival => arrives(),
-            Activity::Update => state.trial(id).is_some(),
+            Activity::Update | Activity::Trial => state.trial(id).is_some(),
             Activity::FleetTurn => state.fleet_of(id).is_some_and(|its| its.turns.contains_key(&its.members[id].slot)),
             Activity::FallingAsleep => self.sleepers().phase(id) == Some(Phase::Falling),
             Activity::Asleep => self.sleepers().is_asleep(id),
@@ -99,6 +101,7 @@ impl SiteContext {
             | Activity::PendingChange => false,
             // These are always claims.
             Activity::Restore
+            | Activity::EmptySlot
             | Activity::StartFirst
             | Activity::Registration
             | Activity::Exec
@@ -111,7 +114,11 @@ impl SiteContext {
     /// Whether a request would go, as far as that is known outside the event loop.
     pub fn allows(&self, container: &ContainerId, request: Request) -> bool {
         let state = self.ledger.borrow().clone();
-        let facts = |id: &ContainerId, activity| self.shows(&state, id, activity);
+        self.allows_at(&state, container, request)
+    }
+
+    pub fn allows_at(&self, state: &State, container: &ContainerId, request: Request) -> bool {
+        let facts = |id: &ContainerId, activity| self.shows(state, id, activity);
         self.claims.check(&request.of(*container), &state.group_members(container), &facts).is_ok()
     }
 

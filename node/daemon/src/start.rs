@@ -136,6 +136,7 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
     };
     let context = Arc::new_cyclic(|context| SiteContext {
         sleep_troubles: Default::default(),
+        connections: watch::Sender::default(),
         keepers: Keepers::new(metrics.keepers.clone(), stopping.clone(), &config.data_dir),
         disk: DiskKeeper::open(&config, disk_parts(context.clone())),
         me,
@@ -179,13 +180,8 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
     let tenants = Tenants::start(range, context.ledger.clone(), context.unsettled())?;
     let (calls, (remote, executions)) = (Calls::new(), Remote::serve(Arc::clone(&context)));
     let stays_stopped = lifecycle::stays_stopped(calls.lifecycle());
-    let (failover, machine) = FailoverHost::start(
-        Arc::clone(&context),
-        calls.failover(),
-        runtime.clone(),
-        tasks.image_transfers(),
-        stays_stopped,
-    );
+    let (failover, machine) =
+        FailoverHost::start(Arc::clone(&context), calls.failover(), tasks.image_transfers(), stays_stopped);
     let protector = Arc::clone(&failover.protector);
     let lifecycle =
         Lifecycle::new(Arc::clone(&context), calls.lifecycle(), Arc::clone(&protector), Arc::clone(&remote));

@@ -51,6 +51,14 @@ impl BackupBook {
         Some(Self { stores, records }).filter(|news| *news != Self::default())
     }
 
+    /// The removals of stores that `news` still has; none if there are none.
+    #[must_use]
+    pub fn removals_of(&self, news: &Self) -> Option<Self> {
+        let mut stores = newer(&self.stores, &news.stores, usize::MAX);
+        stores.retain(|name, (_, store)| store.is_none() && news.stores.contains_key(name));
+        (!stores.is_empty()).then(|| Self { stores, ..Self::default() })
+    }
+
     /// Adds, replaces or removes a store. The change wins over the present entry, whatever the clock says.
     pub fn set_store(&mut self, name: &str, store: Option<BackupStore>, now: Time) {
         let entry = self.stores.entry(name.to_owned()).or_default();

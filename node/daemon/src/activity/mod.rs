@@ -35,7 +35,7 @@ mod words;
 pub use claim::{Claim, Claims, Holder};
 use godwit_protocol::ContainerId;
 pub use request::Request;
-pub use start::StartCause;
+pub use start::{NewRun, StartCause};
 pub use table::{Decision, Step, decide};
 
 listed! {
@@ -63,8 +63,12 @@ listed! {
         PendingChange,
         /// A restore from a store, for the containers that it replaces and for their successors.
         Restore,
+        /// A restore removes a fleet's member, and installs its volumes for the successor.
+        EmptySlot,
         /// An update or a restart, by its task or by the ledger's trial.
         Update,
+        /// The part of an update in which the ledger has its revision on trial.
+        Trial,
         /// An update behind a substitute, from the substitute's start to its removal.
         StartFirst,
         /// A deployment or a removal, during which the engine and the ledger may disagree.

@@ -75,6 +75,20 @@ listed! {
         JudgeExit,
         /// Counting a failed trial against a fleet's revision.
         JudgeTrial,
+        /// A fleet's claim of the turn to update its member.
+        FleetUpdate,
+        /// The creation of a fleet's member at this site, which may be for the slot that the container has left.
+        Refill,
+        /// A copy for a later takeover: a standby's checkpoint, or the specification at the container's home.
+        CopyToStandby,
+        /// Tracking the container's dirty pages between its standby's checkpoints.
+        TrackPages,
+        /// A change of the site's notes on one of the container's volumes.
+        TendVolume,
+        /// A start that is a step of other work, such as an update, a takeover or a fleet's turn.
+        AutoStart,
+        /// Recording the cause of the container's exit.
+        RecordExit,
     }
 }
 
@@ -103,7 +117,14 @@ impl Request {
             | Self::TendJob
             | Self::TendPod
             | Self::JudgeExit
-            | Self::JudgeTrial => Activity::Upkeep,
+            | Self::JudgeTrial
+            | Self::FleetUpdate
+            | Self::Refill
+            | Self::CopyToStandby
+            | Self::TrackPages
+            | Self::TendVolume
+            | Self::AutoStart
+            | Self::RecordExit => Activity::Upkeep,
             Self::Sleep | Self::IdleSleep | Self::ShutdownSleep => Activity::FallingAsleep,
             Self::Exec => Activity::Exec,
             Self::CopyFiles => Activity::FileCopy,

@@ -125,11 +125,15 @@ impl Commands {
         let protection = plan.replaced.iter().find_map(|id| state.protected(id)).map(|it| it.protection);
         self.stop_and_copy_aside(task, &plan.replaced, &mut report).await?;
         let exchanged = async {
-            if let Some(fleet) = plan.replaced.iter().find_map(|id| state.fleet_of(id)) {
-                return self.restore_member(task, fleet.id, &plan, &files.0, &mut report).await;
-            }
+            let member = plan.replaced.iter().find_map(|id| Some((*id, state.fleet_of(id)?.id)));
+            let empty_slot = member.map(|(id, _)| self.context.claims.impose(id, Activity::EmptySlot, None));
             self.remove_replaced(task, &plan.replaced).await?;
             self.install_volumes(&plan, &files.0, &mut report).await?;
+            drop(empty_slot);
+            if let Some((_, fleet)) = member {
+                self.await_successor(fleet, &plan, &mut report).await;
+                return Ok(());
+            }
             let mut members: Vec<_> = plan.manifest.containers.iter().zip(saved).collect();
             // A member needs the one whose network it joins.
             members.sort_by_key(|(one, _)| {
@@ -160,19 +164,8 @@ impl Commands {
         Ok(report)
     }
 
-    /// Exchanges the volumes of this site's member of a fleet, which then creates the member again.
-    async fn restore_member(
-        &self,
-        task: &Lifecycle,
-        fleet: FleetId,
-        plan: &RestorePlan,
-        files: &Path,
-        report: &mut RestoredBackup,
-    ) -> Result<(), ApiProblem> {
-        let empty_slot = self.fleets.restoring.lock().await;
-        self.remove_replaced(task, &plan.replaced).await?;
-        self.install_volumes(plan, files, report).await?;
-        drop(empty_slot);
+    /// Waits until a fleet has created this site's member again, and reports it.
+    async fn await_successor(&self, fleet: FleetId, plan: &RestorePlan, report: &mut RestoredBackup) {
         report
             .notes
             .push("a fleet's member gets only its named volumes back, and runs the fleet's revision".to_owned());
@@ -188,7 +181,6 @@ impl Commands {
         if report.containers.is_empty() {
             report.notes.push("the fleet has not created the member yet: `godwit fleets` says why".to_owned());
         }
-        Ok(())
     }
 
     /// Makes all checks that are possible while the replaced containers exist.

@@ -1,7 +1,8 @@
 //! Keeps the [`BackupBook`] on disk, and passes its changes on to the other sites that command for the operator.
 //!
 //! These sites form a ring by their ids. Each tells its next few reachable ones what it has not told them yet, so a site that
-//! joins or returns hears from its predecessors, and a mesh without stores sends nothing.
+//! joins or returns hears from its predecessors, and a mesh without stores sends nothing. A site that has missed a store's removal
+//! still tells of that store, and hears of the removal in answer.
 //!
 //! Invariant: sender and addressee each check the other's mandate in their own ledger.
 
@@ -32,9 +33,6 @@ use crate::problem::unsaved;
 const FANOUT: usize = 3;
 
 const TICK: Duration = Duration::from_secs(1);
-
-/// The interval once all stores are removed. A site that returns must still hear of that, so that it deletes their secrets.
-const TICK_AFTER_REMOVAL: Duration = Duration::from_secs(10);
 
 /// The pause before a site that did not take a message gets the next. Its successor takes its place meanwhile.
 const RETRY: Retry = Retry::up_to(Duration::from_secs(10));
@@ -131,6 +129,10 @@ impl Backups {
     pub async fn hear(&self, sender: SiteId, news: BackupBook, probe: Option<String>) -> Result<(), ApiProblem> {
         self.check_shares_with(&sender)?;
         self.change(|book| book.merge(&news)).await?;
+        let removals = self.book.lock().removals_of(&news);
+        if let Some(removals) = removals {
+            Box::pin(self.tell(sender, removals, None)).await?;
+        }
         match probe {
             Some(name) => self.probe(&self.store(Some(&name))?).await,
             None => Ok(()),
@@ -144,7 +146,8 @@ impl Backups {
 
     pub(super) fn keep_shared(self: Arc<Self>) {
         let keeper = self.context.keepers.define("backup-stores", "share the backup stores");
-        let keeper = keeper.woken_by(changes(&self.changed.subscribe())).paced(TICK);
+        let keeper = keeper.woken_by(changes(&self.changed.subscribe())).woken_by(changes(&self.context.ledger));
+        let keeper = keeper.woken_by(changes(&self.context.connections.subscribe())).paced(TICK);
         keeper.spawn((self, BTreeMap::new(), Backoffs::default()), |(this, told, failed)| {
             Box::pin(this.share(told, failed))
         });
@@ -160,8 +163,9 @@ impl Backups {
             return Ok(Next::Idle);
         }
         let mut next = self.peers();
+        next.retain(|site| self.context.net.is_reachable(site));
         failed.retain(|site| next.contains(site));
-        next.retain(|site| self.context.net.is_reachable(site) && !failed.is_paused(site, Instant::now()));
+        let has_paused = next.extract_if(.., |site| failed.is_paused(site, Instant::now())).count() > 0;
         next.truncate(FANOUT);
         told.retain(|site, (since, _)| next.contains(site) && since.elapsed() < REPEAT);
         let mut messages = Vec::new();
@@ -172,6 +176,7 @@ impl Backups {
             let telling = self.tell(site, news, None);
             messages.push(async move { (site, telling.await) });
         }
+        let has_work = has_paused || !messages.is_empty();
         for (site, answer) in join_all(messages).await {
             if let Err(error) = answer {
                 debug!(to = %site.short(), %error, "cannot share the backup stores");
@@ -181,6 +186,6 @@ impl Backups {
                 failed.reset(&site);
             }
         }
-        Ok(Next::After(if self.stores().is_empty() { TICK_AFTER_REMOVAL } else { TICK }))
+        Ok(Next::poll_if(has_work || !self.stores().is_empty(), TICK))
     }
 }

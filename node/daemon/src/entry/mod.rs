@@ -33,6 +33,7 @@ use super::routing::overlay::return_path_notice;
 use super::snapshot::Snapshots;
 use super::states::States;
 use super::states::ports::PortStatus;
+use crate::activity::Request;
 use crate::keeper::{Next, Outcome, changes, notifications};
 
 /// The shortest and the longest pause between two rounds. A block ends the pause.
@@ -223,11 +224,9 @@ impl EntryKeeper {
         let Ok(forwards) = self.runtime.port_forwards().await else { return Vec::new() };
         self.unrecorded.retain(|id, _| self.wanted.unrecorded.contains(id));
         // The engine is asked once for each container, and not during its arrival.
-        let is_at_rest =
-            |id: &ContainerId| state.container(&state.leader(id)).is_some_and(|known| known.open.is_none());
         let unknown: Vec<_> = self.wanted.unrecorded.iter().filter(|id| !self.unrecorded.contains_key(id)).collect();
         if !unknown.is_empty()
-            && unknown.iter().all(|id| is_at_rest(id))
+            && unknown.iter().all(|id| self.context.allows_at(state, id, Request::Access))
             && let Ok(Ok(listed)) = timeout(PAUSE.1, self.context.runtime.list()).await
         {
             for id in unknown {

@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use godwit_config::storage::layout::HANDOFFS;
 use godwit_containers::migration::saved::{Saved, Saver};
+use godwit_containers::traits::ProtectionOps;
 use godwit_containers::traits::StateOps;
 use godwit_containers::{ErrorKind, State};
 use godwit_deadline::scaled;
@@ -38,6 +39,7 @@ use tracing::{debug, warn};
 
 use super::Protector;
 use super::revisions::trials_begun;
+use crate::activity::Request;
 use crate::loop_core::LoopCore;
 
 pub(super) const READY: u8 = 0;
@@ -57,8 +59,8 @@ pub(super) struct Session {
     order: CopyOrder,
     /// The container and its followers.
     members: Vec<ContainerId>,
-    /// Whether the container had an open offer when the session began. If so, dirty page tracking is left to the pre-copy.
-    is_offered: bool,
+    /// Whether the session tracks dirty pages. During a handoff the pre-copy does that.
+    tracks: bool,
     saver: Saver,
     /// [`trials_begun`] when the session began. An update may replace the processes and directories that it tracks.
     trials: u64,
@@ -174,10 +176,13 @@ impl Protector {
         });
     }
 
-    /// [`trials_begun`] for an order's container; none if the order's term has ended, and so may name another revision.
+    /// [`trials_begun`] for an order's container. None if no copy may be taken now, or if the order's term has ended, and so may name
+    /// another revision.
     fn trials_for(&self, CopyOrder { container, term, .. }: CopyOrder) -> Option<u64> {
-        let state = self.context.ledger.borrow();
-        trials_begun(&state, &container).filter(|_| state.standby(&container).is_some_and(|its| its.term == term))
+        let state = self.context.ledger.borrow().clone();
+        let is_current = state.standby(&container).is_some_and(|its| its.term == term);
+        (is_current && self.context.allows_at(&state, &container, Request::CopyToStandby))
+            .then(|| trials_begun(&state, &container))
     }
 
     /// Takes one checkpoint and sends it. `Err` is a failure of the stream; a local failure is returned as `Ok`, with its reason.
@@ -190,27 +195,28 @@ impl Protector {
     ) -> io::Result<(Copied, Option<String>)> {
         let Some(trials) = trials else { return Ok((Copied::Failed, None)) };
         let key = |order: &CopyOrder| (order.epoch, order.standby, order.term, order.recovery);
-        let is_offered = self.context.ledger.borrow().container(&order.container).is_some_and(|its| its.open.is_some());
+        let tracks = self.context.allows(&order.container, Request::TrackPages);
         let members = self.members(&order.container);
         // A copy allows a takeover, so it waits until a new member has its fence.
         if !members[1..].iter().all(|follower| self.leases.borrow().contains_key(follower)) {
             return Ok((Copied::Failed, None));
         }
-        let terms = (key(&order), is_offered, &members, trials);
-        if slot.as_ref().is_some_and(|its| (key(&its.order), its.is_offered, &its.members, its.trials) != terms) {
+        let terms = (key(&order), tracks, &members, trials);
+        if slot.as_ref().is_some_and(|its| (key(&its.order), its.tracks, &its.members, its.trials) != terms) {
             close(slot).await;
         }
         let session = match slot {
             Some(session) => session,
             none => {
-                let opening = self.open_session(order, members.clone(), is_offered, trials, interrupted.clone());
+                let opening = self.open_session(order, members.clone(), tracks, trials, interrupted.clone());
                 let opened = interrupted.run_until_cancelled(opening).await;
                 none.insert(opened.ok_or(io::ErrorKind::Interrupted)??)
             }
         };
         session.saver.set_stopped(members.iter().copied().filter(|id| self.context.stopped().has(id)).collect());
         let dir = self.context.config.run_dir.join(HANDOFFS).join(format!("saving-{}", order.container));
-        let save = |with_memory| self.runtime.save(order.container, session.saver.clone(), dir.clone(), with_memory);
+        let save =
+            |with_memory| self.context.runtime.save(order.container, session.saver.clone(), dir.clone(), with_memory);
         let with_memory = order.recovery == Recovery::Resume;
         let error = match save(with_memory).await {
             Ok(saved) => {
@@ -273,7 +279,7 @@ impl Protector {
         if !self.context.ledger.borrow().records_recoveries() {
             return self.commit(session, order, Content::Stopped, None).await.map(|()| (Copied::Stored, None));
         }
-        let error = match self.runtime.save_stopped(order.container, session.saver.clone(), dir).await {
+        let error = match self.context.runtime.save_stopped(order.container, session.saver.clone(), dir).await {
             Ok(files) => {
                 return self
                     .commit(session, order, Content::Stopped, Some(files))
@@ -303,7 +309,7 @@ impl Protector {
         &self,
         order: CopyOrder,
         members: Vec<ContainerId>,
-        is_offered: bool,
+        tracks: bool,
         trials: u64,
         interrupted: CancellationToken,
     ) -> io::Result<Session> {
@@ -326,8 +332,8 @@ impl Protector {
         socket.set_read_timeout(Some(scaled(SILENCE))).and(socket.set_write_timeout(Some(scaled(SILENCE))))?;
         let sender = godwit_pack::Sender::new(Box::new(socket.try_clone()?), Some(Box::new(socket)))?;
         let saver = Saver::new(sender).with_followers(&members[1..]);
-        let saver = if is_offered { saver.without_tracking() } else { saver };
-        Ok(Session { order, members, is_offered, saver, trials, _bridge, sequence, sent: 0, failures: 0, taken: None })
+        let saver = if tracks { saver } else { saver.without_tracking() };
+        Ok(Session { order, members, tracks, saver, trials, _bridge, sequence, sent: 0, failures: 0, taken: None })
     }
 
     async fn commit(

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use godwit_config::storage::layout::{ENGINE, STANDBY};
 use godwit_containers::containers::{UpdateOps, evicted_volume, set_aside_checkpoint, stage_volumes};
+use godwit_containers::traits::ProtectionOps;
 use godwit_containers::traits::{LifecycleOps, MigrationOps, StateOps};
 use godwit_containers::tree_move::move_tree;
 use godwit_containers::{Deploy, Error, ErrorKind, State as EngineState};
@@ -53,7 +54,7 @@ impl Protector {
     /// Kills a container that the ledger does not have here, and returns the directory in which its files are set aside.
     pub(crate) async fn set_aside(&self, container: ContainerId) -> Result<Option<std::path::PathBuf>, Error> {
         let spec = self.context.runtime.stored_spec(container).await;
-        let evicted = self.runtime.evict(container).await?;
+        let evicted = self.context.runtime.evict(container).await?;
         if let (Ok(spec), Some(directory)) = (spec, &evicted) {
             self.keep_evicted_volumes(&spec.deploy, directory).await;
         }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use godwit_containers::traits::ProtectionOps;
 use godwit_containers::{Error, ErrorKind, State};
 use godwit_deadline::scaled;
 use godwit_oci::fence::Deadline;
@@ -73,12 +74,12 @@ impl Guard {
         match task.action {
             Action::Prepare { .. } if self.is_protected => {
                 for member in &self.members {
-                    protector.runtime.fence(*member, Deadline::default()).await?;
+                    protector.context.runtime.fence(*member, Deadline::default()).await?;
                 }
             }
             Action::Prepare { .. } => {
                 for member in &self.members {
-                    protector.runtime.unfence(*member, true).await?;
+                    protector.context.runtime.unfence(*member, true).await?;
                 }
             }
             Action::Release | Action::Discard if self.keeps_copy => {

@@ -25,6 +25,7 @@ use tracing::warn;
 use super::Protector;
 use super::recover::write_private;
 use super::revisions::trials_begun;
+use crate::activity::Request;
 use crate::context::SiteContext;
 use crate::handoff::Expected;
 use crate::keeper::{Next, Outcome, Retry, changes};
@@ -102,7 +103,7 @@ impl Protector {
                 && saved.get(id) != Some(&state.revision(id))
                 && state.home(id).is_some_and(|home| home.site == self.context.me)
                 && state.fleet_of(id).is_none()
-                && trials_begun(&state, id).is_some()
+                && self.context.allows_at(&state, id, Request::CopyToStandby)
                 && state.recovery(&state.leader(id)).is_none()
         };
         let outdated: Vec<_> = state.revised_containers().filter(is_outdated).collect();

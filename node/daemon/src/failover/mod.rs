@@ -47,6 +47,7 @@ use tokio::sync::{mpsc, watch};
 use tracing::{info, warn};
 use turns::Turns;
 
+use super::activity::Request;
 use super::context::SiteContext;
 use super::handoff::ImageTransfers;
 use super::loop_core::{Fatal, LoopCore, LoopHandle};
@@ -78,7 +79,6 @@ pub(super) struct FailoverHost {
 pub(super) struct Protector {
     pub context: Arc<SiteContext>,
     pub event_loop: LoopHandle<FailoverHost>,
-    runtime: Arc<dyn ProtectionOps>,
     images: ImageTransfers,
     stays_stopped: StaysStopped,
     /// The lease installed in each container's fence, with its ownership epoch.
@@ -110,7 +110,6 @@ impl FailoverHost {
     pub fn start(
         context: Arc<SiteContext>,
         event_loop: LoopHandle<Self>,
-        runtime: Arc<dyn ProtectionOps>,
         images: ImageTransfers,
         stays_stopped: StaysStopped,
     ) -> (Self, Failover) {
@@ -135,7 +134,6 @@ impl FailoverHost {
         let protector = Arc::new(Protector {
             context,
             event_loop,
-            runtime,
             images,
             stays_stopped,
             leases,
@@ -195,10 +193,14 @@ impl Protector {
             let done = match job {
                 FenceJob::Renew(epoch, lease) => {
                     let until = deadline::for_kernel(lease.until);
-                    self.runtime.fence(container, until).await.map(|()| self.note_lease(container, epoch, lease))
+                    self.context
+                        .runtime
+                        .fence(container, until)
+                        .await
+                        .map(|()| self.note_lease(container, epoch, lease))
                 }
-                FenceJob::Suspend => self.runtime.suspend(container).await,
-                FenceJob::Remove(present) => self.runtime.unfence(container, present).await.map(|is_gone| {
+                FenceJob::Suspend => self.context.runtime.suspend(container).await,
+                FenceJob::Remove(present) => self.context.runtime.unfence(container, present).await.map(|is_gone| {
                     self.event_loop.tell(move |failover, _| failover.fenced.retain(|id| !is_gone || *id != container));
                 }),
             };
@@ -344,7 +346,7 @@ impl FailoverHost {
             leases.retain(|id, _| is_protected(id));
             false
         });
-        let is_copied = |id: &ContainerId| is_ours(id) && state.member_on_trial(id).is_none();
+        let is_copied = |id: &ContainerId| is_ours(id) && core.allows(id, Request::CopyToStandby);
         self.protector.end_sessions(|id| state.standby(id).filter(|_| is_copied(id)).map(|standby| standby.term));
         self.freshness.retain(is_protected);
         for id in take_if(&mut self.stores, |id| !state.keeps_checkpoint(&me, id) && !is_activating(id)) {

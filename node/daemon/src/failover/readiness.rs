@@ -20,6 +20,7 @@ use godwit_containers::disk::free_bytes;
 use godwit_containers::migration::footprint::Footprint;
 use godwit_containers::migration::saved::Unpacked;
 use godwit_containers::traits::ImageOps;
+use godwit_containers::traits::ProtectionOps;
 use godwit_containers::{Port, Spec};
 use godwit_pack::{Head, Store};
 use godwit_protocol::attributes::{Attributes, Tag};
@@ -116,7 +117,7 @@ impl Protector {
 
     /// Whether no container, standby or program at this site has a port.
     pub async fn is_port_free(&self, port: Port) -> bool {
-        self.runtime.check_ports(ContainerId(rand::random()), vec![port]).await.is_ok()
+        self.context.runtime.check_ports(ContainerId(rand::random()), vec![port]).await.is_ok()
     }
 
     fn is_owner(&self, container: &ContainerId) -> bool {
@@ -125,7 +126,9 @@ impl Protector {
 
     /// The attributes of a standby auction for a local container; none if the engine does not answer.
     pub(super) async fn needs_of(&self, container: ContainerId) -> Attributes {
-        match try_join_all(self.members(&container).into_iter().map(|member| self.runtime.measure(member))).await {
+        match try_join_all(self.members(&container).into_iter().map(|member| self.context.runtime.measure(member)))
+            .await
+        {
             Ok(found) => {
                 let images: BTreeMap<_, _> = found.iter().map(|one| (one.spec.image.id, one.image)).collect();
                 Attributes::default().with(&StandbyNeeds {
@@ -154,7 +157,7 @@ impl Protector {
             has_image &= self.context.runtime.image_present(id).await.map_err(cause)?;
             is_held &= self.held_image(container, id).is_at_site();
         }
-        self.runtime.check_ports(container, ports.into_inner()).await.map_err(cause)?;
+        self.context.runtime.check_ports(container, ports.into_inner()).await.map_err(cause)?;
         let to_hold = if is_held { 0 } else { image.0 };
         let store = files.0.saturating_add(memory.0).saturating_add(to_hold);
         self.check_disks(container, layout_bytes(files.0, image.0, has_image), store).await
@@ -176,7 +179,7 @@ impl Protector {
         if let Some(guest) = self.context.disk.guest_at(home.as_ref()) {
             guest.admit(store).await.map_err(|refusal| refusal.error)?;
         }
-        let engine: Vec<PathBuf> = self.runtime.storage().await.map_err(cause)?;
+        let engine: Vec<PathBuf> = self.context.runtime.storage().await.map_err(cause)?;
         let promised = self.readiness.room().clone();
         let others = promised.iter().filter(|(other, _)| **other != container && !self.is_owner(other));
         let needed = others.fold(layout.saturating_add(MARGIN), |sum, (_, bytes)| sum.saturating_add(*bytes));
@@ -253,7 +256,7 @@ impl Protector {
             );
             ports.extend(deploy.local_ports());
         }
-        let reserved = self.runtime.reserve_ports(container, ports).await.map_err(cause);
+        let reserved = self.context.runtime.reserve_ports(container, ports).await.map_err(cause);
         let (mut layout, mut counted) = (files_bytes, BTreeSet::new());
         for held in &images {
             self.hold_image(held).await?;
@@ -273,7 +276,7 @@ impl Protector {
         self.event_loop.tell(move |failover, _| failover.note_unready(container, None));
         // The error is ignored: without an engine nothing was reserved.
         for member in self.members(&container) {
-            drop(self.runtime.release_standby(member).await);
+            drop(self.context.runtime.release_standby(member).await);
         }
     }
 
@@ -283,7 +286,7 @@ impl Protector {
         if !held.is_held() {
             self.obtain_exactly(&checkpoint.spec.image).await?;
         }
-        self.runtime.expect_takeover(checkpoint.spec.deploy.container, held.directory()).await.map_err(cause)
+        self.context.runtime.expect_takeover(checkpoint.spec.deploy.container, held.directory()).await.map_err(cause)
     }
 
     /// Pulls an image that the engine lacks. Dumped processes map its files and the ledger names it, so its id must match.
@@ -302,7 +305,7 @@ impl Protector {
         for container in Markers(self.context.config.data_dir.join(STANDBY)).all() {
             tokio::spawn(Arc::clone(self).recheck(container));
         }
-        let (runtime, state) = (Arc::clone(&self.runtime), self.context.config.data_dir.join(ENGINE));
+        let (runtime, state) = (Arc::clone(&self.context.runtime), self.context.config.data_dir.join(ENGINE));
         tokio::spawn(async move {
             loop {
                 if !taken_ports(&state).is_empty()

@@ -14,6 +14,7 @@ use futures::future::try_join_all;
 use godwit_config::storage::layout::{ACTIVATED, STANDBY};
 use godwit_config::storage::markers::Markers;
 use godwit_containers::migration::saved::Unpacked;
+use godwit_containers::traits::ProtectionOps;
 use godwit_containers::traits::{LifecycleOps, MigrationOps, StateOps};
 use godwit_containers::{Error, ErrorKind, Spec, State};
 use godwit_file::WriteOptions;
@@ -31,7 +32,7 @@ use tracing::{info, warn};
 use super::readiness::LACKS_MEMBER;
 use super::revisions::restoration;
 use super::{FailoverHost, Protector, home_spec};
-use crate::activity::StartCause;
+use crate::activity::{Activity, Request, StartCause};
 use crate::admission::Way;
 use crate::handoff::Arrival;
 use crate::loop_core::{LoopCore, Step};
@@ -200,7 +201,7 @@ impl Protector {
                 let leader = members[0];
                 let decide = move |failover: &mut FailoverHost, core: &mut LoopCore| {
                     let are_copies_stale = failover.freshness.is_stale(&leader);
-                    if core.context.ended().has(&container) && !core.context.stopped().has(&container) {
+                    if core.has(&container, Activity::Revival) {
                         core.enqueue_failover(Input::Rebooted { container: leader, are_copies_stale });
                     }
                 };
@@ -295,7 +296,7 @@ impl Protector {
         let (runtime, mut has_started, mut failure) = (&self.context.runtime, false, None);
         for &container in members {
             let is_between_runs = self.context.runtime.job_logs().get(container).is_some_and(|log| !log.is_open());
-            if is_between_runs || members.len() > 1 && self.context.stopped().has(&container) {
+            if is_between_runs || members.len() > 1 && !self.context.allows(&container, Request::AutoStart) {
                 continue;
             }
             match runtime.start(container).await {
@@ -390,10 +391,10 @@ impl Protector {
             }
         }
         if allowed.is_stopped {
-            self.runtime.recover_stopped(checkpoint).await.map_err(|error| Setback::certain(error.cause))?;
+            self.context.runtime.recover_stopped(checkpoint).await.map_err(|error| Setback::certain(error.cause))?;
             return Ok(RecoveryOutcome::Stopped);
         }
-        let recover = |with_memory| self.runtime.recover(Arc::clone(&checkpoint), address, with_memory);
+        let recover = |with_memory| self.context.runtime.recover(Arc::clone(&checkpoint), address, with_memory);
         let mut reason = ONLY_FILES.to_owned();
         if checkpoint.is_resumable() {
             self.begin_attempt(container, None)?;

@@ -10,11 +10,9 @@ use godwit_protocol::record::revision::RevisionChange;
 use super::Protector;
 use crate::handoff::Arrival;
 
-/// A count that rises with each trial in a container's group; none while one is open.
-pub(super) fn trials_begun(state: &State, id: &ContainerId) -> Option<u64> {
-    let of_member =
-        |member: &ContainerId| state.trial(member).is_none().then(|| u64::from(state.last_revision(member)));
-    state.group_members(id).iter().map(of_member).sum()
+/// A count that rises with each trial in a container's group.
+pub(super) fn trials_begun(state: &State, id: &ContainerId) -> u64 {
+    state.group_members(id).iter().map(|member| u64::from(state.last_revision(member))).sum()
 }
 
 /// The record that puts a copy's revision in force, unless it is in force.

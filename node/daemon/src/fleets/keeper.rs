@@ -22,6 +22,7 @@ use tracing::{debug, warn};
 
 use super::turns::OwnTurn;
 use super::{Commands, Setback};
+use crate::activity::Request;
 use crate::keeper::{Backoffs, Next, Outcome, Retry, Tasks, changes};
 use crate::lifecycle::{Destination, Loss};
 use crate::loop_core::LoopCore;
@@ -217,7 +218,7 @@ impl Commands {
     }
 
     async fn start_member(&self, fleet: &Fleet, member: ContainerId) -> Result<(), Setback> {
-        if self.context.stopped().has(&member)
+        if !self.context.allows(&member, Request::AutoStart)
             && !matches!(self.context.runtime.state(member).await, Ok(State::Running))
         {
             let is_behind = self.context.ledger.borrow().fleet_revision(&member) != Some(fleet.rollout.target);
@@ -312,11 +313,11 @@ impl LocalView for Site<'_> {
     }
 
     fn has_stopped(&self, container: &ContainerId) -> bool {
-        self.core.context.stopped().has(container)
+        !self.core.allows(container, Request::AutoStart)
     }
 
     fn is_asleep(&self, container: &ContainerId) -> bool {
-        self.core.context.sleepers().of(container).is_some()
+        !self.core.allows(container, Request::FleetUpdate)
     }
 
     fn served_clients(&self) -> Vec<godwit_protocol::ClientId> {

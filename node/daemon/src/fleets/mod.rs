@@ -30,8 +30,6 @@ pub(crate) struct FleetMemory {
     fetching: Mutex<BTreeMap<ImageId, std::sync::Arc<tokio::sync::Mutex<()>>>>,
     /// The words of each fleet's last failure here.
     failures: Mutex<BTreeMap<FleetId, Vec<String>>>,
-    /// Held while a restore exchanges a member's volumes, so that its slot stays empty.
-    pub restoring: tokio::sync::Mutex<()>,
 }
 
 /// The reason why this site cannot do a duty now.

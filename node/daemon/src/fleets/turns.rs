@@ -24,6 +24,8 @@ use crate::activity::Request;
 use crate::updates::Failure;
 use crate::updates::attributes::refused;
 
+const REFILL_POLL: Duration = Duration::from_millis(100);
+
 /// One turn of this site.
 pub(super) struct OwnTurn {
     pub site: Arc<Commands>,
@@ -44,7 +46,10 @@ impl OwnTurn {
     }
 
     pub async fn fill(&self) -> Result<(), Setback> {
-        drop(self.site.fleets.restoring.lock().await);
+        // The ledger has forgotten the slots of removed members, so any of their claims counts.
+        while !self.site.context.claims.hindering(Request::Refill).is_empty() {
+            tokio::time::sleep(REFILL_POLL).await;
+        }
         let (spec, way, image) = tokio::select! {
             prepared = self.site.prepare_fleet(&self.fleet, self.revision) => prepared?,
             () = self.outdated() => return Ok(()),
@@ -110,7 +115,8 @@ impl OwnTurn {
         self.fleet.policy().starts_first
             && start_first_obstacle(new).is_none()
             && old.is_ok_and(|old| old.volumes.is_empty() && old.options.named_volumes.is_empty())
-            && !(is_protected || context.is_stopped(&member))
+            && !is_protected
+            && context.allows(&member, Request::AutoStart)
     }
 
     pub async fn judge(&self, member: ContainerId) -> Result<(), Setback> {
@@ -119,7 +125,9 @@ impl OwnTurn {
         let Deploy { on_site_loss, checkpoint_every_ms, options, .. } = &spec.deploy;
         let updates = fleet.turns.get(slot).is_some_and(|turn| !turn.fills);
         let watch = async {
-            if options.host.schedule.is_some() || site.context.is_stopped(&member) && fleet.newcomer(slot).is_none() {
+            if options.host.schedule.is_some()
+                || !site.context.allows(&member, Request::AutoStart) && fleet.newcomer(slot).is_none()
+            {
                 return Ok(());
             }
             // An update in place has had its trial.

@@ -21,6 +21,7 @@ impl Host {
     pub(super) fn handle_net_event(&mut self, event: NetEvent) {
         match event {
             NetEvent::Connected(site) => {
+                self.context.connections.send_replace(());
                 self.subscriptions.connected(site);
                 self.probes.connected(site);
                 self.context.mesh_clock.connected(&site);
@@ -28,6 +29,7 @@ impl Host {
                 self.core.queue.push_back(Step::Replica(replica::Input::Connected(site)));
             }
             NetEvent::Disconnected(site) => {
+                self.context.connections.send_replace(());
                 self.subscriptions.disconnected(site);
                 if self.core.ledger.state().neighbourhood_bound().is_none() {
                     self.core.site.repeat_news();

@@ -89,7 +89,7 @@ impl Endings {
         let is_judged = known.is_some() && (ordered.is_none() || ordered == known);
         // A handoff stops a stateless container, and never for lack of memory.
         let may_be_moving = !core.allows(&container, Request::Access) && !details.was_oom_killed;
-        if is_judged || may_be_moving || !core.site.is_awake() || core.has(&container, Activity::Update) {
+        if is_judged || may_be_moving || !core.allows(&container, Request::RecordExit) {
             return;
         }
         self.kernel.refresh();

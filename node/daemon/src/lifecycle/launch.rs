@@ -5,7 +5,7 @@ use godwit_containers::Error;
 use godwit_protocol::ContainerId;
 
 use super::Lifecycle;
-use crate::activity::{Claim, StartCause};
+use crate::activity::{Claim, NewRun, StartCause};
 use crate::loop_core::LoopCore;
 
 impl Lifecycle {
@@ -32,8 +32,7 @@ impl Lifecycle {
                 }
                 let _starts = this.protector.open_gate(cause, &members, isolation.as_ref()).await?;
                 let started = run.await;
-                // After a failed restore of the memory, the members get a fresh start.
-                if steps.begins_run && (started.is_ok() || matches!(cause, StartCause::Fresh)) {
+                if steps.begins_run == NewRun::Always || steps.begins_run == NewRun::OnSuccess && started.is_ok() {
                     members.iter().for_each(|id| this.note_start(*id, &started));
                 }
                 started

@@ -144,7 +144,7 @@ impl Lifecycle {
     fn is_due(&self, state: &State, sleep: &Sleep) -> bool {
         let has_run_due = |id: ContainerId| {
             is_job(state, &id)
-                && !self.context.is_stopped(&id)
+                && self.context.allows_at(state, &id, Request::AutoStart)
                 && self.job_logs().get(id).is_some_and(|log| log.is_due(now()))
         };
         let has_task = |activity| sleep.members.iter().any(|its| self.context.claims.has(&its.container, activity));

@@ -104,7 +104,7 @@ impl Lifecycle {
                     refusal_of(claim.stop().await)?;
                 }
                 step(&claim, UpdateStep::Undo).await?;
-                if !intent.revives || this.context.stopped().has(&container) {
+                if !intent.revives || !this.context.allows(&container, Request::AutoStart) {
                     return Ok(None);
                 }
                 let refusal = refusal_of(starting.await)?;

@@ -195,8 +195,8 @@ impl Lifecycle {
         info!(%container, number, "update: the new revision is installed");
 
         let was_running = before == State::Running;
-        let has_crashed =
-            matches!(before, State::Ended { code } if code != 0 || repeats) && !self.context.is_stopped(&container);
+        let has_crashed = matches!(before, State::Ended { code } if code != 0 || repeats)
+            && self.context.allows(&container, Request::AutoStart);
         if is_job {
             info!(%container, number, "update: the job has no trial, and waits for its next time");
         } else if restarts && (was_running || has_crashed || trial.start) {

@@ -21,6 +21,7 @@ use tokio::time::{sleep, timeout};
 use tracing::debug;
 
 use super::Volumes;
+use crate::activity::Request;
 use crate::keeper::{Next, Retry, changes};
 use crate::lifecycle::adoption::{place_arrival, report_aside};
 use crate::loop_core::LoopCore;
@@ -116,8 +117,8 @@ impl Volumes {
         }
         // Its files may be between the engine and the store.
         if users.iter().any(|user| state.container(user).is_some_and(|known| known.owner == me)) {
-            return (has_tombstone && users.iter().all(|user| state.trial(user).is_none()))
-                .then_some(Chore::ClearTombstone);
+            let may_tend = |user| self.context.allows_at(state, user, Request::TendVolume);
+            return (has_tombstone && users.iter().all(may_tend)).then_some(Chore::ClearTombstone);
         }
         match (kept.map(|kept| kept.status), store.has(id)) {
             (Some(VolumeStatus::Yielded(_)), _) => Some(Chore::Abort),
