@@ -138,7 +138,7 @@ pub async fn act(api: &ApiClient, name: &str, action: &str, out: Out) -> Result<
         return api.act(reqwest::Method::POST, &["v1", "containers", name, action], &[]).await;
     };
     if action != "stop" {
-        fleets::start_members(api, &fleet, action == "start").await?;
+        fleets::start_members(api, &fleet, action == "start", out).await?;
     }
     let request =
         ChangeFleet { stopped: Some(action == "stop"), restart: action == "restart", ..ChangeFleet::default() };

@@ -75,15 +75,17 @@ pub async fn change(
 }
 
 /// Starts the members that were stopped one by one, or have exited. `with_jobs` also gives each job a run.
-pub async fn start_members(api: &ApiClient, fleet: &FleetView, with_jobs: bool) -> Result<(), ApiError> {
+pub async fn start_members(api: &ApiClient, fleet: &FleetView, with_jobs: bool, out: Out) -> Result<(), ApiError> {
     let idle = if with_jobs && fleet.schedule.is_some() { SlotState::Ready } else { SlotState::Stopped };
     for slot in fleet.slots.iter().filter(|_| fleet.state != FleetState::Stopped) {
         let is_down = slot.state == SlotState::Failed && slot.revision == Some(fleet.revision) && !slot.serves;
         let Some(container) = slot.container.filter(|_| slot.state == idle || is_down) else { continue };
-        let started = api.act(Method::POST, &["v1", "containers", &container.to_string(), "start"], &[]).await;
-        // A failed member may be running, unhealthy or between two crashes. Its slot shows the failure in any case.
-        if !is_down {
-            started?;
+        match api.act(Method::POST, &["v1", "containers", &container.to_string(), "start"], &[]).await {
+            // A failed member may be running, unhealthy or between two crashes. Its slot shows the failure in any case.
+            Err(error) if is_down => {
+                out.remark(&format!("the failed member {} was not started: {error}", container.short()))
+            }
+            started => started?,
         }
     }
     Ok(())

@@ -307,7 +307,7 @@ impl Step<'_> {
     ) -> Result<Option<CliError>, CliError> {
         let fleet = self.fleet.get_or_insert_default();
         let asked = fleets::change(api, fleet.old.as_ref(), request, out).await?;
-        fleets::start_members(api, &asked.fleet, false).await?;
+        fleets::start_members(api, &asked.fleet, false, out).await?;
         let wait = Wait {
             until_kept: flags.no_wait && !self.is_awaited && fleet.replaced.is_empty(),
             stall: flags.timeout.max(TIMEOUT),
