@@ -49,7 +49,7 @@ impl Activity {
             Self::Update | Self::Trial => (
                 "is being updated or restarted",
                 "the end of its update",
-                "wait for that; while `godwit ps` shows an update, `godwit rollback NAME` cancels it",
+                "wait for that; while `godwit ps` shows a new revision, `godwit rollback NAME` cancels it",
             ),
             Self::StartFirst => (
                 "is being updated start-first",
