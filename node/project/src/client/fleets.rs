@@ -78,11 +78,13 @@ pub async fn change(
 pub async fn start_members(api: &ApiClient, fleet: &FleetView, with_jobs: bool, out: Out) -> Result<(), ApiError> {
     let idle = if with_jobs && fleet.schedule.is_some() { SlotState::Ready } else { SlotState::Stopped };
     for slot in fleet.slots.iter().filter(|_| fleet.state != FleetState::Stopped) {
-        let is_down = slot.state == SlotState::Failed && slot.revision == Some(fleet.revision) && !slot.serves;
-        let Some(container) = slot.container.filter(|_| slot.state == idle || is_down) else { continue };
+        // For a second after its exit a member may still show as serving, so only the start itself tells whether it runs.
+        let has_failed = slot.state == SlotState::Failed && slot.revision == Some(fleet.revision);
+        let Some(container) = slot.container.filter(|_| slot.state == idle || has_failed) else { continue };
         match api.act(Method::POST, &["v1", "containers", &container.to_string(), "start"], &[]).await {
             // A failed member may be running, unhealthy or between two crashes. Its slot shows the failure in any case.
-            Err(error) if is_down => {
+            Err(_) if has_failed && slot.serves => {}
+            Err(error) if has_failed => {
                 out.remark(&format!("the failed member {} was not started: {error}", container.short()))
             }
             started => started?,
