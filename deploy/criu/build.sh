@@ -25,10 +25,7 @@ if [[ ! -x $program ]]; then
   tree=$cache/tree
   criu_fetch "$cache"
   criu_unpack "$cache" "$tree"
-  # The soname of libnet differs between this machine and the lab's sites, so it is linked statically.
-  mkdir "$tree/static"
-  ln -s "$(cc -print-file-name=libnet.a)" "$tree/static/"
-  criu_make "$tree" USERCFLAGS="-g0 -L$tree/static" criu cuda_plugin
+  criu_make "$tree" criu cuda_plugin
   install -D -m 644 -t "${program%/*}" "$tree/plugins/cuda/cuda_plugin.so"
   install -D --strip "$tree/criu/criu" "$program.new"
   mv "$program.new" "$program"

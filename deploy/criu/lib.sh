@@ -7,7 +7,12 @@ CRIU_ARCHIVE=criu_$CRIU_VERSION.orig.tar.xz
 CRIU_SHA256=29ec0ee09e296479fe7048c80980e8ef1d0684d0b0204c2b101dfea19f6725b9
 
 # Sites announce this level. Raise it, with `Terms::NEWEST`, when a release changes what the images may hold, or what can be dumped.
-CRIU_PATCH_LEVEL=3
+CRIU_PATCH_LEVEL=4
+
+# The Debian packages that a build needs for the building machine, and for the machine that will run CRIU.
+# shellcheck disable=SC2034 # for the callers
+CRIU_TOOLS=(build-essential pkgconf protobuf-c-compiler protobuf-compiler libprotobuf-dev xz-utils) \
+  CRIU_LIBRARIES=(libbsd-dev libcap-dev libnet1-dev libnftables-dev libnl-3-dev libprotobuf-c-dev libselinux1-dev uuid-dev)
 
 CRIU_HOME=$(realpath -- "$(dirname -- "${BASH_SOURCE[0]}")")
 
@@ -38,8 +43,16 @@ criu_unpack() {
   done
 }
 
-# criu_make TREE ARGUMENT...: without GnuTLS, whose package has another name on each system. Only CRIU's page server uses it.
+# criu_make TREE ARGUMENT...: leaves out GnuTLS and links libnet statically, because their packages have another name on each system.
+# Only CRIU's page server uses GnuTLS.
 criu_make() {
-  make -C "$1" -j "$(nproc)" NO_GNUTLS=1 GITID="godwit-$CRIU_PATCH_LEVEL" "${@:2}" >"$1/log" 2>&1 ||
+  mkdir -p "$1/libnet"
+  ln -sf "$("${CROSS_COMPILE:-}gcc" -print-file-name=libnet.a)" "$1/libnet/"
+  make -C "$1" -j "$(nproc)" NO_GNUTLS=1 GITID="godwit-$CRIU_PATCH_LEVEL" USERCFLAGS="-g0 -L$1/libnet" "${@:2}" >"$1/log" 2>&1 ||
     die "CRIU does not compile: $(tail -n 20 "$1/log")"
+}
+
+# criu_make_for MACHINE TREE ARGUMENT...: compiles for x86_64 or aarch64, with Debian's compiler and libraries for that machine.
+criu_make_for() {
+  CROSS_COMPILE=$1-linux-gnu- PKG_CONFIG_PATH=/usr/lib/$1-linux-gnu/pkgconfig criu_make "$2" ARCH="${1/x86_64/x86}" "${@:3}"
 }
