@@ -3,8 +3,8 @@
 #
 #   deploy/package.sh [--arch amd64|arm64]
 #
-# Everything is compiled in a Debian 12 root file system, so the result runs on Debian 12 and 13 and on Ubuntu 22.04 and
-# 24.04 whatever the host is. That root and the compiled dependencies stay in $GODWIT_CACHE (default
+# Everything is compiled in a Debian 12 root file system, so the result runs on Debian from 12 and on Ubuntu from 22.04,
+# whatever the host is. That root and the compiled dependencies stay in $GODWIT_CACHE (default
 # /var/cache/godwit-build). The host needs debootstrap, debian-archive-keyring, curl, and cargo to download the crates.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -22,9 +22,8 @@ die() {
 . deploy/criu/lib.sh
 
 # Debian 12's security archive has a current Rust, for every architecture, as rustc-web.
-TOOLS=(build-essential clang libclang-dev pkgconf rustc-web cargo-web protobuf-c-compiler protobuf-compiler libprotobuf-dev xz-utils)
-LIBRARIES=(libstd-rust-web-dev libstdc++-12-dev libbsd-dev libcap-dev libnet1-dev libnftables-dev libnl-3-dev libprotobuf-c-dev
-  libselinux1-dev uuid-dev)
+TOOLS=("${CRIU_TOOLS[@]}" clang libclang-dev rustc-web cargo-web)
+LIBRARIES=("${CRIU_LIBRARIES[@]}" libstd-rust-web-dev libstdc++-12-dev)
 
 main() {
   host=$(dpkg --print-architecture) || die "dpkg is missing: build on Debian or Ubuntu"

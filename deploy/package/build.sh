@@ -41,8 +41,7 @@ build_criu() {
   [[ ! -e $criu/built ]] || return 0
   say "building CRIU $CRIU_VERSION for $arch"
   criu_unpack /work "$criu"
-  # CRIU asks pkg-config for its libraries, which must be those of the target.
-  PKG_CONFIG_PATH=/usr/lib/$machine-linux-gnu/pkgconfig criu_make "$criu" ARCH="${machine/x86_64/x86}" CROSS_COMPILE="$tools" PLUGINDIR=/usr/lib/godwit/criu-plugins criu cuda_plugin
+  criu_make_for "$machine" "$criu" PLUGINDIR=/usr/lib/godwit/criu-plugins criu cuda_plugin
   touch "$criu/built"
 }
 
@@ -70,6 +69,7 @@ install_into() {
   install -D "${strip[@]}" -t "$to/bin" "$programs"/{godwit,godwit-runtime}
   install -D "${strip[@]}" -t "$to/lib/godwit" "$criu/criu/criu"
   install -D "${strip[@]}" -m 644 -t "$to/lib/godwit/criu-plugins" "$criu/plugins/cuda/cuda_plugin.so"
+  install /src/deploy/diag-modules.sh "$to/lib/godwit/diag-modules"
 
   install -D -m 644 -t "$to/lib/systemd/system" /src/deploy/{godwit,godwit-forwarding}.service
   install -D -m 644 /src/deploy/godwit-networkd.conf "$to/lib/systemd/networkd.conf.d/godwit.conf"
@@ -90,6 +90,7 @@ install_into() {
   (cd /src && find docs -name '*.md' -exec install -D -m 644 {} "$docs/{}" \;)
   install -D -m 644 -t "$docs/criu-patches" /src/deploy/criu/patches/*.patch
   install -m 644 "$criu/COPYING" "$docs/LICENSE.criu"
+  install -m 644 /usr/share/doc/libnet1-dev/copyright "$docs/LICENSE.libnet"
   sed "s/@CRIU_VERSION@/$CRIU_VERSION/g; s/@CRIU_SHA256@/$CRIU_SHA256/" /src/deploy/package/copyright >"$docs/copyright"
 }
 
