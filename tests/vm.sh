@@ -1,13 +1,16 @@
 #!/usr/bin/env bash
-# Installs the package on two stock guests under QEMU and moves redis there and back. Run it as root.
+# Installs the package on two stock guests under QEMU and moves redis between them. Run it as root.
 #
-#   tests/vm.sh [--keep] [--kubernetes] [GUEST...]     default: debian13 debian12
-#   tests/vm.sh --quotas                               only the tests of project quotas, on Debian's kernel
+#   tests/vm.sh [--keep] [--kubernetes] [--cpu1 MODEL] [--cpu2 MODEL] [NAME...]     default: debian13 debian12
+#   tests/vm.sh --criu [xsave|pauth|diag]...    small guests with only CRIU
+#   tests/vm.sh --quotas                        a small guest with the tests of project quotas
 #
-# GUEST is debian13, debian12, arm64 (Debian 13) or arm64-16k (Debian 13 with 16 KiB pages). The package is built first,
-# unless $GODWIT_DEB names one. The guests are emulated, on a bridge in a network namespace with no way out. Their disks are
-# cached in $GODWIT_CACHE (default /var/cache/godwit-build), and their logs go to target/vm/. --keep leaves the guests
-# running after a failure. --kubernetes makes each guest the node of a cluster, and moves a Pod; it needs micromamba.
+# NAME is a system: debian13, debian12, sid, arm64 (Debian 13) or arm64-16k (with 16 KiB pages). Or it is a pair of unlike guests:
+# kernels, processors, diag, or unlike for those three in one. --cpu1 and --cpu2 give a guest one of QEMU's CPU models. --keep leaves
+# the guests running after a failure. --kubernetes makes each guest the node of a cluster, and moves a Pod; it needs micromamba.
+#
+# The package is built first, unless $GODWIT_DEB names one. The guests are emulated, on a bridge in a network namespace with no way
+# out. Their disks are cached in $GODWIT_CACHE (default /var/cache/godwit-build), and their logs go to target/vm/.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 umask 022
@@ -20,6 +23,8 @@ die() {
 
 # shellcheck source=deploy/lib/debian.sh
 . deploy/lib/debian.sh
+# shellcheck source=deploy/criu/lib.sh
+. deploy/criu/lib.sh
 # shellcheck source=tests/vm/image.sh
 . tests/vm/image.sh
 # shellcheck source=tests/vm/guests.sh
@@ -28,30 +33,52 @@ die() {
 . tests/vm/checks.sh
 # shellcheck source=tests/vm/kubernetes.sh
 . tests/vm/kubernetes.sh
+# shellcheck source=tests/vm/unlike.sh
+. tests/vm/unlike.sh
+# shellcheck source=tests/vm/diag.sh
+. tests/vm/diag.sh
+# shellcheck source=tests/vm/initramfs.sh
+. tests/vm/initramfs.sh
+# shellcheck source=tests/vm/criu.sh
+. tests/vm/criu.sh
 # shellcheck source=tests/vm/quotas.sh
 . tests/vm/quotas.sh
 # shellcheck source=deploy/lib/cargo.sh
 . deploy/lib/cargo.sh
 
 cache=${GODWIT_CACHE:-/var/cache/godwit-build}/vm
-keep=no scenario=with_docker
+keep=no mode=docker chosen_cpus=()
 
-# choose GUEST: sets suite, arch, and kernel, which is Debian's name for the kernel's flavour.
+# choose NAME: sets the scenario, the disk and the guests. A disk has a suite, an arch, Debian's name for its kernel's flavour, and
+# the kernels of kernel_suites. Guest N has the CPU model cpus[N], and boots the kernel of the suite kernels[N].
 choose() {
+  scenario=with_docker suite=trixie arch=amd64 kernel=amd64 kernel_suites=(trixie bookworm) cpus=() kernels=()
   case $1 in
-    debian13) suite=trixie arch=amd64 kernel=amd64 ;;
-    debian12) suite=bookworm arch=amd64 kernel=amd64 ;;
-    arm64) suite=trixie arch=arm64 kernel=arm64 ;;
-    arm64-16k) suite=trixie arch=arm64 kernel=arm64-16k ;;
-    *) die "unknown guest $1 (try --help)" ;;
+    debian13) ;;
+    debian12) suite=bookworm kernel_suites=(bookworm) ;;
+    sid) scenario=only_moves suite=sid kernel_suites=(sid) ;;
+    arm64 | arm64-16k) arch=arm64 kernel=$1 kernel_suites=(trixie) cpus=([1]=cortex-a76 [2]=cortex-a76) ;;
+    kernels) scenario=redis_returns_to_the_older_kernel kernels[1]=bookworm ;;
+    processors) scenario=redis_stays_off_a_cpu_with_more_registers cpus[1]=Haswell ;;
+    diag) scenario=redis_moves_without_diag_modules ;;
+    unlike) scenario=all_differences kernels[1]=bookworm cpus=([1]=Haswell [2]=Haswell) ;;
+    *) die "unknown guests $1 (try --help)" ;;
   esac
+  [[ $mode != kubernetes ]] || scenario=a_pod_moves_between_clusters
+  local n
+  for n in 1 2; do cpus[n]=${chosen_cpus[n]:-${cpus[n]:-max}} kernels[n]=${kernels[n]:-$suite}; done
 }
 
-test_guest() {
-  choose "$1"
+# new_logs NAME: sets `logs` to an empty directory.
+new_logs() {
   logs=$PWD/target/vm/$1
   rm -rf "$logs"
   mkdir -p "$logs"
+}
+
+test_guests() {
+  choose "$1"
+  new_logs "$1"
   deb=${GODWIT_DEB:-$(deploy/package.sh --arch "$arch" | grep '/godwit_.*\.deb$')}
   make_image
   say "$1: booting"
@@ -59,12 +86,12 @@ test_guest() {
   install_package
   "$scenario" "$1"
   stop_guests
-  say "$1: passed"
 }
 
 with_docker() {
   lab_leaves_cgroups_as_they_were
   found_mesh
+  deploy_redis
   redis_moves_there_and_back
   upgrade_leaves_containers_running
   if [[ $1 == debian13 ]]; then
@@ -74,36 +101,56 @@ with_docker() {
   purge_leaves_nothing
 }
 
+only_moves() {
+  found_mesh_with_redis_image
+  deploy_redis
+  redis_moves_there_and_back
+}
+
 finish() {
   (($? != 0)) || return 0
   collect_logs
   if [[ $keep == yes ]]; then say "the guests keep running in the network namespace $NETNS"; else stop_guests; fi
 }
 
-guests=()
-for argument in "$@"; do
-  case $argument in
+names=()
+while (($#)); do
+  case $1 in
     --keep) keep=yes ;;
-    --kubernetes) scenario=a_pod_moves_between_clusters ;;
-    --quotas) scenario=test_quotas ;;
+    --kubernetes | --criu | --quotas) mode=${1#--} ;;
+    --cpu[12])
+      chosen_cpus[${1#--cpu}]=${2:?$1 takes a CPU model}
+      shift
+      ;;
     -h | --help)
-      sed -n '2,10s/^# \{0,1\}//p' "$0"
+      sed -n '2,13s/^# \{0,1\}//p' "$0"
       exit 0
       ;;
-    *) choose "$argument" && guests+=("$argument") ;;
+    *) names+=("$1") ;;
   esac
+  shift
 done
-((${#guests[@]})) || guests=(debian13 debian12)
+case $mode in
+  quotas) run=test_quotas names=(quotas) ;;
+  criu)
+    run=test_criu
+    ((${#names[@]})) || names=(xsave pauth diag)
+    for name in "${names[@]}"; do choose_criu_test "$name"; done
+    ;;
+  *)
+    run=test_guests
+    ((${#names[@]})) || names=(debian13 debian12)
+    for name in "${names[@]}"; do choose "$name"; done
+    ;;
+esac
 ((EUID == 0)) || die "run as root"
 tests/setup.sh
 mkdir -p "$cache"
 install_qemu
-if [[ $scenario == test_quotas ]]; then
-  logs=$PWD/target/vm/quotas
-  test_quotas
-  exit
-fi
-trap finish EXIT
+[[ $run != test_guests ]] || trap finish EXIT
 trap 'exit 1' INT TERM
-for guest in "${guests[@]}"; do test_guest "$guest"; done
-echo "vm: ${#guests[@]} passed, 0 failed"
+for name in "${names[@]}"; do
+  "$run" "$name"
+  say "$name: passed"
+done
+echo "vm: ${#names[@]} passed, 0 failed"

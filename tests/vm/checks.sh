@@ -1,4 +1,4 @@
-# shellcheck shell=bash disable=SC2154 # tests/vm.sh and image.sh set cache, logs, deb, image and kernel
+# shellcheck shell=bash disable=SC2154 # tests/vm.sh and image.sh set cache, logs, deb, image, arch and kernel
 # shellcheck disable=SC2016 # commands in single quotes are expanded in a guest
 # What tests/vm.sh does and checks in the guests, in the order in which it runs.
 
@@ -19,6 +19,9 @@ TRACES='find /etc /usr /var/lib /run /sys/fs/cgroup -iname "*godwit*" ! -path "/
   for family in -4 -6; do ip $family rule; ip $family route show table all | grep "proto 103" || true; done
   grep godwit /proc/mounts /sys/kernel/security/apparmor/profiles || true
   ps -eo comm= | grep -E "godwit|conmon|redis" || true'
+
+# freezes N: how often the site of guest N has frozen a container for a move.
+freezes() { on "$1" 'journalctl -u godwit --no-pager | grep -ac "begin.* action=Freeze" || true'; }
 
 # expect WHAT EXPECTED FOUND
 expect() { [[ $3 == "$2" ]] || die "$1: expected '$2', found '$3'"; }
@@ -48,6 +51,7 @@ install_in() {
   on "$1" 'DEBIAN_FRONTEND=noninteractive apt-get install -y -q --no-install-recommends ./debs/needed/*.deb ./godwit.deb
     systemctl restart systemd-networkd
     test -s /usr/share/man/man1/godwit-migrate.1.gz
+    test -x /usr/lib/godwit/diag-modules
     test -s /usr/share/bash-completion/completions/godwit
     ! command -v criu' >"$logs/g$1.install" 2>&1 || die "installing in g$1: $(tail -n 5 "$logs/g$1.install")"
 }
@@ -94,11 +98,33 @@ fill_redis() {
   for ((key = 0; key < KEYS; key++)); do expect "SET" +OK "$(ask 0 "SET key$key value$key")"; done
 }
 
-redis_moves_there_and_back() {
-  say "deploying redis"
-  on 1 'docker import redis.tar redis >/dev/null
-    godwit deploy --name redis --memory 128m --cpus 0.2 redis -- /usr/bin/redis-server --protected-mode no --save "" >/dev/null'
+# Both guests get the image beforehand, because copying it would take most of the first move.
+found_mesh_with_redis_image() {
+  both load_redis_image
+  found_mesh
+}
+
+load_redis_image() { guest_image redis:latest '["/usr/bin/redis-server"]' | on "$1" 'docker load >/dev/null'; }
+
+# guest_image NAME COMMAND_JSON: prints an image archive with redis.tar as its layer.
+guest_image() {
+  local at
+  at=$(mktemp -d -p "$cache/run")
+  jq -n --argjson command "$2" --arg sum "$(sha256sum <"$image/redis.tar")" --arg architecture "$arch" \
+    '{os: "linux", $architecture, config: {Cmd: $command}, rootfs: {type: "layers", diff_ids: ["sha256:" + $sum[:64]]}}' >"$at/config.json"
+  jq -n --arg name "$1" '[{RepoTags: [$name], Config: "config.json", Layers: ["redis.tar"]}]' >"$at/manifest.json"
+  tar -c -C "$at" manifest.json config.json -C "$image" redis.tar
+}
+
+# deploy_redis [OPTION...]: at g1, with keys and clients. The options are redis's.
+deploy_redis() {
+  say "deploying redis${*:+ $*}"
+  on 1 "docker image inspect redis >/dev/null 2>&1 || docker import redis.tar redis >/dev/null
+    godwit deploy --name redis --memory 128m --cpus 0.2 redis -- /usr/bin/redis-server --protected-mode no --save '' $* >/dev/null"
   fill_redis
+}
+
+redis_moves_there_and_back() {
   local from to
   for from in 1 2; do
     to=$((3 - from))
@@ -110,6 +136,7 @@ redis_moves_there_and_back() {
     # Pre-copied pages stay valid only if the source could track writes.
     on "$from" 'journalctl -u godwit --no-pager' | grep -a 'pre-copy finished.* valid=[1-9]' >>"$logs/moves" ||
       die "g$from did not track dirty pages"
+    (($(freezes "$from") > 0)) || die "the log of g$from does not show the freeze"
   done
   expect "rp_filter after udev" "0 0" \
     "$(on 1 'udevadm settle; echo $(cat /proc/sys/net/ipv4/conf/godwit-hold/rp_filter /proc/sys/net/ipv4/conf/godwit-tunnel/rp_filter)')"
@@ -122,6 +149,7 @@ connect_clients() {
   local n pipe request reply
   for ((n = 0; n < CLIENTS; n++)); do
     pipe=$cache/run/client$n
+    rm -f "$pipe".{in,out}
     mkfifo "$pipe".{in,out}
     exec {request}<>"$pipe.in" {reply}<>"$pipe.out"
     ip netns exec "$NETNS" bash -c 'exec 3<>"/dev/tcp/$0/6379"; cat <&3 >"$1.out" & exec cat "$1.in" >&3' "$address" "$pipe" &

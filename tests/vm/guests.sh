@@ -1,7 +1,10 @@
-# shellcheck shell=bash disable=SC2154 # tests/vm.sh and image.sh set cache, logs, image and arch
+# shellcheck shell=bash disable=SC2154 # tests/vm.sh and image.sh set cache, logs, image, arch, cpus and kernels
 # Starts, reaches and stops the two guests. Guest N is called gN and has the address 192.0.2.N; the host is 192.0.2.254.
 
 NETNS=godwit-vm
+
+# Page-table isolation, and the sampling of memory in new kernels, would take much of an emulated CPU.
+FAST_KERNEL='mitigations=off damon_stat.enabled=0'
 
 on_bridge() { ip netns exec "$NETNS" "$@"; }
 
@@ -49,29 +52,53 @@ start_guests() {
   ip netns add "$NETNS"
   on_bridge ip link add br0 address 52:54:00:00:00:fe up type bridge
   on_bridge ip address add 192.0.2.254/24 dev br0
+  both create_guest
   both boot
   both await_boot
 }
 
-boot() {
-  local disks=/vm/${image##*/} machine console
+# choose_machine CPU: sets `machine` to QEMU's command for $arch with this CPU model, and `console` to the serial port.
+choose_machine() {
   case $arch in
-    amd64) machine=(qemu-system-x86_64 -machine q35 -cpu max) console=ttyS0 ;;
-    arm64) machine=(qemu-system-aarch64 -machine virt -cpu cortex-a76) console=ttyAMA0 ;;
+    amd64) machine=(qemu-system-x86_64 -machine q35) console=ttyS0 ;;
+    arm64) machine=(qemu-system-aarch64 -machine virt) console=ttyAMA0 ;;
   esac
-  on_bridge ip tuntap add "tap$1" mode tap
-  on_bridge ip link set "tap$1" master br0 up
-  qemu qemu-img create -q -f qcow2 -F raw -b "$disks/disk.raw" "/vm/run/g$1.qcow2"
-  # With 1 GiB, /run is smaller than a checkpoint may be.
-  qemu "${machine[@]}" -accel tcg -smp 1 -m 1024 -nodefaults -display none -daemonize \
-    -kernel "$disks/vmlinuz" -initrd "$disks/initrd" \
-    -append "root=/dev/vda ro console=$console systemd.hostname=g$1" \
-    -drive "file=/vm/run/g$1.qcow2,if=none,id=disk,cache=unsafe" -device virtio-blk-pci,drive=disk -device virtio-rng-pci \
-    -netdev "tap,id=net,ifname=tap$1,script=no,downscript=no" -device "virtio-net-pci,netdev=net,romfile=,mac=52:54:00:00:00:0$1" \
-    -serial "file:/vm/run/g$1.console"
+  machine+=(-cpu "$1" -accel tcg -smp 1 -nodefaults -display none)
 }
 
-await_boot() { eventually "g$1 has booted" on "$1" 'systemctl is-active docker.service'; }
+create_guest() {
+  on_bridge ip tuntap add "tap$1" mode tap
+  on_bridge ip link set "tap$1" master br0 up
+  qemu qemu-img create -q -f qcow2 -F raw -b "/vm/${image##*/}/disk.raw" "/vm/run/g$1.qcow2"
+}
+
+boot() {
+  local disks=/vm/${image##*/} machine console
+  choose_machine "${cpus[$1]}"
+  # With 1 GiB, /run is smaller than a checkpoint may be.
+  qemu "${machine[@]}" -m 1024 -daemonize -pidfile "/vm/run/g$1.pid" \
+    -kernel "$disks/vmlinuz.${kernels[$1]}" -initrd "$disks/initrd.${kernels[$1]}" \
+    -append "root=/dev/vda ro $FAST_KERNEL console=$console systemd.hostname=g$1" \
+    -drive "file=/vm/run/g$1.qcow2,if=none,id=disk,cache=unsafe" -device virtio-blk-pci,drive=disk -device virtio-rng-pci \
+    -netdev "tap,id=net,ifname=tap$1,script=no,downscript=no" -device "virtio-net-pci,netdev=net,romfile=,mac=52:54:00:00:00:0$1" \
+    -serial "file:/vm/run/g$1.console" 2>"$logs/g$1.qemu" || die "QEMU does not start: $(tail -n 3 "$logs/g$1.qemu")"
+}
+
+await_boot() {
+  eventually "g$1 has booted" on "$1" 'systemctl is-active docker.service'
+  # shellcheck disable=SC2016 # expanded in the guest
+  say "g$1: CPU ${cpus[$1]}, Linux $(on "$1" 'echo $(uname -r) $(dpkg-query -W -f ", \${Package} \${Version}" systemd docker.io containerd runc)' | sed 's/ ,/,/')"
+}
+
+# change_cpu N MODEL: powers the guest off, and boots its disk with another CPU.
+change_cpu() {
+  say "rebooting g$1 with the CPU $2"
+  on "$1" 'systemctl poweroff' || true
+  eventually "g$1 is off" test ! -e "$cache/run/g$1.pid"
+  cpus[$1]=$2
+  boot "$1"
+  await_boot "$1"
+}
 
 collect_logs() {
   [[ -d $cache/run && -n ${logs:-} ]] || return 0

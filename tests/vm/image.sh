@@ -1,4 +1,4 @@
-# shellcheck shell=bash disable=SC2154 # tests/vm.sh sets cache, deb, logs, suite, arch and kernel
+# shellcheck shell=bash disable=SC2154 # tests/vm.sh sets cache, deb, logs, suite, arch, kernel and kernel_suites
 # Builds what tests/vm.sh boots: QEMU, a stock Debian with Docker, and what is copied into it later.
 
 # QEMU has a root file system of its own: on some hosts, installing it would replace other QEMU packages.
@@ -14,7 +14,8 @@ install_qemu() {
   mv "$root.new" "$root"
 }
 
-# Sets `image` to a directory with disk.raw, the kernel, redis.tar, and the .debs that the guests have no network to fetch.
+# Sets `image` to a directory with disk.raw, the kernels, redis.tar, and the .debs that the guests have no network to fetch.
+# The tree from which the disk was made stays in its directory `root`.
 make_image() {
   image=$cache/$suite-$kernel
   local needs recipe
@@ -31,6 +32,7 @@ make_image() {
     debian_root "$root" "$image/log" "" "$suite" "--arch=$arch"
     exec >>"$image/log" 2>&1
     install_system "$root"
+    install_kernels "$root"
     configure_system "$root"
     write_disk "$root"
     # shellcheck disable=SC2086 # a list of packages
@@ -38,7 +40,6 @@ make_image() {
     download "$root" conmon conmon
     download "$root" cni containernetworking-plugins
     pack_redis "$root"
-    rm -rf --one-file-system "$root"
   )
   echo "$recipe" >"$image/recipe"
 }
@@ -62,7 +63,23 @@ install_system() {
   root_apt "$1" update
   root_apt "$1" --no-install-recommends install "${packages[@]}"
   printf '%s\n' virtio_pci virtio_blk ext4 crc32c >>"$1/etc/initramfs-tools/modules"
-  root_apt "$1" --no-install-recommends install "linux-image-$kernel"
+}
+
+# Installs the kernel of each suite in kernel_suites, and copies it out as vmlinuz.SUITE and initrd.SUITE.
+install_kernels() {
+  local from list=$1/etc/apt/sources.list.d/kernel.list version
+  for from in "${kernel_suites[@]}"; do
+    if [[ $from != "$suite" ]]; then
+      echo "deb $(root_mirror "$1") $from main" >"$list"
+      root_apt "$1" update
+    fi
+    version=$(in_root "$1" apt-cache show "linux-image-$kernel/$from" | sed -n 's/^Depends:.* linux-image-\([^ ,]*\).*/\1/p' | tail -n 1)
+    root_apt "$1" --no-install-recommends install "linux-image-$version"
+    rm -f "$list"
+    cp "$1/boot/vmlinuz-$version" "$image/vmlinuz.$from"
+    cp "$1/boot/initrd.img-$version" "$image/initrd.$from"
+    echo "$version" >"$image/version.$from"
+  done
   root_apt "$1" clean
 }
 
@@ -83,8 +100,6 @@ configure_system() {
 }
 
 write_disk() {
-  cp "$1"/boot/vmlinuz-* "$image/vmlinuz"
-  cp "$1"/boot/initrd.img-* "$image/initrd"
   rm "$1/usr/sbin/policy-rc.d"
   : >"$1/etc/resolv.conf"
   mv "$1/var/lib/apt/lists" "$image/lists"

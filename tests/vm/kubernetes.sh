@@ -40,16 +40,6 @@ start_control_plane() {
     --set "clusterName=c$1" >/dev/null
 }
 
-# guest_image NAME COMMAND_JSON: prints an image archive with redis.tar as its layer.
-guest_image() {
-  local at
-  at=$(mktemp -d -p "$cache/run")
-  jq -n --argjson command "$2" --arg sum "$(sha256sum <"$image/redis.tar")" --arg architecture "$arch" \
-    '{os: "linux", $architecture, config: {Cmd: $command}, rootfs: {type: "layers", diff_ids: ["sha256:" + $sum[:64]]}}' >"$at/config.json"
-  jq -n --arg name "$1" '[{RepoTags: [$name], Config: "config.json", Layers: ["redis.tar"]}]' >"$at/manifest.json"
-  tar -c -C "$at" manifest.json config.json -C "$image" redis.tar
-}
-
 start_node() {
   on "$1" 'cat >/usr/local/bin/kubelet; chmod +x /usr/local/bin/kubelet' <"$programs/kubelet"
   on "$1" 'mkdir -p /etc/kubernetes /etc/cni/net.d; cat >/etc/kubernetes/admin.conf' <"$cache/run/c$1/admin.conf"
