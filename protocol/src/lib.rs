@@ -37,6 +37,8 @@ pub mod device;
 #[doc(hidden)]
 pub mod fleet;
 pub mod group;
+#[doc(hidden)]
+pub mod machine;
 pub mod neighbourhood;
 pub mod operator;
 pub mod parameters;

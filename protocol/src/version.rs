@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::attributes::{Attributes, Tag};
 use crate::bounded::{List, Text};
 use crate::id::SiteId;
+use crate::machine::{check_host, criu_series};
 use crate::record::bid::Reason;
 use crate::signed::Signable;
 
@@ -193,10 +194,12 @@ impl Capabilities {
         Attributes::default().with(&self.software).with(&self.streams).with(&self.host).with(&status)
     }
 
-    /// The attributes of the site's offers and bids.
+    /// The attributes of the site's offers and bids. They name the oldest CRIU that restores the site's images, because a bidder of an
+    /// earlier release compares its own version with that.
     #[must_use]
     pub fn for_handoff(&self) -> Attributes {
-        Attributes::default().with(&self.software).with(&self.streams.for_handoff()).with(&self.host)
+        let host = RestoreHost { criu: criu_series(self.host.criu), ..self.host };
+        Attributes::default().with(&self.software).with(&self.streams.for_handoff()).with(&host)
     }
 }
 
@@ -215,12 +218,6 @@ pub fn check_handoff(source: &Attributes, target: &Attributes, stateful: bool) -
     let Some((from, to)) = source.get::<RestoreHost>().zip(target.get::<RestoreHost>()).filter(|_| stateful) else {
         return Ok(());
     };
-    if from.cgroup != to.cgroup {
-        return decline(&format!("it has cgroup v{}, and the source has cgroup v{}", to.cgroup, from.cgroup));
-    }
-    if from.page_size != to.page_size {
-        let (to, from) = (to.page_size >> 10, from.page_size >> 10);
-        return decline(&format!("it has pages of {to} KiB, and the source has pages of {from} KiB"));
-    }
-    if to.criu < from.criu { Err(Reason::Criu) } else { Ok(()) }
+    check_host(Some((from.cgroup, from.page_size)), Some((to.cgroup, to.page_size)))?;
+    if to.criu < criu_series(from.criu) { Err(Reason::Criu) } else { Ok(()) }
 }

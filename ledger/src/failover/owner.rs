@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use godwit_protocol::bounded::List;
+use godwit_protocol::protection::Recovery;
 use godwit_protocol::record::failover::FailoverChange;
 use godwit_protocol::{ContainerId, Epoch, Millis, Time};
 
@@ -20,8 +21,8 @@ const NAMED: usize = 3;
 /// The longest wait before another auction.
 const AUCTION_WAIT_MAX: Millis = Millis(120_000);
 
-/// A standby that is silent or draining for the first of these times is replaced, and one that takes no checkpoint or is
-/// unready for the second.
+/// A standby that is silent, drains or has an unfit machine for the first of these times is replaced, and one that takes no
+/// checkpoint or is unready for the second.
 const REPLACE: Millis = Millis(3_000);
 const FAILING: Millis = Millis(15_000);
 
@@ -46,7 +47,7 @@ struct Owned {
     stored: Option<Height>,
     /// The earliest time of the next order, and whether the last one has failed.
     next: (Time, bool),
-    /// Since when the standby has been silent or draining, has taken no checkpoint, and has been unready.
+    /// Since when the standby has been silent, draining or unfit, has taken no checkpoint, and has been unready.
     unfit: Option<Time>,
     failing: Option<Time>,
     unready: Option<Time>,
@@ -151,7 +152,11 @@ impl Owned {
         {
             (self.order, self.failing, self.unready) = (None, None, None);
         }
-        let is_fit = standby.is_some_and(|standby| step.site.is_accepting(wall, &standby.site));
+        let recovery = protected.protection.recovery;
+        let is_fit = standby.is_some_and(|standby| {
+            step.site.is_accepting(wall, &standby.site)
+                && (recovery == Recovery::Restart || step.site.standby_misfit(&container, &standby.site).is_none())
+        });
         self.unfit = self.unfit.or(Some(now)).filter(|_| !is_fit);
         if let Some(auction) = protected.auction.as_ref().filter(|auction| !auction.bids.is_empty()) {
             if wall > auction.closes {
@@ -168,7 +173,7 @@ impl Owned {
         if !is_wanted || !may_seek || now < self.auctions.next {
             return;
         }
-        let Some((needs, mut able)) = step.site.standby_candidates(wall, &container) else { return };
+        let Some((needs, mut able)) = step.site.standby_candidates_for(wall, &container, recovery) else { return };
         able.retain(|site| {
             standby.is_none_or(|standby| standby.site != *site)
                 && step.state.is_eligible(site)

@@ -3,6 +3,7 @@
 use super::{Limits, cpu_features};
 use crate::capacity::{Capacity, Platform};
 use crate::container::Needs;
+use crate::machine::criu_series;
 use crate::record::bid::Reason;
 use crate::record::offer::Offer;
 use crate::units::{Bytes, MilliCpu};
@@ -16,7 +17,7 @@ pub fn fits(offer: &Offer, site: &Capacity, limits: &Limits) -> Result<(), Reaso
     has_room(site, offer.cpu, offer.memory, offer.gpu, limits)
 }
 
-/// Checks that a platform meets a container's needs.
+/// Checks that a platform meets the needs in an offer's body. A site also compares the register state and the way back.
 ///
 /// # Errors
 /// The first need that it misses.
@@ -24,15 +25,19 @@ pub fn restores(needs: &Needs, has: &Platform) -> Result<(), Reason> {
     if needs.architecture != has.architecture {
         return Err(Reason::Architecture);
     }
-    let mut needed =
-        needs.cpu_features.iter().filter(|flag| cpu_features::is_needed(needs.architecture.as_str(), flag.as_str()));
-    if let Some(missing) = needed.find(|flag| has.cpu_features.binary_search(flag).is_err()) {
-        return Err(Reason::CpuFeature(missing.clone()));
-    }
+    check_flags(needs, has, |_| true)?;
     if has.kernel < needs.kernel {
         return Err(Reason::Kernel);
     }
-    if has.criu < needs.criu { Err(Reason::Criu) } else { Ok(()) }
+    if has.criu < criu_series(needs.criu) { Err(Reason::Criu) } else { Ok(()) }
+}
+
+/// Checks that a platform has those needed flags of `/proc/cpuinfo` that `counts` accepts.
+pub(crate) fn check_flags(needs: &Needs, has: &Platform, counts: impl Fn(&str) -> bool) -> Result<(), Reason> {
+    let mut missing = needs.cpu_features.iter().filter(|flag| has.cpu_features.binary_search(flag).is_err());
+    missing
+        .find(|flag| cpu_features::is_needed(needs.architecture.as_str(), flag.as_str()) && counts(flag.as_str()))
+        .map_or(Ok(()), |flag| Err(Reason::CpuFeature(flag.clone())))
 }
 
 /// Whether a site takes containers, and one that needs so much without passing its limits.

@@ -33,6 +33,8 @@ pub(super) struct Stay {
     pub(super) in_batch: bool,
     /// The operator's `migrate` that awaits its offer asks for a restart.
     pub(super) is_restart_requested: bool,
+    /// That `migrate` tries sites with an older kernel too.
+    pub(super) is_forced: bool,
     /// The only site to which that `migrate` lets it go.
     pub(super) only_to: Option<SiteId>,
     /// A drain or an overload has failed to move the container with its memory, and its next offer allows a restart.

@@ -112,4 +112,5 @@ pub(super) struct LocalFacts {
     pub footprint: Option<Footprint>,
     pub dirty_rate: Option<Bytes>,
     pub moves: List<u16, MOVES>,
+    pub sockets: crate::machine::SocketKinds,
 }

@@ -193,7 +193,11 @@ impl Site {
         self.check_constraints(&open.source, &open.body.container)?;
         self.check_versions(open)?;
         self.check_layer_fits(open)?;
-        self.fits(&open.body, capacity)?;
+        self.check_architecture(&open.body, &capacity.platform)?;
+        if self.carries_processes(open) {
+            self.check_machine(open)?;
+        }
+        self.has_room(&open.body, capacity)?;
         self.check_guest_memory(&open.body.container, open.body.memory)?;
         self.admit(now, open, capacity)?;
         // Without the signal margin, the container would bounce between two similar sites while the best one is full.
@@ -213,10 +217,10 @@ impl Site {
         self.check_downtime(now, &profile, open, self.bid_devices(open, capacity)?.as_ref())
     }
 
-    /// As [`crate::policy::fits()`], for a container that may have images for several architectures.
-    pub(super) fn fits(&self, offer: &Offer, site: &Capacity) -> Result<(), Reason> {
-        self.check_platform(&offer.container, &offer.needs, &site.platform)?;
-        self.has_room(offer, site)
+    /// Checks that a peer's gossip shows a fitting machine and room for this site's offer.
+    pub(super) fn fits(&self, offer: &Offer, site: &SiteId, has: &Capacity) -> Result<(), Reason> {
+        self.check_platform(offer, site, &has.platform)?;
+        self.has_room(offer, has)
     }
 
     /// The containers that this site owns, sorted by id.
@@ -229,7 +233,7 @@ impl Site {
         self.owned = ours.map(|(id, _)| *id).collect();
     }
 
-    /// Whether this machine can migrate a container with this profile.
+    /// Whether this machine can take a container with this profile.
     pub(super) fn moves(&self, profile: &Profile) -> bool {
         profile.kind == Kind::Stateless || self.has_criu()
     }
@@ -240,12 +244,20 @@ impl Site {
         self.config.platform.criu > 0
     }
 
+    /// Whether this machine can dump containers.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn can_dump(&self) -> bool {
+        self.has_criu() && self.machines.traits.is_none_or(|traits| traits.can_dump)
+    }
+
     /// Whether this machine can migrate the container at all.
     #[must_use]
     pub fn is_movable(&self, container: &ContainerId) -> bool {
-        let Some(profile) = self.profile(container).filter(|profile| self.moves(profile)) else { return false };
+        let Some(profile) = self.profile(container) else { return false };
         match self.offered_devices(container) {
             _ if profile.kind == Kind::Stateless => true,
+            _ if !self.can_dump() => false,
             Some(offered) => offered.way(true).is_some(),
             None => profile.gpu == 0 || self.config.gpu_state,
         }

@@ -12,12 +12,12 @@ use super::{Known, Load, OperatorCommand, Site, Tried};
 use crate::attributes::Attributes;
 use crate::auction::score;
 use crate::bounded::{List, Text};
-use crate::container::{Kind, Needs};
+use crate::container::Kind;
 use crate::effect::Effect;
 use crate::handoff::direct::DirectMessage;
 use crate::handoff::{JournalEntry, Open, Stage, Target};
 use crate::id::{ContainerId, OfferId, SiteId};
-use crate::policy::{Departure, cpu_features, mobility, overload};
+use crate::policy::{Departure, mobility, overload};
 use crate::record::Message;
 use crate::record::bid::{Bid, Decline, Reason};
 use crate::record::membership::Role;
@@ -294,7 +294,10 @@ impl Site {
     /// An offer for a local container that names no site yet.
     pub(super) fn draft(&self, container: ContainerId, why: OfferReason) -> Option<Offer> {
         let (profile, usage) = (self.profile(&container)?, self.usage(&container).unwrap_or_default());
-        let counted = self.counted(&container);
+        let (counted, mut needs) = (self.counted(&container), self.needs(&container)?);
+        if self.is_forced(&container, &why) {
+            needs.kernel = (0, 0);
+        }
         Some(Offer {
             container,
             epoch: self.epoch_of(&container)?,
@@ -308,23 +311,9 @@ impl Site {
             gpu: counted.gpus,
             memory: counted.memory,
             why,
-            needs: self.needs(&container)?,
+            needs,
             named: List::default(),
             window: self.config.window,
-        })
-    }
-
-    /// A local container's platform requirements for its next site.
-    pub(super) fn needs(&self, container: &ContainerId) -> Option<Needs> {
-        let (stateful, platform) = (self.profile(container)?.kind == Kind::Stateful, &self.config.platform);
-        let is_needed =
-            |flag: &&Text<24>| stateful && cpu_features::is_needed(platform.architecture.as_str(), flag.as_str());
-        Some(Needs {
-            architecture: platform.architecture.clone(),
-            cpu_features: List::first(platform.cpu_features.iter().filter(is_needed).cloned()),
-            kernel: if stateful { platform.kernel } else { (0, 0) },
-            criu: if stateful { platform.criu } else { 0 },
-            image: self.image_of(container)?.id,
         })
     }
 
@@ -336,6 +325,7 @@ impl Site {
         let facts = self.downtime_facts(now, &offer.container);
         let files = self.file_move(&offer.container, &offer.why).iter().fold(next, Attributes::with);
         let files = self.offered_devices(&offer.container).iter().fold(files, Attributes::with);
+        let files = self.describe_needs(now, &offer).iter().fold(files, Attributes::with);
         let size = Some(FileBytes(self.file_bytes(&offer.container))).filter(|size| size.0.0 > 0);
         let essential = size.iter().fold(files, Attributes::with);
         self.placement.stays.entry(offer.container).and_modify(|stay| stay.is_restart_requested = false);
@@ -376,7 +366,7 @@ impl Site {
             .heard(now)
             .filter(|(site, _)| counts(site) && may_have(site))
             .map(|(site, has)| {
-                let unable = self.fits(offer, has).is_err()
+                let unable = self.fits(offer, site, has).is_err()
                     || self.is_no_gain(offer, site)
                     || self.is_unfit_for(now, site, offer);
                 let load = has.memory.load_with(offer.memory).max(has.cpu.load_with(offer.cpu));

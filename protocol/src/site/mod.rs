@@ -16,6 +16,7 @@ mod footprint;
 mod groups;
 mod knowledge;
 mod links;
+mod machines;
 mod market;
 mod neighbours;
 mod placement;
@@ -53,6 +54,9 @@ pub use footprint::Footprint;
 use knowledge::Peer;
 pub use knowledge::{Known, Tried};
 pub use links::LinkRate;
+use machines::Machines;
+#[doc(hidden)]
+pub use machines::OfferedNeeds;
 use placement::PlacementState;
 pub use placement::{Observation, PlacementConfig};
 use predict::Pace;
@@ -137,6 +141,7 @@ pub struct Site {
     gossip: Gossip,
     versions: Versions,
     placement: PlacementState,
+    machines: Machines,
     alone: Alone,
     /// Whether [`Site::recover`] has loaded the ledger's state.
     awake: bool,
@@ -320,6 +325,7 @@ impl Site {
             gossip: Gossip { sequence: gossiped, last: None },
             versions: Versions::new(gossiped),
             placement: PlacementState::default(),
+            machines: Machines::default(),
             alone: Alone::default(),
             awake: false,
         }
@@ -467,6 +473,7 @@ impl Site {
         let (mut effects, over) = if let Some(source) = self.sources.get_mut(&offer) {
             let mut effects = source.step(now, input);
             let over = source.is_over().then(|| source.container());
+            self.refuse_unfit_winner(now, &offer, &mut effects);
             self.mark_aborts(&offer, &mut effects);
             renounced.append(&mut effects);
             (renounced, over)
@@ -522,8 +529,11 @@ impl Site {
                 self.unasked.remove(&offer);
             }
             effects.extend(self.handoff(now, offer, handoff::Input::Ledger(time, event)));
-            let limit = self.sources.get(&offer).and_then(|source| self.transfer_limit(&source.winner()?));
-            self.sources.entry(offer).and_modify(|source| source.allow_for(limit));
+            if let Some(source) = self.sources.get(&offer) {
+                let limit = source.winner().and_then(|winner| self.transfer_limit(&winner));
+                let memory = self.memory_before(&source.container(), source.winner());
+                self.sources.entry(offer).and_modify(|source| source.allow_for(limit, memory));
+            }
             effects.extend(container.iter().flat_map(|container| self.steer(now, container)));
         }
         effects
@@ -531,14 +541,16 @@ impl Site {
 
     /// The state machine for an offer of this site, before the award.
     fn source_for(&self, now: Time, id: OfferId, offer: &Offer) -> Source {
-        Source::open(now, id, offer.container, offer.epoch, self.memory_before(&offer.container), self.config.patience)
+        let memory = self.memory_before(&offer.container, None);
+        Source::open(now, id, offer.container, offer.epoch, memory, self.config.patience)
             .ahead_of_time(offer.approached().is_some())
             .only_to(self.only_target(&id, offer))
     }
 
     /// How much of a container's memory its next owner pulls before the receipt.
-    fn memory_before(&self, container: &ContainerId) -> Bytes {
-        let first = self.profile(container).filter(|profile| profile.mode.completes_before_resume());
+    fn memory_before(&self, container: &ContainerId, winner: Option<SiteId>) -> Bytes {
+        let mode = |mode| winner.map_or(mode, |winner| self.mode_towards(&winner, mode));
+        let first = self.profile(container).filter(|profile| mode(profile.mode).completes_before_resume());
         first.map_or(Bytes(0), |_| self.counted(container).memory)
     }
 

@@ -10,18 +10,19 @@ use super::round_trips::Samples;
 use super::{Known, Prospect, Site};
 use crate::attributes::Attributes;
 use crate::availability::Outlook;
-use crate::bounded::{List, Text};
+use crate::bounded::Text;
 use crate::capacity::{Capacity, Platform};
-use crate::container::{Image, Kind, Needs};
+use crate::container::{Image, Kind};
 use crate::device::{BidDevices, HostDevices};
 use crate::handoff::Open;
 use crate::id::{ContainerId, ImageId, OfferId, SiteId};
+use crate::machine::{ProcessNeeds, SocketKinds};
 use crate::parameters::Parameters;
 use crate::policy::facts::{ImageVariants, OfferFacts, Quote, RoundTrips, SiteClass, SiteTraits};
 use crate::policy::overload::Gauge;
 use crate::policy::room::{Demand, GpuUse, Room, Thresholds};
 use crate::policy::score::OfferContext;
-use crate::policy::{Policy, Strategy, fits};
+use crate::policy::{Policy, Strategy};
 use crate::record::bid::Reason;
 use crate::record::membership::Role;
 use crate::record::offer::{Offer, OfferReason};
@@ -89,6 +90,12 @@ pub enum Observation {
     Files(ContainerId, Bytes),
     /// The epoch at which a local container sleeps, and the memory in its checkpoint; none if it is awake.
     Asleep(ContainerId, Option<(Epoch, Bytes)>),
+    /// The records of needs of the local containers whose processes sleep, or have started on another machine.
+    #[doc(hidden)]
+    Needs(BTreeMap<ContainerId, ProcessNeeds>),
+    /// The kinds of socket that a local container has.
+    #[doc(hidden)]
+    Sockets(ContainerId, SocketKinds),
 }
 
 #[derive(Clone, Debug)]
@@ -198,6 +205,8 @@ impl Site {
             Observation::SummaryFacts(digest) => self.summaries.host_facts = digest,
             Observation::Stopped(container, epoch) => self.note_stopped(container, epoch),
             Observation::Asleep(container, sleep) => self.note_asleep(container, sleep),
+            Observation::Needs(needs) => self.machines.needs = needs,
+            Observation::Sockets(container, sockets) => self.note_local(container, |facts| facts.sockets = sockets),
             Observation::Barred(barred) => self.placement.barred = barred,
             Observation::Gpu(gpu) => self.placement.gpu = gpu,
             Observation::Devices(devices) => self.placement.devices = Some(devices),
@@ -289,20 +298,17 @@ impl Site {
         OfferContext { source: open.source, body: &open.body, attributes: self.offer_attributes(&open.id), container }
     }
 
-    /// Checks that a platform meets a container's needs, or that the container has an image for its architecture.
-    pub(super) fn check_platform(&self, container: &ContainerId, needs: &Needs, has: &Platform) -> Result<(), Reason> {
-        match fits::restores(needs, has) {
-            // A summary lists no CPU features. A far site that lacks one declines.
-            Err(Reason::CpuFeature(_)) if self.neighbours.is_some() && self.lacks_feature_list(has) => {
-                fits::restores(&Needs { cpu_features: List::default(), ..needs.clone() }, has)
-            }
-            Err(Reason::Architecture) if needs.is_for_files() && self.has_variants(container, has) => Ok(()),
-            verdict => verdict,
-        }
+    /// Checks that a platform has the architecture of an offer's container, or that the container has an image for it.
+    pub(super) fn check_architecture(&self, offer: &Offer, has: &Platform) -> Result<(), Reason> {
+        let fits = offer.needs.architecture == has.architecture
+            || offer.needs.is_for_files() && self.has_variants(&offer.container, has);
+        if fits { Ok(()) } else { Err(Reason::Architecture) }
     }
 
-    fn lacks_feature_list(&self, platform: &Platform) -> bool {
-        platform.cpu_features.is_empty() && !self.config.platform.cpu_features.is_empty()
+    /// Checks that a peer's machine can take what this site's offer carries.
+    pub(super) fn check_platform(&self, offer: &Offer, site: &SiteId, has: &Platform) -> Result<(), Reason> {
+        self.check_architecture(offer, has)?;
+        if offer.needs.is_for_files() { Ok(()) } else { self.check_peer_machine(offer, site) }
     }
 
     pub(super) fn variant(&self, container: &ContainerId, platform: &Platform) -> Option<Image> {

@@ -104,7 +104,7 @@ impl Site {
                 && wanted.is_none_or(|site| site == peer.site)
                 && peer.capacity.accepting
                 && !self.is_no_gain(offer, &peer.site)
-                && self.check_platform(&offer.container, &offer.needs, &peer.capacity.platform).is_ok()
+                && self.check_platform(offer, &peer.site, &peer.capacity.platform).is_ok()
                 && self.check_room(offer, facts, peer).is_ok()
         });
         let next = sleepers.map(|peer| (self.placement.power.woken.get(&peer.site).copied(), peer.site)).min();

@@ -15,6 +15,7 @@ use crate::container::{Mode, Profile};
 use crate::device::{BidDevices, MoveWay, OfferedDevices};
 use crate::handoff::Open;
 use crate::id::{ContainerId, ImageId, OfferId, SiteId};
+use crate::machine::SocketKinds;
 use crate::record::bid::Reason;
 use crate::record::done::Done;
 use crate::record::membership::Role;
@@ -97,6 +98,8 @@ pub(super) struct Basis {
     link: Option<Bytes>,
     /// Whether the pages are placed after the resume, although the mode has no post-copy.
     places_late: bool,
+    /// The kernel that the source runs, if it has been heard. The container may need only an older one.
+    source_kernel: Option<(u16, u16)>,
     /// The round trip between source and target.
     source_us: u64,
     /// The round trip from the target to the farthest of the nearest validators that make a quorum.
@@ -224,7 +227,8 @@ impl Pace {
         let usual = self.forecast(now, mode, offer.size, memory_of(offer, basis), basis);
         let unmeasured = basis.map_or(STANDSTILL_MS * 1_000, |basis| basis.facts.footprint.cost_us());
         let measured = self.work_us(now, basis).saturating_sub(unmeasured) / 1_000;
-        let scan = page_scan(mode, offer.needs.kernel, memory_of(offer, basis));
+        let kernel = basis.and_then(|basis| basis.source_kernel).unwrap_or(offer.needs.kernel);
+        let scan = page_scan(mode, kernel, memory_of(offer, basis));
         let more = Millis(scan.0.saturating_sub(measured));
         Forecast { downtime_ms: usual.downtime_ms.plus(more), total_ms: usual.total_ms.plus(more) }
     }
@@ -336,7 +340,8 @@ impl Site {
         let quorum_us = round_trips.get(round_trips.len() * 2 / 3).copied().unwrap_or(0);
         let (files, image, link) = (FileBytes::default(), Bytes(0), self.limited_link(source));
         let places_late = self.places_pages_late(container);
-        Basis { facts, files, image, link, places_late, source_us: round_trip(source), quorum_us }
+        let source_kernel = self.peers.get(source).map(|peer| peer.capacity.platform.kernel);
+        Basis { facts, files, image, link, places_late, source_kernel, source_us: round_trip(source), quorum_us }
     }
 
     /// The attribute for the offer of a local container. None until a footprint of its group is measured.
@@ -346,6 +351,10 @@ impl Site {
         let LocalFacts { dirty_rate, moves, .. } = self.pace.local.get(leader).cloned().unwrap_or_default();
         let slowness = self.pace.slowness.median(now).and_then(|slowness| slowness.try_into().ok());
         Some(DowntimeFacts { footprint, dirty_rate, moves, slowness })
+    }
+
+    pub(super) fn sockets_of(&self, container: &ContainerId) -> SocketKinds {
+        self.pace.local.get(container).map(|facts| facts.sockets).unwrap_or_default()
     }
 
     pub(super) fn note_local(&mut self, container: ContainerId, note: impl FnOnce(&mut LocalFacts)) {
@@ -377,7 +386,7 @@ impl Site {
 
     fn learn_arrival(&mut self, now: Time, offer: &OfferId, done: &Done) {
         let open = self.offers.get(offer).filter(|_| self.targets.get(offer).is_some_and(|target| target.runs()));
-        let Some((open, profile)) = open.and_then(|open| Some((open, self.profile(&open.body.container)?))) else {
+        let Some((open, profile)) = open.and_then(|open| Some((open, self.profile_here(&open.body.container)?))) else {
             return;
         };
         let basis = self.pace.arriving.remove(offer);

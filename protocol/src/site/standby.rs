@@ -8,6 +8,7 @@ use crate::capacity::Capacity;
 use crate::container::Needs;
 use crate::handoff::{Open, Stage};
 use crate::id::{ContainerId, OfferId, SiteId};
+use crate::protection::Recovery;
 use crate::record::failover::StandbyBid;
 use crate::record::offer::{Offer, OfferReason};
 use crate::units::{Bytes, Time};
@@ -41,11 +42,26 @@ impl Site {
     /// A local container's platform requirements, and the sites that gossip shows able to be its standby, the best first.
     #[must_use]
     pub fn standby_candidates(&self, now: Time, container: &ContainerId) -> Option<(Needs, Vec<SiteId>)> {
-        let offer = self.draft(*container, OfferReason::Drain)?;
+        self.standby_candidates_for(now, container, Recovery::Resume)
+    }
+
+    /// As [`Self::standby_candidates`]. A standby that only restarts the container needs no more than its architecture.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn standby_candidates_for(
+        &self,
+        now: Time,
+        container: &ContainerId,
+        recovery: Recovery,
+    ) -> Option<(Needs, Vec<SiteId>)> {
+        let mut offer = self.draft(*container, OfferReason::Drain)?;
+        if recovery == Recovery::Restart {
+            offer.needs = offer.needs.for_files();
+        }
         let is_able = |(site, has): &(&SiteId, &Capacity)| {
             self.is_eligible(site)
                 && has.platform.architecture == offer.needs.architecture
-                && self.fits(&offer, has).is_ok()
+                && self.fits(&offer, site, has).is_ok()
                 && !self.is_incompatible(now, site, container)
         };
         let ranked =
@@ -79,7 +95,8 @@ impl Site {
             && self.allot_here(container, &Default::default()).is_ok()
             && needs.architecture == self.config.platform.architecture
             && self.check_admission(&open).and(self.check_versions(&open)).is_ok()
-            && (self.standby_for.contains(container) && capacity.accepting || self.fits(&open.body, &capacity).is_ok());
+            && (needs.is_for_files() || self.check_machine(&open).is_ok())
+            && (self.standby_for.contains(container) && capacity.accepting || self.has_room(&open.body, &capacity).is_ok());
         let network = &self.peers.get(&source)?.capacity.network;
         is_able.then(|| terms(&open.body, &capacity, network))
     }

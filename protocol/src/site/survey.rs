@@ -215,7 +215,7 @@ impl Site {
         let body = offer.body;
         let obstacle = if !peer.capacity.accepting {
             Some(Omission::NotAccepting)
-        } else if self.check_platform(&body.container, &body.needs, &peer.capacity.platform).is_err() {
+        } else if self.check_platform(body, &peer.site, &peer.capacity.platform).is_err() {
             Some(Omission::Platform)
         } else if self.check_room(body, facts, peer).is_err() {
             Some(Omission::Full)
@@ -227,6 +227,7 @@ impl Site {
         let released = Prospect { room: peer.room.unreserved(), ..*peer };
         let demand = Demand { cpu: body.cpu, memory: body.memory, ..facts.demand };
         let mode = self.profile(&body.container).map(|profile| profile.mode).unwrap_or_default();
+        let mode = self.mode_towards(&peer.site, mode);
         let Forecast { downtime_ms, total_ms } = super::Pace::default().forecast_offer(now, mode, body, None);
         let (same_network, load) = (peer.capacity.network == self.config.network, peer.room.load_with(&demand));
         let bidder = Bidder {

@@ -5,6 +5,7 @@ mod alone;
 mod devices;
 mod files;
 mod groups;
+mod machines;
 mod mesh;
 mod neighbours;
 mod placement;
@@ -186,6 +187,10 @@ impl Bench {
     }
 
     fn hears(&mut self, n: u8, used: u64) {
+        self.hears_platform(n, used, config().platform);
+    }
+
+    fn hears_platform(&mut self, n: u8, used: u64, platform: Platform) {
         let load = load(used, &[]);
         let capacity = Capacity {
             sequence: self.now.0,
@@ -195,7 +200,7 @@ impl Bench {
             cpu: load.cpu,
             memory: load.memory,
             gpu: load.gpu,
-            platform: config().platform,
+            platform,
             accepting: true,
             height: crate::vote::Height(0),
             relays: List::default(),

@@ -30,7 +30,9 @@ use crate::record::revision::RevisionOutcome;
 use crate::signed::Verified;
 use crate::units::Time;
 use crate::vehicle::{Coverage, Position};
-use crate::version::{Announcement, Capabilities, FIRST_RULES, SiteStatus, Software, TAGGED_RULES, check_handoff};
+use crate::version::{
+    Announcement, Capabilities, FIRST_RULES, RestoreHost, SiteStatus, Software, TAGGED_RULES, check_handoff,
+};
 
 /// The ledger state that rules 2 adds and that a site's decisions depend on.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -166,10 +168,11 @@ impl Site {
     }
 
     /// Whether a container's pages need only be at the target before the `Receipt`, which places them after the resume. That holds
-    /// where protection alone has made the mode `pre-copy`.
+    /// where protection alone has made the mode `pre-copy`, and this site can fill pages late.
     #[must_use]
     pub fn places_pages_late(&self, container: &ContainerId) -> bool {
         self.versions.protected.contains(container)
+            && self.fills_late(&self.config.me)
             && self.profile(container).is_some_and(|profile| profile.mode == Mode::PreCopy)
             && !self.container_attributes(container).has::<ChosenPreCopy>()
     }
@@ -309,6 +312,7 @@ impl Site {
     pub(super) fn own_announcement(&self) -> Option<Attributes> {
         let attributes = self.versions.own.as_ref()?.announced(self.status()).merged(&self.versions.further);
         let attributes = attributes.merged(&self.pace.limit.iter().fold(Attributes::default(), Attributes::with));
+        let attributes = self.machines.traits.iter().fold(attributes, Attributes::with);
         let placement = Attributes::default().with(&self.own_traits(None)).with(&self.announced_round_trips());
         let attributes = self.with_node(self.versions.coverage.iter().fold(attributes, Attributes::with));
         Some(self.with_devices(attributes.merged(&placement)))
@@ -317,6 +321,10 @@ impl Site {
     /// Adds this site's cluster, if it has one.
     pub(super) fn with_node(&self, attributes: Attributes) -> Attributes {
         self.versions.admission.node.iter().fold(attributes, Attributes::with)
+    }
+
+    pub(super) fn restore_host(&self) -> Option<RestoreHost> {
+        self.versions.own.as_ref().map(|own| own.host)
     }
 
     fn handoff_attributes(&self) -> Attributes {
@@ -331,7 +339,7 @@ impl Site {
         message.with_attributes(self.with_node(self.handoff_attributes()).merged(further))
     }
 
-    /// Checks that this site understands an offer and fits its source's versions and host.
+    /// Checks that this site understands an offer and speaks its source's streams.
     pub(super) fn check_versions(&self, open: &Open) -> Result<(), Reason> {
         let Extensions { containers, offers, .. } = &self.versions.ledger;
         let offered = offers.get(&open.id);
@@ -341,24 +349,21 @@ impl Site {
             let text = format!("it does not know the critical attribute {tag}: upgrade godwit");
             return Err(Reason::Failed(Text::clipped(&text)));
         }
-        // An old announcement still counts here: a host changes only with a restart, which announces again.
+        // An old announcement still counts here: the streams change only with a restart, which announces again.
         let announced = self.versions.peers.get(&open.source).map(|(announcement, _)| &announcement.attributes);
         let Some(source) = offered.or(announced) else { return Ok(()) };
-        let restores =
-            self.is_stateful(&open.body.container) && self.offered_files(open).is_none_or(|files| files.keeps_memory());
-        check_handoff(source, &self.handoff_attributes(), restores)
+        check_handoff(source, &self.handoff_attributes(), false)
     }
 
     /// Whether a peer's announcement or the container's constraints rule it out as the target of a local container.
     pub(super) fn is_incompatible(&self, now: Time, site: &SiteId, container: &ContainerId) -> bool {
-        self.rules_out(now, site, container, self.is_stateful(container)) || self.lacks_devices(site, container, false)
+        self.rules_out(now, site, container) || self.lacks_devices(site, container, false)
     }
 
     /// As [`Self::is_incompatible`], for an offer that may carry only files.
     pub(super) fn is_unfit_for(&self, now: Time, site: &SiteId, offer: &Offer) -> bool {
-        let has_memory = !offer.needs.is_for_files();
-        self.rules_out(now, site, &offer.container, has_memory)
-            || self.lacks_devices(site, &offer.container, has_memory)
+        self.rules_out(now, site, &offer.container)
+            || self.lacks_devices(site, &offer.container, !offer.needs.is_for_files())
     }
 
     /// Under earlier rules a site may announce none of its devices.
@@ -366,12 +371,12 @@ impl Site {
         self.versions.ledger.rules >= DEVICE_RULES && self.way_to_peer(site, container, has_memory).is_none()
     }
 
-    fn rules_out(&self, now: Time, site: &SiteId, container: &ContainerId, stateful: bool) -> bool {
+    fn rules_out(&self, now: Time, site: &SiteId, container: &ContainerId) -> bool {
         let is_pod = self.container_attributes(container).has::<PodHome>();
         !self.is_ready_for(now, site, self.versions.ledger.rules)
             || !self.may_have(container)(site)
             || self.announced(now, site).is_some_and(|to| {
-                to.has::<ClusterNode>() != is_pod || check_handoff(&self.handoff_attributes(), &to, stateful).is_err()
+                to.has::<ClusterNode>() != is_pod || check_handoff(&self.handoff_attributes(), &to, false).is_err()
             })
     }
 

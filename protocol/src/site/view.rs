@@ -13,6 +13,7 @@ use crate::policy::mobility::Mobility;
 use crate::policy::room::{Demand, Room};
 use crate::policy::{Limits, Strategy};
 use crate::record::membership::Role;
+use crate::record::offer::OfferReason;
 use crate::units::{Millis, Time};
 
 /// A read-only view of a site at one moment. Lists are built on demand.
@@ -192,14 +193,14 @@ impl<'a> View<'a> {
         self.site.profile(container)
     }
 
-    /// Whether a peer can run a local container, and would stay below its thresholds by the hysteresis with it.
+    /// Whether a peer can run a local container and send it back, and would stay below its thresholds by the hysteresis with it.
     #[must_use]
     pub fn has_ample_room(&self, peer: &Prospect<'_>, resident: &Resident<'_>) -> bool {
-        let restores = |needs| self.site.check_platform(&resident.container, &needs, &peer.capacity.platform).is_ok();
+        let restores = |offer| self.site.check_platform(&offer, &peer.site, &peer.capacity.platform).is_ok();
         peer.capacity.accepting
             && !peer.traits.red
             && peer.room.check(&resident.demand, self.limits().hysteresis).is_ok()
-            && self.site.needs(&resident.container).is_some_and(restores)
+            && self.site.draft(resident.container, OfferReason::Return).is_some_and(restores)
             && !self.site.is_incompatible(self.now, &peer.site, &resident.container)
     }
 

@@ -91,7 +91,7 @@ impl Site {
         let (me, may_have) = (&self.config.me, self.may_have(&offer.container));
         let is_able = |site: &SiteId| {
             let has = self.heard(now).find(|(its, _)| *its == site);
-            has.is_some_and(|(_, has)| self.fits(offer, has).and_then(|()| self.has_room(offer, has)).is_ok())
+            has.is_some_and(|(_, has)| self.fits(offer, site, has).is_ok())
         };
         let others = report.signals.iter().filter(|heard| heard.site != *me && may_have(&heard.site));
         let better = others.filter(|heard| mobility::gains(report, me, &heard.site, &self.config.limits));

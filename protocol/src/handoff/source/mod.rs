@@ -149,9 +149,10 @@ impl Source {
         Self { only, ..self }
     }
 
-    /// Sets the limit of transfers to the present winner, which may be below the slowest supported link.
-    pub(crate) const fn allow_for(&mut self, limit: Option<Bytes>) {
-        self.limit = limit;
+    /// Sets the limit of transfers to the present winner, which may be below the slowest supported link, and the memory that this
+    /// winner pulls before its `Receipt`.
+    pub(crate) const fn allow_for(&mut self, limit: Option<Bytes>, memory: Bytes) {
+        (self.limit, self.memory) = (limit, memory);
     }
 
     /// Whether this is an open offer ahead of time whose container is not frozen.

@@ -45,6 +45,7 @@ fn paced(moves: impl IntoIterator<Item = Done>) -> Pace {
 
 fn nearby(footprint: Footprint) -> Basis {
     Basis {
+        source_kernel: None,
         facts: DowntimeFacts { footprint, ..DowntimeFacts::default() },
         files: FileBytes::default(),
         image: Bytes(0),

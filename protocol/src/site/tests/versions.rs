@@ -8,7 +8,7 @@ use crate::policy::facts::{Omission, Omissions};
 use crate::record::amendment::MeshChange;
 use crate::version::{Capabilities, RestoreHost, SiteStatus, Software, StreamVersions, Streams};
 
-const HOST: RestoreHost = RestoreHost { cgroup: 2, page_size: 4096, criu: 31_700 };
+pub(super) const HOST: RestoreHost = RestoreHost { cgroup: 2, page_size: 4096, criu: 31_700 };
 
 pub(super) fn capabilities(host: RestoreHost, oldest: u16, newest: u16) -> Capabilities {
     let pull = StreamVersions { name: Text::clipped("pull"), oldest, newest, handoff: true };
@@ -17,7 +17,7 @@ pub(super) fn capabilities(host: RestoreHost, oldest: u16, newest: u16) -> Capab
 }
 
 impl Bench {
-    fn capable(mut self, rules: u16) -> Self {
+    pub(super) fn capable(mut self, rules: u16) -> Self {
         self.site = self.site.with_capabilities(capabilities(HOST, 1, 1));
         self.sees(Event::Amended { change: MeshChange::Upgrade { rules } });
         self.loaded(1, &[]);
@@ -46,12 +46,12 @@ fn under_rules_2_an_offer_names_the_sites_that_are_heard_and_lists_the_silent_on
     }
 }
 
-fn appended(effects: Vec<Effect>) -> Message {
+pub(super) fn appended(effects: Vec<Effect>) -> Message {
     let appended = |effect| if let Effect::Append(message) = effect { Some(message) } else { None };
     effects.into_iter().find_map(appended).expect("a record")
 }
 
-fn refusal(effects: Vec<Effect>) -> Option<String> {
+pub(super) fn refusal(effects: Vec<Effect>) -> Option<String> {
     match appended(effects) {
         Message::Decline(Decline { reason: Reason::Failed(text), .. }) => Some(text.to_string()),
         message => (message.name() != "bid").then(|| message.name().to_string()),
