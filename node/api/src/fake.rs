@@ -256,6 +256,7 @@ pub fn offers() -> Vec<OfferView> {
     vec![OfferView {
         restarts: false,
         carries_memory: false,
+        one_way: Vec::new(),
         offer: OfferId([0x9c; 32]),
         container: ContainerId([0x31; 16]),
         container_name: "cam".to_owned(),

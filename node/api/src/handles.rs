@@ -134,6 +134,8 @@ handles! {
         fn problems(&self, caller: Caller) -> Pending<Vec<ProblemView>>;
         /// All sites of the mesh with their last capacity.
         fn sites(&self) -> Pending<Vec<SiteView>>;
+        /// The moves between all pairs of sites.
+        fn machines(&self) -> Pending<MachinesView>;
         fn members(&self) -> Pending<MembersView>;
         /// All live containers of the mesh, of all tenants.
         fn containers(&self) -> Pending<Vec<ContainerView>>;

@@ -71,6 +71,7 @@ const ROUTES: &[(Access, &[&str])] = &[
             "GET /v1/handoffs/{offer}",
             "GET /v1/images",
             "GET /v1/images/stored",
+            "GET /v1/machines",
             "GET /v1/offers",
             "GET /v1/offers/{offer}",
             "GET /v1/offers/{offer}/explain",

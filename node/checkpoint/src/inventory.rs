@@ -15,8 +15,10 @@ mod limits;
 mod losses;
 mod multicast;
 mod obstacles;
+mod process_memory;
 mod scheduling;
 mod segments;
+mod services;
 mod shared;
 mod sockets;
 mod sqlite;
@@ -102,6 +104,15 @@ impl Inventory {
 fn threads(pid: u32) -> impl Iterator<Item = u32> {
     let entries = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
     entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
+}
+
+/// The name and the arguments of a process's program, which may be an applet of BusyBox.
+fn program_of(pid: u32) -> Option<(String, Vec<String>)> {
+    let (name, line) =
+        (fs::read_to_string(format!("/proc/{pid}/comm")).ok()?, fs::read(format!("/proc/{pid}/cmdline")).ok()?);
+    let arguments: Vec<String> = String::from_utf8_lossy(&line).split('\0').skip(1).map(str::to_owned).collect();
+    let name = if name.trim_end() == "busybox" { arguments.first()? } else { name.trim_end() };
+    Some((name.to_owned(), arguments))
 }
 
 fn thread(tid: u32) -> Option<(u32, BTreeMap<String, String>)> {

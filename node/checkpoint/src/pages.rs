@@ -16,6 +16,9 @@
 //! The order at the target: start the guard process, [`Service::start`], CRIU's restore with lazy pages,
 //! [`Service::protect`] before the tasks run, [`Service::wait`].
 //!
+//! On a kernel without userfaultfd CRIU hands over pidfds, and the service writes all pages while CRIU holds the tasks
+//! (`task_memory`).
+//!
 //! Invariant: a page is filled with the content it had at the freeze, or its thread waits, or its task is dead.
 //!
 //! Limit: the kernel queues the events of two threads in the order in which they block, not in which they changed the
@@ -42,6 +45,7 @@ mod space;
 mod state;
 mod store;
 mod takeover;
+mod task_memory;
 #[cfg(feature = "harness")]
 pub(crate) mod testing;
 mod uffd;

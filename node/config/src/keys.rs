@@ -52,6 +52,12 @@ pub const KEYS: &[Key] = &[
          \"auto\" to have peers probe them. Other members relay for an unreachable site.",
     ),
     key(
+        "force_tunnel",
+        "false",
+        "Whether containers' packets to and from this site always take the encrypted tunnel. Otherwise they take a direct \
+         route to a site on the same network while a probe with a container's address passes.",
+    ),
+    key(
         "relay_mbit",
         "200",
         "Bandwidth limit for relaying between members that cannot reach each other, in Mbit/s, 0 to 100000. 0 \
@@ -315,6 +321,12 @@ pub const KEYS: &[Key] = &[
         "false",
         "Whether every move from this site is as with `godwit migrate --force`: the container moves although that changes state \
          which it may rely on, and the site logs a warning.",
+    ),
+    key(
+        "one_way_moves",
+        "false",
+        "Whether a vehicle, an overload or a return may take a container from this site to one from which it could not come \
+         back with its memory. `godwit sites --moves` shows those sites. `migrate` and a drain always may.",
     ),
     key(
         "criu",

@@ -115,6 +115,12 @@ pub struct Config {
     /// Whether every move from this site is forced.
     #[doc(hidden)]
     pub force_moves: bool,
+    /// Whether a vehicle, an overload or a return may take a container to a site from which it could not come back.
+    #[doc(hidden)]
+    pub one_way_moves: bool,
+    /// Whether containers' packets never take a direct route.
+    #[doc(hidden)]
+    pub force_tunnel: bool,
     /// The limit of all transfers together, in bytes a second.
     #[doc(hidden)]
     pub transfer_limit: Option<NonZeroU64>,
@@ -311,6 +317,8 @@ impl Config {
                 Engine::Kubernetes => EngineKind::Kubernetes(Box::new(kubernetes)),
             },
             force_moves: layers.get("force_moves", parse::boolean)?,
+            one_way_moves: layers.get("one_way_moves", parse::boolean)?,
+            force_tunnel: layers.get("force_tunnel", parse::boolean)?,
             transfer_limit: NonZeroU64::new(layers.get("transfer_mbit", parse::integer(0_u64, 100_000))? * 125_000),
             link_probes: layers.get("link_probes", parse::boolean)?,
             criu: layers.get("criu", parse::auto_or_path)?.unwrap_or_else(default_criu),

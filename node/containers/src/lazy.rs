@@ -13,6 +13,7 @@ use godwit_oci::fence::Deadline;
 use godwit_protocol::capacity::Platform;
 use godwit_protocol::container::Mode;
 use godwit_protocol::device::HostDevices;
+use godwit_protocol::machine::{ProcessNeeds, SocketKinds};
 use godwit_protocol::site::Footprint;
 use godwit_protocol::{Address, Bytes, ContainerId, Hash, ImageId, Millis};
 use tokio::sync::{Mutex, Notify};
@@ -22,6 +23,7 @@ use tracing::{info, warn};
 use super::admission::Gate;
 use super::config::{Config, EngineKind};
 use super::containers::job::JobLogs;
+use super::containers::needs::NeedsBook;
 use super::containers::pod::{PodOps, PodRun, PodRuns, Verdict};
 use super::containers::{
     ContainerFiles, Containers, DeviceOps, DiskOps, EntryOps, PortOwners, PortRefusals, ProjectLookup, SleepOps,
@@ -126,6 +128,16 @@ impl LazyRuntime {
         self.config.failing_hooks()
     }
 
+    /// The records of needs of the containers that sleep here, or that were restored here and still run.
+    #[doc(hidden)]
+    pub fn process_needs(&self) -> BTreeMap<ContainerId, ProcessNeeds> {
+        let mut records = NeedsBook(&self.config).records();
+        for sleep in self.sleepers.all() {
+            records.extend(sleep.members.iter().filter_map(|member| Some((member.container, member.needs.clone()?))));
+        }
+        records
+    }
+
     #[doc(hidden)]
     pub const fn job_logs(&self) -> JobLogs<'_> {
         JobLogs(&self.config)
@@ -213,6 +225,7 @@ impl LifecycleOps for LazyRuntime {
         inspect(container: ContainerId) -> Spec;
         movability(container: ContainerId, with_inventory: bool) -> Movability;
         footprint(container: ContainerId) -> Footprint;
+        census(container: ContainerId) -> (Footprint, SocketKinds);
         kept_volumes(scope: Hash) -> Vec<String>;
         remove_volume(scope: Hash, name: String) -> ();
     }
@@ -238,6 +251,7 @@ impl MigrationOps for LazyRuntime {
     delegate! {
         describe(container: ContainerId, dir: PathBuf) -> Description;
         prepare(container: ContainerId, dir: PathBuf, files: PathBuf) -> Spec;
+        expect_needs(container: ContainerId, needs: Option<ProcessNeeds>) -> ();
         files(container: ContainerId) -> UnixStream;
         send_precopy(container: ContainerId, mode: Mode) -> UnixStream;
         send_patching_precopy(container: ContainerId, mode: Mode) -> UnixStream;

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use godwit_oci::fence::Deadline;
 use godwit_protocol::container::Mode;
+use godwit_protocol::machine::{ProcessNeeds, SocketKinds};
 use godwit_protocol::site::Footprint;
 use godwit_protocol::{Address, ContainerId, Hash, ImageId, Millis};
 
@@ -92,6 +93,12 @@ pub trait LifecycleOps: StateOps {
         Box::pin(async { Ok(Footprint::default()) })
     }
 
+    /// As [`Self::footprint`], with the kinds of its sockets.
+    #[doc(hidden)]
+    fn census(&self, container: ContainerId) -> Answer<'_, (Footprint, SocketKinds)> {
+        Box::pin(async move { Ok((self.footprint(container).await?, SocketKinds::default())) })
+    }
+
     /// The names of the volumes that removed containers have left in a scope.
     fn kept_volumes(&self, scope: Hash) -> Answer<'_, Vec<String>>;
 
@@ -141,6 +148,12 @@ pub trait MigrationOps: StateOps + ImageOps {
     /// Target: creates the container from the directory's `spec.json`, with everything but its processes. Receives its files
     /// from the Unix socket `files` until little changes, and keeps them in sync afterwards. Idempotent.
     fn prepare(&self, container: ContainerId, dir: PathBuf, files: PathBuf) -> Answer<'_, Spec>;
+
+    /// Target: notes the record of needs that comes with the container's processes, or that none does.
+    #[doc(hidden)]
+    fn expect_needs(&self, _container: ContainerId, _needs: Option<ProcessNeeds>) -> Answer<'_, ()> {
+        Box::pin(std::future::ready(Ok(())))
+    }
 
     /// Source: opens a stream that keeps the running container's writable layer, or one volume, in sync. The target says which.
     fn files(&self, container: ContainerId) -> Answer<'_, UnixStream>;

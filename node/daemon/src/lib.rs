@@ -43,6 +43,7 @@ mod mesh_clock;
 pub mod metrics;
 pub mod observer;
 mod offline;
+mod passages;
 mod ports;
 mod power;
 mod problem;

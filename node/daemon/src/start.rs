@@ -25,6 +25,7 @@ use godwit_containers::admission::Gate;
 use godwit_containers::config::Config as RuntimeConfig;
 use godwit_containers::lazy::LazyRuntime;
 use godwit_containers::migration::warm::WarmStore;
+use godwit_containers::monitor::machine::ThisMachine;
 use godwit_containers::network::tunnel::Tunnel;
 use godwit_containers::{Range, monitor};
 use godwit_ledger::author::Author;
@@ -33,6 +34,7 @@ use godwit_ledger::recover::Accepted;
 use godwit_ledger::replica;
 use godwit_net::{Endpoint, NetConfig, NetEvent, Protocol};
 use godwit_options::clock::{BaseFile, now};
+use godwit_protocol::capacity::Platform;
 use godwit_protocol::handoff::{JournalEntry, Timeouts};
 use godwit_protocol::record::trust::KeyReplacement;
 use godwit_protocol::site::{Admission, Config as SiteConfig, Load, Site};
@@ -69,11 +71,11 @@ use super::reads::{self, Reads};
 use super::remote::Remote;
 use super::replica::Ledger;
 use super::requests::{Backlog, Requests};
-use super::routing::Routes;
 use super::routing::names::NameService;
 use super::routing::overlay::Packets;
 use super::routing::port_owners::LedgerPortOwners;
 use super::routing::tenants::Tenants;
+use super::routing::{DirectRoutes, Routes};
 use super::services::Services;
 use super::snapshot::Publisher;
 use super::states::{States, Subscriptions};
@@ -112,7 +114,8 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
     let measured = monitor::watch(monitor::Scope::Auto).await.context("start the load monitor")?;
     let me = SiteId::from(key.verifying_key());
     let terms = monitor::platform::own_terms(&config.criu).await;
-    let site_config = site_config(&config, &founding, me).await;
+    let ThisMachine { platform, traits } = ThisMachine::with(&config.criu).await;
+    let site_config = site_config(&config, &founding, me, platform).await;
 
     // Start the network, and the parts that depend on it.
     let (net, heard) = start_endpoint(&config, &founding, &key)?;
@@ -166,7 +169,8 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
     let (server, states) = (chunks::Server::start(&context.net), States::default());
     let subscriptions = Subscriptions::start(&context.net, &states);
     let failures = Failures::start(&context.config.data_dir, me, site_config.stale);
-    let site = site_machine(&context, site_config, node.as_ref(), *measured.borrow());
+    let site = site_machine(&context, site_config, node.as_ref(), *measured.borrow())
+        .with_machine(traits, context.config.one_way_moves);
     super::identity::keep_address_book(&context);
     let history = admit_members(&context, &mut ledger)?;
     let (access, vehicles) =
@@ -320,8 +324,7 @@ fn open_files(config: &Config, founding: &VersionedGenesis) -> anyhow::Result<Fi
 }
 
 /// Probes the machine for the settings of the site state machine.
-async fn site_config(config: &Config, founding: &VersionedGenesis, me: SiteId) -> SiteConfig {
-    let platform = monitor::platform(&config.criu).await;
+async fn site_config(config: &Config, founding: &VersionedGenesis, me: SiteId, platform: Platform) -> SiteConfig {
     let gpu_state = monitor::gpu::state(&config.criu).await.is_ok();
     let gossip = Millis(u64::try_from(config.net.gossip.as_millis()).unwrap_or(u64::MAX));
     SiteConfig {
@@ -398,7 +401,11 @@ fn admit_members(context: &SiteContext, ledger: &mut Ledger) -> anyhow::Result<H
 
 fn recover_routes(context: &SiteContext, packets: Packets, history: &History) -> Routes {
     let (me, state) = (context.me, context.ledger.borrow());
-    let mut routes = Routes::new(me, context.runtime.clone(), packets, context.config.data_dir.join(ORIGINS));
+    let direct = match context.config.force_tunnel {
+        true => DirectRoutes::default(),
+        false => DirectRoutes::start(context.range, context.config.net.address.0),
+    };
+    let mut routes = Routes::new(me, context.runtime.clone(), packets, direct, context.config.data_dir.join(ORIGINS));
     for (id, known) in state.containers().filter(|(id, _)| state.network_provider(id).is_none()) {
         // The origins file may lack the latest arrival, so take the container's source from the history.
         let origin = history.source_of(&state.leader(id)).filter(|_| known.owner == me);

@@ -47,6 +47,14 @@ pub async fn copies_at(api: &ApiClient, site: Option<&str>) -> Result<Vec<String
     Ok(containers.into_iter().map(|one| one.name).collect())
 }
 
+/// A note for each of these containers whose last offer is a drain's, and goes one way.
+pub async fn one_way_notes(api: &ApiClient, containers: &[ContainerId]) -> Vec<String> {
+    let mut unseen: BTreeSet<_> = containers.iter().collect();
+    let mut offers: Vec<OfferView> = api.get(&["v1", "offers"], &[]).await.unwrap_or_default();
+    offers.retain(|offer| unseen.remove(&offer.container) && offer.why == "drain" && offer.state != OfferState::Ended);
+    offers.iter().filter_map(|offer| super::passages::one_way_note(offer, None)).collect()
+}
+
 /// The containers that remain at a draining site.
 #[derive(Default)]
 pub struct Remaining {

@@ -28,6 +28,7 @@ mod manage;
 mod members;
 mod offers;
 mod panics;
+mod passages;
 mod period;
 mod proposals;
 mod settings;

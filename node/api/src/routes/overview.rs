@@ -19,7 +19,8 @@ use crate::query::Audience;
 use crate::stream;
 use crate::users::positions::PositionFilter;
 use crate::view::{
-    ContainerPage, ContainerState, ContainerView, HandoffView, Move, Overview, OverviewEvent, ProblemView, UsageSeries,
+    ContainerPage, ContainerState, ContainerView, HandoffView, MachinesView, Move, Overview, OverviewEvent,
+    ProblemView, UsageSeries,
 };
 
 /// Containers on one page.
@@ -31,6 +32,7 @@ pub(super) fn described() -> OpenApiRouter<Api> {
         .routes(routes!(overview))
         .routes(routes!(overview_events))
         .routes(routes!(problems))
+        .routes(routes!(machines))
         .routes(routes!(container_page))
         .routes(routes!(site_usage))
         .routes(routes!(container_usage))
@@ -70,6 +72,12 @@ impl Detail {
 #[utoipa::path(get, path = "/v1/problems", responses((status = OK, body = Vec<ProblemView>), (status = "default", body = ApiProblem)))]
 async fn problems(State(api): State<Api>, caller: Caller) -> Answer<Vec<ProblemView>> {
     api.site.reads.problems(caller).await.map(Json)
+}
+
+/// Show between which sites a container can move with its memory, and back.
+#[utoipa::path(get, path = "/v1/machines", responses((status = OK, body = MachinesView), (status = "default", body = ApiProblem)))]
+async fn machines(State(api): State<Api>) -> Answer<MachinesView> {
+    api.site.reads.machines().await.map(Json)
 }
 
 /// Get the mesh's sites, containers, vehicles and open handoffs in a compact form.

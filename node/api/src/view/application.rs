@@ -42,6 +42,9 @@ pub struct CheckView {
     /// The obstacles that its `before-move` hook must end.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub left_to_hook: Vec<String>,
+    /// How its processes can get to each site that runs containers, apart from `obstacles`. Empty if no memory would move.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub sites: Vec<super::SitePassage>,
 }
 
 /// One reason why a container cannot move.

@@ -87,6 +87,9 @@ pub struct OfferView {
     /// Whether the container's processes move with their memory.
     #[serde(default)]
     pub carries_memory: bool,
+    /// The names of the sites that may bid, and from which the container could not return with its memory.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub one_way: Vec<String>,
     /// The offer's state.
     pub state: OfferState,
     /// Number of the current attempt; 0 before the award.

@@ -121,6 +121,8 @@ impl Worker {
             None => Err(Error::Name { path: path.clone() }),
         });
         let mut opts = directories.options(LOG, restore.lazy, &restore.external);
+        // Lets Godwit's CRIU hand over pidfds on a kernel without userfaultfd.
+        opts.external.extend(restore.lazy.then(|| "mem[lazy]".to_owned()));
         opts.root = root.transpose()?;
         opts.inherit_fd = self.inherited();
         opts.lsm_profile.clone_from(&restore.confinement);

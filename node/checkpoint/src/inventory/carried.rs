@@ -8,15 +8,18 @@ use std::fs::{self, Permissions};
 use std::io;
 use std::os::fd::AsFd;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
+use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
 use super::descriptors::{self, Descriptor};
 use super::scheduling::Scheduling;
+use super::services::Services;
 use super::sqlite::{Databases, Key};
 use super::timerfd::Timer;
-use super::{Error, Obstacle, segments, sockets, threads};
+use super::{Error, Obstacle, Terms, segments, sockets, threads};
 use crate::criu::{Tree, inner_pid};
+use crate::pages::image::check_mapped;
 
 const DEFAULT_CORE_FILTER: u32 = 0x33;
 
@@ -34,6 +37,9 @@ struct Process {
     /// In the first process: the container's removed System V segments.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     removed_segments: Vec<i32>,
+    /// The records of a scanner such as `s6-svscan`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    services: Option<Services>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,7 +67,9 @@ impl Carried {
             let unreadable =
                 |error: io::Error| Obstacle::of(pid, format!("cannot be read: {error}"), "try again").passing();
             let all: Vec<Descriptor<'_>> = descriptors::open_in(pid, process).collect();
-            let mut state = Process { core_filter: core_filter(pid), ..Process::default() };
+            // A scanner whose records are not found is a loss, which a forced move and a standby's checkpoint accept.
+            let services = Services::of(tree, pid).ok().flatten();
+            let mut state = Process { core_filter: core_filter(pid), services, ..Process::default() };
             if tree.pids().next() == Some(pid) {
                 state.removed_segments = segments::removed(pid).map_err(unreadable)?;
             }
@@ -92,6 +100,36 @@ impl Carried {
             .any(|(_, repair)| matches!(repair, Repair::Database(_)))
     }
 
+    /// The least of these terms that a checkpoint with this state uses. Later patches of CRIU add nothing to its images.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn used_of(&self, terms: Terms) -> Terms {
+        let has_services = self.0.values().any(|process| process.services.is_some());
+        terms.common(Terms::new(if has_services { 2 } else { 1 }, 3))
+    }
+
+    /// Checks that the repairs write only to mappings that the images give the tasks. Beside them lies CRIU's own memory, which has
+    /// all privileges while [`Self::apply`] runs.
+    ///
+    /// # Errors
+    /// If one would write elsewhere.
+    #[doc(hidden)]
+    pub fn check_places(&self, images: &Path) -> Result<(), Error> {
+        for (&pid, process) in &self.0 {
+            let keys = process.descriptors.iter().filter_map(|(_, repair)| match repair {
+                Repair::Database(key) => Some(key),
+                _ => None,
+            });
+            let places: Vec<_> =
+                keys.flat_map(Key::places).chain(process.services.iter().flat_map(Services::places)).collect();
+            if !places.is_empty() {
+                let failed = |cause| Error { what: "repair the memory".into(), pid, cause: io::Error::other(cause) };
+                check_mapped(images, pid, places).map_err(failed)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Drops the timerfd repairs, so that a test can show what happens without them.
     #[must_use]
     pub fn without_timers(mut self) -> Self {
@@ -115,6 +153,9 @@ impl Carried {
                 repaired.map_err(|cause| Error { what: format!("repair descriptor {number}"), pid: inner, cause })?;
             }
             let failed = |what: &str, cause| Error { what: what.to_owned(), pid: inner, cause };
+            if let Some(services) = &state.services {
+                services.repair(tree, pid).map_err(|cause| failed("repair the services", cause))?;
+            }
             segments::remove(pid, &state.removed_segments).map_err(|cause| failed("remove the segments", cause))?;
             if let Some(filter) = state.core_filter {
                 fs::write(format!("/proc/{pid}/coredump_filter"), filter.to_string())

@@ -24,7 +24,7 @@ pub const NEEDS_REPAIRS: &str = "upgrade the target, or use `migrate --force`";
 #[must_use]
 pub fn losses(tree: &Tree, terms: Terms) -> Vec<Obstacle> {
     let mut found = Vec::new();
-    found.extend(file_identity::losses(tree));
+    found.extend(file_identity::losses(tree, terms));
     found.extend(open_listing(tree));
     found.extend(tmpfs::losses(tree, terms));
     found.extend(unix_sockets::losses(tree, terms));

@@ -9,34 +9,22 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
-use std::io::{self, IoSlice, IoSliceMut};
+use std::io;
 use std::ops::Range;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 
-use nix::sys::uio::{RemoteIoVec, process_vm_readv, process_vm_writev};
-use nix::unistd::Pid;
-use procfs::process::{MMPermissions, Process};
 use serde::{Deserialize, Serialize};
 
 use super::descriptors::{self, Descriptor};
+use super::process_memory::{Identity, replace, scan, words, writable};
 use super::{Obstacle, threads};
 use crate::criu::Tree;
-use crate::dirty::memory::Memory;
 
 const HEADER: &[u8; 16] = b"SQLite format 3\0";
 
-/// Bytes of process memory that a search reads at a time.
-const CHUNK: u64 = 1 << 20;
-
 /// The part of a stack to search, relative to the stack pointer: from the red zone to the frames of SQLite's file layer.
 const STACK: Range<i64> = -128..8192;
-
-/// Without `PAGEMAP_SCAN`, a mapping larger than this is assumed to be unused address space, and is not searched.
-const MAPPING_MAX: u64 = 16 << 30;
-
-/// A file's device and inode.
-type Identity = [u64; 2];
 
 /// The databases of a container, and where their keys were last seen. A search reads all memory of a process, so it is done while
 /// the container runs, and only checked when it is frozen.
@@ -157,24 +145,12 @@ impl Key {
     /// Writes the restored file's device and inode over the old ones in the restored process's memory.
     pub fn repair(&self, descriptor: &Descriptor<'_>) -> io::Result<()> {
         let (file, pid) = (descriptor.metadata()?, descriptor.pid);
-        let new = [file.dev(), file.ino()];
-        for address in &self.addresses {
-            match words(pid, *address) {
-                Some(found) if found == new => {}
-                Some(found) if found == self.identity => {
-                    let (bytes, base) =
-                        (new.map(u64::to_ne_bytes), usize::try_from(*address).map_err(io::Error::other)?);
-                    let remote = RemoteIoVec { base, len: size_of_val(&bytes) };
-                    process_vm_writev(
-                        Pid::from_raw(pid.cast_signed()),
-                        &[IoSlice::new(bytes.as_flattened())],
-                        &[remote],
-                    )?;
-                }
-                _ => return Err(io::Error::other("the memory does not hold the database's former inode")),
-            }
-        }
-        Ok(())
+        self.addresses.iter().try_for_each(|address| replace(pid, *address, self.identity, [file.dev(), file.ino()]))
+    }
+
+    /// The memory that [`Self::repair`] writes.
+    pub fn places(&self) -> impl Iterator<Item = Range<u64>> {
+        self.addresses.iter().map(|address| *address..address.saturating_add(16))
     }
 }
 
@@ -188,7 +164,7 @@ fn header(found: &File) -> io::Result<[u8; HEADER.len()]> {
 
 /// Searches a process's heap for the keys of its databases.
 fn search(pid: u32, open: &BTreeMap<Identity, Open>) -> BTreeMap<Identity, BTreeMap<u64, u64>> {
-    let (heap, mut candidates) = (heap(pid), BTreeMap::new());
+    let (heap, mut candidates) = (writable(pid, |map| map.inode == 0), BTreeMap::new());
     let (lowest, highest) =
         open.keys().fold((u64::MAX, 0), |(low, high), [device, _]| (low.min(*device), high.max(*device)));
     scan(pid, &heap, lowest..highest + 1, |address, pair| {
@@ -206,21 +182,6 @@ fn search(pid: u32, open: &BTreeMap<Identity, Open>) -> BTreeMap<Identity, BTree
     keys
 }
 
-/// The pages of a process's private, writable, anonymous memory.
-fn heap(pid: u32) -> Vec<Range<u64>> {
-    let memory = Memory::open(pid.cast_signed()).ok();
-    let maps =
-        Process::new(pid.cast_signed()).and_then(|process| process.maps()).map(|maps| maps.0).unwrap_or_default();
-    let own = maps
-        .into_iter()
-        .filter(|map| map.inode == 0 && map.perms.contains(MMPermissions::WRITE | MMPermissions::PRIVATE));
-    let pages = |range: Range<u64>| match memory.as_ref().and_then(|memory| memory.resident(&range).ok()) {
-        Some(resident) => resident,
-        None => Vec::from_iter((range.end - range.start <= MAPPING_MAX).then_some(range)),
-    };
-    own.flat_map(|map| pages(map.address.0..map.address.1)).collect()
-}
-
 /// The addresses on the stacks of stopped threads that hold this device and inode.
 fn on_stacks(pid: u32, identity: &Identity) -> Vec<u64> {
     let stack = |thread| {
@@ -234,33 +195,4 @@ fn on_stacks(pid: u32, identity: &Identity) -> Vec<u64> {
         found.extend((pair == *identity).then_some(address));
     });
     found
-}
-
-/// Calls `found` with each aligned pair of words whose first is in `wanted`.
-fn scan(pid: u32, ranges: &[Range<u64>], wanted: Range<u64>, mut found: impl FnMut(u64, [u64; 2])) {
-    let mut buffer = Vec::new();
-    for range in ranges {
-        for start in (range.start..range.end).step_by(usize::try_from(CHUNK).unwrap_or(1)) {
-            buffer.resize(usize::try_from((range.end - start).min(CHUNK + 8)).unwrap_or(0), 0);
-            let length = read(pid, start, &mut buffer);
-            let words = buffer[..length].as_chunks::<8>().0;
-            for index in 1..words.len() {
-                let first = u64::from_ne_bytes(words[index - 1]);
-                if wanted.start <= first && first < wanted.end {
-                    found(start + (index as u64 - 1) * 8, [first, u64::from_ne_bytes(words[index])]);
-                }
-            }
-        }
-    }
-}
-
-fn words(pid: u32, address: u64) -> Option<[u64; 2]> {
-    let mut bytes = [[0; 8]; 2];
-    (read(pid, address, bytes.as_flattened_mut()) == size_of_val(&bytes)).then(|| bytes.map(u64::from_ne_bytes))
-}
-
-/// Reads a process's memory at `address`, and returns the number of bytes read.
-fn read(pid: u32, address: u64, buffer: &mut [u8]) -> usize {
-    let remote = RemoteIoVec { base: usize::try_from(address).unwrap_or(0), len: buffer.len() };
-    process_vm_readv(Pid::from_raw(pid.cast_signed()), &mut [IoSliceMut::new(buffer)], &[remote]).unwrap_or(0)
 }

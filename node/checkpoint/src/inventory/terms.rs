@@ -22,7 +22,7 @@ impl Terms {
     pub const RELEASED: Self = Self::new(0, 0);
 
     /// The terms of this release with its own CRIU.
-    pub const NEWEST: Self = Self::new(1, 3);
+    pub const NEWEST: Self = Self::new(2, 4);
 
     /// The terms of a site, for a move that is not forced.
     #[must_use]
@@ -50,6 +50,19 @@ impl Terms {
     #[must_use]
     pub const fn has_repairs(self) -> bool {
         self.repairs >= 1
+    }
+
+    /// Whether the target repairs the records of `s6-svscan` and its like.
+    pub(crate) const fn has_service_repairs(self) -> bool {
+        self.repairs >= 2
+    }
+
+    /// Whether CRIU copes with other machines: it restores without userfaultfd, dumps without the diag modules that a container does
+    /// not need, and turns pointer authentication off.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn has_machine_patches(self) -> bool {
+        self.criu_patches >= 4
     }
 
     /// Whether both sites have Godwit's CRIU.

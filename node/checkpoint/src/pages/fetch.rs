@@ -39,7 +39,7 @@ impl Worker {
                 for served in self.state.spaces.values_mut() {
                     // Also needed on the first connection: the requests for earlier faults were dropped.
                     served.space.reconnected();
-                    let woken = served.uffd.wake_all();
+                    let woken = served.memory.wake_all();
                     woken.map_err(|source| ServiceError::System { what: "wake waiting threads", source })?;
                 }
                 for shared in &mut self.state.shared {

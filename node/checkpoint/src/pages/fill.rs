@@ -1,4 +1,4 @@
-//! Fills missing pages through userfaultfd, and defers those that the kernel cannot take yet.
+//! Fills missing pages, and defers those that the kernel cannot take yet.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 use super::error::ServiceError;
 use super::space::Space;
 use super::state::{Origin, Progress};
-use super::uffd::{Filled, Uffd};
+use super::task_memory::TaskMemory;
+use super::uffd::Filled;
 use super::worker::Worker;
 use super::{bytes, page_size};
 
@@ -20,13 +21,15 @@ const SHARED_AT_ONCE: usize = 4;
 
 /// Retry delay for a run that CRIU has not registered yet, or whose process has a pending event.
 pub(super) const AGAIN: Duration = Duration::from_micros(300);
+/// Retry delay for a fill that must wait until CRIU holds the tasks.
+pub(super) const UNWATCHED: Duration = Duration::from_millis(50);
 /// Retry delay after a fill hit the memory limit of the tasks' cgroup.
 pub(super) const NO_MEMORY: Duration = Duration::from_millis(10);
 
 /// An address space whose missing pages the service fills.
 pub(super) struct ServedSpace {
     pub pid: i32,
-    pub uffd: Uffd,
+    pub memory: TaskMemory,
     pub space: Space,
     /// The time of the first fault on each awaited page, by the page's current address.
     pub waiting: BTreeMap<u64, Instant>,
@@ -72,7 +75,7 @@ impl Worker {
     /// Fills a page that has no content to restore with zeros.
     pub(super) fn fill_zero(&mut self, id: u64, address: u64) -> Result<(), ServiceError> {
         let Some(served) = self.state.spaces.get_mut(&id) else { return Ok(()) };
-        match served.uffd.zero(address, page_size()) {
+        match served.memory.fill(address, 1, None) {
             Ok(Filled::Bytes(_)) => {}
             Ok(Filled::Dead) => self.close_space(id)?,
             // Wake the thread; it faults again if the page is still missing.
@@ -163,7 +166,7 @@ impl Worker {
             served.space.not_stored(image, pages);
             // Woken threads fault again, and those faults go to the source.
             for run in served.space.locate(image, pages) {
-                let _ = served.uffd.wake(run.current..run.current + run.pages * page_size());
+                let _ = served.memory.wake(run.current..run.current + run.pages * page_size());
             }
             return Ok(());
         }
@@ -191,6 +194,9 @@ impl Worker {
         content: Option<&[u8]>,
         origin: Origin,
     ) -> Result<FillOutcome, ServiceError> {
+        if self.state.awaits_hold() {
+            return Ok(FillOutcome::After(UNWATCHED));
+        }
         // Reading the pending event usually lets the fill succeed, but a second event may follow.
         for _ in 0..3 {
             match self.put_once(id, image, pages, content, origin)? {
@@ -220,7 +226,7 @@ impl Worker {
                 let from = run.image + done * page_size();
                 let offset = bytes((from - image) / page_size());
                 let content = content.map(|content| &content[offset..offset + bytes(width)]);
-                let filled = served.uffd.fill(current, width, content);
+                let filled = served.memory.fill(current, width, content);
                 let filled =
                     filled.map_err(|source| ServiceError::Fill { pid: served.pid, address: current, source })?;
                 match filled {
@@ -233,7 +239,7 @@ impl Worker {
                     Filled::There => {
                         self.state.progress.there += 1;
                         served.arrived(from, current, 1, &mut self.state.progress);
-                        let _ = served.uffd.wake(current..current + page_size());
+                        let _ = served.memory.wake(current..current + page_size());
                         done += 1;
                     }
                     // The process split the mapping, for example by mprotect, and one ioctl fills within one mapping only.
@@ -241,7 +247,7 @@ impl Worker {
                     // All earlier events are applied, so the page's mapping has lost its userfaultfd registration.
                     Filled::NotMapped if self.state.progress.restored => {
                         served.space.remove(current..current + page_size());
-                        let _ = served.uffd.wake(current..current + page_size());
+                        let _ = served.memory.wake(current..current + page_size());
                         done += 1;
                     }
                     Filled::Dead => {
@@ -257,7 +263,7 @@ impl Worker {
 
     pub(super) fn fill_from_store(&mut self) -> Result<bool, ServiceError> {
         // Wait for a deferred fill from the store: `next_stored` would return the same pages.
-        if self.state.later.iter().any(|later| later.origin == Origin::Store) {
+        if self.state.awaits_hold() || self.state.later.iter().any(|later| later.origin == Origin::Store) {
             return Ok(false);
         }
         let longest = if self.state.mapped { u64::MAX } else { EARLY_MAX };

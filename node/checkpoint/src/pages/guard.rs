@@ -16,7 +16,7 @@
 //!
 //! Handshake with CRIU (CRIU 4.2, `criu/uffd.c`): CRIU connects to `lazy-pages.socket` in the restore's work directory.
 //! For each task it sends the pid in the images (i32), then one byte that carries the userfaultfd; for a zombie only
-//! the negated pid. It ends with 0x52535446 and closes, expecting no reply.
+//! the negated pid. Godwit's CRIU sends a pidfd if the kernel has no userfaultfd. It ends with 0x52535446 and closes, expecting no reply.
 //!
 //! Invariant: no network, images or page content here: the service does everything that can fail for those reasons.
 
@@ -37,7 +37,8 @@ use nix::sys::socket::{
 
 use super::event_page::EventPage;
 use super::guard_protocol::{GuardMessage, VERSION, receive, receive_raw, send};
-use super::uffd::{Event, Uffd};
+use super::task_memory::TaskMemory;
+use super::uffd::Event;
 
 /// CRIU's last message, "ReSTore Finished" (`LAZY_PAGES_RESTORE_FINISHED`).
 const FINISHED: i32 = 0x5253_5446;
@@ -150,7 +151,7 @@ struct Guard<'a> {
     /// When the last service detached, or the guard started.
     alone: Instant,
     /// The userfaultfds by address space id; `None` once the space is dead or has all its pages.
-    spaces: Vec<Option<Uffd>>,
+    spaces: Vec<Option<TaskMemory>>,
     pids: Vec<i32>,
     log: Vec<GuardMessage>,
     tasks: Vec<OwnedFd>,
@@ -280,7 +281,7 @@ impl<'a> Guard<'a> {
         }
     }
 
-    fn space(&self, id: u64) -> Option<&Uffd> {
+    fn space(&self, id: u64) -> Option<&TaskMemory> {
         usize::try_from(id).ok().and_then(|id| self.spaces.get(id)?.as_ref())
     }
 
@@ -309,8 +310,8 @@ impl<'a> Guard<'a> {
             match intake.next() {
                 Ok(CriuMessage::Nothing) => return,
                 Ok(CriuMessage::Zombie) => self.zombies += 1,
-                Ok(CriuMessage::Space(pid, fd)) => match Uffd::new(fd) {
-                    Ok(uffd) if self.spaces.iter().flatten().count() < SPACES_MAX => self.hold(uffd, pid),
+                Ok(CriuMessage::Space(pid, fd)) => match TaskMemory::new(fd) {
+                    Ok(memory) if self.spaces.iter().flatten().count() < SPACES_MAX => self.hold(memory, pid),
                     _ => return self.restore_broke(),
                 },
                 Ok(CriuMessage::Finished) => {
@@ -330,8 +331,8 @@ impl<'a> Guard<'a> {
         self.tell(&[GuardMessage::Broken], &[]);
     }
 
-    fn hold(&mut self, uffd: Uffd, pid: i32) {
-        let message = self.keep(uffd, pid, None);
+    fn hold(&mut self, memory: TaskMemory, pid: i32) {
+        let message = self.keep(memory, pid, None);
         let copy = self.spaces.last().and_then(Option::as_ref).map(|space| space.as_fd().try_clone_to_owned());
         match copy {
             Some(Ok(copy)) => self.tell(&[message], &[copy.as_fd()]),
@@ -339,9 +340,9 @@ impl<'a> Guard<'a> {
         }
     }
 
-    fn keep(&mut self, uffd: Uffd, pid: i32, parent: Option<u64>) -> GuardMessage {
+    fn keep(&mut self, memory: TaskMemory, pid: i32, parent: Option<u64>) -> GuardMessage {
         let message = GuardMessage::Space { id: self.spaces.len() as u64, pid, parent };
-        self.spaces.push(Some(uffd));
+        self.spaces.push(Some(memory));
         self.pids.push(pid);
         self.log.push(message.clone());
         message
@@ -385,7 +386,7 @@ impl<'a> Guard<'a> {
     fn take_over(&mut self, message: GuardMessage, descriptor: Option<OwnedFd>) {
         if let GuardMessage::Space { pid, .. } | GuardMessage::Ghost { pid, .. } = message {
             self.pids.push(pid);
-            self.spaces.push(descriptor.and_then(|fd| Uffd::new(fd).ok()));
+            self.spaces.push(descriptor.and_then(|fd| TaskMemory::new(fd).ok()));
         }
         self.log.push(message);
     }
@@ -406,9 +407,9 @@ impl<'a> Guard<'a> {
                     messages.push(GuardMessage::Fault { id, address });
                     continue;
                 }
-                Event::Fork(fd) => match Uffd::new(fd) {
-                    Ok(uffd) => {
-                        messages.push(self.keep(uffd, pid, Some(id)));
+                Event::Fork(fd) => match TaskMemory::new(fd) {
+                    Ok(memory) => {
+                        messages.push(self.keep(memory, pid, Some(id)));
                         continue;
                     }
                     Err(errno) => {
@@ -448,7 +449,7 @@ impl<'a> Guard<'a> {
         if whole && self.service.is_none() && !self.killing && matches!(self.criu, Criu::Finished) {
             return Some(Ending::Complete);
         }
-        if !gone || self.spaces.iter().flatten().any(Uffd::lives) {
+        if !gone || self.spaces.iter().flatten().any(TaskMemory::lives) {
             return None;
         }
         Some(if self.spaces.is_empty() { Ending::NothingCame } else { Ending::Dead })

@@ -228,6 +228,23 @@ pub fn lazy_runs(images: &Path, pid: i32) -> Result<Vec<LazyRun>, ImageError> {
         .map_err(|source| ImageError::Refused { path: images.join(format!("pagemap-{pid}.img")), source })
 }
 
+/// Checks that each range lies in the mappings of task `pid` in the directory `images`.
+pub(crate) fn check_mapped(
+    images: &Path,
+    pid: impl std::fmt::Display,
+    ranges: impl IntoIterator<Item = Range<u64>>,
+) -> Result<(), ImageError> {
+    read(&images.join(format!("mm-{pid}.img")), MM_MAX_BYTES, |bytes| {
+        let mut mapped = Vec::new();
+        parse_mappings(bytes)?.into_iter().for_each(|mapping| ranges::push(&mut mapped, mapping));
+        let is_outside = |range: &Range<u64>| {
+            let mapping = mapped.get(mapped.partition_point(|mapping| mapping.end <= range.start));
+            mapping.is_none_or(|mapping| range.start < mapping.start || mapping.end < range.end)
+        };
+        ranges.into_iter().find(is_outside).map_or(Ok(()), |range| Err(Malformed::Unmapped(range.start)))
+    })
+}
+
 /// Counts the tasks that have an `mm-PID.img` in the directory `images`. The others were zombies.
 ///
 /// # Errors

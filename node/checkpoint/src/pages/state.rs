@@ -93,6 +93,8 @@ pub(super) struct Shared {
     pub held: AtomicBool,
     pub released: AtomicBool,
     pub stopped: AtomicBool,
+    /// CRIU has handed over a task without a userfaultfd.
+    pub needs_all_pages: AtomicBool,
     /// The pages that must still come from the source; none until CRIU has mapped all memory.
     pub remote: Mutex<Option<u64>>,
     /// The reply channel of a caller that waits for shared memory to be registered with userfaultfd.
@@ -114,6 +116,7 @@ impl Shared {
             held: AtomicBool::default(),
             released: AtomicBool::default(),
             stopped: AtomicBool::default(),
+            needs_all_pages: AtomicBool::default(),
             remote: Mutex::default(),
             caller: Mutex::default(),
         }

@@ -77,7 +77,7 @@ impl Worker {
         for served in self.state.spaces.values_mut() {
             // Wake all threads, so that they repeat the faults that the dead guard consumed.
             served.waiting.clear();
-            let woken = served.uffd.wake_all();
+            let woken = served.memory.wake_all();
             woken.map_err(|source| ServiceError::System { what: "wake waiting threads", source })?;
         }
         self.state.shared.iter_mut().for_each(SharedSpace::woken);
@@ -106,7 +106,7 @@ impl Worker {
         for message in &self.state.event_log {
             let (message, descriptor) = match *message {
                 GuardMessage::Space { id, pid, parent } => match self.state.spaces.get(&id) {
-                    Some(served) => (message.clone(), Some(served.uffd.as_fd())),
+                    Some(served) => (message.clone(), Some(served.memory.as_fd())),
                     None => (GuardMessage::Ghost { id, pid, parent }, None),
                 },
                 _ => (message.clone(), None),
@@ -132,7 +132,7 @@ impl Worker {
                 tracing::error!(%errno, "cannot kill a task with missing pages");
             }
         }
-        while self.state.spaces.values().any(|served| served.uffd.lives()) {
+        while self.state.spaces.values().any(|served| served.memory.lives()) {
             std::thread::sleep(Duration::from_millis(TICK_MS.into()));
         }
     }

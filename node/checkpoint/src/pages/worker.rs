@@ -9,6 +9,7 @@ use std::ops::Range;
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::sync::mpsc::Sender;
 use std::time::{Duration, Instant};
 
@@ -19,7 +20,7 @@ use nix::sys::socket::MsgFlags;
 use super::error::ServiceError;
 use super::fill::{DeferredFill, ServedSpace};
 use super::guard_protocol::{GuardMessage, Packet, receive, send};
-use super::image::{lazy_runs, tasks_with_memory};
+use super::image::{check_mapped, lazy_runs, tasks_with_memory};
 use super::link::{Breaker, Inbox, LinkEvent};
 use super::page_size;
 use super::push_window::PushWindow;
@@ -28,7 +29,7 @@ use super::space::{Fault, Space};
 use super::state::{Event, Progress, Shared};
 use super::store::Store;
 use super::takeover::Takeover;
-use super::uffd::Uffd;
+use super::task_memory::TaskMemory;
 use super::wire::Request;
 
 /// The longest `poll` timeout, so that deadlines are checked at least this often.
@@ -67,6 +68,8 @@ pub(super) struct State {
     pub mapped: bool,
     /// Shared memory is registered with userfaultfd.
     watched: bool,
+    /// The tasks have no userfaultfd, so their pages are written.
+    is_written: bool,
     pub later: Vec<DeferredFill>,
     pub progress: Progress,
     /// The guard's packets that arrived while the service waited for the reply to a `Read`.
@@ -89,6 +92,7 @@ impl State {
             handed: 0,
             mapped: false,
             watched: false,
+            is_written: false,
             later: Vec::new(),
             progress: Progress::default(),
             early: VecDeque::new(),
@@ -97,6 +101,11 @@ impl State {
             heard: Instant::now(),
             silent: false,
         }
+    }
+
+    /// Whether no page may be filled yet. Until CRIU holds the tasks, a write could hit its own memory at the same address.
+    pub const fn awaits_hold(&self) -> bool {
+        self.is_written && !self.mapped
     }
 
     /// The pages that must still come from the source.
@@ -176,7 +185,8 @@ impl Worker {
         };
         let guard = self.shared.guard();
         let fds = [guard.as_fd(), self.inbox.bell()];
-        let spaces = self.state.spaces.values().map(|served| served.uffd.as_fd());
+        let faulting = || self.state.spaces.iter().filter_map(|(id, served)| Some((*id, served.memory.uffd()?)));
+        let spaces = faulting().map(|(_, uffd)| uffd.as_fd());
         let mut polled: Vec<_> = fds.into_iter().chain(spaces).map(|fd| PollFd::new(fd, PollFlags::POLLIN)).collect();
         match poll(&mut polled, timeout) {
             Ok(_) | Err(Errno::EINTR) => {}
@@ -184,7 +194,7 @@ impl Worker {
         }
         let ready: Vec<bool> = polled.iter().map(|fd| fd.any().unwrap_or(false)).collect();
         let eventful: Vec<u64> =
-            self.state.spaces.keys().zip(&ready[2..]).filter(|(_, ready)| **ready).map(|(id, _)| *id).collect();
+            faulting().zip(&ready[2..]).filter(|(_, ready)| **ready).map(|((id, _), _)| id).collect();
         if ready[1] {
             self.inbox.answer_bell();
         }
@@ -287,6 +297,11 @@ impl Worker {
                     self.state.progress.changes += 1;
                     self.change(id, range.clone(), |space| space.unmap(range));
                 }
+                // Such tasks would read zeros, and a later write would undo theirs.
+                GuardMessage::Finished { .. } if self.state.is_written && !self.state.spaces.is_empty() => {
+                    self.tell_guard(&GuardMessage::Abandon)?;
+                    return Err(ServiceError::RestoreBroke);
+                }
                 GuardMessage::Finished { zombies } => {
                     (self.state.progress.restored, self.state.progress.zombies) = (true, zombies);
                     self.store.tasks_run();
@@ -337,10 +352,16 @@ impl Worker {
         self.state.progress.lazy += space.missing();
         self.state.progress.changes += u64::from(parent.is_some());
         let system = |what| move |source| ServiceError::System { what, source };
-        let uffd = Uffd::new(fd).map_err(system("prepare a userfaultfd"))?;
+        let memory = TaskMemory::new(fd).map_err(system("prepare a userfaultfd"))?;
+        if memory.uffd().is_none() {
+            // Beside the mappings in the images lies CRIU's own memory, which still has all privileges.
+            check_mapped(&self.images, pid, space.windows.ranges())?;
+            self.state.is_written = true;
+            self.shared.needs_all_pages.store(true, Ordering::Release);
+        }
         // Wake the threads that blocked under an earlier service, so that they fault again.
-        uffd.wake_all().map_err(system("wake waiting threads"))?;
-        self.state.spaces.insert(id, ServedSpace { pid, uffd, space, waiting: BTreeMap::new() });
+        memory.wake_all().map_err(system("wake waiting threads"))?;
+        self.state.spaces.insert(id, ServedSpace { pid, memory, space, waiting: BTreeMap::new() });
         Ok(())
     }
 
@@ -377,7 +398,7 @@ impl Worker {
             shared.any(|(index, shared)| shared.space.missing() > 0 && space.windows.shows(index))
         };
         let has_all = |space: &Space| space.missing() == 0 && !lacks_shared(space);
-        let needs_none = |served: &ServedSpace| has_all(&served.space) || none_comes && !served.uffd.lives();
+        let needs_none = |served: &ServedSpace| has_all(&served.space) || none_comes && !served.memory.lives();
         let complete = |(id, served): (&u64, &ServedSpace)| needs_none(served).then_some(*id);
         let complete: Vec<u64> = self.state.spaces.iter().filter_map(complete).collect();
         complete.into_iter().try_for_each(|id| self.close_space(id))
@@ -393,7 +414,7 @@ impl Worker {
         if !range.is_empty() {
             served.waiting.retain(|address, _| !range.contains(address));
             // Waking fails only for a range in which no thread waits.
-            let _ = served.uffd.wake(range);
+            let _ = served.memory.wake(range);
         }
     }
 

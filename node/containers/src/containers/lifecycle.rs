@@ -247,6 +247,7 @@ impl<E: Engine> Containers<E> {
         }
         config_files::remove(&self.config, container)?;
         JobLogs(&self.config).remove(container);
+        super::needs::NeedsBook(&self.config).remove(container);
         self.forget_after_move(container);
         self.clear_stopped_flag(container);
         self.forget_move(container)?;

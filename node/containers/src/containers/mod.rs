@@ -20,6 +20,7 @@ mod images;
 pub mod job;
 mod kept_volumes;
 mod lifecycle;
+pub(crate) mod needs;
 mod operations;
 mod pending_start;
 pub mod pod;

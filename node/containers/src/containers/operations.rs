@@ -9,14 +9,16 @@ use futures::future::BoxFuture;
 use godwit_checkpoint::criu::Tree;
 use godwit_oci::fence::Deadline;
 use godwit_protocol::container::Mode;
+use godwit_protocol::machine::{ProcessNeeds, SocketKinds};
 use godwit_protocol::site::Footprint;
 use godwit_protocol::{Address, ContainerId, Hash, ImageId, Millis};
 
 use super::Containers;
+use super::needs::NeedsBook;
 use crate::blocking::{MOVE, QUICK, SLOW, TRANSFER, on_thread, within};
 use crate::engine::Engine;
 use crate::exec::{ExecSession, ExecSpec};
-use crate::migration::process::count_objects;
+use crate::migration::process::{count_objects, socket_kinds};
 use crate::migration::restore::Completion;
 use crate::migration::saved::{Saved, Saver, Unpacked};
 use crate::network::NextHop;
@@ -123,9 +125,13 @@ impl<E: Engine> LifecycleOps for Containers<E> {
     }
 
     fn footprint(&self, container: ContainerId) -> Answer<'_, Footprint> {
+        Box::pin(async move { Ok(self.census(container).await?.0) })
+    }
+
+    fn census(&self, container: ContainerId) -> Answer<'_, (Footprint, SocketKinds)> {
         let count = async move {
             let pid = self.expect(container).await?.pid.ok_or(ErrorKind::NotRunning)?;
-            on_thread(move || Ok(count_objects(&Tree::of(pid)?))).await
+            on_thread(move || Ok(Tree::of(pid).map(|tree| (count_objects(&tree), socket_kinds(&tree)))?)).await
         };
         Box::pin(within("measure", Some(container), QUICK, count))
     }
@@ -180,6 +186,11 @@ impl<E: Engine> MigrationOps for Containers<E> {
 
     fn prepare(&self, container: ContainerId, dir: PathBuf, files: PathBuf) -> Answer<'_, Spec> {
         Box::pin(within("prepare", Some(container), TRANSFER, self.prepare_from(container, dir, files)))
+    }
+
+    fn expect_needs(&self, container: ContainerId, needs: Option<ProcessNeeds>) -> Answer<'_, ()> {
+        let note = async move { NeedsBook(&self.config).expect(container, needs.as_ref()) };
+        Box::pin(within("prepare", Some(container), QUICK, note))
     }
 
     fn files(&self, container: ContainerId) -> Answer<'_, UnixStream> {

@@ -14,6 +14,7 @@ use godwit_protocol::container::Kind;
 use godwit_protocol::{Address, ContainerId};
 
 use super::group::all;
+use super::needs::NeedsBook;
 use super::pending_start::PendingStart;
 use super::{Containers, checkpoint_dir};
 use crate::blocking::on_thread;
@@ -200,6 +201,9 @@ impl<E: Engine> Containers<E> {
         former: &[Address],
     ) -> Result<Vec<Restored<'a>>, ErrorKind> {
         self.engine.can_enter().await?;
+        for member in members {
+            NeedsBook(&self.config).admit(member.spec.deploy.container, member.info.needs.as_ref()).await?;
+        }
         let starts = all(members.iter().map(|member| self.enter_saved(member))).await?;
         let deploys: Vec<_> = members.iter().map(|member| &member.spec.deploy).collect();
         self.hold_loopback(&deploys, true).await?;

@@ -18,6 +18,7 @@ use godwit_options::clock::now;
 use godwit_options::error::chain;
 use godwit_pack::{Id, Sender, write_directory};
 use godwit_protocol::container::Kind;
+use godwit_protocol::machine::ProcessNeeds;
 use godwit_protocol::{ContainerId, Time};
 use oci_spec::runtime::Spec as Bundle;
 use tokio::runtime::Handle;
@@ -30,6 +31,7 @@ use super::group::all;
 use super::hooks::HookTurn;
 use super::job::JobLogs;
 use super::kept_volumes::kept_name;
+use super::needs::NeedsBook;
 use super::sleep::{Sleep, SleepCheckpoint};
 use super::{Config, Containers, config_files};
 use crate::blocking::{on_thread, side_by_side};
@@ -139,7 +141,11 @@ impl<E: Engine> Containers<E> {
             State::Ended { .. } => None,
             State::Running => Some(Init::of(found.pid.ok_or(ErrorKind::NotRunning)?)?),
         };
-        Ok(SavedMember { container, spec: found.spec()?, found, init, dir, sleep, checkpoint })
+        let (spec, mut needs) = (found.spec()?, None);
+        if init.is_some() && spec.deploy.kind == Kind::Stateful {
+            needs = Some(NeedsBook(&self.config).for_checkpoint(container).await);
+        }
+        Ok(SavedMember { container, spec, found, init, needs, dir, sleep, checkpoint })
     }
 
     async fn perform_save(&self, job: SaveJob<E>, saver: Saver, with_memory: bool) -> Result<Saved, ErrorKind> {
@@ -221,6 +227,8 @@ struct SavedMember {
     spec: Spec,
     /// None if it has exited.
     init: Option<Init>,
+    /// What its running processes need, if it is stateful.
+    needs: Option<ProcessNeeds>,
     dir: PathBuf,
     /// The sleep of its group. Its checkpoint then stands for its processes.
     sleep: Option<Arc<Sleep>>,
@@ -297,10 +305,12 @@ impl<E: Engine> SaveJob<E> {
                 && init.is_none()
                 && (self.members.len() > 1 || spec.deploy.options.host.schedule.is_some()),
             lacks_layer: saver.is_backup && found.upper().is_none(),
+            needs: member.needs.clone(),
         };
         checkpoint_dir::begin(dir)?;
         if member.sleeping().is_some() {
-            (info.stdio, info.exit_code) = (member.checkpoint.processes()?.map(|its| its.stdio), None);
+            let (stdio, needs) = member.checkpoint.processes()?.map(|its| (its.stdio, its.needs)).unzip();
+            (info.stdio, info.needs, info.exit_code) = (stdio, needs.flatten(), None);
             checkpoint_dir::write_carried(dir, &checkpoint_dir::read_carried(&member.checkpoint.dump())?)?;
         }
         spec.write(dir)?;

@@ -15,6 +15,7 @@ use godwit_protocol::container::Kind;
 use godwit_protocol::{ContainerId, Millis};
 
 use super::checkpoint_dir::{self, CheckpointInfo, IMAGES};
+use super::needs::NeedsBook;
 use super::pending_start::PendingStart;
 use super::{Containers, millis, spec_dir};
 use crate::admission::SiteLimits;
@@ -279,6 +280,9 @@ impl<E: Engine> Containers<E> {
         if let Err(cause) = self.check_driver(container).and_then(|()| self.owe_after_move(&found.spec()?.deploy)) {
             self.cancel_start(container, pending).await;
             return Err(cause);
+        }
+        if let Some(Err(cause)) = pending.restore.process().map(|pid| NeedsBook(&self.config).adopt(container, pid)) {
+            tracing::warn!(%container, %cause, "cannot keep the container's record of needs: it needs all of this machine");
         }
         self.before_member_runs(container);
         let (start, found) = (Arc::clone(pending), found.clone());

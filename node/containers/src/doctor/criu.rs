@@ -6,14 +6,19 @@ use godwit_checkpoint::dirty::Method;
 use godwit_checkpoint::pages::page_size;
 use godwit_protocol::Bytes;
 use godwit_protocol::container::Mode;
+use godwit_protocol::machine::SocketKinds;
 use godwit_protocol::site::{page_scan, standstill};
 
 use super::host::own_status;
 use super::{Check, DEADLINE};
-use crate::monitor::platform::{MIN_CRIU, criu_version, fills_memory, output_of, running_kernel};
+use crate::monitor::diag::{BUILD_MODULES, missing_diag};
+use crate::monitor::platform::{MIN_CRIU, criu_version, fills_memory, output_of, own_terms, running_kernel};
 
 /// The memory of a container whose downtime is told.
 const TYPICAL: Bytes = Bytes(256 << 20);
+
+const MEMORY: &str = "CRIU: memory";
+const DIAG: &str = "socket diag";
 
 /// Where users get CRIU.
 const INSTALL: &str = "install Godwit's package, which brings CRIU 4.2, or build that with deploy/criu/build.sh \
@@ -35,11 +40,7 @@ async fn program(criu: &Path) -> Vec<Check> {
         Ok(_) => "works on this kernel",
         Err(why) => why.lines().next_back().unwrap_or("fails"),
     };
-    let filled = fills_memory(criu).await;
-    let memory = match &filled {
-        Ok(()) => "post-copy works",
-        Err(why) => why.lines().next_back().unwrap_or("fails"),
-    };
+    let has_patches = own_terms(criu).await.has_machine_patches();
     vec![
         Check::new("CRIU", version >= MIN_CRIU, found, INSTALL),
         Check::new(
@@ -48,13 +49,31 @@ async fn program(criu: &Path) -> Vec<Check> {
             kernel,
             &format!("`{} check --all` says which kernel feature is missing", criu.display()),
         ),
-        Check::new(
-            "CRIU: memory",
-            filled.is_ok(),
-            memory,
-            "boot a kernel with CONFIG_USERFAULTFD; without it only stateless containers can migrate to this site",
-        ),
+        memory(fills_memory(criu).await.is_ok(), has_patches),
+        diag(missing_diag(), has_patches),
     ]
+}
+
+/// Godwit's CRIU restores without userfaultfd too.
+fn memory(fills_late: bool, has_patches: bool) -> Check {
+    let found = if fills_late { "post-copy works" } else { "the kernel has no userfaultfd" };
+    if has_patches {
+        let remedy =
+            "containers arrive by pre-copy, with a longer downtime; a kernel with CONFIG_USERFAULTFD shortens it";
+        return Check::advice(MEMORY, fills_late, found, remedy);
+    }
+    Check::new(MEMORY, fills_late, found, "install Godwit's CRIU, or boot a kernel with CONFIG_USERFAULTFD")
+}
+
+/// Godwit's CRIU needs only the modules of the sockets that a container has. Any other fails each dump.
+fn diag(missing: SocketKinds, has_patches: bool) -> Check {
+    let (is_whole, modules) = (missing == SocketKinds::default(), missing.modules().join(", "));
+    let found = if is_whole { "the kernel has the modules".to_owned() } else { format!("the kernel lacks {modules}") };
+    if has_patches {
+        let remedy = format!("a container with such a socket cannot leave with its memory: {BUILD_MODULES}");
+        return Check::advice(DIAG, is_whole, found, &remedy);
+    }
+    Check::new(DIAG, is_whole, found, &format!("install Godwit's CRIU, or {BUILD_MODULES}"))
 }
 
 /// Who has a seccomp filter himself may neither suspend nor read those of others (ptrace(2)), and containers have one.
@@ -76,14 +95,16 @@ fn unfiltered() -> Check {
 pub(super) fn moves(checks: &[Check]) -> Check {
     let needed = |check: &&Check| check.name.starts_with("CRIU") || check.name.ends_with("godwit's runtime");
     let modes: &[Mode] = if checks.iter().filter(needed).all(|check| check.ok) {
+        let fills_late = checks.iter().all(|check| check.name != MEMORY || check.remedy.is_empty());
         &[Mode::Hybrid, Mode::PostCopy, Mode::PreCopy, Mode::StopAndCopy, Mode::Restart]
+            [if fills_late { 0 } else { 2 }..]
     } else {
         &[Mode::Restart]
     };
     let mut found = format!("{} of downtime with {} MB", downtimes(modes, running_kernel()), TYPICAL.0 >> 20);
     let tracking = Method::choose();
     if let (Method::Hashes, Some((_, why))) = (tracking.method, tracking.refused.first()) {
-        found.push_str(&format!("; pre-copy is unavailable: {why}"));
+        found.push_str(&format!("; only the mode pre-copy sends memory ahead: {why}"));
     }
     Check::new("ways to move", true, found, "")
 }
@@ -103,6 +124,17 @@ fn downtimes(modes: &[Mode], kernel: (u16, u16)) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn what_godwits_criu_does_without_is_a_warning_and_fails_with_another() {
+        let missing = SocketKinds::UNIX.union(SocketKinds::NETLINK);
+        for has_patches in [true, false] {
+            for check in [memory(false, has_patches), diag(missing, has_patches)] {
+                assert_eq!((check.ok, check.remedy.is_empty()), (has_patches, false), "{check:?}");
+            }
+        }
+        assert_eq!(diag(missing, true).found, "the kernel lacks unix_diag, netlink_diag");
+    }
 
     #[test]
     fn a_kernel_without_pagemap_scan_is_told_its_longer_downtime() {

@@ -17,12 +17,14 @@ use godwit_oci::IPC;
 use godwit_oci::external::ContainerView;
 use godwit_options::capability_names;
 use godwit_protocol::Bytes;
+use godwit_protocol::machine::SocketKinds;
 use nix::net::if_::InterfaceFlags;
 use procfs::process::Process;
 
 use super::foreign::ForeignProcesses;
-use super::process::Init;
+use super::process::{Init, socket_kinds};
 use crate::blocking::in_namespace;
+use crate::monitor::diag::{BUILD_MODULES, missing_diag};
 use crate::network::shared_namespace;
 use crate::{Deploy, ErrorKind};
 
@@ -127,7 +129,7 @@ pub fn own_obstacles(init: Init, memory: Bytes, databases: &mut Databases) -> Re
     let tree = Tree::of(init.pid)?;
     let mut found = inventory::obstacles(&tree, GHOST_MAX.into());
     found.extend(too_much_memory(init, memory)?.into_iter().chain(databases.find(&tree).err()));
-    found.extend(shared_sysv_object(init.pid)?);
+    found.extend(shared_sysv_object(init.pid)?.into_iter().chain(socket_without_diag(&tree)));
     match criu::watched(init.pid) {
         Err(criu::Error::Watch { pid }) => {
             found.push(Obstacle::of(
@@ -139,6 +141,14 @@ pub fn own_obstacles(init: Init, memory: Bytes, databases: &mut Databases) -> Re
         other => drop(other?),
     }
     Ok(found)
+}
+
+/// CRIU learns the state of a socket from the diag module of its kind. A lookup of a name opens such sockets for a moment.
+fn socket_without_diag(tree: &Tree) -> Option<Obstacle> {
+    let missing = Some(missing_diag()).filter(|missing| *missing != SocketKinds::default())?;
+    let (kind, module) = missing.first_common(socket_kinds(tree))?;
+    let object = format!("has a {kind} socket, and the kernel lacks the module {module}");
+    Some(Obstacle::of_container(object, BUILD_MODULES).passing())
 }
 
 /// A mount on a symbolic link is at the link's target, and stays there if the link is replaced.

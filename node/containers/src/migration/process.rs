@@ -5,11 +5,13 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::OpenOptionsExt;
 
 use godwit_checkpoint::criu::Tree;
+use godwit_protocol::machine::SocketKinds;
 use godwit_protocol::site::Footprint;
 use nix::libc;
 use serde::{Deserialize, Serialize};
 
 use crate::ErrorKind;
+use crate::monitor::diag::kind_of;
 
 /// More descriptors are a busy server's connections. Each is looked at while the container is frozen, in microseconds.
 const DESCRIPTORS_MAX: usize = 4096;
@@ -39,6 +41,12 @@ impl Init {
         self.tree().iter().for_each(Tree::kill);
     }
 
+    /// Whether it still exists. This is cheaper than to open its tree.
+    pub(crate) fn lives(self) -> bool {
+        let stat = procfs::process::Process::new(self.pid.cast_signed()).and_then(|process| process.stat());
+        stat.is_ok_and(|stat| stat.starttime == self.started && stat.state != 'Z')
+    }
+
     pub(super) fn tree(self) -> Option<Tree> {
         Tree::again(self.pid, self.started).ok()
     }
@@ -58,6 +66,11 @@ pub(super) fn find(descriptor: &DirEntry) -> Option<File> {
 
 pub(crate) fn by_descriptor(found: &File) -> String {
     format!("/proc/self/fd/{}", found.as_raw_fd())
+}
+
+/// The kinds of socket in a process tree that need a diag module.
+pub(crate) fn socket_kinds(tree: &Tree) -> SocketKinds {
+    descriptors(tree).map(|descriptor| kind_of(&descriptor.path())).fold(SocketKinds::default(), SocketKinds::union)
 }
 
 /// Counts the kernel objects of a process tree. A process that exits meanwhile counts for less.

@@ -70,6 +70,8 @@ pub struct PendingRestore {
     /// The process in the link's status when that was last unlocked.
     process: Mutex<Option<u32>>,
     service: Mutex<Option<Service>>,
+    /// The directory of the images that the container is restored from.
+    images: Mutex<PathBuf>,
     is_repaired: AtomicBool,
     has_connections: AtomicBool,
 }
@@ -144,8 +146,8 @@ impl PendingRestore {
     /// For the post-copy of a container that runs already. It leaves the runtime's socket alone.
     pub(crate) fn released(work_dir: WorkDir) -> Result<Self, ErrorKind> {
         work_dir.make()?;
-        let (link, process, service, is_repaired, has_connections) = Default::default();
-        Ok(Self { work_dir, listener: None, link, process, service, is_repaired, has_connections })
+        let (link, process, service, images, is_repaired, has_connections) = Default::default();
+        Ok(Self { work_dir, listener: None, link, process, service, images, is_repaired, has_connections })
     }
 
     /// Waits until the container is prepared as far as it can be without its images. `stdio` names the standard streams that
@@ -223,7 +225,7 @@ impl PendingRestore {
     }
 
     /// Restores the container and holds it before its first instruction; nothing to do if that is done. What it lacks is asked
-    /// for at the Unix socket `source`, but for what `store` has.
+    /// for at the Unix socket `source`, but for what `store` has. On a kernel without userfaultfd it gets all its pages here.
     ///
     /// # Errors
     /// [`ErrorKind::Criu`] with CRIU's reason, [`ErrorKind::Runtime`]: nothing of the restore is left.
@@ -231,6 +233,7 @@ impl PendingRestore {
         let mut link = self.link();
         self.meet(&mut link, Instant::now() + scaled(CALLING))?;
         let began = Instant::now();
+        images.clone_into(&mut self.images.lock());
         // If the container is held since the previous process, a service has filled what a store had.
         self.serve(images, source, store)?;
         let serves = began.elapsed();
@@ -242,7 +245,10 @@ impl PendingRestore {
         let progress = self.service().as_ref().map(Service::progress);
         tracing::debug!(?serves, held = ?began.elapsed(), ?progress, "restore.held");
         self.protect(*pid)?;
-        Ok(self.service().as_ref().map_or(Ok(()), Service::watch_shared)?)
+        drop(link);
+        self.service().as_ref().map_or(Ok(()), Service::watch_shared)?;
+        let needs_all_pages = self.service().as_ref().is_some_and(Service::needs_all_pages);
+        if needs_all_pages { self.complete() } else { Ok(()) }
     }
 
     /// Whether this process serves the container's pages.
@@ -263,7 +269,8 @@ impl PendingRestore {
         let link = self.link();
         let Some((_, RuntimeStatus::Held { pid })) = &*link else { return Err(unexpected_state(&link)) };
         if !self.is_repaired.load(Ordering::Relaxed) {
-            carried()?.apply(&godwit_checkpoint::criu::Tree::of(*pid)?).map_err(ErrorKind::Repair)?;
+            let (carried, tree) = (carried()?, godwit_checkpoint::criu::Tree::of(*pid)?);
+            carried.check_places(&self.images.lock()).and_then(|()| carried.apply(&tree)).map_err(ErrorKind::Repair)?;
             self.is_repaired.store(true, Ordering::Relaxed);
         }
         Ok(())

@@ -21,6 +21,7 @@ use godwit_layer::{Form, Moment, TreeSaver};
 use godwit_oci::member::SHM;
 use godwit_pack::{Id, Sender, Store, corrupt};
 use godwit_protocol::group::MAX_GROUP_MEMBERS;
+use godwit_protocol::machine::ProcessNeeds;
 use godwit_protocol::{ContainerId, Time};
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
@@ -65,6 +66,9 @@ pub struct SavedInfo {
     /// Whether an empty tree stands for a writable layer that the engine did not show. Only in a backup.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub lacks_layer: bool,
+    /// What its processes need of a machine. An earlier release records none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub needs: Option<ProcessNeeds>,
 }
 
 /// A checkpoint whose blobs are sent, and whose root is still to be committed.

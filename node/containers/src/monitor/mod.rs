@@ -9,9 +9,11 @@
 pub(crate) mod cdi;
 pub(crate) mod cgroup;
 pub(crate) mod devices;
+pub(crate) mod diag;
 pub mod gpu;
 mod host;
 pub(crate) mod jetson;
+pub mod machine;
 pub mod oom;
 pub mod platform;
 

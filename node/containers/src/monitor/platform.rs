@@ -52,16 +52,21 @@ async fn usable_criu(criu: &Path) -> Result<u32, String> {
         return Err(format!("{} is older than {MIN_VERSION}", criu.display()));
     }
     output_of(criu, &["check"], DEADLINE).await?;
-    fills_memory(criu).await.map(|()| version)
+    match fills_memory(criu).await {
+        Err(why) if !own_terms(criu).await.has_machine_patches() => Err(why),
+        _ => Ok(version),
+    }
 }
 
 /// Major and minor version of the running kernel.
 pub(crate) fn running_kernel() -> (u16, u16) {
-    nix::sys::utsname::uname().map_or((0, 0), |uname| kernel(&uname.release().to_string_lossy()))
+    let pretended = std::env::var("TEST_KERNEL").ok().filter(|_| cfg!(debug_assertions));
+    let real = || Some(nix::sys::utsname::uname().ok()?.release().to_string_lossy().into_owned());
+    pretended.or_else(real).map_or((0, 0), |release| kernel(&release))
 }
 
-/// Whether a container's memory can come after it, as it does whenever one comes with its state. `criu check` alone
-/// does not ask for that.
+/// Checks that a container can resume before its pages are here. `criu check` alone does not ask for that, and only Godwit's CRIU
+/// restores without it.
 ///
 /// # Errors
 /// What is missing.
@@ -183,13 +188,14 @@ mod tests {
     async fn a_criu_that_is_too_old_or_fails_on_this_kernel_counts_as_none() {
         let dir = tempfile::tempdir().unwrap();
         let criu = dir.path().join("criu");
-        let (kernel, userfaultfd) = ("check", "check --feature uffd-noncoop");
+        let (kernel, userfaultfd, own) = ("check", "check --feature uffd-noncoop", "4.2.1; echo GitID: godwit-4");
         for (version, fails, announced) in [
             ("4.2.1", "", 40_201),
             ("3.17.1", "", 0),
             ("4.1.1", "", 0),
-            ("4.2.1", kernel, 0),
+            (own, kernel, 0),
             ("4.2.1", userfaultfd, 0),
+            (own, userfaultfd, 40_201),
         ] {
             fs::write(&criu, format!("#!/bin/sh\necho Version: {version}\n[ \"$*\" != '{fails}' ]\n")).unwrap();
             fs::set_permissions(&criu, Permissions::from_mode(0o755)).unwrap();

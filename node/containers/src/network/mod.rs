@@ -40,6 +40,7 @@ pub mod outbound;
 pub(super) mod outgoing;
 pub(super) mod packet_buffer;
 pub(super) mod port_forward;
+pub mod probe;
 pub(super) mod publish;
 mod range;
 pub(super) mod reply_routing;

@@ -75,7 +75,7 @@ impl Tunnel {
         Entrance { tunnel: self.clone(), joined: GROTable::default() }
     }
 
-    /// Sends a packet that came out of the tunnel on its way without it.
+    /// Sends a whole IP packet as if it were for `to`, without the tunnel.
     ///
     /// # Errors
     /// What the system says.

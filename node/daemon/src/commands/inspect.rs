@@ -13,13 +13,14 @@ use godwit_containers::network::zone::Reach;
 use godwit_containers::traits::LifecycleOps;
 use godwit_options::clock::now;
 use godwit_protocol::cluster::PodHome;
+use godwit_protocol::container::Kind;
 use godwit_protocol::device::MoveWay;
-use godwit_protocol::site::{Input, Observation};
+use godwit_protocol::site::Input;
 use godwit_protocol::version::FILE_RULES;
 use godwit_protocol::{ContainerId, Millis};
 
 use super::Commands;
-use crate::activity::Request;
+use crate::activity::{Activity, Request};
 use crate::admission::DefinedBy;
 use crate::problem::{engine, unknown};
 use crate::routing::zones::zone;
@@ -73,11 +74,15 @@ impl Commands {
         })));
         let register = state.container(&container).ok_or_else(|| unknown(&container))?.register.clone();
         // A member of a group that can move may have exited.
-        if let Ok(footprint) = self.context.runtime.footprint(container).await {
-            let observed = Input::Observed(Observation::Footprint(container, footprint));
-            self.event_loop.core(move |core| core.enqueue_site_input(observed)).await?;
-        }
-        let memory = found.memory;
+        let counted = crate::load::count(&*self.context.runtime, container).await.into_iter().map(Input::Observed);
+        self.event_loop.core(move |core| counted.for_each(|input| core.enqueue_site_input(input))).await?;
+        let (memory, restarts) = (found.memory, way == Ok(Some(MoveWay::Restart)));
+        let is_stateful = register.profile.kind == Kind::Stateful;
+        let sites = self.event_loop.core(move |core| {
+            let has_memory = is_stateful && !restarts && (!stopped || core.has(&container, Activity::Asleep));
+            if has_memory { crate::passages::of_container(core, &container) } else { Vec::new() }
+        });
+        let sites = sites.await?;
         let predicted = self.event_loop.core(move |core| core.site.predict_downtime_of(now(), &container, memory));
         let predicted_downtime_ms = if stopped { Millis(0) } else { predicted.await? };
         let view = |obstacle: Obstacle| ObstacleView {
@@ -96,6 +101,7 @@ impl Commands {
             memory_bytes: memory,
             processes: found.processes,
             predicted_downtime_ms,
+            sites,
             inventory: found
                 .inventory
                 .map(serde_json::to_value)

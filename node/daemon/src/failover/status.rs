@@ -6,12 +6,12 @@ use std::time::Instant;
 use godwit_ledger::failover::StandbyDoubt;
 use godwit_ledger::refusal::Refusal;
 use godwit_protocol::bounded::{List, Text};
-use godwit_protocol::protection::Checkpoint;
+use godwit_protocol::protection::{Checkpoint, Recovery};
 use godwit_protocol::{ContainerId, Signed};
 
 use super::{FailoverHost, clocks};
 use crate::loop_core::LoopCore;
-use crate::states::report::{COPIES_MAX, CopyEntry, FAULTS_MAX, Fault};
+use crate::states::report::{COPIES_MAX, CopyEntry, FAULTS_MAX, Fault, UNFIT_STANDBY};
 
 /// The checkpoints and faults that this site includes in its state report to other sites.
 #[derive(Clone, Default)]
@@ -41,11 +41,12 @@ impl FailoverHost {
         }))
     }
 
-    /// The faults to report: expired leases and failed checkpoints of local containers, and failed readiness checks as a standby.
+    /// The faults to report: expired leases, failed checkpoints and unfit standbys of local containers, and failed readiness checks as a standby.
     fn reported_faults(&self, core: &LoopCore) -> List<Fault, FAULTS_MAX> {
         let (mut faults, uptime) = (self.faults.clone(), clocks().uptime);
         let unready = self.unready.iter().filter(|(id, _)| !core.owns(id));
         faults.extend(unready.map(|(id, why)| (*id, why.clone())));
+        faults.extend(unfit_standbys(core));
         for (id, _) in self.protector.leases.borrow().iter().filter(|(_, (_, lease))| lease.until.uptime <= uptime) {
             faults.insert(*id, "it is cut off and paused: its site has no lease from the validators".to_owned());
         }
@@ -62,6 +63,16 @@ impl FailoverHost {
         }
         core.context.metrics.standby_copies.set(self.reported_copies(core).len().try_into().unwrap_or(i64::MAX));
     }
+}
+
+/// The local containers whose copy is at a site that could not resume it, each with the cause.
+fn unfit_standbys(core: &LoopCore) -> impl Iterator<Item = (ContainerId, String)> {
+    let state = core.ledger.state();
+    let resumed = state.protected_of(&core.context.me).filter(|(.., it)| it.protection.recovery == Recovery::Resume);
+    resumed.filter_map(|(id, ..)| {
+        let (site, _) = state.protector(&id)?;
+        Some((id, format!("{UNFIT_STANDBY}{} {}", core.history.site(&site), core.site.standby_misfit(&id, &site)?)))
+    })
 }
 
 /// The local containers whose standbys do not report a copy that they could start.

@@ -81,6 +81,10 @@ impl Step {
 /// The inputs with which a target creates the containers of a handoff.
 pub(crate) struct Preparation {
     pub source: SiteId,
+    /// The container's mode, or the one that replaces it towards this site.
+    pub mode: Mode,
+    /// The record of needs that comes with the processes.
+    pub needs: Option<godwit_protocol::machine::ProcessNeeds>,
     /// The terms that this site supports.
     pub terms: Terms,
     /// Whether the source can skip pages that this site's warm copy has.

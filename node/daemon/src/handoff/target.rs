@@ -101,6 +101,7 @@ impl Context {
         }
         // Check the specification before the engine sees it. The one that the engine was given is checked again later.
         Spec::peek(dir, container).map_or(Ok(()), |spec| check(&arrival.expected, &spec))?;
+        self.runtime.expect_needs(container, preparation.needs.clone()).await?;
         Ok(admitted)
     }
 
@@ -112,9 +113,8 @@ impl Context {
         preparation: &Preparation,
         dir: &Path,
     ) -> Result<Option<(PathBuf, streams::Bridge)>, Failure> {
-        let (source, mode) = (preparation.source, preparation.leader().arrival.expected.profile.mode);
-        let has_precopy = mode.uses_precopy() && preparation.files.is_none();
-        let precopy = has_precopy.then(|| self.open(offer, source, Which::Ahead)).transpose()?;
+        let has_precopy = preparation.mode.uses_precopy() && preparation.files.is_none();
+        let precopy = has_precopy.then(|| self.open(offer, preparation.source, Which::Ahead)).transpose()?;
         if let Some((socket, _)) = &precopy
             && let Err(error) = self
                 .runtime

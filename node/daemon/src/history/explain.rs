@@ -45,7 +45,7 @@ impl History {
         let silence =
             if entry.state == OfferState::Bidding { "it has not answered yet" } else { "it did not answer in time" };
         asked.iter().for_each(|site| add(plain(site, Verdict::NoAnswer, silence.to_owned())));
-        for (site, omission) in members.iter().filter_map(|site| Some((site, entry.omissions.of(site)?))) {
+        for (site, omission) in members.iter().filter_map(|site| Some((site, entry.tags.omissions.of(site)?))) {
             let verdict = if omission == Omission::Asleep { Verdict::Asleep } else { Verdict::NotAsked };
             add(plain(site, verdict, omitted(omission).to_owned()));
         }

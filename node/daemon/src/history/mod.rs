@@ -34,7 +34,7 @@ use godwit_protocol::record::bid::{Bid, Reason};
 use godwit_protocol::record::done::Done;
 use godwit_protocol::record::membership::Change;
 use godwit_protocol::record::offer::Offer;
-use godwit_protocol::site::LinkRate;
+use godwit_protocol::site::{LinkRate, OfferedNeeds};
 use godwit_protocol::{ContainerId, Event, Millis, OfferId, SiteId, Time, auction};
 use shared_map::SharedMap;
 
@@ -53,8 +53,8 @@ pub struct History {
     sites: SharedMap<SiteId, String>,
     /// Names of the containers, past ones too while an offer of theirs is remembered.
     containers: SharedMap<ContainerId, String>,
-    /// An entry's `omissions`, its `restarts` and the words for its devices, held from `OfferTagged` until the `Opened` that follows.
-    opening: (Omissions, bool, String),
+    /// An entry's `tags` and the words for its devices, held from `OfferTagged` until the `Opened` that follows.
+    opening: (Tags, String),
     /// The attributes of the bids in the present block, which its events lack.
     bidding: Vec<(OfferId, SiteId, Attributes)>,
     /// The actors of the offers in the present block.
@@ -74,9 +74,7 @@ struct Entry {
     award: Option<Award>,
     /// The policy that scored the bids, and each bidder's scorecard. `None` under the policy `classic`.
     scores: Option<(Policy, Vec<Scorecard>)>,
-    omissions: Omissions,
-    /// Whether the offer restarts a running container.
-    restarts: bool,
+    tags: Tags,
     /// Each bidder's way for a container with devices or hooks.
     ways: Vec<(SiteId, MoveWay)>,
     /// The rate from the source with which each bidder has predicted.
@@ -91,6 +89,16 @@ struct Entry {
     last_abort: Option<Reason>,
     done: Option<Done>,
     steps: Vec<Moment>,
+}
+
+/// What an offer's attributes say.
+#[derive(Clone, Debug, Default)]
+struct Tags {
+    omissions: Omissions,
+    /// Whether the offer restarts a running container.
+    restarts: bool,
+    /// The sites from which the container could not return with its memory.
+    one_way: Vec<SiteId>,
 }
 
 /// One step of a timeline. The time since the previous step is computed for display.
@@ -199,11 +207,13 @@ impl History {
             Event::OfferTagged { offer, attributes } => {
                 let omissions = attributes.get().unwrap_or_default();
                 let restarts = attributes.get().is_some_and(|files: FileMove| files.may_restart && !files.is_stopped);
+                let needs: Option<OfferedNeeds> = attributes.get();
+                let one_way =
+                    needs.iter().flat_map(|needs| self.sites.keys().filter(|site| needs.is_one_way(site))).collect();
+                let tags = Tags { omissions, restarts, one_way };
                 match self.offers.get_mut(offer) {
-                    Some(entry) => (entry.omissions, entry.restarts) = (omissions, restarts),
-                    None => {
-                        self.opening = (omissions, restarts, attributes.get().iter().map(devices::offered).collect())
-                    }
+                    Some(entry) => entry.tags = tags,
+                    None => self.opening = (tags, attributes.get().iter().map(devices::offered).collect()),
                 }
             }
             Event::Excluded { offer, sites } => self.at(*offer, |entry| entry.excluded.clone_from(sites)),
@@ -396,7 +406,8 @@ impl History {
             source: entry.source,
             source_name: self.site(&entry.source),
             why: why(&entry.body.why).to_owned(),
-            restarts: entry.restarts,
+            restarts: entry.tags.restarts,
+            one_way: entry.tags.one_way.iter().map(|site| self.site(site)).collect(),
             carries_memory: entry.body.needs.criu > 0,
             state: entry.state,
             attempt: entry.attempt,
@@ -425,8 +436,7 @@ impl History {
             declines: Vec::new(),
             award: None,
             scores: None,
-            omissions: std::mem::take(&mut self.opening.0),
-            restarts: std::mem::take(&mut self.opening.1),
+            tags: std::mem::take(&mut self.opening.0),
             failures: Vec::new(),
             excluded: Vec::new(),
             attempt: 0,
@@ -443,7 +453,7 @@ impl History {
             time,
             source,
             format!("{}, {} to move, {} sites named", why(&body.why), body.size, body.named.len())
-                + &std::mem::take(&mut self.opening.2),
+                + &std::mem::take(&mut self.opening.1),
         );
         self.offers.insert(offer, entry);
         Arc::make_mut(&mut self.order).push_back(offer);

@@ -46,6 +46,10 @@ impl<K: Key, V: Clone> SharedMap<K, V> {
         self.get(key).is_some()
     }
 
+    pub fn keys(&self) -> impl Iterator<Item = K> {
+        self.0.iter().flat_map(|bucket| bucket.keys().copied())
+    }
+
     pub fn get_mut(&mut self, key: &K) -> Option<&mut V> {
         self.bucket_mut(key).get_mut(key).map(Arc::make_mut)
     }

@@ -2,6 +2,7 @@
 
 use std::time::Instant;
 
+use godwit_containers::NextHop;
 use godwit_ledger::record::{SignedRecord, VerifiedRecord};
 use godwit_ledger::replica::{self, LedgerMessage};
 use godwit_ledger::state::Phase;
@@ -16,6 +17,11 @@ use tracing::{debug, warn};
 
 use super::Host;
 use crate::loop_core::Step;
+
+/// Whether a peer's release answers the probes of direct routes. The same release began to announce its machine.
+fn answers_probes(own: &site::Site, peer: &SiteId) -> bool {
+    own.machine_of(peer).is_some_and(|machine| !machine.is_earlier_release())
+}
 
 impl Host {
     pub(super) fn handle_net_event(&mut self, event: NetEvent) {
@@ -72,15 +78,31 @@ impl Host {
 
     /// Takes a site's address for the routes, and its height for the replica.
     pub(super) fn follow_capacity(&mut self, site: SiteId, &Capacity { address, height, .. }: &Capacity) {
+        let (is_reached, answers) =
+            (self.context.net.is_reached_at(&site, address.0), answers_probes(&self.core.site, &site));
+        if let Some(way) = self.core.routes.probe(site, address, is_reached, answers) {
+            self.route_to(site, way);
+        }
         let state = self.core.ledger.committed();
         let moves = |id: &ContainerId| state.container(id).is_some_and(|known| known.open.is_some());
+        self.core.routes.set_again(Instant::now(), moves);
+        self.core.queue.push_back(Step::Replica(replica::Input::Reach { site, height }));
+    }
+
+    /// Sets the routes that probes have decided.
+    pub(super) fn follow_route_probes(&mut self) {
+        for (site, way) in self.core.routes.probed(|site| answers_probes(&self.core.site, site)) {
+            self.route_to(site, way);
+        }
+    }
+
+    fn route_to(&mut self, site: SiteId, way: NextHop) {
+        let state = self.core.ledger.committed();
         let is_awaited = |id: &ContainerId| {
             let open = state.container(&state.leader(id)).and_then(|known| state.offer(&known.open?));
             open.is_some_and(|open| open.phase == Phase::Ready && open.winner() == Some(self.context.me))
         };
-        self.core.routes.site_at(site, address, self.context.net.is_reached_at(&site, address.0), is_awaited);
-        self.core.routes.set_again(Instant::now(), moves);
-        self.core.queue.push_back(Step::Replica(replica::Input::Reach { site, height }));
+        self.core.routes.site_at(site, way, is_awaited);
     }
 
     pub(super) fn receive_announcement(&mut self, announcement: Verified<Announcement>) {

@@ -6,7 +6,7 @@ use godwit_checkpoint::inventory::Terms;
 use godwit_containers::containers::FilePlan;
 use godwit_net::Protocol;
 use godwit_options::clock::now;
-use godwit_protocol::container::Kind;
+use godwit_protocol::container::{Kind, Mode};
 use godwit_protocol::device::{BidDevices, MoveWay};
 use godwit_protocol::handoff::files::FileMove;
 use godwit_protocol::handoff::{Action, Task};
@@ -25,6 +25,7 @@ pub(super) fn of(core: &LoopCore, task: &Task, guard: Arc<dyn Guard>) -> Order {
     let (source, elsewhere) = (state.offer(&task.offer).map(|auction| auction.source), !core.owns(&task.container));
     let step = match task.action {
         Action::Serve { target } => {
+            let mode = core.site.mode_towards(&target, mode);
             let sending = Sending { mode, has_patches: Protocol::accepts_page_patches(&streams_of(core, &target)) };
             Step::Serve {
                 target,
@@ -33,9 +34,10 @@ pub(super) fn of(core: &LoopCore, task: &Task, guard: Arc<dyn Guard>) -> Order {
                 files: file_plan(core, task, &target),
             }
         }
-        Action::Prepare { source } => Step::Prepare(preparation(core, task, source)),
+        Action::Prepare { source } => Step::Prepare(preparation(core, task, source, mode)),
         Action::Freeze { target } => {
             let limits = members.iter().filter_map(|(id, _)| Some(profile(id)?.max_downtime_ms));
+            let mode = core.site.mode_towards(&target, mode);
             Step::Freeze { target, mode, max_downtime: limits.filter(|limit| *limit > Millis(0)).min() }
         }
         Action::Fetch { source, root } => Step::Fetch { source, root },
@@ -49,7 +51,7 @@ pub(super) fn of(core: &LoopCore, task: &Task, guard: Arc<dyn Guard>) -> Order {
     Order { task: task.clone(), step, members, is_group: state.group(&task.container).is_some(), guard }
 }
 
-fn preparation(core: &LoopCore, task: &Task, source: SiteId) -> Preparation {
+fn preparation(core: &LoopCore, task: &Task, source: SiteId, mode: Mode) -> Preparation {
     let (state, context) = (core.ledger.committed(), &core.context);
     let crosses = changes_architecture(core, task, &context.me);
     let incoming = |arrival: Arrival| Incoming {
@@ -61,6 +63,8 @@ fn preparation(core: &LoopCore, task: &Task, source: SiteId) -> Preparation {
     let members = core.arrivals(&task.container).into_iter().map(incoming).collect();
     Preparation {
         source,
+        mode: core.site.mode_towards(&context.me, mode),
+        needs: core.site.arriving_needs(&task.offer),
         terms: context.terms,
         accepts_warm_pages: Protocol::accepts_warm_pages(&streams_of(core, &source)),
         files: file_plan(core, task, &context.me),

@@ -44,7 +44,7 @@ impl Destination {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Loss {
     Nothing,
-    /// `--force`: kernel state that CRIU changes.
+    /// `--force`: kernel state that CRIU changes, or that an older kernel lacks.
     KernelState,
     /// `--restart`: the processes with their memory.
     Memory,
@@ -85,6 +85,7 @@ impl Lifecycle {
             check_destination(core, destination)?;
             core.forced.remove(&container);
             core.forced.extend((loss == Loss::KernelState).then_some(container));
+            core.site.force_migration(container, loss == Loss::KernelState);
             Ok(core.enqueue_operator(match destination {
                 _ if loss == Loss::Memory => OperatorCommand::Restart {
                     container,
@@ -128,7 +129,7 @@ impl Lifecycle {
             .await
     }
 
-    /// Tells the site which devices are held now and, if that is quick to find out, the size of a group's files.
+    /// Tells the site which devices are held now, what its containers need of a machine and, if that is quick to find out, the size of a group's files.
     async fn measure_for_offer(&self, container: ContainerId) -> Result<(), ApiProblem> {
         let (runtime, members) = (&self.context.runtime, self.context.ledger.borrow().group_members(&container));
         let files = join_all(members.into_iter().map(|id| async move {
@@ -136,6 +137,7 @@ impl Lifecycle {
         }));
         let mut all = files.await;
         all.push(runtime.host_devices().await.ok().map(Observation::Devices));
+        all.push(Some(Observation::Needs(runtime.process_needs())));
         let inputs = all.into_iter().flatten().map(Input::Observed);
         self.event_loop.core(move |core| inputs.for_each(|input| core.enqueue_site_input(input))).await
     }
@@ -243,7 +245,7 @@ fn check_can_dump(core: &LoopCore, container: &ContainerId) -> Result<(), ApiPro
     if core.site.is_movable(container) || core.site.leaves_as_files(container) {
         return Ok(());
     }
-    if core.site.has_criu() {
+    if core.site.can_dump() {
         return Err(ApiProblem::new(
             Kind::Conflict,
             "the container holds a device whose state this site cannot checkpoint",

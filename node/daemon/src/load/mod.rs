@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use file_sizes::FileSizes;
 use footprints::Footprints;
+pub(crate) use footprints::count;
 use godwit_containers::containers::DeviceOps;
 use godwit_containers::lazy::LazyRuntime;
 use godwit_containers::monitor::{SiteLoad, gpu};
@@ -60,6 +61,7 @@ pub fn watch(
             }
             let mut observed = footprints.renew(&*runtime, &load.containers).await;
             observed.extend([Observation::Gpu(gpu_use), Observation::Devices(devices.clone())]);
+            observed.push(Observation::Needs(runtime.process_needs()));
             observed.extend(files.renew(&runtime, &load.containers));
             if !load.engine_absent {
                 observed.extend(images.renew(&runtime, &load.containers));

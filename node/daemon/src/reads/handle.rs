@@ -46,6 +46,10 @@ impl ReadApi for Reads {
         self.view(|snapshot, parts| Ok(snapshot.sites(now(), &parts.context.net)))
     }
 
+    fn machines(&self) -> Pending<MachinesView> {
+        self.view(|snapshot, _| Ok(crate::passages::matrix(snapshot)))
+    }
+
     fn members(&self) -> Pending<MembersView> {
         self.view(|snapshot, _| Ok(snapshot.members()))
     }

@@ -1,6 +1,7 @@
-//! Routes each container's address to the site that owns it: by a kernel route if that site can be a next hop, and
+//! Routes each container's address to the site that owns it: by a kernel route if that site can be a [next hop](direct), and
 //! otherwise through the [tunnel](overlay). Clients' addresses are always routed into the tunnel.
 
+mod direct;
 pub(crate) mod names;
 pub(crate) mod networks;
 pub(super) mod notices;
@@ -17,6 +18,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+pub(crate) use direct::DirectRoutes;
 use godwit_api::view::RouteView;
 use godwit_containers::NextHop;
 use godwit_containers::network::LocalNetworks;
@@ -56,14 +58,21 @@ pub struct Routes {
     wishes: mpsc::UnboundedSender<RouteChange>,
     packets: Packets,
     networks: LocalNetworks,
+    direct: DirectRoutes,
 }
 
 impl Routes {
     /// Sets routes through the runtime. The containers' origins are stored in the file `kept`.
-    pub fn new(me: SiteId, runtime: Arc<dyn NetworkOps>, packets: Packets, kept: PathBuf) -> Self {
+    pub fn new(
+        me: SiteId,
+        runtime: Arc<dyn NetworkOps>,
+        packets: Packets,
+        direct: DirectRoutes,
+        kept: PathBuf,
+    ) -> Self {
         let (wishes, changes) = mpsc::unbounded_channel();
         tokio::spawn(RouteQueue::new(changes).apply(runtime));
-        Self::wishing(me, wishes, packets, kept)
+        Self { direct, ..Self::wishing(me, wishes, packets, kept) }
     }
 
     fn wishing(me: SiteId, wishes: mpsc::UnboundedSender<RouteChange>, packets: Packets, kept: PathBuf) -> Self {
@@ -87,20 +96,27 @@ impl Routes {
             wishes,
             packets,
             networks: LocalNetworks::default(),
+            direct: DirectRoutes::default(),
         }
     }
 
-    /// Updates a site's next hop from its announced address. `is_reached` says whether it is connected from that address.
-    /// A container that `is_awaited` here keeps its route, which may be holding its packets for the restore.
-    pub fn site_at(
-        &mut self,
-        site: SiteId,
-        address: Address,
-        is_reached: bool,
-        is_awaited: impl Fn(&ContainerId) -> bool,
-    ) {
-        let is_near = is_reached && self.networks.holds(address.0);
-        let way = if is_near { NextHop::Via(address.0) } else { NextHop::Tunnel };
+    /// Probes a site that has just been heard, and returns its next hop unless the probe is the first. `is_reached` says whether it
+    /// is connected from its announced address, and `answers` whether its release answers probes.
+    pub fn probe(&mut self, site: SiteId, address: Address, is_reached: bool, answers: bool) -> Option<NextHop> {
+        if is_reached && self.networks.holds(address.0) {
+            return self.direct.heard(site, address.0, answers);
+        }
+        self.direct.forget(&site);
+        Some(NextHop::Tunnel)
+    }
+
+    /// The next hops that probes have decided since the last call.
+    pub fn probed(&mut self, answers: impl Fn(&SiteId) -> bool) -> Vec<(SiteId, NextHop)> {
+        self.direct.results(answers)
+    }
+
+    /// Sets a site's next hop. A container that `is_awaited` here keeps its route, which may be holding its packets for the restore.
+    pub fn site_at(&mut self, site: SiteId, way: NextHop, is_awaited: impl Fn(&ContainerId) -> bool) {
         if self.sites.insert(site, way) == Some(way) {
             return;
         }
@@ -211,6 +227,7 @@ impl Routes {
         if let Some(way) = self.sites.remove(&old) {
             self.sites.insert(new, way);
         }
+        self.direct.forget(&old);
         self.packets.renamed(old, new);
         self.is_stale = true;
     }
@@ -309,10 +326,9 @@ mod tests {
         assert_eq!(wished(), Some(Set(address(2), NextHop::Here)));
         routes.moved(id(2), NEXT);
         assert_eq!(wished(), Some(Set(address(2), NextHop::Tunnel)));
-        // An address in the loopback network counts as a neighbour.
-        let near = Address([127, 0, 0, 2].into());
-        routes.site_at(NEXT, near, true, |_| false);
-        assert_eq!(wished(), Some(Set(address(2), NextHop::Via(near.0))), "it turns out to be a neighbour");
+        let near = NextHop::Via([192, 0, 2, 2].into());
+        routes.site_at(NEXT, near, |_| false);
+        assert_eq!(wished(), Some(Set(address(2), near)), "it turns out to be a neighbour");
     }
 
     #[test]
@@ -320,7 +336,7 @@ mod tests {
         let data = tempfile::tempdir().unwrap();
         let (mut routes, mut wishes) = routes(data.path());
         [2, 3].into_iter().for_each(|number| routes.found(id(number), address(number), FIRST, None));
-        routes.site_at(FIRST, Address([192, 0, 2, 2].into()), false, |container| *container == id(2));
+        routes.site_at(FIRST, NextHop::Tunnel, |container| *container == id(2));
         assert_eq!([wishes.try_recv().ok(), wishes.try_recv().ok()], [Some(Set(address(3), NextHop::Tunnel)), None]);
     }
 
@@ -391,7 +407,7 @@ mod tests {
     fn a_route_through_the_tunnel_is_set_again_too() {
         let data = tempfile::tempdir().unwrap();
         let (mut routes, mut wishes) = routes(data.path());
-        routes.site_at(NEXT, Address([192, 0, 2, 1].into()), false, |_| false);
+        routes.site_at(NEXT, NextHop::Tunnel, |_| false);
         routes.container_at(id(2), address(2), NEXT);
         for change in [Set, Refresh] {
             assert_eq!(wishes.try_recv(), Ok(change(address(2), NextHop::Tunnel)));
@@ -405,8 +421,7 @@ mod tests {
         let (mut routes, mut wishes) = routes(data.path());
         for number in 2..50 {
             let site = SiteId([number; 32]);
-            // An address in the loopback network counts as a neighbour.
-            routes.site_at(site, Address([127, 0, 0, number].into()), true, |_| false);
+            routes.site_at(site, NextHop::Via([192, 0, 2, number].into()), |_| false);
             routes.container_at(id(number), address(number), site);
         }
         let mut set = || std::iter::from_fn(|| wishes.try_recv().ok()).count();
@@ -440,7 +455,7 @@ mod tests {
     fn a_route_that_still_waits_is_not_set_once_its_container_has_moved() {
         let data = tempfile::tempdir().unwrap();
         let (mut routes, changes) = routes(data.path());
-        routes.site_at(FIRST, Address([192, 0, 2, 1].into()), false, |_| false);
+        routes.site_at(FIRST, NextHop::Tunnel, |_| false);
         (2..5).for_each(|number| routes.container_at(id(number), address(number), FIRST));
         routes.set_again(Instant::now(), |_| false);
         routes.moved(id(2), ME);
@@ -456,8 +471,8 @@ mod tests {
         let (mut routes, changes) = routes(data.path());
         let mut queue = RouteQueue::new(changes);
         let mut set = || std::iter::from_fn(|| queue.pop()).map(|(address, _)| address).collect::<Vec<_>>();
-        routes.site_at(FIRST, Address([192, 0, 2, 1].into()), false, |_| false);
-        routes.site_at(NEXT, Address([127, 0, 0, 2].into()), true, |_| false);
+        routes.site_at(FIRST, NextHop::Tunnel, |_| false);
+        routes.site_at(NEXT, NextHop::Via([192, 0, 2, 2].into()), |_| false);
         (2..5).for_each(|number| routes.container_at(id(number), address(number), FIRST));
         routes.container_at(id(5), address(5), ME);
         assert_eq!(set(), [2, 3, 4, 5].map(address));

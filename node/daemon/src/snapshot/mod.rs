@@ -19,6 +19,7 @@ use godwit_ledger::state::State;
 use godwit_protocol::attributes::Attributes;
 use godwit_protocol::bounded::Text;
 use godwit_protocol::capacity::{Capacity, Share};
+use godwit_protocol::machine::Machine;
 use godwit_protocol::operator::{Home, Realm};
 use godwit_protocol::policy::Limits;
 use godwit_protocol::policy::facts::SiteTraits;
@@ -83,6 +84,8 @@ pub struct Peer {
     /// Whether `attributes` comes from a recent announcement.
     pub announces: bool,
     pub traits: Option<SiteTraits>,
+    /// The member's machine by its last gossip, however old.
+    pub machine: Option<Machine>,
     /// The measured round trip from this site.
     pub round_trip_us: Option<u32>,
     pub link_bytes_per_s: Option<u64>,

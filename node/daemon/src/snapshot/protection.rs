@@ -10,6 +10,7 @@ use super::Snapshot;
 use crate::metrics::Metrics;
 use crate::problem::LOSS_REMEDY;
 use crate::states::StateTable;
+use crate::states::report::UNFIT_STANDBY;
 
 /// A standby's checkpoint is overdue when it is older than three checkpoint intervals plus this margin.
 const OVERDUE: Millis = Millis(10_000);
@@ -78,7 +79,9 @@ impl Snapshot {
                 format!("its former standby {} keeps its copy until the next has one", self.history.site(&site))
             }),
         };
-        let problem = match (lack, states.fault(&known.owner, id)) {
+        let fault = states.fault(&known.owner, id);
+        let is_unfit = fault.is_some_and(|fault| fault.starts_with(UNFIT_STANDBY));
+        let problem = match (lack, fault) {
             (Some(lack), Some(fault)) => Some(format!("{lack}: {fault}")),
             (lack, fault) => lack.or(fault.map(str::to_owned)),
         };
@@ -86,7 +89,7 @@ impl Snapshot {
         Some(ProtectionView {
             on_site_loss: OnSiteLoss::of(Some(setting)),
             checkpoint_every_ms: setting.every,
-            protected: is_usable && is_confirmed && unready.is_none() && !is_recovering,
+            protected: is_usable && is_confirmed && unready.is_none() && !is_recovering && !is_unfit,
             standby: standby.map(|standby| standby.site),
             standby_name: standby.map(|standby| self.history.site(&standby.site)),
             copy: copy.map(|copy| copy.content),
@@ -164,9 +167,9 @@ impl Snapshot {
                 continue;
             }
             let remedy = match standby {
-                None => "a site of the same architecture must have room for it, its ports and \
-                         disk space: godwit sites"
-                    .to_owned(),
+                None => format!(
+                    "a site that `godwit check {name}` lists as live must have room for it, its ports and disk space"
+                ),
                 Some(_) => format!("see `godwit check {name}`, and the health of its standby and the validators"),
             };
             let problem = format!("{name} is {}: {problem}", if protected { "at risk" } else { "not protected" });

@@ -96,6 +96,7 @@ impl Publisher {
                 resources: resources.remove(&site),
                 announces: announced.is_some(),
                 traits: core.site.traits(&site),
+                machine: core.site.machine_of(&site),
                 round_trip_us: core.site.round_trip_us(&core.context.me, &site),
                 link_bytes_per_s: core.site.measured_link(&site).map(|rate| rate.0),
                 attributes: announced.or_else(|| before.sites.get(&site)?.attributes.clone()),

@@ -50,6 +50,9 @@ pub struct CopyEntry {
     pub content: Content,
 }
 
+/// The beginning of a [`Fault`] by which an owner says that its standby's machine could not resume the container.
+pub(crate) const UNFIT_STANDBY: &str = "its standby cannot resume it: ";
+
 /// Why a container is cut off, gets no checkpoint, or does not come up after a takeover.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fault {

@@ -7,6 +7,7 @@ import { Clusters } from "../components/Clusters";
 import { DataTable } from "../components/DataTable";
 import { Empty } from "../components/feedback";
 import { Card, Page } from "../components/layout";
+import { Machines } from "../components/Machines";
 import { Load, Operator, SiteLink, SiteStatus } from "../components/values";
 import { count, matches, NONE } from "../format";
 
@@ -74,6 +75,7 @@ export default function Sites() {
         />
       </Card>
       <Clusters sites={all} />
+      {all.length > 1 && <Machines />}
     </Page>
   );
 }

@@ -8,6 +8,7 @@ use godwit_project::terminal::output::Out;
 use godwit_project::terminal::output::table::{bytes, span};
 
 use crate::cli::offers::RESTART_REMEDY;
+use crate::cli::passages::sites_table;
 use crate::cli::several::Failures;
 
 /// Arguments of `godwit check`.
@@ -27,7 +28,7 @@ pub struct CheckArgs {
 pub async fn check(api: &ApiClient, args: &CheckArgs, out: Out) -> Result<(), CliError> {
     let query = [("inventory", args.inventory.to_string())];
     let view: CheckView = api.get(&["v1", "containers", &args.container, "check"], &query).await?;
-    Out { json: out.json || args.inventory }.show(&view, verdict)?;
+    Out { json: out.json || args.inventory }.show(&view, |view| verdict(view) + &sites_table(&view.sites))?;
     if view.movable { Ok(()) } else { Err(CliError::Exit(1)) }
 }
 

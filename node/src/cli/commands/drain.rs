@@ -12,7 +12,7 @@ use godwit_protocol::{Millis, SiteId};
 use tokio::time::{Instant, sleep};
 
 use crate::cli::drained_volumes;
-use crate::cli::draining::{DrainProgress, POLL, Remaining, copies_at, request, site_id};
+use crate::cli::draining::{DrainProgress, POLL, Remaining, copies_at, one_way_notes, request, site_id};
 use crate::cli::offers::stayed;
 
 /// Arguments of `godwit drain`.
@@ -50,6 +50,7 @@ pub async fn drain(api: &ApiClient, args: &DrainArgs, out: Out) -> Result<(), Cl
     if args.off {
         return out.show(&draining, |_| "the site accepts containers again\n".to_owned());
     }
+    let leaving = draining.containers.clone();
     let waits = args.wait || out.is_terminal() && !args.no_wait;
     let api = &if waits { api.retrying() } else { api.clone() };
     let remaining =
@@ -60,7 +61,7 @@ pub async fn drain(api: &ApiClient, args: &DrainArgs, out: Out) -> Result<(), Cl
         out.remark(&format!("keep the site on: it still has the only checkpoint of {}", copies.join(", ")));
     }
     out.show(&draining, |_| remaining.text())?;
-    stayed(&remaining.offers).iter().for_each(|stayed| out.remark(stayed));
+    stayed(&remaining.offers).iter().chain(&one_way_notes(api, &leaving).await).for_each(|note| out.remark(note));
     let wait = Duration::from_millis(if waits { args.timeout.0 } else { 0 }).saturating_sub(begun.elapsed());
     let kept = drained_volumes::remaining(api, site, (wait, args.wait), out).await;
     let kept = if args.wait { kept? } else { kept.unwrap_or_default() };

@@ -23,6 +23,7 @@ use serde_json::json;
 
 use self::request::{EndedOffer, offer_when_settled};
 use crate::cli::offers::{offers_table, remedies, state, stayed};
+use crate::cli::passages::one_way_note;
 
 /// The end of `godwit offers --help`.
 pub const OFFERS_EXAMPLES: &str = "Examples:\n  godwit offers";
@@ -59,7 +60,7 @@ pub struct MigrateArgs {
     /// Wait for the handoff to end and print its timeline
     #[arg(long, short)]
     pub wait: bool,
-    /// Move it although that changes state which it may rely on; `godwit check` names that state
+    /// Move it although that changes state which it may rely on, which `godwit check` names; or to an older kernel
     #[arg(long)]
     pub force: bool,
     /// Stop it, and start it at the target: it keeps its volumes, and loses its memory and connections
@@ -107,6 +108,7 @@ pub async fn migrate(api: &ApiClient, args: MigrateArgs, out: Out) -> Result<(),
         return out.show(&json!({ "offer": null }), |_| text);
     };
     if !args.wait {
+        note_one_way(api, offer, args.to.as_deref(), out).await;
         return out.show(&Offered { offer }, |_| {
             format!("offered as {offer}; `godwit timeline {}` shows the progress\n", short(&offer))
         });
@@ -116,6 +118,9 @@ pub async fn migrate(api: &ApiClient, args: MigrateArgs, out: Out) -> Result<(),
     bar.finish_and_clear();
     let stayed = stayed?;
     timeline(api, &offer.to_string(), out).await?;
+    if stayed.is_none() {
+        note_one_way(api, offer, None, out).await;
+    }
     let ended = EndedOffer::read(api, offer, args.site()).await.ok();
     let refusal = ended.as_ref().and_then(EndedOffer::refusal);
     match (stayed, refusal) {
@@ -132,6 +137,11 @@ pub async fn migrate(api: &ApiClient, args: MigrateArgs, out: Out) -> Result<(),
             Err(CliError::Stayed { why, remedy: ended.as_ref().and_then(remedies) })
         }
     }
+}
+
+async fn note_one_way(api: &ApiClient, offer: OfferId, only: Option<&str>, out: Out) {
+    let offer = api.get::<OfferView>(&["v1", "offers", &offer.to_string()], &[]).await;
+    offer.ok().and_then(|offer| one_way_note(&offer, only)).iter().for_each(|note| out.remark(note));
 }
 
 /// Waits for the end of a handoff; why the container stayed, if it did.

@@ -103,15 +103,21 @@ pub(in crate::cli) fn health_text(health: &HealthView) -> String {
 
 /// Arguments of `godwit sites`.
 #[derive(Args, Debug)]
-#[command(after_help = "Examples:\n  godwit sites\n  godwit sites --wide")]
+#[command(after_help = "Examples:\n  godwit sites\n  godwit sites --wide\n  godwit sites --moves")]
 pub struct SitesArgs {
     /// Show all columns and whole names on a terminal, as piped output does
     #[arg(long)]
     pub wide: bool,
+    /// Show between which sites a container can move with its memory, and back
+    #[arg(long, conflicts_with = "wide")]
+    pub moves: bool,
 }
 
 /// `godwit sites`.
 pub async fn sites(api: &ApiClient, args: &SitesArgs, out: Out) -> Result<(), CliError> {
+    if args.moves {
+        return out.show(&api.get(&["v1", "machines"], &[]).await?, crate::cli::passages::matrix_text);
+    }
     let sites: Vec<SiteView> = api.get(&["v1", "sites"], &[]).await?;
     out.show(&sites, |sites| sites_table(sites, out.layout(args.wide)) + &devices_table(sites))
 }

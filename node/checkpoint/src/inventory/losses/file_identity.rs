@@ -1,27 +1,25 @@
 //! Names the programs that know files by device and inode, which a move changes.
 
-use std::fs;
-
+use super::NEEDS_REPAIRS;
 use crate::criu::Tree;
-use crate::inventory::{Obstacle, descriptors};
+use crate::inventory::services::{Services, Unknown};
+use crate::inventory::{Obstacle, Terms, descriptors, program_of};
 
-/// Supervisors that take each service directory with a new inode for a new service.
-const SUPERVISORS: [&str; 4] = ["runsvdir", "s6-svscan", "svscan", "perpd"];
+const KNOWS_SERVICES: &str = "knows its services by inode, and would start them again";
 
 /// Log shippers that take a file with a new inode for a rotated one, and read it again.
 const SHIPPERS: [&str; 7] = ["filebeat", "fluent-bit", "fluentd", "td-agent-bit", "promtail", "rsyslogd", "syslog-ng"];
 
 const REMEDY: &str = "deploy it with --stateless, or use `migrate --force`";
 
-pub(super) fn losses(tree: &Tree) -> Vec<Obstacle> {
+pub(super) fn losses(tree: &Tree, terms: Terms) -> Vec<Obstacle> {
     let loss = |(pid, process)| {
-        let (name, line) =
-            (fs::read_to_string(format!("/proc/{pid}/comm")).ok()?, fs::read(format!("/proc/{pid}/cmdline")).ok()?);
-        let line = String::from_utf8_lossy(&line);
-        let arguments: Vec<&str> = line.split('\0').skip(1).collect();
-        let name = if name.trim_end() == "busybox" { arguments.first()? } else { name.trim_end() };
-        if SUPERVISORS.contains(&name) {
-            return Some(Obstacle::of(pid, "knows its services by inode, and would start them again", REMEDY));
+        let (name, arguments) = program_of(pid)?;
+        let name = name.as_str();
+        if Services::is_scanner(name) {
+            return scanner_loss(tree, pid, terms);
+        } else if name == "perpd" {
+            return Some(Obstacle::of(pid, KNOWS_SERVICES, REMEDY));
         }
         if !(SHIPPERS.contains(&name) || name == "tail" && follows_name(&arguments)) {
             return None;
@@ -37,8 +35,20 @@ pub(super) fn losses(tree: &Tree) -> Vec<Obstacle> {
     tree.processes().filter_map(loss).collect()
 }
 
+fn scanner_loss(tree: &Tree, pid: u32, terms: Terms) -> Option<Obstacle> {
+    match Services::of(tree, pid) {
+        _ if !terms.has_service_repairs() => Some(Obstacle::of(pid, KNOWS_SERVICES, NEEDS_REPAIRS)),
+        Ok(_) => None,
+        Err(Unknown::Supervisor) => {
+            let object = "is starting or ending a supervisor, and would start its service again";
+            Some(Obstacle::of(pid, object, "try again, or use `migrate --force`").passing())
+        }
+        Err(Unknown::Layout) => Some(Obstacle::of(pid, KNOWS_SERVICES, REMEDY).passing()),
+    }
+}
+
 /// Whether `tail` has `-F` or `--follow=name`.
-fn follows_name(arguments: &[&str]) -> bool {
+fn follows_name(arguments: &[String]) -> bool {
     arguments.iter().take_while(|word| **word != "--").any(|word| match word.strip_prefix("--") {
         Some(long) => long.starts_with("follow=n"),
         None => word.starts_with('-') && word.contains('F'),
@@ -47,6 +57,7 @@ fn follows_name(arguments: &[&str]) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
     use std::io::{BufRead, BufReader};
     use std::process::{Command, Stdio};
 
@@ -65,7 +76,7 @@ mod tests {
                 .spawn()
                 .unwrap();
             BufReader::new(tail.stdout.as_mut().unwrap()).lines().next().unwrap().unwrap();
-            let found = losses(&Tree::of(tail.id()).unwrap());
+            let found = losses(&Tree::of(tail.id()).unwrap(), Terms::NEWEST);
             tail.kill().unwrap();
             tail.wait().unwrap();
             assert_eq!(found.len(), count, "{option}: {found:?}");

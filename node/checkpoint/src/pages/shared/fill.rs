@@ -5,9 +5,9 @@
 //! Confirmations cost almost no bandwidth, and most pages are in place when the tasks resume.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use super::super::fill::{AGAIN, FillOutcome, FillTarget, NO_MEMORY, ServedSpace};
+use super::super::fill::{AGAIN, FillOutcome, FillTarget, NO_MEMORY, ServedSpace, UNWATCHED};
 use super::super::image::LazyRun;
 use super::super::space::{Fault, Run, Space};
 use super::super::store::Store;
@@ -19,9 +19,6 @@ use crate::pages::error::ServiceError;
 use crate::pages::push_window::PUSH;
 use crate::pages::state::Origin;
 use crate::pages::worker::Worker;
-
-/// Retry delay for a fill while CRIU restores and shared memory is not registered with userfaultfd yet.
-const UNWATCHED: Duration = Duration::from_millis(50);
 
 /// A shared memory object with missing pages.
 pub(in super::super) struct SharedSpace {
@@ -82,7 +79,7 @@ impl Worker {
     pub(in super::super) fn watch_shared(&mut self) -> Result<(), ServiceError> {
         for served in self.state.spaces.values() {
             for range in served.space.windows.ranges() {
-                let watched = served.uffd.watch(range);
+                let watched = served.memory.watch(range);
                 watched.map_err(|source| ServiceError::System {
                     what: "register shared memory with userfaultfd",
                     source,
@@ -180,7 +177,7 @@ impl Worker {
             let Some(served) = self.state.spaces.get_mut(&id) else { continue };
             width = width.min(run.pages).min((here.end - here.start) / page_size());
             let content = content.map(|content| &content[bytes((at - image) / page_size())..][..bytes(width)]);
-            let filled = served.uffd.fill(here.start, width, content);
+            let filled = served.memory.fill(here.start, width, content);
             match filled.map_err(|source| ServiceError::Fill { pid: served.pid, address: here.start, source })? {
                 Filled::Bytes(filled @ 1..) => {
                     self.state.progress.count(origin, filled / page_size());
@@ -216,7 +213,7 @@ impl Worker {
         for Waiter { id, address, since } in awaited.iter().filter_map(|image| shared.waiting.remove(image)).flatten() {
             if let Some(served) = self.state.spaces.get(&id) {
                 // Waking fails only for a range in which no thread waits.
-                let _ = served.uffd.wake(address..address + page_size());
+                let _ = served.memory.wake(address..address + page_size());
             }
             self.state.progress.waited(since.elapsed());
         }

@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use godwit_protocol::machine::ProcessNeeds;
 use godwit_protocol::sleep::Phase;
 use godwit_protocol::{Address, Bytes, ContainerId};
 use parking_lot::Mutex;
@@ -50,6 +51,9 @@ pub struct SleepingMember {
     pub memory: Option<Bytes>,
     /// The [fingerprint](super::checkpoint::fingerprint) of its files at the freeze.
     pub files: u64,
+    /// A copy of the record of needs in its checkpoint.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub needs: Option<ProcessNeeds>,
 }
 
 impl Sleep {

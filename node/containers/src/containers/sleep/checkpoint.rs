@@ -16,11 +16,12 @@ use godwit_checkpoint::criu::Tree;
 use godwit_checkpoint::inventory::Terms;
 use godwit_checkpoint::page_file::PageFile;
 use godwit_protocol::capacity::Platform;
-use godwit_protocol::policy::cpu_features;
-use godwit_protocol::{Bytes, Hash};
+use godwit_protocol::machine::{Machine, ProcessNeeds};
+use godwit_protocol::{Bytes, ContainerId, Hash};
 use serde::{Deserialize, Serialize};
 
-use crate::containers::checkpoint_dir::{IMAGES, JSON_MAX};
+use crate::containers::checkpoint_dir::{IMAGES, JSON_MAX, read_carried};
+use crate::containers::needs::{NeedsBook, check_last_resort};
 use crate::disk::{list_dir, read_at_most, tree_size, write_json};
 use crate::tree_move::copy;
 use crate::{Deploy, ErrorKind};
@@ -44,6 +45,10 @@ pub(in crate::containers) struct Processes {
     pub stdio: [String; 3],
     /// The machine and the CRIU that have dumped them.
     pub platform: Platform,
+    /// What they need of a machine. An earlier release records only the platform.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub needs: Option<ProcessNeeds>,
+    /// The terms that their checkpoint uses.
     pub terms: Terms,
     pub memory: Bytes,
     /// Whether a shutdown has put them to sleep, so that another site too wakes them without a packet.
@@ -51,16 +56,13 @@ pub(in crate::containers) struct Processes {
 }
 
 impl Processes {
-    /// Refuses a processor on which they would resume and then crash. CRIU judges the kernel itself.
-    pub(super) fn check_processor(&self, here: &Platform) -> Result<(), ErrorKind> {
-        let Platform { architecture, cpu_features: had, .. } = &self.platform;
-        let mut needed = had.iter().filter(|flag| cpu_features::is_needed(architecture.as_str(), flag.as_str()));
-        match needed.find(|flag| !here.cpu_features.contains(flag)) {
-            _ if *architecture != here.architecture => Err(format!("it fell asleep on {architecture}")),
-            Some(flag) => Err(format!("it fell asleep on a processor with `{flag}`, which this one lacks")),
-            None => Ok(()),
+    /// Refuses a machine on which they would resume and then crash, and has their record kept for them.
+    pub(super) async fn admit(&self, book: NeedsBook<'_>, id: ContainerId, here: &Platform) -> Result<(), ErrorKind> {
+        if self.needs.is_none() {
+            let [there, here] = [&self.platform, here].map(|platform| Machine::new(platform, None, None));
+            check_last_resort(&there.needs(), &here)?;
         }
-        .map_err(ErrorKind::Unsupported)
+        book.admit(id, self.needs.as_ref()).await
     }
 }
 
@@ -77,6 +79,7 @@ impl SleepCheckpoint {
         copy_dump(dump, &self.0.join(DUMP), &mut room).map_err(ErrorKind::io("write", &self.0))?;
         let bytes =
             PageFile::write(&pages, &Tree::of(pid)?, &dump.join(IMAGES)).map_err(ErrorKind::io("write", &pages))?;
+        processes.terms = read_carried(dump)?.used_of(processes.terms);
         processes.memory = Bytes(bytes + tree_size(dump));
         write_json(&self.0.join(PROCESSES), &processes).map(|()| processes.memory)
     }

@@ -14,6 +14,7 @@ use super::reach;
 use crate::blocking::{QUICK, on_thread};
 use crate::containers::Containers;
 use crate::containers::group::all;
+use crate::containers::needs::NeedsBook;
 use crate::containers::source::FreezeRecord;
 use crate::containers::target::KILLED;
 use crate::disk::{free_bytes, sync};
@@ -77,7 +78,8 @@ impl<E: Engine> Containers<E> {
         self.await_all_pages(container).await?;
         self.stop_precopy(container).await?;
         self.forget_move(container)?;
-        Ok(SleepingMember { container, address: deploy.address, memory, files: 0 })
+        let needs = Some(NeedsBook(&self.config).for_checkpoint(container).await).filter(|_| memory.is_some());
+        Ok(SleepingMember { container, address: deploy.address, memory, files: 0, needs })
     }
 
     pub(in crate::containers) fn check_engine_sleeps(&self) -> Result<(), ErrorKind> {
@@ -118,7 +120,8 @@ impl<E: Engine> Containers<E> {
             let (checkpoint, dump) = (self.sleepers.checkpoint(container), self.dump_dir(container));
             let (shm, platform) = (self.carried_shm(container)?, platform.clone());
             let processes = frozen.remove(&container).map(|(init, stdio)| {
-                (init.pid, Processes { stdio, platform, terms, memory: Bytes(0), ends_at_boot: sleep.ends_at_boot })
+                let (needs, ends_at_boot) = (member.needs.clone(), sleep.ends_at_boot);
+                (init.pid, Processes { stdio, platform, needs, terms, memory: Bytes(0), ends_at_boot })
             });
             written.extend(trees.iter().cloned());
             (member.memory, member.files) = on_thread(move || {
@@ -240,8 +243,9 @@ impl<E: Engine> Containers<E> {
         }
         let members = all(containers.iter().map(async |&container| {
             let address = self.expect(container).await?.spec()?.deploy.address;
-            let memory = self.sleepers.checkpoint(container).processes()?.map(|its| its.memory);
-            Ok(SleepingMember { container, address, memory, files: 0 })
+            let (memory, needs) =
+                self.sleepers.checkpoint(container).processes()?.map(|its| (its.memory, its.needs)).unzip();
+            Ok(SleepingMember { container, address, memory, files: 0, needs: needs.flatten() })
         }));
         let processes = |container: &ContainerId| self.sleepers.checkpoint(*container).processes().ok()?;
         let ends_at_boot = containers.iter().filter_map(processes).any(|its| its.ends_at_boot);

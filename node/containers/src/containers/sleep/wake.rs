@@ -19,6 +19,7 @@ use crate::containers::Containers;
 use crate::containers::checkpoint_dir::{self, IMAGES};
 use crate::containers::group::all;
 use crate::containers::images::lacking_room;
+use crate::containers::needs::NeedsBook;
 use crate::containers::pending_start::PendingStart;
 use crate::engine::Engine;
 use crate::migration::restore::Completion;
@@ -110,7 +111,9 @@ impl<E: Engine> Containers<E> {
         let members =
             all(sleep.running().into_iter().map(|member| self.open_checkpoint(member))).await.map_err(Failure::of)?;
         if sleep.phase == Phase::Asleep {
-            members.iter().try_for_each(|one| one.processes.check_processor(platform)).map_err(Failure::Lasting)?;
+            for Waking { deploy, processes, .. } in &members {
+                processes.admit(NeedsBook(&self.config), deploy.container, platform).await.map_err(Failure::of)?;
+            }
             let starts = self.enter_members(&sleep, &members).await?;
             let entered = began.elapsed();
             reach(&self.config.run, "entered");

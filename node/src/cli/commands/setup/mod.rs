@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use clap::Args;
 use godwit_api::caller::UserRole;
-use godwit_api::view::{AuthView, NewUserInvitation, Rights, StatusView};
+use godwit_api::view::{AuthView, MachinesView, NewUserInvitation, Rights, SiteView, StatusView};
 use godwit_config::Config;
 use godwit_config::storage::machine::{self, Board};
 use godwit_deadline::scaled;
@@ -30,6 +30,7 @@ use serde::Serialize;
 
 use crate::cli::checks;
 use crate::cli::checks::check::{Verdict, checks_table};
+use crate::cli::passages::newcomer_text;
 
 const POLL: Duration = Duration::from_millis(200);
 
@@ -38,6 +39,9 @@ const START_WAIT: Duration = Duration::from_secs(120);
 
 /// After this long without its admission, the command says what it waits for.
 const SILENT_WAIT: Duration = Duration::from_secs(10);
+
+/// A site that runs gossips its machine within this time.
+const GOSSIP_WAIT: Duration = Duration::from_secs(6);
 
 /// The arguments that `up` and `join` share.
 #[derive(Args, Debug)]
@@ -117,7 +121,28 @@ async fn launch(
     }
     let (link, fingerprint) = first.map(|first| (first.link, first.fingerprint)).unwrap_or_default();
     let StatusView { site, name, role, mesh, mesh_name, dashboard, .. } = status;
-    out.show(&Started { site, name, role, mesh, mesh_name, dashboard, link, fingerprint }, started_text)
+    let moves = if runs_containers && !out.json {
+        heard_machines(&api).await.map(|all| newcomer_text(&all, &name))
+    } else {
+        None
+    };
+    out.show(&Started { site, name, role, mesh, mesh_name, dashboard, link, fingerprint }, started_text)?;
+    moves.iter().filter(|text| !text.is_empty()).for_each(|text| out.remark(text.trim_end()));
+    Ok(())
+}
+
+/// The mesh's machines, once the site has heard all that are connected to it, or after [`GOSSIP_WAIT`].
+async fn heard_machines(api: &ApiClient) -> Option<MachinesView> {
+    let deadline = tokio::time::Instant::now() + scaled(GOSSIP_WAIT);
+    loop {
+        let sites: Vec<SiteView> = api.get(&["v1", "sites"], &[]).await.ok()?;
+        let view: MachinesView = api.get(&["v1", "machines"], &[]).await.ok()?;
+        let is_awaited = |site: &SiteView| site.connected && view.unknown.contains(&site.name);
+        if !sites.iter().any(is_awaited) || tokio::time::Instant::now() > deadline {
+            return Some(view);
+        }
+        tokio::time::sleep(POLL).await;
+    }
 }
 
 /// Runs `doctor`, and prints what fails. A site without an engine can still validate, so nothing here stops the start.

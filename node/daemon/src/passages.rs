@@ -1,0 +1,80 @@
+//! Tells operators between which sites containers can move with their memory.
+
+use godwit_api::view::{MachineView, MachinesView, PassageVerdict, PassageView, SitePassage};
+use godwit_protocol::machine::{Machine, Passage};
+use godwit_protocol::{ContainerId, SiteId};
+
+use crate::loop_core::LoopCore;
+use crate::snapshot::Snapshot;
+
+fn view(passage: &Passage, source: &str, target: &str) -> PassageView {
+    let verdict = match passage {
+        Passage::LiveAndBack => PassageVerdict::LiveAndBack,
+        Passage::LiveOneWay(..) => PassageVerdict::LiveOneWay,
+        Passage::RestartOnly(..) => PassageVerdict::RestartOnly,
+    };
+    PassageView { verdict, cause: passage.cause(source, target) }
+}
+
+/// How a local container's processes can get to each site that runs containers, sorted by name.
+pub(crate) fn of_container(core: &LoopCore, container: &ContainerId) -> Vec<SitePassage> {
+    let (state, me) = (core.ledger.state(), core.context.me);
+    let to = |site: SiteId| {
+        let name = core.history.site(&site);
+        let passage = match (state.exclusion(container, &site), core.site.passage(container, &site)) {
+            _ if site == me => PassageView { verdict: PassageVerdict::Here, cause: None },
+            (Some(exclusion), _) => PassageView { verdict: PassageVerdict::Never, cause: Some(exclusion.to_string()) },
+            (None, Some(passage)) => view(&passage, &core.history.site(&me), &name),
+            (None, None) => {
+                PassageView { verdict: PassageVerdict::Unknown, cause: Some("it has not been heard".to_owned()) }
+            }
+        };
+        SitePassage { site, name, passage }
+    };
+    let mut all: Vec<_> =
+        state.members().map(|member| member.site).filter(|site| state.is_eligible(site)).map(to).collect();
+    all.sort_by(|one, other| one.name.cmp(&other.name));
+    all
+}
+
+/// The moves between all sites that run containers. Equal machines share a row and a column, so that a fleet's matrix is small.
+pub(crate) fn matrix(snapshot: &Snapshot) -> MachinesView {
+    let eligible = snapshot.state.members().filter(|member| snapshot.state.is_eligible(&member.site));
+    let mut sites: Vec<_> = eligible.map(|member| (snapshot.history.site(&member.site), member.site)).collect();
+    sites.sort();
+    let (mut kinds, mut unknown) = (Vec::<(&Machine, Vec<String>)>::new(), Vec::new());
+    for (name, site) in sites {
+        let machine = snapshot.observed.sites.get(&site).and_then(|peer| peer.machine.as_ref());
+        match (machine, kinds.iter_mut().find(|(kind, _)| Some(*kind) == machine)) {
+            (None, _) => unknown.push(name),
+            (Some(_), Some((_, names))) => names.push(name),
+            (Some(machine), None) => kinds.push((machine, vec![name])),
+        }
+    }
+    let row = |(source, names): &(&Machine, Vec<String>)| {
+        let (needs, (major, minor)) = (source.needs(), source.kernel());
+        let to = kinds.iter().map(|(target, its)| view(&Passage::of(&needs, source, target), &names[0], &its[0]));
+        MachineView {
+            sites: names.clone(),
+            architecture: source.architecture().to_owned(),
+            kernel: format!("{major}.{minor}"),
+            limits: limits(source),
+            to: to.collect(),
+        }
+    };
+    MachinesView { machines: kinds.iter().map(row).collect(), unknown }
+}
+
+fn limits(machine: &Machine) -> Vec<String> {
+    let (traits, mut limits) = (machine.traits(), Vec::new());
+    if machine.check_dump(&machine.needs()).is_err() {
+        return limits;
+    }
+    if !traits.fills_late {
+        limits.push("no userfaultfd: containers arrive by pre-copy, with a longer downtime".to_owned());
+    }
+    if let modules @ [_, ..] = &traits.missing_diag.modules()[..] {
+        limits.push(format!("no {}: a container with such a socket leaves only by a restart", modules.join(", ")));
+    }
+    limits
+}
