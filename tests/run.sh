@@ -133,7 +133,7 @@ prepare_lab() {
   deploy/criu/build.sh >/dev/null
   deploy/lab/lab base
   deploy/lab/lab base --newest-docker
-  tests/applications/images.sh "$target/e2e/applications" redis cases postgresql web mosquitto php proxy >/dev/null
+  tests/applications/images.sh "$target/e2e/applications" redis cases supervisors postgresql web mosquitto php proxy >/dev/null
 }
 
 has_compose() { [[ -x ${GODWIT_COMPOSE:-$target/compose/bin/docker-compose} ]]; }

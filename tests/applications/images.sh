@@ -21,6 +21,7 @@ declare -A PACKAGES=(
   [php]="nginx-light php-fpm php-pgsql php-redis php-curl cron"
   [proxy]="caddy python3-websockets"
   [mosquitto]="mosquitto mosquitto-clients"
+  [supervisors]="s6 runit busybox daemontools procps"
   [mariadb]="mariadb-server"
   [jvm]="default-jre-headless"
   [go]="golang-go"

@@ -50,6 +50,16 @@ pub(crate) const BALANCES: &str = "SELECT (SELECT sum(abalance) FROM pgbench_acc
 #[test]
 fn postgresql_keeps_its_sessions_and_every_committed_transaction() -> Result<()> {
     let (mesh, postgresql) = deploy(&POSTGRESQL)?;
+    postgresql_moves_whole(&mesh, &postgresql)
+}
+
+#[test]
+fn postgresql_moves_to_a_site_without_userfaultfd_and_back() -> Result<()> {
+    let mesh = crate::machines::without_userfaultfd(SITES, &[2])?;
+    postgresql_moves_whole(&mesh, &Application::deploy(&mesh, mesh.node(1), mesh.node(GATEWAY), &POSTGRESQL)?)
+}
+
+fn postgresql_moves_whole(mesh: &Mesh, postgresql: &Application) -> Result<()> {
     let mut client = postgresql.connect()?;
     let session = client.ask("SELECT pg_backend_pid();")?;
     let writer = Writer::start(client, POSTGRESQL.write);
@@ -61,7 +71,7 @@ fn postgresql_keeps_its_sessions_and_every_committed_transaction() -> Result<()>
         Ok(backends)
     })?;
 
-    moved_under_load(&mesh, &postgresql, &[&writer], || load.goes_on())?;
+    moved_under_load(mesh, postgresql, &[&writer], || load.goes_on())?;
 
     ensure!(observer.ask(BACKENDS)? == backends, "others serve pgbench than before: {backends}");
     let report = load.finish()?;

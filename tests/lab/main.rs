@@ -45,6 +45,7 @@ mod keepers;
 mod kill;
 mod kubernetes;
 mod links;
+mod machines;
 mod meddling;
 mod modes;
 mod moves;

@@ -20,15 +20,13 @@ mv /usr/sbin/criu /srv/own/itself
 if [ -e /usr/local/sbin/criu ]; then sed -i s,/usr/sbin/criu,/srv/own/itself, /srv/own/checkpointer; rm /usr/local/sbin/criu; fi
 "#;
 
-/// A Docker that leaves forwarding alone (from version 29 on, by its nftables backend), and a containerd of the machine's whose
+/// A Docker that leaves forwarding alone and has its default for ip6tables, and a containerd of the machine's whose
 /// root is not the default one.
 const OTHER_DOCKER: &str = r#"
 setsid containerd --root /var/lib/docker/elsewhere </dev/null >/var/log/containerd.log 2>&1 &
 echo 1 >/proc/sys/net/ipv4/ip_forward
 echo 0 >/proc/sys/net/ipv6/conf/all/forwarding
-firewall='{"ip-forward": false}'
-if dockerd --help | grep -q firewall-backend; then firewall='{"firewall-backend": "nftables", "ip6tables": true}'; fi
-jq ". + $firewall"' + {"containerd": "/run/containerd/containerd.sock"}' /etc/docker/daemon.json >/tmp/daemon.json
+jq '. + {"ip-forward": false, "ip6tables": true, "containerd": "/run/containerd/containerd.sock"}' /etc/docker/daemon.json >/tmp/daemon.json
 mv /tmp/daemon.json /etc/docker/daemon.json
 kill $(pgrep -x dockerd)
 while pgrep -x dockerd >/dev/null; do sleep 0.1; done

@@ -209,6 +209,14 @@ impl Lab {
         run(self.command().arg("heal")).map(drop)
     }
 
+    /// Turns the switch's filter on or off, which drops packets between sites that have a container's address.
+    ///
+    /// # Errors
+    /// When the lab refuses.
+    pub fn filter_addresses(&self, is_on: bool) -> Result<()> {
+        run(self.command().args(["filter", if is_on { "on" } else { "off" }])).map(drop)
+    }
+
     /// A command on the network between the sites, where clients are.
     #[must_use]
     pub fn backbone(&self, program: impl AsRef<std::ffi::OsStr>) -> Command {
@@ -316,6 +324,14 @@ impl Site {
     /// Where its `/proc` is on this machine, until it is started anew.
     fn processes(&self) -> Result<PathBuf> {
         Ok(format!("/proc/{}/root/proc", self.init()?).into())
+    }
+
+    /// Makes userfaultfd(2) fail in the programs that the site starts from now on.
+    ///
+    /// # Errors
+    /// When the site is off.
+    pub fn refuse_userfaultfd(&self) -> Result<()> {
+        run(self.lab.command().args(["no-userfaultfd", &self.name])).map(drop)
     }
 
     /// Gives it another address in `10.99.0.0/24`, at once and for its later starts.

@@ -13,10 +13,7 @@ clock_command() {
     d) seconds=$((seconds * 86400)) ;;
   esac
   take_lock
-  if [ ! -e "$RUN/bin/clock.so" ]; then
-    command -v cc >/dev/null || die "missing command; install it: apt-get install gcc libc6-dev"
-    cc -O2 -shared -fPIC -o "$RUN/bin/clock.so" "$LAB_HOME/clock.c" -ldl -lpthread || die "clock.c does not compile"
-  fi
+  install_library clock
   # In place and at a fixed width, because running daemons have the file mapped.
   printf '%20d\n' "$seconds" 1<>"$RUN/bin/clock-$1"
 }

@@ -111,9 +111,14 @@ install_limits() {
   local capabilities
   capabilities=$(awk '/^CapEff:/ { print $2 }' /proc/self/status)
   (((0x$capabilities >> CAP_SYS_RESOURCE & 1) == 0)) || return 0
-  [ ! -e "$RUN/bin/limits.so" ] || return 0
+  install_library limits
+}
+
+# install_library NAME: compiles NAME.c to /opt/godwit/NAME.so of the sites, unless that is there.
+install_library() {
+  [ ! -e "$RUN/bin/$1.so" ] || return 0
   command -v cc >/dev/null || die "missing command; install it: apt-get install gcc libc6-dev"
-  cc -O2 -shared -fPIC -o "$RUN/bin/limits.so" "$LAB_HOME/limits.c" -ldl || die "limits.c does not compile"
+  cc -O2 -shared -fPIC -o "$RUN/bin/$1.so" "$LAB_HOME/$1.c" -ldl -lpthread || die "$1.c does not compile"
 }
 
 # Godwit's CRIU, or the program in $GODWIT_LAB_CRIU. The `criu` in a site's PATH stays Debian's.

@@ -16,6 +16,7 @@ mod ledger;
 mod report;
 mod scale;
 mod sleep;
+mod userfaultfd;
 
 use std::fmt::Write;
 use std::path::PathBuf;
@@ -69,6 +70,8 @@ enum Separate {
     Sleep(sleep::SleepArgs),
     /// Measure the downtime of a group of three, and of each member alone
     Group(group::GroupArgs),
+    /// Measure the downtime of moves to and from sites without userfaultfd
+    Userfaultfd(userfaultfd::UserfaultfdArgs),
     /// Measure what a site pays for the size of its mesh and of the state
     Scale(scale::ScaleArgs),
 }
@@ -94,6 +97,7 @@ fn main() -> Result<()> {
         Some(Separate::Fleet) => return fleet::run(),
         Some(Separate::Sleep(args)) => return sleep::run(args),
         Some(Separate::Group(args)) => return group::run(args),
+        Some(Separate::Userfaultfd(args)) => return userfaultfd::run(args),
         Some(Separate::Scale(args)) => return scale::run(args),
         None => {}
     }

@@ -6,6 +6,7 @@ mod differential;
 mod files;
 mod health_checks;
 mod proxied;
+mod supervisors;
 mod terms;
 
 use anyhow::Result;

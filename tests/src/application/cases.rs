@@ -57,6 +57,13 @@ pub static INVENTORY: Recipe = script(&["python3", "/srv/inventory.py"]);
 /// A shell script that logs through a pipe. It does not listen.
 pub static SHELL: Recipe = Recipe { prepare: |_, _| Ok(()), ..script(&["bash", "/srv/shell.sh"]) };
 
+/// `s6-svscan` with seven services. The image has other scanners too. It does not listen.
+pub static SUPERVISORS: Recipe = Recipe {
+    user: "root",
+    prepare: |_, _| Ok(()),
+    ..lines("supervisors", "128m", &["sh", "/srv/services.sh", "s6-svscan"])
+};
+
 /// Go's runtime.
 pub static GO: Recipe = lines("go", "128m", &["/srv/service"]);
 

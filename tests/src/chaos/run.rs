@@ -47,7 +47,7 @@ impl Drop for StopOnDrop<'_> {
 
 /// Runs the plan, and returns its history and the directory with the logs.
 pub fn record(plan: &Plan) -> Result<(History, PathBuf)> {
-    let stage = Stage::new(plan.lossy)?;
+    let stage = Stage::new(plan)?;
     let (logs, stop) = (stage.lab().logs().to_owned(), AtomicBool::new(false));
     // This sleeper gets no orders.
     let waking = format!(
@@ -74,12 +74,16 @@ pub fn record(plan: &Plan) -> Result<(History, PathBuf)> {
 }
 
 impl Stage {
-    fn new(is_lossy: bool) -> Result<Self> {
+    fn new(plan: &Plan) -> Result<Self> {
         workload::build()?;
-        let link = if is_lossy { &crate::lab::LOSSY_LINK[..] } else { &[] };
+        let link = if plan.lossy { &crate::lab::LOSSY_LINK[..] } else { &[] };
         // A disk in memory can be full without filling the machine's.
         let mesh = Mesh::joined_in_lab(&[&["--tmpfs"], link].concat(), &vec![Settings::default(); SITES])?;
         mesh.node(1).site().lab().injects_faults();
+        if plan.filtered {
+            mesh.node(1).site().lab().filter_addresses(true)?;
+            mesh.routes("tunnel")?;
+        }
         add_store(mesh.node(1))?;
         let vehicle = Vehicle::enroll(&mesh, "car")?;
         for node in &mesh.nodes {
