@@ -15,7 +15,8 @@
 #     quotas     project quotas of XFS and ext4, on Debian's kernel under QEMU
 #     install    cargo install from a git URL, then a move in the lab
 #     package    the .debs and the tarballs; package-arm64 cross-builds them
-#     vm-GUEST   the package on stock guests under QEMU: vm-debian13, vm-debian12, vm-arm64-16k, vm-kubernetes
+#     vm-GUEST   the package on stock guests under QEMU: vm-debian13, vm-debian12, vm-sid, vm-unlike, vm-arm64-16k, vm-kubernetes
+#     vm-criu    CRIU alone, between guests with unlike processors
 #
 # .config/nextest.toml says which tests are in the default suite. tests/only.sh builds and runs single tests.
 set -euo pipefail
@@ -25,7 +26,7 @@ cd "$(dirname "$0")/.."
 # shellcheck source=tests/progress.sh
 . tests/progress.sh
 
-PARTS=(slow lab faults kubernetes zdtm quotas install package vm-debian13 vm-debian12 vm-kubernetes package-arm64 vm-arm64-16k)
+PARTS=(slow lab faults kubernetes zdtm quotas install package vm-debian13 vm-debian12 vm-sid vm-unlike vm-criu vm-kubernetes package-arm64 vm-arm64-16k)
 LAB='(binary(/^lab/) or (binary(released) and test(/^lab::/)))'
 FAULTS='(package(godwit-tests) and test(/^(kill|faults)::/))'
 KUBERNETES='(package(godwit-tests) and test(/^kubernetes::/))'
@@ -267,6 +268,7 @@ part() {
     install) build; tests/install.sh "${SELECTION[@]}" ;;
     package) deploy/package.sh ;;
     package-arm64) deploy/package.sh --arch arm64 ;;
+    vm-criu) tests/vm.sh --criu ;;
     vm-kubernetes) tests/vm.sh --kubernetes debian13 ;;
     vm-*) tests/vm.sh "${1#vm-}" ;;
   esac
@@ -279,7 +281,7 @@ for argument in "$@"; do
     --full) full=yes ;;
     --resume) resume=yes ;;
     -h | --help)
-      sed -n '2,20s/^# \{0,1\}//p' "$0"
+      sed -n '2,21s/^# \{0,1\}//p' "$0"
       exit 0
       ;;
     *)

@@ -42,12 +42,12 @@ dump() {
   sync
 }
 
-# dump_is_refused SOCKET...: for each kind, the dump of a subject with such a socket fails at that socket, and the subject runs on.
+# dump_is_refused KIND...: for each kind, the dump of such a subject fails for that cause, and the subject runs on.
 dump_is_refused() {
   for kind in "$@"; do
     start "$kind"
     if try_dump; then return 1; fi
-    grep 'Sockets .* are not collected' /tmp/criu.log
+    grep -E 'Sockets .* are not collected|in the middle of SVE code' /tmp/criu.log
     answers
   done
 }

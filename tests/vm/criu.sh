@@ -38,18 +38,18 @@ more_register_state_kills_a_process() {
 }
 
 # The Cortex-A76 leaves return addresses unsigned, and the Neoverse-V1 would check them. CRIU turns the keys off, and they stay off
-# over the next move.
+# over the next move. A thread in SVE code would lose its registers, so it is not dumped.
 a_process_survives_gaining_pointer_authentication() {
   steps cortex-a76 'start; dump'
   steps "$NEOVERSE_V1" 'restore; answers; dump'
-  steps "$NEOVERSE_V1" 'restore; answers'
+  steps "$NEOVERSE_V1" 'restore; answers; dump_is_refused sve'
 }
 
 # The guest starts with the diag modules for TCP alone, as Raspberry Pi OS has them.
 a_dump_needs_only_the_diag_modules_of_its_sockets() {
-  local others='unix udp raw packet netlink'
+  local others='unix udp packet netlink'
   add_modules diag "${DIAG_MODULES[@]}"
-  steps max "criu check; start tcp; dump; restore; answers; dump_is_refused $others; load_diag_modules; start $others; dump; restore; answers"
+  steps max "criu check; start tcp raw; dump; restore; answers; dump_is_refused $others; load_diag_modules; start $others; dump; restore; answers"
 }
 
 # steps CPU STEPS: runs them in a new guest.

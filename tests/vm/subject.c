@@ -1,8 +1,9 @@
 /*
- * The process that the small guests of criu.sh dump and restore: subject [tcp|unix|udp|raw|packet|netlink]...
+ * The process that the small guests of criu.sh dump and restore: subject [tcp|unix|udp|raw|packet|netlink|sve]...
  *
- * It opens sockets of these kinds, starts a second thread, detaches and prints its process id. At each SIGUSR1 it checks itself and
- * writes "intact" to /tmp/answer. The check returns through stack frames from before the signal: in both threads, and in a new child.
+ * It opens sockets of these kinds. With `sve` a thread spins in SVE code, and aborts if it loses a predicate. It starts a second
+ * thread, detaches and prints its process id. At each SIGUSR1 it checks itself and writes "intact" to /tmp/answer. The check returns
+ * through stack frames from before the signal: in both threads, and in a new child.
  */
 #include <arpa/inet.h>
 #include <err.h>
@@ -87,6 +88,15 @@ static void *answer_pings(void *unused)
 	return unused;
 }
 
+static void *hold_predicate(void *unused)
+{
+#ifdef __aarch64__
+	__asm__ volatile(".arch_extension sve\n ptrue p1.b\n 1: ptest p1, p1.b\n b.ne 1b");
+#endif
+	abort();
+	return unused;
+}
+
 /* Both the parent and the child return through `depth` small frames, which were pushed before the wait. */
 static __attribute__((noinline)) pid_t fork_at_request(int depth)
 {
@@ -123,8 +133,9 @@ int main(int argc, char **argv)
 	pid_t pid;
 	int ready[2];
 	char byte;
+	int spins = argc == 2 && strcmp(argv[1], "sve") == 0;
 
-	for (int i = 1; i < argc; i++)
+	for (int i = 1; i < argc && !spins; i++)
 		open_socket(argv[i]);
 	sigaddset(&request, SIGUSR1);
 	MUST(sigprocmask(SIG_BLOCK, &request, NULL) == 0);
@@ -135,6 +146,7 @@ int main(int argc, char **argv)
 		return close(ready[1]) < 0 || read(ready[0], &byte, 1) < 0 || printf("%d\n", pid) < 0;
 	MUST(setsid() >= 0 && freopen("/dev/null", "w", stdout) && freopen("/dev/null", "w", stderr));
 	MUST(pthread_create(&thread, NULL, answer_pings, NULL) == 0);
+	MUST(!spins || (pthread_create(&thread, NULL, hold_predicate, NULL) == 0 && sleep(1) == 0));
 	MUST(close(ready[0]) == 0 && close(ready[1]) == 0);
 	for (;;)
 		check_at_request();

@@ -1,5 +1,5 @@
 # shellcheck shell=bash disable=SC2154 # tests/vm.sh sets logs
-# The scenarios in which the two guests differ: in their kernel, their CPU, or their socket diag modules.
+# The scenarios in which the two guests differ: in their kernel, their CPU, their socket diag modules, or userfaultfd.
 
 redis_returns_to_the_older_kernel() {
   found_mesh_with_redis_image
@@ -16,17 +16,19 @@ redis_stays_off_a_cpu_with_more_registers() {
 redis_moves_without_diag_modules() {
   remove_diag_modules
   found_mesh_with_redis_image
-  doctor_names_unix_diag
+  doctor_warns 1 "socket diag" unix_diag
   deploy_redis
   redis_moves_there_and_back
   a_unix_socket_needs_its_diag_module
 }
 
-# The three scenarios above in one mesh, because booting and founding take most of their time.
+# The three scenarios above in one mesh, because booting and founding take most of their time. g2 lacks userfaultfd besides.
 all_differences() {
   remove_diag_modules
+  refuse_userfaultfd
   found_mesh_with_redis_image
-  doctor_names_unix_diag
+  doctor_warns 1 "socket diag" unix_diag
+  doctor_warns 2 "CRIU: memory" userfaultfd
   deploy_redis
   redis_visits_the_newer_kernel
   a_unix_socket_needs_its_diag_module
@@ -48,9 +50,16 @@ more_register_state_is_refused() {
   expect_verdict restart-only
 }
 
-doctor_names_unix_diag() {
-  jq -e '.[] | select(.name == "socket diag") | .verdict == "warn" and (.found | contains("unix_diag"))' "$logs/g1.doctor" >/dev/null ||
-    die "the doctor does not warn of unix_diag: see $logs/g1.doctor"
+# doctor_warns GUEST CHECK WORD
+doctor_warns() {
+  jq -e --arg name "$2" --arg word "$3" '.[] | select(.name == $name) | .verdict == "warn" and (.found | contains($word))' \
+    "$logs/g$1.doctor" >/dev/null || die "the doctor does not warn of $3: see $logs/g$1.doctor"
+}
+
+# The kernel of g2 fails the system call until its next boot.
+refuse_userfaultfd() {
+  cc -O2 -Wall -static -o "$logs/no-userfaultfd" tests/vm/no-userfaultfd.c
+  on 2 'cat >no-userfaultfd; chmod +x no-userfaultfd; ./no-userfaultfd /sys/fs/cgroup; rm -f /run/criu.kdat' <"$logs/no-userfaultfd"
 }
 
 # Replaces redis by one with a UNIX socket, and leaves that at g2.

@@ -350,8 +350,8 @@ pub enum Error {
         /// The timeout that expired.
         patience: Duration,
     },
-    /// The thread was inside a restartable sequence (rseq) at every attempt to inject a system call.
-    #[error("a thread of process {pid} is inside a restartable sequence: try again")]
+    /// The thread was inside a restartable sequence (rseq), or in SVE code, at every attempt to inject a system call.
+    #[error("a thread of process {pid} is inside a restartable sequence or SVE code: try again")]
     InSequence {
         /// The thread's process.
         pid: i32,

@@ -10,7 +10,7 @@ const X86_FAMILIES: [&str; 12] =
     ["3dnow", "amx", "apx", "avx", "bmi", "clflush", "fma", "mmx", "movdir", "sha", "sse", "xsave"];
 
 /// The other x86 instruction sets.
-const X86_FLAGS: [&str; 39] = [
+const X86_FLAGS: [&str; 40] = [
     "abm",
     "adx",
     "aes",
@@ -28,6 +28,7 @@ const X86_FLAGS: [&str; 39] = [
     "lahf_lm",
     "lwp",
     "movbe",
+    "mpx",
     "mwaitx",
     "ospke",
     "pclmulqdq",

@@ -29,3 +29,39 @@ fn result(register: u64) -> Result<i64, Errno> {
         value => Ok(value),
     }
 }
+
+/// Whether a stopped thread has SVE state beyond its FPSIMD registers, which a system call would discard. Other processors have no
+/// such register set.
+pub(super) fn has_sve_state(thread: i32) -> bool {
+    const NT_ARM_SVE: usize = 0x405;
+    let mut set = vec![0_u8; SVE_HEADER + 32 * 256 + 17 * 32];
+    let mut buffer = libc::iovec { iov_base: set.as_mut_ptr().cast(), iov_len: set.len() };
+    // SAFETY: the kernel writes at most `iov_len` bytes to `set`, and their count to `iov_len`.
+    let is_read = unsafe { libc::ptrace(libc::PTRACE_GETREGSET, thread, NT_ARM_SVE, &raw mut buffer) } == 0;
+    is_read && exceeds_fpsimd(&set)
+}
+
+/// The size of `user_sve_header`, after which come 32 vectors and 17 predicates (Linux, `arch/arm64/include/uapi/asm/ptrace.h`).
+const SVE_HEADER: usize = 16;
+
+fn exceeds_fpsimd(set: &[u8]) -> bool {
+    let (length, is_sve) = (usize::from(u16::from_le_bytes([set[8], set[9]])), set[12] & 1 == 1);
+    let mut bytes = set[SVE_HEADER..].iter().take(32 * length + 17 * length / 8).enumerate();
+    is_sve && bytes.any(|(at, byte)| *byte != 0 && (at >= 32 * length || at % length >= 16))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_upper_parts_of_vectors_and_the_predicates_exceed_fpsimd() {
+        for (at, is_sve, expected) in
+            [(15, 1, false), (16, 1, true), (32, 1, false), (1024, 1, true), (1092, 1, false), (16, 0, false)]
+        {
+            let mut set = [0; 1200];
+            (set[8], set[12], set[SVE_HEADER + at]) = (32, is_sve, 1);
+            assert_eq!(exceeds_fpsimd(&set), expected, "{at}");
+        }
+    }
+}

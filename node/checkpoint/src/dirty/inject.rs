@@ -320,7 +320,7 @@ impl<'a> Seized<'a> {
         let regs =
             Registers::of(Pid::from_raw(self.thread)).map_err(|errno| self.lost("access the registers of", errno))?;
         regs.check().map_err(|refusal| Error::Refused { pid, refusal })?;
-        if self.is_in_sequence(regs.instruction()) {
+        if self.is_in_sequence(regs.instruction()) || super::arch::has_sve_state(self.thread) {
             return Err(Error::InSequence { pid });
         }
         // The process may have called `execve` since the instruction was found.

@@ -24,8 +24,8 @@ pub const NEEDS_REPAIRS: &str = "upgrade the target, or use `migrate --force`";
 #[must_use]
 pub fn losses(tree: &Tree, terms: Terms) -> Vec<Obstacle> {
     let mut found = Vec::new();
-    found.extend(file_identity::losses(tree, terms));
-    found.extend(open_listing(tree));
+    found.extend(file_identity::losses(tree));
+    found.extend(fleeting_losses(tree, terms));
     found.extend(tmpfs::losses(tree, terms));
     found.extend(unix_sockets::losses(tree, terms));
     found.extend(fifos::losses(tree, terms));
@@ -35,4 +35,10 @@ pub fn losses(tree: &Tree, terms: Terms) -> Vec<Obstacle> {
     found.extend(settings::losses(tree, terms));
     found.extend(limits::failures_under(tree, terms));
     found
+}
+
+/// The losses whose state comes and goes quickly, so that a frozen container is checked for them again.
+#[must_use]
+pub fn fleeting_losses(tree: &Tree, terms: Terms) -> Vec<Obstacle> {
+    file_identity::scanners(tree, terms).chain(open_listing(tree)).collect()
 }

@@ -403,7 +403,8 @@ fn parse_vmas(bytes: &[u8]) -> Result<Vec<VmaRecord>, Malformed> {
         floor = vma.end;
         Ok(vma)
     };
-    mm.vmas.into_iter().filter(|vma| vma.status & GUARD == 0).map(checked).collect()
+    // CRIU takes the first guard region for the end of the list, and may put its own memory where a later entry lies.
+    mm.vmas.into_iter().take_while(|vma| vma.status & GUARD == 0).map(checked).collect()
 }
 
 /// The lazy runs of `pagemap`, each inside one of `mappings`: the kernel fills no range across two.
@@ -523,9 +524,10 @@ mod tests {
     }
 
     #[test]
-    fn guards_that_follow_the_mappings_are_none() {
+    fn the_mappings_end_at_the_first_guard() {
         let vma = |start, end, status| VmaRecord { start, end, flags: 0, status };
-        let vmas = vec![vma(0x1000, 0x4000, 1), vma(0x8000, 0x9000, 1), vma(0x2000, 0x3000, GUARD)];
+        let vmas =
+            vec![vma(0x1000, 0x4000, 1), vma(0x8000, 0x9000, 1), vma(0x2000, 0x3000, GUARD), vma(0xa000, 0xb000, 0)];
         let mm = encode(MM_MAGIC, [MmRecord { vmas }.encode_to_vec()]);
         assert_eq!(parse_mappings(&mm), Ok(vec![0x1000..0x4000, 0x8000..0x9000]));
     }

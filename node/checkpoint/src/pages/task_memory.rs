@@ -3,15 +3,17 @@
 //! Through a pidfd the service writes the pages itself. Such a task cannot wait for a page, so it gets all of them while CRIU holds it.
 
 use std::fs::{self, File};
-use std::io::IoSlice;
+use std::io::{self, IoSlice};
 use std::ops::Range;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use nix::sys::statfs::{TMPFS_MAGIC, fstatfs};
 use nix::sys::uio::{RemoteIoVec, process_vm_writev};
 use nix::unistd::Pid;
+use procfs::process::{MMPermissions, MemoryMap, Process};
 
 use super::page_size;
 use super::uffd::{Event, Filled, Uffd};
@@ -100,18 +102,31 @@ impl AsFd for TaskMemory {
 fn write(pid: Pid, address: u64, content: &[u8]) -> Result<usize, Errno> {
     let remote = RemoteIoVec { base: usize::try_from(address).map_err(|_| Errno::EFAULT)?, len: content.len() };
     match process_vm_writev(pid, &[IoSlice::new(content)], &[remote]) {
-        // The program has made the mapping read-only, which does not stop the slower way of a debugger.
-        Err(Errno::EFAULT) => File::options()
-            .write(true)
-            .open(format!("/proc/{pid}/mem"))
-            .and_then(|memory| memory.write_all_at(content, address))
-            .map(|()| content.len())
-            .map_err(errno),
+        Err(Errno::EFAULT) => write_read_only(pid, address, content).map_err(errno),
         written => written,
     }
 }
 
-fn errno(error: std::io::Error) -> Errno {
+/// Writes into a mapping that the program has made read-only: into a private one as a debugger does, and into a shared one through its file.
+fn write_read_only(pid: Pid, address: u64, content: &[u8]) -> io::Result<usize> {
+    let open = |path: String| File::options().write(true).open(format!("/proc/{pid}/{path}"));
+    let Err(refused) = open("mem".to_owned())?.write_all_at(content, address) else { return Ok(content.len()) };
+    let mappings = Process::new(pid.as_raw()).and_then(|process| process.maps()).map_err(io::Error::other)?;
+    let is_it =
+        |it: &MemoryMap| (it.address.0..it.address.1).contains(&address) && it.perms.contains(MMPermissions::SHARED);
+    let Some(MemoryMap { address: (start, end), offset, .. }) = mappings.into_iter().find(is_it) else {
+        return Err(refused);
+    };
+    let content = &content[..content.len().min(usize::try_from(end - address).unwrap_or(usize::MAX))];
+    let object = open(format!("map_files/{start:x}-{end:x}"))?;
+    // The mapping of a file on disk is no part of the container's memory, whatever the images say.
+    if fstatfs(&object)?.filesystem_type() != TMPFS_MAGIC || object.metadata()?.nlink() > 0 {
+        return Err(refused);
+    }
+    object.write_all_at(content, offset + address - start).map(|()| content.len())
+}
+
+fn errno(error: io::Error) -> Errno {
     Errno::try_from(error).unwrap_or(Errno::EIO)
 }
 
@@ -129,10 +144,13 @@ mod tests {
     fn a_held_task_gets_its_pages_also_where_it_cannot_write_itself() {
         let memory = TaskMemory::new(pidfd_open(getpid(), PidfdFlags::empty()).unwrap()).unwrap();
         assert!(memory.uffd().is_none() && memory.lives());
-        for protection in [ProtFlags::PROT_READ | ProtFlags::PROT_WRITE, ProtFlags::PROT_READ] {
+        let (read, private) = (ProtFlags::PROT_READ, MapFlags::MAP_PRIVATE);
+        for (protection, sharing) in
+            [(read | ProtFlags::PROT_WRITE, private), (read, private), (read, MapFlags::MAP_SHARED)]
+        {
             let size = NonZeroUsize::new(2 * page_bytes()).unwrap();
             // SAFETY: a new mapping at an address of the kernel's choice replaces nothing.
-            let start = unsafe { mmap_anonymous(None, size, protection, MapFlags::MAP_PRIVATE) }.unwrap();
+            let start = unsafe { mmap_anonymous(None, size, protection, sharing) }.unwrap();
             let (address, content) = (start.as_ptr() as u64, vec![7; size.get()]);
             assert_eq!(memory.fill(address, 2, Some(&content)), Ok(Filled::Bytes(2 * page_size())));
             // SAFETY: the mapping is readable, has this size, and is never unmapped.

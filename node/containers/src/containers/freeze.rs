@@ -5,7 +5,9 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use godwit_checkpoint::criu::{Dump, Tree, packed};
-use godwit_checkpoint::inventory::{Carried, ConnectionSurvey, Databases, Obstacle, Terms, UnixBacklogs, open_listing};
+use godwit_checkpoint::inventory::{
+    Carried, ConnectionSurvey, Databases, Obstacle, Terms, UnixBacklogs, fleeting_losses,
+};
 use godwit_checkpoint::precopy;
 use godwit_oci::external::left_out;
 use godwit_oci::synced::SyncedTmpfs;
@@ -325,7 +327,7 @@ impl DumpJob {
             let tree = Tree::of(init.pid)?;
             // Since the preflight it may have created a file in a tmpfs.
             still_left_out(&bundle, init, &external)?;
-            preflight::refuse_losses(Vec::from_iter(open_listing(&tree)), terms)?;
+            preflight::refuse_losses(fleeting_losses(&tree, terms), terms)?;
             Ok::<_, ErrorKind>(ConnectionSurvey::of(&tree)?)
         });
         let carried = Carried::take(&Tree::of(init.pid)?, &mut databases)?;

@@ -238,7 +238,8 @@ impl<E: Engine> MigrationOps for Containers<E> {
     }
 
     fn restore(&self, container: ContainerId, dir: PathBuf, pages: PathBuf) -> Answer<'_, ()> {
-        Box::pin(within("restore", Some(container), MOVE, self.restore_from(container, dir, pages)))
+        // Without userfaultfd it includes the transfer of all pages.
+        Box::pin(within("restore", Some(container), TRANSFER, self.restore_from(container, dir, pages)))
     }
 
     fn resume(&self, container: ContainerId, dir: PathBuf, pages: PathBuf) -> Answer<'_, Resumed> {

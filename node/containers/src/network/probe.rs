@@ -56,7 +56,7 @@ impl RouteProbes {
     /// # Errors
     /// Without the permission for a packet socket.
     pub fn start(range: Range, own: Ipv4Addr) -> io::Result<Self> {
-        let (socket, waiting) = (listening_socket()?, Waiting::default());
+        let (socket, waiting) = (listening_socket(range)?, Waiting::default());
         let _listener = AbortOnDropHandle::new(tokio::spawn(listen(socket, range, Arc::clone(&waiting))));
         Ok(Self { range, own, waiting, _listener })
     }
@@ -79,7 +79,7 @@ impl RouteProbes {
 }
 
 /// A packet socket that gets only the probes that are sent to this host. Tokio reads it like any datagram socket.
-fn listening_socket() -> io::Result<UdpSocket> {
+fn listening_socket(range: Range) -> io::Result<UdpSocket> {
     // Classic BPF (Linux, `Documentation/networking/filter.rst`): loads of a byte, a half and a word, a comparison, and the verdict.
     const BYTE: u16 = 0x30;
     const HALF: u16 = 0x28;
@@ -87,8 +87,15 @@ fn listening_socket() -> io::Result<UdpSocket> {
     const EQUALS: u16 = 0x15;
     const RETURN: u16 = 0x06;
     let packet_type = (libc::SKF_AD_OFF + libc::SKF_AD_PKTTYPE).cast_unsigned();
-    let conditions =
-        [(HALF, 22, PORT.into()), (BYTE, 9, 17), (WORD, 28, MAGIC), (WORD, packet_type, libc::PACKET_HOST.into())];
+    // No container can send from the gateway's address.
+    let conditions = [
+        (HALF, 22, PORT.into()),
+        (BYTE, 9, 17),
+        (WORD, 12, range.gateway().into()),
+        (WORD, 16, range.network.into()),
+        (WORD, 28, MAGIC),
+        (WORD, packet_type, libc::PACKET_HOST.into()),
+    ];
     let mut filter = Vec::new();
     for (load, offset, value) in conditions {
         filter.extend([SockFilter::new(load, 0, 0, offset), SockFilter::new(EQUALS, 1, 0, value)]);

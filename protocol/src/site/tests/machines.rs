@@ -8,12 +8,12 @@ use crate::machine::{CpuFeatures, MachineTraits, Misfit, SocketKinds};
 use crate::protection::Recovery;
 use crate::version::{Announcement, SiteStatus};
 
-/// A machine with AVX, and with these instruction sets.
+/// A machine with these instruction sets.
 fn traits(flags: &[&str]) -> MachineTraits {
     let flags: Vec<_> = flags.iter().copied().map(Text::clipped).collect();
     MachineTraits {
         features: CpuFeatures::of_flags("x86_64", &flags),
-        registers: 0b111,
+        registers: 0b11,
         address_bits: 47,
         can_dump: true,
         fills_late: true,
@@ -70,7 +70,8 @@ impl Bench {
 fn answer(kernel: (u16, u16), own: MachineTraits, (body, attributes): (Offer, Attributes)) -> Option<Reason> {
     let mut bench = owner(kernel, own, false);
     bench.hears_machine(1, (6, 12), Some(traits(&[])));
-    let effects = bench.opens_tagged(1, (Offer { container: id(7), named: List::default(), ..body }, attributes));
+    let effects =
+        bench.opens_tagged(1, (Offer { container: id(7), named: List::first([site(ME)]), ..body }, attributes));
     declined(&effects).cloned().or_else(|| refusal(effects).map(|other| panic!("{other}")))
 }
 
@@ -92,7 +93,7 @@ fn an_older_kernel_takes_a_container_that_started_on_it_or_is_forced() {
 fn a_bidder_with_more_register_state_declines_even_a_forced_offer() {
     let mut source = owner((6, 12), traits(&[]), true);
     source.site.force_migration(id(1), true);
-    let reason = answer((6, 12), MachineTraits { registers: 0xe7, ..traits(&["avx512f"]) }, source.offers_for(MANUAL));
+    let reason = answer((6, 12), MachineTraits { registers: 0xe3, ..traits(&["avx512f"]) }, source.offers_for(MANUAL));
     assert_eq!(reason, Some(Misfit::MoreRegisters("AVX-512").into()));
 }
 

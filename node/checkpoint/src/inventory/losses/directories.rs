@@ -12,7 +12,7 @@ use crate::criu::Tree;
 use crate::inventory::Obstacle;
 use crate::inventory::descriptors::{self, Descriptor, field};
 
-/// The first listing that is under way. This state comes and goes quickly, so a frozen container is checked again.
+/// The first listing that is under way.
 #[must_use]
 pub fn open_listing(tree: &Tree) -> Option<Obstacle> {
     let mut open = tree.processes().flat_map(|(pid, process)| descriptors::open_in(pid, process));

@@ -12,13 +12,11 @@ const SHIPPERS: [&str; 7] = ["filebeat", "fluent-bit", "fluentd", "td-agent-bit"
 
 const REMEDY: &str = "deploy it with --stateless, or use `migrate --force`";
 
-pub(super) fn losses(tree: &Tree, terms: Terms) -> Vec<Obstacle> {
+pub(super) fn losses(tree: &Tree) -> Vec<Obstacle> {
     let loss = |(pid, process)| {
         let (name, arguments) = program_of(pid)?;
         let name = name.as_str();
-        if Services::is_scanner(name) {
-            return scanner_loss(tree, pid, terms);
-        } else if name == "perpd" {
+        if name == "perpd" {
             return Some(Obstacle::of(pid, KNOWS_SERVICES, REMEDY));
         }
         if !(SHIPPERS.contains(&name) || name == "tail" && follows_name(&arguments)) {
@@ -33,6 +31,12 @@ pub(super) fn losses(tree: &Tree, terms: Terms) -> Vec<Obstacle> {
         Some(Obstacle::of(pid, format!("knows {} by inode, and would read it again", followed.target), REMEDY))
     };
     tree.processes().filter_map(loss).collect()
+}
+
+/// The scanners of services whose records cannot be carried now.
+pub(super) fn scanners(tree: &Tree, terms: Terms) -> impl Iterator<Item = Obstacle> {
+    let is_scanner = |pid: &u32| program_of(*pid).is_some_and(|(name, _)| Services::is_scanner(&name));
+    tree.pids().filter(is_scanner).filter_map(move |pid| scanner_loss(tree, pid, terms))
 }
 
 fn scanner_loss(tree: &Tree, pid: u32, terms: Terms) -> Option<Obstacle> {
@@ -76,7 +80,7 @@ mod tests {
                 .spawn()
                 .unwrap();
             BufReader::new(tail.stdout.as_mut().unwrap()).lines().next().unwrap().unwrap();
-            let found = losses(&Tree::of(tail.id()).unwrap(), Terms::NEWEST);
+            let found = losses(&Tree::of(tail.id()).unwrap());
             tail.kill().unwrap();
             tail.wait().unwrap();
             assert_eq!(found.len(), count, "{option}: {found:?}");
