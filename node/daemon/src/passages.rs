@@ -21,15 +21,18 @@ pub(crate) fn of_container(core: &LoopCore, container: &ContainerId) -> Vec<Site
     let (state, me) = (core.ledger.state(), core.context.me);
     let to = |site: SiteId| {
         let name = core.history.site(&site);
-        let passage = match (state.exclusion(container, &site), core.site.passage(container, &site)) {
-            _ if site == me => PassageView { verdict: PassageVerdict::Here, cause: None },
-            (Some(exclusion), _) => PassageView { verdict: PassageVerdict::Never, cause: Some(exclusion.to_string()) },
-            (None, Some(passage)) => view(&passage, &core.history.site(&me), &name),
-            (None, None) => {
-                PassageView { verdict: PassageVerdict::Unknown, cause: Some("it has not been heard".to_owned()) }
-            }
-        };
-        SitePassage { site, name, passage }
+        let PassageView { verdict, cause } =
+            match (state.exclusion(container, &site), core.site.passage(container, &site)) {
+                _ if site == me => PassageView { verdict: PassageVerdict::Here, cause: None },
+                (Some(exclusion), _) => {
+                    PassageView { verdict: PassageVerdict::Never, cause: Some(exclusion.to_string()) }
+                }
+                (None, Some(passage)) => view(&passage, &core.history.site(&me), &name),
+                (None, None) => {
+                    PassageView { verdict: PassageVerdict::Unknown, cause: Some("it has not been heard".to_owned()) }
+                }
+            };
+        SitePassage { site, name, verdict, cause }
     };
     let mut all: Vec<_> =
         state.members().map(|member| member.site).filter(|site| state.is_eligible(site)).map(to).collect();

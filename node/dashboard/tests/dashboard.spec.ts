@@ -137,6 +137,7 @@ test("an admin invites a site, and every page loads, in the dark and on a phone 
   await expect(page.getByRole("dialog")).toContainText("godwit join godwit1");
 
   await page.goto("/sites");
+  await expect(page.getByRole("row", { name: /s1, s2, s3.*Linux/ })).toContainText("live and back");
   const site = await page.getByRole("link", { name: "s2" }).getAttribute("href");
   await page.goto(site ?? "");
   await expect(page.getByRole("row", { name: /nvidia.com\/gpu=0/ })).toContainText(/Jetson.*unknown/);

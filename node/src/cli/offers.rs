@@ -22,18 +22,22 @@ pub fn stayed(offers: &[OfferView]) -> Vec<String> {
 pub const RESTART_REMEDY: &str = "`godwit migrate --restart` moves it with its volumes and without its memory; \
     `godwit update --on-drain restart` lets a drain do that";
 
+/// The remedy for a target with an older kernel.
+const FORCE_REMEDY: &str = "`godwit migrate --force` tries an older kernel, which may lack what its programs use";
+
 /// The remedies for a failed offer, derived from its declines.
 pub fn remedies(offer: &OfferView) -> Option<String> {
     if offer.bids.is_empty() && offer.declines.is_empty() {
         return Some("no other site answered: `godwit sites` shows which are up".to_owned());
     }
     let mut all: BTreeSet<&str> = offer.declines.iter().filter_map(|decline| remedy(&decline.reason)).collect();
-    let is_unfit = offer.declines.iter().any(|decline| {
-        matches!(
-            decline.reason,
-            Reason::Architecture | Reason::CpuFeature(_) | Reason::Kernel | Reason::Criu | Reason::GpuState
-        )
+    let is_unfit = offer.declines.iter().any(|decline| match &decline.reason {
+        Reason::Architecture | Reason::CpuFeature(_) | Reason::Kernel | Reason::Criu | Reason::GpuState => true,
+        Reason::Failed(text) => text.as_str().contains("register state"),
+        _ => false,
     });
+    let is_older = offer.declines.iter().any(|decline| decline.reason == Reason::Kernel);
+    all.extend((offer.carries_memory && is_older).then_some(FORCE_REMEDY));
     // If the winner has not declined, it fell silent, or the dump or the restore has failed.
     let has_failed = offer.winner.is_some_and(|winner| offer.declines.iter().all(|one| one.site != winner));
     let was_silent = offer.ended.as_ref().is_some_and(|why| why.ends_with(&godwit_daemon::say(&Reason::Silent)));

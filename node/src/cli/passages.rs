@@ -24,16 +24,12 @@ fn some_of(names: &[String]) -> String {
     }
 }
 
-fn cause(passage: &PassageView) -> String {
-    passage.cause.clone().unwrap_or_default()
-}
-
 /// The table of `godwit check` after an empty line; nothing if there is no other site.
 pub fn sites_table(sites: &[SitePassage]) -> String {
-    let others = sites.iter().filter(|site| site.passage.verdict != PassageVerdict::Here);
-    let rows: Vec<_> = others
-        .map(|SitePassage { name, passage, .. }| vec![name.clone(), words(passage.verdict).to_owned(), cause(passage)])
-        .collect();
+    let row = |site: &SitePassage| {
+        vec![site.name.clone(), words(site.verdict).to_owned(), site.cause.clone().unwrap_or_default()]
+    };
+    let rows: Vec<_> = sites.iter().filter(|site| site.verdict != PassageVerdict::Here).map(row).collect();
     if rows.is_empty() { String::new() } else { format!("\n{}", table(&["TO", "MOVE", "CAUSE"], &rows)) }
 }
 
@@ -43,11 +39,11 @@ fn pairs_table(machines: &[MachineView], only: Option<&str>) -> String {
     let is_wanted = |machine: &MachineView| only.is_none_or(|site| machine.sites.iter().any(|its| its == site));
     let mut rows = Vec::new();
     for source in machines {
-        for (target, passage) in machines.iter().zip(&source.to) {
+        for (target, PassageView { verdict, cause }) in machines.iter().zip(&source.to) {
             let is_same = std::ptr::eq(source, target);
             if (is_wanted(source) || is_wanted(target)) && !(is_same && source.sites.len() == 1) {
                 let to = if is_same { "each other".to_owned() } else { names(target) };
-                rows.push(vec![names(source), to, words(passage.verdict).to_owned(), cause(passage)]);
+                rows.push(vec![names(source), to, words(*verdict).to_owned(), cause.clone().unwrap_or_default()]);
             }
         }
     }

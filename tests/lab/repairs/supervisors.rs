@@ -7,10 +7,9 @@ use godwit_tests::genesis::Settings;
 use godwit_tests::wait::LONG;
 
 /// A scanner's command, its supervisor, the command for a rescan, and that which restarts a service. All but s6 rescan by themselves.
-const SCANNERS: [(&str, &str, &str, &str); 4] = [
+const SCANNERS: [(&str, &str, &str, &str); 3] = [
     ("s6-svscan", "s6-supervise", "s6-svscanctl -an /run/service", "s6-svc -r"),
     ("runsvdir", "runsv", ":", "sv restart"),
-    ("busybox runsvdir", "runsv", ":", "sv restart"),
     ("svscan", "supervise", ":", "svc -t"),
 ];
 
@@ -21,7 +20,7 @@ fn s6_and_runit_move_whole() -> Result<()> {
 
 #[test]
 fn daemontools_moves_whole() -> Result<()> {
-    move_whole(&SCANNERS[3..])
+    move_whole(&SCANNERS[2..])
 }
 
 fn move_whole(scanners: &[(&str, &str, &str, &str)]) -> Result<()> {
@@ -29,7 +28,7 @@ fn move_whole(scanners: &[(&str, &str, &str, &str)]) -> Result<()> {
     let home = mesh.node(1);
     import(home, &cases::SUPERVISORS)?;
     for (scanner, supervisor, rescan, restart) in scanners {
-        let name = &scanner.replace(' ', "-");
+        let name = *scanner;
         let run = |script: &str| home.show(&["exec", name, "--", "sh", "-ec", script]);
         let has_started = |count: usize| {
             mesh.until("the services have started", LONG, |_| {

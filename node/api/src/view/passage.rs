@@ -41,9 +41,10 @@ pub struct SitePassage {
     pub site: SiteId,
     /// The site's name.
     pub name: String,
-    /// The verdict and its cause.
-    #[serde(flatten)]
-    pub passage: PassageView,
+    /// How the container can get there.
+    pub verdict: PassageVerdict,
+    /// What prevents a better verdict.
+    pub cause: Option<String>,
 }
 
 /// The sites with one kind of machine, and the moves from them.

@@ -448,11 +448,13 @@ impl History {
             done: None,
             steps: Vec::new(),
         };
+        let one_way: String =
+            entry.tags.one_way.iter().map(|site| format!(", one way to {}", self.site(site))).collect();
         entry.push(
             "offer",
             time,
             source,
-            format!("{}, {} to move, {} sites named", why(&body.why), body.size, body.named.len())
+            format!("{}, {} to move, {} sites named{one_way}", why(&body.why), body.size, body.named.len())
                 + &std::mem::take(&mut self.opening.1),
         );
         self.offers.insert(offer, entry);
