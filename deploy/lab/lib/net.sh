@@ -212,8 +212,8 @@ filter_command() {
 table bridge addresses {
   chain between {
     type filter hook forward priority 0
-    ip saddr != 10.99.0.0/24 drop
-    ip daddr != { 10.99.0.0/24, 224.0.0.0/4 } drop
+    ip saddr != 10.98.0.0/15 drop
+    ip daddr != { 10.98.0.0/15, 224.0.0.0/4 } drop
     ip6 saddr != fe80::/10 drop
   }
 }
