@@ -37,7 +37,7 @@ impl DirectRoutes {
     }
 
     /// Probes a site that has just been heard at a neighbouring address. Returns its next hop, or none before the first result.
-    /// A site of an earlier release `answers` no probe, and gets the direct route.
+    /// A site of an earlier release `answers` no probe, and gets the direct route. Its release may be unknown until then.
     pub(super) fn heard(&mut self, site: SiteId, address: Ipv4Addr, answers: bool) -> Option<NextHop> {
         let Some(probes) = self.probes.clone() else { return Some(NextHop::Tunnel) };
         let new = || Neighbour { address, has_passed: None, probe: None };
@@ -47,11 +47,7 @@ impl DirectRoutes {
         }
         let probe = async move { probes.passes(address).await };
         neighbour.probe.get_or_insert_with(|| AbortOnDropHandle::new(tokio::spawn(probe)));
-        if answers {
-            neighbour.has_passed.map(|has_passed| hop(address, has_passed))
-        } else {
-            Some(NextHop::Via(address))
-        }
+        neighbour.has_passed.map(|has_passed| hop(address, has_passed || !answers))
     }
 
     pub(super) fn forget(&mut self, site: &SiteId) {
@@ -63,12 +59,12 @@ impl DirectRoutes {
         let result = |(site, neighbour): (&SiteId, &mut Neighbour)| {
             let has_passed = neighbour.probe.take_if(|probe| probe.is_finished())?.now_or_never()?.ok()?;
             let is_first = neighbour.has_passed.replace(has_passed).is_none();
-            (has_passed || is_first && answers(site)).then(|| (*site, hop(neighbour.address, has_passed)))
+            (has_passed || is_first).then(|| (*site, hop(neighbour.address, has_passed || !answers(site))))
         };
         self.neighbours.iter_mut().filter_map(result).collect()
     }
 }
 
-const fn hop(address: Ipv4Addr, has_passed: bool) -> NextHop {
-    if has_passed { NextHop::Via(address) } else { NextHop::Tunnel }
+const fn hop(address: Ipv4Addr, is_direct: bool) -> NextHop {
+    if is_direct { NextHop::Via(address) } else { NextHop::Tunnel }
 }
