@@ -22,7 +22,7 @@ const CLI: Layers = &[
     &["help", "manage"],
     &["commands"],
     &["amendments", "draining", "drained_volumes", "fleet_changes"],
-    &["approvals", "changes", "checks", "container_text", "founding", "members", "offers", "proposals"],
+    &["approvals", "changes", "checks", "container_text", "founding", "members", "offers", "passages", "proposals"],
     &["actions", "ledger_source", "logging", "panics", "period", "settings", "several"],
     &["blocking"],
 ];
@@ -56,6 +56,7 @@ const DAEMON: Layers = &[
     &["volumes"],
     &["lifecycle", "backups"],
     &["failover"],
+    &["passages"],
     &["snapshot"],
     &["access", "failures", "power", "warm"],
     &["loop_core"],
