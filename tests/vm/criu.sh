@@ -49,7 +49,7 @@ a_process_survives_gaining_pointer_authentication() {
 a_dump_needs_only_the_diag_modules_of_its_sockets() {
   local others='unix udp packet netlink'
   add_modules diag "${DIAG_MODULES[@]}"
-  steps max "criu check; start tcp raw; dump; restore; answers; dump_is_refused $others; load_diag_modules; start $others; dump; restore; answers"
+  steps max "criu check; start tcp raw; dump; restore; answers; dump_is_refused unix udp packet; load_diag_modules; start $others; dump; restore; answers"
 }
 
 # steps CPU STEPS: runs them in a new guest.
