@@ -55,7 +55,7 @@ fn promises_hold_with_bounded_neighbourhoods() {
 
 #[test]
 fn no_container_runs_twice_while_sites_work_alone_pass_seats_on_and_recover() {
-    let total = all(ALONE_SEEDS, 16, Plan::drawn);
+    let total = all(ALONE_SEEDS, 32, Plan::drawn);
     let common = [
         Mark::RevivedAlone,
         Mark::RevivalWaits,
