@@ -55,7 +55,7 @@ fn postgresql_keeps_its_sessions_and_every_committed_transaction() -> Result<()>
 
 #[test]
 fn postgresql_moves_to_a_site_without_userfaultfd_and_back() -> Result<()> {
-    let mesh = crate::machines::without_userfaultfd(SITES, &[2])?;
+    let mesh = Mesh::without_userfaultfd(SITES, &[2], &[], &Settings::usual())?;
     postgresql_moves_whole(&mesh, &Application::deploy(&mesh, mesh.node(1), mesh.node(GATEWAY), &POSTGRESQL)?)
 }
 

@@ -13,13 +13,6 @@ use serde_json::Value;
 
 use crate::stock::doctor;
 
-/// A mesh whose sites of these numbers lack userfaultfd.
-pub fn without_userfaultfd(sites: usize, lacking: &[usize]) -> Result<Mesh> {
-    let lab = Lab::up(sites, &[])?;
-    lacking.iter().try_for_each(|number| lab.site(*number).refuse_userfaultfd())?;
-    Mesh::found((1..=sites).map(|number| Node::in_lab(&lab.site(number))).collect(), &Settings::usual())
-}
-
 /// A site whose daemon runs with these variables.
 fn pretending(mut node: Node, variables: &[&str]) -> Node {
     node.wrapper = ["env"].iter().chain(variables).map(ToString::to_string).collect();
@@ -91,7 +84,7 @@ fn a_container_moves_between_unlike_machines_and_through_a_filtering_switch() ->
 
 #[test]
 fn sites_without_userfaultfd_exchange_wake_and_take_over_a_container() -> Result<()> {
-    let mesh = without_userfaultfd(4, &[1, 2, 3, 4])?;
+    let mesh = Mesh::without_userfaultfd(4, &[1, 2, 3, 4], &[], &Settings::usual())?;
     let (_, workload) = mesh.deploy(mesh.node(1), mesh.node(4), &Load { dirty_mb_s: 2, ..Load::new("guest", 32) })?;
     let before = workload.remember()?;
     mesh.moves_and_settles("guest", "s1", "s2")?;

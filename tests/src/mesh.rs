@@ -72,6 +72,16 @@ impl Mesh {
         Self::found(nodes, settings)
     }
 
+    /// As [`Self::in_lab`], and the sites of the numbers in `lacking` have no userfaultfd.
+    ///
+    /// # Errors
+    /// Whatever fails first.
+    pub fn without_userfaultfd(sites: usize, lacking: &[usize], options: &[&str], settings: &Settings) -> Result<Self> {
+        let lab = Lab::up(sites, options)?;
+        lacking.iter().try_for_each(|number| lab.site(*number).refuse_userfaultfd())?;
+        Self::found((1..=sites).map(|number| Node::in_lab(&lab.site(number))).collect(), settings)
+    }
+
     /// Founds the mesh of these nodes, starts them and waits until they agree.
     ///
     /// # Errors

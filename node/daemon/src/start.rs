@@ -113,8 +113,7 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
     tokio::spawn(Arc::clone(&runtime).keep_firewall_open());
     let measured = monitor::watch(monitor::Scope::Auto).await.context("start the load monitor")?;
     let me = SiteId::from(key.verifying_key());
-    let terms = monitor::platform::own_terms(&config.criu).await;
-    let ThisMachine { platform, traits } = ThisMachine::with(&config.criu).await;
+    let ThisMachine { platform, traits, terms } = ThisMachine::with(&config.criu).await;
     let site_config = site_config(&config, &founding, me, platform).await;
 
     // Start the network, and the parts that depend on it.

@@ -2,9 +2,9 @@
 
 use anyhow::Result;
 use clap::Args;
+use godwit_tests::Mesh;
 use godwit_tests::genesis::Settings;
 use godwit_tests::mesh::Load;
-use godwit_tests::{Lab, Mesh, Node};
 
 use crate::report::{Figures, Session};
 
@@ -26,10 +26,8 @@ pub struct UserfaultfdArgs {
 
 pub fn run(args: &UserfaultfdArgs) -> Result<()> {
     println!("{}\n", Session::here().line());
-    let lab = Lab::up(5, &["--rate", "1gbit"])?;
-    [3, 4].into_iter().try_for_each(|number| lab.site(number).refuse_userfaultfd())?;
-    let nodes = (1..=5).map(|number| Node::in_lab(&lab.site(number))).collect();
-    let mesh = Mesh::found(nodes, &Settings::for_bench().with("warm_budget", 0))?;
+    let settings = Settings::for_bench().with("warm_budget", 0);
+    let mesh = Mesh::without_userfaultfd(5, &[3, 4], &["--rate", "1gbit"], &settings)?;
     let (_, workload) = mesh.deploy(mesh.node(1), mesh.node(5), &Load { shared_mb: 0, ..Load::new("idle", 256) })?;
     let mut gaps = ROUND.map(|_| Vec::new());
     for _ in 0..args.runs {

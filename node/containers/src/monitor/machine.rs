@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
+use godwit_checkpoint::inventory::Terms;
 use godwit_protocol::capacity::Platform;
 use godwit_protocol::machine::{CpuFeatures, Machine, MachineTraits, SocketKinds};
 use procfs::process::Process;
@@ -17,6 +18,8 @@ use super::platform::{fills_memory, own_terms, platform, restore_host};
 pub struct ThisMachine {
     pub platform: Platform,
     pub traits: MachineTraits,
+    /// The terms of this site with its CRIU.
+    pub terms: Terms,
 }
 
 impl ThisMachine {
@@ -45,7 +48,7 @@ impl ThisMachine {
             turns_off_pointer_authentication: terms.has_machine_patches(),
             missing_diag,
         };
-        Self { platform, traits }
+        Self { platform, traits, terms }
     }
 
     #[must_use]

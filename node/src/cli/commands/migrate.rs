@@ -108,7 +108,8 @@ pub async fn migrate(api: &ApiClient, args: MigrateArgs, out: Out) -> Result<(),
         return out.show(&json!({ "offer": null }), |_| text);
     };
     if !args.wait {
-        note_one_way(api, offer, args.to.as_deref(), out).await;
+        let view = api.get::<OfferView>(&["v1", "offers", &offer.to_string()], &[]).await.ok();
+        view.and_then(|view| one_way_note(&view, args.to.as_deref())).iter().for_each(|note| out.remark(note));
         return out.show(&Offered { offer }, |_| {
             format!("offered as {offer}; `godwit timeline {}` shows the progress\n", short(&offer))
         });
@@ -118,10 +119,9 @@ pub async fn migrate(api: &ApiClient, args: MigrateArgs, out: Out) -> Result<(),
     bar.finish_and_clear();
     let stayed = stayed?;
     timeline(api, &offer.to_string(), out).await?;
-    if stayed.is_none() {
-        note_one_way(api, offer, None, out).await;
-    }
     let ended = EndedOffer::read(api, offer, args.site()).await.ok();
+    let moved = ended.as_ref().filter(|_| stayed.is_none());
+    moved.and_then(|moved| one_way_note(&moved.offer, None)).iter().for_each(|note| out.remark(note));
     let refusal = ended.as_ref().and_then(EndedOffer::refusal);
     match (stayed, refusal) {
         (None, None) => Ok(()),
@@ -137,11 +137,6 @@ pub async fn migrate(api: &ApiClient, args: MigrateArgs, out: Out) -> Result<(),
             Err(CliError::Stayed { why, remedy: ended.as_ref().and_then(remedies) })
         }
     }
-}
-
-async fn note_one_way(api: &ApiClient, offer: OfferId, only: Option<&str>, out: Out) {
-    let offer = api.get::<OfferView>(&["v1", "offers", &offer.to_string()], &[]).await;
-    offer.ok().and_then(|offer| one_way_note(&offer, only)).iter().for_each(|note| out.remark(note));
 }
 
 /// Waits for the end of a handoff; why the container stayed, if it did.
