@@ -17,6 +17,7 @@
 #     package    the .debs and the tarballs; package-arm64 cross-builds them
 #     vm-GUEST   the package on stock guests under QEMU: vm-debian13, vm-debian12, vm-sid, vm-unlike, vm-arm64-16k, vm-kubernetes
 #     vm-criu    CRIU alone, between guests with unlike processors
+#     vm-baseline a move with a baseline to poorer CPUs under QEMU; it is last, since it fails on a host without CPUID faulting
 #
 # .config/nextest.toml says which tests are in the default suite. tests/only.sh builds and runs single tests.
 set -euo pipefail
@@ -26,7 +27,8 @@ cd "$(dirname "$0")/.."
 # shellcheck source=tests/progress.sh
 . tests/progress.sh
 
-PARTS=(slow lab faults kubernetes zdtm quotas install package vm-debian13 vm-debian12 vm-sid vm-unlike vm-criu vm-kubernetes package-arm64 vm-arm64-16k)
+PARTS=(slow lab faults kubernetes zdtm quotas install package vm-debian13 vm-debian12 vm-sid vm-unlike vm-criu vm-kubernetes package-arm64 vm-arm64-16k
+  vm-baseline)
 LAB='(binary(/^lab/) or (binary(released) and test(/^lab::/)))'
 FAULTS='(package(godwit-tests) and test(/^(kill|faults)::/))'
 KUBERNETES='(package(godwit-tests) and test(/^kubernetes::/))'
@@ -120,7 +122,7 @@ prepare_browser() {
 }
 
 prepare_applications() {
-  tests/applications/images.sh "$target/e2e/applications" nginx python mariadb jvm go onnx >/dev/null
+  tests/applications/images.sh "$target/e2e/applications" nginx python mariadb jvm go nodejs onnx >/dev/null
 }
 
 prepare_services() {
@@ -268,6 +270,7 @@ part() {
     install) build; tests/install.sh "${SELECTION[@]}" ;;
     package) deploy/package.sh ;;
     package-arm64) deploy/package.sh --arch arm64 ;;
+    vm-baseline) build_programs; tests/vm.sh --baseline ;;
     vm-criu) tests/vm.sh --criu ;;
     vm-kubernetes) tests/vm.sh --kubernetes debian13 ;;
     vm-*) tests/vm.sh "${1#vm-}" ;;
@@ -281,7 +284,7 @@ for argument in "$@"; do
     --full) full=yes ;;
     --resume) resume=yes ;;
     -h | --help)
-      sed -n '2,21s/^# \{0,1\}//p' "$0"
+      sed -n '2,22s/^# \{0,1\}//p' "$0"
       exit 0
       ;;
     *)

@@ -25,6 +25,7 @@ declare -A PACKAGES=(
   [mariadb]="mariadb-server"
   [jvm]="default-jre-headless"
   [go]="golang-go"
+  [nodejs]="nodejs"
   [onnx]="python3-onnxruntime python3-onnx python3-numpy"
 )
 

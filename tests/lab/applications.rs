@@ -7,6 +7,7 @@ use anyhow::{Context, Result, ensure};
 use godwit_tests::application::known::{CONNECTIONS, NGINX, POSTGRESQL, PYTHON, REDIS};
 use godwit_tests::application::{Application, Client, Recipe, Writer, Written, at_work};
 use godwit_tests::artifacts::run;
+use godwit_tests::baseline::TEN_MOVES;
 use godwit_tests::genesis::Settings;
 use godwit_tests::wait::LONG;
 use godwit_tests::{Mesh, inspect};
@@ -21,12 +22,23 @@ const MOVES: [(&str, &str); 2] = [("s1", "s2"), ("s2", "s1")];
 #[test]
 fn redis_keeps_its_clients_and_every_acknowledged_write() -> Result<()> {
     let (mesh, redis) = deploy(&REDIS)?;
+    redis_moves_whole(&mesh, &redis, &MOVES)
+}
+
+#[test]
+fn redis_moves_ten_times_with_a_baseline() -> Result<()> {
+    let (mesh, redis) = deploy_with_baseline(&REDIS)?;
+    redis_moves_whole(&mesh, &redis, TEN_MOVES)?;
+    mesh.has_baseline(REDIS.name)
+}
+
+fn redis_moves_whole(mesh: &Mesh, redis: &Application, moves: &[(&str, &str)]) -> Result<()> {
     let mut client = redis.connect()?;
     let connection = client.ask("CLIENT ID")?;
     let writer = Writer::start(client, REDIS.write);
     let mut load = redis.load()?.context("redis-benchmark")?;
 
-    moved_under_load(&mesh, &redis, &[&writer], || load.goes_on())?;
+    moved_under_load(mesh, redis, moves, &[&writer], || load.goes_on())?;
 
     let report = load.finish()?;
     let Written { mut client, last } = writer.finish()?;
@@ -50,16 +62,23 @@ pub(crate) const BALANCES: &str = "SELECT (SELECT sum(abalance) FROM pgbench_acc
 #[test]
 fn postgresql_keeps_its_sessions_and_every_committed_transaction() -> Result<()> {
     let (mesh, postgresql) = deploy(&POSTGRESQL)?;
-    postgresql_moves_whole(&mesh, &postgresql)
+    postgresql_moves_whole(&mesh, &postgresql, &MOVES)
+}
+
+#[test]
+fn postgresql_moves_ten_times_with_a_baseline() -> Result<()> {
+    let (mesh, postgresql) = deploy_with_baseline(&POSTGRESQL)?;
+    postgresql_moves_whole(&mesh, &postgresql, TEN_MOVES)?;
+    mesh.has_baseline(POSTGRESQL.name)
 }
 
 #[test]
 fn postgresql_moves_to_a_site_without_userfaultfd_and_back() -> Result<()> {
     let mesh = Mesh::without_userfaultfd(SITES, &[2], &[], &Settings::usual())?;
-    postgresql_moves_whole(&mesh, &Application::deploy(&mesh, mesh.node(1), mesh.node(GATEWAY), &POSTGRESQL)?)
+    postgresql_moves_whole(&mesh, &Application::deploy(&mesh, mesh.node(1), mesh.node(GATEWAY), &POSTGRESQL)?, &MOVES)
 }
 
-fn postgresql_moves_whole(mesh: &Mesh, postgresql: &Application) -> Result<()> {
+fn postgresql_moves_whole(mesh: &Mesh, postgresql: &Application, moves: &[(&str, &str)]) -> Result<()> {
     let mut client = postgresql.connect()?;
     let session = client.ask("SELECT pg_backend_pid();")?;
     let writer = Writer::start(client, POSTGRESQL.write);
@@ -71,7 +90,7 @@ fn postgresql_moves_whole(mesh: &Mesh, postgresql: &Application) -> Result<()> {
         Ok(backends)
     })?;
 
-    moved_under_load(mesh, postgresql, &[&writer], || load.goes_on())?;
+    moved_under_load(mesh, postgresql, moves, &[&writer], || load.goes_on())?;
 
     ensure!(observer.ask(BACKENDS)? == backends, "others serve pgbench than before: {backends}");
     let report = load.finish()?;
@@ -110,7 +129,7 @@ fn nginx_answers_every_request_over_the_connections_it_had() -> Result<()> {
         Ok(accepted)
     })?;
 
-    moved_under_load(&mesh, &nginx, &[&writer], || load.goes_on())?;
+    moved_under_load(&mesh, &nginx, &MOVES, &[&writer], || load.goes_on())?;
 
     ensure!(connections()? == (all, accepted + 1), "clients have made new connections");
     eprintln!("nginx: {} requests of ours\n{}", writer.finish()?.last, load.finish()?);
@@ -125,7 +144,7 @@ fn a_python_service_keeps_its_threads_their_connections_and_what_they_were_told(
     let writers = names.map(|name| client(name).map(|client| Writer::start(client, PYTHON.write)));
     let writers: Vec<Writer> = writers.into_iter().collect::<Result<_>>()?;
 
-    moved_under_load(&mesh, &python, &writers.iter().collect::<Vec<_>>(), || Ok(()))?;
+    moved_under_load(&mesh, &python, &MOVES, &writers.iter().collect::<Vec<_>>(), || Ok(()))?;
 
     let written = writers.into_iter().map(Writer::finish).collect::<Result<Vec<_>>>()?;
     for (name, mut written) in names.into_iter().zip(written) {
@@ -144,16 +163,23 @@ fn deploy(recipe: &'static Recipe) -> Result<(Mesh, Application)> {
     Ok((mesh, application))
 }
 
+pub(crate) fn deploy_with_baseline(recipe: &'static Recipe) -> Result<(Mesh, Application)> {
+    let mesh = Mesh::with_baseline(&["docker"; SITES])?;
+    let application = Application::deploy(&mesh, mesh.node(1), mesh.node(GATEWAY), recipe)?;
+    Ok((mesh, application))
+}
+
 /// Moves it as an operator does, while all of its clients are at it, before and after. A client that has failed ends it, for
 /// its own report says more.
 fn moved_under_load(
     mesh: &Mesh,
     application: &Application,
+    moves: &[(&str, &str)],
     writers: &[&Writer],
     mut load_goes_on: impl FnMut() -> Result<()>,
 ) -> Result<()> {
     let name = &application.container.name;
-    for (from, to) in MOVES {
+    for &(from, to) in moves {
         at_work(mesh, writers)?;
         let offer = mesh.moves(name, from, to)?;
         load_goes_on()?;

@@ -3,10 +3,14 @@
 use anyhow::{Context, Result, ensure};
 use godwit_tests::application::{Application, Client, Recipe, Written, at_work, cases};
 use godwit_tests::artifacts::run;
+use godwit_tests::baseline::TEN_MOVES;
 use godwit_tests::genesis::Settings;
+use godwit_tests::mesh::Load;
 use godwit_tests::wait::LONG;
 use godwit_tests::{Lab, Mesh, Node};
 use serde_json::{Value, json};
+
+use crate::applications::deploy_with_baseline;
 
 const MOVES: [(&str, &str); 2] = [("s1", "s2"), ("s2", "s1")];
 
@@ -22,8 +26,12 @@ fn deploy_with(recipe: &'static Recipe, options: &[&str]) -> Result<(Mesh, Appli
 
 /// Moves a case there and back while a client has it check itself.
 fn move_whole(mesh: &Mesh, case: &Application) -> Result<Written> {
+    move_along(mesh, case, &MOVES)
+}
+
+fn move_along(mesh: &Mesh, case: &Application, moves: &[(&str, &str)]) -> Result<Written> {
     let (name, writer) = (&case.container.name, case.write()?);
-    for (from, to) in MOVES {
+    for &(from, to) in moves {
         at_work(mesh, &[&writer])?;
         mesh.moves(name, from, to)?;
         mesh.one_copy(name)?;
@@ -35,6 +43,12 @@ fn move_whole(mesh: &Mesh, case: &Application) -> Result<Written> {
 fn moves_whole(recipe: &'static Recipe) -> Result<()> {
     let (mesh, case) = deploy(recipe)?;
     move_whole(&mesh, &case).map(drop)
+}
+
+fn moves_whole_with_baseline(recipe: &'static Recipe) -> Result<()> {
+    let (mesh, case) = deploy_with_baseline(recipe)?;
+    move_along(&mesh, &case, TEN_MOVES)?;
+    mesh.has_baseline(recipe.name)
 }
 
 #[test]
@@ -76,6 +90,46 @@ fn the_jvm_keeps_its_jobs_and_watches_and_starts_children() -> Result<()> {
 #[test]
 fn onnx_runtime_gives_the_same_scores() -> Result<()> {
     moves_whole(&cases::ONNX)
+}
+
+#[test]
+fn nodejs_keeps_its_timers_and_thread_pool_and_starts_children() -> Result<()> {
+    moves_whole(&cases::NODEJS)
+}
+
+#[test]
+fn static_go_moves_ten_times_with_a_baseline() -> Result<()> {
+    moves_whole_with_baseline(&cases::GO)
+}
+
+#[test]
+fn the_jvm_moves_ten_times_with_a_baseline() -> Result<()> {
+    moves_whole_with_baseline(&cases::JVM)
+}
+
+#[test]
+fn nodejs_moves_ten_times_with_a_baseline() -> Result<()> {
+    moves_whole_with_baseline(&cases::NODEJS)
+}
+
+#[test]
+fn python_with_numpy_moves_ten_times_with_a_baseline() -> Result<()> {
+    moves_whole_with_baseline(&cases::ONNX)
+}
+
+#[test]
+fn static_rust_moves_ten_times_with_a_baseline() -> Result<()> {
+    let mesh = Mesh::with_baseline(&["docker", "runc", "docker"])?;
+    let (_, workload) = mesh.deploy(mesh.node(1), mesh.node(3), &Load { dirty_mb_s: 4, ..Load::new("rust", 16) })?;
+    let probe = workload.probe()?;
+    for &(from, to) in TEN_MOVES {
+        let before = workload.remember()?;
+        mesh.moves_and_settles("rust", from, to)?;
+        workload.check(&before)?;
+    }
+    probe.finish()?.is_whole()?;
+    mesh.one_copy("rust")?;
+    mesh.has_baseline("rust")
 }
 
 #[test]

@@ -13,17 +13,11 @@ use serde_json::Value;
 
 use crate::stock::doctor;
 
-/// A site whose daemon runs with these variables.
-fn pretending(mut node: Node, variables: &[&str]) -> Node {
-    node.wrapper = ["env"].iter().chain(variables).map(ToString::to_string).collect();
-    node
-}
-
 /// Restarts a site's daemon with these variables.
 fn change_machine(mesh: &mut Mesh, name: &str, variables: &[&str]) -> Result<()> {
     let node = mesh.nodes.iter_mut().find(|node| node.name == name).context("no such site")?;
     node.stop()?;
-    *node = pretending(node.clone(), variables);
+    *node = node.clone().with_variables(variables);
     node.start()
 }
 
@@ -49,7 +43,8 @@ const OLD: [&str; 2] = ["TEST_KERNEL=6.1", "TEST_CPU_WITHOUT=popcnt"];
 fn a_container_moves_between_unlike_machines_and_through_a_filtering_switch() -> Result<()> {
     let lab = Lab::up(3, &[])?;
     lab.site(2).refuse_userfaultfd()?;
-    let nodes = (1..).zip([&OLD[..], &OLD[1..], &OLD[..1]]).map(|(n, it)| pretending(Node::in_lab(&lab.site(n)), it));
+    let nodes =
+        (1..).zip([&OLD[..], &OLD[1..], &OLD[..1]]).map(|(n, it)| Node::in_lab(&lab.site(n)).with_variables(it));
     let mesh = Mesh::found(nodes.collect(), &Settings::usual())?;
     let (_, workload) = mesh.deploy(mesh.node(1), mesh.node(3), &Load { dirty_mb_s: 2, ..Load::new("guest", 16) })?;
     let causes = verdicts(&mesh, "guest", &["here", "live-and-back", "live-one-way"])?;
@@ -112,7 +107,7 @@ fn a_setting_forces_the_tunnel_in_both_directions() -> Result<()> {
 #[test]
 fn an_upgraded_site_collects_no_vehicles_container_and_an_unfit_standby_is_replaced() -> Result<()> {
     let lab = Lab::up(4, &[])?;
-    let nodes = (1..=4).map(|number| pretending(Node::in_lab(&lab.site(number)), &OLD));
+    let nodes = (1..=4).map(|number| Node::in_lab(&lab.site(number)).with_variables(&OLD));
     let mut mesh = Mesh::found(nodes.collect(), &Settings::for_tests())?;
     let car = Vehicle::enroll(&mesh, "car")?;
     let service = Profiler::deploy(&mesh, "profiler", &["--client", &car.id])?;

@@ -158,6 +158,7 @@ const RUNC_ONE_EACH: &[(&str, &str)] = &[
 const AWAY: &[(&str, &str)] = &[
     ("published ports", "nft list tables ip | grep godwit-runc-"),
     ("edits of devices", "ls /run/godwit/devices 2>/dev/null"),
+    ("supervisors of baselines", "pgrep -af '^[^ ]*godwit-baseline( |$)'"),
     ("records of needs", "ls /run/godwit/needs 2>/dev/null"),
     (
         "rules for containers",

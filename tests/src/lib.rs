@@ -7,6 +7,7 @@
 
 pub mod application;
 pub mod artifacts;
+pub mod baseline;
 pub mod chance;
 pub mod chaos;
 pub mod events;

@@ -89,6 +89,13 @@ impl Node {
         self
     }
 
+    /// Runs its daemon with these variables, each as `NAME=value`, in place of any earlier wrapper.
+    #[must_use]
+    pub fn with_variables(mut self, variables: &[&str]) -> Self {
+        self.wrapper = ["env"].iter().chain(variables).map(ToString::to_string).collect();
+        self
+    }
+
     /// The host, if it has one of its own.
     #[must_use]
     pub fn host(&self) -> Option<&Host> {

@@ -4,6 +4,7 @@
 //! Results are appended to the [`journal`], and the tables are made from it. Only `--quick` asserts something: the handoff's ratios.
 
 mod award;
+mod baseline;
 mod dashboard;
 mod drive;
 mod failover;
@@ -72,6 +73,8 @@ enum Separate {
     Group(group::GroupArgs),
     /// Measure the downtime of moves to and from sites without userfaultfd
     Userfaultfd(userfaultfd::UserfaultfdArgs),
+    /// Measure the downtime and the speed of containers with a baseline, beside those without
+    Baseline(baseline::BaselineArgs),
     /// Measure what a site pays for the size of its mesh and of the state
     Scale(scale::ScaleArgs),
 }
@@ -98,6 +101,7 @@ fn main() -> Result<()> {
         Some(Separate::Sleep(args)) => return sleep::run(args),
         Some(Separate::Group(args)) => return group::run(args),
         Some(Separate::Userfaultfd(args)) => return userfaultfd::run(args),
+        Some(Separate::Baseline(args)) => return baseline::run(args),
         Some(Separate::Scale(args)) => return scale::run(args),
         None => {}
     }

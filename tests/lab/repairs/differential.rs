@@ -62,10 +62,22 @@ pub fn a_few_seeds_hold(mesh: &Mesh) -> Result<()> {
 
 #[test]
 fn five_hundred_seeds_hold() -> Result<()> {
-    let mesh = both_engines()?;
-    let (mut generator, mut count) = (Generator::deploy(&mesh)?, 0);
-    for (first, step) in (0..500).step_by(BATCH).zip(MOVES.into_iter().cycle()) {
-        let found = generator.differences(&mesh, &format!("{first} {BATCH}"), &[step])?;
+    seeds_hold(&both_engines()?, 500)
+}
+
+/// One batch for each pair of engines. `GODWIT_SEED_COUNT` selects more.
+#[test]
+fn seeds_hold_with_a_baseline() -> Result<()> {
+    let seeds = std::env::var("GODWIT_SEED_COUNT").map_or(Ok(MOVES.len() * BATCH), |count| count.parse::<usize>())?;
+    let mesh = Mesh::with_baseline(&["docker", "docker", "runc", "runc"])?;
+    seeds_hold(&mesh, seeds)?;
+    mesh.has_baseline("cases")
+}
+
+fn seeds_hold(mesh: &Mesh, seeds: usize) -> Result<()> {
+    let (mut generator, mut count) = (Generator::deploy(mesh)?, 0);
+    for (first, step) in (0..seeds).step_by(BATCH).zip(MOVES.into_iter().cycle()) {
+        let found = generator.differences(mesh, &format!("{first} {BATCH}"), &[step])?;
         println!("{BATCH} seeds from {first}: {} differences\n{}", found.len(), found.join("\n"));
         count += found.len();
     }

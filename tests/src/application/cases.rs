@@ -64,13 +64,16 @@ pub static SUPERVISORS: Recipe = Recipe {
     ..lines("supervisors", "128m", &["sh", "/srv/services.sh", "s6-svscan"])
 };
 
-/// Go's runtime.
+/// Go's runtime, in a static program. It also serves HTTP on port 8000.
 pub static GO: Recipe = lines("go", "128m", &["/srv/service"]);
 
 /// The JVM.
 pub static JVM: Recipe = lines("jvm", "512m", &["java", "-Xmx192m", "-XX:+UseG1GC", "/srv/Service.java"]);
 
-/// ONNX Runtime.
+/// Node.js.
+pub static NODEJS: Recipe = lines("nodejs", "256m", &["node", "/srv/service.js"]);
+
+/// ONNX Runtime and numpy.
 pub static ONNX: Recipe = lines("onnx", "512m", &["python3", "/srv/service.py"]);
 
 /// MariaDB, which reserves 8 TiB of addresses.

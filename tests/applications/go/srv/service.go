@@ -1,16 +1,20 @@
 // Answers a number with that number once a ticker has fired, if the heap still holds all earlier ones.
+// It also serves a page over HTTP, for benchmarks.
 package main
 
 import (
 	"bufio"
 	"fmt"
 	"net"
+	"net/http"
 	"runtime"
 	"strconv"
 	"time"
 )
 
 func main() {
+	http.HandleFunc("/", func(page http.ResponseWriter, _ *http.Request) { fmt.Fprintln(page, "godwit") })
+	go func() { panic(http.ListenAndServe(":8000", nil)) }()
 	listener, err := net.Listen("tcp", ":7000")
 	if err != nil {
 		panic(err)

@@ -1,4 +1,4 @@
-"""ONNX Runtime, with its thread pool, gives the same scores bit for bit."""
+"""ONNX Runtime, with its thread pool, and the vector code of numpy give the same results bit for bit."""
 
 import numpy
 import onnxruntime
@@ -18,11 +18,18 @@ options = onnxruntime.SessionOptions()
 options.intra_op_num_threads = 3
 session = onnxruntime.InferenceSession(model.SerializeToString(), options)
 sample = {"x": random.standard_normal((64, SIZE), numpy.float32)}
-first = session.run(None, sample)[0].tobytes()
+
+
+def results():
+    scores = session.run(None, sample)[0]
+    return [array.tobytes() for array in (scores, numpy.exp(scores), numpy.sort(scores), numpy.fft.rfft(scores))]
+
+
+first = results()
 
 
 def check(_):
-    assert session.run(None, sample)[0].tobytes() == first
+    assert results() == first
 
 
 serve(check)

@@ -17,7 +17,7 @@ CHANGES = [
     (
         "seccomp filters",
         "one more at a site with another profile, as between the runc engine and a Docker that allows `AF_ALG`",
-        r"/Seccomp_filters: ('1' became '2'|'2' became '3')",
+        r"/Seccomp_filters: ('1' became '2'|'2' became '3'|'3' became '4')",
     ),
     ("directories", "they list their names in another order, and an offset from `telldir` is void"),
     (
