@@ -88,7 +88,8 @@ const NONE: &[(&str, &str)] = &[
         "find /run/godwit /var/lib/godwit/handoffs /var/lib/godwit/*/frozen -mindepth 1 \
         ! -name api.sock ! -path '/run/godwit/runc*' ! -path /run/godwit/containers ! -path /run/godwit/handoffs ! -path /run/godwit/sleep \
         ! -path /run/godwit/members ! -path /run/godwit/networks ! -path /run/godwit/owed ! -path '/run/godwit/devices*' \
-        ! -path /run/godwit/exec ! -path /run/godwit/fences ! -path /run/godwit/recovering ! -path '/run/godwit/needs*' 2>/dev/null | head -n 5",
+        ! -path /run/godwit/exec ! -path /run/godwit/fences ! -path /run/godwit/recovering ! -path '/run/godwit/needs*' \
+        ! -path '/run/godwit/baselines*' 2>/dev/null | head -n 5",
     ),
     (
         // Behind each way into the tunnel lies one, for when that is gone.
@@ -159,6 +160,7 @@ const AWAY: &[(&str, &str)] = &[
     ("published ports", "nft list tables ip | grep godwit-runc-"),
     ("edits of devices", "ls /run/godwit/devices 2>/dev/null"),
     ("supervisors of baselines", "pgrep -af '^[^ ]*godwit-baseline( |$)'"),
+    ("files of baselines", "ls /run/godwit/baselines 2>/dev/null"),
     ("records of needs", "ls /run/godwit/needs 2>/dev/null"),
     (
         "rules for containers",
