@@ -7,7 +7,7 @@
 #   tests/bench.sh drive [--only PART]... [--handovers N] [--round-trip MS] [--gaps FILE] [--json FILE]
 #   tests/bench.sh dashboard [--only page|idle] [--runs N] [--quick] [--serve]
 #   tests/bench.sh failover [--runs N]
-#   tests/bench.sh group [--runs N] | userfaultfd [--runs N] | fleet
+#   tests/bench.sh group [--runs N] | userfaultfd [--runs N] | fleet | baseline [--runs N] [--only ROW]...
 #   tests/bench.sh scale [--only PART]... [--sites N,N] [--containers N,N] [--city-sites N] [--baseline PROGRAM]
 #
 # handoff: downtime, stalls, throughput, total time and bytes: a base (256 MB, idle, 1 Gbit/s; a hundred times) and one

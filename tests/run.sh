@@ -250,6 +250,8 @@ default_suite() {
   [[ $has_history == yes ]] || filter+=" and not ($LAB and test(/^upgrade::/))"
   step "tests"
   tests "$filter"
+  { grep -qw cpuid_fault /proc/cpuinfo && [[ ${GODWIT_TEST_IMITATE_FAULTING:-} != 1 ]]; } ||
+    step "baselines were tested with an IMITATION of CPUID faulting"
   has_kubernetes || step "Kubernetes was NOT TESTED: install micromamba, or set GODWIT_LAB_KUBERNETES (see deploy/lab/lab help)"
   [[ $has_history == yes ]] || step "the last release was NOT TESTED: run git fetch --unshallow"
 }

@@ -1,6 +1,6 @@
 //! Containers that move as files: stopped ones, stateless ones with their volumes, and those that are restarted.
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use godwit_tests::application::{cases, import};
 use godwit_tests::events::Moment;
 use godwit_tests::genesis::{self, Settings};
@@ -48,20 +48,12 @@ impl Sites {
         Self::of(Mesh::joined_in_lab(options, &[Settings::default(), Settings::default().with("engine", "runc")])?)
     }
 
-    fn output_has(&self, script: &str, expected: &str) -> Result<()> {
-        let said = self.0.node(1).site().shell(&format!("{PRELUDE}{script}"))?;
-        ensure!(said.split_whitespace().collect::<Vec<_>>().join(" ").contains(expected), "it printed {said}");
-        Ok(())
-    }
-
-    /// Runs a script whose output must contain the text.
     fn says(&self, script: &str, expected: &str) -> Result<()> {
-        self.output_has(script, expected).map_err(|why| self.0.explained(why)).with_context(|| script.to_owned())
+        self.0.script_says(PRELUDE, script, expected)
     }
 
-    /// Polls a script that changes nothing.
     fn shows(&self, script: &str, expected: &str) -> Result<()> {
-        self.0.until(script, LONG, |_| self.output_has(script, expected))
+        self.0.script_shows(PRELUDE, script, expected)
     }
 
     fn moves(&self, arguments: &str) -> Result<()> {

@@ -27,6 +27,7 @@ pub mod provider;
 pub mod records;
 pub mod registrar;
 pub mod road;
+mod script;
 pub mod setup;
 pub mod sleep;
 pub mod store;

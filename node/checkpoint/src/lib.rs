@@ -17,5 +17,7 @@ pub mod pages;
 pub mod precopy;
 pub mod saved;
 mod shared_memory;
+#[doc(hidden)]
+pub mod supervisor;
 #[cfg(feature = "harness")]
 pub mod testing;

@@ -329,6 +329,12 @@ pub const KEYS: &[Key] = &[
          back with its memory. `godwit sites --moves` shows those sites. `migrate` and a drain always may.",
     ),
     key(
+        "baseline",
+        r#""host""#,
+        "The processor and kernel that a container is shown if it starts at this site without `--baseline`: \"x86-64-v2\", \
+         \"x86-64-v3\", \"mesh\" or \"host\". Stateless containers, and those with devices or access to the host, get none from it.",
+    ),
+    key(
         "criu",
         r#""auto""#,
         "Absolute path of CRIU 4.2 or newer. \"auto\" uses the one in Godwit's package, or else `criu` in PATH.",

@@ -118,6 +118,9 @@ pub struct Config {
     /// Whether a vehicle, an overload or a return may take a container to a site from which it could not come back.
     #[doc(hidden)]
     pub one_way_moves: bool,
+    /// The baseline of the containers that start here and name none.
+    #[doc(hidden)]
+    pub baseline: godwit_options::BaselineChoice,
     /// Whether containers' packets never take a direct route.
     #[doc(hidden)]
     pub force_tunnel: bool,
@@ -318,6 +321,7 @@ impl Config {
             },
             force_moves: layers.get("force_moves", parse::boolean)?,
             one_way_moves: layers.get("one_way_moves", parse::boolean)?,
+            baseline: layers.get("baseline", parse::baseline)?,
             force_tunnel: layers.get("force_tunnel", parse::boolean)?,
             transfer_limit: NonZeroU64::new(layers.get("transfer_mbit", parse::integer(0_u64, 100_000))? * 125_000),
             link_probes: layers.get("link_probes", parse::boolean)?,

@@ -113,6 +113,11 @@ pub(super) fn engine(value: &Value) -> Result<Engine, String> {
     }
 }
 
+pub(super) fn baseline(value: &Value) -> Result<godwit_options::BaselineChoice, String> {
+    let choice = text(value).and_then(|text| godwit_options::BaselineChoice::parse(text).ok());
+    choice.ok_or_else(|| r#""x86-64-v2", "x86-64-v3", "mesh" or "host""#.to_owned())
+}
+
 fn is_kubernetes_name(name: &str) -> bool {
     (1..=253).contains(&name.len()) && name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.'))
 }

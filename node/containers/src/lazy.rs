@@ -26,8 +26,8 @@ use super::containers::job::JobLogs;
 use super::containers::needs::NeedsBook;
 use super::containers::pod::{PodOps, PodRun, PodRuns, Verdict};
 use super::containers::{
-    ContainerFiles, Containers, DeviceOps, DiskOps, EntryOps, PortOwners, PortRefusals, ProjectLookup, SleepOps,
-    Sleepers, UpdateOps, UpdateStep,
+    Baselines, ContainerFiles, Containers, DeviceOps, DiskOps, EntryOps, PortOwners, PortRefusals, ProjectLookup,
+    SleepOps, Sleepers, UpdateOps, UpdateStep,
 };
 use super::engine::Engine;
 use super::engine::docker::DockerRuntime;
@@ -73,6 +73,8 @@ pub struct LazyRuntime {
     pub image_book: ImageBook,
     #[doc(hidden)]
     pub sleepers: Sleepers,
+    #[doc(hidden)]
+    pub baselines: Arc<Baselines>,
     port_owners: OnceLock<Arc<dyn PortOwners>>,
     owed_hooks: OnceLock<AbortOnDropHandle<()>>,
 }
@@ -91,6 +93,7 @@ impl LazyRuntime {
             next_hops: Mutex::default(),
             warm: WarmStore::default(),
             gate: None,
+            baselines: Arc::default(),
             port_owners: OnceLock::new(),
             owed_hooks: OnceLock::new(),
             projects: ProjectLookup::default(),
@@ -128,10 +131,16 @@ impl LazyRuntime {
         self.config.failing_hooks()
     }
 
-    /// The records of needs of the containers that sleep here, or that were restored here and still run.
+    /// Kills the containers that the death of their baseline's supervisor has left parked.
     #[doc(hidden)]
-    pub fn process_needs(&self) -> BTreeMap<ContainerId, ProcessNeeds> {
-        let mut records = NeedsBook(&self.config).records();
+    pub fn end_unsupervised(&self) {
+        NeedsBook(&self.config).end_unsupervised();
+    }
+
+    /// The records of needs of the containers that sleep here, that have a baseline, or that were restored here and still run.
+    #[doc(hidden)]
+    pub async fn process_needs(&self) -> BTreeMap<ContainerId, ProcessNeeds> {
+        let mut records = NeedsBook(&self.config).records().await;
         for sleep in self.sleepers.all() {
             records.extend(sleep.members.iter().filter_map(|member| Some((member.container, member.needs.clone()?))));
         }
@@ -158,6 +167,7 @@ impl LazyRuntime {
                 .with_gate(self.gate.clone())
                 .with_projects(&self.projects)
                 .with_image_book(&self.image_book)
+                .with_baselines(&self.baselines)
                 .with_warm(self.warm.clone())
                 .with_port_owners(self.port_owners.get().cloned())
                 .await

@@ -255,6 +255,8 @@ pub struct ExitDetails {
     pub origin: ExitOrigin,
     /// Whether the engine has seen the kernel kill one of its processes for lack of memory, since its last start.
     pub was_oom_killed: bool,
+    /// Whether the supervisor of its baseline has died before it.
+    pub has_lost_supervisor: bool,
     /// Its name in runc, which is part of the path of its cgroup.
     pub cgroup_name: Option<String>,
     /// The engine's time of its last start.

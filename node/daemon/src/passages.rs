@@ -1,11 +1,12 @@
 //! Tells operators between which sites containers can move with their memory.
 
 use godwit_api::view::{MachineView, MachinesView, PassageVerdict, PassageView, SitePassage};
-use godwit_protocol::machine::{Machine, Passage};
+use godwit_protocol::constraints::Constraints;
+use godwit_protocol::machine::{Baseline, Machine, Masking, Passage};
 use godwit_protocol::{ContainerId, SiteId};
 
 use crate::loop_core::LoopCore;
-use crate::snapshot::Snapshot;
+use crate::snapshot::{Snapshot, Snapshots};
 
 fn view(passage: &Passage, source: &str, target: &str) -> PassageView {
     let verdict = match passage {
@@ -40,6 +41,32 @@ pub(crate) fn of_container(core: &LoopCore, container: &ContainerId) -> Vec<Site
     all
 }
 
+/// The baseline that would improve these passages of a local container.
+pub(crate) fn advised_baseline(core: &LoopCore, container: &ContainerId, sites: &[SitePassage]) -> Option<String> {
+    let allowed = sites.iter().filter(|one| !matches!(one.verdict, PassageVerdict::Here | PassageVerdict::Never));
+    let heard = |one: &SitePassage| core.site.machine_of(&one.site).zip(core.site.passage(container, &one.site));
+    let (machines, passages): (Vec<_>, Vec<_>) = allowed.filter_map(heard).unzip();
+    let present = Vec::from_iter(machines.iter().zip(passages));
+    Baseline::advised(&core.site.machine_of(&core.context.me)?, &present).map(|baseline| baseline.name().to_owned())
+}
+
+/// The machines of the other sites that may run a container, with `None` for each that has not been heard. `first` has the
+/// constraints of a container that is not registered yet.
+pub(crate) fn allowed_machines(
+    snapshots: &Snapshots,
+    container: ContainerId,
+    first: Option<&Constraints>,
+) -> Vec<Option<Machine>> {
+    let Some(snapshot) = snapshots.0.borrow().clone() else { return vec![None] };
+    let Snapshot { me, state, observed, .. } = &*snapshot;
+    let is_allowed = |site: &SiteId| match first {
+        Some(constraints) => constraints.check(me, site, Some(&state.identity(site))).is_ok(),
+        None => state.allows(&container, site),
+    };
+    let others = state.members().map(|member| member.site).filter(|site| site != me && state.is_eligible(site));
+    others.filter(is_allowed).map(|site| observed.sites.get(&site)?.machine.clone()).collect()
+}
+
 /// The moves between all sites that run containers. Equal machines share a row and a column, so that a fleet's matrix is small.
 pub(crate) fn matrix(snapshot: &Snapshot) -> MachinesView {
     let eligible = snapshot.state.members().filter(|member| snapshot.state.is_eligible(&member.site));
@@ -56,25 +83,33 @@ pub(crate) fn matrix(snapshot: &Snapshot) -> MachinesView {
     }
     let row = |(source, names): &(&Machine, Vec<String>)| {
         let (needs, (major, minor)) = (source.needs(), source.kernel());
-        let to = kinds.iter().map(|(target, its)| view(&Passage::of(&needs, source, target), &names[0], &its[0]));
+        let passages = Vec::from_iter(kinds.iter().map(|(target, _)| (*target, Passage::of(&needs, source, target))));
+        let to = passages.iter().zip(&kinds).map(|((_, passage), (_, its))| view(passage, &names[0], &its[0]));
         MachineView {
             sites: names.clone(),
             architecture: source.architecture().to_owned(),
             kernel: format!("{major}.{minor}"),
-            limits: limits(source),
+            limits: limits(source, kinds.len() > 1),
             to: to.collect(),
+            advised_baseline: Baseline::advised(source, &passages).map(|baseline| baseline.name().to_owned()),
+            is_own: names.contains(&snapshot.history.site(&snapshot.me)),
         }
     };
     MachinesView { machines: kinds.iter().map(row).collect(), unknown }
 }
 
-fn limits(machine: &Machine) -> Vec<String> {
+fn limits(machine: &Machine, machines_differ: bool) -> Vec<String> {
     let (traits, mut limits) = (machine.traits(), Vec::new());
     if machine.check_dump(&machine.needs()).is_err() {
         return limits;
     }
     if !traits.fills_late {
         limits.push("no userfaultfd: containers arrive by pre-copy, with a longer downtime".to_owned());
+    }
+    if machines_differ && traits.masking == Masking::NoFaulting {
+        limits.push(
+            "no CPUID faulting: a container with a baseline can arrive, but then sees the real processor".to_owned(),
+        );
     }
     if let modules @ [_, ..] = &traits.missing_diag.modules()[..] {
         limits.push(format!("no {}: a container with such a socket leaves only by a restart", modules.join(", ")));

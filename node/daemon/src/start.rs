@@ -113,7 +113,7 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
     tokio::spawn(Arc::clone(&runtime).keep_firewall_open());
     let measured = monitor::watch(monitor::Scope::Auto).await.context("start the load monitor")?;
     let me = SiteId::from(key.verifying_key());
-    let ThisMachine { platform, traits, terms } = ThisMachine::with(&config.criu).await;
+    let ThisMachine { platform, traits, terms } = ThisMachine::with(&config.criu).await.running_pods(node.is_some());
     let site_config = site_config(&config, &founding, me, platform).await;
 
     // Start the network, and the parts that depend on it.
@@ -189,6 +189,11 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
     let lifecycle =
         Lifecycle::new(Arc::clone(&context), calls.lifecycle(), Arc::clone(&protector), Arc::clone(&remote));
     let publisher = Publisher::new(ledger.archive(), ledger.committed().clone());
+    let published = publisher.subscribe();
+    runtime.baselines.set_site(
+        context.config.baseline,
+        Box::new(move |container, first| super::passages::allowed_machines(&published, container, first)),
+    );
     let core = LoopCore {
         context: Arc::clone(&context),
         records: Records::new(Author::new(ledger.state(), context.key.clone())),

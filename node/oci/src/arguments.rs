@@ -1,7 +1,7 @@
 //! Parses the engine's runc command line, to recognise the calls that this runtime may handle itself.
 
 use std::ffi::OsString;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::{Args, Parser, Subcommand};
 
@@ -126,6 +126,13 @@ struct Create {
     new: New,
     #[arg(long)]
     no_new_keyring: bool,
+}
+
+/// For a call of `exec --process`: the index of runc's state directory among the arguments, and the container's id.
+pub(crate) fn exec_target(arguments: &[OsString]) -> Option<(usize, &Path)> {
+    let position = |wanted: &str| arguments.iter().position(|argument| argument == wanted);
+    let (root, exec, _) = (position("--root")? + 1, position("exec")?, position("--process")?);
+    Some((root, Path::new(arguments.last().filter(|_| root < exec)?)))
 }
 
 impl Call {

@@ -8,11 +8,12 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
+use godwit_checkpoint::supervisor::Supervisor;
 use oci_spec::runtime::Spec;
 
 use crate::arguments::{Call, CreateArgs};
 use crate::restore::{Error, restore};
-use crate::{ANNOTATION, AWAITED, HANDOFF_LINK, anchor, cni, fence, pod, remount};
+use crate::{ANNOTATION, AWAITED, HANDOFF_LINK, anchor, baseline, cni, fence, pod, remount};
 
 /// Runs the program with this process's arguments.
 #[must_use]
@@ -58,6 +59,10 @@ pub fn main() -> ExitCode {
             ExitCode::FAILURE
         }
         None => {
+            if let Err(error) = baseline::join(&arguments) {
+                eprintln!("godwit: join the supervisor of the container's baseline: {error}");
+                return ExitCode::FAILURE;
+            }
             let Err(error) = runc(&crate::clock::join(arguments));
             eprintln!("godwit-runtime: start runc: {error}; is it installed, and in the PATH?");
             ExitCode::FAILURE
@@ -91,13 +96,15 @@ fn ours(call: Call) -> Option<Result<u8, Error>> {
                 Ok(pod::Subject::Other) => return None,
                 Err(error) => return Some(Err(Error::Io("create a Pod's container", error))),
             }
-            let (_, handoff) = handoff(&args)?;
+            let (spec, handoff) = handoff(&args)?;
             if handoff.join(AWAITED).exists() {
                 return Some(anchor::create(&args, &handoff).map(|()| 0));
             }
-            fence::add_hook(&args.bundle, &handoff)
-                .err()
-                .map(|error| Err(Error::Io("add the hook for the fence", error)))
+            if let Err(error) = fence::add_hook(&args.bundle, &handoff) {
+                return Some(Err(Error::Io("add the hook for the fence", error)));
+            }
+            let supervised = baseline::start(baseline::directory_of(&spec)?).and_then(Supervisor::enlist_self);
+            supervised.err().map(|error| Err(Error::Io(baseline::STARTING, error)))
         }
         Call::Start(made) => match pod::start(Path::new(pod::TICKETS), &made.root.join(&made.id)) {
             Ok(true) => Some(anchor::wake(&made).map(|()| 0)),
@@ -107,7 +114,7 @@ fn ours(call: Call) -> Option<Result<u8, Error>> {
     }
 }
 
-/// Rewrites the volume mounts, the network namespace and the devices of a container that a site manages.
+/// Rewrites the volume mounts, the network namespace, the baseline and the devices of a container that a site manages.
 fn complete_bundle(args: &CreateArgs, is_restore: bool) -> Option<Error> {
     let (_, handoff) = handoff(args)?;
     if let Err(error) = crate::member::apply(&args.bundle, &handoff) {
@@ -116,6 +123,9 @@ fn complete_bundle(args: &CreateArgs, is_restore: bool) -> Option<Error> {
     let is_arriving = handoff.join(AWAITED).exists() || is_restore;
     if let Err(error) = remount::apply(&args.bundle, is_arriving) {
         return Some(Error::Io("mount the volumes", error));
+    }
+    if let Err(error) = baseline::apply(&args.bundle, &handoff) {
+        return Some(Error::Io("prepare the container's baseline", error));
     }
     crate::devices::apply(&args.bundle, &handoff).err().map(|error| Error::Io("add the devices", error))
 }

@@ -11,27 +11,25 @@ use std::path::{Path, PathBuf};
 use godwit_file::WriteOptions;
 use nix::sched::{CloneFlags, setns};
 use procfs::process::Process;
-use serde_json::Value;
+
+use crate::arguments::exec_target;
 
 const STATE: &str = "state.json";
 const START: &str = "init_process_start";
 
 /// Enters the container's time namespace, if it has one and the call is `exec --process`. Returns the arguments for runc.
 pub(crate) fn join(mut arguments: Vec<OsString>) -> Vec<OsString> {
-    let position = |wanted: &str| arguments.iter().position(|argument| argument == wanted);
-    let (Some(root), Some(exec), Some(_)) = (position("--root"), position("exec"), position("--process")) else {
-        return arguments;
-    };
-    let id = arguments.last().filter(|_| root + 1 < exec);
-    if let Some(inside) = id.and_then(|id| enter(Path::new(&arguments[root + 1]), Path::new(id))) {
-        arguments[root + 1] = inside.into();
+    if let Some((root, id)) = exec_target(&arguments)
+        && let Some(inside) = enter(Path::new(&arguments[root]), id)
+    {
+        arguments[root] = inside.into();
     }
     arguments
 }
 
 /// Enters the container's time namespace, and returns a `--root` for runc that holds the adjusted copy of `state.json`.
 fn enter(root: &Path, id: &Path) -> Option<PathBuf> {
-    let mut state: Value = serde_json::from_slice(&fs::read(root.join(id).join(STATE)).ok()?).ok()?;
+    let mut state = crate::state::of(root, id).ok()?;
     let pid = i32::try_from(state["init_process_pid"].as_i64()?).ok()?;
     let (init, namespace) = (Process::new(pid).ok()?, format!("/proc/{pid}/ns/time"));
     if fs::read_link(&namespace).ok()? == fs::read_link("/proc/self/ns/time").ok()?

@@ -30,6 +30,8 @@
 
 pub mod anchor;
 pub mod arguments;
+#[doc(hidden)]
+pub mod baseline;
 pub mod cli;
 mod clock;
 pub mod cni;

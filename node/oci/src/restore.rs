@@ -9,10 +9,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use godwit_checkpoint::criu::{Awaiting, Criu, HeldRestore, Inherit, Restore, Tree, Worker};
+use godwit_checkpoint::supervisor::Supervisor;
 use godwit_deadline::scaled;
 use oci_spec::runtime::Spec;
 
 use crate::arguments::CreateArgs;
+use crate::baseline;
 use crate::confinement::Fresh;
 use crate::external::{ContainerView, Unseen, mount_label, volumes};
 use crate::foreign;
@@ -142,6 +144,8 @@ pub(crate) fn enter(
         SiteCommand::Expect { stdio, work, lazy } => (stdio, work, lazy),
         other => return Err(not_due(&other)),
     };
+    let supervisor = baseline::directory_of(spec).map(baseline::start).transpose();
+    let supervisor = supervisor.map_err(|error| Error::Io(baseline::STARTING, error))?;
     let worker = start(Criu::at(Settings::read(handoff).criu), &seen, holder.pid, &stdio)?;
     let worker = worker.with_mount_context(mount_label(spec).map(str::to_owned));
     let unlimited = Lifted::of_pod(&seen);
@@ -174,7 +178,7 @@ pub(crate) fn enter(
             return Err(error);
         }
     };
-    let pid = await_release(site, held, engine, &fresh, more_pids)?;
+    let pid = await_release(site, held, engine, &fresh, more_pids, supervisor.as_ref(), &images)?;
     drop(unlimited);
     adoption.take_effect().map_err(|error| Error::Estranged(pid, error))?;
     holder.hand_over();
@@ -259,9 +263,16 @@ fn await_release(
     engine: &Engine,
     fresh: &Fresh<'_>,
     mut more_pids: Option<Lifted>,
+    supervisor: Option<&Supervisor>,
+    images: &Path,
 ) -> Result<i32, Error> {
-    // The limit on processes holds again before the first instruction.
-    let mut check = |tasks: &Tree| fresh.check(tasks.pids()).map(|()| drop(more_pids.take()));
+    let mut check = |tasks: &Tree| {
+        fresh.check(tasks.pids())?;
+        // The limit on processes holds again before the first instruction.
+        drop(more_pids.take());
+        let adopted = supervisor.map_or(Ok(()), |supervisor| supervisor.adopt(tasks, images));
+        adopted.map_err(|error| format!("it would run without its baseline: {error}"))
+    };
     let status = RuntimeStatus::Held { pid: held.tree().pids().next().unwrap_or(0) };
     let soon = || Instant::now() + scaled(RELEASING);
     loop {
@@ -280,7 +291,10 @@ fn await_release(
         return Err(Error::Cancelled); // this process is ending
     }
     // Report at once, because the site buffers packets until then. The container runs even if the site is gone.
-    let report = |pid: u32| drop(site.tell(&RuntimeStatus::Running { pid: pid.cast_signed() }));
+    let report = |pid: u32| {
+        supervisor.into_iter().for_each(Supervisor::give_back);
+        drop(site.tell(&RuntimeStatus::Running { pid: pid.cast_signed() }));
+    };
     let pid = held.release_telling(check, report, soon())?;
     i32::try_from(pid).map_err(|_| Error::Io("convert a process id", io::ErrorKind::InvalidData.into()))
 }

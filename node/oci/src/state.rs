@@ -108,6 +108,11 @@ pub fn stdio(root: &Path, container: &str) -> Result<[String; 3], Error> {
     serde_json::from_value(read(&path)?[FIELD].clone()).map_err(|_| Error::Unknown(path, FIELD))
 }
 
+/// runc's state of a container.
+pub(crate) fn of(root: &Path, container: &Path) -> Result<Value, Error> {
+    read(&root.join(container).join(RECORD))
+}
+
 fn read(path: &Path) -> Result<Value, Error> {
     let state = fs::read(path).and_then(|text| Ok(serde_json::from_slice(&text)?));
     state.map_err(|error| Error::File(path.to_owned(), error))

@@ -50,6 +50,9 @@ pub struct HostAccess {
     /// The time without a packet for it after which it sleeps, with its group.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sleep_after_ms: Option<super::SleepAfter>,
+    /// The processor and the kernel that it is shown; if absent, that of another member of its group, or its site's default.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub baseline: Option<super::BaselineChoice>,
 }
 
 /// All fields of a [`HostAccess`]. Another crate destructures this without `..`, so that it must handle each new option.
@@ -68,6 +71,7 @@ pub struct HostFields<'a> {
     pub may_restart: &'a bool,
     pub schedule: &'a Option<super::JobSchedule>,
     pub sleep_after_ms: &'a Option<super::SleepAfter>,
+    pub baseline: &'a Option<super::BaselineChoice>,
 }
 
 /// A bind mount of a path of the container's site.
@@ -226,6 +230,7 @@ impl HostAccess {
             may_restart,
             schedule,
             sleep_after_ms,
+            baseline,
         } = self;
         HostFields {
             binds,
@@ -241,6 +246,7 @@ impl HostAccess {
             may_restart,
             schedule,
             sleep_after_ms,
+            baseline,
         }
     }
 
@@ -277,6 +283,7 @@ impl HostAccess {
             may_restart: _,
             schedule: _,
             sleep_after_ms: _,
+            baseline: _,
         } = self;
         (binds.iter().map(|bind| format!("the host path {}", bind.source)))
             .chain(devices.iter().map(|device| format!("the device {}", device.source)))

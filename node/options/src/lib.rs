@@ -4,6 +4,7 @@
 #![allow(missing_docs)] // Many items are public only for the other internal crates.
 
 mod backup;
+mod baseline;
 pub mod clock;
 mod devices;
 pub mod error;
@@ -30,6 +31,7 @@ use std::fmt;
 use std::str::FromStr;
 
 pub use backup::BackupSchedule;
+pub use baseline::BaselineChoice;
 use data_encoding::BASE64;
 pub use devices::is_device_kind;
 pub use devices::{DeviceShare, MoveHooks};
@@ -441,6 +443,7 @@ impl RunOptions {
             "a MobilePod's name and namespace have 1 to 63 lower-case letters, digits, `-` and `.`".to_owned()
         })?;
         self.on_drain()?;
+        refuse(self.pod.is_some() && self.host.baseline.is_some(), &|| "a Pod cannot have a baseline".to_owned())?;
         for key in self.labels.keys() {
             refuse(key.is_empty() || key.starts_with("io.godwit."), &|| {
                 format!("the label `{key}` is empty or Godwit's own")

@@ -31,19 +31,23 @@ pub fn remedies(offer: &OfferView) -> Option<String> {
         return Some("no other site answered: `godwit sites` shows which are up".to_owned());
     }
     let mut all: BTreeSet<&str> = offer.declines.iter().filter_map(|decline| remedy(&decline.reason)).collect();
-    let is_unfit = offer.declines.iter().any(|decline| match &decline.reason {
-        Reason::Architecture | Reason::CpuFeature(_) | Reason::Kernel | Reason::Criu | Reason::GpuState => true,
-        Reason::Failed(text) => text.as_str().contains("register state"),
-        _ => false,
-    });
     let is_older = offer.declines.iter().any(|decline| decline.reason == Reason::Kernel);
     all.extend((offer.carries_memory && is_older).then_some(FORCE_REMEDY));
     // If the winner has not declined, it fell silent, or the dump or the restore has failed.
     let has_failed = offer.winner.is_some_and(|winner| offer.declines.iter().all(|one| one.site != winner));
     let was_silent = offer.ended.as_ref().is_some_and(|why| why.ends_with(&godwit_daemon::say(&Reason::Silent)));
     all.extend((has_failed && was_silent).then_some("move it again once `godwit sites` shows the target as up"));
-    all.extend((offer.carries_memory && (is_unfit || has_failed && !was_silent)).then_some(RESTART_REMEDY));
+    all.extend((offer.carries_memory && (is_unfit(offer) || has_failed && !was_silent)).then_some(RESTART_REMEDY));
     (!all.is_empty()).then(|| all.into_iter().collect::<Vec<_>>().join("; "))
+}
+
+/// Whether a site has declined an offer because its machine does not fit.
+pub fn is_unfit(offer: &OfferView) -> bool {
+    offer.declines.iter().any(|decline| match &decline.reason {
+        Reason::Architecture | Reason::CpuFeature(_) | Reason::Kernel | Reason::Criu | Reason::GpuState => true,
+        Reason::Failed(text) => text.as_str().contains("register state"),
+        _ => false,
+    })
 }
 
 /// What an operator can do about a decline.

@@ -1,6 +1,6 @@
 //! Prints between which sites containers can move with their memory.
 
-use godwit_api::view::{MachineView, MachinesView, OfferView, PassageVerdict, PassageView, SitePassage};
+use godwit_api::view::{CheckView, MachineView, MachinesView, OfferView, PassageVerdict, PassageView, SitePassage};
 use godwit_project::terminal::output::table::table;
 
 /// The most sites that a row names.
@@ -33,6 +33,20 @@ pub fn sites_table(sites: &[SitePassage]) -> String {
     if rows.is_empty() { String::new() } else { format!("\n{}", table(&["TO", "MOVE", "CAUSE"], &rows)) }
 }
 
+/// The command that gives a container the baseline which would help it.
+pub fn baseline_remedy(CheckView { name, baseline, advised_baseline, .. }: &CheckView) -> Option<String> {
+    let advised = advised_baseline.as_ref()?;
+    Some(if baseline.as_ref().is_some_and(|present| present.starts_with(advised)) {
+        format!(
+            "after `godwit restart {name}`, and a restart of its group's other members, it has the baseline {advised} anew, and moves to more sites"
+        )
+    } else {
+        format!(
+            "`godwit update {name} --baseline {advised}` restarts it once, and then its memory moves between more sites"
+        )
+    })
+}
+
 /// The moves between the kinds of machine, one pair in a row. With `only`, those from and to that site's kind.
 fn pairs_table(machines: &[MachineView], only: Option<&str>) -> String {
     let names = |machine: &MachineView| some_of(&machine.sites);
@@ -51,7 +65,10 @@ fn pairs_table(machines: &[MachineView], only: Option<&str>) -> String {
 }
 
 fn limits(machine: &MachineView) -> String {
-    machine.limits.iter().map(|limit| format!("{}: {limit}\n", some_of(&machine.sites))).collect()
+    let advice = machine.advised_baseline.as_ref();
+    let advice =
+        advice.map(|name| format!("a container that starts with `--baseline {name}` moves between more sites"));
+    machine.limits.iter().chain(&advice).map(|limit| format!("{}: {limit}\n", some_of(&machine.sites))).collect()
 }
 
 /// The text of `godwit sites --moves`.
@@ -106,6 +123,8 @@ mod tests {
             kernel: "6.12".to_owned(),
             limits: limits.iter().map(ToString::to_string).collect(),
             to,
+            advised_baseline: None,
+            is_own: false,
         };
         let machines = vec![
             machine(&["a", "b", "c", "d", "e", "f"], &[], vec![both.clone(), none.clone()]),

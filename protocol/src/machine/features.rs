@@ -106,7 +106,7 @@ impl CpuFeatures {
     /// Whether the instruction set of this name is among them.
     #[must_use]
     pub fn has(self, architecture: &str, name: &str) -> bool {
-        named(architecture).any(|(bit, its)| its == name && self.is_set(bit))
+        self.names(architecture).any(|its| its == name)
     }
 
     /// These features without the ones whose names `is_dropped` accepts.
@@ -117,6 +117,14 @@ impl CpuFeatures {
 
     pub(super) fn union(self, other: Self) -> Self {
         self.combined(other, |one, other| one | other)
+    }
+
+    pub(super) fn common(self, other: Self) -> Self {
+        self.combined(other, |one, other| one & other)
+    }
+
+    pub(super) fn names(self, architecture: &str) -> impl Iterator<Item = &'static str> + use<> {
+        named(architecture).filter(move |(bit, _)| self.is_set(*bit)).map(|(_, name)| name)
     }
 
     /// These features without the ones that a site cannot announce by the flags of `/proc/cpuinfo`.
@@ -139,7 +147,7 @@ impl CpuFeatures {
         })
     }
 
-    fn select(architecture: &str, is_selected: impl Fn(&str) -> bool) -> Self {
+    pub(super) fn select(architecture: &str, is_selected: impl Fn(&str) -> bool) -> Self {
         let mut words = Self::default();
         for (bit, _) in named(architecture).filter(|(_, name)| is_selected(name)) {
             words.0[bit / 32] |= 1 << (bit % 32);

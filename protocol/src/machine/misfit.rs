@@ -35,6 +35,10 @@ pub enum Misfit {
     NoCriu,
     #[error("has CRIU {}.{}, and the checkpoint needs {}.{}", has / 10_000, has / 100 % 100, needed / 10_000, needed / 100 % 100)]
     Criu { has: u32, needed: u32 },
+    #[error("runs no container with a baseline, which needs x86-64, Docker or runc, and Godwit 0.4")]
+    NoSupervisor,
+    #[error("has no CPUID faulting")]
+    NoFaulting,
     #[error("cannot dump containers")]
     NoDump,
     #[error("cannot dump the container's {kind} sockets without the kernel module {module}")]

@@ -5,6 +5,7 @@
 //!
 //! Invariant: a property that a site of an earlier release does not announce is derived from its flags, or not compared.
 
+mod baseline;
 mod features;
 mod misfit;
 mod sockets;
@@ -17,6 +18,9 @@ use crate::attributes::{Attributes, Tag};
 use crate::bounded::Text;
 use crate::capacity::Platform;
 use crate::version::RestoreHost;
+use baseline::Exposure;
+#[doc(hidden)]
+pub use baseline::{Baseline, Masking, SupervisorPlan};
 use features::{AARCH64, REGISTER_STATE, X86_64, registers_of};
 pub use features::{CPUID_WORDS, CpuFeatures};
 pub use misfit::{Misfit, Passage, Side};
@@ -39,6 +43,8 @@ pub struct MachineTraits {
     pub turns_off_pointer_authentication: bool,
     /// The kinds of socket whose diag modules its kernel lacks.
     pub missing_diag: SocketKinds,
+    /// Its support for baselines.
+    pub masking: Masking,
 }
 
 impl Tag for MachineTraits {
@@ -78,6 +84,7 @@ impl Machine {
             fills_late: true,
             turns_off_pointer_authentication: false,
             missing_diag: SocketKinds::default(),
+            masking: Masking::Unsupported,
         };
         Self {
             architecture: architecture.clone(),
@@ -102,6 +109,7 @@ impl Machine {
             criu: criu_series(self.criu),
             host: self.host,
             sockets: SocketKinds::default(),
+            supervised: None,
         }
     }
 
@@ -165,6 +173,8 @@ pub struct ProcessNeeds {
     host: Option<(u8, u32)>,
     /// The kinds of socket that they had at the last count. They matter for the next dump.
     sockets: SocketKinds,
+    /// The baseline of their supervisor, if they have one.
+    supervised: Option<(Baseline, Exposure)>,
 }
 
 impl ProcessNeeds {
@@ -190,6 +200,9 @@ impl ProcessNeeds {
 
     fn check_processor(&self, Machine { traits: has, is_earlier_release, .. }: &Machine) -> Result<(), Misfit> {
         let architecture = self.architecture.as_str();
+        if self.supervised.is_some() && has.masking == Masking::Unsupported {
+            return Err(Misfit::NoSupervisor);
+        }
         let needed = if *is_earlier_release { self.features.listed(architecture) } else { self.features };
         if let Some(name) = needed.first_missing(architecture, has.features) {
             return Err(Misfit::Feature(name));
@@ -199,6 +212,8 @@ impl ProcessNeeds {
         }
         let signs = |features: CpuFeatures| features.has(AARCH64, "paca");
         match architecture {
+            // A baseline announces room for any processor's state, and its signal frames hold only its own.
+            X86_64 if self.is_masked() => Ok(()),
             // On a processor with more state, XSAVE writes past the room on the stack. One with less refuses a frame that is there.
             X86_64 => match REGISTER_STATE.iter().find(|(bits, ..)| (self.registers ^ has.registers) & bits != 0) {
                 Some((bits, name, _)) if has.registers & bits != 0 => Err(Misfit::MoreRegisters(name)),
@@ -220,13 +235,21 @@ impl ProcessNeeds {
     #[must_use]
     pub fn after(&self, machine: &Machine) -> Self {
         let kernel = if machine.is_earlier_release { machine.kernel } else { self.kernel.min(machine.kernel) };
-        Self { kernel, ..machine.needs().union(self) }
+        let there =
+            Self { kernel, features: self.features, supervised: self.supervised, ..machine.needs().union(self) };
+        let is_covered = self.supervised.is_some_and(|(_, exposure)| exposure != Exposure::Mixed);
+        if is_covered && machine.traits.masking.hides_host() { there } else { there.exposed_to(machine) }
     }
 
     /// The needs of these processes together with others, which run on the same machine.
     #[must_use]
     pub fn union(self, other: &Self) -> Self {
+        let supervised = match (self.supervised, other.supervised) {
+            (Some((baseline, own)), Some((_, others))) => Some((baseline, own.max(others))),
+            (own, others) => own.or(others).map(|(baseline, _)| (baseline, Exposure::Mixed)),
+        };
         Self {
+            supervised,
             features: self.features.union(other.features),
             address_bits: self.address_bits.max(other.address_bits),
             kernel: self.kernel.max(other.kernel),
@@ -261,7 +284,7 @@ impl ProcessNeeds {
     /// Whether they may depend on a flag of `/proc/cpuinfo` that their host has.
     pub(crate) fn includes(&self, flag: &str) -> bool {
         let architecture = self.architecture.as_str();
-        self.features.has(architecture, flag) || !CpuFeatures::knows(architecture, flag)
+        self.features.has(architecture, flag) || !(self.is_masked() || CpuFeatures::knows(architecture, flag))
     }
 }
 

@@ -138,3 +138,74 @@ fn only_the_sockets_that_a_container_has_need_their_modules() {
     assert_eq!(passage(SocketKinds::UNIX, &whole, &bare), Passage::LiveOneWay(Side::Target, misfit.clone()));
     assert!(misfit.to_string().ends_with("UNIX sockets without the kernel module unix_diag"));
 }
+
+/// The x86 machines as this release announces them, with CPUID faulting where their flags list it.
+fn supervising() -> Vec<(&'static str, Machine)> {
+    let announce = |(name, mut machine): (&'static str, Machine)| {
+        let faults = |line: &str| line.starts_with(name) && line.contains(" cpuid_fault ");
+        let has_faulting = include_str!("cpus.tsv").lines().any(faults);
+        machine.traits.masking = if has_faulting { Masking::Faulting } else { Masking::NoFaulting };
+        (name, upgraded(machine))
+    };
+    listed().filter(|(_, machine)| machine.architecture() == X86_64).map(announce).collect()
+}
+
+fn supervising_machine(name: &str) -> Machine {
+    supervising().into_iter().find(|(its, _)| *its == name).unwrap().1
+}
+
+#[test]
+fn a_baseline_reaches_every_x86_machine_and_returns_from_those_with_faulting() {
+    let (all, mut pairs) = (supervising(), 0);
+    for (from, source) in &all {
+        let Ok(needs) = source.needs_under(Baseline::v3()) else {
+            assert_eq!(source.needs_under(Baseline::v2()), Err(Misfit::NoFaulting), "{from}");
+            continue;
+        };
+        for (to, target) in all.iter().filter(|(to, _)| to != from) {
+            assert_eq!(needs.check(target), Ok(()), "{from} to {to}");
+            let returns = Passage::of(&needs, source, target) == Passage::LiveAndBack;
+            assert_eq!(returns, target.traits.masking.hides_host() || target.needs().check(source).is_ok());
+            pairs += 1;
+        }
+    }
+    assert_eq!(pairs, 50);
+}
+
+#[test]
+fn a_container_that_has_seen_a_real_processor_needs_it_and_keeps_its_supervisor() {
+    let [rich, poor, amd] = ["1165G7", "6500T", "5500U"].map(supervising_machine);
+    let needs = rich.needs_under(Baseline::v3()).unwrap();
+    assert!(needs.after(&poor).after(&rich).is_masked());
+    for exposed in [needs.after(&amd), needs.clone().exposed_to(&rich), needs.clone().union(&rich.needs())] {
+        assert!(matches!(exposed.check(&poor), Err(Misfit::Feature(_))), "{exposed:?}");
+        assert_eq!(exposed.check(&earlier("1165G7")), Err(Misfit::NoSupervisor));
+    }
+    let mixed = poor.needs().union(&poor.needs_under(Baseline::v2()).unwrap());
+    assert!(mixed.after(&rich).features.has(X86_64, "avx512f"), "a member without a baseline sees each host");
+}
+
+#[test]
+fn the_meshs_baseline_is_what_all_sites_that_can_take_it_have() {
+    let [rich, amd] = ["1165G7", "7840HS"].map(supervising_machine);
+    let (rich, amd) = (Machine { kernel: (6, 12), ..rich }, Machine { kernel: (6, 8), ..amd });
+    let shared = Baseline::shared_by(&rich, [&amd, &machine("Pi5"), &earlier("6500T")]);
+    let has = |name| shared.flags().any(|flag| flag == name);
+    assert!(has("sha_ni") && !has("movdiri") && !has("sse4a") && !has("avx512f"), "{shared:?}");
+    assert_eq!((shared.kernel(), shared.name()), ((6, 8), "mesh"));
+}
+
+#[test]
+fn the_advised_baseline_is_the_richest_level_that_helps_most() {
+    let advice = |source: &Machine, target: &Machine| {
+        let present = [(target, Passage::of(&source.needs(), source, target))];
+        Baseline::advised(source, &present).map(|baseline| baseline.name())
+    };
+    let [rich, poor, amd] = ["1165G7", "6500T", "5500U"].map(supervising_machine);
+    let mut atom = poor.clone();
+    atom.traits.features = atom.traits.features.without(X86_64, |name| name.starts_with("avx"));
+    assert_eq!(advice(&rich, &poor), Some("x86-64-v3"));
+    assert_eq!(advice(&rich, &atom), Some("x86-64-v2"));
+    assert_eq!(advice(&rich, &Machine { kernel: (5, 15), ..poor.clone() }), Some("mesh"));
+    assert_eq!([advice(&rich, &rich), advice(&amd, &poor), advice(&rich, &machine("Pi5"))], [None; 3]);
+}

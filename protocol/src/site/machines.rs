@@ -104,7 +104,11 @@ impl Site {
             let needs = match self.memory_asleep(&member) {
                 Some(Bytes(0)) => return None,
                 Some(_) => record.cloned(),
-                None if self.load.as_ref().is_some_and(|load| !load.containers.contains_key(&member)) => return None,
+                None if record.is_none()
+                    && self.load.as_ref().is_some_and(|load| !load.containers.contains_key(&member)) =>
+                {
+                    return None;
+                }
                 None => record.map(|needs| needs.after(&here)),
             };
             Some(needs.unwrap_or_else(|| here.needs()).with_sockets(self.sockets_of(&member)))
@@ -140,6 +144,13 @@ impl Site {
         let leader = self.leader(container);
         let judge = if self.sleeps(&leader) { Passage::of_checkpoint } else { Passage::of };
         Some(judge(&self.process_needs(&leader), &self.own_machine(), &self.machine_of(site)?))
+    }
+
+    /// The baseline of a local container's group, in words for operators.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn describe_baseline(&self, container: &ContainerId) -> Option<String> {
+        self.process_needs(&self.leader(container)).describe_baseline()
     }
 
     /// Whether a container may be offered for this reason to a site from which it could not return.

@@ -45,6 +45,12 @@ pub struct CheckView {
     /// How its processes can get to each site that runs containers, apart from `obstacles`. Empty if no memory would move.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub sites: Vec<super::SitePassage>,
+    /// The baseline under which its processes run. A clause follows if they need more than that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub baseline: Option<String>,
+    /// The baseline with which it would reach more of those sites, or return from more, after a restart at its site.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub advised_baseline: Option<String>,
 }
 
 /// One reason why a container cannot move.

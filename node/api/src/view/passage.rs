@@ -60,6 +60,10 @@ pub struct MachineView {
     pub limits: Vec<String>,
     /// How a container that has started on one of them gets to each kind of machine, in the order of the list.
     pub to: Vec<PassageView>,
+    /// The baseline with which such a container would reach more kinds of machine, or return from more.
+    pub advised_baseline: Option<String>,
+    /// Whether the site that answers is one of them.
+    pub is_own: bool,
 }
 
 /// The moves between all pairs of sites that run containers.

@@ -1,6 +1,6 @@
 //! Runs a dump and holds it at `post-dump`, with complete images and frozen tasks.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use super::excluded_memory::{ExcludedMemory, Preload};
@@ -11,6 +11,7 @@ use super::tree::Tree;
 use super::worker::{Directories, Worker};
 use super::{Criu, Error, aio, tcp, timers, watches};
 use crate::inventory::Terms;
+use crate::supervisor::Supervisor;
 
 const ACTION: &str = "dump";
 const LOG: &str = "dump.log";
@@ -19,6 +20,9 @@ const LOG: &str = "dump.log";
 const LAZY_PAGES: &str = "mem[lazy]";
 const FORKED_PAGES: &str = "mem[forked]";
 const VERIFIED_ROOT: &str = "validation[root]";
+
+/// The beginning of the external resource that names the directory of the tasks' supervisor. CRIU ignores it.
+const SUPERVISOR: &str = "supervisor[]:";
 
 /// The options of a dump.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,6 +49,12 @@ impl Dump {
         self.external.push(VERIFIED_ROOT.to_owned());
     }
 
+    /// Borrows the tasks from the baseline supervisor with this directory, for as long as they are frozen.
+    #[doc(hidden)]
+    pub fn borrow_from(&mut self, supervisor: &Path) {
+        self.external.push(format!("{SUPERVISOR}{}", supervisor.display()));
+    }
+
     /// Names the pages of libraries that a task shares with its parent, if the terms allow that, and does not copy them.
     pub fn name_forked_pages(&mut self, terms: Terms) {
         self.external.extend(terms.has_forked_pages().then(|| FORKED_PAGES.to_owned()));
@@ -67,6 +77,8 @@ pub struct Ready {
     /// Whether any task uses native AIO (`io_submit`).
     submits: bool,
     is_frozen: bool,
+    /// Dropped after `worker`, so that the tasks go back to it once CRIU has released them.
+    supervisor: Option<Supervisor>,
 }
 
 /// A dump whose images are complete and whose tasks are frozen, their memory readable from outside. Dropping it aborts.
@@ -79,6 +91,8 @@ pub struct Held {
     stopped: Vec<u32>,
     pinned: bool,
     outcome: Outcome,
+    /// Dropped last, as in [`Ready`].
+    _supervisor: Option<Supervisor>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -138,7 +152,10 @@ impl Dumper {
             }
         }
         let submits = aio::is_used_in(dump.pid);
-        Ok(Ready { worker: self.worker, excluded: self.excluded, dump, submits, is_frozen: false })
+        let supervisor = dump.external.iter().find_map(|resource| resource.strip_prefix(SUPERVISOR));
+        let supervisor = supervisor.map(|directory| Supervisor::at(directory.as_ref())).transpose();
+        let supervisor = supervisor.map_err(Error::system("connect to the baseline's supervisor"))?;
+        Ok(Ready { worker: self.worker, excluded: self.excluded, dump, submits, is_frozen: false, supervisor })
     }
 }
 
@@ -159,6 +176,7 @@ impl Ready {
                     stopped,
                     pinned: false,
                     outcome: Outcome::Open,
+                    _supervisor: self.supervisor,
                 })
             }
             Err(error) => {
@@ -181,6 +199,10 @@ impl Ready {
     pub fn freeze(&mut self, deadline: Instant) -> Result<(), Error> {
         if self.is_frozen {
             return Ok(());
+        }
+        if let Some(supervisor) = &self.supervisor {
+            let borrowed = supervisor.borrow_tree(self.dump.pid, &self.dump.images);
+            borrowed.map_err(|error| Error::Refused { action: ACTION, reason: error.to_string() })?;
         }
         self.worker.acknowledge(ACTION, true)?;
         // CRIU sends this notification after it has frozen the tasks, and before it dumps them.

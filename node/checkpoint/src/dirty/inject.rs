@@ -34,6 +34,7 @@ use nix::unistd::Pid;
 use super::arch::{ALIGNMENT, NOT_RESTARTED, Registers, SYSCALL};
 use super::target::{Target, status_line};
 use super::{Error, Refusal};
+use crate::supervisor::Supervisor;
 
 /// The most threads to try. A thread in uninterruptible sleep does not stop, but another may; if several do not, the whole
 /// process is probably stuck.
@@ -62,10 +63,7 @@ pub(super) struct Injected {
 /// copy, which is closed too.
 pub(super) fn userfaultfd(target: &Arc<Target>, others: &[RawFd], timeout: Duration) -> Result<Injected, Error> {
     let pid = target.pid;
-    let tracer = tracer_of(target)?;
-    if tracer != 0 {
-        return Err(Error::Refused { pid, refusal: Refusal::Traced(tracer) });
-    }
+    let _loan = borrow_if_traced(target)?;
     let instruction = find_instruction(target)?;
     let inherited = if others.is_empty() { Vec::new() } else { inherited(target, others)? };
     let threads = threads_by_readiness(target)?;
@@ -91,9 +89,18 @@ fn inherited(target: &Target, others: &[RawFd]) -> Result<Vec<(RawFd, RawFd)>, E
     Ok(pairs)
 }
 
-fn tracer_of(target: &Target) -> Result<i32, Error> {
-    let status = target.read_text("status")?;
-    Ok(status_line(&status, "TracerPid:").and_then(|line| line.parse().ok()).unwrap_or(0))
+/// Borrows the target from its baseline supervisor, if it has one. Refuses a target with any other tracer.
+fn borrow_if_traced(target: &Target) -> Result<Option<Supervisor>, Error> {
+    let (pid, status) = (target.pid, target.read_text("status")?);
+    let tracer = status_line(&status, "TracerPid:").and_then(|line| line.parse().ok()).unwrap_or(0);
+    if tracer == 0 {
+        return Ok(None);
+    }
+    match Supervisor::borrow_process(tracer, pid) {
+        Some(loan) => Ok(Some(loan)),
+        None if target.is_gone() => Err(Error::Gone { pid }),
+        None => Err(Error::Refused { pid, refusal: Refusal::Traced(tracer) }),
+    }
 }
 
 /// The threads to try, best first: those in uninterruptible sleep come last, after those whose system call would fail with
@@ -196,6 +203,7 @@ where
     T: Send + 'static,
     F: FnOnce() -> Result<T, Error> + Send + 'static,
 {
+    let _loan = borrow_if_traced(target)?;
     let (pid, target) = (target.pid, Arc::clone(target));
     let spawned = std::thread::Builder::new().name("godwit-stop".into()).spawn(move || {
         let deadline = Instant::now() + timeout;

@@ -263,6 +263,7 @@ impl Policy {
             may_restart: _,
             schedule: _,
             sleep_after_ms: _,
+            baseline: _,
         } = host.fields();
         let exceeds = |name: &str, most: u64| ulimits.get(name).is_some_and(|limit| limit.hard.cast_unsigned() > most);
         let is_needed = |privilege: &Privilege| match privilege {

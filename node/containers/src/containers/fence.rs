@@ -16,6 +16,7 @@ use godwit_protocol::ContainerId;
 use parking_lot::Mutex;
 
 use super::Containers;
+use super::needs::NeedsBook;
 use crate::blocking::{in_namespace, on_thread};
 use crate::disk::{read_json, write_json};
 use crate::engine::{Container, Engine};
@@ -216,6 +217,7 @@ impl<E: Engine> Containers<E> {
         // Its ports may have changed.
         self.unpublish_for_sleep(container).await;
         self.ready_devices(container).await?;
+        NeedsBook(&self.config).plan(container, self.needs_at_start(found).await?).await?;
         self.forget_after_move(container);
         self.ready_member(container, found).await?;
         if let Ok(spec) = found.spec() {

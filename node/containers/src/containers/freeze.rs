@@ -402,13 +402,15 @@ fn add_prefetch(init: Init, dir: &Path, precopied: Option<&precopy::Final>) {
 /// CRIU's options for a container, with the mounts that the dump leaves out.
 pub(super) fn dump_of(bundle: &Bundle, init: Init, images: PathBuf, work: PathBuf) -> Result<Dump, ErrorKind> {
     let (external, skipped) = left_out(init.pid, bundle).map_err(|error| ErrorKind::Unsupported(chain(&error)))?;
-    Ok(Dump { pid: init.pid, images, work, lazy: true, external, skipped, ghost_limit: GHOST_MAX })
+    let mut dump = Dump { pid: init.pid, images, work, lazy: true, external, skipped, ghost_limit: GHOST_MAX };
+    godwit_oci::baseline::directory_of(bundle).into_iter().for_each(|supervisor| dump.borrow_from(supervisor));
+    Ok(dump)
 }
 
 /// Refuses a frozen container if the dump left out a tmpfs that was empty before the freeze, and is not any more.
 pub(super) fn still_left_out(bundle: &Bundle, init: Init, external: &[String]) -> Result<(), ErrorKind> {
     let (now, _) = left_out(init.pid, bundle).map_err(|error| ErrorKind::Unsupported(chain(&error)))?;
-    if external.iter().all(|mount| now.contains(mount)) {
+    if external.iter().filter(|resource| resource.starts_with("mnt[")).all(|mount| now.contains(mount)) {
         return Ok(());
     }
     let reason = "the container created the first file in a tmpfs during the dump; the next attempt includes it";

@@ -11,6 +11,7 @@ use godwit_protocol::container::{Image, Kind};
 use godwit_protocol::{ContainerId, ImageId, MilliCpu};
 
 use super::job::JobLogs;
+use super::needs::NeedsBook;
 use super::spec_dir::Stdio;
 use super::{Containers, config_files, hooks, spec_dir};
 use crate::blocking::on_thread;
@@ -247,7 +248,7 @@ impl<E: Engine> Containers<E> {
         }
         config_files::remove(&self.config, container)?;
         JobLogs(&self.config).remove(container);
-        super::needs::NeedsBook(&self.config).remove(container);
+        NeedsBook(&self.config).remove(container);
         self.forget_after_move(container);
         self.clear_stopped_flag(container);
         self.forget_move(container)?;
@@ -348,6 +349,7 @@ impl<E: Engine> Containers<E> {
         let description = self.measure_sizes(&found).await?;
         let mounts = self.synced_tmpfs(container, &found).await?;
         self.write_spec(spec, dir.clone()).await?;
+        NeedsBook(&self.config).send(container, &dir).await?;
         let engine = self.engine.clone();
         on_thread(move || {
             spec_dir::write_stdio(&dir, &Stdio::new(engine.stdio(&found)?, has_databases).under(terms))?;

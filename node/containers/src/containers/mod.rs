@@ -1,5 +1,6 @@
 //! Manages the mesh's containers on this site, over any [`Engine`]: their lifecycle, both sides of a migration, and their routes.
 
+mod baseline;
 mod checkpoint_dir;
 mod config_files;
 mod devices;
@@ -50,6 +51,7 @@ use std::future::Future;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+pub use baseline::Baselines;
 pub use devices::DeviceOps;
 pub(crate) use disk_use::ProjectLookup;
 pub use disk_use::{ContainerFiles, DiskOps, ProcessTable};
@@ -114,6 +116,7 @@ pub struct Containers<E> {
     gate: Option<Gate>,
     projects: ProjectLookup,
     image_book: ImageBook,
+    baselines: std::sync::Arc<Baselines>,
     fences: fence::Fences,
     sleepers: Sleepers,
     sessions: Pauses,
@@ -170,6 +173,7 @@ sleepers: Sleepers::open(&config),
                 gate: None,
                 projects: Default::default(),
                 image_book: ImageBook::default(),
+                baselines: Default::default(),
                 fences,
                 sessions: Pauses::default(),
                 devices: Default::default(),

@@ -105,6 +105,7 @@ impl<E: Engine> LifecycleOps for Containers<E> {
             Ok(ExitDetails {
                 origin,
                 was_oom_killed: found.was_oom_killed,
+                has_lost_supervisor: NeedsBook(&self.config).has_lost_supervisor(container),
                 cgroup_name: Some(name),
                 started_at: found.started_at,
             })

@@ -25,6 +25,7 @@ use tokio::sync::{Mutex, Notify, OwnedMutexGuard};
 use tokio::time::timeout;
 
 use super::Containers;
+use super::needs::NeedsBook;
 use crate::ErrorKind;
 use crate::blocking::{QUICK, on_thread};
 use crate::disk::{self, read_json, write_json};
@@ -191,6 +192,8 @@ impl<E: Engine> Containers<E> {
         }
         let found = self.expect(container).await?;
         self.ready_devices(container).await?;
+        let needs = NeedsBook(&self.config);
+        needs.plan(container, needs.expected(container)?).await?;
         self.ready_member(container, &found).await?;
         let pending = self.register_start(container, &found, turn).await?;
         match self.enter(container, &found, &pending, stdio.clone()).await {

@@ -91,6 +91,7 @@ impl<E: Engine> Containers<E> {
         };
         if spec.deploy.kind == Kind::Stateful {
             self.engine.can_enter().await?;
+            NeedsBook(&self.config).admit_sent(spec.deploy.container, dir).await?;
         }
         if is_new {
             // An earlier takeover may have failed here. A handoff needs all its ports.

@@ -70,6 +70,7 @@ pub fn containers(directory: &Path, state: State) -> Containers<Idle> {
         warm: WarmStore::default(),
         gate: None,
         projects: Default::default(),
+        baselines: Default::default(),
         image_book: Default::default(),
         ports: Default::default(),
         sessions: Default::default(),

@@ -6,12 +6,12 @@ use std::sync::LazyLock;
 
 use godwit_checkpoint::inventory::Terms;
 use godwit_protocol::capacity::Platform;
-use godwit_protocol::machine::{CpuFeatures, Machine, MachineTraits, SocketKinds};
+use godwit_protocol::machine::{CpuFeatures, Machine, MachineTraits, Masking, SocketKinds};
 use procfs::process::Process;
 use tokio::sync::Mutex;
 
 use super::diag::missing_diag;
-use super::platform::{fills_memory, own_terms, platform, restore_host};
+use super::platform::{fills_memory, own_terms, platform, pretended, restore_host};
 
 /// What this site announces of its machine.
 #[derive(Clone, Debug)]
@@ -35,9 +35,11 @@ impl ThisMachine {
 
     async fn probe(criu: &Path) -> Self {
         let (platform, terms, fills) = tokio::join!(platform(criu), own_terms(criu), fills_memory(criu));
-        let ((mut features, registers), missing_diag) = (processor(), missing_diag());
-        if let Some(hidden) = std::env::var("TEST_CPU_WITHOUT").ok().filter(|_| cfg!(debug_assertions)) {
-            features = features.without(platform.architecture.as_str(), |name| name == hidden);
+        let ((mut features, mut registers), missing_diag) = (processor(), missing_diag());
+        if let Some(hidden) = pretended("TEST_CPU_WITHOUT") {
+            let is_hidden = |name: &str| hidden.split(',').any(|start| name.starts_with(start));
+            features = features.without(platform.architecture.as_str(), is_hidden);
+            registers &= !(u64::from(is_hidden("avx")) << 2 | (0b111 * u64::from(is_hidden("avx512f"))) << 5);
         }
         let traits = MachineTraits {
             features,
@@ -47,13 +49,33 @@ impl ThisMachine {
             fills_late: fills.is_ok(),
             turns_off_pointer_authentication: terms.has_machine_patches(),
             missing_diag,
+            masking: masking(&platform),
         };
         Self { platform, traits, terms }
+    }
+
+    /// This machine at a site that runs Pods, which have no baselines, or at another.
+    #[must_use]
+    pub fn running_pods(mut self, runs_pods: bool) -> Self {
+        if runs_pods {
+            self.traits.masking = Masking::Unsupported;
+        }
+        self
     }
 
     #[must_use]
     pub fn machine(&self) -> Machine {
         Machine::new(&self.platform, Some(restore_host(&self.platform)), Some(self.traits))
+    }
+}
+
+fn masking(platform: &Platform) -> Masking {
+    match pretended("TEST_CPUID_FAULTING").as_deref() {
+        _ if !cfg!(target_arch = "x86_64") => Masking::Unsupported,
+        Some("imitated") => Masking::Imitated,
+        Some("absent") => Masking::NoFaulting,
+        _ if platform.cpu_features.iter().any(|flag| flag.as_str() == "cpuid_fault") => Masking::Faulting,
+        _ => Masking::NoFaulting,
     }
 }
 

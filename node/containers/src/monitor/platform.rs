@@ -58,11 +58,15 @@ async fn usable_criu(criu: &Path) -> Result<u32, String> {
     }
 }
 
+/// A variable by which a test has a debug build announce another machine.
+pub(super) fn pretended(variable: &str) -> Option<String> {
+    std::env::var(variable).ok().filter(|_| cfg!(debug_assertions))
+}
+
 /// Major and minor version of the running kernel.
 pub(crate) fn running_kernel() -> (u16, u16) {
-    let pretended = std::env::var("TEST_KERNEL").ok().filter(|_| cfg!(debug_assertions));
     let real = || Some(nix::sys::utsname::uname().ok()?.release().to_string_lossy().into_owned());
-    pretended.or_else(real).map_or((0, 0), |release| kernel(&release))
+    pretended("TEST_KERNEL").or_else(real).map_or((0, 0), |release| kernel(&release))
 }
 
 /// Checks that a container can resume before its pages are here. `criu check` alone does not ask for that, and only Godwit's CRIU

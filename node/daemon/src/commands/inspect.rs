@@ -22,6 +22,7 @@ use godwit_protocol::{ContainerId, Millis};
 use super::Commands;
 use crate::activity::{Activity, Request};
 use crate::admission::DefinedBy;
+use crate::passages;
 use crate::problem::{engine, unknown};
 use crate::routing::zones::zone;
 
@@ -74,15 +75,18 @@ impl Commands {
         })));
         let register = state.container(&container).ok_or_else(|| unknown(&container))?.register.clone();
         // A member of a group that can move may have exited.
-        let counted = crate::load::count(&*self.context.runtime, container).await.into_iter().map(Input::Observed);
+        let needs = godwit_protocol::site::Observation::Needs(self.context.runtime.process_needs().await);
+        let counted =
+            crate::load::count(&*self.context.runtime, container).await.into_iter().chain([needs]).map(Input::Observed);
         self.event_loop.core(move |core| counted.for_each(|input| core.enqueue_site_input(input))).await?;
         let (memory, restarts) = (found.memory, way == Ok(Some(MoveWay::Restart)));
         let is_stateful = register.profile.kind == Kind::Stateful;
         let sites = self.event_loop.core(move |core| {
             let has_memory = is_stateful && !restarts && (!stopped || core.has(&container, Activity::Asleep));
-            if has_memory { crate::passages::of_container(core, &container) } else { Vec::new() }
+            let sites = if has_memory { passages::of_container(core, &container) } else { Vec::new() };
+            (core.site.describe_baseline(&container), passages::advised_baseline(core, &container, &sites), sites)
         });
-        let sites = sites.await?;
+        let (baseline, advised_baseline, sites) = sites.await?;
         let predicted = self.event_loop.core(move |core| core.site.predict_downtime_of(now(), &container, memory));
         let predicted_downtime_ms = if stopped { Millis(0) } else { predicted.await? };
         let view = |obstacle: Obstacle| ObstacleView {
@@ -102,6 +106,8 @@ impl Commands {
             processes: found.processes,
             predicted_downtime_ms,
             sites,
+            baseline,
+            advised_baseline,
             inventory: found
                 .inventory
                 .map(serde_json::to_value)

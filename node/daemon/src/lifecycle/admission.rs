@@ -3,6 +3,7 @@
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::view::Deploy;
 use godwit_ledger::pending::with_suffix;
+use godwit_options::BaselineChoice;
 use godwit_protocol::application::Naming;
 use godwit_protocol::attributes::Attributes;
 use godwit_protocol::bounded::Text;
@@ -27,6 +28,9 @@ const NAME_MAX: usize = 63;
 /// The rules from which every site can follow a schedule of backups or of runs.
 const SCHEDULE_RULES: u16 = 4;
 
+/// The rules from which every site knows the option `baseline`.
+const BASELINE_RULES: u16 = 5;
+
 /// Checks that this site takes a deployment, before any image is pulled. Returns the container's name and home.
 pub(crate) fn admit_deploy(
     core: &LoopCore,
@@ -37,6 +41,10 @@ pub(crate) fn admit_deploy(
     let home = home_for(core, deploy)?;
     let name = name_for(core, deploy, home.as_ref())?;
     check_rules(core, deploy)?;
+    // A backup must be restorable at any site.
+    if !matches!(way, Way::Backup(_)) {
+        check_baseline(core, deploy.options.host.baseline)?;
+    }
     core.context.admission_at(core.ledger.state()).check_new(way, deploy)?;
     super::group::check_join(core, deploy, way)?;
     check_volumes(
@@ -48,6 +56,15 @@ pub(crate) fn admit_deploy(
     protection_for(core, deploy)?;
     check_cut_off(core, deploy, way, home.as_ref())?;
     Ok((name, home))
+}
+
+/// Refuses a baseline that this site cannot apply.
+pub(crate) fn check_baseline(core: &LoopCore, choice: Option<BaselineChoice>) -> Result<(), ApiProblem> {
+    let me = core.context.me;
+    choice.zip(core.site.machine_of(&me)).map_or(Ok(()), |(choice, here)| choice.check(&here)).map_err(|misfit| {
+        ApiProblem::new(Kind::Conflict, format!("{} cannot apply the baseline: it {misfit}", core.history.site(&me)))
+            .remedy("start the container at another site, or with another baseline or `host`; `godwit sites --moves` compares the sites")
+    })
 }
 
 /// Refuses a deployment that cannot be a pending change, while this site is cut off.
@@ -149,6 +166,10 @@ pub(crate) fn check_rules(core: &LoopCore, deploy: &Deploy) -> Result<(), ApiPro
     let has_schedule = deploy.options.host.backup.is_some() || deploy.options.host.schedule.is_some();
     if has_schedule && core.ledger.state().rules() < SCHEDULE_RULES {
         let error = format!("a schedule of runs or of backups needs rules {SCHEDULE_RULES}");
+        return Err(ApiProblem::new(Kind::Conflict, error).remedy("run `godwit upgrade` first"));
+    }
+    if deploy.options.host.baseline.is_some() && core.ledger.state().rules() < BASELINE_RULES {
+        let error = format!("a baseline needs rules {BASELINE_RULES}");
         return Err(ApiProblem::new(Kind::Conflict, error).remedy("run `godwit upgrade` first"));
     }
     crate::sleep::check_options(core, deploy)?;

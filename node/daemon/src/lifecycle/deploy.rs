@@ -162,6 +162,7 @@ impl Lifecycle {
         self.free_volumes(&lasting_names(&deploy.options)).await?;
         super::adoption::prepare(&self.context, attributes.get().as_ref(), &wanted)?;
         let _images = self.context.runtime.image_book.hold_arrivals();
+        let _constraints = attributes.get().map(|constraints| runtime.baselines.deploying(container, constraints));
         let guest = self.context.disk.guest_at(attributes.get().as_ref());
         let _charged = guest.as_ref().map(|guest| guest.deploying(container));
         if let Some(guest) = &guest {

@@ -101,7 +101,12 @@ impl Endings {
         let cause = ordered.or(is_interrupted.then_some(EndCause::Interrupted));
         let cause = cause.or_else(|| super::pod::ends_with_its_pod(core, container).then_some(EndCause::Stopped));
         let cause = cause.unwrap_or(cause_of(code, details.was_oom_killed || shortage.is_some()));
-        let ending = self.note(core, container, Ending { shortage, ..Ending::new(Epoch(0), cause, Some(code)) });
+        let has_lost_supervisor = details.has_lost_supervisor;
+        let ending = self.note(
+            core,
+            container,
+            Ending { shortage, has_lost_supervisor, ..Ending::new(Epoch(0), cause, Some(code)) },
+        );
         if let Some(ending) = ending.filter(|_| details.origin != ExitOrigin::Elsewhere) {
             count(core, container, &ending);
         }

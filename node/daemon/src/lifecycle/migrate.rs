@@ -137,7 +137,7 @@ impl Lifecycle {
         }));
         let mut all = files.await;
         all.push(runtime.host_devices().await.ok().map(Observation::Devices));
-        all.push(Some(Observation::Needs(runtime.process_needs())));
+        all.push(Some(Observation::Needs(runtime.process_needs().await)));
         let inputs = all.into_iter().flatten().map(Input::Observed);
         self.event_loop.core(move |core| inputs.for_each(|input| core.enqueue_site_input(input))).await
     }

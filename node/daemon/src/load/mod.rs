@@ -61,7 +61,8 @@ pub fn watch(
             }
             let mut observed = footprints.renew(&*runtime, &load.containers).await;
             observed.extend([Observation::Gpu(gpu_use), Observation::Devices(devices.clone())]);
-            observed.push(Observation::Needs(runtime.process_needs()));
+            runtime.end_unsupervised();
+            observed.push(Observation::Needs(runtime.process_needs().await));
             observed.extend(files.renew(&runtime, &load.containers));
             if !load.engine_absent {
                 observed.extend(images.renew(&runtime, &load.containers));

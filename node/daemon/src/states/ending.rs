@@ -24,6 +24,9 @@ pub struct Ending {
     pub limit: Bytes,
     /// The memory that ran out, if the kernel's log has said so.
     pub shortage: Option<Shortage>,
+    /// Whether the supervisor of its baseline has died, which kills the container.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_lost_supervisor: bool,
     /// Failures in a row.
     pub failures: u32,
     /// Whether the restart policy starts the container after this end.
@@ -47,7 +50,18 @@ pub struct EndedContainer<'a> {
 impl Ending {
     pub const fn new(epoch: Epoch, cause: EndCause, code: Option<i64>) -> Self {
         let (at, shortage) = (None, None);
-        Self { epoch, cause, code, at, limit: Bytes(0), shortage, failures: 0, restarts: false, is_loop: false }
+        Self {
+            epoch,
+            cause,
+            code,
+            at,
+            limit: Bytes(0),
+            shortage,
+            has_lost_supervisor: false,
+            failures: 0,
+            restarts: false,
+            is_loop: false,
+        }
     }
 
     pub fn is_problem(&self, is_down: bool) -> bool {
@@ -91,6 +105,9 @@ impl Ending {
         match (self.cause, signal) {
             (EndCause::Stopped, _) => "was stopped".to_owned(),
             (EndCause::Completed, _) => "ended with exit code 0".to_owned(),
+            (EndCause::Crashed, _) if self.has_lost_supervisor => {
+                "was killed because the supervisor of its baseline died".to_owned()
+            }
             (EndCause::Crashed, Some(signal)) => format!("crashed with exit code {code} ({signal})"),
             (EndCause::Crashed, None) => format!("crashed with exit code {code}"),
             (EndCause::OutOfMemory, _) if code == KILLED => format!("was killed for {}", self.lack()),
@@ -146,6 +163,9 @@ impl Ending {
                 format!("keep its program in the foreground, or run `godwit update {name} --restart on-failure`")
             }
             (EndCause::Stopped | EndCause::Completed, _) => return None,
+            (EndCause::Crashed, _) if self.has_lost_supervisor => {
+                "find out what has killed `godwit-baseline` at its site".to_owned()
+            }
             (EndCause::Crashed, _) => format!("see `godwit logs {name}`"),
             (EndCause::StartFailed, _) => return Some(format!("`godwit start {name}` prints the reason")),
             (EndCause::DiskFull, _) => "free disk space at its site".to_owned(),

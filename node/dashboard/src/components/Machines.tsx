@@ -38,10 +38,11 @@ function Passage({ verdict, cause }: Schemas["PassageView"]) {
 }
 
 function Source({ machine }: { machine: Machine }) {
+  const advice = machine.advised_baseline ? [`more moves with the baseline ${machine.advised_baseline}`] : [];
   return (
     <>
       <bdi title={machine.sites.join(", ")}>{names(machine)}</bdi>
-      {[`${machine.architecture}, Linux ${machine.kernel}`, ...machine.limits].map((line) => (
+      {[`${machine.architecture}, Linux ${machine.kernel}`, ...machine.limits, ...advice].map((line) => (
         <div key={line} className="muted">
           {line}
         </div>

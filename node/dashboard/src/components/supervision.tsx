@@ -1,7 +1,8 @@
-// The inputs of a container's restart policy, sleep and health check.
+// The inputs of a container's restart policy, sleep, baseline and health check.
 
 import { NativeSelect, TextInput, type NativeSelectProps, type TextInputProps } from "@mantine/core";
 import { useState, type ChangeEvent } from "react";
+import { BASELINES } from "../logic/baseline";
 import { healthDraftOf, type HealthDraft } from "../logic/health";
 
 const POLICIES = ["no", "on-failure", "unless-stopped", "always"];
@@ -27,6 +28,18 @@ export function SleepInput(input: TextInputProps) {
       step="any"
       placeholder="Never"
       {...input}
+    />
+  );
+}
+
+export function BaselineInput(select: NativeSelectProps) {
+  return (
+    <NativeSelect
+      name="baseline"
+      label="Baseline"
+      description="A fixed processor and kernel, so that its memory moves between unlike machines."
+      data={[{ value: "", label: "The site's default" }, ...BASELINES]}
+      {...select}
     />
   );
 }

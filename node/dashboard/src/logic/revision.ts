@@ -6,6 +6,7 @@ import { ApiError } from "../api/error";
 import type { Schemas } from "../api/types";
 import { linesOf, MIB, wordsOf } from "../format";
 import { scheduleDraftOf, scheduleOf } from "./backups";
+import { baselineOf } from "./baseline";
 import { healthDraftOf, healthOf } from "./health";
 import { parsePorts, portKey, portText } from "./ports";
 import { sleepAfterMs, sleepText } from "./sleep";
@@ -45,6 +46,7 @@ export function draftOf(view: View, spec: Spec) {
     newVolumes: "",
     restart: spec.options.restart ?? "no",
     sleepAfter: sleepText(spec.options.host?.sleep_after_ms),
+    baseline: String(spec.options.host?.baseline ?? ""),
     ...healthDraftOf(spec.options.health),
     ...scheduleDraftOf(spec.options.host?.backup),
   };
@@ -79,6 +81,7 @@ export function updateOf(view: View, spec: Spec, draft: Draft): Schemas["Revise"
   const [presentHealth, health] = [before, draft].map((texts) => healthOf((input) => texts[input]));
   const host = {
     ...(JSON.stringify(backup) !== JSON.stringify(present) && { backup }),
+    ...(differs("baseline") && { baseline: baselineOf(draft.baseline) ?? null }),
     ...(differs("sleepAfter") && { sleep_after_ms: sleepAfterMs(draft.sleepAfter) }),
   };
   const options = {

@@ -19,10 +19,11 @@ import { PortInputs } from "../components/ports";
 import { ProtectionInputs, protectionOf } from "../components/protection";
 import { DeploymentResources, gpuShareOf, resourcesOf, TenantInput } from "../components/resources";
 import { StepProgress } from "../components/StepProgress";
-import { HealthInputs, RestartInput, SleepInput } from "../components/supervision";
+import { BaselineInput, HealthInputs, RestartInput, SleepInput } from "../components/supervision";
 import { toast } from "../components/Toasts";
 import { linesOf, wordsOf } from "../format";
 import { scheduleOf } from "../logic/backups";
+import { baselineOf } from "../logic/baseline";
 import { healthOf } from "../logic/health";
 import { parsePorts } from "../logic/ports";
 import { isOwnHost } from "../logic/rights";
@@ -73,6 +74,7 @@ function requestOf(fields: Fields): Omit<Schemas["Deploy"], "image"> {
       host: {
         device_share: gpuShareOf(fields),
         backup: scheduleOf((input) => fields.text(input)),
+        baseline: baselineOf(fields.text("baseline")),
         sleep_after_ms: sleepAfterMs(fields.text("sleepAfter")) || undefined,
       },
       network: { entry_sites: wordsOf(fields.text("entry_sites")) },
@@ -243,6 +245,7 @@ function ContainerInputs() {
       <DeploymentResources profile={profile} />
       <RestartInput />
       <SleepInput />
+      <BaselineInput />
       <HealthInputs />
       <ProtectionInputs />
       <ScheduleInputs />

@@ -109,6 +109,7 @@ fn unify(name: &str, members: &mut [&mut Service], findings: &Findings) {
         ("stateless", members.iter().all(is_stateless) == members.iter().any(is_stateless)),
         ("site", spread(members, |deploy| &mut deploy.site)),
         ("mode", spread(members, |deploy| &mut deploy.mode)),
+        ("baseline", spread(members, |deploy| &mut deploy.options.host.baseline)),
     ];
     for (key, _) in agreements.iter().filter(|(_, agrees)| !agrees) {
         fail(&format!("so need the same `x-godwit.{key}`"));

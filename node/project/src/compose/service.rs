@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use clap::ValueEnum;
 use godwit_api::view::{Deploy, MAX_PORTS, Port};
-use godwit_options::{HealthCheck, OnDrain, RunOptions, Ulimit, is_name};
+use godwit_options::{BaselineChoice, HealthCheck, OnDrain, RunOptions, Ulimit, is_name};
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::container::Kind;
 use godwit_protocol::{Bytes, MilliCpu, Millis};
@@ -188,6 +188,7 @@ impl Service {
         deploy.max_dependency_ms = own.parse("max_dependency", input::duration).unwrap_or_default();
         deploy.options.host.schedule = own.parse("schedule", str::parse);
         deploy.options.host.sleep_after_ms = own.parse("sleep_after", input::sleep_after);
+        deploy.options.host.baseline = own.parse("baseline", BaselineChoice::parse);
         let backup = ScheduleArgs {
             backup_every: own.parse("backup_every", interval),
             backup_keep: own.parse("backup_keep", str::parse),

@@ -61,6 +61,7 @@ pub async fn checks(config: &Config) -> Vec<CheckResult> {
         });
     }
     checks.extend(kept_validators(&config.api.socket).await);
+    checks.extend(super::baseline::check(config).await);
     let runs_pods = matches!(config.engine, godwit_containers::config::EngineKind::Kubernetes(_));
     let recommended = config.recommended.iter().filter(|better| runs_pods || better.key != "prefix_guest_labels");
     checks.extend(recommended.map(|better| CheckResult {

@@ -8,7 +8,7 @@ use godwit_project::terminal::output::Out;
 use godwit_project::terminal::output::table::{bytes, span};
 
 use crate::cli::offers::RESTART_REMEDY;
-use crate::cli::passages::sites_table;
+use crate::cli::passages::{baseline_remedy, sites_table};
 use crate::cli::several::Failures;
 
 /// Arguments of `godwit check`.
@@ -28,8 +28,14 @@ pub struct CheckArgs {
 pub async fn check(api: &ApiClient, args: &CheckArgs, out: Out) -> Result<(), CliError> {
     let query = [("inventory", args.inventory.to_string())];
     let view: CheckView = api.get(&["v1", "containers", &args.container, "check"], &query).await?;
-    Out { json: out.json || args.inventory }.show(&view, |view| verdict(view) + &sites_table(&view.sites))?;
+    Out { json: out.json || args.inventory }
+        .show(&view, |view| verdict(view) + &sites_table(&view.sites) + &baseline(view))?;
     if view.movable { Ok(()) } else { Err(CliError::Exit(1)) }
+}
+
+fn baseline(view: &CheckView) -> String {
+    let present = view.baseline.iter().map(|baseline| format!("its baseline is {baseline}"));
+    present.chain(baseline_remedy(view)).map(|line| format!("\n{line}\n")).collect()
 }
 
 fn verdict(view: &CheckView) -> String {

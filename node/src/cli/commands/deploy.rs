@@ -95,6 +95,9 @@ pub struct DeployArgs {
     /// Restart it at another site, with its files, when it has to move and cannot keep its memory
     #[arg(long)]
     may_restart: bool,
+    /// Show it this processor and kernel, so that its memory moves between unlike machines [default: the site's setting]
+    #[arg(long, value_enum, value_name = "NAME")]
+    baseline: Option<godwit_options::BaselineChoice>,
     /// Run it as a job at these times: a cron expression and a time zone, such as '30 2 * * * Europe/Berlin'; UTC without one
     #[arg(long, value_name = "CRON")]
     schedule: Option<godwit_options::JobSchedule>,
@@ -317,7 +320,7 @@ fn request(
     let gpus = args.add_devices(&mut devices)?;
     let mut options = args.run.options()?;
     options.host.schedule.clone_from(&args.schedule);
-    options.host.sleep_after_ms = args.sleep_after;
+    (options.host.sleep_after_ms, options.host.baseline) = (args.sleep_after, args.baseline);
     (options.host.hooks, options.host.may_restart) = (args.hooks.hooks(), args.may_restart);
     options.host.device_kinds = devices.device_kinds;
     let usual = profile.and_then(|profile| profile.gpu_share).filter(|_| args.gpu != Some(0));

@@ -22,8 +22,8 @@ use indicatif::ProgressBar;
 use serde_json::json;
 
 use self::request::{EndedOffer, offer_when_settled};
-use crate::cli::offers::{offers_table, remedies, state, stayed};
-use crate::cli::passages::one_way_note;
+use crate::cli::offers::{is_unfit, offers_table, remedies, state, stayed};
+use crate::cli::passages::{baseline_remedy, one_way_note};
 
 /// The end of `godwit offers --help`.
 pub const OFFERS_EXAMPLES: &str = "Examples:\n  godwit offers";
@@ -134,7 +134,13 @@ pub async fn migrate(api: &ApiClient, args: MigrateArgs, out: Out) -> Result<(),
                 Some(_) => (refusal.unwrap_or(why), ended.map(EndedOffer::of_named_site)),
                 None => (why, ended.map(|ended| ended.offer)),
             };
-            Err(CliError::Stayed { why, remedy: ended.as_ref().and_then(remedies) })
+            let mut remedy = ended.as_ref().and_then(remedies);
+            if let Some(remedy) = remedy.as_mut().filter(|_| ended.as_ref().is_some_and(is_unfit))
+                && let Ok(check) = api.get(&["v1", "containers", &args.container, "check"], &[]).await
+            {
+                remedy.extend(baseline_remedy(&check).map(|advice| format!("; {advice}")));
+            }
+            Err(CliError::Stayed { why, remedy })
         }
     }
 }

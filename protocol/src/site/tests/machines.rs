@@ -12,6 +12,7 @@ use crate::version::{Announcement, SiteStatus};
 fn traits(flags: &[&str]) -> MachineTraits {
     let flags: Vec<_> = flags.iter().copied().map(Text::clipped).collect();
     MachineTraits {
+        masking: crate::machine::Masking::Unsupported,
         features: CpuFeatures::of_flags("x86_64", &flags),
         registers: 0b11,
         address_bits: 47,

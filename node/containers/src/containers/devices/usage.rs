@@ -13,6 +13,7 @@ use oci_spec::runtime::Spec as Bundle;
 
 use crate::blocking::{QUICK, SLOW, on_thread, within};
 use crate::config::AssignedDevices;
+use crate::containers::needs::NeedsBook;
 use crate::containers::{Containers, kept_name};
 use crate::disk::tree_size;
 use crate::engine::{Container, Engine};
@@ -91,7 +92,9 @@ impl<E: Engine> Containers<E> {
             holders.push((container, self.holder(container, assigned, &present).await?));
         }
         let has_checkpoints = self.has_cuda_checkpoints().await;
-        let user = |holder: &Holder| {
+        let user = |container, holder: &Holder| {
+            // The driver's checkpoint needs a running thread, and a baseline's supervisor parks all of them.
+            let has_checkpoints = has_checkpoints && !NeedsBook(&self.config).is_supervised(container);
             let weights = |index| holders.iter().map(|(_, holder)| holder.weight(index)).sum();
             let uses = || holder.devices.iter().map(|index| holder.use_of(*index, &present[*index], weights(*index)));
             let fits = uses().fold(Portion::default(), Portion::plus).memory <= holder.spare;
@@ -108,7 +111,7 @@ impl<E: Engine> Containers<E> {
             has_checkpoints: has_checkpoints && device.kind.as_str() == GPU,
             ..device.clone()
         };
-        let users = holders.iter().map(|(container, holder)| (*container, user(holder))).collect();
+        let users = holders.iter().map(|(container, holder)| (*container, user(*container, holder))).collect();
         Ok(HostDevices { devices: present.iter().map(device).collect(), users })
     }
 

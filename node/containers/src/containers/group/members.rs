@@ -9,6 +9,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use godwit_oci::member::{MemberStart, STARTS};
+use godwit_options::BaselineChoice;
 use godwit_protocol::{Address, ContainerId};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, MutexGuard};
@@ -36,6 +37,8 @@ pub(super) struct MemberRecord {
     /// The name of the IPC namespace that it shares.
     pub ipc: Option<String>,
     pub shm_size_bytes: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    baseline: Option<BaselineChoice>,
 }
 
 impl<E: Engine> Containers<E> {
@@ -81,6 +84,12 @@ impl<E: Engine> Containers<E> {
         deploy.group_key().map_or_else(|| vec![deploy.container], |group| self.members_of(&group).into_keys().collect())
     }
 
+    /// The baseline that another member of a container's group names.
+    pub(in crate::containers) fn baseline_of_group(&self, deploy: &Deploy) -> Option<BaselineChoice> {
+        let mut others = self.members_of(&deploy.group_key()?).into_iter().filter(|(id, _)| *id != deploy.container);
+        others.find_map(|(_, record)| record.baseline)
+    }
+
     /// Records a member, which must be created before the result is dropped.
     pub(in crate::containers) async fn record_member(
         &self,
@@ -95,6 +104,7 @@ impl<E: Engine> Containers<E> {
             provides_network: deploy.options.group.as_ref().is_some_and(|group| group.provides_network),
             ipc: deploy.shared_ipc().cloned(),
             shm_size_bytes: deploy.options.shm_size_bytes,
+            baseline: deploy.options.host.baseline,
         };
         let records = self.config.state.join(RECORDS);
         fs::create_dir_all(&records).map_err(ErrorKind::io("create", &records))?;

@@ -46,6 +46,7 @@ fn grant(config: &mut HostConfig, access: &HostAccess) {
         may_restart: _,
         schedule: _,
         sleep_after_ms: _,
+        baseline: _,
     } = access.fields();
     config.binds.get_or_insert_default().extend(binds.iter().map(bind));
     config.devices = Some(devices.iter().map(device).collect());

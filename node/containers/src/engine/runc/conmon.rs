@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
+use godwit_checkpoint::supervisor::is_supervisor;
 use serde::Deserialize;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::process::{Child, Command};
@@ -119,16 +120,19 @@ pub fn cgroups() -> impl Iterator<Item = PathBuf> {
     roots.into_iter().filter(|root| root.join("cgroup.procs").exists()).map(|root| root.join("godwit/conmon"))
 }
 
-/// Moves conmon out of the cgroup of godwit's systemd service. It outlives godwit, and systemd would report it as a left-over
-/// process at each restart.
+/// Moves conmon, and a baseline's supervisor among its children, out of the cgroup of godwit's systemd service. They outlive godwit,
+/// and systemd would report them as left-over processes at each restart.
 fn leave_service(own_pid: &Path) -> std::io::Result<()> {
     if !crate::systemd::runs_this_process() {
         return Ok(());
     }
-    let pid = std::fs::read(own_pid)?;
+    let pid = std::fs::read_to_string(own_pid)?.trim().to_owned();
+    let children = std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap_or_default();
+    let supervisors = children.split_whitespace().filter(|child| child.parse().is_ok_and(is_supervisor));
+    let pids = Vec::from_iter(supervisors.chain([pid.as_str()]));
     cgroups().try_for_each(|cgroup| {
         std::fs::create_dir_all(&cgroup)?;
-        std::fs::write(cgroup.join("cgroup.procs"), &pid)
+        pids.iter().try_for_each(|pid| std::fs::write(cgroup.join("cgroup.procs"), pid))
     })
 }
 

@@ -64,6 +64,7 @@ fn fields_of(deploy: &Deploy) -> BTreeMap<String, Value> {
     options.labels = labels;
     let apart = serde_json::json!({
         "backup": options.host.backup.take(),
+        "baseline": options.host.baseline.take(),
         "compose": compose,
         "device_share": options.host.device_share.take(),
         "hooks": std::mem::take(&mut options.host.hooks),

@@ -82,6 +82,8 @@ impl Commands {
         }
         let present = self.deployment_of(&state, &container, order.base, old.clone())?;
         check_fixed(&state, &container, &present, &order.deploy)?;
+        let baseline = order.deploy.options.host.baseline.filter(|new| Some(*new) != present.options.host.baseline);
+        self.event_loop.core(move |core| crate::lifecycle::admission::check_baseline(core, baseline)).await??;
         let admission = self.context.admission_at(&state);
         admission.check_new(&way, &order.deploy)?;
         let deploy = self.fit_revision(&present, order.deploy.clone()).await?;

@@ -11,7 +11,7 @@ import { Loaded } from "../../components/feedback";
 import { Card } from "../../components/layout";
 import { PortInputs } from "../../components/ports";
 import { StepProgress } from "../../components/StepProgress";
-import { HealthInputs, RestartInput, SleepInput } from "../../components/supervision";
+import { BaselineInput, HealthInputs, RestartInput, SleepInput } from "../../components/supervision";
 import { draftOf, hasPrivatePorts, isOneLine, updateOf, type Draft } from "../../logic/revision";
 import { parseVolumes } from "../../logic/volumes";
 import { revise, useSpec, type View } from "./shared";
@@ -88,6 +88,7 @@ function EditForm(props: { view: View; spec: Schemas["SpecView"] }) {
               {...input("image")}
             />
             <Checkbox name="pull" label="Ask the registry for a newer image of this name" />
+            <BaselineInput {...input("baseline")} />
             <PortInputs ports={input("ports")} entrySites={input("entrySites")} />
             {hasPrivatePorts(spec) && (
               <p className="muted">Ports that are limited to an address are not shown, and stay.</p>

@@ -66,6 +66,9 @@ pub struct RevisionArgs {
     /// The time from the stop signal until it is killed
     #[arg(long, value_name = "SECONDS", group = "change")]
     stop_timeout: Option<u16>,
+    /// Show it this processor and kernel, so that its memory moves between unlike machines
+    #[arg(long, value_enum, value_name = "NAME", group = "change")]
+    baseline: Option<godwit_options::BaselineChoice>,
     /// A shell command that succeeds while it is healthy
     #[arg(long, value_name = "COMMAND", group = "change")]
     health_cmd: Option<String>,
@@ -217,6 +220,7 @@ impl RevisionArgs {
             (&["hooks", "after_move"], words(&live.after_move)),
             (&["hooks", "timeout_ms"], live.hook_timeout.map(|time| time.0.into())),
             (&["may_restart"], live.may_restart.map(Value::from)),
+            (&["baseline"], self.baseline.map(|choice| json!(choice))),
             (&["schedule"], live.schedule.as_ref().map(|schedule| json!(schedule))),
             (&["sleep_after_ms"], live.sleep_after.map(|span| json!(span))),
             (&["device_share", "share_m"], live.gpu_share.map(Value::from)),

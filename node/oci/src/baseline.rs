@@ -1,0 +1,92 @@
+//! Starts the supervisor of a container with a baseline, and puts runc under it.
+//!
+//! The site asks for a supervisor by the file `RUN/baselines/ID.plan`. Each `create` makes the supervisor's directory,
+//! `RUN/baselines/ID`, anew. The supervisor traces runc itself, and so has each process of the container from its first instruction.
+
+use std::ffi::OsString;
+use std::fs::{self, DirBuilder, File, Permissions};
+use std::io;
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::os::unix::net::UnixListener;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use godwit_checkpoint::supervisor::{CPUINFO, NAME, PLAN, SOCKET, Supervisor};
+use oci_spec::runtime::Spec;
+use serde_json::{Value, json};
+
+use crate::arguments::exec_target;
+
+/// The directory of the plans and of the supervisors' directories, in the site's run directory.
+pub const SUPERVISORS: &str = "baselines";
+
+/// The extension of a plan.
+pub const PLANNED: &str = "plan";
+
+/// The step that an error of [`start`] names.
+pub(crate) const STARTING: &str = "start the supervisor of the container's baseline";
+
+/// The annotation that names the directory of a container's supervisor. Kubernetes allows no `:` in a key, so no Pod can set it.
+const ANNOTATION: &str = "org.godwit:supervisor";
+
+/// The directory of the supervisor that a completed bundle names.
+#[must_use]
+pub fn directory_of(spec: &Spec) -> Option<&Path> {
+    spec.annotations().as_ref()?.get(ANNOTATION).map(Path::new)
+}
+
+/// Makes the supervisor's directory and adds it to the bundle, if the container with this handoff directory has a plan.
+pub(crate) fn apply(bundle: &Path, handoff: &Path) -> io::Result<()> {
+    let Some((all, id)) = handoff.parent().zip(handoff.file_name()) else { return Ok(()) };
+    let directory = all.with_file_name(SUPERVISORS).join(id);
+    if directory.exists() {
+        godwit_disk::remove_tree(&directory)?;
+    }
+    let plan = match fs::read(directory.with_extension(PLANNED)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        plan => plan?,
+    };
+    DirBuilder::new().mode(0o700).create(&directory)?;
+    fs::write(directory.join(PLAN), plan)?;
+    let (cpuinfo, path) = (directory.join(CPUINFO), bundle.join("config.json"));
+    File::create(&cpuinfo)?.set_permissions(Permissions::from_mode(0o444))?;
+    let mut config: Value = serde_json::from_slice(&fs::read(&path)?)?;
+    let options = ["rbind", "rprivate", "ro"];
+    let bind = json!({ "destination": "/proc/cpuinfo", "type": "bind", "source": cpuinfo, "options": options });
+    crate::member::replace(&mut config["mounts"], "destination", bind);
+    config["annotations"][ANNOTATION] = json!(directory);
+    fs::write(path, config.to_string())
+}
+
+/// Starts a supervisor in a directory that has its plan. It exits once it has neither a client nor a process to trace.
+///
+/// # Errors
+/// If it does not start.
+pub fn start(directory: &Path) -> io::Result<Supervisor> {
+    let (listener, log) = (UnixListener::bind(directory.join(SOCKET))?, directory.join("log"));
+    let supervisor = Supervisor::at(directory)?;
+    Command::new("/proc/self/exe")
+        .arg0(NAME)
+        .arg(directory)
+        .env(godwit_deadline::VARIABLE, godwit_deadline::scale().to_string())
+        .stdin(OwnedFd::from(listener))
+        .stdout(Stdio::null())
+        .stderr(File::create(&log)?)
+        .spawn()?;
+    let explain = |error| io::Error::other(format!("{error}: {}", fs::read_to_string(&log).unwrap_or_default().trim()));
+    supervisor.ping().map_err(explain).map(|()| supervisor)
+}
+
+/// Puts this process under the container's supervisor, if the call is `exec` and the container has one.
+pub(crate) fn join(arguments: &[OsString]) -> io::Result<()> {
+    let directory = || {
+        let (root, id) = exec_target(arguments)?;
+        let state = crate::state::of(Path::new(&arguments[root]), id).ok()?;
+        // runc keeps the annotations as labels.
+        let mut labels = state["config"]["labels"].as_array()?.iter().filter_map(Value::as_str);
+        labels.find_map(|label| label.strip_prefix(ANNOTATION)?.strip_prefix('=')).map(PathBuf::from)
+    };
+    directory().map_or(Ok(()), |directory| Supervisor::at(&directory)?.enlist_self())
+}
