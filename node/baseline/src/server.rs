@@ -59,11 +59,13 @@ pub(crate) fn run(directory: &Path) -> io::Result<()> {
     };
     loop {
         server.serve_clients()?;
-        if !server.tracer.stops.collect() && server.clients.is_empty() {
+        server.tracer.stops.collect();
+        server.tracer.handle_stops();
+        // The last thread may also have left by a detach, which wakes nobody.
+        if server.clients.is_empty() && !server.tracer.stops.collect() {
             // The site may have removed the directory already.
             return fs::remove_file(ALIVE).or(Ok(()));
         }
-        server.tracer.handle_stops();
     }
 }
 

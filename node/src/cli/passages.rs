@@ -37,9 +37,7 @@ pub fn sites_table(sites: &[SitePassage]) -> String {
 pub fn baseline_remedy(CheckView { name, baseline, advised_baseline, .. }: &CheckView) -> Option<String> {
     let advised = advised_baseline.as_ref()?;
     Some(if baseline.as_ref().is_some_and(|present| present.starts_with(advised)) {
-        format!(
-            "after `godwit restart {name}`, and a restart of its group's other members, it has the baseline {advised} anew, and moves to more sites"
-        )
+        format!("`godwit restart` applies the baseline {advised} anew, and then {name} moves to more sites")
     } else {
         format!(
             "`godwit update {name} --baseline {advised}` restarts it once, and then its memory moves between more sites"

@@ -183,7 +183,7 @@ impl ProcessNeeds {
             Exposure::Exposed => {
                 ", but a site without CPUID faulting or a 32-bit program has shown it a real processor"
             }
-            Exposure::Mixed => ", but a member of its group runs without one",
+            Exposure::Mixed => ", but not all members of its group run with it yet",
         };
         Some(format!("{}{caveat}", baseline.name()))
     }

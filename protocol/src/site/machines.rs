@@ -223,6 +223,15 @@ impl Site {
         fits::check_flags(&open.body.needs, has, |flag| !CpuFeatures::knows(has.architecture.as_str(), flag))
     }
 
+    /// As [`Self::check_machine`], for the auction of a standby, which carries no record of needs. An owner that keeps such records
+    /// names only sites that fit, and its own machine says nothing about a container with a baseline.
+    pub(super) fn check_machine_as_standby(&self, open: &Open) -> Result<(), Reason> {
+        match self.last_announced(&open.source).has::<MachineTraits>() {
+            true => fits::restores(&open.body.needs, &self.config.platform),
+            false => self.check_machine(open),
+        }
+    }
+
     /// Why this site does not serve the winner of its offer: that one cannot take the processes, or they could not return from it
     /// and can from a runner-up.
     fn objection(&self, open: &Open, winner: &SiteId) -> Option<String> {

@@ -95,7 +95,7 @@ impl Site {
             && self.allot_here(container, &Default::default()).is_ok()
             && needs.architecture == self.config.platform.architecture
             && self.check_admission(&open).and(self.check_versions(&open)).is_ok()
-            && (needs.is_for_files() || self.check_machine(&open).is_ok())
+            && (needs.is_for_files() || self.check_machine_as_standby(&open).is_ok())
             && (self.standby_for.contains(container) && capacity.accepting || self.has_room(&open.body, &capacity).is_ok());
         let network = &self.peers.get(&source)?.capacity.network;
         is_able.then(|| terms(&open.body, &capacity, network))

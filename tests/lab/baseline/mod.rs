@@ -67,7 +67,7 @@ fn a_container_with_a_baseline_moves_to_a_poorer_machine_and_back() -> Result<()
     sites.says("! godwit migrate it --to s2 --wait", "--baseline x86-64-v3")?;
     sites.says(&format!("{} godwit doctor || true", faulting()), "--baseline x86-64-v3")?;
 
-    sites.says("godwit update it --baseline x86-64-v3 --wait -- /probe serve /; ask it", "answer 1.")?;
+    sites.says("godwit update it --baseline x86-64-v3 -- /probe serve /; ask it", "answer 1.")?;
     sites.says("godwit check it", "s2 live and back its baseline is x86-64-v3")?;
     sites.says("godwit migrate it --to s2 --wait; ask it", "answer 2.")?;
     sites.says("godwit exec it -- /probe cat /proc/cpuinfo | grep -v rdtscp", " avx2 ")?;
@@ -79,5 +79,8 @@ fn a_container_with_a_baseline_moves_to_a_poorer_machine_and_back() -> Result<()
     sites.says("pkill -KILL -x godwit-baseline", "")?;
     sites.shows("godwit inspect it", &format!("{SUPERVISOR_DIED}, and runs again"))?;
     sites.says("ask it", "answer 1.")?;
+    sites.says("godwit deploy --name bad --memory 64m --baseline x86-64-v2 probe -- /probe crash || true", "")?;
+    sites.shows("godwit inspect bad; test $(pgrep -cx godwit-baseline) = 1", "SIGSEGV")?;
+    sites.says("godwit rm --force bad", "")?;
     mesh.one_copy("it").map(drop)
 }

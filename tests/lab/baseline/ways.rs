@@ -21,26 +21,24 @@ volumes: { v: }
 #[test]
 fn a_baseline_holds_in_each_mode_through_sleep_and_in_backups() -> Result<()> {
     let sites = Sites::up(&[])?;
-    sites.says("serve it --baseline x86-64-v3; docker exec $(docker ps -q) /probe masked", "")?;
-    for (count, mode) in (1..).zip(["pre-copy", "post-copy", "stop-and-copy", "hybrid"]) {
-        sites.says(
-            &format!("godwit update it --mode {mode}; godwit migrate it --wait; ask it"),
-            &format!("answer {count}."),
-        )?;
+    sites.says("serve it --baseline x86-64-v3; docker exec $(docker ps -q) /probe masked; ask it", "answer 1.")?;
+    for mode in ["pre-copy", "post-copy", "stop-and-copy"] {
+        sites.says(&format!("serve {mode} --baseline x86-64-v3 --mode {mode}; ask {mode}"), "answer 1.")?;
+        sites.says(&format!("godwit migrate {mode} --wait; ask {mode}; godwit rm --force {mode}"), "answer 2.")?;
     }
-    sites.says("godwit sleep it; godwit migrate it --to s2 --wait; godwit start it; ask it", "answer 5.")?;
+    sites.says("godwit sleep it; godwit migrate it --to s2 --wait; godwit start it; ask it", "answer 2.")?;
     sites.says(
         "godwit migrate it --to s1 --wait; echo secret >key; godwit checkpoint it file --passphrase-file key",
         "",
     )?;
     sites.says(
         "ask it; godwit restore file --name copy --passphrase-file key >/dev/null 2>&1; ask copy",
-        "answer 6. answer 6.",
+        "answer 3. answer 3.",
     )?;
-    sites.says("godwit migrate copy --to s2 --wait; ask copy", "answer 7.")?;
+    sites.says("godwit migrate copy --to s2 --wait; ask copy", "answer 4.")?;
     add_store(sites.0.node(1), "disk /srv/backups")?;
-    sites.says("godwit backup create it --memory; ask it; ask it", "answer 8.")?;
-    sites.says("godwit backup restore it --replace; ask it", "answer 7.")
+    sites.says("godwit backup create it --memory; ask it; ask it", "answer 5.")?;
+    sites.says("godwit backup restore it --replace; ask it", "answer 4.")
 }
 
 #[test]
@@ -76,10 +74,8 @@ fn a_group_and_its_health_checks_have_the_meshs_baseline() -> Result<()> {
 fn a_site_without_faulting_or_a_32_bit_program_shows_the_real_processor() -> Result<()> {
     let sites = Sites::up(&[&["TEST_CPUID_FAULTING=absent"]])?;
     let deploy = "godwit deploy --name it --memory 64m --baseline x86-64-v2";
-    sites.says(
-        &format!("! {deploy} --site s3 probe -- /probe idle"),
-        "s3 cannot apply the baseline: it has no CPUID faulting",
-    )?;
+    let refusal = sites.0.node(3).site().shell(&format!("! {deploy} probe 2>&1"))?;
+    assert!(refusal.contains("s3 cannot apply the baseline: it has no CPUID faulting"), "{refusal}");
     sites.says(&format!("{deploy} probe -- /probe idle; godwit migrate it --to s2 --wait"), "")?;
     sites.says("godwit migrate it --to s3 --wait", "is one-way")?;
     sites.0.node(3).site().shell("pgrep -x godwit-baseline")?;

@@ -28,7 +28,7 @@ pub async fn check(config: &Config) -> Option<CheckResult> {
             Some(name) => (
                 "the sites' machines differ, which limits the moves of containers that start here".to_owned(),
                 Some(format!(
-                    "deploy with `--baseline {name}`, or set `baseline = \"{name}\"`; see `godwit sites --moves`"
+                    "deploy with `--baseline {name}`, or set `baseline = \"{name}\"` at every site; see `godwit sites --moves`"
                 )),
             ),
             None => ("this site can apply one".to_owned(), None),
