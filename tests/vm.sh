@@ -4,6 +4,7 @@
 #   tests/vm.sh [--keep] [--kubernetes] [--cpu1 MODEL] [--cpu2 MODEL] [NAME...]     default: debian13 debian12
 #   tests/vm.sh --criu [xsave|pauth|diag]...    small guests with only CRIU
 #   tests/vm.sh --quotas                        a small guest with the tests of project quotas
+#   tests/vm.sh --baseline [haswell|nehalem]... a move from this host to a poorer CPU, by the debug build or $GODWIT_BIN
 #
 # NAME is a system: debian13, debian12, sid, arm64 (Debian 13) or arm64-16k (with 16 KiB pages). Or it is a pair of unlike guests:
 # kernels, processors, diag, or unlike for those three in one. --cpu1 and --cpu2 give a guest one of QEMU's CPU models. --keep leaves
@@ -43,6 +44,10 @@ die() {
 . tests/vm/criu.sh
 # shellcheck source=tests/vm/quotas.sh
 . tests/vm/quotas.sh
+# shellcheck source=tests/vm/lab.sh
+. tests/vm/lab.sh
+# shellcheck source=tests/vm/baseline.sh
+. tests/vm/baseline.sh
 # shellcheck source=deploy/lib/cargo.sh
 . deploy/lib/cargo.sh
 
@@ -107,23 +112,24 @@ only_moves() {
   redis_moves_there_and_back
 }
 
+# finish COLLECT STOP: after a failure, calls the functions that save the logs and end the guests.
 finish() {
   (($? != 0)) || return 0
-  collect_logs
-  if [[ $keep == yes ]]; then say "the guests keep running in the network namespace $NETNS"; else stop_guests; fi
+  "$1"
+  if [[ $keep == yes ]]; then say "the guests keep running in the network namespace $NETNS"; else "$2"; fi
 }
 
 names=()
 while (($#)); do
   case $1 in
     --keep) keep=yes ;;
-    --kubernetes | --criu | --quotas) mode=${1#--} ;;
+    --kubernetes | --criu | --quotas | --baseline) mode=${1#--} ;;
     --cpu[12])
       chosen_cpus[${1#--cpu}]=${2:?$1 takes a CPU model}
       shift
       ;;
     -h | --help)
-      sed -n '2,13s/^# \{0,1\}//p' "$0"
+      sed -n '2,14s/^# \{0,1\}//p' "$0"
       exit 0
       ;;
     *) names+=("$1") ;;
@@ -137,6 +143,12 @@ case $mode in
     ((${#names[@]})) || names=(xsave pauth diag)
     for name in "${names[@]}"; do choose_criu_test "$name"; done
     ;;
+  baseline)
+    run=test_baseline
+    ((${#names[@]})) || names=(haswell nehalem)
+    for name in "${names[@]}"; do choose_baseline "$name"; done
+    require_cpuid_faulting
+    ;;
   *)
     run=test_guests
     ((${#names[@]})) || names=(debian13 debian12)
@@ -147,7 +159,10 @@ esac
 tests/setup.sh
 mkdir -p "$cache"
 install_qemu
-[[ $run != test_guests ]] || trap finish EXIT
+case $run in
+  test_guests) trap 'finish collect_logs stop_guests' EXIT ;;
+  test_baseline) trap 'finish collect_site_logs stop_lab_and_guest' EXIT ;;
+esac
 trap 'exit 1' INT TERM
 for name in "${names[@]}"; do
   "$run" "$name"

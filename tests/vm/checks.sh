@@ -76,9 +76,11 @@ start_site() {
   on "$1" 'systemctl --quiet enable --now godwit'
 }
 
-# The other site takes containers, and has the processor time for one.
-hears_other() {
-  on "$1" 'godwit sites --json' | jq -e '.[] | select(.local | not) | .capacity
+hears_other() { on "$1" 'godwit sites --json' | other_site_has_room; }
+
+# Reads `godwit sites --json`: the other site takes containers, and has the processor time for one.
+other_site_has_room() {
+  jq -e '.[] | select(.local | not) | .capacity
     | .accepting and (.stale | not) and .cpu_m.used < .cpu_m.total / 2'
 }
 
@@ -106,14 +108,14 @@ found_mesh_with_redis_image() {
 
 load_redis_image() { guest_image redis:latest '["/usr/bin/redis-server"]' | on "$1" 'docker load >/dev/null'; }
 
-# guest_image NAME COMMAND_JSON: prints an image archive with redis.tar as its layer.
+# guest_image NAME COMMAND_JSON [LAYER]: prints an image archive with one layer, by default redis.tar.
 guest_image() {
-  local at
+  local at layer=${3:-$image/redis.tar}
   at=$(mktemp -d -p "$cache/run")
-  jq -n --argjson command "$2" --arg sum "$(sha256sum <"$image/redis.tar")" --arg architecture "$arch" \
+  jq -n --argjson command "$2" --arg sum "$(sha256sum <"$layer")" --arg architecture "$arch" \
     '{os: "linux", $architecture, config: {Cmd: $command}, rootfs: {type: "layers", diff_ids: ["sha256:" + $sum[:64]]}}' >"$at/config.json"
-  jq -n --arg name "$1" '[{RepoTags: [$name], Config: "config.json", Layers: ["redis.tar"]}]' >"$at/manifest.json"
-  tar -c -C "$at" manifest.json config.json -C "$image" redis.tar
+  jq -n --arg name "$1" --arg layer "${layer##*/}" '[{RepoTags: [$name], Config: "config.json", Layers: [$layer]}]' >"$at/manifest.json"
+  tar -c -C "$at" manifest.json config.json -C "${layer%/*}" "${layer##*/}"
 }
 
 # deploy_redis [OPTION...]: at g1, with keys and clients. The options are redis's.

@@ -2,6 +2,8 @@
 # Starts, reaches and stops the two guests. Guest N is called gN and has the address 192.0.2.N; the host is 192.0.2.254.
 
 NETNS=godwit-vm
+# Where `on` finds the guests. lab.sh sets the lab's network.
+subnet=192.0.2
 
 # Page-table isolation, and the sampling of memory in new kernels, would take much of an emulated CPU.
 FAST_KERNEL='mitigations=off damon_stat.enabled=0'
@@ -12,7 +14,7 @@ on_bridge() { ip netns exec "$NETNS" "$@"; }
 on() {
   on_bridge timeout 900 ssh -F /dev/null -i "$cache/key" -o BatchMode=yes -o StrictHostKeyChecking=no -o LogLevel=ERROR \
     -o UserKnownHostsFile=/dev/null -o ConnectTimeout=30 -o ServerAliveInterval=20 -o ControlMaster=auto -o ControlPersist=120 \
-    -o "ControlPath=$cache/run/ssh-$1" "root@192.0.2.$1" "set -eu; $2"
+    -o "ControlPath=$cache/run/ssh-$1" "root@$subnet.$1" "set -eu; $2"
 }
 
 # both FUNCTION: calls it for both guests side by side, with the guest's number.

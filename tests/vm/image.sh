@@ -21,7 +21,7 @@ make_image() {
   local needs recipe
   needs=$(dpkg-deb --field "$deb" Depends | sed 's/ ([^)]*)//g; s/,//g')
   recipe=$(cat tests/vm/image.sh - <<<"$needs" | sha256sum)
-  [[ -e $cache/key ]] || ssh-keygen -q -t ed25519 -N '' -C godwit-vm -f "$cache/key"
+  make_key
   [[ $(cat "$image/recipe" 2>/dev/null) != "$recipe" ]] || return 0
   say "building the disk of $suite for $arch (log: $image/log)"
   rm -rf --one-file-system "$image"
@@ -43,6 +43,8 @@ make_image() {
   )
   echo "$recipe" >"$image/recipe"
 }
+
+make_key() { [[ -e $cache/key ]] || ssh-keygen -q -t ed25519 -N '' -C godwit-vm -f "$cache/key"; }
 
 # Lets this host run arm64 programs until the calling subshell ends, unless it can already.
 emulate_programs() {
