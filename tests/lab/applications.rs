@@ -179,7 +179,14 @@ fn moved_under_load(
     mut load_goes_on: impl FnMut() -> Result<()>,
 ) -> Result<()> {
     let name = &application.container.name;
-    for &(from, to) in moves {
+    // The search for leftovers takes as long as a move, so only the last moves of a long series have it.
+    let (earlier, last) = moves.split_at(moves.len().saturating_sub(MOVES.len()));
+    for &(from, to) in earlier {
+        at_work(mesh, writers)?;
+        mesh.moves_and_settles(name, from, to)?;
+        load_goes_on()?;
+    }
+    for &(from, to) in last {
         at_work(mesh, writers)?;
         let offer = mesh.moves(name, from, to)?;
         load_goes_on()?;

@@ -33,9 +33,9 @@ fn move_along(mesh: &Mesh, case: &Application, moves: &[(&str, &str)]) -> Result
     let (name, writer) = (&case.container.name, case.write()?);
     for &(from, to) in moves {
         at_work(mesh, &[&writer])?;
-        mesh.moves(name, from, to)?;
-        mesh.one_copy(name)?;
+        mesh.moves_and_settles(name, from, to)?;
     }
+    mesh.one_copy(name)?;
     at_work(mesh, &[&writer])?;
     writer.finish()
 }

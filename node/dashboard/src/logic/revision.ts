@@ -46,7 +46,7 @@ export function draftOf(view: View, spec: Spec) {
     newVolumes: "",
     restart: spec.options.restart ?? "no",
     sleepAfter: sleepText(spec.options.host?.sleep_after_ms),
-    baseline: String(spec.options.host?.baseline ?? ""),
+    baseline: spec.options.host?.baseline ?? "",
     ...healthDraftOf(spec.options.health),
     ...scheduleDraftOf(spec.options.host?.backup),
   };
