@@ -51,6 +51,21 @@ fn moves_whole_with_baseline(recipe: &'static Recipe) -> Result<()> {
     mesh.has_baseline(recipe.name)
 }
 
+/// A move is refused if each of its freezes meets an event.
+#[test]
+fn an_inotify_event_just_before_the_freeze_is_not_lost() -> Result<()> {
+    let (mesh, case) = deploy(&cases::WATCHER)?;
+    let (name, writer, mut moves) = (&case.container.name, case.write()?, 0);
+    for _ in 0..8 {
+        let (from, to) = MOVES[moves % 2];
+        moves += usize::from(mesh.migrate(mesh.named(from)?, name, Some(to))?.state == "done");
+        mesh.one_copy(name)?;
+    }
+    ensure!(moves > 0, "it has never moved");
+    at_work(&mesh, &[&writer])?;
+    writer.finish().map(drop)
+}
+
 #[test]
 fn timers_of_each_kind_keep_firing() -> Result<()> {
     moves_whole(&cases::TIMERS)

@@ -36,6 +36,9 @@ pub static CLOCK: Recipe = script(&["python3", "/srv/clock.py"]);
 /// Periodic timers of each kind.
 pub static TIMERS: Recipe = script(&["python3", "/srv/timers.py"]);
 
+/// An inotify queue that often has an unread event.
+pub static WATCHER: Recipe = script(&["python3", "/srv/watcher.py"]);
+
 /// Forked processes that share written pages of a file.
 pub static FORKED: Recipe = script(&["python3", "/srv/forked.py"]);
 

@@ -13,6 +13,7 @@ mod watches;
 use super::{Obstacle, Terms, limits};
 use crate::criu::Tree;
 pub use directories::open_listing;
+pub use watches::InotifyQueues;
 
 /// The remedy for a loss that Godwit's CRIU prevents.
 pub const NEEDS_PATCHES: &str = "both sites need Godwit's CRIU, or use `migrate --force`";

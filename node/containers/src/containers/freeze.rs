@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use godwit_checkpoint::criu::{Dump, Tree, packed};
 use godwit_checkpoint::inventory::{
-    Carried, ConnectionSurvey, Databases, Obstacle, Terms, UnixBacklogs, fleeting_losses,
+    Carried, ConnectionSurvey, Databases, InotifyQueues, Obstacle, Terms, UnixBacklogs, fleeting_losses,
 };
 use godwit_checkpoint::precopy;
 use godwit_oci::external::left_out;
@@ -114,6 +114,7 @@ pub(super) struct DumpJob {
     address: Address,
     databases: Databases,
     pub backlogs: UnixBacklogs,
+    inotify: InotifyQueues,
     bundle: Bundle,
     /// The mounts that the dump leaves out, other than the synced tmpfs mounts.
     external: Vec<String>,
@@ -175,10 +176,11 @@ impl<E: Engine> Freeze<'_, E> {
             dump.external.extend(synced);
             dump.trust_root();
             dump.name_forked_pages(terms);
-            let backlogs = UnixBacklogs::of(&Tree::of(init.pid)?);
+            let tree = Tree::of(init.pid)?;
+            let (backlogs, inotify) = (UnixBacklogs::of(&tree), InotifyQueues::of(&tree));
             let prepared = PreparedDump::ready(&work_dir, &criu, &dump)?;
             FreezeRecord { init, started_at: found.started_at }.write(&work_dir)?;
-            Ok(DumpJob { prepared, init, address, databases, backlogs, bundle, external, stdio, output, dir })
+            Ok(DumpJob { prepared, init, address, databases, backlogs, inotify, bundle, external, stdio, output, dir })
         })
         .await
     }
@@ -319,9 +321,25 @@ impl DumpJob {
 
     /// Dumps the container, and takes the state that CRIU loses. Blocks.
     pub(super) fn run(self, started: Instant, terms: Terms) -> Result<(Captured, ConnectionSurvey), ErrorKind> {
-        let Self { prepared, init, address, mut databases, backlogs, bundle, external, stdio, output, dir } = self;
+        let Self {
+            mut prepared,
+            init,
+            address,
+            mut databases,
+            backlogs,
+            inotify,
+            bundle,
+            external,
+            stdio,
+            output,
+            dir,
+        } = self;
         backlogs.drain();
         let listing = std::thread::spawn(move || outbound::of(address.0));
+        if !inotify.is_empty() {
+            prepared.freeze()?;
+            preflight::refuse_losses(inotify.losses(), terms)?;
+        }
         prepared.capture()?;
         let surveying = std::thread::spawn(move || {
             let tree = Tree::of(init.pid)?;
