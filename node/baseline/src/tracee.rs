@@ -26,8 +26,7 @@ const OPTIONS: c_int = libc::PTRACE_O_EXITKILL
     | libc::PTRACE_O_TRACESYSGOOD
     | libc::PTRACE_O_TRACEVFORK;
 
-/// Requests of `linux/ptrace.h`.
-const PTRACE_SECCOMP_GET_FILTER: c_uint = 0x420c;
+/// A request of `linux/ptrace.h`.
 const PTRACE_GET_RSEQ_CONFIGURATION: c_uint = 0x420f;
 
 /// A thread, by its id on the host.
@@ -178,28 +177,17 @@ impl Tracee {
     }
 
     pub fn seccomp_filters(self) -> Result<Vec<Vec<Instruction>>> {
-        let (mut filters, mut code) = (Vec::new(), [libc::sock_filter { code: 0, jt: 0, jf: 0, k: 0 }; 4096]);
-        loop {
-            // SAFETY: the buffer has room for the longest filter, of `BPF_MAXINSNS` instructions.
-            match unsafe { self.exchange(PTRACE_SECCOMP_GET_FILTER, filters.len(), &mut code) } {
-                Ok(length) => filters.push(code[..length].iter().map(|it| (it.code, it.jt, it.jf, it.k)).collect()),
-                Err(Errno::ENOENT) => return Ok(filters),
-                Err(errno) => return Err(errno),
-            }
-        }
+        let decode = |&[a, b, if_true, if_false, ref operand @ ..]: &[u8; 8]| {
+            (u16::from_ne_bytes([a, b]), if_true, if_false, u32::from_ne_bytes(*operand))
+        };
+        let filters = godwit_checkpoint::task::seccomp_filters(self.0)?;
+        Ok(filters.iter().map(|filter| filter.as_chunks().0.iter().map(decode).collect()).collect())
     }
 
     /// Sends a signal to this thread, if it belongs to that process. The signal 0 only tests that.
     pub fn send(self, process: Self, signal: c_int) -> Result<()> {
         // SAFETY: the call takes only numbers.
         Errno::result(unsafe { libc::tgkill(process.0, self.0, signal) }).map(drop)
-    }
-
-    /// Whether both have one address space, as after vfork(2).
-    pub fn shares_memory(self, other: Self) -> bool {
-        const KCMP_VM: c_int = 1;
-        // SAFETY: this comparison takes only numbers.
-        unsafe { libc::syscall(libc::SYS_kcmp, self.0, other.0, KCMP_VM, 0_usize, 0_usize) == 0 }
     }
 
     /// Kills the thread's process.

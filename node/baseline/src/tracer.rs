@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 
 use godwit_checkpoint::supervisor::EXPOSED;
+use godwit_checkpoint::task::shares_memory;
 use godwit_protocol::machine::Masking;
 use libc::{SIGSEGV, c_int};
 use nix::Result;
@@ -123,7 +124,7 @@ impl Tracer {
             let Ok(status) = Status::of(child) else { continue };
             let parent = self.processes.get(&Tracee(status.id("PPid"))).copied().unwrap_or_default();
             let segv = if status.has_default_action(SIGSEGV) { Action::default() } else { parent.segv };
-            let blocks_parent = child.shares_memory(Tracee(status.id("PPid")));
+            let blocks_parent = shares_memory(child.0, status.id("PPid"));
             self.announce(child, Tracee(status.id("Tgid")), Process { segv, blocks_parent, gate: 0 });
         }
     }

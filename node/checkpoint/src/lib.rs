@@ -19,5 +19,7 @@ pub mod saved;
 mod shared_memory;
 #[doc(hidden)]
 pub mod supervisor;
+#[doc(hidden)]
+pub mod task;
 #[cfg(feature = "harness")]
 pub mod testing;

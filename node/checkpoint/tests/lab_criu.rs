@@ -83,7 +83,7 @@ fn main() {
             guard::harden().unwrap();
             holder::run(Path::new(socket)).unwrap();
         }
-        ["swrk", socket, "--no-default-config", "--cpu-cap=none"] => another_criu(socket.parse().unwrap()),
+        ["swrk", socket, "--no-default-config"] => another_criu(socket.parse().unwrap()),
         ["user", pid] => user(pid.parse().unwrap()),
         ["restorer"] => restorer(),
         ["beginner"] => beginner(),

@@ -3,21 +3,18 @@
 //! The site asks for a supervisor by the file `RUN/baselines/ID.plan`. Each `create` makes the supervisor's directory,
 //! `RUN/baselines/ID`, anew. The supervisor traces runc itself, and so has each process of the container from its first instruction.
 
-use std::ffi::OsString;
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::os::unix::net::UnixListener;
 use std::os::unix::process::CommandExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, Stdio};
 
 use godwit_checkpoint::supervisor::{CPUINFO, NAME, PLAN, SOCKET, Supervisor};
 use oci_spec::runtime::Spec;
 use serde_json::{Value, json};
-
-use crate::arguments::exec_target;
 
 /// The directory of the plans and of the supervisors' directories, in the site's run directory.
 pub const SUPERVISORS: &str = "baselines";
@@ -79,14 +76,10 @@ pub fn start(directory: &Path) -> io::Result<Supervisor> {
     supervisor.ping().map_err(explain).map(|()| supervisor)
 }
 
-/// Puts this process under the container's supervisor, if the call is `exec` and the container has one.
-pub(crate) fn join(arguments: &[OsString]) -> io::Result<()> {
-    let directory = || {
-        let (root, id) = exec_target(arguments)?;
-        let state = crate::state::of(Path::new(&arguments[root]), id).ok()?;
-        // runc keeps the annotations as labels.
-        let mut labels = state["config"]["labels"].as_array()?.iter().filter_map(Value::as_str);
-        labels.find_map(|label| label.strip_prefix(ANNOTATION)?.strip_prefix('=')).map(PathBuf::from)
-    };
-    directory().map_or(Ok(()), |directory| Supervisor::at(&directory)?.enlist_self())
+/// Puts this process under the supervisor of the container with this state of runc, if it has one.
+pub(crate) fn join(state: &Value) -> io::Result<()> {
+    // runc keeps the annotations as labels.
+    let mut labels = state["config"]["labels"].as_array().into_iter().flatten().filter_map(Value::as_str);
+    let directory = labels.find_map(|label| label.strip_prefix(ANNOTATION)?.strip_prefix('='));
+    directory.map_or(Ok(()), |directory| Supervisor::at(directory.as_ref())?.enlist_self())
 }

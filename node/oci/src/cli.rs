@@ -11,7 +11,7 @@ use std::process::{Command, ExitCode};
 use godwit_checkpoint::supervisor::Supervisor;
 use oci_spec::runtime::Spec;
 
-use crate::arguments::{Call, CreateArgs};
+use crate::arguments::{Call, CreateArgs, exec_target};
 use crate::restore::{Error, restore};
 use crate::{ANNOTATION, AWAITED, HANDOFF_LINK, anchor, baseline, cni, fence, pod, remount};
 
@@ -26,7 +26,7 @@ pub fn main() -> ExitCode {
         anchor::second(ward);
         return ExitCode::SUCCESS;
     }
-    let arguments: Vec<OsString> = std::env::args_os().skip(1).collect();
+    let mut arguments: Vec<OsString> = std::env::args_os().skip(1).collect();
     if let [hook, marker] = &arguments[..]
         && hook == fence::HOOK
     {
@@ -59,11 +59,11 @@ pub fn main() -> ExitCode {
             ExitCode::FAILURE
         }
         None => {
-            if let Err(error) = baseline::join(&arguments) {
+            if let Err(error) = prepare_exec(&mut arguments) {
                 eprintln!("godwit: join the supervisor of the container's baseline: {error}");
                 return ExitCode::FAILURE;
             }
-            let Err(error) = runc(&crate::clock::join(arguments));
+            let Err(error) = runc(&arguments);
             eprintln!("godwit-runtime: start runc: {error}; is it installed, and in the PATH?");
             ExitCode::FAILURE
         }
@@ -112,6 +112,19 @@ fn ours(call: Call) -> Option<Result<u8, Error>> {
             Err(error) => Some(Err(Error::Io("start a Pod's container", error))),
         },
     }
+}
+
+/// For `exec --process`, joins the container's supervisor and its time namespace, and adapts runc's arguments.
+fn prepare_exec(arguments: &mut [OsString]) -> std::io::Result<()> {
+    let Some((index, id)) = exec_target(arguments) else { return Ok(()) };
+    let root = Path::new(&arguments[index]);
+    // runc reports a container that it does not know.
+    let Ok(state) = crate::state::of(root, id) else { return Ok(()) };
+    baseline::join(&state)?;
+    if let Some(inside) = crate::clock::enter(root, id, state) {
+        arguments[index] = inside.into();
+    }
+    Ok(())
 }
 
 /// Rewrites the volume mounts, the network namespace, the baseline and the devices of a container that a site manages.

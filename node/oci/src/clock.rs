@@ -4,32 +4,19 @@
 //! The namespace shifts process start times, so runc would conclude that the init process's pid has been reused. runc therefore
 //! gets a copy of its state with the start time as seen from inside.
 
-use std::ffi::OsString;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
 use godwit_file::WriteOptions;
 use nix::sched::{CloneFlags, setns};
 use procfs::process::Process;
-
-use crate::arguments::exec_target;
+use serde_json::Value;
 
 const STATE: &str = "state.json";
 const START: &str = "init_process_start";
 
-/// Enters the container's time namespace, if it has one and the call is `exec --process`. Returns the arguments for runc.
-pub(crate) fn join(mut arguments: Vec<OsString>) -> Vec<OsString> {
-    if let Some((root, id)) = exec_target(&arguments)
-        && let Some(inside) = enter(Path::new(&arguments[root]), id)
-    {
-        arguments[root] = inside.into();
-    }
-    arguments
-}
-
-/// Enters the container's time namespace, and returns a `--root` for runc that holds the adjusted copy of `state.json`.
-fn enter(root: &Path, id: &Path) -> Option<PathBuf> {
-    let mut state = crate::state::of(root, id).ok()?;
+/// Enters the container's time namespace, if it has one, and returns a `--root` for runc that holds the adjusted copy of `state.json`.
+pub(crate) fn enter(root: &Path, id: &Path, mut state: Value) -> Option<PathBuf> {
     let pid = i32::try_from(state["init_process_pid"].as_i64()?).ok()?;
     let (init, namespace) = (Process::new(pid).ok()?, format!("/proc/{pid}/ns/time"));
     if fs::read_link(&namespace).ok()? == fs::read_link("/proc/self/ns/time").ok()?

@@ -146,7 +146,8 @@ pub(crate) fn enter(
     };
     let supervisor = baseline::directory_of(spec).map(baseline::start).transpose();
     let supervisor = supervisor.map_err(|error| Error::Io(baseline::STARTING, error))?;
-    let worker = start(Criu::at(Settings::read(handoff).criu), &seen, holder.pid, &stdio)?;
+    let criu = Criu::at(Settings::read(handoff).criu).for_baseline(supervisor.is_some());
+    let worker = start(criu, &seen, holder.pid, &stdio)?;
     let worker = worker.with_mount_context(mount_label(spec).map(str::to_owned));
     let unlimited = Lifted::of_pod(&seen);
     let more_pids = Lifted::of_pids(&seen);

@@ -29,9 +29,6 @@ const THREAD_CORE: usize = 5;
 const MODE: usize = 11;
 const FILTER: usize = 12;
 
-/// The ptrace request that reads a tracee's seccomp filter (`linux/ptrace.h`).
-const PTRACE_SECCOMP_GET_FILTER: libc::c_uint = 0x420c;
-
 /// `SECCOMP_FILTER_FLAG_TSYNC`: the filter is for all threads of the process.
 const TSYNC: usize = 1;
 
@@ -41,9 +38,6 @@ const TSYNC_OR_FAIL: usize = TSYNC | 1 << 4;
 /// Upper bound in bytes on the prologue of runc's filters, which has one block per architecture, in random order.
 const PROLOGUE_MAX: usize = 64 * 8;
 
-/// Size of the longest filter: `BPF_MAXINSNS` instructions of 8 bytes.
-const PROGRAM_MAX: usize = 4096 * 8;
-
 /// Reads the seccomp filters of a process by ptrace, which stops it briefly.
 pub(super) fn filters_of(pid: u32) -> Result<Vec<Vec<u8>>, Errno> {
     let pid = Pid::from_raw(pid.cast_signed());
@@ -51,19 +45,7 @@ pub(super) fn filters_of(pid: u32) -> Result<Vec<Vec<u8>>, Errno> {
     let read = || {
         ptrace::interrupt(pid)?;
         waitpid(pid, Some(WaitPidFlag::__WALL))?;
-        let mut filters = Vec::new();
-        loop {
-            let mut program = vec![0_u8; PROGRAM_MAX];
-            // SAFETY: the kernel writes one filter to the buffer, which has room for the longest.
-            let length =
-                unsafe { libc::ptrace(PTRACE_SECCOMP_GET_FILTER, pid.as_raw(), filters.len(), program.as_mut_ptr()) };
-            match Errno::result(length) {
-                Ok(length) => program.truncate(usize::try_from(length).unwrap_or(0) * 8),
-                Err(Errno::ENOENT) => return Ok(filters),
-                Err(errno) => return Err(errno),
-            }
-            filters.push(program);
-        }
+        crate::task::seccomp_filters(pid.as_raw())
     };
     let filters = read();
     ptrace::detach(pid, None).and(filters)

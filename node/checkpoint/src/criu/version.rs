@@ -36,13 +36,14 @@ impl fmt::Display for Version {
 pub struct Criu {
     program: PathBuf,
     namespaces: Vec<PathBuf>,
+    pub(super) has_baseline: bool,
 }
 
 impl Criu {
     /// Uses the executable at this path, or with this name in `PATH`. Does not check it: see [`version`](Self::version).
     #[must_use]
     pub fn at(program: impl Into<PathBuf>) -> Self {
-        Self { program: program.into(), namespaces: Vec::new() }
+        Self { program: program.into(), namespaces: Vec::new(), has_baseline: false }
     }
 
     /// Runs CRIU in these namespaces, given as paths such as `/proc/PID/ns/net`. CRIU neither dumps nor creates a namespace that
@@ -51,6 +52,13 @@ impl Criu {
     #[must_use]
     pub fn in_namespaces(self, paths: impl IntoIterator<Item = impl Into<PathBuf>>) -> Self {
         Self { namespaces: paths.into_iter().map(Into::into).collect(), ..self }
+    }
+
+    /// Skips CRIU's check of the processor for tasks with a baseline. It would refuse a target without XSAVE, which x86-64-v2 allows.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn for_baseline(self, has_baseline: bool) -> Self {
+        Self { has_baseline, ..self }
     }
 
     /// The namespaces that CRIU enters. It inherits all others from this process.

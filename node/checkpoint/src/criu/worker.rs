@@ -111,8 +111,7 @@ impl Worker {
         command.arg("swrk").arg(theirs.as_raw_fd().to_string()).process_group(0);
         // Ignore the host's CRIU configuration files, which must not affect the dump.
         command.arg("--no-default-config").env_remove("CRIU_CONFIG_FILE");
-        // The caller compares the processors. CRIU would refuse a target without XSAVE, which the baseline x86-64-v2 allows.
-        command.arg("--cpu-cap=none");
+        command.args(criu.has_baseline.then_some("--cpu-cap=none"));
         command.envs(criu.own_plugins().map(|plugins| ("CRIU_LIBS_DIR", plugins)));
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).envs(environment);
         let mut kept: Vec<RawFd> = inherit.iter().map(|inherit| inherit.fd.as_raw_fd()).collect();

@@ -142,9 +142,7 @@ impl Target {
 
     /// Whether both processes use the same memory, as after `vfork`.
     pub fn shares_memory_with(&self, other: &Self) -> bool {
-        const KCMP_VM: i32 = 1;
-        // SAFETY: the call takes no pointers.
-        unsafe { libc::syscall(libc::SYS_kcmp, self.pid, other.pid, KCMP_VM, 0, 0) == 0 }
+        crate::task::shares_memory(self.pid, other.pid)
     }
 }
 

@@ -16,9 +16,6 @@ use crate::dirty::target::status_line;
 /// No more are named, because each backlog that stands still costs a wait.
 const DESCRIPTORS_MAX: usize = 4;
 
-/// `KCMP_VM` of `linux/kcmp.h`.
-const KCMP_VM: libc::c_int = 1;
-
 #[derive(Clone, Copy)]
 struct Lineage {
     parent: u32,
@@ -69,7 +66,7 @@ fn in_processes(tree: &Tree) -> Vec<Obstacle> {
             found.push(Obstacle::of(pid, "runs on without its main thread", "have that thread wait for the others"));
         }
         // A child that does not sleep is about to start its program, and the freeze waits for that.
-        if stat.state == 'S' && shares_memory(pid, parent) {
+        if stat.state == 'S' && crate::task::shares_memory(pid.cast_signed(), parent.cast_signed()) {
             let object = "shares its address space with its parent, as after vfork(2)";
             found.push(Obstacle::of(pid, object, "wait until it starts its program or exits"));
         }
@@ -93,12 +90,6 @@ fn in_thread(tree: &Tree, pid: u32, tid: u32) -> Option<Obstacle> {
     let held = (signals("SigPnd:")? | signals("ShdPnd:")?) & signals("SigBlk:")?;
     (held & (1 << (libc::SIGTRAP - 1)) != 0)
         .then(|| Obstacle::of(pid, "has a pending SIGTRAP", "have it unblock the signal"))
-}
-
-#[allow(unsafe_code)] // rustix has no kcmp(2).
-fn shares_memory(one: u32, other: u32) -> bool {
-    // SAFETY: with `KCMP_VM`, the call takes no pointers.
-    unsafe { libc::syscall(libc::SYS_kcmp, one, other, KCMP_VM, 0_usize, 0_usize) == 0 }
 }
 
 /// The first process whose session CRIU cannot restore (`prepare_pstree_ids` in `criu/pstree.c`).

@@ -161,7 +161,7 @@ fn a_program_that_replaces_another_is_tracked_anew() {
     let mut tree = Tree::new(process.pid(), TIMEOUT);
     let mut tracker = by(Method::Hashes, &process);
     assert_eq!(tree.round(Phase::Running).unwrap().appeared, [process.pid()]);
-    assert_eq!(tree.round(Phase::Running).unwrap().appeared, []);
+    assert!(tree.round(Phase::Running).unwrap().appeared.is_empty());
     process.ask("exec");
     let round = tree.round(Phase::Running).unwrap();
     assert_eq!(round.appeared, [process.pid()]);
