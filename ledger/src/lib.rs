@@ -12,6 +12,8 @@ pub mod audit;
 pub mod author;
 pub mod block;
 pub mod custody;
+#[doc(hidden)]
+pub mod ephemeral;
 pub mod failover;
 #[doc(hidden)]
 pub mod fleet;

@@ -269,9 +269,7 @@ pub enum Refusal {
     HasLeftover,
     #[error("container {0} is being brought up after the loss of its site")]
     Recovering(ContainerId),
-    #[error(
-        "it would leave {0} validators, and protected containers need some that survive a loss: promote another site first"
-    )]
+    #[error("it would leave {0} validators, and protected containers need some that survive a loss")]
     TooFewForProtected(usize),
 
     // Operators and constraints.

@@ -48,6 +48,8 @@ pub mod report;
 pub mod vehicle;
 pub mod version;
 
+#[doc(hidden)]
+pub mod ephemeral;
 pub mod event;
 pub mod record;
 pub mod volume;

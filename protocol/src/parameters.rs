@@ -76,6 +76,7 @@ pub const DEFINITIONS: &[Definition] = &[
     eco::IDLE,
     crate::protection::LEASE,
     NEIGHBOURS,
+    crate::ephemeral::SILENCE,
     seats::VALIDATORS,
     seats::SILENCE,
 ];
@@ -115,6 +116,7 @@ impl Definition {
     #[must_use]
     pub fn since_rules(&self) -> u16 {
         match *self {
+            crate::ephemeral::SILENCE => crate::ephemeral::RULES,
             seats::VALIDATORS | seats::SILENCE => SEAT_RULES,
             NEIGHBOURS => SCALE_RULES,
             _ => crate::version::FIRST_RULES,

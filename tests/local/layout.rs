@@ -70,6 +70,7 @@ const DAEMON: Layers = &[
         "balancing",
         "chunks",
         "problem",
+        "advice",
         "spec",
         "gossip",
         "metrics",

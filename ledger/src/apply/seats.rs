@@ -22,7 +22,7 @@ const INTERVAL: Millis = Millis(6 * 3_600_000);
 impl State {
     /// The operator for whom a member may get a seat without its admins.
     pub(crate) fn candidate_of(&self, site: &SiteId) -> Option<OperatorId> {
-        let is_member = self.member(site).is_some_and(|member| member.role == Role::Member);
+        let is_member = self.member(site).is_some_and(|member| member.role == Role::Member) && !self.is_ephemeral(site);
         let is_free = is_member && !self.is_suspended(site) && !self.charter().by_hand.contains(site);
         self.commands_for(site).filter(|_| is_free)
     }

@@ -301,7 +301,7 @@ handles! {
         fn cancel_recovery(&self) -> Pending<()>;
         /// This site's invitations, newest first.
         fn invitations(&self) -> Pending<Vec<InvitationView>>;
-        fn invite(&self, invite: Invite) -> Pending<Invited>;
+        fn invite(&self, terms: InvitationTerms) -> Pending<Invited>;
         fn revoke(&self, invitation: SiteId) -> Pending<()>;
     }
 

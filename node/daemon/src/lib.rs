@@ -9,6 +9,7 @@
 mod access;
 mod activity;
 mod admission;
+mod advice;
 mod backups;
 mod balancing;
 #[doc(hidden)]

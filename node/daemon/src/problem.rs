@@ -24,11 +24,6 @@ pub const UNAWARE_REMEDY: &str = "wait a moment; if this persists, check the oth
 pub const LOSS_REMEDY: &str =
     "it runs with its last files; check its data, and see `godwit timeline` for the copies that were tried";
 
-/// The remedy that operators are shown for a suspended member.
-pub fn suspended_remedy(name: &str) -> String {
-    format!("decide with the other operators: `godwit member remove {name}`, or `godwit member readmit {name}`")
-}
-
 pub fn stopping() -> ApiProblem {
     ApiProblem::new(Kind::Unavailable, "the site is stopping")
 }

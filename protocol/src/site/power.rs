@@ -3,7 +3,7 @@
 //! A sleeping site follows the ledger and bids, but ranks behind all edge sites that are awake. It wakes when it wins. If its
 //! operator's hook suspends the machine, it falls silent, and a source that needs it asks its own host to wake the peer.
 //!
-//! Invariant: a validator, a cloud site, and a site with a container or an attached client do not sleep.
+//! Invariant: a validator, a cloud or ephemeral site, and a site with a container or an attached client do not sleep.
 //! Invariant: [`Power::Wake`] precedes every task that a sleeping site requests.
 
 use alloc::collections::BTreeMap;
@@ -47,9 +47,13 @@ impl Site {
 
     /// Puts this site to sleep once it has been idle for long enough, or wakes it. Runs on every tick.
     pub(super) fn doze(&mut self, now: Time) -> Vec<Effect> {
+        // The mesh would remove an ephemeral site whose machine is suspended.
+        let (rules, identity) = (self.versions.ledger.rules, self.identities.get(&self.config.me));
+        let is_ephemeral = identity.is_some_and(|own| crate::ephemeral::is_marked(rules, &own.labels));
         let may_sleep = self.policy().placement().sleeps()
             && self.members.get(&self.config.me) == Some(&Role::Member)
             && self.placement.config.class == SiteClass::Edge
+            && !is_ephemeral
             && self.owned.is_empty()
             && self.standby_for.is_empty()
             && self.sources.is_empty()

@@ -390,7 +390,12 @@ impl MembershipApi for Adapter {
         self.membership(MembershipRequest::Invitations)
     }
 
-    fn invite(&self, invite: Invite) -> Pending<Invited> {
+    fn invite(&self, terms: InvitationTerms) -> Pending<Invited> {
+        let InvitationTerms { role, expires_ms, commands, uses: None | Some(1), ephemeral: None | Some(false) } = terms
+        else {
+            return Pending::unsupported("an invitation of several or ephemeral sites");
+        };
+        let invite = Invite { role, expires_ms, commands };
         self.membership(|reply| MembershipRequest::Invite(invite, reply))
     }
 

@@ -13,7 +13,7 @@ use crate::error::ApiProblem;
 use crate::guard::Visit;
 use crate::resolve::{Candidate, one};
 use crate::users::Users;
-use crate::view::{InvitationView, Invite, Invited, ProposalView, Propose, SiteView};
+use crate::view::{InvitationTerms, InvitationView, Invite, Invited, ProposalView, Propose, SiteView};
 
 pub(super) fn described() -> OpenApiRouter<Api> {
     OpenApiRouter::new()
@@ -86,14 +86,14 @@ async fn invitations(State(api): State<Api>) -> Answer<Vec<InvitationView>> {
     api.site.membership.invitations().await.map(Json)
 }
 
-/// Invite a site. The invitation works once, and expires at the latest with the caller's token.
-#[utoipa::path(post, path = "/v1/invitations", request_body = Invite,
+/// Invite one site or several. The invitation expires at the latest with the caller's token.
+#[utoipa::path(post, path = "/v1/invitations", request_body = InvitationTerms,
     responses((status = CREATED, body = Invited), (status = "default", body = ApiProblem)))]
 async fn invite(
     State(api): State<Api>,
     users: Result<Users, ApiProblem>,
     visit: Visit,
-    Body(mut invite): Body<Invite>,
+    Body(mut invite): Body<InvitationTerms>,
 ) -> Created<Invited> {
     if let Some((_, Some(expires))) = visit.credential
         && visit.token_key().is_some()
@@ -108,7 +108,7 @@ async fn invite(
     Ok((StatusCode::CREATED, Json(invited)))
 }
 
-/// Revoke an open invitation.
+/// Revoke an open invitation. The sites that have joined with it stay.
 #[utoipa::path(delete, path = "/v1/invitations/{invitation}", params(("invitation" = String, Path, description = "Invitation id or unique id prefix.")),
     responses((status = NO_CONTENT), (status = "default", body = ApiProblem)))]
 async fn revoke_invitation(State(api): State<Api>, PathParam(name): PathParam) -> Result<StatusCode, ApiProblem> {

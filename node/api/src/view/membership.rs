@@ -101,6 +101,31 @@ impl Invite {
     pub const LIFETIME: Millis = Millis(3_600_000);
 }
 
+/// A request to invite one site or several.
+// The released `Invite` cannot get further fields.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[schema(as = Invite)]
+pub struct InvitationTerms {
+    /// `member`, the default, or `observer`.
+    #[serde(default)]
+    #[schema(value_type = Option<String>)]
+    pub role: Option<Role>,
+    /// Its lifetime: an hour by default, and at most seven days, or 365 with several uses.
+    #[serde(default)]
+    #[schema(value_type = Option<u64>)]
+    pub expires_ms: Option<Millis>,
+    /// Whether the new site may give commands to the operator's other sites; true by default.
+    #[serde(default)]
+    pub commands: Option<bool>,
+    /// The number of sites that can join with it, at most 1,000; one by default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub uses: Option<usize>,
+    /// Whether its sites get no vote, and are removed after a silence; false by default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ephemeral: Option<bool>,
+}
+
 /// A new invitation. The site keeps only its public key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Invited {
@@ -124,7 +149,7 @@ pub struct Invited {
 pub enum InvitationState {
     /// A site can join with it.
     Open,
-    /// A site has presented it.
+    /// As many sites as it admits have presented it.
     Used,
     /// Its time is over.
     Expired,
@@ -143,11 +168,20 @@ pub struct InvitationView {
     pub role: Role,
     /// Its state.
     pub state: InvitationState,
-    /// The name of the site that has used it.
+    /// The name of the last site that has used it.
     pub used_by: Option<String>,
     /// When it expires, in ms since the Unix epoch.
     #[schema(value_type = u64)]
     pub expires: Time,
+    /// The number of sites that it admits in all. Earlier releases leave it out, and admit one.
+    #[serde(default)]
+    pub uses: Option<usize>,
+    /// The names of the sites that have used it, oldest first.
+    #[serde(default)]
+    pub sites: Vec<String>,
+    /// Whether its sites are ephemeral.
+    #[serde(default)]
+    pub ephemeral: bool,
 }
 
 /// The validators, as this site sees them.

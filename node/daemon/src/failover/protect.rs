@@ -37,13 +37,7 @@ fn check_protection(
     core.check_ledger("protection")?;
     state.check_protection(&wanted, kind, added).map_err(|refusal| {
         let (kind, remedy) = match refusal {
-            Refusal::TooFewToProtect(_) if state.may_lower_quorum() && state.wanted_validators() > 2 => {
-                (Kind::Conflict, "add sites until there are three that vote: godwit invite")
-            }
-            Refusal::TooFewToProtect(_) => (
-                Kind::Conflict,
-                "add sites until there are four (godwit invite), then run: godwit member promote --auto",
-            ),
+            Refusal::TooFewToProtect(_) => (Kind::Conflict, crate::advice::tolerate_a_loss(state)),
             Refusal::NothingToResume => (Kind::Invalid, "choose `--on-site-loss restart`"),
             Refusal::CannotFence => (Kind::Invalid, "deploy it without that capability"),
             _ => (Kind::Invalid, "choose another `--checkpoint-every`"),

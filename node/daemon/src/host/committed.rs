@@ -11,11 +11,12 @@ use godwit_protocol::{Event as Change, RecordId, SiteId, Time, site};
 use tracing::info;
 
 use super::Host;
+use crate::advice;
 use crate::failover::forget_home;
 use crate::jobs::is_job;
 use crate::lifecycle::left_volumes;
 use crate::loop_core::Fate;
-use crate::problem::{LOSS_REMEDY, suspended_remedy};
+use crate::problem::LOSS_REMEDY;
 
 impl Host {
     /// Applies a committed block: settles this site's records in it, and delivers its events in order.
@@ -173,8 +174,8 @@ impl Host {
                         "its operator should find out why; `godwit member admit` admits it again".to_owned(),
                     ),
                     Penalty::Suspended => {
-                        self.context
-                            .alert(format!("{problem}: it is suspended and may only vote"), suspended_remedy(&name));
+                        let remedy = advice::suspended(self.core.ledger.committed(), site, &name);
+                        self.context.alert(format!("{problem}: it is suspended and may only vote"), remedy);
                     }
                 }
             }

@@ -24,6 +24,7 @@ impl Governance {
             Request::Approve(ask) => self.consider(from, *ask).await,
             Request::Append { message, force } => self.append(*message, force).await.map(|()| Answer::Done),
             Request::Seat { epoch, seating } => self.approve_seats(from, epoch, seating).await,
+            Request::Expire { epoch, site } => self.approve_expiry(from, epoch, site).await,
             Request::Recover(step) => self.take_part(from, *step).await,
             Request::Withdraw(id) => self.withdrawn(from, &id).map(|()| Answer::Done),
         };
@@ -45,7 +46,7 @@ impl Governance {
         if !approves {
             return Ok(Answer::Rejected);
         }
-        let approval = self.sign(&entry, ask.epoch).await?;
+        let approval = self.sign(entry.petition.action.clone(), ask.epoch, entry.petition.force).await?;
         self.with_entry(&entry.id, |entry| {
             if !entry.approved_by.contains(&self.me()) {
                 entry.approved_by.push(self.me());
@@ -98,14 +99,13 @@ impl Governance {
     }
 
     /// Has the event loop check and sign the change, as for a proposal that came as a file.
-    async fn sign(&self, entry: &Entry, epoch: u64) -> Result<Approval, ApiProblem> {
-        match entry.petition.action.clone() {
+    pub(super) async fn sign(&self, action: ProposedChange, epoch: u64, force: bool) -> Result<Approval, ApiProblem> {
+        match action {
             ProposedChange::Membership(change) => {
                 self.validator.clone().approve(Proposal { epoch, change }).await.map(Approval::Membership)
             }
             ProposedChange::Mesh(change) => {
                 let proposal = MeshProposal { epoch, change, attributes: Attributes::default() };
-                let force = entry.petition.force;
                 self.validator.clone().approve_amendment(proposal, force).await.map(Approval::Mesh)
             }
         }
@@ -128,7 +128,7 @@ impl Governance {
     }
 
     /// Submits a membership change or an amendment. The ledger checks its approvals.
-    async fn append(&self, message: Message, force: bool) -> Result<(), ApiProblem> {
+    pub(super) async fn append(&self, message: Message, force: bool) -> Result<(), ApiProblem> {
         let appended = match message {
             Message::Membership(_) => self.validator.clone().submit(message).await,
             Message::Amend(amendment) => self.validator.clone().amend(amendment, force).await,

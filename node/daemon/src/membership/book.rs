@@ -23,6 +23,9 @@ const PENDING_MAX: usize = 256;
 /// Number of ended proposals that are kept for display.
 const ENDED_MAX: usize = 64;
 
+/// An ended admission is kept for at least this long, so that its site can fetch the mandate while many others join.
+const MANDATE_KEPT: Millis = Millis(600_000);
+
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Book {
     /// The membership epoch up to which all committed changes have been applied to the pending entries.
@@ -106,6 +109,11 @@ impl Book {
         self.entries.iter_mut().filter(|entry| entry.is_pending())
     }
 
+    /// Whether a site may propose a further admission. Admissions leave half of its share to its admins.
+    pub fn has_room_for_admission(&mut self, proposer: SiteId) -> bool {
+        self.pending().filter(|entry| entry.proposer == proposer).count() < OF_PROPOSER_MAX / 2
+    }
+
     pub fn add(&mut self, entry: Entry) -> Result<(), ApiProblem> {
         let own = self.pending().filter(|other| other.proposer == entry.proposer).count();
         if own >= OF_PROPOSER_MAX || self.pending().count() >= PENDING_MAX {
@@ -113,8 +121,9 @@ impl Book {
                 .remedy("approve or reject some: `godwit member pending`"));
         }
         let mut surplus = (self.entries.len() - self.pending().count()).saturating_sub(ENDED_MAX);
-        self.entries.retain(|entry| {
-            let goes = surplus > 0 && !entry.is_pending();
+        self.entries.retain(|old| {
+            let is_awaited = old.mandate.is_some() && entry.created.since(old.created) < MANDATE_KEPT;
+            let goes = surplus > 0 && !old.is_pending() && !is_awaited;
             surplus -= usize::from(goes);
             !goes
         });
@@ -136,6 +145,9 @@ impl Book {
         // The mesh's own changes of seats decide nothing that an admin has proposed, and a seat that passes on is part of leaving.
         let is_decided = |entry: &&mut Entry| match change {
             ProposedChange::Mesh(MeshChange::Seats(_)) => entry.petition.action == *change,
+            ProposedChange::Mesh(MeshChange::Abandon { site, .. }) => {
+                matches!(entry.petition.action, ProposedChange::Mesh(MeshChange::Abandon { site: its, .. }) if its == *site)
+            }
             ProposedChange::Membership(Change::Put(_)) if entry.is_departure() => false,
             _ => subject(&entry.petition.action) == subject(change),
         };

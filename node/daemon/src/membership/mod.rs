@@ -9,13 +9,17 @@
 //! This module runs outside the event loop, which only signs approvals and appends records.
 //!
 //! Invariant: a site signs an approval only after its admin's decision, an endorsement by an operator that it obeys, or a
-//! member's request for its own removal. A change of [`seats`] is the exception: it goes by what the site has seen.
+//! member's request for its own removal. A change of [`seats`] and the removal of an [`ephemeral`] site are the exceptions:
+//! they go by what the site has seen.
 
+mod applications;
 mod approver;
 mod ban;
 mod book;
+mod ephemeral;
 pub mod handle;
 mod invitations;
+mod issued;
 mod pledge;
 pub mod preview;
 mod proposer;
@@ -54,7 +58,8 @@ pub(super) struct Governance {
     snapshots: Snapshots,
     validator: Validator,
     book: Mutex<Book>,
-    invitations: Mutex<Vec<invitations::Issued>>,
+    invitations: Mutex<Vec<issued::Issued>>,
+    absences: Mutex<ephemeral::Absences>,
     /// Notified when this site makes or withdraws a proposal.
     proposed: Arc<Notify>,
     /// Held by the one recovery that this site may lead at a time.
@@ -80,6 +85,7 @@ impl Governance {
             validator,
             book,
             invitations,
+            absences: Mutex::default(),
             proposed,
             recovering: Default::default(),
             recoverer: Mutex::default(),
@@ -111,6 +117,7 @@ impl Governance {
         });
         Arc::clone(&this).collect_approvals();
         Arc::clone(&this).keep_seats();
+        Arc::clone(&this).remove_ephemeral_sites();
         Arc::clone(&this).watch_for_ban();
         Ok(this)
     }

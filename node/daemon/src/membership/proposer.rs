@@ -22,6 +22,7 @@ use super::book::Entry;
 use super::preview::ChangePreview;
 use super::wire::{self, Answer, Approval, Ask, OperatorApproval, Petition, Request};
 use super::{Governance, conflict};
+use crate::advice;
 use crate::history::describe::mesh_change;
 use crate::keeper::{Next, Outcome, notifications};
 
@@ -68,13 +69,15 @@ impl Governance {
             return Err(conflict("this site is not a member of the mesh"));
         }
         let refusal = match &action {
-            ProposedChange::Membership(change) => state.check_change(change),
-            ProposedChange::Mesh(change) => state.check_mesh_change(change),
+            ProposedChange::Membership(change) => advice::check_change(&state, change),
+            ProposedChange::Mesh(change) => state
+                .check_mesh_change(change)
+                .map_err(|why| conflict(format!("the ledger would refuse the change: {why}"))),
         };
-        if let Err(why) = refusal
+        if let Err(problem) = refusal
             && !self.hands_seat_on(&action).await
         {
-            return Err(conflict(format!("the ledger would refuse the change: {why}")));
+            return Err(problem);
         }
         let petition = Petition { nonce: Hash(rand::random()), action, force, mandate };
         let what = self.describe(&petition).await?;
@@ -248,6 +251,23 @@ impl Governance {
         join_all(self.state().validators().iter().map(|site| self.ask(*site, Request::Withdraw(*id)))).await;
     }
 
+    /// Makes a change that the validators approve without their admins, in answer to `request`.
+    pub(super) async fn enact(
+        &self,
+        state: &State,
+        action: &ProposedChange,
+        request: Request,
+    ) -> Result<(), ApiProblem> {
+        let is_heard = |site: &SiteId| !self.context.net.is_silent(site) || *site == self.me();
+        let heard: Vec<SiteId> = state.validators().iter().copied().filter(is_heard).collect();
+        let answers = join_all(heard.iter().map(|site| self.ask(*site, request.clone()))).await;
+        let (message, approvers) = record(state, action, &heard.into_iter().zip(answers).collect());
+        if !state.quorum().is_met(approvers.len()) {
+            return Err(conflict(format!("{} of {} validators approve", approvers.len(), state.quorum().needed())));
+        }
+        self.append(message, false).await
+    }
+
     async fn ask_all(&self, state: &State, entry: &Entry, operators: &[OperatorApproval]) -> BTreeMap<SiteId, Answer> {
         let request = Request::Approve(Box::new(Ask {
             petition: entry.petition.clone(),
@@ -285,10 +305,8 @@ fn candidates(state: &State, sites: &[SiteView], own: Option<OperatorId>, count:
     let mut networks: Vec<_> = sites.iter().filter(|site| site.role == Role::Validator).map(network).collect();
     let cluster = |site: &SiteView| site.announced.as_ref()?.cluster.clone();
     let mut clusters: Vec<_> = sites.iter().filter(|site| site.role == Role::Validator).filter_map(cluster).collect();
-    let mut left: Vec<&SiteView> = sites
-        .iter()
-        .filter(|site| site.role == Role::Member && site.connected && !state.is_suspended(&site.site))
-        .collect();
+    let mut left: Vec<&SiteView> =
+        sites.iter().filter(|site| site.connected && advice::is_promotable(state, &site.site)).collect();
     let mut chosen = Vec::new();
     while chosen.len() < count
         && let Some(next) = left.iter().copied().min_by_key(|site| {
@@ -305,11 +323,7 @@ fn candidates(state: &State, sites: &[SiteView], own: Option<OperatorId>, count:
 }
 
 /// Builds the record from the valid approvals, and lists their authors. One bad approval would make the ledger refuse the record.
-pub(super) fn record(
-    state: &State,
-    action: &ProposedChange,
-    answers: &BTreeMap<SiteId, Answer>,
-) -> (Message, Vec<SiteId>) {
+fn record(state: &State, action: &ProposedChange, answers: &BTreeMap<SiteId, Answer>) -> (Message, Vec<SiteId>) {
     fn valid<T: Signable<Author = SiteId> + Clone + PartialEq>(
         state: &State,
         proposal: &T,

@@ -99,7 +99,7 @@ impl Governance {
         let votes = |site: &&SiteId| surveys.get(site).is_some_and(|survey| survey.votes);
         if state.quorum().is_met(state.validators().iter().filter(votes).count()) {
             return Err(conflict("the validators still have a quorum, so the ledger needs no recovery")
-                .remedy("a lost validator's seat passes on by itself, or by `godwit member demote`"));
+                .remedy("a lost validator's seat passes to another site by itself; if there is none, add one with `godwit invite`"));
         }
         let highest = surveys.values().map(|survey| survey.height).max().unwrap_or_default();
         self.validator.0.core(move |core| follow_unless_built(core, highest)).await?;

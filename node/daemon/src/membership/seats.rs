@@ -5,23 +5,21 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use futures::future::join_all;
 use godwit_api::error::ApiProblem;
 use godwit_api::view::ProposedChange;
 use godwit_deadline::scaled;
 use godwit_ledger::seats::{Seats, Sighting};
 use godwit_options::clock::{self, now};
 use godwit_protocol::attributes::Attributes;
-use godwit_protocol::record::amendment::{MeshChange, MeshProposal};
+use godwit_protocol::record::amendment::MeshChange;
 use godwit_protocol::record::membership::{Change, Role};
 use godwit_protocol::seats::{Candidacy, Seating, Willingness};
-use godwit_protocol::{Message, Millis, SiteId};
+use godwit_protocol::{Millis, SiteId};
 use tracing::info;
 
 use super::book::Entry;
 use super::preview::LAG_MAX;
-use super::proposer::record;
-use super::wire::{Answer, Approval, Request};
+use super::wire::{Answer, Request};
 use super::{Governance, conflict};
 use crate::history::describe::mesh_change;
 use crate::keeper::{Next, Outcome, Retry, changes};
@@ -30,7 +28,7 @@ use crate::loop_core::LoopCore;
 const POLL: Duration = Duration::from_millis(500);
 
 /// The time that each validator leaves to the one before it, so that they rarely propose at once.
-const TURN: Duration = Duration::from_secs(3);
+pub(super) const TURN: Duration = Duration::from_secs(3);
 
 /// This site's view of a member.
 fn sighting(core: &LoopCore, site: &SiteId) -> Sighting {
@@ -64,15 +62,21 @@ pub(super) fn would_hand_on(core: &LoopCore) -> bool {
     change.is_some_and(|change| change.unseated.contains(&core.context.me))
 }
 
-/// The change that this validator would propose, and the number of connected validators whose turn comes first.
+/// The change that this validator would propose, with its [`turns_ahead`].
 fn next_change(core: &LoopCore) -> Option<(Seating, u32)> {
     let (state, me) = (core.ledger.committed(), core.context.me);
     if !state.validators().contains(&me) || core.is_cut_off() {
         return None;
     }
     let change = Seats::new(state, |site: &SiteId| sighting(core, site)).next_change(now())?;
-    let earlier = state.validators().iter().filter(|site| **site < me && sighting(core, site).is_connected);
-    Some((change, u32::try_from(earlier.count()).unwrap_or(u32::MAX)))
+    Some((change, turns_ahead(core)))
+}
+
+/// The number of connected validators whose turn to propose comes before this site's.
+pub(super) fn turns_ahead(core: &LoopCore) -> u32 {
+    let validators = core.ledger.committed().validators().iter();
+    let earlier = validators.filter(|site| **site < core.context.me && sighting(core, site).is_connected);
+    u32::try_from(earlier.count()).unwrap_or(u32::MAX)
 }
 
 impl Governance {
@@ -125,20 +129,9 @@ impl Governance {
     async fn change_seats(&self, seating: Seating) -> Result<(), ApiProblem> {
         let (state, change) = (self.state(), MeshChange::Seats(seating.clone()));
         let request = Request::Seat { epoch: state.membership_epoch(), seating };
-        let heard =
-            state.validators().iter().copied().filter(|site| !self.context.net.is_silent(site) || *site == self.me());
-        let heard: Vec<SiteId> = heard.collect();
-        let answers = join_all(heard.iter().map(|site| self.ask(*site, request.clone()))).await;
-        let (message, approvers) =
-            record(&state, &ProposedChange::Mesh(change.clone()), &heard.into_iter().zip(answers).collect());
-        match message {
-            Message::Amend(amendment) if state.quorum().is_met(approvers.len()) => {
-                self.validator.clone().amend(amendment, false).await?;
-                info!(change = mesh_change(&change), "the mesh has changed its validators");
-                Ok(())
-            }
-            _ => Err(conflict(format!("{} of {} validators approve", approvers.len(), state.quorum().needed()))),
-        }
+        self.enact(&state, &ProposedChange::Mesh(change.clone()), request).await?;
+        info!(change = mesh_change(&change), "the mesh has changed its validators");
+        Ok(())
     }
 
     /// Approves another validator's change of seats, if this one would make it too.
@@ -146,8 +139,7 @@ impl Governance {
         if !self.state().validators().contains(&from) {
             return Err(conflict("only a validator may propose a change of seats"));
         }
-        let proposal = MeshProposal { epoch, change: MeshChange::Seats(seating), attributes: Attributes::default() };
-        let approval = self.validator.clone().approve_amendment(proposal, false).await?;
-        Ok(Answer::Approved(Box::new(Approval::Mesh(approval)), None))
+        let approval = self.sign(ProposedChange::Mesh(MeshChange::Seats(seating)), epoch, false).await?;
+        Ok(Answer::Approved(Box::new(approval), None))
     }
 }

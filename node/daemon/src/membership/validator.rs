@@ -66,9 +66,7 @@ fn approve(core: &LoopCore, proposal: Proposal) -> Result<Signed<Proposal>, ApiP
         return Err(ApiProblem::new(Kind::Conflict, format!("the membership is at epoch {epoch}"))
             .remedy("make the proposal for that epoch"));
     }
-    state
-        .check_change(&proposal.change)
-        .map_err(|refusal| ApiProblem::new(Kind::Conflict, format!("the ledger would refuse the change: {refusal}")))?;
+    crate::advice::check_change(state, &proposal.change)?;
     sign_as_validator(core, proposal)
 }
 

@@ -81,6 +81,8 @@ pub enum Request {
     Seat { epoch: u64, seating: Seating },
     /// Take a step of a recovery. Any member may be asked.
     Recover(Box<RecoveryStep>),
+    /// Approve the next step in the removal of an ephemeral site, without asking the admin. Rules 5.
+    Expire { epoch: u64, site: SiteId },
 }
 
 /// A request of a recovery's initiator.
@@ -243,6 +245,9 @@ pub struct Welcome {
     /// The hashes of the recoveries in the inviting site's ledger. The new site accepts them on its word, as it does the genesis.
     #[serde(default)]
     pub recoveries: Vec<Hash>,
+    /// Whether the new site is to declare itself ephemeral.
+    #[serde(default)]
+    pub ephemeral: bool,
 }
 
 /// Sends a request, and reads an answer of at most `limit` bytes.

@@ -18,12 +18,13 @@ use godwit_protocol::{ContainerId, Millis, SiteId};
 use tokio::task::spawn_blocking;
 
 use super::{Parts, Reads};
+use crate::advice;
 use crate::context::SiteContext;
 use crate::gossip::SETTLED;
 use crate::history::History;
 use crate::jobs::is_job;
 use crate::membership::ENOUGH_VALIDATORS;
-use crate::problem::{UNAWARE, UNAWARE_REMEDY, in_time, suspended_remedy};
+use crate::problem::{UNAWARE, UNAWARE_REMEDY, in_time};
 use crate::replica::ABSTAINS;
 use crate::retention::{Retention, too_few_archives};
 use crate::snapshot::Snapshot;
@@ -103,7 +104,7 @@ impl Snapshot {
             .filter(|member| state.is_suspended(&member.site))
             .map(|member| Problem {
                 problem: format!("{} is suspended for equivocation", member.name),
-                remedy: Some(suspended_remedy(member.name.as_str())),
+                remedy: Some(advice::suspended(state, &member.site, member.name.as_str())),
             })
             .collect();
         let has_ended = |auction: &Auction| matches!(states.get(&auction.body.container), Some(State::Ended { .. }));
@@ -169,7 +170,7 @@ impl Snapshot {
         let is_up =
             |site: &SiteId| parts.context.net.is_reachable(site) && (!self.standing.is_cut_off || self.is_heard(site));
         let validators = self.validators(is_up);
-        let (problem, notes) = judge(&validators);
+        let (problem, notes) = judge(&validators, advice::tolerate_a_loss(state));
         problems.extend(problem);
         let stalled = now().since(self.observed.at);
         if stalled.0 > HANGS.0 * u64::from(godwit_deadline::scale()) {
@@ -198,6 +199,7 @@ impl Snapshot {
             .chain(pending)
             .chain(parts.context.keepers.failing())
             .chain(leftovers)
+            .chain(self.judge_ephemeral_sites(is_away))
             .chain(evicted(&parts.context.config.data_dir))
             .chain(filling)
             .chain(self.judge_archives())
@@ -285,7 +287,9 @@ impl Snapshot {
         let down = all.iter().filter(|site| **site != self.me && !is_connected(site));
         let down: Vec<String> = down.map(|site| self.history.site(site)).collect();
         let (total, up, needed) = (all.len(), all.len() - down.len(), self.state.quorum().needed());
-        let sites = self.state.members().filter(|member| self.state.is_eligible(&member.site)).count();
+        let is_candidate =
+            |site: &SiteId| advice::is_promotable(&self.state, site) && (*site == self.me || is_connected(site));
+        let sites = total + self.state.members().filter(|member| is_candidate(&member.site)).count();
         let margin = up.cast_signed() as i64 - needed.cast_signed() as i64;
         ValidatorsView {
             total,
@@ -311,7 +315,7 @@ impl Snapshot {
 }
 
 /// Derives a problem and notes from the number of validators that may still fail without losing the quorum.
-fn judge(validators: &ValidatorsView) -> (Option<Problem>, Vec<Problem>) {
+fn judge(validators: &ValidatorsView, how_to_grow: &str) -> (Option<Problem>, Vec<Problem>) {
     let ValidatorsView { total, up, needed, margin, .. } = *validators;
     let tell = |problem: String, remedy: &str| Problem { problem, remedy: Some(remedy.to_owned()) };
     let down = |consequence: &str| {
@@ -335,8 +339,7 @@ fn judge(validators: &ValidatorsView) -> (Option<Problem>, Vec<Problem>) {
             "godwit member promote --auto",
         ));
     } else if total > 1 && needed == total {
-        let remedy = "add sites until there are four (godwit invite), then run: godwit member promote --auto";
-        notes.push(tell(format!("the ledger stops if any of its {total} validators fails"), remedy));
+        notes.push(tell(format!("the ledger stops if any of its {total} validators fails"), how_to_grow));
     }
     (problem, notes)
 }
@@ -422,7 +425,8 @@ mod tests {
         let judged = |total: usize, up: usize| {
             let (needed, down) = (Quorum::above_two_thirds(total).needed(), vec!["faro".to_owned(); total - up]);
             let margin = i64::try_from(up).unwrap() - i64::try_from(needed).unwrap();
-            let (problem, notes) = judge(&ValidatorsView { total, up, needed, margin, down, should_promote: false });
+            let (problem, notes) =
+                judge(&ValidatorsView { total, up, needed, margin, down, should_promote: false }, "");
             (problem.map(|problem| problem.problem).unwrap_or_default(), notes.len())
         };
         assert_eq!([judged(1, 1), judged(4, 4)], [(String::new(), 0), (String::new(), 0)]);

@@ -7,6 +7,7 @@ mod alone;
 mod backups;
 mod clocks;
 mod endings;
+mod ephemeral;
 mod handle;
 mod health;
 mod ledger;

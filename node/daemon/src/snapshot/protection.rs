@@ -175,18 +175,21 @@ impl Snapshot {
             let problem = format!("{name} is {}: {problem}", if protected { "at risk" } else { "not protected" });
             problems.push(Problem { problem, remedy: Some(remedy) });
         }
-        let notes = self.state.leftovers().map(|leftover| {
-            let (site, name) = (self.history.site(&leftover.site), self.history.container(&leftover.container));
-            let is_fenced = self.state.protected(&self.state.leader(&leftover.container)).is_some()
-                && !self.state.was_abandoned(&leftover.container);
-            let copy = if is_fenced { "a fenced copy" } else { "a second copy" };
-            Problem {
-                problem: format!("{name} was taken from {site}, which may still have {copy}"),
-                remedy: Some(format!(
-                    "that site ends it when it returns; if it is gone for good: godwit member remove {site}"
-                )),
-            }
-        });
+        // The ledger remembers a removed site's copy, but an operator can do nothing more about it.
+        let notes =
+            self.state.leftovers().filter(|leftover| self.state.member(&leftover.site).is_some()).map(|leftover| {
+                let (site, name) = (self.history.site(&leftover.site), self.history.container(&leftover.container));
+                let is_fenced = self.state.protected(&self.state.leader(&leftover.container)).is_some()
+                    && !self.state.was_abandoned(&leftover.container);
+                let copy = if is_fenced { "a fenced copy" } else { "a second copy" };
+                Problem {
+                    problem: format!("{name} was taken from {site}, which may still have {copy}"),
+                    remedy: Some(format!(
+                        "that site ends it when it returns; if it is gone for good: {}",
+                        crate::advice::remove(&self.state, &leftover.site, &site)
+                    )),
+                }
+            });
         (problems, losses.into_iter().chain(notes).collect())
     }
 }

@@ -1,6 +1,6 @@
 // The mesh's membership: validators, proposals, members and invitations.
 
-import { Checkbox, NativeSelect } from "@mantine/core";
+import { Checkbox, NativeSelect, NumberInput } from "@mantine/core";
 import { Mail, Vote } from "lucide-react";
 import { api, bodyOf, FOLLOW_LEDGER, http } from "../api/client";
 import { sortedSites, useMesh } from "../api/live";
@@ -48,11 +48,15 @@ function Invite() {
       role: fields.text("role"),
       expires_ms: fields.number("hours", HOUR_MS),
       commands: fields.text("commands") !== "",
+      uses: fields.number("uses") ?? 1,
+      ephemeral: fields.text("ephemeral") !== "",
     };
+    const times = body.uses === 1 ? "once" : plural(body.uses, "time");
     const invited = await bodyOf(http.POST("/v1/invitations", { body }));
     return (
       <Secret value={invited.command}>
-        Run this as root on the new machine. It works once, expires {fromNow(invited.expires)}, and is not shown again.
+        Run this as root on the new machine. It works {times}, expires {fromNow(invited.expires)}, and is not shown
+        again.
         {invited.needs_approval && " The admission will wait for the approval of other validators."}
       </Secret>
     );
@@ -76,6 +80,8 @@ function Invite() {
     >
       <NativeSelect name="role" label="Role" data={roles} data-autofocus />
       <NativeSelect name="hours" label="Valid for" data={lifetimes} />
+      <NumberInput name="uses" label="Number of sites" defaultValue={1} min={1} max={1000} allowDecimal={false} />
+      <Checkbox name="ephemeral" label="The new site never votes, and is removed after a silence" />
       <Checkbox name="commands" label="The new site may command your other sites" defaultChecked />
     </DialogButton>
   );
@@ -304,8 +310,9 @@ function Invitations() {
             }
             columns={[
               { title: "Id", cell: (row) => <Id id={row.invitation} /> },
-              { title: "Role", cell: (row) => row.role },
+              { title: "Role", cell: (row) => (row.ephemeral ? `ephemeral ${row.role}` : row.role) },
               { title: "State", cell: (row) => <Status tone={TONES[row.state]}>{row.state}</Status> },
+              { title: "Uses", cell: (row) => [row.sites?.length ?? 0, row.uses ?? 1].join(" of ") },
               { title: "Used by", cell: (row) => row.used_by ?? NONE },
               {
                 title: "Expires",

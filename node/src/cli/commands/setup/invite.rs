@@ -1,7 +1,7 @@
 //! `godwit invite`: issues, lists and revokes invitations of sites.
 
 use clap::Args;
-use godwit_api::view::{InvitationView, Invite, Invited};
+use godwit_api::view::{InvitationTerms, InvitationView, Invited};
 use godwit_project::client::ApiClient;
 use godwit_project::terminal::error::CliError;
 use godwit_project::terminal::input;
@@ -17,23 +17,30 @@ use reqwest::Method;
 Examples:
   godwit invite
   godwit invite --role observer --expires 24h
+  godwit invite --uses 50 --expires 90d --ephemeral
   godwit invite --list
 
-Prints the command for the new machine. The invitation is a secret, and works once.")]
+Prints the command for the new machine. The invitation is a secret, and works once unless it has --uses.")]
 pub struct InviteArgs {
     /// The new site's role: member or observer [default: member]
     #[arg(long, value_parser = input::role)]
     pub role: Option<Role>,
-    /// The invitation's lifetime, at most 168h
+    /// The invitation's lifetime, at most 7d, or 365d with several uses
     #[arg(long, default_value = "1h", value_name = "TIME", value_parser = input::span)]
     pub expires: Millis,
     /// The new site may not deploy at the operator's other sites, drain them, or operate their containers
     #[arg(long)]
     pub no_commands: bool,
+    /// The number of sites that can join with it, as from a disk image or by cloud-init; at most 1000 [default: 1]
+    #[arg(long, value_name = "N", conflicts_with_all = ["list", "revoke"])]
+    pub uses: Option<usize>,
+    /// The new site never votes, and the mesh removes it after a silence (the parameter `ephemeral_silence_ms`)
+    #[arg(long, conflicts_with_all = ["list", "revoke"])]
+    pub ephemeral: bool,
     /// List this site's invitations
     #[arg(long, conflicts_with_all = ["role", "no_commands", "revoke"])]
     pub list: bool,
-    /// Revoke an open invitation
+    /// Revoke an open invitation; the sites that have joined with it stay
     #[arg(long, value_name = "ID", conflicts_with_all = ["role", "no_commands"])]
     pub revoke: Option<String>,
 }
@@ -48,14 +55,34 @@ pub async fn invite(api: &ApiClient, args: &InviteArgs, out: Out) -> Result<(), 
         let all: Vec<InvitationView> = api.get(&["v1", "invitations"], &[]).await?;
         let row = |one: &InvitationView| {
             let (role, state) = (format!("{:?}", one.role).to_lowercase(), format!("{:?}", one.state).to_lowercase());
-            vec![short(&one.invitation), role, state, or_dash(one.used_by.clone()), moment(one.expires)]
+            let uses = or_dash(one.uses.map(|uses| format!("{}/{uses}", one.sites.len())));
+            let ephemeral = if one.ephemeral { "yes" } else { "no" }.to_owned();
+            vec![
+                short(&one.invitation),
+                role,
+                state,
+                or_dash(one.used_by.clone()),
+                moment(one.expires),
+                uses,
+                ephemeral,
+            ]
         };
-        let headings = ["ID", "ROLE", "STATE", "USED BY", "EXPIRES (UTC)"];
+        let headings = ["ID", "ROLE", "STATE", "USED BY", "EXPIRES (UTC)", "USES", "EPHEMERAL"];
         return out.show(&all, |all| table(&headings, &all.iter().map(row).collect::<Vec<_>>()));
     }
-    let invite = Invite { role: args.role, expires_ms: Some(args.expires), commands: Some(!args.no_commands) };
+    let invite = InvitationTerms {
+        role: args.role,
+        expires_ms: Some(args.expires),
+        commands: Some(!args.no_commands),
+        uses: args.uses,
+        ephemeral: args.ephemeral.then_some(true),
+    };
     let invited: Invited = api.post(&["v1", "invitations"], &invite).await?;
-    out.remark(&format!("run this as root on the new machine, before {} UTC:", moment(invited.expires)));
+    let machines = match args.uses {
+        Some(uses @ 2..) => format!("up to {uses} new machines"),
+        _ => "the new machine".to_owned(),
+    };
+    out.remark(&format!("run this as root on {machines}, before {} UTC:", moment(invited.expires)));
     out.show(&invited, |invited| format!("{}\n", invited.command))?;
     if invited.needs_approval {
         out.remark(

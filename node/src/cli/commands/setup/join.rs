@@ -5,17 +5,18 @@ use std::time::Duration;
 
 use clap::Args;
 use ed25519_dalek::SigningKey;
+use godwit_api::error::Kind;
 use godwit_config::storage::{genesis, json, operator, recoveries};
 use godwit_daemon::membership_wire::{ADMISSION_MAX, Admission, Application, Invitation, Token, Welcome, ask};
 use godwit_deadline::scaled;
-use godwit_net::invited::call;
+use godwit_net::invited::{CallError, call};
 use godwit_options::clock::now;
 use godwit_options::error::chain;
 use godwit_project::terminal::error::{ApiError, CliError};
 use godwit_project::terminal::input;
 use godwit_project::terminal::output::Out;
 use godwit_protocol::record::membership::Role;
-use godwit_protocol::{Signed, SiteId};
+use godwit_protocol::{Signed, SiteId, ephemeral};
 use libp2p::Multiaddr;
 use tokio::time::{Instant, sleep};
 
@@ -25,6 +26,9 @@ use crate::cli::proposals::pending_text;
 
 /// How long an inviter that has answered once may be out of reach.
 const AWAY_WAIT: Duration = Duration::from_secs(60);
+
+/// How long to wait for a turn at the inviter, which answers two holders of an invitation at a time.
+const TURN_WAIT: Duration = Duration::from_secs(120);
 
 /// An admission that takes longer waits for people.
 const PROMPT: Duration = Duration::from_secs(3);
@@ -107,8 +111,16 @@ async fn apply(
     let dialled: Vec<Multiaddr> = addresses.iter().filter_map(|address| address.as_str().parse().ok()).collect();
     let (bar, begun) = (out.progress("ask the inviting site"), Instant::now());
     let (mut answered, mut shown) = (None, String::new());
+    let mut tell = |text: String| {
+        if begun.elapsed() > scaled(PROMPT) && std::mem::replace(&mut shown, text.clone()) != text {
+            bar.suspend(|| out.remark(text.trim_end()));
+        }
+    };
     loop {
-        let answer = match call(secret, mesh, invitation.author, &dialled).await {
+        let called = call(secret, mesh, invitation.author, &dialled).await;
+        // An inviter closes the stream both when it is busy and when it does not know the invitation.
+        let may_be_busy = matches!(called, Ok(_) | Err(CallError::Unknown(_)));
+        let answer = match called {
             Ok(mut call) => ask(&mut call.stream, ADMISSION_MAX, application).await.map_err(|error| chain(&error)),
             Err(error) => Err(chain(&error)),
         };
@@ -117,17 +129,24 @@ async fn apply(
                 bar.finish_and_clear();
                 return Ok(*welcome);
             }
+            Ok(Admission::Refused(problem)) if problem.kind == Kind::Unavailable => {
+                answered = Some(Instant::now());
+                tell(format!("waiting: {}", problem.error));
+            }
             Ok(Admission::Refused(problem)) => return Err(ApiError::Refused(problem).into()),
             Ok(Admission::Pending(proposal)) => {
                 answered = Some(Instant::now());
-                let text = pending_text(&proposal);
-                if begun.elapsed() > scaled(PROMPT) && std::mem::replace(&mut shown, text.clone()) != text {
-                    bar.suspend(|| out.remark(text.trim_end()));
-                }
+                tell(pending_text(&proposal));
             }
             Err(_) if answered.is_some_and(|at| at.elapsed() < scaled(AWAY_WAIT)) => {}
             Err(_) if answered.is_none() && *expires < now() => {
                 return Err(refused(&"the invitation has expired", "get a new one with `godwit invite`"));
+            }
+            Err(_) if may_be_busy && answered.unwrap_or(begun).elapsed() < scaled(TURN_WAIT) => {
+                tell(
+                    "waiting: the inviting site is busy with other machines, or does not know this invitation"
+                        .to_owned(),
+                );
             }
             Err(cause) => {
                 let tried = addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
@@ -137,11 +156,13 @@ async fn apply(
                 ));
             }
         }
-        sleep(if begun.elapsed() > PROMPT { POLL * 5 } else { POLL }).await;
+        // The random part keeps machines that have booted together from asking in step.
+        let pause = if begun.elapsed() > PROMPT { POLL * 5 } else { POLL };
+        sleep(pause.mul_f64(0.5 + rand::random::<f64>())).await;
     }
 }
 
-/// Writes the mandate, the peers and the genesis.
+/// Writes the mandate, the peers, the label of an ephemeral site, and the genesis.
 fn install(files: &mut SiteFiles, invitation: &Invitation, welcome: &Welcome, obeys: bool) -> Result<(), CliError> {
     let founding = genesis::from_text(&welcome.genesis).ok().filter(|founding| founding.mesh() == invitation.mesh);
     let founding = founding.ok_or_else(|| {
@@ -163,6 +184,10 @@ fn install(files: &mut SiteFiles, invitation: &Invitation, welcome: &Welcome, ob
     let peers = files.config.net.peers.iter().map(ToString::to_string).chain(welcome.peers.iter().cloned()).collect();
     let operators = files.config.operators.iter().copied().chain(operator).map(|key| key.to_string()).collect();
     files.set(&[("peers", list(peers)), ("operators", list(operators))])?;
+    if welcome.ephemeral {
+        let labels = files.config.labels.iter().map(ToString::to_string).chain([ephemeral::LABEL.to_owned()]).collect();
+        files.set(&[("labels", list(labels))])?;
+    }
     if !files.config.genesis.exists() {
         genesis::create(&files.config.genesis, &founding)?;
     }

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use clap::Args;
-use godwit_api::view::{ContainerView, MeshView, ProposalState, ProposalView, ProposedChange, StatusView};
+use godwit_api::view::{ContainerView, MeshView, ProposalState, ProposalView, ProposedChange, SiteView, StatusView};
 use godwit_config::storage::layout::DRAINED;
 use godwit_config::{Config, DEFAULT_FILE};
 use godwit_project::client::ApiClient;
@@ -13,7 +13,7 @@ use godwit_project::terminal::input;
 use godwit_project::terminal::output::Out;
 use godwit_protocol::protection::VALIDATORS_MIN;
 use godwit_protocol::record::membership::{Change, Role};
-use godwit_protocol::{Millis, SiteId};
+use godwit_protocol::{Millis, SiteId, ephemeral};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
@@ -48,7 +48,7 @@ pub async fn leave(args: &LeaveArgs, file: Option<&Path>, out: Out) -> Result<()
     if keeps_seat && status.validators == 1 {
         let remedy = match status.members {
             1 => "stop the service, and run `godwit teardown`",
-            _ => "promote another site first: `godwit member promote SITE`",
+            _ => successor_remedy(&api).await?,
         };
         return Err(stays("it is the mesh's only validator".to_owned(), remedy));
     }
@@ -56,8 +56,8 @@ pub async fn leave(args: &LeaveArgs, file: Option<&Path>, out: Out) -> Result<()
         && status.validators as usize <= VALIDATORS_MIN
         && containers(&api).await?.iter().any(|one| one.protection.is_some())
     {
-        let remedy = "promote another site first (`godwit member promote SITE`), or end their protection";
-        return Err(stays("protected containers need validators that survive a loss".to_owned(), remedy));
+        let remedy = format!("{}, or end their protection", successor_remedy(&api).await?);
+        return Err(stays("protected containers need validators that survive a loss".to_owned(), &remedy));
     }
     if status.role.is_some() {
         let (api, mut interrupt) = (api.retrying(), Interrupt::listen()?);
@@ -82,6 +82,19 @@ pub async fn leave(args: &LeaveArgs, file: Option<&Path>, out: Out) -> Result<()
     service::stop(file.unwrap_or(Path::new(DEFAULT_FILE)), &config).await?;
     drop(std::fs::remove_file(config.data_dir.join(DRAINED)));
     out.done(&format!("this site has left the mesh {}, and has stopped", status.mesh_name))
+}
+
+/// The step that gives the mesh a validator in place of this site.
+async fn successor_remedy(api: &ApiClient) -> Result<&'static str, CliError> {
+    let sites: Vec<SiteView> = api.get(&["v1", "sites"], &[]).await?;
+    let is_promotable = |site: &SiteView| {
+        site.role == Role::Member && site.connected && site.labels.iter().all(|label| label != ephemeral::LABEL)
+    };
+    Ok(if sites.iter().any(is_promotable) {
+        "promote another site first: `godwit member promote SITE`"
+    } else {
+        "first add a site that can vote with `godwit invite`"
+    })
 }
 
 /// SIGINT and SIGTERM. They end only waits, so that no request overtakes the one that undoes it. A second signal
