@@ -21,6 +21,7 @@ mod operators;
 mod profiles;
 mod provisional;
 mod quorum_recovery;
+mod reboots;
 mod revisions;
 mod seats;
 mod standby;
@@ -134,6 +135,7 @@ impl Work {
             Message::Volume(record) => self.volume_change(author, &record.change),
             Message::Fleet(record) => self.fleet_record(author, *id, record),
             Message::User(record) => self.user_change(&record.change),
+            Message::Reboot(record) => self.reboot_change(author, &record.change),
             Message::Recover(recovery) => self.turn = Some(Turn::Recovery(recovery.clone())),
             Message::Tagged(_) => unreachable!("attributes do not nest"),
         }
@@ -179,6 +181,7 @@ impl Work {
             Message::Volume(record) => self.check_volume_change(author, &record.change),
             Message::Fleet(record) => self.check_fleet_record(author, record),
             Message::User(record) => self.check_user_change(author, &record.change),
+            Message::Reboot(record) => self.check_reboot_change(author, &record.change),
             Message::Recover(recovery) => self.check_recovery(author, recovery),
             Message::Tagged(_) => unreachable!("attributes do not nest"),
         }

@@ -28,6 +28,8 @@ pub mod mesh_time;
 pub mod neighbourhood;
 pub mod pending;
 pub mod quorum;
+#[doc(hidden)]
+pub mod reboot;
 pub mod record;
 pub mod recover;
 pub mod refusal;

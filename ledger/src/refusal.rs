@@ -361,6 +361,10 @@ pub enum Refusal {
     // Users.
     #[error("the operator's identity provider was changed meanwhile")]
     ProviderChanged,
+
+    // Reboots.
+    #[error("{0}")]
+    Reboot(&'static str),
 }
 
 /// The reason why a volume cannot be mounted or changed.

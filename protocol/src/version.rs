@@ -56,6 +56,9 @@ pub const VOUCHER_RULES: u16 = 4;
 /// The first rules with actors, the heads of logs of actions, and identity providers.
 pub const USER_RULES: u16 = 4;
 
+/// The first rules under which sites take turns to reboot.
+pub const REBOOT_RULES: u16 = 5;
+
 /// The first rules under which a resumed rollout keeps the failures of members that get no new trial.
 pub const KEPT_FAILURE_RULES: u16 = 5;
 

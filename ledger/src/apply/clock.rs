@@ -36,5 +36,6 @@ impl Work {
             recovery.into_iter().for_each(|recovery| bring_back(&mut recovery.passed));
         }
         bring_back(&mut self.state.charter_mut().seats_spent_until);
+        self.set_rounds_back();
     }
 }

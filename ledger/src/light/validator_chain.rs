@@ -75,6 +75,7 @@ pub fn after(validators: &[SiteId], message: &Message) -> Vec<SiteId> {
         | Message::Volume(_)
         | Message::Fleet(_)
         | Message::User(_)
+        | Message::Reboot(_)
         | Message::Profile(_) => validators.to_vec(),
     }
 }

@@ -47,6 +47,8 @@ pub(crate) struct Extensions {
     pub fleets: Table<godwit_protocol::FleetId, crate::fleet::Fleet>,
     /// By the operator's key.
     pub providers: Table<Hash, godwit_protocol::record::user::ProviderChoice>,
+    /// By the operator's key, or by the id of a site that has no operator.
+    pub reboots: Table<Hash, crate::reboot::Round>,
 }
 
 /// A named profile in the state.
@@ -103,6 +105,7 @@ impl Extensions {
             volumes: VolumeTables::new(),
             fleets: Table::new(),
             providers: Table::new(),
+            reboots: Table::new(),
         }
     }
 

@@ -90,6 +90,7 @@ impl State {
         }
         seal!(self => members, authors, containers, auctions, seats);
         seal!(self.extensions => containers, offers, track_records, clients, profiles, revisions, fleets, providers);
+        seal!(self.extensions => reboots);
         seal!(self.extensions.failover => protected, standings, takeovers, leftovers, successions);
         seal!(self.extensions.trust => sites, void, first_operators);
         seal!(self.extensions.volumes => kept, undeclared);
@@ -107,7 +108,7 @@ impl State {
             authors: self.authors.root(),
             containers: self.containers.root(),
             auctions: self.auctions.root(),
-            seats: self.fold_providers_into(self.fold_fleets_into(seats)),
+            seats: self.fold_reboots_into(self.fold_providers_into(self.fold_fleets_into(seats))),
             extensions: self.extensions.is_in_force().then(|| self.extension_roots()),
         }
     }

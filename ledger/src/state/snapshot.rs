@@ -62,6 +62,7 @@ enum Entry {
     UndeclaredVolumes(SiteId),
     Fleet(Box<crate::fleet::Fleet>),
     Provider(Hash, godwit_protocol::record::user::ProviderChoice),
+    Reboots(Hash, crate::reboot::Round),
 }
 
 /// The reason why bytes are not a valid snapshot.
@@ -235,6 +236,7 @@ impl State {
             .chain(self.extensions.volumes.undeclared.iter().map(|(site, ())| Entry::UndeclaredVolumes(*site)))
             .chain(self.fleets().map(|fleet| Entry::Fleet(Box::new(fleet.clone()))))
             .chain(self.extensions.providers.iter().map(|(key, choice)| Entry::Provider(*key, choice.clone())))
+            .chain(self.extensions.reboots.iter().map(|(key, round)| Entry::Reboots(*key, round.clone())))
     }
 
     fn put(&mut self, entry: Entry) {
@@ -267,6 +269,7 @@ impl State {
             Entry::UndeclaredVolumes(site) => self.extensions.volumes.undeclared.insert(site, ()),
             Entry::Fleet(fleet) => self.extensions.fleets.insert(fleet.id, *fleet),
             Entry::Provider(key, choice) => self.extensions.providers.insert(key, choice),
+            Entry::Reboots(key, round) => self.extensions.reboots.insert(key, round),
         }
     }
 

@@ -13,6 +13,8 @@ pub mod membership;
 pub mod offer;
 pub mod profile;
 pub mod quorum_recovery;
+#[doc(hidden)]
+pub mod reboot;
 pub mod receipt;
 pub mod recovery;
 pub mod register;
@@ -30,7 +32,8 @@ use serde::{Deserialize, Serialize};
 use crate::attributes::Attributes;
 use crate::id::OfferId;
 use crate::version::{
-    CONSTRAINT_RULES, FIRST_RULES, FLEET_RULES, REVISION_RULES, SEAT_RULES, TAGGED_RULES, USER_RULES, VOLUME_RULES,
+    CONSTRAINT_RULES, FIRST_RULES, FLEET_RULES, REBOOT_RULES, REVISION_RULES, SEAT_RULES, TAGGED_RULES, USER_RULES,
+    VOLUME_RULES,
 };
 use abort::{Abort, Reclaim};
 use amendment::{Amendment, MeshChange};
@@ -78,6 +81,7 @@ pub enum Message {
     Volume(Box<VolumeRecord>),
     Fleet(Box<fleet::FleetRecord>),
     User(Box<user::UserRecord>),
+    Reboot(Box<reboot::RebootRecord>),
 }
 
 impl Message {
@@ -109,6 +113,7 @@ impl Message {
             Self::Volume(record) => record.change.name(),
             Self::Fleet(record) => record.change.name(),
             Self::User(record) => record.change.name(),
+            Self::Reboot(record) => record.change.name(),
             Self::Failover(record) => record.change.name(),
             Self::Trust(record) => record.change.name(),
             Self::Revision(record) => record.change.name(),
@@ -135,6 +140,7 @@ impl Message {
             Self::Volume(_) => VOLUME_RULES,
             Self::Fleet(_) => FLEET_RULES,
             Self::User(_) => USER_RULES,
+            Self::Reboot(_) => REBOOT_RULES,
             Self::Failover(record) => record.change.since_rules(),
             Self::Trust(_) => CONSTRAINT_RULES,
             Self::Revision(_) => REVISION_RULES,
@@ -168,6 +174,7 @@ impl Message {
             Self::Volume(record) => &record.attributes,
             Self::Fleet(record) => &record.attributes,
             Self::User(record) => &record.attributes,
+            Self::Reboot(record) => &record.attributes,
             _ => Attributes::NONE,
         }
     }
@@ -186,6 +193,7 @@ impl Message {
             Self::Volume(record) => Self::Volume(Box::new(VolumeRecord { attributes, ..*record })),
             Self::Fleet(record) => Self::Fleet(Box::new(fleet::FleetRecord { attributes, ..*record })),
             Self::User(record) => Self::User(Box::new(user::UserRecord { attributes, ..*record })),
+            Self::Reboot(record) => Self::Reboot(Box::new(reboot::RebootRecord { attributes, ..*record })),
             _ if attributes.is_empty() => self,
             message => Self::Tagged(Box::new(Tagged { message, attributes })),
         }
@@ -217,6 +225,7 @@ impl Message {
             | Self::Volume(_)
             | Self::Fleet(_)
             | Self::User(_)
+            | Self::Reboot(_)
             | Self::Trust(_) => None,
         }
     }

@@ -215,6 +215,7 @@ fn all_messages() -> Vec<Message> {
         volumes(),
         fleet(),
         godwit_protocol::record::user::UserChange::Attribution(godwit_protocol::RecordId([1; 32])).into(),
+        godwit_protocol::record::reboot::RebootChange::Cancel.into(),
     ]
 }
 

@@ -19,6 +19,7 @@ use godwit_protocol::{FleetId, Hash, Message, Millis, PerMille, Signed};
 
 use super::constraints::{NEW, OLD, OTHER, constrain, declare, operator};
 use crate::fleet::Fleet;
+use crate::reboot::tests::{Host, UP, ask, reboots};
 use crate::refusal::Refusal;
 use crate::state::State;
 use crate::testing::{Mesh, bid, container, done, key, member, offer, register, site};
@@ -398,4 +399,13 @@ fn only_the_operators_clients_with_the_label_get_members_and_lose_them_with_eith
     let change = ClientChange::Unenroll { client: ClientId([2; 32]) };
     mesh.say(1, Message::Client(ClientRecord { change, attributes: Attributes::default() }));
     assert_eq!(stages(&mesh), [Stage::Leaving; 2]);
+}
+
+#[test]
+fn a_reboot_that_stops_a_replica_waits_for_the_fleets_budget() {
+    let mut mesh = filled(&Verdict::Passed, |_| ());
+    mesh.say(0, mesh.amendment(MeshChange::Upgrade { rules: 5 }, &[0, 1, 2]));
+    mesh.say(0, ask(&[0], false));
+    assert!(!reboots(&mut mesh, 0, Host { failing: Some(container(1)), ..UP }));
+    assert!(reboots(&mut mesh, 0, UP));
 }

@@ -13,6 +13,7 @@ use godwit_protocol::record::membership::Change;
 use godwit_protocol::record::offer::OfferReason;
 use godwit_protocol::record::profile::ProfileChange;
 use godwit_protocol::record::quorum_recovery::QuorumRecovery;
+use godwit_protocol::record::reboot::{RebootChange, RebootStep};
 use godwit_protocol::record::register::ActedAt;
 use godwit_protocol::record::revision::RevisionChange;
 use godwit_protocol::record::trust::{Declaration, TrustChange};
@@ -96,6 +97,7 @@ fn content(message: &Message, names: &History) -> String {
         Message::Volume(record) => volume(&record.change, names),
         Message::Fleet(record) => super::fleets::describe(record, names),
         Message::User(record) => super::actors::describe(&record.change),
+        Message::Reboot(record) => reboot(&record.change, names),
         Message::Tagged(_) => content(message.untagged(), names),
         Message::Evidence(evidence) => {
             format!("{} equivocated at height {}", names.site(&evidence.culprit()), evidence.height())
@@ -116,6 +118,20 @@ fn site_list(sites: &[SiteId], names: &History) -> String {
         return "none".to_owned();
     }
     sites.iter().map(|site| names.site(site)).collect::<Vec<_>>().join(", ")
+}
+
+fn reboot(change: &RebootChange, names: &History) -> String {
+    match change {
+        RebootChange::Ask { sites, if_needed: true, .. } => format!("{}, if needed", site_list(sites, names)),
+        RebootChange::Ask { sites, .. } => site_list(sites, names),
+        RebootChange::Cancel => "the reboots that have not begun".to_owned(),
+        RebootChange::Step(_, RebootStep::Wait(why)) => format!("waits: {why}"),
+        RebootChange::Step(_, RebootStep::Take(_)) => "takes the turn, and drains".to_owned(),
+        RebootChange::Step(_, RebootStep::Go(None)) => "reboots".to_owned(),
+        RebootChange::Step(_, RebootStep::Go(Some(losses))) => format!("reboots: {losses}"),
+        RebootChange::Step(_, RebootStep::End) => "is done".to_owned(),
+        RebootChange::Step(_, RebootStep::Fail(why)) => format!("has failed: {why}"),
+    }
 }
 
 fn volume(change: &VolumeChange, names: &History) -> String {

@@ -204,7 +204,7 @@ impl RowExporter {
 
 fn note(message: &Message) -> Option<String> {
     let has_note = match message {
-        Message::Recover(_) | Message::Volume(_) | Message::Fleet(_) => true,
+        Message::Recover(_) | Message::Volume(_) | Message::Fleet(_) | Message::Reboot(_) => true,
         Message::Amend(amendment) => matches!(
             amendment.proposal.change,
             MeshChange::Seats(_) | MeshChange::SetTimeBack | MeshChange::Reclaim { .. }
