@@ -108,11 +108,12 @@ impl Directory {
         }
     }
 
-    /// The interface of a container with named networks that runs before its `Register`, or after its `Retire`.
-    fn unregistered(&self, asker: Ipv4Addr) -> Option<Interface> {
+    /// The interface of a container that runs before its `Register`, or after its `Retire`, and whether it has named networks.
+    fn unregistered(&self, asker: Ipv4Addr) -> Option<(Interface, bool)> {
         let state = Some(self.ledger.borrow().clone()).filter(|state| state.container_at(&Address(asker)).is_none())?;
         let noted = tenants::noted_attributes(&self.unsettled.notes()).into_iter().find(|(its, _)| *its == asker)?;
-        networks::interfaces(&state, &[noted]).remove(&asker)
+        let has_named = noted.1.has::<NamedNetworks>();
+        Some((networks::interfaces(&state, &[noted]).remove(&asker)?, has_named))
     }
 }
 
@@ -123,13 +124,19 @@ impl Names for Directory {
 
     async fn resolve(&self, asker: IpAddr, name: &str) -> Vec<Ipv4Addr> {
         let Some(asker) = self.range.to_ipv4(asker).map(Address) else { return Vec::new() };
-        if self.range.admits(asker.0) && (!name.contains('.') || self.unregistered(asker.0).is_some()) {
+        if self.range.admits(asker.0)
+            && (!name.contains('.') || self.unregistered(asker.0).is_some_and(|(_, has_named)| has_named))
+        {
             let mut ledger = self.ledger.clone();
             drop(timeout(scaled(REGISTERING), ledger.wait_for(|state| state.container_at(&asker).is_some())).await);
         }
-        self.read(|state, index| match index.find(asker.0, name) {
-            Some(all) => all.iter().flat_map(|named| self.addresses(state, asker, *named)).collect(),
-            None => Vec::from_iter((name == super::notices::HOST).then(|| self.range.gateway())),
+        // A busy ledger takes longer than a resolver waits, and many programs exit if a name is unknown at their start.
+        let noted = self.unregistered(asker.0).map(|(interface, _)| interface);
+        self.read(|state, index| {
+            match index.interfaces.get(&asker.0).or(noted.as_ref()).and_then(|its| index.find(its, name)) {
+                Some(all) => all.iter().flat_map(|named| self.addresses(state, asker, *named)).collect(),
+                None => Vec::from_iter((name == super::notices::HOST).then(|| self.range.gateway())),
+            }
         })
     }
 
@@ -149,7 +156,7 @@ impl Names for Directory {
     fn forwards_for(&self, asker: IpAddr) -> bool {
         let is_open = |interface: &Interface| interface.internal.is_none();
         self.range.to_ipv4(asker).is_none_or(|asker| {
-            self.unregistered(asker).as_ref().is_none_or(is_open)
+            self.unregistered(asker).is_none_or(|(interface, _)| is_open(&interface))
                 && self.read(|_, index| index.interfaces.get(&asker).is_none_or(is_open))
         })
     }
@@ -205,8 +212,8 @@ impl Index {
     }
 
     /// The addresses on the asker's first network that has the name. `NAME.NETWORK` asks that network alone.
-    fn find(&self, asker: Ipv4Addr, name: &str) -> Option<&Vec<Named>> {
-        let Interface { scope, networks, .. } = self.interfaces.get(&asker)?;
+    fn find(&self, asker: &Interface, name: &str) -> Option<&Vec<Named>> {
+        let Interface { scope, networks, .. } = asker;
         let on = |network: &Network, name: &str| self.names.get(&(*scope, network.clone(), name.to_owned()));
         let qualified = |network: &Network| match network {
             Network::Named(_, its) => on(network, name.strip_suffix(&its.to_lowercase())?.strip_suffix('.')?),
@@ -214,5 +221,29 @@ impl Index {
         };
         let mut networks = networks.iter().map(|(network, _)| network);
         networks.clone().find_map(|network| on(network, name)).or_else(|| networks.find_map(qualified))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use godwit_ledger::testing::{Mesh, container, register};
+    use godwit_protocol::Message;
+    use godwit_protocol::attributes::Attributes;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_container_resolves_names_while_its_register_is_overdue() {
+        let (mut mesh, data) = (Mesh::founded_at(4), tempfile::tempdir().unwrap());
+        let [known, new, stranger] = [1, 2, 3].map(register);
+        mesh.say(0, Message::Register(known.clone()));
+        let unsettled = Markers(data.path().to_owned());
+        unsettled.annotate(&container(2), &tenants::note(&mesh.state, new.address, &Attributes::default())).unwrap();
+        let (range, (_blocks, ledger)) =
+            (Range::of(&mesh.state.mesh(), [10, 77, 0, 0].into(), 16), watch::channel(mesh.state));
+        let directory =
+            Directory { range, ledger, unsettled, balancing: Arc::default(), index: RegistryIndex::default() };
+        assert_eq!(directory.resolve(new.address.0.into(), known.name.as_str()).await, [known.address.0]);
+        assert!(directory.resolve(stranger.address.0.into(), known.name.as_str()).await.is_empty());
     }
 }

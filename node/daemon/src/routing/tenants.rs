@@ -79,10 +79,9 @@ impl Tenants {
     }
 }
 
-/// The note for a container's marker file: its address and zone, and in a second line its attributes if it names networks.
+/// The note for a container's marker file: its address and zone, and in a second line its attributes.
 pub(crate) fn note(state: &State, address: Address, attributes: &Attributes) -> String {
-    let first = format!("{address} {}", zone(state, attributes));
-    if attributes.has::<NamedNetworks>() { format!("{first}\n{}", serde_json::json!(attributes)) } else { first }
+    format!("{address} {}\n{}", zone(state, attributes), serde_json::json!(attributes))
 }
 
 pub(super) fn parse_note(note: &str) -> Option<(Ipv4Addr, Zone)> {
@@ -90,7 +89,7 @@ pub(super) fn parse_note(note: &str) -> Option<(Ipv4Addr, Zone)> {
     Some((address.parse().ok()?, Zone::parse(zone)?))
 }
 
-/// The address and attributes of each noted container that names networks.
+/// The address and attributes of each noted container.
 pub(super) fn noted_attributes(notes: &[String]) -> Vec<(Ipv4Addr, Attributes)> {
     let read = |note: &String| Some((parse_note(note)?.0, serde_json::from_str(note.lines().nth(1)?).ok()?));
     notes.iter().filter_map(read).collect()
@@ -108,7 +107,9 @@ fn tenancy(state: &State, notes: &[String]) -> Tenancy {
         zones.retain(|_, zone| zone.is_tenant());
     }
     let clients = state.clients().map(|(_, client)| client.address.0).filter(|address| !zones.contains_key(address));
-    let interfaces = networks::interfaces(state, &noted_attributes(notes));
+    let mut noted = noted_attributes(notes);
+    noted.retain(|(_, attributes)| attributes.has::<NamedNetworks>());
+    let interfaces = networks::interfaces(state, &noted);
     let networks = networks::separated(&interfaces);
     let internal = interfaces.into_iter().filter_map(|(address, its)| Some((address, its.internal?))).collect();
     Tenancy { clients: clients.collect(), zones, networks, internal }
