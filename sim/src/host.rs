@@ -203,7 +203,8 @@ impl Host {
         self.life += 1;
         let nonce = u64::from(self.life) << 32;
         let failover = Failover::new(self.key.clone(), self.clocks(now), nonce, state, self.protection.stored())
-            .with_verdicts(self.protection.verdicts.values().cloned());
+            .with_verdicts(self.protection.verdicts.values().cloned())
+            .with_exemptions(self.protection.exemptions.clone());
         self.process = Some(Process { brain: site, replica, failover, author, timers: BTreeSet::new() });
         Ok(())
     }

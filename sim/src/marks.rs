@@ -59,6 +59,8 @@ marks! {
     CheckpointInOffer = "checkpoint-in-offer",
     /// An owner has no lease.
     FenceClosed = "fence-closed",
+    /// A protected container without a checkpoint runs on while its site has no lease.
+    UnfencedWithoutLease = "unfenced-without-lease",
     /// A site refutes a suspicion.
     SuspicionRefuted = "suspicion-refuted",
 

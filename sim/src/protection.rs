@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use godwit_ledger::failover::{Now, Stored};
+use godwit_ledger::failover::{Exemptions, Now, Stored};
 use godwit_protocol::protection::Checkpoint;
 use godwit_protocol::record::failover::FailoverChange;
 use godwit_protocol::{ContainerId, Millis, OfferId, RecordId, Signed, Time};
@@ -24,6 +24,8 @@ pub struct HostProtection {
     pub takes_over_late: Option<Time>,
     /// The takeovers that it has carried out.
     pub activated: BTreeMap<ContainerId, RecordId>,
+    /// The containers that need no fence, as its disk has them.
+    pub(crate) exemptions: Exemptions,
     /// The true time of each copy's state.
     pub(crate) taken: BTreeMap<ContainerId, Time>,
     /// Its last `PassOn` or `Recovered` record of each container.

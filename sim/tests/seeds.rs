@@ -180,6 +180,7 @@ fn only_the_owner_of_a_protected_container_is_reachable_whatever_goes_wrong() {
         Mark::MemoryLost,
         Mark::CheckpointInOffer,
         Mark::FenceClosed,
+        Mark::UnfencedWithoutLease,
         Mark::SuspicionRefuted,
     ];
     for mark in faults {

@@ -8,6 +8,7 @@
 
 mod attempts;
 mod claims;
+mod exemptions;
 mod grantor;
 mod lease;
 mod owner;
@@ -27,6 +28,7 @@ use godwit_protocol::{ContainerId, Epoch, Millis, RecordId, Signable, Signed, Si
 use crate::block::Height;
 use crate::state::State;
 use claims::Claims;
+pub use exemptions::Exemptions;
 use grantor::Grantor;
 use lease::Lessee;
 use owner::Owner;
@@ -167,7 +169,7 @@ pub enum Effect {
     Fence(ContainerId, Epoch, Lease),
     /// Pause a container if its fence has closed.
     Suspend(ContainerId),
-    /// Take a checkpoint, sign it, and send it to the standby.
+    /// Take a checkpoint, sign it, and send it to the standby. See [`Failover::exempt`] for a container's first.
     Copy(CopyOrder),
     /// Bring up a container after the `abandon` or the takeover of rules 2 with this record, and note that on disk.
     Activate(ContainerId, RecordId),
@@ -260,7 +262,10 @@ impl Failover {
                         self.claims.heard(&step, from, request.duration);
                         self.grantor.grant(&mut step, from, request);
                     }
-                    FailoverMessage::Grant(grant) => self.lessee.granted(&mut step, grant),
+                    FailoverMessage::Grant(grant) => {
+                        self.lessee.granted(&mut step, grant);
+                        self.owner.withhold_fences(&mut step);
+                    }
                     FailoverMessage::ApprovalRequest(_) | FailoverMessage::Approval(_) if self.is_reexecuting => {}
                     FailoverMessage::ApprovalRequest(wanted) => self.grantor.approve(&mut step, from, wanted),
                     FailoverMessage::Approval(approval) => {
@@ -317,7 +322,7 @@ impl Failover {
         effects
     }
 
-    /// The lease in the fence of a local container, also one that has run out.
+    /// The lease in the fence of a local container, also one that has run out. An exempt container has it without a fence.
     #[must_use]
     pub fn lease(&self, container: &ContainerId) -> Option<Lease> {
         self.owner.lease(container)

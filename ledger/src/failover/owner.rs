@@ -1,6 +1,7 @@
 //! An owner's part: keeps a standby for each protected container, and has the container copied to it.
 //!
-//! Invariant: a container is copied only once it has a fence, because its copy allows a takeover.
+//! Invariant: a container is copied only once it has a fence, because its copy allows a takeover. An exempt one gets its fence between
+//! the transfer and the signature.
 
 use std::collections::BTreeMap;
 
@@ -10,6 +11,7 @@ use godwit_protocol::record::failover::FailoverChange;
 use godwit_protocol::{ContainerId, Epoch, Millis, Time};
 
 use super::attempts::{Attempts, FIRST_WAIT};
+use super::exemptions::{self, Exemptions};
 use super::recovery::Recoveries;
 use super::{Copied, CopyOrder, Effect, Lease, StandbyDoubt, Step};
 use crate::block::Height;
@@ -33,6 +35,7 @@ pub(super) const SOON: Millis = Millis(500);
 pub(super) struct Owner {
     owned: BTreeMap<ContainerId, Owned>,
     pub doubts: BTreeMap<ContainerId, StandbyDoubt>,
+    pub exemptions: Exemptions,
 }
 
 #[derive(Debug, Default)]
@@ -80,6 +83,18 @@ impl Owner {
         }
     }
 
+    /// Takes the fences of exempt containers out of a step's effects, and only notes their leases.
+    pub fn withhold_fences(&mut self, step: &mut Step<'_>) {
+        for effect in std::mem::take(&mut step.effects) {
+            match effect {
+                Effect::Fence(id, epoch, lease) if exemptions::covers(&self.exemptions, step.state, &id) => {
+                    self.fenced(id, epoch, lease)
+                }
+                effect => step.effects.push(effect),
+            }
+        }
+    }
+
     pub fn copied(&mut self, now: Time, container: ContainerId, result: Copied) {
         let Some(owned) = self.owned.get_mut(&container) else { return };
         let Some(term) = owned.copying.take() else { return };
@@ -105,6 +120,10 @@ impl Owner {
     /// Orders one more checkpoint of each container that has a lease. With `closes_fences` it lacks nothing that a client saw.
     pub fn order_last_copies(&mut self, step: &mut Step<'_>, closes_fences: bool) {
         for (id, owned) in &mut self.owned {
+            // Without a lease an exemption cannot end, so the container runs on as an unprotected one does.
+            if exemptions::covers(&self.exemptions, step.state, id) {
+                owned.lease = None;
+            }
             let Some(lease) = owned.lease.filter(|lease| step.now.uptime < lease.until.uptime) else { continue };
             let ended = Lease { until: step.now, ..lease };
             owned.last_copy = if closes_fences { LastCopy::AwaitsFence(ended) } else { LastCopy::Due };
@@ -120,6 +139,7 @@ impl Owner {
         let (state, me) = (step.state, step.me);
         let is_ours =
             |id: &ContainerId, epoch| state.container(id).is_some_and(|its| (its.owner, its.epoch) == (me, epoch));
+        exemptions::review(&mut self.exemptions, state);
         self.owned.retain(|id, owned| is_ours(id, owned.epoch) && state.protected(id).is_some());
         for (id, container, protected) in state.protected_of(&me) {
             let owned = self.owned.entry(id).or_insert_with(|| Owned { epoch: container.epoch, ..Owned::default() });

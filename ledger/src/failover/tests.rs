@@ -1,5 +1,6 @@
 //! Four validators' state machines on one ledger, whose links a test cuts. Site 0 owns a container, and site 1 is its standby.
 
+mod exemptions;
 mod quorum;
 
 use std::collections::{BTreeSet, VecDeque};

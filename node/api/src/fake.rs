@@ -194,6 +194,7 @@ pub fn containers() -> Vec<ContainerView> {
         in_doubt_at: None,
         schedule: None,
         asleep: false,
+        paused: false,
         sleep_after_ms: None,
         ports: Vec::new(),
         home: None,

@@ -42,6 +42,21 @@ pub(super) async fn on_thread<T: Send + 'static>(
     tokio::task::spawn_blocking(work).await?
 }
 
+/// Lowers the CPU and disk priority of this thread and its future children for good, so that votes and leases go first.
+pub fn lower_priority() {
+    // On Linux each thread has its own nice value, from which its disk priority follows.
+    let _ = rustix::process::nice(10);
+}
+
+/// Runs bulk work on a new thread with a [lower priority](lower_priority), and waits for it.
+pub fn in_background<T: Send>(work: impl FnOnce() -> T + Send) -> T {
+    let lowered = || {
+        lower_priority();
+        work()
+    };
+    thread::scope(|scope| scope.spawn(lowered).join()).unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+}
+
 /// Runs blocking work for all items at once, and waits for all. A single item needs no thread.
 pub(super) fn side_by_side<I: Send, T: Send>(
     items: Vec<I>,

@@ -35,7 +35,8 @@
 
 #[doc(hidden)]
 pub mod admission;
-mod blocking;
+#[doc(hidden)]
+pub mod blocking;
 mod compat;
 pub mod config;
 pub mod containers;

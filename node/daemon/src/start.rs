@@ -168,6 +168,7 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
     let (server, states) = (chunks::Server::start(&context.net), States::default());
     let subscriptions = Subscriptions::start(&context.net, &states);
     let failures = Failures::start(&context.config.data_dir, me, site_config.stale);
+    let exemptions = super::failover::stored_exemptions(&context.config.data_dir);
     let site = site_machine(&context, site_config, node.as_ref(), *measured.borrow())
         .with_machine(traits, context.config.one_way_moves);
     super::identity::keep_address_book(&context);
@@ -184,7 +185,7 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
     let (calls, (remote, executions)) = (Calls::new(), Remote::serve(Arc::clone(&context)));
     let stays_stopped = lifecycle::stays_stopped(calls.lifecycle());
     let (failover, machine) =
-        FailoverHost::start(Arc::clone(&context), calls.failover(), tasks.image_transfers(), stays_stopped);
+        FailoverHost::start(Arc::clone(&context), calls.failover(), tasks.image_transfers(), stays_stopped, exemptions);
     let protector = Arc::clone(&failover.protector);
     let lifecycle =
         Lifecycle::new(Arc::clone(&context), calls.lifecycle(), Arc::clone(&protector), Arc::clone(&remote));

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use godwit_ledger::failover::{Copied, CopyOrder, Effect, Input, yields_after_reboot};
+use godwit_ledger::failover::{Copied, CopyOrder, Effect, Exemptions, Input, yields_after_reboot};
 use godwit_protocol::container::Kind;
 use godwit_protocol::handoff::direct::DirectMessage;
 use godwit_protocol::handoff::{Action, Task};
@@ -78,8 +78,17 @@ impl World {
                 Effect::Append(change) => self.append(at, change.into(), queue)?,
                 // The kernel takes deadlines, so a late fence is never open for longer.
                 Effect::Fence(container, epoch, lease) => {
+                    if self.hosts[at].protection.exemptions.get(&container) == Some(&epoch) {
+                        return Err(Violation(format!("site {at} fences {container:?} before its first checkpoint")));
+                    }
                     self.hosts[at].protection.fences.insert(container, Some(lease.until));
                     queue.push_back(Step::Failover(Input::Fenced(container, epoch, lease)));
+                }
+                Effect::Suspend(container)
+                    if self.hosts[at].protection.exemptions.contains_key(&container)
+                        && !self.hosts[at].protection.fences.contains_key(&container) =>
+                {
+                    self.mark(Mark::UnfencedWithoutLease)
                 }
                 Effect::Suspend(container) if self.hosts[at].protection.passes(&container, now) => {}
                 Effect::Suspend(_) => self.mark(Mark::FenceClosed),
@@ -185,12 +194,43 @@ impl World {
         let Some(to) = self.place(&order.standby).filter(takes) else {
             return self.failover(at, Input::Copied(order.container, Copied::StandbyFailed));
         };
+        if !self.fence_to_sign(at, order.container)? {
+            return self.failover(at, Input::Copied(order.container, Copied::Failed));
+        }
         let signed = Signed::sign(&self.mesh, &self.hosts[at].key, checkpoint).expect("small").into_signed();
         self.hosts[to].protection.copies.insert(order.container, (signed.clone(), count));
         self.hosts[to].protection.taken.insert(order.container, taken);
         self.report_protection();
         self.failover(to, Input::Stored(signed))?;
         self.failover(at, Input::Copied(order.container, Copied::Stored))
+    }
+
+    /// Ends a container's exemption and fences it. The process may die after each step. Returns whether it may sign a checkpoint.
+    fn fence_to_sign(&mut self, at: usize, container: ContainerId) -> Result<bool, Violation> {
+        let (now, host) = (self.hosts[at].clocks(self.now), &mut self.hosts[at]);
+        let Some(process) = host.process.as_mut() else { return Ok(false) };
+        let store = |remaining: &Exemptions| {
+            (!host.is_full).then(|| host.protection.exemptions.clone_from(remaining)).ok_or(())
+        };
+        let ended = process.failover.end_exemption(now, process.replica.state(), container, store);
+        let Ok(Some(Effect::Fence(_, _, lease))) = ended else {
+            return Ok(host.protection.fences.contains_key(&container));
+        };
+        if self.dies(at, false)? {
+            return Ok(false);
+        }
+        self.hosts[at].protection.fences.insert(container, Some(lease.until));
+        Ok(!self.dies(at, false)?)
+    }
+
+    /// Lets a container that is about to be protected run without a fence.
+    fn exempt(&mut self, at: usize, container: ContainerId) {
+        let host = &mut self.hosts[at];
+        if let Some(process) = host.process.as_mut().filter(|_| !host.protection.fences.contains_key(&container))
+            && let Some(exemptions) = process.failover.exempt(process.replica.state(), &container)
+        {
+            host.protection.exemptions.clone_from(exemptions);
+        }
     }
 
     /// Whether a resume still waits for its lease.
@@ -214,7 +254,8 @@ impl World {
             let Some(known) = state.container(id).filter(|known| known.owner == host.id && known.open.is_none()) else {
                 continue;
             };
-            let has_lease = process.failover.lease(id).is_some() && host.protection.passes(id, now);
+            let may_start = process.failover.is_exempt(state, id)
+                || process.failover.lease(id).is_some() && host.protection.passes(id, now);
             if state.protected(id).is_none() {
                 let is_stateful = known.register.profile.kind == Kind::Stateful;
                 unprotected.push((*id, if is_stateful { Recovery::Resume } else { Recovery::Restart }));
@@ -222,7 +263,7 @@ impl World {
                 continue;
             } else if yields_after_reboot(state, id) {
                 rebooted.push(*id);
-            } else if has_lease {
+            } else if may_start {
                 exited.push(*id);
             }
         }
@@ -235,6 +276,7 @@ impl World {
             self.checker.lost(&container);
         }
         for (container, recovery) in unprotected {
+            self.exempt(at, container);
             let protection = Some(Protection { recovery, every: Millis(5_000) });
             self.write(at, FailoverChange::Protect { container, protection }.into())?;
         }

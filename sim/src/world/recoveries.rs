@@ -99,6 +99,9 @@ impl World {
         let (host, container) = (&mut self.hosts[at], task.container);
         let state = self.witness.state_at(host.disk.height);
         host.protection.spared.remove(&task.offer);
+        if task.action == Action::Thaw && state.recovery(&container).is_some() {
+            host.protection.fences.entry(container).or_default();
+        }
         if matches!(task.action, Action::Prepare { .. }) && state.protected(&container).is_some() {
             host.protection.fences.insert(container, None);
         } else if state.keeps_own_copy(&host.id, &container) {

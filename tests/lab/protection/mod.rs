@@ -1,5 +1,6 @@
 //! A container that `ps` calls protected comes back, from the newest state that any site holds.
 
+mod first_copies;
 mod leases;
 mod reboots;
 mod recovery;

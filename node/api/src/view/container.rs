@@ -184,6 +184,9 @@ pub struct ContainerView {
     /// Whether it sleeps. Its state is then `running`, since it answers its clients.
     #[serde(default)]
     pub asleep: bool,
+    /// Whether it is protected, and is cut off and paused because its site has no lease. Its state stays `running` or `moving`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub paused: bool,
     /// The time without a packet after which it sleeps; 0 for never.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sleep_after_ms: Option<godwit_options::SleepAfter>,

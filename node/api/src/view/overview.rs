@@ -229,6 +229,9 @@ pub struct OverviewContainer {
     /// Whether it sleeps.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub asleep: bool,
+    /// Whether it is cut off and paused, because its site has no lease.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub paused: bool,
     /// Whether another operator's site registered the container.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub foreign: bool,

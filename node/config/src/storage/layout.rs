@@ -69,6 +69,9 @@ pub const REMOVALS: &str = "removals";
 /// The protection of each new container for which the ledger may not have it yet.
 pub const OWED_PROTECTION: &str = "owed-protection";
 
+/// The protected containers that run without a fence, because no checkpoint of them was signed yet.
+pub const UNFENCED: &str = "unfenced.json";
+
 /// One store for each container of which this site is the standby.
 pub const STANDBY: &str = "standby";
 

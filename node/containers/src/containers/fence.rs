@@ -77,7 +77,9 @@ impl Fences {
         let note = self.marker(container).with_extension(HELD);
         let Some(namespace) = self.shared_namespace(container)? else { return Ok(()) };
         if is_held {
-            fs::write(&note, "").map_err(ErrorKind::io("write", &note))?;
+            fs::create_dir_all(&self.directory)
+                .and_then(|()| fs::write(&note, ""))
+                .map_err(ErrorKind::io("write", &note))?;
             namespace.hold_loopback(true).await?;
         } else if note.exists() {
             namespace.hold_loopback(false).await?;

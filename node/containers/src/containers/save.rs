@@ -34,7 +34,7 @@ use super::kept_volumes::kept_name;
 use super::needs::NeedsBook;
 use super::sleep::{Sleep, SleepCheckpoint};
 use super::{Config, Containers, config_files};
-use crate::blocking::{on_thread, side_by_side};
+use crate::blocking::{in_background, on_thread, side_by_side};
 use crate::disk::write_json;
 use crate::engine::{Container, Engine};
 use crate::exec::Pauses;
@@ -332,7 +332,12 @@ impl<E: Engine> SaveJob<E> {
             let taken = now();
             return saver.round_of_files(Moment::Stopped).map(|_| (taken, Duration::ZERO, Vec::new()));
         }
-        saver.catch_up(with_memory)?;
+        // A session's first round reads the whole container. The freeze keeps the usual priority.
+        if saver.sender.sent() == 0 {
+            in_background(|| saver.catch_up(with_memory))?;
+        } else {
+            saver.catch_up(with_memory)?;
+        }
         let (Some(hooks), (answer, released)) = (memory, oneshot::channel()) else { return self.capture_files(saver) };
         drop(hooks.send(answer));
         self.capture_all(saver, &released.blocking_recv().map_err(|_| ErrorKind::NotRunning)??)

@@ -12,6 +12,7 @@ use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::view::{BackupStore, BackupView, CreateBackup, CreatedBackup, Deploy};
 use godwit_config::storage::layout::HANDOFFS;
 use godwit_containers::ErrorKind;
+use godwit_containers::blocking::in_background;
 use godwit_containers::migration::saved::export::local_session;
 use godwit_containers::migration::saved::{Saved, Saver, Unpacked};
 use godwit_containers::traits::{ImageOps, ProtectionOps};
@@ -123,10 +124,12 @@ impl Backups {
             // This also spares the container a freeze while the store does not answer.
             restic.run(&["unlock"]).await?;
         }
+        let is_first = self.book.lock().records.get(&container).is_none_or(|record| record.last.is_none());
+        let _turn = OptionFuture::from(is_first.then(|| self.protector.first_copies.turn())).await;
         let (pack, files) = (scratch.0.join("checkpoint"), scratch.0.join("files"));
         let (saved, state) = self.capture(container, pack.clone(), with_memory).await?;
         let to = files.clone();
-        let (manifest, memory, notes) = blocking(move || export(&pack, &to, &state)).await?;
+        let (manifest, memory, notes) = blocking(move || in_background(|| export(&pack, &to, &state))).await?;
         for image in manifest.containers.iter().map(|one| one.image).collect::<BTreeSet<_>>() {
             let directory = files.join(IMAGES).join(image.to_string());
             fs::create_dir_all(&directory).map_err(local)?;

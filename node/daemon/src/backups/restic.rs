@@ -250,6 +250,7 @@ async fn spawn(mut command: Command, hostname: String) -> io::Result<(Child, one
     let ((started, child), (parent, ended)) = (oneshot::channel(), oneshot::channel());
     let tokio = tokio::runtime::Handle::current();
     std::thread::Builder::new().name("restic".to_owned()).spawn(move || {
+        godwit_containers::blocking::lower_priority();
         // A site without the privilege keeps the machine's name.
         let _ = unshare(CloneFlags::CLONE_NEWUTS).and_then(|()| sethostname(hostname));
         drop(started.send(tokio.block_on(async { command.spawn() })));

@@ -65,6 +65,8 @@ pub(super) struct Session {
     /// [`trials_begun`] when the session began. An update may replace the processes and directories that it tracks.
     trials: u64,
     _bridge: AbortOnDropHandle<()>,
+    /// Cancelled when another task ends the session.
+    interrupted: CancellationToken,
     sequence: u64,
     /// The bytes sent in this session. `failures` counts the failed checkpoints since the last complete one.
     sent: u64,
@@ -197,13 +199,13 @@ impl Protector {
         let key = |order: &CopyOrder| (order.epoch, order.standby, order.term, order.recovery);
         let tracks = self.context.allows(&order.container, Request::TrackPages);
         let members = self.members(&order.container);
-        // A copy allows a takeover, so it waits until a new member has its fence.
-        if !members[1..].iter().all(|follower| self.leases.borrow().contains_key(follower)) {
-            return Ok((Copied::Failed, None));
-        }
         let terms = (key(&order), tracks, &members, trials);
         if slot.as_ref().is_some_and(|its| (key(&its.order), its.tracks, &its.members, its.trials) != terms) {
             close(slot).await;
+        }
+        let mut _turn = None;
+        if slot.is_none() && self.is_first_copy(order, &members) {
+            _turn = interrupted.run_until_cancelled(self.first_copies.turn()).await;
         }
         let session = match slot {
             Some(session) => session,
@@ -222,7 +224,7 @@ impl Protector {
             Ok(saved) => {
                 let content = if with_memory { Content::Memory } else { Content::Files };
                 session.failures = 0;
-                return self.commit(session, order, content, Some(saved)).await.map(|()| (Copied::Stored, None));
+                return self.commit(session, order, content, Some(saved), None).await;
             }
             Err(error) if is_stream_error(&error) => return Err(io::Error::other(error.cause.to_string())),
             Err(error) => error,
@@ -236,6 +238,13 @@ impl Protector {
                     Ok((Copied::Failed, None))
                 }
             }
+            // The engine has failed to end an earlier checkpoint's pause, and no renewal of a fence will.
+            ErrorKind::NoLease if self.is_exempt(order.container).await => {
+                for member in members {
+                    drop(self.context.runtime.unfence(member, true).await);
+                }
+                Ok((Copied::Failed, None))
+            }
             // A handoff's freeze or an expired lease prevented the dump. Neither counts towards `FAILURES_MAX`.
             ErrorKind::Frozen | ErrorKind::NoLease => Ok((Copied::Failed, None)),
             ErrorKind::StillRunning => {
@@ -244,9 +253,7 @@ impl Protector {
             // An engine that does not answer does not count towards `FAILURES_MAX`.
             ref cause if is_engine_silent(cause) => Ok((Copied::Failed, fault)),
             _ if with_memory && session.failures + 1 >= FAILURES_MAX => match save(false).await {
-                Ok(saved) => {
-                    self.commit(session, order, Content::Files, Some(saved)).await.map(|()| (Copied::Stored, fault))
-                }
+                Ok(saved) => self.commit(session, order, Content::Files, Some(saved), fault).await,
                 Err(error) if is_stream_error(&error) => Err(io::Error::other(chain(&error))),
                 Err(_) => Ok((Copied::Failed, fault)),
             },
@@ -255,6 +262,12 @@ impl Protector {
                 Ok((Copied::Failed, fault))
             }
         }
+    }
+
+    /// Whether an order's standby has no confirmed copy yet. Rules 2 confirms none, and there only the missing fence shows that.
+    fn is_first_copy(&self, order: CopyOrder, members: &[ContainerId]) -> bool {
+        let holder = self.context.ledger.borrow().protector(&order.container);
+        holder.is_none_or(|(site, _)| site != order.standby) || !self.is_fenced(order, members)
     }
 
     /// Whether all these containers have exited, and this site will start none of them.
@@ -277,14 +290,11 @@ impl Protector {
         dir: PathBuf,
     ) -> io::Result<(Copied, Option<String>)> {
         if !self.context.ledger.borrow().records_recoveries() {
-            return self.commit(session, order, Content::Stopped, None).await.map(|()| (Copied::Stored, None));
+            return self.commit(session, order, Content::Stopped, None, None).await;
         }
         let error = match self.context.runtime.save_stopped(order.container, session.saver.clone(), dir).await {
             Ok(files) => {
-                return self
-                    .commit(session, order, Content::Stopped, Some(files))
-                    .await
-                    .map(|()| (Copied::Stored, None));
+                return self.commit(session, order, Content::Stopped, Some(files), None).await;
             }
             Err(error) if is_stream_error(&error) => return Err(io::Error::other(chain(&error))),
             Err(error) if matches!(error.cause, ErrorKind::StillRunning) => return Ok((Copied::Failed, None)),
@@ -301,7 +311,10 @@ impl Protector {
             None => Ok((Copied::Failed, fault)),
             Some(_) if is_engine_silent(&error.cause) => Ok((Copied::Failed, fault)),
             // Replace the running container's checkpoint with an empty `Stopped` one, so that a takeover does not run it again.
-            Some(_) => self.commit(session, order, Content::Stopped, None).await.map(|()| (Copied::Failed, fault)),
+            Some(_) => self
+                .commit(session, order, Content::Stopped, None, fault)
+                .await
+                .map(|(_, fault)| (Copied::Failed, fault)),
         }
     }
 
@@ -328,22 +341,44 @@ impl Protector {
             answer = Some(next).filter(|next| *next == READY || *next > answer).ok_or(io::ErrorKind::InvalidData)?;
         }
         let sequence = stream.read_u64().await?;
-        let (socket, _bridge) = bridge(stream, interrupted)?;
+        let (socket, _bridge) = bridge(stream, interrupted.clone())?;
         socket.set_read_timeout(Some(scaled(SILENCE))).and(socket.set_write_timeout(Some(scaled(SILENCE))))?;
         let sender = godwit_pack::Sender::new(Box::new(socket.try_clone()?), Some(Box::new(socket)))?;
         let saver = Saver::new(sender).with_followers(&members[1..]);
         let saver = if tracks { saver } else { saver.without_tracking() };
-        Ok(Session { order, members, tracks, saver, trials, _bridge, sequence, sent: 0, failures: 0, taken: None })
+        Ok(Session {
+            order,
+            members,
+            tracks,
+            saver,
+            trials,
+            _bridge,
+            interrupted,
+            sequence,
+            sent: 0,
+            failures: 0,
+            taken: None,
+        })
     }
 
+    /// Signs a checkpoint once all members are fenced, and completes it. `fault` says what the checkpoint lacks.
     async fn commit(
         &self,
         session: &mut Session,
         order: CopyOrder,
         content: Content,
         saved: Option<Saved>,
-    ) -> io::Result<()> {
-        if self.trials_for(order) != Some(session.trials) {
+        fault: Option<String>,
+    ) -> io::Result<(Copied, Option<String>)> {
+        if self.trials_for(order) == Some(session.trials) && !self.is_fenced(order, &session.members) {
+            let saver = session.saver.clone();
+            spawn_blocking(move || saver.state().sender.flush()).await??;
+            let fenced = session.interrupted.run_until_cancelled(self.await_fence(order, &session.members)).await;
+            if let Err(why) = fenced.ok_or(io::ErrorKind::Interrupted)? {
+                return Ok((Copied::Failed, Some(why)));
+            }
+        }
+        if self.trials_for(order) != Some(session.trials) || !self.is_fenced(order, &session.members) {
             return Err(io::ErrorKind::Interrupted.into());
         }
         let CopyOrder { container, epoch, term, lease_membership, .. } = order;
@@ -372,6 +407,6 @@ impl Protector {
         debug!(%container, sequence, ?content, bytes, frozen_us = frozen.as_micros(), "standby.stored");
         self.context.metrics.checkpoint_bytes.inc_by(bytes);
         self.context.metrics.checkpoint_frozen_ms.inc_by(frozen.as_millis().try_into().unwrap_or(0));
-        Ok(())
+        Ok((Copied::Stored, fault))
     }
 }

@@ -42,6 +42,7 @@ impl FailoverHost {
     /// nothing to await.
     pub(crate) fn begin_farewell(&self, core: &mut LoopCore, is_for_good: bool) -> Option<Farewell> {
         core.enqueue_failover(if is_for_good { Input::Stopping } else { Input::Restarting(RESTART_LEASE) });
+        self.protector.first_copies.admit_all();
         let has_leases = !self.protector.leases.borrow().is_empty();
         has_leases.then(|| Farewell { began: Instant::now(), is_for_good })
     }

@@ -32,6 +32,7 @@ struct Guard {
     taken: Vec<ContainerId>,
     /// Whether a recovery may still need the copy that this site has run.
     keeps_copy: bool,
+    is_recovering: bool,
 }
 
 impl std::fmt::Debug for Guard {
@@ -44,7 +45,9 @@ impl FailoverHost {
     pub(crate) fn guard_of(&mut self, core: &LoopCore, task: &Task) -> Arc<dyn handoff::Guard> {
         let (state, container) = (core.ledger.state(), task.container);
         let (is_protected, members) = (state.protected(&container).is_some(), state.group_members(&container));
-        if is_protected && matches!(task.action, Action::Prepare { .. }) {
+        let is_recovering = state.recovery(&container).is_some();
+        if is_protected && matches!(task.action, Action::Prepare { .. }) || is_recovering && task.action == Action::Thaw
+        {
             self.fenced.extend(&members);
         }
         Arc::new(Guard {
@@ -53,6 +56,7 @@ impl FailoverHost {
             taken: members.iter().copied().filter(|member| state.has_leftover(core.context.me, *member)).collect(),
             members,
             keeps_copy: state.keeps_own_copy(&core.context.me, &container),
+            is_recovering,
         })
     }
 }
@@ -71,6 +75,12 @@ impl Guard {
     async fn permit(&self, task: &Task) -> Result<Permit, Error> {
         let (protector, container) = (&self.protector, task.container);
         let mut permit = Permit { is_granted: true, _lock: None };
+        // A source that was exempt at its freeze has no fence, and in a recovery the handoff's target may take the container back.
+        if self.is_recovering && task.action == Action::Thaw {
+            for member in self.members.iter().filter(|member| protector.fence_deadline(member).is_none()) {
+                protector.context.runtime.fence(*member, Deadline::default()).await?;
+            }
+        }
         match task.action {
             Action::Prepare { .. } if self.is_protected => {
                 for member in &self.members {
@@ -117,9 +127,10 @@ impl Protector {
         isolation: Option<&Tenants>,
     ) -> Result<Vec<Arc<()>>, Error> {
         let steps = cause.steps();
-        let starts: Result<_, Error> =
+        let starts: Result<Vec<_>, Error> =
             members.iter().filter(|_| steps.checks_disk).map(|id| self.context.disk.begin_start(*id)).collect();
-        let starts = starts?;
+        let mut starts = starts?;
+        starts.push(self.begin_start(members));
         if let Some(isolation) = isolation {
             isolation.enforce().await?;
         }
@@ -131,10 +142,12 @@ impl Protector {
         Ok(starts)
     }
 
-    /// Returns once a container may be started: at once unless it is protected.
+    /// Returns once a container may be started: at once unless it needs a fence.
     async fn lease_for_start(&self, container: ContainerId) -> Result<(), Error> {
-        let leased = tokio::time::timeout(scaled(STARTING), self.await_lease(container, "start")).await;
-        leased.unwrap_or_else(|_| Err(no_lease(container, "start")))?;
+        if !self.is_exempt(container).await {
+            let leased = tokio::time::timeout(scaled(STARTING), self.await_lease(container, "start")).await;
+            leased.unwrap_or_else(|_| Err(no_lease(container, "start")))?;
+        }
         // This site may have passed the container on to another holder since the start was requested.
         match self.event_loop.core(move |core| core.is_activating(&container)).await {
             Ok(false) => Ok(()),
@@ -148,9 +161,15 @@ impl Protector {
             return Ok(());
         }
         self.lease_for_start(leader).await?;
+        let joins_unfenced = self.event_loop.ask(move |failover, core| {
+            failover.joining.insert(container, leader);
+            core.failover.is_exempt(core.ledger.committed(), &leader)
+        });
+        if joins_unfenced.await == Ok(true) {
+            return Ok(());
+        }
         self.event_loop.tell(move |failover, _| {
             let Some((epoch, lease)) = failover.protector.leases.borrow().get(&leader).copied() else { return };
-            failover.joining.insert(container, leader);
             failover.fenced.insert(container);
             failover.change_fence(container, FenceJob::Renew(epoch, lease));
         });

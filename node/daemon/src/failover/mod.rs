@@ -1,6 +1,7 @@
 //! Hosts the [failover state machine](godwit_ledger::failover): performs its effects on fences, stores and containers.
 //!
-//! Invariant: a protected container is started or resumed only after its fence has a lease of its present epoch.
+//! Invariant: a protected container is started or resumed only after its fence has a lease of its present epoch, unless it is
+//! [exempt](first_fence).
 //!
 //! The state machine knows a group by its leader. Each member has its own fence, with the leader's lease and epoch.
 
@@ -8,6 +9,8 @@ mod copy;
 mod deadline;
 mod evict;
 mod farewell;
+mod first_copies;
+mod first_fence;
 mod freshness;
 mod guard;
 mod held_image;
@@ -24,8 +27,10 @@ mod turns;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
+use std::time::Instant;
 
+pub(super) use first_fence::stored_exemptions;
 use freshness::Freshness;
 use futures::future::BoxFuture;
 use godwit_config::storage::layout::{ACTIVATED, LONGEST_LEASE, STANDBY, VERDICTS};
@@ -33,7 +38,7 @@ use godwit_config::storage::markers::Markers;
 use godwit_containers::traits::ProtectionOps;
 use godwit_file::WriteOptions;
 use godwit_ledger::block::Height;
-use godwit_ledger::failover::{Effect, Failover, Input, Lease, Now, Stored};
+use godwit_ledger::failover::{Effect, Exemptions, Failover, Input, Lease, Now, Stored};
 use godwit_oci::fence;
 use godwit_options::clock::now;
 use godwit_options::error::chain;
@@ -41,6 +46,7 @@ use godwit_protocol::handoff::direct::DirectMessage;
 use godwit_protocol::record::failover::FailoverChange;
 use godwit_protocol::{ContainerId, Epoch, Message, Millis, SiteId, Time, decode, encode};
 pub(super) use home_spec::{forget_home, remember_home, remembered_homes};
+use parking_lot::Mutex;
 pub(super) use protect::protection_for;
 pub(super) use status::ProtectionReport;
 use tokio::sync::{mpsc, watch};
@@ -73,6 +79,8 @@ pub(super) struct FailoverHost {
     faults: BTreeMap<ContainerId, String>,
     /// For each container whose checkpoints this site stores, the reason why it could not start here, if any.
     unready: BTreeMap<ContainerId, String>,
+    /// The last time at which a local container was seen to be paused for want of a lease.
+    last_pause: Option<Instant>,
 }
 
 /// The failover's handle, which its tasks and other features use outside the loop.
@@ -89,6 +97,9 @@ pub(super) struct Protector {
     /// Per-container locks on the checkpoint stores.
     stores: Turns<()>,
     readiness: readiness::Readiness,
+    pub first_copies: first_copies::FirstCopies,
+    /// The starts that have entered the gate. One is under way while its token lives.
+    starts: Mutex<Vec<(ContainerId, Weak<()>)>>,
 }
 
 /// Callback that says whether a container that exited with this code stays stopped, rather than being restarted by this site.
@@ -112,6 +123,7 @@ impl FailoverHost {
         event_loop: LoopHandle<Self>,
         images: ImageTransfers,
         stays_stopped: StaysStopped,
+        mut exemptions: Exemptions,
     ) -> (Self, Failover) {
         let config = &context.config;
         let (data, listed) = (&config.data_dir, |directory: PathBuf| Markers(directory).all());
@@ -129,8 +141,10 @@ impl FailoverHost {
         let machine = Failover::new(context.key.clone(), clocks(), rand::random(), &context.ledger.borrow(), stored);
         let (verdicts, freshness) = (listed(data.join(VERDICTS)), Freshness::read(data));
         let verdict = |id: &ContainerId| decode(&fs::read(data.join(VERDICTS).join(id.to_string())).ok()?).ok();
-        let machine = machine.with_verdicts(verdicts.iter().filter_map(verdict));
-        let (leases, sessions, terms, readiness, unready) = Default::default();
+        exemptions.retain(|id, _| !fenced.contains(id));
+        first_fence::remember(data, &exemptions);
+        let machine = machine.with_verdicts(verdicts.iter().filter_map(verdict)).with_exemptions(exemptions);
+        let (leases, sessions, terms, readiness, unready, first_copies, starts) = Default::default();
         let protector = Arc::new(Protector {
             context,
             event_loop,
@@ -141,6 +155,8 @@ impl FailoverHost {
             terms,
             stores: Turns::default(),
             readiness,
+            first_copies,
+            starts,
         });
         protector.serve_owners();
         let host = Self {
@@ -154,6 +170,7 @@ impl FailoverHost {
             joining: BTreeMap::new(),
             successor: None,
             unready,
+            last_pause: None,
             workers: BTreeMap::new(),
             faults: BTreeMap::new(),
         };
@@ -168,6 +185,11 @@ fn read_parsed<T: std::str::FromStr>(path: &Path) -> Option<T> {
 impl Protector {
     fn path(&self, directory: &str, container: ContainerId) -> PathBuf {
         self.context.config.data_dir.join(directory).join(container.to_string())
+    }
+
+    /// The deadline in a container's fence marker, which outlives the daemon.
+    fn fence_deadline(&self, container: &ContainerId) -> Option<fence::Deadline> {
+        fence::Deadline::read(&self.context.config.run_dir.join(fence::MARKERS).join(container.to_string()))
     }
 
     /// The members of a container's group, the leader first; or the container alone.
@@ -246,12 +268,7 @@ impl FailoverHost {
                 Effect::Vet(container, round) => self.vet(core, container, round),
                 Effect::Recover(order) => self.recover(core, order),
                 Effect::Append(change) => drop(core.append(change.into())?),
-                Effect::Fence(container, epoch, lease) => {
-                    for member in self.fenced_with(core, container) {
-                        self.fenced.insert(member);
-                        self.change_fence(member, FenceJob::Renew(epoch, lease));
-                    }
-                }
+                Effect::Fence(container, epoch, lease) => self.renew_fences(core, container, epoch, lease),
                 Effect::Suspend(container) => {
                     for member in self.fenced_with(core, container) {
                         self.change_fence(member, FenceJob::Suspend);
@@ -263,6 +280,13 @@ impl FailoverHost {
             }
         }
         Ok(())
+    }
+
+    fn renew_fences(&mut self, core: &LoopCore, leader: ContainerId, epoch: Epoch, lease: Lease) {
+        for member in self.fenced_with(core, leader) {
+            self.fenced.insert(member);
+            self.change_fence(member, FenceJob::Renew(epoch, lease));
+        }
     }
 
     /// The containers that a leader's lease covers.

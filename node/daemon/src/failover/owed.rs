@@ -13,8 +13,8 @@ use godwit_config::storage::markers::Markers;
 use godwit_protocol::ContainerId;
 use godwit_protocol::protection::Protection;
 
-use super::Protector;
 use super::recover::write_private;
+use super::{FailoverHost, Protector};
 use crate::activity::Request;
 use crate::keeper::{Next, Outcome, changes};
 use crate::loop_core::LoopCore;
@@ -40,12 +40,15 @@ impl Protector {
         container: ContainerId,
         protection: Option<Protection>,
     ) -> Result<(), ApiProblem> {
-        let plan = move |core: &mut LoopCore| {
+        let plan = move |failover: &mut FailoverHost, core: &mut LoopCore| {
             let container = core.ledger.state().leader(&container);
             let present = core.ledger.state().protected(&container).map(|protected| protected.protection);
+            if protection.is_some() {
+                failover.exempt(core, container);
+            }
             (protection != present).then_some(FailoverChange::Protect { container, protection })
         };
-        if let Some(change) = self.event_loop.core(plan).await? {
+        if let Some(change) = self.event_loop.ask(plan).await? {
             self.event_loop.append(change.into()).await?;
         }
         self.members(&container).iter().for_each(|member| self.owed().clear(member));

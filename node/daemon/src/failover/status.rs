@@ -5,13 +5,14 @@ use std::time::Instant;
 
 use godwit_ledger::failover::StandbyDoubt;
 use godwit_ledger::refusal::Refusal;
+use godwit_oci::fence::Deadline;
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::protection::{Checkpoint, Recovery};
 use godwit_protocol::{ContainerId, Signed};
 
 use super::{FailoverHost, clocks};
 use crate::loop_core::LoopCore;
-use crate::states::report::{COPIES_MAX, CopyEntry, FAULTS_MAX, Fault, UNFIT_STANDBY};
+use crate::states::report::{COPIES_MAX, CopyEntry, FAULTS_MAX, Fault, PAUSED, UNFIT_STANDBY};
 
 /// The checkpoints and faults that this site includes in its state report to other sites.
 #[derive(Clone, Default)]
@@ -43,18 +44,37 @@ impl FailoverHost {
 
     /// The faults to report: expired leases, failed checkpoints and unfit standbys of local containers, and failed readiness checks as a standby.
     fn reported_faults(&self, core: &LoopCore) -> List<Fault, FAULTS_MAX> {
-        let (mut faults, uptime) = (self.faults.clone(), clocks().uptime);
+        let mut faults = self.faults.clone();
         let unready = self.unready.iter().filter(|(id, _)| !core.owns(id));
         faults.extend(unready.map(|(id, why)| (*id, why.clone())));
         faults.extend(unfit_standbys(core));
-        for (id, _) in self.protector.leases.borrow().iter().filter(|(_, (_, lease))| lease.until.uptime <= uptime) {
-            faults.insert(*id, "it is cut off and paused: its site has no lease from the validators".to_owned());
-        }
-        List::first(faults.iter().map(|(container, why)| Fault { container: *container, why: Text::clipped(why) }))
+        // The pauses come first, because the list is bounded.
+        let paused = self.paused(core);
+        let others = faults.iter().filter(|(id, _)| !paused.contains(id)).map(|(id, why)| (id, why.as_str()));
+        let all = paused.iter().map(|id| (id, PAUSED)).chain(others);
+        List::first(all.map(|(container, why)| Fault { container: *container, why: Text::clipped(why) }))
+    }
+
+    /// The local containers whose lease has run out. Until this process has had a lease, the fence's marker has the last one.
+    fn paused(&self, core: &LoopCore) -> Vec<ContainerId> {
+        let (leases, uptime) = (self.protector.leases.borrow(), clocks().uptime);
+        let has_run_out = |id: &ContainerId| match leases.get(id) {
+            Some((_, lease)) => lease.until.uptime <= uptime,
+            None => self.protector.fence_deadline(id).is_some_and(|end| end != Deadline::default() && end.has_passed()),
+        };
+        self.fenced.iter().copied().filter(|id| core.owns(id) && has_run_out(id)).collect()
+    }
+
+    /// Whether this site has had to pause a protected container since an instant.
+    pub fn has_paused_since(&self, core: &LoopCore, since: Instant) -> bool {
+        self.last_pause >= Some(since) || !self.paused(core).is_empty()
     }
 
     /// Notes which protected containers run, by the latest measurement, and updates the gauge of the stored copies.
     pub fn measure(&mut self, core: &LoopCore) {
+        if !self.paused(core).is_empty() {
+            self.last_pause = Some(Instant::now());
+        }
         for (id, _, protected) in core.ledger.state().protected_of(&core.context.me) {
             let has_lease = core.failover.lease(&id).is_some_and(|lease| clocks().uptime < lease.until.uptime);
             if has_lease && core.runs_a_member(&id) {

@@ -175,6 +175,7 @@ impl Census {
                 census.containers.push(OverviewContainer {
                     updating: snapshot.state.trial(id).is_some(),
                     asleep: state == ContainerState::Running && states.is_asleep(known),
+                    paused: states.is_paused(known, state),
                     foreign: home.as_ref().is_some_and(|home| snapshot.is_foreign(home)),
                     health: states.supervision(id, known).0.filter(|_| snapshot.is_heard(&known.owner)),
                     ports: snapshot.ports(id, known, states),

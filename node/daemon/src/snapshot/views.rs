@@ -161,6 +161,7 @@ impl Snapshot {
             activity: self.standing.claimed.get(id).map(|activity| activity.words().state.to_owned()),
             schedule: self.state.container_attributes(id).get(),
             asleep: state == ContainerState::Running && states.is_asleep(known),
+            paused: states.is_paused(known, state),
             sleep_after_ms: self.state.container_attributes(id).get(),
             fleet: fleet.map(|fleet| fleet.name.to_string()),
             every_site: fleet.is_some_and(|fleet| fleet.terms.rule == godwit_protocol::fleet::Rule::EverySite),

@@ -206,6 +206,12 @@ impl StateTable {
         (state, None)
     }
 
+    /// Whether a container's owner has reported that it is cut off for want of a lease.
+    pub fn is_paused(&self, known: &Container, state: ContainerState) -> bool {
+        matches!(state, ContainerState::Running | ContainerState::Moving)
+            && self.fault(&known.owner, &known.register.container) == Some(report::PAUSED)
+    }
+
     /// Whether a container's owner has reported that it sleeps. It counts as running, since it answers.
     pub fn is_asleep(&self, known: &Container) -> bool {
         let report = self.0.get(&known.owner);

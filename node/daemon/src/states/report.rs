@@ -53,6 +53,9 @@ pub struct CopyEntry {
 /// The beginning of a [`Fault`] by which an owner says that its standby's machine could not resume the container.
 pub(crate) const UNFIT_STANDBY: &str = "its standby cannot resume it: ";
 
+/// The [`Fault`] of a container whose lease has run out. Earlier releases send the same text.
+pub(crate) const PAUSED: &str = "it is cut off and paused: its site has no lease from the validators";
+
 /// Why a container is cut off, gets no checkpoint, or does not come up after a takeover.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fault {

@@ -170,7 +170,13 @@ impl Lifecycle {
         }
         self.event_loop.record_change(RevisionChange::Begin(Box::new(revision.signed.clone())).into()).await?;
         info!(%container, number, "update: the trial has begun");
-        let tried = self.try_revision(&claim, revision, &cancel).await;
+        let began = std::time::Instant::now();
+        let mut tried = self.try_revision(&claim, revision, &cancel).await;
+        if let Err(failure) = &mut tried
+            && self.protector.event_loop.ask(move |failover, core| failover.has_paused_since(core, began)).await?
+        {
+            failure.reason = format!("{}, {}", failure.reason, godwit_api::view::WITHOUT_LEASE);
+        }
         let has_failed = tried.is_err();
         let mut failure = tried.err().unwrap_or_else(|| Failure::new("its site has lost the container meanwhile"));
         // The trial decides the outcome, unless somebody has cancelled it.

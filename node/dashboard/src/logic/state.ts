@@ -5,7 +5,10 @@ import { count } from "../format";
 
 export type Tone = "good" | "bad" | "busy" | "warn" | "idle";
 
-export type Stateful = Pick<Container, "state" | "ending" | "pending_since_ms" | "waits_for" | "updating" | "asleep">;
+export type Stateful = Pick<
+  Container,
+  "state" | "ending" | "pending_since_ms" | "waits_for" | "updating" | "asleep" | "paused"
+>;
 
 const TONES: Record<Schemas["ContainerState"], Tone> = {
   running: "good",
@@ -16,7 +19,9 @@ const TONES: Record<Schemas["ContainerState"], Tone> = {
   unknown: "warn",
 };
 
-export function badgeOf({ state, ending, waits_for, updating, asleep }: Stateful): { label: string; tone: Tone } {
+export function badgeOf(of: Stateful): { label: string; tone: Tone } {
+  const { state, ending, waits_for, updating, asleep, paused } = of;
+  if (paused) return { label: "paused", tone: "bad" };
   if (updating) return { label: "updating", tone: "busy" };
   if (asleep && state === "running") return { label: "asleep", tone: "idle" };
   if (waits_for) return { label: "waiting", tone: "warn" };

@@ -278,6 +278,11 @@ async fn await_condition(
             break Some("is not deployed".to_owned());
         };
         match (condition, found.health, found.exit_code) {
+            // A paused container fails its health check, and its dependant could not reach it.
+            _ if found.paused && Instant::now() > until => {
+                break Some("is paused, because its site has no lease from the validators".to_owned());
+            }
+            _ if found.paused => {}
             (Condition::Started, ..)
             | (Condition::Healthy, Some(Health::Healthy), _)
             | (Condition::Completed, _, Some(0)) => break None,

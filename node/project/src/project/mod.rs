@@ -34,6 +34,9 @@ use crate::terminal::output::Out;
 /// The default of `--timeout`.
 pub const TIMEOUT: Millis = Millis(300_000);
 
+/// The remedy of a failure whose cause is the state of a site, and not the file.
+const SITE_REMEDY: &str = "see `godwit health` at the service's site, and apply the file again";
+
 /// How a project is applied. The help of `godwit apply` describes each flag.
 #[derive(Debug, Default)]
 pub struct ApplyFlags {
@@ -111,8 +114,15 @@ async fn note_pending(api: &ApiClient, project: &str, changes: &[ProjectChange],
     }
 }
 
+fn remedy_of(error: &CliError) -> String {
+    error.remedy().unwrap_or_else(|| match error {
+        CliError::Api(error) if error.is_transient() => SITE_REMEDY.to_owned(),
+        _ => "correct the file, and apply it again".to_owned(),
+    })
+}
+
 fn of_service(service: &Service, error: CliError) -> CliError {
-    let remedy = error.remedy().unwrap_or_else(|| "correct the file, and apply it again".to_owned());
+    let remedy = remedy_of(&error);
     CliError::Input { what: format!("service {}", service.name), reason: godwit_options::error::chain(&error), remedy }
 }
 
@@ -120,4 +130,20 @@ fn of_service(service: &Service, error: CliError) -> CliError {
 pub fn summary(change: &ProjectChange) -> String {
     let restart = if change.restarts { "(restarts)" } else { "(no restart)" };
     format!("{} {restart}", change.changes.join(", ")).trim_start().to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use godwit_api::error::{ApiProblem, Kind};
+
+    use super::*;
+    use crate::terminal::error::ApiError;
+
+    #[test]
+    fn the_file_is_not_blamed_for_a_site_that_is_overloaded() {
+        for (kind, is_blamed) in [(Kind::Invalid, true), (Kind::Timeout, false), (Kind::Unavailable, false)] {
+            let remedy = remedy_of(&ApiError::Refused(ApiProblem::new(kind, "refused")).into());
+            assert_eq!(remedy.contains("correct the file"), is_blamed, "{kind:?}");
+        }
+    }
 }

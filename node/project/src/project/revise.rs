@@ -155,10 +155,14 @@ impl Step<'_> {
 
 fn rolled_back(name: &str, Revised { revision, reason, log, .. }: &Revised) -> CliError {
     log.iter().for_each(|line| eprintln!("{name} | {}", line.trim_end().replace(char::is_control, "?")));
+    let remedy = match reason {
+        Some(reason) if reason.contains(godwit_api::view::WITHOUT_LEASE) => super::SITE_REMEDY.to_owned(),
+        _ => format!("see `godwit logs {name}`, correct the file, and apply it again"),
+    };
     CliError::Input {
         what: format!("{name} was rolled back to revision {revision}"),
         reason: reason.clone().unwrap_or_default(),
-        remedy: format!("see `godwit logs {name}`, correct the file, and apply it again"),
+        remedy,
     }
 }
 

@@ -113,7 +113,9 @@ pub(in crate::cli) fn containers_table(containers: &[ContainerView], layout: Lay
     containers.sort_by_key(|one| (&one.name, &one.tenant, one.container));
     let row = |container: &ContainerView| {
         let usage = container.usage.as_ref();
-        let word = if container.asleep {
+        let word = if container.paused {
+            "paused".to_owned()
+        } else if container.asleep {
             "asleep".to_owned()
         } else if layout == Layout::Piped {
             state(container.state).to_owned()
