@@ -15,7 +15,7 @@
 #     quotas     project quotas of XFS and ext4, on Debian's kernel under QEMU
 #     install    cargo install from a git URL, then a move in the lab
 #     package    the .debs and the tarballs; package-arm64 cross-builds them
-#     vm-GUEST   the package on stock guests under QEMU: vm-debian13, vm-debian12, vm-sid, vm-unlike, vm-arm64-16k, vm-kubernetes
+#     vm-GUEST   the package on stock guests under QEMU: vm-debian13, vm-debian12, vm-sid, vm-unlike, vm-reboot, vm-arm64-16k, vm-kubernetes
 #     vm-criu    CRIU alone, between guests with unlike processors
 #     vm-baseline a move with a baseline to poorer CPUs under QEMU; it is last, since it fails on a host without CPUID faulting
 #
@@ -27,8 +27,8 @@ cd "$(dirname "$0")/.."
 # shellcheck source=tests/progress.sh
 . tests/progress.sh
 
-PARTS=(slow lab faults kubernetes zdtm quotas install package vm-debian13 vm-debian12 vm-sid vm-unlike vm-criu vm-kubernetes package-arm64 vm-arm64-16k
-  vm-baseline)
+PARTS=(slow lab faults kubernetes zdtm quotas install package vm-debian13 vm-debian12 vm-sid vm-unlike vm-reboot vm-criu vm-kubernetes package-arm64
+  vm-arm64-16k vm-baseline)
 LAB='(binary(/^lab/) or (binary(released) and test(/^lab::/)))'
 FAULTS='(package(godwit-tests) and test(/^(kill|faults)::/))'
 KUBERNETES='(package(godwit-tests) and test(/^kubernetes::/))'

@@ -2,6 +2,7 @@
 # Installs the package on two stock guests under QEMU and moves redis between them. Run it as root.
 #
 #   tests/vm.sh [--keep] [--kubernetes] [--cpu1 MODEL] [--cpu2 MODEL] [NAME...]     default: debian13 debian12
+#   tests/vm.sh reboot                          shutdowns by systemd, which drain the guests
 #   tests/vm.sh --criu [xsave|pauth|diag]...    small guests with only CRIU
 #   tests/vm.sh --quotas                        a small guest with the tests of project quotas
 #   tests/vm.sh --baseline [haswell|nehalem]... a move from this host to a poorer CPU, by the debug build or $GODWIT_BIN
@@ -36,6 +37,8 @@ die() {
 . tests/vm/kubernetes.sh
 # shellcheck source=tests/vm/unlike.sh
 . tests/vm/unlike.sh
+# shellcheck source=tests/vm/reboot.sh
+. tests/vm/reboot.sh
 # shellcheck source=tests/vm/diag.sh
 . tests/vm/diag.sh
 # shellcheck source=tests/vm/initramfs.sh
@@ -63,6 +66,7 @@ choose() {
     debian12) suite=bookworm kernel_suites=(bookworm) ;;
     sid) scenario=only_moves suite=sid kernel_suites=(sid) ;;
     arm64 | arm64-16k) arch=arm64 kernel=$1 kernel_suites=(trixie) cpus=([1]=cortex-a76 [2]=cortex-a76) ;;
+    reboot) scenario=shutdowns_drain ;;
     kernels) scenario=redis_returns_to_the_older_kernel kernels[1]=bookworm ;;
     processors) scenario=redis_stays_off_a_cpu_with_more_registers cpus[1]=Haswell ;;
     diag) scenario=redis_moves_without_diag_modules ;;
@@ -129,7 +133,7 @@ while (($#)); do
       shift
       ;;
     -h | --help)
-      sed -n '2,14s/^# \{0,1\}//p' "$0"
+      sed -n '2,15s/^# \{0,1\}//p' "$0"
       exit 0
       ;;
     *) names+=("$1") ;;

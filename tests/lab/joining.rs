@@ -188,3 +188,34 @@ fn a_blocked_leave_says_why_and_ends_when_its_drain_is_turned_off() -> Result<()
     ensure!(left.contains("godwit explain") && left.contains("has ended its drain"), "{left}");
     Ok(())
 }
+
+#[test]
+fn a_lost_ephemeral_site_is_removed_with_its_every_site_member_and_stays_for_any_other_container() -> Result<()> {
+    let (lab, settings) = (Lab::up(3, &["--no-engine"])?, Settings::usual().with("engine", "runc"));
+    let mut mesh = Mesh::up(Node::in_lab(&lab.site(1)), &settings)?;
+    let first = mesh.node(1).clone();
+    let token = setup::invite(&first, &["--ephemeral", "--uses", "2"])?;
+    for number in 2..=3 {
+        let node = Node::in_lab(&lab.site(number));
+        run(&mut setup::command(&node, &["join", &token], &settings)?)?;
+        mesh.add(node)?;
+    }
+    workload::load_image(first.site())?;
+    first.say(&["deploy", "--name", "agent", "--every-site", IMAGE, "--", "--memory-mb", "4"])?;
+    mesh.deploy(mesh.node(2), mesh.node(2), &Load::new("db", 4))?;
+    let has = |mesh: &Mesh, sites: usize, containers: usize| {
+        mesh.until(&format!("the mesh has {sites} sites and {containers} containers"), LONG, |_| {
+            let found = (first.sites()?.len(), first.ask::<Vec<Value>>(&["ps"])?.len());
+            ensure!(found == (sites, containers), "it has {found:?}");
+            Ok(())
+        })
+    };
+    has(&mesh, 3, 4)?;
+    first.say(&["mesh", "set", "ephemeral_silence_ms=1000"])?;
+    mesh.nodes.drain(1..).try_for_each(|node| node.power_off())?;
+
+    has(&mesh, 2, 3)?;
+    first.complains("s2 is away, and stays in the mesh while it owns db")?;
+    first.say(&["abandon", "s2"])?;
+    has(&mesh, 1, 1)
+}

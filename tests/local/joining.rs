@@ -13,11 +13,11 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
 
-fn node(dir: &Path, name: &str) -> Result<Node> {
+pub fn node(dir: &Path, name: &str) -> Result<Node> {
     Node::here(name, &dir.join(name))
 }
 
-fn joined(dir: &Path, sites: usize) -> Result<Mesh> {
+pub fn joined(dir: &Path, sites: usize) -> Result<Mesh> {
     let mut mesh = Mesh::up(node(dir, "n1")?, &Settings::usual())?;
     for number in 2..=sites {
         mesh.join(node(dir, &format!("n{number}"))?, &[], &Settings::usual())?;

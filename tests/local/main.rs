@@ -7,6 +7,7 @@ mod clients;
 mod compose;
 mod docs;
 mod history;
+mod invitations;
 mod joining;
 mod keepers;
 mod large;

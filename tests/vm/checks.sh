@@ -92,8 +92,11 @@ move() {
   eventually "g$1 has released it" on "$1" '! pgrep -x redis-server'
 }
 
+mesh_address() { on 1 'godwit ps --json' | jq -r '.[0].address'; }
+
+# fill_redis ADDRESS: connects the clients, and sets the keys.
 fill_redis() {
-  address=$(on 1 'godwit ps --json' | jq -r '.[0].address')
+  address=$1
   eventually "redis listens" on_bridge timeout 10 bash -c "</dev/tcp/$address/6379"
   connect_clients
   local key
@@ -123,7 +126,7 @@ deploy_redis() {
   say "deploying redis${*:+ $*}"
   on 1 "docker image inspect redis >/dev/null 2>&1 || docker import redis.tar redis >/dev/null
     godwit deploy --name redis --memory 128m --cpus 0.2 redis -- /usr/bin/redis-server --protected-mode no --save '' $* >/dev/null"
-  fill_redis
+  fill_redis "$(mesh_address)"
 }
 
 redis_moves_there_and_back() {

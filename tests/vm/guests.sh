@@ -92,11 +92,15 @@ await_boot() {
   say "g$1: CPU ${cpus[$1]}, Linux $(on "$1" 'echo $(uname -r) $(dpkg-query -W -f ", \${Package} \${Version}" systemd docker.io containerd runc)' | sed 's/ ,/,/')"
 }
 
+power_off() {
+  on "$1" 'systemctl poweroff' || true
+  eventually "g$1 is off" test ! -e "$cache/run/g$1.pid"
+}
+
 # change_cpu N MODEL: powers the guest off, and boots its disk with another CPU.
 change_cpu() {
   say "rebooting g$1 with the CPU $2"
-  on "$1" 'systemctl poweroff' || true
-  eventually "g$1 is off" test ! -e "$cache/run/g$1.pid"
+  power_off "$1"
   cpus[$1]=$2
   boot "$1"
   await_boot "$1"

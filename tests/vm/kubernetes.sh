@@ -90,7 +90,7 @@ a_pod_moves_between_clusters() {
   jq -n '{apiVersion: "godwit.io/v1alpha1", kind: "MobilePod", metadata: {name: "redis"}, spec: {template: {spec: {
     containers: [{name: "redis", image: "redis:vm", resources: {limits: {cpu: "200m", memory: "128Mi"}}}]}}}}' | kubectl_in 1 apply -f -
   eventually "redis runs" pod_runs_at g1
-  fill_redis
+  fill_redis "$(mesh_address)"
   move 1 2 redis
   redis_is_intact
   eventually "the MobilePod shows the move" pod_runs_at g2

@@ -4,8 +4,9 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use godwit_tests::lab::Lab;
 use godwit_tests::wait::LONG;
-use godwit_tests::{Mesh, Workload};
+use godwit_tests::{Mesh, Node, Workload};
 
 use super::{COPIED, NAME, RARELY, Scene, UNCOPIED, runc_mesh, runc_settings, small};
 
@@ -92,4 +93,30 @@ fn the_third_validator_stays_while_a_container_is_protected() -> Result<()> {
     mesh.has_validators(3)?;
     admin.say(&["member", "demote", "s3"])?;
     mesh.has_validators(2)
+}
+
+#[test]
+fn the_advice_after_the_loss_of_one_of_three_sites_leads_to_its_removal() -> Result<()> {
+    let lab = Lab::up(4, &["--no-engine"])?;
+    let node = |number| Node::in_lab(&lab.site(number));
+    let mut mesh = Mesh::up(node(1), &runc_settings())?;
+    (2..=3).try_for_each(|number| mesh.join(node(number), &[], &runc_settings()))?;
+    mesh.has_validators(3)?;
+    let (admin, lost) = (mesh.node(1).clone(), mesh.node(3).clone());
+    mesh.deploy(&lost, &lost, &small().with("--on-site-loss", "resume"))?;
+    mesh.standby(&lost, NAME)?;
+    lost.power_off()?;
+    mesh.nodes.pop();
+
+    let first_step = "first add a site with `godwit invite`";
+    mesh.until("health names the first step", LONG, |_| admin.complains(first_step))?;
+    let refusal = admin.say(&["member", "remove", "s3"]).err().context("two validators are left")?;
+    ensure!(format!("{refusal:#}").contains(first_step), "{refusal:#}");
+
+    mesh.join(node(4), &[], &runc_settings())?;
+    mesh.until("health advises the removal", LONG, |_| admin.complains("for good: godwit member remove s3"))?;
+    admin.say(&["member", "remove", "s3"])?;
+    mesh.has_validators(3)?;
+    ensure!(admin.complains("member remove").is_err(), "health advises to remove a site that is no member");
+    Ok(())
 }
