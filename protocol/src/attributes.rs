@@ -24,6 +24,7 @@ use crate::policy::facts::{ImageVariants, OfferFacts, Omissions, Quote, RoundTri
 use crate::policy::reliable::Fallback;
 use crate::policy::reservation::Reservation;
 use crate::profile::{Instance, Urgency};
+use crate::site::WithoutPostCopy;
 use crate::vehicle::Coverage;
 use crate::version::{RestoreHost, SiteStatus, Software, Streams};
 
@@ -81,6 +82,7 @@ impl Attribute {
             || self.read::<Constraints>().is_some()
             || self.read::<HostBound>().is_some()
             || self.read::<FileMove>().is_some()
+            || self.read::<WithoutPostCopy>().is_some()
             || self.read::<DeviceNeeds>().is_some()
             || self.read::<Hooked>().is_some()
             || self.read::<Naming>().is_some()

@@ -197,6 +197,8 @@ const ROUTES: &[(Access, &[&str])] = &[
             "POST /v1/reclaims",
             "POST /v1/reclaims/approvals",
             "POST /v1/sites/{site}/drain",
+            "GET /v1/sites/{site}/drain",
+            "POST /v1/sites/{site}/drain-deadline",
             "GET /v1/sites/{site}/volumes",
             "POST /v1/tenants",
             "POST /v1/tenants/{tenant}",

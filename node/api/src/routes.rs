@@ -8,6 +8,7 @@ mod backup;
 mod client_tokens;
 mod clients;
 mod docker_volumes;
+mod drain;
 mod export;
 mod files;
 mod fleets;
@@ -146,6 +147,7 @@ fn described() -> OpenApiRouter<Api> {
         .merge(stored_images::described())
         .merge(stored_backups::described())
         .merge(remote::described())
+        .merge(drain::described())
         .merge(fleets::described())
         .merge(revisions::described())
         .merge(sleep::described())

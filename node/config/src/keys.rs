@@ -352,6 +352,12 @@ pub const KEYS: &[Key] = &[
          Otherwise it waits for the ledger.",
     ),
     key(
+        "shutdown_drain_s",
+        "0",
+        "The longest time for which a shutdown of the machine waits while the site moves its containers to other sites, in \
+         seconds, up to 150. The drain ends with the next boot. With 0 a shutdown moves nothing.",
+    ),
+    key(
         "sleep_on_shutdown",
         "false",
         "Whether the site puts its containers to sleep when the machine shuts down, and resumes them with their memory after \

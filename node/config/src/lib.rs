@@ -137,6 +137,9 @@ pub struct Config {
     /// Whether that happens without a quorum too.
     #[doc(hidden)]
     pub revive_alone: bool,
+    /// The deadline of the drain at a shutdown; zero for no drain.
+    #[doc(hidden)]
+    pub shutdown_drain: Millis,
     /// Whether containers sleep through a shutdown of the machine.
     #[doc(hidden)]
     pub sleep_on_shutdown: bool,
@@ -328,6 +331,7 @@ impl Config {
             criu: layers.get("criu", parse::auto_or_path)?.unwrap_or_else(default_criu),
             deadline_scale,
             revive: layers.get("revive", parse::boolean)?,
+            shutdown_drain: Millis(layers.get("shutdown_drain_s", parse::integer(0_u64, 150))? * 1_000),
             sleep_on_shutdown: layers.get("sleep_on_shutdown", parse::boolean)?,
             keep_client_volumes: Millis(
                 layers.get("keep_client_volumes_days", parse::integer(0_u64, 36_500))? * 86_400_000,

@@ -228,6 +228,7 @@ fn every_bad_value_is_refused_by_the_name_of_its_key() {
         ("log_format", "'xml'"),
         ("transfer_mbit", "100001"),
         ("link_probes", "'perhaps'"),
+        ("shutdown_drain_s", "151"),
         ("sleep_on_shutdown", "'perhaps'"),
         ("keep_client_volumes_days", "-1"),
     ];

@@ -62,6 +62,7 @@ pub(super) struct SiteContext {
     pub metrics: Metrics,
     pub keepers: Keepers,
     pub disk: Arc<DiskKeeper>,
+    pub drain: super::drain_book::DrainBook,
     pub claims: Claims,
     pub balancing: Arc<super::balancing::Balancing>,
     /// Cancelled when the site stops.
@@ -88,6 +89,7 @@ impl SiteContext {
             Activity::FallingAsleep => self.sleepers().phase(id) == Some(Phase::Falling),
             Activity::Asleep => self.sleepers().is_asleep(id),
             Activity::Waking => self.sleepers().phase(id) == Some(Phase::Waking),
+            Activity::Deadline => self.drain.plan().is_some_and(|plan| plan.due_fallback().is_some()),
             Activity::Stopped => self.is_stopped(id),
             Activity::Reboot => self.has_rebooted() && !self.stopped().has(id),
             Activity::Revival => self.ended().has(id) && !self.stopped().has(id),

@@ -20,6 +20,8 @@ mod commands;
 mod constraints;
 mod context;
 mod disk;
+mod drain;
+mod drain_book;
 mod entry;
 #[allow(clippy::disallowed_methods)] // The ledger's recovery is the claim.
 mod failover;
@@ -73,7 +75,7 @@ use anyhow::Context;
 use godwit_config::Config;
 use godwit_config::storage::machine::{self, Board};
 use godwit_containers::migration::helpers;
-use godwit_containers::{systemd, teardown};
+use godwit_containers::systemd;
 use godwit_ledger::replica::BadWal;
 use godwit_ledger::store::StoreError;
 use godwit_ledger::wal::WalError;
@@ -87,7 +89,7 @@ use procfs::process::Process;
 pub use remote::wire as command_wire;
 pub use start::engine_config;
 pub use states::report as state_report;
-use tracing::{info, warn};
+use tracing::warn;
 
 /// Runs the site until it is told to stop.
 ///
@@ -110,18 +112,9 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     };
     let (context, platform) = (Arc::clone(&host.context), host.core.site.platform().clone());
     host.stop(api).await;
-    if exit == host::Exit::Reexecute {
-        return reexec();
-    }
+    let host::Exit::Stop(began) = exit else { return reexec() };
     if systemd::is_shutting_down().await {
-        if context.config.sleep_on_shutdown {
-            sleep::sleep_until_boot(&context, &platform).await;
-        }
-        // No engine stops the containers at shutdown, and systemd would wait 90 s for each one that ignores SIGTERM.
-        match teardown::stop_containers(&context.runtime).await {
-            Ok(containers) => info!(containers, "stopped the containers, because the machine shuts down"),
-            Err(error) => warn!(%error, "cannot stop the containers before the machine shuts down"),
-        }
+        drain::end_containers(&context, &platform, began).await;
     }
     Ok(())
 }

@@ -140,6 +140,7 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
         sleep_troubles: Default::default(),
         connections: watch::Sender::default(),
         keepers: Keepers::new(metrics.keepers.clone(), stopping.clone(), &config.data_dir),
+        drain: crate::drain_book::DrainBook::open(&config),
         disk: DiskKeeper::open(&config, disk_parts(context.clone())),
         me,
         key,
@@ -252,6 +253,7 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
     Arc::clone(&commands).keep_declared();
     Arc::clone(&commands).prune_archive();
     Arc::clone(&commands).keep_fleets();
+    commands.lifecycle.keep_drain_deadline();
     commands.lifecycle.keep_sleepers(&access.gateway);
     tokio::spawn(context.stopping.clone().run_until_cancelled_owned(Arc::clone(&commands).serve_joins()));
     let notices = super::routing::notices::serve(range, context.ledger.clone());

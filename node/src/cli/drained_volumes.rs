@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use godwit_api::error::{Kind, UNKNOWN_COMMAND};
-use godwit_api::view::{RemainingVolume, StatusView};
+use godwit_api::view::RemainingVolume;
 use godwit_project::client::ApiClient;
 use godwit_project::terminal::error::{ApiError, CliError};
 use godwit_project::terminal::output::Out;
@@ -22,10 +22,7 @@ pub async fn remaining(
     (wait, outwaits_failures): (Duration, bool),
     out: Out,
 ) -> Result<Option<String>, CliError> {
-    let site = match site {
-        Some(site) => site.to_owned(),
-        None => api.get::<StatusView>(&["v1", "status"], &[]).await?.site.to_string(),
-    };
+    let site = super::drain_report::site_name(api, site).await?;
     let (begun, mut printed) = (Instant::now(), BTreeSet::new());
     loop {
         let left: Vec<RemainingVolume> = match api.get(&["v1", "sites", &site, "volumes"], &[]).await {

@@ -17,6 +17,7 @@ mod changes;
 pub(crate) mod checks;
 pub(crate) mod commands;
 mod container_text;
+mod drain_report;
 mod drained_volumes;
 mod draining;
 mod fleet_changes;

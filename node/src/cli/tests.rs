@@ -116,6 +116,8 @@ fn what_makes_no_sense_is_refused() {
         ("godwit deploy -p 80:x a", ErrorKind::ValueValidation),
         ("godwit start", ErrorKind::MissingRequiredArgument),
         ("godwit drain --off --wait", ErrorKind::ArgumentConflict),
+        ("godwit drain --status --deadline 1m", ErrorKind::ArgumentConflict),
+        ("godwit drain --comes-back", ErrorKind::MissingRequiredArgument),
         ("godwit stop", ErrorKind::MissingRequiredArgument),
         ("godwit log --most 0", ErrorKind::ValueValidation),
         ("godwit audit", ErrorKind::MissingRequiredArgument),

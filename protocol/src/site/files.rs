@@ -40,7 +40,7 @@ impl Site {
     }
 
     /// Whether a member of a group allows a restart, and so does each that runs.
-    fn allows_restart(&self, leader: &ContainerId, is_drain: bool) -> bool {
+    pub(super) fn allows_restart(&self, leader: &ContainerId, is_drain: bool) -> bool {
         let allows = |member: ContainerId| {
             let attributes = self.container_attributes(&member);
             attributes.has::<MayRestart>() || is_drain && attributes.has::<RestartOnDrain>()
@@ -103,15 +103,17 @@ impl Site {
         self.offer_attributes(&open.id).get().filter(|_| self.moves_files())
     }
 
-    /// A container's profile, with the mode in which it would move to this site.
-    pub(super) fn profile_here(&self, container: &ContainerId) -> Option<Profile> {
-        let profile = self.profile(container)?;
-        Some(Profile { mode: self.mode_towards(&self.config.me, profile.mode), ..profile })
+    /// An offered container's profile, with the mode and the limit of downtime of a move to this site.
+    pub(super) fn profile_here(&self, open: &Open) -> Option<Profile> {
+        let profile = self.profile(&open.body.container)?;
+        let mode = self.offered_mode(&open.id, self.mode_towards(&self.config.me, profile.mode));
+        let max_downtime_ms = if self.is_without_postcopy(&open.id) { Millis(0) } else { profile.max_downtime_ms };
+        Some(Profile { mode, max_downtime_ms, ..profile })
     }
 
     /// The profile by which a bidder judges an offer. No downtime limit holds for a stopped container, or a permitted restart.
     pub(super) fn offered_profile(&self, open: &Open) -> Option<Profile> {
-        let profile = self.profile_here(&open.body.container)?;
+        let profile = self.profile_here(open)?;
         let Some(FileMove { is_stopped, may_restart, .. }) = self.offered_files(open) else { return Some(profile) };
         let max_downtime_ms = if is_stopped || may_restart { Millis(0) } else { profile.max_downtime_ms };
         Some(Profile { kind: Kind::Stateless, mode: Mode::Restart, max_downtime_ms, ..profile })
@@ -119,7 +121,7 @@ impl Site {
 
     /// The profile for the target's state machine. Files are complete before the `Receipt`, as memory is in `stop-and-copy`.
     pub(super) fn target_profile(&self, open: &Open) -> Option<Profile> {
-        let profile = self.profile_here(&open.body.container)?;
+        let profile = self.profile_here(open)?;
         Some(Profile { mode: self.offered_files(open).map_or(profile.mode, |_| Mode::StopAndCopy), ..profile })
     }
 

@@ -139,11 +139,15 @@ impl Site {
         {
             return vec![];
         }
+        let next = if self.deadline.is_some() { self.next_before_deadline(now) } else { self.next_to_drain(now) };
+        next.and_then(|id| self.offer(now, id, OfferReason::Drain)).into_iter().collect()
+    }
+
+    fn next_to_drain(&self, now: Time) -> Option<ContainerId> {
         let stopped = self.own_containers().filter(|(id, known)| {
             self.moves_stopped(id) && is_rested(now, known, Millis(0), |tried| tried.rest) && self.is_free(now, known)
         });
-        let next = self.ours(now, Millis(0), |tried| tried.rest).chain(stopped.map(|(id, _)| *id)).next();
-        next.and_then(|id| self.offer(now, id, OfferReason::Drain)).into_iter().collect()
+        self.ours(now, Millis(0), |tried| tried.rest).chain(stopped.map(|(id, _)| *id)).next()
     }
 
     /// Whether an offer of this site still awaits its award. Its bidders reserve room that the next offer would lack,
@@ -324,6 +328,7 @@ impl Site {
         self.following.entry(offer.container).or_default().asked_ahead = offer.approached().is_some();
         let facts = self.downtime_facts(now, &offer.container);
         let files = self.file_move(&offer.container, &offer.why).iter().fold(next, Attributes::with);
+        let files = self.without_postcopy(&offer.container, &offer.why).iter().fold(files, Attributes::with);
         let files = self.offered_devices(&offer.container).iter().fold(files, Attributes::with);
         let files = self.describe_needs(now, &offer).iter().fold(files, Attributes::with);
         let size = Some(FileBytes(self.file_bytes(&offer.container))).filter(|size| size.0.0 > 0);

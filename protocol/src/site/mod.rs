@@ -8,6 +8,7 @@ mod admission;
 mod ahead;
 mod alone;
 mod constraints;
+mod deadline;
 mod departures;
 mod devices;
 mod early;
@@ -47,6 +48,10 @@ use serde::{Deserialize, Serialize};
 pub use admission::Admission;
 use ahead::Following;
 use alone::Alone;
+use deadline::Deadline;
+#[doc(hidden)]
+pub use deadline::DrainSchedule;
+pub(crate) use deadline::WithoutPostCopy;
 use early::Early;
 #[doc(hidden)]
 pub use footprint::FileBytes;
@@ -136,6 +141,7 @@ pub struct Site {
     pace: Pace,
     gauge: Gauge,
     draining: bool,
+    deadline: Option<Deadline>,
     /// The memory limit of a guest's container that has none.
     guest_memory: Option<Bytes>,
     gossip: Gossip,
@@ -322,6 +328,7 @@ impl Site {
             pace: Pace::default(),
             gauge: Gauge::default(),
             draining: false,
+            deadline: None,
             gossip: Gossip { sequence: gossiped, last: None },
             versions: Versions::new(gossiped),
             placement: PlacementState::default(),
@@ -459,6 +466,7 @@ impl Site {
         effects.extend(offers.into_iter().flat_map(|offer| self.handoff(now, offer, handoff::Input::Tick)));
         effects.extend(self.lapse(now));
         effects.extend(self.help_out(now));
+        effects.extend(self.enforce_deadline(now));
         effects.extend(self.empty(now));
         effects.extend(self.doze(now));
         effects.extend(self.announce(now));
@@ -531,7 +539,7 @@ impl Site {
             effects.extend(self.handoff(now, offer, handoff::Input::Ledger(time, event)));
             if let Some(source) = self.sources.get(&offer) {
                 let limit = source.winner().and_then(|winner| self.transfer_limit(&winner));
-                let memory = self.memory_before(&source.container(), source.winner());
+                let memory = self.memory_before(&offer, &source.container(), source.winner());
                 self.sources.entry(offer).and_modify(|source| source.allow_for(limit, memory));
             }
             effects.extend(container.iter().flat_map(|container| self.steer(now, container)));
@@ -541,15 +549,15 @@ impl Site {
 
     /// The state machine for an offer of this site, before the award.
     fn source_for(&self, now: Time, id: OfferId, offer: &Offer) -> Source {
-        let memory = self.memory_before(&offer.container, None);
+        let memory = self.memory_before(&id, &offer.container, None);
         Source::open(now, id, offer.container, offer.epoch, memory, self.config.patience)
             .ahead_of_time(offer.approached().is_some())
             .only_to(self.only_target(&id, offer))
     }
 
     /// How much of a container's memory its next owner pulls before the receipt.
-    fn memory_before(&self, container: &ContainerId, winner: Option<SiteId>) -> Bytes {
-        let mode = |mode| winner.map_or(mode, |winner| self.mode_towards(&winner, mode));
+    fn memory_before(&self, offer: &OfferId, container: &ContainerId, winner: Option<SiteId>) -> Bytes {
+        let mode = |mode| self.offered_mode(offer, winner.map_or(mode, |winner| self.mode_towards(&winner, mode)));
         let first = self.profile(container).filter(|profile| mode(profile.mode).completes_before_resume());
         first.map_or(Bytes(0), |_| self.counted(container).memory)
     }

@@ -386,12 +386,16 @@ impl Site {
 
     fn learn_arrival(&mut self, now: Time, offer: &OfferId, done: &Done) {
         let open = self.offers.get(offer).filter(|_| self.targets.get(offer).is_some_and(|target| target.runs()));
-        let Some((open, profile)) = open.and_then(|open| Some((open, self.profile_here(&open.body.container)?))) else {
+        let Some((open, profile)) = open.and_then(|open| Some((open, self.profile_here(open)?))) else {
             return;
         };
         let basis = self.pace.arriving.remove(offer);
         let mode = if open.body.needs.is_for_files() || self.offered_files(open).is_some() {
             Mode::Restart
+        } else if profile.mode.uses_postcopy() && self.targets.get(offer).is_some_and(|its| its.completes_before_resume)
+        {
+            // The closed offer no longer has the attribute that ruled out post-copy.
+            Mode::PreCopy
         } else {
             profile.mode
         };

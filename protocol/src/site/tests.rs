@@ -2,6 +2,7 @@
 
 mod ahead;
 mod alone;
+mod deadline;
 mod devices;
 mod files;
 mod groups;

@@ -96,6 +96,10 @@ pub enum Operation {
         /// Whether to begin or to end the drain.
         on: bool,
     },
+    /// As [`Self::Drain`], with a deadline, which an earlier release would ignore as a field.
+    DrainBy(super::view::DrainDeadline),
+    /// Send the report of the site's drain.
+    DrainReport,
     /// Send a container's resource use over the last hour.
     Usage(ContainerId),
     /// Find or pull an image. The answer is its id.
@@ -281,7 +285,8 @@ impl Operation {
             Self::DockerVolume(_) => ("find a Docker volume", Scope::Site),
             Self::Fleet(_) => ("ask about a fleet", Scope::Member),
             Self::Mandate => ("mandate", Scope::Member),
-            Self::Drain { .. } => ("drain", Scope::Site),
+            Self::Drain { .. } | Self::DrainBy(_) => ("drain", Scope::Site),
+            Self::DrainReport => ("read the report of a drain", Scope::Site),
             Self::Usage(_) => ("usage", Scope::Member),
             Self::Resolve(_) => ("pull", Scope::Site),
             Self::Images(_, ImageAction::List) => ("image list", Scope::Site),

@@ -1,4 +1,4 @@
-//! The routes for a container's use, for exec sessions, and for draining any site.
+//! The routes for a container's use, and for exec sessions.
 //!
 //! An exec session needs no protocol upgrade: HTTP/1.1 streams the request's body and the response's at the same time.
 
@@ -25,12 +25,12 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::{ANSWER_WAIT, Answer, Api, STOP_WAIT};
-use crate::body::{BODY_MAX, Body, PathParam};
+use crate::body::{BODY_MAX, PathParam};
 use crate::error::{ApiProblem, Kind};
 use crate::guard::Visit;
 use crate::operation::{Operation, Target};
 use crate::pending::Pending;
-use crate::view::{Drain, Draining, Exec, ExecInput, ExecOutput, JobView, StatsView, TransferView};
+use crate::view::{Exec, ExecInput, ExecOutput, JobView, StatsView, TransferView};
 
 /// Lines of an exec session that wait in each direction.
 const LINES_MAX: usize = 8;
@@ -50,12 +50,7 @@ struct Schemas;
 
 pub(super) fn described() -> OpenApiRouter<Api> {
     let router = OpenApiRouter::with_openapi(Schemas::openapi());
-    router
-        .routes(routes!(stats))
-        .routes(routes!(transfer))
-        .routes(routes!(job_runs))
-        .routes(routes!(exec))
-        .routes(routes!(drain_site))
+    router.routes(routes!(stats)).routes(routes!(transfer)).routes(routes!(job_runs)).routes(routes!(exec))
 }
 
 /// Get a container's current CPU and memory use.
@@ -80,21 +75,6 @@ async fn transfer(State(api): State<Api>, PathParam(name): PathParam) -> Answer<
 async fn job_runs(State(api): State<Api>, PathParam(name): PathParam) -> Answer<JobView> {
     let container = api.container(&name).await?;
     api.site.command(ANSWER_WAIT, Target::Container(container), Operation::Runs).await.map(Json)
-}
-
-/// Start or stop draining any site that obeys this site's operator. Repeat the request to see which containers remain.
-#[utoipa::path(post, path = "/v1/sites/{site}/drain", params(("site" = String, Path, description = "Site name, id or unique id prefix.")), request_body = Drain,
-    responses((status = OK, body = Draining), (status = "default", body = ApiProblem)))]
-async fn drain_site(
-    State(api): State<Api>,
-    PathParam(name): PathParam,
-    visit: Visit,
-    Body(Drain { on }): Body<Drain>,
-) -> Answer<Draining> {
-    visit.describe(if on { "on" } else { "off" });
-    let site = api.site_named(&name).await?;
-    let containers = api.site.command(ANSWER_WAIT, Target::Site(site), Operation::Drain { on }).await?;
-    Ok(Json(Draining { on, containers }))
 }
 
 /// Run a command in a container.

@@ -15,6 +15,12 @@ pub const JOURNAL: &str = "journal";
 /// Exists while the site is being drained, so that a drain survives a restart.
 pub const DRAINED: &str = "drained";
 
+/// The deadline of the site's drain. It is in the run directory, so a boot ends it.
+pub const DRAIN_PLAN: &str = "drain.json";
+
+/// The report of the last drain with a deadline.
+pub const DRAIN_REPORT: &str = "last-drain.json";
+
 /// Exists from `godwit leave` until the site is admitted again.
 pub const LEFT: &str = "left";
 

@@ -21,6 +21,7 @@
 mod arp;
 pub mod bridge_ports;
 pub(super) mod conntrack;
+pub mod dependent;
 pub mod detour;
 mod dialled;
 pub mod entry;

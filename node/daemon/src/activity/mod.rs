@@ -81,6 +81,8 @@ listed! {
         FileCopy,
         /// Any other command that uses the container, such as a start.
         Command,
+        /// The site's drain has no time left for moves, and keeps its containers stopped or asleep.
+        Deadline,
         /// A user has stopped the container, or the site has for disk space.
         Stopped,
         /// The machine has rebooted, and the site does not know yet which containers that has ended.

@@ -251,6 +251,14 @@ pub fn decide(request: Request, activity: Activity, is_own: bool) -> Decision {
             | TendJob | TendPod | JudgeExit | JudgeTrial | FleetUpdate | Refill | CopyToStandby | TrackPages
             | TendVolume | AutoStart | RecordExit => Go,
         },
+        Activity::Deadline => match request {
+            Start | Update | StartFirst | Migrate | Wake | Restore | Thaw => Refuse,
+            PolicyStart | JobRun | Revive | FleetUpdate => Wait,
+            Stop | Remove | ForceRemove | Sleep | Exec | CopyFiles | BackUp | Protect | Join | TerminatePod | Offer
+            | MoveStopped | IdleSleep | ShutdownSleep | KeepAwake | Readdress | Reconcile | Access | Draft
+            | ReportPod | HealthCheck | TendJob | TendPod | JudgeExit | JudgeTrial | Refill | CopyToStandby
+            | TrackPages | TendVolume | AutoStart | RecordExit => Go,
+        },
         Activity::Stopped => match request {
             PolicyStart | JobRun | Revive | JudgeTrial | AutoStart => own(Refuse),
             Start | Stop | Remove | ForceRemove | Update | StartFirst | Migrate | Sleep | Wake | Exec | CopyFiles

@@ -63,6 +63,11 @@ impl Activity {
             Self::Exec => ("is in use by `godwit exec`", "the end of a command", LATER),
             Self::FileCopy => ("is in use by `godwit cp`", "the end of a command", LATER),
             Self::Command | Self::Upkeep => ("is in use by another command", "the end of a command", LATER),
+            Self::Deadline => (
+                "is at a site whose drain has reached its deadline",
+                "the end of its site's drain",
+                "`godwit drain --off` ends the drain, and starts the containers that it has stopped",
+            ),
             Self::Stopped => ("is stopped", "`godwit start`", "`godwit start NAME` starts it"),
             Self::Reboot | Self::Revival => (
                 "awaits its start after a reboot",

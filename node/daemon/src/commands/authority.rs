@@ -46,6 +46,7 @@ pub(super) fn admit(
                 | Operation::Transfer
                 | Operation::Runs
                 | Operation::RemainingVolumes
+                | Operation::DrainReport
                 | Operation::Vehicle(_)
                 | Operation::Images(_, ImageAction::List)
         )

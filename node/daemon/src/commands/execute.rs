@@ -130,7 +130,9 @@ impl Commands {
             Operation::DockerVolume(name) => self.answer(self.docker_volume(&name).await),
             Operation::Fleet(question) => Box::pin(self.answer_about_fleets(question, (sender, nonce, &out))).await,
             Operation::Mandate => self.answer(Ok(self.context.mandate())),
-            Operation::Drain { on } => self.answer(self.drain(on).await),
+            Operation::Drain { on } => self.answer_drain(self.lifecycle.drain(on).await),
+            Operation::DrainBy(deadline) => self.answer_drain(self.lifecycle.drain_by(deadline).await),
+            Operation::DrainReport => self.answer(self.lifecycle.drain_report().await),
             Operation::Usage(container) => self.answer(Ok(self.reads.usage.container(&container))),
             Operation::Resolve(image) => self.answer(self.context.disk.pull_for_check(image.to_string()).await),
             Operation::Images(tenant, action) => {
@@ -172,6 +174,12 @@ impl Commands {
     pub fn answer(&self, result: Result<impl Serialize, ApiProblem>) -> Result<Frame, ApiProblem> {
         let value = serde_json::to_value(result?).map_err(|error| ApiProblem::failed(&error))?;
         Ok(Frame::Answer { height: self.context.ledger.borrow().height().0, value })
+    }
+
+    /// Answers a change of the drain, which the kept volumes follow too.
+    fn answer_drain(&self, left: Result<Vec<ContainerId>, ApiProblem>) -> Result<Frame, ApiProblem> {
+        self.volumes.note_drain();
+        self.answer(left)
     }
 
     fn is_elsewhere(&self, container: &ContainerId) -> bool {
@@ -235,6 +243,8 @@ fn way_into(operation: &Operation, by: &Principal) -> Option<Way> {
         | Operation::Fleet(_)
         | Operation::Mandate
         | Operation::Drain { .. }
+        | Operation::DrainBy(_)
+        | Operation::DrainReport
         | Operation::Usage(_)
         | Operation::Resolve(_)
         | Operation::Images(..)

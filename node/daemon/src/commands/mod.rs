@@ -13,7 +13,6 @@ mod clients;
 mod copy;
 mod deploy;
 mod docker_volumes;
-mod drain;
 mod exec;
 pub(crate) mod execute;
 mod host;

@@ -30,6 +30,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 
+pub(crate) use farewell::Farewell;
 pub(super) use first_fence::stored_exemptions;
 use freshness::Freshness;
 use futures::future::BoxFuture;

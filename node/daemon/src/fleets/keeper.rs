@@ -302,10 +302,7 @@ impl LocalView for Site<'_> {
     }
 
     fn has_movable(&self) -> bool {
-        let (core, state) = (self.core, self.core.ledger.state());
-        state
-            .containers_of(&core.context.me)
-            .any(|(id, known)| known.open.is_some() || core.runs_a_member(id) && !state.must_stay(id))
+        crate::drain::has_movable(self.core)
     }
 
     fn is_prepared(&self, digest: &Hash) -> bool {

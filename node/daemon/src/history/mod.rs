@@ -333,10 +333,19 @@ impl History {
     /// The source of a container's last move.
     #[must_use]
     pub fn source_of(&self, container: &ContainerId) -> Option<SiteId> {
+        self.last_move(container).map(|entry| entry.source)
+    }
+
+    /// Whether a container's last move has restarted it.
+    pub(crate) fn has_restarted(&self, container: &ContainerId) -> bool {
+        self.last_move(container).is_some_and(|entry| entry.tags.restarts)
+    }
+
+    fn last_move(&self, container: &ContainerId) -> Option<&Entry> {
         let moved = |entry: &&Entry| {
             entry.body.container == *container && matches!(entry.state, OfferState::Received | OfferState::Done)
         };
-        self.order.iter().rev().filter_map(|id| self.offers.get(id)).find(moved).map(|entry| entry.source)
+        self.order.iter().rev().filter_map(|id| self.offers.get(id)).find(moved)
     }
 
     /// All offers in the history, newest first.

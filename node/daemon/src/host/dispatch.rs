@@ -8,7 +8,7 @@ use godwit_protocol::handoff::{Action, JournalEntry};
 use godwit_protocol::site::{self, Observation};
 use godwit_protocol::version::SiteStatus;
 use godwit_protocol::{Bytes, ContainerId, Message, Millis, RecordId, SiteId};
-use tracing::{info, warn};
+use tracing::warn;
 
 use super::{Event, Host};
 use crate::handoff::Finished;
@@ -184,10 +184,7 @@ impl Host {
         self.core.site.recover_protections(state.protections().collect());
         let effects = self.core.site.recover(now, roles, containers, open, &self.core.journaled);
         self.apply_effects(effects)?;
-        if self.context.config.data_dir.join(godwit_config::storage::layout::DRAINED).exists() {
-            info!("this site is still being drained; `godwit drain --off` ends it");
-            self.core.enqueue_site_input(site::Input::Operator(site::OperatorCommand::Drain(true)));
-        }
+        crate::drain::resume(&mut self.core);
         self.lifecycle.wake(&self.core);
         Ok(())
     }

@@ -18,14 +18,14 @@ mod neighbours;
 mod orders;
 mod probes;
 mod stopped_members;
+mod stopping;
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use godwit_config::storage::journal::Journal;
 use godwit_containers::migration::warm::WarmStore;
-use godwit_containers::systemd;
 use godwit_ledger::record::VerifiedRecord;
 use godwit_ledger::replica::TimerToken;
 use godwit_ledger::state::State;
@@ -35,6 +35,7 @@ use godwit_protocol::handoff::JournalEntry;
 use godwit_protocol::site::{self, Load, Observation};
 pub(super) use neighbours::Neighbours;
 pub(super) use probes::Probes;
+use stopping::Stopping;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
@@ -163,7 +164,8 @@ impl Calls {
 /// The process's next action after the event loop has ended.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Exit {
-    Stop,
+    /// With the time of the first signal.
+    Stop(Instant),
     Reexecute,
 }
 
@@ -196,19 +198,15 @@ impl Host {
         let mut ticks = tokio::time::interval(TICK);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         info!(site = %self.context.me, "running");
-        let (mut farewell, mut is_stopping) = (None, false);
-        while !is_stopping || farewell.is_some_and(|farewell| !self.failover.may_exit(&self.core, farewell)) {
+        let mut stopping = Stopping::default();
+        while !stopping.is_over(self) {
             let event = tokio::select! {
-                // A second signal does not wait for the protected containers.
                 _ = interrupted.recv() => {
-                    farewell = if is_stopping { None } else { self.failover.begin_farewell(&mut self.core, true) };
-                    is_stopping = true;
+                    stopping.interrupt(self);
                     Event::Tick
                 }
                 _ = terminated.recv() => {
-                    let is_for_good = !is_stopping && systemd::is_stopping_for_good().await;
-                    farewell = if is_stopping { None } else { self.failover.begin_farewell(&mut self.core, is_for_good) };
-                    is_stopping = true;
+                    stopping.terminate(self).await;
                     Event::Tick
                 }
                 _ = ticks.tick() => Event::Tick,
@@ -228,16 +226,16 @@ impl Host {
                 break;
             }
         }
-        let restart_requested = self.restart_requested && !is_stopping;
+        let exit = stopping.since.map_or(Exit::Reexecute, Exit::Stop);
         info!("stopping; containers keep running");
-        if restart_requested {
+        if exit == Exit::Reexecute {
             self.failover.lengthen_leases(&mut self.core, [&mut sources.failover, &mut sources.net]).await?;
         } else {
             self.core.enqueue_site_input(site::Input::Stopping);
             tokio::task::block_in_place(|| self.drain())?;
             tokio::time::sleep(LAST_GOSSIP).await;
         }
-        Ok(if restart_requested { Exit::Reexecute } else { Exit::Stop })
+        Ok(exit)
     }
 
     /// Ends the API, connections and tasks. Work that the engine has begun continues there, and the next process finds it.

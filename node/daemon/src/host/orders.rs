@@ -21,7 +21,8 @@ use crate::loop_core::LoopCore;
 pub(super) fn of(core: &LoopCore, task: &Task, guard: Arc<dyn Guard>) -> Order {
     let (state, members) = (core.ledger.committed(), core.with_followers(&task.container));
     let profile = |id: &ContainerId| state.container(id).map(|known| known.register.profile);
-    let mode = profile(&task.container).map(|profile| profile.mode).unwrap_or_default();
+    let mode =
+        profile(&task.container).map(|profile| core.site.offered_mode(&task.offer, profile.mode)).unwrap_or_default();
     let (source, elsewhere) = (state.offer(&task.offer).map(|auction| auction.source), !core.owns(&task.container));
     let step = match task.action {
         Action::Serve { target } => {
@@ -37,6 +38,7 @@ pub(super) fn of(core: &LoopCore, task: &Task, guard: Arc<dyn Guard>) -> Order {
         Action::Prepare { source } => Step::Prepare(preparation(core, task, source, mode)),
         Action::Freeze { target } => {
             let limits = members.iter().filter_map(|(id, _)| Some(profile(id)?.max_downtime_ms));
+            let limits = limits.filter(|_| !core.site.is_without_postcopy(&task.offer));
             let mode = core.site.mode_towards(&target, mode);
             Step::Freeze { target, mode, max_downtime: limits.filter(|limit| *limit > Millis(0)).min() }
         }

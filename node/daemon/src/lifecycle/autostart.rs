@@ -116,13 +116,8 @@ fn stopped_by_updates(engine: &Path) -> Vec<ContainerId> {
 impl Lifecycle {
     /// Spawns the task that restarts containers after a reboot, if the setting `revive` is on.
     pub(super) fn revive_all(&self, core: &LoopCore) {
-        let (restarted, ended) = (core.context.config.data_dir.join(RESTARTED), core.context.ended());
+        let revival = self.revival();
         if core.context.config.revive {
-            let event_loop = self.event_loop.clone();
-            let revive = move |container, tell| {
-                event_loop.tell(move |host, core| host.handle.revive(core, container, tell));
-            };
-            let revival = Revival { restarted, ended, revive };
             let protected = core.ledger.state().all_protected().map(|(id, ..)| id).filter(|id| core.owns(id));
             let protected = protected.flat_map(|id| core.ledger.state().group_members(&id));
             tokio::spawn(revival.run(
@@ -131,12 +126,27 @@ impl Lifecycle {
                 stopped_by_updates(&core.context.config.data_dir.join(ENGINE)),
             ));
         } else {
+            let Revival { restarted, ended, .. } = revival;
             // Clear the markers, or enabling `revive` later would start the containers of an old reboot.
             ended.all().iter().for_each(|container| ended.clear(container));
             if restarted.exists() {
                 tokio::spawn(self.clone().rewind_pods().map(move |()| fs::remove_file(restarted)));
             }
         }
+    }
+
+    /// Spawns the task that starts a container which a drain has marked as ended, once the drain allows that.
+    pub fn revive_when_allowed(&self, container: ContainerId) {
+        let revival = self.revival();
+        tokio::spawn(async move { revival.settle(container).await });
+    }
+
+    fn revival(&self) -> Revival<impl Fn(ContainerId, oneshot::Sender<bool>) + Send + Sync + use<>> {
+        let event_loop = self.event_loop.clone();
+        let revive = move |container, tell| {
+            event_loop.tell(move |host, core| host.handle.revive(core, container, tell));
+        };
+        Revival { restarted: self.context.config.data_dir.join(RESTARTED), ended: self.context.ended(), revive }
     }
 
     /// Starts a container that a reboot stopped, if it should run here. Sends `true` on `tell` if no retry is needed.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use godwit_api::caller::Caller;
 use godwit_api::error::ApiProblem;
-use godwit_api::view::{HealthView, Problem, ProblemSeverity, ProblemView, ValidatorsView};
+use godwit_api::view::{DrainReport, HealthView, Problem, ProblemSeverity, ProblemView, ValidatorsView};
 use godwit_containers::disk::free_bytes;
 use godwit_containers::{Check, State};
 use godwit_ledger::state::Auction;
@@ -63,6 +63,11 @@ impl Reads {
         let filling = room.and_then(Result::ok).flatten().and_then(|(ledger, free)| filling(ledger, free));
         let snapshot = self.snapshots.latest().await?;
         let mut health = snapshot.diagnose(&self.parts, checks, &states, filling);
+        if snapshot.draining
+            && let Some(Ok(connections)) = in_time(crate::drain::dependent_connections(&self.parts.context)).await
+        {
+            health.notes.extend(DrainReport { on: true, connections, ..DrainReport::default() }.connections_problem());
+        }
         if lists_endings {
             health.notes.splice(..0, snapshot.ending_notes(&self.parts.context, &self.parts.states.table(), &states));
         }

@@ -240,7 +240,7 @@ impl Lifecycle {
         }
         let begun = self.event_loop.ask(move |host, core| {
             let claim = core.try_claim(&Request::IdleSleep.of(leader)).ok()?;
-            Some(host.begin_sleep(core, claim))
+            Some(host.begin_sleep(core, claim, false))
         });
         let Ok(Some(begun)) = begun.await else { return false };
         let slept = async { begun?.wait().await }.await;

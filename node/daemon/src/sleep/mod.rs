@@ -86,7 +86,7 @@ fn check_rules(core: &LoopCore) -> Result<(), ApiProblem> {
 impl Lifecycle {
     /// Puts a container to sleep with its group; a no-op if it sleeps.
     pub async fn sleep(&self, container: ContainerId) -> Result<(), ApiProblem> {
-        self.claim_then(container, Request::Sleep, |host, core, claim| host.begin_sleep(core, claim))
+        self.claim_then(container, Request::Sleep, |host, core, claim| host.begin_sleep(core, claim, false))
             .await?
             .wait()
             .await
@@ -132,7 +132,13 @@ impl Lifecycle {
 }
 
 impl LifecycleHost {
-    fn begin_sleep(&self, core: &mut LoopCore, claim: Claim) -> Result<Completion<()>, ApiProblem> {
+    /// With `ends_at_boot` the group wakes without a packet, as soon as nothing hinders that.
+    pub fn begin_sleep(
+        &self,
+        core: &mut LoopCore,
+        claim: Claim,
+        ends_at_boot: bool,
+    ) -> Result<Completion<()>, ApiProblem> {
         check_rules(core)?;
         let (state, this) = (core.ledger.state(), self.handle.clone());
         let (leader, members) = (state.leader(&claim.container), state.group_members(&claim.container));
@@ -147,7 +153,7 @@ impl LifecycleHost {
                 }
                 // The checkpoints for its standby track the same pages.
                 let _copies = this.protector.pause_copies(leader).await;
-                claim.sleep(members, platform, false).await.map_err(|error| match error.cause {
+                claim.sleep(members, platform, ends_at_boot).await.map_err(|error| match error.cause {
                     ErrorKind::NotRunning => {
                         ApiProblem::new(Kind::Conflict, "the container is stopped, and takes no memory")
                     }

@@ -71,7 +71,7 @@ impl Volumes {
         };
         let state = self.state();
         let next = state.volumes_kept_at(&self.context.me).find(|kept| self.is_due(kept));
-        let Some(kept) = next else { return Ok(Next::After(POLL)) };
+        let Some(kept) = next.filter(|_| !self.context.drain.holds_volumes()) else { return Ok(Next::After(POLL)) };
         acting::scope(self.context.drainer(), self.move_away(&state, kept, sites)).await;
         Ok(Next::After(Duration::ZERO))
     }

@@ -3,14 +3,16 @@
 use std::time::Duration;
 
 use clap::Args;
-use godwit_api::view::{Draining, SiteView};
+use godwit_api::view::{DependentConnections, DrainDeadline, DrainOutcome, Draining, SiteView};
 use godwit_project::client::ApiClient;
 use godwit_project::terminal::error::CliError;
 use godwit_project::terminal::input;
 use godwit_project::terminal::output::Out;
 use godwit_protocol::{Millis, SiteId};
+use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
+use crate::cli::drain_report::{self, connections_text, outcomes_text};
 use crate::cli::drained_volumes;
 use crate::cli::draining::{DrainProgress, POLL, Remaining, copies_at, one_way_notes, request, site_id};
 use crate::cli::offers::stayed;
@@ -21,11 +23,16 @@ use crate::cli::offers::stayed;
 Examples:
   godwit drain
   godwit drain faro --wait --timeout 30m
+  godwit drain --deadline 2m
+  godwit drain --status
   godwit drain --off
 
 On a terminal the command waits until each container has moved or its offer has failed. With a pipe or `--json` it
 returns at once. Only with `--wait` does the exit code say whether the site is empty. The drain lasts until `--off`,
-also after Ctrl-C. A container that is still here loses its memory if the machine reboots.")]
+also after Ctrl-C. A container that is still here loses its memory if the machine reboots.
+
+With `--deadline` each container moves with its memory if it can in time, or else with a restart if it allows that. The others
+are stopped before the deadline, and start again after `--off` or a boot.")]
 pub struct DrainArgs {
     /// Site name, id or unique id prefix [default: this site]
     pub site: Option<String>,
@@ -41,35 +48,116 @@ pub struct DrainArgs {
     /// How long to wait
     #[arg(long, default_value = "10m", value_name = "TIME", value_parser = input::span)]
     pub timeout: Millis,
+    /// As `--wait`, and then wait until no connection passes through the site
+    #[arg(long, conflicts_with_all = ["off", "no_wait"])]
+    pub wait_connections: bool,
+    /// The time until the machine goes away, such as 2m
+    #[arg(long, value_name = "TIME", value_parser = input::span, conflicts_with_all = ["off", "timeout"])]
+    pub deadline: Option<Millis>,
+    /// The machine comes back after the deadline: containers that cannot move sleep on its disk, and volumes stay
+    #[arg(long, requires = "deadline")]
+    pub comes_back: bool,
+    /// Only show the connections that depend on the site, and the outcomes of its last shutdown or deadline
+    #[arg(long, conflicts_with_all = ["off", "wait", "no_wait", "wait_connections", "deadline", "timeout"])]
+    pub status: bool,
+}
+
+impl DrainArgs {
+    /// Whether the exit code says if the site may go off.
+    const fn is_strict(&self) -> bool {
+        self.wait || self.wait_connections
+    }
+
+    fn waits(&self, out: Out) -> bool {
+        self.is_strict() || out.is_terminal() && !self.no_wait
+    }
+}
+
+/// The output of a drain without a deadline.
+#[derive(Serialize)]
+struct Drained<'a> {
+    #[serde(flatten)]
+    draining: &'a Draining,
+    /// None if the site cannot count them.
+    connections: Option<&'a [DependentConnections]>,
 }
 
 /// `godwit drain`.
 pub async fn drain(api: &ApiClient, args: &DrainArgs, out: Out) -> Result<(), CliError> {
-    let (site, begun) = (args.site.as_deref(), Instant::now());
-    let mut draining = request(api, site, !args.off).await?;
-    if args.off {
-        return out.show(&draining, |_| "the site accepts containers again\n".to_owned());
+    let site = args.site.as_deref();
+    if args.status {
+        return out
+            .show(&drain_report::read(api, site).await?, |report| outcomes_text(report) + &connections_text(report));
     }
+    if args.off {
+        return out.show(&request(api, site, false).await?, |_| "the site accepts containers again\n".to_owned());
+    }
+    match args.deadline {
+        Some(within) => drain_by(api, args, within, out).await,
+        None => drain_until_empty(api, args, out).await,
+    }
+}
+
+async fn drain_until_empty(api: &ApiClient, args: &DrainArgs, out: Out) -> Result<(), CliError> {
+    let (site, begun, waits) = (args.site.as_deref(), Instant::now(), args.waits(out));
+    let left = || Duration::from_millis(if waits { args.timeout.0 } else { 0 }).saturating_sub(begun.elapsed());
+    let mut draining = request(api, site, true).await?;
     let leaving = draining.containers.clone();
-    let waits = args.wait || out.is_terminal() && !args.no_wait;
-    let api = &if waits { api.retrying() } else { api.clone() };
+    let patient = &if waits { api.retrying() } else { api.clone() };
     let remaining =
-        if waits { follow(api, args, &mut draining, out).await? } else { Remaining::of(api, &draining).await? };
+        if waits { follow(patient, args, &mut draining, out).await? } else { Remaining::of(api, &draining).await? };
+    let report = if args.wait_connections {
+        Some(drain_report::follow(patient, site, (left(), remaining.is_done()), out).await?)
+    } else {
+        let warn =
+            |error: &CliError| out.remark(&format!("cannot count the connections that depend on the site: {error}"));
+        drain_report::read(api, site).await.inspect_err(warn).ok()
+    };
+    let connections = report.as_ref().map(|report| &report.connections[..]);
+    let warning = report.as_ref().map(connections_text).unwrap_or_default();
+    out.show(&Drained { draining: &draining, connections }, |_| remaining.text() + &warning)?;
+    stayed(&remaining.offers).iter().chain(&one_way_notes(patient, &leaving).await).for_each(|note| out.remark(note));
+    let has_data = keeps_data(patient, args, left(), out).await?;
+    judge(args, remaining.is_done() && !has_data, connections.unwrap_or_default())
+}
+
+async fn drain_by(api: &ApiClient, args: &DrainArgs, within: Millis, out: Out) -> Result<(), CliError> {
+    let (site, waits) = (drain_report::site_name(api, args.site.as_deref()).await?, args.waits(out));
+    let deadline = DrainDeadline { within_ms: within.0, comes_back: args.comes_back };
+    let draining: Draining = api.post(&["v1", "sites", &site, "drain-deadline"], &deadline).await?;
+    let api = &if waits { api.retrying() } else { api.clone() };
+    let wait = |span_ms| Duration::from_millis(if waits { span_ms } else { 0 });
+    let report = drain_report::follow(api, Some(&site), (wait(within.0), args.wait_connections), out).await?;
+    out.show(&report, |report| outcomes_text(report) + &connections_text(report))?;
+    one_way_notes(api, &draining.containers).await.iter().for_each(|note| out.remark(note));
+    let has_data = !args.comes_back && keeps_data(api, args, wait(report.deadline_in_ms.unwrap_or(0)), out).await?;
+    let is_settled = report.outcomes.iter().all(|one| one.outcome != DrainOutcome::Pending);
+    judge(args, is_settled && !has_data, &report.connections)
+}
+
+/// Waits for the kept volumes, and names those and the checkpoints that only this site has. Returns whether there are any.
+async fn keeps_data(api: &ApiClient, args: &DrainArgs, wait: Duration, out: Out) -> Result<bool, CliError> {
+    let (site, is_strict) = (args.site.as_deref(), args.is_strict());
     let copies = copies_at(api, site).await;
-    let copies = if args.wait { copies? } else { copies.unwrap_or_default() };
+    let copies = if is_strict { copies? } else { copies.unwrap_or_default() };
     if !copies.is_empty() {
         out.remark(&format!("keep the site on: it still has the only checkpoint of {}", copies.join(", ")));
     }
-    out.show(&draining, |_| remaining.text())?;
-    stayed(&remaining.offers).iter().chain(&one_way_notes(api, &leaving).await).for_each(|note| out.remark(note));
-    let wait = Duration::from_millis(if waits { args.timeout.0 } else { 0 }).saturating_sub(begun.elapsed());
-    let kept = drained_volumes::remaining(api, site, (wait, args.wait), out).await;
-    let kept = if args.wait { kept? } else { kept.unwrap_or_default() };
+    let kept = drained_volumes::remaining(api, site, (wait, is_strict), out).await;
+    let kept = if is_strict { kept? } else { kept.unwrap_or_default() };
     if let Some(kept) = &kept {
         out.remark(&format!("these volumes have no container, and are still at the site: {kept}"));
     }
-    if args.wait && !(remaining.is_done() && copies.is_empty() && kept.is_none()) {
+    Ok(!copies.is_empty() || kept.is_some())
+}
+
+/// Fails if a flag has asked for more than the drain has reached.
+fn judge(args: &DrainArgs, is_done: bool, connections: &[DependentConnections]) -> Result<(), CliError> {
+    if args.is_strict() && !is_done {
         return Err(CliError::Verdict("the site is not empty yet; it keeps draining".to_owned()));
+    }
+    if args.wait_connections && !connections.is_empty() {
+        return Err(CliError::Verdict("connections still depend on the site; it keeps draining".to_owned()));
     }
     Ok(())
 }
@@ -82,7 +170,7 @@ async fn follow(api: &ApiClient, args: &DrainArgs, draining: &mut Draining, out:
     let earlier: Vec<_> = remaining.failed().map(|offer| offer.offer).collect();
     let mut was_announced = false;
     while begun.elapsed() < Duration::from_millis(args.timeout.0) {
-        if remaining.is_stuck() || !args.wait && remaining.is_settled(&earlier) {
+        if remaining.is_stuck() || !args.is_strict() && remaining.is_settled(&earlier) {
             break;
         }
         // Checkpoints are read before containers, because a takeover turns the one into the other.

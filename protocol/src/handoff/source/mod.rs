@@ -220,6 +220,23 @@ impl Source {
         effects
     }
 
+    /// Ends the offer for a drain's deadline if the container runs, and with `even_frozen` at any time before the `Receipt`.
+    pub(crate) fn miss_deadline(&mut self, now: Time, even_frozen: bool) -> Vec<Effect> {
+        let (first, copy) = match self.phase {
+            Phase::Bidding | Phase::Serving | Phase::Waiting { .. } => {
+                self.has_renounced = true;
+                let renunciation = JournalEntry::Renounce { offer: self.offer, container: self.container };
+                (Some(Effect::Journal(renunciation)), Standing::Runs)
+            }
+            Phase::Freezing if even_frozen => (Some(self.act(Action::Thaw)), Standing::Thaws),
+            Phase::Yielded { .. } if even_frozen => (None, Standing::Kept),
+            _ => return vec![],
+        };
+        let reason = Reason::Failed(Text::clipped("the move might not end before the deadline of the source's drain"));
+        self.withdrawn = Some(reason.clone());
+        first.into_iter().chain(self.abort(now, copy, Then::End, reason)).collect()
+    }
+
     fn end_renounced(&mut self, now: Time) -> Vec<Effect> {
         let reason =
             Reason::Failed(Text::clipped("the source was cut off from the validators, or is changing the container"));

@@ -37,7 +37,7 @@ pub struct Target {
     source: SiteId,
     timeouts: Timeouts,
     /// The migration mode requires all pages to arrive before the `Receipt`.
-    completes_before_resume: bool,
+    pub(crate) completes_before_resume: bool,
     /// How long post-copy may last before the operator is warned; none without a limit, or after the warning.
     max_dependency: Option<Millis>,
     award: Option<Award>,

@@ -5,17 +5,18 @@ use crate::handoff::files::{FileMove, RestartOnDrain};
 use crate::record::amendment::MeshChange;
 use crate::version::FILE_RULES;
 
-const DRAIN: Input = Input::Operator(OperatorCommand::Drain(true));
-const RESTARTED: Option<FileMove> = Some(FileMove { is_stopped: false, may_restart: true, is_asleep: false });
+pub(super) const DRAIN: Input = Input::Operator(OperatorCommand::Drain(true));
+pub(super) const RESTARTED: Option<FileMove> =
+    Some(FileMove { is_stopped: false, may_restart: true, is_asleep: false });
 
-fn owner(rules: u16) -> Bench {
+pub(super) fn owner(rules: u16) -> Bench {
     let mut bench = Bench::owning(3, &[1]);
     bench.sees(Event::Amended { change: MeshChange::Upgrade { rules } });
     bench
 }
 
 /// The offer among some effects, with its attribute.
-fn made(effects: &[Effect]) -> Option<(Offer, Option<FileMove>)> {
+pub(super) fn made(effects: &[Effect]) -> Option<(Offer, Option<FileMove>)> {
     effects.iter().find_map(|effect| {
         let Effect::Append(message) = effect else { return None };
         let Message::Offer(offer) = message.untagged() else { return None };
