@@ -22,6 +22,7 @@ mod profiles;
 mod provisional;
 mod quorum_recovery;
 mod reboots;
+mod returns;
 mod revisions;
 mod seats;
 mod standby;
@@ -223,6 +224,7 @@ impl Work {
             }
         }
         self.move_track_record(&change);
+        self.move_first_sites(&change);
         self.follow_membership(&change);
         self.state.change(change.clone());
         self.follow_identities(&change);

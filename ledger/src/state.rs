@@ -15,6 +15,7 @@ mod groups;
 mod homes;
 mod providers;
 mod recovery;
+mod returns;
 mod revisions;
 mod roll;
 mod roots;

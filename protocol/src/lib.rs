@@ -45,6 +45,8 @@ pub mod parameters;
 pub mod profile;
 pub mod protection;
 pub mod report;
+#[doc(hidden)]
+pub mod returns;
 pub mod vehicle;
 pub mod version;
 

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::bounded::{List, Text};
 use crate::neighbourhood::NEIGHBOURS;
 use crate::policy::{eco, placement, weighted};
+use crate::returns::{RETURN_AFTER, RETURN_RULES};
 use crate::seats;
 use crate::units::Millis;
 use crate::version::{SCALE_RULES, SEAT_RULES, TAGGED_RULES};
@@ -79,6 +80,7 @@ pub const DEFINITIONS: &[Definition] = &[
     crate::ephemeral::SILENCE,
     seats::VALIDATORS,
     seats::SILENCE,
+    RETURN_AFTER,
 ];
 
 impl Definition {
@@ -119,6 +121,7 @@ impl Definition {
             crate::ephemeral::SILENCE => crate::ephemeral::RULES,
             seats::VALIDATORS | seats::SILENCE => SEAT_RULES,
             NEIGHBOURS => SCALE_RULES,
+            RETURN_AFTER => RETURN_RULES,
             _ => crate::version::FIRST_RULES,
         }
     }

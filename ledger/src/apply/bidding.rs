@@ -11,6 +11,7 @@ use godwit_protocol::policy::{Policy, Strategy};
 use godwit_protocol::record::bid::{Bid, Decline};
 use godwit_protocol::record::offer::{MAX_WINDOW, Offer, OfferReason};
 use godwit_protocol::report::Report;
+use godwit_protocol::returns::RETURN_RULES;
 use godwit_protocol::{Event, Millis, OfferId, Signed, SiteId, auction};
 
 use super::Work;
@@ -136,8 +137,13 @@ impl Work {
             return self.end(offer, EndReason::NoBids);
         }
         let strategy = self.state.strategy();
-        let (award, cards) = self.rank(&strategy, &offer, auction, &bids);
+        let (mut award, cards) = self.rank(&strategy, &offer, auction, &bids);
         if strategy.policy != Policy::Classic {
+            if let Some(fleet) =
+                self.state.fleet_of(&auction.body.container).filter(|_| self.state.rules() >= RETURN_RULES)
+            {
+                fleet.spread(&self.state, &auction.body, &mut award);
+            }
             self.events.push(Event::Scored { offer, policy: strategy.policy, cards });
         }
         let auction = self.change_auction(&offer);

@@ -140,6 +140,7 @@ impl Work {
         self.state.extensions.failover.successions.remove(&id);
         self.state.extensions.trust.first_operators.remove(&id);
         self.state.extensions.revisions.remove(&id);
+        self.state.extensions.first_sites.remove(&id);
         self.end_protection(&id);
         self.forget_leftovers(|state, one| one.container == id && state.member(&one.site).is_none());
         self.let_go(author);

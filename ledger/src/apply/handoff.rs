@@ -104,6 +104,7 @@ impl Work {
     }
 
     pub(super) fn done(&mut self, done: &Done) {
+        self.note_first_site(&done.offer);
         let auction = self.clear(&done.offer);
         let container = self.state.containers.modify(&auction.body.container);
         let container = container.expect("a container with an open offer stays");

@@ -9,6 +9,7 @@
 mod bidding;
 mod duties;
 mod rollout;
+mod spread;
 
 use std::collections::BTreeMap;
 

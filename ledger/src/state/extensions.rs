@@ -42,6 +42,8 @@ pub(crate) struct Extensions {
     pub failover: FailoverTables,
     pub trust: TrustTables,
     pub revisions: Table<ContainerId, RevisionHistory>,
+    /// The sites to which drained containers return.
+    pub first_sites: Table<ContainerId, SiteId>,
     pub charter: Arc<Charter>,
     pub volumes: VolumeTables,
     pub fleets: Table<godwit_protocol::FleetId, crate::fleet::Fleet>,
@@ -101,6 +103,7 @@ impl Extensions {
             failover: FailoverTables::new(),
             trust: TrustTables::new(),
             revisions: Table::new(),
+            first_sites: Table::new(),
             charter: Arc::default(),
             volumes: VolumeTables::new(),
             fleets: Table::new(),

@@ -94,6 +94,7 @@ impl State {
         seal!(self.extensions.failover => protected, standings, takeovers, leftovers, successions);
         seal!(self.extensions.trust => sites, void, first_operators);
         seal!(self.extensions.volumes => kept, undeclared);
+        seal!(self.extensions => first_sites);
         self.root = self.roots().hash();
         self.index_sites();
     }
@@ -101,6 +102,7 @@ impl State {
     /// The roots of a sealed state.
     pub(crate) fn roots(&self) -> Roots {
         let seats = self.extensions.volumes.fold_into(self.charter().fold_into(self.seats.root()));
+        let seats = self.fold_first_sites_into(seats);
         Roots {
             mesh: self.mesh,
             membership_epoch: self.membership_epoch,

@@ -63,6 +63,7 @@ enum Entry {
     Fleet(Box<crate::fleet::Fleet>),
     Provider(Hash, godwit_protocol::record::user::ProviderChoice),
     Reboots(Hash, crate::reboot::Round),
+    FirstSite(ContainerId, SiteId),
 }
 
 /// The reason why bytes are not a valid snapshot.
@@ -237,6 +238,7 @@ impl State {
             .chain(self.fleets().map(|fleet| Entry::Fleet(Box::new(fleet.clone()))))
             .chain(self.extensions.providers.iter().map(|(key, choice)| Entry::Provider(*key, choice.clone())))
             .chain(self.extensions.reboots.iter().map(|(key, round)| Entry::Reboots(*key, round.clone())))
+            .chain(self.extensions.first_sites.iter().map(|(id, site)| Entry::FirstSite(*id, *site)))
     }
 
     fn put(&mut self, entry: Entry) {
@@ -270,6 +272,7 @@ impl State {
             Entry::Fleet(fleet) => self.extensions.fleets.insert(fleet.id, *fleet),
             Entry::Provider(key, choice) => self.extensions.providers.insert(key, choice),
             Entry::Reboots(key, round) => self.extensions.reboots.insert(key, round),
+            Entry::FirstSite(id, site) => self.extensions.first_sites.insert(id, site),
         }
     }
 

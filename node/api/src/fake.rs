@@ -192,6 +192,7 @@ pub fn containers() -> Vec<ContainerView> {
         waits_for: None,
         activity: None,
         in_doubt_at: None,
+        returns_to: None,
         schedule: None,
         asleep: false,
         paused: false,

@@ -329,6 +329,12 @@ pub const KEYS: &[Key] = &[
          back with its memory. `godwit sites --moves` shows those sites. `migrate` and a drain always may.",
     ),
     key(
+        "return_after_drain",
+        "false",
+        "Whether the containers that a drain moves away from this site come back once it is healthy again. Needs rules 5. \
+         After `godwit reboot` they always do.",
+    ),
+    key(
         "baseline",
         r#""host""#,
         "The processor and kernel that a container is shown if it starts at this site without `--baseline`: \"x86-64-v2\", \

@@ -118,6 +118,9 @@ pub struct Config {
     /// Whether a vehicle, an overload or a return may take a container to a site from which it could not come back.
     #[doc(hidden)]
     pub one_way_moves: bool,
+    /// Whether the containers that a drain moves away come back afterwards.
+    #[doc(hidden)]
+    pub return_after_drain: bool,
     /// The baseline of the containers that start here and name none.
     #[doc(hidden)]
     pub baseline: godwit_options::BaselineChoice,
@@ -324,6 +327,7 @@ impl Config {
             },
             force_moves: layers.get("force_moves", parse::boolean)?,
             one_way_moves: layers.get("one_way_moves", parse::boolean)?,
+            return_after_drain: layers.get("return_after_drain", parse::boolean)?,
             baseline: layers.get("baseline", parse::baseline)?,
             force_tunnel: layers.get("force_tunnel", parse::boolean)?,
             transfer_limit: NonZeroU64::new(layers.get("transfer_mbit", parse::integer(0_u64, 100_000))? * 125_000),

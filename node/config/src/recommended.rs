@@ -20,6 +20,7 @@ pub const RECOMMENDED: &[Recommended] = &[
     better("strict_compose", "true", "a Compose file runs without keys such as `pids_limit`, after only a warning"),
     better("cpu_threshold", "800", "this site sheds containers with half of its CPUs idle"),
     better("memory_threshold", "800", "this site sheds containers with half of its memory free"),
+    better("return_after_drain", "true", "containers do not come back to this site after a drain"),
     better("deployer_capabilities", "[]", "a deployer can become root on this host by `--cap-add`"),
     better("deployer_privileges", "[]", "a deployer can starve this host by `--ulimit`"),
     better("guest_privileges", "[]", "a guest's resource limits have no ceiling"),

@@ -156,6 +156,7 @@ fn every_bad_value_is_refused_by_the_name_of_its_key() {
         ("deadline_scale", "101"),
         ("force_moves", "3"),
         ("one_way_moves", "3"),
+        ("return_after_drain", "3"),
         ("baseline", "3"),
         ("force_tunnel", "3"),
         ("criu", "'bin/criu'"),

@@ -171,6 +171,7 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
     let failures = Failures::start(&context.config.data_dir, me, site_config.stale);
     let exemptions = super::failover::stored_exemptions(&context.config.data_dir);
     let site = site_machine(&context, site_config, node.as_ref(), *measured.borrow())
+        .with_returns(context.config.return_after_drain)
         .with_machine(traits, context.config.one_way_moves);
     super::identity::keep_address_book(&context);
     let history = admit_members(&context, &mut ledger)?;

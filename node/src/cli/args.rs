@@ -22,7 +22,7 @@ pub fn groups() -> Vec<CommandGroup> {
     let groups = [
         ("First steps", "up invite join sites deploy ps logs exec migrate rm"),
         ("Manage containers", manage.as_str()),
-        ("Move and place containers", "check offers timeline explain availability profile client"),
+        ("Move and place containers", "check rebalance offers timeline explain availability profile client"),
         ("Operate a site", "status health doctor events drain leave teardown"),
         ("Manage the mesh", "member operator mesh upgrade clusters"),
         ("Recover from a failure", "recover reclaim abandon rebuild disk-moved"),
@@ -157,6 +157,8 @@ pub enum Command {
     Offers,
     /// Migrate a container to the site that wins the bidding for it
     Migrate(migrate::MigrateArgs),
+    /// Even out the sites once by live moves, for example after one has joined
+    Rebalance(migrate::rebalance::RebalanceArgs),
     /// Migrate all of a site's containers away and accept no new ones, for maintenance
     Drain(drain::DrainArgs),
     /// Show the steps of one handoff or takeover with their durations

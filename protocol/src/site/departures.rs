@@ -31,6 +31,8 @@ pub(super) struct Stay {
     returned: Option<Time>,
     /// The container's last offer was part of a batch.
     pub(super) in_batch: bool,
+    /// The container's last offer was a return to its first site.
+    pub(super) is_returning: bool,
     /// The operator's `migrate` that awaits its offer asks for a restart.
     pub(super) is_restart_requested: bool,
     /// That `migrate` tries sites with an older kernel too.

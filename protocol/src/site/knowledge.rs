@@ -451,8 +451,8 @@ impl Site {
     fn stays(&mut self, now: Time, offer: &OfferId, no_bids: bool) {
         let Some(open) = self.offers.get(offer) else { return };
         let (container, retry) = (open.body.container, self.config.limits.retry);
-        if open.body.approached().is_some() {
-            // An offer ahead of time has its own backoff, and delays no other offer.
+        if open.body.approached().is_some() || self.was_returning(&container) {
+            // An offer ahead of time and a return have their own backoffs, and delay no other offer.
             return self.known(container, |known| known.open = None);
         }
         if open.body.why.is_elective() {

@@ -152,7 +152,7 @@ impl Site {
 
     /// Whether an offer of this site still awaits its award. Its bidders reserve room that the next offer would lack,
     /// so auctions run one after another, while their migrations run in parallel.
-    fn is_selling(&self, now: Time) -> bool {
+    pub(super) fn is_selling(&self, now: Time) -> bool {
         let bidding = |open: &Open| open.source == self.config.me && open.stage == Stage::Bidding;
         self.own_containers().any(|(_, known)| is_asked(now, known)) || self.offers.values().any(bidding)
     }
@@ -204,7 +204,9 @@ impl Site {
         let verdict = if self.is_busy(&open.body.container) && !waits {
             Err(Reason::Failed(Text::clipped("an earlier handoff of the container is not settled here")))
         } else {
-            self.check_admission(open).and_then(|()| self.judge(now, open))
+            self.check_admission(open)
+                .and_then(|()| self.judge(now, open))
+                .and_then(|()| self.check_single_return(open))
         };
         if let Err(reason) = verdict {
             return self.decline_if_named(open.body.named.contains(&self.config.me), open.id, reason);
@@ -256,6 +258,10 @@ impl Site {
     /// Undoes the local state for a record of this site that was refused or has expired.
     pub(super) fn refused(&mut self, now: Time, message: &Message) -> Vec<Effect> {
         match message.untagged() {
+            Message::Offer(offer) if self.was_returning(&offer.container) => {
+                self.known(offer.container, |known| known.asked = None);
+                vec![]
+            }
             Message::Offer(offer) => {
                 if let Some(site) = offer.approached() {
                     self.known(offer.container, |known| known.asked = None);
@@ -333,7 +339,11 @@ impl Site {
         let files = self.describe_needs(now, &offer).iter().fold(files, Attributes::with);
         let size = Some(FileBytes(self.file_bytes(&offer.container))).filter(|size| size.0.0 > 0);
         let essential = size.iter().fold(files, Attributes::with);
-        self.placement.stays.entry(offer.container).and_modify(|stay| stay.is_restart_requested = false);
+        let essential = self.wanted_back(&offer).iter().fold(essential, Attributes::with);
+        self.placement
+            .stays
+            .entry(offer.container)
+            .and_modify(|stay| (stay.is_restart_requested, stay.is_returning) = (false, false));
         let attributes = attributes.clone().merged(&facts.iter().fold(Attributes::default(), Attributes::with));
         let image = self.pace.images.get(&offer.needs.image).map(|size| ImageBytes(*size));
         let attributes = attributes.merged(&image.iter().fold(Attributes::default(), Attributes::with));

@@ -23,9 +23,11 @@ mod neighbours;
 mod placement;
 mod power;
 mod predict;
+mod replicas;
 mod requested;
 mod resources;
 mod restart;
+mod returns;
 mod round_trips;
 mod sightings;
 mod sleepers;
@@ -67,6 +69,7 @@ pub use placement::{Observation, PlacementConfig};
 use predict::Pace;
 pub use predict::{page_scan, standstill};
 pub use requested::OperatorCommand;
+use returns::Returns;
 pub use sightings::Sighting;
 use summaries::Summaries;
 use tracks::Track;
@@ -148,6 +151,7 @@ pub struct Site {
     versions: Versions,
     placement: PlacementState,
     machines: Machines,
+    returns: Returns,
     alone: Alone,
     /// Whether [`Site::recover`] has loaded the ledger's state.
     awake: bool,
@@ -333,6 +337,7 @@ impl Site {
             versions: Versions::new(gossiped),
             placement: PlacementState::default(),
             machines: Machines::default(),
+            returns: Returns::default(),
             alone: Alone::default(),
             awake: false,
         }
@@ -468,6 +473,7 @@ impl Site {
         effects.extend(self.help_out(now));
         effects.extend(self.enforce_deadline(now));
         effects.extend(self.empty(now));
+        effects.extend(self.send_back(now));
         effects.extend(self.doze(now));
         effects.extend(self.announce(now));
         effects.extend(self.gossip(now));

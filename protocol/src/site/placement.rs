@@ -359,6 +359,10 @@ impl Site {
         let (offer, me) = (self.context(open), self.own_prospect(&open.id, capacity));
         let facts = offer.attributes.get().unwrap_or_default();
         self.check_room(offer.body, &facts, &me)?;
+        let is_optional = matches!(offer.body.why, OfferReason::Consolidate { .. } | OfferReason::Return);
+        if is_optional && self.gathers_replicas(&offer.body.container, &offer.source, &me.site) {
+            return Err(Reason::Failed(Text::clipped("it has other replicas of the container's fleet")));
+        }
         self.check_policy(now, &offer, &facts, &me)
     }
 

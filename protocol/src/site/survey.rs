@@ -15,10 +15,10 @@ use crate::availability::Witnessed;
 use crate::bounded::List;
 use crate::effect::Effect;
 use crate::id::{ContainerId, OfferId, SiteId};
-use crate::policy::Departure;
 use crate::policy::facts::{MAX_OMISSIONS, OfferFacts, Omission, Omissions, SiteClass, SitePrefix};
 use crate::policy::room::Demand;
 use crate::policy::score::{Bidder, OfferContext, total};
+use crate::policy::{Departure, spread};
 use crate::record::bid::Bid;
 use crate::record::offer::{MAX_NAMED, MIN_NAMED, Offer, OfferReason};
 use crate::units::{PerMille, Time};
@@ -169,6 +169,10 @@ impl Site {
         let able = all.iter().filter(|one| one.obstacle.is_none() && !one.is_cloud);
         if self.looks_further(body, able.count()) {
             all = estimates(&|_| true);
+        }
+        let replicas = self.other_replicas(&body.container);
+        for one in &mut all {
+            one.score -= spread::penalty(body, &one.site, replicas.get(&one.site).copied().unwrap_or_default());
         }
         all.sort_unstable_by_key(|one| (Reverse(one.score), one.site));
 

@@ -194,6 +194,7 @@ impl<'a> View<'a> {
     }
 
     /// Whether a peer can run a local container and send it back, and would stay below its thresholds by the hysteresis with it.
+    /// A replica must not meet more of its fleet there than here.
     #[must_use]
     pub fn has_ample_room(&self, peer: &Prospect<'_>, resident: &Resident<'_>) -> bool {
         let restores = |offer| self.site.check_platform(&offer, &peer.site, &peer.capacity.platform).is_ok();
@@ -202,6 +203,7 @@ impl<'a> View<'a> {
             && peer.room.check(&resident.demand, self.limits().hysteresis).is_ok()
             && self.site.draft(resident.container, OfferReason::Return).is_some_and(restores)
             && !self.site.is_incompatible(self.now, &peer.site, &resident.container)
+            && !self.site.gathers_replicas(&resident.container, &self.me(), &peer.site)
     }
 
     /// The round trip between two sites in microseconds: measured, gossiped, or else assumed from networks and classes.

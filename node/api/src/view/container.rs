@@ -178,6 +178,9 @@ pub struct ContainerView {
     /// The name of a site that may have got it before a recovery, and took no part in that. It stays frozen until a reclaim.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub in_doubt_at: Option<String>,
+    /// The name of the site from which a drain has moved it, and to which it is to return.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub returns_to: Option<String>,
     /// The schedule of a job. Its state is `stopped` between two runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub schedule: Option<godwit_options::JobSchedule>,

@@ -18,6 +18,7 @@ use godwit_protocol::record::register::ActedAt;
 use godwit_protocol::record::revision::RevisionChange;
 use godwit_protocol::record::trust::{Declaration, TrustChange};
 use godwit_protocol::record::volume::{VolumeChange, VolumeStep};
+use godwit_protocol::returns::Returning;
 use godwit_protocol::{Message, OfferId, SiteId, Time};
 use time::UtcDateTime;
 
@@ -46,12 +47,15 @@ fn content(message: &Message, names: &History) -> String {
         Some(container) => format!("{}, offer {}", names.container(&container), offer.short()),
         None => format!("offer {}", offer.short()),
     };
-    match message {
+    match message.untagged() {
         Message::Register(register) => {
             format!("{} ({}), {}", register.name, register.container.short(), register.image.reference)
         }
         Message::Retire(retire) => names.container(&retire.container),
-        Message::Offer(offer) => format!("{}: {}, {}", names.container(&offer.container), why(&offer.why), offer.size),
+        Message::Offer(offer) => {
+            let why = why(&offer.why, message.attributes().has::<Returning>());
+            format!("{}: {why}, {}", names.container(&offer.container), offer.size)
+        }
         Message::Bid(bid) => {
             format!("{}, load {}, predicted {} of {}", about(&bid.offer), bid.load, bid.downtime_ms, bid.total_ms)
         }
@@ -213,10 +217,11 @@ fn failover(change: &FailoverChange, names: &History) -> String {
     }
 }
 
-/// The one-word name of an offer's reason.
+/// The one-word name of an offer's reason. `returns` says that the offer has the attribute [`Returning`].
 #[must_use]
-pub fn why(why: &OfferReason) -> &'static str {
+pub fn why(why: &OfferReason, returns: bool) -> &'static str {
     match why {
+        _ if returns => "return",
         OfferReason::Overload { .. } => "overload",
         OfferReason::Mobility { .. } => "mobility",
         OfferReason::Drain => "drain",

@@ -3,7 +3,8 @@
 use godwit_api::view::{ExplainedSite, Explanation, OfferState, TermView, Verdict};
 use godwit_protocol::policy::Policy;
 use godwit_protocol::policy::facts::Omission;
-use godwit_protocol::policy::score::{Part, Term};
+use godwit_protocol::policy::score::{Part, Term, total};
+use godwit_protocol::policy::spread::REPLICA_POINTS;
 use godwit_protocol::{OfferId, SiteId};
 
 use super::describe::say;
@@ -70,7 +71,7 @@ impl History {
             Some((_, reason)) => (Verdict::Failed, say(reason)),
             None if rank == entry.attempt && rank == 1 => (Verdict::Won, "it has the highest score".to_owned()),
             None if rank == entry.attempt => (Verdict::Won, "the bidders before it have failed".to_owned()),
-            None => (Verdict::Outscored, decisive(best, terms).map_or_else(|| entry.tie(site), shortfall)),
+            None => (Verdict::Outscored, entry.shortfall(site).unwrap_or_else(|| entry.tie(site))),
         };
         let view = |term: &Term| TermView {
             part: term.part.name().to_owned(),
@@ -78,7 +79,7 @@ impl History {
             points: term.points,
             behind: best.iter().find(|other| other.part == term.part).map_or(0, |other| other.points - term.points),
         };
-        let terms = terms.iter().map(view).collect();
+        let terms = entry.replica_term(site).into_iter().chain(terms.iter().map(view)).collect();
         ExplainedSite { site: *site, name: self.site(site), verdict, reason, rank: Some(rank), terms }
     }
 
@@ -92,10 +93,8 @@ impl History {
         };
         let (name, bids) = (self.site(&winner), entry.bids.len());
         let second = entry.award.as_ref().and_then(|award| award.winner(entry.attempt + 1));
-        let lead = second.and_then(|second| {
-            let (own, other) = decisive(entry.terms(&winner), entry.terms(&second))?;
-            Some(format!("; {} came second ({})", self.site(&second), shortfall((own, other))))
-        });
+        let lead = second
+            .and_then(|second| Some(format!("; {} came second ({})", self.site(&second), entry.shortfall(&second)?)));
         let won = match (entry.attempt, bids) {
             (1, 1) => format!("{name} made the only bid"),
             (1, _) => format!("{name} had the highest score of {bids} bids"),
@@ -110,6 +109,25 @@ impl Entry {
     fn terms(&self, site: &SiteId) -> &[Term] {
         let cards = self.scores.iter().flat_map(|(_, cards)| cards);
         cards.into_iter().find(|card| card.site == *site).map_or(&[], |card| &card.terms)
+    }
+
+    /// The part of a score for the fleet's other replicas, which the award has beside the scorecard; none if no bidder has any.
+    fn replica_term(&self, site: &SiteId) -> Option<TermView> {
+        let points_of = |site: &SiteId| self.score(site).map_or(0, |score| score - total(self.terms(site)));
+        self.scores.as_ref()?.1.iter().find(|card| points_of(&card.site) != 0)?;
+        let (points, best) = (points_of(site), self.target().map_or(0, |winner| points_of(&winner)));
+        let text = (-points / REPLICA_POINTS).to_string();
+        Some(TermView { part: "replicas".to_owned(), text, points, behind: best - points })
+    }
+
+    /// The part of the score in which a bidder trails the winner most, in words.
+    fn shortfall(&self, site: &SiteId) -> Option<String> {
+        let decisive = decisive(self.terms(&self.target()?), self.terms(site));
+        let lead = decisive.map_or(0, |(winner, loser)| winner.points - loser.points);
+        if self.replica_term(site).is_some_and(|term| term.behind > lead) {
+            return Some("it has more of the fleet's replicas".to_owned());
+        }
+        decisive.map(shortfall)
     }
 
     /// Explains why a bidder lost although it trails the winner in no part of the score.

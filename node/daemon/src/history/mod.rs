@@ -34,6 +34,7 @@ use godwit_protocol::record::bid::{Bid, Reason};
 use godwit_protocol::record::done::Done;
 use godwit_protocol::record::membership::Change;
 use godwit_protocol::record::offer::Offer;
+use godwit_protocol::returns::Returning;
 use godwit_protocol::site::{LinkRate, OfferedNeeds};
 use godwit_protocol::{ContainerId, Event, Millis, OfferId, SiteId, Time, auction};
 use shared_map::SharedMap;
@@ -97,6 +98,8 @@ struct Tags {
     omissions: Omissions,
     /// Whether the offer restarts a running container.
     restarts: bool,
+    /// Whether the offer returns a drained container to its first site.
+    returns: bool,
     /// The sites from which the container could not return with its memory.
     one_way: Vec<SiteId>,
 }
@@ -210,7 +213,7 @@ impl History {
                 let needs: Option<OfferedNeeds> = attributes.get();
                 let one_way =
                     needs.iter().flat_map(|needs| self.sites.keys().filter(|site| needs.is_one_way(site))).collect();
-                let tags = Tags { omissions, restarts, one_way };
+                let tags = Tags { omissions, restarts, returns: attributes.has::<Returning>(), one_way };
                 match self.offers.get_mut(offer) {
                     Some(entry) => entry.tags = tags,
                     None => self.opening = (tags, attributes.get().iter().map(devices::offered).collect()),
@@ -414,7 +417,7 @@ impl History {
             container_name: self.container(&entry.body.container),
             source: entry.source,
             source_name: self.site(&entry.source),
-            why: why(&entry.body.why).to_owned(),
+            why: entry.why().to_owned(),
             restarts: entry.tags.restarts,
             one_way: entry.tags.one_way.iter().map(|site| self.site(site)).collect(),
             carries_memory: entry.body.needs.criu > 0,
@@ -463,7 +466,7 @@ impl History {
             "offer",
             time,
             source,
-            format!("{}, {} to move, {} sites named{one_way}", why(&body.why), body.size, body.named.len())
+            format!("{}, {} to move, {} sites named{one_way}", entry.why(), body.size, body.named.len())
                 + &std::mem::take(&mut self.opening.1),
         );
         self.offers.insert(offer, entry);
@@ -485,6 +488,10 @@ impl History {
 }
 
 impl Entry {
+    fn why(&self) -> &'static str {
+        why(&self.body.why, self.tags.returns)
+    }
+
     fn push(&mut self, name: &'static str, at: Time, site: SiteId, detail: String) {
         if self.steps.len() < STEPS_MAX {
             self.steps.push(Moment { name, at, site, detail });

@@ -5,7 +5,6 @@ use godwit_protocol::record::done::Spans;
 use godwit_protocol::record::offer::OfferReason;
 use godwit_protocol::{ClientId, ContainerId, Millis, OfferId, SiteId, Time};
 
-use super::describe::why;
 use super::{Entry, History};
 
 impl History {
@@ -35,7 +34,7 @@ impl History {
             source: entry.source,
             target: entry.target(),
             state: entry.state,
-            why: why(&entry.body.why).to_owned(),
+            why: entry.why().to_owned(),
             opened_ms: entry.opened,
         })
     }
@@ -67,7 +66,7 @@ impl History {
             offer,
             container: entry.body.container,
             container_name: self.container(&entry.body.container),
-            why: why(&entry.body.why).to_owned(),
+            why: entry.why().to_owned(),
             state: entry.state,
             source: entry.source,
             source_name: self.site(&entry.source),

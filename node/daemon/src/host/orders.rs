@@ -11,6 +11,7 @@ use godwit_protocol::device::{BidDevices, MoveWay};
 use godwit_protocol::handoff::files::FileMove;
 use godwit_protocol::handoff::{Action, Task};
 use godwit_protocol::record::offer::OfferReason;
+use godwit_protocol::returns::Returning;
 use godwit_protocol::version::{FILE_RULES, Streams};
 use godwit_protocol::{ContainerId, Millis, SiteId};
 
@@ -112,7 +113,8 @@ fn terms_with(core: &LoopCore, target: &SiteId, task: &Task) -> Terms {
     let bid = bids.find(|(site, _)| site == target).map(|(_, attributes)| attributes.clone());
     let way = bid.as_ref().and_then(|bid| bid.get()).map(|devices: BidDevices| devices.way);
     let theirs = terms::announced(&bid.or_else(|| core.site.announced(now(), target)).unwrap_or_default());
-    let is_manual = state.offer(&task.offer).is_some_and(|it| matches!(it.body.why, OfferReason::Manual { .. }));
+    let is_manual = state.offer(&task.offer).is_some_and(|it| matches!(it.body.why, OfferReason::Manual { .. }))
+        && !state.offer_attributes(&task.offer).is_some_and(|its| its.offer.has::<Returning>());
     let is_forced = core.context.config.force_moves || is_manual && core.forced.contains(&task.container);
     let mut terms = core.context.terms.common(theirs).forced(is_forced);
     terms.has_gpu_state = way == Some(MoveWay::Driver);

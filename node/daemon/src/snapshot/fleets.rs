@@ -92,7 +92,24 @@ impl Snapshot {
                 remedy: Some(format!("`godwit fleets {}` shows each slot, and the sites' errors", fleet.name)),
             });
         }
+        notes.extend(self.state.fleets().filter_map(|fleet| self.gathered_replicas(fleet)));
         (problems, notes)
+    }
+
+    /// The warning for a fleet whose replicas are all at one site, although it allows others.
+    fn gathered_replicas(&self, fleet: &Fleet) -> Option<Problem> {
+        let site = fleet.sole_site(&self.state).filter(|_| !self.is_foreign(fleet.home()))?;
+        fleet.allowed_sites(&self.state).find(|other| *other != site && !self.runs_only_pods(other))?;
+        let remedy = match fleet.members.keys().find_map(|id| Some((id, self.state.first_site(id)?))) {
+            Some((id, first)) => {
+                let (replica, first) = (self.history.container(id), self.history.site(&first));
+                format!("{replica} returns once {first} is healthy and its drain has ended")
+            }
+            None => format!("move one away: `godwit migrate {}`", self.history.container(fleet.members.keys().next()?)),
+        };
+        let problem =
+            format!("all replicas of {} are at {}, and would fail with it", fleet.name, self.history.site(&site));
+        Some(Problem { problem, remedy: Some(remedy) })
     }
 
     /// The slots that the rule asks for or that have a member, each with the site that it is bound to.

@@ -165,6 +165,7 @@ impl Snapshot {
             sleep_after_ms: self.state.container_attributes(id).get(),
             fleet: fleet.map(|fleet| fleet.name.to_string()),
             every_site: fleet.is_some_and(|fleet| fleet.terms.rule == godwit_protocol::fleet::Rule::EverySite),
+            returns_to: self.state.first_site(id).map(|site| self.history.site(&site)),
             in_doubt_at: self
                 .state
                 .in_doubt()

@@ -54,6 +54,9 @@ pub async fn ps(api: &ApiClient, args: &PsArgs, out: Out) -> Result<(), CliError
             out.remark(&format!("backup of {}: {problem}{remedy}", container.name).replace(char::is_control, " "));
         }
         warn_if_excluded(container, out);
+        if let Some(site) = &container.returns_to {
+            out.remark(&format!("{} was drained from {site}, and is to return there", container.name));
+        }
         ports::refusal_lines(&container.name, &container.ports).iter().for_each(|line| out.remark(line));
         if let Some(TakeoverView { record, from_name, possible_second_copy, .. }) = &container.takeover {
             let risk = if *possible_second_copy { ", possible second copy" } else { "" };

@@ -2,6 +2,7 @@
 
 mod progress;
 mod project;
+pub(in crate::cli) mod rebalance;
 mod request;
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
