@@ -96,6 +96,8 @@ pub struct Host {
     pub coverage: Coverage,
     pub(crate) alone: Alone,
     pub(crate) fleets: FleetHost,
+    /// The setting `return_after_drain`.
+    pub(crate) wants_back: bool,
     /// The highest sequence number of its gossip. A node continues above it too, even if its clock was set back.
     gossiped: u64,
     config: Config,
@@ -148,6 +150,7 @@ impl Host {
             coverage: Coverage::default(),
             alone: Alone::default(),
             fleets: FleetHost::default(),
+            wants_back: false,
             gossiped: 0,
             config,
             installed: None,
@@ -186,7 +189,7 @@ impl Host {
         let mut site = Site::new(self.config.clone(), self.clock(now).0.max(self.gossiped));
         self.running.clone_from(&self.installed);
         if let Some(capabilities) = &self.running {
-            site = site.with_capabilities(capabilities.clone());
+            site = site.with_capabilities(capabilities.clone()).with_returns(self.wants_back);
             site = site.with_coverage(self.coverage.clone()).with_mobility(Mobility::Predictive);
         }
         let (forgot, archives) = (self.disk.forgot, self.retain.is_none());

@@ -293,6 +293,20 @@ marks! {
     NoRoomToWake = "no-room-to-wake",
     /// A site evicted a sleeper that had been taken over.
     SleeperTakenOver = "sleeper-taken-over",
+
+    // Reboots in turn, and returns.
+    /// A machine rebooted in its turn.
+    Rebooted = "rebooted",
+    /// A site waited for the turn, the quorum or its own health.
+    RebootWaits = "reboot-waits",
+    /// A site ran out of time, which stopped its round.
+    RebootFailed = "reboot-failed",
+    /// A drain moved a container that had yet to return from an earlier one.
+    DrainedAgain = "drained-again",
+    /// An operator or a policy moved a drained container, which then had no site to return to.
+    FirstSiteForgotten = "first-site-forgotten",
+    /// A drained container returned to its first site.
+    ReturnedAfterDrain = "returned-after-drain",
 }
 
 /// How often each was reached.

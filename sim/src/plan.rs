@@ -30,8 +30,11 @@ pub const ALONE_SEEDS: u64 = 2_000_000_000;
 /// From this seed up to the [`SLEEP_SEEDS`], an operator defines, scales, updates and removes fleets.
 pub const FLEET_SEEDS: u64 = 3_000_000_000;
 
-/// From this seed on, containers sleep and wake. Those of odd seeds are protected.
+/// From this seed up to the [`REBOOT_SEEDS`], containers sleep and wake. Those of odd seeds are protected.
 pub const SLEEP_SEEDS: u64 = 4_000_000_000;
+
+/// From this seed on, sites reboot in turn, and drained containers return.
+pub const REBOOT_SEEDS: u64 = 5_000_000_000;
 
 /// One run.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -265,11 +268,16 @@ impl Plan {
 
     /// Whether its seed is one of the [`FLEET_SEEDS`]. A run with protected containers has no fleets.
     pub(crate) const fn has_fleets(&self) -> bool {
-        self.seed >= FLEET_SEEDS && !self.has_sleepers() && !self.protected
+        self.seed >= FLEET_SEEDS && self.seed < SLEEP_SEEDS && !self.protected
     }
 
     pub(crate) const fn has_sleepers(&self) -> bool {
-        self.seed >= SLEEP_SEEDS
+        self.seed >= SLEEP_SEEDS && self.seed < REBOOT_SEEDS
+    }
+
+    /// Whether its seed is one of the [`REBOOT_SEEDS`]. A run with protected containers has no reboots in turn.
+    pub(crate) const fn has_reboots(&self) -> bool {
+        self.seed >= REBOOT_SEEDS && !self.protected
     }
 
     /// Of a seed, with all else at its usual and nobody lying.
@@ -294,6 +302,9 @@ impl Plan {
     #[must_use]
     pub fn drawn(seed: u64) -> Self {
         let mut dice = Dice::new(seed ^ 0x9_1a45);
+        if seed >= REBOOT_SEEDS {
+            return Self::drawn_with_reboots(seed, &mut dice);
+        }
         if seed >= SLEEP_SEEDS {
             let (sites, protected) = (4 + dice.index(2), seed % 2 == 1);
             // With few other faults the ledger goes on, and most outages end in a takeover.
@@ -340,6 +351,15 @@ impl Plan {
         faults.named().into_iter().for_each(|(_, chance)| *chance /= 3);
         let faults = Faults { crash: (faults.crash / 3).max(1), ..faults };
         Self { sites: 5 + dice.index(2), containers: 1, active: Millis(70_000), ..Self::new(seed, faults) }
+    }
+
+    /// 2 to 5 sites, of which none lies, and two or three containers.
+    fn drawn_with_reboots(seed: u64, dice: &mut Dice) -> Self {
+        // A round takes dozens of blocks, and stops at its first failure.
+        let mut faults = Faults::drawn(seed);
+        faults.named().into_iter().for_each(|(_, chance)| *chance /= 4);
+        let (sites, validators) = *dice.pick(&[(2, 2), (3, 3), (3, 3), (3, 3), (4, 3), (4, 4), (4, 4), (5, 4)]);
+        Self { sites, validators, containers: 2 + dice.index(2), active: Millis(45_000), ..Self::new(seed, faults) }
     }
 
     /// Fewer than a third of the validators lie, and any number of the others.

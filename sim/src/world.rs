@@ -19,7 +19,7 @@ use crate::check::{Checker, Violation};
 use crate::host::Host;
 use crate::links::Links;
 use crate::marks::{Mark, Marks};
-use crate::plan::{Dice, Faults, PATIENCE, Plan, Rollout};
+use crate::plan::{Dice, FLEET_SEEDS, Faults, PATIENCE, Plan, Rollout};
 use crate::witness::Witness;
 
 mod alone;
@@ -43,7 +43,9 @@ mod outages;
 mod pending;
 mod process;
 mod promises;
+mod reboots;
 mod recoveries;
+mod returns;
 mod revisions;
 mod rollout;
 mod seats;
@@ -70,7 +72,7 @@ const LONGER: Millis = Millis(20_000);
 /// After what it is first looked whether all has settled: everything that was to come has come.
 const AT_LEAST: Millis = Millis(260_000);
 
-/// The same for protected containers, whose leases make each calm second cost many signatures, and for fleets.
+/// The same for protected containers, whose leases make each calm second cost many signatures, and for fleets, sleepers and reboots.
 const AT_LEAST_SHORT: Millis = Millis(40_000);
 
 /// How often it is looked again.
@@ -249,6 +251,8 @@ pub struct World {
     revisions: revisions::Revisions,
     promises: promises::Promises,
     fleets: fleets::Fleets,
+    reboots: reboots::Reboots,
+    returns: returns::Returns,
     last_outage: Time,
     entrusted: warm::Entrusted,
     deployments: pending::Deployments,
@@ -284,11 +288,7 @@ impl World {
         }
         let end = self.now.after(self.plan.settle);
         self.calm();
-        let at_least = if self.plan.protected || self.plan.has_fleets() || self.plan.has_sleepers() {
-            AT_LEAST_SHORT
-        } else {
-            AT_LEAST
-        };
+        let at_least = if self.plan.protected || self.plan.seed >= FLEET_SEEDS { AT_LEAST_SHORT } else { AT_LEAST };
         self.run_until(self.now.after(at_least.min(self.plan.settle)))?;
         // The promise is that all has settled by the end; when that is seen earlier, the rest would show nothing more.
         while self.now < end && self.settled().is_err() {
@@ -305,6 +305,8 @@ impl World {
         self.check_alone()?;
         self.check_fleets()?;
         self.check_awake()?;
+        self.check_rounds()?;
+        self.check_returned()?;
         self.check_protected()?;
         self.check_promises()?;
         self.checker.settled(self.now, &self.hosts, &self.witness)
@@ -347,6 +349,8 @@ impl World {
                 for offer in self.taken(at) {
                     self.step_site(at, site::Input::Taken(offer))?;
                 }
+                self.tend_reboots(at)?;
+                self.tell_due_returns(at);
                 self.step_site(at, site::Input::Tick)?;
                 self.run_fleet_jobs(at)?;
                 self.tend_sleepers(at)?;

@@ -20,9 +20,13 @@ impl World {
         }
         self.put(Millis(1_000), Happening::Fate);
         let at = self.dice.index(self.hosts.len());
-        self.wish(at);
-        if self.dice.chance(1_000) {
-            self.drive(at);
+        if self.plan.has_reboots() {
+            self.wish_for_reboots(at)?;
+        } else {
+            self.wish(at);
+            if self.dice.chance(1_000) {
+                self.drive(at);
+            }
         }
         if self.dice.chance(self.faults.cut) {
             let (others, until) = (self.others(at), self.dice.span(500..40_000));

@@ -57,6 +57,7 @@ impl World {
         let archives = *dice.pick(&[0, 2_500, 10_000]);
         for host in &mut hosts {
             host.retain = (!dice.chance(archives)).then_some(RETAINED);
+            host.wants_back = plan.has_reboots();
         }
         for host in hosts.iter_mut().filter(|_| plan.protected && plan.faults != Faults::NONE) {
             host.protection.drift = dice.below(41).cast_signed() - 20;
@@ -74,7 +75,13 @@ impl World {
         let genesis = VersionedGenesis { rules, body };
         let mut world = Self {
             // The seats of such a mesh are its own, and its operator's mandates name keys.
-            faults: if plan.works_alone() { Faults { change: 0, rotate: 0, ..plan.faults } } else { plan.faults },
+            faults: if plan.works_alone() {
+                Faults { change: 0, rotate: 0, ..plan.faults }
+            } else if plan.has_reboots() {
+                Faults { change: 0, rotate: 0, lose: 0, ..plan.faults }
+            } else {
+                plan.faults
+            },
             dice,
             now: FOUNDED,
             until: FOUNDED.after(plan.active),
@@ -99,6 +106,8 @@ impl World {
             revisions: super::revisions::Revisions::default(),
             promises: super::promises::Promises::default(),
             fleets: super::fleets::Fleets::default(),
+            reboots: super::reboots::Reboots::default(),
+            returns: super::returns::Returns::default(),
             last_outage: FOUNDED,
             entrusted: super::warm::Entrusted::default(),
             deployments: super::pending::Deployments::default(),
@@ -113,7 +122,9 @@ impl World {
         world.links.thin_out(world.faults.thin, &mut world.dice);
         world.found();
         world.plan_rollout();
-        world.plan_road();
+        if !world.plan.has_reboots() {
+            world.plan_road();
+        }
         world
     }
 
@@ -159,6 +170,7 @@ impl World {
     pub(super) fn calm(&mut self) {
         self.faults = Faults { skew: self.faults.skew, ..Faults::NONE };
         self.links.open_all();
+        self.returns.excuse_moves();
         for at in 0..self.hosts.len() {
             self.notice_all(at);
             self.put(Millis(0), Happening::Fill(at, false));

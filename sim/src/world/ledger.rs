@@ -293,6 +293,7 @@ impl World {
             self.check_groups(&commit)?;
             self.check_fleet_commit(&commit)?;
             self.check_revisions(&commit)?;
+            self.check_returns(&commit)?;
             self.report_protection();
             self.checker.committed(self.witness.state_at(Height(height.0 - 1)), &self.hosts, &commit)?;
             for event in &commit.events {

@@ -33,7 +33,8 @@ impl Revisions {
 impl World {
     /// Runs each second, in half of the runs: a site begins and ends trials of its containers, whether or not they are moving.
     pub(super) fn tend_revisions(&mut self, at: usize) -> Result<(), Violation> {
-        if self.plan.seed % 1_000 < 500 || self.plan.works_alone() || self.plan.has_fleets() {
+        if self.plan.seed % 1_000 < 500 || self.plan.works_alone() || self.plan.has_fleets() || self.plan.has_reboots()
+        {
             return Ok(());
         }
         let (state, site) = (self.witness.state().clone(), self.hosts[at].id);
