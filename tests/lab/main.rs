@@ -65,6 +65,7 @@ mod reaching;
 mod reads;
 mod repairs;
 mod resources;
+mod returns;
 mod routers;
 mod runc;
 mod runtime;

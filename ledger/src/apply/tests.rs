@@ -21,6 +21,7 @@ mod placement;
 mod profiles;
 mod random;
 mod receipts;
+mod returns;
 mod revisions;
 mod rotation;
 mod succession;

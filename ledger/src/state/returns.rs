@@ -19,7 +19,7 @@ impl State {
     }
 
     /// The containers that are to return to a site.
-    pub fn returning_to<'a>(&'a self, site: &SiteId) -> impl Iterator<Item = ContainerId> + use<'a> {
+    fn returning_to<'a>(&'a self, site: &SiteId) -> impl Iterator<Item = ContainerId> + use<'a> {
         let site = *site;
         let noted = self.extensions.first_sites.iter().filter(move |(_, first)| **first == site);
         noted.map(|(id, _)| *id).filter(move |id| self.first_site(id) == Some(site))

@@ -12,6 +12,7 @@ mod neighbours;
 mod placement;
 mod requested;
 mod resources;
+mod returns;
 mod versions;
 
 use alloc::vec;

@@ -13,11 +13,13 @@ use godwit_protocol::record::client::{ClientChange, ClientLabels, ClientRecord, 
 use godwit_protocol::record::fleet::FleetChange::{self, Claim, End, Keep, Remove, Silent};
 use godwit_protocol::record::fleet::{Definition, Release, SlotBid, Stage, Target, Verdict};
 use godwit_protocol::record::membership::{Change, Member, Role};
+use godwit_protocol::record::offer::{Offer, OfferReason};
 use godwit_protocol::record::register::{Register, Retire};
 use godwit_protocol::record::revision::{Revision, RevisionChange};
 use godwit_protocol::{FleetId, Hash, Message, Millis, PerMille, Signed};
 
 use super::constraints::{NEW, OLD, OTHER, constrain, declare, operator};
+use super::returns::moves;
 use crate::fleet::Fleet;
 use crate::reboot::tests::{Host, UP, ask, reboots};
 use crate::refusal::Refusal;
@@ -119,6 +121,33 @@ fn rolling(mut mesh: Mesh) -> Mesh {
 
 fn agree_that_site_0_is_silent(mesh: &mut Mesh) {
     (1..4).for_each(|n| say(mesh, n, Silent(site(0), Millis(20_000))));
+}
+
+#[test]
+fn under_rules_5_a_replica_avoids_the_site_of_another_unless_an_operator_prefers_it() {
+    for (is_upgraded, prefer, winner) in [(false, None, 1), (true, None, 2), (true, Some(site(1)), 1)] {
+        let mut mesh = filled(&Verdict::Passed, |_| ());
+        if is_upgraded {
+            mesh.say(0, mesh.amendment(MeshChange::Upgrade { rules: 5 }, &[0, 1, 2]));
+        }
+        let id = mesh.say(0, Message::Offer(Offer { why: OfferReason::Manual { prefer }, ..offer(0, 1, &[1, 2]) }));
+        mesh.say(1, bid(id, 100));
+        mesh.say(2, bid(id, 900));
+        assert_eq!(mesh.state.offer(&id).and_then(|auction| auction.winner()), Some(site(winner)));
+    }
+}
+
+#[test]
+fn a_return_gathers_all_replicas_only_to_undo_a_swap() {
+    for (why, is_blocked) in [(OfferReason::Manual { prefer: None }, true), (OfferReason::Drain, false)] {
+        let mut mesh = filled(&Verdict::Passed, |_| ());
+        mesh.say(0, mesh.amendment(MeshChange::Upgrade { rules: 5 }, &[0, 1, 2]));
+        moves(&mut mesh, 0, (0, 1), OfferReason::Drain);
+        assert_eq!(fleet(&mesh).sole_site(&mesh.state), Some(site(1)));
+        moves(&mut mesh, 1, (1, 0), why);
+        assert_eq!(fleet(&mesh).sole_site(&mesh.state), None);
+        assert_eq!(mesh.state.due_returns(&site(1), mesh.now)[0].is_blocked, is_blocked);
+    }
 }
 
 #[test]

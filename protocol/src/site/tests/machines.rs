@@ -9,7 +9,7 @@ use crate::protection::Recovery;
 use crate::version::{Announcement, SiteStatus};
 
 /// A machine with these instruction sets.
-fn traits(flags: &[&str]) -> MachineTraits {
+pub(super) fn traits(flags: &[&str]) -> MachineTraits {
     let flags: Vec<_> = flags.iter().copied().map(Text::clipped).collect();
     MachineTraits {
         masking: crate::machine::Masking::Unsupported,
@@ -24,7 +24,7 @@ fn traits(flags: &[&str]) -> MachineTraits {
 }
 
 /// A site on this kernel that runs container 1, among four.
-fn owner(kernel: (u16, u16), traits: MachineTraits, allows_one_way: bool) -> Bench {
+pub(super) fn owner(kernel: (u16, u16), traits: MachineTraits, allows_one_way: bool) -> Bench {
     let mut bench = Bench::owning(4, &[1]).capable(2);
     bench.site.config.platform.kernel = kernel;
     bench.site = bench.site.with_machine(traits, allows_one_way);
@@ -34,7 +34,7 @@ fn owner(kernel: (u16, u16), traits: MachineTraits, allows_one_way: bool) -> Ben
 
 impl Bench {
     /// Hears a site with this kernel. Without traits it is of an earlier release.
-    fn hears_machine(&mut self, n: u8, kernel: (u16, u16), traits: Option<MachineTraits>) {
+    pub(super) fn hears_machine(&mut self, n: u8, kernel: (u16, u16), traits: Option<MachineTraits>) {
         self.later(1).hears_platform(n, 1, Platform { kernel, ..config().platform });
         let attributes =
             capabilities(HOST, 1, 1).announced(SiteStatus { rules: 2, draining: false, engine_absent: false });
