@@ -94,7 +94,8 @@ pub fn duty(state: &State, me: SiteId, now: Time, machine: &impl Machine) -> Dut
 /// Whether the ledger stops while a site reboots, in a mesh that is too small to have a spare validator.
 #[must_use]
 pub fn pauses_ledger(state: &State, site: &SiteId) -> bool {
-    state.validators().contains(site) && state.members().filter(|member| state.is_eligible(&member.site)).count() <= 2
+    let voters = state.members().filter(|member| state.is_eligible(&member.site) && !state.is_ephemeral(&member.site));
+    state.validators().contains(site) && voters.count() <= 2
 }
 
 /// The reason why the validators that are up would be no quorum without a site.
