@@ -75,7 +75,7 @@ lint_dashboard() {
 lint_sources() {
   in_background dashboard lint_dashboard
   step "scripts"
-  git ls-files -z '*.sh' .ci/run deploy/lab/{lab,kubernetes-node,site-init,test} deploy/package/{postinst,prerm,postrm} |
+  git ls-files -z '*.sh' .ci/run deploy/lab/{lab,kubernetes-node,site-init,test} deploy/package/{preinst,postinst,prerm,postrm} |
     xargs -0 shellcheck --external-sources
   step "Python"
   local python=$target/python-linters/bin/python example=deploy/examples/recognition

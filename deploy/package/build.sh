@@ -71,7 +71,7 @@ install_into() {
   install -D "${strip[@]}" -m 644 -t "$to/lib/godwit/criu-plugins" "$criu/plugins/cuda/cuda_plugin.so"
   install /src/deploy/diag-modules.sh "$to/lib/godwit/diag-modules"
 
-  install -D -m 644 -t "$to/lib/systemd/system" /src/deploy/{godwit,godwit-forwarding}.service
+  install -D -m 644 -t "$to/lib/systemd/system" /src/deploy/{godwit,godwit-forwarding}.service /src/deploy/godwit-reboot.{service,timer}
   install -D -m 644 /src/deploy/godwit-networkd.conf "$to/lib/systemd/networkd.conf.d/godwit.conf"
   install -D -m 644 /src/deploy/godwit-sysctl.conf "$to/lib/sysctl.d/60-godwit.conf"
 
@@ -106,7 +106,7 @@ check_glibc() {
 
 write_control() {
   local stage=$1 libraries
-  install -D -t "$stage/DEBIAN" /src/deploy/package/{postinst,prerm,postrm}
+  install -D -t "$stage/DEBIAN" /src/deploy/package/{preinst,postinst,prerm,postrm}
   # dpkg-shlibdeps wants to be in a source package.
   mkdir -p /work/shlibdeps/debian
   touch /work/shlibdeps/debian/control

@@ -63,6 +63,7 @@ mod project_runs;
 mod protection;
 mod reaching;
 mod reads;
+mod rebooting;
 mod repairs;
 mod resources;
 mod returns;

@@ -25,7 +25,9 @@ fn a_site_without_fleets_sleepers_jobs_or_stores_sets_none_of_their_timers() -> 
     };
     has_run("ports", 3)?;
     ensure!(metric(node, "timers_total", "ports")? >= 3, "the timers of a keeper that polls are not counted");
-    for keeper in ["fleets", "fleet-leftovers", "waking", "idleness", "backup-schedules", "backup-stores", "services"] {
+    for keeper in
+        ["fleets", "fleet-leftovers", "waking", "idleness", "backup-schedules", "backup-stores", "services", "reboot"]
+    {
         has_run(keeper, 1)?;
         ensure!(metric(node, "timers_total", keeper)? == 0, "{keeper} has set a timer");
     }

@@ -87,6 +87,7 @@ const DAEMON: Layers = &[
 /// The parts of the daemon's subjects that extend the handle of another module, and so count as that module. The first match holds.
 const PARTS: &[(&[&str], &str)] = &[
     (&["daemon", "fleets"], "commands"),
+    (&["daemon", "reboot"], "commands"),
     (&["daemon", "updates", "revise"], "commands"),
     (&["daemon", "updates"], "lifecycle"),
     (&["daemon", "sleep"], "lifecycle"),

@@ -141,6 +141,8 @@ handles! {
         fn containers(&self) -> Pending<Vec<ContainerView>>;
         /// All fleets of the mesh, of all tenants.
         fn fleets(&self) -> Pending<Vec<FleetView>>;
+        /// The present or last round of reboots of this site's operator.
+        fn reboots(&self) -> Pending<RebootRound>;
         /// Whether the caller may see a container.
         fn shows(&self, caller: Caller, container: ContainerId) -> Pending<bool>;
         fn clients(&self) -> Pending<Vec<ClientView>>;
@@ -280,6 +282,9 @@ handles! {
         fn choose_provider(&self, settings: Option<OidcSettings>) -> Pending<()>;
         /// Appends the head of the log of actions, and exports the log up to there.
         fn export_actions(&self) -> Pending<Download>;
+        /// Adds sites to the round of reboots. `named` is the site that the request names.
+        fn reboot(&self, named: Option<SiteId>, wanted: Reboot) -> Pending<RebootRound>;
+        fn cancel_reboots(&self) -> Pending<()>;
     }
 
     /// Proposals, and the invitations of sites.

@@ -110,6 +110,7 @@ const ROUTES: &[(Access, &[&str])] = &[
             "GET /v1/members",
             "GET /v1/mesh",
             "GET /v1/proposals",
+            "GET /v1/reboots",
         ],
     ),
     (
@@ -194,6 +195,8 @@ const ROUTES: &[(Access, &[&str])] = &[
             "POST /v1/proposals",
             "POST /v1/proposals/{proposal}/approve",
             "POST /v1/proposals/{proposal}/reject",
+            "POST /v1/reboots",
+            "DELETE /v1/reboots",
             "POST /v1/reclaims",
             "POST /v1/reclaims/approvals",
             "POST /v1/sites/{site}/drain",

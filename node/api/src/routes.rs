@@ -21,6 +21,7 @@ mod operator;
 mod overview;
 mod placement;
 mod projects;
+mod reboots;
 mod records;
 mod recovery;
 mod remote;
@@ -159,6 +160,7 @@ fn described() -> OpenApiRouter<Api> {
         .merge(users::described())
         .merge(membership::described())
         .merge(recovery::described())
+        .merge(reboots::described())
         .merge(placement::described())
         .merge(projects::described())
 }

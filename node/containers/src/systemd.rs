@@ -1,4 +1,4 @@
-//! Integration with systemd: detects a service and a shutdown, and installs the drop-in for the runc engine.
+//! Integration with systemd: detects a service and a shutdown, reboots the machine, and installs the drop-in for the runc engine.
 
 use std::path::Path;
 use std::time::Duration;
@@ -17,6 +17,9 @@ const RUNC_DROP_IN: &str = "/etc/systemd/system/godwit.service.d/runc.conf";
 /// systemd answers at once, also while the machine shuts down.
 const DEADLINE: Duration = Duration::from_secs(5);
 
+/// `systemctl reboot` asks logind first, and may wait 25 s for each answer.
+const REBOOT_DEADLINE: Duration = Duration::from_secs(90);
+
 /// Whether systemd started this process as a service.
 pub(crate) fn runs_this_process() -> bool {
     std::env::var_os("INVOCATION_ID").is_some()
@@ -30,6 +33,26 @@ pub async fn is_shutting_down() -> bool {
 /// Whether systemd stops this service without starting it again, as for `systemctl stop` or a shutdown.
 pub async fn is_stopping_for_good() -> bool {
     has_stop_job(&systemctl(&["list-jobs", "--no-legend", "godwit.service"]).await) || is_shutting_down().await
+}
+
+/// Checks that this process is the machine's `godwit.service`. Any other, such as a test's, must not reboot the machine, and
+/// would not come back.
+pub async fn check_can_reboot() -> Result<(), String> {
+    let main = systemctl(&["show", "--property=MainPID", "--value", "godwit.service"]).await;
+    if main.trim() != std::process::id().to_string() {
+        return Err("it does not run as systemd's godwit.service: use `godwit drain`, and reboot it by hand".to_owned());
+    }
+    if systemctl(&["is-enabled", "godwit.service"]).await.trim() == "disabled" {
+        return Err("it would not start after the boot: run `systemctl enable godwit` there".to_owned());
+    }
+    Ok(())
+}
+
+/// Begins the machine's reboot.
+pub async fn reboot() -> Result<(), String> {
+    check_can_reboot().await?;
+    let Err(why) = output_of(Path::new("systemctl"), &["reboot"], REBOOT_DEADLINE).await else { return Ok(()) };
+    if is_shutting_down().await { Ok(()) } else { Err(format!("`systemctl reboot` has failed: {why}")) }
 }
 
 /// The columns of `systemctl list-jobs` are the job's number, its unit, its type and its state.

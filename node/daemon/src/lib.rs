@@ -51,6 +51,7 @@ mod ports;
 mod power;
 mod problem;
 mod reads;
+mod reboot;
 mod registry_index;
 mod remote;
 mod replica;

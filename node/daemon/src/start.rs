@@ -253,6 +253,7 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
     tokio::spawn(context.stopping.clone().run_until_cancelled_owned(Arc::clone(&commands).serve(executions)));
     Arc::clone(&commands).keep_declared();
     Arc::clone(&commands).prune_archive();
+    Arc::clone(&commands).keep_reboots();
     Arc::clone(&commands).keep_fleets();
     commands.lifecycle.keep_drain_deadline();
     commands.lifecycle.keep_sleepers(&access.gateway);

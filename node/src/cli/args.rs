@@ -23,7 +23,7 @@ pub fn groups() -> Vec<CommandGroup> {
         ("First steps", "up invite join sites deploy ps logs exec migrate rm"),
         ("Manage containers", manage.as_str()),
         ("Move and place containers", "check rebalance offers timeline explain availability profile client"),
-        ("Operate a site", "status health doctor events drain leave teardown"),
+        ("Operate a site", "status health doctor events drain reboot leave teardown"),
         ("Manage the mesh", "member operator mesh upgrade clusters"),
         ("Recover from a failure", "recover reclaim abandon rebuild disk-moved"),
         ("Control access", "login logout whoami user token tenant oidc"),
@@ -161,6 +161,8 @@ pub enum Command {
     Rebalance(migrate::rebalance::RebalanceArgs),
     /// Migrate all of a site's containers away and accept no new ones, for maintenance
     Drain(drain::DrainArgs),
+    /// Drain and reboot a site, or all sites one at a time
+    Reboot(super::commands::reboot::RebootArgs),
     /// Show the steps of one handoff or takeover with their durations
     Timeline(migrate::TimelineArgs),
     /// Explain why a site won an offer, and the others did not

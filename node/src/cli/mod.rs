@@ -182,6 +182,7 @@ pub async fn run(cli: Cli) -> Result<(), CliError> {
         Command::Migrate(args) => migrate::migrate(&api()?, args, out).await,
         Command::Rebalance(args) => migrate::rebalance::rebalance(&api()?, &args, out).await,
         Command::Drain(args) => drain::drain(&api()?, &args, out).await,
+        Command::Reboot(args) => commands::reboot::reboot(&api()?, args, out).await,
         Command::Timeline(args) => migrate::timeline(&api()?, &args.offer, out).await,
         Command::Log(args) => log::log(&api()?, &args, out).await,
         Command::Events => log::events(&api()?, out).await,

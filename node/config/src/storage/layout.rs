@@ -57,6 +57,12 @@ pub const ORIGINS: &str = "origins";
 /// Exists from a reboot until the engine has listed the containers that it ended. Godwit may restart in between.
 pub const RESTARTED: &str = "restarted";
 
+/// In the run directory: identifies the machine's boot to a round of reboots.
+pub const BOOT: &str = "boot";
+
+/// In the run directory: exists while the site is drained for its turn to reboot.
+pub const REBOOT_DRAIN: &str = "reboot-drain";
+
 /// Markers of containers that a reboot ended and that may have to be started again.
 pub const ENDED: &str = "ended";
 

@@ -58,6 +58,10 @@ impl ReadApi for Reads {
         self.view(|snapshot, parts| Ok(snapshot.containers(&parts.states.table())))
     }
 
+    fn reboots(&self) -> Pending<RebootRound> {
+        self.view(|snapshot, _| Ok(snapshot.reboots(now())))
+    }
+
     fn fleets(&self) -> Pending<Vec<FleetView>> {
         self.view(|snapshot, parts| Ok(snapshot.fleets(&parts.states.table())))
     }

@@ -208,6 +208,7 @@ impl Snapshot {
             .chain(evicted(&parts.context.config.data_dir))
             .chain(filling)
             .chain(self.judge_archives())
+            .chain(self.judge_reboots(now()))
             .chain(guests)
             .chain(clocks)
             .chain(backups)

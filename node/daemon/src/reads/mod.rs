@@ -54,7 +54,7 @@ const WATCHERS_MAX: usize = godwit_api::shares::DASHBOARDS.size;
 /// The handles from which reads are answered. Clones share them.
 #[derive(Clone)]
 pub(super) struct Reads {
-    snapshots: Snapshots,
+    pub snapshots: Snapshots,
     pub usage: UsageLog,
     /// The block store. The reference is weak, so that the store closes when the site stops.
     archive: Weak<Archive>,

@@ -3,12 +3,14 @@
 use godwit_api::download::Download;
 use godwit_api::handles::{ClientApi, MeshApi};
 use godwit_api::pending::Pending;
-use godwit_api::view::{ClientTokenView, Enroll, Enrolled, MeshView, NewClientToken, OidcSettings};
+use godwit_api::view::{
+    ClientTokenView, Enroll, Enrolled, MeshView, NewClientToken, OidcSettings, Reboot, RebootRound,
+};
 use godwit_protocol::record::abort::ReclaimApproval;
 use godwit_protocol::record::amendment::{Amendment, MeshProposal};
 use godwit_protocol::record::membership::Proposal;
 use godwit_protocol::record::trust::Revocation;
-use godwit_protocol::{ClientId, Message, RecordId, Signed};
+use godwit_protocol::{ClientId, Message, RecordId, Signed, SiteId};
 
 use super::Requests;
 
@@ -48,6 +50,14 @@ impl MeshApi for Requests {
 
     fn export_actions(&self) -> Pending<Download> {
         self.run(|commands, _| commands.export_actions())
+    }
+
+    fn reboot(&self, named: Option<SiteId>, wanted: Reboot) -> Pending<RebootRound> {
+        self.run(|commands, _| commands.ask_reboot(named, wanted))
+    }
+
+    fn cancel_reboots(&self) -> Pending<()> {
+        self.run(|commands, _| commands.cancel_reboots())
     }
 
     fn reload_operator(&self) -> Pending<()> {

@@ -232,7 +232,7 @@ impl Snapshot {
         }
     }
 
-    fn runs_only_pods(&self, site: &SiteId) -> bool {
+    pub(crate) fn runs_only_pods(&self, site: &SiteId) -> bool {
         self.observed
             .sites
             .get(site)

@@ -6,6 +6,7 @@ mod fleets;
 mod ports;
 mod protection;
 mod publish;
+mod reboots;
 pub mod views;
 
 use std::collections::BTreeMap;

@@ -165,7 +165,9 @@ pub enum ApiError {
 
 impl ApiError {
     /// Whether the same request may succeed soon.
-    pub(crate) fn is_transient(&self) -> bool {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_transient(&self) -> bool {
         match self {
             Self::Refused(problem) => matches!(problem.kind, Kind::Unavailable | Kind::Timeout | Kind::TooMany),
             Self::Unreachable { .. } | Self::Answer { .. } | Self::Stream { .. } => true,

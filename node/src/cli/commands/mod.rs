@@ -36,6 +36,7 @@ pub mod operator;
 pub mod placement;
 pub mod profile;
 pub mod proof;
+pub mod reboot;
 pub mod rebuild;
 pub mod reclaim;
 pub mod recover;

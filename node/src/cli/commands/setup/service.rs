@@ -19,9 +19,11 @@ use nix::unistd::Pid;
 
 use super::POLL;
 
-const UNITS: [(&str, &str); 2] = [
+const UNITS: [(&str, &str); 4] = [
     ("godwit.service", include_str!("../../../../../deploy/godwit.service")),
     ("godwit-forwarding.service", include_str!("../../../../../deploy/godwit-forwarding.service")),
+    ("godwit-reboot.service", include_str!("../../../../../deploy/godwit-reboot.service")),
+    ("godwit-reboot.timer", include_str!("../../../../../deploy/godwit-reboot.timer")),
 ];
 
 /// The program's path in [`UNITS`].

@@ -1,0 +1,205 @@
+//! Performs this site's duty in a round of reboots: observes the machine, drains it, reboots it, and appends each step.
+//!
+//! The ledger has the stage, so the site stores only two files in its run directory, which a boot empties.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use std::{fs, io};
+
+use godwit_api::error::ApiProblem;
+use godwit_api::handles::ReadApi;
+use godwit_api::view::{DrainOutcome, DrainReport};
+use godwit_config::storage::layout::{BOOT, REBOOT_DRAIN};
+use godwit_containers::systemd;
+use godwit_ledger::reboot::{Action, Machine, Stage, duty};
+use godwit_options::clock::now;
+use godwit_protocol::record::reboot::{RebootChange, RebootStep};
+use godwit_protocol::{ContainerId, Hash, Millis, SiteId};
+use tracing::info;
+
+use crate::commands::Commands;
+use crate::keeper::{Next, Outcome, changes};
+use crate::loop_core::LoopCore;
+use crate::problem::unsaved;
+
+/// The interval at which the round's current site observes its machine.
+const POLL: Duration = Duration::from_millis(500);
+
+/// The least time between the site's last record and one that only says what it waits for.
+const WAIT_REPORTS: Duration = Duration::from_secs(10);
+
+/// The files by which the packages of Debian and of SUSE ask for a reboot.
+const REBOOT_FLAGS: [&str; 2] = ["/run/reboot-required", "/run/reboot-needed"];
+
+struct RebootKeeper {
+    commands: Arc<Commands>,
+    last_record: Instant,
+    /// Whether this process has begun or resumed the drain of the present turn.
+    is_draining: bool,
+    /// The result of `systemctl reboot` in the present turn.
+    ordered: Option<Result<(), String>>,
+}
+
+/// The machine at one moment. A fact that the present stage does not need is absent.
+struct Observed {
+    boot: Hash,
+    obstacle: Option<String>,
+    validators_up: BTreeSet<SiteId>,
+    serving: BTreeSet<ContainerId>,
+    moving_live: BTreeSet<ContainerId>,
+    drain: Option<DrainReport>,
+    problem: Option<String>,
+}
+
+impl Commands {
+    pub fn keep_reboots(self: Arc<Self>) {
+        let keeper = self.context.keepers.define("reboot", "take this site's turn to reboot");
+        let keeper = keeper.woken_by(changes(&self.context.ledger)).paced(POLL);
+        let state = RebootKeeper { commands: self, last_record: Instant::now(), is_draining: false, ordered: None };
+        keeper.spawn(state, |this| Box::pin(this.run()));
+    }
+}
+
+impl RebootKeeper {
+    async fn run(&mut self) -> Outcome {
+        let (me, state) = (self.commands.context.me, self.commands.context.ledger.borrow().clone());
+        let Some(mine) = state.reboot_round(&me).and_then(|round| round.current()).filter(|its| its.site == me) else {
+            return self.end_drain().await.map(|()| Next::Idle);
+        };
+        if self.commands.event_loop.core(|core| core.check_awake()).await?.is_err() {
+            return Ok(Next::After(POLL));
+        }
+        let observed = self.observe(mine.stage).await?;
+        let duty = duty(&state, me, now(), &observed);
+        match duty.action {
+            Some(Action::Append(RebootChange::Step(_, RebootStep::Wait(_))))
+                if self.last_record.elapsed() < WAIT_REPORTS => {}
+            Some(Action::Append(change)) => {
+                self.commands.event_loop.append(change.into()).await?;
+                self.last_record = Instant::now();
+            }
+            Some(Action::Reboot) if self.ordered.is_none() => {
+                info!("rebooting the machine");
+                self.ordered = Some(systemd::reboot().await);
+            }
+            Some(Action::Reboot) | None => {}
+        }
+        match duty.drains {
+            // The other half of the stage is for replicas that start elsewhere, and for the record.
+            true => self.begin_drain(Millis(mine.timeout.0 / 2)).await?,
+            false => self.end_drain().await?,
+        }
+        Ok(Next::After(POLL))
+    }
+
+    async fn begin_drain(&mut self, within: Millis) -> Result<(), ApiProblem> {
+        if !self.is_draining {
+            fs::File::create(self.commands.context.config.run_dir.join(REBOOT_DRAIN)).map_err(unsaved)?;
+            self.commands.lifecycle.drain_until_boot(within).await?;
+            self.is_draining = true;
+        }
+        Ok(())
+    }
+
+    /// Ends the drain of a turn that has ended without a reboot.
+    async fn end_drain(&mut self) -> Result<(), ApiProblem> {
+        (self.is_draining, self.ordered) = (false, None);
+        let marker = self.commands.context.config.run_dir.join(REBOOT_DRAIN);
+        if marker.exists() && !systemd::is_shutting_down().await {
+            self.commands.lifecycle.cancel_drain_until_boot().await?;
+            fs::remove_file(marker).map_err(unsaved)?;
+        }
+        Ok(())
+    }
+
+    async fn observe(&self, stage: Stage) -> Result<Observed, ApiProblem> {
+        let Commands { context, event_loop, lifecycle, reads, .. } = &*self.commands;
+        let boot = boot_id(&context.config.run_dir).map_err(unsaved)?;
+        let is_back = matches!(stage, Stage::Draining(before) | Stage::Rebooting(before) if before != boot);
+        let obstacle = match stage {
+            Stage::Waiting => systemd::check_can_reboot().await.err(),
+            _ => self.ordered.clone().and_then(Result::err),
+        };
+        let drain = if self.is_draining { Some(lifecycle.drain_report().await?) } else { None };
+        let problem = if is_back { self.problem().await? } else { None };
+        let slots = reads.fleets().await?.into_iter().flat_map(|fleet| fleet.slots);
+        let serving = slots.filter(|slot| slot.serves).filter_map(|slot| slot.container).collect();
+        let (validators_up, moving_live) = event_loop.core(|core| (validators_up(core), moving_live(core))).await?;
+        Ok(Observed { boot, obstacle, validators_up, serving, moving_live, drain, problem })
+    }
+
+    /// The first problem of `godwit health`, or else a container that the reboot has stopped.
+    async fn problem(&self) -> Result<Option<String>, ApiProblem> {
+        let context = &self.commands.context;
+        if let Some(first) = ReadApi::health(&self.commands.reads).await?.problems.into_iter().next() {
+            return Ok(Some(first.problem));
+        }
+        let is_starting = context.has_rebooted() || !context.ended().all().is_empty();
+        Ok(is_starting.then(|| "not all of its containers have started: see `godwit ps`".to_owned()))
+    }
+}
+
+/// Identifies this boot by the time at which it was first asked for. Sites in containers share the kernel's boot id.
+fn boot_id(run_dir: &Path) -> io::Result<Hash> {
+    let file = run_dir.join(BOOT);
+    if !file.try_exists()? {
+        godwit_config::storage::json::write(&file, &now())?;
+    }
+    Ok(Hash::of(&fs::read(file)?))
+}
+
+fn validators_up(core: &LoopCore) -> BTreeSet<SiteId> {
+    let is_up = |site: &SiteId| core.contact.hears(site, Instant::now()) && core.context.net.is_reachable(site);
+    core.ledger.state().validators().iter().copied().filter(is_up).collect()
+}
+
+fn moving_live(core: &LoopCore) -> BTreeSet<ContainerId> {
+    let state = core.ledger.state();
+    let owned = state.containers_of(&core.context.me).map(|(id, _)| *id);
+    owned.filter(|id| !core.site.leaves_as_files(&state.leader(id))).collect()
+}
+
+impl Machine for Observed {
+    fn boot(&self) -> Hash {
+        self.boot
+    }
+
+    fn needs_reboot(&self) -> bool {
+        REBOOT_FLAGS.iter().any(|flag| Path::new(flag).exists())
+    }
+
+    fn obstacle(&self) -> Option<String> {
+        self.obstacle.clone()
+    }
+
+    fn hears(&self, site: &SiteId) -> bool {
+        self.validators_up.contains(site)
+    }
+
+    fn serves(&self, member: &ContainerId) -> bool {
+        self.serving.contains(member)
+    }
+
+    fn moves_live(&self, container: &ContainerId) -> bool {
+        self.moving_live.contains(container)
+    }
+
+    fn is_drained(&self) -> bool {
+        self.drain.as_ref().is_some_and(|report| report.finished)
+    }
+
+    fn losses(&self) -> Option<String> {
+        let report = self.drain.as_ref()?;
+        let containers = report.outcomes.iter().filter(|one| one.outcome != DrainOutcome::Moved);
+        let connections =
+            report.connections.iter().map(|its| format!("{} loses {} of its connections", its.name, its.count));
+        let all: Vec<_> = containers.map(ToString::to_string).chain(connections).collect();
+        (!all.is_empty()).then(|| all.join("; "))
+    }
+
+    fn problem(&self) -> Option<String> {
+        self.problem.clone()
+    }
+}
