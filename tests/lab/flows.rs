@@ -8,6 +8,7 @@ use anyhow::{Context, Result, ensure};
 use godwit_tests::application::{Application, Client, Recipe, cases};
 use godwit_tests::artifacts::run;
 use godwit_tests::genesis::Settings;
+use godwit_tests::wait::LONG;
 use godwit_tests::{Mesh, Node};
 
 static FLOWS: Recipe = Recipe {
@@ -63,6 +64,24 @@ fn every_kind_of_flow_to_the_outside_outlives_moves_silence_and_sleep() -> Resul
     moves(&mesh, &mut peer).and_then(|()| sleep(mesh.node(3), &mut peer)).map_err(|why| mesh.explained(why))
 }
 
+#[test]
+fn a_drain_names_the_flows_to_the_outside_that_still_depend_on_the_site() -> Result<()> {
+    let mesh = Mesh::joined_in_lab(&[], &[Settings::usual(), Settings::usual()])?;
+    run(mesh.node(1).site().lab().backbone("sysctl").arg("net.ipv4.icmp_echo_ignore_all=1"))?;
+    let mut peer = Peer(Application::deploy(&mesh, mesh.node(1), mesh.node(2), &FLOWS)?.connect()?);
+    peer.ask("open first")?;
+    let senders = peer.sees_from("stream first", mesh.node(1))?;
+    let printed = mesh.node(1).show(&["drain", "--wait"])?;
+    ensure!(printed.contains("end when it goes off: cases (") && printed.contains("--lan-address"), "{printed}");
+    let count = senders.keys().filter(|flow| is_connection(flow)).count();
+    mesh.one_copy("cases")?;
+    mesh.until("health counts them", LONG, |mesh| mesh.node(1).complains(&format!("cases ({count})")))
+}
+
+fn is_connection(flow: &str) -> bool {
+    flow.starts_with("tcp") || flow.starts_with("udp") && flow.ends_with("/answered")
+}
+
 /// Begins streams at two sites, and takes them past and back to their first sites. It ends at s3.
 fn moves(mesh: &Mesh, peer: &mut Peer) -> Result<()> {
     let nft = |commands: &str| run(mesh.node(1).site().lab().backbone("nft").arg(commands));
@@ -85,9 +104,8 @@ fn moves(mesh: &Mesh, peer: &mut Peer) -> Result<()> {
     peer.sees("once quiet", &quiet)?;
     thread::sleep(AGED);
     for (flow, sender) in peer.ask("once quiet")? {
-        let is_kept = flow.starts_with("tcp") || flow.starts_with("udp") && flow.ends_with("/answered");
         ensure!(
-            if is_kept { sender == quiet[&flow] } else { is_at(&sender, mesh.node(3)) },
+            if is_connection(&flow) { sender == quiet[&flow] } else { is_at(&sender, mesh.node(3)) },
             "{flow} after a silence: {sender}"
         );
     }

@@ -20,6 +20,7 @@ mod compose_networks;
 mod dashboard;
 mod defaults;
 mod disk;
+mod drains;
 mod each_client;
 mod endings;
 mod failover;

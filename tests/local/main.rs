@@ -23,6 +23,7 @@ mod rebuild;
 mod requests;
 mod routers;
 mod seats;
+mod spot_notice;
 mod syscalls;
 mod tracked;
 mod upgrade;

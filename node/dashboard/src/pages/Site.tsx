@@ -68,6 +68,7 @@ function Member({ site }: { site: OverviewSite }) {
         )
       )}
       {site.draining && <MustStay site={id} />}
+      {site.draining && isAdmin && isOwnHost(site) && site.state !== "away" && <DependentConnections site={id} />}
       <Details site={site} />
       <Devices site={id} />
       {runsContainers && (
@@ -150,5 +151,18 @@ function MustStay({ site }: { site: string }) {
   if (names.length === 0) return null;
   return (
     <Notice tone="warning" title={`Must stay: ${names.join(", ")}`} remedy="Their constraints allow no other site." />
+  );
+}
+
+function DependentConnections({ site }: { site: string }) {
+  const report = api.useQuery("get", "/v1/sites/{site}/drain", { params: { path: { site } } }, USAGE_REFRESH);
+  const counts = (report.data?.connections ?? []).map(({ name, count }) => `${name} (${count})`);
+  if (counts.length === 0) return null;
+  return (
+    <Notice
+      tone="warning"
+      title={`Connections that end when this site goes off: ${counts.join(", ")}`}
+      remedy="Wait until they have closed. Connections by a container's `--lan-address` depend on no other site."
+    />
   );
 }

@@ -1,0 +1,163 @@
+//! Drains with a deadline, and the drain of a shutdown.
+
+use std::thread;
+
+use anyhow::{Context, Result, ensure};
+use godwit_tests::genesis::Settings;
+use godwit_tests::mesh::Load;
+use godwit_tests::view::Count;
+use godwit_tests::wait::LONG;
+use godwit_tests::workload::load_image;
+use godwit_tests::{Lab, Mesh, Node, inspect};
+use serde_json::Value;
+
+/// Three sites from `up` and `join`, whose daemons take SIGTERM for a shutdown. The lab has no systemd, so a script says so.
+fn three_sites(options: &[&str]) -> Result<Mesh> {
+    let (lab, settings) = (Lab::up(3, options)?, Settings::usual());
+    let node = |number| {
+        let mut node = Node::in_lab(&lab.site(number));
+        node.wrapper = ["env", "INVOCATION_ID=1"].map(str::to_owned).into();
+        node
+    };
+    let mut mesh = Mesh::up(node(1), &settings)?;
+    for number in [2, 3] {
+        mesh.join(node(number), &[], &settings)?;
+    }
+    mesh.has_validators(3)?;
+    for node in &mesh.nodes {
+        load_image(node.site())?;
+        node.site().shell("printf '#!/bin/sh\necho stopping\n' | install /dev/stdin /usr/bin/systemctl")?;
+    }
+    Ok(mesh)
+}
+
+fn shut_down(node: &Node) -> Result<()> {
+    node.stop()?;
+    ensure!(node.logged("the drain has ended at its deadline")? == 0, "{}", node.tail());
+    node.site().lab().power_off(node.site())
+}
+
+/// Runs `godwit drain`, and compares a list of its report, written as `NAME=FIELD`.
+fn reports(node: &Node, arguments: &[&str], (list, field): (&str, &str), expected: &str) -> Result<()> {
+    let report: Value = node.ask(&[&["drain"], arguments].concat())?;
+    let entries = report[list].as_array().with_context(|| format!("no {list}: {report}"))?;
+    let found: Vec<_> = entries.iter().map(|one| format!("{}={}", one["name"], one[field]).replace('"', "")).collect();
+    ensure!(found.join(" ") == expected, "{report}");
+    Ok(())
+}
+
+const OUTCOMES: (&str, &str) = ("outcomes", "outcome");
+const CONNECTIONS: (&str, &str) = ("connections", "count");
+
+#[test]
+fn a_deadline_on_a_slow_link_moves_the_small_containers_and_a_power_cut_harms_none_of_them() -> Result<()> {
+    let mesh = three_sites(&["--rate", "40mbit"])?;
+    let (leaving, other) = (mesh.node(1), mesh.node(2));
+    let deploy = |load: Load| mesh.deploy(leaving, other, &load).map(|(_, workload)| workload);
+    let large = deploy(Load::new("large", 160).with("--restart", "always"))?;
+    let cache = deploy(Load::new("cache", 128).with("--on-drain", "restart"))?;
+    let small = [deploy(Load::new("one", 2))?, deploy(Load::new("two", 4).with("--mode", "post-copy"))?];
+    let before = [small[0].remember()?, small[1].remember()?];
+
+    reports(
+        other,
+        &["s1", "--deadline", "20s", "--wait"],
+        OUTCOMES,
+        "cache=restarted large=stopped one=moved two=moved",
+    )
+    .map_err(|why| mesh.explained(why))?;
+    println!("{}", leaving.show(&["drain", "--status"])?);
+    ensure!(inspect::containers(leaving.site(), "running")?.is_empty());
+    leaving.power_off()?;
+    small.iter().zip(&before).try_for_each(|(workload, before)| workload.check(before))?;
+    mesh.until("the restarted container answers", LONG, |_| cache.count())?;
+
+    leaving.power_on()?;
+    mesh.until("the stopped container runs after the boot", LONG, |_| large.count())?;
+    let report: Value = leaving.ask(&["drain", "--status"])?;
+    ensure!(report["on"] == true && report["deadline_in_ms"].is_null(), "{report}");
+    Ok(())
+}
+
+#[test]
+fn a_container_that_cannot_move_sleeps_or_stops_until_the_drain_ends() -> Result<()> {
+    let mesh = Mesh::joined_in_lab(&[], &[Settings::usual()])?;
+    let node = mesh.node(1);
+    let (_, workload) = mesh.deploy(node, node, &Load::new("lone", 4))?;
+    let before = workload.remember()?;
+    for (flags, expected) in [(&["--comes-back"][..], "lone=asleep"), (&[], "lone=stopped")] {
+        node.say(&[&["drain", "--deadline", "1s"], flags].concat())?;
+        mesh.until("it has its fallback", LONG, |_| reports(node, &["--status"], OUTCOMES, expected))?;
+        node.stop().and_then(|()| node.start())?;
+        mesh.until("a start is refused", LONG, |_| {
+            let refusal = format!("{:#}", node.say(&["start", "lone"]).err().context("it has started")?);
+            ensure!(refusal.contains("drain --off"), "{refusal}");
+            Ok(())
+        })?;
+        ensure!(inspect::containers(node.site(), "running")?.is_empty());
+        node.say(&["drain", "--off"])?;
+        mesh.until("it runs without a packet", LONG, |mesh| inspect::quiet(&mesh.nodes, "s1"))?;
+        if !flags.is_empty() {
+            workload.check(&before)?;
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn a_shutdown_moves_containers_away_and_all_run_again_after_all_sites_have_shut_down_at_once() -> Result<()> {
+    let mesh = three_sites(&[])?;
+    let (first, other) = (mesh.node(1), mesh.node(2));
+    let (_, mobile) = mesh.deploy(first, other, &Load::new("mobile", 8).with("-p", "8080:8080"))?;
+    let mut load = Load::new("pinned", 2);
+    load.options.push("--pin".to_owned());
+    let (_, pinned) = mesh.deploy(first, other, &load)?;
+    let (before, mut client) = (mobile.remember()?, other.keep_connection(&first.site().address())?);
+    client.ask::<Count>("GET /")?;
+
+    shut_down(first)?;
+    mobile.check(&before).map_err(|why| mesh.explained(why))?;
+    first.power_on()?;
+    mesh.until("the pinned container runs after the boot", LONG, |_| pinned.count())?;
+    println!("{}", first.show(&["drain", "--status"])?);
+    reports(first, &["--status"], OUTCOMES, "mobile=moved pinned=stopped")?;
+    reports(first, &["--status"], CONNECTIONS, "mobile=1")?;
+    // Only a site whose drain has ended takes a container.
+    mesh.until("the container has returned", LONG, |_| {
+        let container = other.container("mobile")?;
+        ensure!(container.owner_name == "s1" && container.offer.is_none(), "{container:?}");
+        Ok(())
+    })?;
+
+    let (_, third) = mesh.deploy(other, other, &Load::new("third", 2))?;
+    for step in [shut_down, Node::power_on] {
+        thread::scope(|scope| {
+            let all: Vec<_> = mesh.nodes.iter().map(|node| scope.spawn(move || step(node))).collect();
+            all.into_iter().try_for_each(|one| one.join().expect("no panic"))
+        })?;
+    }
+    for workload in [mobile, pinned, third] {
+        mesh.until("each container runs after the boot", LONG, |_| workload.count())?;
+    }
+    reports(first, &["--status"], OUTCOMES, "mobile=stopped pinned=stopped")?;
+    reports(other, &["--status"], OUTCOMES, "third=stopped")
+}
+
+#[test]
+fn a_drain_counts_the_idle_clients_of_a_published_port_and_waits_for_them() -> Result<()> {
+    let mesh = Mesh::joined_in_lab(&[], &[Settings::usual(), Settings::usual()])?;
+    let (first, other) = (mesh.node(1), mesh.node(2));
+    mesh.deploy(first, other, &Load::new("web", 2).with("-p", "8080:8080"))?;
+    let connect = || other.keep_connection(&first.site().address());
+    let mut clients = [connect()?, connect()?];
+    connect()?.ask::<Count>("GET /")?;
+    reports(first, &["--wait"], CONNECTIONS, "web=2")?;
+    mesh.one_copy("web")?;
+    first.complains("end when it goes off: web (2)")?;
+    clients[0].ask::<Count>("GET /")?;
+    reports(other, &["s1", "--status"], CONNECTIONS, "web=2")?;
+    let refusal = first.say(&["drain", "--wait-connections", "--timeout", "1s"]).err().context("it has not waited")?;
+    ensure!(format!("{refusal:#}").contains("connections still depend"), "{refusal:#}");
+    drop(clients);
+    reports(first, &["--wait-connections", "--timeout", "1m"], CONNECTIONS, "")
+}
