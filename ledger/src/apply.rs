@@ -16,6 +16,7 @@ mod fleet_members;
 mod fleets;
 mod groups;
 mod handoff;
+mod lan;
 mod membership;
 mod operators;
 mod profiles;

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::attributes::Tag;
 use crate::bounded::{List, Text};
 use crate::id::{OperatorId, SiteId};
+use crate::units::Address;
 
 /// The most sites that constraints list. Labels select larger groups.
 pub const MAX_SITES: usize = 16;
@@ -94,6 +95,12 @@ pub enum Exclusion {
     /// The site's labels fail this test.
     #[error("the site does not meet `--require {0}`")]
     Label(Requirement),
+    /// The site is not on the LAN on which the container has this address.
+    #[error("the site is not on the LAN of the address {0}")]
+    OtherLan(Address),
+    /// A new container cannot have this address on the site's LAN.
+    #[error("another container has the address {0} on the site's LAN")]
+    LanAddressTaken(Address),
 }
 
 /// A text is not a label.

@@ -46,6 +46,7 @@ mod joining;
 mod keepers;
 mod kill;
 mod kubernetes;
+mod lan;
 mod links;
 mod machines;
 mod meddling;

@@ -62,7 +62,7 @@ const DAEMON: Layers = &[
     &["access", "failures", "power", "warm"],
     &["loop_core"],
     &["constraints", "handoff", "remote", "replica", "states", "images"],
-    &["ports", "identity"],
+    &["ports", "identity", "lan"],
     &["context", "routing", "history", "clients"],
     &["disk", "mesh_clock"],
     &["activity", "keeper"],

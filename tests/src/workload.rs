@@ -115,8 +115,16 @@ impl Workload {
     /// # Errors
     /// When its program does not build.
     pub fn published_at(site: &Site) -> Result<Self> {
+        Self::on_lan(site.lab(), &site.address())
+    }
+
+    /// The workload at an address that the lab's backbone reaches without a route.
+    ///
+    /// # Errors
+    /// When its program does not build.
+    pub fn on_lan(lab: &Lab, address: &str) -> Result<Self> {
         let (_, program) = build()?;
-        Ok(Self { lab: site.lab().clone(), program, address: site.address() })
+        Ok(Self { lab: lab.clone(), program, address: address.to_owned() })
     }
 
     /// # Errors

@@ -47,6 +47,7 @@ impl Work {
             self.check_home(author, register, attributes)?;
         }
         self.check_first_site(author, attributes)?;
+        self.state.check_lan_address(author, attributes)?;
         self.check_first_volumes(author, attributes)?;
         if self.state.containers.len() >= MAX_CONTAINERS {
             return Err(Refusal::MeshFull(MAX_CONTAINERS));

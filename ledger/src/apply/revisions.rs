@@ -8,6 +8,7 @@ use godwit_protocol::attributes::Attributes;
 use godwit_protocol::bounded::Text;
 use godwit_protocol::constraints::{Constraints, HostBound};
 use godwit_protocol::container::Profile;
+use godwit_protocol::lan::LanAddress;
 use godwit_protocol::record::recovery::Explanation;
 use godwit_protocol::record::revision::{MAX_REVISIONS, Revision, RevisionChange, RevisionOutcome};
 use godwit_protocol::version::REVISION_RULES;
@@ -68,6 +69,7 @@ impl State {
                 new.profile.mode == present.profile.mode || !self.has_fixed_mode(id),
             ),
             ("project", project(new) == project(&present)),
+            ("LAN address", LanAddress::of(&new.attributes, self.rules()) == self.lan_address(id)),
         ];
         if let Some((field, _)) = fixed.into_iter().find(|(_, is_same)| !is_same) {
             return Err(Refusal::NotRevisable(field));

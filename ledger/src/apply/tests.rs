@@ -16,6 +16,7 @@ mod fleets;
 mod groups;
 mod handoffs;
 mod homes;
+mod lan;
 mod membership;
 mod placement;
 mod profiles;

@@ -112,16 +112,20 @@ impl State {
         self.container_attributes(id).get().filter(|_| self.rules() >= CONSTRAINT_RULES)
     }
 
-    /// The constraints that bind a live container: those of every member of its group.
+    /// The constraints that bind a live container: those of every member of its group, and of their LAN addresses.
     pub(crate) fn group_constraints(&self, id: &ContainerId) -> Vec<Constraints> {
-        self.group_members(id).iter().filter_map(|member| self.constraints(member)).collect()
+        let of_member = |id| [self.constraints(&id), self.lan_address(&id).map(|its| its.constraints())];
+        self.group_members(id).into_iter().flat_map(of_member).flatten().collect()
     }
 
     /// The constraint that keeps a live container, or a member of its group, from a site.
     #[must_use]
     pub fn exclusion(&self, id: &ContainerId, site: &SiteId) -> Option<Exclusion> {
         let owner = self.container(id).filter(|_| !planted::is(Bug::IgnoreConstraints))?.owner;
-        self.group_constraints(id).iter().find_map(|its| its.check(&owner, site, Some(&self.identity(site))).err())
+        self.group_members(id).iter().find_map(|member| {
+            let by_lan = self.lan_address(member).and_then(|its| its.exclusion(&self.identity(site)));
+            by_lan.or_else(|| self.constraints(member)?.check(&owner, site, Some(&self.identity(site))).err())
+        })
     }
 
     /// Whether a container's constraints allow a site.

@@ -224,6 +224,7 @@ pub fn containers() -> Vec<ContainerView> {
         epoch: Epoch(3),
         state: if local { ContainerState::Running } else { ContainerState::Moving },
         address: Address([10, 77, 0, n].into()),
+        lan_address: None,
         address_v6: Some([0xfd67, 0, 0, 0, 0, 0, 0x0a4d, u16::from(n)].into()),
         kind: ContainerKind::Stateful,
         moves_as_files: false,

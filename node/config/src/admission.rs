@@ -5,6 +5,7 @@ use std::ops::RangeInclusive;
 
 use godwit_api::view::DefaultLimitsView;
 use godwit_containers::admission::{Grants, Policy, Privilege, Privileges, has_ceiling};
+use godwit_containers::network::lan::AddressRange;
 use godwit_protocol::version::RECOVERY_RULES;
 use godwit_protocol::{Bytes, MilliCpu};
 use toml::Value;
@@ -36,6 +37,8 @@ pub(super) fn policy(layers: &Layers) -> Result<Policy, BadConfig> {
         guest_devices: layers.get("guest_devices", device_kinds)?,
         entry_ports: layers.get("entry_ports", port_ranges)?,
         guest_entry_ports: layers.get("guest_entry_ports", port_ranges)?,
+        lan_addresses: layers.get("lan_addresses", address_ranges)?,
+        guest_lan_addresses: layers.get("guest_lan_addresses", address_ranges)?,
     })
 }
 
@@ -82,6 +85,11 @@ fn port_ranges(value: &Value) -> Result<Vec<RangeInclusive<u16>>, String> {
     };
     let all = parse::list::<String>(value).and_then(|texts| texts.iter().map(range).collect());
     all.ok_or_else(|| r#"a list of ports and ranges, such as ["443", "8000-8999"]"#.to_owned())
+}
+
+fn address_ranges(value: &Value) -> Result<Vec<AddressRange>, String> {
+    let expected = r#"a list of IPv4 addresses and ranges, such as ["192.168.1.50-192.168.1.59", "10.0.0.16/28"]"#;
+    parse::list(value).ok_or_else(|| expected.to_owned())
 }
 
 fn image_patterns(value: &Value) -> Result<Vec<String>, String> {

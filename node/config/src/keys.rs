@@ -173,6 +173,8 @@ pub const KEYS: &[Key] = &[
         "The ports and ranges that this site opens for its operator's containers that name it in `--publish-at`.",
     ),
     key("guest_entry_ports", r#"["20000-29999"]"#, "Those of `entry_ports` that a tenant's container may have."),
+    key("lan_addresses", "[]", "The addresses that `--lan-address` may take here, for example \"192.168.1.48/28\"."),
+    key("guest_lan_addresses", "[]", "Those of `lan_addresses` that a tenant or another operator may take."),
     key(
         "dns_listen",
         "[]",

@@ -223,6 +223,8 @@ fn every_bad_value_is_refused_by_the_name_of_its_key() {
         ("dns_routed", "'perhaps'"),
         ("entry_ports", "['90-80']"),
         ("guest_entry_ports", "['0']"),
+        ("lan_addresses", "['192.168.1.50/24']"),
+        ("guest_lan_addresses", "['all']"),
         ("api_listen", "'127.0.0.1'"),
         ("api_token_file", "'token'"),
         ("log", "'a=b=c'"),

@@ -58,6 +58,8 @@ pub(super) struct SiteContext {
     pub terms: godwit_checkpoint::inventory::Terms,
     /// Changes whenever a member connects or disconnects.
     pub connections: watch::Sender<()>,
+    /// The ids of the LANs that this site is on, and whether the other sites there have declared them too.
+    pub lans: watch::Sender<(Vec<godwit_protocol::lan::LanId>, bool)>,
     pub notices: broadcast::Sender<Notice>,
     pub metrics: Metrics,
     pub keepers: Keepers,

@@ -37,6 +37,7 @@ mod images;
 mod jobs;
 mod keeper;
 mod kubernetes;
+mod lan;
 mod lifecycle;
 mod load;
 mod loop_core;

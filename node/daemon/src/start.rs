@@ -139,6 +139,7 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
     let context = Arc::new_cyclic(|context| SiteContext {
         sleep_troubles: Default::default(),
         connections: watch::Sender::default(),
+        lans: watch::Sender::default(),
         keepers: Keepers::new(metrics.keepers.clone(), stopping.clone(), &config.data_dir),
         drain: crate::drain_book::DrainBook::open(&config),
         disk: DiskKeeper::open(&config, disk_parts(context.clone())),
@@ -251,6 +252,9 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
     Arc::clone(&commands).follow_provider(provider);
     Arc::clone(&commands).keep_log_committed();
     tokio::spawn(context.stopping.clone().run_until_cancelled_owned(Arc::clone(&commands).serve(executions)));
+    if node.is_none() {
+        super::lan::keep_ids(&context);
+    }
     Arc::clone(&commands).keep_declared();
     Arc::clone(&commands).prune_archive();
     Arc::clone(&commands).keep_reboots();

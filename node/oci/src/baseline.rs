@@ -78,8 +78,6 @@ pub fn start(directory: &Path) -> io::Result<Supervisor> {
 
 /// Puts this process under the supervisor of the container with this state of runc, if it has one.
 pub(crate) fn join(state: &Value) -> io::Result<()> {
-    // runc keeps the annotations as labels.
-    let mut labels = state["config"]["labels"].as_array().into_iter().flatten().filter_map(Value::as_str);
-    let directory = labels.find_map(|label| label.strip_prefix(ANNOTATION)?.strip_prefix('='));
+    let directory = crate::state::label(state, ANNOTATION);
     directory.map_or(Ok(()), |directory| Supervisor::at(directory.as_ref())?.enlist_self())
 }

@@ -11,7 +11,7 @@ use std::process::{Command, ExitCode};
 use godwit_checkpoint::supervisor::Supervisor;
 use oci_spec::runtime::Spec;
 
-use crate::arguments::{Call, CreateArgs, exec_target};
+use crate::arguments::{Call, CreateArgs, StartArgs, exec_target};
 use crate::restore::{Error, restore};
 use crate::{ANNOTATION, AWAITED, HANDOFF_LINK, anchor, baseline, cni, fence, pod, remount};
 
@@ -77,12 +77,12 @@ fn ours(call: Call) -> Option<Result<u8, Error>> {
             if let Some(error) = complete_bundle(&args, true) {
                 return Some(Err(error));
             }
-            let (spec, handoff) = handoff(&args)?;
+            let (spec, handoff) = handoff(&args.bundle)?;
             Some(restore(&args, &spec, &handoff).map(|()| 0))
         }
         Call::Create(args) => {
             if let Some(holder) = std::env::var(anchor::HOLDER).ok().and_then(|pid| pid.parse().ok()) {
-                let (spec, handoff) = handoff(&args)?;
+                let (spec, handoff) = handoff(&args.bundle)?;
                 anchor::take_name();
                 return Some(anchor::stay(&args, &spec, &handoff, holder));
             }
@@ -96,7 +96,7 @@ fn ours(call: Call) -> Option<Result<u8, Error>> {
                 Ok(pod::Subject::Other) => return None,
                 Err(error) => return Some(Err(Error::Io("create a Pod's container", error))),
             }
-            let (spec, handoff) = handoff(&args)?;
+            let (spec, handoff) = handoff(&args.bundle)?;
             if handoff.join(AWAITED).exists() {
                 return Some(anchor::create(&args, &handoff).map(|()| 0));
             }
@@ -108,10 +108,18 @@ fn ours(call: Call) -> Option<Result<u8, Error>> {
         }
         Call::Start(made) => match pod::start(Path::new(pod::TICKETS), &made.root.join(&made.id)) {
             Ok(true) => Some(anchor::wake(&made).map(|()| 0)),
-            Ok(false) => Some(anchor::start(&made)?.map(|()| 0)),
+            Ok(false) => Some(anchor::start(&made).or_else(|| add_lan_address(&made).map(Err))?.map(|()| 0)),
             Err(error) => Some(Err(Error::Io("start a Pod's container", error))),
         },
     }
+}
+
+/// Gives a container that runc is about to start its LAN address, if it has one.
+fn add_lan_address(made: &StartArgs) -> Option<Error> {
+    let state = crate::state::of(&made.root, Path::new(&made.id)).ok()?;
+    let (_, handoff) = handoff(Path::new(crate::state::label(&state, "bundle")?))?;
+    let applied = crate::lan::apply_marker(&handoff, state["init_process_pid"].as_u64()?);
+    applied.err().map(|error| Error::Io("add the LAN address", error))
 }
 
 /// For `exec --process`, joins the container's supervisor and its time namespace, and adapts runc's arguments.
@@ -129,7 +137,7 @@ fn prepare_exec(arguments: &mut [OsString]) -> std::io::Result<()> {
 
 /// Rewrites the volume mounts, the network namespace, the baseline and the devices of a container that a site manages.
 fn complete_bundle(args: &CreateArgs, is_restore: bool) -> Option<Error> {
-    let (_, handoff) = handoff(args)?;
+    let (_, handoff) = handoff(&args.bundle)?;
     if let Err(error) = crate::member::apply(&args.bundle, &handoff) {
         return Some(Error::Io("join the container's group", error));
     }
@@ -144,8 +152,8 @@ fn complete_bundle(args: &CreateArgs, is_restore: bool) -> Option<Error> {
 }
 
 /// The container's OCI specification and its handoff directory, in which the site listens.
-fn handoff(args: &CreateArgs) -> Option<(Spec, PathBuf)> {
-    let spec = Spec::load(args.bundle.join("config.json")).ok()?;
+fn handoff(bundle: &Path) -> Option<(Spec, PathBuf)> {
+    let spec = Spec::load(bundle.join("config.json")).ok()?;
     let annotated = spec.annotations().as_ref().and_then(|annotations| annotations.get(ANNOTATION));
     let dir = annotated.map(PathBuf::from).or_else(|| linked(&spec))?;
     dir.is_absolute().then_some((spec, dir))

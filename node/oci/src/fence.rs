@@ -7,6 +7,7 @@
 //! Invariant: a marker that cannot be read closes the fence.
 
 use std::io::{self, Write};
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -68,12 +69,12 @@ impl Deadline {
 
     /// Applies the rules, and retries with a larger margin whenever `nft` took longer than the margin. The loop ends because a
     /// margin beyond the lease closes the fence.
-    fn apply(self, clock: impl Fn() -> u64, mut nft: impl FnMut(&str) -> io::Result<()>) -> io::Result<()> {
+    fn apply(self, clock: impl Fn() -> u64, mut install: impl FnMut(Option<u64>) -> io::Result<()>) -> io::Result<()> {
         let mut margin_ms = MARGIN_MS;
         loop {
             let began = clock();
             let timeout_ms = self.timeout_ms(began, margin_ms);
-            nft(&self.rules(timeout_ms))?;
+            install(timeout_ms)?;
             let took_ms = clock() - began;
             if timeout_ms.is_none() || took_ms <= margin_ms {
                 return Ok(());
@@ -113,9 +114,34 @@ impl Deadline {
 /// If `nft` fails.
 pub fn apply(marker: &Path) -> io::Result<()> {
     match Deadline::read(marker) {
-        Some(deadline) => deadline.apply(uptime_ms, nft),
+        Some(deadline) => deadline.apply(uptime_ms, |timeout_ms| nft(&deadline.rules(timeout_ms))),
         None => nft(&format!("table {TABLE}\ndelete table {TABLE}\n")),
     }
+}
+
+/// Has this host's kernel answer ARP for a LAN address only until a deadline, or without one removes that limit.
+///
+/// # Errors
+/// If `nft` fails.
+#[doc(hidden)]
+pub fn limit_arp(address: Ipv4Addr, deadline: Option<Deadline>) -> io::Result<()> {
+    let table = format!("arp godwit-fence-{address}");
+    let Some(deadline) = deadline else { return nft(&format!("table {table}\ndelete table {table}\n")) };
+    deadline.apply(uptime_ms, |timeout_ms| {
+        let lease = timeout_ms.map(|left| format!("add element {table} lease {{ {address} timeout {left}ms }}\n"));
+        nft(&format!(
+            "table {table} {{\n\
+             set lease {{ type ipv4_addr; flags timeout; }}\n\
+             chain answers {{ type filter hook output priority 0; }}\n\
+             }}\n\
+             flush table {table}\n\
+             flush set {table} lease\n{}\
+             add rule {table} answers arp saddr ip @lease meta time < {} accept\n\
+             add rule {table} answers arp saddr ip {address} drop\n",
+            lease.unwrap_or_default(),
+            deadline.wall_ms / 1000
+        ))
+    })
 }
 
 fn nft(rules: &str) -> io::Result<()> {
@@ -158,9 +184,9 @@ mod tests {
     /// The rules in force after applying `deadline` at `uptime_ms`, if each run of `nft` lasts `takes_ms`.
     fn applied(deadline: Deadline, uptime_ms: u64, takes_ms: u64) -> String {
         let (now, mut last) = (Cell::new(uptime_ms), String::new());
-        let nft = |rules: &str| {
+        let nft = |timeout_ms| {
             now.set(now.get() + takes_ms);
-            rules.clone_into(&mut last);
+            last = deadline.rules(timeout_ms);
             Ok(())
         };
         deadline.apply(|| now.get(), nft).unwrap();

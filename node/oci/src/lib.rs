@@ -45,6 +45,8 @@ pub mod foreign;
 pub mod holder;
 #[doc(hidden)]
 pub mod host_programs;
+#[doc(hidden)]
+pub mod lan;
 pub mod link;
 pub mod masked;
 #[doc(hidden)]

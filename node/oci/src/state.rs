@@ -113,6 +113,11 @@ pub(crate) fn of(root: &Path, container: &Path) -> Result<Value, Error> {
     read(&root.join(container).join(RECORD))
 }
 
+/// A label in runc's state of a container: one of its annotations, or `bundle`.
+pub(crate) fn label<'a>(state: &'a Value, key: &str) -> Option<&'a str> {
+    state["config"]["labels"].as_array()?.iter().find_map(|label| label.as_str()?.strip_prefix(key)?.strip_prefix('='))
+}
+
 fn read(path: &Path) -> Result<Value, Error> {
     let state = fs::read(path).and_then(|text| Ok(serde_json::from_slice(&text)?));
     state.map_err(|error| Error::File(path.to_owned(), error))

@@ -48,6 +48,10 @@ pub struct NetworkOptions {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     pub former_address: Option<Ipv4Addr>,
+    /// A further address, on its site's LAN. It moves with the container, and all of the container's ports answer there.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub lan_address: Option<Ipv4Addr>,
     /// Whether it has only a loopback interface.
     pub disabled: bool,
     /// Its networks by name. It resolves and reaches only the containers that share one. Without any it is on `bridge`, and with

@@ -94,6 +94,10 @@ impl RunOptions {
                 !self.has_mesh_network() && self.group.as_ref().is_some_and(|group| group.provides_network),
                 "no container can join one on the network `host` or `none`: give each that network itself",
             ),
+            (
+                self.network.lan_address.is_some() && !self.has_mesh_network(),
+                "a container on the network `host` or `none` cannot have a LAN address",
+            ),
             (shares_network && self.network.disabled, "choose one of the networks `host` and `none`"),
             (self.init && self.host.binds_at("/dev"), "`init` would be put into the host's /dev: leave it out"),
         ];

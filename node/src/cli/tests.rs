@@ -216,10 +216,10 @@ fn completions_know_the_commands() {
 fn tables_are_aligned_and_readable() {
     console::set_colors_enabled(false);
     let expected = "\
-NAME   CONTAINER     IMAGE    SITE   STATE    MODE    ADDRESS     IPV6                 CPU             MEMORY  GPU  MAX DELAY  MOVES  EXIT  TENANT  HEALTH  RESTARTS  STANDBY  CONSTRAINTS  PORTS  BACKUP
-cam    313131313131  cam:1    porto  running  hybrid  10.77.0.49  fd67::a4d:31  0.25 / 0.5  100 MiB / 256 MiB    0     100 ms      2     -  -       -              0  -        -            -      -
-cam2   414141414141  cam2:1   faro   moving   hybrid  10.77.0.65  fd67::a4d:41         0.5            256 MiB    0     100 ms      2     -  -       -              0  -        -            -      -
-redis  323232323232  redis:1  porto  running  hybrid  10.77.0.50  fd67::a4d:32  0.25 / 0.5  100 MiB / 256 MiB    0     100 ms      2     -  -       -              0  -        -            -      -
+NAME   CONTAINER     IMAGE    SITE   STATE    MODE    ADDRESS     IPV6                 CPU             MEMORY  GPU  MAX DELAY  MOVES  EXIT  TENANT  HEALTH  RESTARTS  STANDBY  CONSTRAINTS  PORTS  BACKUP  LAN
+cam    313131313131  cam:1    porto  running  hybrid  10.77.0.49  fd67::a4d:31  0.25 / 0.5  100 MiB / 256 MiB    0     100 ms      2     -  -       -              0  -        -            -      -       -
+cam2   414141414141  cam2:1   faro   moving   hybrid  10.77.0.65  fd67::a4d:41         0.5            256 MiB    0     100 ms      2     -  -       -              0  -        -            -      -       -
+redis  323232323232  redis:1  porto  running  hybrid  10.77.0.50  fd67::a4d:32  0.25 / 0.5  100 MiB / 256 MiB    0     100 ms      2     -  -       -              0  -        -            -      -       -
 ";
     assert_eq!(containers::containers_table(&fake::containers(), Layout::Piped, godwit_protocol::Time(0)), expected);
 

@@ -8,6 +8,7 @@ use super::Site;
 use crate::bounded::Text;
 use crate::constraints::{Constraints, SiteIdentity};
 use crate::id::{ContainerId, SiteId};
+use crate::lan::LanAddress;
 use crate::record::bid::Reason;
 use crate::version::CONSTRAINT_RULES;
 
@@ -20,7 +21,11 @@ impl Site {
     /// The constraints of a container and of its followers.
     fn constraints(&self, container: &ContainerId) -> Vec<Constraints> {
         let members = self.group_members(container).filter(|_| self.versions.ledger.rules >= CONSTRAINT_RULES);
-        members.filter_map(|id| self.container_attributes(&id).get()).collect()
+        let of_member = |id| {
+            let attributes = self.container_attributes(&id);
+            [attributes.get(), LanAddress::of(attributes, self.versions.ledger.rules).map(|its| its.constraints())]
+        };
+        members.flat_map(of_member).flatten().collect()
     }
 
     /// A test of whether a site is eligible, and allowed to have a local container.

@@ -66,6 +66,10 @@ pub struct ContainerView {
     #[serde(default)]
     #[schema(value_type = Option<String>)]
     pub address_v6: Option<Ipv6Addr>,
+    /// The container's address on its site's LAN, if it has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub lan_address: Option<Address>,
     /// Its published ports, and where they answer.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ports: Vec<super::PortView>,

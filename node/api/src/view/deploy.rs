@@ -142,7 +142,7 @@ impl Deploy {
         (self.project, self.ports, self.aliases) = Default::default();
         (self.options.volume_prefix, self.options.host.backup, self.options.host.schedule) = Default::default();
         let network = &mut self.options.network;
-        (network.entry_sites, network.port_addresses, network.address) = Default::default();
+        (network.entry_sites, network.port_addresses, network.address, network.lan_address) = Default::default();
         network.separate_networks(copy);
     }
 

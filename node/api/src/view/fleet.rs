@@ -152,6 +152,7 @@ impl Deploy {
             (options.group.is_some(), "shares a volume or a namespace with another container"),
             (options.pod.is_some() || options.pod_member.is_some(), "is a Pod"),
             (options.network.address.is_some(), "has a fixed address"),
+            (options.network.lan_address.is_some(), "has a LAN address"),
             (!self.clients.is_empty(), "follows clients"),
             (self.site.is_some(), "names a single site"),
         ];
@@ -168,6 +169,7 @@ impl Deploy {
             (options.host.schedule.is_some(), "is a job"),
             (!self.on_site_loss.is_wait(), "is protected"),
             (self.gpu > 0, "uses a GPU"),
+            (options.network.lan_address.is_some(), "has a LAN address"),
         ];
         obstacles.into_iter().find_map(|(holds, reason)| holds.then_some(reason))
     }

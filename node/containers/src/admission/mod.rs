@@ -59,6 +59,7 @@ impl Gate {
     /// Judges the specification that the engine is to be given.
     pub fn admit(&self, request: &Request, deploy: &Deploy) -> Result<Admitted, Refusal> {
         self.policy.admit_devices(request, &deploy.options.host.device_needs(deploy.gpu))?;
+        self.policy.admit_lan_address(request, deploy.options.network.lan_address)?;
         let limits = self.policy.admit(request, self.policy.demands(&deploy.options))?;
         let limits = SiteLimits { has_released_form: request.may_downgrade, ..limits };
         let verdict = Arc::new(Verdict { deploy: deploy.clone(), limits });

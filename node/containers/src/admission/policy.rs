@@ -6,6 +6,7 @@
 //! Invariant: does no IO, and knows nothing of ledgers, mandates or users.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
 use std::ops::RangeInclusive;
 use std::str::FromStr;
 
@@ -13,6 +14,8 @@ use godwit_options::{HostFields, HostNamespace, Refusal, RunOptions, capability_
 use godwit_protocol::device::DeviceNeeds;
 use godwit_protocol::{Bytes, MilliCpu, SiteId};
 use serde::{Deserialize, Serialize};
+
+use crate::network::lan::AddressRange;
 
 /// The highest limits that allow neither real-time scheduling nor a negative nice value.
 const UNPRIORITISED: [(&str, u64); 2] = [("nice", 20), ("rtprio", 0)];
@@ -209,6 +212,9 @@ pub struct Policy {
     /// The host ports that this site opens as an entry site, and those of them that a tenant may have.
     pub entry_ports: Vec<RangeInclusive<u16>>,
     pub guest_entry_ports: Vec<RangeInclusive<u16>>,
+    /// The LAN addresses that containers may have, and those of them that a guest may.
+    pub lan_addresses: Vec<AddressRange>,
+    pub guest_lan_addresses: Vec<AddressRange>,
 }
 
 impl Policy {
@@ -224,7 +230,7 @@ impl Policy {
             // `added_capabilities` reads these.
             cap_add: _,
             cap_drop: _,
-            // The site's port claims, its allocation of addresses and `admit_entry_port` judge this.
+            // The site's port claims, its allocation of addresses, `admit_lan_address` and `admit_entry_port` judge this.
             network: _,
             // Joining a group also needs the privileges of its members.
             group,
@@ -346,6 +352,23 @@ impl Policy {
             )),
             None => Ok(()),
         }
+    }
+
+    /// Judges a container's LAN address. An admin needs the setting too, because the site finds its LANs by it.
+    pub fn admit_lan_address(&self, request: &Request, address: Option<Ipv4Addr>) -> Result<(), Refusal> {
+        let Some(address) = address else { return Ok(()) };
+        let lacks = |ranges: &[AddressRange]| !ranges.iter().any(|range| range.holds(address));
+        let (whom, setting) = match request.asker {
+            _ if lacks(&self.lan_addresses) => ("containers", "lan_addresses"),
+            Asker::Tenant | Asker::OtherOperator if lacks(&self.guest_lan_addresses) => {
+                ("a guest", "guest_lan_addresses")
+            }
+            _ => return Ok(()),
+        };
+        Err(Refusal::new(
+            format!("this site does not grant {whom} the LAN address {address}"),
+            format!("its operator can add that to the setting `{setting}`"),
+        ))
     }
 
     fn guest_limits(&self, demands: Demands) -> SiteLimits {

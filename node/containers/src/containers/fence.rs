@@ -21,6 +21,7 @@ use crate::blocking::{in_namespace, on_thread};
 use crate::disk::{read_json, write_json};
 use crate::engine::{Container, Engine};
 use crate::migration::process::Init;
+use crate::network::lan::{self, Occasion};
 use crate::network::shared_namespace::SharedNamespace;
 use crate::{ErrorKind, State};
 
@@ -172,6 +173,10 @@ impl<E: Engine> Containers<E> {
         if marker.exists() && !present && self.find(container).await?.is_some() {
             return Ok(false);
         }
+        if !present {
+            // Without its fence the host would answer for the address again.
+            self.routes.remove_lan_address(container).await?;
+        }
         if !present && self.fences.shared_namespace(container)?.is_some() {
             // The rules in that namespace fence the other members too.
             let _ = fs::remove_file(&marker);
@@ -184,8 +189,14 @@ impl<E: Engine> Containers<E> {
         self.unpause(container).await.map(|()| true)
     }
 
-    /// Makes the container's rules match its marker, if it has a network namespace.
+    /// Makes the rules for a container and for its LAN address match its marker.
     async fn apply_fence(&self, container: ContainerId) -> Result<(), ErrorKind> {
+        let (inside, on_lan) = tokio::join!(self.fence_namespace(container), lan::fence(container));
+        inside.and(on_lan)
+    }
+
+    /// Applies the marker in the container's network namespace, if it has one.
+    async fn fence_namespace(&self, container: ContainerId) -> Result<(), ErrorKind> {
         if let Some(namespace) = self.fences.shared_namespace(container)? {
             return self.fences.apply_shared(container, &namespace).await;
         }
@@ -225,6 +236,7 @@ impl<E: Engine> Containers<E> {
         if let Ok(spec) = found.spec() {
             // The members may have died while they were frozen.
             self.hold_loopback(&[&spec.deploy], false).await?;
+            self.routes.add_lan_address(&self.config.run, &spec.deploy, Occasion::Start).await?;
         }
         self.before_member_runs(container);
         self.start_in_engine(container, found).await?;

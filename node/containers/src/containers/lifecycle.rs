@@ -77,8 +77,9 @@ impl<E: Engine> Containers<E> {
         if !spec.deploy.options.volume_mounts.is_empty()
             || spec.deploy.shares_network()
             || spec.deploy.shared_ipc().is_some()
+            || spec.deploy.options.network.lan_address.is_some()
         {
-            // Our OCI runtime makes these mounts, and joins the namespace.
+            // Our OCI runtime makes these mounts, joins the namespace, and adds the LAN address.
             self.engine.can_enter().await?;
         }
         let _hold = self.image_book.hold_arrivals();
@@ -246,6 +247,7 @@ impl<E: Engine> Containers<E> {
                 tracing::warn!(%container, %cause, "cannot clean up after a removed container");
             }
         }
+        self.routes.remove_lan_address(container).await?;
         config_files::remove(&self.config, container)?;
         JobLogs(&self.config).remove(container);
         NeedsBook(&self.config).remove(container);
@@ -420,6 +422,8 @@ mod tests {
             guest_devices: Vec::new(),
             entry_ports: Vec::new(),
             guest_entry_ports: Vec::new(),
+            lan_addresses: Vec::new(),
+            guest_lan_addresses: Vec::new(),
         });
         let containers = containers(dir.path(), State::Absent).with_gate(Some(gate.clone()));
         let is_barred = async |spec: Spec| {

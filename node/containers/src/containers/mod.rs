@@ -148,6 +148,7 @@ impl<E: Engine> Containers<E> {
             // First, because this is repeated every second while the engine is away.
             let engine = connect.await?;
             let routes = Routes::open(config.range)?.with_tunnel(&config.tunnel).await;
+routes.adopt_lan_addresses(&config.run);
             let (precopies, cpu_samples) = (Mutex::default(), Mutex::default());
             let (outgoing, incoming) = (Mutex::default(), Mutex::default());
             // At startup, and not during the first migration's downtime. `doctor` says what is wrong, if anything is.

@@ -35,6 +35,7 @@ use crate::migration::file_sync::Syncing;
 use crate::migration::file_sync::tmpfs::IncomingTmpfs;
 use crate::migration::restore::PendingRestore;
 use crate::migration::work_dir::WorkDir;
+use crate::network::lan::Occasion;
 use crate::network::link_local;
 
 /// An engine whose container's runtime has ended clears its network away: a second, on a busy machine many.
@@ -285,7 +286,9 @@ impl<E: Engine> Containers<E> {
         let Some(holder) = holder else { return Ok(()) };
         let connected = async {
             self.fence_prepared(container, holder).await?;
-            let address = found.spec()?.deploy.address;
+            let deploy = found.spec()?.deploy;
+            self.routes.add_lan_address(&self.config.run, &deploy, Occasion::Preparation).await?;
+            let address = deploy.address;
             self.routes.hold_outgoing(address).await;
             tokio::join!(self.engine.connect(found, holder), self.routes.forget_closed(address)).0?;
             link_local::settle(holder, address).await

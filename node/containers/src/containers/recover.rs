@@ -211,7 +211,8 @@ impl<E: Engine> Containers<E> {
             self.restore_saved(one, start, former.get(index).copied().filter(|its| *its != one.spec.deploy.address))
         }))
         .await?;
-        let own: Vec<_> = deploys.iter().flat_map(|deploy| self.both_addresses(deploy.address)).collect();
+        let mut own: Vec<_> = deploys.iter().flat_map(|deploy| self.both_addresses(deploy.address)).collect();
+        own.extend(deploys.iter().filter_map(|deploy| deploy.options.network.lan_address).map(IpAddr::V4));
         let held: Vec<_> = restored.iter().map(|one| (Arc::clone(&one.pending), one.found.clone(), one.init)).collect();
         let mut stale = on_thread(move || {
             held.iter().try_for_each(|(pending, found, _)| pending.await_files(found))?;

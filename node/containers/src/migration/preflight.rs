@@ -188,12 +188,13 @@ fn unshared_memory(init: Init) -> Result<Bytes, ErrorKind> {
 /// The target's engine makes a new network namespace, so interfaces, addresses, routes and firewall tables of the container's own
 /// would be lost.
 fn changed_network(init: Init, address: Ipv4Addr) -> Result<Option<Obstacle>, ErrorKind> {
+    let lan_address = crate::network::lan::address_of(address);
     let look = move || {
         let is_own = |one: &nix::ifaddrs::InterfaceAddress| {
             let ip = one.address.as_ref().and_then(|address| address.as_sockaddr_in()).map(|address| address.ip());
             let is_given = ["lo", "eth0"].contains(&one.interface_name.as_str());
             one.flags.contains(InterfaceFlags::IFF_UP)
-                && (!is_given || ip.is_some_and(|ip| ip != address && !ip.is_loopback()))
+                && (!is_given || ip.is_some_and(|ip| ip != address && Some(ip) != lan_address && !ip.is_loopback()))
         };
         if let Some(own) = nix::ifaddrs::getifaddrs()?.find(is_own) {
             return Ok(Some(format!("has configured the interface {}", own.interface_name)));

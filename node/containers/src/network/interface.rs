@@ -14,16 +14,24 @@ pub const BRIDGE: &str = "godwit0";
 
 /// The bridge's own address.
 pub(super) fn own_mac() -> io::Result<[u8; 6]> {
-    let mut interfaces = nix::ifaddrs::getifaddrs()?.filter(|interface| interface.interface_name == BRIDGE);
+    mac_of(BRIDGE)
+}
+
+pub(super) fn mac_of(name: &str) -> io::Result<[u8; 6]> {
+    let mut interfaces = nix::ifaddrs::getifaddrs()?.filter(|interface| interface.interface_name == name);
     let own = interfaces.find_map(|interface| interface.address?.as_link_addr()?.addr());
-    own.ok_or_else(|| io::Error::other("the bridge has no MAC address"))
+    own.ok_or_else(|| io::Error::other(format!("{name} has no MAC address")))
 }
 
 /// The MAC address that goes with a container's address: the same on every site, so that neighbours need not ask again. It is
 /// the one that older engines give by themselves.
 #[must_use]
 pub fn mac(address: Address) -> String {
-    mac_bytes(address).map(|byte| format!("{byte:02x}")).join(":")
+    mac_text(mac_bytes(address))
+}
+
+pub(super) fn mac_text(mac: [u8; 6]) -> String {
+    mac.map(|byte| format!("{byte:02x}")).join(":")
 }
 
 /// [`mac`] as bytes.
@@ -56,10 +64,11 @@ impl LocalNetworks {
 }
 
 #[derive(Debug)]
-struct LocalNetwork {
-    interface: String,
-    own: u32,
-    mask: u32,
+pub(super) struct LocalNetwork {
+    pub interface: String,
+    pub own: u32,
+    pub mask: u32,
+    pub flags: InterfaceFlags,
 }
 
 impl LocalNetwork {
@@ -70,12 +79,12 @@ impl LocalNetwork {
 
 /// The networks that can have next hops. Tunnels such as WireGuard's, on which nobody asks by ARP, have none: they choose who gets a
 /// packet by its own destination.
-fn local_networks() -> Vec<LocalNetwork> {
+pub(super) fn local_networks() -> Vec<LocalNetwork> {
     let network = |interface: InterfaceAddress| {
         let of = |address: Option<SockaddrStorage>| Some(address?.as_sockaddr_in()?.ip().to_bits());
         let (own, mask) = (of(interface.address)?, of(interface.netmask)?);
         let has_arp = !interface.flags.contains(InterfaceFlags::IFF_NOARP);
-        has_arp.then_some(LocalNetwork { interface: interface.interface_name, own, mask })
+        has_arp.then_some(LocalNetwork { interface: interface.interface_name, own, mask, flags: interface.flags })
     };
     nix::ifaddrs::getifaddrs().into_iter().flatten().filter_map(network).collect()
 }

@@ -19,7 +19,11 @@ pub type ServedPorts = Vec<(Protocol, u16)>;
 pub(super) const REJECT: &str = "meta l4proto tcp reject with tcp reset\nreject with icmpx admin-prohibited";
 
 /// The sets and chains for an `inet` table.
-pub(super) fn chains(range: Range, containers: &BTreeMap<Ipv4Addr, ServedPorts>) -> String {
+pub(super) fn chains(
+    range: Range,
+    containers: &BTreeMap<Ipv4Addr, ServedPorts>,
+    lan_addresses: BTreeSet<Ipv4Addr>,
+) -> String {
     if containers.is_empty() {
         return String::new();
     }
@@ -29,6 +33,7 @@ pub(super) fn chains(range: Range, containers: &BTreeMap<Ipv4Addr, ServedPorts>)
     let sets = [
         set("set", "internal4", "ipv4_addr", containers.keys()),
         set("set", "internal6", "ipv6_addr", containers.keys().map(|address| range.to_ipv6(*address))),
+        set("set", "lan-addresses", "ipv4_addr", lan_addresses),
         set("set", "served", "ipv4_addr . inet_proto . inet_service", served.collect::<BTreeSet<_>>()),
     ]
     .concat();
@@ -41,7 +46,7 @@ pub(super) fn chains(range: Range, containers: &BTreeMap<Ipv4Addr, ServedPorts>)
     // With `br_netfilter`, multicast between the bridge's ports passes the hook `forward`.
     format!(
         "{sets}chain refuse {{\n{REJECT}\n}}\n\
-         chain leaving {{\n{replies}\n{by_port} goto refuse\n\
+         chain leaving {{\n{replies}\n{by_port} goto refuse\nip daddr @lan-addresses goto refuse\n\
          ip daddr {range} accept\nip6 daddr {six} accept\noifname {BRIDGE} accept\ngoto refuse\n}}\n\
          chain entering {{\n{by_port} accept\nct state related accept\niifname {BRIDGE} accept\n\
          ip daddr . meta l4proto . th dport @served accept\ndrop\n}}\n\

@@ -44,6 +44,9 @@ const BEGINNINGS: [&[&str]; 4] = [
 /// The first release's rule for UDP.
 const FORMER_BEGINNING: &[&str] = &["-p", "udp", "--dport", "0:1023"];
 
+/// The bit of a packet's mark by which the rules of a [LAN address](super::lan) have iptables accept it.
+pub(super) const LAN_MARK: &str = "0x20000000";
+
 /// One rule of `iptables` or `ip6tables`.
 struct Rule {
     program: &'static str,
@@ -139,13 +142,20 @@ pub(crate) async fn allow_direct_routing(range: Range) {
     }
 }
 
+/// Accepts the packets that have [`LAN_MARK`]. Safe to repeat.
+pub(super) async fn accept_lan_packets() -> Result<(), ErrorKind> {
+    lan_packets(chain_beside_docker().await?).add("-I").await
+}
+
 /// Deletes every rule that this module can add.
 pub(crate) async fn close(range: Range) {
     let forwarding = forwarding(range, DOCKER_CHAIN, BESIDE_DOCKER).chain(forwarding(range, "FORWARD", ALL));
     let masquerading = BEGINNINGS.into_iter().chain([FORMER_BEGINNING]).map(|beginning| masquerading(range, beginning));
-    for rule in
-        forwarding.chain(masquerading).chain(name_service(range)).chain(direct_routing(range)).chain([notrack()])
-    {
+    for rule in forwarding.chain(masquerading).chain(name_service(range)).chain(direct_routing(range)).chain([
+        notrack(),
+        lan_packets(DOCKER_CHAIN),
+        lan_packets("FORWARD"),
+    ]) {
         rule.delete().await;
     }
 }
@@ -178,6 +188,15 @@ fn name_service(range: Range) -> [Rule; 3] {
 
 fn direct_routing(range: Range) -> [Rule; 2] {
     families(range).map(|(program, range)| Rule::new(program, "raw", "PREROUTING", &[&["-d", &range, "-j", "ACCEPT"]]))
+}
+
+fn lan_packets(chain: &str) -> Rule {
+    Rule::new(
+        "iptables",
+        "filter",
+        chain,
+        &[&["-m", "mark", "--mark", &format!("{LAN_MARK}/{LAN_MARK}"), "-j", "ACCEPT"]],
+    )
 }
 
 fn notrack() -> Rule {

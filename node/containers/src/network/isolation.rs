@@ -42,6 +42,8 @@ pub struct Tenancy {
     pub internal: BTreeMap<Ipv4Addr, ServedPorts>,
     /// Vehicles. Their gateway checks which containers they may reach.
     pub clients: BTreeSet<Ipv4Addr>,
+    /// The LAN address of each container that has one.
+    pub lan_addresses: BTreeMap<Ipv4Addr, Ipv4Addr>,
 }
 
 impl Tenancy {
@@ -115,7 +117,7 @@ fn address_rules(range: Range, tenancy: &Tenancy) -> String {
         set("set", "neutral", "ipv4_addr", tenancy.clients.iter().chain(&[range.gateway(), broadcast])),
         address_chains(range, "tenant", &tenancy.zones),
         address_chains(range, "network", &tenancy.networks),
-        internal::chains(range, &tenancy.internal),
+        internal::chains(range, &tenancy.internal, tenancy.lan_addresses.values().copied().collect()),
     ];
     format!("{}table inet {TABLE} {{\n{}}}\n", deletion("inet"), body.concat())
 }
@@ -176,11 +178,17 @@ fn port_rules(range: Range, tenancy: &Tenancy, ports: &Ports) -> String {
         ports.iter().map(|(name, address)| format!("{} . {}", quoted(name), value(*address))).collect()
     };
     let macs: BTreeSet<String> = ports.values().map(|address| mac(Address(*address))).collect();
+    // With its LAN address as the source, a container would reach the mesh as an outsider, whom isolation lets pass.
+    let lan_sources = ports
+        .iter()
+        .filter_map(|(name, address)| Some(format!("{} . {}", quoted(name), tenancy.lan_addresses.get(address)?)));
+    let gateway = range.gateway();
     let mut body = [
         set("set", "ports", "ifname", ports.keys().map(quoted)),
         set("set", "macs", "ether_addr", macs),
         set("set", "owners", "ifname . ether_addr", with(&|address| mac(Address(address)))),
         set("set", "sources4", "ifname . ipv4_addr", with(&|address| address.to_string())),
+        set("set", "lan-sources", "ifname . ipv4_addr", lan_sources),
         set("set", "sources6", "ifname . ipv6_addr", with(&|address| range.to_ipv6(address).to_string())),
     ]
     .concat();
@@ -191,6 +199,8 @@ fn port_rules(range: Range, tenancy: &Tenancy, ports: &Ports) -> String {
          meta mark set meta mark | {CHECKED}\n\
          meta protocol arp accept\n\
          meta protocol ip iifname . ip saddr @sources4 accept\n\
+         meta protocol ip iifname . ip saddr @lan-sources ip daddr != {range} accept\n\
+         meta protocol ip iifname . ip saddr @lan-sources ip daddr {gateway} accept\n\
          meta protocol ip6 iifname . ip6 saddr @sources6 accept\n\
          meta protocol ip6 ip6 saddr {{ ::, fe80::/10 }} accept\ndrop\n}}\n"
     );
@@ -265,7 +275,16 @@ mod tests {
         let networks = [[named.clone()].into(), [named, Network::Default].into(), [].into()].map(Networks);
         let networks = (3..6).map(address).zip(networks).collect();
         let internal = [(address(3), vec![(Protocol::Tcp, 80); 2])].into();
-        let (some, none) = (Tenancy { zones, networks, internal, clients: [address(9)].into() }, Tenancy::default());
+        let (some, none) = (
+            Tenancy {
+                zones,
+                networks,
+                internal,
+                clients: [address(9)].into(),
+                lan_addresses: [(address(2), [192, 168, 1, 50].into())].into(),
+            },
+            Tenancy::default(),
+        );
         let ports: Ports = [2, 3, 4, 5].map(|n| (format!("veth{n}"), address(n))).into();
         let rules = |tenancy, ports| address_rules(range, tenancy) + &port_rules(range, tenancy, ports);
         let no_ports = Ports::new();

@@ -33,6 +33,7 @@ pub mod internal;
 pub(super) mod iptables;
 pub(super) mod ipv6;
 pub mod isolation;
+pub mod lan;
 pub(super) mod link_local;
 pub(super) mod mute;
 pub(super) mod netlink;
@@ -325,6 +326,12 @@ impl Routes {
         }
         if let Err(error) = self.set_ipv6_route(address, next_hop, &buffer).await {
             tracing::warn!(%address, %error, "cannot set the container's IPv6 route");
+        }
+        if let Err(error) = self.route_lan_address(&buffer, address, next_hop).await {
+            if next_hop == NextHop::Nowhere {
+                return Err(error);
+            }
+            tracing::warn!(%address, %error, "cannot route the container's LAN address yet");
         }
         match next_hop {
             NextHop::Here => self.release_outgoing(address).await,

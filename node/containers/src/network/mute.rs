@@ -38,5 +38,5 @@ pub(crate) async fn mute(range: Range, address: Ipv4Addr) -> Result<(), ErrorKin
 /// Joins the commands for each family's name in nft, its type of addresses, and the container's address.
 fn each_family(range: Range, address: Ipv4Addr, commands: impl Fn(&str, &str, String) -> String) -> String {
     let six = ipv6::is_enabled().then(|| commands("ip6", "ipv6_addr", range.to_ipv6(address).to_string()));
-    commands("ip", "ipv4_addr", address.to_string()) + &six.unwrap_or_default()
+    commands("ip", "ipv4_addr", super::lan::nft_elements(address)) + &six.unwrap_or_default()
 }

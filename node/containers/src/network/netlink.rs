@@ -14,6 +14,7 @@ use rtnetlink::packet_core::{
 };
 use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::address::{AddressAttribute, AddressHeaderFlags};
+use rtnetlink::packet_route::neighbour::{NeighbourAttribute, NeighbourFlags};
 use rtnetlink::packet_route::route::{RouteMessage, RouteProtocol, RouteScope, RouteType};
 use rtnetlink::packet_route::rule::{RuleAction, RuleAttribute};
 use rtnetlink::sys::Socket;
@@ -81,9 +82,36 @@ pub(super) fn host_route(address: Address, metric: u32) -> RouteMessageBuilder<I
     RouteMessageBuilder::<Ipv4Addr>::new().destination_prefix(address.0, 32).protocol(PROTOCOL).priority(metric)
 }
 
-/// Deletes all routes and policy rules that are marked with [`PROTOCOL`], in every table. Goes on after a failure: without IPv6
+/// Has the kernel answer ARP for an address on an interface while its route leads to another one, or ends that.
+pub(super) async fn set_arp_proxy(
+    handle: &Handle,
+    index: u32,
+    address: Ipv4Addr,
+    present: bool,
+) -> Result<(), ErrorKind> {
+    let mut add = handle.neighbours().add(index, address.into()).flags(NeighbourFlags::Proxy).replace();
+    add.message_mut().attributes.push(NeighbourAttribute::Protocol(PROTOCOL));
+    let set =
+        if present { add.execute().await } else { handle.neighbours().del(add.message_mut().clone()).execute().await };
+    match set {
+        Err(rtnetlink::Error::NetlinkError(error))
+            if [nix::libc::ENOENT, nix::libc::ENODEV].contains(&-error.raw_code()) =>
+        {
+            Ok(())
+        }
+        set => set.map_err(failed(format!("set proxy ARP for {address}"))),
+    }
+}
+
+/// Deletes all proxy entries, routes and policy rules that are marked with [`PROTOCOL`], in every table. Goes on after a failure: without IPv6
 /// there is nothing to list for it.
 pub(crate) async fn flush(handle: &Handle) {
+    let proxies: Vec<_> = handle.neighbours().get().proxies().execute().collect().await;
+    for proxy in
+        proxies.into_iter().flatten().filter(|it| it.attributes.contains(&NeighbourAttribute::Protocol(PROTOCOL)))
+    {
+        drop(handle.neighbours().del(proxy).execute().await);
+    }
     for (family, version) in [(AddressFamily::Inet, IpVersion::V4), (AddressFamily::Inet6, IpVersion::V6)] {
         let mut query = RouteMessage::default();
         query.header.address_family = family;

@@ -80,7 +80,7 @@ impl OutgoingHold {
     }
 
     fn elements(&self, address: Ipv4Addr, verbs: &[&str]) -> String {
-        let both = families().zip([address.to_string(), self.range.to_ipv6(address).to_string()]);
+        let both = families().zip([super::lan::nft_elements(address), self.range.to_ipv6(address).to_string()]);
         let lines = both.flat_map(|([ip, ..], address)| {
             verbs.iter().map(move |verb| format!("{verb} element {ip} {BRIDGE} arriving {{ {address} }}\n"))
         });

@@ -170,6 +170,7 @@ impl Queues {
     /// Whether the packet goes back at once: it was on its way through the device when its address got another way.
     fn arrive(&mut self, packet: &[u8]) -> bool {
         let Some(address) = key(packet, self.keyed) else { return false };
+        let address = super::lan::mesh_address_of(address).unwrap_or(address);
         match self.waiting.get_mut(&address) {
             Some(queue) => {
                 queue.push(packet);

@@ -97,7 +97,8 @@ fn rules(ip: &str, range: &str) -> String {
          update @astray {{ {ip} daddr . tcp dport . {ip} saddr . tcp sport timeout 10s }}\n\
          ct state invalid {ip} saddr . tcp sport . {ip} daddr . tcp dport @astray {mark}\n\
          iifname != {{ {tunnel}, {hold}, {out}, {BRIDGE} }} {ip} daddr {range} ct mark & {MARK} != 0 ct mark set ct mark ^ {MARK}\n\
-         iifname {{ {BRIDGE}, {out} }} {ip} daddr != {range} ct state new tcp flags & (syn | rst) == 0 ct mark set ct mark | {MARK}\n\
+         iifname {{ {BRIDGE}, {out} }} {ip} saddr {range} {ip} daddr != {range} ct state new tcp flags & (syn | rst) == 0 \
+         ct mark set ct mark | {MARK}\n\
          iifname {tunnel} {ip} daddr != {range} ct state new meta l4proto tcp ct mark & {MARK} != 0 fib saddr oifname {BRIDGE} \
          ct mark set ct mark ^ {MARK}\n\
          {ip} daddr != {range} ct mark & {MARK} != 0 {mark}\n\

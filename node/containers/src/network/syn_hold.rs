@@ -21,7 +21,7 @@ use rtnetlink::{Handle, RouteMessageBuilder};
 
 use super::interface::BRIDGE;
 use super::netlink::{self, METRIC_DEVICE, add_mark_rule, default_route, remove, replace};
-use super::{Range, ipv6, mute, nft, packet_buffer};
+use super::{Range, ipv6, lan, mute, nft, packet_buffer};
 use crate::blocking::in_namespace;
 use crate::error::ErrorKind;
 
@@ -67,24 +67,33 @@ pub(super) async fn release(handle: &Handle, range: Range, address: Ipv4Addr) ->
     Ok(())
 }
 
-/// The host routes of a container's IPv4 and IPv6 address in [`TABLE`].
+/// The host routes of a container's addresses in [`TABLE`].
 fn routes(range: Range, address: Ipv4Addr) -> Vec<(AddressFamily, RouteMessageBuilder<IpAddr>)> {
     let six = ipv6::is_enabled().then(|| (AddressFamily::Inet6, range.to_ipv6(address).into(), 128));
     let route = |(family, address, prefix)| {
         Some((family, default_route(family, TABLE).priority(METRIC_DEVICE).destination_prefix(address, prefix).ok()?))
     };
-    [(AddressFamily::Inet, address.into(), 32)].into_iter().chain(six).filter_map(route).collect()
+    let four = [address].into_iter().chain(lan::address_of(address)).map(|it| (AddressFamily::Inet, it.into(), 32));
+    four.chain(six).filter_map(route).collect()
 }
 
-/// For one address family. The mark stays only on SYNs that it leads into the device: other firewalls read marks too.
-fn rules(ip: &str, range: &str) -> String {
+/// The rule for the SYNs to these addresses. The mark stays only on SYNs that it leads into the device: other firewalls read marks too.
+pub(super) fn rule(ip: &str, range: &str) -> String {
     let device = packet_buffer::DEVICE;
+    format!(
+        "iifname != {device} {ip} daddr {range} tcp flags & (syn | ack) == syn meta mark set meta mark | {MARK} \
+         fib daddr . mark oifname != {device} meta mark set meta mark ^ {MARK}"
+    )
+}
+
+/// The chain for one address family.
+fn rules(ip: &str, range: &str) -> String {
+    let rule = rule(ip, range);
     format!(
         "table {ip} {BRIDGE} {{ chain knock {{ type filter hook prerouting priority dstnat + 11; }}; }}\n\
          flush chain {ip} {BRIDGE} knock\n\
          table {ip} {BRIDGE} {{ chain knock {{\n\
-         iifname != {device} {ip} daddr {range} tcp flags & (syn | ack) == syn meta mark set meta mark | {MARK} \
-         fib daddr . mark oifname != {device} meta mark set meta mark ^ {MARK}\n\
+         {rule}\n\
          }}; }}\n"
     )
 }

@@ -124,6 +124,7 @@ impl Admission {
     pub fn check_new(&self, way: &Way, deploy: &Deploy) -> Result<(), Refusal> {
         let (policy, request) = (self.gate.policy(), self.request_for_new(way, deploy)?);
         policy.admit_devices(&request, &deploy.options.host.device_needs(deploy.gpu))?;
+        policy.admit_lan_address(&request, deploy.options.network.lan_address)?;
         policy.admit(&request, policy.demands(&deploy.options)).map(drop)
     }
 
@@ -170,7 +171,17 @@ impl Admission {
 
     /// Admits the specification of a registered container.
     pub fn admit(&self, way: &Way, deploy: &godwit_containers::Deploy) -> Result<Admitted, Refusal> {
+        if self.lan_address(&deploy.container) != deploy.options.network.lan_address {
+            return Err(Refusal::new(
+                "the specification's LAN address is not the one with which the container was registered",
+                "a site that ran it has changed it, so deploy it again",
+            ));
+        }
         self.pass(self.request(way)?, deploy)
+    }
+
+    fn lan_address(&self, container: &ContainerId) -> Option<std::net::Ipv4Addr> {
+        self.state.lan_address(container).map(|its| its.address.0)
     }
 
     /// Judges a registered container by the capabilities and privileges that the ledger records.
@@ -191,6 +202,7 @@ impl Admission {
             if matches!(way, Way::Standby(..)) {
                 let gpus = self.state.container(container).map_or(0, |known| known.register.profile.gpu);
                 self.gate.policy().admit_devices(&self.request(way)?, &DeviceNeeds::of(attributes, gpus))?;
+                self.gate.policy().admit_lan_address(&self.request(way)?, self.lan_address(container))?;
             }
             self.check_recorded(way, attributes)
         })

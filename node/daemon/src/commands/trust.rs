@@ -12,7 +12,7 @@ use godwit_options::clock::now;
 use godwit_protocol::bounded::List;
 use godwit_protocol::record::trust::{Declaration, Revocation, TrustChange};
 use godwit_protocol::version::CONSTRAINT_RULES;
-use godwit_protocol::{ContainerId, RecordId, Signed};
+use godwit_protocol::{ContainerId, RecordId, Signed, lan};
 use tokio::time::timeout;
 
 use super::Commands;
@@ -31,6 +31,7 @@ impl Commands {
         let keeper = self.context.keepers.define("declaration", "declare this site's operator and labels");
         keeper
             .woken_by(changes(&self.context.ledger))
+            .woken_by(changes(&self.context.lans.subscribe()))
             .retrying(Retry::every(TICK))
             .spawn(self, |this| Box::pin(this.declare()));
     }
@@ -55,7 +56,9 @@ impl Commands {
         let context = &self.context;
         let declaration = Declaration {
             mandate: context.mandate().filter(|mandate| !state.is_void(mandate)),
-            labels: context.config.labels.clone(),
+            labels: List::first(
+                context.config.labels.iter().cloned().chain(context.lans.borrow().0.iter().map(lan::label)),
+            ),
             replaced: List::first(context.operator.replaced.iter().copied()),
         };
         let differs = *state.declaration(&context.me).unwrap_or(&Declaration::default()) != declaration;

@@ -172,6 +172,7 @@ pub(crate) fn check_rules(core: &LoopCore, deploy: &Deploy) -> Result<(), ApiPro
         let error = format!("a baseline needs rules {BASELINE_RULES}");
         return Err(ApiProblem::new(Kind::Conflict, error).remedy("run `godwit upgrade` first"));
     }
+    crate::lan::check_rules(core.ledger.state(), deploy)?;
     crate::sleep::check_options(core, deploy)?;
     crate::routing::networks::check(core.ledger.state(), deploy, home_for(core, deploy)?.as_ref())?;
     let has_domain = deploy.hostname.as_ref().is_some_and(|name| name.contains(['.', '_']));

@@ -80,6 +80,7 @@ impl Lifecycle {
         origin: Origin,
         further: Attributes,
     ) -> Result<ContainerId, ApiProblem> {
+        let further = crate::lan::acquire(&self.context, &deploy, &way).await?.iter().fold(further, Attributes::with);
         let (scope, volumes) =
             (State::name_scope(Some(&self.context.home(deploy.tenant.clone()))), lasting_names(&deploy.options));
         self.carry_out((scope, &volumes), origin, move |this, core| this.plan(core, deploy, &way, further)).await

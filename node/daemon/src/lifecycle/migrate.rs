@@ -213,6 +213,7 @@ fn check_allowed_to_move(core: &LoopCore, id: &ContainerId, prefer: Option<SiteI
             .remedy(format!("deploy it again without that access, which `godwit inspect {name}` shows")));
     }
     let excluded = prefer.and_then(|site| Some((core.history.site(&site), state.exclusion(id, &site)?)));
+    crate::lan::check_move(&core.context, state, id, prefer)?;
     let error = match (excluded, state.constraints(id).filter(|_| state.must_stay(id))) {
         _ if state.group(id).is_some() && state.must_stay(id) => {
             format!("the constraints of its group allow no other site: {}", core.history.group_constraints(state, id))

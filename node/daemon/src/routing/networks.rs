@@ -29,6 +29,13 @@ pub(crate) struct NamedNetworks {
     pub served: Vec<(u16, bool)>,
 }
 
+impl NamedNetworks {
+    /// Whether all of the networks were internal when they were recorded.
+    pub fn are_internal(&self) -> bool {
+        self.networks.iter().all(|network| network.is_internal)
+    }
+}
+
 impl Tag for NamedNetworks {
     const TAG: u16 = 80;
     const CRITICAL: bool = false;

@@ -18,6 +18,7 @@ use godwit_containers::{ErrorKind, Range};
 use godwit_ledger::state::State;
 use godwit_protocol::Address;
 use godwit_protocol::attributes::Attributes;
+use godwit_protocol::lan::LanAddress;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 use tracing::warn;
@@ -108,11 +109,16 @@ fn tenancy(state: &State, notes: &[String]) -> Tenancy {
     }
     let clients = state.clients().map(|(_, client)| client.address.0).filter(|address| !zones.contains_key(address));
     let mut noted = noted_attributes(notes);
+    let registered =
+        state.lan_addresses().filter_map(|(id, its)| Some((state.container(&id)?.register.address.0, its)));
+    let on_lans =
+        noted.iter().filter_map(|(address, its)| Some((*address, its.get::<LanAddress>()?))).chain(registered);
+    let lan_addresses = on_lans.map(|(address, its)| (address, its.address.0)).collect();
     noted.retain(|(_, attributes)| attributes.has::<NamedNetworks>());
     let interfaces = networks::interfaces(state, &noted);
     let networks = networks::separated(&interfaces);
     let internal = interfaces.into_iter().filter_map(|(address, its)| Some((address, its.internal?))).collect();
-    Tenancy { clients: clients.collect(), zones, networks, internal }
+    Tenancy { clients: clients.collect(), zones, networks, internal, lan_addresses }
 }
 
 struct Keeper {

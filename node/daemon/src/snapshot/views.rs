@@ -178,6 +178,7 @@ impl Snapshot {
             state,
             address: register.address,
             address_v6: Some(self.range.to_ipv6(register.address.0)),
+            lan_address: self.state.lan_address(id).map(|its| its.address),
             ports: self.ports(id, known, states),
             kind: register.profile.kind,
             mode: register.profile.mode,

@@ -57,6 +57,7 @@ pub(crate) fn derive(core: &LoopCore, mut attributes: Attributes, deploy: &Deplo
     let (needs, hooks, restart) = deploy.options.host.move_attributes(deploy.gpu);
     attributes = replaced(replaced(replaced(attributes, needs)?, hooks)?, restart)?;
     attributes = networks::attach(state, attributes, deploy)?;
+    crate::lan::check_networks(&attributes, deploy)?;
     ports::attach(&core.context, volume_names::attach(attributes, &deploy.options)?, deploy)
 }
 
@@ -87,6 +88,7 @@ pub(crate) fn covers(
         && deploy.options.named_volumes.keys().all(|name| volumes.contains(name))
         && deploy.options.host.move_attributes(deploy.gpu) == (all.get(), all.get(), all.get())
         && networks::are_recorded(&all, deploy)
+        && state.lan_address(container).map(|its| its.address.0) == deploy.options.network.lan_address
         && (!has_entries || all.get() == Some(ports::PublishedPorts::wanted_by(deploy)))
 }
 

@@ -77,7 +77,7 @@ function requestOf(fields: Fields): Omit<Schemas["Deploy"], "image"> {
         baseline: baselineOf(fields.text("baseline")),
         sleep_after_ms: sleepAfterMs(fields.text("sleepAfter")) || undefined,
       },
-      network: { entry_sites: wordsOf(fields.text("entry_sites")) },
+      network: { entry_sites: wordsOf(fields.text("entry_sites")), lan_address: optional("lan_address") },
     },
     env: linesOf(fields.raw("env")),
     command: linesOf(fields.raw("command")),
@@ -144,6 +144,12 @@ function DeployForm() {
           <summary>Ports, volumes, environment, arguments and migration</summary>
           <div className="form card-body">
             <PortInputs ports={{ name: "ports" }} entrySites={{ name: "entry_sites" }} />
+            <TextInput
+              name="lan_address"
+              label="LAN address"
+              description="It moves with the container, and all ports answer there. The setting lan_addresses must allow it."
+              placeholder="192.168.1.50"
+            />
             <Textarea
               name="volumes"
               label="Volumes"

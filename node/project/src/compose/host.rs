@@ -68,20 +68,10 @@ fn read_names(network: &mut NetworkOptions, keys: &mut Keys<'_>) {
         ["dns_search", "dns_opt"].map(|key| keys.texts(key).into_iter().filter(|word| !word.is_empty()).collect());
 }
 
-/// Reads one entry of a service's `networks`, except its aliases.
-pub(super) fn read_network(service: &mut Service, network: &mut Keys<'_>) {
+/// Reads the addresses of a service on one network, and returns its IPv4 address.
+pub(super) fn read_network(network: &mut Keys<'_>) -> Option<Ipv4Addr> {
     ["ipv6_address", "link_local_ips", "mac_address"].iter().for_each(|key| network.lose(key, DERIVED));
-    let own = &mut service.deploy.options.network.address;
-    if own.is_some() {
-        return network.ignore("ipv4_address", "a container has one address; have its clients use its name");
-    }
-    *own = network.parse("ipv4_address", str::parse);
-    if own.is_some() {
-        network.note(
-            "ipv4_address",
-            "it holds only within the mesh's range; otherwise clients must use the service's name",
-        );
-    }
+    network.parse("ipv4_address", str::parse)
 }
 
 /// Notes the services that other sites would decline, or that a move would part from a client on the host's network.
@@ -92,7 +82,10 @@ pub(super) fn note_limits_to_moves(services: &[Service], findings: &Findings) {
             findings.note(format!("services.{name}.cap_add: {note}"));
         }
         if deploy.ports.iter().any(|port| port.host == godwit_dns::PORT) {
-            findings.note(format!("services.{name}.ports: only its home may publish port 53, so {name} cannot move"));
+            findings.note(format!(
+                "services.{name}.ports: only its home may publish port 53, so {name} cannot move; \
+                 `x-godwit.lan_address` serves that port at any site of a LAN"
+            ));
         }
         if let Some(client) = client.filter(|_| !deploy.ports.is_empty() && deploy.options.pin_reasons().is_empty()) {
             findings.note(format!(

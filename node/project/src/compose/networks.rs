@@ -3,6 +3,7 @@
 //! Invariant: a service's `deploy.aliases` do not depend on its networks, so it keeps its digest in a mesh that has none.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
 
 use godwit_options::{DEFAULT_NETWORK, NetworkAttachment, is_name, project_network};
 use serde_json::Value;
@@ -19,6 +20,8 @@ const DEFAULT_KEY: &str = "default";
 pub(super) struct Written {
     /// Its aliases, by each network's key in the file.
     networks: BTreeMap<String, Vec<String>>,
+    /// Its `ipv4_address` on each network that has one.
+    addresses: Vec<(String, Ipv4Addr)>,
     /// Its `network_mode`.
     mode: Option<String>,
 }
@@ -29,13 +32,13 @@ pub(super) fn read(service: &mut Service, keys: &mut Keys<'_>) -> Vec<String> {
     for (key, mut network) in keys.children("networks") {
         let aliases = network.texts("aliases");
         all.extend(aliases.iter().cloned());
-        service.networks.networks.insert(key, aliases);
+        service.networks.networks.insert(key.clone(), aliases);
         for key in ["priority", "gw_priority"] {
             network.ignore(key, "a container has one interface for all of its networks");
         }
         network.lose("interface_name", "the container's one interface is eth0");
         network.lose("driver_opts", "the container's interface has the default settings");
-        host::read_network(service, &mut network);
+        service.networks.addresses.extend(host::read_network(&mut network).map(|address| (key, address)));
     }
     service.networks.mode = keys.peek("network_mode").filter(|mode| !mode.is_empty()).map(str::to_owned);
     if service.networks.mode.is_some() && !service.networks.networks.is_empty() {
@@ -48,20 +51,26 @@ pub(super) fn read(service: &mut Service, keys: &mut Keys<'_>) -> Vec<String> {
 pub(super) fn attach(project: &str, declared: Option<Value>, services: &mut [Service], findings: &Findings) {
     let mut declared = Keys::new("networks".to_owned(), declared.unwrap_or_default(), findings);
     let keys: Vec<String> = declared.names().into_iter().filter(|key| !key.starts_with("x-")).collect();
-    for Service { networks: Written { networks, mode }, .. } in services.iter_mut() {
+    for Service { networks: Written { networks, mode, .. }, .. } in services.iter_mut() {
         if networks.is_empty() && mode.is_none() {
             networks.insert(DEFAULT_KEY.to_owned(), Vec::new());
         }
     }
     let used: BTreeSet<&String> = services.iter().flat_map(|service| service.networks.networks.keys()).collect();
     let mut known = BTreeMap::from([(DEFAULT_KEY, (project_network(project), Some(false)))]);
+    let mut lans = BTreeSet::new();
     for key in &keys {
         if used.contains(key) {
-            known.insert(key, definition(declared.child(key)));
+            let mut network = declared.child(key);
+            if is_lan(&mut network, key, services) {
+                lans.insert(key);
+            }
+            known.insert(key, definition(network));
         }
         declared.take(key);
     }
-    for Service { name, deploy, networks: Written { networks, mode }, .. } in services {
+    services.iter_mut().for_each(|service| assign_addresses(service, &lans, findings));
+    for Service { name, deploy, networks: Written { networks, mode, .. }, .. } in services {
         let mut attached = BTreeMap::<String, NetworkAttachment>::new();
         for (key, aliases) in networks.iter() {
             let Some((network, internal)) = known.get(key.as_str()) else {
@@ -86,6 +95,56 @@ pub(super) fn attach(project: &str, declared: Option<Value>, services: &mut [Ser
     }
 }
 
+/// Reads a network's driver, and returns whether the addresses on that network are LAN addresses.
+fn is_lan(network: &mut Keys<'_>, key: &str, services: &[Service]) -> bool {
+    let lacks_address = |Service { networks: written, deploy, .. }: &Service| {
+        written.networks.contains_key(key)
+            && written.addresses.iter().all(|(its, _)| its != key)
+            && deploy.options.network.lan_address.is_none()
+    };
+    match network.text("driver").unwrap_or_default().as_str() {
+        "" | "bridge" | "overlay" => false,
+        "macvlan" | "ipvlan" => {
+            if services.iter().any(lacks_address) {
+                network.loss("driver", "its services without an `ipv4_address` get no address on the LAN");
+            }
+            true
+        }
+        _ => {
+            network.loss("driver", "its services get addresses of the mesh, and none on the driver's network");
+            false
+        }
+    }
+}
+
+/// Gives a service its first address on one of the networks `lans` as its LAN address, and its first other one as its mesh address.
+fn assign_addresses(
+    Service { name, deploy, networks, .. }: &mut Service,
+    lans: &BTreeSet<&String>,
+    findings: &Findings,
+) {
+    let options = &mut deploy.options.network;
+    for (key, address) in &networks.addresses {
+        let path = format!("services.{name}.networks.{key}.ipv4_address");
+        if lans.contains(key) {
+            if options.lan_address.get_or_insert(*address) != address {
+                findings.loss(&path, "a container has one LAN address");
+            }
+        } else if options.address.is_some() {
+            findings
+                .note(format!("{path}: ignored, because a container has one address; have its clients use its name"));
+        } else {
+            options.address = Some(*address);
+            findings.note(format!(
+                "{path}: it holds only within the mesh's range; otherwise clients must use the service's name"
+            ));
+        }
+    }
+    if let Some(address) = options.lan_address {
+        findings.note(format!("services.{name}: its LAN address {address} carries no broadcast, multicast or IPv6"));
+    }
+}
+
 /// A network's name, and whether it is internal, unless it is external.
 fn definition(mut keys: Keys<'_>) -> (String, Option<bool>) {
     let (name, is_internal) = (keys.text("name").unwrap_or_default(), keys.flag("internal") == Some(true));
@@ -98,9 +157,7 @@ fn definition(mut keys: Keys<'_>) -> (String, Option<bool>) {
             &format!("`{name}` is a network of the mesh; containers that Docker alone runs are not on it"),
         );
     }
-    if keys.text("driver").is_some_and(|driver| !matches!(driver.as_str(), "" | "bridge" | "overlay")) {
-        keys.loss("driver", "its services get addresses of the mesh, and none on the driver's network");
-    }
+
     if keys.flag("enable_ipv4") == Some(false) {
         keys.loss("enable_ipv4", "its services have IPv4 addresses, and their names resolve only to those");
     }
@@ -211,6 +268,20 @@ services:
         assert!(many["bridge"].is_object() && many["shop_default"]["aliases"] == json!(["a", "b", "c", "d", "e"]));
         let too_many: Vec<_> = (0..30).map(|number| format!("n{number:060}")).collect();
         assert!(with(&too_many.join(",")).unwrap_err().contains("use fewer"));
+    }
+
+    #[test]
+    fn an_address_on_a_macvlan_network_is_a_lan_address() {
+        let file = "networks: { back: , lan: { driver: macvlan } }
+services:
+  a: { image: i, networks: { back: { ipv4_address: 10.77.0.9 }, lan: { ipv4_address: 192.168.1.50 } } }
+  b: { image: i, x-godwit: { lan_address: 192.168.1.51 } }";
+        let project = load(&[("compose.yaml", file.as_bytes())]).unwrap();
+        let networks = project.services.iter().map(|service| &service.deploy.options.network);
+        let addresses: Vec<_> = networks.map(|its| [its.address, its.lan_address]).collect();
+        assert_eq!(json!(addresses), json!([["10.77.0.9", "192.168.1.50"], [null, "192.168.1.51"]]));
+        assert!(project.losses.is_empty());
+        assert_eq!(project.notes.iter().filter(|note| note.contains("no broadcast")).count(), 2);
     }
 
     #[test]

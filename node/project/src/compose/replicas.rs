@@ -22,6 +22,8 @@ pub(super) fn further(project: &str, services: &[Service], findings: &Findings) 
             fail(&format!("a project has at most {FURTHER_MAX} replicas beyond each service's first"));
         } else if first.container_name() != shortened(format!("{project}-{}", first.name)) {
             fail("replicas cannot share a `container_name`");
+        } else if first.deploy.options.network.lan_address.is_some() {
+            fail("replicas cannot share a LAN address: give it to a proxy in front of them");
         } else if !first.shares_host_port() {
             further.extend((2..=first.replicas).map(|number| replica(project, first, number)));
         }

@@ -165,6 +165,7 @@ impl Service {
         deploy.site = own.text("site");
         deploy.shared_network = own.flag("shared_network") == Some(true);
         deploy.options.network.entry_sites = crate::deployment::ports::entry_sites(own.texts("publish_at"));
+        deploy.options.network.lan_address = own.parse("lan_address", str::parse);
         deploy.constraints = placement::own_constraints(&mut own);
         deploy.profile = own.parse("profile", |name| plain(name, "it"));
         deploy.mode = own

@@ -26,6 +26,9 @@ pub struct HostArgs {
     /// Its address, from the mesh's range [default: any free one]
     #[arg(long, value_name = "ADDRESS")]
     ip: Option<Ipv4Addr>,
+    /// Give it this address on its site's LAN too, which moves with it; the setting `lan_addresses` must allow it
+    #[arg(long, value_name = "ADDRESS")]
+    lan_address: Option<Ipv4Addr>,
     /// A further group of its user, by name or number; repeatable
     #[arg(long, value_name = "GROUP")]
     group_add: Vec<String>,
@@ -117,6 +120,7 @@ impl HostArgs {
             self.device.iter().filter(|text| !super::devices::is_cdi_name(text)).map(|text| device(text)).collect();
         network.extra_hosts = self.add_host.iter().map(|text| extra_host(text)).collect();
         (network.dns_search, network.dns_options) = (self.dns_search, self.dns_option);
+        network.lan_address = self.lan_address;
         (network.address, network.address_needed_by) = (self.ip, self.ip.map(|_| "--ip".to_owned()));
         Ok(options)
     }

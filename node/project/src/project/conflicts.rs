@@ -31,6 +31,13 @@ impl Deployed {
     /// The thing for which a revision needs this container gone.
     pub fn holds(&self, wanted: &Deploy) -> Option<String> {
         let (view, options) = (&self.view, &self.spec.options);
+        let lan_address = options.network.lan_address.filter(|its| Some(*its) == wanted.options.network.lan_address);
+        if let Some(address) =
+            lan_address.filter(|_| view.project.as_deref() == wanted.project.as_ref().map(|it| it.as_str()))
+        {
+            // Another project may have it on another LAN. The site checks that.
+            return Some(format!("the LAN address {address}"));
+        }
         let may_share = group_of(options).is_some() && group_of(options) == group_of(&wanted.options);
         if may_share && (view.kind != wanted.kind || wanted.mode.is_some_and(|mode| mode != view.mode)) {
             return Some(format!("its group's former mode, {}", view.mode));

@@ -153,6 +153,7 @@ pub(in crate::cli) fn containers_table(containers: &[ContainerView], layout: Lay
             or_dash(container.confinement.as_ref().map(|its| its.summary.clone())),
             or_dash(ports::summary(&container.ports)),
             or_dash(container.backup.as_ref().map(|status| last_backup(status, now))),
+            or_dash(container.lan_address.map(|address| address.to_string())),
         ]
     };
     let headings = [
@@ -177,10 +178,11 @@ pub(in crate::cli) fn containers_table(containers: &[ContainerView], layout: Lay
         "CONSTRAINTS",
         "PORTS",
         "BACKUP",
+        "LAN",
     ];
     let narrow = NarrowColumns {
         required: &["NAME", "CONTAINER", "SITE", "STATE", "ADDRESS"],
-        optional: &["STANDBY", "BACKUP", "HEALTH", "RESTARTS", "TENANT", "PORTS", "IMAGE", "MEMORY", "CPU"],
+        optional: &["LAN", "STANDBY", "BACKUP", "HEALTH", "RESTARTS", "TENANT", "PORTS", "IMAGE", "MEMORY", "CPU"],
     };
     layout.table(&headings, &containers.into_iter().map(row).collect::<Vec<_>>(), &narrow)
 }

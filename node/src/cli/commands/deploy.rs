@@ -271,6 +271,9 @@ pub async fn deploy(api: &ApiClient, args: DeployArgs, out: Out) -> Result<(), C
             container.name
         ));
     }
+    if let Some(address) = container.lan_address {
+        out.remark(&format!("note: all of its ports answer at {address} on the LAN"));
+    }
     if let Some(note) = deploy.options.network.ipv6_note() {
         out.remark(&format!("note: {note}"));
     }

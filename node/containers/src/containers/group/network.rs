@@ -11,6 +11,7 @@ use super::members::MemberRecord;
 use crate::containers::Containers;
 use crate::engine::Engine;
 use crate::engine::runc::network::{plug_with, republish, unplug};
+use crate::network::lan::Occasion;
 use crate::network::shared_namespace::SharedNamespace;
 use crate::{Deploy, ErrorKind};
 
@@ -38,6 +39,7 @@ impl<E: Engine> Containers<E> {
             ErrorKind::Unsupported("the member whose network it shares is not at this site: deploy both again".into())
         };
         let provider = self.expect(provider.ok_or_else(absent)?.0).await?.spec()?.deploy;
+        self.routes.add_lan_address(&self.config.run, &provider, Occasion::Preparation).await?;
         let (_turn, namespace) = (CHANGING.lock().await, self.namespace(&member.group, address));
         let (thread, ports) = (namespace.open().await?, self.config.published_ports(&provider));
         plug_with(link_id(address), address, &ports, &provider.options.network, self.config.range, thread.id).await?;

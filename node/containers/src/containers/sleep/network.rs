@@ -9,6 +9,7 @@ use godwit_protocol::{Address, ContainerId};
 use super::book::Sleep;
 use crate::containers::Containers;
 use crate::engine::Engine;
+use crate::network::lan::Occasion;
 use crate::network::publish::{publish_at, unpublish};
 use crate::network::reservation::PortReservation;
 use crate::{Deploy, ErrorKind, NextHop, Port};
@@ -47,6 +48,9 @@ impl<E: Engine> Containers<E> {
         }
         self.publish_for_sleep(deploy).await;
         self.routes.answer_for(deploy.address);
+        if let Err(cause) = self.routes.add_lan_address(&self.config.run, deploy, Occasion::Sleep).await {
+            tracing::warn!(container = %deploy.container, %cause, "a packet for its LAN address may not wake the container");
+        }
     }
 
     /// Publishes a container's ports by rules that outlast its processes. They also bypass Docker's proxy for `127.0.0.1`, whose

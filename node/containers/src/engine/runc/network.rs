@@ -14,7 +14,7 @@ use rtnetlink::{Handle, LinkBridge, LinkUnspec, LinkVeth, RouteMessageBuilder};
 use crate::network::interface::mac_bytes;
 use crate::network::netlink::{self, failed, index_of};
 use crate::network::publish::{publish, unpublish};
-use crate::network::{BRIDGE, Range, ipv6, setup};
+use crate::network::{BRIDGE, Range, ipv6, lan, setup};
 use crate::{ErrorKind, Port};
 
 /// The container's end of its veth pair.
@@ -58,6 +58,7 @@ pub(crate) async fn plug_with(
     let name = veth.clone();
     netlink::session(None, async move |handle| add_veth(&handle, &name, address, pid).await).await?;
     netlink::session(Some(pid), async move |handle| set_up_peer(&handle, address, range).await).await?;
+    lan::assign(range, network, pid).await?;
     if !ports.is_empty() {
         publish(&table(container), address, ports, network, range.gateway()).await?;
     }

@@ -6,6 +6,7 @@
 //! Invariant: Godwit reloads firewalld only for new policies, and only if that changes nobody else's rules.
 
 use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use std::{fs, io};
@@ -116,6 +117,23 @@ pub(crate) fn has_policies(table: &str) -> bool {
     [FORWARD, DNS].iter().all(|name| table.lines().any(|line| line.contains("jump ") && line.ends_with(name)))
 }
 
+/// Adds a container's LAN address to the active policy and zone until the next reload, or removes it.
+pub(in crate::network) async fn pass_address(address: Ipv4Addr, passes: bool) -> Result<(), ErrorKind> {
+    let differs =
+        |table: String| has_policies(&table) && table.contains(&format!("ip daddr {address} accept")) != passes;
+    if !is_installed() || !table().await.is_some_and(differs) {
+        return Ok(());
+    }
+    let verb = if passes { "add" } else { "remove" };
+    if file(ZONE).exists() {
+        // This fails if another zone has the address, which serves as well.
+        drop(run(&["--zone", ZONE, &format!("--{verb}-source={address}")]).await);
+    }
+    let [from, to] = ["source", "destination"]
+        .map(|end| format!("--{verb}-rich-rule=rule family=ipv4 {end} address={address} accept"));
+    run(&["--policy", FORWARD, &from, &to]).await.map(drop)
+}
+
 /// Deletes the files of the policies and the zone, and deactivates them without a reload.
 pub(super) async fn remove() -> Result<(), ErrorKind> {
     for name in [FORWARD, DNS, ZONE].into_iter().filter(|name| file(name).exists()) {
@@ -196,7 +214,8 @@ fn returns_after_flush(line: &str, range: Range) -> bool {
     let Some(rule) = line.strip_prefix("-A ") else { return true };
     let has = |signs: &[&str]| signs.iter().any(|sign| rule.contains(sign));
     let passes = has(&["-j ACCEPT", "-j MASQUERADE"]);
-    let is_ours = passes && has(&[&range.to_string(), &range.six.to_string(), BRIDGE]);
+    let is_ours =
+        passes && has(&[&range.to_string(), &range.six.to_string(), BRIDGE, crate::network::iptables::LAN_MARK]);
     match rule.strip_prefix("DOCKER-USER ") {
         Some(rest) => is_ours || rest == "-j RETURN",
         None => is_ours || has(&["DOCKER"]) || (passes && !rule.starts_with("INPUT") && has(&[" docker0 ", " br-"])),

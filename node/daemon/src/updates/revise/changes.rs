@@ -106,6 +106,7 @@ pub(crate) fn check_fixed(
         ("group", before.group != after.group),
         ("Pod", before.pod != after.pod || before.pod_member != after.pod_member),
         ("network", old.shared_network != new.shared_network || before.has_mesh_network() != after.has_mesh_network()),
+        ("LAN address", before.network.lan_address != after.network.lan_address),
         ("address", asked.map(Address).is_some_and(is_other)),
     ];
     match fixed.into_iter().find(|(_, differs)| *differs) {

@@ -44,6 +44,7 @@ function Details({ view }: { view: View }) {
       <Facts
         facts={{
           Address: view.address,
+          "LAN address": view.lan_address,
           Ports: view.ports?.length ? <Ports view={view} /> : null,
           Limits: limits(view),
           Health: view.health,
