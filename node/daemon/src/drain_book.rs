@@ -95,7 +95,7 @@ impl DrainBook {
         *self.plan.lock() = plan;
         let mut report = self.report.lock();
         let outcomes = if before.is_some() { std::mem::take(&mut report.outcomes) } else { Vec::new() };
-        *report = DrainReport { finished: plan.is_none(), outcomes, ..DrainReport::default() };
+        *report = DrainReport { finished: plan.is_none() && report.finished, outcomes, ..DrainReport::default() };
         self.changed.notify_one();
         Ok(())
     }

@@ -85,8 +85,7 @@ impl LifecycleHost {
         let Some(mut plan) = core.context.drain.plan().filter(|_| core.site.is_awake()) else {
             return Ok(Review::default());
         };
-        let needed: BTreeSet<ContainerId> = still_needed_by(core).into_iter().collect();
-        let is_moving = !core.is_cut_off() && needed.iter().any(|id| self.is_moving(core, &plan, id));
+        let is_moving = !core.is_cut_off() && still_needed_by(core).iter().any(|id| self.is_moving(core, &plan, id));
         // A daemon that has just started has not heard yet which sites accept containers.
         let has_listened = now().since(core.context.started) > SETTLED
             || core

@@ -19,7 +19,7 @@ use godwit_api::acting;
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::view::{DependentConnections, DrainDeadline, DrainReport};
 use godwit_config::storage::layout::DRAINED;
-use godwit_containers::network::dependent;
+use godwit_containers::network::{dependent, lan};
 use godwit_ledger::state::Auction;
 use godwit_options::clock::now;
 use godwit_protocol::site::{DrainSchedule, Input, OperatorCommand};
@@ -170,7 +170,10 @@ fn follow_plan(core: &mut LoopCore) {
 
 /// The containers of [`still_at`], and those whose LAN addresses this site still forwards.
 fn still_needed_by(core: &LoopCore) -> Vec<ContainerId> {
-    still_at(&core.context.me, core.ledger.state())
+    let state = core.ledger.state();
+    let forwarded = lan::forwarded().into_iter().filter_map(|address| state.container_at(&address));
+    let all: BTreeSet<ContainerId> = still_at(&core.context.me, state).into_iter().chain(forwarded).collect();
+    all.into_iter().collect()
 }
 
 /// Stores whether the site is drained, for its next start, and who began that, for its offers.

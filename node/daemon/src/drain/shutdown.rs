@@ -39,7 +39,7 @@ impl Lifecycle {
         let mut schedule = DrainSchedule::new(now(), within);
         schedule.moves = now().after(ANNOUNCING);
         self.begin_drain(Plan { schedule, fallback: None, is_awaited: true }).await?;
-        while !self.context.drain.report.lock().finished {
+        while self.context.drain.plan().is_some() && !self.context.drain.report.lock().finished {
             tokio::time::sleep(POLL).await;
         }
         Ok(())
