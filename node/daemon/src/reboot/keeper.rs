@@ -118,11 +118,13 @@ impl RebootKeeper {
         let Commands { context, event_loop, lifecycle, reads, .. } = &*self.commands;
         let boot = boot_id(&context.config.run_dir).map_err(unsaved)?;
         let is_back = matches!(stage, Stage::Draining(before) | Stage::Rebooting(before) if before != boot);
+        let drain = if self.is_draining { Some(lifecycle.drain_report().await?) } else { None };
+        let is_undrained = self.ordered.is_none() && drain.as_ref().is_some_and(|report| !report.on);
         let obstacle = match stage {
             Stage::Waiting => systemd::check_can_reboot().await.err(),
+            _ if is_undrained => Some("`godwit drain --off` has ended its drain".to_owned()),
             _ => self.ordered.clone().and_then(Result::err),
         };
-        let drain = if self.is_draining { Some(lifecycle.drain_report().await?) } else { None };
         let problem = if is_back { self.problem().await? } else { None };
         let slots = reads.fleets().await?.into_iter().flat_map(|fleet| fleet.slots);
         let serving = slots.filter(|slot| slot.serves).filter_map(|slot| slot.container).collect();
