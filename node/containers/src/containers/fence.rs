@@ -173,7 +173,7 @@ impl<E: Engine> Containers<E> {
         if marker.exists() && !present && self.find(container).await?.is_some() {
             return Ok(false);
         }
-        if !present {
+        if !present && marker.exists() {
             // Without its fence the host would answer for the address again.
             self.routes.remove_lan_address(container).await?;
         }
