@@ -58,7 +58,11 @@ fn an_inotify_event_just_before_the_freeze_is_not_lost() -> Result<()> {
     let (name, writer, mut moves) = (&case.container.name, case.write()?, 0);
     for _ in 0..8 {
         let (from, to) = MOVES[moves % 2];
-        moves += usize::from(mesh.migrate(mesh.named(from)?, name, Some(to))?.state == "done");
+        if mesh.migrate(mesh.named(from)?, name, Some(to))?.state == "done" {
+            moves += 1;
+        } else {
+            mesh.node(1).site().lab().expect_failure("unread inotify events")?;
+        }
         mesh.one_copy(name)?;
     }
     ensure!(moves > 0, "it has never moved");
