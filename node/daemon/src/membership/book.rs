@@ -2,6 +2,8 @@
 //!
 //! Invariant: a committed change ends all pending proposals on the same subject, so an old approval cannot undo a later change.
 
+use std::time::{Duration, Instant};
+
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::view::{ProposalState, ProposedChange};
 use godwit_ledger::state::State;
@@ -24,7 +26,7 @@ const PENDING_MAX: usize = 256;
 const ENDED_MAX: usize = 64;
 
 /// An ended admission is kept for at least this long, so that its site can fetch the mandate while many others join.
-const MANDATE_KEPT: Millis = Millis(600_000);
+const MANDATE_KEPT: Duration = Duration::from_secs(600);
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Book {
@@ -54,6 +56,9 @@ pub struct Entry {
     pub approved_by: Vec<SiteId>,
     #[serde(skip)]
     pub blocked: Option<String>,
+    /// When a committed change ended it.
+    #[serde(skip)]
+    pub decided: Option<Instant>,
 }
 
 impl Entry {
@@ -70,6 +75,7 @@ impl Entry {
             mandate: None,
             approved_by: Vec::new(),
             blocked: None,
+            decided: None,
         }
     }
 
@@ -122,7 +128,7 @@ impl Book {
         }
         let mut surplus = (self.entries.len() - self.pending().count()).saturating_sub(ENDED_MAX);
         self.entries.retain(|old| {
-            let is_awaited = old.mandate.is_some() && entry.created.since(old.created) < MANDATE_KEPT;
+            let is_awaited = old.mandate.is_some() && old.decided.is_some_and(|at| at.elapsed() < MANDATE_KEPT);
             let goes = surplus > 0 && !old.is_pending() && !is_awaited;
             surplus -= usize::from(goes);
             !goes
@@ -152,6 +158,7 @@ impl Book {
             _ => subject(&entry.petition.action) == subject(change),
         };
         for entry in self.pending().filter(is_decided) {
+            entry.decided = Some(Instant::now());
             entry.state =
                 if entry.petition.action == *change { ProposalState::Committed } else { ProposalState::Superseded };
         }
@@ -219,6 +226,17 @@ mod tests {
         book.committed(&put(0, Role::Member), 1);
         book.committed(&ProposedChange::Mesh(MeshChange::Seats(Default::default())), 1);
         assert_eq!(states(&book), [ProposalState::Pending; 2]);
+    }
+
+    #[test]
+    fn giving_up_a_site_ends_only_the_proposals_to_give_up_that_site() {
+        let abandon = |n, restart| ProposedChange::Mesh(MeshChange::Abandon { site: site(n), restart });
+        let mut book = Book::default();
+        for action in [ProposedChange::Mesh(MeshChange::SetTimeBack), abandon(1, false), abandon(2, true)] {
+            book.add(entry(action)).unwrap();
+        }
+        book.committed(&abandon(2, false), 1);
+        assert_eq!(states(&book), [ProposalState::Pending, ProposalState::Pending, ProposalState::Superseded]);
     }
 
     #[test]

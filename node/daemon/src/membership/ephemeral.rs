@@ -11,6 +11,7 @@ use godwit_api::view::{ProposalState, ProposedChange};
 use godwit_deadline::scaled;
 use godwit_ledger::ephemeral::Removal;
 use godwit_ledger::state::State;
+use godwit_options::clock::now;
 use godwit_protocol::SiteId;
 use godwit_protocol::record::amendment::MeshChange;
 use godwit_protocol::record::membership::Change;
@@ -37,9 +38,12 @@ fn next_change(state: &State, site: SiteId) -> Option<ProposedChange> {
     }
 }
 
-/// Whether a site is neither heard nor connected, although this site hears a quorum.
+/// Whether a site is neither heard nor connected, although this site hears a quorum. A reboot in turn is no absence.
 fn is_absent(core: &LoopCore, site: &SiteId) -> bool {
-    core.is_away(site) && !core.context.net.is_connected(site) && !core.contact.silence(site, Instant::now()).is_zero()
+    core.is_away(site)
+        && !core.context.net.is_connected(site)
+        && !core.contact.silence(site, Instant::now()).is_zero()
+        && core.ledger.committed().reboot_turn(now()) != Some(*site)
 }
 
 impl Governance {
@@ -73,8 +77,8 @@ impl Governance {
     }
 
     fn note_absences(&self, absent: &[SiteId]) {
-        let (mut known, now) = (self.absences.lock(), Instant::now());
-        *known = absent.iter().map(|site| (*site, known.get(site).copied().unwrap_or(now))).collect();
+        let (mut known, at) = (self.absences.lock(), Instant::now());
+        *known = absent.iter().map(|site| (*site, known.get(site).copied().unwrap_or(at))).collect();
     }
 
     /// Whether a site has been away for the mesh's limit plus `margin`.
