@@ -333,7 +333,7 @@ pub const KEYS: &[Key] = &[
     key(
         "return_after_drain",
         "false",
-        "Whether the containers that a drain moves away from this site come back once it is healthy again. Needs rules 5. \
+        "Whether the containers that a drain moves away from this site come back once it is healthy again. \
          After `godwit reboot` they always do.",
     ),
     key(
