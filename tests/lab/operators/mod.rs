@@ -24,7 +24,7 @@ const TENANTS: [&str; 2] = ["acme", "other"];
 /// | s3 | the first | runc |
 /// | s4 | the second | Docker |
 fn two_operators() -> Result<Mesh> {
-    let (lab, settings) = (Lab::up(4, &[])?, Settings::usual());
+    let (lab, settings) = (Lab::up(4, &[])?, Settings::usual().with("return_after_drain", false));
     let node = |number| Node::in_lab(&lab.site(number));
     let mut mesh = Mesh::up(node(1), &settings)?;
     mesh.join(node(2), &["--set", r#"labels=["region=north"]"#], &settings)?;

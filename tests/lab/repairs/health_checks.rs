@@ -93,7 +93,7 @@ fn a_group_is_copied_and_moves_while_its_checks_connect_to_it() -> Result<()> {
 
 #[test]
 fn ten_services_are_drained_five_times_on_a_busy_machine() -> Result<()> {
-    let mesh = Mesh::joined_in_lab(&[], &[Settings::default(), Settings::default()])?;
+    let mesh = Mesh::joined_in_lab(&[], &vec![Settings::default().with("return_after_drain", false); 2])?;
     let home = mesh.node(1);
     make_image(home, CONNECTING)?;
     let services: Vec<_> = (0..10).map(|number| format!("  app{number}: {{ image: checked }}\n")).collect();

@@ -47,7 +47,9 @@ pub struct Sites {
 }
 
 fn settings(site: usize) -> Settings {
-    if site == SITES { Settings::default().with("engine", "runc") } else { Settings::default() }
+    // The model knows only the moves that it asks for.
+    let settings = Settings::default().with("return_after_drain", false);
+    if site == SITES { settings.with("engine", "runc") } else { settings }
 }
 
 impl Sites {

@@ -98,7 +98,8 @@ impl Mesh {
         let workers = workers.to_string();
         let mesh = Self::joined_in_lab(
             &[&["--kubernetes", "--workers", &workers], options].concat(),
-            &vec![settings.clone(); sites],
+            // The tests uncordon nodes, and expect Pods to stay where they have put them.
+            &vec![settings.clone().with("return_after_drain", false); sites],
         )?;
         // A site has no systemd, through which godwit would restart containerd.
         for node in &mesh.nodes {

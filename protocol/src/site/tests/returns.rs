@@ -1,12 +1,12 @@
 //! The offers that return drained containers to their first site.
 
-use super::machines::traits;
+use super::machines::{owner, traits};
 use super::*;
 use crate::returns::{DueReturn, Returning};
 
 /// A site whose container 1 is to return to site 2.
 fn hosting() -> Bench {
-    let mut bench = super::machines::owner((6, 12), traits(&[]), false);
+    let mut bench = owner((6, 12), traits(&[]), false);
     let due = DueReturn { container: id(1), epoch: Epoch(1), site: site(2), owners_ahead: 0, is_blocked: false };
     bench.site.set_due_returns(vec![due]);
     bench
