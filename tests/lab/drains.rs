@@ -8,21 +8,12 @@ use godwit_tests::mesh::Load;
 use godwit_tests::view::Count;
 use godwit_tests::wait::LONG;
 use godwit_tests::workload::load_image;
-use godwit_tests::{Lab, Mesh, Node, inspect};
+use godwit_tests::{Mesh, Node, inspect};
 use serde_json::Value;
 
 /// Three sites from `up` and `join`, whose daemons take SIGTERM for a shutdown. The lab has no systemd, so a script says so.
-fn three_sites(options: &[&str]) -> Result<Mesh> {
-    let (lab, settings) = (Lab::up(3, options)?, Settings::usual());
-    let node = |number| {
-        let mut node = Node::in_lab(&lab.site(number));
-        node.wrapper = ["env", "INVOCATION_ID=1"].map(str::to_owned).into();
-        node
-    };
-    let mut mesh = Mesh::up(node(1), &settings)?;
-    for number in [2, 3] {
-        mesh.join(node(number), &[], &settings)?;
-    }
+fn three_sites() -> Result<Mesh> {
+    let mesh = crate::rebooting::mesh_of(3, &Settings::usual())?;
     mesh.has_validators(3)?;
     for node in &mesh.nodes {
         load_image(node.site())?;
@@ -51,7 +42,8 @@ const CONNECTIONS: (&str, &str) = ("connections", "count");
 
 #[test]
 fn a_deadline_on_a_slow_link_moves_the_small_containers_and_a_power_cut_harms_none_of_them() -> Result<()> {
-    let mesh = three_sites(&["--rate", "40mbit"])?;
+    let mesh = three_sites()?;
+    mesh.node(1).site().lab().adjust(3, &["--rate", "40mbit"])?;
     let (leaving, other) = (mesh.node(1), mesh.node(2));
     let deploy = |load: Load| mesh.deploy(leaving, other, &load).map(|(_, workload)| workload);
     let large = deploy(Load::new("large", 160).with("--restart", "always"))?;
@@ -106,7 +98,7 @@ fn a_container_that_cannot_move_sleeps_or_stops_until_the_drain_ends() -> Result
 
 #[test]
 fn a_shutdown_moves_containers_away_and_all_run_again_after_all_sites_have_shut_down_at_once() -> Result<()> {
-    let mesh = three_sites(&[])?;
+    let mesh = three_sites()?;
     let (first, other) = (mesh.node(1), mesh.node(2));
     let (_, mobile) = mesh.deploy(first, other, &Load::new("mobile", 8).with("-p", "8080:8080"))?;
     let mut load = Load::new("pinned", 2);

@@ -45,7 +45,8 @@ const SERVICES: &str = r"
     x-godwit: { site: s2, lan_address: 10.99.0.151 }
 ";
 
-fn mesh_of(sites: usize, settings: &Settings) -> Result<Mesh> {
+/// Sites from `up` and `join`, whose daemons believe that systemd runs them.
+pub fn mesh_of(sites: usize, settings: &Settings) -> Result<Mesh> {
     let lab = Lab::up(sites, &[])?;
     let node = |number| {
         let mut node = Node::in_lab(&lab.site(number));

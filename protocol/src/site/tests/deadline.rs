@@ -68,3 +68,18 @@ fn nothing_is_offered_or_awaited_while_no_site_accepts_containers() {
     assert_eq!(made(&bench.on(DRAIN)), None);
     assert!(!bench.site.may_yet_leave(bench.now, &id(1)));
 }
+
+#[test]
+fn a_yielded_container_gets_more_time_and_resumes_only_after_its_abort_is_committed() {
+    let (mut bench, offer) = (with_deadline(), offer_id(7));
+    let thaws =
+        |effects: &[Effect]| effects.iter().any(|it| matches!(it, Effect::Do(task) if task.action == Action::Thaw));
+    sell_first(&mut bench);
+    bench.later(5_900).sees(Event::Readied { offer, attempt: 1 });
+    let outcome = Outcome::Frozen { root: Hash::ZERO, bytes: Bytes(1), freeze: Millis(1), collect: Millis(1) };
+    bench.on(Input::Outcome { offer, action: Action::Freeze { target: site(1) }, outcome });
+    assert!(!ends_the_offer(&bench.later(100).on(Input::Tick)));
+    let effects = bench.later(700).on(Input::Tick);
+    assert!(ends_the_offer(&effects) && !thaws(&effects));
+    assert!(thaws(&bench.sees(Event::Ended { offer, reason: EndReason::NoBids })));
+}
