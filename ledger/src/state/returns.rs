@@ -31,9 +31,12 @@ impl State {
         if self.extensions.first_sites.len() == 0 || self.reboot_turn(now).is_some() {
             return Vec::new();
         }
+        let is_well = |site: &SiteId| {
+            self.suspicion(site).is_none() && self.overdue_reboot(site, now).is_none_or(|reboot| reboot.site != *site)
+        };
         let mut ranks = BTreeMap::new();
         let due = |(id, known): (&ContainerId, &Container)| {
-            let site = self.first_site(id).filter(|site| self.leader(id) == *id && self.suspicion(site).is_none())?;
+            let site = self.first_site(id).filter(|site| self.leader(id) == *id && is_well(site))?;
             let owners_ahead = *ranks.entry(site).or_insert_with(|| self.owners_ahead(owner, &site));
             let is_blocked =
                 !self.allows(id, &site) || self.fleet_of(id).is_some_and(|fleet| !fleet.lets_return(self, id, &site));

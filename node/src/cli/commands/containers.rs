@@ -55,7 +55,10 @@ pub async fn ps(api: &ApiClient, args: &PsArgs, out: Out) -> Result<(), CliError
         }
         warn_if_excluded(container, out);
         if let Some(site) = &container.returns_to {
-            out.remark(&format!("{} was drained from {site}, and is to return there", container.name));
+            out.remark(&format!(
+                "{} was drained from {site}, and returns once it can move there unharmed; `migrate` cancels that",
+                container.name
+            ));
         }
         ports::refusal_lines(&container.name, &container.ports).iter().for_each(|line| out.remark(line));
         if let Some(TakeoverView { record, from_name, possible_second_copy, .. }) = &container.takeover {

@@ -17,7 +17,7 @@ use godwit_project::terminal::output::Out;
 use godwit_project::terminal::output::table::{bytes, table};
 use godwit_protocol::policy::facts::SiteClass;
 use godwit_protocol::record::membership::Role;
-use godwit_protocol::{Bytes, ContainerId, OfferId, SiteId};
+use godwit_protocol::{Bytes, ContainerId, OfferId, SiteId, ephemeral};
 use serde::Serialize;
 
 use self::plan::{Amount, Host, Unit, plan};
@@ -137,6 +137,9 @@ async fn examine(
             let check: CheckView = api.get(&["v1", "containers", &first.container.to_string(), "check"], &[]).await?;
             let live = check.sites.iter().filter(|to| check.movable && to.verdict == PassageVerdict::LiveAndBack);
             targets.extend(live.filter_map(|to| sites.iter().position(|site| site.site == to.site)));
+            // Only a replica or a protected container outlives its site.
+            let outlives = first.fleet.is_some() || first.protection.is_some();
+            targets.retain(|to: &usize| outlives || sites[*to].labels.iter().all(|label| label != ephemeral::LABEL));
         }
         Ok::<(), ApiError>(())
     };
@@ -175,7 +178,7 @@ impl PlannedMove {
 
 fn moves_table(moves: &[PlannedMove]) -> String {
     if moves.is_empty() {
-        return "no live move would make the sites more even\n".to_owned();
+        return "no live move would make the sites more even; a container that would restart moves only by `godwit migrate`\n".to_owned();
     }
     let row = |one: &PlannedMove| {
         let result = match (&one.stayed, one.offer) {
