@@ -157,3 +157,20 @@ fn reboots_stop_at_a_site_that_cannot_reboot_or_does_not_come_back() -> Result<(
     mesh.script_shows("", "godwit reboot --status", "s1 has rebooted, and is healthy (cam ")?;
     mesh.one_copy("cam").map(drop)
 }
+
+#[test]
+fn stateless_replicas_leave_one_at_a_time() -> Result<()> {
+    let mesh = mesh_of(2, &Settings::default())?;
+    let (s1, s2) = (mesh.node(1), mesh.node(2));
+    load_image(s1.site())?;
+    s2.site().shell(SYSTEMCTL)?;
+    s1.site().shell("godwit deploy --name web --stateless --replicas 4 godwit-workload:latest -- --memory-mb 4")?;
+    mesh.until("each site has two replicas", LONG, |_| {
+        let fleet = s1.fleet("web")?;
+        ensure!(fleet.ready_at() == ["s1", "s1", "s2", "s2"], "{fleet:?}");
+        Ok(())
+    })?;
+    s1.say(&["reboot", "s2"])?;
+    shuts_down(&mesh, s2)?;
+    says(&mesh, "godwit log | grep -oE '  (offer|done)  '", "offer done offer done")
+}

@@ -77,15 +77,17 @@ pub fn duty(state: &State, me: SiteId, now: Time, machine: &impl Machine) -> Dut
         (_, Some(obstacle)) => (false, fail(&obstacle)),
         (Stage::Waiting, None) => {
             let taken = state.reboot_turn(now).map(|holder| format!("{} has the turn", name(state, &holder)));
-            let reason = taken.or_else(|| hindrance(state, &me, machine, |id| machine.moves_live(id)));
+            let reason = taken.or_else(|| hindrance(state, &me, machine, false));
             (false, unless(reason, RebootStep::Take(machine.boot())))
         }
         (Stage::Draining(_), None) if machine.is_drained() => {
             let losses = machine.losses().as_deref().map(Text::clipped);
-            (true, unless(hindrance(state, &me, machine, |_| false), RebootStep::Go(losses)))
+            (true, unless(hindrance(state, &me, machine, true), RebootStep::Go(losses)))
         }
         (Stage::Draining(_), None) => (true, None),
-        (Stage::Rebooting(_), None) => (true, Some(Action::Reboot)),
+        (Stage::Rebooting(_), None) => {
+            (true, missing_quorum(state, &me, |site| machine.hears(site)).is_none().then_some(Action::Reboot))
+        }
         (Stage::Rebooted | Stage::Skipped | Stage::Failed | Stage::Cancelled, None) => (false, None),
     };
     Duty { drains, action }
@@ -113,24 +115,45 @@ pub fn missing_quorum(state: &State, site: &SiteId, is_up: impl Fn(&SiteId) -> b
     })
 }
 
-/// The reason why the mesh cannot spare this site now.
-fn hindrance(
-    state: &State,
-    me: &SiteId,
-    machine: &impl Machine,
-    moves: impl Fn(&ContainerId) -> bool,
-) -> Option<String> {
+/// The replicas that the site's drain must not restart yet, because that would exceed their fleets' budgets.
+#[must_use]
+pub fn held_replicas(state: &State, me: &SiteId, machine: &impl Machine) -> Vec<ContainerId> {
+    let held = |fleet| {
+        let (here, spare) = budget(state, fleet, me, machine);
+        here.into_iter().filter(|id| !machine.moves_live(id)).skip(spare)
+    };
+    state.fleets().flat_map(held).collect()
+}
+
+/// The reason why the mesh cannot spare this site now. A drain restarts replicas one by one, and the reboot stops the rest at once.
+fn hindrance(state: &State, me: &SiteId, machine: &impl Machine, is_drained: bool) -> Option<String> {
     let over_budget = |fleet: &Fleet| {
-        let Rule::Replicas(count) = fleet.terms.rule else { return None };
-        let counts = |id: &ContainerId| machine.serves(id) && !state.must_stay(id) && !moves(id);
-        let stopping = fleet.members_at(state, me).filter(|(id, _)| counts(id)).count();
-        let is_down = |number: &u16| !fleet.members_in(&Slot::Replica(*number)).any(|(id, _)| machine.serves(&id));
-        let (down, budget) = (stopping + (1..=count).filter(is_down).count(), fleet.terms.update.parallelism);
-        (stopping > 0 && budget > 0 && down > usize::from(budget)).then(|| {
-            format!("{down} replicas of {} would be down, and its update parallelism allows {budget}", fleet.name)
+        let (here, spare) = budget(state, fleet, me, machine);
+        let stopping = if is_drained { here.len() } else { here.iter().any(|id| !machine.moves_live(id)).into() };
+        (stopping > spare).then(|| {
+            format!(
+                "more replicas of {0} would be down than its update parallelism allows: see `godwit fleets {0}`",
+                fleet.name
+            )
         })
     };
     missing_quorum(state, me, |site| machine.hears(site)).or_else(|| state.fleets().find_map(over_budget))
+}
+
+/// A fleet's serving replicas at this site that could run elsewhere, the offered ones first, and how many of them may go down.
+fn budget(state: &State, fleet: &Fleet, me: &SiteId, machine: &impl Machine) -> (Vec<ContainerId>, usize) {
+    let (Rule::Replicas(count), allowed @ 1..) = (fleet.terms.rule, fleet.terms.update.parallelism) else {
+        return (Vec::new(), 0);
+    };
+    let can_leave = |id: &ContainerId| !state.must_stay(id) && fleet.allowed_sites(state).any(|site| site != *me);
+    let mut here: Vec<_> =
+        fleet.members_at(state, me).map(|(id, _)| id).filter(|id| machine.serves(id) && can_leave(id)).collect();
+    let is_at_rest = |id: &ContainerId| state.container(id).is_some_and(|known| known.open.is_none());
+    here.sort_by_key(is_at_rest);
+    // A replica that is just arriving elsewhere may not have started.
+    let is_up = |id: ContainerId| here.contains(&id) || machine.serves(&id) && is_at_rest(&id);
+    let down = (1..=count).filter(|number| !fleet.members_in(&Slot::Replica(*number)).any(|(id, _)| is_up(id))).count();
+    (here, usize::from(allowed).saturating_sub(down))
 }
 
 fn name(state: &State, site: &SiteId) -> String {

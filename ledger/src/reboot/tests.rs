@@ -123,7 +123,7 @@ fn a_validator_waits_for_a_spare_one_unless_the_mesh_has_two_sites() {
     assert!(!reboots(&mut mesh, 0, lonely) && stages(&mesh) == [Stage::Waiting]);
     mesh.say(0, take(&mesh, 0));
     assert!(!reboots(&mut mesh, 0, lonely), "the quorum is checked again after the drain");
-    assert!(reboots(&mut mesh, 0, UP));
+    assert!(reboots(&mut mesh, 0, UP) && !reboots(&mut mesh, 0, lonely), "and after the `Go`");
 
     let mut pair = Mesh::operated(5, &[20, 20]);
     pair.say(0, ask(&[0], false));

@@ -42,7 +42,7 @@ pub async fn check_can_reboot() -> Result<(), String> {
     if main.trim() != std::process::id().to_string() {
         return Err("it does not run as systemd's godwit.service: use `godwit drain`, and reboot it by hand".to_owned());
     }
-    if systemctl(&["is-enabled", "godwit.service"]).await.trim() == "disabled" {
+    if matches!(systemctl(&["is-enabled", "godwit.service"]).await.trim(), "disabled" | "masked" | "enabled-runtime") {
         return Err("it would not start after the boot: run `systemctl enable godwit` there".to_owned());
     }
     Ok(())

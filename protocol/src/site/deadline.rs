@@ -74,6 +74,12 @@ impl Site {
         self.deadline = schedule.map(|schedule| Deadline { schedule, comes_back, attempts: BTreeMap::new() });
     }
 
+    /// Replaces the containers that a drain with a deadline does not offer yet.
+    #[doc(hidden)]
+    pub fn hold_back(&mut self, containers: Vec<ContainerId>) {
+        self.held_back = containers;
+    }
+
     /// Whether an offer's source has a deadline. The container's limit of downtime then does not hold.
     #[doc(hidden)]
     #[must_use]
@@ -131,6 +137,7 @@ impl Site {
             // A long pause near the deadline would waste the last chance.
             let pause = if now >= schedule.restarts { pause.min(2_000) } else { pause };
             self.is_to_leave(now, id)
+                && !self.held_back.contains(id)
                 && self.is_free(now, known)
                 && known.tried.is_none_or(|tried| now.since(tried.at) >= Millis(pause))
         };

@@ -145,6 +145,8 @@ pub struct Site {
     gauge: Gauge,
     draining: bool,
     deadline: Option<Deadline>,
+    /// The replicas that a drain with a deadline does not offer yet, because their fleets cannot spare them.
+    held_back: Vec<ContainerId>,
     /// The memory limit of a guest's container that has none.
     guest_memory: Option<Bytes>,
     gossip: Gossip,
@@ -333,6 +335,7 @@ impl Site {
             gauge: Gauge::default(),
             draining: false,
             deadline: None,
+            held_back: Vec::new(),
             gossip: Gossip { sequence: gossiped, last: None },
             versions: Versions::new(gossiped),
             placement: PlacementState::default(),

@@ -63,6 +63,9 @@ pub const BOOT: &str = "boot";
 /// In the run directory: exists while the site is drained for its turn to reboot.
 pub const REBOOT_DRAIN: &str = "reboot-drain";
 
+/// The problems that `godwit health` showed when the site last took the turn to reboot.
+pub const PROBLEMS_BEFORE_REBOOT: &str = "problems-before-reboot.json";
+
 /// Markers of containers that a reboot ended and that may have to be started again.
 pub const ENDED: &str = "ended";
 

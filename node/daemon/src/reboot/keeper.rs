@@ -1,6 +1,6 @@
 //! Performs this site's duty in a round of reboots: observes the machine, drains it, reboots it, and appends each step.
 //!
-//! The ledger has the stage, so the site stores only two files in its run directory, which a boot empties.
+//! The ledger has the stage, so a daemon that restarts goes on from there.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -11,9 +11,10 @@ use std::{fs, io};
 use godwit_api::error::ApiProblem;
 use godwit_api::handles::ReadApi;
 use godwit_api::view::{DrainOutcome, DrainReport};
-use godwit_config::storage::layout::{BOOT, REBOOT_DRAIN};
+use godwit_config::storage::json;
+use godwit_config::storage::layout::{BOOT, PROBLEMS_BEFORE_REBOOT, REBOOT_DRAIN};
 use godwit_containers::systemd;
-use godwit_ledger::reboot::{Action, Machine, Stage, duty};
+use godwit_ledger::reboot::{Action, Machine, Stage, duty, held_replicas};
 use godwit_options::clock::now;
 use godwit_protocol::record::reboot::{RebootChange, RebootStep};
 use godwit_protocol::{ContainerId, Hash, Millis, SiteId};
@@ -77,6 +78,10 @@ impl RebootKeeper {
             Some(Action::Append(RebootChange::Step(_, RebootStep::Wait(_))))
                 if self.last_record.elapsed() < WAIT_REPORTS => {}
             Some(Action::Append(change)) => {
+                if matches!(change, RebootChange::Step(_, RebootStep::Take(_))) {
+                    let file = self.commands.context.config.data_dir.join(PROBLEMS_BEFORE_REBOOT);
+                    json::write(&file, &self.health_problems().await?).map_err(unsaved)?;
+                }
                 self.commands.event_loop.append(change.into()).await?;
                 self.last_record = Instant::now();
             }
@@ -88,13 +93,15 @@ impl RebootKeeper {
         }
         match duty.drains {
             // The other half of the stage is for replicas that start elsewhere, and for the record.
-            true => self.begin_drain(Millis(mine.timeout.0 / 2)).await?,
+            true => self.keep_draining(Millis(mine.timeout.0 / 2), held_replicas(&state, &me, &observed)).await?,
             false => self.end_drain().await?,
         }
         Ok(Next::After(POLL))
     }
 
-    async fn begin_drain(&mut self, within: Millis) -> Result<(), ApiProblem> {
+    /// Keeps the site draining, except for the replicas in `held`.
+    async fn keep_draining(&mut self, within: Millis, held: Vec<ContainerId>) -> Result<(), ApiProblem> {
+        self.commands.event_loop.core(move |core| core.site.hold_back(held)).await?;
         if !self.is_draining {
             fs::File::create(self.commands.context.config.run_dir.join(REBOOT_DRAIN)).map_err(unsaved)?;
             self.commands.lifecycle.drain_until_boot(within).await?;
@@ -109,6 +116,7 @@ impl RebootKeeper {
         let marker = self.commands.context.config.run_dir.join(REBOOT_DRAIN);
         if marker.exists() && !systemd::is_shutting_down().await {
             self.commands.lifecycle.cancel_drain_until_boot().await?;
+            self.commands.event_loop.core(|core| core.site.hold_back(Vec::new())).await?;
             fs::remove_file(marker).map_err(unsaved)?;
         }
         Ok(())
@@ -132,11 +140,19 @@ impl RebootKeeper {
         Ok(Observed { boot, obstacle, validators_up, serving, moving_live, drain, problem })
     }
 
-    /// The first problem of `godwit health`, or else a container that the reboot has stopped.
+    async fn health_problems(&self) -> Result<Vec<String>, ApiProblem> {
+        Ok(ReadApi::health(&self.commands.reads).await?.problems.into_iter().map(|one| one.problem).collect())
+    }
+
+    /// The first problem of `godwit health` that the site did not have before its turn, or else a container that the reboot has stopped.
     async fn problem(&self) -> Result<Option<String>, ApiProblem> {
         let context = &self.commands.context;
-        if let Some(first) = ReadApi::health(&self.commands.reads).await?.problems.into_iter().next() {
-            return Ok(Some(first.problem));
+        let before: Vec<String> =
+            json::read(&context.config.data_dir.join(PROBLEMS_BEFORE_REBOOT)).ok().flatten().unwrap_or_default();
+        if let Some(first) =
+            self.health_problems().await?.into_iter().find(|one| !before.iter().any(|old| is_same_problem(old, one)))
+        {
+            return Ok(Some(first));
         }
         let is_starting = context.has_rebooted() || !context.ended().all().is_empty();
         Ok(is_starting.then(|| "not all of its containers have started: see `godwit ps`".to_owned()))
@@ -147,9 +163,15 @@ impl RebootKeeper {
 fn boot_id(run_dir: &Path) -> io::Result<Hash> {
     let file = run_dir.join(BOOT);
     if !file.try_exists()? {
-        godwit_config::storage::json::write(&file, &now())?;
+        json::write(&file, &now())?;
     }
     Ok(Hash::of(&fs::read(file)?))
+}
+
+/// Compares two problems without their numbers, which are mostly ages.
+fn is_same_problem(one: &str, other: &str) -> bool {
+    let is_word = |word: &&str| word.parse::<f64>().is_err();
+    one.split(' ').filter(is_word).eq(other.split(' ').filter(is_word))
 }
 
 fn validators_up(core: &LoopCore) -> BTreeSet<SiteId> {
@@ -189,7 +211,10 @@ impl Machine for Observed {
     }
 
     fn is_drained(&self) -> bool {
-        self.drain.as_ref().is_some_and(|report| report.finished)
+        // A drain also finishes at its deadline, when a container may still need this site's pages.
+        self.drain
+            .as_ref()
+            .is_some_and(|its| its.finished && its.outcomes.iter().all(|one| one.outcome != DrainOutcome::Pending))
     }
 
     fn losses(&self) -> Option<String> {

@@ -75,7 +75,7 @@ fn exclusion(snapshot: &Snapshot, site: &SiteId) -> Option<String> {
     Some(why.to_owned())
 }
 
-/// The interruptions that a site's reboot is certain to cause.
+/// The interruptions that a site's reboot can be foreseen to cause.
 fn consequences(snapshot: &Snapshot, site: &SiteId) -> Vec<String> {
     let (state, name) = (&snapshot.state, snapshot.history.site(site));
     let staying = state.containers_of(site).filter(|(id, _)| state.member_count() == 1 || state.must_stay(id));
@@ -83,5 +83,10 @@ fn consequences(snapshot: &Snapshot, site: &SiteId) -> Vec<String> {
     let pinned = (!staying.is_empty())
         .then(|| format!("{} cannot leave {name}, and will be down while it reboots", staying.join(", ")));
     let pause = pauses_ledger(state, site).then(|| format!("the ledger pauses while {name} reboots"));
-    pinned.into_iter().chain(pause).collect()
+    let guarded = state.protected_by(site).filter(|(id, ..)| state.protector(id).is_some_and(|(by, _)| by == *site));
+    let guarded: Vec<_> = guarded.map(|(id, ..)| snapshot.history.container(&id)).collect();
+    let copies = (!guarded.is_empty()).then(|| {
+        format!("{name} has the only checkpoint of {}: a takeover may have to wait for its reboot", guarded.join(", "))
+    });
+    pinned.into_iter().chain(copies).chain(pause).collect()
 }
