@@ -20,18 +20,21 @@ fn on_backbone(lab: &Lab, script: &str) -> Result<String> {
     run(lab.backbone("sh").args(["-euc", script]))
 }
 
+/// Connects a site to a segment until its next boot.
+fn plug(lab: &Lab, number: usize, lan: &str) -> Result<()> {
+    let site = lab.site(number);
+    on_backbone(lab, &format!("ip link add lan{number} up master {lan} type veth peer lan netns {}", site.init()?))?;
+    site.shell(&format!("ip address add 192.168.1.{number}/24 dev lan; ip link set lan up"))?;
+    Ok(())
+}
+
 /// `s2` has the engine runc, and the other sites have Docker.
 fn two_lans() -> Result<Mesh> {
     let lab = Lab::up(3, &[])?;
     on_backbone(&lab, "ip link add shop up type bridge; ip link add depot up arp off type bridge")?;
     on_backbone(&lab, &format!("ip address add {CLIENT}/24 dev shop"))?;
     for (number, lan) in [(1, "shop"), (2, "shop"), (3, "depot")] {
-        let site = lab.site(number);
-        on_backbone(
-            &lab,
-            &format!("ip link add lan{number} up master {lan} type veth peer lan netns {}", site.init()?),
-        )?;
-        site.shell(&format!("ip address add 192.168.1.{number}/24 dev lan; ip link set lan up"))?;
+        plug(&lab, number, lan)?;
     }
     let settings = Settings::default().with("lan_addresses", format!("{ADDRESS}-{CLIENT}"));
     let mut mesh = Mesh::up(Node::in_lab(&lab.site(1)), &settings)?;
@@ -62,6 +65,7 @@ fn an_address_stays_on_its_lan_and_follows_a_move_and_a_takeover() -> Result<()>
     let (_, by_mesh_address) = mesh.deploy(s1, s1, &Load::new("till", 4).with("--lan-address", ADDRESS))?;
     mesh.deploy(s3, s3, &Load::new("scale", 4).with("--lan-address", ADDRESS))?;
     let (till, state) = (Workload::on_lan(lab, ADDRESS)?, by_mesh_address.remember()?);
+    s1.say(&["tenant", "add", "guests"])?;
     for (options, reason) in [
         ("192.168.1.50 --site s2", "another container has the address"),
         (CLIENT, "the machine"),
@@ -95,4 +99,55 @@ fn an_address_stays_on_its_lan_and_follows_a_move_and_a_takeover() -> Result<()>
     ensure!(s2.site().shell("ip neighbour show proxy")?.contains(ADDRESS), "the former owner has cleaned up");
     ensure!(!is_answered(lab, &till)?, "the former owner still answers");
     Ok(())
+}
+
+#[test]
+fn a_rebooted_site_answers_for_a_protected_sleeper_only_with_a_lease() -> Result<()> {
+    let mesh = two_lans()?;
+    let (s1, s2, lab) = (mesh.node(1), mesh.node(2), mesh.node(1).site().lab());
+    mesh.deploy(s2, s2, &Load::new("till", 4).with("--lan-address", ADDRESS).with("--on-site-loss", "resume"))?;
+    let till = Workload::on_lan(lab, ADDRESS)?;
+    let state = till.remember()?;
+    mesh.standby(s2, "till")?;
+    s2.say(&["sleep", "till"])?;
+    mesh.until("a packet wakes the container", LONG, |_| till.check(&state))?;
+    s2.say(&["sleep", "till"])?;
+
+    s1.kill()?;
+    mesh.node(3).kill()?;
+    on_backbone(lab, "ip link delete lan2")?;
+    s2.power_off()?;
+    s2.power_on()?;
+    plug(lab, 2, "shop")?;
+    mesh.until("the site has set the address up", LONG, |_| s2.site().shell("ip neighbour show proxy | grep 192.168"))?;
+    ensure!(!is_answered(lab, &till)?, "the site answers without a lease");
+    s1.start()?;
+    mesh.until("the container wakes with a lease", LONG, |_| till.check(&state))
+}
+
+#[test]
+fn a_macvlan_file_gives_a_lan_address_and_a_backup_replaces_the_holder_of_one() -> Result<()> {
+    let mesh = Mesh::joined_in_lab(&[], &[Settings::default().with("lan_addresses", "10.99.0.128/26")])?;
+    let (s1, lab) = (mesh.node(1), mesh.node(1).site().lab());
+    mesh.deploy(s1, s1, &Load::new("till", 4).with("--lan-address", "10.99.0.150"))?;
+    crate::stores::use_hosts_restic(s1)?;
+    s1.site().shell(
+        "mkdir /mnt/backups; echo a-password-for-this-test >/tmp/password
+        godwit backup store add vault /mnt/backups --password-file /tmp/password
+        godwit backup create till --store vault; godwit backup restore till --replace",
+    )?;
+    mesh.until("the restored container answers", LONG, |_| Workload::on_lan(lab, "10.99.0.150")?.count())?;
+
+    let file = format!(
+        "name: shop
+networks: {{ here: {{ driver: macvlan }}, elsewhere: {{ driver: macvlan }} }}
+services:
+  near: {{ image: '{IMAGE}', networks: {{ here: {{ ipv4_address: 10.99.0.151 }} }} }}
+  far: {{ image: '{IMAGE}', networks: {{ elsewhere: {{ ipv4_address: {ADDRESS} }} }} }}"
+    );
+    s1.put("/tmp/compose.yaml", file.as_bytes())?;
+    refuses(s1, "apply -f /tmp/compose.yaml", "networks.elsewhere.driver")?;
+    s1.say(&["apply", "-f", "/tmp/compose.yaml", "--accept-losses"])?;
+    ensure!(s1.line("shop-far")?["lan_address"].is_null(), "an address of another subnet is a LAN address");
+    mesh.until("the service answers", LONG, |_| Workload::on_lan(lab, "10.99.0.151")?.count()).map(drop)
 }

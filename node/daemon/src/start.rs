@@ -110,9 +110,11 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
     let gate = Gate::new(config.admission.clone());
     let runtime =
         Arc::new(LazyRuntime::new(config.engine.clone(), engine).with_warm(warm.clone()).with_gate(gate.clone()));
+    let (me, exemptions) = (SiteId::from(key.verifying_key()), super::failover::stored_exemptions(&config.data_dir));
+    super::lan::fence_sleepers(&config.run_dir, ledger.state(), &runtime.sleepers, &exemptions)
+        .context("fence the LAN addresses of protected sleepers")?;
     tokio::spawn(Arc::clone(&runtime).keep_firewall_open());
     let measured = monitor::watch(monitor::Scope::Auto).await.context("start the load monitor")?;
-    let me = SiteId::from(key.verifying_key());
     let ThisMachine { platform, traits, terms } = ThisMachine::with(&config.criu).await.running_pods(node.is_some());
     let site_config = site_config(&config, &founding, me, platform).await;
 
@@ -170,7 +172,6 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
     let (server, states) = (chunks::Server::start(&context.net), States::default());
     let subscriptions = Subscriptions::start(&context.net, &states);
     let failures = Failures::start(&context.config.data_dir, me, site_config.stale);
-    let exemptions = super::failover::stored_exemptions(&context.config.data_dir);
     let site = site_machine(&context, site_config, node.as_ref(), *measured.borrow())
         .with_returns(context.config.return_after_drain)
         .with_machine(traits, context.config.one_way_moves);

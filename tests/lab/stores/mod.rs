@@ -63,7 +63,7 @@ pub fn import_busybox(node: &Node) -> Result<()> {
 }
 
 /// Gives a site this machine's restic, which on Debian 12 is the oldest that works.
-fn use_hosts_restic(node: &Node) -> Result<()> {
+pub fn use_hosts_restic(node: &Node) -> Result<()> {
     node.site().put(
         &std::fs::read("/usr/bin/restic").context("read restic; tests/setup.sh installs it")?,
         "/usr/bin/restic",

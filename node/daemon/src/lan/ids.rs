@@ -142,7 +142,14 @@ impl Ids {
             self.confirmed.extend(ids.into_iter().map(|id| (id, now)));
         }
         let is_used = |id: &LanId| lans.get(id).is_some_and(|lan| !lan.owners.is_empty());
-        self.confirmed.retain(|id, at| *at == now || is_used(id) && at.elapsed() < scaled(DOUBT));
+        // A standby without a carrier keeps its id. Otherwise it would draw a new one after its owner's death, and could not take over.
+        let stands_by = |id: &LanId| {
+            let has_copy =
+                |container| state.holders(&state.leader(&container)).iter().any(|holder| holder.site == context.me);
+            self.segments.iter().all(|attended| !is_of(id, &attended.segment))
+                && state.lan_addresses().any(|(container, its)| its.lan == *id && has_copy(container))
+        };
+        self.confirmed.retain(|id, at| *at == now || stands_by(id) || is_used(id) && at.elapsed() < scaled(DOUBT));
         // A new container takes the first id, so those in doubt come last.
         let mut own: Vec<LanId> = self.confirmed.keys().cloned().collect();
         own.sort_by_key(|id| self.confirmed[id] != now);

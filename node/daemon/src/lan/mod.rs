@@ -6,13 +6,18 @@ mod ids;
 mod roll_call;
 
 use std::net::Ipv4Addr;
+use std::path::Path;
 use std::time::Duration;
+use std::{fs, io};
 
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::view::{Deploy, Problem};
+use godwit_containers::containers::Sleepers;
 use godwit_containers::network::lan::{self, Segment};
 use godwit_deadline::scaled;
+use godwit_ledger::failover::Exemptions;
 use godwit_ledger::state::State;
+use godwit_oci::fence::{self, Deadline};
 use godwit_protocol::application::Naming;
 use godwit_protocol::attributes::Attributes;
 use godwit_protocol::lan::{LAN_LABEL, LAN_RULES, LanAddress, LanId};
@@ -49,18 +54,19 @@ pub(crate) fn check_networks(attributes: &Attributes, deploy: &Deploy) -> Result
     Ok(())
 }
 
-/// Checks an admitted deployment before `apply` replaces anything. Its sender answers for conflicts within its project.
+/// Checks an admitted deployment before `apply` or a restore replaces anything. Its sender answers for conflicts with its
+/// namesake and within its project.
 pub(crate) async fn check(context: &SiteContext, deploy: &Deploy) -> Result<(), ApiProblem> {
     let Some(address) = deploy.options.network.lan_address else { return Ok(()) };
     let (state, home) = (context.ledger.borrow().clone(), context.home(deploy.tenant.clone()));
     check_networks(&crate::routing::networks::attach(&state, Attributes::default().with(&home), deploy)?, deploy)?;
-    let is_in_project = |id: &ContainerId| {
+    let is_replaced = |id: &ContainerId| {
         let project = state.container_attributes(id).get().and_then(|naming: Naming| naming.project);
-        project.is_some()
-            && project == deploy.project
+        let is_namesake = state.container(id).is_some_and(|known| Some(&known.register.name) == deploy.name.as_ref());
+        (is_namesake || project.is_some() && project == deploy.project)
             && State::name_scope(state.home(id).as_ref()) == State::name_scope(Some(&home))
     };
-    find_free(context, address, is_in_project).await.map(drop)
+    find_free(context, address, is_replaced).await.map(drop)
 }
 
 /// The attribute of a new container with a LAN address, if no container and no machine has that.
@@ -128,6 +134,25 @@ pub(crate) fn check_move(
                 "a site on that segment needs the setting `lan_addresses`; `godwit sites` then shows {LAN_LABEL}={}",
                 its.lan
             )));
+        }
+    }
+    Ok(())
+}
+
+/// Gives each protected sleeper with a LAN address a closed fence, if a reboot has removed its marker. The host answers for a
+/// sleeper without starting it, and so without waiting for a lease. Must precede the first use of the runtime.
+pub(crate) fn fence_sleepers(
+    run: &Path,
+    state: &State,
+    sleepers: &Sleepers,
+    exemptions: &Exemptions,
+) -> io::Result<()> {
+    let directory = run.join(fence::MARKERS);
+    for (id, _) in state.lan_addresses().filter(|(id, _)| sleepers.phase(id).is_some()) {
+        let (leader, marker) = (state.leader(&id), directory.join(id.to_string()));
+        if state.protected(&leader).is_some() && !exemptions.contains_key(&leader) && !marker.exists() {
+            fs::create_dir_all(&directory)?;
+            fs::write(marker, serde_json::to_vec(&Deadline::default())?)?;
         }
     }
     Ok(())

@@ -28,6 +28,7 @@ mod unsupported;
 mod variables;
 mod volumes_from;
 
+use std::net::Ipv4Addr;
 use std::path::PathBuf;
 
 pub use build::ImageBuild;
@@ -44,6 +45,9 @@ pub use service::{Condition, Service};
 pub use variables::used_variables;
 
 use crate::terminal::error::CliError;
+
+/// Says whether a service, at a named site or else at the command's, can have an address as its LAN address.
+pub(crate) type LanTest = dyn Fn(Option<&str>, Ipv4Addr) -> bool + Send + Sync;
 
 /// The arguments that name a project.
 #[derive(Args, Debug, Default)]
@@ -102,7 +106,11 @@ impl Project {
         self.services.iter().any(|other| other.depends_on.contains(&job))
     }
 
-    fn read(ResolvedProject { name, files, mut tree, inactive }: ResolvedProject, findings: &Findings) -> Self {
+    fn read(
+        ResolvedProject { name, files, mut tree, inactive }: ResolvedProject,
+        is_on_lan: &LanTest,
+        findings: &Findings,
+    ) -> Self {
         volumes_from::expand(&mut tree, findings);
         let (secrets, variables) = (tree["secrets"].clone(), &files.variables);
         let definitions = tree["services"].clone();
@@ -119,7 +127,7 @@ impl Project {
         let read = |(key, mut keys)| Service::read(key, build::read(&mut keys, &secrets, variables), keys, &declared);
         let mut all: Vec<Service> = inactive.chain(top.children("services")).map(read).collect();
         let first_replicas = all[first_active..].iter().map(Service::container_name).collect();
-        networks::attach(&name, top.take("networks"), &mut all[first_active..], findings);
+        networks::attach(&name, top.take("networks"), &mut all[first_active..], is_on_lan, findings);
         all.extend(replicas::further(&name, &all[first_active..], findings));
         mounts::share_paths(&name, &mut all, first_active, findings);
         let mut active = all.split_off(first_active);
@@ -159,14 +167,14 @@ impl ProjectArgs {
         Self { project_name, tenant, submitted: Some(Box::new(file)), ..Self::default() }
     }
 
-    /// Reads the project, with the services of these profiles.
+    /// Reads the project, with the services of these profiles, as for a mesh without LANs.
     pub fn load(&self, profiles: &[String]) -> Result<Project, CliError> {
-        self.read(profiles, Project::read).map(|(project, notes)| Project { notes, ..project })
+        self.open(profiles)?.load(&|_, _| false)
     }
 
     /// The project as one Compose file, whether or not a mesh can run it, and the notes.
     pub fn resolved(&self, profiles: &[String]) -> Result<(Value, Vec<String>), CliError> {
-        let (mut tree, notes) = self.read(profiles, |project, _| project.tree)?;
+        let (mut tree, notes) = self.open(profiles)?.read(|project, _| project.tree)?;
         resolve::escape(&mut tree);
         Ok((tree, notes))
     }
@@ -175,7 +183,7 @@ impl ProjectArgs {
     pub fn outline(&self) -> Result<Project, CliError> {
         let findings = Findings::new(self.submitted.is_some());
         match resolve::resolve(self, &[], &findings)? {
-            Some(resolved) => Ok(Project::read(resolved, &findings)),
+            Some(resolved) => Ok(Project::read(resolved, &|_, _| false, &findings)),
             None => self.named().ok_or_else(no_file),
         }
     }
@@ -185,13 +193,37 @@ impl ProjectArgs {
         Some(Project { name: self.project_name.clone()?, ..Project::default() })
     }
 
-    fn read<T>(
-        &self,
-        profiles: &[String],
-        convert: fn(ResolvedProject, &Findings) -> T,
-    ) -> Result<(T, Vec<String>), CliError> {
+    pub(crate) fn open(&self, profiles: &[String]) -> Result<OpenedProject, CliError> {
         let findings = Findings::new(self.submitted.is_some());
         let resolved = resolve::resolve(self, profiles, &findings)?.ok_or_else(no_file)?;
+        Ok(OpenedProject { resolved, findings })
+    }
+}
+
+/// A project whose files are merged, and whose services are still to be read.
+pub(crate) struct OpenedProject {
+    resolved: ResolvedProject,
+    findings: Findings,
+}
+
+impl OpenedProject {
+    pub fn name(&self) -> &str {
+        &self.resolved.name
+    }
+
+    /// Whether it declares a network whose addresses may be LAN addresses.
+    pub fn has_lan_network(&self) -> bool {
+        let mut declared = self.resolved.tree["networks"].as_object().into_iter().flatten();
+        declared.any(|(_, network)| network["driver"].as_str().is_some_and(networks::is_lan_driver))
+    }
+
+    pub fn load(self, is_on_lan: &LanTest) -> Result<Project, CliError> {
+        let (project, notes) = self.read(|resolved, findings| Project::read(resolved, is_on_lan, findings))?;
+        Ok(Project { notes, ..project })
+    }
+
+    fn read<T>(self, convert: impl FnOnce(ResolvedProject, &Findings) -> T) -> Result<(T, Vec<String>), CliError> {
+        let Self { resolved, findings } = self;
         let what = resolved.files.paths.iter().map(|path| path.display().to_string()).collect::<Vec<_>>().join(", ");
         let converted = convert(resolved, &findings);
         let (notes, errors) = findings.finish();

@@ -9,7 +9,7 @@ use godwit_options::{DEFAULT_NETWORK, NetworkAttachment, is_name, project_networ
 use serde_json::Value;
 
 use super::keys::{Findings, Keys, boolean};
-use super::{Service, host};
+use super::{LanTest, Service, host};
 use crate::deployment::networks::set_aliases;
 
 /// The key of the network of the services that name none.
@@ -48,7 +48,13 @@ pub(super) fn read(service: &mut Service, keys: &mut Keys<'_>) -> Vec<String> {
 }
 
 /// Puts the active services on their networks, if the file declares any.
-pub(super) fn attach(project: &str, declared: Option<Value>, services: &mut [Service], findings: &Findings) {
+pub(super) fn attach(
+    project: &str,
+    declared: Option<Value>,
+    services: &mut [Service],
+    is_on_lan: &LanTest,
+    findings: &Findings,
+) {
     let mut declared = Keys::new("networks".to_owned(), declared.unwrap_or_default(), findings);
     let keys: Vec<String> = declared.names().into_iter().filter(|key| !key.starts_with("x-")).collect();
     for Service { networks: Written { networks, mode, .. }, .. } in services.iter_mut() {
@@ -56,20 +62,18 @@ pub(super) fn attach(project: &str, declared: Option<Value>, services: &mut [Ser
             networks.insert(DEFAULT_KEY.to_owned(), Vec::new());
         }
     }
-    let used: BTreeSet<&String> = services.iter().flat_map(|service| service.networks.networks.keys()).collect();
+    let used: BTreeSet<String> =
+        services.iter().flat_map(|service| service.networks.networks.keys()).cloned().collect();
     let mut known = BTreeMap::from([(DEFAULT_KEY, (project_network(project), Some(false)))]);
-    let mut lans = BTreeSet::new();
     for key in &keys {
         if used.contains(key) {
             let mut network = declared.child(key);
-            if is_lan(&mut network, key, services) {
-                lans.insert(key);
-            }
+            read_driver(&mut network, key, services, is_on_lan);
             known.insert(key, definition(network));
         }
         declared.take(key);
     }
-    services.iter_mut().for_each(|service| assign_addresses(service, &lans, findings));
+    services.iter_mut().for_each(|service| assign_address(service, findings));
     for Service { name, deploy, networks: Written { networks, mode, .. }, .. } in services {
         let mut attached = BTreeMap::<String, NetworkAttachment>::new();
         for (key, aliases) in networks.iter() {
@@ -95,42 +99,40 @@ pub(super) fn attach(project: &str, declared: Option<Value>, services: &mut [Ser
     }
 }
 
-/// Reads a network's driver, and returns whether the addresses on that network are LAN addresses.
-fn is_lan(network: &mut Keys<'_>, key: &str, services: &[Service]) -> bool {
-    let lacks_address = |Service { networks: written, deploy, .. }: &Service| {
-        written.networks.contains_key(key)
-            && written.addresses.iter().all(|(its, _)| its != key)
-            && deploy.options.network.lan_address.is_none()
-    };
+pub(super) fn is_lan_driver(driver: &str) -> bool {
+    matches!(driver, "macvlan" | "ipvlan")
+}
+
+/// Reads a network's driver. On a LAN's network, it makes each service's address its LAN address if the service can have that.
+fn read_driver(network: &mut Keys<'_>, key: &str, services: &mut [Service], is_on_lan: &LanTest) {
+    const LOST: &str = "its services get addresses of the mesh, and none on the driver's network";
     match network.text("driver").unwrap_or_default().as_str() {
-        "" | "bridge" | "overlay" => false,
-        "macvlan" | "ipvlan" => {
-            if services.iter().any(lacks_address) {
-                network.loss("driver", "its services without an `ipv4_address` get no address on the LAN");
-            }
-            true
-        }
-        _ => {
-            network.loss("driver", "its services get addresses of the mesh, and none on the driver's network");
-            false
+        "" | "bridge" | "overlay" => return,
+        driver if !is_lan_driver(driver) => return network.loss("driver", LOST),
+        _ => {}
+    }
+    for Service { networks: written, deploy, .. } in
+        services.iter_mut().filter(|it| it.networks.networks.contains_key(key))
+    {
+        let own = &mut deploy.options.network.lan_address;
+        let can_have = |address| own.map_or_else(|| is_on_lan(deploy.site.as_deref(), address), |own| own == address);
+        match written.addresses.iter().position(|(its, _)| its == key) {
+            Some(index) if can_have(written.addresses[index].1) => *own = Some(written.addresses.remove(index).1),
+            None if own.is_some() => {}
+            _ => network.loss(
+                "driver",
+                &format!("{LOST}, except for one `ipv4_address` each at a site with the setting `lan_addresses`"),
+            ),
         }
     }
 }
 
-/// Gives a service its first address on one of the networks `lans` as its LAN address, and its first other one as its mesh address.
-fn assign_addresses(
-    Service { name, deploy, networks, .. }: &mut Service,
-    lans: &BTreeSet<&String>,
-    findings: &Findings,
-) {
+/// Gives a service the first of its remaining addresses as its mesh address, and notes the limits of its addresses.
+fn assign_address(Service { name, deploy, networks, .. }: &mut Service, findings: &Findings) {
     let options = &mut deploy.options.network;
     for (key, address) in &networks.addresses {
         let path = format!("services.{name}.networks.{key}.ipv4_address");
-        if lans.contains(key) {
-            if options.lan_address.get_or_insert(*address) != address {
-                findings.loss(&path, "a container has one LAN address");
-            }
-        } else if options.address.is_some() {
+        if options.address.is_some() {
             findings
                 .note(format!("{path}: ignored, because a container has one address; have its clients use its name"));
         } else {
@@ -271,12 +273,19 @@ services:
     }
 
     #[test]
-    fn an_address_on_a_macvlan_network_is_a_lan_address() {
+    fn an_address_on_a_macvlan_network_is_a_lan_address_only_at_a_site_on_that_lan() {
         let file = "networks: { back: , lan: { driver: macvlan } }
 services:
   a: { image: i, networks: { back: { ipv4_address: 10.77.0.9 }, lan: { ipv4_address: 192.168.1.50 } } }
   b: { image: i, x-godwit: { lan_address: 192.168.1.51 } }";
-        let project = load(&[("compose.yaml", file.as_bytes())]).unwrap();
+        let elsewhere = load(&[("compose.yaml", file.as_bytes())]).unwrap();
+        assert_eq!(elsewhere.services[0].deploy.options.network.lan_address, None);
+        assert_eq!(elsewhere.losses[0].key, "networks.lan.driver");
+
+        let submitted = serde_json::from_value(json!({ "name": "shop", "compose": file })).unwrap();
+        let opened = crate::compose::ProjectArgs::submitted(submitted).open(&[]).unwrap();
+        assert!(opened.has_lan_network());
+        let project = opened.load(&|_, _| true).unwrap();
         let networks = project.services.iter().map(|service| &service.deploy.options.network);
         let addresses: Vec<_> = networks.map(|its| [its.address, its.lan_address]).collect();
         assert_eq!(json!(addresses), json!([["10.77.0.9", "192.168.1.50"], [null, "192.168.1.51"]]));

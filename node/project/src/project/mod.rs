@@ -11,6 +11,7 @@ pub mod down;
 mod execute;
 mod fleets;
 mod images;
+mod lans;
 mod losses;
 mod plan;
 mod request;
@@ -23,6 +24,7 @@ use std::collections::BTreeSet;
 pub use down::down;
 use godwit_api::view::{ChangeOutcome, ContainerView, ProjectAction as Action, ProjectChange};
 use godwit_protocol::Millis;
+pub use lans::load;
 use plan::{Plan, Step};
 
 use crate::client::ApiClient;

@@ -99,7 +99,7 @@ impl ApplyArgs {
 /// `godwit apply`.
 pub async fn apply(api: &ApiClient, args: &ApplyArgs, out: Out) -> Result<(), CliError> {
     let Report { changes, failure } =
-        project::apply(api, &args.project.load(&args.profiles)?, &args.flags(), out).await?;
+        project::apply(api, &project::load(api, &args.project, &args.profiles).await?, &args.flags(), out).await?;
     if args.dry_run {
         let revised = changes.iter().filter(|change| change.action == Action::Revised && !out.is_terminal());
         revised.for_each(|change| out.remark(&format!("{}: {}", change.container, summary(change))));

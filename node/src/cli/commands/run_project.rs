@@ -50,7 +50,11 @@ pub async fn run() -> Result<(), CliError> {
         &project.as_ref().map(|project| JobOutline { project: project.name.clone(), variables }).map_err(problem),
     )?;
     let report = match kind {
-        ProjectRunKind::Plan | ProjectRunKind::Apply => project::apply(&api, &project?, &flags, out).await,
+        ProjectRunKind::Plan | ProjectRunKind::Apply => {
+            // The site answers requests only after the outline, so the first reading knew no LANs.
+            drop(project?);
+            async { project::apply(&api, &project::load(&api, &args, &profiles).await?, &flags, out).await }.await
+        }
         ProjectRunKind::Down => project::down(&api, project?, flags.tenant.as_deref(), false, out).await,
     };
     let Report { changes, failure } =

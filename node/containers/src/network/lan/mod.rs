@@ -283,13 +283,7 @@ async fn apply_lease(address: Ipv4Addr) -> Result<(), ErrorKind> {
     on_thread(move || {
         let _turn = APPLYING.lock();
         let lease = table::get(address).and_then(|entry| entry.lease());
-        match limit_arp(address, lease) {
-            // A kernel without ARP tables can still run an unprotected container.
-            Err(error) if lease.is_some() => {
-                Err(ErrorKind::Network(format!("fence {address}, which needs CONFIG_NF_TABLES_ARP: {error}")))
-            }
-            _ => Ok(()),
-        }
+        limit_arp(address, lease).map_err(failed(format!("set the ARP rules of {address} (CONFIG_NF_TABLES_ARP)")))
     })
     .await
 }
