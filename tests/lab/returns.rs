@@ -40,17 +40,17 @@ fn sites_are_evened_out_and_get_their_containers_back_after_two_drains() -> Resu
     ensure!(sites_in_use()? == 2, "no container has moved");
     says("godwit rebalance", "no live move")?;
 
-    first.site().shell(&format!("godwit deploy --name web --replicas 2 {WORKLOAD}"))?;
+    says(&format!("godwit deploy --name web --replicas 2 {WORKLOAD}"), "2 of 2 ready")?;
     let before = placement(&mesh, first)?;
-    let drained = mesh.named(&before["web-1"])?;
+    let drained = mesh.named(&before["web"])?;
     drained.say(&["drain", "--wait"])?;
     let between = placement(&mesh, drained)?;
-    ensure!(between["web-1"] != between["web-2"], "the replicas share a site: {between:?}");
-    let second = mesh.named(&between["web-1"])?;
+    ensure!(between["web"] != between["web-2"], "the replicas share a site: {between:?}");
+    let second = mesh.named(&between["web"])?;
     second.say(&["drain", "--wait"])?;
     let health = second.get("/v1/health")?;
     ensure!(health.contains(&format!("all replicas of web are at {}", before["web-2"])), "{health}");
-    says("godwit ps 2>&1", &format!("web-1 was drained from {}", drained.name))?;
+    says("godwit ps 2>&1", &format!("web was drained from {}", drained.name))?;
 
     [drained, second].iter().try_for_each(|node| node.say(&["drain", "--off"]).map(drop))?;
     mesh.until("all containers have returned", LONG, |_| {
