@@ -126,7 +126,7 @@ fn a_rebooted_site_answers_for_a_protected_sleeper_only_with_a_lease() -> Result
 }
 
 #[test]
-fn a_macvlan_file_gives_a_lan_address_and_a_backup_replaces_the_holder_of_one() -> Result<()> {
+fn a_restore_and_a_macvlan_file_give_addresses_that_teardown_removes() -> Result<()> {
     let mesh = Mesh::joined_in_lab(&[], &[Settings::default().with("lan_addresses", "10.99.0.128/26")])?;
     let (s1, lab) = (mesh.node(1), mesh.node(1).site().lab());
     mesh.deploy(s1, s1, &Load::new("till", 4).with("--lan-address", "10.99.0.150"))?;
@@ -149,5 +149,10 @@ services:
     refuses(s1, "apply -f /tmp/compose.yaml", "networks.elsewhere.driver")?;
     s1.say(&["apply", "-f", "/tmp/compose.yaml", "--accept-losses"])?;
     ensure!(s1.line("shop-far")?["lan_address"].is_null(), "an address of another subnet is a LAN address");
-    mesh.until("the service answers", LONG, |_| Workload::on_lan(lab, "10.99.0.151")?.count()).map(drop)
+    mesh.until("the service answers", LONG, |_| Workload::on_lan(lab, "10.99.0.151")?.count())?;
+
+    s1.stop()?;
+    let left = s1.site().shell("godwit teardown; ip neighbour show proxy; ip route; nft list tables")?;
+    ensure!(!left.contains("10.99.0.15"), "{left}");
+    Ok(())
 }

@@ -22,11 +22,12 @@ pub async fn stop_containers(runtime: &LazyRuntime) -> Result<usize, Error> {
     stopped.into_iter().collect::<Result<(), Error>>().map(|()| count)
 }
 
-/// Removes the network and IPC namespaces of groups, and the mounts of Pods.
+/// Removes the network and IPC namespaces of groups, the mounts of Pods, and the markers of LAN addresses.
 pub fn clear_namespaces(run: &std::path::Path) {
     super::network::shared_namespace::SharedNamespace::all(run).for_each(|namespace| namespace.remove());
     super::containers::group::SharedIpc::all(run).for_each(|ipc| ipc.remove());
     super::engine::kubernetes::clear_mounts(run);
+    drop(godwit_disk::remove_tree(&run.join(godwit_oci::lan::MARKERS)));
 }
 
 /// Removes the site's firewall rules, routes and policy rules; without Docker its bridge, cgroups and AppArmor profile too.

@@ -148,7 +148,6 @@ impl<E: Engine> Containers<E> {
             // First, because this is repeated every second while the engine is away.
             let engine = connect.await?;
             let routes = Routes::open(config.range)?.with_tunnel(&config.tunnel).await;
-routes.adopt_lan_addresses(&config.run);
             let (precopies, cpu_samples) = (Mutex::default(), Mutex::default());
             let (outgoing, incoming) = (Mutex::default(), Mutex::default());
             // At startup, and not during the first migration's downtime. `doctor` says what is wrong, if anything is.
@@ -194,6 +193,10 @@ sleepers: Sleepers::open(&config),
     }
 
     pub(super) fn with_gate(self, gate: Option<Gate>) -> Self {
+        // Only a site maintains LAN addresses. `godwit teardown` would set them up again.
+        if gate.is_some() {
+            self.routes.adopt_lan_addresses(&self.config.run);
+        }
         Self { gate, ..self }
     }
 

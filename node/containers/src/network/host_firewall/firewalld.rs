@@ -119,8 +119,8 @@ pub(crate) fn has_policies(table: &str) -> bool {
 
 /// Adds a container's LAN address to the active policy and zone until the next reload, or removes it.
 pub(in crate::network) async fn pass_address(address: Ipv4Addr, passes: bool) -> Result<(), ErrorKind> {
-    let differs =
-        |table: String| has_policies(&table) && table.contains(&format!("ip daddr {address} accept")) != passes;
+    let rule = format!("ip daddr {address} accept");
+    let differs = |table: String| has_policies(&table) && table.lines().any(|line| line.trim() == rule) != passes;
     if !is_installed() || !table().await.is_some_and(differs) {
         return Ok(());
     }

@@ -229,6 +229,10 @@ impl Routes {
         if entry.removed_ms.is_some_and(|since_ms| !is_recent(since_ms)) {
             return self.delete_lan_entry(entry).await.map(|()| false);
         }
+        if entry.is_held() && !entry.may_announce() {
+            // No renewal restores a closed fence after a flush of the host's firewall.
+            apply_lease(address).await?;
+        }
         defender.take_if(|(its, _)| Some(&*its) != segment.as_ref());
         if let Some(former) = entry.segment.filter(|its| Some(its) != segment.as_ref()) {
             table::update(address, |entry| entry.segment = None);
