@@ -5,6 +5,8 @@ use std::thread;
 use anyhow::{Context, Result, ensure};
 use godwit_tests::genesis::Settings;
 use godwit_tests::mesh::Load;
+use godwit_tests::sleep::Kept;
+use godwit_tests::vehicle::open_in;
 use godwit_tests::view::Count;
 use godwit_tests::wait::LONG;
 use godwit_tests::workload::load_image;
@@ -26,6 +28,13 @@ fn shut_down(node: &Node) -> Result<()> {
     node.stop()?;
     ensure!(node.logged("the drain has ended at its deadline")? == 0, "{}", node.tail());
     node.site().lab().power_off(node.site())
+}
+
+/// A connection from outside the sites to a published port.
+fn client_of(node: &Node) -> Result<Kept> {
+    let (backbone, address) =
+        (format!("/run/netns/godwit-{}", node.site().lab().name()), node.site().address().parse()?);
+    open_in(backbone.as_ref(), || Kept::connect(address))
 }
 
 /// Runs `godwit drain`, and compares a list of its report, written as `NAME=FIELD`.
@@ -76,6 +85,8 @@ fn a_container_that_cannot_move_sleeps_or_stops_until_the_drain_ends() -> Result
     let mesh = Mesh::joined_in_lab(&[], &[Settings::usual()])?;
     let node = mesh.node(1);
     let (_, workload) = mesh.deploy(node, node, &Load::new("lone", 4))?;
+    // Protection without a standby must not take the place of the fallback.
+    node.say(&["update", "lone", "--on-site-loss", "resume"])?;
     let before = workload.remember()?;
     for (flags, expected) in [(&["--comes-back"][..], "lone=asleep"), (&[], "lone=stopped")] {
         node.say(&[&["drain", "--deadline", "1s"], flags].concat())?;
@@ -104,7 +115,7 @@ fn a_shutdown_moves_containers_away_and_all_run_again_after_all_sites_have_shut_
     let mut load = Load::new("pinned", 2);
     load.options.push("--pin".to_owned());
     let (_, pinned) = mesh.deploy(first, other, &load)?;
-    let (before, mut client) = (mobile.remember()?, other.keep_connection(&first.site().address())?);
+    let (before, mut client) = (mobile.remember()?, client_of(first)?);
     client.ask::<Count>("GET /")?;
 
     shut_down(first)?;
@@ -131,8 +142,12 @@ fn a_shutdown_moves_containers_away_and_all_run_again_after_all_sites_have_shut_
     for workload in [mobile, pinned, third] {
         mesh.until("each container runs after the boot", LONG, |_| workload.count())?;
     }
-    reports(first, &["--status"], OUTCOMES, "mobile=stopped pinned=stopped")?;
-    reports(other, &["--status"], OUTCOMES, "third=stopped")
+    mesh.until("each runs once", LONG, |mesh| {
+        let running = mesh.nodes.iter().map(|node| inspect::containers(node.site(), "running"));
+        let running = running.collect::<Result<Vec<_>>>()?.concat();
+        ensure!(running.len() == 3, "{running:?}");
+        Ok(())
+    })
 }
 
 #[test]
@@ -140,7 +155,7 @@ fn a_drain_counts_the_idle_clients_of_a_published_port_and_waits_for_them() -> R
     let mesh = Mesh::joined_in_lab(&[], &[Settings::usual(), Settings::usual()])?;
     let (first, other) = (mesh.node(1), mesh.node(2));
     mesh.deploy(first, other, &Load::new("web", 2).with("-p", "8080:8080"))?;
-    let connect = || other.keep_connection(&first.site().address());
+    let connect = || client_of(first);
     let mut clients = [connect()?, connect()?];
     connect()?.ask::<Count>("GET /")?;
     reports(first, &["--wait"], CONNECTIONS, "web=2")?;

@@ -174,3 +174,18 @@ fn stateless_replicas_leave_one_at_a_time() -> Result<()> {
     shuts_down(&mesh, s2)?;
     says(&mesh, "godwit log | grep -oE '  (offer|done)  '", "offer done offer done")
 }
+
+#[test]
+fn a_reboot_waits_until_another_site_accepts_its_containers() -> Result<()> {
+    let mesh = mesh_of(2, &Settings::default())?;
+    let (s1, s2) = (mesh.node(1), mesh.node(2));
+    s2.site().shell(SYSTEMCTL)?;
+    s1.say(&["drain"])?;
+    let (_, workload) = mesh.deploy(s2, s1, &godwit_tests::mesh::Load::new("db", 4))?;
+    let before = workload.remember()?;
+    s1.say(&["reboot", "s2"])?;
+    mesh.script_shows("", "godwit drain s2 --status", "db has not finished moving")?;
+    s1.say(&["drain", "--off"])?;
+    shuts_down(&mesh, s2)?;
+    workload.check(&before)
+}

@@ -23,8 +23,18 @@ pub struct Plan {
     pub schedule: DrainSchedule,
     /// None if the containers that stay run on until the machine shuts down.
     pub fallback: Option<Fallback>,
-    /// A shutdown waits for the drain, so its moves end as soon as nothing more can move.
-    pub is_awaited: bool,
+    pub cause: Cause,
+}
+
+/// The reason for a drain with a deadline. Of two causes the later in this list prevails.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Cause {
+    /// `godwit reboot`, which outwaits a cut or a site that accepts nothing.
+    Reboot,
+    Command,
+    /// The machine waits, so the moves end as soon as none can begin.
+    Shutdown,
 }
 
 /// What happens to a container that has not moved in time.
@@ -37,12 +47,15 @@ pub enum Fallback {
 }
 
 impl Plan {
-    /// Combines a drain under way with a later request. The earlier deadline stays.
+    /// Combines a drain under way with a later request. The earlier deadline stays, but a reboot's never hastens a command's fallback.
     pub fn merged(self, later: Self) -> Self {
+        if let (Cause::Reboot, Cause::Command) | (Cause::Command, Cause::Reboot) = (self.cause, later.cause) {
+            return std::cmp::max_by_key(self, later, |plan| plan.cause);
+        }
         Self {
             schedule: std::cmp::min_by_key(self.schedule, later.schedule, |schedule| schedule.fallbacks),
             fallback: later.fallback.or(self.fallback),
-            is_awaited: self.is_awaited || later.is_awaited,
+            cause: self.cause.max(later.cause),
         }
     }
 

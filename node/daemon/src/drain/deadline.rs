@@ -16,7 +16,7 @@ use tracing::{info, warn};
 
 use super::{adopt, still_needed_by};
 use crate::activity::{Activity, Request};
-use crate::drain_book::{Fallback, Plan};
+use crate::drain_book::{Cause, Fallback, Plan};
 use crate::gossip::SETTLED;
 use crate::keeper::{Next, Outcome, Tasks, notifications};
 use crate::lifecycle::{Lifecycle, LifecycleHost};
@@ -85,15 +85,8 @@ impl LifecycleHost {
         let Some(mut plan) = core.context.drain.plan().filter(|_| core.site.is_awake()) else {
             return Ok(Review::default());
         };
-        let is_moving = !core.is_cut_off() && still_needed_by(core).iter().any(|id| self.is_moving(core, &plan, id));
-        // A daemon that has just started has not heard yet which sites accept containers.
-        let has_listened = now().since(core.context.started) > SETTLED
-            || core
-                .ledger
-                .state()
-                .members()
-                .all(|it| it.site == core.context.me || core.site.is_heard(now(), &it.site));
-        if plan.is_awaited && !is_moving && has_listened && now() < plan.schedule.fallbacks {
+        let is_moving = still_needed_by(core).iter().any(|id| self.is_moving(core, &plan, id));
+        if plan.cause == Cause::Shutdown && !is_moving && now() < plan.schedule.fallbacks {
             plan.schedule.fallbacks = now();
             adopt(core, Some(plan))?;
         }
@@ -116,8 +109,7 @@ impl LifecycleHost {
             |id: &ContainerId| self.is_up(core, id) && core.allows(id, Request::Access) && !is_protected(core, id);
         let due = pending.iter().map(|one| one.container).filter(is_due);
         let due = due.filter_map(|id| Some((state.leader(&id), plan.due_fallback()?))).collect();
-        let is_done =
-            !is_moving && (pending.is_empty() || plan.fallback.is_none()) && (has_listened || !plan.is_awaited);
+        let is_done = !is_moving && (pending.is_empty() || plan.fallback.is_none());
         let finished = is_done || now() >= plan.schedule.deadline;
 
         let mut report = core.context.drain.report.lock();
@@ -137,7 +129,7 @@ impl LifecycleHost {
             false if is_leaving => DrainOutcome::Pending,
             false if has_restarted() => DrainOutcome::Restarted,
             false => DrainOutcome::Moved,
-            true if !core.is_cut_off() && self.is_moving(core, plan, &id) => DrainOutcome::Pending,
+            true if self.is_moving(core, plan, &id) => DrainOutcome::Pending,
             true if is_protected(core, &id) => DrainOutcome::Protected,
             true if self.is_up(core, &id) && plan.fallback.is_some() => DrainOutcome::Pending,
             true if core.has(&id, Activity::Asleep) => DrainOutcome::Asleep,
@@ -150,9 +142,12 @@ impl LifecycleHost {
 
     /// Whether a container that needs this site arrives, leaves or may yet leave, or its fleet is about to stop it.
     fn is_moving(&self, core: &LoopCore, plan: &Plan, id: &ContainerId) -> bool {
-        !core.allows(id, Request::Access)
+        let is_under_way = !core.allows(id, Request::Access)
             || core.site.may_yet_leave(now(), id)
-            || now() < plan.schedule.restarts && self.is_up(core, id) && is_about_to_rest(core, id)
+            || now() < plan.schedule.restarts && self.is_up(core, id) && is_about_to_rest(core, id);
+        let is_patient = now() < plan.schedule.fallbacks && (plan.cause != Cause::Shutdown || is_listening(core));
+        is_under_way && (is_patient || !core.is_cut_off())
+            || is_patient && self.is_up(core, id) && could_leave(core, id)
     }
 
     /// Whether a local container may have processes.
@@ -181,10 +176,25 @@ impl LifecycleHost {
     }
 }
 
-/// Whether a standby would take a container over.
+/// Whether this daemon has just started, and may not have heard yet which sites accept containers.
+fn is_listening(core: &LoopCore) -> bool {
+    let mut others = core.ledger.state().members().filter(|member| member.site != core.context.me);
+    now().since(core.context.started) <= SETTLED && others.any(|member| !core.site.is_heard(now(), &member.site))
+}
+
+/// Whether a local container could move if the other sites were up and had room.
+fn could_leave(core: &LoopCore, id: &ContainerId) -> bool {
+    let (state, me) = (core.ledger.state(), core.context.me);
+    let leader = state.leader(id);
+    (core.site.is_movable(&leader) || core.site.leaves_as_files(&leader))
+        && !state.must_stay(id)
+        && state.members().any(|member| member.site != me && state.is_eligible(&member.site))
+}
+
+/// Whether another site has a checkpoint from which it would take a container over.
 fn is_protected(core: &LoopCore, id: &ContainerId) -> bool {
     let state = core.ledger.state();
-    godwit_ledger::failover::may_pass_on(state, &state.leader(id))
+    state.protector(&state.leader(id)).is_some()
 }
 
 /// Whether a container is of a fleet of every site, which hands its clients to the other sites and stops it once all others have left.

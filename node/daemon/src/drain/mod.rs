@@ -29,7 +29,7 @@ use tracing::info;
 
 pub(crate) use self::shutdown::end_containers;
 use crate::context::SiteContext;
-use crate::drain_book::{Fallback, Plan};
+use crate::drain_book::{Cause, Fallback, Plan};
 use crate::lifecycle::Lifecycle;
 use crate::loop_core::LoopCore;
 use crate::problem::{require_rules, stopping, unsaved};
@@ -54,20 +54,20 @@ impl Lifecycle {
         }
         let schedule = DrainSchedule::new(now(), Millis(deadline.within_ms));
         let fallback = Some(if deadline.comes_back { Fallback::Sleep } else { Fallback::Stop });
-        self.begin_drain(Plan { schedule, fallback, is_awaited: false }).await
+        self.begin_drain(Plan { schedule, fallback, cause: Cause::Command }).await
     }
 
     /// Begins a drain that ends with the next boot. The containers that cannot move run on.
     pub async fn drain_until_boot(&self, within: Millis) -> Result<(), ApiProblem> {
         let schedule = DrainSchedule::new(now(), within);
-        self.begin_drain(Plan { schedule, fallback: None, is_awaited: true }).await.map(drop)
+        self.begin_drain(Plan { schedule, fallback: None, cause: Cause::Reboot }).await.map(drop)
     }
 
     /// Ends the drain of [`Self::drain_until_boot`]. A drain by command goes on.
     pub async fn cancel_drain_until_boot(&self) -> Result<(), ApiProblem> {
         let cancel = |core: &mut LoopCore| {
-            let commanded = core.context.drain.plan().filter(|plan| plan.fallback.is_some());
-            adopt(core, commanded.map(|plan| Plan { is_awaited: false, ..plan }))
+            let other = core.context.drain.plan().filter(|plan| plan.cause != Cause::Reboot);
+            adopt(core, other)
         };
         self.change_drain(cancel).await.map(drop)
     }
@@ -85,7 +85,7 @@ impl Lifecycle {
     async fn begin_drain(&self, plan: Plan) -> Result<Vec<ContainerId>, ApiProblem> {
         self.change_drain(move |core| {
             require_rules(core.ledger.committed(), FILE_RULES, "a drain with a deadline")?;
-            if !plan.is_awaited {
+            if plan.cause == Cause::Command {
                 remember(&core.context.config.data_dir, true).map_err(unsaved)?;
             }
             let plan = core.context.drain.plan().map_or(plan, |earlier| earlier.merged(plan));

@@ -13,7 +13,7 @@ use tracing::{info, warn};
 
 use super::dependent_connections;
 use crate::context::SiteContext;
-use crate::drain_book::Plan;
+use crate::drain_book::{Cause, Plan};
 use crate::lifecycle::Lifecycle;
 use crate::problem::in_time;
 
@@ -38,7 +38,7 @@ impl Lifecycle {
     async fn drain_and_wait(&self, within: Millis) -> Result<(), ApiProblem> {
         let mut schedule = DrainSchedule::new(now(), within);
         schedule.moves = now().after(ANNOUNCING);
-        self.begin_drain(Plan { schedule, fallback: None, is_awaited: true }).await?;
+        self.begin_drain(Plan { schedule, fallback: None, cause: Cause::Shutdown }).await?;
         while self.context.drain.plan().is_some() && !self.context.drain.report.lock().finished {
             tokio::time::sleep(POLL).await;
         }
@@ -65,7 +65,11 @@ pub(crate) async fn end_containers(context: &SiteContext, platform: &Platform, b
 async fn complete_report(context: &SiteContext) {
     let connections = in_time(dependent_connections(context)).await.and_then(Result::ok).unwrap_or_default();
     let mut report = DrainReport { finished: true, connections, ..context.drain.report.lock().clone() };
-    for one in report.outcomes.iter_mut().filter(|one| one.outcome == DrainOutcome::Stays) {
+    for one in report
+        .outcomes
+        .iter_mut()
+        .filter(|one| one.site.is_none() && matches!(one.outcome, DrainOutcome::Stays | DrainOutcome::Pending))
+    {
         let is_asleep = context.sleepers().is_asleep(&one.container);
         one.outcome = if is_asleep { DrainOutcome::Asleep } else { DrainOutcome::Stopped };
         info!("drain: {one}");

@@ -125,6 +125,9 @@ impl Lifecycle {
                 protected.collect(),
                 stopped_by_updates(&core.context.config.data_dir.join(ENGINE)),
             ));
+        } else if core.context.drain.plan().is_some() {
+            // The markers are of the drain's fallback, since a boot ends its plan.
+            tokio::spawn(revival.settle_all());
         } else {
             let Revival { restarted, ended, .. } = revival;
             // Clear the markers, or enabling `revive` later would start the containers of an old reboot.

@@ -17,14 +17,14 @@ const AT_ONCE: usize = 4;
 /// No sleep begins this long after the signal, so that the other containers get their stop signals within the unit's `TimeoutStopSec`.
 const BUDGET: Duration = Duration::from_secs(180);
 
-/// Runs after the event loop has ended. A protected container is left to its standby, and one in a handoff or update to that.
+/// Runs after the event loop has ended. A container is left to a standby that has its checkpoint, and one in a handoff or update to that.
 pub(crate) async fn sleep_until_boot(context: &SiteContext, platform: &Platform, began: Instant) {
     let state = context.ledger.borrow().clone();
     if state.rules() < SLEEP_RULES {
         return warn!("`sleep_on_shutdown` needs `godwit upgrade`: the containers are stopped");
     }
     let leaders =
-        state.containers_of(&context.me).filter(|(id, _)| state.leader(id) == **id && state.protected(id).is_none());
+        state.containers_of(&context.me).filter(|(id, _)| state.leader(id) == **id && state.protector(id).is_none());
     let groups: Vec<_> = leaders.map(|(id, known)| (state.group_members(id), known.register.name.clone())).collect();
     let sleep = async |(members, name): (Vec<_>, _)| {
         let leader = members[0];
