@@ -41,7 +41,7 @@ fn a_container_runs_without_a_lease_until_its_first_checkpoint() -> Result<()> {
     owner.site().shell(&is_unfenced).context("the restart has ended the exemption")?;
     mesh.until("a standby is allowed", LONG, |_| owner.say(&["update", "late", "--sites", "s1,s2,s3"]))?;
     let standby = mesh.standby(owner, "late")?;
-    owner.kill()?;
+    owner.site().lab().cut_off(owner.site())?;
     mesh.taken_over(standby, "late")?;
     let request = format!("curl -sf -m 2 http://{}:8080/", container.address);
     ensure!(owner.site().shell(&request).is_err(), "the old copy answers");

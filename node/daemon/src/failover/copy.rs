@@ -238,13 +238,6 @@ impl Protector {
                     Ok((Copied::Failed, None))
                 }
             }
-            // The engine has failed to end an earlier checkpoint's pause, and no renewal of a fence will.
-            ErrorKind::NoLease if self.is_exempt(order.container).await => {
-                for member in members {
-                    drop(self.context.runtime.unfence(member, true).await);
-                }
-                Ok((Copied::Failed, None))
-            }
             // A handoff's freeze or an expired lease prevented the dump. Neither counts towards `FAILURES_MAX`.
             ErrorKind::Frozen | ErrorKind::NoLease => Ok((Copied::Failed, None)),
             ErrorKind::StillRunning => {

@@ -109,6 +109,8 @@ pub(super) type StaysStopped = Box<dyn Fn(ContainerId, i64) -> BoxFuture<'static
 enum FenceJob {
     Renew(Epoch, Lease),
     Suspend,
+    /// Ends a checkpoint's pause of an exempt container, if the engine has failed to. For other containers a renewal does that.
+    Unpause,
     /// Removes the fence. If the flag is false, the fence stays for as long as the container exists.
     Remove(bool),
 }
@@ -223,6 +225,7 @@ impl Protector {
                         .map(|()| self.note_lease(container, epoch, lease))
                 }
                 FenceJob::Suspend => self.context.runtime.suspend(container).await,
+                FenceJob::Unpause => self.context.runtime.unfence(container, true).await.map(drop).or(Ok(())),
                 FenceJob::Remove(present) => self.context.runtime.unfence(container, present).await.map(|is_gone| {
                     self.event_loop.tell(move |failover, _| failover.fenced.retain(|id| !is_gone || *id != container));
                 }),

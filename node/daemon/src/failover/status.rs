@@ -10,7 +10,7 @@ use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::protection::{Checkpoint, Recovery};
 use godwit_protocol::{ContainerId, Signed};
 
-use super::{FailoverHost, clocks};
+use super::{FailoverHost, FenceJob, clocks};
 use crate::loop_core::LoopCore;
 use crate::states::report::{COPIES_MAX, CopyEntry, FAULTS_MAX, Fault, PAUSED, UNFIT_STANDBY};
 
@@ -70,12 +70,15 @@ impl FailoverHost {
         self.last_pause >= Some(since) || !self.paused(core).is_empty()
     }
 
-    /// Notes which protected containers run, by the latest measurement, and updates the gauge of the stored copies.
+    /// Notes which protected containers run, by the latest measurement, unpauses the exempt ones, and updates the gauge of the stored copies.
     pub fn measure(&mut self, core: &LoopCore) {
         if !self.paused(core).is_empty() {
             self.last_pause = Some(Instant::now());
         }
         for (id, _, protected) in core.ledger.state().protected_of(&core.context.me) {
+            if core.failover.is_exempt(core.ledger.committed(), &id) {
+                self.fenced_with(core, id).into_iter().for_each(|member| self.change_fence(member, FenceJob::Unpause));
+            }
             let has_lease = core.failover.lease(&id).is_some_and(|lease| clocks().uptime < lease.until.uptime);
             if has_lease && core.runs_a_member(&id) {
                 self.freshness.runs(id, protected.protection.every, Instant::now());
