@@ -133,7 +133,7 @@ fn all_sites_reboot_in_turn_and_lose_no_memory_message_or_connection() -> Result
 fn reboots_stop_at_a_site_that_cannot_reboot_or_does_not_come_back() -> Result<()> {
     let mesh = mesh_of(2, &Settings::default())?;
     let (s1, s2, says) = (mesh.node(1), mesh.node(2), |script: &str, expected: &str| says(&mesh, script, expected));
-    mesh.script_shows("", "godwit reboot --all --if-needed --wait", "s2 needs no reboot s1 needs no reboot")?;
+    says("godwit reboot --all --if-needed --wait", "s2 needs no reboot s1 needs no reboot")?;
     says("! godwit reboot --all --wait", "s2 has stopped the reboots: it does not run as systemd's")?;
 
     for node in &mesh.nodes {
@@ -172,7 +172,7 @@ fn stateless_replicas_leave_one_at_a_time() -> Result<()> {
     })?;
     s1.say(&["reboot", "s2"])?;
     shuts_down(&mesh, s2)?;
-    says(&mesh, "godwit log | grep -oE '  (offer|done)  '", "offer done offer done")
+    says(&mesh, "godwit log -n 256 | grep -oE '  (offer|done)  '", "offer done offer done")
 }
 
 #[test]

@@ -221,7 +221,7 @@ impl Machine for Observed {
         let report = self.drain.as_ref()?;
         let containers = report.outcomes.iter().filter(|one| one.outcome != DrainOutcome::Moved);
         let connections =
-            report.connections.iter().map(|its| format!("{} loses {} of its connections", its.name, its.count));
+            report.connections.iter().map(|its| format!("{} lost {} of its connections", its.name, its.count));
         let all: Vec<_> = containers.map(ToString::to_string).chain(connections).collect();
         (!all.is_empty()).then(|| all.join("; "))
     }

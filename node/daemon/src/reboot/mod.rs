@@ -9,7 +9,7 @@ use godwit_api::handles::ReadApi;
 use godwit_api::view::{Reboot, RebootRound};
 use godwit_ledger::reboot::{missing_quorum, pauses_ledger};
 use godwit_protocol::bounded::List;
-use godwit_protocol::record::reboot::{MAX_SITES, RebootChange};
+use godwit_protocol::record::reboot::{MAX_SITES, MAX_TIMEOUT, RebootChange};
 use godwit_protocol::version::REBOOT_RULES;
 use godwit_protocol::{Millis, SiteId};
 
@@ -26,6 +26,10 @@ impl Commands {
         let snapshot = self.reads.snapshots.latest().await?;
         let (state, me) = (&snapshot.state, snapshot.me);
         require_rules(state, REBOOT_RULES, "a reboot in turn")?;
+        let timeout = wanted.timeout_ms.unwrap_or(TIMEOUT);
+        if !(Millis(1_000)..=MAX_TIMEOUT).contains(&timeout) {
+            return Err(ApiProblem::new(Kind::Invalid, "a reboot's timeout must be from 1 s to 1 h"));
+        }
         let mut candidates = vec![named.unwrap_or(me)];
         if wanted.all {
             candidates =
@@ -35,7 +39,7 @@ impl Commands {
         }
         let (mut sites, mut notes) = (Vec::new(), Vec::new());
         for site in candidates {
-            match exclusion(&snapshot, &site) {
+            match exclusion(&snapshot, &site, self.context.net.is_reachable(&site)) {
                 Some(why) => notes.push(format!("{} cannot be rebooted: {why}", snapshot.history.site(&site))),
                 None => sites.push(site),
             }
@@ -48,7 +52,7 @@ impl Commands {
         let ask = RebootChange::Ask {
             sites: List::new(sites.clone()).map_err(too_many)?,
             if_needed: wanted.if_needed,
-            timeout: wanted.timeout_ms.unwrap_or(TIMEOUT),
+            timeout,
         };
         self.event_loop.append(ask.into()).await?;
         let all = self.reads.reboots().await?.sites.into_iter();
@@ -56,19 +60,22 @@ impl Commands {
     }
 
     pub async fn cancel_reboots(self: Arc<Self>) -> Result<(), ApiProblem> {
-        require_rules(&self.context.ledger.borrow(), REBOOT_RULES, "a reboot in turn")?;
+        let state = self.context.ledger.borrow().clone();
+        if state.reboot_round(&self.context.me).and_then(|round| round.current()).is_none() {
+            return Err(ApiProblem::new(Kind::Conflict, "no reboot is under way"));
+        }
         self.event_loop.append(RebootChange::Cancel.into()).await.map(drop)
     }
 }
 
 /// The reason why a site would only hold the round up.
-fn exclusion(snapshot: &Snapshot, site: &SiteId) -> Option<String> {
+fn exclusion(snapshot: &Snapshot, site: &SiteId, is_connected: bool) -> Option<String> {
     let why = match () {
         () if !snapshot.state.is_eligible(site) => "an observer or a suspended site takes no turn",
         () if !snapshot.state.may_reboot(&snapshot.me, site) => {
             "this site does not command for its operator, so run the command there"
         }
-        () if !snapshot.is_heard(site) => "it is silent",
+        () if !snapshot.is_heard(site) && !is_connected => "it is silent",
         () if snapshot.runs_only_pods(site) => "it is a Kubernetes node, whose other Pods need `kubectl drain`",
         () => return missing_quorum(&snapshot.state, site, |_| true),
     };

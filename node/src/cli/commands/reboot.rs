@@ -130,6 +130,9 @@ async fn await_returns(api: &ApiClient, sites: &[RebootView], out: Out) -> Resul
         let returning = containers.into_iter().filter(|one| one.returns_to.as_ref().is_some_and(is_rebooted));
         let names = returning.map(|one| one.name).collect::<Vec<_>>().join(", ");
         if names.is_empty() {
+            if !away.is_empty() {
+                out.remark("the containers have returned");
+            }
             return Ok(());
         }
         if away.is_empty() {
