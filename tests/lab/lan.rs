@@ -67,7 +67,7 @@ fn an_address_stays_on_its_lan_and_follows_a_move_and_a_takeover() -> Result<()>
     let (till, state) = (Workload::on_lan(lab, ADDRESS)?, by_mesh_address.remember()?);
     s1.say(&["tenant", "add", "guests"])?;
     for (options, reason) in [
-        ("192.168.1.50 --site s2", "another container has the address"),
+        ("192.168.1.50 --site s2", "till has the address"),
         (CLIENT, "the machine"),
         ("192.168.1.60", "`lan_addresses`"),
         ("192.168.1.51 --tenant guests", "`guest_lan_addresses`"),

@@ -63,10 +63,9 @@ pub(crate) async fn check(context: &SiteContext, deploy: &Deploy) -> Result<(), 
     let is_replaced = |id: &ContainerId| {
         let project = state.container_attributes(id).get().and_then(|naming: Naming| naming.project);
         let is_namesake = state.container(id).is_some_and(|known| Some(&known.register.name) == deploy.name.as_ref());
-        (is_namesake || project.is_some() && project == deploy.project)
-            && State::name_scope(state.home(id).as_ref()) == State::name_scope(Some(&home))
+        (is_namesake || project.is_some() && project == deploy.project) && has_scope_of(context, &state, id, deploy)
     };
-    find_free(context, address, is_replaced).await.map(drop)
+    find_free(context, deploy, address, is_replaced).await.map(drop)
 }
 
 /// The attribute of a new container with a LAN address, if no container and no machine has that.
@@ -79,12 +78,18 @@ pub(crate) async fn acquire(
     check_rules(&context.ledger.borrow(), deploy)?;
     // Only those who may take an address can have the site probe for it.
     context.admission().check_new(way, deploy)?;
-    find_free(context, address, |_| false).await.map(Some)
+    find_free(context, deploy, address, |_| false).await.map(Some)
+}
+
+/// Whether a container has the tenant and the operator of a deployment at this site.
+fn has_scope_of(context: &SiteContext, state: &State, id: &ContainerId, deploy: &Deploy) -> bool {
+    State::name_scope(state.home(id).as_ref()) == State::name_scope(Some(&context.home(deploy.tenant.clone())))
 }
 
 /// `is_leaving` says whether a container will have been removed when the address is needed.
 async fn find_free(
     context: &SiteContext,
+    deploy: &Deploy,
     address: Ipv4Addr,
     is_leaving: impl Fn(&ContainerId) -> bool,
 ) -> Result<LanAddress, ApiProblem> {
@@ -104,7 +109,11 @@ async fn find_free(
     })?;
     let holder = state.lan_addresses().find(|(_, its)| its.address.0 == address && ids.contains(&its.lan));
     let user = match holder {
-        Some((id, _)) => (!is_leaving(&id)).then(|| "another container".to_owned()),
+        Some((id, _)) if is_leaving(&id) => None,
+        Some((id, _)) => {
+            let known = state.container(&id).filter(|_| has_scope_of(context, &state, &id, deploy));
+            Some(known.map_or("another container", |known| known.register.name.as_str()).to_owned())
+        }
         None => {
             let answer = lan::probe(&segment, address).await.map_err(|error| ApiProblem::failed(&error))?;
             answer.map(|mac| format!("the machine {mac}"))

@@ -105,13 +105,17 @@ pub(super) fn is_lan_driver(driver: &str) -> bool {
 
 /// Reads a network's driver. On a LAN's network, it makes each service's address its LAN address if the service can have that.
 fn read_driver(network: &mut Keys<'_>, key: &str, services: &mut [Service], is_on_lan: &LanTest) {
-    const LOST: &str = "its services get addresses of the mesh, and none on the driver's network";
     match network.text("driver").unwrap_or_default().as_str() {
         "" | "bridge" | "overlay" => return,
-        driver if !is_lan_driver(driver) => return network.loss("driver", LOST),
+        driver if !is_lan_driver(driver) => {
+            return network.loss("driver", "its services get addresses of the mesh, and none on the driver's network");
+        }
         _ => {}
     }
-    for Service { networks: written, deploy, .. } in
+    for option in ["driver_opts", "ipam"] {
+        network.ignore(option, "each site finds the LAN's interface by the subnet of a service's address");
+    }
+    for Service { name, networks: written, deploy, .. } in
         services.iter_mut().filter(|it| it.networks.networks.contains_key(key))
     {
         let own = &mut deploy.options.network.lan_address;
@@ -121,7 +125,9 @@ fn read_driver(network: &mut Keys<'_>, key: &str, services: &mut [Service], is_o
             None if own.is_some() => {}
             _ => network.loss(
                 "driver",
-                &format!("{LOST}, except for one `ipv4_address` each at a site with the setting `lan_addresses`"),
+                &format!(
+                    "{name} gets no address on the LAN: it needs one `ipv4_address`, and its site `lan_addresses`"
+                ),
             ),
         }
     }
