@@ -38,7 +38,8 @@ impl Snapshot {
 
     /// Names the site at which the round has stopped. As a problem, this would keep that site from ever being healthy.
     pub(crate) fn judge_reboots(&self, now: Time) -> Option<Problem> {
-        let failed = self.reboots(now).sites.into_iter().find(|one| one.state == RebootState::Failed)?;
+        let has_failed = |one: &RebootView| one.state == RebootState::Failed && self.state.member(&one.site).is_some();
+        let failed = self.reboots(now).sites.into_iter().find(has_failed)?;
         let remedy = match self.state.overdue_reboot(&self.me, now) {
             Some(_) => "no other site reboots until it is healthy, or until `godwit reboot --cancel`",
             None if now.since(self.state.reboot_round(&self.me)?.at) > FAILURE_SHOWN => return None,

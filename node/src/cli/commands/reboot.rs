@@ -65,6 +65,7 @@ pub async fn reboot(api: &ApiClient, args: RebootArgs, out: Out) -> Result<(), C
     let RebootArgs { site, all, if_needed, timeout, status, cancel, wait, no_wait } = args;
     if cancel {
         api.act(Method::DELETE, PATH, &[]).await?;
+        out.remark("cancelled; the sites accept new reboots");
     }
     let asks = !(status || cancel);
     let mut round: RebootRound = match asks {
