@@ -60,7 +60,7 @@ fn one_invitation_admits_exactly_its_number_of_machines_until_it_is_revoked() ->
     refused(join(&node(&dir, "late")?, &token), "was revoked")?;
     join(&node(&dir, "early")?, &token).context("a member repeats its join")?;
     let table = inviter.show(&["invite", "--list"])?;
-    ensure!(["revoked", " 1/3 ", " 11/11 "].iter().all(|text| table.contains(text)), "{table}");
+    ensure!(["revoked", " 1/3 ", " 11/11 ", " and 10 more "].iter().all(|text| table.contains(text)), "{table}");
     Ok(())
 }
 

@@ -139,7 +139,9 @@ fn check_terms(state: &State, issued: &Issued, lifetime: Millis) -> Result<(), A
     }
     let longest = if issued.allowed_uses > 1 { LONGEST_SHARED } else { LONGEST };
     if !(Millis(1)..=longest).contains(&lifetime) {
-        return Err(invalid("an invitation lasts for at most seven days, or 365 if it has several uses"));
+        return Err(invalid(
+            "an invitation lasts for at least 1 ms and at most seven days, or 365 if it has several uses",
+        ));
     }
     if issued.ephemeral && issued.role == Role::Observer {
         return Err(invalid("an observer cannot be ephemeral").remedy("leave `--role` or `--ephemeral` out"));

@@ -1,6 +1,7 @@
 //! `godwit invite`: issues, lists and revokes invitations of sites.
 
 use clap::Args;
+use clap::builder::NonEmptyStringValueParser;
 use godwit_api::view::{InvitationTerms, InvitationView, Invited};
 use godwit_project::client::ApiClient;
 use godwit_project::terminal::error::CliError;
@@ -41,7 +42,7 @@ pub struct InviteArgs {
     #[arg(long, conflicts_with_all = ["role", "no_commands", "revoke"])]
     pub list: bool,
     /// Revoke an open invitation; the sites that have joined with it stay
-    #[arg(long, value_name = "ID", conflicts_with_all = ["role", "no_commands"])]
+    #[arg(long, value_name = "ID", value_parser = NonEmptyStringValueParser::new(), conflicts_with_all = ["role", "no_commands"])]
     pub revoke: Option<String>,
 }
 
@@ -55,6 +56,10 @@ pub async fn invite(api: &ApiClient, args: &InviteArgs, out: Out) -> Result<(), 
         let all: Vec<InvitationView> = api.get(&["v1", "invitations"], &[]).await?;
         let row = |one: &InvitationView| {
             let (role, state) = (format!("{:?}", one.role).to_lowercase(), format!("{:?}", one.state).to_lowercase());
+            let used_by = match one.sites.split_last() {
+                Some((last, earlier)) if !earlier.is_empty() => format!("{last} and {} more", earlier.len()),
+                _ => or_dash(one.used_by.clone()),
+            };
             let uses = or_dash(one.uses.map(|uses| format!("{}/{uses}", one.sites.len())));
             let ephemeral = if one.ephemeral { "yes" } else { "no" }.to_owned();
             vec![
