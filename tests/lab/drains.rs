@@ -84,7 +84,8 @@ fn a_deadline_on_a_slow_link_moves_the_small_containers_and_a_power_cut_harms_no
 fn a_container_that_cannot_move_sleeps_or_stops_until_the_drain_ends() -> Result<()> {
     let mesh = Mesh::joined_in_lab(&[], &[Settings::usual()])?;
     let node = mesh.node(1);
-    let (_, workload) = mesh.deploy(node, node, &Load::new("lone", 4))?;
+    let (_, workload) =
+        mesh.deploy(node, node, &Load { deaf: true, ..Load::new("lone", 4).with("--stop-timeout", "1800") })?;
     // Protection without a standby must not take the place of the fallback.
     node.say(&["update", "lone", "--on-site-loss", "resume"])?;
     let before = workload.remember()?;

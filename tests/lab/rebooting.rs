@@ -9,6 +9,7 @@ use godwit_tests::artifacts::run;
 use godwit_tests::fleet::{REPLICAS, under_load};
 use godwit_tests::genesis::Settings;
 use godwit_tests::lab::Lab;
+use godwit_tests::mesh::Load;
 use godwit_tests::view::Container;
 use godwit_tests::wait::LONG;
 use godwit_tests::workload::{Workload, load_image};
@@ -181,7 +182,7 @@ fn a_reboot_waits_until_another_site_accepts_its_containers() -> Result<()> {
     let (s1, s2) = (mesh.node(1), mesh.node(2));
     s2.site().shell(SYSTEMCTL)?;
     s1.say(&["drain"])?;
-    let (_, workload) = mesh.deploy(s2, s1, &godwit_tests::mesh::Load::new("db", 4))?;
+    let (_, workload) = mesh.deploy(s2, s1, &Load::new("db", 4))?;
     let before = workload.remember()?;
     s1.say(&["reboot", "s2"])?;
     mesh.script_shows("", "godwit drain s2 --status", "db has not finished moving")?;

@@ -29,6 +29,7 @@ use super::logs::Logged;
 use super::logs::output::Output;
 use super::migration::file_sync::SyncRoot;
 use super::migration::foreign::ForeignProcesses;
+use super::migration::process::Init;
 use super::{ErrorKind, Layered, LogLine, Logs, NamedImage, Port, Protocol, Spec, State};
 
 /// The answer of an engine that was asked to start a container whose images are still to come.
@@ -228,10 +229,14 @@ pub trait Engine: Clone + Send + Sync + 'static {
         std::future::ready(Ok(()))
     }
 
-    /// Sends a Pod's container its stop signal, or SIGKILL, without waiting for its exit.
+    /// Sends a Pod's container its stop signal, or any container SIGKILL, without waiting for its exit.
     #[doc(hidden)]
-    fn signal(&self, _found: &Container, _kills: bool) -> impl Future<Output = Result<(), ErrorKind>> + Send {
-        std::future::ready(Err(ErrorKind::Unsupported("this engine has no Pods".into())))
+    fn signal(&self, found: &Container, kills: bool) -> impl Future<Output = Result<(), ErrorKind>> + Send {
+        std::future::ready(if kills {
+            found.pid.ok_or(ErrorKind::NotRunning).and_then(Init::of).map(Init::kill)
+        } else {
+            Err(ErrorKind::Unsupported("this engine has no Pods".into()))
+        })
     }
 
     /// Whether it runs its containers in Pods. It then runs no others.

@@ -3,6 +3,7 @@
 //! Invariant: such a stop is no operator's. The container starts again when the drain ends or the machine boots.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -15,7 +16,8 @@ use godwit_protocol::fleet::Rule;
 use tracing::{info, warn};
 
 use super::{adopt, still_needed_by};
-use crate::activity::{Activity, Request};
+use crate::activity::{Activity, Claim, Request};
+use crate::context::SiteContext;
 use crate::drain_book::{Cause, Fallback, Plan};
 use crate::gossip::SETTLED;
 use crate::keeper::{Next, Outcome, Tasks, notifications};
@@ -28,6 +30,9 @@ const REVIEW: (Duration, Duration) = (Duration::from_millis(200), Duration::from
 
 /// The pause after a fallback that has failed.
 const RETRY: Duration = Duration::from_secs(2);
+
+/// A container that still runs this long before the deadline is killed. It has at least as long after its stop signal.
+const KILLING: Duration = Duration::from_secs(2);
 
 /// The work that a review leaves to the keeper.
 #[derive(Default)]
@@ -166,14 +171,31 @@ impl LifecycleHost {
                 ended.set(&id).map_err(unsaved)?;
                 self.handle.revive_when_allowed(id);
             }
+            let context = Arc::clone(&core.context);
             stops.push(async move {
-                let stopped = claim.stop().await.map_err(engine);
+                let stopped = stop_in_time(&context, &claim).await;
                 inspection.await;
                 stopped
             });
         }
         Ok(core.in_turn(turn, async move { join_all(stops).await.into_iter().collect() }))
     }
+}
+
+/// Stops a container, and cuts its stop timeout short if that would outlast the deadline.
+async fn stop_in_time(context: &SiteContext, claim: &Claim) -> Result<(), ApiProblem> {
+    let left_ms = context.drain.plan().map_or(0, |plan| plan.schedule.deadline.since(now()).0);
+    let grace = Duration::from_millis(left_ms).saturating_sub(KILLING).max(KILLING);
+    let mut stop = claim.stop();
+    if let Ok(stopped) = tokio::time::timeout(grace, &mut stop).await {
+        return stopped.map_err(engine);
+    }
+    let kill = async {
+        if context.drain.plan().is_some() && claim.signal_member(true).await.is_ok() {
+            warn!(container = %claim.container, "killed a container that had not stopped before the drain's deadline");
+        }
+    };
+    futures::future::join(stop, kill).await.0.map_err(engine)
 }
 
 /// Whether this daemon has just started, and may not have heard yet which sites accept containers.
