@@ -62,15 +62,7 @@ pub async fn invite(api: &ApiClient, args: &InviteArgs, out: Out) -> Result<(), 
             };
             let uses = or_dash(one.uses.map(|uses| format!("{}/{uses}", one.sites.len())));
             let ephemeral = if one.ephemeral { "yes" } else { "no" }.to_owned();
-            vec![
-                short(&one.invitation),
-                role,
-                state,
-                or_dash(one.used_by.clone()),
-                moment(one.expires),
-                uses,
-                ephemeral,
-            ]
+            vec![short(&one.invitation), role, state, used_by, moment(one.expires), uses, ephemeral]
         };
         let headings = ["ID", "ROLE", "STATE", "USED BY", "EXPIRES (UTC)", "USES", "EPHEMERAL"];
         return out.show(&all, |all| table(&headings, &all.iter().map(row).collect::<Vec<_>>()));
