@@ -10,7 +10,7 @@ use super::Snapshot;
 use crate::metrics::Metrics;
 use crate::problem::LOSS_REMEDY;
 use crate::states::StateTable;
-use crate::states::report::UNFIT_STANDBY;
+use crate::states::report::{PAUSED, UNFIT_STANDBY};
 
 /// A standby's checkpoint is overdue when it is older than three checkpoint intervals plus this margin.
 const OVERDUE: Millis = Millis(10_000);
@@ -82,6 +82,7 @@ impl Snapshot {
         let fault = states.fault(&known.owner, id);
         let is_unfit = fault.is_some_and(|fault| fault.starts_with(UNFIT_STANDBY));
         let problem = match (lack, fault) {
+            (Some(lack), Some(PAUSED)) => Some(format!("{PAUSED}, and {lack}")),
             (Some(lack), Some(fault)) => Some(format!("{lack}: {fault}")),
             (lack, fault) => lack.or(fault.map(str::to_owned)),
         };
