@@ -77,6 +77,11 @@ pub async fn rebalance(api: &ApiClient, args: &RebalanceArgs, out: Out) -> Resul
 
 async fn plan_moves(api: &ApiClient, out: Out) -> Result<Vec<PlannedMove>, ApiError> {
     let sites: Vec<SiteView> = api.get(&["v1", "sites"], &[]).await?;
+    for site in sites.iter().filter(|site| !site.foreign && site.role != Role::Observer) {
+        if site.capacity.as_ref().is_none_or(|has| has.stale || !has.accepting) {
+            out.remark(&format!("{} is left out: it is silent, or accepts no containers", site.name));
+        }
+    }
     let (hosts, sites): (Vec<Host>, Vec<SiteView>) =
         sites.into_iter().filter_map(|site| Some((host(&site)?, site))).unzip();
     let containers: Vec<ContainerView> = api.get(&["v1", "containers"], &[]).await?;
