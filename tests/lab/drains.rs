@@ -86,8 +86,6 @@ fn a_container_that_cannot_move_sleeps_or_stops_until_the_drain_ends() -> Result
     let node = mesh.node(1);
     let (_, workload) =
         mesh.deploy(node, node, &Load { deaf: true, ..Load::new("lone", 4).with("--stop-timeout", "1800") })?;
-    // Protection without a standby must not take the place of the fallback.
-    node.say(&["update", "lone", "--on-site-loss", "resume"])?;
     let before = workload.remember()?;
     for (flags, expected) in [(&["--comes-back"][..], "lone=asleep"), (&[], "lone=stopped")] {
         node.say(&[&["drain", "--deadline", "1s"], flags].concat())?;
@@ -106,6 +104,16 @@ fn a_container_that_cannot_move_sleeps_or_stops_until_the_drain_ends() -> Result
         }
     }
     Ok(())
+}
+
+#[test]
+fn a_protected_container_without_a_standby_gets_the_fallback() -> Result<()> {
+    let mesh = three_sites()?;
+    let node = mesh.node(1);
+    mesh.others(node).iter().try_for_each(|other| other.say(&["drain"]).map(drop))?;
+    mesh.deploy(node, node, &Load::new("db", 2).with("--on-site-loss", "resume"))?;
+    node.say(&["drain", "--deadline", "1s"])?;
+    mesh.until("it is stopped", LONG, |_| reports(node, &["--status"], OUTCOMES, "db=stopped"))
 }
 
 #[test]

@@ -18,10 +18,10 @@ type Ends = (SocketAddrV4, SocketAddrV4);
 
 /// The number of translated connections of each container's address.
 pub async fn connections(range: Range) -> Result<BTreeMap<Address, u32>, ErrorKind> {
-    // A site that has never had an engine has no such set.
-    let listing = nft::run(&["--json", "list", "set", "ip", BRIDGE, "dialled"], "").await.unwrap_or_default();
+    let (dialled, hung_up) = futures::future::join(list_set("dialled"), list_set("hung-up")).await;
     let count = move || {
-        let mut is_open: HashMap<Ends, bool> = open_clients(&listing).into_iter().map(|ends| (ends, true)).collect();
+        let mut is_open: HashMap<Ends, bool> =
+            open_clients(&dialled, &hung_up).into_iter().map(|ends| (ends, true)).collect();
         let listed = conntrack::each_flow(|flow, attributes| is_open.extend(translated(range, &flow, &attributes)));
         listed.map_err(|error| ErrorKind::Network(format!("list the tracked connections: {error}")))?;
         let mut counts = BTreeMap::<Address, u32>::new();
@@ -44,16 +44,34 @@ fn translated(range: Range, flow: &Flow, attributes: &[ConntrackAttribute]) -> O
         .then(|| (ends, if flow.protocol == Protocol::Tcp { flow.lasts } else { attributes.iter().any(is_stream) }))
 }
 
-/// The open connections in nft's JSON listing of the set. The element of a closed one expires within seconds.
-fn open_clients(listing: &str) -> Vec<Ends> {
+/// A set as JSON; empty at a site that has never had an engine.
+async fn list_set(name: &str) -> String {
+    nft::run(&["--json", "list", "set", "ip", BRIDGE, name], "").await.unwrap_or_default()
+}
+
+/// The open connections among the dialled ones. The element of a closed one expires within seconds, or its client has hung up since.
+fn open_clients(dialled: &str, hung_up: &str) -> Vec<Ends> {
+    let hung_up: HashMap<SocketAddrV4, u64> =
+        elements(hung_up).into_iter().filter_map(|(key, left_s)| Some((*key.first()?, left_s))).collect();
+    let open = |(key, left_s): (Vec<SocketAddrV4>, u64)| {
+        let [server, client] = key[..] else { return None };
+        // Both sets have the same timeout, which nft lists in whole seconds.
+        let has_hung_up = hung_up.get(&client).is_some_and(|its_s| its_s + 1 >= left_s);
+        (left_s > conntrack::TIME_WAIT.as_secs() && !has_hung_up).then_some((server, client))
+    };
+    elements(dialled).into_iter().filter_map(open).collect()
+}
+
+/// The endpoints of each element of a listed set, and the seconds until it expires.
+fn elements(listing: &str) -> Vec<(Vec<SocketAddrV4>, u64)> {
     let listing: Value = serde_json::from_str(listing).unwrap_or_default();
     let sets = listing["nftables"].as_array().into_iter().flatten().filter_map(|item| item["set"]["elem"].as_array());
-    let open = |element: &Value| {
-        let (key, left_s) = (&element["elem"]["val"]["concat"], element["elem"]["expires"].as_u64()?);
-        let end = |at: usize| {
-            Some(SocketAddrV4::new(key[at].as_str()?.parse().ok()?, key[at + 1].as_u64()?.try_into().ok()?))
-        };
-        end(0).zip(end(2)).filter(|_| left_s > conntrack::TIME_WAIT.as_secs())
+    let endpoint = |pair: &[Value]| -> Option<SocketAddrV4> {
+        Some(SocketAddrV4::new(pair.first()?.as_str()?.parse().ok()?, pair.get(1)?.as_u64()?.try_into().ok()?))
     };
-    sets.flatten().filter_map(open).collect()
+    let read = |element: &Value| -> Option<(Vec<SocketAddrV4>, u64)> {
+        let key = element["elem"]["val"]["concat"].as_array()?;
+        Some((key.chunks(2).filter_map(endpoint).collect(), element["elem"]["expires"].as_u64()?))
+    };
+    sets.flatten().filter_map(read).collect()
 }

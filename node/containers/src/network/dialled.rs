@@ -54,8 +54,14 @@ pub(super) async fn install(range: Range) -> Result<(), ErrorKind> {
     let direct =
         format!("ct state new {REPLY} @dialled ct mark set ct mark & {0} meta mark set meta mark & {0}", !MARK);
     let translated = format!("tcp flags & syn == 0 snat to {REPLY} map @dialled-address : {REPLY} map @dialled-port");
+    // Without a conntrack entry a client's last segment reaches the host, and its record stays. `dependent` must not count that.
+    let hung_up = format!(
+        "ct state invalid tcp flags & (fin | rst) != 0 update @hung-up {{ ip saddr . tcp sport timeout {ACTIVE} }}"
+    );
     let commands = [
         sets,
+        format!("add set ip {BRIDGE} hung-up {{ type ipv4_addr . inet_service; {bounds} }}\n"),
+        chain("dialled-hang-up", "filter hook input priority mangle", &[hung_up]),
         chain("dialled", "filter hook forward priority filter + 1", &[active, ended, left, answered]),
         chain("dialled-bounce", "filter hook prerouting priority raw", &bounced),
         chain("dialled-end", "filter hook prerouting priority mangle", &untracked_ends(REPLY, "dialled")),
