@@ -169,6 +169,7 @@ fn a_drain_counts_the_idle_clients_of_a_published_port_and_waits_for_them() -> R
     connect()?.ask::<Count>("GET /")?;
     reports(first, &["--wait"], CONNECTIONS, "web=2")?;
     mesh.one_copy("web")?;
+    ensure!(first.ask::<Value>(&["drain", "--status"])?["finished"] == true, "an empty site has not finished");
     first.complains("end when it goes off: web (2)")?;
     clients[0].ask::<Count>("GET /")?;
     reports(other, &["s1", "--status"], CONNECTIONS, "web=2")?;

@@ -58,6 +58,7 @@ pub fn outcomes_text(report: &DrainReport) -> String {
     let state = match report.deadline_in_ms {
         Some(0) => "draining: the deadline has passed".to_owned(),
         Some(left) => format!("draining: the deadline is in {} s", left.div_ceil(1000)),
+        None if report.on && report.finished => "draining: the site runs nothing any more".to_owned(),
         None if report.on => "draining".to_owned(),
         None => "not draining".to_owned(),
     };

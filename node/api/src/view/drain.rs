@@ -24,7 +24,7 @@ pub struct DrainDeadline {
 pub struct DrainReport {
     /// Whether the site is draining.
     pub on: bool,
-    /// Whether the last drain with a deadline has done all that it can.
+    /// Whether the last drain with a deadline has done all that it can. During a drain without one, whether all containers have left.
     pub finished: bool,
     /// The time until the deadline; 0 after it, and absent without one.
     pub deadline_in_ms: Option<u64>,

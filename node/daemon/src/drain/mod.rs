@@ -79,6 +79,9 @@ impl Lifecycle {
         if on {
             report.connections = dependent_connections(&self.context).await?;
         }
+        if on && deadline_in_ms.is_none() {
+            report.finished = self.event_loop.core(|core| still_needed_by(core).is_empty()).await?;
+        }
         Ok(report)
     }
 

@@ -124,11 +124,16 @@ async fn drain_until_empty(api: &ApiClient, args: &DrainArgs, out: Out) -> Resul
 async fn drain_by(api: &ApiClient, args: &DrainArgs, within: Millis, out: Out) -> Result<(), CliError> {
     let (site, waits) = (drain_report::site_name(api, args.site.as_deref()).await?, args.waits(out));
     let deadline = DrainDeadline { within_ms: within.0, comes_back: args.comes_back };
+    let begun = Instant::now();
     let draining: Draining = api.post(&["v1", "sites", &site, "drain-deadline"], &deadline).await?;
     let api = &if waits { api.retrying() } else { api.clone() };
     let wait = |span_ms| Duration::from_millis(if waits { span_ms } else { 0 });
     let report = drain_report::follow(api, Some(&site), (wait(within.0), args.wait_connections), out).await?;
     out.show(&report, |report| outcomes_text(report) + &connections_text(report))?;
+    let wanted = Duration::from_millis(within.0).saturating_sub(begun.elapsed() + POLL);
+    if report.deadline_in_ms.is_some_and(|left| Duration::from_millis(left) < wanted) {
+        out.remark("the site keeps its earlier deadline; to postpone that, first run `godwit drain --off`");
+    }
     one_way_notes(api, &draining.containers).await.iter().for_each(|note| out.remark(note));
     let has_data = !args.comes_back && keeps_data(api, args, wait(report.deadline_in_ms.unwrap_or(0)), out).await?;
     let is_settled = report.outcomes.iter().all(|one| one.outcome != DrainOutcome::Pending);
