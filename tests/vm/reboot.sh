@@ -12,6 +12,8 @@ shutdowns_drain() {
   say "deploying redis with the address $LAN_ADDRESS"
   on 1 "godwit deploy --name redis --memory 128m --cpus 0.2 --lan-address $LAN_ADDRESS redis -- \
     /usr/bin/redis-server --protected-mode no --save '' >/dev/null"
+  # An emulated guest creates its first container slowly, so g2 gets its own before a move has a deadline.
+  on 2 'godwit deploy --name deaf --memory 32m --cpus 0.05 redis -- /usr/bin/sleep infinity >/dev/null'
   fill_redis "$LAN_ADDRESS"
   redis_outlives_a_reboot_and_returns
   all_sites_shut_down_at_once
@@ -42,7 +44,6 @@ redis_outlives_a_reboot_and_returns() {
 }
 
 all_sites_shut_down_at_once() {
-  on 2 'godwit deploy --name deaf --memory 32m --cpus 0.05 redis -- /usr/bin/sleep infinity >/dev/null'
   disconnect_clients
   say "powering both guests off at once"
   local began=$SECONDS
