@@ -443,12 +443,13 @@ fn a_reboot_that_stops_a_replica_waits_for_the_fleets_budget() {
 #[test]
 fn a_site_with_more_replicas_than_the_budget_takes_the_turn_and_restarts_them_one_by_one() {
     let mut mesh = filled(&Verdict::Passed, |_| ());
-    mesh.say(0, mesh.amendment(MeshChange::Upgrade { rules: 5 }, &[0, 1, 2]));
-    let moving = mesh.say(0, Message::Offer(offer(0, 1, &[1])));
+    let moving = mesh.say(0, Message::Offer(offer(0, 1, &[1, 2])));
     mesh.say(1, bid(moving, 100));
+    mesh.say(2, bid(moving, 900));
     mesh.say(1, crate::testing::ready(moving, 1));
     mesh.say(1, mesh.receipt(moving, 1, 1));
     mesh.say(1, done(moving));
+    mesh.say(0, mesh.amendment(MeshChange::Upgrade { rules: 5 }, &[0, 1, 2]));
     mesh.say(1, ask(&[1], false));
     assert!(!reboots(&mut mesh, 1, UP) && mesh.state.reboot_turn(mesh.now) == Some(site(1)));
     assert_eq!(held_replicas(&mesh.state, &site(1), &UP), [container(1)]);
