@@ -43,8 +43,8 @@ fn the_site_starts_commits_and_keeps_its_routes_metrics_and_json_fields(release:
     // Submitting the proposal again fills the metric of refused records. With `force` no missed announcement refuses it earlier.
     let proposal = release.json("site/proposal.json")?;
     let stale = json!({ "proposal": proposal["proposal"], "approvals": proposal["approvals"], "force": true });
-    ensure!(site.post("/v1/members", &stale.to_string()).is_err(), "a stale proposal is accepted");
-    interface::check_metrics(release, &(site.get("/metrics")? + &peer.get("/metrics")?))?;
+    let refusal = site.post("/v1/members", &stale.to_string()).err().context("a stale proposal is accepted")?;
+    interface::check_metrics(release, &(site.get("/metrics")? + &peer.get("/metrics")?)).context(refusal)?;
     check_output(&release.text("output.txt")?, &site, directory)?;
     peer.stop()?;
     site.stop()

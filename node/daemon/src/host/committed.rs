@@ -77,11 +77,12 @@ impl Host {
 
     /// Reports that the ledger refused one of this site's records, to the waiting request and the site state machine.
     pub(super) fn refused(&mut self, id: &RecordId, why: String) {
-        self.core.records.settle(id, Fate::Refused(why));
         if let Some(message) = self.core.records.author.settle(id) {
             self.context.metrics.refuse(message.name());
             self.core.enqueue_site_input(site::Input::Refused(message));
         }
+        // The answer comes last, so that its receiver finds the refusal in the metrics.
+        self.core.records.settle(id, Fate::Refused(why));
     }
 
     /// Updates routes, peer admission and markers for a ledger event, and raises its alerts.
