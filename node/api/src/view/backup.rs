@@ -89,6 +89,13 @@ pub struct BackupView {
     pub scheduled: bool,
     /// Whether it is from another mesh.
     pub other_mesh: bool,
+    /// The project of its containers. A backup of 0.3.0 does not show one.
+    pub project: Option<String>,
+    /// The fleet of which its container was a member.
+    pub fleet: Option<String>,
+    /// The lineage of each named volume: an id that is new whenever the volume is created empty.
+    #[serde(default)]
+    pub lineages: BTreeMap<String, String>,
 }
 
 /// The backups in one store or in all.
@@ -135,6 +142,53 @@ pub struct RestoreBackup {
     pub files_only: bool,
     /// Use the site's default constraints, in place of those in the backup.
     pub default_constraints: bool,
+    /// Restore only these named volumes of the backup.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub volumes: Vec<String>,
+    /// The fleet's member that gets the volumes, in place of the one that was backed up.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub slot: Option<String>,
+    /// Only verify the backup: restore an isolated copy, wait at most this long until it is healthy, and remove it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<u64>)]
+    pub verify_ms: Option<Millis>,
+}
+
+/// A request to restore all services of a project, or all members of a fleet.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields, default)]
+pub struct RestoreProject {
+    /// The name of a fleet, or else of a project.
+    pub name: String,
+    /// Whether the name means a project even if a fleet has it.
+    pub project: bool,
+    /// A backup's id. Later backups are ignored.
+    pub until: Option<String>,
+    /// The store's name; all stores if absent.
+    pub store: Option<String>,
+    /// The tenant; the caller's if absent.
+    pub tenant: Option<String>,
+    /// Replace the present containers and volumes. Their files are kept aside.
+    pub replace: bool,
+    /// The site for the containers that replace none; the one with their former site's name, or else this one, if absent.
+    pub site: Option<String>,
+    /// Start from the files, without the saved memory.
+    pub files_only: bool,
+    /// Use the site's default constraints, in place of those in the backups.
+    pub default_constraints: bool,
+}
+
+/// The result of the restore of a project or a fleet.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct RestoredProject {
+    /// The backups that were restored, in that order.
+    pub restored: Vec<RestoredBackup>,
+    /// The fleets that were defined again.
+    pub fleets: Vec<String>,
+    /// For each service or member that was not restored: its name, the error and the remedy.
+    pub failed: Vec<String>,
+    /// Remarks for the user.
+    pub notes: Vec<String>,
 }
 
 /// The result of a restore.
@@ -146,6 +200,9 @@ pub struct RestoredBackup {
     pub site_name: String,
     /// The new containers.
     pub containers: Vec<RestoredContainer>,
+    /// The named volumes that were installed.
+    #[serde(default)]
+    pub volumes: Vec<String>,
     /// Whether they have resumed with their memory.
     pub resumed: bool,
     /// Each volume that was replaced, with the name under which the site keeps it.
