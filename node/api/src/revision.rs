@@ -128,6 +128,7 @@ fn patched(mut deploy: Deploy, patch: Map<String, Value>) -> Result<Deploy, ApiP
     json_patch::merge(&mut json, &Value::Object(patch));
     let mut deploy: Deploy = serde_json::from_value(json).map_err(|error| invalid(format!("`patch`: {error}")))?;
     deploy.options.network.port_addresses.retain(|key, _| deploy.ports.iter().any(|port| port.key() == *key));
+    deploy.options.host.backup.iter_mut().for_each(godwit_options::BackupSchedule::complete);
     Ok(deploy)
 }
 

@@ -4,6 +4,7 @@
 #![allow(missing_docs)] // Many items are public only for the other internal crates.
 
 mod backup;
+mod backup_calendar;
 mod baseline;
 pub mod clock;
 mod devices;
@@ -31,6 +32,7 @@ use std::fmt;
 use std::str::FromStr;
 
 pub use backup::BackupSchedule;
+pub use backup_calendar::BackupCalendar;
 pub use baseline::BaselineChoice;
 use data_encoding::BASE64;
 pub use devices::is_device_kind;

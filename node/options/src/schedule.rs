@@ -82,7 +82,7 @@ impl JobSchedule {
 }
 
 /// A zone by the host's database, which gets updates, or else by the one in this program.
-fn zone_named(name: &str) -> Option<TimeZone> {
+pub(crate) fn zone_named(name: &str) -> Option<TimeZone> {
     // Every site must know it. A host may have names of its own, such as `localtime`.
     let bundled = TimeZoneDatabase::bundled().get(name).ok().filter(|zone| !zone.is_unknown())?;
     Some(TimeZone::get(name).unwrap_or(bundled))

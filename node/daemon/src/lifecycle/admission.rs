@@ -31,6 +31,9 @@ const SCHEDULE_RULES: u16 = 4;
 /// The rules from which every site knows the option `baseline`.
 const BASELINE_RULES: u16 = 5;
 
+/// The first rules whose sites all know a calendar of backups. An older site would delete the backups that it keeps.
+const CALENDAR_RULES: u16 = 5;
+
 /// Checks that this site takes a deployment, before any image is pulled. Returns the container's name and home.
 pub(crate) fn admit_deploy(
     core: &LoopCore,
@@ -170,6 +173,12 @@ pub(crate) fn check_rules(core: &LoopCore, deploy: &Deploy) -> Result<(), ApiPro
     }
     if deploy.options.host.baseline.is_some() && core.ledger.state().rules() < BASELINE_RULES {
         let error = format!("a baseline needs rules {BASELINE_RULES}");
+        return Err(ApiProblem::new(Kind::Conflict, error).remedy("run `godwit upgrade` first"));
+    }
+    let has_calendar = deploy.options.host.backup.as_ref().is_some_and(|schedule| !schedule.calendar.is_unset());
+    if has_calendar && core.ledger.state().rules() < CALENDAR_RULES {
+        let error =
+            format!("a backup's time of day, and daily, weekly and monthly backups need rules {CALENDAR_RULES}");
         return Err(ApiProblem::new(Kind::Conflict, error).remedy("run `godwit upgrade` first"));
     }
     crate::lan::check_rules(core.ledger.state(), deploy)?;

@@ -46,6 +46,8 @@ pub(crate) fn derive(core: &LoopCore, mut attributes: Attributes, deploy: &Deplo
     let (naming, reservation) = (spec::naming(deploy), Reservation::from(deploy.reservation));
     attributes = replaced(attributes, Some(naming).filter(|naming| *naming != Naming::default()))?;
     attributes = replaced(attributes, deploy.options.host.backup.clone())?;
+    let calendar = deploy.options.host.backup.as_ref().map(|schedule| schedule.calendar.clone());
+    attributes = replaced(attributes, calendar.filter(|calendar| !calendar.is_unset()))?;
     attributes = replaced(attributes, deploy.options.host.schedule.clone())?;
     attributes = replaced(attributes, deploy.options.host.sleep_after_ms)?;
     // Under older rules only a Pod can ask for a reservation, and gets none.

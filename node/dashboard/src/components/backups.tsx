@@ -5,7 +5,7 @@ import { useState, type ChangeEvent } from "react";
 import { api, bodyOf, http } from "../api/client";
 import type { Schemas } from "../api/types";
 import { bytes, duration } from "../format";
-import { scheduleDraftOf, type ScheduleDraft } from "../logic/backups";
+import { keptText, scheduleDraftOf, type ScheduleDraft } from "../logic/backups";
 import { DialogButton, IN_ROW, type Fields } from "./actions";
 import { Notice } from "./feedback";
 import { Card, Facts } from "./layout";
@@ -46,7 +46,17 @@ export function ScheduleInputs({ initial = scheduleDraftOf(), onChange }: InputP
       {draft.backupStore !== "" && (
         <>
           <TextInput label="Back up every (h)" type="number" min={0} step="any" required {...input("backupHours")} />
+          <TextInput
+            label="Time of day"
+            placeholder="02:30 Europe/Berlin"
+            title="A time of day such as 02:30, and then a time zone unless that is UTC"
+            pattern=" *([01]?\d|2[0-3]):[0-5]\d( \S+)? *"
+            {...input("backupAt")}
+          />
           <TextInput label="Backups to keep" type="number" min={1} max={65_535} required {...input("backupKeep")} />
+          <TextInput label="Also keep daily" type="number" min={0} max={65_535} {...input("backupDaily")} />
+          <TextInput label="Also keep weekly" type="number" min={0} max={65_535} {...input("backupWeekly")} />
+          <TextInput label="Also keep monthly" type="number" min={0} max={65_535} {...input("backupMonthly")} />
           <NativeSelect label="A backup holds" data={CONTENTS} {...input("backupContent")} />
         </>
       )}
@@ -89,8 +99,9 @@ export function Backups({ view, mayCreate }: { view: Schemas["ContainerView"]; m
             Schedule: schedule
               ? `Every ${duration(schedule.every_ms)}${schedule.memory ? ", with memory" : ""}`
               : "None",
+            "Time of day": schedule?.calendar?.at?.replace(/^\S+$/, "$& UTC"),
             Store: schedule?.store,
-            Kept: schedule?.keep,
+            Kept: schedule && keptText(schedule),
           }}
         />
       </Card>

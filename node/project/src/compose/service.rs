@@ -193,6 +193,10 @@ impl Service {
         let backup = ScheduleArgs {
             backup_every: own.parse("backup_every", interval),
             backup_keep: own.parse("backup_keep", str::parse),
+            backup_at: own.text("backup_at"),
+            backup_keep_daily: own.parse("backup_keep_daily", str::parse),
+            backup_keep_weekly: own.parse("backup_keep_weekly", str::parse),
+            backup_keep_monthly: own.parse("backup_keep_monthly", str::parse),
             backup_store: own.text("backup_store"),
             backup_memory: own.flag("backup_memory"),
         };

@@ -28,6 +28,7 @@ use crate::cli::several::Failures;
 /// Arguments of `godwit update`.
 #[derive(Args, Debug)]
 #[command(group(ArgGroup::new("change").required(true).multiple(true).args(["sites", "operators", "require", "pin"])
+        .args(["backup_at", "backup_keep_daily", "backup_keep_weekly", "backup_keep_monthly"])
         .args(["backup_every", "backup_keep", "backup_store", "backup_memory"]).args(fleet_changes::POLICY_FLAGS)),
     override_usage = "godwit update <CONTAINER> <OPTIONS> [-- <CMD>...]", after_help = "\
 Examples:
