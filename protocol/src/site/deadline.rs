@@ -157,7 +157,7 @@ impl Site {
     }
 
     /// Whether the drain wants a container moved, and a site that may have it accepts containers.
-    fn is_to_leave(&self, now: Time, leader: &ContainerId) -> bool {
+    pub(super) fn is_to_leave(&self, now: Time, leader: &ContainerId) -> bool {
         let Some(deadline) = self.deadline.as_ref().filter(|its| now < its.schedule.fallbacks) else { return false };
         (self.runs(leader) || self.sleeps(leader) || !deadline.comes_back && self.moves_stopped(leader))
             && self.takes_part()

@@ -50,19 +50,21 @@ impl Site {
     }
 
     /// Notes that the offer of a drain or an overload has failed. Returns whether an offer with a restart follows at once. The two
-    /// kinds alternate, so that a container keeps its memory if a fitting site turns up.
+    /// kinds alternate, so that a container keeps its memory if a fitting site turns up. A sleeper must wake first, which only
+    /// a drain has room for.
     pub(super) fn falls_back_to_restart(&mut self, leader: ContainerId, is_drain: bool) -> bool {
         if !(self.moves_files() && self.owns(&leader) && self.is_stateful(&leader) && self.is_movable(&leader)) {
             return false;
         }
         let may_follow = self.draining == is_drain && self.allows_restart(&leader, is_drain);
+        let sleeps = self.sleeps(&leader);
         let stay = self.placement.stays.entry(leader).or_default();
-        stay.is_restart_due = may_follow && !stay.is_restart_due;
-        stay.is_restart_due
+        stay.is_restart_due = may_follow && if sleeps { is_drain } else { !stay.is_restart_due };
+        stay.is_restart_due && !sleeps
     }
 
-    /// The attribute for an offer of a local container; none if its processes move.
-    pub(super) fn file_move(&self, leader: &ContainerId, why: &OfferReason) -> Option<FileMove> {
+    /// Whether the next offer of a local container gives up its memory, provided that it is awake.
+    pub(super) fn wants_restart(&self, leader: &ContainerId, why: &OfferReason) -> bool {
         let stay = self.placement.stays.get(leader).copied().unwrap_or_default();
         let loses_memory = || match why {
             _ if !self.is_movable(leader) => true,
@@ -72,13 +74,19 @@ impl Site {
             OfferReason::Drain | OfferReason::Overload { .. } if stay.is_restart_due => true,
             _ => self.fits_only_restarted(leader, self.destinations(leader)),
         };
-        let may_restart = matches!(why, OfferReason::Manual { .. }) && stay.is_restart_requested
-            || !why.is_elective() && self.allows_restart(leader, *why == OfferReason::Drain) && loses_memory();
-        let is_stopped = self.moves_stopped(leader);
+        matches!(why, OfferReason::Manual { .. }) && stay.is_restart_requested
+            || !why.is_elective() && self.allows_restart(leader, *why == OfferReason::Drain) && loses_memory()
+    }
+
+    /// The attribute for an offer of a local container; none if its processes move. A sleeper's offer always keeps its memory,
+    /// because its processes would end without their stop signal.
+    pub(super) fn file_move(&self, leader: &ContainerId, why: &OfferReason) -> Option<FileMove> {
+        let (is_stopped, is_asleep) = (self.moves_stopped(leader), self.sleeps(leader));
+        let may_restart = !is_asleep && self.wants_restart(leader, why);
         (self.moves_files() && (is_stopped || may_restart || !self.is_stateful(leader))).then_some(FileMove {
             is_stopped,
             may_restart,
-            is_asleep: self.sleeps(leader),
+            is_asleep,
         })
     }
 

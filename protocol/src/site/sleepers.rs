@@ -10,7 +10,11 @@ use crate::{Bytes, ContainerId, Epoch, MilliCpu, Time};
 impl Site {
     pub(super) fn note_asleep(&mut self, container: ContainerId, sleep: Option<(Epoch, Bytes)>) {
         let Some(sleep) = sleep else {
-            self.placement.asleep.remove(&container);
+            let is_restart_due = self.placement.stays.get(&container).is_some_and(|stay| stay.is_restart_due);
+            if self.placement.asleep.remove(&container).is_some() && is_restart_due {
+                // During a backoff it would fall asleep again.
+                self.known(container, |known| known.tried = None);
+            }
             return;
         };
         if self.placement.asleep.insert(container, sleep).is_none() {
@@ -39,6 +43,18 @@ impl Site {
         let Some(has) = self.capacity(now).filter(|_| self.sleeps(leader)) else { return (true, true) };
         let memory = self.memory_to_wake(leader).plus(reserved);
         (has.memory.load_with(memory) <= self.config.limits.memory, has.memory.used.plus(memory) <= has.memory.total)
+    }
+
+    /// The sleepers that the drain can move only by a restart. The caller wakes them, so that they get their stop signal.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn sleepers_to_restart(&self, now: Time) -> Vec<ContainerId> {
+        let can_leave = |leader: &ContainerId| match self.deadline {
+            Some(_) => self.is_to_leave(now, leader),
+            None => !self.must_stay(leader) && self.destinations(leader).any(|site| self.is_accepting(now, site)),
+        };
+        let leaders = self.placement.asleep.keys().copied().filter(|id| self.draining && !self.is_follower(id));
+        leaders.filter(|id| self.wants_restart(id, &OfferReason::Drain) && can_leave(id)).collect()
     }
 
     /// Offers a sleeper for which this site has no room.

@@ -1,6 +1,7 @@
 //! Takes a checkpoint of a container, or of all members of a group: for its standby, or for a backup.
 //!
 //! Invariant: memory and files are read in one freeze of all members, so they are of one instant.
+//! Invariant: a sleeper's checkpoint is saved with its files in any case, because it may hold writes that they lack.
 //! Invariant: the freeze waits for the network only when more has changed than the sender buffers.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -270,7 +271,6 @@ type Captured = (Time, Duration, Vec<FrozenMemory>);
 
 impl<E: Engine> SaveJob<E> {
     fn run(&self, saver: &mut SaverState, memory: Option<HookRequest>) -> Result<Saved, ErrorKind> {
-        let with_memory = memory.is_some();
         saver.sender.begin().map_err(ErrorKind::Pack)?;
         self.members.iter().try_for_each(|one| self.describe(one, saver))?;
         let (taken, frozen, memory) = match self.members[0].spec.deploy.kind {
@@ -278,7 +278,7 @@ impl<E: Engine> SaveJob<E> {
             Kind::Stateless => (now(), Duration::ZERO, Vec::new()),
             Kind::Stateful => self.capture(saver, memory)?,
         };
-        Ok(Saved { root: self.assemble(saver, &memory, with_memory).map_err(ErrorKind::Pack)?, taken, frozen })
+        Ok(Saved { root: self.assemble(saver, &memory).map_err(ErrorKind::Pack)?, taken, frozen })
     }
 
     fn has_lasting_volume(&self) -> bool {
@@ -466,7 +466,7 @@ impl<E: Engine> SaveJob<E> {
     }
 
     /// Sends the rest of the checkpoint, for which no member need be frozen, and returns the root.
-    fn assemble(&self, saver: &mut SaverState, frozen: &[FrozenMemory], with_memory: bool) -> io::Result<Id> {
+    fn assemble(&self, saver: &mut SaverState, frozen: &[FrozenMemory]) -> io::Result<Id> {
         let (SaverState { sender, members, .. }, mut frozen, mut nodes) = (saver, frozen.iter(), Vec::new());
         sender.flush()?;
         for (member @ SavedMember { dir, .. }, MemberSaver { memory, trees, asleep, .. }) in
@@ -478,7 +478,7 @@ impl<E: Engine> SaveJob<E> {
                 && let Some(frozen) = frozen.next()
             {
                 children.extend([write_directory(sender, &dir.join(IMAGES))?, memory.finish(sender, frozen)?]);
-            } else if with_memory {
+            } else {
                 children.extend(member.send_sleeping(sender, asleep)?);
             }
             nodes.push(sender.node(&[], children)?);

@@ -64,3 +64,18 @@ fn a_drain_restarts_only_a_container_that_allows_it_and_only_after_a_live_move_h
         assert_eq!(made(&bench.later(30_001).on(Input::Tick)).unwrap().1, None);
     }
 }
+
+#[test]
+fn a_drain_restarts_a_sleeper_only_after_it_has_woken() {
+    let mut bench = owner(FILE_RULES);
+    bench.sees(Event::ContainerTagged { container: id(1), attributes: Attributes::default().with(&RestartOnDrain) });
+    bench.on(Input::Observed(Observation::Asleep(id(1), Some((Epoch(1), Bytes(1 << 20))))));
+    let (offer, _) = made(&bench.on(DRAIN)).unwrap();
+    bench.keeps(7, &offer, EndReason::NoBids);
+    let (offer, files) = made(&bench.later(30_001).on(Input::Tick)).unwrap();
+    assert!(files.unwrap().keeps_memory());
+    bench.keeps(8, &offer, EndReason::NoBids);
+    let mut effects = bench.on(Input::Observed(Observation::Asleep(id(1), None)));
+    effects.extend(bench.on(Input::Tick));
+    assert_eq!(made(&effects).unwrap().1, RESTARTED);
+}
