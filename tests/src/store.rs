@@ -17,6 +17,22 @@ pub fn add_store(node: &Node, arguments: &str) -> Result<Value> {
     node.ask(&Vec::from_iter(format!("backup store add {arguments} --password-file /root/password").split_whitespace()))
 }
 
+/// Makes an empty repository that restic opens at once. With a key from `restic init`, each command first spends half a second
+/// of processor time in scrypt. All such repositories have the same id, so a lab can have only one.
+///
+/// # Errors
+/// When the directory cannot be written.
+pub fn make_quick_repository(node: &Node, directory: &str) -> Result<()> {
+    // The files of a repository of version 2, whose master key is encrypted for `PASSWORD` with the least cost.
+    const CONFIG: &str = "jvA+HDnTRqY24Ahml5Pxj4AVflFWoE+irdHLHRIwvcvEjcHw1/P7oSzyO38hrpuRS9AoGOlelk+ui62rGF8sdRgsSsVaBSstN/iJ2wJ0h+JYNHdOMjqOs1xTuvYSD3HyIXnmqPQwqPB5fQemyN38GwHcSPDLkbSVlgprE6yN/adZYa4zQi1eB9E5z3Jfa6Ga5Z9pdYOPHbVfURE=";
+    const KEY: &str = r#"{"kdf": "scrypt", "N": 128, "r": 1, "p": 1, "salt": "oy7CbpB924qTdNnnxOya0xqHDwodcfbZfWQEJaFTopBpMLY9CT17AkVKABVMVlesDHD0N4fg2JnBkELCiXX3Jg==", "data": "tujqiNLyjQRLESb80wC/AGuoxHdpyhgrjTsjWbXh/Zlac363WO15Pqc2DQxBeNf51aazP9+mNO682XlrBL7xJwg+tC3mCifxa0lWt1kPZdPo++tl7FzVLlCdlW7vCu56zW9ivMp2nntxrr3HsYNiZ1zXDATFfedUpVIerB9BFf934r/ajSrugYZDCXUbMl8FsWlZLksMxawZ6LotVv1G6Q=="}"#;
+    let script = format!(
+        "mkdir -p {directory}; cd {directory}; mkdir data index keys locks snapshots
+        echo {CONFIG} | base64 -d >config; echo '{KEY}' >key; mv key keys/$(sha256sum key | cut -c-64)"
+    );
+    node.site().shell(&script).map(drop)
+}
+
 /// Starts an SSH server, whose repository is `/srv/nas`.
 ///
 /// # Errors
