@@ -8,6 +8,7 @@ mod alone;
 mod applications;
 mod applying;
 mod backup;
+mod backup_model;
 mod baseline;
 mod busy_ports;
 mod cases;

@@ -72,7 +72,7 @@ pub fn use_hosts_restic(node: &Node) -> Result<()> {
 }
 
 /// Runs restic itself on a directory.
-fn restic(node: &Node, repository: &str, arguments: &str) -> Result<String> {
+pub fn restic(node: &Node, repository: &str, arguments: &str) -> Result<String> {
     node.site().shell(&format!("RESTIC_PASSWORD={PASSWORD} restic --no-cache -r {repository} {arguments}"))
 }
 

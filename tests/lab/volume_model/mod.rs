@@ -2,13 +2,13 @@
 //!
 //! `GODWIT_VOLUME_SEEDS=FIRST..END` selects other seeds. They share a lab, and each has its own names.
 
-mod sites;
+pub mod sites;
 mod subject;
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use godwit_tests::chance::Chance;
 use godwit_tests::wait::LONG;
 
@@ -25,15 +25,10 @@ type Tally = BTreeMap<Action, (usize, usize)>;
 
 #[test]
 fn a_volume_has_every_acknowledged_write_or_the_command_was_refused() -> Result<()> {
-    let seeds = std::env::var("GODWIT_VOLUME_SEEDS").unwrap_or_else(|_| "0..2".to_owned());
-    let (first, end) = seeds.split_once("..").context("GODWIT_VOLUME_SEEDS is not FIRST..END")?;
     let (mut sites, mut tally) = (Sites::new()?, Tally::new());
-    for seed in first.parse()?..end.parse()? {
-        let began = Instant::now();
-        let run = Run { sites: &mut sites, tally: &mut tally, chance: Chance::new(seed) }.all(seed);
-        run.map_err(|why| sites.explained(why)).with_context(|| format!("GODWIT_VOLUME_SEEDS={seed}..{}", seed + 1))?;
-        eprintln!("seed {seed} has passed in {} s", began.elapsed().as_secs());
-    }
+    sites.each_seed("GODWIT_VOLUME_SEEDS", "0..2", |sites, seed| {
+        Run { sites, tally: &mut tally, chance: Chance::new(seed) }.all(seed)
+    })?;
     eprintln!("succeeded and given: {tally:?}");
     ensure!(tally.values().all(|(done, given)| *done > 0 || *given < 8), "one kind of command was always refused");
     let (writes, _) = tally.remove(&Action::Write).unwrap_or_default();
@@ -50,7 +45,6 @@ struct Run<'a> {
 
 impl Run<'_> {
     fn all(mut self, seed: u64) -> Result<()> {
-        eprintln!("seed {seed}");
         let mut subjects = [Subject::container(seed), Subject::service(seed)];
         // All sites know the volumes before the first cut. Two sites that are apart could else each make one of a name.
         for subject in &mut subjects {
@@ -116,7 +110,7 @@ impl Run<'_> {
         let (sites, volume) = (&*self.sites, &subject.volume);
         let deployment = crate::alone::deploy("reader", &format!("-v {volume}:/d"));
         sites.mesh.until("the volume's last move has ended", LONG, |_| sites.run(1, &deployment))?;
-        subject.check(&sites.run(1, &format!("godwit exec reader -- sh -ec '{}'", subject::READ))?)?;
+        subject.check(&sites.run(1, &format!("godwit exec reader -- sh -ec '{}'", sites::READ))?)?;
         sites.run(1, &format!("godwit rm --force reader; godwit volume rm {volume}")).map(drop)
     }
 }

@@ -1,4 +1,4 @@
-//! The lab of the model: runs commands, injects faults, and heals them. The last site has runc, and the others Docker.
+//! The lab of the models: runs commands, injects faults, and heals them. The last site has runc, and the others Docker.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -13,6 +13,9 @@ use serde_json::Value;
 use crate::applying::MAKE_IMAGE;
 
 pub const SITES: usize = 3;
+
+/// Prints the writes that the volume has. Each write appends its number.
+pub const READ: &str = "cd /d; if [ -e writes ]; then cat writes; fi";
 
 /// The seconds after which the user interrupts a command, without and with a cut. It then counts as refused.
 const PATIENCE_S: [&str; 2] = ["90", "12"];
@@ -64,19 +67,44 @@ impl Sites {
         Ok(Self { mesh, is_cut: false })
     }
 
+    /// Runs the seeds that an environment variable names as `FIRST..END`.
+    pub fn each_seed(
+        &mut self,
+        variable: &str,
+        default: &str,
+        mut run: impl FnMut(&mut Self, u64) -> Result<()>,
+    ) -> Result<()> {
+        let seeds = std::env::var(variable).unwrap_or_else(|_| default.to_owned());
+        let (first, end) = seeds.split_once("..").with_context(|| format!("{variable} is not FIRST..END"))?;
+        for seed in first.parse()?..end.parse()? {
+            eprintln!("seed {seed}");
+            let began = Instant::now();
+            run(self, seed)
+                .map_err(|why| self.explained(why))
+                .with_context(|| format!("{variable}={seed}..{}", seed + 1))?;
+            eprintln!("seed {seed} has passed in {} s", began.elapsed().as_secs());
+        }
+        Ok(())
+    }
+
     pub const fn is_cut(&self) -> bool {
         self.is_cut
     }
 
     /// Runs a script, and prints it with its outcome.
     pub fn run(&self, site: usize, script: &str) -> Result<String> {
+        self.run_with_notes(site, script).map(|(output, _)| output)
+    }
+
+    /// The same, and returns the script's standard error too.
+    pub fn run_with_notes(&self, site: usize, script: &str) -> Result<(String, String)> {
         let (began, mut command) = (Instant::now(), self.mesh.node(site).command("timeout"));
         let ended = output(command.args(["-k", "5", PATIENCE_S[usize::from(self.is_cut)], "sh", "-ec", script]))?;
         let said = String::from_utf8_lossy(&ended.stderr).split_whitespace().collect::<Vec<_>>().join(" ");
         let outcome = if ended.status.success() { "ok".to_owned() } else { format!("{}: {said}", ended.status) };
         eprintln!("  s{site}$ {script} -> {:.1} s, {outcome}", began.elapsed().as_secs_f64());
         ensure!(ended.status.success(), "`{script}`: {outcome}");
-        Ok(String::from_utf8(ended.stdout)?)
+        Ok((String::from_utf8(ended.stdout)?, String::from_utf8(ended.stderr)?))
     }
 
     /// The container or volume of this name in a site's list; null if there is none.
@@ -159,7 +187,7 @@ impl Sites {
     }
 
     /// The same error, with the volumes in the mesh and on each disk.
-    pub fn explained(&self, why: Error) -> Error {
+    fn explained(&self, why: Error) -> Error {
         let script = "exec 2>&1; set +e; godwit ps; godwit volume list; godwit health
             find /var/lib/godwit /var/lib/docker/volumes -name writes | xargs -r grep -Hc ''; true";
         for node in &self.mesh.nodes {

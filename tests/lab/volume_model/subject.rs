@@ -3,10 +3,7 @@
 use anyhow::{Result, ensure};
 use godwit_tests::chance::Chance;
 
-use super::sites::{SITES, Sites};
-
-/// Prints the writes that the volume has. Each write appends its number.
-pub const READ: &str = "cd /d; if [ -e writes ]; then cat writes; fi";
+use super::sites::{READ, SITES, Sites};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Action {
