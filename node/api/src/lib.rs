@@ -43,6 +43,8 @@ mod guard;
 #[doc(hidden)]
 pub mod handles;
 #[doc(hidden)]
+pub mod lasting;
+#[doc(hidden)]
 pub mod oidc;
 #[doc(hidden)]
 pub mod operation;

@@ -5,11 +5,9 @@ use godwit_protocol::bounded::List;
 use serde_json::{Map, Value};
 
 use super::error::{ApiProblem, Kind};
+use super::lasting::DIGEST;
 use super::operation::revision::TrialOptions;
 use super::view::{Deploy, Port, Revise, Transport};
-
-/// The label by which `godwit apply` knows that a container is as its file says.
-const COMPOSE_DIGEST: &str = "godwit.compose.digest";
 
 /// The fields of a deployment that are no part of a revision.
 const UNREVISED: [&str; 7] =
@@ -81,8 +79,11 @@ impl RevisionDraft {
                 None => deploy.options.files.push(file),
             }
         }
-        if !is_whole && deploy != self.present {
-            deploy.options.labels.remove(COMPOSE_DIGEST);
+        // `apply` compares the schedule of backups itself.
+        let mut rescheduled = self.present.clone();
+        rescheduled.options.host.backup.clone_from(&deploy.options.host.backup);
+        if !is_whole && deploy != rescheduled {
+            deploy.options.labels.remove(DIGEST);
         }
         if names_image && deploy.image != self.present.image {
             deploy.options.labels.remove(godwit_options::NEVER_PULL);
@@ -193,7 +194,7 @@ mod tests {
         let present: Deploy = serde_json::from_value(json!({
             "image": "app:1", "name": "web", "cpu_m": 0, "memory_bytes": 0, "max_delay_ms": 100,
             "multiline_env": ["A=1", "B=2"], "multiline_command": ["serve"], "ports": [{ "host": 20_001, "container": 80 }],
-            "options": { "user": "web", "labels": { COMPOSE_DIGEST: "0" } },
+            "options": { "user": "web", "labels": { DIGEST: "0" } },
         }))
         .unwrap();
         let (container, image, trial) = (ContainerId([1; 16]), ImageWish::Present, TrialOptions::default());
@@ -220,7 +221,7 @@ mod tests {
         let draft = edited(json!({ "deploy": {
             "image": "app:1", "name": "other", "tenant": "acme", "cpu_m": 0, "memory_bytes": 0, "max_delay_ms": 100,
             "env": ["A=1", "B=2"], "command": ["serve"],
-            "options": { "user": "web", "labels": { COMPOSE_DIGEST: "0" }, "network": { "any_ports": [{ "container": 80 }] } },
+            "options": { "user": "web", "labels": { DIGEST: "0" }, "network": { "any_ports": [{ "container": 80 }] } },
         }}))
         .unwrap();
         assert_eq!((draft.deploy, draft.image), (draft.present, ImageWish::Refreshed));

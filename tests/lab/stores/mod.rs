@@ -3,6 +3,7 @@
 mod faults;
 mod fleets;
 mod kinds;
+mod lasting;
 mod postgresql;
 
 use anyhow::{Context, Result, ensure};
@@ -127,6 +128,6 @@ fn a_restored_service_stays_its_projects_and_its_former_volume_outlasts_down() -
     says("godwit apply; godwit exec shop-db touch /unnamed/f; godwit backup create shop-db", "")?;
     says("! godwit backup restore shop-db --name shop-db --replace", "is a service of the project")?;
     says("godwit backup restore shop-db --replace", "keeps the replaced volume")?;
-    says("godwit update shop-db --backup-every 1h; godwit apply", "backup (no restart)")?;
+    says("godwit update shop-db --backup-every 1h; godwit apply", "unchanged")?;
     says("godwit down; godwit volume list", "CONTAINER shop-db.")
 }

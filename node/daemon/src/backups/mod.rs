@@ -11,6 +11,7 @@ mod caller;
 mod catalog;
 pub mod checkpoint_file;
 mod create;
+mod lasting;
 mod location;
 pub mod manifest;
 mod restic;

@@ -4,6 +4,7 @@ use std::env::consts::ARCH;
 use std::sync::Arc;
 
 use godwit_api::error::{ApiProblem, Kind};
+use godwit_api::lasting::{LastingSettings, Source};
 use godwit_api::revision::{ImageWish, RevisionDraft};
 use godwit_api::tenancy::Tenancy;
 use godwit_api::view::{ChangeFleet, ConstraintsView, Deploy, FleetChanged, FleetView, RevisionOutcome, Rollback};
@@ -22,8 +23,9 @@ use godwit_protocol::record::fleet::{Definition, FleetChange, Release, Target};
 use godwit_protocol::version::FLEET_RULES;
 use godwit_protocol::{FleetId, Hash, ImageId};
 
+use super::Commands;
+use super::rollback::rollback_target;
 use super::spec::{FleetSpec, start_first_obstacle};
-use super::{Commands, revision};
 use crate::admission::{Principal, Way};
 use crate::commands::execute::privileged;
 use crate::constraints;
@@ -33,6 +35,7 @@ use crate::ports::PublishedPorts;
 use crate::problem::engine;
 use crate::spec::{Assigned, split};
 use crate::updates::attributes::refused;
+use crate::updates::revise::FURTHER_BACK;
 use crate::updates::revise::changes::{Changes, RESTARTS, check_fixed};
 
 /// A request with the state against which it is judged.
@@ -46,11 +49,11 @@ struct Drafting {
 }
 
 /// The specification that a request asks for.
-struct Drafted {
-    spec: FleetSpec,
-    image: ImageId,
+pub(super) struct Drafted {
+    pub spec: FleetSpec,
+    pub image: ImageId,
     /// Its difference from the present one; none without one.
-    changes: Option<Changes>,
+    pub changes: Option<Changes>,
 }
 
 fn invalid(error: &str) -> ApiProblem {
@@ -96,20 +99,23 @@ impl Commands {
 impl Drafting {
     async fn submit(self) -> Result<FleetChanged, ApiProblem> {
         let (Self { site, old, .. }, terms) = (&self, self.terms()?);
-        let drafted = self.draft(&terms).await?;
-        let notes = Vec::from_iter(
-            drafted
-                .as_ref()
-                .and_then(|its| start_first_obstacle(&its.spec.deploy))
-                .filter(|_| terms.update.starts_first),
-        );
-        let mut notes: Vec<_> =
-            notes.iter().map(|why| format!("a member is updated stop-first, because it {why}")).collect();
+        let (mut notes, mut rollback) = (Vec::new(), self.request.rollback);
+        let mut drafted = self.draft(&terms, &mut notes).await?;
+        if let (None, Some(old), Some(Rollback { to, .. })) = (&drafted, old, rollback) {
+            drafted = site.draft_rollback(&self.state, old, to, &mut notes).await?;
+            rollback.take_if(|_| drafted.is_some());
+        }
+        let obstacle = drafted.as_ref().and_then(|its| start_first_obstacle(&its.spec.deploy));
+        let obstacle = obstacle.filter(|_| terms.update.starts_first);
+        notes.extend(obstacle.map(|why| format!("a member is updated stop-first, because it {why}")));
         // Sites admit a revoked site's revision only as a guest's, so the same specification makes a new one.
         let is_void = old.iter().flat_map(|old| &old.home().mandate).any(|mandate| self.state.is_void(mandate));
         let drafted =
             drafted.filter(|its| is_void || its.changes.as_ref().is_none_or(|changes| !changes.fields.is_empty()));
-        let (definition, text) = self.definition(terms, drafted.as_ref()).await?;
+        let (definition, text) = self.definition(terms, drafted.as_ref(), rollback).await?;
+        notes.extend(
+            self.request.rollback.filter(|_| definition.target == Target::Same).map(|_| FURTHER_BACK.to_owned()),
+        );
         let new = self.state.defined_fleet(&site.context.me, self.id, &definition, now());
         let new = new.or_else(|refusal| self.despite_name(refusal, &definition))?;
         notes.extend(self.closed_ports(&new));
@@ -205,7 +211,7 @@ impl Drafting {
     }
 
     /// The specification after the request's edits; none if it makes none.
-    async fn draft(&self, terms: &Terms) -> Result<Option<Drafted>, ApiProblem> {
+    async fn draft(&self, terms: &Terms, notes: &mut Vec<String>) -> Result<Option<Drafted>, ApiProblem> {
         let ChangeFleet { revise, on_site_loss, checkpoint_every_ms, restart, .. } = &self.request;
         if self.old.is_some() && revise.is_none() && on_site_loss.is_none() && checkpoint_every_ms.is_none() && !restart
         {
@@ -222,6 +228,15 @@ impl Drafting {
             None => None,
         };
         let mut draft = self.edited(present.as_ref().map(|spec| &spec.deploy))?;
+        if present.is_some() {
+            let source = Source::of_request(self.whole());
+            notes.extend(LastingSettings::of(&draft.present).carry(&mut draft.deploy, source).ended);
+        } else if self.old.is_some() {
+            notes.push(
+                "its specification is lost, so a protection or a backup schedule ends unless it is set again"
+                    .to_owned(),
+            );
+        }
         self.tenancy.confine_revision(&mut draft).await?;
         self.site.backups.choose_store(
             &mut draft.deploy,
@@ -332,9 +347,10 @@ impl Drafting {
         &self,
         terms: Terms,
         drafted: Option<&Drafted>,
+        rollback: Option<Rollback>,
     ) -> Result<(Definition, Option<String>), ApiProblem> {
         let version = self.old.as_ref().map_or(0, |old| old.version);
-        match (drafted, &self.old, self.request.rollback) {
+        match (drafted, &self.old, rollback) {
             (Some(drafted), _, None) => {
                 let text = serde_json::to_string(&drafted.spec).map_err(|bad| ApiProblem::failed(&bad))?;
                 let target = Target::New(Box::new(self.release(drafted, Hash::of(text.as_bytes()), &terms).await?));
@@ -461,18 +477,4 @@ fn name_taken(name: &str) -> ApiProblem {
     ApiProblem::new(Kind::Conflict, format!("the name `{name}` is taken by another container or fleet")).remedy(
         format!("choose another name, change that with `godwit update`, or remove it: `godwit rm --force {name}`"),
     )
-}
-
-fn rollback_target(fleet: &Fleet, to: Option<u32>) -> Result<u32, ApiProblem> {
-    let earlier = || {
-        fleet
-            .revisions
-            .iter()
-            .rfind(|its| its.number < fleet.rollout.target && its.failure.is_none())
-            .map(|its| its.number)
-    };
-    let number = to.or(fleet.rollout.fallback).or_else(earlier).ok_or_else(|| {
-        ApiProblem::new(Kind::Conflict, "the fleet has no earlier revision").remedy("choose one with `--to`")
-    })?;
-    revision(fleet, number).map(|_| number)
 }

@@ -7,6 +7,7 @@
 mod clients;
 mod define;
 mod keeper;
+mod rollback;
 mod spec;
 mod supply;
 mod turns;

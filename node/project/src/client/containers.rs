@@ -1,6 +1,7 @@
 //! Deploys and revises containers, and shows the progress until the site answers.
 
 use futures::StreamExt;
+use godwit_api::lasting::{protection_ends, schedule_ends};
 use godwit_api::request::Notice;
 use godwit_api::resolve::is_id_prefix;
 use godwit_api::view::{ContainerView, Deploy, Revised, SiteView};
@@ -15,6 +16,17 @@ use crate::terminal::output::{Out, measure_bytes};
 pub async fn deploy(api: &ApiClient, deploy: &Deploy, out: Out) -> Result<ContainerView, CliError> {
     let (image, answer) = (deploy.image.as_str(), api.post(&["v1", "containers"], deploy));
     Ok(with_progress(api, image, &format!("deploy {image}"), answer, out).await?)
+}
+
+/// Says that a container's protection and its schedule of backups end with its removal.
+pub fn note_removal(ContainerView { name, protection, backup, .. }: &ContainerView) {
+    const REASON: &str = "the container is removed";
+    if protection.is_some() {
+        eprintln!("note: {}", protection_ends(name, REASON));
+    }
+    if let Some(schedule) = backup.as_ref().and_then(|status| status.schedule.as_ref()) {
+        eprintln!("note: {}", schedule_ends(name, schedule, REASON));
+    }
 }
 
 /// Awaits a request, and meanwhile shows the site's progress on a subject.

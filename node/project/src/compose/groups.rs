@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use godwit_api::lasting::NO_PROTECTION;
 use godwit_api::view::{ConstraintsView, Deploy, OnSiteLoss};
 use godwit_options::{GroupOptions, build, is_name};
 use godwit_protocol::container::Kind;
@@ -100,7 +101,9 @@ fn unify(name: &str, members: &mut [&mut Service], findings: &Findings) {
     }
     let is_stateless = |member: &&mut Service| member.deploy.kind == Kind::Stateless;
     let protection = members.iter().map(|member| member.deploy.on_site_loss).find(|its| *its != OnSiteLoss::Wait);
+    let is_off = members.iter().any(|member| member.deploy.options.labels.contains_key(NO_PROTECTION));
     for member in members.iter_mut().filter(|member| member.deploy.on_site_loss == OnSiteLoss::Wait) {
+        member.deploy.options.labels.extend(is_off.then(|| (NO_PROTECTION.to_owned(), String::new())));
         member.deploy.on_site_loss = protection.unwrap_or_default();
     }
     let agreements = [

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use clap::ValueEnum;
-use godwit_api::view::{Deploy, MAX_PORTS, Port};
+use godwit_api::lasting::{NO_BACKUP, NO_PROTECTION};
+use godwit_api::view::{Deploy, MAX_PORTS, OnSiteLoss, Port};
 use godwit_options::{BaselineChoice, HealthCheck, OnDrain, RunOptions, Ulimit, is_name};
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::container::Kind;
@@ -182,7 +183,8 @@ impl Service {
             }
         }
         let action = |text: &str| ValueEnum::from_str(text, false).map_err(|_| "expected wait, restart or resume");
-        deploy.on_site_loss = own.parse("on_site_loss", action).unwrap_or_default();
+        let on_site_loss: Option<OnSiteLoss> = own.parse("on_site_loss", action);
+        deploy.on_site_loss = on_site_loss.unwrap_or_default();
         deploy.checkpoint_every_ms = own.parse("checkpoint_every", input::duration);
         deploy.max_delay_ms = own.parse("max_delay", input::duration).unwrap_or(deploy.max_delay_ms);
         deploy.max_downtime_ms = own.parse("max_downtime", input::duration).unwrap_or_default();
@@ -201,6 +203,9 @@ impl Service {
             backup_memory: own.flag("backup_memory"),
         };
         deploy.options.host.backup = backup.schedule().filter(|schedule| own.ok("", schedule.check()).is_some());
+        for (label, is_off) in [(NO_PROTECTION, on_site_loss == Some(OnSiteLoss::Wait)), (NO_BACKUP, backup.is_off())] {
+            deploy.options.labels.extend(is_off.then(|| (label.to_owned(), String::new())));
+        }
         self.fleet.replace_after_ms = own.parse("replace_after", input::duration);
         let clients = own.texts("clients");
         self.clients = own.ok("clients", List::new(clients)).unwrap_or_default();

@@ -12,10 +12,16 @@ pub async fn tenants_containers(
     tenant: Option<&str>,
 ) -> Result<(Option<String>, Vec<ContainerView>), CliError> {
     let mut all: Vec<ContainerView> = api.get(&["v1", "containers"], &[]).await?;
-    let me: serde_json::Value = api.get(&["v1", "auth", "me"], &[]).await?;
-    let tenant = tenant.or(me["tenant"].as_str());
+    let own = users_tenant(api).await?;
+    let tenant = tenant.or(own.as_deref());
     all.retain(|one| one.tenant.as_deref() == tenant && (!one.foreign || one.tenant.is_none() && one.local));
     Ok((tenant.map(str::to_owned), all))
+}
+
+/// The tenant to which the user is confined.
+pub(super) async fn users_tenant(api: &ApiClient) -> Result<Option<String>, ApiError> {
+    let me: serde_json::Value = api.get(&["v1", "auth", "me"], &[]).await?;
+    Ok(me["tenant"].as_str().map(str::to_owned))
 }
 
 pub async fn containers_of(

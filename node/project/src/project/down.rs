@@ -37,6 +37,7 @@ pub async fn down(
         );
     }
     joiners_first(api, &mut existing).await;
+    existing.iter().for_each(crate::client::containers::note_removal);
     let (mut changes, mut prefixes, mut named) = (Vec::new(), Vec::new(), project.volumes);
     for container in &existing {
         if let Ok(SpecView { options, .. }) = spec_of(api, container).await {

@@ -12,6 +12,7 @@ mod execute;
 mod fleets;
 mod images;
 mod lans;
+mod lasting;
 mod losses;
 mod plan;
 mod request;

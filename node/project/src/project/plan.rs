@@ -64,7 +64,9 @@ pub(super) struct Step<'a> {
     /// Whether its container is updated behind a substitute.
     pub starts_first: bool,
     /// Whether the present container has the wanted settings.
-    has_settings: bool,
+    pub has_settings: bool,
+    /// The notes on its lasting settings that are printed if it gets a new container.
+    pub recreation_notes: Vec<String>,
 }
 
 #[derive(Default)]
@@ -142,6 +144,7 @@ impl<'a> Plan<'a> {
         let (images, defaults) = (images::list(api).await, SiteDefaults::of(api).await?);
         let forced = flags.force_recreate.then_some("`--force-recreate` is given");
         let recreates_all = forced.or((!defaults.has_rules_3).then_some("a change in place needs `godwit upgrade`"));
+        let present = own.clone();
         let fleets = Fleets::survey(api, project, tenant.as_deref(), &mut own, flags, out).await?;
         let fleet_keys: Vec<_> = fleets.steps.keys().cloned().collect();
         let skipped = Skipped::find(api, project, &own, tenant.as_deref(), flags, out).await?;
@@ -193,6 +196,7 @@ impl<'a> Plan<'a> {
                     .any(|(name, _)| *name == service.container_name()),
                 starts_first: defaults.has_networks && fleets::starts_first(service),
                 has_settings: false,
+                recreation_notes: Vec::new(),
             });
         }
         for view in own {
@@ -222,6 +226,7 @@ impl<'a> Plan<'a> {
             let spec = old.as_ref().map(|old| &old.spec).filter(|_| !flags.force_recreate);
             *has_settings = request::complete(api, service, wanted, spec, &defaults).await?;
         }
+        plan.carry_lasting(api, &present).await?;
         Ok(plan)
     }
 
@@ -393,7 +398,7 @@ impl Step<'_> {
         if let Some((old, reason)) = self.old.as_ref().zip(reason_to_recreate) {
             eprintln!("note: {} needs a new container: {reason}", old.view.name);
             volumes::follow_owner(api, &mut self.wanted, &old.view).await?;
-            inherit_constraints(&mut self.wanted, &old.view);
+            self.recreation_notes.iter().for_each(|note| eprintln!("note: {note}"));
         }
         volumes::follow_volumes(api, &mut self.wanted, is_own, out).await
     }
@@ -404,19 +409,9 @@ pub(super) async fn changes_constraints(
     wanted: &Deploy,
     old: &ContainerView,
 ) -> Result<bool, ApiError> {
-    if wanted.constraints.is_empty() {
+    let present = old.confinement.as_ref().map(|its| its.constraints.clone()).unwrap_or_default();
+    if wanted.constraints.is_empty() || wanted.constraints == present {
         return Ok(false);
     }
-    let present = old.confinement.as_ref().map(|its| its.constraints.clone()).unwrap_or_default();
     Ok(!wanted.constraints.describes(&present, &api.get::<Vec<SiteView>>(&["v1", "sites"], &[]).await?))
-}
-
-/// A successor has the same volumes, so it keeps the constraints that the file does not mention.
-fn inherit_constraints(wanted: &mut Deploy, old: &ContainerView) {
-    let Some(present) = &old.confinement else { return };
-    let merged = wanted.constraints.clone().or(present.constraints.clone());
-    if merged != wanted.constraints {
-        eprintln!("note: {} keeps the constraints that the file omits; `any` and `pin: false` lift them", old.name);
-    }
-    wanted.constraints = merged;
 }

@@ -2,6 +2,7 @@
 //!
 //! Invariant: an upgrade of Godwit or of the rules alone recreates no container. Under rules 2 the digest is that of 0.1.0.
 
+use godwit_api::lasting::{DIGEST, NO_BACKUP, NO_PROTECTION, Source};
 use godwit_api::view::{ConstraintsView, Deploy, ReservationView, SpecView};
 use godwit_options::NEVER_PULL;
 use godwit_protocol::bounded::{List, Text};
@@ -14,18 +15,11 @@ use crate::compose::{PullPolicy, Service};
 use crate::deployment::process;
 use crate::terminal::error::CliError;
 
-/// The label with a hash of the service's settings. It is in the container's specification, and not in the ledger.
-const DIGEST: &str = "godwit.compose.digest";
-
 /// The label with the image's name in the file.
 pub(super) const IMAGE: &str = "godwit.compose.image";
 
 /// The label of the containers that were created under rules 3 or later.
 pub(super) const FORMAT: &str = "godwit.compose.format";
-
-/// The labels with the clients and the protection that the file has given, and that a later file can so take away.
-pub(super) const CLIENTS: &str = "godwit.compose.clients";
-pub(super) const PROTECTED: &str = "godwit.compose.protected";
 
 /// Completes a service's deployment. Returns whether its present container has these settings.
 pub(super) async fn complete(
@@ -84,9 +78,6 @@ pub(super) async fn complete(
         .options
         .labels
         .extend((service.pull_policy == PullPolicy::Never).then(|| (NEVER_PULL.to_owned(), String::new())));
-    let clients: Vec<_> = wanted.clients.iter().map(ToString::to_string).collect();
-    wanted.options.labels.extend((!clients.is_empty()).then(|| (CLIENTS.to_owned(), clients.join(","))));
-    wanted.options.labels.extend((!wanted.on_site_loss.is_wait()).then(|| (PROTECTED.to_owned(), String::new())));
     if service.wants_all_gpus {
         wanted.gpu = containers::all_gpus(api, wanted.site.as_deref()).await?;
     }
@@ -95,7 +86,8 @@ pub(super) async fn complete(
 
 /// The deployment that brings a removed container back. Its aliases, and the files that could not be saved, are the successor's,
 /// so it gets no digest. None if the successor lacks one of those files.
-pub(super) fn former(Deployed { view, spec }: Deployed, successor: &Deploy) -> Option<Deploy> {
+pub(super) fn former(old: Deployed, successor: &Deploy) -> Option<Deploy> {
+    let (lasting, Deployed { view, spec }) = (old.lasting(), old);
     let mut options = spec.options;
     options.labels.remove(DIGEST);
     options.network.former_address = successor.options.network.former_address;
@@ -120,12 +112,15 @@ pub(super) fn former(Deployed { view, spec }: Deployed, successor: &Deploy) -> O
         options,
         ..successor.clone()
     };
+    lasting.carry(&mut former, Source::Past);
     process::set_process(&mut former, spec.command, spec.env).ok().map(|()| former)
 }
 
 /// The first site is no setting of the container, and its constraints change in place.
 fn digest(deploy: Deploy) -> String {
-    let settings = Deploy { site: None, constraints: ConstraintsView::default(), ..deploy };
+    let mut settings = Deploy { site: None, constraints: ConstraintsView::default(), ..deploy };
+    // Earlier releases had neither label.
+    settings.options.labels.retain(|label, _| label != NO_PROTECTION && label != NO_BACKUP);
     blake3::hash(&serde_json::to_vec(&settings).unwrap_or_default()).to_string()
 }
 

@@ -1,13 +1,12 @@
 //! Changes a service's container in place, and decides when that cannot work.
 
-use godwit_api::view::{ChangeOutcome, Deploy, NOT_REVISABLE, OnSiteLoss, Revise, Revised, RevisionOutcome, Update};
+use godwit_api::view::{ChangeOutcome, Deploy, NOT_REVISABLE, Revise, Revised, RevisionOutcome};
 use godwit_options::build;
+use godwit_protocol::Millis;
 use godwit_protocol::bounded::List;
-use godwit_protocol::{ClientId, Millis};
 
 use super::ApplyFlags;
-use super::plan::{CHECK, Deployed, Plan, Step, changes_constraints};
-use super::request::{CLIENTS, PROTECTED};
+use super::plan::{CHECK, Plan, Step, changes_constraints};
 use crate::client::{ApiClient, containers, volumes};
 use crate::terminal::error::{ApiError, CliError};
 use crate::terminal::output::Out;
@@ -163,33 +162,5 @@ fn rolled_back(name: &str, Revised { revision, reason, log, .. }: &Revised) -> C
         what: format!("{name} was rolled back to revision {revision}"),
         reason: reason.clone().unwrap_or_default(),
         remedy,
-    }
-}
-
-impl Deployed {
-    /// The update of its clients, and the one that undoes it. A client that no file has bound stays.
-    fn clients_update(&self, wanted: &Deploy) -> Option<[Update; 2]> {
-        let (bound, label) = (&self.view.clients, self.spec.options.labels.get(CLIENTS));
-        let was_in_file = |client: &ClientId| label.is_some_and(|all| all.contains(&client.to_string()));
-        let add: Vec<_> = wanted.clients.iter().filter(|client| !bound.contains(client)).collect();
-        let remove: Vec<_> = bound.iter().filter(|one| was_in_file(one) && !wanted.clients.contains(one)).collect();
-        let ids = |clients: &Vec<&ClientId>| List::first(clients.iter().map(ToString::to_string));
-        let update = |(add, remove)| Update { add_clients: ids(add), remove_clients: ids(remove), ..Update::default() };
-        (!add.is_empty() || !remove.is_empty()).then(|| [(&add, &remove), (&remove, &add)].map(update))
-    }
-
-    /// The same for its protection.
-    fn protection_update(&self, wanted: &Deploy) -> Option<[Update; 2]> {
-        let present = self.view.protection.as_ref().map(|its| (its.on_site_loss, Some(its.checkpoint_every_ms)));
-        let (present, new) = (present.unwrap_or_default(), (wanted.on_site_loss, wanted.checkpoint_every_ms));
-        let is_files = new.0 != OnSiteLoss::Wait || self.spec.options.labels.contains_key(PROTECTED);
-        let mut updates = [new, present].map(|(action, every)| Update {
-            on_site_loss: Some(action),
-            checkpoint_every_ms: every,
-            ..Update::default()
-        });
-        // A pin and a standby exclude each other, and the site orders the two.
-        updates[0].constraints = wanted.constraints.clone();
-        (is_files && (new.0, new.1.or(present.1)) != present).then_some(updates)
     }
 }

@@ -3,7 +3,10 @@
 use std::collections::BTreeMap;
 
 use clap::Args;
-use godwit_api::view::{BackupStatus, ContainerView, EndCause, MemoryLossView, ProtectionView, TakeoverView};
+use godwit_api::view::{
+    BackupStatus, ContainerView, EndCause, FleetView, MemoryLossView, ProtectionView, TakeoverView,
+};
+use godwit_project::client::containers::note_removal;
 use godwit_project::client::{ApiClient, fleets};
 use godwit_project::deployment::ports;
 use godwit_project::terminal::error::CliError;
@@ -242,7 +245,9 @@ pub struct RmArgs {
 pub async fn remove(api: &ApiClient, args: &RmArgs, out: Out) -> Result<(), CliError> {
     let mut failures = Failures::default();
     for container in &args.containers {
-        let answer = match fleets::named(api, container).await {
+        let fleet = fleets::named(api, container).await;
+        let ending = ending_with(api, container, fleet.as_ref().ok().and_then(Option::as_ref)).await;
+        let answer = match fleet {
             Ok(Some(fleet)) => fleets::remove(api, &fleet, args.force, out).await,
             Ok(None) => {
                 api.act(Method::DELETE, &["v1", "containers", container], &[("force", args.force.to_string())]).await
@@ -250,10 +255,22 @@ pub async fn remove(api: &ApiClient, args: &RmArgs, out: Out) -> Result<(), CliE
             Err(error) => Err(error),
         };
         if failures.check(container, answer)?.is_some() {
+            ending.iter().for_each(note_removal);
             done(out, container, "removed")?;
         }
     }
     failures.finish()
+}
+
+/// The containers that a removal ends for good. A fleet creates a single removed member again.
+async fn ending_with(api: &ApiClient, name: &str, fleet: Option<&FleetView>) -> Vec<ContainerView> {
+    let Some(fleet) = fleet else {
+        let found = api.get::<ContainerView>(&["v1", "containers", name], &[]).await;
+        return found.into_iter().filter(|one| one.fleet.is_none()).collect();
+    };
+    let mut all: Vec<ContainerView> = api.get(&["v1", "containers"], &[]).await.unwrap_or_default();
+    all.retain(|one| fleet.slots.iter().any(|slot| slot.container == Some(one.container)));
+    all
 }
 
 /// Arguments of `godwit start`.

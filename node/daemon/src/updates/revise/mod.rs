@@ -21,6 +21,7 @@ use std::sync::Arc;
 use changes::Changes;
 use godwit_api::caller::Caller;
 use godwit_api::error::{ApiProblem, Kind};
+use godwit_api::lasting::{LastingSettings, Source};
 use godwit_api::operation::revision::RevisionOrder;
 use godwit_api::operation::{Operation, Target};
 use godwit_api::revision::{ImageWish, RevisionDraft};
@@ -52,6 +53,9 @@ use crate::updates::attributes::{self, refused};
 
 /// The time within which the owner must begin a signed revision. It has the image by then.
 const SIGNATURE_LIFE: Millis = Millis(300_000);
+
+/// The note on a rollback that changes nothing, as after an update of only the lasting settings.
+pub(crate) const FURTHER_BACK: &str = "`godwit history` lists the revisions, and `rollback --to N` goes further back";
 
 impl Commands {
     /// A container's history, from the ledger.
@@ -91,8 +95,16 @@ impl Commands {
         tenancy: Tenancy,
     ) -> Result<Revised, ApiProblem> {
         let mut draft = self.draft(container, None, &tenancy.caller).await?;
+        let source = Source::of_request(patch.deploy.as_deref());
         draft.edit(patch)?;
-        self.submit(draft, tenancy).await
+        // `apply` has carried the lasting settings already, since it may have to recreate the container.
+        let notes =
+            (source == Source::Command).then(|| LastingSettings::of(&draft.present).carry(&mut draft.deploy, source));
+        let mut revised = self.submit(draft, tenancy).await?;
+        if revised.outcome != RevisionOutcome::RolledBack {
+            revised.notes.extend(notes.unwrap_or_default().ended);
+        }
+        Ok(revised)
     }
 
     pub(crate) async fn roll_back(
@@ -101,8 +113,14 @@ impl Commands {
         to: Rollback,
         tenancy: Tenancy,
     ) -> Result<Revised, ApiProblem> {
-        let draft = self.draft(container, Some(to), &tenancy.caller).await?;
-        self.submit(draft, tenancy).await
+        let mut draft = self.draft(container, Some(to), &tenancy.caller).await?;
+        let notes = LastingSettings::of(&draft.present).carry(&mut draft.deploy, Source::Past);
+        let mut revised = self.submit(draft, tenancy).await?;
+        revised.notes.extend(notes.kept);
+        if revised.outcome == RevisionOutcome::Unchanged {
+            revised.notes.push(FURTHER_BACK.to_owned());
+        }
+        Ok(revised)
     }
 
     /// A draft that equals a container's present revision, or an earlier one.

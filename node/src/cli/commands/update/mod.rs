@@ -144,6 +144,9 @@ async fn update_placement(
     out: Out,
 ) -> Result<(Updated, String), CliError> {
     let updated: Updated = api.post(&["v1", "containers", name, "update"], update).await?;
+    if update.on_site_loss.is_some_and(|action| action.is_wait()) {
+        eprintln!("note: {}", godwit_api::lasting::protection_ends(name, "the update turns it off"));
+    }
     let summary = if !update.constraints.is_empty() {
         let container: ContainerView = api.get(&["v1", "containers", &updated.container.to_string()], &[]).await?;
         warn_if_excluded(&container, out);
