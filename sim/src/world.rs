@@ -351,6 +351,7 @@ impl World {
                 }
                 self.tend_reboots(at)?;
                 self.tell_due_returns(at);
+                self.hold_back_replicas(at);
                 self.step_site(at, site::Input::Tick)?;
                 self.run_fleet_jobs(at)?;
                 self.tend_sleepers(at)?;

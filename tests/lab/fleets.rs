@@ -1,5 +1,6 @@
 //! Replicas behind one port, a service at every site, and releases that drop no request. All sites have default settings.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
@@ -168,19 +169,28 @@ fn a_name_leads_to_healthy_members_and_start_first_drops_no_request() -> Result<
         let view: Value = serde_json::from_str(&first.get(&format!("/v1/containers/{id}"))?)?;
         anyhow::Ok((id, view["address"].as_str().context("no address")?.to_owned()))
     };
-    let resolves = |address: &str| {
+    // A proxy that resolves the name once must get all replicas on its LAN.
+    let resolves = |addresses: &[&String]| {
         mesh.until("the name follows", LONG, |_| {
-            says("echo [ $(godwit exec asker getent hosts web) ]", &format!("[ {address} web ]"))
+            let answer = first.site().shell("godwit exec asker getent hosts web")?;
+            let found: BTreeSet<_> = answer.lines().filter_map(|line| line.split(' ').next()).collect();
+            ensure!(found == addresses.iter().map(|one| one.as_str()).collect(), "{answer}");
+            Ok(())
         })
     };
     let ((near, held), (_, far)) = (member_at("s1")?, member_at("s2")?);
     let ask_held = || says(&format!("godwit exec client /workload http {held}:8080 /"), "instance");
-    resolves(&held)?;
+    resolves(&[&held, &far])?;
+    let one = answers(&mesh, first)?;
+    mesh.until("the port leads to the other replica too", LONG, |mesh| {
+        ensure!(answers(mesh, first)? != one);
+        Ok(())
+    })?;
     first.say(&["stop", &near])?;
-    resolves(&far)?;
+    resolves(&[&far])?;
     ask_held()?;
     says("godwit start web; godwit logs --tail 1 web", "web-2 |")?;
-    resolves(&held)?;
+    resolves(&[&held, &far])?;
 
     under_load(&[first, mesh.node(2)], || {
         says("godwit update web -e VERSION=2", "web is at revision 2 (2 of 2 ready), with restarts: env.VERSION")?;

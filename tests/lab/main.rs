@@ -30,6 +30,7 @@ mod faults;
 mod file_moves;
 mod files;
 mod firewalls;
+mod fleet_budget;
 mod fleets;
 mod flows;
 mod from_docker;

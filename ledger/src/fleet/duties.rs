@@ -4,13 +4,14 @@
 
 use std::collections::BTreeSet;
 
+use godwit_protocol::bounded::Text;
 use godwit_protocol::constraints::Exclusion;
 use godwit_protocol::fleet::{Rule, Slot};
 use godwit_protocol::record::fleet::{FleetChange, Stage, Verdict};
 use godwit_protocol::{ClientId, ContainerId, Hash, Millis, SiteId, Time};
 
 use super::bidding::WINDOW;
-use super::{Fleet, FleetMember, KEEPERS, REPORT_LIFE, Turn};
+use super::{Condition, Fleet, FleetMember, KEEPERS, REPORT_LIFE, Shortage, Turn};
 use crate::state::State;
 
 /// The fewest sites that bid at once. The others of a large mesh follow if slots stay empty.
@@ -18,6 +19,13 @@ const BIDDERS: usize = 16;
 
 /// The time that a site leaves to each one before it to become a keeper.
 const KEEPER_WAIT: Millis = Millis(15_000);
+
+/// The time without progress after which a site reports that its replica waits for the budget. Reports of health lag behind the ledger.
+const BLOCKED_AFTER: Millis = Millis(15_000);
+
+/// The obstacle that the site then reports.
+const LAST_REPLICA: &str = "it is the last healthy replica, and is updated once another one serves. Start or add one, or \
+    update with `--update-order start-first`, or with `--update-parallelism 0` to accept an outage";
 
 /// What a site knows beside the ledger.
 pub trait LocalView {
@@ -33,6 +41,18 @@ pub trait LocalView {
     fn has_stopped(&self, container: &ContainerId) -> bool;
     /// Whether one of its containers sleeps.
     fn is_asleep(&self, _container: &ContainerId) -> bool {
+        false
+    }
+    /// The health of a member at any site.
+    fn condition(&self, _member: &ContainerId) -> Condition {
+        Condition::Healthy
+    }
+    /// Whether another site announces that it takes new containers.
+    fn is_peer_accepting(&self, _site: &SiteId) -> bool {
+        true
+    }
+    /// Whether it knows that one of its members must stop to get the fleet's target.
+    fn stops_to_update(&self, _fleet: &Fleet, _member: &ContainerId) -> bool {
         false
     }
     /// The clients that are attached to it.
@@ -137,7 +157,7 @@ impl<V: LocalView> Planner<'_, V> {
             // Another slot may have its share of the parallelism by now.
             _ if turn.is_overdue => release(),
             _ if wait > Millis(0) && wait <= fleet.policy().delay.plus(WINDOW) => None,
-            Some(_) if known?.open.is_some() => release(),
+            Some(id) if known?.open.is_some() || self.shortage(id).is_some() => release(),
             Some(id) => Some(Duty::Update(slot.clone(), revision, id)),
             None => Some(Duty::Fill(slot.clone(), revision)),
         }
@@ -160,12 +180,58 @@ impl<V: LocalView> Planner<'_, V> {
             Stage::Serving if fleet.terms.is_stopped || is_drained && !view.has_movable() => enter(Stage::Resting),
             Stage::Serving if exclusion.is_some() && !state.must_stay(&id) => Duty::Move(id),
             Stage::Serving if self.is_able() && !view.is_asleep(&id) && fleet.is_due(state, &id) => {
-                let claim = FleetChange::Claim(slot.clone(), fleet.rollout.target);
-                return self.once_prepared(fleet.rollout.target, Lane::Slot(slot.clone()), claim);
+                return self.ask_for_turn(id, slot);
             }
             _ => return None,
         };
         Some((Lane::Slot(slot.clone()), duty))
+    }
+
+    /// Claims the turn of a member that is due, after the sick replicas and within the budget.
+    fn ask_for_turn(&self, id: ContainerId, slot: &Slot) -> Option<(Lane, Duty)> {
+        let (target, lane) = (self.fleet.rollout.target, Lane::Slot(slot.clone()));
+        let (lane, duty) = self.once_prepared(target, lane, FleetChange::Claim(slot.clone(), target))?;
+        match self.shortage(id) {
+            _ if matches!(duty, Duty::Prepare(_)) => Some((lane, duty)),
+            _ if !self.is_sick(&id) && self.awaits_sick_replica() => None,
+            None => Some((lane, duty)),
+            Some(Shortage::Last) if self.has_stalled() && !self.fleet.obstacles.contains_key(&self.me) => {
+                Some((lane, Duty::Record(FleetChange::Obstacle(target, Text::clipped(LAST_REPLICA)))))
+            }
+            Some(_) => None,
+        }
+    }
+
+    fn shortage(&self, id: ContainerId) -> Option<Shortage> {
+        let Self { state, fleet, view, now, .. } = self;
+        view.stops_to_update(fleet, &id)
+            .then(|| fleet.shortage(state, &[id], fleet.policy(), *now, |other| view.condition(other)))?
+    }
+
+    fn is_sick(&self, id: &ContainerId) -> bool {
+        self.fleet.judged(self.state, id, self.view.condition(id)) == Condition::Sick
+    }
+
+    /// Whether a sick replica is due at a site that can update it.
+    fn awaits_sick_replica(&self) -> bool {
+        let Self { state, fleet, view, me, .. } = self;
+        let can_update = |site: &SiteId| {
+            (site == me || view.is_peer_accepting(site))
+                && fleet.allows(state, site)
+                && !fleet.obstacles.contains_key(site)
+        };
+        let is_awaited = |id: &ContainerId| {
+            self.is_sick(id) && fleet.is_due(state, id) && state.container(id).is_some_and(|its| can_update(&its.owner))
+        };
+        fleet.budgeted_replicas(fleet.policy()).is_some() && fleet.members.keys().any(is_awaited)
+    }
+
+    /// Whether the fleet has had no turn, definition or vacancy for a while.
+    fn has_stalled(&self) -> bool {
+        let Fleet { rollout, bidding, turns, .. } = self.fleet;
+        let events = [Some(bidding.vacated), rollout.progressed, rollout.cause.as_ref().map(|cause| cause.at)];
+        turns.values().all(|turn| turn.is_overdue)
+            && events.into_iter().flatten().all(|at| self.now.0.abs_diff(at.0) >= BLOCKED_AFTER.0)
     }
 
     fn fill(&self) -> Vec<(Lane, Duty)> {

@@ -7,6 +7,7 @@
 //! Invariant: a member's attributes and limits are those of a revision that the fleet's operator has defined.
 
 mod bidding;
+mod budget;
 mod duties;
 mod rollout;
 mod spread;
@@ -28,6 +29,7 @@ use serde::{Deserialize, Serialize};
 use crate::alone::LISTEN;
 use crate::state::{Phase, State};
 pub(crate) use bidding::Bidding;
+pub use budget::{Condition, Shortage};
 pub use duties::{Duty, Lane, LocalView, duties};
 pub use rollout::{Failure, Rollout, Turn};
 

@@ -6,12 +6,11 @@
 //! Invariant: a machine reboots only after its `Go` is committed, and only during the boot in which it has taken the turn.
 
 use godwit_protocol::bounded::Text;
-use godwit_protocol::fleet::{Rule, Slot};
 use godwit_protocol::record::reboot::{RebootChange, RebootStep};
 use godwit_protocol::{ContainerId, Hash, SiteId, Time};
 
 use super::Stage;
-use crate::fleet::Fleet;
+use crate::fleet::{Condition, Fleet};
 use crate::state::State;
 
 /// What a site knows beside the ledger.
@@ -24,8 +23,8 @@ pub trait Machine {
     fn obstacle(&self) -> Option<String>;
     /// Whether another member is up.
     fn hears(&self, site: &SiteId) -> bool;
-    /// Whether a fleet's member, at any site, takes connections.
-    fn serves(&self, member: &ContainerId) -> bool;
+    /// The health of a fleet's member at any site.
+    fn condition(&self, member: &ContainerId) -> Condition;
     /// Whether a drain would move one of this site's containers with its processes.
     fn moves_live(&self, container: &ContainerId) -> bool;
     /// Whether the drain for this reboot has ended.
@@ -77,12 +76,12 @@ pub fn duty(state: &State, me: SiteId, now: Time, machine: &impl Machine) -> Dut
         (_, Some(obstacle)) => (false, fail(&obstacle)),
         (Stage::Waiting, None) => {
             let taken = state.reboot_turn(now).map(|holder| format!("{} has the turn", name(state, &holder)));
-            let reason = taken.or_else(|| hindrance(state, &me, machine, false));
+            let reason = taken.or_else(|| hindrance(state, &me, now, machine, false));
             (false, unless(reason, RebootStep::Take(machine.boot())))
         }
         (Stage::Draining(_), None) if machine.is_drained() => {
             let losses = machine.losses().as_deref().map(Text::clipped);
-            (true, unless(hindrance(state, &me, machine, true), RebootStep::Go(losses)))
+            (true, unless(hindrance(state, &me, now, machine, true), RebootStep::Go(losses)))
         }
         (Stage::Draining(_), None) => (true, None),
         (Stage::Rebooting(_), None) => {
@@ -115,45 +114,23 @@ pub fn missing_quorum(state: &State, site: &SiteId, is_up: impl Fn(&SiteId) -> b
     })
 }
 
-/// The replicas that the site's drain must not restart yet, because that would exceed their fleets' budgets.
-#[must_use]
-pub fn held_replicas(state: &State, me: &SiteId, machine: &impl Machine) -> Vec<ContainerId> {
-    let held = |fleet| {
-        let (here, spare) = budget(state, fleet, me, machine);
-        here.into_iter().filter(|id| !machine.moves_live(id)).skip(spare)
-    };
-    state.fleets().flat_map(held).collect()
-}
-
 /// The reason why the mesh cannot spare this site now. A drain restarts replicas one by one, and the reboot stops the rest at once.
-fn hindrance(state: &State, me: &SiteId, machine: &impl Machine, is_drained: bool) -> Option<String> {
+fn hindrance(state: &State, me: &SiteId, now: Time, machine: &impl Machine, is_drained: bool) -> Option<String> {
     let over_budget = |fleet: &Fleet| {
-        let (here, spare) = budget(state, fleet, me, machine);
-        let stopping = if is_drained { here.len() } else { here.iter().any(|id| !machine.moves_live(id)).into() };
-        (stopping > spare).then(|| {
-            format!(
-                "more replicas of {0} would be down than its update parallelism allows: see `godwit fleets {0}`",
-                fleet.name
-            )
-        })
+        let can_leave = |id: &ContainerId| !state.must_stay(id) && fleet.allowed_sites(state).any(|site| site != *me);
+        let here: Vec<_> = fleet.members_at(state, me).map(|(id, _)| id).filter(can_leave).collect();
+        let without =
+            |ids: &[ContainerId]| fleet.shortage(state, ids, &fleet.terms.update, now, |id| machine.condition(id));
+        let shortage = match is_drained {
+            true => without(&here),
+            false => here.iter().filter(|id| !machine.moves_live(id)).find_map(|id| without(&[*id])),
+        }?;
+        Some(format!(
+            "the fleet {} needs its replicas here: {shortage}. Start another, or `godwit migrate` these",
+            fleet.name
+        ))
     };
     missing_quorum(state, me, |site| machine.hears(site)).or_else(|| state.fleets().find_map(over_budget))
-}
-
-/// A fleet's serving replicas at this site that could run elsewhere, the offered ones first, and how many of them may go down.
-fn budget(state: &State, fleet: &Fleet, me: &SiteId, machine: &impl Machine) -> (Vec<ContainerId>, usize) {
-    let (Rule::Replicas(count), allowed @ 1..) = (fleet.terms.rule, fleet.terms.update.parallelism) else {
-        return (Vec::new(), 0);
-    };
-    let can_leave = |id: &ContainerId| !state.must_stay(id) && fleet.allowed_sites(state).any(|site| site != *me);
-    let mut here: Vec<_> =
-        fleet.members_at(state, me).map(|(id, _)| id).filter(|id| machine.serves(id) && can_leave(id)).collect();
-    let is_at_rest = |id: &ContainerId| state.container(id).is_some_and(|known| known.open.is_none());
-    here.sort_by_key(is_at_rest);
-    // A replica that is just arriving elsewhere may not have started.
-    let is_up = |id: ContainerId| here.contains(&id) || machine.serves(&id) && is_at_rest(&id);
-    let down = (1..=count).filter(|number| !fleet.members_in(&Slot::Replica(*number)).any(|(id, _)| is_up(id))).count();
-    (here, usize::from(allowed).saturating_sub(down))
 }
 
 fn name(state: &State, site: &SiteId) -> String {

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::block::Height;
 use crate::state::State;
-pub use duty::{Action, Duty, Machine, duty, held_replicas, missing_quorum, pauses_ledger};
+pub use duty::{Action, Duty, Machine, duty, missing_quorum, pauses_ledger};
 
 /// An operator's present or last round of reboots.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

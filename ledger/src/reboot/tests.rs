@@ -6,6 +6,7 @@ use godwit_protocol::record::reboot::{RebootChange, RebootStep};
 use godwit_protocol::{ContainerId, Hash, Message, Millis, SiteId};
 
 use super::{Action, Duty, Machine, Stage, duty};
+use crate::fleet::Condition;
 use crate::refusal::Refusal;
 use crate::testing::{Mesh, site};
 
@@ -36,8 +37,8 @@ impl Machine for Host {
     fn hears(&self, site: &SiteId) -> bool {
         self.silent != Some(*site)
     }
-    fn serves(&self, member: &ContainerId) -> bool {
-        self.failing != Some(*member)
+    fn condition(&self, member: &ContainerId) -> Condition {
+        if self.failing == Some(*member) { Condition::Sick } else { Condition::Healthy }
     }
     fn moves_live(&self, _: &ContainerId) -> bool {
         false

@@ -49,6 +49,7 @@ pub async fn follow(
         if !names.is_empty() && printed.insert(text.clone()) {
             out.remark(&text);
         }
+        held_lines(&report).filter(|line| printed.insert(line.clone())).for_each(|line| out.remark(&line));
         sleep(POLL).await;
     }
 }
@@ -64,8 +65,14 @@ pub fn outcomes_text(report: &DrainReport) -> String {
     };
     let is_past = report.deadline_in_ms.is_none() && !report.outcomes.is_empty();
     let past = if is_past { "; at the last shutdown or deadline:" } else { "" };
-    let lines: Vec<_> = report.outcomes.iter().map(|one| printable(&format!("  {one}")) + "\n").collect();
+    let outcomes = report.outcomes.iter().map(|one| printable(&format!("  {one}")));
+    let lines: Vec<_> = outcomes.chain(held_lines(report)).map(|line| line + "\n").collect();
     format!("{state}{past}\n{}", lines.concat())
+}
+
+/// A line for each replica that waits for its fleet's budget.
+pub fn held_lines(report: &DrainReport) -> impl Iterator<Item = String> {
+    report.held.iter().map(|its| printable(&format!("{}; {}", its.problem, its.remedy.as_deref().unwrap_or_default())))
 }
 
 /// The warning about connections, with its remedy; empty if there are none.

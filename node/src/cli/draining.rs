@@ -15,8 +15,8 @@ use godwit_project::terminal::output::table::short;
 use godwit_protocol::{ContainerId, OfferId, SiteId};
 use indicatif::{ProgressBar, ProgressFinish};
 
-use super::container_text;
 use super::offers::{offers_table, stayed};
+use super::{container_text, drain_report};
 
 /// The interval at which a draining site is polled.
 pub const POLL: Duration = Duration::from_secs(1);
@@ -216,6 +216,16 @@ impl DrainProgress {
         self.idle = if remaining.failed().count() == remaining.offers.len() { self.idle + 1 } else { 0 };
         if self.idle > 2 {
             self.obstacles(api, remaining).await;
+            self.budgets(api, remaining).await;
+        }
+    }
+
+    /// Reports the replicas that wait for their fleets' budgets.
+    async fn budgets(&mut self, api: &ApiClient, remaining: &Remaining) {
+        if let Some(member) = remaining.movable().find(|one| one.fleet.is_some())
+            && let Ok(report) = drain_report::read(api, Some(&member.owner.to_string())).await
+        {
+            drain_report::held_lines(&report).for_each(|line| self.remark(&line, ""));
         }
     }
 

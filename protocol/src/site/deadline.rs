@@ -74,12 +74,6 @@ impl Site {
         self.deadline = schedule.map(|schedule| Deadline { schedule, comes_back, attempts: BTreeMap::new() });
     }
 
-    /// Replaces the containers that a drain with a deadline does not offer yet.
-    #[doc(hidden)]
-    pub fn hold_back(&mut self, containers: Vec<ContainerId>) {
-        self.held_back = containers;
-    }
-
     /// Whether an offer's source has a deadline. The container's limit of downtime then does not hold.
     #[doc(hidden)]
     #[must_use]
@@ -119,10 +113,20 @@ impl Site {
         };
         let late: Vec<OfferId> = self.undecided_offers().filter(is_late).map(|open| open.id).collect();
         restarting.into_iter().for_each(|id| self.placement.stays.entry(id).or_default().is_restart_due = true);
+        self.call_off(
+            now,
+            late,
+            now >= schedule.aborts,
+            "the move might not end before the deadline of the source's drain",
+        )
+    }
+
+    /// Ends these offers of this site while their containers run, and with `even_frozen` at any time before the `Receipt`.
+    pub(super) fn call_off(&mut self, now: Time, offers: Vec<OfferId>, even_frozen: bool, why: &str) -> Vec<Effect> {
         let mut effects = Vec::new();
-        for offer in late {
+        for offer in offers {
             let source = self.sources.get_mut(&offer);
-            let mut ending = source.map(|its| its.miss_deadline(now, now >= schedule.aborts)).unwrap_or_default();
+            let mut ending = source.map(|its| its.call_off(now, even_frozen, why)).unwrap_or_default();
             self.mark_aborts(&offer, &mut ending);
             effects.extend(ending);
         }
@@ -137,7 +141,7 @@ impl Site {
             // A long pause near the deadline would waste the last chance.
             let pause = if now >= schedule.restarts { pause.min(2_000) } else { pause };
             self.is_to_leave(now, id)
-                && !self.held_back.contains(id)
+                && !self.is_held_back(id)
                 && self.is_free(now, known)
                 && known.tried.is_none_or(|tried| now.since(tried.at) >= Millis(pause))
         };
@@ -171,7 +175,7 @@ impl Site {
     }
 
     /// This site's open offers that have no receipt yet.
-    fn undecided_offers(&self) -> impl Iterator<Item = &Open> {
+    pub(super) fn undecided_offers(&self) -> impl Iterator<Item = &Open> {
         self.offers.values().filter(|open| open.source == self.config.me && open.stage != Stage::Received)
     }
 }

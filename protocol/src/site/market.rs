@@ -147,7 +147,9 @@ impl Site {
         let stopped = self.own_containers().filter(|(id, known)| {
             self.moves_stopped(id) && is_rested(now, known, Millis(0), |tried| tried.rest) && self.is_free(now, known)
         });
-        self.ours(now, Millis(0), |tried| tried.rest).chain(stopped.map(|(id, _)| *id)).next()
+        self.ours(now, Millis(0), |tried| tried.rest)
+            .chain(stopped.map(|(id, _)| *id))
+            .find(|id| !self.is_held_back(id))
     }
 
     /// Whether an offer of this site still awaits its award. Its bidders reserve room that the next offer would lack,

@@ -145,7 +145,7 @@ pub struct Site {
     gauge: Gauge,
     draining: bool,
     deadline: Option<Deadline>,
-    /// The replicas that a drain with a deadline does not offer yet, because their fleets cannot spare them.
+    /// The replicas that a drain or a return must not restart now, because their fleets cannot spare them.
     held_back: Vec<ContainerId>,
     /// The memory limit of a guest's container that has none.
     guest_memory: Option<Bytes>,
@@ -475,6 +475,7 @@ impl Site {
         effects.extend(self.lapse(now));
         effects.extend(self.help_out(now));
         effects.extend(self.enforce_deadline(now));
+        effects.extend(self.enforce_budgets(now));
         effects.extend(self.empty(now));
         effects.extend(self.send_back(now));
         effects.extend(self.doze(now));

@@ -1,13 +1,41 @@
-//! Finds the other replicas of a container's fleet, so that a site's own decisions [keep them apart](crate::policy::spread).
+//! Has a site's own decisions [keep a fleet's replicas apart](crate::policy::spread), and restart none that the fleet cannot spare.
 
 use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
 
 use super::Site;
+use crate::effect::Effect;
 use crate::fleet::{FleetSlot, Slot};
+use crate::handoff::Open;
+use crate::record::offer::OfferReason;
 use crate::returns::RETURN_RULES;
-use crate::{ContainerId, SiteId};
+use crate::{ContainerId, SiteId, Time};
 
 impl Site {
+    /// Takes the local replicas that their fleets cannot spare. The host calls this before each tick.
+    #[doc(hidden)]
+    pub fn hold_back(&mut self, replicas: Vec<ContainerId>) {
+        self.held_back = replicas;
+    }
+
+    /// Whether a move would restart a replica that its fleet cannot spare.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_held_back(&self, container: &ContainerId) -> bool {
+        self.held_back.contains(container) && self.leaves_as_files(container) && !self.moves_stopped(container)
+    }
+
+    /// Withdraws a drain's offers of such replicas. Two sites may have made theirs at the same moment.
+    pub(super) fn enforce_budgets(&mut self, now: Time) -> Vec<Effect> {
+        let is_excess = |open: &&Open| {
+            open.body.why == OfferReason::Drain
+                && self.is_held_back(&open.body.container)
+                && self.offered_files(open).is_some()
+        };
+        let excess = self.undecided_offers().filter(is_excess).map(|open| open.id).collect();
+        self.call_off(now, excess, false, "its fleet cannot spare it now")
+    }
+
     /// The number of other replicas at each site that has any. Empty for a container that is no replica.
     pub(super) fn other_replicas(&self, container: &ContainerId) -> BTreeMap<SiteId, usize> {
         let (ledger, mut counts) = (&self.versions.ledger, BTreeMap::new());

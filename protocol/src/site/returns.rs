@@ -133,6 +133,7 @@ impl Site {
             && self.epoch_of(id) == Some(due.epoch)
             && (self.runs(id) || self.moves_stopped(id))
             && self.may_offer(now, id)
+            && !self.is_held_back(id)
     }
 
     /// Whether gossip shows that the first site can take the container unharmed, and the move takes it away from no client.

@@ -2,6 +2,7 @@
 //!
 //! The checker knows from the plan which sites are excluded, and does not ask the ledger.
 
+mod budget;
 mod checks;
 mod jobs;
 mod operator;

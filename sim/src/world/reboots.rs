@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use godwit_ledger::fleet::Condition;
 use godwit_ledger::reboot::{Action, Machine, duty};
 use godwit_ledger::state::State;
 use godwit_protocol::bounded::List;
@@ -64,8 +65,8 @@ impl Machine for Simulated<'_> {
         self.world.hears(self.at, site)
     }
 
-    fn serves(&self, member: &ContainerId) -> bool {
-        self.state.container(member).is_some_and(|known| self.hears(&known.owner))
+    fn condition(&self, member: &ContainerId) -> Condition {
+        self.world.member_condition(self.at, self.state, member)
     }
 
     fn moves_live(&self, container: &ContainerId) -> bool {

@@ -2,6 +2,8 @@
 //!
 //! [`Mesh`] reads each state back from its snapshot, and judges the next block with both.
 
+mod budget;
+
 use godwit_protocol::ClientId;
 use godwit_protocol::attributes::Attributes;
 use godwit_protocol::bounded::{List, Text};
@@ -20,8 +22,7 @@ use godwit_protocol::{FleetId, Hash, Message, Millis, PerMille, Signed};
 
 use super::constraints::{NEW, OLD, OTHER, constrain, declare, operator};
 use super::returns::moves;
-use crate::fleet::Fleet;
-use crate::reboot::held_replicas;
+use crate::fleet::{Condition, Fleet, Shortage};
 use crate::reboot::tests::{Host, UP, ask, reboots};
 use crate::refusal::Refusal;
 use crate::state::State;
@@ -99,13 +100,14 @@ fn defined(terms: Terms) -> Mesh {
     mesh
 }
 
-/// Two replicas, at sites 0 and 1, whose first turns have ended with this verdict.
+/// Replicas at the first sites, two by default, whose first turns have ended with this verdict.
 fn filled(verdict: &Verdict, change: impl FnOnce(&mut Terms)) -> Mesh {
     let mut terms = terms(Rule::Replicas(2));
     change(&mut terms);
+    let Rule::Replicas(count) = terms.rule else { panic!("the fleet has no replicas") };
     let mut mesh = defined(terms);
     (0..3).for_each(|n| say(&mut mesh, n, slot_bid(0, n)));
-    for n in 0..2 {
+    for n in (0..3).take(count.into()) {
         say(&mut mesh, n, Claim(slot(n), 1));
         mesh.say(n, registration(&mesh, n, &slot(n)));
         say(&mut mesh, n, End(slot(n), 1, verdict.clone()));
@@ -452,6 +454,8 @@ fn a_site_with_more_replicas_than_the_budget_takes_the_turn_and_restarts_them_on
     mesh.say(0, mesh.amendment(MeshChange::Upgrade { rules: 5 }, &[0, 1, 2]));
     mesh.say(1, ask(&[1], false));
     assert!(!reboots(&mut mesh, 1, UP) && mesh.state.reboot_turn(mesh.now) == Some(site(1)));
-    assert_eq!(held_replicas(&mesh.state, &site(1), &UP), [container(1)]);
-    assert_eq!(held_replicas(&mesh.state, &site(1), &Host { failing: Some(container(1)), ..UP }), [container(0)]);
+    let needed = |mesh: &Mesh| mesh.state.needed_replicas(&site(1), mesh.now, |_| Condition::Healthy);
+    assert_eq!(needed(&mesh), []);
+    mesh.say(1, Message::Offer(offer(1, 1, &[])));
+    assert_eq!(needed(&mesh), [(container(0), Shortage::LastForNow)]);
 }

@@ -32,6 +32,9 @@ pub struct DrainReport {
     pub outcomes: Vec<DrainedContainer>,
     /// The connections that end when the site goes off. If it is not draining, those that its last shutdown has ended.
     pub connections: Vec<DependentConnections>,
+    /// The replicas that wait, because their fleets cannot spare them for a restart.
+    #[serde(default)]
+    pub held: Vec<Problem>,
 }
 
 /// One container of a drain with a deadline.

@@ -78,6 +78,7 @@ impl Lifecycle {
         let mut report = DrainReport { on, deadline_in_ms, ..book.report.lock().clone() };
         if on {
             report.connections = dependent_connections(&self.context).await?;
+            report.held = self.event_loop.core(|core| core.budget_waits()).await?;
         }
         if on && deadline_in_ms.is_none() {
             report.finished = self.event_loop.core(|core| still_needed_by(core).is_empty()).await?;
@@ -120,6 +121,7 @@ pub(crate) fn resume(core: &mut LoopCore) {
     if is_drained(&core.context) {
         info!("this site is still being drained; `godwit drain --off` ends it");
         follow_plan(core);
+        core.hold_back_replicas();
         core.enqueue_site_input(Input::Operator(OperatorCommand::Drain(true)));
     }
 }

@@ -1,4 +1,4 @@
-//! Chooses the members of a fleet that get this site's new connections: the fittest, and of those the nearest.
+//! Chooses the members of a fleet that get this site's new connections: the fittest, and of those all that are about equally near.
 
 use std::net::Ipv4Addr;
 
@@ -41,7 +41,7 @@ pub(super) struct Candidate {
     pub address: Ipv4Addr,
     pub site: SiteId,
     fitness: Fitness,
-    /// None at this site.
+    /// None for this site's own member in a fleet of every site or client, which shares with no other.
     round_trip_us: Option<u32>,
 }
 
@@ -77,8 +77,10 @@ impl Candidates {
                 last if !snapshot.is_heard(&site) => last.max(Fitness::Away),
                 present => present,
             };
-            let round_trip_us =
-                (site != snapshot.me).then(|| peer.and_then(|peer| peer.round_trip_us).unwrap_or(u32::MAX));
+            let round_trip_us = match site == snapshot.me {
+                true => matches!(fleet.terms.rule, Rule::Replicas(_)).then_some(0),
+                false => Some(peer.and_then(|peer| peer.round_trip_us).unwrap_or(u32::MAX)),
+            };
             Candidate { container: *id, address: known.register.address.0, site, fitness, round_trip_us }
         };
         Self(members.filter(|(.., known)| !is_local || known.owner == snapshot.me).map(candidate).collect())

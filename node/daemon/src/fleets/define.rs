@@ -128,7 +128,9 @@ impl Drafting {
             restarts,
             notes,
         };
-        if definition.target == Target::Same && old.as_ref().is_some_and(|old| old.terms == new.terms) {
+        // A start may end the wait of the last healthy replica, and a definition clears that obstacle.
+        let retries = self.request.stopped == Some(false) && old.iter().any(|old| !old.obstacles.is_empty());
+        if !retries && definition.target == Target::Same && old.as_ref().is_some_and(|old| old.terms == new.terms) {
             return Ok(changed);
         }
         site.event_loop.core(|core| core.check_ledger("a change of a fleet")).await??;

@@ -10,7 +10,7 @@ use godwit_api::view::Deploy;
 use godwit_config::storage::layout::{FLEETS, FORMER_CLIENTS};
 use godwit_containers::State;
 use godwit_containers::traits::StateOps;
-use godwit_ledger::fleet::{Duty, Fleet, Lane, LocalView, duties};
+use godwit_ledger::fleet::{Condition, Duty, Fleet, Lane, LocalView, duties};
 use godwit_ledger::state::State as Ledger;
 use godwit_options::clock::now;
 use godwit_protocol::bounded::Text;
@@ -262,6 +262,7 @@ impl Commands {
         self.spec_store().prune(|digest| needed.contains(digest));
         self.fleets.prepared.lock().retain(|digest, _| needed.contains(digest));
         self.fleets.fetching.lock().retain(|_, lock| Arc::strong_count(lock) > 1);
+        self.fleets.stopping.lock().retain(|id, _| state.fleet_of(id).is_some());
         self.fleets.failures.lock().retain(|id, _| state.fleet(id).is_some());
         outcome
     }
@@ -315,6 +316,18 @@ impl LocalView for Site<'_> {
 
     fn is_asleep(&self, container: &ContainerId) -> bool {
         !self.core.allows(container, Request::FleetUpdate)
+    }
+
+    fn condition(&self, member: &ContainerId) -> Condition {
+        self.core.member_condition(member)
+    }
+
+    fn is_peer_accepting(&self, site: &SiteId) -> bool {
+        self.core.site.is_accepting(now(), site)
+    }
+
+    fn stops_to_update(&self, fleet: &Fleet, member: &ContainerId) -> bool {
+        self.commands.fleets.stopping.lock().get(member) == Some(&(fleet.version, fleet.rollout.target))
     }
 
     fn served_clients(&self) -> Vec<godwit_protocol::ClientId> {

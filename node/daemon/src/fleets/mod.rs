@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_ledger::fleet::{Fleet, FleetRevision};
-use godwit_protocol::{FleetId, Hash, ImageId};
+use godwit_protocol::{ContainerId, FleetId, Hash, ImageId};
 use parking_lot::Mutex;
 
 use crate::commands::Commands;
@@ -29,6 +29,8 @@ pub(crate) struct FleetMemory {
     prepared: Mutex<BTreeMap<Hash, ImageId>>,
     /// A lock for each image that is being fetched, so that it crosses the link once.
     fetching: Mutex<BTreeMap<ImageId, std::sync::Arc<tokio::sync::Mutex<()>>>>,
+    /// The members that must stop to be updated, each with the version and the target of its fleet for which that holds.
+    stopping: Mutex<BTreeMap<ContainerId, (u32, u32)>>,
     /// The words of each fleet's last failure here.
     failures: Mutex<BTreeMap<FleetId, Vec<String>>>,
 }

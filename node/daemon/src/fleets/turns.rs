@@ -10,6 +10,7 @@ use godwit_api::view::{Deploy, Revised};
 use godwit_containers::traits::{LifecycleOps, StateOps};
 use godwit_ledger::fleet::Fleet;
 use godwit_ledger::refusal::Refusal;
+use godwit_options::clock::now;
 use godwit_protocol::ContainerId;
 use godwit_protocol::attributes::Attributes;
 use godwit_protocol::bounded::Text;
@@ -21,10 +22,14 @@ use tokio_util::sync::CancellationToken;
 use super::spec::start_first_obstacle;
 use super::{Commands, Setback};
 use crate::activity::Request;
+use crate::loop_core::LoopCore;
 use crate::updates::Failure;
 use crate::updates::attributes::refused;
 
 const REFILL_POLL: Duration = Duration::from_millis(100);
+
+/// An update in place was monitored during its trial. A check of this length finds a member whose change could not be undone.
+const LAST_CHECK: Duration = Duration::from_millis(250);
 
 /// One turn of this site.
 pub(super) struct OwnTurn {
@@ -85,11 +90,8 @@ impl OwnTurn {
                 created => created.map(drop).map_err(cannot()),
             };
         }
-        if draft.changes.restarts {
-            if self.fleet.members.get(&member).is_some_and(|its| its.stage == Stage::Serving) {
-                site.event_loop.append(FleetChange::Stage(member, Stage::Withdrawn).of(self.fleet.id)).await?;
-            }
-            site.withdraw(member).await;
+        if draft.changes.restarts && !self.withdraw_within_budget(member).await? {
+            return Ok(self.end(Verdict::Released).await?);
         }
         let trial = TrialOptions { timeout: spec.timeout_ms, ..TrialOptions::default() };
         let mut revising = Box::pin(site.revise_member(draft, self.attributes()?, (way, trial)));
@@ -105,6 +107,26 @@ impl OwnTurn {
             "it has failed its trial".to_owned()
         };
         self.fail(member, Failure { detail, log, ..Failure::new(reason) }).await
+    }
+
+    /// Takes a member out of service. Returns whether its fleet can spare it, also after the wait for its clients.
+    async fn withdraw_within_budget(&self, member: ContainerId) -> Result<bool, ApiProblem> {
+        let Self { site, fleet, .. } = self;
+        // From now on the duties claim this turn only within the budget.
+        site.fleets.stopping.lock().insert(member, (fleet.version, self.revision));
+        let shortage = move |core: &mut LoopCore| {
+            let state = core.ledger.state();
+            let fleet = state.fleet_of(&member)?;
+            fleet.shortage(state, &[member], fleet.policy(), now(), |id| core.member_condition(id))
+        };
+        if site.event_loop.core(shortage).await?.is_some() {
+            return Ok(false);
+        }
+        if fleet.members.get(&member).is_some_and(|its| its.stage == Stage::Serving) {
+            site.event_loop.append(FleetChange::Stage(member, Stage::Withdrawn).of(fleet.id)).await?;
+        }
+        site.withdraw(member).await;
+        Ok(site.event_loop.core(shortage).await?.is_none())
     }
 
     /// A successor would lack the volumes of the present revision, and would run a member that its user has stopped.
@@ -130,14 +152,13 @@ impl OwnTurn {
             {
                 return Ok(());
             }
-            // An update in place has had its trial.
-            if fleet.newcomer(slot).is_some() {
-                let trial = TrialOptions { timeout: spec.timeout_ms, ..TrialOptions::default() };
-                site.lifecycle.judge(member, trial, updates, &CancellationToken::new()).await?;
+            let span = Duration::from_millis(if updates { fleet.policy().monitor.0 } else { 0 });
+            if fleet.newcomer(slot).is_none() {
+                return site.lifecycle.monitor(member, span.min(LAST_CHECK)).await;
             }
-            site.lifecycle
-                .monitor(member, Duration::from_millis(if updates { fleet.policy().monitor.0 } else { 0 }))
-                .await
+            let trial = TrialOptions { timeout: spec.timeout_ms, ..TrialOptions::default() };
+            site.lifecycle.judge(member, trial, updates, &CancellationToken::new()).await?;
+            site.lifecycle.monitor(member, span).await
         };
         let is_protected = site.context.ledger.borrow().protected(&member).is_some();
         // A protection that the fleet has never asked for is the member's own.

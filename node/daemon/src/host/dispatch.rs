@@ -219,6 +219,7 @@ impl Host {
             self.core.enqueue_site_input(site::Input::Taken(offer));
         }
         self.core.site.set_due_returns(self.core.ledger.committed().due_returns(&self.context.me, now()));
+        self.core.hold_back_replicas();
         self.core.enqueue_site_input(site::Input::Tick);
         self.failover.tidy(&self.core);
         self.core.enqueue_failover(godwit_ledger::failover::Input::Tick);

@@ -5,6 +5,7 @@
 
 mod activities;
 mod alone;
+mod budget;
 mod checks;
 mod contact;
 mod handle;

@@ -2,7 +2,7 @@
 //!
 //! The ledger has the stage, so a daemon that restarts goes on from there.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -14,7 +14,8 @@ use godwit_api::view::{DrainOutcome, DrainReport};
 use godwit_config::storage::json;
 use godwit_config::storage::layout::{BOOT, PROBLEMS_BEFORE_REBOOT, REBOOT_DRAIN};
 use godwit_containers::systemd;
-use godwit_ledger::reboot::{Action, Machine, Stage, duty, held_replicas};
+use godwit_ledger::fleet::Condition;
+use godwit_ledger::reboot::{Action, Machine, Stage, duty};
 use godwit_options::clock::now;
 use godwit_protocol::record::reboot::{RebootChange, RebootStep};
 use godwit_protocol::{ContainerId, Hash, Millis, SiteId};
@@ -48,7 +49,7 @@ struct Observed {
     boot: Hash,
     obstacle: Option<String>,
     validators_up: BTreeSet<SiteId>,
-    serving: BTreeSet<ContainerId>,
+    conditions: BTreeMap<ContainerId, Condition>,
     moving_live: BTreeSet<ContainerId>,
     drain: Option<DrainReport>,
     problem: Option<String>,
@@ -93,15 +94,13 @@ impl RebootKeeper {
         }
         match duty.drains {
             // The other half of the stage is for replicas that start elsewhere, and for the record.
-            true => self.keep_draining(Millis(mine.timeout.0 / 2), held_replicas(&state, &me, &observed)).await?,
+            true => self.keep_draining(Millis(mine.timeout.0 / 2)).await?,
             false => self.end_drain().await?,
         }
         Ok(Next::After(POLL))
     }
 
-    /// Keeps the site draining, except for the replicas in `held`.
-    async fn keep_draining(&mut self, within: Millis, held: Vec<ContainerId>) -> Result<(), ApiProblem> {
-        self.commands.event_loop.core(move |core| core.site.hold_back(held)).await?;
+    async fn keep_draining(&mut self, within: Millis) -> Result<(), ApiProblem> {
         if !self.is_draining {
             fs::File::create(self.commands.context.config.run_dir.join(REBOOT_DRAIN)).map_err(unsaved)?;
             self.commands.lifecycle.drain_until_boot(within).await?;
@@ -116,14 +115,13 @@ impl RebootKeeper {
         let marker = self.commands.context.config.run_dir.join(REBOOT_DRAIN);
         if marker.exists() && !systemd::is_shutting_down().await {
             self.commands.lifecycle.cancel_drain_until_boot().await?;
-            self.commands.event_loop.core(|core| core.site.hold_back(Vec::new())).await?;
             fs::remove_file(marker).map_err(unsaved)?;
         }
         Ok(())
     }
 
     async fn observe(&self, stage: Stage) -> Result<Observed, ApiProblem> {
-        let Commands { context, event_loop, lifecycle, reads, .. } = &*self.commands;
+        let Commands { context, event_loop, lifecycle, .. } = &*self.commands;
         let boot = boot_id(&context.config.run_dir).map_err(unsaved)?;
         let is_back = matches!(stage, Stage::Draining(before) | Stage::Rebooting(before) if before != boot);
         let drain = if self.is_draining { Some(lifecycle.drain_report().await?) } else { None };
@@ -134,10 +132,9 @@ impl RebootKeeper {
             _ => self.ordered.clone().and_then(Result::err),
         };
         let problem = if is_back { self.problem().await? } else { None };
-        let slots = reads.fleets().await?.into_iter().flat_map(|fleet| fleet.slots);
-        let serving = slots.filter(|slot| slot.serves).filter_map(|slot| slot.container).collect();
-        let (validators_up, moving_live) = event_loop.core(|core| (validators_up(core), moving_live(core))).await?;
-        Ok(Observed { boot, obstacle, validators_up, serving, moving_live, drain, problem })
+        let (validators_up, conditions, moving_live) =
+            event_loop.core(|core| (validators_up(core), conditions(core), moving_live(core))).await?;
+        Ok(Observed { boot, obstacle, validators_up, conditions, moving_live, drain, problem })
     }
 
     async fn health_problems(&self) -> Result<Vec<String>, ApiProblem> {
@@ -179,6 +176,11 @@ fn validators_up(core: &LoopCore) -> BTreeSet<SiteId> {
     core.ledger.state().validators().iter().copied().filter(is_up).collect()
 }
 
+fn conditions(core: &LoopCore) -> BTreeMap<ContainerId, Condition> {
+    let members = core.ledger.state().fleets().flat_map(|fleet| fleet.members.keys());
+    members.map(|id| (*id, core.member_condition(id))).collect()
+}
+
 fn moving_live(core: &LoopCore) -> BTreeSet<ContainerId> {
     let state = core.ledger.state();
     let owned = state.containers_of(&core.context.me).map(|(id, _)| *id);
@@ -202,8 +204,8 @@ impl Machine for Observed {
         self.validators_up.contains(site)
     }
 
-    fn serves(&self, member: &ContainerId) -> bool {
-        self.serving.contains(member)
+    fn condition(&self, member: &ContainerId) -> Condition {
+        self.conditions.get(member).copied().unwrap_or(Condition::Unknown)
     }
 
     fn moves_live(&self, container: &ContainerId) -> bool {

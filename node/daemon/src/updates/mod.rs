@@ -11,6 +11,7 @@
 
 pub mod attributes;
 mod conclusion;
+mod monitor;
 pub mod revise;
 mod trial;
 
@@ -209,9 +210,13 @@ impl Lifecycle {
             self.start_revision(claim).await.map_err(Failure::of("it did not start"))?;
             info!(%container, number, "update: the new revision has started");
             self.judge(container, trial, was_running, cancel).await?;
+            self.monitor_member(container, cancel).await?;
             self.context.stopped().clear(&container);
         } else if has_crashed && let Err(problem) = self.start_revision(claim).await {
             info!(%container, %problem, "a container that had crashed does not start with its new limits");
+        }
+        if !restarts && !is_job && was_running {
+            self.monitor_live_change(claim, cancel).await?;
         }
         step(claim, UpdateStep::Pass).await.map_err(Failure::of("its site cannot store it"))?;
         info!(%container, number, "update: the new revision has passed");
@@ -272,6 +277,7 @@ impl Lifecycle {
             failure.unrevived.map_or(Ok(()), Err)
         };
         let begun = self.claim_then(container, Request::Update, move |host, core, claim| {
+            core.check_spare_replica(&container)?;
             core.context.disk.allow_start(&container).map(|()| host.spawn_update(claim, task))
         });
         begun.await?.wait().await

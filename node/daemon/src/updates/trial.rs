@@ -20,7 +20,7 @@ const PROBATION: Duration = Duration::from_secs(5);
 /// The default timeout. A health check usually fails long before.
 const TIMEOUT: Duration = Duration::from_secs(1800);
 
-const POLL: Duration = Duration::from_millis(250);
+pub(super) const POLL: Duration = Duration::from_millis(250);
 
 /// The most lines of a failed revision's log in the answer, and the most characters of each.
 const LOG_MAX: (u32, usize) = (10, 500);
@@ -115,24 +115,6 @@ impl Lifecycle {
         Err(Failure { detail, log: self.last_lines(container).await.unwrap_or_default(), ..Failure::new(reason) })
     }
 
-    /// Watches a container that has passed its trial for a further time.
-    pub async fn monitor(&self, container: ContainerId, span: Duration) -> Result<(), Failure> {
-        let status = || self.event_loop.ask(move |host, _| host.supervisor.status(&container));
-        let (until, (_, before)) = (Instant::now() + span, status().await.unwrap_or_default());
-        while Instant::now() < until {
-            tokio::time::sleep(POLL).await;
-            let (health, restarts) = status().await.unwrap_or_default();
-            let reason = match self.context.runtime.state(container).await {
-                Ok(State::Ended { code }) => format!("it exited with code {code} after its trial"),
-                _ if restarts > before => "it exited after its trial".to_owned(),
-                _ if health == Some(Health::Unhealthy) => "it became unhealthy after its trial".to_owned(),
-                _ => continue,
-            };
-            return Err(Failure { log: self.last_lines(container).await.unwrap_or_default(), ..Failure::new(reason) });
-        }
-        Ok(())
-    }
-
     async fn await_verdict(&self, container: ContainerId, criteria: &Criteria) -> Result<Verdict, Failure> {
         let started = Instant::now();
         loop {
@@ -153,7 +135,7 @@ impl Lifecycle {
         }
     }
 
-    async fn last_lines(&self, container: ContainerId) -> Option<Vec<String>> {
+    pub(super) async fn last_lines(&self, container: ContainerId) -> Option<Vec<String>> {
         let log = self.context.runtime.logs(container, Logs { follow: false, tail: Some(LOG_MAX.0) }).await.ok()?;
         let lines: Vec<LogLine> = in_time(log.try_collect()).await?.ok()?;
         let text = |line: &LogLine| String::from_utf8_lossy(&line.bytes).trim_end().chars().take(LOG_MAX.1).collect();

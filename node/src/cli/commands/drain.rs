@@ -12,7 +12,7 @@ use godwit_protocol::{Millis, SiteId};
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
-use crate::cli::drain_report::{self, connections_text, outcomes_text};
+use crate::cli::drain_report::{self, connections_text, held_lines, outcomes_text};
 use crate::cli::drained_volumes;
 use crate::cli::draining::{DrainProgress, POLL, Remaining, copies_at, one_way_notes, request, site_id};
 use crate::cli::offers::stayed;
@@ -116,6 +116,7 @@ async fn drain_until_empty(api: &ApiClient, args: &DrainArgs, out: Out) -> Resul
     let connections = report.as_ref().map(|report| &report.connections[..]);
     let warning = report.as_ref().map(connections_text).unwrap_or_default();
     out.show(&Drained { draining: &draining, connections }, |_| remaining.text() + &warning)?;
+    report.iter().filter(|_| !waits).flat_map(held_lines).for_each(|line| out.remark(&line));
     stayed(&remaining.offers).iter().chain(&one_way_notes(patient, &leaving).await).for_each(|note| out.remark(note));
     let has_data = keeps_data(patient, args, left(), out).await?;
     judge(args, remaining.is_done() && !has_data, connections.unwrap_or_default())

@@ -220,8 +220,8 @@ impl Source {
         effects
     }
 
-    /// Ends the offer for a drain's deadline if the container runs, and with `even_frozen` at any time before the `Receipt`.
-    pub(crate) fn miss_deadline(&mut self, now: Time, even_frozen: bool) -> Vec<Effect> {
+    /// Ends a drain's offer if the container runs, and with `even_frozen` at any time before the `Receipt`.
+    pub(crate) fn call_off(&mut self, now: Time, even_frozen: bool, why: &str) -> Vec<Effect> {
         let (first, copy) = match self.phase {
             Phase::Bidding | Phase::Serving | Phase::Waiting { .. } => {
                 self.has_renounced = true;
@@ -232,7 +232,7 @@ impl Source {
             Phase::Yielded { .. } if even_frozen => (None, Standing::Kept),
             _ => return vec![],
         };
-        let reason = Reason::Failed(Text::clipped("the move might not end before the deadline of the source's drain"));
+        let reason = Reason::Failed(Text::clipped(why));
         self.withdrawn = Some(reason.clone());
         first.into_iter().chain(self.abort(now, copy, Then::End, reason)).collect()
     }

@@ -153,7 +153,10 @@ impl World {
             let must_stay = terms.is_stopped || !self.has_room(state, fleet);
             return require(terms.rule != Rule::EverySite && must_stay, "a member stays at an excluded site");
         }
-        let is_excused = terms.is_stopped || rollout.is_paused || rollout.failures.contains_key(slot);
+        let is_excused = terms.is_stopped
+            || rollout.is_paused
+            || rollout.failures.contains_key(slot)
+            || self.would_stop_last_replica(at, state, fleet, id);
         require(is_excused || state.fleet_revision(id) == Some(rollout.target), "a member is not updated")
     }
 

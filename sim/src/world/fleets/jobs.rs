@@ -1,6 +1,6 @@
 //! Carries out a site's duties as the daemon does: one job in each lane, on the site's own copy of the ledger.
 
-use godwit_ledger::fleet::{Duty, Fleet, Lane, LocalView, duties};
+use godwit_ledger::fleet::{Condition, Duty, Fleet, Lane, LocalView, duties};
 use godwit_ledger::replica;
 use godwit_ledger::state::State;
 use godwit_protocol::bounded::{List, Text};
@@ -24,6 +24,8 @@ const COMMIT_WAIT: Millis = Millis(10_000);
 /// The pause of a lane after a failed step.
 const BACKOFF: Millis = Millis(1_000);
 
+type JobKey = (FleetId, Lane);
+
 /// The result of a step.
 enum Progress {
     After(Millis),
@@ -37,7 +39,7 @@ impl World {
         if !self.plan.has_fleets() {
             return Ok(());
         }
-        for (key, job) in self.new_jobs(at) {
+        for (key, job) in self.new_jobs(at)? {
             if !self.hosts[at].fleets.memory.jobs.contains_key(&key) {
                 self.say(|| format!("         site {at} begins {key:?}: {:?}", job.steps));
                 self.hosts[at].fleets.memory.jobs.insert(key, job);
@@ -51,9 +53,9 @@ impl World {
         Ok(())
     }
 
-    fn new_jobs(&self, at: usize) -> Vec<((FleetId, Lane), Job)> {
+    fn new_jobs(&self, at: usize) -> Result<Vec<(JobKey, Job)>, Violation> {
         let (host, mut jobs) = (&self.hosts[at], Vec::new());
-        let Some(state) = self.own_state(at) else { return jobs };
+        let Some(state) = self.own_state(at) else { return Ok(jobs) };
         for fleet in state.fleets() {
             // A trial that has lost its job is rolled back.
             for (container, member) in fleet.members_at(state, &host.id) {
@@ -62,11 +64,16 @@ impl World {
                     state.trial(&container).map(|number| ((fleet.id, Lane::Slot(member.slot.clone())), job(number))),
                 );
             }
-            for (lane, duty) in duties(state, fleet, host.id, host.clock(self.now), &View { host, state }) {
+            for (lane, duty) in
+                duties(state, fleet, host.id, host.clock(self.now), &View { world: self, at, host, state })
+            {
+                if matches!(&duty, Duty::Update(.., id) if self.would_stop_last_replica(at, state, fleet, id)) {
+                    return Err(Violation(format!("site {at} stops the last healthy replica of {}", fleet.name)));
+                }
                 jobs.push(((fleet.id, lane), Job::new(duty.clone(), self.steps_of(at, state, fleet, duty))));
             }
         }
-        jobs
+        Ok(jobs)
     }
 
     fn steps_of(&self, at: usize, state: &State, fleet: &Fleet, duty: Duty) -> Vec<JobStep> {
@@ -92,7 +99,7 @@ impl World {
                     steps.push(record(FleetChange::Stage(container, Stage::Withdrawn)));
                 }
                 steps.extend([Work(1_000), JobStep::BeginTrial(slot.clone(), revision, container), Work(2_000)]);
-                // An unhealthy revision with an odd number fails only while it is monitored.
+                // An unhealthy revision with an odd number fails only at the check after its trial.
                 if self.is_healthy(at, fleet, revision) || revision % 2 == 1 {
                     steps.push(append(RevisionChange::Keep { container, number }.into()));
                 } else {
@@ -113,7 +120,7 @@ impl World {
         }
     }
 
-    fn advance_job(&mut self, at: usize, state: &State, key: (FleetId, Lane)) -> Result<(), Violation> {
+    fn advance_job(&mut self, at: usize, state: &State, key: JobKey) -> Result<(), Violation> {
         let mut job = self.hosts[at].fleets.memory.jobs.remove(&key).expect("it is due");
         let progress = match (state.fleet(&key.0), job.awaits.take(), job.steps.pop_front()) {
             (Some(_), Some(_), _) => Progress::Failed,
@@ -217,6 +224,8 @@ fn slot_bid(host: &Host) -> SlotBid {
 }
 
 struct View<'a> {
+    world: &'a World,
+    at: usize,
     host: &'a Host,
     state: &'a State,
 }
@@ -241,6 +250,18 @@ impl LocalView for View<'_> {
 
     fn has_stopped(&self, container: &ContainerId) -> bool {
         self.host.fleets.stopped.contains(container)
+    }
+
+    fn condition(&self, member: &ContainerId) -> Condition {
+        self.world.member_condition(self.at, self.state, member)
+    }
+
+    fn is_peer_accepting(&self, site: &SiteId) -> bool {
+        self.host.process.as_ref().is_some_and(|its| its.brain.is_accepting(self.host.clock(self.world.now), site))
+    }
+
+    fn stops_to_update(&self, fleet: &Fleet, _: &ContainerId) -> bool {
+        !fleet.policy().starts_first
     }
 
     fn silence(&self, site: &SiteId) -> Millis {
