@@ -95,6 +95,8 @@ const PARTS: &[(&[&str], &str)] = &[
     (&["daemon", "jobs"], "lifecycle"),
     (&["daemon", "backups", "caller"], "commands"),
     (&["daemon", "backups", "restore"], "commands"),
+    (&["daemon", "backups", "volume_plan"], "commands"),
+    (&["daemon", "backups", "volume_restore"], "commands"),
     (&["daemon", "backups", "resume"], "lifecycle"),
     (&["daemon", "backups", "checkpoint_file"], "failover"),
 ];

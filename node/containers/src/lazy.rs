@@ -294,6 +294,7 @@ impl ProtectionOps for LazyRuntime {
         recover_stopped(checkpoint: Arc<Unpacked>) -> ();
         create_restored(saved: Arc<Unpacked>, unnamed: Vec<(String, PathBuf)>) -> ();
         resume_restored(members: Vec<(Arc<Unpacked>, Address)>) -> ();
+        exchange_volume(container: ContainerId, name: String, tree: PathBuf, aside: PathBuf) -> bool;
         copy_aside(container: ContainerId, to: PathBuf) -> ();
         evict(container: ContainerId) -> Option<PathBuf>;
         measure(container: ContainerId) -> Description;

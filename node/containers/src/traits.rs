@@ -338,6 +338,18 @@ pub trait ProtectionOps: Send + Sync + Debug {
         no_restore()
     }
 
+    /// Replaces a volume of a stopped container with a tree, and moves the old one to `aside`. False if it has no such volume.
+    #[doc(hidden)]
+    fn exchange_volume(
+        &self,
+        _container: ContainerId,
+        _name: String,
+        _tree: PathBuf,
+        _aside: PathBuf,
+    ) -> Answer<'_, bool> {
+        no_restore()
+    }
+
     /// Copies the specification of a stopped container, and the files that would not outlive it, into a new directory.
     #[doc(hidden)]
     fn copy_aside(&self, _container: ContainerId, _to: PathBuf) -> Answer<'_, ()> {
@@ -384,7 +396,7 @@ pub trait ProtectionOps: Send + Sync + Debug {
     }
 }
 
-fn no_restore() -> Answer<'static, ()> {
+fn no_restore<T: Send + 'static>() -> Answer<'static, T> {
     let cause = ErrorKind::Unsupported("this runtime cannot restore a backup".into());
     Box::pin(std::future::ready(Err(Error { operation: "restore", container: None, cause })))
 }

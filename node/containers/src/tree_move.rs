@@ -8,6 +8,8 @@ use std::io;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use rustix::fs::{CWD, RenameFlags, renameat_with};
+
 use super::ErrorKind;
 use super::blocking::on_thread;
 use super::disk::{free_bytes, sync, tree_size};
@@ -31,14 +33,40 @@ pub(super) fn move_blocking(from: &Path, to: &Path) -> Result<(), ErrorKind> {
             to.parent().into_iter().for_each(scratch::sweep);
             // The partial copy of an earlier release.
             drop(godwit_disk::remove_tree(format!("{}~", to.display())));
-            let partial = scratch::beside(to);
-            copy(from, &partial)
-                .and_then(|()| sync(std::slice::from_ref(&partial)))
-                .and_then(|()| rename_synced(&partial, to).map_err(ErrorKind::io("move", &partial)))
-                .inspect_err(|_| drop(godwit_disk::remove_tree(&partial)))?;
+            copy_whole(from, to)?;
             delete_blocking(from)
         }
         renamed => renamed.map_err(ErrorKind::io("move", from)),
+    }
+}
+
+/// Copies a tree with all attributes to a free path. Blocks.
+pub fn copy_whole(from: &Path, to: &Path) -> Result<(), ErrorKind> {
+    let partial = scratch::beside(to);
+    copy(from, &partial)
+        .and_then(|()| sync(std::slice::from_ref(&partial)))
+        .and_then(|()| rename_synced(&partial, to).map_err(ErrorKind::io("move", &partial)))
+        .inspect_err(|_| drop(godwit_disk::remove_tree(&partial)))
+}
+
+/// Replaces the tree at `place` with `new` in one step, and leaves the old tree at the free path `aside`. Blocks.
+pub(super) fn exchange(new: &Path, place: &Path, aside: &Path) -> Result<(), ErrorKind> {
+    let swap = |other: &Path| -> io::Result<()> {
+        renameat_with(CWD, other, CWD, place, RenameFlags::EXCHANGE)?;
+        sync_name(place).and_then(|()| sync_name(other))
+    };
+    move_blocking(new, aside)?;
+    match swap(aside) {
+        Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {
+            let staged = scratch::beside(place);
+            let swapped = move_blocking(aside, &staged)
+                .inspect_err(|_| drop(delete_blocking(aside)))
+                .and_then(|()| copy_whole(place, aside))
+                .and_then(|()| swap(&staged).map_err(ErrorKind::io("replace", place)));
+            drop(godwit_disk::remove_tree(&staged));
+            swapped
+        }
+        swapped => swapped.map_err(ErrorKind::io("replace", place)),
     }
 }
 
@@ -82,4 +110,25 @@ pub(super) fn copy(from: &Path, to: &Path) -> Result<(), ErrorKind> {
         Err(error) => error.to_string(),
     };
     Err(ErrorKind::Program { program: "cp", reason })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_exchange_keeps_the_old_tree_within_a_mount_and_between_mounts() {
+        for engine in [tempfile::tempdir().unwrap(), tempfile::tempdir_in("/dev/shm").unwrap()] {
+            let site = tempfile::tempdir().unwrap();
+            let (new, place, aside) = (site.path().join("new"), engine.path().join("own"), site.path().join("aside"));
+            fs::create_dir_all(new.join("restored")).unwrap();
+            fs::create_dir_all(place.join("replaced")).unwrap();
+            exchange(&new, &place, &aside).unwrap();
+            assert!(place.join("restored").exists() && aside.join("replaced").exists());
+            assert_eq!(
+                [site.path(), engine.path(), &place, &aside].map(|it| fs::read_dir(it).unwrap().count()),
+                [1; 4]
+            );
+        }
+    }
 }

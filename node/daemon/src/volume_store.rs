@@ -31,6 +31,11 @@ pub fn token(yielded: &VolumeEntry) -> Hash {
     Hash::of(&encode(yielded).expect("an entry is small"))
 }
 
+/// The name under which a volume that is replaced now is kept.
+pub fn aside_name(name: &str) -> String {
+    format!("{name:.110}.{}", now().0)
+}
+
 fn names(directory: &Path) -> impl Iterator<Item = String> + use<> {
     fs::read_dir(directory).into_iter().flatten().flatten().filter_map(|entry| entry.file_name().into_string().ok())
 }
@@ -74,7 +79,7 @@ impl VolumeStore {
 
     /// Renames a volume to `NAME.TIME`, and returns that name. An empty one is removed.
     pub fn set_aside(&self, id: &VolumeId) -> io::Result<Option<String>> {
-        let (directory, name) = (self.directory(id), format!("{:.110}.{}", id.name.as_str(), now().0));
+        let (directory, name) = (self.directory(id), aside_name(id.name.as_str()));
         if !self.has(id) || fs::remove_dir(&directory).is_ok() {
             return Ok(None);
         }

@@ -72,7 +72,7 @@ pub struct BackupView {
     pub backup: String,
     /// Its store's name.
     pub store: String,
-    /// The names of its containers.
+    /// The names of its containers; none in a backup of one volume.
     pub containers: Vec<String>,
     /// Their tenant.
     pub tenant: Option<String>,
@@ -93,9 +93,37 @@ pub struct BackupView {
     pub project: Option<String>,
     /// The fleet of which its container was a member.
     pub fleet: Option<String>,
-    /// The lineage of each named volume: an id that is new whenever the volume is created empty.
+    /// That member's slot: its site's name, its client's id, or its number.
+    pub slot: Option<String>,
+    /// Each volume that outlives its container, with its lineage: an id that is new whenever the volume is created empty. A volume
+    /// that 0.3.0 has created has none.
     #[serde(default)]
-    pub lineages: BTreeMap<String, String>,
+    pub volumes: BTreeMap<String, Option<String>>,
+    /// The lineage of each container whose data is not all in such volumes.
+    #[serde(default)]
+    pub container_lineages: BTreeMap<String, String>,
+}
+
+impl BackupView {
+    /// Whether both backups are states of the same data.
+    #[must_use]
+    pub fn has_lineage_of(&self, other: &Self) -> bool {
+        self.shares_volumes_with(other) && agree(&self.container_lineages, &other.container_lineages)
+    }
+
+    /// Whether both backups are states of the same volumes. Some may have been added, dropped or renamed in between.
+    #[must_use]
+    pub fn shares_volumes_with(&self, other: &Self) -> bool {
+        // A backup of 0.3.0 lists no volumes, and those in it have no lineage.
+        let [own, others] = [self, other]
+            .map(|view| Vec::from_iter(view.volumes.values().chain(view.volumes.is_empty().then_some(&None))));
+        agree(&self.volumes, &other.volumes) && own.iter().any(|lineage| others.contains(lineage))
+    }
+}
+
+/// Whether no name has different lineages in the two maps.
+fn agree<T: PartialEq>(one: &BTreeMap<String, T>, other: &BTreeMap<String, T>) -> bool {
+    one.iter().all(|(name, lineage)| other.get(name).is_none_or(|its| its == lineage))
 }
 
 /// The backups in one store or in all.
@@ -142,10 +170,10 @@ pub struct RestoreBackup {
     pub files_only: bool,
     /// Use the site's default constraints, in place of those in the backup.
     pub default_constraints: bool,
-    /// Restore only these named volumes of the backup.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub volumes: Vec<String>,
-    /// The fleet's member that gets the volumes, in place of the one that was backed up.
+    /// Restore only this volume, as `name` if that is given. If `backup` is empty, the newest backup with the volume is taken.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub volume: Option<String>,
+    /// The site or client whose member of the fleet gets the volumes, in place of the member that was backed up.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub slot: Option<String>,
     /// Only verify the backup: restore an isolated copy, wait at most this long until it is healthy, and remove it.
@@ -198,7 +226,7 @@ pub struct RestoredBackup {
     pub backup: BackupView,
     /// The name of the site that has the containers.
     pub site_name: String,
-    /// The new containers.
+    /// The new containers, or those that use the restored volumes.
     pub containers: Vec<RestoredContainer>,
     /// The named volumes that were installed.
     #[serde(default)]

@@ -17,7 +17,7 @@ use crate::blocking::on_thread;
 use crate::disk::{remove_tree, sync};
 use crate::engine::Engine;
 use crate::migration::saved::Unpacked;
-use crate::tree_move::{copy, move_tree};
+use crate::tree_move::{copy, exchange, move_tree};
 
 impl<E: Engine> Containers<E> {
     pub(super) async fn create_from_files(
@@ -75,6 +75,21 @@ impl<E: Engine> Containers<E> {
     async fn lay_out_shared_shm(&self, member: Arc<Unpacked>) -> Result<(), ErrorKind> {
         let shm = self.shared_shm(member.spec.deploy.container)?.filter(|_| member.info.volumes == [SHM]);
         on_thread(move || member.lay_out_volumes(shm.as_slice())).await
+    }
+
+    pub(super) async fn exchange_found_volume(
+        &self,
+        container: ContainerId,
+        name: String,
+        tree: PathBuf,
+        aside: PathBuf,
+    ) -> Result<bool, ErrorKind> {
+        let found = self.expect(container).await?;
+        let deploy = found.spec()?.deploy;
+        let volume = found.volumes.iter().find(|(at, _)| kept_name(&deploy, at).as_ref() == Some(&name));
+        let Some((_, own)) = volume.cloned() else { return Ok(false) };
+        on_thread(move || exchange(&tree, &own, &aside)).await?;
+        self.enclose(container, &found.id).await.map(|()| true)
     }
 
     pub(super) async fn copy_transient_files(&self, container: ContainerId, to: PathBuf) -> Result<(), ErrorKind> {

@@ -332,6 +332,11 @@ impl<E: Engine> ProtectionOps for Containers<E> {
         Box::pin(within("resume from a backup", None, TRANSFER, self.resume_created(members)))
     }
 
+    fn exchange_volume(&self, container: ContainerId, name: String, tree: PathBuf, aside: PathBuf) -> Answer<'_, bool> {
+        let exchange = self.exchange_found_volume(container, name, tree, aside);
+        Box::pin(within("restore a volume of", Some(container), TRANSFER, exchange))
+    }
+
     fn copy_aside(&self, container: ContainerId, to: PathBuf) -> Answer<'_, ()> {
         Box::pin(within("keep the files of", Some(container), TRANSFER, self.copy_transient_files(container, to)))
     }

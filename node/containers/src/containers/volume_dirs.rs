@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use godwit_options::clock::now;
 
 use crate::ErrorKind;
-use crate::copy::scratch;
+use crate::copy::{lineage, scratch};
 use crate::tree_move::{delete_blocking, move_blocking, rename_synced, sync_name};
 
 /// A volume that outlives its container.
@@ -53,9 +53,13 @@ impl VolumeDirs {
     /// Gives the kept volume, if there is one, to a container that has not started. Follows [`Self::make_way`].
     pub fn adopt(&self) -> Result<(), ErrorKind> {
         match (content(&self.kept)?, content(&self.own)?) {
-            (Content::Absent, _) => Ok(()),
+            (Content::Absent, _) => {
+                lineage::begin(&self.own);
+                Ok(())
+            }
             (_, Content::Absent) => move_blocking(&self.kept, &self.own),
             _ => {
+                lineage::carry(&self.kept, &self.own);
                 crate::disk::sync(std::slice::from_ref(&self.own))?;
                 let removed = fs::remove_dir(&self.kept).and_then(|()| sync_name(&self.kept));
                 removed.map_err(ErrorKind::io("remove", &self.kept))

@@ -5,6 +5,7 @@
 
 pub mod archive;
 pub mod fill;
+pub mod lineage;
 pub mod scratch;
 #[cfg(test)]
 mod tests;

@@ -143,6 +143,7 @@ impl StagedVolume {
         let rename = |from: &Path, to: &Path| renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE);
         let kept = self.directory.with_file_name(&self.name);
         let new = if is_path_volume(&self.name) { self.directory.clone() } else { self.directory.join(CONTENT) };
+        super::lineage::begin(&new);
         if replaces && kept.exists() {
             // The name has a whole volume at every instant.
             let aside = kept.with_file_name(format!("{}.{}", self.name, godwit_options::clock::now().0));

@@ -141,6 +141,7 @@ impl Claim {
         #[container] signal_member(kills: bool) -> ();
         #[container] remove() -> ();
         #[container] salvage_volumes() -> ();
+        #[container] exchange_volume(name: String, tree: std::path::PathBuf, aside: std::path::PathBuf) -> bool;
         #[container] discard(elsewhere: bool) -> ();
         #[container] update_step(step: UpdateStep) -> ();
         #[container] wake(platform: Platform) -> ();

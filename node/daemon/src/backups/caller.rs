@@ -11,12 +11,14 @@ use godwit_ledger::state::State;
 use godwit_options::build;
 use godwit_protocol::application::Naming;
 use godwit_protocol::bounded::Text;
+use godwit_protocol::protection::Protection;
 use godwit_protocol::{ContainerId, SiteId};
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
 
 use crate::backups::Found;
 use crate::backups::manifest::{Manifest, Member};
+use crate::backups::volume_plan::VolumePlan;
 use crate::commands::Commands;
 use crate::loop_core::Completion;
 use crate::remote::wire::Frame;
@@ -26,8 +28,12 @@ pub(crate) struct RestorePlan {
     pub found: Found,
     pub manifest: Manifest,
     pub replaced: Vec<ContainerId>,
-    /// The site of the replaced containers.
+    /// The site of the replaced containers or volumes.
     pub site: Option<SiteId>,
+    /// Present if the restore installs only volumes, and so creates and replaces no container.
+    pub volumes: Option<VolumePlan>,
+    pub protection: Option<Protection>,
+    pub notes: Vec<String>,
 }
 
 /// Reports a transfer to a command's sender, without keeping its stream open.
@@ -40,7 +46,7 @@ pub(crate) fn progress_to(out: &mpsc::Sender<Frame>) -> impl Fn(u64, u64) + Send
     }
 }
 
-fn conflict(error: String, remedy: impl Into<String>) -> ApiProblem {
+pub(super) fn conflict(error: String, remedy: impl Into<String>) -> ApiProblem {
     ApiProblem::new(Kind::Conflict, error).remedy(remedy)
 }
 
@@ -77,8 +83,10 @@ impl Commands {
         let mut plan = self.plan_restore(&request, viewer.as_deref()).await?;
         let (site, mut claims) = (named.or(plan.site).unwrap_or(self.context.me), Vec::new());
         self.backups.check_shares_with(&site)?;
-        for member in &mut plan.manifest.containers {
-            claims.push(tenancy.admit_restored(&mut member.deploy, &plan.replaced).await?);
+        if plan.volumes.is_none() {
+            for member in &mut plan.manifest.containers {
+                claims.push(tenancy.admit_restored(&mut member.deploy, &plan.replaced).await?);
+            }
         }
         let order =
             build!(RestoreBackup { backup: plan.found.id, store: Some(plan.found.view.store), ..request.clone() });
@@ -92,7 +100,7 @@ impl Commands {
         Completion::spawn(restore).wait().await
     }
 
-    async fn ask_with_progress<T: DeserializeOwned>(
+    pub(super) async fn ask_with_progress<T: DeserializeOwned>(
         &self,
         target: Target,
         caller: &Caller,
@@ -113,12 +121,30 @@ impl Commands {
         request: &RestoreBackup,
         viewer: Option<&str>,
     ) -> Result<RestorePlan, ApiProblem> {
-        let found =
-            self.backups.find(&request.backup, request.tenant.as_deref(), request.store.as_deref(), viewer).await?;
+        let found = self.backups.find(request, viewer).await?;
         let manifest = self.backups.manifest(&found).await?;
-        let mut plan = RestorePlan { found, manifest, replaced: Vec::new(), site: None };
-        request.name.iter().try_for_each(|name| plan.manifest.separate(name))?;
         let state = self.context.ledger.borrow().clone();
+        let volumes = VolumePlan::of(&state, self.context.home(manifest.tenant()), (&manifest, &found.view), request)?;
+        let mut plan = RestorePlan {
+            found,
+            manifest,
+            replaced: Vec::new(),
+            site: None,
+            volumes,
+            protection: None,
+            notes: Vec::new(),
+        };
+        if let Some(volumes) = &plan.volumes {
+            plan.site = self.site_of_users(&state, &volumes.users(&state), request).await?;
+            for site in volumes.sites(&state) {
+                if plan.site.is_none() && self.backups.check_shares_with(&site).is_ok() && !self.is_silent(site).await?
+                {
+                    plan.site = Some(site);
+                }
+            }
+            return Ok(plan);
+        }
+        request.name.iter().try_for_each(|name| plan.manifest.separate(name))?;
         for member in &mut plan.manifest.containers {
             if member.deploy.options.pod.is_some() {
                 return Err(conflict(
@@ -126,12 +152,19 @@ impl Commands {
                     "get its files with `restic restore`, and copy them in with `godwit cp`",
                 ));
             }
-            if let Some(schedule) = &mut member.deploy.options.host.backup
-                && (plan.found.view.other_mesh || self.backups.store(Some(&schedule.store)).is_err())
-            {
-                schedule.store.clone_from(&plan.found.view.store);
-            }
-            if let Some((container, site)) = self.succeed_namesake(&state, member) {
+            let namesake = self.succeed_namesake(&state, member);
+            let (lasting, id) = (member.lasting.as_ref(), namesake.map(|(id, _)| id));
+            let carried = self.backups.carry_lasting(&state, &mut member.deploy, lasting, id, &plan.found.view).await;
+            plan.protection = plan.protection.or(carried.protection);
+            plan.notes.extend(carried.notes);
+            if let Some((container, site)) = namesake {
+                if let Some(fleet) = state.fleet_of(&container) {
+                    let error = format!("{} is a member of the fleet {}, which creates it", member.name(), fleet.name);
+                    return Err(conflict(
+                        error,
+                        "choose another `--name`, or restore its data with `--slot` or `--volume`",
+                    ));
+                }
                 let project = state.container_attributes(&container).get::<Naming>().and_then(|its| its.project);
                 if let Some(project) = project.filter(|_| request.name.is_some()) {
                     let error = format!("{} is a service of the project {project}, and no copy", member.name());
@@ -148,7 +181,7 @@ impl Commands {
         Ok(plan)
     }
 
-    /// Finds the container that has a member's name, and gives the member its address, clients, constraints and schedule.
+    /// Finds the container that has a member's name, and gives the member its address.
     fn succeed_namesake(&self, state: &State, Member { deploy, .. }: &mut Member) -> Option<(ContainerId, SiteId)> {
         let scope = State::name_scope(Some(&self.context.home(deploy.tenant.clone())));
         let (id, known) = state.containers().find(|(id, known)| {
@@ -158,17 +191,28 @@ impl Commands {
         let may_choose = state.rules() >= godwit_protocol::version::CONSTRAINT_RULES
             && deploy.options.group.as_ref().is_none_or(|group| group.network.is_none());
         deploy.options.network.former_address = may_choose.then_some(known.register.address.0);
-        deploy.options.host.backup = self.backups.schedule_of(state, id);
-        deploy.constraints = (&state.constraints(id).unwrap_or_default()).into();
-        deploy.clients = known.register.clients.clone();
         Some((*id, known.owner))
+    }
+
+    /// The site of the containers that use a restore's volumes. Fails unless the request may replace their data.
+    pub(super) async fn site_of_users(
+        &self,
+        state: &State,
+        users: &[ContainerId],
+        request: &RestoreBackup,
+    ) -> Result<Option<SiteId>, ApiProblem> {
+        let Some(known) = users.first().and_then(|user| state.container(user)) else { return Ok(None) };
+        self.check_replaceable(known.register.name.as_str(), known.owner, request).await.map(|()| Some(known.owner))
+    }
+
+    async fn is_silent(&self, site: SiteId) -> Result<bool, ApiProblem> {
+        Ok(site != self.context.me
+            && (!self.context.net.is_reachable(&site) || self.event_loop.core(move |core| core.is_away(&site)).await?))
     }
 
     async fn check_replaceable(&self, name: &str, site: SiteId, request: &RestoreBackup) -> Result<(), ApiProblem> {
         let at = self.context.name_of(&site);
-        let is_away = site != self.context.me
-            && (!self.context.net.is_reachable(&site) || self.event_loop.core(move |core| core.is_away(&site)).await?);
-        if is_away {
+        if self.is_silent(site).await? {
             let remedy = format!(
                 "if that site is lost for good, run `godwit abandon {}` and restore again; `--name` restores a copy",
                 if godwit_options::is_name(&at) { at.clone() } else { site.short() }
@@ -177,7 +221,7 @@ impl Commands {
         } else if !request.replace {
             Err(conflict(
                 format!("the container {name} exists, at {at}"),
-                "`--replace` replaces it and keeps its files aside; `--name` restores a copy",
+                "`--replace` replaces its data and keeps the present files aside; `--name` restores a copy",
             ))
         } else {
             Ok(())

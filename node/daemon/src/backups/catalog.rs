@@ -35,6 +35,7 @@ struct Snapshot {
 }
 
 /// A backup in a store.
+#[derive(Clone)]
 pub(crate) struct Found {
     /// The snapshot's whole id.
     pub id: String,
@@ -58,6 +59,7 @@ pub(super) fn tags(view: &BackupView, mesh: &str, schedule: Option<ContainerId>)
     tags.extend(view.tenant.iter().map(|name| format!("tenant={name}")));
     tags.extend(schedule.map(|container| format!("schedule={container}")));
     tags.extend(view.memory.then(|| "memory".to_owned()));
+    tags.extend(super::lineage::tags(view));
     tags.join(",")
 }
 
@@ -80,6 +82,7 @@ impl Snapshot {
             memory: self.tags.iter().any(|tag| tag == "memory"),
             scheduled: schedule.is_some(),
             other_mesh: self.values("mesh").all(|its| its != mesh),
+            ..super::lineage::from_tags(|key| self.values(key).collect())
         };
         Some(Found { id: self.id.clone(), view, schedule })
     }
@@ -91,12 +94,12 @@ impl Found {
         viewer.is_none() || self.view.tenant == viewer.map(escaped) && !self.view.other_mesh
     }
 
-    fn has_id(&self, prefix: &str) -> bool {
+    pub(super) fn has_id(&self, prefix: &str) -> bool {
         prefix.len() >= SHORT_ID && self.id.starts_with(prefix)
     }
 }
 
-fn not_found(name: &str) -> ApiProblem {
+pub(super) fn not_found(name: &str) -> ApiProblem {
     ApiProblem::new(Kind::NotFound, format!("there is no backup `{name:.64}`"))
         .remedy("`godwit backup list` shows their ids")
 }
@@ -125,7 +128,7 @@ impl Backups {
     }
 
     /// The backups that a viewer sees, the oldest first, and the problems of some stores. Fails if none can be read.
-    async fn survey(
+    pub(super) async fn survey(
         &self,
         store: Option<&str>,
         viewer: Option<&str>,
@@ -151,25 +154,6 @@ impl Backups {
         let (found, failed) = self.survey(store, viewer).await?;
         let failed = failed.into_iter().map(|problem| problem.error).collect();
         Ok(BackupList { backups: found.into_iter().map(|one| one.view).collect(), failed })
-    }
-
-    /// The backup with an id, or else the newest of a tenant's container with that name. This mesh's own come first.
-    pub async fn find(
-        &self,
-        name: &str,
-        tenant: Option<&str>,
-        store: Option<&str>,
-        viewer: Option<&str>,
-    ) -> Result<Found, ApiProblem> {
-        let (mut found, mut failed) = self.survey(store, viewer).await?;
-        if let Some(index) = found.iter().position(|one| one.has_id(name)) {
-            return Ok(found.swap_remove(index));
-        }
-        if let Some(problem) = failed.pop() {
-            return Err(problem.remedy("the newest backup may be missing, so give an id from `godwit backup list`"));
-        }
-        found.retain(|one| one.view.containers.contains(&escaped(name)) && one.view.tenant == tenant.map(escaped));
-        found.into_iter().max_by_key(|one| !one.view.other_mesh).ok_or_else(|| not_found(name))
     }
 
     pub async fn manifest(&self, found: &Found) -> Result<Manifest, ApiProblem> {

@@ -23,11 +23,13 @@ use godwit_protocol::{ContainerId, Hash, Millis};
 use serde::Deserialize;
 use tracing::{info, warn};
 
-use super::catalog::{DELETION_WAIT, SHORT_ID, escaped, forget, tags};
+use super::catalog::{DELETION_WAIT, SHORT_ID, forget, tags};
+use super::lineage::Provenance;
 use super::manifest::{FORMAT, IMAGES, MANIFEST, Manifest, Member, STATE, VOLUMES};
 use super::restic::{Cause, Restic};
 use super::{Backups, Progress, Scratch, Writer, blocking, local};
 use crate::activity::Request;
+use crate::context::SiteContext;
 use crate::loop_core::LoopCore;
 use crate::problem::{engine, unknown};
 use crate::spec::{self, Registered};
@@ -128,8 +130,9 @@ impl Backups {
         let _turn = OptionFuture::from(is_first.then(|| self.protector.first_copies.turn())).await;
         let (pack, files) = (scratch.0.join("checkpoint"), scratch.0.join("files"));
         let (saved, state) = self.capture(container, pack.clone(), with_memory).await?;
-        let to = files.clone();
-        let (manifest, memory, notes) = blocking(move || in_background(|| export(&pack, &to, &state))).await?;
+        let (to, context) = (files.clone(), Arc::clone(&self.context));
+        let (manifest, memory, notes) =
+            blocking(move || in_background(|| export(&pack, &to, &context, &state))).await?;
         for image in manifest.containers.iter().map(|one| one.image).collect::<BTreeSet<_>>() {
             let directory = files.join(IMAGES).join(image.to_string());
             fs::create_dir_all(&directory).map_err(local)?;
@@ -139,14 +142,12 @@ impl Backups {
         let size_bytes = blocking(move || Ok(godwit_disk::measure_tree(&measured).bytes)).await?;
         let mut backup = BackupView {
             store: store.name.clone(),
-            containers: manifest.containers.iter().map(|one| escaped(one.name())).collect(),
-            tenant: manifest.containers[0].deploy.tenant.as_ref().map(|name| escaped(name.as_str())),
             site_name: self.context.name_of(&self.context.me),
             taken_ms: saved.taken,
             size_bytes,
             memory,
             scheduled: is_scheduled,
-            ..BackupView::default()
+            ..manifest.describe(&files)
         };
         let tags = tags(&backup, &self.mesh_tag(), is_scheduled.then_some(container));
         let Summary { snapshot_id, data_added: added_bytes } =
@@ -204,7 +205,12 @@ impl Backups {
 }
 
 /// Turns a checkpoint into a backup's files, without the images. Also returns whether it has memory, and remarks. Blocks.
-fn export(pack: &Path, files: &Path, state: &State) -> Result<(Manifest, bool, Vec<String>), ApiProblem> {
+fn export(
+    pack: &Path,
+    files: &Path,
+    context: &SiteContext,
+    state: &State,
+) -> Result<(Manifest, bool, Vec<String>), ApiProblem> {
     let checkpoint = Arc::new(Unpacked::open_group(pack).map_err(local)?);
     let (mut containers, mut notes, mut written) = (Vec::new(), Vec::new(), BTreeSet::new());
     for member in checkpoint.members() {
@@ -227,10 +233,12 @@ fn export(pack: &Path, files: &Path, state: &State) -> Result<(Manifest, bool, V
             deploy: Deploy { hostname: deploy.hostname.clone(), ..spec::request_of(deploy.clone(), registered) },
             image: member.spec.image.id,
             volumes,
+            provenance: Some(Provenance::of(context, state, &deploy.container)),
+            lasting: Some(super::lasting::of_container(state, &deploy.container, &deploy.options.labels)),
         });
     }
     checkpoint.export_rest(&files.join(STATE)).map_err(local)?;
-    let manifest = Manifest { format: FORMAT, architecture: ARCH.to_owned(), containers };
+    let manifest = Manifest { format: FORMAT, architecture: ARCH.to_owned(), containers, volume: None };
     let (json, private) =
         (serde_json::to_vec_pretty(&manifest).map_err(local)?, godwit_file::WriteOptions::DURABLE.mode(0o600));
     godwit_file::write(&files.join(MANIFEST), json, private)

@@ -8,14 +8,20 @@
 //! | `state/` | a store of [`godwit_pack`] with the writable layers and the memory |
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use godwit_api::error::{ApiProblem, Kind};
+use godwit_api::lasting::LastingSettings;
 use godwit_api::view::Deploy;
+use godwit_containers::containers::kept_name;
 use godwit_options::is_name;
 use godwit_protocol::bounded::Text;
+use godwit_protocol::operator::TenantName;
+use godwit_protocol::volume::{is_kept_name, is_read_only_copy};
 use godwit_protocol::{Hash, ImageId};
 use serde::{Deserialize, Serialize};
 
+use super::lineage::Provenance;
 use crate::spec::{Assigned, split};
 
 pub const MANIFEST: &str = "backup.json";
@@ -31,6 +37,15 @@ pub struct Manifest {
     pub architecture: String,
     /// In the order of the checkpoint in `state/`.
     pub containers: Vec<Member>,
+    /// Present in a backup of one volume, which has no containers, images or state.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub volume: Option<LoneVolume>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct LoneVolume {
+    pub name: String,
+    pub tenant: Option<TenantName>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -39,12 +54,26 @@ pub struct Member {
     pub image: ImageId,
     /// Each volume's mount point, with its directory in `volumes/`.
     pub volumes: BTreeMap<String, String>,
+    /// Absent in a backup of 0.3.0.
+    pub provenance: Option<Provenance>,
+    /// Absent in a backup of 0.3.0, and for a copy.
+    pub lasting: Option<LastingSettings>,
 }
 
 impl Member {
     pub fn name(&self) -> &str {
         self.deploy.name.as_ref().map_or("", Text::as_str)
     }
+
+    /// Each volume's mount point, the name under which it outlives the container, and its directory in `volumes/`.
+    pub fn trees(&self) -> impl Iterator<Item = (&String, Option<String>, &String)> {
+        let (deploy, _) = split(self.deploy.clone(), Assigned::placeholder());
+        self.volumes.iter().map(move |(at, tree)| (at, kept_name(&deploy, at), tree))
+    }
+}
+
+pub fn incomplete() -> ApiProblem {
+    ApiProblem::new(Kind::Failed, "the backup is incomplete").remedy("restore an earlier one, and run `restic check`")
 }
 
 /// Joins two names. A hash replaces the end of the first if they are too long.
@@ -64,11 +93,45 @@ impl Manifest {
         let is_valid = |one: &Member| one.deploy.name.is_some() && one.volumes.values().all(is_plain);
         let parsed = serde_json::from_str::<Self>(json).ok();
         parsed
-            .filter(|it| it.format == FORMAT && !it.containers.is_empty() && it.containers.iter().all(is_valid))
+            .filter(|it| it.format == FORMAT && it.containers.is_empty() == it.volume.is_some())
+            .filter(|it| {
+                it.containers.iter().all(is_valid) && it.lasting_volumes().keys().all(|name| is_kept_name(name))
+            })
             .ok_or_else(|| {
                 ApiProblem::new(Kind::Conflict, "this release cannot read the backup's specification")
                     .remedy("upgrade godwit; `restic restore` gives the files in any case")
             })
+    }
+
+    pub fn tenant(&self) -> Option<TenantName> {
+        let of_container = self.containers.first().map(|one| &one.deploy.tenant);
+        of_container.or(self.volume.as_ref().map(|its| &its.tenant))?.clone()
+    }
+
+    /// Each volume that outlives its containers, with its directory in `volumes/`.
+    pub fn lasting_volumes(&self) -> BTreeMap<String, String> {
+        let used =
+            self.containers.iter().flat_map(Member::trees).filter_map(|(_, name, tree)| Some((name?, tree.clone())));
+        used.chain(self.volume.iter().map(|its| (its.name.clone(), its.name.clone()))).collect()
+    }
+
+    /// The lasting volumes without the containers' read-only copies of a project's paths, which `apply` fills.
+    pub fn data_volumes(&self) -> BTreeMap<String, String> {
+        self.lasting_volumes()
+            .into_iter()
+            .filter(|(name, _)| self.volume.is_some() || !is_read_only_copy(name))
+            .collect()
+    }
+
+    /// Checks that a download has each volume's directory.
+    pub fn check_trees(&self, files: &Path) -> Result<(), ApiProblem> {
+        let (used, volumes) = (self.containers.iter().flat_map(|one| one.volumes.values()), files.join(VOLUMES));
+        let mut trees = used.chain(self.volume.iter().map(|its| &its.name)).map(|tree| volumes.join(tree));
+        if !volumes.is_symlink() && trees.all(|it| it.is_dir() && !it.is_symlink()) {
+            Ok(())
+        } else {
+            Err(incomplete())
+        }
     }
 
     /// Turns the containers into a copy that shares nothing with them. The members of a group get `name` as a prefix.
@@ -87,6 +150,7 @@ impl Manifest {
             member.deploy.hostname = Some(split(member.deploy.clone(), original).0.hostname());
             member.deploy.name = Some(Text::clipped(&renamed(member.name())));
             member.deploy.drop_exclusive_parts(name);
+            member.lasting = None;
             let options = &mut member.deploy.options;
             if let Some(bind) = options.host.binds.iter().find(|bind| !bind.read_only) {
                 return Err(ApiProblem::new(

@@ -12,14 +12,18 @@ mod catalog;
 pub mod checkpoint_file;
 mod create;
 mod lasting;
+mod lineage;
 mod location;
 pub mod manifest;
+mod naming;
 mod restic;
 mod restore;
 mod resume;
 mod schedule;
 mod sharing;
 mod stores;
+mod volume_plan;
+mod volume_restore;
 
 use std::collections::BTreeMap;
 use std::fs::DirBuilder;

@@ -4,78 +4,49 @@
 //! Invariant: it is removed only once all its files are kept. A restore that is cut short can be repeated.
 //! Invariant: the restore has a claim on each replaced container before it stops any, and on each successor from its creation.
 
-use std::collections::BTreeMap;
 use std::env::consts::ARCH;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::view::{Deploy, RestoreBackup, RestoredBackup, RestoredContainer};
 use godwit_config::storage::layout::REPLACED;
-use godwit_containers::containers::kept_name;
 use godwit_containers::migration::saved::Unpacked;
 use godwit_containers::traits::{ImageOps, ProtectionOps, StateOps};
 use godwit_containers::{Deployed, image};
-use godwit_deadline::scaled;
 use godwit_ledger::state::State;
 use godwit_options::clock::now;
 use godwit_protocol::attributes::Attributes;
-use godwit_protocol::fleet::Rule;
 use godwit_protocol::protection::Protection;
-use godwit_protocol::{Address, ContainerId, FleetId, ImageId, SiteId};
+use godwit_protocol::version::TAGGED_RULES;
+use godwit_protocol::{Address, ContainerId, ImageId, SiteId};
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::timeout;
 use tracing::{info, warn};
 
 use super::caller::{RestorePlan, progress_to};
 use crate::activity::{Activity, Claim, Request};
 use crate::admission::{Principal, Way};
-use crate::backups::manifest::{IMAGES, Member, STATE, VOLUMES};
+use crate::backups::manifest::{IMAGES, Manifest, Member, STATE, VOLUMES, incomplete};
 use crate::backups::{Progress, blocking};
 use crate::commands::Commands;
 use crate::commands::execute::privileged;
+use crate::constraints;
 use crate::disk::GuestDisk;
 use crate::jobs::is_job;
-use crate::lifecycle::admission::check_rules;
+use crate::lifecycle::admission::{check_cut_off, check_rules};
 use crate::lifecycle::{Lifecycle, Origin};
 use crate::loop_core::{Completion, LoopCore};
 use crate::problem::{engine, stopping};
 use crate::remote::wire::Frame;
-use crate::{constraints, spec};
-
-/// The note on a container that has no predecessor whose settings it could take over.
-const AS_BACKED_UP: &str = "it gets a new address, the backup's constraints and schedule, and neither clients nor a \
-                            standby: `godwit update` sets those";
-
-/// The longest wait for a fleet to create a member on its restored volumes.
-const REFILL: Duration = Duration::from_secs(30);
 
 /// A container that exists, stopped, with the address that it had in the backup.
 type Created = (Arc<Unpacked>, Address);
 
-/// Each volume of a member: its mount point, the name under which it outlives the container, and its downloaded tree.
-fn volumes_of(member: &Member, files: &Path) -> Vec<(String, Option<String>, PathBuf)> {
-    let (deploy, _) = spec::split(member.deploy.clone(), spec::Assigned::placeholder());
-    member
-        .volumes
-        .iter()
-        .map(|(at, tree)| (at.clone(), kept_name(&deploy, at), files.join(VOLUMES).join(tree)))
-        .collect()
-}
-
 /// Reads a download's checkpoint, and checks that all volumes are there. Blocks.
-fn open(files: &Path, members: &[Member]) -> Result<Vec<Unpacked>, ApiProblem> {
+fn open(files: &Path, manifest: &Manifest) -> Result<Vec<Unpacked>, ApiProblem> {
     let saved = Unpacked::open_exported(&files.join(STATE)).map_err(|error| ApiProblem::failed(&error))?;
-    let mut trees = members.iter().flat_map(|member| volumes_of(member, files)).map(|(.., tree)| tree);
-    if saved.len() == members.len()
-        && !files.join(VOLUMES).is_symlink()
-        && trees.all(|it| it.is_dir() && !it.is_symlink())
-    {
-        return Ok(saved);
-    }
-    Err(ApiProblem::new(Kind::Failed, "the backup is incomplete")
-        .remedy("restore an earlier one, and run `restic check`"))
+    manifest.check_trees(files)?;
+    if saved.len() == manifest.containers.len() { Ok(saved) } else { Err(incomplete()) }
 }
 
 impl Commands {
@@ -90,6 +61,9 @@ impl Commands {
         let (this, progress) = (Arc::clone(self), progress_to(out));
         let restore = async move {
             let plan = this.plan_restore(&request, viewer.as_deref()).await?;
+            if let Some(volumes) = &plan.volumes {
+                return Box::pin(this.restore_volumes((&plan, volumes), &by, &request, &progress)).await;
+            }
             Box::pin(this.carry_out_restore(plan, &by, &request, &progress)).await
         };
         Completion::spawn(restore).wait().await
@@ -104,9 +78,9 @@ impl Commands {
     ) -> Result<RestoredBackup, ApiProblem> {
         self.admit_restore(&plan, by, request.replace, plan.found.view.size_bytes).await?;
         let files = self.backups.download(&plan.found, progress).await?;
-        let (directory, members) = (files.0.clone(), plan.manifest.containers.clone());
+        let (directory, manifest) = (files.0.clone(), plan.manifest.clone());
         let (saved, size) =
-            blocking(move || Ok((open(&directory, &members)?, godwit_disk::measure_tree(&directory).bytes))).await?;
+            blocking(move || Ok((open(&directory, &manifest)?, godwit_disk::measure_tree(&directory).bytes))).await?;
         let _images = self.context.runtime.image_book.hold_arrivals();
         for member in &plan.manifest.containers {
             self.load_restored_image(&member.deploy, member.image, &files.0).await?;
@@ -114,25 +88,17 @@ impl Commands {
         // The download may have taken hours.
         self.admit_restore(&plan, by, request.replace, size).await?;
 
-        let (backup, site_name) = (plan.found.view.clone(), self.context.name_of(&self.context.me));
-        let (containers, resumed, kept_aside, notes) = Default::default();
-        let mut report = RestoredBackup { backup, site_name, containers, resumed, kept_aside, notes };
+        let (mut report, protection) = (self.blank_report(&plan), plan.protection);
         let (task, mut claims) = (&self.lifecycle.for_one_task(), Vec::new());
         for container in &plan.replaced {
             claims.push(task.claim(*container, Request::Restore).await?);
         }
-        let state = self.context.ledger.borrow().clone();
-        let protection = plan.replaced.iter().find_map(|id| state.protected(id)).map(|it| it.protection);
         self.stop_and_copy_aside(task, &plan.replaced, &mut report).await?;
         let exchanged = async {
-            let member = plan.replaced.iter().find_map(|id| Some((*id, state.fleet_of(id)?.id)));
-            let empty_slot = member.map(|(id, _)| self.context.claims.impose(id, Activity::EmptySlot, None));
             self.remove_replaced(task, &plan.replaced).await?;
-            self.install_volumes(&plan, &files.0, &mut report).await?;
-            drop(empty_slot);
-            if let Some((_, fleet)) = member {
-                self.await_successor(fleet, &plan, &mut report).await;
-                return Ok(());
+            let home = self.context.home(plan.manifest.tenant());
+            for (name, tree) in plan.manifest.lasting_volumes() {
+                self.install_volume(&home, (&name, &files.0.join(VOLUMES).join(tree)), &mut report).await?;
             }
             let mut members: Vec<_> = plan.manifest.containers.iter().zip(saved).collect();
             // A member needs the one whose network it joins.
@@ -145,16 +111,15 @@ impl Commands {
                 claims.push(claim);
                 created.push(one);
             }
-            self.start_restored(task, created, !request.files_only, &mut report).await
+            self.start_restored(task, (created, &plan.manifest), !request.files_only, &mut report).await
         };
         if let Err(problem) = exchanged.await {
             warn!(backup = report.backup.backup, %problem, notes = ?report.notes, "a restore has failed");
-            let again =
-                format!("then restore again, with `--replace` and the `--site` {}; {AS_BACKED_UP}", report.site_name);
+            let again = format!("then restore again, with `--replace` and the `--site` {}", report.site_name);
             let remedy = problem.remedy.clone().unwrap_or_else(|| "see `godwit health`".to_owned());
             return Err(problem.remedy([vec![remedy, again], report.notes].concat().join("; ")));
         }
-        report.notes.extend((plan.replaced.is_empty() && request.name.is_none()).then(|| AS_BACKED_UP.to_owned()));
+        report.notes.extend(plan.notes);
         if let Some(&RestoredContainer { container, .. }) = report.containers.first().filter(|_| protection.is_some())
             && let Err(problem) = self.protector.record_protection(container, protection).await
         {
@@ -164,23 +129,11 @@ impl Commands {
         Ok(report)
     }
 
-    /// Waits until a fleet has created this site's member again, and reports it.
-    async fn await_successor(&self, fleet: FleetId, plan: &RestorePlan, report: &mut RestoredBackup) {
-        report
-            .notes
-            .push("a fleet's member gets only its named volumes back, and runs the fleet's revision".to_owned());
-        let successor = |state: &State| {
-            let (container, _) =
-                state.fleet(&fleet)?.members_at(state, &self.context.me).find(|(id, _)| !plan.replaced.contains(id))?;
-            let register = &state.container(&container)?.register;
-            Some(RestoredContainer { container, name: register.name.to_string(), address: register.address })
-        };
-        let mut ledger = self.context.ledger.clone();
-        drop(timeout(scaled(REFILL), ledger.wait_for(|state| successor(state).is_some())).await);
-        report.containers.extend(successor(&ledger.borrow()));
-        if report.containers.is_empty() {
-            report.notes.push("the fleet has not created the member yet: `godwit fleets` says why".to_owned());
-        }
+    /// The report of a restore that has changed nothing yet.
+    pub(super) fn blank_report(&self, plan: &RestorePlan) -> RestoredBackup {
+        let (backup, site_name) = (plan.found.view.clone(), self.context.name_of(&self.context.me));
+        let (containers, volumes, resumed, kept_aside, notes) = Default::default();
+        RestoredBackup { backup, site_name, containers, volumes, resumed, kept_aside, notes }
     }
 
     /// Makes all checks that are possible while the replaced containers exist.
@@ -196,57 +149,57 @@ impl Commands {
                 Kind::Conflict,
                 format!("the backup's image is for {:.32}", plan.manifest.architecture),
             )
-            .remedy("choose such a `--site`, or get the volumes with `restic restore`"));
+            .remedy("choose such a `--site`, or restore each volume with `--volume`"));
         }
-        self.event_loop.core(|core| core.check_ledger("a restore")).await??;
-        let has_volumes =
-            matches!(&plan.manifest.containers[..], [one] if !one.deploy.options.named_volumes.is_empty());
         for &container in &plan.replaced {
-            let rule = self.context.ledger.borrow().fleet_of(&container).map(|fleet| fleet.terms.rule);
-            if rule.is_some_and(|rule| matches!(rule, Rule::Replicas(_)) || !has_volumes) {
-                return Err(ApiProblem::new(
-                    Kind::Conflict,
-                    "of a fleet's member only named volumes of its own are restored in place",
-                )
-                .remedy("restore a copy with `--name`, or remove the fleet first"));
-            }
-            self.context.admission().check(&Way::Exec(by.clone()), &container).map_err(privileged)?;
-            let check = move |core: &mut LoopCore| {
-                core.check_owned(&container)
-                    .map_err(|problem| problem.remedy("leave `--site` out, or migrate it first"))?;
-                core.check_ahead(&container, Request::Restore)
-            };
-            self.event_loop.core(check).await??;
+            self.check_may_stop(container, by).await?;
+            self.event_loop.core(move |core| core.check_may_change(&container)).await??;
         }
-        for Member { deploy, .. } in &plan.manifest.containers {
-            constraints::of_deployment(&self.context, deploy, &self.context.me).map_err(|problem| {
-                problem.remedy("restore it at an allowed `--site`, or with `--default-constraints`")
-            })?;
+        for member @ Member { deploy, .. } in &plan.manifest.containers {
+            let (home, way) = (self.context.home(deploy.tenant.clone()), Way::Check(by.clone()));
+            self.check_allowed_here(deploy)?;
             self.check_no_bystander(deploy, &plan.replaced)?;
-            for name in deploy.options.named_volumes.keys().filter(|_| !may_replace) {
-                if let Some((site, _)) = self.keepers_of(deploy, name).into_iter().find(|(_, is_lost)| !is_lost) {
-                    let error =
-                        format!("{} keeps the volume `{name}`, which may be newer", self.context.name_of(&site));
-                    return Err(ApiProblem::new(Kind::Conflict, error)
-                        .remedy("`--replace` replaces it and keeps its files aside; `--name` restores a copy"));
-                }
+            for name in Vec::from_iter(member.trees().filter_map(|(_, name, _)| name)) {
+                let is_anonymous = !deploy.options.named_volumes.contains_key(&name);
+                self.check_may_install(&home, &name, may_replace || is_anonymous).await?;
             }
-            self.admit_here(deploy, Way::Check(by.clone())).await?;
-            if let Some(guest) = self.context.disk.guest_at(Some(&self.context.home(deploy.tenant.clone()))) {
+            self.admit_here(deploy, way.clone()).await?;
+            if let Some(guest) = self.context.disk.guest_at(Some(&home)) {
                 guest.admit(size_bytes).await?;
             }
             let deploy = deploy.clone();
-            self.event_loop.core(move |core| check_rules(core, &deploy)).await??;
+            let check = move |core: &mut LoopCore| {
+                check_rules(core, &deploy).and_then(|()| check_cut_off(core, &deploy, &way, Some(&home)))
+            };
+            self.event_loop.core(check).await??;
         }
         Ok(())
     }
 
-    /// The sites that keep a volume of a deployment's tenant, and whether it is lost with each.
-    fn keepers_of(&self, deploy: &Deploy, name: &str) -> Vec<(SiteId, bool)> {
-        let state = self.context.ledger.borrow().clone();
-        let kept =
-            state.volumes_kept_in(&state.volume_scopes(Some(&self.context.home(deploy.tenant.clone()))), Some(name));
-        kept.into_iter().filter(|one| one.is_live()).map(|one| (one.entry.site, state.is_volume_lost(one))).collect()
+    pub(super) fn check_allowed_here(&self, deploy: &Deploy) -> Result<(), ApiProblem> {
+        constraints::of_deployment(&self.context, deploy, &self.context.me)
+            .map(drop)
+            .map_err(|problem| problem.remedy("restore it at an allowed `--site`, or with `--default-constraints`"))
+    }
+
+    /// Checks that a user may read and replace a container's files.
+    pub(super) fn check_may_enter(&self, container: &ContainerId, by: &Principal) -> Result<(), ApiProblem> {
+        self.context.admission().check(&Way::Exec(by.clone()), container).map_err(privileged)
+    }
+
+    /// Checks that a user's restore can stop a container at this site now.
+    pub(super) async fn check_may_stop(&self, container: ContainerId, by: &Principal) -> Result<(), ApiProblem> {
+        self.check_may_enter(&container, by)?;
+        let check = move |core: &mut LoopCore| {
+            core.check_owned(&container)
+                .map_err(|problem| problem.remedy("leave `--site` out, or migrate it first"))?;
+            // A cut-off site could not start such a container again.
+            if core.doubt(&container).is_some() {
+                core.check_may_change(&container)?;
+            }
+            core.check_ahead(&container, Request::Restore)
+        };
+        self.event_loop.core(check).await?
     }
 
     /// Refuses if a container that stays has one of the restored volumes, or is in a group with a restored or replaced one.
@@ -264,7 +217,12 @@ impl Commands {
         })
     }
 
-    async fn load_restored_image(&self, deploy: &Deploy, id: ImageId, files: &Path) -> Result<(), ApiProblem> {
+    pub(super) async fn load_restored_image(
+        &self,
+        deploy: &Deploy,
+        id: ImageId,
+        files: &Path,
+    ) -> Result<(), ApiProblem> {
         let (runtime, directory) = (&self.context.runtime, files.join(IMAGES).join(id.to_string()));
         let guest = self.context.disk.guest_at(Some(&self.context.home(deploy.tenant.clone())));
         let load = async {
@@ -279,6 +237,16 @@ impl Commands {
         GuestDisk::receive(guest.as_ref(), id, load).await
     }
 
+    /// Stops a container. Returns whether it ran, or was a job on its schedule.
+    pub(super) async fn stop_for_restore(&self, task: &Lifecycle, container: ContainerId) -> Result<bool, ApiProblem> {
+        let state = self.context.runtime.state(container).await.map_err(engine)?;
+        let is_on_schedule = is_job(&self.context.ledger.borrow(), &container) && !self.context.is_stopped(&container);
+        if state != godwit_containers::State::Absent {
+            task.stop(container).await?;
+        }
+        Ok(state == godwit_containers::State::Running || is_on_schedule)
+    }
+
     /// Stops the containers, and copies the files that their removal would delete. After a failure they run again.
     async fn stop_and_copy_aside(
         &self,
@@ -289,13 +257,7 @@ impl Commands {
         let (aside, mut ran) = (self.context.config.data_dir.join(REPLACED).join(now().0.to_string()), Vec::new());
         let copied = async {
             for &container in replaced.iter().rev() {
-                let state = self.context.runtime.state(container).await.map_err(engine)?;
-                let is_on_schedule =
-                    is_job(&self.context.ledger.borrow(), &container) && !self.context.is_stopped(&container);
-                if state != godwit_containers::State::Absent {
-                    task.stop(container).await?;
-                }
-                ran.extend((state == godwit_containers::State::Running || is_on_schedule).then_some(container));
+                ran.extend(self.stop_for_restore(task, container).await?.then_some(container));
                 self.context.runtime.copy_aside(container, aside.join(container.short())).await.map_err(engine)?;
             }
             Ok(())
@@ -326,32 +288,6 @@ impl Commands {
         Ok(())
     }
 
-    async fn install_volumes(
-        &self,
-        plan: &RestorePlan,
-        files: &Path,
-        report: &mut RestoredBackup,
-    ) -> Result<(), ApiProblem> {
-        let members = &plan.manifest.containers;
-        let lasting: BTreeMap<_, _> = members
-            .iter()
-            .flat_map(|one| volumes_of(one, files))
-            .filter_map(|(_, name, tree)| Some((name?, tree)))
-            .collect();
-        for (name, tree) in lasting {
-            let keepers = self.keepers_of(&members[0].deploy, &name);
-            if let Some(aside) = self.volumes.install(members[0].deploy.tenant.clone(), &name, &tree).await? {
-                report.notes.push(format!("{} keeps the replaced volume `{name}` as `{aside}`", report.site_name));
-                report.kept_aside.insert(name.clone(), aside);
-            }
-            for (site, _) in keepers.iter().filter(|(site, _)| *site != self.context.me) {
-                let site = self.context.name_of(site);
-                report.notes.push(format!("the volume `{name}` at {site} is given up, and set aside there"));
-            }
-        }
-        Ok(())
-    }
-
     /// Deploys a member without starting it.
     async fn create_restored(
         &self,
@@ -361,10 +297,10 @@ impl Commands {
         by: &Principal,
         protection: Option<Protection>,
     ) -> Result<(Claim, Created), ApiProblem> {
-        let unnamed = volumes_of(member, files)
-            .into_iter()
+        let unnamed = member
+            .trees()
             .filter(|(_, name, _)| name.is_none())
-            .map(|(at, _, tree)| (at, tree))
+            .map(|(at, _, tree)| (at.clone(), files.join(VOLUMES).join(tree)))
             .collect();
         let (context, (sender, created)) = (Arc::clone(&self.context), oneshot::channel());
         let (holder, protector) = (task.holder, Arc::clone(&self.protector));
@@ -384,26 +320,36 @@ impl Commands {
                 Ok(Deployed { engine_id: String::new(), image })
             })
         }));
-        task.deploy(member.deploy.clone(), Way::Deploy(by.clone()), origin, Attributes::default()).await?;
+        let first = member.provenance.as_ref().filter(|_| self.context.ledger.borrow().rules() >= TAGGED_RULES);
+        let attributes = first.map_or_else(Attributes::default, |its| Attributes::default().with(&its.first));
+        task.deploy(member.deploy.clone(), Way::Deploy(by.clone()), origin, attributes).await?;
         created.await.map_err(|_| stopping())
     }
 
-    /// Resumes the members that ran, or else starts them.
+    /// Resumes the members that ran, or else starts them. Then puts the jobs on their schedules.
     async fn start_restored(
         &self,
         task: &Lifecycle,
-        mut created: Vec<Created>,
+        (mut created, manifest): (Vec<Created>, &Manifest),
         with_memory: bool,
         report: &mut RestoredBackup,
     ) -> Result<(), ApiProblem> {
+        let mut jobs = Vec::new();
         for (saved, _) in &created {
             let godwit_containers::Deploy { container, address, ref name, .. } = saved.spec.deploy;
             report.containers.push(RestoredContainer { container, name: name.clone(), address });
             report.notes.extend(saved.lacks_layer().then(|| format!("of {name} the backup has only the volumes")));
-            if saved.spec.deploy.options.host.schedule.is_some() && saved.has_exited() {
-                report.notes.push(format!("the schedule of {name} is suspended until `godwit start {name}`"));
-            } else if saved.has_exited() {
-                report.notes.push(format!("{name} is stopped, as it was: `godwit start {name}`"));
+            let provenance =
+                manifest.containers.iter().find(|one| one.name() == name).and_then(|one| one.provenance.as_ref());
+            match &saved.spec.deploy.options.host.schedule {
+                _ if !saved.has_exited() => {}
+                Some(schedule) if provenance.is_none_or(|its| !its.is_stopped) => {
+                    jobs.push((container, schedule.clone()))
+                }
+                Some(_) => {
+                    report.notes.push(format!("the schedule of {name} is suspended, as it was: `godwit start {name}`"))
+                }
+                None => report.notes.push(format!("{name} is stopped, as it was: `godwit start {name}`")),
             }
         }
         created.retain(|(saved, _)| !saved.has_exited());
@@ -417,6 +363,11 @@ impl Commands {
             for (saved, _) in &created {
                 task.start(saved.spec.deploy.container).await?;
             }
+        }
+        for (job, schedule) in jobs {
+            // The times since the backup are not made up: such a run could overwrite what was just restored.
+            task.plan_job(job, schedule, now()).await?;
+            task.start(job).await?;
         }
         Ok(())
     }

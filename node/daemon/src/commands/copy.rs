@@ -19,7 +19,7 @@ use godwit_config::storage::layout::ENGINE;
 use godwit_containers::ErrorKind;
 use godwit_containers::containers::{DiskOps, kept_volumes_dir};
 use godwit_containers::copy::volume::StagedVolume;
-use godwit_containers::copy::{Budget, FileRoot, archive, fill};
+use godwit_containers::copy::{Budget, FileRoot, archive, fill, lineage};
 use godwit_options::{is_path_volume, is_volume_name};
 use godwit_protocol::ContainerId;
 use godwit_protocol::operator::Home;
@@ -186,6 +186,7 @@ impl Commands {
                 guest.admit(CHARGE_MIN).await?;
             }
             DirBuilder::new().recursive(true).mode(0o700).create(&directory).map_err(failed)?;
+            lineage::begin(&directory);
         }
         let root = FileRoot::open(&directory, is_path_volume(&name)).map_err(failed)?;
         let job = CopyJob { root, path: path_of(&action), action, home: Some(home), ticket: None, _lock };

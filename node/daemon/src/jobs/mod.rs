@@ -100,7 +100,12 @@ impl Lifecycle {
         Ok(Next::After(until_next_tick()))
     }
 
-    async fn plan_job(&self, container: ContainerId, schedule: JobSchedule, time: Time) -> Result<(), ApiProblem> {
+    pub(crate) async fn plan_job(
+        &self,
+        container: ContainerId,
+        schedule: JobSchedule,
+        time: Time,
+    ) -> Result<(), ApiProblem> {
         let planned = self.job_logs().update(container, &schedule.clone(), move |log| log.plan(schedule, time)).await;
         planned.map_err(|error| ApiProblem::failed(&error))
     }

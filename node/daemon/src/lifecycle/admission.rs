@@ -71,7 +71,12 @@ pub(crate) fn check_baseline(core: &LoopCore, choice: Option<BaselineChoice>) ->
 }
 
 /// Refuses a deployment that cannot be a pending change, while this site is cut off.
-fn check_cut_off(core: &LoopCore, deploy: &Deploy, way: &Way, home: Option<&Home>) -> Result<(), ApiProblem> {
+pub(crate) fn check_cut_off(
+    core: &LoopCore,
+    deploy: &Deploy,
+    way: &Way,
+    home: Option<&Home>,
+) -> Result<(), ApiProblem> {
     if !core.is_cut_off() {
         return Ok(());
     }

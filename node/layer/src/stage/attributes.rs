@@ -40,7 +40,10 @@ pub(super) fn set_attributes(
     }
     for xattr in &attributes.xattrs {
         let name = OsStr::from_bytes(&xattr.name);
-        rustix::fs::lsetxattr(&path, name, &xattr.value, rustix::fs::XattrFlags::empty())?;
+        match rustix::fs::lsetxattr(&path, name, &xattr.value, rustix::fs::XattrFlags::empty()) {
+            Err(rustix::io::Errno::NOTSUP | rustix::io::Errno::PERM) if name == crate::LINEAGE => {}
+            set => set?,
+        }
     }
     if is_opaque && !is_mounted {
         rustix::fs::lsetxattr(&path, OPAQUE, b"y", rustix::fs::XattrFlags::empty())?;

@@ -1,0 +1,111 @@
+//! Finds the backup that an id, a container's name or a volume's name means.
+//!
+//! Invariant: a name never chooses between lineages, because the newer one may be the empty successor of what was lost.
+
+use godwit_api::error::{ApiProblem, Kind};
+use godwit_api::view::{BackupView, RestoreBackup};
+use time::UtcDateTime;
+
+use super::catalog::{escaped, not_found};
+use super::{Backups, Found};
+
+/// The most lineages that a refusal lists.
+const LISTED_MAX: usize = 8;
+
+impl Backups {
+    /// The backup with the request's id, or else the newest of its container or volume.
+    pub async fn find(&self, request: &RestoreBackup, viewer: Option<&str>) -> Result<Found, ApiProblem> {
+        let (name, tenant) = (&request.backup, request.tenant.as_deref().map(escaped));
+        let (found, mut failed) = self.survey(request.store.as_deref(), viewer).await?;
+        if let Some(one) = found.iter().find(|one| one.has_id(name)) {
+            return Ok(one.clone());
+        }
+        if let Some(problem) = failed.pop() {
+            return Err(problem.remedy("the newest backup may be missing, so give an id from `godwit backup list`"));
+        }
+        let own = found.iter().filter(|one| one.view.tenant == tenant);
+        if let Some(volume) = request.volume.as_ref().filter(|_| name.is_empty()) {
+            let holding = own.filter(|one| one.view.volumes.contains_key(volume)).collect();
+            return newest(holding, volume, |one, other| one.volumes.get(volume) == other.volumes.get(volume)).cloned();
+        }
+        let named = own.filter(|one| one.view.containers.contains(&escaped(name))).collect();
+        newest(named, name, BackupView::has_lineage_of).cloned()
+    }
+}
+
+/// The newest of a name's backups, which are given oldest first, if they are of one lineage. This mesh's own come first.
+pub(super) fn newest<'a>(
+    named: Vec<&'a Found>,
+    name: &str,
+    is_same: impl Fn(&BackupView, &BackupView) -> bool,
+) -> Result<&'a Found, ApiProblem> {
+    let heads = newest_of_each(named.iter().rev().map(|one| &one.view), is_same);
+    if heads.len() > 1 {
+        let listed: Vec<_> = heads.iter().take(LISTED_MAX).map(|view| summary(view)).collect();
+        let error = format!(
+            "`{name:.64}` has backups of {} lineages, because it was created anew. The newest of each: {}",
+            heads.len(),
+            listed.join("; ")
+        );
+        return Err(ApiProblem::new(Kind::Conflict, error)
+            .remedy("restore the one with the wanted data by its id; `godwit backup list` shows all backups"));
+    }
+    named.into_iter().max_by_key(|one| !one.view.other_mesh).ok_or_else(|| not_found(name))
+}
+
+fn newest_of_each<'a>(
+    newest_first: impl Iterator<Item = &'a BackupView>,
+    is_same: impl Fn(&BackupView, &BackupView) -> bool,
+) -> Vec<&'a BackupView> {
+    let mut heads: Vec<&BackupView> = Vec::new();
+    for view in newest_first {
+        if !heads.iter().any(|head| is_same(head, view)) {
+            heads.push(view);
+        }
+    }
+    heads
+}
+
+fn summary(view: &BackupView) -> String {
+    let at =
+        UtcDateTime::from_unix_timestamp((view.taken_ms.0 / 1000).cast_signed()).unwrap_or(UtcDateTime::UNIX_EPOCH);
+    let taken = format!("{} {:02}:{:02}:{:02}", at.date(), at.hour(), at.minute(), at.second());
+    let mesh = if view.other_mesh { " of another mesh" } else { "" };
+    format!("{} ({taken} UTC, {} KiB, at {:.63}{mesh})", view.backup, view.size_bytes >> 10, view.site_name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::backups::lineage::{from_tags, tags};
+
+    fn view(all: &str) -> BackupView {
+        let view = from_tags(|key| {
+            all.split(',').filter_map(|tag| Some(tag.strip_prefix(key)?.strip_prefix('=')?.to_owned())).collect()
+        });
+        assert_eq!(tags(&view).join(","), all);
+        view
+    }
+
+    #[test]
+    fn only_data_that_was_created_anew_begins_a_lineage() {
+        // A backup of 0.3.0 has no tags, and a volume of 0.3.0 has no lineage.
+        for (backups, lineages) in [
+            (["volume=a:1", "project=shop,volume=a:1,volume=added:2"], 1),
+            (["volume=a:1", "volume=renamed:1"], 1),
+            (["volume=a:1,volume=b:2", "volume=a:1,volume=b:3"], 2),
+            (["volume=a:1", "volume=b:2"], 2),
+            (["", ""], 1),
+            (["", "volume=a:,volume=added:2"], 1),
+            (["", "lineage=db:1"], 1),
+            (["", "volume=a:1"], 2),
+            (["volume=a:", "volume=a:1"], 2),
+            (["lineage=db:1", "lineage=db:1"], 1),
+            (["volume=a:1,lineage=db:1", "volume=a:1,lineage=db:2"], 2),
+        ] {
+            let views = backups.map(view);
+            assert_eq!(newest_of_each(views.iter(), BackupView::has_lineage_of).len(), lineages, "{backups:?}");
+            assert_eq!(newest_of_each(views.iter().rev(), BackupView::has_lineage_of).len(), lineages, "{backups:?}");
+        }
+    }
+}
