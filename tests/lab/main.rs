@@ -78,6 +78,7 @@ mod services;
 mod shared;
 mod sign_on;
 mod sleep;
+mod sleep_clocks;
 mod sleep_crashes;
 mod stock;
 mod stores;

@@ -434,7 +434,9 @@ async fn migrate(
         Some(site) => Operation::MigrateTo { site, force },
         None => Operation::Migrate { prefer, force },
     };
-    let offer = api.site.command(ANSWER_WAIT, Target::Container(container), operation).await?;
+    // A restart wakes a sleeper first, as a stop does.
+    let wait = if restart { STOP_WAIT } else { ANSWER_WAIT };
+    let offer = api.site.command(wait, Target::Container(container), operation).await?;
     Ok((StatusCode::ACCEPTED, Json(Offered { offer })))
 }
 

@@ -43,6 +43,8 @@
 mod aio;
 mod confined;
 mod dump;
+#[doc(hidden)]
+pub mod elapsed;
 mod error;
 mod excluded_memory;
 pub mod holder;

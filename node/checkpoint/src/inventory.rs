@@ -15,7 +15,7 @@ mod limits;
 mod losses;
 mod multicast;
 mod obstacles;
-mod process_memory;
+pub(crate) mod process_memory;
 mod scheduling;
 mod segments;
 mod services;
@@ -23,7 +23,7 @@ mod shared;
 mod sockets;
 mod sqlite;
 mod terms;
-mod timerfd;
+pub(crate) mod timerfd;
 mod unix_backlog;
 
 use std::collections::BTreeMap;

@@ -83,7 +83,7 @@ impl BaseFile {
 }
 
 /// Identifies the boot, in case the run directory is not on a tmpfs.
-fn boot_id() -> String {
+pub fn boot_id() -> String {
     fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default()
 }
 

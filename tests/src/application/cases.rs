@@ -33,6 +33,9 @@ const fn script(command: &'static [&'static str]) -> Recipe {
 /// Clocks, an alarm and a sleep.
 pub static CLOCK: Recipe = script(&["python3", "/srv/clock.py"]);
 
+/// Timers and waits of each kind. Its number is that of the hours that should have passed.
+pub static SLEPT: Recipe = script(&["python3", "/srv/slept.py"]);
+
 /// Periodic timers of each kind.
 pub static TIMERS: Recipe = script(&["python3", "/srv/timers.py"]);
 

@@ -103,6 +103,11 @@ pub(super) fn number(message: &[u8], field: usize) -> Option<usize> {
     decode_length_delimiter(value(message, field)?).ok()
 }
 
+/// The values of a repeated varint field that is not packed.
+pub(super) fn numbers(message: &[u8], field: usize) -> Option<Vec<usize>> {
+    repeated(message, field).into_iter().map(|value| decode_length_delimiter(value).ok()).collect()
+}
+
 /// Each message of a repeated field.
 pub(super) fn repeated(message: &[u8], number: usize) -> Vec<&[u8]> {
     let all = fields(message).unwrap_or_default();

@@ -12,18 +12,18 @@ use super::tree::inner_pid;
 use crate::dirty::target::status_line;
 
 /// Fields of `core.proto`, `siginfo.proto` and `timer.proto`.
-const TASK_CORE: usize = 3;
-const THREAD_CORE: usize = 5;
-const TIMERS: usize = 7;
+pub(super) const TASK_CORE: usize = 3;
+pub(super) const THREAD_CORE: usize = 5;
+pub(super) const TIMERS: usize = 7;
 const SHARED_SIGNALS: usize = 10;
 const PRIVATE_SIGNALS: usize = 9;
-const REAL: usize = 1;
-const POSIX: usize = 4;
-const SIGNAL: usize = 3;
-const NOTIFY: usize = 4;
+pub(super) const REAL: usize = 1;
+pub(super) const POSIX: usize = 4;
+pub(super) const SIGNAL: usize = 3;
+pub(super) const NOTIFY: usize = 4;
 /// A timer's field numbers: the seconds and the fraction of its interval, then those of its remaining time.
-const ITIMER_TIMES: [usize; 4] = [1, 2, 3, 4];
-const POSIX_TIMES: [usize; 4] = [7, 8, 9, 10];
+pub(super) const ITIMER_TIMES: [usize; 4] = [1, 2, 3, 4];
+pub(super) const POSIX_TIMES: [usize; 4] = [7, 8, 9, 10];
 
 /// Re-arms the timers whose signals were lost, in the core image of one frozen process. `image_pid` is its pid in the images.
 pub(super) fn rearm(images: &Path, image_pid: u32, pid: u32) -> io::Result<()> {
@@ -96,7 +96,7 @@ fn rearmed(timers: &[u8], lost: u64) -> io::Result<Vec<u8>> {
     map(timers, POSIX, posix).and_then(|timers| replace(&timers, REAL, real)).ok_or_else(damaged)
 }
 
-fn bit(signal: usize) -> u64 {
+pub(super) fn bit(signal: usize) -> u64 {
     if (1..=64).contains(&signal) { 1 << (signal - 1) } else { 0 }
 }
 

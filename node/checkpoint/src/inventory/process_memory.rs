@@ -59,7 +59,7 @@ pub(super) fn words<const N: usize>(pid: u32, address: u64) -> Option<[u64; N]> 
 }
 
 /// Reads a process's memory at `address`, and returns the number of bytes read.
-pub(super) fn read(pid: u32, address: u64, buffer: &mut [u8]) -> usize {
+pub(crate) fn read(pid: u32, address: u64, buffer: &mut [u8]) -> usize {
     let remote = RemoteIoVec { base: usize::try_from(address).unwrap_or(0), len: buffer.len() };
     process_vm_readv(Pid::from_raw(pid.cast_signed()), &mut [IoSliceMut::new(buffer)], &[remote]).unwrap_or(0)
 }
@@ -69,8 +69,8 @@ pub(super) fn write(pid: u32, address: u64, bytes: &[u8]) -> io::Result<()> {
     Ok(process_vm_writev(Pid::from_raw(pid.cast_signed()), &[IoSlice::new(bytes)], &[remote]).map(drop)?)
 }
 
-/// Replaces a file's former numbers at an address with its new ones. Idempotent.
-pub(super) fn replace<const N: usize>(pid: u32, address: u64, former: [u64; N], new: [u64; N]) -> io::Result<()> {
+/// Replaces the former words at an address, such as a file's numbers, with new ones. Idempotent.
+pub(crate) fn replace<const N: usize>(pid: u32, address: u64, former: [u64; N], new: [u64; N]) -> io::Result<()> {
     match words(pid, address) {
         Some(found) if found == new => Ok(()),
         Some(found) if found == former => write(pid, address, new.map(u64::to_ne_bytes).as_flattened()),

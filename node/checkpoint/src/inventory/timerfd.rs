@@ -1,4 +1,4 @@
-//! Carries timerfds that are due at the freeze.
+//! Carries timerfds that are due at the freeze, and advances those of a sleeper.
 //!
 //! The kernel restarts a periodic timerfd only when it is read. Until then `fdinfo` shows no remaining time, and CRIU restores
 //! it disarmed. timerfd_gettime(2) restarts it too, and keeps the expirations.
@@ -13,7 +13,8 @@ use nix::time::ClockId;
 use rustix::time::{Itimerspec, TimerfdTimerFlags, Timespec, timerfd_gettime, timerfd_settime};
 use serde::{Deserialize, Serialize};
 
-use super::descriptors::{Descriptor, field};
+use super::descriptors::{Descriptor, field, open_in};
+use crate::criu::Tree;
 
 /// `_IOW('T', 0, u64)` of `linux/timerfd.h`.
 const TFD_IOC_SET_TICKS: libc::Ioctl = 0x4008_5400;
@@ -74,14 +75,45 @@ impl Timer {
         let timer = descriptor.duplicate()?;
         // A one-shot timer that has expired here must not expire again.
         if !self.remaining.is_zero() && (restored.ticks == 0 || !self.interval.is_zero()) {
-            let time = |span: Duration| Timespec::try_from(span).map_err(io::Error::other);
-            let start = if is_absolute { ClockId::from_raw(restored.clock).now()?.into() } else { Duration::ZERO };
-            let setting =
-                Itimerspec { it_interval: time(self.interval)?, it_value: time(start.saturating_add(self.remaining))? };
-            timerfd_settime(&timer, flags, &setting)?;
+            Self { clock: restored.clock, ..*self }.set(&timer, flags)?;
         }
         set_ticks(&timer, self.ticks.max(restored.ticks))
     }
+
+    /// Arms a timerfd with the remaining time, or disarms it if there is none.
+    fn set(&self, timer: &OwnedFd, flags: TimerfdTimerFlags) -> io::Result<()> {
+        let time = |span: Duration| Timespec::try_from(span).map_err(io::Error::other);
+        let has_deadline = flags.contains(TimerfdTimerFlags::ABSTIME) && !self.remaining.is_zero();
+        let start = if has_deadline { ClockId::from_raw(self.clock).now()?.into() } else { Duration::ZERO };
+        let setting =
+            Itimerspec { it_interval: time(self.interval)?, it_value: time(start.saturating_add(self.remaining))? };
+        Ok(timerfd_settime(timer, flags, &setting).map(drop)?)
+    }
+
+    /// An armed timer after `span`. A periodic one keeps its phase, and counts each expiration.
+    fn after(self, span: Duration) -> Self {
+        let Some(overdue) = span.checked_sub(self.remaining) else {
+            return Self { remaining: self.remaining - span, ..self };
+        };
+        let [overdue, interval] = [overdue, self.interval].map(|it| u64::try_from(it.as_nanos()).unwrap_or(u64::MAX));
+        Self {
+            remaining: Duration::from_nanos(overdue.checked_rem(interval).map_or(0, |phase| interval - phase)),
+            ticks: self.ticks.saturating_add(overdue.checked_div(interval).unwrap_or(0)).saturating_add(1),
+            ..self
+        }
+    }
+}
+
+/// Lets `span` pass for the timerfds of held tasks. All are read before the first is set, because descriptors may share a timer.
+pub(crate) fn advance_all(tree: &Tree, span: Duration) -> io::Result<()> {
+    let all = tree.processes().flat_map(|(pid, process)| open_in(pid, process)).filter(|one| one.is_timer());
+    let all = all.map(|one| Ok((Timer::settled(&one)?, one))).collect::<io::Result<Vec<_>>>()?;
+    for (timer, descriptor) in all.iter().filter(|(timer, _)| !timer.remaining.is_zero()) {
+        let (later, file) = (timer.after(span), descriptor.duplicate()?);
+        later.set(&file, flags(&descriptor.info()))?;
+        set_ticks(&file, later.ticks)?;
+    }
+    Ok(())
 }
 
 /// The flags of the last `timerfd_settime`, from `fdinfo`.

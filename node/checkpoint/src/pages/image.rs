@@ -10,6 +10,7 @@
 use std::fs::File;
 use std::io::{self, Read};
 use std::ops::Range;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use prost::Message;
@@ -243,6 +244,37 @@ pub(crate) fn check_mapped(
         };
         ranges.into_iter().find(is_outside).map_or(Ok(()), |range| Err(Malformed::Unmapped(range.start)))
     })
+}
+
+/// The private memory of a dumped process: the pages in its images, and the lazy ones in a store.
+pub(crate) struct DumpedMemory<'a> {
+    pid: i32,
+    entries: Vec<Entry>,
+    pages: PathBuf,
+    store: &'a dyn super::Store,
+}
+
+impl<'a> DumpedMemory<'a> {
+    pub fn open(images: &Path, pid: u32, store: &'a dyn super::Store) -> Result<Self, ImageError> {
+        let Pagemap { pages_id, entries } =
+            read(&images.join(format!("pagemap-{pid}.img")), PAGEMAP_MAX_BYTES, parse_pagemap)?;
+        Ok(Self { pid: pid.cast_signed(), entries, pages: images.join(format!("pages-{pages_id}.img")), store })
+    }
+
+    /// The 64-bit word at an address; none if the checkpoint lacks its page.
+    pub fn word(&self, address: u64) -> Option<u64> {
+        let (start, mut page) = (address - address % page_size(), vec![0; super::page_bytes()]);
+        let entry = self.entries[..self.entries.partition_point(|entry| entry.address <= start)].last()?;
+        let skipped = Some(start - entry.address).filter(|bytes| bytes / page_size() < entry.pages)?;
+        match entry.place {
+            PageLocation::Here { offset } => {
+                File::open(&self.pages).ok()?.read_exact_at(&mut page, offset + skipped).ok()?
+            }
+            PageLocation::Lazy => self.store.read(self.pid, start, &mut page).ok()?,
+            PageLocation::Parent | PageLocation::Hole => return None,
+        }
+        page.get(usize::try_from(address - start).ok()?..)?.first_chunk().copied().map(u64::from_ne_bytes)
+    }
 }
 
 /// Counts the tasks that have an `mm-PID.img` in the directory `images`. The others were zombies.

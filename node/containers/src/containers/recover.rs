@@ -21,6 +21,7 @@ use crate::blocking::on_thread;
 use crate::engine::{Container, Engine};
 use crate::migration::restore::Completion;
 use crate::migration::saved::{PageServer, Unpacked};
+use crate::migration::slept::await_due_timers;
 use crate::network::netlink;
 use crate::{Deploy, ErrorKind, State};
 
@@ -258,10 +259,12 @@ impl<E: Engine> Containers<E> {
             netlink::set_loopback_addresses(holder, addresses, true).await?;
         }
         let (start, pages, limits) = (Arc::clone(&pending), socket.clone(), self.config.site_limits(container)?);
+        let slept = saved.info.asleep_since.as_ref().map(|since| since.elapsed(false));
         let init = on_thread(move || {
-            start.restore.restore(&images, &pages, Box::new(memory))?;
-            start.restore.confine(&limits)?;
-            start.restore.repair(|| checkpoint_dir::read_carried(&dir))?;
+            start.restore.restore_stored((&images, &pages, Box::new(memory)), slept, || {
+                start.restore.confine(&limits)?;
+                start.restore.repair(|| checkpoint_dir::read_carried(&dir))
+            })?;
             start.restore.complete()?;
             start.restore.process().ok_or(ErrorKind::NotRunning)
         })
@@ -285,6 +288,9 @@ impl<E: Engine> Containers<E> {
             && let Err(cause) = netlink::set_loopback_addresses(restored.init, addresses, false).await
         {
             tracing::warn!(%container, %cause, "the restored container keeps its former address on its loopback interface");
+        }
+        if restored.saved.info.asleep_since.is_some() {
+            await_due_timers(restored.init).await;
         }
         Ok(())
     }

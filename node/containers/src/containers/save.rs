@@ -306,11 +306,14 @@ impl<E: Engine> SaveJob<E> {
                 && (self.members.len() > 1 || spec.deploy.options.host.schedule.is_some()),
             lacks_layer: saver.is_backup && found.upper().is_none(),
             needs: member.needs.clone(),
+            asleep_since: None,
         };
         checkpoint_dir::begin(dir)?;
         if member.sleeping().is_some() {
-            let (stdio, needs) = member.checkpoint.processes()?.map(|its| (its.stdio, its.needs)).unzip();
-            (info.stdio, info.needs, info.exit_code) = (stdio, needs.flatten(), None);
+            if let Some(its) = member.checkpoint.processes()? {
+                (info.stdio, info.needs, info.asleep_since) = (Some(its.stdio), its.needs, its.since);
+            }
+            info.exit_code = None;
             checkpoint_dir::write_carried(dir, &checkpoint_dir::read_carried(&member.checkpoint.dump())?)?;
         }
         spec.write(dir)?;

@@ -11,5 +11,6 @@ pub mod process;
 pub mod restore;
 mod runtime_link;
 pub mod saved;
+pub(crate) mod slept;
 pub mod warm;
 pub mod work_dir;

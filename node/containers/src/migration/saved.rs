@@ -29,6 +29,7 @@ use tempfile::TempDir;
 
 use super::file_sync::{self, SyncRoot};
 use super::process::Init;
+use super::slept::SleepStart;
 use crate::disk::{read_at_most, read_json};
 use crate::spec::MAX_FILE;
 use crate::{ErrorKind, Spec};
@@ -69,6 +70,9 @@ pub struct SavedInfo {
     /// What its processes need of a machine. An earlier release records none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub needs: Option<ProcessNeeds>,
+    /// When its processes fell asleep; none if they ran.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub asleep_since: Option<SleepStart>,
 }
 
 /// A checkpoint whose blobs are sent, and whose root is still to be committed.

@@ -71,6 +71,10 @@ impl Lifecycle {
         self.event_loop.core(allowed).await??;
         // The engine's answers count only once a handoff that is already decided has ended.
         self.claim(container, Request::Migrate).await?;
+        if loss == Loss::Memory && self.context.sleepers().is_asleep(&container) {
+            // A sleeper may save data at its stop signal.
+            self.wake_here(container).await?;
+        }
         let (is_stopped, obstacle) = self.inspect_for_move(container).await?;
         if let Some(Obstacle { object, remedy, .. }) = obstacle {
             return Err(ApiProblem::new(Kind::Conflict, format!("the container {object}")).remedy(remedy));

@@ -110,6 +110,7 @@ impl Lifecycle {
         if is_unused {
             return Ok(Next::Idle);
         }
+        let leaving = self.event_loop.core(|core| core.site.sleepers_to_restart(now())).await?;
         let awaited = self.context.runtime.awaited_addresses(Duration::ZERO).await.map_err(engine)?;
         let (state, sleeps) = (self.context.ledger.borrow().clone(), self.context.sleepers().all());
         watches.retain(|nonce, _| sleeps.iter().any(|its| its.nonce == *nonce));
@@ -123,7 +124,8 @@ impl Lifecycle {
             watch.ignored.take_if(|site| Some(*site) != serving);
             has_clients |= !sites.is_empty();
             let has_packet = sleep.members.iter().any(|member| awaited.contains(&member.address));
-            let is_wanted = has_packet || serving != watch.ignored || self.is_due(&state, &sleep);
+            let is_wanted =
+                has_packet || serving != watch.ignored || self.is_due(&state, &sleep) || leaving.contains(&leader);
             let is_ours = state.container(&leader).is_some_and(|known| known.owner == self.context.me);
             let patience = match serving {
                 Some(site) if site != self.context.me && sleep.phase == Phase::Asleep => FOLLOWING.0,

@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use godwit_checkpoint::criu::Tree;
+use godwit_checkpoint::criu::elapsed::mark_calls;
 use godwit_checkpoint::inventory::Terms;
 use godwit_checkpoint::page_file::PageFile;
 use godwit_protocol::capacity::Platform;
@@ -23,6 +24,7 @@ use serde::{Deserialize, Serialize};
 use crate::containers::checkpoint_dir::{IMAGES, JSON_MAX, read_carried};
 use crate::containers::needs::{NeedsBook, check_last_resort};
 use crate::disk::{list_dir, read_at_most, tree_size, write_json};
+use crate::migration::slept::SleepStart;
 use crate::tree_move::copy;
 use crate::{Deploy, ErrorKind};
 
@@ -53,6 +55,9 @@ pub(in crate::containers) struct Processes {
     pub memory: Bytes,
     /// Whether a shutdown has put them to sleep, so that another site too wakes them without a packet.
     pub ends_at_boot: bool,
+    /// When they fell asleep. For an earlier release the time of this file stands in.
+    #[serde(default)]
+    pub since: Option<SleepStart>,
 }
 
 impl Processes {
@@ -77,8 +82,9 @@ impl SleepCheckpoint {
     pub(super) fn write(&self, pid: u32, dump: &Path, mut processes: Processes) -> Result<Bytes, ErrorKind> {
         let (pages, mut room) = (self.0.join(PAGES), u64::MAX);
         copy_dump(dump, &self.0.join(DUMP), &mut room).map_err(ErrorKind::io("write", &self.0))?;
-        let bytes =
-            PageFile::write(&pages, &Tree::of(pid)?, &dump.join(IMAGES)).map_err(ErrorKind::io("write", &pages))?;
+        let tree = Tree::of(pid)?;
+        mark_calls(&self.dump().join(IMAGES), &tree).map_err(ErrorKind::io("write", &self.0))?;
+        let bytes = PageFile::write(&pages, &tree, &dump.join(IMAGES)).map_err(ErrorKind::io("write", &pages))?;
         processes.terms = read_carried(dump)?.used_of(processes.terms);
         processes.memory = Bytes(bytes + tree_size(dump));
         write_json(&self.0.join(PROCESSES), &processes).map(|()| processes.memory)
@@ -98,9 +104,11 @@ impl SleepCheckpoint {
     /// None for a member that had exited.
     pub fn processes(&self) -> Result<Option<Processes>, ErrorKind> {
         let path = self.0.join(PROCESSES);
+        let written = || SleepStart::of_file(path.metadata().ok()?.modified().ok()?);
+        let dated = |its: Processes| Some(Processes { since: its.since.or_else(written), ..its });
         match read_at_most(&path, JSON_MAX).and_then(|json| Ok(serde_json::from_slice(&json)?)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            read => read.map_err(ErrorKind::io("read", &path)),
+            read => read.map(dated).map_err(ErrorKind::io("read", &path)),
         }
     }
 

@@ -1,6 +1,7 @@
 //! Makes sleepers: of containers that run here, and of those that arrive asleep.
 
 use std::path::PathBuf;
+use std::sync::Once;
 use std::time::Duration;
 
 use godwit_protocol::capacity::Platform;
@@ -10,8 +11,9 @@ use godwit_protocol::{Bytes, ContainerId};
 
 use super::book::{Sleep, SleepingMember};
 use super::checkpoint::{Processes, empty, fingerprint};
-use super::reach;
+use super::{PRUNE_WARNING, reach};
 use crate::blocking::{QUICK, on_thread};
+use crate::config::EngineKind;
 use crate::containers::Containers;
 use crate::containers::group::all;
 use crate::containers::needs::NeedsBook;
@@ -20,6 +22,7 @@ use crate::containers::target::KILLED;
 use crate::disk::{free_bytes, sync};
 use crate::engine::Engine;
 use crate::migration::dump;
+use crate::migration::slept::SleepStart;
 use crate::monitor::platform::own_terms;
 use crate::traits::MemberPaths;
 use crate::tree_move::copy;
@@ -112,6 +115,7 @@ impl<E: Engine> Containers<E> {
         let paths: Vec<_> = sleep.members.iter().map(|member| paths(member.container)).collect();
         let begin = || self.sleepers.enter(sleep).map(|()| reach(&self.config.run, "falling"));
         let mut frozen = self.freeze_for_sleep(&paths, terms, begin).await?;
+        let since = SleepStart::now();
         reach(&self.config.run, "frozen");
 
         let mut written = vec![self.config.state.clone()];
@@ -121,7 +125,18 @@ impl<E: Engine> Containers<E> {
             let (shm, platform) = (self.carried_shm(container)?, platform.clone());
             let processes = frozen.remove(&container).map(|(init, stdio)| {
                 let (needs, ends_at_boot) = (member.needs.clone(), sleep.ends_at_boot);
-                (init.pid, Processes { stdio, platform, needs, terms, memory: Bytes(0), ends_at_boot })
+                (
+                    init.pid,
+                    Processes {
+                        stdio,
+                        platform,
+                        needs,
+                        terms,
+                        memory: Bytes(0),
+                        ends_at_boot,
+                        since: Some(since.clone()),
+                    },
+                )
             });
             written.extend(trees.iter().cloned());
             (member.memory, member.files) = on_thread(move || {
@@ -167,6 +182,10 @@ impl<E: Engine> Containers<E> {
 
     /// Brings members with a valid checkpoint to rest: without processes, with their packets held and their ports kept. Idempotent.
     pub(super) async fn settle_asleep(&self, sleep: &Sleep) -> Result<(), ErrorKind> {
+        if matches!(self.kind, EngineKind::Docker(_)) {
+            static FIRST: Once = Once::new();
+            FIRST.call_once(|| tracing::warn!("{PRUNE_WARNING}: `godwit doctor` shows the filter that prevents it"));
+        }
         self.route_members(sleep).await?;
         let deploys =
             all(sleep.members.iter().map(async |one| Ok(self.expect(one.container).await?.spec()?.deploy))).await?;

@@ -26,6 +26,10 @@ use crate::blocking::{QUICK, TRANSFER, within};
 use crate::engine::Engine;
 use crate::{Answer, ErrorKind, State};
 
+/// The danger to a sleeper at a site with Docker.
+pub const PRUNE_WARNING: &str =
+    "Docker lists a sleeper as exited, so its `system prune` and `container prune` delete it";
+
 /// Sleep and waking. Calls for one group must not overlap.
 pub trait SleepOps: Send + Sync {
     /// Puts a container, or all members of a group, to sleep. After an error they run on.

@@ -24,6 +24,7 @@ use crate::containers::pending_start::PendingStart;
 use crate::engine::Engine;
 use crate::migration::restore::Completion;
 use crate::migration::saved::PageServer;
+use crate::migration::slept::await_due_timers;
 use crate::{Deploy, ErrorKind, State};
 
 /// How often a restore is tried before the memory counts as lost. CRIU may miss its deadline on a busy machine.
@@ -181,7 +182,10 @@ impl<E: Engine> Containers<E> {
             on_thread(move || shm.map_or(Ok(()), |shm| checkpoint.restore_shm(&shm))).await?;
         }
         self.hold_loopback(&deploys, true).await?;
-        all(members.iter().zip(starts).map(|(member, start)| self.restore_member(member, Arc::clone(start)))).await?;
+        let since = members.iter().find_map(|member| member.processes.since.as_ref());
+        let slept = since.map(|since| since.elapsed(self.sleepers.has_rebooted(sleep)));
+        all(members.iter().zip(starts).map(|(member, start)| self.restore_member(member, Arc::clone(start), slept)))
+            .await?;
         // One after the other, because members may share a network namespace. The checkpoint's flows to the outside are not adopted:
         // their translations may have expired during the sleep.
         for (Deploy { container, .. }, start) in deploys.iter().zip(starts.iter().cloned()) {
@@ -192,15 +196,21 @@ impl<E: Engine> Containers<E> {
         all(starts.iter().cloned().map(|start| on_thread(move || start.restore.finish()))).await.map(drop)
     }
 
-    async fn restore_member(&self, member: &Waking, start: Arc<PendingStart>) -> Result<(), ErrorKind> {
+    async fn restore_member(
+        &self,
+        member: &Waking,
+        start: Arc<PendingStart>,
+        slept: Option<Duration>,
+    ) -> Result<(), ErrorKind> {
         let (deploy, socket, pages) = (member.deploy.clone(), member.socket.clone(), member.pages.clone());
         let (checkpoint, dir) = (self.sleepers.checkpoint(deploy.container), self.dump_dir(deploy.container));
         let limits = self.config.site_limits(deploy.container)?;
         let restored = on_thread(move || {
             checkpoint.unpack(&deploy, &dir)?;
-            start.restore.restore(&dir.join(IMAGES), &socket, Box::new(pages))?;
-            start.restore.confine(&limits)?;
-            start.restore.repair(|| checkpoint_dir::read_carried(&dir))
+            start.restore.restore_stored((&dir.join(IMAGES), &socket, Box::new(pages)), slept, || {
+                start.restore.confine(&limits)?;
+                start.restore.repair(|| checkpoint_dir::read_carried(&dir))
+            })
         });
         restored.await.map_err(|cause| if member.pages.is_damaged() { damaged() } else { cause })
     }
@@ -221,6 +231,9 @@ impl<E: Engine> Containers<E> {
             // Its files were synced when it fell asleep.
             *start.syncing() = Some(Default::default());
             self.release_processes(container, &found, &start).await?;
+            if let Some(init) = start.restore.process() {
+                await_due_timers(init).await;
+            }
         }
         self.record_running(container);
         Ok(())
