@@ -125,6 +125,22 @@ groups:
         annotations:
           summary: "The backup of a container at {{ $labels.instance }} has failed or is overdue"
           description: "`godwit health` there names the container, the cause and the remedy."
+      - alert: GodwitBackupsBehind
+        expr: max by (job, kind) (godwit_backup_troubles) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The backups of {{ $value }} containers need attention: {{ $labels.kind }}"
+          description: "`godwit health` at any site of the operator names the containers, the causes and the remedies."
+      - alert: GodwitBackupStoreCheckFailing
+        expr: max by (job, store) (godwit_backup_store_check_failing) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The check of the backup store {{ $labels.store }} has failed or is overdue"
+          description: "`godwit health` at any site of the operator names the cause and the remedy."
       - alert: GodwitKeeperFailing
         expr: godwit_keeper_failing > 0
         for: 15m

@@ -515,6 +515,13 @@ pub const KEYS: &[Key] = &[
          and no `image_limit_mb`, pulled images stay.",
     ),
     key(
+        "backup_check_s",
+        "604800",
+        "The time between two checks of each backup store, in seconds. With 0 this site leaves the checks to the \
+         operator's other sites.",
+    ),
+    key("backup_check_mb", "256", "The size of the random sample of a backup store's data that a check reads, in MiB."),
+    key(
         "upload_limit_mb",
         "4096",
         "The largest image archive that the API accepts as an upload, in MiB, 0 to 1048576. 0 refuses all uploads.",

@@ -104,6 +104,12 @@ pub struct Config {
     /// The free disk space below which unneeded images are collected, in bytes.
     #[doc(hidden)]
     pub image_min_free: u64,
+    /// The time between two checks of a backup store; none: this site checks no store.
+    #[doc(hidden)]
+    pub backup_check_every: Option<Millis>,
+    /// The MiB of a store's data that a check reads.
+    #[doc(hidden)]
+    pub backup_check_mb: u64,
     /// How many of the newest blocks are kept; none: all.
     pub retain: Option<u64>,
     /// Whether the site keeps all blocks while it is a validator, whatever `retain` is.
@@ -317,6 +323,9 @@ impl Config {
             image_limit: Some(layers.get("image_limit_mb", parse::integer(0_u64, 1 << 30))? << 20)
                 .filter(|bytes| *bytes > 0),
             image_min_free: layers.get("image_min_free_mb", parse::integer(0_u64, 1 << 30))? << 20,
+            backup_check_every: Some(Millis(layers.get("backup_check_s", parse::integer(0_u64, 1 << 30))? * 1000))
+                .filter(|every| every.0 > 0),
+            backup_check_mb: layers.get("backup_check_mb", parse::integer(1_u64, 1 << 30))?,
             upload_limit: layers.get("upload_limit_mb", parse::integer(0_u64, 1 << 20))? << 20,
             retain: layers.get("retain", parse::retain)?,
             validators_retain_all: layers.get("retain", |value| Ok(value.as_str() == Some("auto")))?,

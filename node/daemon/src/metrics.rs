@@ -1,6 +1,6 @@
 //! The daemon's Prometheus metrics: ledger height, offers, containers, misbehaviour and downtime.
 
-mod backups;
+pub(crate) mod backups;
 mod keepers;
 
 use godwit_api::view::EndCause;
@@ -378,6 +378,8 @@ impl Metrics {
         self.count_disk_stop("limit");
         self.keepers.of("sample");
         self.backups.set(&[(ContainerId([0; 16]), Some(Millis(0)), false)]);
+        self.backups.set_troubles(&[]);
+        self.backups.set_checks(&[(String::new(), Some(Millis(0)), false)]);
         self.count_removed_image("limit", 0);
         // The pattern has no `..`, so that the compiler points here when a metric is added.
         let Self {

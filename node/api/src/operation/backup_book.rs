@@ -4,14 +4,14 @@
 
 use std::collections::BTreeMap;
 
-use godwit_protocol::{ContainerId, Time};
+use godwit_protocol::{ContainerId, SiteId, Time};
 use serde::{Deserialize, Serialize};
 
 use crate::view::BackupStore;
 
 /// The most stores and records in one message, which then stays below the limit of an operation.
 const STORES_SENT: usize = 4;
-const RECORDS_SENT: usize = 256;
+const RECORDS_SENT: usize = 80;
 
 /// An operator's stores with their secrets, and the results of its containers' backups.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -19,9 +19,25 @@ pub struct BackupBook {
     /// Each store with the time of its last change. A removed one stays as `None`, or a returning site would bring it back.
     pub stores: BTreeMap<String, (Time, Option<BackupStore>)>,
     pub records: BTreeMap<ContainerId, BackupRecord>,
+    /// The last check of each store.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub checks: BTreeMap<String, StoreCheck>,
+    /// The backups that restores are reading, by their ids, each with the time of its last use.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub pins: BTreeMap<String, Time>,
 }
 
-/// The results of one container's backups.
+/// The verdict of a `restic check`.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct StoreCheck {
+    /// The time by which the later verdict wins. It differs from `checked` only after a wrong clock.
+    pub changed: Time,
+    pub checked: Time,
+    pub site: SiteId,
+    pub failure: Option<String>,
+}
+
+/// The results of one container's backups. A site of 0.3.0 passes on only the first four fields, and that copy loses a merge.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct BackupRecord {
     /// The time of this record, by which the later one wins.
@@ -31,6 +47,15 @@ pub struct BackupRecord {
     pub scheduled: Option<Time>,
     /// The error and the remedy of the last attempt.
     pub failure: Option<(String, Option<String>)>,
+    /// The store and the id of the backup that has the state of `scheduled`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub newest: Option<(String, String)>,
+    /// The conflict for which the schedule waits, and its remedy.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub delay: Option<(String, Option<String>)>,
+    /// The reason why the schedule's expired backups stay, and its remedy.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unpruned: Option<(String, Option<String>)>,
 }
 
 fn newer<K: Ord + Clone, V: Ord + Clone>(own: &BTreeMap<K, V>, than: &BTreeMap<K, V>, most: usize) -> BTreeMap<K, V> {
@@ -42,13 +67,18 @@ impl BackupBook {
     pub fn merge(&mut self, other: &Self) {
         self.stores.extend(newer(&other.stores, &self.stores, usize::MAX));
         self.records.extend(newer(&other.records, &self.records, usize::MAX));
+        self.checks.extend(newer(&other.checks, &self.checks, usize::MAX));
+        self.pins.extend(newer(&other.pins, &self.pins, usize::MAX));
     }
 
     /// The next message for a site that has `known`; none if it lacks nothing.
     pub fn news_for(&self, known: &Self) -> Option<Self> {
         let stores = newer(&self.stores, &known.stores, STORES_SENT);
         let records = newer(&self.records, &known.records, RECORDS_SENT);
-        Some(Self { stores, records }).filter(|news| *news != Self::default())
+        // The addressee drops the check of a store that it does not know yet.
+        let checks = newer(&self.checks, &known.checks, if stores.is_empty() { STORES_SENT } else { 0 });
+        let pins = newer(&self.pins, &known.pins, RECORDS_SENT);
+        Some(Self { stores, records, checks, pins }).filter(|news| *news != Self::default())
     }
 
     /// The removals of stores that `news` still has; none if there are none.
@@ -65,6 +95,13 @@ impl BackupBook {
         *entry = (now.max(Time(entry.0.0.saturating_add(1))), store);
     }
 
+    /// Enters a verdict that wins over the present one, and that counts as later than the store's last change.
+    pub fn set_check(&mut self, store: &str, site: SiteId, failure: Option<String>, now: Time) {
+        let before = self.checks.get(store).map(|its| its.changed).max(self.stores.get(store).map(|its| its.0));
+        let changed = now.max(Time(before.unwrap_or_default().0.saturating_add(1)));
+        self.checks.insert(store.to_owned(), StoreCheck { changed, checked: now, site, failure });
+    }
+
     /// A container's record, for a change that wins over the present one.
     pub fn change_record(&mut self, container: ContainerId, now: Time) -> &mut BackupRecord {
         let record = self.records.entry(container).or_default();
@@ -76,6 +113,15 @@ impl BackupBook {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_record_that_an_older_site_has_passed_on_does_not_replace_the_whole_one() {
+        let (mut whole, container) = (BackupBook::default(), ContainerId([1; 16]));
+        whole.change_record(container, Time(5)).newest = Some(("vault".to_owned(), "4f1c09ab".to_owned()));
+        let older = format!(r#"{{"stores":{{}},"records":{{"{container}":{{"changed":5}}}}}}"#);
+        whole.merge(&serde_json::from_str(&older).unwrap());
+        assert!(whole.records[&container].newest.is_some());
+    }
 
     #[test]
     fn a_returning_site_does_not_bring_a_removed_store_back_although_the_clock_was_set_back() {

@@ -11,7 +11,7 @@ mod local;
 pub mod revision;
 
 pub use backup_book::BackupBook;
-pub use backup_book::BackupRecord;
+pub use backup_book::{BackupRecord, StoreCheck};
 pub use cursor::Cursor;
 pub use fleet::FleetQuestion;
 use godwit_protocol::bounded::{List, Text};

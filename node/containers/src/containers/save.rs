@@ -96,6 +96,9 @@ impl<E: Engine> Containers<E> {
             ),
             cause => cause,
         })?;
+        if saver.state().only_asleep && members.iter().any(|member| member.sleep.is_none()) {
+            return Err(ErrorKind::StillRunning);
+        }
         let is_backup = saver.state().is_backup;
         // A job may never run while it is copied, and a session keeps the trees that it has opened.
         let is_new = saver.state().members.iter().filter(|sent| !sent.trees.is_empty()).count() < members.len();

@@ -96,6 +96,8 @@ pub struct SaverState {
     pub is_tracking: bool,
     /// Whether the volumes are saved in any case: also of a stateless container, and without a writable layer.
     pub is_backup: bool,
+    /// Whether a group that has woken is refused, and so is never frozen.
+    pub only_asleep: bool,
     /// The other members of the container's group, and the members that an operator has stopped.
     pub followers: Vec<ContainerId>,
     pub stopped: BTreeSet<ContainerId>,
@@ -129,6 +131,7 @@ impl Saver {
             sender,
             is_tracking: true,
             is_backup: false,
+            only_asleep: false,
             followers,
             stopped,
             members,

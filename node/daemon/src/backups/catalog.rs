@@ -1,18 +1,15 @@
-//! Lists, finds, downloads and deletes backups. Their snapshots' tags say whose they are, so a store needs no ledger.
+//! Lists and deletes backups. Their snapshots' tags say whose they are, so a store needs no ledger.
 
-use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::view::{BackupList, BackupStore, BackupView};
-use godwit_containers::disk::free_bytes;
 use godwit_protocol::{ContainerId, Time};
 use serde::Deserialize;
 
-use super::manifest::{MANIFEST, Manifest};
-use super::restic::{Cause, Failure, Restic, UNREADABLE};
-use super::{Backups, Progress, Scratch, blocking, local};
+use super::Backups;
+use super::restic::{Failure, Restic, SHORT_WAIT, UNREADABLE};
 
 /// The tag of all of Godwit's snapshots. A repository may hold others too.
 const OURS: &str = "godwit";
@@ -20,11 +17,7 @@ const OURS: &str = "godwit";
 /// The length of restic's short ids.
 pub(super) const SHORT_ID: usize = 8;
 
-/// The time for which a deletion waits until other sites' backups have ended.
-pub(super) const DELETION_WAIT: Duration = Duration::from_secs(30);
-
-/// The room that a download leaves to the site.
-const SPARE_BYTES: u64 = 128 << 20;
+pub(super) const LISTING: [&str; 4] = ["snapshots", "--json", "--tag", OURS];
 
 /// An item of `restic snapshots --json`.
 #[derive(Deserialize)]
@@ -42,6 +35,9 @@ pub(crate) struct Found {
     pub view: BackupView,
     /// The container whose schedule took it.
     pub(super) schedule: Option<ContainerId>,
+    /// The digests of its files and memory, and of all that it holds. A backup of 0.3.0 has none.
+    pub(super) data_digest: Option<String>,
+    pub(super) state_digest: Option<String>,
 }
 
 /// A name as a part of a tag, which restic would split at a comma.
@@ -84,7 +80,8 @@ impl Snapshot {
             other_mesh: self.values("mesh").all(|its| its != mesh),
             ..super::lineage::from_tags(|key| self.values(key).collect())
         };
-        Some(Found { id: self.id.clone(), view, schedule })
+        let [data_digest, state_digest] = ["data", "state"].map(|key| self.values(key).next());
+        Some(Found { id: self.id.clone(), view, schedule, data_digest, state_digest })
     }
 }
 
@@ -112,7 +109,14 @@ impl Backups {
 
     /// A store's backups, and the problem of those that cannot be read.
     pub(super) async fn snapshots(&self, store: &BackupStore) -> Result<(Vec<Found>, Option<ApiProblem>), ApiProblem> {
-        let output = Restic::new(&self.context, store)?.read(&["snapshots", "--json", "--tag", OURS]).await?;
+        self.read_listing(store, &Restic::new(self, store)?.read(&LISTING).await?)
+    }
+
+    pub(super) fn read_listing(
+        &self,
+        store: &BackupStore,
+        output: &str,
+    ) -> Result<(Vec<Found>, Option<ApiProblem>), ApiProblem> {
         let listed: Option<Vec<Snapshot>> = serde_json::from_str(output.lines().last().unwrap_or_default())
             .map_err(|error| ApiProblem::failed(&error))?;
         // Another site may have deleted a snapshot during the listing.
@@ -156,55 +160,21 @@ impl Backups {
         Ok(BackupList { backups: found.into_iter().map(|one| one.view).collect(), failed })
     }
 
-    pub async fn manifest(&self, found: &Found) -> Result<Manifest, ApiProblem> {
-        let store = self.store(Some(&found.view.store))?;
-        Manifest::parse(&Restic::new(&self.context, &store)?.read(&["dump", &found.id, &format!("/{MANIFEST}")]).await?)
-    }
-
-    /// Writes a backup's files to this site's disk, and syncs them.
-    pub async fn download(&self, found: &Found, progress: Progress<'_>) -> Result<Scratch, ApiProblem> {
-        let (store, scratch) = (self.store(Some(&found.view.store))?, Scratch::new(&self.context)?);
-        let (total, free) = (found.view.size_bytes, free_bytes(&scratch.0).map_err(local)?);
-        let no_room = || {
-            ApiProblem::new(
-                Kind::Conflict,
-                format!("the site has no room for the backup's {} MiB or more", total >> 20),
-            )
-            .remedy("free space in its data directory, or choose another `--site`")
-        };
-        if free < total.saturating_add(SPARE_BYTES) {
-            return Err(no_room());
-        }
-        let (restic, target) = (Restic::new(&self.context, &store)?, format!("--target={}", scratch.0.display()));
-        let mut arguments = vec!["restore", "--quiet", &found.id, &target];
-        arguments.extend(restic.run(&["restore", "--help"]).await?.contains("--sparse").then_some("--sparse"));
-        // restic 0.14 reports no progress of a restore. It also fills the holes of files, and so may need more than `total`.
-        let report = async {
-            while let left @ SPARE_BYTES.. = free_bytes(&scratch.0).unwrap_or(free) {
-                progress(free.saturating_sub(left).min(total), total);
-                tokio::time::sleep(Duration::from_millis(200)).await;
-            }
-        };
-        let restored =
-            tokio::select! { restored = restic.read(&arguments) => restored, () = report => return Err(no_room()) };
-        restored.map_err(|failure| if failure.cause == Cause::Full { no_room() } else { failure.into() })?;
-        let directory = std::fs::File::open(&scratch.0).map_err(local)?;
-        blocking(move || rustix::fs::syncfs(directory).map_err(local)).await.map(|()| scratch)
-    }
-
     pub async fn remove(&self, id: &str, store: Option<&str>) -> Result<(), ApiProblem> {
         let (found, mut failed) = self.survey(store, None).await?;
         let found =
             found.iter().find(|one| one.has_id(id)).ok_or_else(|| failed.pop().unwrap_or_else(|| not_found(id)))?;
         let (store, _writer) = (self.store(Some(&found.view.store))?, self.writer(&found.view.store).await);
-        Ok(forget(&Restic::new(&self.context, &store)?, &[&found.id], true).await?)
+        forget(&Restic::new(self, &store)?, &[&found.id], true, SHORT_WAIT).await?;
+        *self.removed.lock() = Some(Instant::now());
+        Ok(())
     }
 }
 
 /// Deletes snapshots. Only `prunes` frees their space.
-pub(super) async fn forget(restic: &Restic<'_>, ids: &[&str], prunes: bool) -> Result<(), Failure> {
+pub(super) async fn forget(restic: &Restic<'_>, ids: &[&str], prunes: bool, wait: Duration) -> Result<(), Failure> {
     let arguments = [&["forget", "--quiet"], prunes.then_some("--prune").as_slice(), ids].concat();
-    restic.write(Path::new("/"), &arguments, DELETION_WAIT, &|_, _| ()).await.map(drop)
+    restic.locking(&arguments, wait).await.map(drop)
 }
 
 #[cfg(test)]

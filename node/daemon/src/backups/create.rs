@@ -3,43 +3,30 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::env::consts::ARCH;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures::future::OptionFuture;
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::view::{BackupStore, BackupView, CreateBackup, CreatedBackup, Deploy};
-use godwit_config::storage::layout::HANDOFFS;
-use godwit_containers::ErrorKind;
 use godwit_containers::blocking::in_background;
-use godwit_containers::migration::saved::export::local_session;
-use godwit_containers::migration::saved::{Saved, Saver, Unpacked};
-use godwit_containers::traits::{ImageOps, ProtectionOps};
+use godwit_containers::migration::saved::Unpacked;
+use godwit_containers::traits::ImageOps;
 use godwit_ledger::state::State;
 use godwit_options::clock::now;
-use godwit_protocol::container::Kind as ContainerKind;
-use godwit_protocol::{ContainerId, Hash, Millis};
+use godwit_protocol::{ContainerId, Hash, Millis, Time};
 use serde::Deserialize;
 use tracing::{info, warn};
 
-use super::catalog::{DELETION_WAIT, SHORT_ID, forget, tags};
+use super::capture::Captured;
+use super::catalog::{SHORT_ID, forget, tags};
 use super::lineage::Provenance;
 use super::manifest::{FORMAT, IMAGES, MANIFEST, Manifest, Member, STATE, VOLUMES};
-use super::restic::{Cause, Restic};
-use super::{Backups, Progress, Scratch, Writer, blocking, local};
-use crate::activity::Request;
+use super::restic::{Cause, LONG_WAIT, Restic, SHORT_WAIT};
+use super::{Backups, Found, Progress, Scratch, Stopped, Writer, blocking, local, noted};
 use crate::context::SiteContext;
-use crate::loop_core::LoopCore;
 use crate::problem::{engine, unknown};
 use crate::spec::{self, Registered};
-
-/// The time for which an upload waits until another site has pruned the store.
-const LOCK_WAIT: Duration = Duration::from_secs(600);
-
-/// The remedy of a backup that has failed only for the memory.
-pub(super) const WITHOUT_MEMORY: &str =
-    "a backup without the memory saves its files; `godwit check` names the obstacles";
 
 /// The end of the note on a backup that lacks a writable layer.
 pub(super) const WITHOUT_LAYER: &str = "only the volumes are in the backup: the engine hides its other files";
@@ -55,6 +42,37 @@ impl Summary {
     fn of(output: &str) -> Option<Self> {
         output.lines().find_map(|line| serde_json::from_str(&line[line.find('{')?..]).ok())
     }
+}
+
+/// The reason for a backup.
+#[derive(Clone, Copy)]
+pub(super) enum Occasion<'a> {
+    Command,
+    /// A schedule, with its newest backup in the store.
+    Schedule(Option<&'a Found>),
+}
+
+impl Occasion<'_> {
+    /// The schedule's newest backup as one of the time `taken_ms`, if it has the state with this digest.
+    fn confirm(self, digest: &str, taken_ms: Time) -> Option<CreatedBackup> {
+        let Self::Schedule(Some(newest)) = self else { return None };
+        (newest.state_digest.as_deref() == Some(digest)).then(|| CreatedBackup {
+            backup: BackupView { taken_ms, ..newest.view.clone() },
+            added_bytes: 0,
+            frozen_ms: Millis(0),
+            notes: Vec::new(),
+        })
+    }
+}
+
+/// A digest of a group's settings in the ledger, and of a checkpoint's root or a sleep's nonce. A release that prints the settings
+/// differently only takes one more backup.
+fn state_digest(state: &State, container: &ContainerId, content: &[u8]) -> String {
+    let settings = Vec::from_iter(state.group_members(container).into_iter().map(|id| {
+        let register = state.container(&id).map(|known| &known.register);
+        (register, state.container_attributes(&id), state.protected(&id).map(|its| its.protection))
+    }));
+    format!("{:.32}", Hash::of_parts("godwit/backup", &[format!("{settings:?}").as_bytes(), content]).to_string())
 }
 
 impl Backups {
@@ -76,7 +94,8 @@ impl Backups {
         let store =
             self.store(request.store.or(self.schedule_of(&state, &container).map(|its| its.store)).as_deref())?;
         let mut writer = self.writer(&store.name).await;
-        let created = self.take(container, (&store, &mut writer), request.memory, false, progress).await;
+        let created = self.take(container, (&store, &mut writer), request.memory, Occasion::Command, progress).await;
+        let created = created.map_err(ApiProblem::from);
         self.record(container, &store.name, created.as_ref().ok().map(|it| &it.backup), created.as_ref().err()).await;
         created
     }
@@ -101,10 +120,11 @@ impl Backups {
                 record.last = taken.map(|view| view.taken_ms).or(record.last);
                 // Another store says nothing about the member's schedule.
                 if self.schedule_of(&state, &member).is_none_or(|its| its.store == store) {
-                    record.failure = problem.map(|it| (format!("{:.500}", it.error), it.remedy.clone()));
+                    record.failure = problem.map(noted);
                 }
-                if member == container && taken.is_some_and(|view| view.scheduled) {
-                    record.scheduled = record.last;
+                if let Some(view) = taken.filter(|view| member == container && view.scheduled) {
+                    (record.scheduled, record.delay) = (record.last, None);
+                    record.newest = Some((store.to_owned(), view.backup.clone()));
                 }
             }
         });
@@ -113,25 +133,37 @@ impl Backups {
         }
     }
 
+    /// Takes a backup, unless the schedule has one of the same state.
     pub(super) async fn take(
         self: &Arc<Self>,
         container: ContainerId,
         (store, writer): (&BackupStore, &mut Writer),
         with_memory: bool,
-        is_scheduled: bool,
+        occasion: Occasion<'_>,
         progress: Progress<'_>,
-    ) -> Result<CreatedBackup, ApiProblem> {
-        let (restic, scratch) = (Restic::new(&self.context, store)?, Scratch::new(&self.context)?);
-        if !std::mem::take(&mut writer.is_clean) {
+    ) -> Result<CreatedBackup, Stopped> {
+        let (restic, scratch) = (Restic::new(self, store)?, Scratch::new(&self.context)?);
+        if !writer.is_clean {
             // This also spares the container a freeze while the store does not answer.
-            restic.run(&["unlock"]).await?;
+            restic.sweep_locks().await?;
+            writer.is_clean = true;
+        }
+        let (state, began) = (self.context.ledger.borrow().clone(), now());
+        let of_sleep = self.sleep_of(&container).map(|nonce| state_digest(&state, &container, &nonce.to_le_bytes()));
+        if let Some(confirmed) = of_sleep.and_then(|digest| occasion.confirm(&digest, began)) {
+            return Ok(confirmed);
         }
         let is_first = self.book.lock().records.get(&container).is_none_or(|record| record.last.is_none());
         let _turn = OptionFuture::from(is_first.then(|| self.protector.first_copies.turn())).await;
         let (pack, files) = (scratch.0.join("checkpoint"), scratch.0.join("files"));
-        let (saved, state) = self.capture(container, pack.clone(), with_memory).await?;
+        let Captured { saved, state, sleep } = Box::pin(self.capture(container, pack.clone(), with_memory)).await?;
+        let digest =
+            state_digest(&state, &container, &sleep.map_or(saved.root.to_vec(), |nonce| nonce.to_le_bytes().to_vec()));
+        if let Some(confirmed) = occasion.confirm(&digest, saved.taken) {
+            return Ok(confirmed);
+        }
         let (to, context) = (files.clone(), Arc::clone(&self.context));
-        let (manifest, memory, notes) =
+        let (manifest, memory, data, notes) =
             blocking(move || in_background(|| export(&pack, &to, &context, &state))).await?;
         for image in manifest.containers.iter().map(|one| one.image).collect::<BTreeSet<_>>() {
             let directory = files.join(IMAGES).join(image.to_string());
@@ -146,10 +178,16 @@ impl Backups {
             taken_ms: saved.taken,
             size_bytes,
             memory,
-            scheduled: is_scheduled,
+            scheduled: matches!(occasion, Occasion::Schedule(_)),
             ..manifest.describe(&files)
         };
-        let tags = tags(&backup, &self.mesh_tag(), is_scheduled.then_some(container));
+        let mut tags = tags(&backup, &self.mesh_tag(), backup.scheduled.then_some(container));
+        tags += &format!(",data={:.32}", data.to_string());
+        // An incomplete backup is never confirmed, so that its lack stays reported.
+        if !notes.iter().any(|note| note.ends_with(WITHOUT_LAYER)) {
+            tags += &format!(",state={digest}");
+        }
+        writer.is_clean = false;
         let Summary { snapshot_id, data_added: added_bytes } =
             upload(&restic, &files, &backup.site_name, &tags, progress).await?;
         (backup.backup, writer.is_clean) = (format!("{snapshot_id:.SHORT_ID$}"), true);
@@ -157,60 +195,16 @@ impl Backups {
         info!(%container, store = store.name, backup = backup.backup, added_bytes, frozen_ms = frozen_ms.0, "took a backup");
         Ok(CreatedBackup { backup, added_bytes, frozen_ms, notes })
     }
-
-    /// Takes the checkpoint in the group's queue of tasks. Also returns the ledger's state of that time.
-    async fn capture(
-        self: &Arc<Self>,
-        container: ContainerId,
-        pack: PathBuf,
-        with_memory: bool,
-    ) -> Result<(Saved, State), ApiProblem> {
-        let this = Arc::clone(self);
-        let begin = move |core: &mut LoopCore| {
-            let claim = core.claim(container, Request::BackUp)?;
-            let state = core.ledger.state().clone();
-            let is_stateful =
-                state.container(&container).is_some_and(|it| it.register.profile.kind == ContainerKind::Stateful);
-            Ok::<_, ApiProblem>(core.in_turn(claim, async move {
-                Ok((this.save(&state.group_members(&container), &pack, with_memory && is_stateful).await?, state))
-            }))
-        };
-        self.event_loop.core(begin).await??.wait().await
-    }
-
-    async fn save(&self, members: &[ContainerId], pack: &Path, with_memory: bool) -> Result<Saved, ApiProblem> {
-        let (leader, runtime) = (members[0], &self.context.runtime);
-        let (sender, receiving) = local_session(pack).map_err(local)?;
-        let saver = Saver::new(sender).with_followers(&members[1..]).for_backup();
-        let _standby = OptionFuture::from(with_memory.then(|| self.protector.pause_copies(leader))).await;
-        let dir = self.context.config.run_dir.join(HANDOFFS).join(format!("backup-{leader}"));
-        let saved = match runtime.save(leader, saver.clone(), dir.clone(), with_memory).await {
-            Err(error) if matches!(error.cause, ErrorKind::AlreadyRan { .. }) => {
-                runtime.save_stopped(leader, saver.clone(), dir).await
-            }
-            saved => saved,
-        };
-        blocking(move || {
-            let saved = saved.map_err(|error| match engine(error) {
-                problem if with_memory && problem.kind == Kind::Failed => problem.remedy(WITHOUT_MEMORY),
-                problem => problem,
-            });
-            let committed = saved.and_then(|saved| saver.commit(Some(saved.root), &[]).map(|_| saved).map_err(local));
-            drop(saver);
-            // A full disk shows at the sender only as a broken pipe.
-            receiving.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)).map_err(local).and(committed)
-        })
-        .await
-    }
 }
 
-/// Turns a checkpoint into a backup's files, without the images. Also returns whether it has memory, and remarks. Blocks.
+/// Turns a checkpoint into a backup's files, without the images. Also returns whether it has memory, its data's digest, and
+/// remarks. Blocks.
 fn export(
     pack: &Path,
     files: &Path,
     context: &SiteContext,
     state: &State,
-) -> Result<(Manifest, bool, Vec<String>), ApiProblem> {
+) -> Result<(Manifest, bool, Hash, Vec<String>), ApiProblem> {
     let checkpoint = Arc::new(Unpacked::open_group(pack).map_err(local)?);
     let (mut containers, mut notes, mut written) = (Vec::new(), Vec::new(), BTreeSet::new());
     for member in checkpoint.members() {
@@ -244,7 +238,7 @@ fn export(
     godwit_file::write(&files.join(MANIFEST), json, private)
         .and_then(|()| godwit_disk::remove_tree(pack))
         .map_err(local)?;
-    Ok((manifest, checkpoint.is_resumable(), notes))
+    Ok((manifest, checkpoint.is_resumable(), checkpoint.data_digest(), notes))
 }
 
 async fn upload(
@@ -253,21 +247,21 @@ async fn upload(
     site: &str,
     tags: &str,
     progress: Progress<'_>,
-) -> Result<Summary, ApiProblem> {
+) -> Result<Summary, Stopped> {
     // All files are new, so no earlier snapshot could spare reading one.
     let arguments = ["backup", "--json", "--force", "--host", site, "--tag", tags, "."];
-    match restic.write(files, &arguments, LOCK_WAIT, progress).await {
+    match restic.locking_in(files, &arguments, LONG_WAIT, progress).await {
         Ok(output) => Summary::of(&output).ok_or_else(|| {
-            ApiProblem::new(Kind::Failed, "restic has named no snapshot").remedy("install restic 0.14 or newer")
+            ApiProblem::new(Kind::Failed, "restic has named no snapshot").remedy("install restic 0.14 or newer").into()
         }),
         Err(failure) => {
             // restic saves a snapshot even if it could not read every file. Nobody must take that for a backup.
             if let Some(partial) = Summary::of(&failure.output) {
-                drop(forget(restic, &[&partial.snapshot_id], false).await);
+                drop(forget(restic, &[&partial.snapshot_id], false, SHORT_WAIT).await);
             }
             if failure.cause == Cause::Full {
                 // Frees what this upload and deleted backups have left, without needing room for that.
-                drop(restic.write(files, &["prune", "--quiet", "--max-repack-size=0"], DELETION_WAIT, progress).await);
+                drop(restic.locking(&["prune", "--quiet", "--max-repack-size=0"], SHORT_WAIT).await);
             }
             Err(failure.into())
         }

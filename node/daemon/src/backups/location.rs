@@ -73,9 +73,32 @@ impl<'a> Location<'a> {
     }
 }
 
+/// The repository's directory in a valid SFTP location, as restic reads it.
+pub fn sftp_path(location: &str) -> String {
+    let path = match location.strip_prefix("sftp://") {
+        Some(url) => {
+            let mut parts = url.split_once('/').unwrap_or_default().1.split('%');
+            let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
+            for (code, rest) in parts.filter_map(|part| part.split_at_checked(2)) {
+                bytes.extend(u8::from_str_radix(code, 16).into_iter().chain(rest.bytes()));
+            }
+            String::from_utf8_lossy(&bytes).into_owned()
+        }
+        None => location.splitn(3, ':').last().unwrap_or_default().to_owned(),
+    };
+    // A line break would begin another command of `sftp`.
+    path.replace(char::is_control, " ")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_path_of_an_sftp_url_is_decoded() {
+        let paths = ["sftp:ada@nas:a%20b:c", "sftp://ada@[::1]:2222//a%20b%0ac"].map(sftp_path);
+        assert_eq!(paths, ["a%20b:c", "/a b c"]);
+    }
 
     #[test]
     fn only_directories_sftp_and_s3_are_locations() {

@@ -8,19 +8,25 @@
 //! Invariant: a store's location and secrets are in no record and on no command line.
 
 mod caller;
+mod capture;
 mod catalog;
+mod check;
 pub mod checkpoint_file;
 mod create;
+mod download;
 mod lasting;
 mod lineage;
 mod location;
+mod locks;
 pub mod manifest;
 mod naming;
 mod restic;
 mod restore;
 mod resume;
+mod retention;
 mod schedule;
 mod sharing;
+mod status;
 mod stores;
 mod volume_plan;
 mod volume_restore;
@@ -29,7 +35,7 @@ use std::collections::BTreeMap;
 use std::fs::DirBuilder;
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -64,6 +70,9 @@ pub(super) struct Backups {
     /// Bounds the listings that users run at once: each restic takes 60 MB and a core to derive its key.
     readers: tokio::sync::Semaphore,
     writers: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<Writer>>>>,
+    locks: Mutex<BTreeMap<String, Arc<Mutex<locks::SeenLocks>>>>,
+    /// The time of the last `godwit backup rm`, which may have made room.
+    removed: Mutex<Option<Instant>>,
 }
 
 /// The right to write into a store. A site takes one backup at a time for each, which bounds the copies on its disk.
@@ -71,11 +80,57 @@ pub(super) struct Backups {
 struct Writer {
     /// Whether this process's last backup has ended in order, and so has left no lock.
     is_clean: bool,
-    pruned: Option<Instant>,
+}
+
+/// The kind of a failure, which decides when the work is tried again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Setback {
+    /// A conflict that passes by itself, such as a handoff or another site's lock.
+    Busy,
+    /// The store is full.
+    Full,
+    /// The memory cannot be saved.
+    Memory,
+    Other,
+}
+
+/// A failed attempt.
+struct Stopped {
+    setback: Setback,
+    problem: ApiProblem,
+}
+
+impl From<ApiProblem> for Stopped {
+    fn from(problem: ApiProblem) -> Self {
+        let is_busy = matches!(problem.kind, Kind::Conflict | Kind::Unavailable);
+        Self { setback: if is_busy { Setback::Busy } else { Setback::Other }, problem }
+    }
+}
+
+impl From<restic::Failure> for Stopped {
+    fn from(failure: restic::Failure) -> Self {
+        let setback = match failure.cause {
+            restic::Cause::Locked => Setback::Busy,
+            restic::Cause::Full => Setback::Full,
+            _ => Setback::Other,
+        };
+        Self { setback, problem: failure.into() }
+    }
+}
+
+impl From<Stopped> for ApiProblem {
+    fn from(stopped: Stopped) -> Self {
+        stopped.problem
+    }
+}
+
+/// A problem as the book keeps it.
+fn noted(problem: &ApiProblem) -> status::Noted {
+    (format!("{:.500}", problem.error), problem.remedy.clone())
 }
 
 impl Backups {
-    /// Reads the book, and starts to share it and to follow the schedules.
+    /// Reads the book, and starts the keepers.
     pub fn start(
         context: &Arc<SiteContext>,
         event_loop: LoopHandle,
@@ -94,8 +149,12 @@ impl Backups {
             file: file.into(),
             readers: tokio::sync::Semaphore::new(4),
             writers: Mutex::default(),
+            locks: Mutex::default(),
+            removed: Mutex::default(),
         });
         Arc::clone(&this).keep_shared();
+        Arc::clone(&this).keep_retention();
+        Arc::clone(&this).keep_checked(states.clone());
         Arc::clone(&this).follow_schedules(states);
         this
     }
@@ -112,11 +171,11 @@ pub(super) struct Scratch(pub PathBuf);
 impl Scratch {
     fn new(context: &SiteContext) -> Result<Self, ApiProblem> {
         let path = context.config.data_dir.join(UPLOADS).join(format!("backup-{:08x}", rand::random::<u32>()));
-        let create = || -> io::Result<_> {
-            DirBuilder::new().mode(0o700).create(&path)?;
-            std::path::absolute(&path)
-        };
-        create().map(Self).map_err(local)
+        Self::create(&path).and_then(|()| std::path::absolute(&path)).map(Self).map_err(local)
+    }
+
+    fn create(path: &Path) -> io::Result<()> {
+        DirBuilder::new().mode(0o700).create(path)
     }
 }
 

@@ -6,8 +6,9 @@ use std::collections::BTreeMap;
 use std::fs::{self, Permissions};
 use std::io;
 use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use godwit_api::error::{ApiProblem, Kind};
@@ -19,6 +20,7 @@ use godwit_file::WriteOptions;
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::{Pid, sethostname};
+use parking_lot::Mutex;
 use serde::Deserialize;
 use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt, BufReader};
@@ -27,7 +29,8 @@ use tokio::sync::oneshot;
 use tokio::time::{interval, sleep, timeout};
 
 use super::location::Location;
-use super::{Progress, local};
+use super::locks::SeenLocks;
+use super::{Backups, Progress, local};
 use crate::context::SiteContext;
 
 /// A run has stalled if for this long it moves fewer bytes, and computes for fewer clock ticks, than the two below.
@@ -40,6 +43,10 @@ const RETRIES_MAX: u32 = 6;
 
 /// The time in which an interrupted restic may remove its lock, and the pause before a locked store is tried again.
 const GRACE: Duration = Duration::from_secs(3);
+
+/// The waits for another site's lock: of work that is easily repeated, and of work that is not.
+pub const SHORT_WAIT: Duration = Duration::from_secs(30);
+pub const LONG_WAIT: Duration = Duration::from_secs(600);
 
 /// The bytes of restic's messages that are kept.
 const MESSAGES_MAX: usize = 64 << 10;
@@ -54,6 +61,7 @@ pub const UNREADABLE: &str = "load snapshot";
 const PACKS_BYTES: u64 = 32 << 20;
 
 const KNOWN_HOSTS: &str = "known_hosts";
+const SSH_CONFIG: &str = "ssh_config";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
@@ -99,7 +107,10 @@ impl Cause {
                 ("has another password", "run `godwit backup store add` with the right `--password-file`")
             }
             Self::Full => ("is full", "give it more room, or delete backups with `godwit backup rm`"),
-            Self::Locked => ("is locked by another restic", "try again later; an abandoned lock expires in 30 minutes"),
+            Self::Locked => (
+                "is locked by another restic",
+                "try again later; a lock that stays unchanged for 30 minutes is removed",
+            ),
             Self::Refused => ("refuses access", "run `godwit backup store add` with the right credentials or keys"),
             Self::Unreachable => ("cannot be reached", "check its server and the site's network, and try again"),
             Self::Absent => {
@@ -115,7 +126,16 @@ pub struct Failure {
     pub cause: Cause,
     /// Its standard output.
     pub output: String,
+    /// Whether it ended because it could not take its lock.
+    pub lacks_lock: bool,
     problem: ApiProblem,
+}
+
+impl Failure {
+    /// The line of restic's messages that the problem quotes.
+    pub fn detail(&self) -> &str {
+        self.problem.error.split_once(": ").unwrap_or_default().1
+    }
 }
 
 impl From<Failure> for ApiProblem {
@@ -136,14 +156,17 @@ struct Status {
 /// restic, set up for one store.
 pub struct Restic<'a> {
     context: &'a SiteContext,
-    store: &'a BackupStore,
+    pub(super) store: &'a BackupStore,
+    pub(super) locks: Arc<Mutex<SeenLocks>>,
     /// The keys and the settings of ssh, in the run directory.
     files: TempDir,
     options: Vec<String>,
 }
 
 impl<'a> Restic<'a> {
-    pub fn new(context: &'a SiteContext, store: &'a BackupStore) -> Result<Self, ApiProblem> {
+    pub fn new(backups: &'a Backups, store: &'a BackupStore) -> Result<Self, ApiProblem> {
+        let (context, locks) =
+            (&*backups.context, Arc::clone(backups.locks.lock().entry(store.name.clone()).or_default()));
         let mut builder = tempfile::Builder::new();
         let files =
             builder.prefix("restic-").permissions(Permissions::from_mode(0o700)).tempdir_in(&context.config.run_dir);
@@ -166,9 +189,19 @@ impl<'a> Restic<'a> {
             if let Some(key) = &store.ssh_key {
                 settings += &format!("IdentitiesOnly yes\nIdentityFile {}", put("key", key)?);
             }
-            options.push(format!("--option=sftp.command=ssh -F {} store -s sftp", put("ssh_config", &settings)?));
+            options.push(format!("--option=sftp.command=ssh -F {} store -s sftp", put(SSH_CONFIG, &settings)?));
         }
-        Ok(Self { context, store, files, options })
+        Ok(Self { context, store, locks, files, options })
+    }
+
+    /// The host name in this site's locks.
+    pub(super) fn hostname(&self) -> String {
+        format!("godwit-{}", self.context.me.short())
+    }
+
+    /// The settings with which ssh reaches an SFTP store as the host `store`.
+    pub(super) fn ssh_config(&self) -> PathBuf {
+        self.files.path().join(SSH_CONFIG)
     }
 
     /// The keys of an SFTP host that ssh knows by now.
@@ -186,7 +219,11 @@ impl<'a> Restic<'a> {
     }
 
     /// Runs a command that locks the store. It removes abandoned locks, and waits up to `wait` for the others.
-    pub async fn write(
+    pub async fn locking(&self, arguments: &[&str], wait: Duration) -> Result<String, Failure> {
+        self.locking_in(self.files.path(), arguments, wait, &|_, _| ()).await
+    }
+
+    pub async fn locking_in(
         &self,
         directory: &Path,
         arguments: &[&str],
@@ -195,10 +232,14 @@ impl<'a> Restic<'a> {
     ) -> Result<String, Failure> {
         let began = Instant::now();
         loop {
-            match self.run_in(directory, arguments, progress).await {
-                Err(Failure { cause: Cause::Locked, .. }) if began.elapsed() < wait => self.run(&["unlock"]).await?,
+            let failure = match self.run_in(directory, arguments, progress).await {
+                Err(failure @ Failure { cause: Cause::Locked, .. }) => failure,
                 ended => return ended,
             };
+            Box::pin(self.sweep_locks()).await?;
+            if began.elapsed() >= wait {
+                return Err(failure);
+            }
             sleep(GRACE.max(began.elapsed() / 4)).await;
         }
     }
@@ -207,7 +248,7 @@ impl<'a> Restic<'a> {
         let (mut output, mut messages) = (String::new(), String::new());
         let ended = async {
             let command = self.command(directory, arguments)?;
-            let (mut child, _parent) = spawn(command, format!("godwit-{}", self.context.me.short())).await?;
+            let (mut child, _parent) = spawn(command, self.hostname()).await?;
             let pid = Pid::from_raw(child.id().ok_or(io::ErrorKind::NotFound)?.cast_signed());
             let watched = watch(&mut child, pid, &mut output, &mut messages, progress).await;
             for signal in [Signal::SIGINT, Signal::SIGKILL] {
@@ -218,15 +259,16 @@ impl<'a> Restic<'a> {
             watched
         };
         let Err(error) = ended.await else { return Ok(output) };
+        let mut lacks_lock = ["unable to create lock", "Save(<lock/"].iter().any(|sign| messages.contains(sign));
         // restic 0.14 may crash on a full disk before it has named the cause.
         if let Ok(Location::Directory(path)) = Location::of(self.store)
             && messages.contains("panic:")
             && free_bytes(path).is_ok_and(|free| free < PACKS_BYTES)
         {
-            messages = "no space left on its disk\n".to_owned();
+            (messages, lacks_lock) = ("no space left on its disk\n".to_owned(), true);
         }
         let (cause, problem) = explain(self.store, &format!("{messages}{error}"));
-        Err(Failure { cause, output, problem })
+        Err(Failure { cause, output, lacks_lock: lacks_lock || cause == Cause::Locked, problem })
     }
 
     fn command(&self, directory: &Path, arguments: &[&str]) -> io::Result<Command> {
@@ -244,7 +286,7 @@ impl<'a> Restic<'a> {
 
 /// Starts a command from a thread that lives until the returned sender is dropped.
 ///
-/// restic takes a lock for abandoned if it has this host's name and an unknown process id. Two sites may have one host name, so
+/// A lock counts as abandoned if it has this host's name and an unknown process id. Two sites may have one host name, so
 /// the thread gives the command a unique one.
 async fn spawn(mut command: Command, hostname: String) -> io::Result<(Child, oneshot::Sender<()>)> {
     let ((started, child), (parent, ended)) = (oneshot::channel(), oneshot::channel());

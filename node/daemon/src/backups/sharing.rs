@@ -14,16 +14,17 @@ use std::time::{Duration, Instant};
 use futures::future::join_all;
 use godwit_api::caller::Caller;
 use godwit_api::error::{ApiProblem, Kind};
-use godwit_api::operation::{BackupBook, Operation, Target};
+use godwit_api::operation::{BackupBook, BackupRecord, Operation, Target};
 use godwit_config::storage::json;
 use godwit_config::storage::layout::BACKUP_BOOK;
 use godwit_file::WriteOptions;
 use godwit_options::clock::now;
 use godwit_protocol::record::trust::KeyReplacement;
-use godwit_protocol::{Millis, OperatorId, SiteId};
+use godwit_protocol::{ContainerId, Millis, OperatorId, SiteId};
 use serde::{Deserialize, Serialize};
 use tracing::{debug, warn};
 
+use super::download::PIN;
 use super::{Backups, blocking};
 use crate::context::SiteContext;
 use crate::keeper::{Backoffs, Next, Outcome, Retry, changes};
@@ -81,6 +82,8 @@ impl Backups {
         let mut book = self.book.lock().clone();
         edit(&mut book);
         book.records.retain(|id, record| state.container(id).is_some() || now().since(record.changed) < UNKNOWN_KEPT);
+        book.checks.retain(|name, _| book.stores.get(name).is_some_and(|(_, store)| store.is_some()));
+        book.pins.retain(|_, at| now().0.abs_diff(at.0) < PIN.0.saturating_mul(2));
         if std::mem::replace(&mut *self.book.lock(), book.clone()) == book {
             return Ok(());
         }
@@ -90,6 +93,22 @@ impl Backups {
             godwit_file::write(&path, serde_json::to_vec(&stored)?, WriteOptions::DURABLE.mode(0o600).concurrent())
         };
         blocking(move || write().map_err(unsaved)).await
+    }
+
+    /// Changes a container's record. An edit that changes nothing is neither written nor passed on.
+    pub(super) async fn note(&self, container: ContainerId, edit: impl FnOnce(&mut BackupRecord)) {
+        let changed = self.change(|book| {
+            let before = book.records.get(&container).cloned().unwrap_or_default();
+            let mut after = before.clone();
+            edit(&mut after);
+            if after != before {
+                let record = book.change_record(container, now());
+                *record = BackupRecord { changed: record.changed, ..after };
+            }
+        });
+        if let Err(error) = changed.await {
+            warn!(%container, %error, "cannot store the state of a container's backups");
+        }
     }
 
     /// Whether a site is this one, or both command for the same operator.

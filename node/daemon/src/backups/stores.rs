@@ -55,7 +55,7 @@ impl Backups {
     }
 
     pub(super) async fn probe(&self, store: &BackupStore) -> Result<(), ApiProblem> {
-        Ok(Restic::new(&self.context, store)?.read(&["cat", "config"]).await.map(drop)?)
+        Ok(Restic::new(self, store)?.read(&["cat", "config"]).await.map(drop)?)
     }
 
     pub async fn add_store(&self, mut store: BackupStore) -> Result<BackupStoreView, ApiProblem> {
@@ -83,7 +83,7 @@ impl Backups {
 
     /// Opens the repository, which is created if it is absent, and pins an SFTP host's key. Returns remarks.
     async fn open_or_create(&self, store: &mut BackupStore) -> Result<Vec<String>, ApiProblem> {
-        let (restic, mut notes) = (Restic::new(&self.context, store)?, Vec::new());
+        let (restic, mut notes) = (Restic::new(self, store)?, Vec::new());
         match restic.run(&["init"]).await {
             Ok(_) => notes.push("the repository is new; keep its password outside the mesh too".to_owned()),
             Err(failure) if failure.cause == Cause::Exists => self.probe(store).await?,

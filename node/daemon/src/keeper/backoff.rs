@@ -16,6 +16,10 @@ impl Retry {
         Self { first: Duration::from_secs(1), longest }
     }
 
+    pub const fn between(first: Duration, longest: Duration) -> Self {
+        Self { first, longest }
+    }
+
     /// A pause that does not grow, for an attempt that is costly or that has a deadline.
     pub const fn every(pause: Duration) -> Self {
         Self { first: pause, longest: pause }

@@ -10,7 +10,7 @@ use crate::snapshot::Snapshot;
 use crate::states::StateTable;
 
 impl Snapshot {
-    /// Returns problems for the failing schedules of this site's own containers, and notes for all other failures.
+    /// Returns problems for the failing schedules of this site's own containers and for its checks, and notes for all other failures.
     pub(super) fn judge_backups(&self, table: &StateTable, data: &Path) -> (Vec<Problem>, Vec<Problem>) {
         let (mut problems, mut notes) = (Vec::new(), Vec::new());
         for (id, status) in table.backups() {
@@ -19,6 +19,10 @@ impl Snapshot {
             let problem = format!("backup of {} at {}: {why}", known.register.name, self.history.site(&known.owner));
             let list = if is_own && status.schedule.is_some() { &mut problems } else { &mut notes };
             list.push(Problem { problem, remedy: status.remedy.clone() });
+        }
+        for finding in table.store_findings() {
+            let list = if finding.is_own { &mut problems } else { &mut notes };
+            list.push(finding.problem.clone());
         }
         let replaced = data.join(REPLACED);
         notes.extend(std::fs::read_dir(&replaced).into_iter().flatten().next().map(|_| Problem {

@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 use ending::Ending;
 pub(super) use exchange::Subscriptions;
-use godwit_api::view::{BackupStatus, ContainerState, EndCause, Health, StepView, TimelineView};
+use godwit_api::view::{BackupStatus, ContainerState, EndCause, Health, Problem, StepView, TimelineView};
 use godwit_ledger::state::Container;
 use godwit_protocol::{ContainerId, SiteId, Time};
 use ports::PortReport;
@@ -95,6 +95,12 @@ impl States {
         }
     }
 
+    pub fn set_store_findings(&self, findings: Vec<StoreFinding>) {
+        if self.table().2 != findings {
+            self.table.send_modify(|table| Arc::make_mut(table).2 = findings);
+        }
+    }
+
     pub fn set_own(&self, me: SiteId, report: Report, endings: BTreeMap<ContainerId, Ending>) {
         let ports = Arc::clone(&self.own_ports.borrow());
         let endings = endings.into_iter().take(report::ENTRIES_MAX).collect();
@@ -107,12 +113,28 @@ impl States {
     }
 }
 
+/// A check of a backup store that has failed or is overdue.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct StoreFinding {
+    pub problem: Problem,
+    /// Whether this site has run it.
+    pub is_own: bool,
+}
+
 /// The latest report of this site and of each other member that is followed or summarised, and the state of each
-/// container's backups.
+/// container's backups and of their stores.
 #[derive(Clone, Debug, Default)]
-pub(super) struct StateTable(BTreeMap<SiteId, Arc<SiteReport>>, Arc<BTreeMap<ContainerId, BackupStatus>>);
+pub(super) struct StateTable(
+    BTreeMap<SiteId, Arc<SiteReport>>,
+    Arc<BTreeMap<ContainerId, BackupStatus>>,
+    Vec<StoreFinding>,
+);
 
 impl StateTable {
+    pub fn store_findings(&self) -> &[StoreFinding] {
+        &self.2
+    }
+
     pub fn backups(&self) -> &BTreeMap<ContainerId, BackupStatus> {
         &self.1
     }

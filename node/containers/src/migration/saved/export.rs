@@ -8,15 +8,33 @@ use std::thread::{self, JoinHandle};
 
 use godwit_oci::member::SHM;
 use godwit_pack::{Id, Sender, Store};
+use godwit_protocol::Hash;
 
 use super::{GROUP, Unpacked, member_nodes};
 use crate::ErrorKind;
 
+/// A pipe that breaks once its function returns false.
+struct WhileWanted<F>(io::PipeWriter, F);
+
+impl<F: Fn() -> bool> io::Write for WhileWanted<F> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if (self.1)() { self.0.write(bytes) } else { Err(io::ErrorKind::BrokenPipe.into()) }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
+    }
+}
+
 /// Opens a session with a new store on this disk. The thread ends when the sender is dropped, and has the store's error.
-pub fn local_session(directory: &Path) -> io::Result<(Sender, JoinHandle<io::Result<()>>)> {
+/// The sender fails once `is_wanted` returns false.
+pub fn local_session(
+    directory: &Path,
+    is_wanted: impl Fn() -> bool + Send + Sync + 'static,
+) -> io::Result<(Sender, JoinHandle<io::Result<()>>)> {
     let (mut store, (read, write)) = (Store::open(directory)?, io::pipe()?);
     let receiving = thread::Builder::new().spawn(move || store.receive(read, io::sink(), |_, _| Ok(()), |_| ()))?;
-    Ok((Sender::new(Box::new(write), None)?, receiving))
+    Ok((Sender::new(Box::new(WhileWanted(write, is_wanted)), None)?, receiving))
 }
 
 /// Copies a blob of this site's own making, whose depth is that of a checkpoint's layout.
@@ -42,6 +60,15 @@ impl Unpacked {
         self.info.lacks_layer
     }
 
+    /// A digest of the images, files and memory of all members, without their specifications and exit codes.
+    #[doc(hidden)]
+    pub fn data_digest(self: &Arc<Self>) -> Hash {
+        let ids = self.members().into_iter().flat_map(|one| {
+            [vec![one.spec.image.id.0], one.trees.clone(), one.processes.map(Vec::from).unwrap_or_default()].concat()
+        });
+        Hash::of(&Vec::from_iter(ids.flatten()))
+    }
+
     /// The mount points of its volumes, without a shared `/dev/shm`.
     #[doc(hidden)]
     pub fn volume_paths(&self) -> impl Iterator<Item = String> {
@@ -63,7 +90,7 @@ impl Unpacked {
     /// order each time, so that restic finds it again.
     #[doc(hidden)]
     pub fn export_rest(self: &Arc<Self>, to: &Path) -> io::Result<()> {
-        let (mut sender, receiving) = local_session(to)?;
+        let (mut sender, receiving) = local_session(to, || true)?;
         let sent = self.send_rest(&mut sender);
         drop(sender);
         receiving.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)).and(sent)
