@@ -67,7 +67,10 @@ fn drains_restart_one_replica_at_a_time_and_the_last_only_for_a_deadline() -> Re
     mesh.until("the drain says why it waits", LONG, |_| {
         says("godwit drain --status", "web waits, because its move restarts it, and no other replica is healthy")
     })?;
-    says("godwit drain --deadline 60s --wait", "web moved to s2 with a restart")
+    says("godwit drain --deadline 60s --wait", "web moved to s2 with a restart")?;
+    let last = slots_are(&mesh, ["ready", "stopped"])?.remove(0).container.context("no member")?;
+    says("godwit drain s2; godwit drain s1 --off", "")?;
+    mesh.until("an operator moves it", LONG, |_| says(&format!("godwit migrate --restart {last}"), "s1"))
 }
 
 #[test]
