@@ -14,6 +14,7 @@ use std::collections::BTreeSet;
 use ed25519_dalek::SigningKey;
 use godwit_protocol::attributes::Attributes;
 use godwit_protocol::bounded::Text;
+use godwit_protocol::fleet::FleetSlot;
 use godwit_protocol::group::GroupMember;
 use godwit_protocol::record::register::{ActedAt, Register};
 use godwit_protocol::record::revision::{Revision, RevisionChange};
@@ -160,6 +161,7 @@ impl PendingChanges {
                 self.0.extend(is_removed.then_some(one));
                 continue;
             }
+            one.follow_fleet(work.state());
             let mut resolutions = Vec::new();
             while let Err(refusal) = work.suppose(me, one.acted, &one.message) {
                 // A name, an address and each volume: a further objection is final.
@@ -225,6 +227,15 @@ impl Pending {
 
     fn address(&self) -> Option<Address> {
         self.register().map(|register| register.address).or(self.address)
+    }
+
+    /// Gives a new member the constraints and the home that its fleet has by now.
+    fn follow_fleet(&mut self, state: &State) {
+        let place = self.register().and_then(|_| self.message.attributes().get::<FleetSlot>());
+        if let Some(present) = place.and_then(|its| state.fleet(&its.fleet)?.member_attributes(&its.slot, its.revision))
+        {
+            self.message = self.message.clone().with_attributes(present);
+        }
     }
 
     /// Gives a volume whose name is taken a suffix. The volume of a container that `is_removed` since is left out: its site declares

@@ -10,7 +10,9 @@ use serde::{Deserialize, Serialize};
 use crate::attributes::Tag;
 use crate::bounded::{List, Text};
 use crate::id::{OperatorId, SiteId};
+use crate::lan::LAN_LABEL;
 use crate::units::Address;
+use crate::version::{CONSTRAINT_RULES, LABEL_CASE_RULES};
 
 /// The most sites that constraints list. Labels select larger groups.
 pub const MAX_SITES: usize = 16;
@@ -115,11 +117,25 @@ impl Constraints {
         *self == Self::default()
     }
 
-    /// Checks that `site` may have a container that `owner` has now.
+    /// Checks that `site` may have a container that `owner` has now, with labels compared exactly.
     ///
     /// # Errors
     /// The first constraint that excludes the site.
     pub fn check(&self, owner: &SiteId, site: &SiteId, identity: Option<&SiteIdentity>) -> Result<(), Exclusion> {
+        self.check_under(CONSTRAINT_RULES, owner, site, identity)
+    }
+
+    /// As [`Self::check`], with labels compared as a mesh of these rules does.
+    ///
+    /// # Errors
+    /// The first constraint that excludes the site.
+    pub fn check_under(
+        &self,
+        rules: u16,
+        owner: &SiteId,
+        site: &SiteId,
+        identity: Option<&SiteIdentity>,
+    ) -> Result<(), Exclusion> {
         let operator = identity.and_then(|identity| identity.operator);
         if self.pinned && site != owner {
             return Err(Exclusion::Pinned);
@@ -130,13 +146,21 @@ impl Constraints {
         if !self.operators.is_empty() && !operator.is_some_and(|operator| self.operators.contains(&operator)) {
             return Err(Exclusion::Operators);
         }
-        let has = |label| identity.is_some_and(|identity| identity.labels.contains(label));
+        let has = |label| identity.is_some_and(|identity| identity.labels.iter().any(|its| its.matches(label, rules)));
         let unmet = self.require.iter().find(|wanted| has(&wanted.label) == wanted.negated);
         unmet.map_or(Ok(()), |unmet| Err(Exclusion::Label(unmet.clone())))
     }
 }
 
 impl Label {
+    /// Swarm compares keys exactly, and values without case. Only ASCII is folded here, because Unicode's tables differ between
+    /// releases, and all sites must agree. The ledger tells LANs apart by their exact ids.
+    fn matches(&self, other: &Self, rules: u16) -> bool {
+        let folds = rules >= LABEL_CASE_RULES && self.key.as_str() != LAN_LABEL;
+        self == other
+            || folds && self.key == other.key && self.value.as_str().eq_ignore_ascii_case(other.value.as_str())
+    }
+
     fn of(key: &str, value: &str) -> Result<Self, BadLabel> {
         let part = |text: &str| {
             let is_plain = !text.is_empty() && text.chars().all(|c| c.is_alphanumeric() || "-_./:".contains(c));
@@ -188,6 +212,19 @@ mod tests {
         }
         for text in ["", "a", "a=", "=b", "a=b=c", "a=b,c", "a!==b", &"a=".repeat(40)] {
             assert_eq!(text.parse::<Requirement>(), Err(BadLabel), "{text}");
+        }
+    }
+
+    #[test]
+    fn from_rules_5_on_the_case_of_a_value_does_not_count() {
+        let (site, identity) =
+            (SiteId([0; 32]), SiteIdentity { operator: None, labels: List::first("region=eu".parse()) });
+        for (rules, expected) in [(4, [false, true, false]), (5, [true, false, false])] {
+            let met = ["region=EU", "region!=EU", "REGION=eu"].map(|text| {
+                let constraints = Constraints { require: List::first(text.parse()), ..Constraints::default() };
+                constraints.check_under(rules, &site, &site, Some(&identity)).is_ok()
+            });
+            assert_eq!(met, expected, "rules {rules}");
         }
     }
 

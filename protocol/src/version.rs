@@ -62,6 +62,12 @@ pub const REBOOT_RULES: u16 = 5;
 /// The first rules under which a resumed rollout keeps the failures of members that get no new trial.
 pub const KEPT_FAILURE_RULES: u16 = 5;
 
+/// The first rules under which a site fills its own slot in a fleet of every site without a turn, and so while it is cut off.
+pub const OWN_SLOT_RULES: u16 = 5;
+
+/// The first rules under which constraints ignore the case of a label's value.
+pub const LABEL_CASE_RULES: u16 = 5;
+
 /// The newest rules that this release supports. A new mesh begins with them. Rules 1 to 4 are released, and never change.
 pub const NEWEST_RULES: u16 = 5;
 

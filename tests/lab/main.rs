@@ -31,6 +31,7 @@ mod file_moves;
 mod files;
 mod firewalls;
 mod fleet_budget;
+mod fleet_slots;
 mod fleets;
 mod flows;
 mod from_docker;

@@ -58,7 +58,7 @@ impl Work {
             return Ok(());
         }
         let constraints: Constraints = attributes.get().ok_or(Refusal::BadConstraints)?;
-        constraints.check(author, author, Some(&self.state.identity(author))).map_err(Refusal::Excluded)
+        self.state.check_constraints(&constraints, author, author).map_err(Refusal::Excluded)
     }
 
     pub(super) fn check_constrain(&self, author: &SiteId, id: &ContainerId, new: &Constraints) -> Result<(), Refusal> {

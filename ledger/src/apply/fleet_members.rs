@@ -3,15 +3,15 @@
 use godwit_protocol::attributes::Attributes;
 use godwit_protocol::bounded::List;
 use godwit_protocol::container::Profile;
-use godwit_protocol::fleet::{FleetSlot, Slot};
+use godwit_protocol::fleet::{FleetSlot, Rule, Slot};
 use godwit_protocol::operator::Home;
 use godwit_protocol::policy::facts::ImageVariants;
 use godwit_protocol::record::fleet::{Stage, Verdict};
 use godwit_protocol::record::membership::Change;
-use godwit_protocol::record::register::Register;
+use godwit_protocol::record::register::{ActedAt, Register};
 use godwit_protocol::record::revision::Revision;
 use godwit_protocol::record::trust::KeyReplacement;
-use godwit_protocol::version::FLEET_RULES;
+use godwit_protocol::version::{FLEET_RULES, OWN_SLOT_RULES};
 use godwit_protocol::{Address, ClientId, ContainerId, SiteId};
 
 use super::Work;
@@ -28,6 +28,19 @@ impl Work {
         attributes.get().filter(|_| self.state.rules() >= FLEET_RULES)
     }
 
+    /// Whether a slot is empty, and no other site than this one can fill it. The site then needs no turn, and may use any stored
+    /// revision, because it may have been cut off since before the last release.
+    fn is_own_vacancy(&self, site: &SiteId, fleet: &Fleet, slot: &Slot) -> bool {
+        self.state.rules() >= OWN_SLOT_RULES
+            && fleet.terms.rule == Rule::EverySite
+            && !fleet.is_removed
+            && !fleet.is_full()
+            && fleet.allows(&self.state, site)
+            && fleet.slot_of(&self.state, site).as_ref() == Some(slot)
+            && fleet.members_in(slot).next().is_none()
+            && fleet.turns.get(slot).is_none_or(|turn| turn.site == *site)
+    }
+
     /// Checks that it is a site's turn to give a slot a revision with these limits. Returns the member's attributes.
     fn check_slot_turn(
         &self,
@@ -39,6 +52,7 @@ impl Work {
         let is_its = |fleet: &&Fleet| {
             let turn = fleet.turns.get(slot).filter(|turn| turn.site == *site && turn.begins.is_some());
             turn.is_some() && fleet.is_turn_current(slot, *revision) && fleet.newcomer(slot).is_none()
+                || self.is_own_vacancy(site, fleet, slot) && fleet.revision(*revision).is_some()
         };
         let fleet = self.state.fleet(fleet).filter(is_its).ok_or(Refusal::Fleet("it is not the site's turn"))?;
         let limits = |its: &Profile| (its.cpu, its.memory, its.gpu, its.kind);
@@ -56,7 +70,11 @@ impl Work {
         place: &FleetSlot,
     ) -> Result<(), Refusal> {
         let (fleet, expected) = self.check_slot_turn(author, place, &register.profile)?;
-        let is_as_defined = attributes.clone().without::<ImageVariants>() == expected
+        let mut given = attributes.clone().without::<ImageVariants>();
+        if self.state.rules() >= OWN_SLOT_RULES {
+            given = given.without::<ActedAt>();
+        }
+        let is_as_defined = given == expected
             && register.name.as_str() == place.slot.name(fleet.name.as_str())
             && register.clients[..] == *place.slot.client().as_slice();
         require(is_as_defined, "the member's name or attributes are not its fleet's")?;
@@ -90,11 +108,15 @@ impl Work {
         Some(self.state.fleet_of(&new.container)?.revision(self.slot_in(&new.attributes)?.revision)?.home.site)
     }
 
-    /// Runs after a container's registration.
+    /// Runs after a container's registration. A member without a turn has no trial, and serves at once.
     pub(super) fn join_fleet(&mut self, id: ContainerId, address: Address) {
-        if let Some(FleetSlot { fleet, slot, .. }) = self.slot_in(self.state.container_attributes(&id)) {
+        if let Some(FleetSlot { fleet, slot, revision }) = self.slot_in(self.state.container_attributes(&id)) {
             let fleet = self.state.extensions.fleets.modify(&fleet).expect("its turn was checked");
-            fleet.members.insert(id, FleetMember { slot, stage: Stage::Trial });
+            let has_turn = fleet.is_turn_current(&slot, revision);
+            if !has_turn {
+                fleet.turns.remove(&slot);
+            }
+            fleet.members.insert(id, FleetMember { slot, stage: if has_turn { Stage::Trial } else { Stage::Serving } });
             fleet.spares.retain(|spare| spare.address != address);
         }
     }

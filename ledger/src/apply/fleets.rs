@@ -31,6 +31,14 @@ pub(super) fn require(holds: bool, objection: &'static str) -> Result<(), Refusa
     if holds { Ok(()) } else { Err(Refusal::Fleet(objection)) }
 }
 
+impl Fleet {
+    /// Whether it has as many members and turns as a fleet may.
+    #[must_use]
+    pub fn is_full(&self) -> bool {
+        self.members.len() + self.turns.len() >= MAX_SLOTS
+    }
+}
+
 #[doc(hidden)]
 impl State {
     /// The fleet that a definition would make, before its members follow.
@@ -204,7 +212,7 @@ impl Work {
             self.owned(author, &id)?;
             return require(revision == fleet.rollout.target && fleet.is_due(state, &id), "no such update is due");
         }
-        require(fleet.members.len() + fleet.turns.len() < MAX_SLOTS, "a fleet has at most 2,048 members")?;
+        require(!fleet.is_full(), "a fleet has at most 2,048 members")?;
         let is_its = match fleet.terms.rule {
             Rule::Replicas(_) => fleet.has_won(state, author, self.at),
             Rule::EverySite => fleet.slot_of(state, author).as_ref() == Some(slot),

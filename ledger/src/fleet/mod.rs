@@ -148,7 +148,7 @@ impl Fleet {
     /// The constraint that keeps members from a site.
     #[must_use]
     pub fn exclusion(&self, state: &State, site: &SiteId) -> Option<Exclusion> {
-        self.terms.constraints.check(site, site, Some(&state.identity(site))).err()
+        state.check_constraints(&self.terms.constraints, site, site).err()
     }
 
     /// Whether a site may run members.

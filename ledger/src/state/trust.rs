@@ -118,13 +118,21 @@ impl State {
         self.group_members(id).into_iter().flat_map(of_member).flatten().collect()
     }
 
+    /// Checks that constraints let `site` have a container that `owner` has now.
+    ///
+    /// # Errors
+    /// The first constraint that excludes the site.
+    pub fn check_constraints(&self, constraints: &Constraints, owner: &SiteId, site: &SiteId) -> Result<(), Exclusion> {
+        constraints.check_under(self.rules(), owner, site, Some(&self.identity(site)))
+    }
+
     /// The constraint that keeps a live container, or a member of its group, from a site.
     #[must_use]
     pub fn exclusion(&self, id: &ContainerId, site: &SiteId) -> Option<Exclusion> {
         let owner = self.container(id).filter(|_| !planted::is(Bug::IgnoreConstraints))?.owner;
         self.group_members(id).iter().find_map(|member| {
             let by_lan = self.lan_address(member).and_then(|its| its.exclusion(&self.identity(site)));
-            by_lan.or_else(|| self.constraints(member)?.check(&owner, site, Some(&self.identity(site))).err())
+            by_lan.or_else(|| self.check_constraints(&self.constraints(member)?, &owner, site).err())
         })
     }
 

@@ -102,11 +102,11 @@ impl Config {
         self.state.join("files").join(container.to_string())
     }
 
-    /// Each file in that directory, with its path in the container.
+    /// Each entry of that directory, with its path in the container.
     pub(super) fn bound_files(&self, deploy: &Deploy) -> Vec<(PathBuf, String)> {
         let directory = self.files_dir(deploy.container);
-        let files = deploy.options.files.iter().enumerate();
-        let files = files.map(|(number, file)| (directory.join(number.to_string()), file.path.clone()));
+        let files = deploy.options.carried().enumerate();
+        let files = files.map(|(number, (path, _))| (directory.join(number.to_string()), path.clone()));
         let remounts = (self.remounts_file(deploy.container), godwit_oci::remount::LIST.to_owned());
         let files = files.chain((!deploy.options.volume_mounts.is_empty()).then_some(remounts));
         files.chain(deploy.options.init.then(|| (directory.join("init"), INIT.to_owned()))).collect()

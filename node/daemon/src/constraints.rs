@@ -41,10 +41,9 @@ pub(super) fn of_deployment(context: &SiteContext, deploy: &Deploy, site: &SiteI
         return Err(ApiProblem::new(Kind::Invalid, Refusal::PinnedAndProtected.to_string()));
     }
     let state = context.ledger.borrow().clone();
-    let is_allowed = |site: &SiteId| constraints.check(site, site, Some(&state.identity(site))).is_ok();
+    let is_allowed = |site: &SiteId| state.check_constraints(&constraints, site, site).is_ok();
     let none = if state.members().any(|member| is_allowed(&member.site)) { "" } else { " or any other site" };
-    let identity = state.identity(site);
-    constraints.check(site, site, Some(&identity)).map_err(|exclusion| {
+    state.check_constraints(&constraints, site, site).map_err(|exclusion| {
         ApiProblem::new(Kind::Conflict, format!("the container may not run at {}{none}: {exclusion}", context.name_of(site))).remedy(
             "choose an allowed site, or move an existing container to one first; `godwit sites` shows operators and labels",
         )

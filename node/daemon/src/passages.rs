@@ -60,7 +60,7 @@ pub(crate) fn allowed_machines(
     let Some(snapshot) = snapshots.0.borrow().clone() else { return vec![None] };
     let Snapshot { me, state, observed, .. } = &*snapshot;
     let is_allowed = |site: &SiteId| match first {
-        Some(constraints) => constraints.check(me, site, Some(&state.identity(site))).is_ok(),
+        Some(constraints) => state.check_constraints(constraints, me, site).is_ok(),
         None => state.allows(&container, site),
     };
     let others = state.members().map(|member| member.site).filter(|site| site != me && state.is_eligible(site));

@@ -72,8 +72,7 @@ impl PublishedPorts {
         // `may_be_entry` judges the operator, whose key may be in the midst of its replacement.
         let within = within.map(|its| Constraints { operators: List::default(), ..its });
         move |member @ Member { site, .. }| {
-            let is_within =
-                || within.as_ref().is_none_or(|its| its.check(site, site, Some(&state.identity(site))).is_ok());
+            let is_within = || within.as_ref().is_none_or(|its| state.check_constraints(its, site, site).is_ok());
             self.entry_sites.iter().any(|name| name.as_str() == ALL_SITES && is_within() || *name == member.name)
                 && home.as_ref().is_some_and(|home| may_be_entry(state, home, member))
         }

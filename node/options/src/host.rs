@@ -32,6 +32,9 @@ pub struct HostAccess {
     /// The backups that its site takes. They need no privilege, and do not pin it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup: Option<super::BackupSchedule>,
+    /// The read-only directories that travel with it. They need no privilege, and do not pin it.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub directories: Vec<super::ConfigDirectory>,
     /// The number of its CDI devices of each kind other than `nvidia.com/gpu`; 0 for all that a site has. They do not pin it.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub device_kinds: BTreeMap<String, u16>,
@@ -65,6 +68,7 @@ pub struct HostFields<'a> {
     pub namespaces: &'a BTreeSet<HostNamespace>,
     pub unconfined: &'a BTreeSet<SecurityLayer>,
     pub backup: &'a Option<super::BackupSchedule>,
+    pub directories: &'a Vec<super::ConfigDirectory>,
     pub device_kinds: &'a BTreeMap<String, u16>,
     pub device_share: &'a Option<super::DeviceShare>,
     pub hooks: &'a super::MoveHooks,
@@ -224,6 +228,7 @@ impl HostAccess {
             namespaces,
             unconfined,
             backup,
+            directories,
             device_kinds,
             device_share,
             hooks,
@@ -240,6 +245,7 @@ impl HostAccess {
             namespaces,
             unconfined,
             backup,
+            directories,
             device_kinds,
             device_share,
             hooks,
@@ -277,6 +283,7 @@ impl HostAccess {
             namespaces,
             unconfined,
             backup: _,
+            directories: _,
             device_kinds: _,
             device_share: _,
             hooks: _,

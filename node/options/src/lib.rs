@@ -8,6 +8,7 @@ mod backup_calendar;
 mod baseline;
 pub mod clock;
 mod devices;
+mod directories;
 pub mod error;
 mod host;
 mod literal;
@@ -37,6 +38,7 @@ pub use baseline::BaselineChoice;
 use data_encoding::BASE64;
 pub use devices::is_device_kind;
 pub use devices::{DeviceShare, MoveHooks};
+pub use directories::{ConfigDirectory, DIRECTORY_RULES};
 use godwit_protocol::Millis;
 use godwit_protocol::application::AddedCapabilities;
 pub use host::{DeviceRule, PROPAGATIONS};
@@ -488,7 +490,7 @@ impl RunOptions {
     fn check_mounts<'a>(&'a self, volumes: impl Iterator<Item = &'a str>) -> Result<(), String> {
         let counts = [
             (self.named_volumes.len(), VOLUMES_MAX, "named volumes, bound project paths and written paths in those"),
-            (self.files.len(), MOUNTS_MAX, "configs, secrets and read-only files"),
+            (self.carried().count(), MOUNTS_MAX, "configs, secrets and read-only files"),
             (self.tmpfs.len(), MOUNTS_MAX, "tmpfs mounts"),
         ];
         if let Some((count, most, what)) = counts.into_iter().find(|(count, most, _)| count > most) {
@@ -510,7 +512,7 @@ impl RunOptions {
         let mut taken: Vec<&str> = volumes.collect();
         self.check_volume_mounts(&taken)?;
         let named = self.mounted_volumes().map(|(path, _)| path);
-        for path in named.chain(self.tmpfs.keys()).chain(self.files.iter().map(|file| &file.path)) {
+        for path in named.chain(self.tmpfs.keys()).chain(self.carried().map(|(path, _)| path)) {
             let is_kernels = ["/proc", "/sys", "/dev"].iter().any(|root| std::path::Path::new(path).starts_with(root));
             if !is_volume(path) || is_kernels || path.contains([':', ']', '\n']) {
                 return Err(format!(
@@ -524,14 +526,12 @@ impl RunOptions {
         }
         self.host.check(taken)?;
         let mut total = 0;
-        for file in &self.files {
-            total += BASE64
-                .decode(file.content.as_bytes())
-                .map_err(|_| format!("the content of {} is not Base64", file.path))?
-                .len();
-            if file.mode > 0o777 {
-                return Err(format!("the mode of {} has more than permission bits", file.path));
-            }
+        for (path, content) in self.carried() {
+            total +=
+                BASE64.decode(content.as_bytes()).map_err(|_| format!("the content of {path} is not Base64"))?.len();
+        }
+        if let Some(file) = self.files.iter().find(|file| file.mode > 0o777) {
+            return Err(format!("the mode of {} has more than permission bits", file.path));
         }
         if total > FILES_MAX {
             return Err(format!(

@@ -30,10 +30,12 @@ impl Site {
 
     /// A test of whether a site is eligible, and allowed to have a local container.
     pub(super) fn may_have<'a>(&'a self, container: &ContainerId) -> impl Fn(&SiteId) -> bool + use<'a> {
-        let constraints = self.constraints(container);
+        let (constraints, rules) = (self.constraints(container), self.versions.ledger.rules);
         move |site| {
             self.is_eligible(site)
-                && constraints.iter().all(|its| its.check(&self.config.me, site, self.identities.get(site)).is_ok())
+                && constraints
+                    .iter()
+                    .all(|its| its.check_under(rules, &self.config.me, site, self.identities.get(site)).is_ok())
         }
     }
 
@@ -51,7 +53,9 @@ impl Site {
     /// Checks that this site may have a container of `owner`.
     pub(super) fn check_constraints(&self, owner: &SiteId, container: &ContainerId) -> Result<(), Reason> {
         let (constraints, me) = (self.constraints(container), &self.config.me);
-        let verdict = constraints.iter().try_for_each(|its| its.check(owner, me, self.identities.get(me)));
+        let verdict = constraints
+            .iter()
+            .try_for_each(|its| its.check_under(self.versions.ledger.rules, owner, me, self.identities.get(me)));
         verdict.map_err(|exclusion| Reason::Failed(Text::clipped(&exclusion.to_string())))
     }
 }

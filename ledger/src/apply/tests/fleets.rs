@@ -23,6 +23,7 @@ use godwit_protocol::{FleetId, Hash, Message, Millis, PerMille, Signed};
 use super::constraints::{NEW, OLD, OTHER, constrain, declare, operator};
 use super::returns::moves;
 use crate::fleet::{Condition, Fleet, Shortage};
+use crate::pending::PendingChanges;
 use crate::reboot::tests::{Host, UP, ask, reboots};
 use crate::refusal::Refusal;
 use crate::state::State;
@@ -252,6 +253,28 @@ fn a_site_bids_for_no_more_moving_replicas_than_it_may_have() {
     for by in [0, 2] {
         refuses(&mesh, by, bid(second, 0), "the site has as many replicas as the fleet allows");
     }
+}
+
+#[test]
+fn from_rules_5_on_a_site_fills_its_own_slot_while_its_fleet_changes_elsewhere() {
+    let mut mesh = defined(terms(Rule::EverySite));
+    let [own, foreign] = [1, 3].map(|n| fleet(&mesh).slot_of(&mesh.state, &site(n)).expect("it is a member"));
+    refuses(&mesh, 1, registration(&mesh, 1, &own), OUT_OF_TURN);
+    mesh.say(0, mesh.amendment(MeshChange::Upgrade { rules: 5 }, &[0, 1, 2]));
+    refuses(&mesh, 1, registration(&mesh, 1, &Slot::Site(Text::clipped("elsewhere"))), OUT_OF_TURN);
+    refuses(&mesh, 3, registration(&mesh, 3, &foreign), OUT_OF_TURN);
+
+    let mut pending = PendingChanges::default();
+    pending
+        .push(&mut mesh.state.clone(), site(1), mesh.now, registration(&mesh, 1, &own))
+        .expect("the slot is its own");
+    let mut narrower = terms(Rule::EverySite);
+    narrower.constraints.sites = List::first([site(0), site(1)]);
+    mesh.say(0, definition(1, narrower));
+    assert_eq!(pending.project(&mesh.state, site(1), &[]).1, []);
+    mesh.say(1, pending.next(&mesh.state, &key(1), mesh.now).expect("it is pending"));
+    assert!(fleet(&mesh).is_due(&mesh.state, &container(1)));
+    refuses(&mesh, 1, registration(&mesh, 2, &own), OUT_OF_TURN);
 }
 
 #[test]

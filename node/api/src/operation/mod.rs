@@ -119,6 +119,8 @@ pub enum Operation {
     RemoveVolume(VolumeScope, String),
     /// Send a volume that no container uses to this site.
     MoveVolume(VolumeScope, String, SiteId),
+    /// Note that a volume which the sender has yielded was left at this time by a client that is no longer enrolled.
+    ExpireVolume(VolumeEntry, godwit_protocol::ClientId, godwit_protocol::Time),
     /// Pull a volume that the sender has yielded to the addressee.
     FetchVolume {
         /// The sender's entry in the ledger.
@@ -297,7 +299,7 @@ impl Operation {
             Self::CopyKept(.., action) => ("cp", if action.is_read() { Scope::Member } else { Scope::Site }),
             Self::Inspect => ("inspect", Scope::Container),
             Self::Volumes(_) => ("volume list", Scope::Member),
-            Self::MoveVolume(..) | Self::FetchVolume { .. } => ("volume move", Scope::Member),
+            Self::MoveVolume(..) | Self::ExpireVolume(..) | Self::FetchVolume { .. } => ("volume move", Scope::Member),
             Self::RemainingVolumes => ("volume list", Scope::Site),
             Self::RemoveVolume(..) => ("volume rm", Scope::Member),
             Self::Update(..) | Self::Constrain(_) => ("update", Scope::Local),

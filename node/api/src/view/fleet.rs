@@ -147,7 +147,7 @@ impl Deploy {
     pub fn fleet_obstacle(&self, has_own_volumes: bool) -> Option<&'static str> {
         let (options, mut volumes) = (&self.options, self.options.named_volumes.keys());
         let obstacles = [
-            (volumes.any(|name| is_path_volume(name)), "binds a directory or a writable file of its project"),
+            (volumes.any(|name| is_path_volume(name)), "binds a large file or a written path of its project"),
             (!has_own_volumes && !options.named_volumes.is_empty(), "has a named volume, which replicas cannot have"),
             (options.group.is_some(), "shares a volume or a namespace with another container"),
             (options.pod.is_some() || options.pod_member.is_some(), "is a Pod"),
@@ -326,6 +326,14 @@ pub struct SlotView {
     pub serves: bool,
     /// The reason why it is failed or blocked.
     pub reason: Option<String>,
+}
+
+impl SlotView {
+    /// Whether a client waits for its member. Clients come and go, so no change of a fleet waits for that, or fails by it.
+    #[doc(hidden)]
+    pub const fn is_clients_vacancy(&self) -> bool {
+        self.client_name.is_some() && self.container.is_none()
+    }
 }
 
 /// The state of a slot.

@@ -194,6 +194,12 @@ pub struct ComposeSupport {
     /// Whether this site can define fleets: the mesh is upgraded, and the site commands for an operator.
     #[serde(default)]
     pub fleets: bool,
+    /// Whether the mesh's rules let a fleet carry read-only directories.
+    #[serde(default)]
+    pub fleet_directories: bool,
+    /// Whether this site hears no quorum.
+    #[serde(default)]
+    pub cut_off: bool,
     /// The architecture of each site that has gossiped one, such as `x86_64`, by the site's id.
     pub architectures: std::collections::BTreeMap<String, String>,
 }

@@ -262,6 +262,7 @@ impl Policy {
             namespaces,
             unconfined,
             backup: _,
+            directories: _,
             // `admit_devices` judges these.
             device_kinds: _,
             device_share: _,

@@ -1,4 +1,4 @@
-//! Writes the files that are bound into a container: configuration files, secrets, and its init program.
+//! Writes the files that are bound into a container: configuration files and directories, secrets, and its init program.
 //!
 //! The init program comes from the first site and travels in the directory of `spec.json`, because a restored process needs the
 //! very file that it has mapped.
@@ -15,6 +15,7 @@ use super::job::JobLogs;
 use super::pod::PodRuns;
 use crate::admission::{Admitted, SiteLimits};
 use crate::config::Config;
+use crate::copy::directories;
 use crate::disk::{read_at_most, write_json_synced};
 use crate::{Deploy, ErrorKind};
 
@@ -55,6 +56,8 @@ pub(super) fn write(config: &Config, deploy: &Deploy, spec_dir: Option<&Path>) -
             .and_then(|content| put(path, &content, (file.mode, file.uid, file.gid)))
             .map_err(ErrorKind::io("write", path))?;
     }
+    directories::unpack_all(&deploy.options, &deploy.volumes, &bound[deploy.options.files.len()..])
+        .map_err(ErrorKind::io("unpack into", &directory))?;
     if !deploy.options.volume_mounts.is_empty() {
         write_json_synced(&config.remounts_file(deploy.container), &deploy.options.remounts())?;
     }

@@ -4,6 +4,7 @@
 //! Invariant: no link below a tree's top is followed, and only directories, regular files and symbolic links are opened or made.
 
 pub mod archive;
+pub mod directories;
 pub mod fill;
 pub mod lineage;
 pub mod scratch;

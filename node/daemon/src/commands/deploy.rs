@@ -251,7 +251,7 @@ impl Commands {
 /// This site, unless the constraints exclude it and allow another of its operator's: then the one with the most free memory.
 fn allowed_site(core: &LoopCore, constraints: &Constraints) -> SiteId {
     let (state, me, now) = (core.ledger.state(), core.context.me, now());
-    let is_allowed = |site: &SiteId| constraints.check(site, site, Some(&state.identity(site))).is_ok();
+    let is_allowed = |site: &SiteId| state.check_constraints(constraints, site, site).is_ok();
     let is_able = |site: &SiteId| {
         core.site.is_accepting(now, site)
             && state.operator_of(site).is_some_and(|its| Some(its) == core.context.own_operator())

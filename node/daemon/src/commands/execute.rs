@@ -143,7 +143,11 @@ impl Commands {
             Operation::Volumes(of) => self.answer(self.volumes.names_here(&of).await),
             Operation::RemoveVolume(of, name) => self.answer(self.volumes.remove(&of, &name).await),
             Operation::MoveVolume(of, name, to) => {
+                self.check_volume_unheld(&name)?;
                 self.answer(Box::pin(self.volumes.send((&of, &name), (to, principal.is_tenant()), Some(&out))).await)
+            }
+            Operation::ExpireVolume(entry, client, since) => {
+                self.answer(self.volumes.take_expiry(sender, entry, client, since).await)
             }
             Operation::FetchVolume { entry, tenant, bytes } => {
                 self.answer(Box::pin(self.volumes.fetch(sender, (entry, tenant, bytes), &out)).await)
@@ -251,6 +255,7 @@ fn way_into(operation: &Operation, by: &Principal) -> Option<Way> {
         | Operation::Serve(_)
         | Operation::Volumes(_)
         | Operation::MoveVolume(..)
+        | Operation::ExpireVolume(..)
         | Operation::FetchVolume { .. }
         | Operation::RemainingVolumes
         | Operation::CopyKept(..)

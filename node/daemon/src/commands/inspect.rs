@@ -120,6 +120,7 @@ impl Commands {
         self.event_loop.core(move |core| core.check_owned(&container)).await??;
         let mut deploy = self.context.runtime.inspect(container).await.map_err(engine)?.deploy;
         deploy.options.files.iter_mut().for_each(|file| file.content.clear());
+        deploy.options.host.directories.iter_mut().for_each(|directory| directory.content.clear());
         deploy.options.pod_member.iter_mut().for_each(|member| member.data = None);
         let ending = self.reads.ending(&container).await?;
         let defined_by: Option<DefinedBy> = self.context.ledger.borrow().container_attributes(&container).get();

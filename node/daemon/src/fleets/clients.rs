@@ -3,8 +3,6 @@
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::operation::VolumeScope;
 use godwit_api::view::Deploy;
-use godwit_config::storage::json;
-use godwit_config::storage::layout::FORMER_CLIENTS;
 use godwit_containers::traits::LifecycleOps;
 use godwit_ledger::fleet::Fleet;
 use godwit_ledger::state::State;
@@ -13,24 +11,11 @@ use godwit_options::clock::now;
 use godwit_protocol::bounded::List;
 use godwit_protocol::constraints::{BadLabel, MAX_REQUIREMENTS, Requirement};
 use godwit_protocol::fleet::Rule;
-use godwit_protocol::operator::Home;
-use godwit_protocol::{ClientId, ContainerId, Time, container};
-use serde::{Deserialize, Serialize};
+use godwit_protocol::{ContainerId, container};
 use tracing::{info, warn};
 
 use crate::commands::Commands;
-use crate::problem::{engine, unsaved};
-
-/// The volumes that the member of an unenrolled client has left at this site.
-#[derive(Serialize, Deserialize)]
-struct LeftVolumes {
-    client: ClientId,
-    home: Option<Home>,
-    names: Vec<String>,
-    /// The beginning of the names of those that had none.
-    prefix: String,
-    since: Time,
-}
+use crate::volumes::expiry::{Expiring, ExpiryNote};
 
 pub(super) fn selection(rule: Rule, labels: &[String]) -> Result<List<Requirement, MAX_REQUIREMENTS>, ApiProblem> {
     let invalid = |error: String| ApiProblem::new(Kind::Invalid, error);
@@ -62,32 +47,28 @@ impl Commands {
         let client =
             fleet.members.get(&member).and_then(|its| its.slot.client()).filter(|id| state.client(id).is_none());
         let (Some(client), Ok(spec)) = (client, self.context.runtime.inspect(member).await) else { return Ok(()) };
-        let (options, dir) = (&spec.deploy.options, self.context.config.data_dir.join(FORMER_CLIENTS));
+        let options = &spec.deploy.options;
         let (names, prefix) =
             (options.named_volumes.keys().cloned().collect(), options.unnamed_prefix(&spec.deploy.name, member));
-        let left = LeftVolumes { client, home: state.home(&member), names, prefix, since: now() };
+        let volumes = Expiring::Left { home: state.home(&member), names, prefix };
         // By name, so that a later member of the same client starts the time again.
-        std::fs::create_dir_all(&dir)
-            .and_then(|()| json::write(&dir.join(format!("{}.json", spec.deploy.name)), &left))
-            .map_err(unsaved)
+        self.volumes.note_expiry(&spec.deploy.name, &ExpiryNote { client, since: now(), volumes })
     }
 
     /// Deletes the volumes whose time has passed, and spares for good those of clients that are enrolled again.
     pub(super) async fn expire_left_volumes(&self, state: &State) {
-        for entry in
-            std::fs::read_dir(self.context.config.data_dir.join(FORMER_CLIENTS)).into_iter().flatten().flatten()
-        {
-            let Ok(Some(left)) = json::read::<LeftVolumes>(&entry.path()) else { continue };
+        for (file, left) in self.volumes.expiry_notes() {
             let has_member = || {
                 state.fleets().flat_map(|its| its.members.values()).any(|its| its.slot.client() == Some(left.client))
             };
             let settled = match state.client(&left.client) {
+                _ if left.awaits_volume(state) => continue,
                 Some(_) => Ok(()),
                 None if now().since(left.since) < self.context.config.keep_client_volumes || has_member() => continue,
                 None => self.delete_left_volumes(&left).await,
             };
             match settled {
-                Ok(()) => drop(std::fs::remove_file(entry.path())),
+                Ok(()) => drop(std::fs::remove_file(file)),
                 Err(problem) => {
                     warn!(client = %left.client.short(), %problem, "cannot delete a former client's volumes yet")
                 }
@@ -95,14 +76,18 @@ impl Commands {
         }
     }
 
-    async fn delete_left_volumes(&self, left: &LeftVolumes) -> Result<(), ApiProblem> {
+    async fn delete_left_volumes(&self, left: &ExpiryNote) -> Result<(), ApiProblem> {
         if !self.context.unsettled().all().is_empty() {
             return Err(ApiProblem::new(Kind::Conflict, "a container is being deployed or removed"));
         }
-        let of = VolumeScope { tenant: None, scope: self.context.kept_scope(left.home.as_ref()) };
-        let kept = self.context.runtime.kept_volumes(of.scope).await.map_err(engine)?;
-        for name in kept.iter().filter(|name| left.names.contains(name) || name.starts_with(&left.prefix)) {
-            self.volumes.remove(&of, name).await?;
+        // A volume that has just arrived gets its name first.
+        self.volumes.settle().await;
+        self.context.carry_kept_volumes(None)?;
+        let mut kept = self.context.volume_store().all();
+        kept.retain(|id| self.volumes.is_expiring(left, id));
+        for id in &kept {
+            let name = id.name.as_str();
+            self.volumes.remove(&VolumeScope { tenant: None, scope: id.scope }, name).await?;
             info!(client = %left.client.short(), volume = name, "deleted the volume of a client that was unenrolled");
         }
         self.volumes.settle().await;

@@ -202,7 +202,7 @@ impl Drafting {
         if constraints.sites.is_empty() && constraints.operators.is_empty() {
             constraints.operators = List::first(context.own_operator());
         }
-        let is_allowed = |site| constraints.check(site, site, Some(&self.state.identity(site))).is_ok();
+        let is_allowed = |site| self.state.check_constraints(&constraints, site, site).is_ok();
         if self.old.as_ref().is_none_or(|old| old.terms.constraints != constraints)
             && !self.state.members().any(|member| is_allowed(&member.site))
         {
@@ -360,9 +360,11 @@ impl Drafting {
                 Ok((Definition { version, name: name.unwrap_or_default(), tenant, terms, target }, Some(text)))
             }
             (None, Some(old), rollback) => {
+                // The same file again resumes a rollout, but must not fail for that at a cut-off site.
+                let is_alone = self.whole().is_some() && self.site.event_loop.core(|core| core.is_cut_off()).await?;
                 let target = match rollback {
                     Some(Rollback { to, .. }) => Target::Stored(rollback_target(old, to)?),
-                    None if old.is_resumable(&self.state) && self.request.revise.is_some() => {
+                    None if old.is_resumable(&self.state) && self.request.revise.is_some() && !is_alone => {
                         Target::Stored(old.rollout.target)
                     }
                     None => Target::Same,

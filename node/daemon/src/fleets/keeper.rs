@@ -13,19 +13,22 @@ use godwit_containers::traits::StateOps;
 use godwit_ledger::fleet::{Condition, Duty, Fleet, Lane, LocalView, duties};
 use godwit_ledger::state::State as Ledger;
 use godwit_options::clock::now;
+use godwit_protocol::attributes::Attributes;
 use godwit_protocol::bounded::Text;
-use godwit_protocol::fleet::{MAX_REPLICAS, Rule};
+use godwit_protocol::fleet::{MAX_REPLICAS, Rule, Slot};
 use godwit_protocol::record::fleet::{FleetChange, SlotBid, Stage};
-use godwit_protocol::{Bytes, ContainerId, FleetId, Hash, MilliCpu, Millis, SiteId};
+use godwit_protocol::{Bytes, ClientId, ContainerId, FleetId, Hash, MilliCpu, Millis, SiteId};
 use tokio::time::sleep;
 use tracing::{debug, warn};
 
+use super::filling::is_bound_vacancy;
 use super::turns::OwnTurn;
 use super::{Commands, Setback};
 use crate::activity::Request;
 use crate::keeper::{Backoffs, Next, Outcome, Retry, Tasks, changes};
 use crate::lifecycle::{Destination, Loss};
 use crate::loop_core::LoopCore;
+use crate::snapshot::vacancies::{EmptySlots, SlotVolumes, waiting_clients};
 
 /// The shortest and the longest pause between two looks at the duties. A block ends the pause.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
@@ -49,6 +52,8 @@ struct Lanes {
     backoffs: Backoffs<(FleetId, Lane)>,
     /// The version of each fleet's definition at the last run.
     versions: BTreeMap<FleetId, u32>,
+    /// Whether the site was cut off at the last run, and the number of holds that had ended. A change ends all pauses.
+    situation: (bool, u64),
 }
 
 impl Commands {
@@ -56,16 +61,25 @@ impl Commands {
     pub fn keep_fleets(self: Arc<Self>) {
         let define = |name, purpose| self.context.keepers.define(name, purpose).woken_by(changes(&self.context.ledger));
         let keeper = define("fleets", "derive this site's duties for fleets").paced(PAUSE.0);
-        let lanes = Lanes { tasks: keeper.tasks(), backoffs: Backoffs::default(), versions: BTreeMap::new() };
+        let lanes = Lanes {
+            tasks: keeper.tasks(),
+            backoffs: Backoffs::default(),
+            versions: BTreeMap::new(),
+            situation: (false, 0),
+        };
         keeper.spawn((Arc::clone(&self), lanes), |(this, lanes)| Box::pin(this.run_duties(lanes)));
         let keeper = define("fleet-leftovers", "remove what fleets and start-first updates have left");
         keeper.paced(TIDY_EVERY).retrying(Retry::every(TIDY_EVERY)).spawn(self, |this| Box::pin(this.tidy_up()));
     }
 
-    async fn run_duties(self: &Arc<Self>, Lanes { tasks, backoffs, versions }: &mut Lanes) -> Outcome {
+    async fn run_duties(self: &Arc<Self>, Lanes { tasks, backoffs, versions, situation }: &mut Lanes) -> Outcome {
         let present = self.context.ledger.borrow().fleets().map(|fleet| (fleet.id, fleet.version)).collect();
         let before = std::mem::replace(versions, present);
-        backoffs.retain(|(id, _)| versions.contains_key(id) && versions.get(id) == before.get(id));
+        let served = self.gateway.served();
+        let is_cut_off = self.event_loop.core(move |core| publish_vacancies(core, &served)).await?;
+        let latest = (is_cut_off, self.fleets.holds.lock().ended);
+        let is_same = std::mem::replace(situation, latest) == latest;
+        backoffs.retain(|(id, _)| is_same && versions.contains_key(id) && versions.get(id) == before.get(id));
         for (key, (duty, done)) in tasks.take_finished() {
             self.account(backoffs, key, &duty, done);
         }
@@ -73,7 +87,7 @@ impl Commands {
             return Ok(Next::Idle);
         }
         let this = Arc::clone(self);
-        for (key, duty) in self.event_loop.core(move |core| Site { core, commands: &this }.duties()).await? {
+        for (key, duty) in self.event_loop.core(move |core| all_duties(core, &this)).await? {
             // Other sites wait for the end of a turn, and users for that of a member.
             let can_wait = matches!(
                 duty,
@@ -101,6 +115,9 @@ impl Commands {
     async fn try_duty(self: &Arc<Self>, fleet: Fleet, duty: Duty) -> Result<(), Setback> {
         let turn = |slot, revision| OwnTurn { site: Arc::clone(self), fleet: fleet.clone(), slot, revision };
         match duty {
+            Duty::Record(FleetChange::Claim(slot, revision)) if is_bound_vacancy(&fleet, &slot) => {
+                Box::pin(self.claim_vacancy(&fleet, slot, revision)).await?;
+            }
             Duty::Record(change) => drop(self.event_loop.append(change.of(fleet.id)).await?),
             Duty::Prepare(revision) => drop(self.prepare_fleet(&fleet, revision).await?),
             Duty::Bid { revision, is_open } => self.bid(&fleet, revision, is_open).await?,
@@ -149,6 +166,9 @@ impl Commands {
             }
             (Duty::Prepare(_) | Duty::Start(_), Ok(())) => return backoffs.reset(&(id, lane)),
             (_, Ok(())) => return,
+            (Duty::Record(FleetChange::Claim(_, revision)), Err(Setback { obstacle: Some(_), .. })) => {
+                (lane, *revision, BACKOFF_MAX_S.0)
+            }
             (Duty::Record(_), Err(Setback { problem, .. })) => {
                 return debug!(fleet = %fleet.name, %problem, "a fleet's record is refused");
             }
@@ -168,7 +188,10 @@ impl Commands {
         // Nothing repeats a judgement.
         let persists = setbacks >= REPORTED_FROM || matches!(duty, Duty::Judge(..));
         if persists && fleet.obstacles.get(&self.context.me) != Some(&obstacle) {
-            self.event_loop.tell(move |_, core| drop(core.submit(FleetChange::Obstacle(revision, obstacle).of(id))));
+            self.event_loop.tell(move |_, core| match core.is_cut_off() {
+                true => drop(core.alone.edit().obstacles.insert(id, obstacle.to_string())),
+                false => drop(core.submit(FleetChange::Obstacle(revision, obstacle).of(id))),
+            });
         }
     }
 
@@ -268,28 +291,85 @@ impl Commands {
     }
 }
 
-/// This site, as the event loop knows it.
+/// Announces the empty slots of this site's clients, and drops the unrecorded obstacles that have passed. Returns whether the site
+/// is cut off.
+fn publish_vacancies(core: &mut LoopCore, served: &[ClientId]) -> bool {
+    let (state, me, is_cut_off) = (core.ledger.state(), core.context.me, core.is_cut_off());
+    core.empty_slots = EmptySlots::of(state, &me, served).iter().fold(Attributes::default(), Attributes::with);
+    let stands =
+        |id: &FleetId| is_cut_off && state.fleet(id).is_some_and(|its| its.members_at(state, &me).next().is_none());
+    if !core.alone.standing.obstacles.keys().all(stands) {
+        core.alone.edit().obstacles.retain(|id, _| stands(id));
+    }
+    is_cut_off
+}
+
+fn all_duties(core: &LoopCore, commands: &Commands) -> Vec<((FleetId, Lane), Duty)> {
+    let state = core.ledger.state();
+    if core.check_awake().is_err() || !state.is_eligible(&core.context.me) {
+        return Vec::new();
+    }
+    state.fleets().flat_map(|fleet| Site { core, commands, fleet }.duties()).collect()
+}
+
+/// This site, as the event loop knows it, in one fleet.
 struct Site<'a> {
     core: &'a LoopCore,
     commands: &'a Commands,
+    fleet: &'a Fleet,
 }
 
 impl Site<'_> {
     fn duties(&self) -> Vec<((FleetId, Lane), Duty)> {
-        let (core, state) = (self.core, self.core.ledger.state());
-        if core.check_awake().is_err() || !state.is_eligible(&core.context.me) {
-            return Vec::new();
+        let Self { core, fleet, .. } = *self;
+        let mut all = duties(core.ledger.state(), fleet, core.context.me, now(), self);
+        // The ledger would refuse a record about a member whose registration it lacks.
+        if core.is_cut_off() || core.alone.standing.pending.keys().any(|id| fleet.members.contains_key(id)) {
+            all.retain(|(_, duty)| matches!(duty, Duty::Start(_) | Duty::Stop(_) | Duty::Remove(_)));
+            all.extend(self.refill());
         }
-        let of = |fleet: &Fleet| {
-            Vec::from_iter(
-                duties(state, fleet, core.context.me, now(), self)
-                    .into_iter()
-                    .map(|(lane, duty)| ((fleet.id, lane), duty)),
-            )
+        all.into_iter()
+            .filter(|(_, duty)| !self.lacks_volumes(duty))
+            .map(|(lane, duty)| ((fleet.id, lane), duty))
+            .collect()
+    }
+
+    /// The claim by which a cut-off site fills its own slot. It has the lane of a turn that the cut may have interrupted.
+    fn refill(&self) -> Option<(Lane, Duty)> {
+        let (fleet, state, me) = (self.fleet, self.core.ledger.state(), &self.core.context.me);
+        let is_wanted = fleet.terms.rule == Rule::EverySite && !fleet.is_removed && !fleet.terms.is_stopped;
+        let slot = fleet.slot_of(state, me).filter(|slot| is_wanted && is_bound_vacancy(fleet, slot))?;
+        (self.is_accepting() && fleet.allows(state, me))
+            .then(|| (Lane::Slot(slot.clone()), Duty::Record(FleetChange::Claim(slot, fleet.revision_to_fill()))))
+    }
+
+    /// Whether a duty claims an empty slot whose volumes cannot be had now. The views show why, and no pause outlasts the cause.
+    fn lacks_volumes(&self, duty: &Duty) -> bool {
+        let Duty::Record(FleetChange::Claim(slot, _)) = duty else { return false };
+        is_bound_vacancy(self.fleet, slot)
+            && (self.commands.is_slot_held(self.fleet.id, slot) || !self.can_gather(slot, &self.core.context.me))
+    }
+
+    fn volumes(&self, slot: &Slot) -> SlotVolumes<'_> {
+        SlotVolumes::of(self.core.ledger.state(), self.fleet, slot, self.fleet.revision_to_fill())
+    }
+
+    fn can_gather(&self, slot: &Slot, site: &SiteId) -> bool {
+        self.volumes(slot)
+            .to_fetch(site, |keeper| *keeper == self.core.context.me || !self.core.is_away(keeper))
+            .is_ok()
+    }
+
+    /// The clients of other sites whose members are created here, with their volumes, because those sites cannot do it.
+    fn stranded_clients(&self) -> Vec<ClientId> {
+        let (core, fleet, state) = (self.core, self.fleet, self.core.ledger.state());
+        let is_stranded = |(client, site): &(ClientId, SiteId)| {
+            let slot = Slot::Client(*client);
+            self.volumes(&slot).kept().first().is_some_and(|kept| kept.entry.site == core.context.me)
+                && !(fleet.allows(state, site) && core.site.is_accepting(now(), site) && self.can_gather(&slot, site))
         };
-        let is_possible =
-            |duty: &Duty| matches!(duty, Duty::Start(_) | Duty::Stop(_) | Duty::Remove(_)) || !core.is_cut_off();
-        state.fleets().flat_map(of).filter(|(_, duty)| is_possible(duty)).collect()
+        let waiting = waiting_clients(state, fleet, |site| core.site.announced(now(), site)?.get());
+        waiting.into_iter().filter(is_stranded).map(|(client, _)| client).collect()
     }
 }
 
@@ -330,8 +410,8 @@ impl LocalView for Site<'_> {
         self.commands.fleets.stopping.lock().get(member) == Some(&(fleet.version, fleet.rollout.target))
     }
 
-    fn served_clients(&self) -> Vec<godwit_protocol::ClientId> {
-        self.commands.gateway.served()
+    fn served_clients(&self) -> Vec<ClientId> {
+        [self.commands.gateway.served(), self.stranded_clients()].concat()
     }
 
     fn silence(&self, site: &SiteId) -> Millis {

@@ -1,11 +1,13 @@
 //! Fleets at this site: it defines them for its users, and runs its own part of each.
 //!
 //! ```text
-//! define ─► ledger ─► godwit_ledger::fleet::duties ─► keeper ─► supply (specification, image), turns, withdrawal
+//! define ─► ledger ─► godwit_ledger::fleet::duties ─► keeper ─► supply (specification, image), filling, turns, withdrawal
 //! ```
 
 mod clients;
 mod define;
+mod filling;
+mod holds;
 mod keeper;
 mod rollback;
 mod spec;
@@ -20,6 +22,7 @@ use godwit_ledger::fleet::{Fleet, FleetRevision};
 use godwit_protocol::{ContainerId, FleetId, Hash, ImageId};
 use parking_lot::Mutex;
 
+pub(crate) use self::holds::SlotHold;
 use crate::commands::Commands;
 
 /// What this process has learned about fleets. A restart finds it out again.
@@ -33,6 +36,7 @@ pub(crate) struct FleetMemory {
     stopping: Mutex<BTreeMap<ContainerId, (u32, u32)>>,
     /// The words of each fleet's last failure here.
     failures: Mutex<BTreeMap<FleetId, Vec<String>>>,
+    holds: std::sync::Arc<Mutex<holds::Holds>>,
 }
 
 /// The reason why this site cannot do a duty now.

@@ -9,7 +9,6 @@ use godwit_api::operation::revision::TrialOptions;
 use godwit_api::view::{Deploy, Revised};
 use godwit_containers::traits::{LifecycleOps, StateOps};
 use godwit_ledger::fleet::Fleet;
-use godwit_ledger::refusal::Refusal;
 use godwit_options::clock::now;
 use godwit_protocol::ContainerId;
 use godwit_protocol::attributes::Attributes;
@@ -24,9 +23,6 @@ use super::{Commands, Setback};
 use crate::activity::Request;
 use crate::loop_core::LoopCore;
 use crate::updates::Failure;
-use crate::updates::attributes::refused;
-
-const REFILL_POLL: Duration = Duration::from_millis(100);
 
 /// An update in place was monitored during its trial. A check of this length finds a member whose change could not be undone.
 const LAST_CHECK: Duration = Duration::from_millis(250);
@@ -51,25 +47,17 @@ impl OwnTurn {
     }
 
     pub async fn fill(&self) -> Result<(), Setback> {
-        // The ledger has forgotten the slots of removed members, so any of their claims counts.
-        while !self.site.context.claims.hindering(Request::Refill).is_empty() {
-            tokio::time::sleep(REFILL_POLL).await;
-        }
-        let (spec, way, image) = tokio::select! {
+        let prepared = tokio::select! {
             prepared = self.site.prepare_fleet(&self.fleet, self.revision) => prepared?,
             () = self.outdated() => return Ok(()),
         };
-        self.site.room_for(&self.fleet, &spec.deploy, false).await?;
-        let created = async {
-            let deploy = self.site.fit_to_host(spec.member(&self.slot)).await?;
-            self.site.lifecycle.deploy_member(deploy, way, image, self.attributes()?).await
-        };
-        created.await.map(drop).map_err(Setback::of("the site cannot start the container"))
+        self.site.create_member(&self.fleet, (&self.slot, self.revision), prepared).await
     }
 
     pub async fn update(&self, member: ContainerId) -> Result<(), Setback> {
         let (site, cannot) = (&self.site, || Setback::of("the site cannot update the container"));
         let (spec, way, image) = site.prepare_fleet(&self.fleet, self.revision).await?;
+        site.fetch_slot_volumes(&self.fleet, &self.slot, self.revision).await?;
         let mut deploy = spec.member(&self.slot);
         let draft = site.draft_member(member, deploy.clone(), image).await.map_err(cannot())?;
         if draft.changes.restarts
@@ -208,7 +196,6 @@ impl OwnTurn {
     }
 
     fn attributes(&self) -> Result<Attributes, ApiProblem> {
-        let fleet = self.site.fleet(&self.fleet.id)?;
-        fleet.member_attributes(&self.slot, self.revision).ok_or_else(|| refused(&Refusal::RevisionTooLarge))
+        self.site.slot_attributes(&self.fleet, &self.slot, self.revision)
     }
 }

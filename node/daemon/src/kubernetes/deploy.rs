@@ -90,10 +90,14 @@ pub(super) fn selects(wanted: &ConstraintsView, site: &SiteView) -> bool {
     (wanted.sites.is_empty() || wanted.sites.iter().any(is_named)) && meets(&site.labels, &wanted.require)
 }
 
-/// Skips `any`, and a malformed requirement, which the deployment then reports.
+/// Skips `any`, and a malformed requirement, which the deployment then reports. A node must pass both by Kubernetes, which
+/// compares exactly, and by the ledger, which ignores case.
 fn meets(labels: &[String], requirements: &[String]) -> bool {
     let mut tests = requirements.iter().filter_map(|text| text.parse::<Requirement>().ok());
-    tests.all(|test| labels.contains(&test.label.to_string()) != test.negated)
+    tests.all(|test| {
+        let label = test.label.to_string();
+        if test.negated { !labels.iter().any(|its| its.eq_ignore_ascii_case(&label)) } else { labels.contains(&label) }
+    })
 }
 
 /// The deployments of all containers, in the order in which they must be made.

@@ -187,6 +187,10 @@ pub(crate) fn check_rules(core: &LoopCore, deploy: &Deploy) -> Result<(), ApiPro
         return Err(ApiProblem::new(Kind::Conflict, error).remedy("run `godwit upgrade` first"));
     }
     crate::lan::check_rules(core.ledger.state(), deploy)?;
+    if !deploy.options.host.directories.is_empty() {
+        let what = "a directory in a specification";
+        crate::problem::require_rules(core.ledger.state(), godwit_options::DIRECTORY_RULES, what)?;
+    }
     crate::sleep::check_options(core, deploy)?;
     crate::routing::networks::check(core.ledger.state(), deploy, home_for(core, deploy)?.as_ref())?;
     let has_domain = deploy.hostname.as_ref().is_some_and(|name| name.contains(['.', '_']));

@@ -245,7 +245,7 @@ impl Lifecycle {
 
 fn plan_member(core: &LoopCore, deploy: Deploy, way: &Way, attributes: Attributes) -> Result<Plan, ApiProblem> {
     let (state, home, container) = (core.ledger.state(), attributes.get::<Home>(), ContainerId(rand::random()));
-    core.check_ledger("a fleet's member")?;
+    core.obstacle_to_member(&attributes).map_or(Ok(()), |what| core.check_ledger(what))?;
     admission::check_site(core, &deploy)?;
     admission::check_volumes(core, (&deploy, &core.context.me), home.as_ref(), None)?;
     let spare = attributes.get().and_then(|its: FleetSlot| state.fleet(&its.fleet)?.spare_address(state, &its.slot));

@@ -14,10 +14,12 @@ use godwit_ledger::replica::Unfollowed;
 use godwit_options::clock::now;
 use godwit_protocol::attributes::Attributes;
 use godwit_protocol::cluster::PodHome;
+use godwit_protocol::fleet::{FleetSlot, Slot};
 use godwit_protocol::group::GroupMember;
 use godwit_protocol::operator::Home;
 use godwit_protocol::record::revision::RevisionChange;
-use godwit_protocol::{ContainerId, Malformed, Message, RecordId, Time};
+use godwit_protocol::version::OWN_SLOT_RULES;
+use godwit_protocol::{ContainerId, FleetId, Malformed, Message, RecordId, Time};
 
 use super::{Fate, LoopCore, LoopHandle, PendingRecord, TICK};
 use crate::activity::Activity;
@@ -57,6 +59,8 @@ pub struct Standing {
     pub clashes: Vec<Clash>,
     /// The reason why a container that a reboot stopped is not started yet.
     pub waits: BTreeMap<ContainerId, String>,
+    /// The reason why this site cannot fill its slot in a fleet, while it cannot tell the ledger.
+    pub obstacles: BTreeMap<FleetId, String>,
     /// The activity of each container that a claim keeps at this site.
     pub claimed: BTreeMap<ContainerId, Activity>,
     /// The recovery that this site has seen, and does not follow.
@@ -142,6 +146,21 @@ impl LoopCore {
         }
     }
 
+    /// Names a fleet's new member whose registration cannot be pending. Only a site's own empty slot needs no turn, which might
+    /// have passed to another site by then.
+    pub fn obstacle_to_member(&self, attributes: &Attributes) -> Option<&'static str> {
+        let state = self.ledger.state();
+        let is_own_vacancy = attributes.get().is_some_and(|FleetSlot { fleet, slot, .. }| {
+            matches!(slot, Slot::Site(_))
+                && state.fleet(&fleet).is_some_and(|its| its.members_in(&slot).next().is_none())
+        });
+        if is_own_vacancy && state.rules() >= OWN_SLOT_RULES {
+            self.obstacle(attributes, None)
+        } else {
+            Some("a fleet's member")
+        }
+    }
+
     fn obstacle_to(&self, message: &Message) -> Option<&'static str> {
         let Some(container) = subject(message) else { return Some("this change") };
         let defined = match message.untagged() {
@@ -151,9 +170,9 @@ impl LoopCore {
             },
             _ => message.attributes(),
         };
-        // Its turn may have passed to another site by then.
-        if defined.has::<godwit_protocol::fleet::FleetSlot>() {
-            return Some("a fleet's member");
+        if defined.has::<FleetSlot>() {
+            let is_new = matches!(message.untagged(), Message::Register(_));
+            return if is_new { self.obstacle_to_member(defined) } else { Some("a fleet's member") };
         }
         // A pending revision is signed anew when it is submitted.
         if let Message::Revision(record) = message.untagged()

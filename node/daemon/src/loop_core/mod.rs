@@ -65,6 +65,8 @@ pub(super) struct LoopCore {
     pub forced: std::collections::BTreeSet<ContainerId>,
     pub contact: Contact,
     pub alone: Alone,
+    /// The part of this site's announcements that the keeper of fleets sets.
+    pub empty_slots: godwit_protocol::attributes::Attributes,
 }
 
 /// Work that the loop does before it takes the next event.

@@ -95,7 +95,7 @@ impl Governance {
         };
         let state = core.ledger.committed();
         let candidacy = (state.wanted_validators() > 0).then_some(Candidacy(willingness));
-        let attributes = candidacy.iter().fold(Attributes::default(), Attributes::with);
+        let attributes = candidacy.iter().fold(core.empty_slots.clone(), Attributes::with);
         core.site.announce_also(state.last_recovery().iter().fold(attributes, Attributes::with));
     }
 

@@ -28,6 +28,8 @@ impl ReadApi for Reads {
             let fleets = commands && snapshot.state.rules() >= godwit_protocol::version::FLEET_RULES;
             Ok(ComposeSupport {
                 fleets,
+                fleet_directories: snapshot.state.rules() >= godwit_options::DIRECTORY_RULES,
+                cut_off: snapshot.standing.is_cut_off,
                 strict: parts.context.config.strict_compose,
                 architectures: snapshot.architectures(),
             })

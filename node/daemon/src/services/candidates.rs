@@ -70,7 +70,7 @@ impl Wanted {
 
     /// Whether a site may run the service, and so be sent its requests.
     pub fn allows(&self, state: &State, site: &SiteId) -> bool {
-        self.constraints.check(site, site, Some(&state.identity(site))).is_ok()
+        state.check_constraints(&self.constraints, site, site).is_ok()
     }
 }
 

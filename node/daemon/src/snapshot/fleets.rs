@@ -15,6 +15,7 @@ use godwit_protocol::record::fleet::Stage;
 use godwit_protocol::{ContainerId, Millis, SiteId, Time};
 
 use super::Snapshot;
+use super::vacancies::{SlotVolumes, waiting_clients};
 use crate::states::StateTable;
 
 /// The most sites that the reason for an empty slot names.
@@ -65,7 +66,7 @@ impl Snapshot {
             memory_bytes: release.profile.memory,
             gpu: release.profile.gpu,
             state,
-            settled: kept && !is_changing,
+            settled: kept && slots.iter().all(|slot| !slot.state.is_changing() || slot.is_clients_vacancy()),
             failure: fleet
                 .rollout
                 .cause
@@ -87,10 +88,16 @@ impl Snapshot {
             else {
                 continue;
             };
-            if slot.site_name == here && fleet.tenant.is_none() { &mut problems } else { &mut notes }.push(Problem {
-                problem: format!("{} does not serve revision {} of its fleet: {reason}", slot.name, fleet.revision),
-                remedy: Some(format!("`godwit fleets {}` shows each slot, and the sites' errors", fleet.name)),
-            });
+            // A vehicle may attach to a site that is drained or excluded on purpose.
+            let is_meant = !slot.is_clients_vacancy()
+                || slot.state != SlotState::Drained
+                    && self.state.fleet(&fleet.fleet).is_some_and(|its| its.allows(&self.state, &self.me));
+            if slot.site_name == here && fleet.tenant.is_none() && is_meant { &mut problems } else { &mut notes }.push(
+                Problem {
+                    problem: format!("{} does not serve revision {} of its fleet: {reason}", slot.name, fleet.revision),
+                    remedy: Some(format!("`godwit fleets {}` shows each slot, and the sites' errors", fleet.name)),
+                },
+            );
         }
         notes.extend(self.state.fleets().filter_map(|fleet| self.gathered_replicas(fleet)));
         (problems, notes)
@@ -118,7 +125,14 @@ impl Snapshot {
         match fleet.terms.rule {
             _ if fleet.is_removed => {}
             Rule::Replicas(count) => slots.extend((1..=count).map(|number| (Slot::Replica(number), None))),
-            Rule::EachClient => slots.extend(fleet.turns.keys().map(|slot| (slot.clone(), None))),
+            Rule::EachClient => {
+                let announced = |site: &SiteId| {
+                    self.observed.sites.get(site).filter(|peer| peer.announces)?.attributes.as_ref()?.get()
+                };
+                let waiting = waiting_clients(&self.state, fleet, announced);
+                slots.extend(waiting.into_iter().map(|(client, site)| (Slot::Client(client), Some(site))));
+                slots.extend(fleet.turns.keys().map(|slot| (slot.clone(), None)));
+            }
             Rule::EverySite => {
                 let sites = fleet.allowed_sites(&self.state).filter(|site| !self.runs_only_pods(site));
                 slots.extend(sites.filter_map(|site| Some((fleet.slot_of(&self.state, &site)?, Some(site)))));
@@ -139,7 +153,7 @@ impl Snapshot {
             _ if fleet.members_in(slot).count() > 1 => (SlotState::Updating, None),
             (Some(site), Some(member), _) => self.filled_slot(fleet, (slot, &site), member, states),
             _ if fleet.terms.is_stopped => (SlotState::Stopped, None),
-            (Some(site), ..) => self.hindrance(fleet, &site).unwrap_or((SlotState::Waiting, None)),
+            (Some(site), ..) => self.empty_slot(fleet, slot, &site),
             (None, ..) => self.empty_replica(fleet),
         };
         let (site_name, revision) =
@@ -214,6 +228,21 @@ impl Snapshot {
         }
         let exclusion = fleet.exclusion(&self.state, site).map(|exclusion| exclusion.to_string());
         exclusion.or_else(|| Some(fleet.obstacles.get(site)?.to_string())).map(|why| (SlotState::Blocked, Some(why)))
+    }
+
+    /// The state of an empty slot that is bound to a site.
+    fn empty_slot(&self, fleet: &Fleet, slot: &Slot, site: &SiteId) -> (SlotState, Option<String>) {
+        let blocked = |why: String| (SlotState::Blocked, Some(why));
+        let volumes = SlotVolumes::of(&self.state, fleet, slot, fleet.revision_to_fill());
+        let unrecorded = self.standing.obstacles.get(&fleet.id).filter(|_| *site == self.me);
+        match (self.hindrance(fleet, site), volumes.to_fetch(site, |keeper| self.is_heard(keeper))) {
+            (Some((SlotState::Drained, _)), _) => {
+                (SlotState::Drained, slot.client().map(|_| "its vehicle's site takes no containers".to_owned()))
+            }
+            (_, Err(problem)) => blocked(format!("{}; {}", problem.error, problem.remedy.unwrap_or_default())),
+            _ if fleet.is_full() => blocked("the fleet has as many members as a fleet may".to_owned()),
+            (hindrance, _) => unrecorded.cloned().map(blocked).or(hindrance).unwrap_or((SlotState::Waiting, None)),
+        }
     }
 
     fn empty_replica(&self, fleet: &Fleet) -> (SlotState, Option<String>) {

@@ -7,6 +7,7 @@ mod ports;
 mod protection;
 mod publish;
 mod reboots;
+pub mod vacancies;
 pub mod views;
 
 use std::collections::BTreeMap;

@@ -4,6 +4,7 @@
 //! given while the site is cut off, needs no recovery of its own.
 
 mod drain;
+pub mod expiry;
 mod list;
 mod transfer;
 mod upkeep;

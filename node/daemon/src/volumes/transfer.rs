@@ -134,7 +134,7 @@ impl Volumes {
         let operators =
             constraints.operators.iter().map(|key| KeyReplacement::follow(&self.context.operator.replaced, *key));
         let constraints = Constraints { operators: List::first(operators), ..constraints.clone() };
-        constraints.check(target, target, Some(&state.identity(target))).is_ok()
+        state.check_constraints(&constraints, target, target).is_ok()
     }
 
     /// The source's side. `is_confined` holds the move to the last container's constraints. Dropping the future aborts it.
@@ -188,13 +188,36 @@ impl Volumes {
         spawn_blocking(move || {
             Sender::open(&theirs, &theirs, &[]).and_then(|mut sender| sender.round(&scanner, &tree))
         });
+        let passed = self.pass_expiry(&entry, target).await;
         let fetch = Operation::FetchVolume { entry, tenant, bytes };
         let (mut session, mut frame) = self.remote.start(Target::Site(target), &Caller::local(), fetch).await?;
         while let Frame::Progress { .. } = frame {
             drop(out.map(|out| out.try_send(frame)));
             frame = session.next().await?;
         }
-        self.remote.answer_in(frame).await
+        let () = self.remote.answer_in(frame).await?;
+        // A site of an earlier release takes no such note, which must not hold a drain up.
+        if let Err(problem) = passed {
+            let (name, target) = (kept.name(), self.context.name_of(&target));
+            self.context.alert(
+                format!("{target} will not delete the volume {name} of an unenrolled vehicle: {}", problem.error),
+                format!("delete it in time with `godwit volume rm {name}`"),
+            );
+        }
+        Ok(())
+    }
+
+    /// The sender's entry, once the ledger shows it as yielded to this site.
+    pub(super) async fn await_yield(&self, sender: SiteId, entry: &VolumeEntry) -> Result<KeptVolume, ApiProblem> {
+        let (context, mut ledger) = (&self.context, self.context.ledger.clone());
+        drop(timeout(scaled(OPENING), ledger.wait_for(|state| state.height() >= entry.since)).await);
+        let state = self.state();
+        let kept = state
+            .kept_volume(&entry.id, &sender)
+            .filter(|it| it.entry == *entry && it.status == VolumeStatus::Yielded(context.me));
+        let kept = kept.ok_or_else(|| conflict("this site's ledger does not have the move".to_owned(), "try again"))?;
+        check_target(&state, &context.me, kept)?;
+        Ok(kept.clone())
     }
 
     /// The target's side.
@@ -204,14 +227,7 @@ impl Volumes {
         (entry, tenant, bytes): (VolumeEntry, Option<TenantName>, u64),
         out: &mpsc::Sender<Frame>,
     ) -> Result<(), ApiProblem> {
-        let (context, mut ledger) = (&self.context, self.context.ledger.clone());
-        drop(timeout(scaled(OPENING), ledger.wait_for(|state| state.height() >= entry.since)).await);
-        let state = self.state();
-        let kept = state
-            .kept_volume(&entry.id, &sender)
-            .filter(|it| it.entry == entry && it.status == VolumeStatus::Yielded(context.me));
-        let kept = kept.ok_or_else(|| conflict("this site's ledger does not have the move".to_owned(), "try again"))?;
-        check_target(&state, &context.me, kept)?;
+        let (context, kept) = (&self.context, self.await_yield(sender, &entry).await?);
         if self.event_loop.core(|core| core.check_awake().map(|()| core.site.is_draining())).await?? {
             return Err(conflict(
                 "this site is being drained".to_owned(),

@@ -70,6 +70,7 @@ export function mountsOf({ volumes, options }: Pick<Schemas["SpecView"], "volume
       isReadOnly: read_only,
     })),
     ...(options.files ?? []).map(({ path }) => ({ path, kind: "file", isReadOnly: true })),
+    ...(options.host?.directories ?? []).map(({ path }) => ({ path, kind: "directory", isReadOnly: true })),
     ...Object.keys(options.tmpfs ?? {}).map((path) => ({ path, kind: "tmpfs" })),
   ].sort((a, b) => a.path.localeCompare(b.path));
 }

@@ -154,6 +154,7 @@ fn failure_of(asked: &FleetView, fleet: &FleetView) -> Option<String> {
             fleet
                 .slots
                 .iter()
+                .filter(|slot| !slot.is_clients_vacancy())
                 .filter(|slot| {
                     slot.reason.is_some() && !(slot.state == SlotState::Failed && asked.slots.contains(slot))
                 })

@@ -1,7 +1,7 @@
 //! Reads a service's rule and rollout policies from `deploy`, and judges whether it can be a fleet.
 
 use clap::ValueEnum;
-use godwit_api::view::{FailureAction, RolloutOptions};
+use godwit_api::view::{Deploy, FailureAction, RolloutOptions};
 use godwit_protocol::PerMille;
 
 use super::keys::Keys;
@@ -60,9 +60,9 @@ impl Service {
 }
 
 impl Project {
-    /// The reason why a service cannot be a fleet, to follow "it".
-    pub fn fleet_obstacle(&self, service: &Service) -> Option<&'static str> {
-        let (deploy, every_site) = (&service.deploy, service.fleet.every_site);
+    /// A service's deployment as a fleet, or the reason why it cannot be one, to follow "it".
+    pub fn as_fleet(&self, service: &Service) -> Result<Deploy, String> {
+        let (deploy, every_site) = (service.paths.packed(&service.deploy)?, service.fleet.every_site);
         let obstacles = [
             (
                 service.container_name() != shortened(format!("{}-{}", self.name, service.name)) && !every_site,
@@ -76,6 +76,9 @@ impl Project {
                 "has an external volume",
             ),
         ];
-        deploy.fleet_obstacle(every_site).or(obstacles.into_iter().find_map(|(holds, reason)| holds.then_some(reason)))
+        let obstacle = deploy
+            .fleet_obstacle(every_site)
+            .or(obstacles.into_iter().find_map(|(holds, reason)| holds.then_some(reason)));
+        obstacle.map_or(Ok(deploy), |reason| Err(reason.to_owned()))
     }
 }

@@ -289,9 +289,9 @@ fn the_keys_of_a_fleet_are_read_and_its_obstacles_named() {
         "/rollback/parallelism",
     ];
     assert_eq!(fields.map(|field| read.pointer(field).unwrap().as_u64().unwrap()), [3, 1, 120_000, 90_000, 250, 0]);
-    assert_eq!((project.fleet_obstacle(&project.services[0]), &read["update"]["order"]), (None, &json!("start-first")));
+    assert_eq!((project.as_fleet(&project.services[0]).err(), &read["update"]["order"]), (None, &json!("start-first")));
     let project = with("deploy: { mode: global }, volumes: ['./data:/data']").unwrap();
-    assert!(project.services[0].fleet.every_site && project.fleet_obstacle(&project.services[0]).is_some());
+    assert!(project.services[0].fleet.every_site && project.as_fleet(&project.services[0]).is_err());
     for key in ["order: sideways", "max_failure_ratio: 2", "parallelism: -1", "delay: soon"] {
         assert!(
             with(&format!("deploy: {{ update_config: {{ {key} }} }}")).unwrap_err().contains("update_config"),

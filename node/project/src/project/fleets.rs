@@ -19,6 +19,7 @@ use super::{Action, ApplyFlags, TIMEOUT, losses, of_service, restore};
 use crate::client::fleets::{self, Followed, Wait};
 use crate::client::{ApiClient, volumes};
 use crate::compose::{Project, Service};
+use crate::deployment::mounts::is_read_only_copy;
 use crate::terminal::error::CliError;
 use crate::terminal::output::Out;
 
@@ -26,6 +27,8 @@ use crate::terminal::output::Out;
 #[derive(Default)]
 pub(super) struct FleetStep {
     pub old: Option<FleetView>,
+    /// The service's deployment, with its read-only directories.
+    pub deploy: Option<Deploy>,
     /// The single containers that it replaces.
     replaced: Vec<Deployed>,
     /// Whether its members restart even if nothing has changed.
@@ -70,11 +73,15 @@ impl Fleets {
         out: Out,
     ) -> Result<Self, CliError> {
         let (mut this, mut present) = (Self::default(), of_project(api, &project.name, tenant).await?);
-        let is_supported = project.services.iter().any(Service::asks_for_fleet) && losses::support(api).await?.fleets;
+        let has_any = project.services.iter().any(Service::asks_for_fleet);
+        let support = if has_any { losses::support(api).await? } else { Default::default() };
         own.retain(|one| one.fleet.is_none());
         for service in project.services.iter().filter(|service| !service.is_further_replica()) {
             let old = present.iter().position(|one| one.name == service.container_name()).map(|at| present.remove(at));
-            let obstacle = project.fleet_obstacle(service);
+            let packed = (old.is_some() || service.asks_for_fleet()).then(|| project.as_fleet(service)).transpose();
+            let (obstacle, deploy) = (packed.as_ref().err().map(String::as_str), packed.clone().unwrap_or_default());
+            let has_directories = deploy.as_ref().is_some_and(|its| !its.options.host.directories.is_empty());
+            let is_supported = support.fleets && (support.fleet_directories || !has_directories);
             let old = old.map(|old| this.keep_or_end(old, service, obstacle, flags)).transpose()?.flatten();
             let is_its = |one: &ContainerView| is_replica_of(one, service, project);
             let has_run = own.iter().any(is_its)
@@ -99,7 +106,8 @@ impl Fleets {
                         let spec = spec_of(api, &view).await.map_err(|error| of_service(service, error.into()))?;
                         replaced.push(Deployed { view, spec });
                     }
-                    this.steps.insert(service.name.clone(), FleetStep { old, replaced, restart, changed: None });
+                    this.steps
+                        .insert(service.name.clone(), FleetStep { old, deploy, replaced, restart, changed: None });
                 }
             }
         }
@@ -185,7 +193,7 @@ async fn has_single_volume(api: &ApiClient, service: &Service, flags: &ApplyFlag
     let all = || list.volumes.iter().chain(&list.unreachable);
     let is_single =
         |name: &String| all().any(|one| one.name == *name) && !all().any(|one| is_members_volume(one, name));
-    Ok(service.deploy.options.named_volumes.keys().any(is_single))
+    Ok(service.deploy.options.named_volumes.keys().filter(|name| !is_read_only_copy(name)).any(is_single))
 }
 
 /// Whether a container is a service's first one, or a numbered one that is no other service's.
@@ -312,7 +320,12 @@ impl Step<'_> {
             until_kept: flags.no_wait && !self.is_awaited && fleet.replaced.is_empty(),
             stall: flags.timeout.max(TIMEOUT),
         };
-        let Followed { fleet: last, failure } = fleets::follow(api, &asked.fleet, wait, out).await?;
+        // A cut-off site would wait in vain for turns, and report what was wrong before the cut.
+        let is_alone = asked.outcome == RevisionOutcome::Unchanged && losses::support(api).await?.cut_off;
+        let Followed { fleet: last, failure } = match is_alone {
+            true => Followed { fleet: asked.fleet.clone(), failure: None },
+            false => fleets::follow(api, &asked.fleet, wait, out).await?,
+        };
         let is_rolled_back = last.revision != asked.fleet.revision;
         let goes_on = !is_rolled_back && last.state != FleetState::Paused && last.ready() > 0;
         self.outcome = is_rolled_back.then_some(ChangeOutcome::RolledBack).or(self.outcome);

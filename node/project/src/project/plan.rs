@@ -105,7 +105,7 @@ impl<'a> Plan<'a> {
         plan.add_deployments(api, out).await?;
         plan.check_data(api, &project.name, flags, out).await?;
         plan.find_docker_volumes(api, project, flags, out).await?;
-        for step in &mut plan.steps {
+        for step in plan.steps.iter_mut().filter(|step| step.fleet.is_none()) {
             let placed = Deploy { site: step.site(), ..step.wanted.clone() };
             let fill = fill::check(api, &step.service.paths, &placed, out).await;
             step.fill = fill.map_err(|error| of_service(step.service, error))?;
@@ -158,7 +158,8 @@ impl<'a> Plan<'a> {
             let tenant = flags.tenant.as_deref().map(|name| text::plain(name, "--tenant")).transpose()?;
             let clients = vehicles::resolve(api, &service.clients).await;
             let clients = List::first(clients.map_err(|error| of_service(service, error.into()))?);
-            let wanted = Deploy { tenant, clients, ..service.deploy.clone() };
+            let as_fleet = plan.fleets.steps.get(&service.name).and_then(|fleet| fleet.deploy.as_ref());
+            let wanted = Deploy { tenant, clients, ..as_fleet.unwrap_or(&service.deploy).clone() };
             let old = match own.iter().position(|one| one.name == service.container_name()).map(|at| own.remove(at)) {
                 Some(view) => Some(Deployed { spec: spec_of(api, &view).await?, view }),
                 None => None,

@@ -235,6 +235,11 @@ pub async fn deploy(api: &ApiClient, args: DeployArgs, out: Out) -> Result<(), C
     let mut deploy = request(args, clients, profile.as_ref(), &SiteDefaults::of(api).await?)?;
     let paths = add_mounts(&volumes, &mut deploy, out)?;
     if let Some(options) = fleet {
+        deploy = paths.packed(&deploy).map_err(|reason| CliError::Input {
+            what: "the fleet".to_owned(),
+            reason: format!("it {reason}"),
+            remedy: "leave that out, or deploy single containers".to_owned(),
+        })?;
         deploy.gpu = if wants_all_gpus { all_gpus(api, None).await? } else { deploy.gpu };
         let revise = Some(build!(Revise { deploy: Some(Box::new(deploy)), ..Revise::default() }));
         return fleet_changes::run(api, None, &ChangeFleet { revise, options, ..ChangeFleet::default() }, wait, out)

@@ -40,6 +40,7 @@ fn grant(config: &mut HostConfig, access: &HostAccess) {
         namespaces,
         unconfined,
         backup: _,
+        directories: _,
         device_kinds: _,
         device_share: _,
         hooks: _,

@@ -24,6 +24,7 @@ fn redacted(spec: &Spec) -> Option<Spec> {
     let mut public = spec.clone();
     let (deploy, none) = (&mut public.deploy, Default::default());
     (deploy.env, deploy.command, deploy.options.files, deploy.options.entrypoint, deploy.options.health) = none;
+    deploy.options.host.directories.clear();
     (public != *spec).then_some(public)
 }
 

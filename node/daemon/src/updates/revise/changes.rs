@@ -67,6 +67,7 @@ fn fields_of(deploy: &Deploy) -> BTreeMap<String, Value> {
         "baseline": options.host.baseline.take(),
         "compose": compose,
         "device_share": options.host.device_share.take(),
+        "directories": std::mem::take(&mut options.host.directories),
         "hooks": std::mem::take(&mut options.host.hooks),
         "may_restart": std::mem::take(&mut options.host.may_restart),
         "schedule": options.host.schedule.take(),

@@ -1,5 +1,6 @@
 //! Decides what each mount of `deploy --volume` or of a Compose service becomes: a volume, a copied file, or a bind of the host.
 
+mod packing;
 mod sharing;
 #[cfg(test)]
 mod tests;
