@@ -130,7 +130,9 @@ fn fleet(mesh: &Mesh, node: &Node) -> Result<()> {
     ensure!(output.contains("unchanged"), "{output}");
     apply(node, &[("web", &format!("{REPLICAS}, {BY_FILE}"))], "")?;
     ends_both(&apply(node, &[("web", REPLICAS)], "")?, "shop-web")?;
-    has_both(mesh, "shop-web-2", false)
+    has_both(mesh, "shop-web-2", false)?;
+    says(node, "godwit update shop-web-2 --on-site-loss restart; godwit update shop-web --backup-every 1h", "")?;
+    has_both(mesh, "shop-web-2", true)
 }
 
 fn fleets_rollback(mesh: &Mesh, node: &Node) -> Result<()> {

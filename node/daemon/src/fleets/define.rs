@@ -24,7 +24,7 @@ use godwit_protocol::version::FLEET_RULES;
 use godwit_protocol::{FleetId, Hash, ImageId};
 
 use super::Commands;
-use super::rollback::rollback_target;
+use super::lasting::rollback_target;
 use super::spec::{FleetSpec, start_first_obstacle};
 use crate::admission::{Principal, Way};
 use crate::commands::execute::privileged;

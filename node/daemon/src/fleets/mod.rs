@@ -9,7 +9,7 @@ mod define;
 mod filling;
 mod holds;
 mod keeper;
-mod rollback;
+mod lasting;
 mod spec;
 mod supply;
 mod turns;

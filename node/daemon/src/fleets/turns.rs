@@ -148,10 +148,7 @@ impl OwnTurn {
             site.lifecycle.judge(member, trial, updates, &CancellationToken::new()).await?;
             site.lifecycle.monitor(member, span).await
         };
-        let is_protected = site.context.ledger.borrow().protected(&member).is_some();
-        // A protection that the fleet has never asked for is the member's own.
-        let is_fleets = is_protected && fleet.revisions.iter().any(|its| its.release.is_unique);
-        if is_fleets || !on_site_loss.is_wait() {
+        if !on_site_loss.is_wait() || site.has_fleets_protection(fleet, member).await {
             let protecting = site.protector.protect(member, Some(*on_site_loss), *checkpoint_every_ms);
             protecting.await.map_err(Setback::of("the site cannot protect the container"))?;
         }

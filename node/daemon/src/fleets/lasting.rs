@@ -1,17 +1,31 @@
-//! Chooses the revision to which a fleet rolls back, and carries the fleet's lasting settings over to it.
+//! Keeps a fleet's lasting settings through a rollback, and a member's own protection through a rollout.
 
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::lasting::{LastingSettings, Source};
 use godwit_ledger::fleet::{Fleet, FleetRevision};
 use godwit_ledger::state::State;
 use godwit_options::BackupSchedule;
-use godwit_protocol::Hash;
+use godwit_protocol::fleet::FleetSlot;
+use godwit_protocol::record::revision::RevisionOutcome;
+use godwit_protocol::{ContainerId, Hash};
 
 use super::define::Drafted;
 use super::{Commands, revision};
 use crate::updates::revise::changes::Changes;
 
 impl Commands {
+    /// Whether a member has its protection from the fleet's revision that it ran before, and not from a command of its own.
+    pub(super) async fn has_fleets_protection(&self, fleet: &Fleet, member: ContainerId) -> bool {
+        let state = self.context.ledger.borrow().clone();
+        if state.protected(&member).is_none() || !fleet.revisions.iter().any(|its| its.release.is_unique) {
+            return false;
+        }
+        let before =
+            state.revisions(&member).into_iter().filter(|its| its.outcome == RevisionOutcome::Kept).nth_back(1);
+        let Some(slot) = before.and_then(|its| its.attributes.get::<FleetSlot>()) else { return false };
+        self.fleet_spec(fleet, slot.revision).await.is_ok_and(|spec| !spec.deploy.on_site_loss.is_wait())
+    }
+
     /// An earlier specification with the present protection and schedule of backups; none if its stored revision is to be used.
     pub(super) async fn draft_rollback(
         &self,
