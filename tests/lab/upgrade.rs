@@ -14,7 +14,7 @@ use serde_json::Value;
 const FIRST_RELEASE: &str = "539b261";
 const SECOND_RELEASE: &str = "bf16ee0";
 pub const THIRD_RELEASE: &str = "78b6a515";
-const LAST_RELEASE: &str = "5fa9fb9b";
+pub const LAST_RELEASE: &str = "5fa9fb9b";
 
 const PROGRAMS: [&str; 2] = ["godwit", "godwit-runtime"];
 

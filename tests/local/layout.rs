@@ -94,6 +94,8 @@ const PARTS: &[(&[&str], &str)] = &[
     (&["daemon", "drain"], "lifecycle"),
     (&["daemon", "jobs"], "lifecycle"),
     (&["daemon", "backups", "caller"], "commands"),
+    (&["daemon", "backups", "project"], "commands"),
+    (&["daemon", "backups", "verify"], "commands"),
     (&["daemon", "backups", "restore"], "commands"),
     (&["daemon", "backups", "volume_plan"], "commands"),
     (&["daemon", "backups", "volume_restore"], "commands"),

@@ -249,6 +249,7 @@ handles! {
         fn list(&self, store: Option<String>) -> Pending<BackupList>;
         fn create(&self, container: ContainerId, request: CreateBackup) -> Pending<CreatedBackup>;
         fn restore(&self, request: RestoreBackup, tenancy: Tenancy) -> Pending<RestoredBackup>;
+        fn restore_project(&self, request: RestoreProject, tenancy: Tenancy) -> Pending<RestoredProject>;
         fn remove(&self, backup: String, store: Option<String>) -> Pending<()>;
     }
 

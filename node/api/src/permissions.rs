@@ -145,6 +145,7 @@ const ROUTES: &[(Access, &[&str])] = &[
             "POST /v1/images/upload",
             "POST /v1/profiles",
             "DELETE /v1/profiles/{profile}",
+            "POST /v1/project-restores",
             "GET /v1/project-runs",
             "GET /v1/project-runs/{run}",
             "POST /v1/projects/apply",

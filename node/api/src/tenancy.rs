@@ -21,6 +21,7 @@ const FIRST_TENANT_PORT: u16 = 1024;
 const GODWIT_PORTS: [u16; 3] = [4101, 4102, 4180];
 
 /// A request's caller, with the tenants' quotas. An update carries it to the daemon, which alone knows the new deployment.
+#[derive(Clone)]
 pub struct Tenancy {
     pub caller: Caller,
     site: SiteHandle,

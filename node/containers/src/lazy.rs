@@ -344,6 +344,7 @@ impl UpdateOps for LazyRuntime {
         update_step(container: ContainerId, step: UpdateStep) -> ();
         stored_spec(container: ContainerId) -> Spec;
         pull_image(reference: String) -> ImageId;
+        name_image(image: ImageId, name: String) -> ();
     }
 }
 

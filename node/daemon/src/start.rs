@@ -250,6 +250,7 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
         users: users.clone(),
         next_head: tokio::time::Instant::now().into(),
     });
+    commands.lend_fleet_specs();
     let provider = commands.adopt_provider().await;
     Arc::clone(&commands).follow_provider(provider);
     Arc::clone(&commands).keep_log_committed();
@@ -259,6 +260,7 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
     }
     Arc::clone(&commands).keep_declared();
     Arc::clone(&commands).prune_archive();
+    Arc::clone(&commands).keep_scratch_copies();
     Arc::clone(&commands).keep_reboots();
     Arc::clone(&commands).keep_fleets();
     commands.lifecycle.keep_drain_deadline();

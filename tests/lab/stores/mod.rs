@@ -5,6 +5,8 @@ mod fleets;
 mod kinds;
 mod lasting;
 mod postgresql;
+mod projects;
+mod verify;
 
 use anyhow::{Context, Result, ensure};
 use godwit_tests::genesis::Settings;

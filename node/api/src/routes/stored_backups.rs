@@ -12,10 +12,11 @@ use utoipa_axum::routes;
 
 use super::{Answer, Api, Created, DEPLOY_WAIT};
 use crate::body::{Body, Params, PathParam};
-use crate::error::ApiProblem;
+use crate::error::{ApiProblem, Kind};
 use crate::tenancy::Tenancy;
 use crate::view::{
-    BackupList, BackupStore, BackupStoreView, CreateBackup, CreatedBackup, RestoreBackup, RestoredBackup,
+    BackupList, BackupStore, BackupStoreView, CreateBackup, CreatedBackup, RestoreBackup, RestoreProject,
+    RestoredBackup, RestoredProject,
 };
 
 /// A first backup may send hundreds of gigabytes over a thin link. One that stalls ends by itself.
@@ -29,6 +30,7 @@ pub(super) fn described() -> OpenApiRouter<Api> {
         .routes(routes!(remove_backup))
         .routes(routes!(create_backup))
         .routes(routes!(restore_backup))
+        .routes(routes!(restore_project))
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -105,6 +107,24 @@ async fn restore_backup(
     tenancy: Tenancy,
     Body(mut request): Body<RestoreBackup>,
 ) -> Created<RestoredBackup> {
+    let has_target = request.replace || request.name.is_some() || request.volume.is_some() || request.slot.is_some();
+    if has_target && request.verify_ms.is_some() {
+        return Err(ApiProblem::new(Kind::Invalid, "`verify_ms` excludes `replace`, `name`, `volume` and `slot`"));
+    }
     request.tenant = tenancy.caller.tenant_for(request.tenant.as_deref())?;
     Ok((StatusCode::CREATED, Json(api.site.backups.restore(request, tenancy).within(TRANSFER_WAIT).await?)))
+}
+
+/// Restore all services of a project, or all members of a fleet, each from its newest backup.
+///
+/// The answer lists the services that have failed. The restore goes on if the client disconnects.
+#[utoipa::path(post, path = "/v1/project-restores", request_body = RestoreProject,
+    responses((status = OK, body = RestoredProject), (status = "default", body = ApiProblem)))]
+async fn restore_project(
+    State(api): State<Api>,
+    tenancy: Tenancy,
+    Body(mut request): Body<RestoreProject>,
+) -> Answer<RestoredProject> {
+    request.tenant = tenancy.caller.tenant_for(request.tenant.as_deref())?;
+    api.site.backups.restore_project(request, tenancy).within(TRANSFER_WAIT).await.map(Json)
 }

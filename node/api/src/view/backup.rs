@@ -186,10 +186,8 @@ pub struct RestoreBackup {
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct RestoreProject {
-    /// The name of a fleet, or else of a project.
+    /// The name of a project, or else of a fleet.
     pub name: String,
-    /// Whether the name means a project even if a fleet has it.
-    pub project: bool,
     /// A backup's id. Later backups are ignored.
     pub until: Option<String>,
     /// The store's name; all stores if absent.
@@ -250,6 +248,9 @@ pub struct RestoredContainer {
     /// Its address.
     #[schema(value_type = String)]
     pub address: Address,
+    /// Whether the restore has started or resumed it.
+    #[serde(default)]
+    pub started: bool,
 }
 
 /// The state of a container's backups.

@@ -133,6 +133,9 @@ pub const BACKUP_CACHE: &str = "backup-cache";
 /// The writable layers and unnamed volumes of the containers that restores have replaced.
 pub const REPLACED: &str = "replaced";
 
+/// A file for each copy that `backup verify` has yet to remove, with the name of its tenant.
+pub const SCRATCH_COPIES: &str = "scratch-copies";
+
 /// Markers of the Docker volumes that this site has copied into the mesh.
 pub const FROM_DOCKER: &str = "from-docker";
 

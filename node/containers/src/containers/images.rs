@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use futures::TryFutureExt;
 use godwit_options::error::chain;
 use godwit_protocol::ImageId;
 
@@ -56,6 +57,15 @@ impl<E: Engine> Containers<E> {
         self.image_book.make_room(Room::free(size.saturating_mul(2).saturating_add(HEADROOM))).await;
         let add = || self.engine.add_image(archive.clone(), name.clone());
         self.bring_named(Arrival::Uploaded, add, |(image, _)| *image).await
+    }
+
+    /// Gives an image a name that is free. The image then counts as uploaded, since no registry may have it.
+    pub(super) async fn name_noted(&self, image: ImageId, name: String) -> Result<(), ErrorKind> {
+        if self.engine.image_named(&name).await?.is_some() {
+            return Ok(());
+        }
+        let tag = || self.engine.tag_image(image, name.clone()).map_ok(move |()| image);
+        self.bring_named(Arrival::Uploaded, tag, |image| *image).await.map(drop)
     }
 
     /// Loads an image from another site, unless the engine has it.

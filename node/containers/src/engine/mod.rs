@@ -125,6 +125,11 @@ pub trait Engine: Clone + Send + Sync + 'static {
         self.image_size(image)
     }
 
+    /// Gives an image a further name.
+    fn tag_image(&self, _image: ImageId, _name: String) -> impl Future<Output = Result<(), ErrorKind>> + Send {
+        std::future::ready(Err(ErrorKind::Unsupported("this engine cannot name images".into())))
+    }
+
     /// Removes this name of an image, and the image if it then has no name and no container. A no-op if it is absent.
     fn remove_image(
         &self,

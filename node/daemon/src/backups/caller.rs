@@ -75,9 +75,10 @@ impl Commands {
     /// Chooses a restore's backup and site, and holds its share of the tenant's quota until that site has answered.
     pub async fn restore_backup(
         self: Arc<Self>,
-        request: RestoreBackup,
+        mut request: RestoreBackup,
         tenancy: Tenancy,
     ) -> Result<RestoredBackup, ApiProblem> {
+        super::verify::name_copy(&mut request);
         let viewer = tenancy.caller.tenant.clone();
         let named = request.site.as_deref().map(|name| self.site_named(name)).transpose()?;
         let mut plan = self.plan_restore(&request, viewer.as_deref()).await?;
@@ -144,6 +145,9 @@ impl Commands {
             }
             return Ok(plan);
         }
+        if request.verify_ms.is_some() {
+            plan.manifest.containers.iter_mut().for_each(|member| super::verify::isolate(&mut member.deploy));
+        }
         request.name.iter().try_for_each(|name| plan.manifest.separate(name))?;
         for member in &mut plan.manifest.containers {
             if member.deploy.options.pod.is_some() {
@@ -177,6 +181,8 @@ impl Commands {
             if request.default_constraints {
                 member.deploy.constraints = Default::default();
             }
+            // Only this site knows that it has to remove a scratch copy.
+            member.deploy.constraints.pin = request.verify_ms.map(|_| true).or(member.deploy.constraints.pin);
         }
         Ok(plan)
     }

@@ -23,6 +23,7 @@ use super::catalog::{SHORT_ID, forget, tags};
 use super::lineage::Provenance;
 use super::manifest::{FORMAT, IMAGES, MANIFEST, Manifest, Member, STATE, VOLUMES};
 use super::restic::{Cause, LONG_WAIT, Restic, SHORT_WAIT};
+use super::surroundings::Surroundings;
 use super::{Backups, Found, Progress, Scratch, Stopped, Writer, blocking, local, noted};
 use crate::context::SiteContext;
 use crate::problem::{engine, unknown};
@@ -162,9 +163,10 @@ impl Backups {
         if let Some(confirmed) = occasion.confirm(&digest, saved.taken) {
             return Ok(confirmed);
         }
+        let surroundings = self.surroundings(&state, &container).await;
         let (to, context) = (files.clone(), Arc::clone(&self.context));
         let (manifest, memory, data, notes) =
-            blocking(move || in_background(|| export(&pack, &to, &context, &state))).await?;
+            blocking(move || in_background(|| export(&pack, &to, &context, &state, surroundings))).await?;
         for image in manifest.containers.iter().map(|one| one.image).collect::<BTreeSet<_>>() {
             let directory = files.join(IMAGES).join(image.to_string());
             fs::create_dir_all(&directory).map_err(local)?;
@@ -204,6 +206,7 @@ fn export(
     files: &Path,
     context: &SiteContext,
     state: &State,
+    surroundings: Surroundings,
 ) -> Result<(Manifest, bool, Hash, Vec<String>), ApiProblem> {
     let checkpoint = Arc::new(Unpacked::open_group(pack).map_err(local)?);
     let (mut containers, mut notes, mut written) = (Vec::new(), Vec::new(), BTreeSet::new());
@@ -232,7 +235,7 @@ fn export(
         });
     }
     checkpoint.export_rest(&files.join(STATE)).map_err(local)?;
-    let manifest = Manifest { format: FORMAT, architecture: ARCH.to_owned(), containers, volume: None };
+    let manifest = Manifest { format: FORMAT, architecture: ARCH.to_owned(), containers, volume: None, surroundings };
     let (json, private) =
         (serde_json::to_vec_pretty(&manifest).map_err(local)?, godwit_file::WriteOptions::DURABLE.mode(0o600));
     godwit_file::write(&files.join(MANIFEST), json, private)

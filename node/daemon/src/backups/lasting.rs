@@ -34,6 +34,15 @@ pub(super) fn of_container(state: &State, id: &ContainerId, labels: &BTreeMap<St
 }
 
 impl Backups {
+    /// Points a restored schedule at the backup's store, unless this mesh has the store that it names.
+    pub(super) fn adopt_store(&self, deploy: &mut Deploy, backup: &BackupView) {
+        if let Some(schedule) = &mut deploy.options.host.backup
+            && (backup.other_mesh || self.store(Some(&schedule.store)).is_err())
+        {
+            schedule.store.clone_from(&backup.store);
+        }
+    }
+
     /// Gives a backup's deployment the settings of the container that it replaces, or else those that the backup has recorded.
     pub(super) async fn carry_lasting(
         &self,
@@ -61,11 +70,7 @@ impl Backups {
             notes =
                 LastingSettings { backup: self.schedule_of(state, &id), ..present }.carry(deploy, Source::Past).kept;
         } else {
-            if let Some(schedule) = &mut deploy.options.host.backup
-                && (backup.other_mesh || self.store(Some(&schedule.store)).is_err())
-            {
-                schedule.store.clone_from(&backup.store);
-            }
+            self.adopt_store(deploy, backup);
             if recorded.is_none() {
                 notes
                     .push(format!("{name} gets neither clients nor protection: `godwit apply` or `update` sets those"));

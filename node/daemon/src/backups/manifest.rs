@@ -22,6 +22,7 @@ use godwit_protocol::{Hash, ImageId};
 use serde::{Deserialize, Serialize};
 
 use super::lineage::Provenance;
+use super::surroundings::Surroundings;
 use crate::spec::{Assigned, split};
 
 pub const MANIFEST: &str = "backup.json";
@@ -40,6 +41,8 @@ pub struct Manifest {
     /// Present in a backup of one volume, which has no containers, images or state.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub volume: Option<LoneVolume>,
+    #[serde(default)]
+    pub surroundings: Surroundings,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

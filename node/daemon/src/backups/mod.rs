@@ -14,20 +14,25 @@ mod check;
 pub mod checkpoint_file;
 mod create;
 mod download;
+mod images;
 mod lasting;
 mod lineage;
 mod location;
 mod locks;
 pub mod manifest;
 mod naming;
+mod project;
 mod restic;
 mod restore;
 mod resume;
 mod retention;
 mod schedule;
+mod selection;
 mod sharing;
 mod status;
 mod stores;
+mod surroundings;
+mod verify;
 mod volume_plan;
 mod volume_restore;
 
@@ -69,6 +74,9 @@ pub(super) struct Backups {
     file: tokio::sync::Mutex<sharing::BookFile>,
     /// Bounds the listings that users run at once: each restic takes 60 MB and a core to derive its key.
     readers: tokio::sync::Semaphore,
+    pub fleet_specs: std::sync::OnceLock<surroundings::FleetSpecs>,
+    /// The names of the scratch copies whose verification is running.
+    verifying: watch::Sender<std::collections::BTreeSet<String>>,
     writers: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<Writer>>>>,
     locks: Mutex<BTreeMap<String, Arc<Mutex<locks::SeenLocks>>>>,
     /// The time of the last `godwit backup rm`, which may have made room.
@@ -148,6 +156,8 @@ impl Backups {
             changed: watch::Sender::default(),
             file: file.into(),
             readers: tokio::sync::Semaphore::new(4),
+            fleet_specs: Default::default(),
+            verifying: watch::Sender::default(),
             writers: Mutex::default(),
             locks: Mutex::default(),
             removed: Mutex::default(),

@@ -11,27 +11,26 @@ use std::sync::Arc;
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::view::{Deploy, RestoreBackup, RestoredBackup, RestoredContainer};
 use godwit_config::storage::layout::REPLACED;
+use godwit_containers::Deployed;
 use godwit_containers::migration::saved::Unpacked;
-use godwit_containers::traits::{ImageOps, ProtectionOps, StateOps};
-use godwit_containers::{Deployed, image};
+use godwit_containers::traits::{ProtectionOps, StateOps};
 use godwit_ledger::state::State;
 use godwit_options::clock::now;
 use godwit_protocol::attributes::Attributes;
 use godwit_protocol::protection::Protection;
 use godwit_protocol::version::TAGGED_RULES;
-use godwit_protocol::{Address, ContainerId, ImageId, SiteId};
+use godwit_protocol::{Address, ContainerId, SiteId};
 use tokio::sync::{mpsc, oneshot};
 use tracing::{info, warn};
 
 use super::caller::{RestorePlan, progress_to};
 use crate::activity::{Activity, Claim, Request};
 use crate::admission::{Principal, Way};
-use crate::backups::manifest::{IMAGES, Manifest, Member, STATE, VOLUMES, incomplete};
+use crate::backups::manifest::{Manifest, Member, STATE, VOLUMES, incomplete};
 use crate::backups::{Progress, blocking};
 use crate::commands::Commands;
 use crate::commands::execute::privileged;
 use crate::constraints;
-use crate::disk::GuestDisk;
 use crate::jobs::is_job;
 use crate::lifecycle::admission::{check_cut_off, check_rules};
 use crate::lifecycle::{Lifecycle, Origin};
@@ -53,18 +52,26 @@ impl Commands {
     /// Runs a restore for a user of the tenant `viewer`. It goes on if the caller is cut off.
     pub(crate) async fn restore_here(
         self: &Arc<Self>,
-        request: RestoreBackup,
+        mut request: RestoreBackup,
         (sender, by, viewer): (SiteId, Principal, Option<String>),
         out: &mpsc::Sender<Frame>,
     ) -> Result<RestoredBackup, ApiProblem> {
         self.backups.check_shares_with(&sender)?;
+        super::verify::name_copy(&mut request);
         let (this, progress) = (Arc::clone(self), progress_to(out));
         let restore = async move {
             let plan = this.plan_restore(&request, viewer.as_deref()).await?;
-            if let Some(volumes) = &plan.volumes {
-                return Box::pin(this.restore_volumes((&plan, volumes), &by, &request, &progress)).await;
+            let tenant = plan.manifest.tenant();
+            let restore = async {
+                if let Some(volumes) = &plan.volumes {
+                    return Box::pin(this.restore_volumes((&plan, volumes), &by, &request, &progress)).await;
+                }
+                Box::pin(this.carry_out_restore(plan, &by, &request, &progress)).await
+            };
+            match request.name.as_deref().zip(request.verify_ms) {
+                Some((copy, timeout)) => Box::pin(this.verify((copy, tenant), timeout, restore)).await,
+                None => restore.await,
             }
-            Box::pin(this.carry_out_restore(plan, &by, &request, &progress)).await
         };
         Completion::spawn(restore).wait().await
     }
@@ -83,7 +90,10 @@ impl Commands {
             blocking(move || Ok((open(&directory, &manifest)?, godwit_disk::measure_tree(&directory).bytes))).await?;
         let _images = self.context.runtime.image_book.hold_arrivals();
         for member in &plan.manifest.containers {
-            self.load_restored_image(&member.deploy, member.image, &files.0).await?;
+            self.backups.load_image(member, &files.0).await?;
+            if request.name.is_none() {
+                self.backups.name_image(member).await?;
+            }
         }
         // The download may have taken hours.
         self.admit_restore(&plan, by, request.replace, size).await?;
@@ -217,26 +227,6 @@ impl Commands {
         })
     }
 
-    pub(super) async fn load_restored_image(
-        &self,
-        deploy: &Deploy,
-        id: ImageId,
-        files: &Path,
-    ) -> Result<(), ApiProblem> {
-        let (runtime, directory) = (&self.context.runtime, files.join(IMAGES).join(id.to_string()));
-        let guest = self.context.disk.guest_at(Some(&self.context.home(deploy.tenant.clone())));
-        let load = async {
-            if runtime.image_present(id).await.map_err(engine)? {
-                return Ok(());
-            }
-            let checked = directory.clone();
-            let check = move || image::check(id, &image::layers(id, &checked)?.into_iter().collect(), &checked);
-            blocking(move || check().map_err(|error| ApiProblem::failed(&error))).await?;
-            runtime.load_image(id, directory).await.map_err(engine)
-        };
-        GuestDisk::receive(guest.as_ref(), id, load).await
-    }
-
     /// Stops a container. Returns whether it ran, or was a job on its schedule.
     pub(super) async fn stop_for_restore(&self, task: &Lifecycle, container: ContainerId) -> Result<bool, ApiProblem> {
         let state = self.context.runtime.state(container).await.map_err(engine)?;
@@ -279,7 +269,7 @@ impl Commands {
     }
 
     /// Removes containers, first those that join another's network.
-    async fn remove_replaced(&self, task: &Lifecycle, replaced: &[ContainerId]) -> Result<(), ApiProblem> {
+    pub(super) async fn remove_replaced(&self, task: &Lifecycle, replaced: &[ContainerId]) -> Result<(), ApiProblem> {
         let mut ordered = replaced.to_vec();
         ordered.sort_by_key(|id| self.context.ledger.borrow().network_provider(id).is_none());
         for container in ordered {
@@ -337,7 +327,12 @@ impl Commands {
         let mut jobs = Vec::new();
         for (saved, _) in &created {
             let godwit_containers::Deploy { container, address, ref name, .. } = saved.spec.deploy;
-            report.containers.push(RestoredContainer { container, name: name.clone(), address });
+            report.containers.push(RestoredContainer {
+                container,
+                name: name.clone(),
+                address,
+                started: !saved.has_exited(),
+            });
             report.notes.extend(saved.lacks_layer().then(|| format!("of {name} the backup has only the volumes")));
             let provenance =
                 manifest.containers.iter().find(|one| one.name() == name).and_then(|one| one.provenance.as_ref());

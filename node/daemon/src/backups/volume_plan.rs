@@ -110,6 +110,7 @@ fn one_volume(manifest: &Manifest, name: &str, request: &RestoreBackup) -> Resul
             .remedy(format!("its volumes: {held}")));
     };
     match &request.name {
+        Some(copy) if request.verify_ms.is_some() => Ok((copy.clone(), tree)),
         Some(copy) if is_volume_name(copy) && is_path_volume(copy) == is_path_volume(name) => Ok((copy.clone(), tree)),
         Some(_) => Err(ApiProblem::new(Kind::Invalid, "the copy's name is not valid").remedy(
             "use at most 63 letters, digits, `_`, `.` and `-`, and a `+` exactly if the volume's name has one",

@@ -52,7 +52,8 @@ impl Commands {
         // A fleet that has yet to be defined may find its image nowhere else.
         if volumes.place.is_some() && slot.is_none() && plan.manifest.architecture == ARCH {
             for member in &plan.manifest.containers {
-                self.load_restored_image(&member.deploy, member.image, &files.0).await?;
+                self.backups.load_image(member, &files.0).await?;
+                self.backups.name_image(member).await?;
             }
         }
         let hold = slot.map(|(fleet, slot)| self.hold_slot(fleet, slot)).transpose()?;
@@ -70,7 +71,8 @@ impl Commands {
         let state = self.context.ledger.borrow().clone();
         report.containers.extend(volumes.users(&state).into_iter().filter_map(|container| {
             let register = &state.container(&container)?.register;
-            Some(RestoredContainer { container, name: register.name.to_string(), address: register.address })
+            let started = !self.context.is_stopped(&container);
+            Some(RestoredContainer { container, name: register.name.to_string(), address: register.address, started })
         }));
         info!(backup = report.backup.backup, volumes = ?report.volumes, notes = ?report.notes, "restored volumes");
         Ok(report)

@@ -46,6 +46,8 @@ struct Drafting {
     old: Option<Fleet>,
     request: ChangeFleet,
     tenancy: Tenancy,
+    /// The image from a backup, which takes the place of the one that the request names.
+    restored: Option<ImageId>,
 }
 
 /// The specification that a request asks for.
@@ -68,6 +70,17 @@ impl Commands {
         request: ChangeFleet,
         tenancy: Tenancy,
     ) -> Result<FleetChanged, ApiProblem> {
+        self.define_fleet(id, request, tenancy, None).await
+    }
+
+    /// As [`Self::change_fleet`], optionally with an image that this site has loaded from a backup.
+    pub async fn define_fleet(
+        self: Arc<Self>,
+        id: Option<FleetId>,
+        request: ChangeFleet,
+        tenancy: Tenancy,
+        restored: Option<ImageId>,
+    ) -> Result<FleetChanged, ApiProblem> {
         self.await_declaration().await;
         let state = self.event_loop.core(|core| core.check_awake().map(|()| core.ledger.state().clone())).await??;
         if state.rules() < FLEET_RULES {
@@ -86,9 +99,17 @@ impl Commands {
             .remedy("run the command at such a site; `godwit operator --help` shows how a site gets an operator"));
         }
         let _images = self.context.runtime.image_book.hold_arrivals();
-        Drafting { site: Arc::clone(&self), state, id: id.unwrap_or(FleetId(rand::random())), old, request, tenancy }
-            .submit()
-            .await
+        Drafting {
+            site: Arc::clone(&self),
+            state,
+            id: id.unwrap_or(FleetId(rand::random())),
+            old,
+            request,
+            tenancy,
+            restored,
+        }
+        .submit()
+        .await
     }
 
     pub async fn remove_fleet(self: Arc<Self>, id: FleetId) -> Result<(), ApiProblem> {
@@ -323,6 +344,9 @@ impl Drafting {
         draft: &RevisionDraft,
         kept: Option<(ImageId, String)>,
     ) -> Result<(ImageId, String), ApiProblem> {
+        if let Some(image) = self.restored {
+            return Ok((image, ARCH.to_owned()));
+        }
         let (site, reference) = (&self.site, draft.deploy.image.to_string());
         let image = match (draft.image, kept) {
             (ImageWish::Present, Some(kept)) => return Ok(kept),

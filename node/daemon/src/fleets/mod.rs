@@ -59,7 +59,7 @@ impl From<ApiProblem> for Setback {
 }
 
 impl Commands {
-    fn fleet(&self, id: &FleetId) -> Result<Fleet, ApiProblem> {
+    pub(crate) fn fleet(&self, id: &FleetId) -> Result<Fleet, ApiProblem> {
         self.context
             .ledger
             .borrow()

@@ -91,6 +91,15 @@ impl Commands {
         Err(absent(&format!("the specification of revision {number}")))
     }
 
+    /// Lets backups record the definitions of fleets.
+    pub fn lend_fleet_specs(self: &Arc<Self>) {
+        let site = Arc::downgrade(self);
+        drop(self.backups.fleet_specs.set(Box::new(move |fleet, revision| {
+            let site = site.upgrade();
+            Box::pin(async move { Some(site?.fleet_spec(&fleet, revision).await.ok()?.deploy) })
+        })));
+    }
+
     /// A revision's specification, if this site would run it.
     pub(super) async fn admit_fleet(&self, fleet: &Fleet, number: u32) -> Result<(FleetSpec, Way), Setback> {
         let revision = revision(fleet, number)?;

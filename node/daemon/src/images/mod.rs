@@ -28,6 +28,7 @@ use godwit_containers::image::plain;
 use godwit_containers::image::repack::repack;
 use godwit_containers::traits::ImageOps;
 use godwit_deadline::scaled;
+pub(super) use names::restored_name;
 use names::{checked_name, prefix};
 pub(super) use stored::StoredImages;
 use tokio::io::AsyncWriteExt;

@@ -3,6 +3,7 @@
 use godwit_api::caller::Caller;
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::view::ListedImage;
+use godwit_protocol::ImageId;
 
 pub(super) const PRIVATE: &str = "tenants.invalid/";
 
@@ -48,6 +49,12 @@ pub fn checked_name(caller: &Caller, name: &str) -> Result<String, ApiProblem> {
         .remedy("give it a name of lower-case letters, digits, dots and dashes, with a tag if you like: app:1"))
 }
 
+/// The name for an image from a backup; none for an id or a digest. A tenant's backup never decides what a shared name means.
+pub fn restored_name(tenant: Option<&str>, reference: &str, image: ImageId) -> Option<String> {
+    let is_id = reference.len() >= godwit_api::resolve::SHORT_ID_LEN && image.to_string().starts_with(reference);
+    checked_name(&Caller::local(), reference).ok().filter(|name| !is_id && name.starts_with(&tenant_prefix(tenant)))
+}
+
 /// The reference that the engine gets for a tenant's deployment, given the tenant's uploads. It is never an id or an id prefix,
 /// by which an engine would find any image that it has.
 pub fn resolve(caller: &Caller, reference: &str, own: &[ListedImage]) -> Result<String, ApiProblem> {
@@ -72,10 +79,22 @@ pub fn resolve(caller: &Caller, reference: &str, own: &[ListedImage]) -> Result<
 
 #[cfg(test)]
 mod tests {
-    use godwit_protocol::ImageId;
-
     use super::*;
     use crate::images::tests::tenant;
+
+    #[test]
+    fn a_restored_image_gets_only_a_name_that_its_tenant_could_upload() {
+        for (tenant, reference, is_named) in [
+            (None, "redis:7", true),
+            (None, "redis@sha256:00", false),
+            (None, "000000000000", false),
+            (Some("acme"), "redis:7", false),
+            (Some("acme"), "tenants.invalid/acme/app:1", true),
+            (Some("acme"), "tenants.invalid/other/app:1", false),
+        ] {
+            assert_eq!(restored_name(tenant, reference, ImageId([0; 32])).as_deref(), is_named.then_some(reference));
+        }
+    }
 
     #[test]
     fn a_name_gets_a_tag_and_one_that_an_engine_would_refuse_is_refused_first() {

@@ -5,7 +5,8 @@ use godwit_api::handles::BackupApi;
 use godwit_api::pending::Pending;
 use godwit_api::tenancy::Tenancy;
 use godwit_api::view::{
-    BackupList, BackupStore, BackupStoreView, CreateBackup, CreatedBackup, RestoreBackup, RestoredBackup,
+    BackupList, BackupStore, BackupStoreView, CreateBackup, CreatedBackup, RestoreBackup, RestoreProject,
+    RestoredBackup, RestoredProject,
 };
 use godwit_protocol::ContainerId;
 
@@ -43,6 +44,10 @@ impl BackupApi for Requests {
 
     fn restore(&self, request: RestoreBackup, tenancy: Tenancy) -> Pending<RestoredBackup> {
         self.run(|commands, _| commands.restore_backup(request, tenancy))
+    }
+
+    fn restore_project(&self, request: RestoreProject, tenancy: Tenancy) -> Pending<RestoredProject> {
+        self.run(|commands, _| commands.restore_project(request, tenancy))
     }
 
     fn remove(&self, backup: String, store: Option<String>) -> Pending<()> {

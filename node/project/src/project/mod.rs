@@ -22,6 +22,7 @@ mod unreachable;
 
 use std::collections::BTreeSet;
 
+pub use containers::tenants_containers;
 pub use down::down;
 use godwit_api::view::{ChangeOutcome, ContainerView, ProjectAction as Action, ProjectChange};
 use godwit_protocol::Millis;

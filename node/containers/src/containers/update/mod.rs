@@ -58,6 +58,9 @@ pub trait UpdateOps {
 
     /// Pulls an image, even if this site has one of that name.
     fn pull_image(&self, reference: String) -> Answer<'_, ImageId>;
+
+    /// Gives an image a name, unless an image has that name already.
+    fn name_image(&self, image: ImageId, name: String) -> Answer<'_, ()>;
 }
 
 impl<E: Engine> UpdateOps for Containers<E> {
@@ -72,6 +75,10 @@ impl<E: Engine> UpdateOps for Containers<E> {
     fn pull_image(&self, reference: String) -> Answer<'_, ImageId> {
         let pull = async move { self.note_pull(&reference, || self.engine.pull_image(&reference)).await };
         Box::pin(within("pull an image", None, TRANSFER, pull))
+    }
+
+    fn name_image(&self, image: ImageId, name: String) -> Answer<'_, ()> {
+        Box::pin(within("name an image", None, TRANSFER, self.name_noted(image, name)))
     }
 }
 

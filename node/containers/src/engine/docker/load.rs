@@ -28,13 +28,16 @@ impl DockerRuntime {
         };
         let image = self.obtain_image(first).await?;
         if let Some(name) = name {
-            let (repository, tag) =
-                name.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).unwrap_or((&name, "latest"));
-            let options = TagImageOptionsBuilder::new().repo(repository).tag(tag).build();
-            self.docker.tag_image(&self.expect_image(image).await?.id, Some(options)).await?;
+            self.tag(image, &name).await?;
             names = vec![name];
         }
         Ok((image, names))
+    }
+
+    pub(super) async fn tag(&self, image: ImageId, name: &str) -> Result<(), ErrorKind> {
+        let (repository, tag) = name.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).unwrap_or((name, "latest"));
+        let options = TagImageOptionsBuilder::new().repo(repository).tag(tag).build();
+        Ok(self.docker.tag_image(&self.expect_image(image).await?.id, Some(options)).await?)
     }
 }
 

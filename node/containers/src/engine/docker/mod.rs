@@ -246,6 +246,10 @@ impl Engine for DockerRuntime {
         self.load_image_from(image, dir).await
     }
 
+    async fn tag_image(&self, image: ImageId, name: String) -> Result<(), ErrorKind> {
+        self.tag(image, &name).await
+    }
+
     async fn add_image(&self, archive: PathBuf, name: Option<String>) -> Result<(ImageId, Vec<String>), ErrorKind> {
         self.load(archive, name).await
     }

@@ -117,6 +117,7 @@ impl Engine for Kubernetes {
         named_images() -> Vec<NamedImage>;
         save_image(image: ImageId, dir: PathBuf) -> ();
         load_image(image: ImageId, dir: PathBuf) -> ();
+        tag_image(image: ImageId, name: String) -> ();
         add_image(archive: PathBuf, name: Option<String>) -> (ImageId, Vec<String>);
         can_enter() -> ();
         connect(found: &Container, holder: u32) -> ();

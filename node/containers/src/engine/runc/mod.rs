@@ -400,6 +400,11 @@ impl Engine for Runc {
         on_thread(move || images.load(image, &dir)).await
     }
 
+    async fn tag_image(&self, image: ImageId, name: String) -> Result<(), ErrorKind> {
+        let images = self.images.clone();
+        on_thread(move || images.call(image, &name)).await
+    }
+
     async fn add_image(&self, archive: PathBuf, name: Option<String>) -> Result<(ImageId, Vec<String>), ErrorKind> {
         let images = self.images.clone();
         on_thread(move || {

@@ -1,16 +1,16 @@
 //! `godwit backup`: stores, and the backups in them, in restic's format.
 
+mod create;
+mod restore;
+
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use godwit_api::view::{
-    BackupList, BackupStore, BackupStoreView, BackupView, ContainerView, CreateBackup, CreatedBackup, RestoreBackup,
-    RestoredBackup,
-};
+use godwit_api::error::Kind;
+use godwit_api::view::{BackupList, BackupStore, BackupStoreView, BackupView};
 use godwit_options::build;
 use godwit_project::client::ApiClient;
-use godwit_project::client::containers::with_progress;
 use godwit_project::deployment::run_options::env_file;
 use godwit_project::terminal::error::{ApiError, CliError};
 use godwit_project::terminal::input;
@@ -27,37 +27,24 @@ pub enum BackupCommand {
     /// Add, list and remove the stores that keep backups
     #[command(subcommand)]
     Store(StoreCommand),
-    /// Back a container up now, with its whole group
-    #[command(after_help = "\
-Examples:
-  godwit backup create db --store vault
-  godwit backup create cache --memory
-
-`godwit update db --backup-every 6h` sets a schedule.")]
-    Create {
-        /// Container name, id or unique id prefix
-        container: String,
-        /// The store [default: that of its schedule, or the only one]
-        #[arg(long, value_name = "NAME")]
-        store: Option<String>,
-        /// Save its memory too, so that a restore resumes it
-        #[arg(long)]
-        memory: bool,
-    },
+    /// Back up a container with its group, a fleet, a project or a volume
+    Create(create::CreateArgs),
     /// List backups, the oldest first
     #[command(
         visible_alias = "ls",
         after_help = "Examples:\n  godwit backup list\n  godwit backup list db --store vault"
     )]
     List {
-        /// Only those of the container with this name
+        /// Only those of the container, fleet, project or volume with this name
         container: Option<String>,
         /// Only those in this store
         #[arg(long, value_name = "NAME")]
         store: Option<String>,
     },
-    /// Bring a container or a group back from a backup
-    Restore(RestoreArgs),
+    /// Bring a container with its group, a fleet, a project or a volume back
+    Restore(restore::RestoreArgs),
+    /// Restore a backup into an isolated copy, wait until that is healthy, and remove it
+    Verify(restore::VerifyArgs),
     /// Delete backups
     #[command(after_help = "Examples:\n  godwit backup rm 4f1c09ab")]
     Rm {
@@ -115,40 +102,6 @@ pub struct AddArgs {
     known_hosts_file: Option<String>,
 }
 
-#[derive(Args, Debug)]
-#[command(after_help = "\
-Examples:
-  godwit backup restore db --replace
-  godwit backup restore 4f1c09ab --name db-monday
-  godwit backup restore db --site porto
-
-If the container's site is lost, run `godwit abandon SITE` first. In another mesh, add the store first.")]
-pub struct RestoreArgs {
-    /// A backup's id, or a container's name for its newest backup
-    backup: String,
-    /// Replace the present container; its volumes and files are kept aside
-    #[arg(long)]
-    replace: bool,
-    /// Restore a separate copy with this name and volumes of its own, without ports, aliases and schedule
-    #[arg(long)]
-    name: Option<String>,
-    /// The site that is to run it [default: that of the replaced container, or this site]
-    #[arg(long)]
-    site: Option<String>,
-    /// Look only in this store
-    #[arg(long, value_name = "NAME")]
-    store: Option<String>,
-    /// The container's tenant [default: the user's tenant]
-    #[arg(long)]
-    tenant: Option<String>,
-    /// Start it from its files, without the saved memory
-    #[arg(long)]
-    files_only: bool,
-    /// Give it the site's default constraints, in place of those in the backup
-    #[arg(long)]
-    default_constraints: bool,
-}
-
 /// `godwit backup`.
 pub async fn run(api: &ApiClient, command: BackupCommand, out: Out) -> Result<(), CliError> {
     let query = |store: Option<String>| Vec::from_iter(store.map(|store| ("store", store)));
@@ -163,19 +116,18 @@ pub async fn run(api: &ApiClient, command: BackupCommand, out: Out) -> Result<()
             api.act(Method::DELETE, &["v1", "backup-stores", &name], &[]).await?;
             out.done(&format!("removed the store {name}; its backups stay at its location"))
         }
-        BackupCommand::Create { container, store, memory } => {
-            create(api, &container, &build!(CreateBackup { store, memory }), out).await
-        }
+        BackupCommand::Create(args) => create::run(api, args, out).await,
         BackupCommand::List { container, store } => {
             let bar = out.progress("read the stores");
             let listed = api.get::<BackupList>(&["v1", "backups"], &query(store)).await;
             bar.finish_and_clear();
             let mut list = listed?;
-            list.backups.retain(|one| container.as_ref().is_none_or(|name| one.containers.contains(name)));
+            list.backups.retain(|one| container.as_ref().is_none_or(|name| is_of(one, name)));
             out.show(&list, |list| listing(&list.backups, api.answered_at()))?;
             if list.failed.is_empty() { Ok(()) } else { Err(CliError::Verdict(list.failed.join("; "))) }
         }
-        BackupCommand::Restore(args) => restore(api, args, out).await,
+        BackupCommand::Restore(args) => restore::run(api, args, out).await,
+        BackupCommand::Verify(args) => restore::verify(api, args, out).await,
         BackupCommand::Rm { backups, store } => {
             let (query, mut failures) = (query(store), Failures::default());
             for backup in &backups {
@@ -226,38 +178,37 @@ async fn add_store(api: &ApiClient, args: AddArgs, out: Out) -> Result<(), CliEr
     Ok(())
 }
 
-async fn create(api: &ApiClient, name: &str, request: &CreateBackup, out: Out) -> Result<(), CliError> {
-    let id = api.get::<ContainerView>(&["v1", "containers", name], &[]).await?.container.to_string();
-    let (path, title) = (["v1", "containers", &id, "backups"], format!("read the files of {name}"));
-    let created: CreatedBackup = until_interrupted(
-        with_progress(api, &id, &title, api.post(&path, request), out),
-        "the backup",
-        "`godwit backup list` shows it once it is complete",
-    )
-    .await?;
-    out.show(&created, |CreatedBackup { backup, added_bytes, frozen_ms, .. }| {
-        let [size, added] = [backup.size_bytes, *added_bytes].map(|size| bytes(Bytes(size)));
-        let (names, frozen) = (backup.containers.join(", "), span(*frozen_ms));
-        format!("backup {} of {names} in {}: {size}, {added} new, frozen for {frozen}\n", backup.backup, backup.store)
-    })?;
-    remark(&created.notes, out);
-    Ok(())
+/// Fails with a line for each part of a project or a fleet that has failed.
+fn check_complete(failed: &[String], what: &str) -> Result<(), CliError> {
+    let lines = Vec::from_iter(failed.iter().map(|line| line.replace(char::is_control, " ")));
+    if lines.is_empty() {
+        Ok(())
+    } else {
+        Err(CliError::Verdict(format!("{what} is incomplete:\n  {}", lines.join("\n  "))))
+    }
 }
 
-async fn restore(api: &ApiClient, args: RestoreArgs, out: Out) -> Result<(), CliError> {
-    let RestoreArgs { backup, replace, name, site, store, tenant, files_only, default_constraints } = args;
-    let title = format!("restore {backup}");
-    let request = build!(RestoreBackup { backup, store, tenant, name, replace, site, files_only, default_constraints });
-    let answer = with_progress(api, &request.backup, &title, api.post(&["v1", "restores"], &request), out);
-    let remedy = "`godwit ps` shows its result, and `godwit volume list` the replaced volumes, as NAME.TIME";
-    let restored: RestoredBackup = until_interrupted(answer, "the restore", remedy).await?;
-    out.show(&restored, |RestoredBackup { backup, site_name, containers, resumed, .. }| {
-        let (taken, how) = (moment(backup.taken_ms), if *resumed { "with its memory" } else { "from its files" });
-        let lines = containers.iter().map(|one| format!("{}  {}  at {}\n", one.container, one.name, one.address));
-        format!("restored {} of {taken:.19} UTC at {site_name}, {how}\n{}", backup.backup, lines.collect::<String>())
-    })?;
-    remark(&restored.notes, out);
-    Ok(())
+fn is_not_found(error: &CliError) -> bool {
+    matches!(error, CliError::Api(ApiError::Refused(problem)) if problem.kind == Kind::NotFound)
+}
+
+/// Whether a backup is of the container, the fleet, the project or the volume with this name.
+fn is_of(backup: &BackupView, name: &String) -> bool {
+    backup
+        .containers
+        .iter()
+        .chain(&backup.fleet)
+        .chain(&backup.project)
+        .chain(backup.volumes.keys())
+        .any(|its| its == name)
+}
+
+/// The names of a backup's containers, or of its only volume.
+fn subject(backup: &BackupView, separator: &str) -> String {
+    match backup.volumes.keys().next().filter(|_| backup.containers.is_empty()) {
+        Some(volume) => format!("volume {volume}"),
+        None => backup.containers.join(separator),
+    }
 }
 
 /// Awaits work that the site finishes without this command, and says so after Ctrl-C.
@@ -277,7 +228,7 @@ fn listing(backups: &[BackupView], now: Time) -> String {
     let row = |one: &BackupView| {
         vec![
             one.backup.clone(),
-            one.containers.join(","),
+            subject(one, ","),
             format!("{:.19}", moment(one.taken_ms)),
             span(now.since(one.taken_ms)),
             bytes(Bytes(one.size_bytes)),
@@ -286,8 +237,10 @@ fn listing(backups: &[BackupView], now: Time) -> String {
             one.store.clone(),
             format!("{}{}", one.site_name, if one.other_mesh { " (other mesh)" } else { "" }),
             or_dash(one.tenant.clone()),
+            or_dash(one.project.clone()),
         ]
     };
-    let headings = ["BACKUP", "CONTAINERS", "TAKEN (UTC)", ">AGE", ">SIZE", "HOLDS", "BY", "STORE", "SITE", "TENANT"];
+    let headings =
+        ["BACKUP", "CONTAINERS", "TAKEN (UTC)", ">AGE", ">SIZE", "HOLDS", "BY", "STORE", "SITE", "TENANT", "PROJECT"];
     table(&headings, &backups.iter().map(row).collect::<Vec<_>>())
 }

@@ -1,0 +1,260 @@
+//! Restores a project or a fleet, as a sequence of restores of single backups.
+//!
+//! Invariant: all backups are chosen before the first is restored, and the failure of one service stops no other.
+//! Invariant: a lost fleet is defined only after its members' volumes are installed, so no member starts empty in their place.
+
+use std::collections::BTreeSet;
+use std::env::consts::ARCH;
+use std::sync::Arc;
+use std::time::Duration;
+
+use godwit_api::error::{ApiProblem, Kind};
+use godwit_api::handles::ReadApi;
+use godwit_api::operation::{Operation, Target};
+use godwit_api::tenancy::Tenancy;
+use godwit_api::view::{BackupView, ContainerView, RestoreBackup, RestoreProject, RestoredProject};
+use godwit_containers::traits::ImageOps;
+use godwit_deadline::scaled;
+use godwit_ledger::state::State;
+use godwit_options::build;
+use godwit_protocol::bounded::Text;
+use godwit_protocol::operator::Home;
+use godwit_protocol::{FleetId, ImageId};
+use tokio::time::{Instant, sleep};
+
+use super::Found;
+use super::catalog::{escaped, not_found};
+use super::manifest::Member;
+use super::selection::Selection;
+use crate::commands::Commands;
+use crate::loop_core::Completion;
+use crate::problem::engine;
+
+/// The time in which a service exits if it lacks another, and its site reports that.
+const PROBATION: Duration = Duration::from_secs(5);
+
+/// The most rounds in a row in which services are started again without one more staying up.
+const FUTILE_ROUNDS_MAX: usize = 3;
+
+/// The longest wait for a new fleet's members.
+const FLEET_WAIT: Duration = Duration::from_secs(120);
+
+const POLL: Duration = Duration::from_millis(300);
+
+struct ProjectRestore {
+    site: Arc<Commands>,
+    request: RestoreProject,
+    tenancy: Tenancy,
+    report: RestoredProject,
+}
+
+impl Commands {
+    /// Restores a project or a fleet. It goes on if the caller is cut off.
+    pub async fn restore_project(
+        self: Arc<Self>,
+        request: RestoreProject,
+        tenancy: Tenancy,
+    ) -> Result<RestoredProject, ApiProblem> {
+        request.site.as_deref().map(|name| self.site_named(name)).transpose()?;
+        let restore = ProjectRestore { site: self, request, tenancy, report: RestoredProject::default() };
+        Completion::spawn(Box::pin(restore.run())).wait().await
+    }
+}
+
+impl ProjectRestore {
+    async fn run(mut self) -> Result<RestoredProject, ApiProblem> {
+        let (backups, services) = self.candidates().await?;
+        let views = Vec::from_iter(backups.iter().map(|found| &found.view));
+        let selection = Selection::newest(&views, &services);
+        if self.request.until.is_none() {
+            selection.check_lineages(&views)?;
+        }
+        for index in selection.indexes() {
+            self.site.backups.pin(&backups[index]).await;
+        }
+        self.report.notes = selection.notes;
+        for index in selection.singles {
+            self.restore(&backups[index], self.site_for(views[index])).await;
+        }
+        for (name, members) in selection.fleets {
+            let members = Vec::from_iter(members.into_iter().map(|index| &backups[index]));
+            if let Err(problem) = self.restore_fleet(&name, &members).await {
+                self.fail(&name, &problem);
+            }
+        }
+        self.restart_exited().await?;
+        if let Some(last) = views.last().filter(|_| !self.report.failed.is_empty() && !self.report.restored.is_empty())
+        {
+            self.report.notes.push(format!("to try again with the same backups, add `--until {}`", last.backup));
+        }
+        Ok(self.report)
+    }
+
+    /// The backups of the project or the fleet, the oldest first, and the services that it had at the last of them.
+    async fn candidates(&self) -> Result<(Vec<Found>, BTreeSet<String>), ApiProblem> {
+        let RestoreProject { name, until, store, tenant, .. } = &self.request;
+        let (mut all, mut failed) =
+            self.site.backups.survey(store.as_deref(), self.tenancy.caller.tenant.as_deref()).await?;
+        if let Some(id) = until {
+            let last = all.iter().position(|one| one.has_id(id));
+            all.truncate(1 + last.ok_or_else(|| failed.pop().unwrap_or_else(|| not_found(id)))?);
+        } else if let Some(problem) = failed.pop() {
+            return Err(problem.remedy("the newest backups may be missing, so give `--store`, or an id with `--until`"));
+        }
+        // Two meshes may share a store. The backups of this one, or of the one that `until` names, count as the newer.
+        let prefers_other = until.is_some() && all.last().is_some_and(|one| one.view.other_mesh);
+        all.sort_by_key(|one| one.view.other_mesh == prefers_other);
+        let (tag, tenant) = (Some(escaped(name)), tenant.as_deref().map(escaped));
+        all.retain(|one| one.view.tenant == tenant && !one.view.containers.is_empty());
+        let is_project = all.iter().any(|one| one.view.project == tag);
+        all.retain(|one| tag == *if is_project { &one.view.project } else { &one.view.fleet });
+        let last = all.last().ok_or_else(|| not_found(name))?;
+        let services = if is_project {
+            self.site.backups.manifest(last).await?.surroundings.services.iter().map(|name| escaped(name)).collect()
+        } else {
+            tag.into_iter().collect()
+        };
+        Ok((all, services))
+    }
+
+    fn home(&self) -> Home {
+        self.site.context.home(self.request.tenant.as_deref().map(Text::clipped))
+    }
+
+    /// The site for a backup's containers. None leaves them at that of their namesakes, or else at this one.
+    fn site_for(&self, backup: &BackupView) -> Option<String> {
+        let (state, scope) = (self.site.context.ledger.borrow().clone(), State::name_scope(Some(&self.home())));
+        let is_present = state.containers().any(|(id, known)| {
+            backup.containers.contains(&escaped(known.register.name.as_str()))
+                && State::name_scope(state.home(id).as_ref()) == scope
+        });
+        let former = self.site.site_named(&backup.site_name).ok();
+        let former =
+            former.filter(|site| self.site.backups.shares_with(site) && self.site.context.net.is_reachable(site));
+        self.request.site.clone().or(former.map(|site| site.to_string())).filter(|_| !is_present)
+    }
+
+    /// Restores one backup, and returns whether that has succeeded.
+    async fn restore(&mut self, found: &Found, site: Option<String>) -> bool {
+        let RestoreProject { name, tenant, replace, files_only, default_constraints, .. } = self.request.clone();
+        let (backup, store, names) =
+            (found.id.clone(), Some(found.view.store.clone()), found.view.containers.join(", "));
+        let request = build!(RestoreBackup { backup, store, tenant, replace, site, files_only, default_constraints });
+        self.site.progress(&name, format!("restore {names}"), 0, 0);
+        let restored = Box::pin(Arc::clone(&self.site).restore_backup(request, self.tenancy.clone())).await;
+        restored.map(|one| self.report.restored.push(one)).map_err(|problem| self.fail(&names, &problem)).is_ok()
+    }
+
+    fn fail(&mut self, name: &str, problem: &ApiProblem) {
+        let remedy = problem.remedy.as_ref().map(|remedy| format!("; {remedy}")).unwrap_or_default();
+        self.report.failed.push(format!("{name}: {}{remedy}", problem.error));
+    }
+
+    /// Installs the members' volumes, and defines the fleet as in the first of these backups if the mesh lacks it.
+    async fn restore_fleet(&mut self, name: &str, members: &[&Found]) -> Result<(), ApiProblem> {
+        let (manifest, home) = (self.site.backups.manifest(members[0]).await?, self.home());
+        let mut is_complete = true;
+        let with_volumes = Vec::from_iter(members.iter().filter(|member| !member.view.volumes.is_empty()));
+        for member in &with_volumes {
+            is_complete &= self.restore(member, None).await;
+        }
+        if self.site.context.ledger.borrow().fleet_named(&home, name).is_some_and(|fleet| !fleet.is_removed) {
+            let note = || format!("the fleet {name} exists and has no volumes, so it stays as it is");
+            self.report.notes.extend(with_volumes.is_empty().then(note));
+            return Ok(());
+        }
+        if !is_complete {
+            return Err(ApiProblem::new(
+                Kind::Failed,
+                "the fleet is not created, because a member would lack its data",
+            ));
+        }
+        let mut request = manifest.surroundings.fleet.ok_or_else(|| {
+            ApiProblem::new(Kind::NotFound, "its backup lacks the fleet's definition")
+                .remedy("deploy or apply the fleet, whose members then find their volumes")
+        })?;
+        if self.request.default_constraints {
+            request.constraints = Default::default();
+        }
+        if let Some(deploy) = request.revise.as_mut().and_then(|revise| revise.deploy.as_mut()) {
+            self.site.backups.adopt_store(deploy, &members[0].view);
+        }
+        let _images = self.site.context.runtime.image_book.hold_arrivals();
+        let image = match manifest.containers.first().filter(|_| manifest.architecture == ARCH) {
+            Some(member) => Some(self.fetch_image(members[0], member).await?),
+            None => None,
+        };
+        self.site.progress(&self.request.name, format!("create the fleet {name}"), 0, 0);
+        let created =
+            Box::pin(Arc::clone(&self.site).define_fleet(None, *request, self.tenancy.clone(), image)).await?;
+        self.report.fleets.push(name.to_owned());
+        self.report.notes.extend(created.notes);
+        for one in self.report.restored.iter_mut().rev().take(with_volumes.len()) {
+            // The last note of each member's restore asks the user to define the fleet.
+            one.notes.pop();
+            let has_slot = created.fleet.slots.iter().any(|slot| one.backup.containers.contains(&slot.name));
+            one.notes.extend((!has_slot).then(|| {
+                format!(
+                    "its site or client is absent, so its volumes wait; `godwit backup restore {} --slot NAME --replace` \
+                     gives them to another member",
+                    one.backup.backup
+                )
+            }));
+        }
+        self.await_members(created.fleet.fleet).await
+    }
+
+    /// Brings a fleet's image to this site, from which the other sites fetch it.
+    async fn fetch_image(&self, found: &Found, member: &Member) -> Result<ImageId, ApiProblem> {
+        let Commands { context, backups, .. } = &*self.site;
+        if !context.runtime.image_present(member.image).await.map_err(engine)? {
+            let progress =
+                |done, total| self.site.progress(&self.request.name, "read from the store".to_owned(), done, total);
+            backups.load_image(member, &backups.download(found, &progress).await?.0).await?;
+        }
+        backups.name_image(member).await.map(|()| member.image)
+    }
+
+    async fn await_members(&mut self, id: FleetId) -> Result<(), ApiProblem> {
+        let until = Instant::now() + scaled(FLEET_WAIT);
+        loop {
+            sleep(POLL).await;
+            let view = self.site.reads.fleet(&self.site.fleet(&id)?).await?;
+            if view.settled || Instant::now() > until {
+                let note = || format!("the fleet {0} has {1}: see `godwit fleets {0}`", view.name, view.readiness());
+                self.report.notes.extend((view.ready() < view.slots.len()).then(note));
+                return Ok(());
+            }
+        }
+    }
+
+    /// Starts the services again that have failed because another was not there yet. Sites do not know `depends_on`.
+    async fn restart_exited(&mut self) -> Result<(), ApiProblem> {
+        let restored = self.report.restored.iter().flat_map(|one| &one.containers);
+        let started = BTreeSet::from_iter(restored.filter(|one| one.started).map(|one| one.container));
+        let has_failed = |one: &ContainerView| {
+            started.contains(&one.container) && one.schedule.is_none() && one.exit_code.is_some_and(|code| code != 0)
+        };
+        let (mut fewest, mut futile_rounds) = (started.len(), 0);
+        while fewest > 0 && futile_rounds <= FUTILE_ROUNDS_MAX {
+            self.site.progress(&self.request.name, "check that the services stay up".to_owned(), 0, 0);
+            sleep(PROBATION).await;
+            let mut down = self.site.reads.containers().await?;
+            down.retain(has_failed);
+            futile_rounds = if down.len() < fewest { 0 } else { futile_rounds + 1 };
+            fewest = fewest.min(down.len());
+            for ContainerView { container, name, .. } in down {
+                if futile_rounds > FUTILE_ROUNDS_MAX {
+                    self.report
+                        .failed
+                        .push(format!("{name}: it is restored, and keeps exiting; see `godwit logs {name}`"));
+                } else {
+                    // Its restart policy may be starting it too. The next round shows the result.
+                    let target = Target::Container(container);
+                    drop(self.site.remote.ask::<()>(target, &self.tenancy.caller, Operation::Start).await);
+                }
+            }
+        }
+        Ok(())
+    }
+}
