@@ -100,6 +100,7 @@ fn a_service_is_backed_up_from_another_site_and_restored_in_place() -> Result<()
     let id = text(&first["backup"]["backup"]);
     ensure!(restic(admin, "/srv/nas", &format!("dump {id} /volumes/data/f"))?.trim() == "good");
 
+    ensure!(godwit(admin, "backup verify db --site s2 --timeout 1s")?["site_name"] == "s2");
     refused(godwit(admin, "backup restore db"), "--replace")?;
     let restored = godwit(admin, &format!("backup restore {id} --replace")).map_err(|why| mesh.explained(why))?;
     ensure!(restored["site_name"] == "s2" && restored["containers"][0]["address"] == address, "{restored}");

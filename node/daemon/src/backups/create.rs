@@ -23,7 +23,7 @@ use super::catalog::{SHORT_ID, forget, tags};
 use super::lineage::Provenance;
 use super::manifest::{FORMAT, IMAGES, MANIFEST, Manifest, Member, STATE, VOLUMES};
 use super::restic::{Cause, LONG_WAIT, Restic, SHORT_WAIT};
-use super::surroundings::Surroundings;
+use super::surroundings::{Surroundings, services};
 use super::{Backups, Found, Progress, Scratch, Stopped, Writer, blocking, local, noted};
 use crate::context::SiteContext;
 use crate::problem::{engine, unknown};
@@ -73,6 +73,7 @@ fn state_digest(state: &State, container: &ContainerId, content: &[u8]) -> Strin
         let register = state.container(&id).map(|known| &known.register);
         (register, state.container_attributes(&id), state.protected(&id).map(|its| its.protection))
     }));
+    let settings = (settings, services(state, container), state.fleet_of(container).map(|fleet| &fleet.terms));
     format!("{:.32}", Hash::of_parts("godwit/backup", &[format!("{settings:?}").as_bytes(), content]).to_string())
 }
 

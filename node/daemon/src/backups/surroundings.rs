@@ -26,7 +26,8 @@ pub struct Surroundings {
     pub fleet: Option<Box<ChangeFleet>>,
 }
 
-fn services(state: &State, container: &ContainerId) -> BTreeSet<String> {
+/// The names of the fleets and the single containers of a container's project.
+pub(super) fn services(state: &State, container: &ContainerId) -> BTreeSet<String> {
     let project_of = |attributes: &Attributes| attributes.get::<Naming>()?.project;
     let key_of = |id: &ContainerId| {
         Some((project_of(state.container_attributes(id))?, State::name_scope(state.home(id).as_ref())))
