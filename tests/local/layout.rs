@@ -97,6 +97,7 @@ const PARTS: &[(&[&str], &str)] = &[
     (&["daemon", "backups", "project"], "commands"),
     (&["daemon", "backups", "verify"], "commands"),
     (&["daemon", "backups", "restore"], "commands"),
+    (&["daemon", "backups", "volume_backup"], "commands"),
     (&["daemon", "backups", "volume_plan"], "commands"),
     (&["daemon", "backups", "volume_restore"], "commands"),
     (&["daemon", "backups", "resume"], "lifecycle"),

@@ -248,6 +248,7 @@ handles! {
         fn remove_store(&self, name: String) -> Pending<()>;
         fn list(&self, store: Option<String>) -> Pending<BackupList>;
         fn create(&self, container: ContainerId, request: CreateBackup) -> Pending<CreatedBackup>;
+        fn create_of_volume(&self, tenant: Option<TenantName>, volume: VolumeView, store: Option<String>) -> Pending<CreatedBackup>;
         fn restore(&self, request: RestoreBackup, tenancy: Tenancy) -> Pending<RestoredBackup>;
         fn restore_project(&self, request: RestoreProject, tenancy: Tenancy) -> Pending<RestoredProject>;
         fn remove(&self, backup: String, store: Option<String>) -> Pending<()>;

@@ -155,6 +155,7 @@ const ROUTES: &[(Access, &[&str])] = &[
             "POST /v1/restores",
             "POST /v1/terminals/{terminal}",
             "DELETE /v1/volumes/{volume}",
+            "POST /v1/volumes/{volume}/backups",
             "POST /v1/volumes/{volume}/files",
             "POST /v1/volumes/{volume}/give-up",
             "POST /v1/volumes/{volume}/move",

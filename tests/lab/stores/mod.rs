@@ -6,6 +6,7 @@ mod kinds;
 mod lasting;
 mod postgresql;
 mod projects;
+mod restoring;
 mod verify;
 
 use anyhow::{Context, Result, ensure};

@@ -210,6 +210,8 @@ pub enum Operation {
     Runs,
     /// Answer another site about fleets.
     Fleet(FleetQuestion),
+    /// Back one volume up into the store with this name.
+    BackUpVolume(VolumeScope, String, Option<String>),
     /// Apply a patch to the container's present revision, sign the result, and order it with [`Self::Revise`].
     #[serde(skip)]
     Update(Box<Revise>, Local<Tenancy>),
@@ -307,6 +309,7 @@ impl Operation {
             Self::BackUp { .. } => ("checkpoint", Scope::Local),
             Self::Restore { .. } => ("restore", Scope::Local),
             Self::CreateBackup(_) => ("backup create", Scope::Container),
+            Self::BackUpVolume(..) => ("backup create", Scope::Member),
             Self::RestoreBackup(..) => ("backup restore", Scope::Site),
             Self::ShareBackups(..) => ("share backup stores", Scope::Member),
         }

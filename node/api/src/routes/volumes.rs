@@ -12,18 +12,19 @@ use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use super::{Answer, Api, DEPLOY_WAIT, STOP_WAIT};
+use super::{Answer, Api, Created, DEPLOY_WAIT, STOP_WAIT};
 use crate::body::{Body, Params, PathParam};
 use crate::caller::Caller;
 use crate::error::{ApiProblem, Kind};
 use crate::operation::{Operation, Target};
-use crate::view::{RemainingVolume, VolumeList, VolumeMove, VolumeState, VolumeView};
+use crate::view::{CreateBackup, CreatedBackup, RemainingVolume, VolumeList, VolumeMove, VolumeState, VolumeView};
 
-/// The longest move of a volume. One whose connection breaks ends by itself.
+/// The longest move or backup of a volume. One whose connection breaks ends by itself.
 const MOVE_WAIT: Duration = Duration::from_secs(48 * 3600);
 
 pub(super) fn described() -> OpenApiRouter<Api> {
-    let router = OpenApiRouter::new().routes(routes!(volumes)).routes(routes!(remove_volume));
+    let router =
+        OpenApiRouter::new().routes(routes!(volumes)).routes(routes!(remove_volume)).routes(routes!(back_up_volume));
     router.routes(routes!(move_volume)).routes(routes!(give_up_volume)).routes(routes!(remaining_volumes))
 }
 
@@ -50,13 +51,11 @@ fn tenant_of(caller: &Caller, named: Option<&str>) -> Result<Option<TenantName>,
 }
 
 impl Api {
-    /// The list of a tenant's volumes of one name, at one site or all. Fails if it has none, or a container uses one: then
-    /// `remedy` gets that container's name.
-    async fn unused_volumes(
+    /// The list of a tenant's volumes of one name, at one site or all. Fails if it has none.
+    async fn volumes_named(
         &self,
         tenant: Option<TenantName>,
         (name, site): (&str, Option<String>),
-        remedy: impl Fn(&str) -> String,
     ) -> Result<VolumeList, ApiProblem> {
         let mut list = self.site.volumes.list(tenant).within(STOP_WAIT).await?;
         let site = match site {
@@ -70,13 +69,24 @@ impl Api {
         for views in [&mut list.volumes, &mut list.unreachable] {
             views.retain(|one| one.name == name && site.is_none_or(|site| one.site == site));
         }
-        if let Some(container) = list.volumes.iter().find_map(|volume| volume.container.as_ref()) {
-            return Err(ApiProblem::new(Kind::Conflict, format!("the container {container} uses the volume"))
-                .remedy(remedy(container)));
-        }
         if list.named(name).next().is_none() {
             return Err(ApiProblem::new(Kind::NotFound, format!("no site that answers has the volume `{name}`"))
                 .remedy("`godwit volume list` lists the volumes"));
+        }
+        Ok(list)
+    }
+
+    /// As [`Self::volumes_named`], but fails if a container uses one: then `remedy` gets that container's name.
+    async fn unused_volumes(
+        &self,
+        tenant: Option<TenantName>,
+        named: (&str, Option<String>),
+        remedy: impl Fn(&str) -> String,
+    ) -> Result<VolumeList, ApiProblem> {
+        let list = self.volumes_named(tenant, named).await?;
+        if let Some(container) = list.volumes.iter().find_map(|volume| volume.container.as_ref()) {
+            return Err(ApiProblem::new(Kind::Conflict, format!("the container {container} uses the volume"))
+                .remedy(remedy(container)));
         }
         Ok(list)
     }
@@ -141,6 +151,27 @@ async fn move_volume(
     api.site.volumes.move_to(tenant, (volume.site, site), name).within(MOVE_WAIT).await?;
     let site_name = api.site.reads.sites().await?.into_iter().find(|one| one.site == site).map_or(to, |one| one.name);
     Ok(Json(VolumeView { site, site_name, state: Some(VolumeState::Kept), ..volume }))
+}
+
+/// Back one named volume up into a store, whether a container uses it or not.
+#[utoipa::path(post, path = "/v1/volumes/{volume}/backups", params(("volume" = String, Path, description = "The volume's name."), KeptAt), request_body = CreateBackup,
+    responses((status = CREATED, body = CreatedBackup), (status = "default", body = ApiProblem)))]
+async fn back_up_volume(
+    State(api): State<Api>,
+    caller: Caller,
+    PathParam(name): PathParam,
+    Params(KeptAt { tenant, site }): Params<KeptAt>,
+    Body(request): Body<CreateBackup>,
+) -> Created<CreatedBackup> {
+    if request.memory {
+        return Err(ApiProblem::new(Kind::Invalid, "a volume has no memory").remedy("back its container up"));
+    }
+    let tenant = tenant_of(&caller, tenant.as_deref())?;
+    let found = api.volumes_named(tenant.clone(), (&name, site)).await?;
+    check_reachable(&found)?;
+    let volume = found.volumes.iter().find(|one| one.container.is_some()).map_or_else(|| only(&found, &name), Ok)?;
+    let created = api.site.backups.create_of_volume(tenant, volume.clone(), request.store).within(MOVE_WAIT).await?;
+    Ok((StatusCode::CREATED, Json(created)))
 }
 
 /// Free the name of a volume that no container uses. Its site need not answer, and keeps the files under another name.

@@ -1,7 +1,6 @@
 //! Takes one backup of a local container with its group: a checkpoint to the local disk first, and then the upload.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::env::consts::ARCH;
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
@@ -21,7 +20,7 @@ use tracing::{info, warn};
 use super::capture::Captured;
 use super::catalog::{SHORT_ID, forget, tags};
 use super::lineage::Provenance;
-use super::manifest::{FORMAT, IMAGES, MANIFEST, Manifest, Member, STATE, VOLUMES};
+use super::manifest::{IMAGES, Manifest, Member, STATE, VOLUMES};
 use super::restic::{Cause, LONG_WAIT, Restic, SHORT_WAIT};
 use super::surroundings::{Surroundings, services};
 use super::{Backups, Found, Progress, Scratch, Stopped, Writer, blocking, local, noted};
@@ -173,30 +172,37 @@ impl Backups {
             fs::create_dir_all(&directory).map_err(local)?;
             self.context.runtime.save_image(image, directory).await.map_err(engine)?;
         }
-        let measured = files.clone();
-        let size_bytes = blocking(move || Ok(godwit_disk::measure_tree(&measured).bytes)).await?;
-        let mut backup = BackupView {
-            store: store.name.clone(),
-            site_name: self.context.name_of(&self.context.me),
-            taken_ms: saved.taken,
-            size_bytes,
-            memory,
-            scheduled: matches!(occasion, Occasion::Schedule(_)),
-            ..manifest.describe(&files)
-        };
-        let mut tags = tags(&backup, &self.mesh_tag(), backup.scheduled.then_some(container));
-        tags += &format!(",data={:.32}", data.to_string());
+        let scheduled = matches!(occasion, Occasion::Schedule(_));
+        let backup = BackupView { taken_ms: saved.taken, memory, scheduled, ..manifest.describe(&files) };
+        let mut tags = format!(",data={:.32}", data.to_string());
         // An incomplete backup is never confirmed, so that its lack stays reported.
         if !notes.iter().any(|note| note.ends_with(WITHOUT_LAYER)) {
             tags += &format!(",state={digest}");
         }
-        writer.is_clean = false;
-        let Summary { snapshot_id, data_added: added_bytes } =
-            upload(&restic, &files, &backup.site_name, &tags, progress).await?;
-        (backup.backup, writer.is_clean) = (format!("{snapshot_id:.SHORT_ID$}"), true);
+        let (backup, added_bytes) =
+            self.send((store, writer), &files, backup, (scheduled.then_some(container), &tags), progress).await?;
         let frozen_ms = Millis(saved.frozen.as_millis().try_into().unwrap_or(u64::MAX));
         info!(%container, store = store.name, backup = backup.backup, added_bytes, frozen_ms = frozen_ms.0, "took a backup");
         Ok(CreatedBackup { backup, added_bytes, frozen_ms, notes })
+    }
+
+    /// Uploads a backup's files, tagged with its schedule and `more_tags`. Returns its complete view, and the bytes that were new.
+    pub(super) async fn send(
+        &self,
+        (store, writer): (&BackupStore, &mut Writer),
+        files: &Path,
+        mut backup: BackupView,
+        (schedule, more_tags): (Option<ContainerId>, &str),
+        progress: Progress<'_>,
+    ) -> Result<(BackupView, u64), Stopped> {
+        let (restic, measured) = (Restic::new(self, store)?, files.to_owned());
+        backup.size_bytes = blocking(move || Ok(godwit_disk::measure_tree(&measured).bytes)).await?;
+        (backup.store, backup.site_name) = (store.name.clone(), self.context.name_of(&self.context.me));
+        let (tags, was_clean) =
+            (tags(&backup, &self.mesh_tag(), schedule) + more_tags, std::mem::take(&mut writer.is_clean));
+        let Summary { snapshot_id, data_added } = upload(&restic, files, &backup.site_name, &tags, progress).await?;
+        (backup.backup, writer.is_clean) = (format!("{snapshot_id:.SHORT_ID$}"), was_clean);
+        Ok((backup, data_added))
     }
 }
 
@@ -236,12 +242,8 @@ fn export(
         });
     }
     checkpoint.export_rest(&files.join(STATE)).map_err(local)?;
-    let manifest = Manifest { format: FORMAT, architecture: ARCH.to_owned(), containers, volume: None, surroundings };
-    let (json, private) =
-        (serde_json::to_vec_pretty(&manifest).map_err(local)?, godwit_file::WriteOptions::DURABLE.mode(0o600));
-    godwit_file::write(&files.join(MANIFEST), json, private)
-        .and_then(|()| godwit_disk::remove_tree(pack))
-        .map_err(local)?;
+    let manifest = Manifest { surroundings, ..Manifest::new(containers) };
+    manifest.write(files).and_then(|()| godwit_disk::remove_tree(pack)).map_err(local)?;
     Ok((manifest, checkpoint.is_resumable(), checkpoint.data_digest(), notes))
 }
 

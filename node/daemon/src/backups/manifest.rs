@@ -8,6 +8,8 @@
 //! | `state/` | a store of [`godwit_pack`] with the writable layers and the memory |
 
 use std::collections::BTreeMap;
+use std::env::consts::ARCH;
+use std::io;
 use std::path::Path;
 
 use godwit_api::error::{ApiProblem, Kind};
@@ -91,6 +93,22 @@ fn joined(first: &str, separator: char, second: &str) -> String {
 }
 
 impl Manifest {
+    pub fn new(containers: Vec<Member>) -> Self {
+        Self {
+            format: FORMAT,
+            architecture: ARCH.to_owned(),
+            containers,
+            volume: None,
+            surroundings: Surroundings::default(),
+        }
+    }
+
+    /// Writes the manifest into the directory of a backup's files. Blocks.
+    pub fn write(&self, files: &Path) -> io::Result<()> {
+        let private = godwit_file::WriteOptions::DURABLE.mode(0o600);
+        godwit_file::write(&files.join(MANIFEST), serde_json::to_vec_pretty(self)?, private)
+    }
+
     pub fn parse(json: &str) -> Result<Self, ApiProblem> {
         let is_plain = |name: &String| name.starts_with(|first| first != '.') && !name.contains('/');
         let is_valid = |one: &Member| one.deploy.name.is_some() && one.volumes.values().all(is_plain);

@@ -33,6 +33,7 @@ mod status;
 mod stores;
 mod surroundings;
 mod verify;
+mod volume_backup;
 mod volume_plan;
 mod volume_restore;
 

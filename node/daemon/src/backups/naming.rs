@@ -21,7 +21,7 @@ impl Backups {
             return Ok(one.clone());
         }
         if let Some(problem) = failed.pop() {
-            return Err(problem.remedy("the newest backup may be missing, so give an id from `godwit backup list`"));
+            return Err(problem.remedy("the newest backup may be missing, so give an id from `godwit backup list`, or a `--store` that answers"));
         }
         let own = found.iter().filter(|one| one.view.tenant == tenant);
         if let Some(volume) = request.volume.as_ref().filter(|_| name.is_empty()) {

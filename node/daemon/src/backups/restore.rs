@@ -161,9 +161,11 @@ impl Commands {
             )
             .remedy("choose such a `--site`, or restore each volume with `--volume`"));
         }
+        let alone =
+            |problem: ApiProblem| problem.remedy("wait for the other sites, or restore its volumes with `--volume`");
         for &container in &plan.replaced {
             self.check_may_stop(container, by).await?;
-            self.event_loop.core(move |core| core.check_may_change(&container)).await??;
+            self.event_loop.core(move |core| core.check_may_change(&container).map_err(alone)).await??;
         }
         for member @ Member { deploy, .. } in &plan.manifest.containers {
             let (home, way) = (self.context.home(deploy.tenant.clone()), Way::Check(by.clone()));
@@ -179,7 +181,7 @@ impl Commands {
             }
             let deploy = deploy.clone();
             let check = move |core: &mut LoopCore| {
-                check_rules(core, &deploy).and_then(|()| check_cut_off(core, &deploy, &way, Some(&home)))
+                check_rules(core, &deploy).and_then(|()| check_cut_off(core, &deploy, &way, Some(&home)).map_err(alone))
             };
             self.event_loop.core(check).await??;
         }

@@ -97,6 +97,7 @@ impl Authority<'_> {
         if let Operation::Volumes(wanted)
         | Operation::RemoveVolume(wanted, _)
         | Operation::MoveVolume(wanted, ..)
+        | Operation::BackUpVolume(wanted, ..)
         | Operation::CopyKept(wanted, ..) = operation
         {
             let home = Home { site, mandate: mandate.map(Verified::into_signed), tenant: wanted.tenant.clone() };

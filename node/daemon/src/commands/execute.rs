@@ -161,6 +161,9 @@ impl Commands {
             }
             Operation::Constrain(wanted) => self.answer(self.constrain(named?, *wanted, principal).await),
             Operation::CreateBackup(request) => self.answer(self.create_backup_here(named?, request, &out).await),
+            Operation::BackUpVolume(of, name, store) => {
+                self.answer(self.back_up_volume_here((of, name), store, (sender, principal), &out).await)
+            }
             Operation::RestoreBackup(tenant, request) => {
                 let by = (sender, principal, tenant.map(|name| name.to_string()));
                 self.answer(self.restore_here(*request, by, &out).await)
@@ -240,6 +243,7 @@ fn way_into(operation: &Operation, by: &Principal) -> Option<Way> {
         | Operation::TimedLogs { .. }
         | Operation::Deploy { .. }
         | Operation::Restore { .. }
+        | Operation::BackUpVolume(..)
         | Operation::RestoreBackup(..)
         | Operation::ShareBackups(..)
         | Operation::Admit(_)

@@ -6,9 +6,10 @@ use godwit_api::pending::Pending;
 use godwit_api::tenancy::Tenancy;
 use godwit_api::view::{
     BackupList, BackupStore, BackupStoreView, CreateBackup, CreatedBackup, RestoreBackup, RestoreProject,
-    RestoredBackup, RestoredProject,
+    RestoredBackup, RestoredProject, VolumeView,
 };
 use godwit_protocol::ContainerId;
+use godwit_protocol::operator::TenantName;
 
 use super::Requests;
 
@@ -40,6 +41,15 @@ impl BackupApi for Requests {
 
     fn create(&self, container: ContainerId, request: CreateBackup) -> Pending<CreatedBackup> {
         self.run(|commands, caller| commands.create_backup(container, request, caller))
+    }
+
+    fn create_of_volume(
+        &self,
+        tenant: Option<TenantName>,
+        volume: VolumeView,
+        store: Option<String>,
+    ) -> Pending<CreatedBackup> {
+        self.run(|commands, caller| commands.back_up_volume(tenant, volume, store, caller))
     }
 
     fn restore(&self, request: RestoreBackup, tenancy: Tenancy) -> Pending<RestoredBackup> {

@@ -1,0 +1,102 @@
+//! Takes a backup of one volume: from a checkpoint of its containers, or from its directory if it is kept.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use godwit_api::caller::Caller;
+use godwit_api::error::ApiProblem;
+use godwit_api::operation::{Operation, Target, VolumeScope};
+use godwit_api::view::{BackupView, CreatedBackup, VolumeView};
+use godwit_containers::blocking::in_background;
+use godwit_containers::migration::saved::Unpacked;
+use godwit_containers::tree_move::copy_whole;
+use godwit_options::clock::now;
+use godwit_protocol::operator::TenantName;
+use godwit_protocol::volume::VolumeId;
+use godwit_protocol::{Millis, SiteId};
+use tokio::sync::mpsc;
+use tracing::info;
+
+use super::caller::progress_to;
+use super::manifest::{LoneVolume, Manifest, VOLUMES};
+use super::{Progress, Scratch, blocking, local};
+use crate::admission::Principal;
+use crate::commands::Commands;
+use crate::loop_core::Completion;
+use crate::remote::wire::Frame;
+use crate::volumes::not_kept;
+
+impl Commands {
+    /// The caller's side.
+    pub async fn back_up_volume(
+        self: Arc<Self>,
+        tenant: Option<TenantName>,
+        VolumeView { name, site, .. }: VolumeView,
+        store: Option<String>,
+        caller: Caller,
+    ) -> Result<CreatedBackup, ApiProblem> {
+        let operation = Operation::BackUpVolume(self.volumes.scope(tenant), name.clone(), store);
+        self.ask_with_progress(Target::Site(site), &caller, operation, (&name, "send to the store")).await
+    }
+
+    /// The side of the volume's site. It goes on if the caller is cut off.
+    pub(crate) async fn back_up_volume_here(
+        self: &Arc<Self>,
+        volume: (VolumeScope, String),
+        store: Option<String>,
+        (sender, by): (SiteId, Principal),
+        out: &mpsc::Sender<Frame>,
+    ) -> Result<CreatedBackup, ApiProblem> {
+        self.backups.check_shares_with(&sender)?;
+        let (this, progress) = (Arc::clone(self), progress_to(out));
+        Completion::spawn(async move { Box::pin(this.take_volume(volume, store, &by, &progress)).await }).wait().await
+    }
+
+    async fn take_volume(
+        &self,
+        (of, name): (VolumeScope, String),
+        store: Option<String>,
+        by: &Principal,
+        progress: Progress<'_>,
+    ) -> Result<CreatedBackup, ApiProblem> {
+        let (store, scratch) = (self.backups.store(store.as_deref())?, Scratch::new(&self.context)?);
+        let mut writer = self.backups.writer(&store.name).await;
+        let (id, files) = (VolumeId::new(of.scope, &name), scratch.0.join("files"));
+        std::fs::create_dir_all(files.join(VOLUMES)).map_err(local)?;
+        let (tree, mut notes) = (files.join(VOLUMES).join(&name), Vec::new());
+        let users = Vec::from_iter(self.context.ledger.borrow().volume_users(&id));
+        let (taken_ms, frozen_ms) = if let Some(&user) = users.first() {
+            users.iter().try_for_each(|user| self.check_may_enter(user, by))?;
+            let (pack, name) = (scratch.0.join("checkpoint"), name.clone());
+            let captured = Box::pin(self.backups.capture(user, pack.clone(), false)).await?;
+            blocking(move || in_background(|| extract(&pack, &name, tree))).await?;
+            let unflushed = "the volume's container is asleep, and only its own backup has what it has yet to write";
+            notes.extend(captured.sleep.map(|_| unflushed.to_owned()));
+            (captured.saved.taken, Millis(captured.saved.frozen.as_millis().try_into().unwrap_or(u64::MAX)))
+        } else {
+            let _lock = self.volumes.lock(&of, &name).await?;
+            let kept = self.context.volume_store().directory(&id);
+            if !kept.exists() {
+                return Err(not_kept(&name));
+            }
+            blocking(move || in_background(|| copy_whole(&kept, &tree).map_err(local))).await?;
+            (now(), Millis(0))
+        };
+        let manifest = Manifest { volume: Some(LoneVolume { name, tenant: of.tenant }), ..Manifest::new(Vec::new()) };
+        let (view, directory) = (BackupView { taken_ms, ..manifest.describe(&files) }, files.clone());
+        blocking(move || manifest.write(&directory).map_err(local)).await?;
+        let (backup, added_bytes) =
+            self.backups.send((&store, &mut writer), &files, view, (None, ""), progress).await?;
+        info!(volume = %id.name, store = store.name, backup = backup.backup, added_bytes, "took a backup");
+        Ok(CreatedBackup { backup, added_bytes, frozen_ms, notes })
+    }
+}
+
+/// Writes one named volume of a checkpoint into a new directory, and deletes the checkpoint. Blocks.
+fn extract(pack: &Path, name: &str, to: PathBuf) -> Result<(), ApiProblem> {
+    let members = Arc::new(Unpacked::open_group(pack).map_err(local)?).members();
+    let user = members.iter().find_map(|one| Some((one, one.spec.deploy.options.named_volumes.get(name)?)));
+    let (member, at) = user.ok_or_else(|| not_kept(name))?;
+    member.export_volume(at, to).map_err(local)?;
+    godwit_disk::remove_tree(pack).map_err(local)
+}
