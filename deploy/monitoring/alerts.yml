@@ -149,6 +149,13 @@ groups:
         annotations:
           summary: "The background task {{ $labels.keeper }} at {{ $labels.instance }} keeps failing"
           description: "`godwit health` there names the cause."
+      - alert: GodwitJobBlocked
+        expr: godwit_job_blocked_ms > 15 * 60 * 1000
+        labels:
+          severity: warning
+        annotations:
+          summary: "A job's run at {{ $labels.instance }} has kept the next one from starting for 15 minutes"
+          description: "`godwit health` there names the job. `godwit update JOB --run-timeout` limits its runs."
       - alert: GodwitProposalWaiting
         expr: max by (job) (godwit_proposals_pending) > 0
         for: 30m

@@ -4,5 +4,5 @@ pub use godwit_options::{
     AnyPort, BackupCalendar, BackupSchedule, BaselineChoice, ConfigDirectory, ConfigFile, DeviceShare, FILES_MAX,
     GroupOptions, HealthCheck, HostAccess, HostBind, HostDevice, HostNamespace, JobSchedule, MoveHooks,
     NetworkAttachment, NetworkOptions, PodContainer, PodMember, PodMount, PodOptions, PodVolumes, Restart, RunOptions,
-    SecurityLayer, SleepAfter, Ulimit, VolumeMount, capability_bits, capability_names, is_name,
+    RunTimeout, SecurityLayer, SleepAfter, Ulimit, VolumeMount, capability_bits, capability_names, is_name,
 };

@@ -71,6 +71,7 @@ const DAEMON: Layers = &[
         "balancing",
         "chunks",
         "drain_book",
+        "waiting_revisions",
         "problem",
         "advice",
         "spec",

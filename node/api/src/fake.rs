@@ -197,6 +197,7 @@ pub fn containers() -> Vec<ContainerView> {
         asleep: false,
         paused: false,
         sleep_after_ms: None,
+        awake_because: None,
         ports: Vec::new(),
         home: None,
         tenant: None,

@@ -336,6 +336,8 @@ impl SleepOps for LazyRuntime {
         wake(container: ContainerId, platform: Platform) -> ();
         awaited_addresses(most: Duration) -> BTreeSet<Address>;
         received_packets(container: ContainerId) -> Option<u64>;
+        own_cpu_time(container: ContainerId) -> Option<Duration>;
+        waiting_clients(container: ContainerId) -> Vec<std::net::SocketAddr>;
     }
 }
 

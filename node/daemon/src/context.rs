@@ -71,6 +71,9 @@ pub(super) struct SiteContext {
     pub stopping: CancellationToken,
     /// The last failure of each container to sleep or wake by itself, with its remedy.
     pub sleep_troubles: Mutex<BTreeMap<ContainerId, (String, Option<String>)>>,
+    /// The work that keeps each container awake beyond its `--sleep-after`.
+    pub awake_because: Mutex<BTreeMap<ContainerId, String>>,
+    pub waiting_revisions: super::waiting_revisions::WaitingRevisions,
 }
 
 impl SiteContext {

@@ -69,6 +69,7 @@ mod updates;
 mod volume_names;
 mod volume_store;
 mod volumes;
+mod waiting_revisions;
 mod warm;
 
 use std::sync::Arc;

@@ -1,6 +1,7 @@
 //! The daemon's Prometheus metrics: ledger height, offers, containers, misbehaviour and downtime.
 
 pub(crate) mod backups;
+pub(crate) mod jobs;
 mod keepers;
 
 use godwit_api::view::EndCause;
@@ -63,6 +64,7 @@ pub struct Metrics {
     disk_stops: Family<Kind, Counter>,
     pub backups: backups::BackupMetrics,
     pub(crate) keepers: KeeperMetrics,
+    pub(crate) jobs: jobs::JobMetrics,
     container_endings: Family<Kind, Counter>,
     containers_failing: Family<Kind, Gauge>,
     /// The size of the pulled, received and cached images.
@@ -133,6 +135,7 @@ impl Metrics {
         registry.register("warm_bytes", "Memory that this site's warm copies take, in bytes", self.warm_bytes.clone());
         self.register_protection(registry);
         self.backups.register(registry);
+        self.jobs.register(registry);
         self.keepers.register(registry);
         self.register_disk(registry);
         self.register_endings(registry);
@@ -376,6 +379,7 @@ impl Metrics {
     pub fn create_sample_series(&self) {
         self.set_guest_disk("tenant".to_owned(), 0, 0);
         self.count_disk_stop("limit");
+        self.jobs.create_sample();
         self.keepers.of("sample");
         self.backups.set(&[(ContainerId([0; 16]), Some(Millis(0)), false)]);
         self.backups.set_troubles(&[]);
@@ -388,6 +392,7 @@ impl Metrics {
             disk_stops: _,
             backups: _,
             keepers: _,
+            jobs: _,
             container_endings: _,
             containers_failing: _,
             image_bytes: _,

@@ -14,6 +14,15 @@ use godwit_protocol::operator::TenantName;
 use godwit_protocol::policy::reservation::Reservation;
 use godwit_protocol::{Address, ContainerId, Hash};
 
+/// The fields that change while the container runs. `image` is the reference here: another image needs a restart.
+#[rustfmt::skip]
+pub const LIVE_FIELDS: &[&str] = &[
+    "image", "cpu_m", "memory_bytes", "reservation", "mode", "max_delay_ms", "max_downtime_ms", "max_dependency_ms",
+    "profile", "aliases", "options.restart", "options.volume_prefix", "entry_sites", "compose", "on_drain", "backup",
+    "networks", "hooks", "may_restart", "device_share", "schedule", "on_site_loss", "checkpoint_every_ms",
+    "sleep_after_ms", "run_timeout_ms",
+];
+
 /// The values that a site chooses for a new container.
 pub struct Assigned {
     pub container: ContainerId,

@@ -140,6 +140,8 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
     };
     let context = Arc::new_cyclic(|context| SiteContext {
         sleep_troubles: Default::default(),
+        awake_because: Default::default(),
+        waiting_revisions: crate::waiting_revisions::WaitingRevisions::open(&config.data_dir),
         connections: watch::Sender::default(),
         lans: watch::Sender::default(),
         keepers: Keepers::new(metrics.keepers.clone(), stopping.clone(), &config.data_dir),
@@ -263,6 +265,7 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
     Arc::clone(&commands).keep_scratch_copies();
     Arc::clone(&commands).keep_reboots();
     Arc::clone(&commands).keep_fleets();
+    Arc::clone(&commands).keep_waiting_revisions();
     commands.lifecycle.keep_drain_deadline();
     commands.lifecycle.keep_sleepers(&access.gateway);
     tokio::spawn(context.stopping.clone().run_until_cancelled_owned(Arc::clone(&commands).serve_joins()));

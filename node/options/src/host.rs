@@ -50,6 +50,9 @@ pub struct HostAccess {
     /// Makes it a job, which its site starts at these times and not when it is deployed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub schedule: Option<super::JobSchedule>,
+    /// The time limit of each run of a job.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub run_timeout_ms: Option<super::RunTimeout>,
     /// The time without a packet for it after which it sleeps, with its group.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sleep_after_ms: Option<super::SleepAfter>,
@@ -74,6 +77,7 @@ pub struct HostFields<'a> {
     pub hooks: &'a super::MoveHooks,
     pub may_restart: &'a bool,
     pub schedule: &'a Option<super::JobSchedule>,
+    pub run_timeout_ms: &'a Option<super::RunTimeout>,
     pub sleep_after_ms: &'a Option<super::SleepAfter>,
     pub baseline: &'a Option<super::BaselineChoice>,
 }
@@ -234,6 +238,7 @@ impl HostAccess {
             hooks,
             may_restart,
             schedule,
+            run_timeout_ms,
             sleep_after_ms,
             baseline,
         } = self;
@@ -251,6 +256,7 @@ impl HostAccess {
             hooks,
             may_restart,
             schedule,
+            run_timeout_ms,
             sleep_after_ms,
             baseline,
         }
@@ -289,6 +295,7 @@ impl HostAccess {
             hooks: _,
             may_restart: _,
             schedule: _,
+            run_timeout_ms: _,
             sleep_after_ms: _,
             baseline: _,
         } = self;

@@ -52,7 +52,7 @@ pub use pod_claims::is_claim_volume;
 pub use pod_member::{PodContainer, PodMember};
 pub use pod_volumes::{PodMount, PodVolumes};
 pub use refusal::Refusal;
-pub use schedule::JobSchedule;
+pub use schedule::{JobSchedule, RunTimeout};
 use serde::{Deserialize, Serialize};
 pub use sleep::SleepAfter;
 use utoipa::ToSchema;

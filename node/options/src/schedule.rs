@@ -1,4 +1,4 @@
-//! A job's schedule: a cron expression and its time zone.
+//! A job's schedule: a cron expression and its time zone. Also the time limit of its runs.
 
 use std::str::FromStr;
 
@@ -23,6 +23,15 @@ pub struct JobSchedule(String);
 
 impl Tag for JobSchedule {
     const TAG: u16 = 92;
+    const CRITICAL: bool = false;
+}
+
+/// The milliseconds after which a job's site stops a run, which then counts as failed; 0 for no limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct RunTimeout(pub u64);
+
+impl Tag for RunTimeout {
+    const TAG: u16 = 180;
     const CRITICAL: bool = false;
 }
 
@@ -56,17 +65,28 @@ impl JobSchedule {
         cron.find_next_occurrence(&from, false).ok()?.timestamp().as_millisecond().try_into().ok().map(Time)
     }
 
+    /// Whether it has a step without a range, such as `0/15`. A site of 0.3.0 cannot read that.
+    #[doc(hidden)]
+    pub fn has_open_step(&self) -> bool {
+        self.parse_with(false).is_err() && self.parts().is_ok()
+    }
+
     fn check(&self) -> Result<(), String> {
         self.parts()?;
         self.next_after(Time(0)).map(drop).ok_or_else(|| format!("the schedule `{}` names no day of any year", self.0))
     }
 
     fn parts(&self) -> Result<(Cron, TimeZone), String> {
+        self.parse_with(true)
+    }
+
+    fn parse_with(&self, allows_open_steps: bool) -> Result<(Cron, TimeZone), String> {
         if self.0.len() > TEXT_MAX || !self.0.bytes().all(|byte| byte == b' ' || byte.is_ascii_graphic()) {
             return Err(format!("a schedule has at most {TEXT_MAX} characters, all of them printable ASCII"));
         }
         // Without this rule, `30 2,14 * * *` would skip a run in spring and repeat one in autumn.
-        let parser = CronParser::builder().year(Year::Disallowed).fixed_time_rule(FixedTimeRule::NoWildcard).build();
+        let parser = CronParser::builder().year(Year::Disallowed).fixed_time_rule(FixedTimeRule::NoWildcard);
+        let parser = parser.sloppy_ranges(allows_open_steps).build();
         let (front, last) = self.0.rsplit_once(' ').unwrap_or_default();
         let (expression, zone) = zone_named(last).map_or((&self.0[..], TimeZone::UTC), |zone| (front, zone));
         match parser.parse(expression) {
@@ -89,8 +109,15 @@ pub(crate) fn zone_named(name: &str) -> Option<TimeZone> {
 }
 
 impl RunOptions {
+    /// The label of a project's service for whose completion another one waits. A reboot does not repeat it once it has completed.
+    #[doc(hidden)]
+    pub const ONE_SHOT: &str = "godwit.compose.one-shot";
+
     pub(super) fn check_schedule(&self) -> Result<(), String> {
         match &self.host.schedule {
+            None if self.host.run_timeout_ms.is_some() => {
+                Err("only a job takes a time limit for its runs: give it a schedule".to_owned())
+            }
             None => Ok(()),
             Some(_) if self.pod.is_some() => Err("a Pod takes no schedule".to_owned()),
             Some(_) if self.restart != Restart::No => {
@@ -132,6 +159,20 @@ mod tests {
         );
         assert_eq!(times("@daily", "2027-03-27T12:00Z"), ["03-28T00:00", "03-29T00:00", "03-30T00:00"]);
         assert_eq!(times(" 0\t3 * * mon-fri\r\n", "2027-01-01T00:00Z"), ["01-01T03:00", "01-04T03:00", "01-05T03:00"]);
+    }
+
+    #[test]
+    fn a_step_may_begin_at_a_number() {
+        assert_eq!(times("5/20 * * * *", "2027-01-01T00:10Z"), ["01-01T00:25", "01-01T00:45", "01-01T01:05"]);
+        for (text, is_open) in [("0/15 * * * *", true), ("0-59/15 */2 * * * Europe/Berlin", false)] {
+            assert_eq!(text.parse::<JobSchedule>().unwrap().has_open_step(), is_open, "{text}");
+        }
+    }
+
+    #[test]
+    fn a_day_or_a_weekday_suffices_unless_a_plus_asks_for_both() {
+        assert_eq!(times("0 3 */2 * MON", "2027-01-02T00:00Z"), ["01-03T03:00", "01-04T03:00", "01-05T03:00"]);
+        assert_eq!(times("0 3 */2 * +MON", "2027-01-02T00:00Z"), ["01-11T03:00", "01-25T03:00", "02-01T03:00"]);
     }
 
     #[test]

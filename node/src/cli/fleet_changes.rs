@@ -124,7 +124,9 @@ pub(crate) async fn run(
         match outcome {
             RevisionOutcome::Planned => format!("{name} would be updated{how}\n"),
             RevisionOutcome::Unchanged => format!("{name} is unchanged, at revision {revision} ({ready})\n"),
-            RevisionOutcome::Updated => format!("{name} is at revision {revision} ({ready}){how}\n"),
+            RevisionOutcome::Updated | RevisionOutcome::Waiting => {
+                format!("{name} is at revision {revision} ({ready}){how}\n")
+            }
             RevisionOutcome::RolledBack => format!("{name} is back at revision {revision} ({ready})\n"),
         }
     })?;

@@ -15,7 +15,7 @@ use crate::error::{ApiProblem, Kind};
 use crate::guard::Visit;
 use crate::operation::{Local, Operation, Target};
 use crate::tenancy::Tenancy;
-use crate::view::{Revise, Revised, RevisionView, Rollback};
+use crate::view::{JobView, Revise, Revised, RevisionView, Rollback};
 
 /// The longest trial. The container cannot move meanwhile, and gets no checkpoints.
 const TRIAL_MAX: Millis = Millis(3_600_000);
@@ -66,7 +66,11 @@ async fn roll_back(
     Body(request): Body<Rollback>,
 ) -> Answer<Revised> {
     let view = container_named(&name, &api.containers().await?)?;
-    let (wait, operation) = if view.updating && request.to.is_none() {
+    let has_waiting_update = view.schedule.is_some() && {
+        let job: JobView = api.site.command(DEPLOY_WAIT, Target::Container(view.container), Operation::Runs).await?;
+        !job.waiting_changes.is_empty()
+    };
+    let (wait, operation) = if (view.updating || has_waiting_update) && request.to.is_none() {
         (DEPLOY_WAIT, Operation::CancelUpdate)
     } else {
         (UPDATE_WAIT, Operation::RollBack(request, Local::new(tenancy)))

@@ -197,6 +197,9 @@ pub struct ContainerView {
     /// The time without a packet after which it sleeps; 0 for never.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sleep_after_ms: Option<godwit_options::SleepAfter>,
+    /// Why it has not fallen asleep, as free text that follows "because". Only its own site reports this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub awake_because: Option<String>,
     /// The name of the fleet that it is a member of.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fleet: Option<String>,

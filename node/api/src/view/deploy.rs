@@ -141,6 +141,7 @@ impl Deploy {
     pub fn drop_exclusive_parts(&mut self, copy: &str) {
         (self.project, self.ports, self.aliases) = Default::default();
         (self.options.volume_prefix, self.options.host.backup, self.options.host.schedule) = Default::default();
+        self.options.host.run_timeout_ms = None;
         let network = &mut self.options.network;
         (network.entry_sites, network.port_addresses, network.address, network.lan_address) = Default::default();
         network.separate_networks(copy);

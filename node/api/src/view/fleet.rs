@@ -354,7 +354,7 @@ pub enum SlotState {
     Stopped,
     /// Its member fails its health check.
     Unhealthy,
-    /// It keeps an earlier revision, because the rollout is paused.
+    /// It keeps an earlier revision, because the rollout is paused or its job is in a run.
     Behind,
     /// Its member sleeps, and takes a new revision when it wakes.
     Asleep,

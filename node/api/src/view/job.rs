@@ -1,6 +1,6 @@
 //! The schedule and the runs of a job.
 
-use godwit_options::JobSchedule;
+use godwit_options::{JobSchedule, RunTimeout};
 use godwit_protocol::Time;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -17,6 +17,15 @@ pub struct JobView {
     pub next_ms: Option<Time>,
     /// Its runs, oldest first.
     pub runs: Vec<JobRunView>,
+    /// The time limit of each run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub run_timeout_ms: Option<RunTimeout>,
+    /// The fields that an update changes once the present run has ended.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub waiting_changes: Vec<String>,
+    /// The reason why that update could not be made.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub update_failure: Option<String>,
 }
 
 /// One run of a job.
@@ -37,6 +46,9 @@ pub struct JobRunView {
     pub exit_code: Option<i64>,
     /// The site that has recorded its exit code.
     pub site_name: Option<String>,
+    /// Whether its site has stopped it at its time limit. Its result is then `crashed`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub timed_out: bool,
 }
 
 impl ContainerView {

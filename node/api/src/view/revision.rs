@@ -100,6 +100,8 @@ pub enum RevisionOutcome {
     Updated,
     /// The new revision has failed or was cancelled, and the old one is in force again.
     RolledBack,
+    /// A job's site has stored the new revision, and installs it when the present run has ended.
+    Waiting,
 }
 
 /// A revision of a container.

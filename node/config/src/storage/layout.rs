@@ -112,6 +112,9 @@ pub const PROJECTS: &str = "projects";
 /// The specifications of the revisions that this site has replaced, or has had replaced.
 pub const REVISIONS: &str = "revisions";
 
+/// For each job, the signed revision that waits for the end of its run.
+pub const WAITING_REVISIONS: &str = "waiting-revisions";
+
 /// The specifications of fleets' revisions, each named by its digest.
 pub const FLEETS: &str = "fleets";
 

@@ -269,6 +269,7 @@ impl Policy {
             hooks: _,
             may_restart: _,
             schedule: _,
+            run_timeout_ms: _,
             sleep_after_ms: _,
             baseline: _,
         } = host.fields();

@@ -44,6 +44,7 @@ mod tmpfs;
 mod update;
 mod volume_dirs;
 mod warm;
+mod work;
 
 use std::collections::{HashMap, HashSet};
 use std::fs;

@@ -53,6 +53,7 @@ pub(super) mod shared_namespace;
 pub(super) mod syn_hold;
 pub(super) mod sysctl;
 pub mod tunnel;
+pub(super) mod unanswered;
 pub mod zone;
 
 use std::collections::BTreeMap;

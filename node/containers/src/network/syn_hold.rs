@@ -122,7 +122,7 @@ pub(crate) fn await_handshakes(pid: u32) {
 }
 
 /// Asks the kernel about the sockets of a process's network namespace (sock_diag(7)). Its list in `/proc` takes four times as long.
-fn sockets_of(pid: u32) -> io::Result<Socket> {
+pub(super) fn sockets_of(pid: u32) -> io::Result<Socket> {
     in_namespace(pid, "net", || {
         let socket = Socket::new(NETLINK_SOCK_DIAG)?;
         socket.connect(&SocketAddr::new(0, 0))?;

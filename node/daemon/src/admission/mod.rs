@@ -25,7 +25,7 @@ use godwit_protocol::{ContainerId, OperatorId, Signed, SiteId};
 use serde::{Deserialize, Serialize};
 
 /// Marks an admin in the `user` of a command, whose released format has no field for a role. No user's name begins so.
-const ADMIN_MARK: &str = "(admin) ";
+pub(super) const ADMIN_MARK: &str = "(admin) ";
 
 /// The standing at its home of whoever deployed a container, and the privileges that it needed there. An attribute of its `Register`.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]

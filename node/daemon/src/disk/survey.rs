@@ -79,6 +79,10 @@ impl DiskKeeper {
         let state = self.parts.ledger.borrow().clone();
         let warm = self.parts.warm.sizes().into_keys().collect();
         let (mut needed, services) = (needs::of_containers(&state, self.parts.me, &warm), needs::of_services(&state));
+        for waiting in crate::waiting_revisions::WaitingRevisions::open(&self.data_dir).all().into_values() {
+            let home = state.home(&waiting.signed.body.container);
+            needed.entry(waiting.signed.body.image.id).or_default().push(Need { home, ..Need::OPERATION });
+        }
         for files in containers {
             let (needs, name) = (needed.entry(files.image).or_default(), Some(files.name));
             if needs.iter().all(|need| need.name != name) {

@@ -9,6 +9,7 @@ use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::view::Deploy;
 use godwit_config::storage::layout::{FLEETS, FORMER_CLIENTS};
 use godwit_containers::State;
+use godwit_containers::containers::job::StopCause;
 use godwit_containers::traits::StateOps;
 use godwit_ledger::fleet::{Condition, Duty, Fleet, Lane, LocalView, duties};
 use godwit_ledger::state::State as Ledger;
@@ -135,7 +136,8 @@ impl Commands {
             }
             Duty::Stop(member) => {
                 self.withdraw(member).await;
-                self.lifecycle.stop(member).await?;
+                let cause = if fleet.terms.is_stopped { StopCause::Operator } else { StopCause::System };
+                self.lifecycle.stop_for(member, cause).await?;
             }
             Duty::Start(member) => self.start_member(&fleet, member).await?,
             Duty::Remove(member) => {
@@ -395,7 +397,7 @@ impl LocalView for Site<'_> {
     }
 
     fn is_asleep(&self, container: &ContainerId) -> bool {
-        !self.core.allows(container, Request::FleetUpdate)
+        !self.core.allows(container, Request::FleetUpdate) || crate::jobs::keeps_revision_for_run(self.core, *container)
     }
 
     fn condition(&self, member: &ContainerId) -> Condition {

@@ -2,26 +2,31 @@
 //!
 //! Invariant: a job's log changes only in the container's queue of tasks, so a handoff sends it whole.
 
+mod changes;
+mod stops;
+
 use std::time::Duration;
 
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::view::{EndCause, JobRunView, JobView};
 use godwit_containers::State;
-use godwit_containers::containers::job::{JobEnd, JobLog, JobLogs, JobRun};
+use godwit_containers::containers::job::{JobEnd, JobLog, JobLogs, JobRun, StopCause};
 use godwit_containers::traits::{LifecycleOps, StateOps};
 use godwit_ledger::state::State as Ledger;
-use godwit_options::JobSchedule;
 use godwit_options::clock::now;
+use godwit_options::{JobSchedule, RunOptions};
 use godwit_protocol::bounded::Text;
 use godwit_protocol::{ContainerId, Time};
 use tracing::{info, warn};
 
+pub(crate) use self::changes::keeps_revision_for_run;
 use crate::activity::{Activity, Request};
 use crate::keeper::{Next, Outcome, Retry};
 use crate::lifecycle::autostart::is_certainly_ours;
 use crate::lifecycle::{Lifecycle, LifecycleHost};
 use crate::loop_core::{Completion, LoopCore};
-use crate::problem::engine;
+use crate::metrics::jobs::JobSeries;
+use crate::problem::{engine, require_rules};
 
 /// The interval between two looks at a job. The mesh's time may step, so no longer timer would do.
 const TICK_MS: u64 = 1_000;
@@ -29,12 +34,26 @@ const TICK_MS: u64 = 1_000;
 /// The pause after a failure, such as a full disk.
 const RETRY: Retry = Retry::every(Duration::from_secs(10));
 
+/// The rules from which every site knows time limits, and steps such as `0/15`.
+const TIME_LIMIT_RULES: u16 = 5;
+
 fn until_next_tick() -> Duration {
     Duration::from_millis(TICK_MS - now().0 % TICK_MS)
 }
 
 pub(crate) fn is_job(ledger: &Ledger, container: &ContainerId) -> bool {
     ledger.container_attributes(container).has::<JobSchedule>()
+}
+
+/// Refuses the options of a job that some site of the mesh may not know.
+pub(crate) fn check_rules(ledger: &Ledger, RunOptions { host, .. }: &RunOptions) -> Result<(), ApiProblem> {
+    if host.run_timeout_ms.is_some() {
+        require_rules(ledger, TIME_LIMIT_RULES, "a time limit for runs")?;
+    }
+    if host.schedule.as_ref().is_some_and(JobSchedule::has_open_step) {
+        require_rules(ledger, TIME_LIMIT_RULES, "a step without a range, such as `0/15`,")?;
+    }
+    Ok(())
 }
 
 impl LifecycleHost {
@@ -49,12 +68,14 @@ impl LifecycleHost {
             return Some(core.in_turn(claim, async move { this.plan_job(container, schedule, time).await }));
         };
         if !self.observed.has_ended(&container) {
-            return None;
+            let must_stop = stops::is_over_limit(ledger, &container, log) && core.allows(&container, Request::JobRun);
+            return must_stop.then(|| this.stop_at_limit(core, claim));
         }
         if log.is_open() {
             return Some(core.in_turn(claim, async move { this.close_run(container).await }));
         }
-        let run = log.is_due(now()).then(|| core.try_claim(&Request::JobRun.of(container)).ok()).flatten();
+        let is_due = log.is_due(now()) && !changes::comes_before_run(core, container, log);
+        let run = is_due.then(|| core.try_claim(&Request::JobRun.of(container)).ok()).flatten();
         let may_start = if run.is_some() { is_certainly_ours(core, &container) } else { Ok(false) };
         if !core.has(&container, Activity::Revival) {
             core.alone.set_waiting(container, may_start.clone().err());
@@ -81,11 +102,17 @@ impl Lifecycle {
         let name = self.context.ledger.borrow().container(&container).map(|known| known.register.name.to_string());
         let purpose = format!("run the job {}", name.unwrap_or_else(|| container.short()));
         let keeper = self.context.keepers.define("jobs", purpose).delayed(until_next_tick()).retrying(RETRY);
-        keeper.attached((self, container), |(this, container)| Box::pin(this.check_job(*container))).await;
+        let series = self.context.metrics.jobs.series(container);
+        keeper
+            .attached((self, container, series), |(this, container, series)| {
+                Box::pin(this.check_job(*container, series))
+            })
+            .await;
     }
 
-    async fn check_job(&self, container: ContainerId) -> Outcome {
+    async fn check_job(&self, container: ContainerId, series: &JobSeries) -> Outcome {
         let log = self.job_logs().get(container);
+        series.set_blocked(log.as_ref().and_then(|log| log.blocked_for(now())).unwrap_or_default());
         let tend = move |host: &mut LifecycleHost, core: &mut LoopCore| host.tend_job(core, container, log.as_ref());
         if let Some(work) = self.event_loop.ask(tend).await?
             && let Err(problem) = work.wait().await
@@ -121,14 +148,18 @@ impl Lifecycle {
             host.endings.end_of_run(core, container, code, &details)
         };
         let (cause, site) = (self.event_loop.ask(judge).await?, Text::clipped(&self.context.name_of(&self.context.me)));
+        let is_systems = log.open_run().is_some_and(|run| run.stopped_for == Some(StopCause::System));
         let end = cause.map(|cause| JobEnd {
             at: now(),
-            cause: Text::clipped(cause.name()),
+            cause: Text::clipped(if is_systems { EndCause::Interrupted } else { cause }.name()),
             code: Some(code),
             site: Some(site),
         });
         let close = move |log: &mut JobLog| {
             log.settle_start(&last_start);
+            if cause == Some(EndCause::DiskFull) {
+                log.note_stop(StopCause::System);
+            }
             end.into_iter().for_each(|end| log.end(end));
         };
         self.job_logs().update(container, &log.schedule, close).await.map_err(|error| ApiProblem::failed(&error))
@@ -169,11 +200,21 @@ impl Lifecycle {
         let log = self.job_logs().get(container).unwrap_or_else(|| JobLog::new(schedule.clone(), now()));
         let next = if log.schedule == schedule { log.next } else { schedule.next_after(now()) };
         let is_stopped = self.context.is_stopped(&container);
-        Ok(JobView { schedule, next_ms: next.filter(|_| !is_stopped), runs: log.runs.iter().map(run_view).collect() })
+        let run_timeout_ms = stops::time_limit(&self.context.ledger.borrow(), &container);
+        let waiting = self.context.waiting_revisions.get(container);
+        let (waiting_changes, update_failure) = waiting.map(|its| (its.changes, its.failure)).unwrap_or_default();
+        Ok(JobView {
+            schedule,
+            run_timeout_ms,
+            waiting_changes,
+            update_failure,
+            next_ms: next.filter(|_| !is_stopped),
+            runs: log.runs.iter().map(run_view).collect(),
+        })
     }
 }
 
-fn run_view(JobRun { due, started, end }: &JobRun) -> JobRunView {
+fn run_view(JobRun { due, started, end, stopped_for }: &JobRun) -> JobRunView {
     let cause = |end: &JobEnd| EndCause::ALL.into_iter().find(|cause| cause.name() == end.cause.as_str());
     let end = end.as_ref();
     JobRunView {
@@ -183,5 +224,6 @@ fn run_view(JobRun { due, started, end }: &JobRun) -> JobRunView {
         result: end.map(|end| cause(end).unwrap_or(EndCause::Interrupted)),
         exit_code: end.and_then(|end| end.code),
         site_name: end.and_then(|end| end.site.as_ref()).map(ToString::to_string),
+        timed_out: *stopped_for == Some(StopCause::TimeLimit),
     }
 }

@@ -191,6 +191,7 @@ pub(crate) fn check_rules(core: &LoopCore, deploy: &Deploy) -> Result<(), ApiPro
         let what = "a directory in a specification";
         crate::problem::require_rules(core.ledger.state(), godwit_options::DIRECTORY_RULES, what)?;
     }
+    crate::jobs::check_rules(core.ledger.state(), &deploy.options)?;
     crate::sleep::check_options(core, deploy)?;
     crate::routing::networks::check(core.ledger.state(), deploy, home_for(core, deploy)?.as_ref())?;
     let has_domain = deploy.hostname.as_ref().is_some_and(|name| name.contains(['.', '_']));

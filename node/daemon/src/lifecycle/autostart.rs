@@ -17,6 +17,7 @@ use godwit_containers::traits::LifecycleOps;
 use godwit_containers::{ErrorKind, State};
 use godwit_ledger::alone::LISTEN;
 use godwit_ledger::failover::{may_pass_on, yields_after_reboot};
+use godwit_options::RunOptions;
 use godwit_protocol::ContainerId;
 use tokio::sync::oneshot;
 use tracing::{info, warn};
@@ -86,8 +87,8 @@ impl<F: Fn(ContainerId, oneshot::Sender<bool>)> Revival<F> {
     }
 }
 
-/// The containers that have exited, other than jobs between two runs, and those of `protected` that the engine has lost. Waits for
-/// the engine, which may start later.
+/// The containers that have exited, other than jobs between two runs and completed one-shot services, and those of `protected` that
+/// the engine has lost. Waits for the engine, which may start later.
 async fn ended(site: &Lifecycle, mut protected: Vec<ContainerId>) -> Vec<ContainerId> {
     loop {
         if let Ok(found) = site.context.runtime.list().await {
@@ -99,6 +100,7 @@ async fn ended(site: &Lifecycle, mut protected: Vec<ContainerId>) -> Vec<Contain
                 // A member of a sleeping group had exited before the reboot.
                 site.context.sleepers().of(&deploy.container).is_none()
                     && (deploy.options.host.schedule.is_none() || was_in_a_run())
+                    && !(code == 0 && deploy.options.labels.contains_key(RunOptions::ONE_SHOT))
             });
             return ended.map(|found| found.spec.deploy.container).chain(protected).collect();
         }

@@ -8,6 +8,7 @@ use std::time::Instant;
 use godwit_api::view::{EndCause, Health};
 use godwit_config::storage::layout::ENDINGS;
 use godwit_config::storage::markers::Markers;
+use godwit_containers::containers::job::StopCause;
 use godwit_containers::monitor::oom::OomLog;
 use godwit_containers::traits::{ExitDetails, ExitOrigin, LifecycleOps, StateOps};
 use godwit_containers::{Error, ErrorKind, State};
@@ -98,14 +99,17 @@ impl Endings {
         let is_interrupted = details.origin == ExitOrigin::LostInMove
             || self.rebooted.contains(&container) && (code != 0 || !is_job(core.ledger.state(), &container))
             || context.ended().has(&container);
-        let cause = ordered.or(is_interrupted.then_some(EndCause::Interrupted));
+        let last_run = context.runtime.job_logs().get(container).and_then(|mut log| log.runs.pop());
+        let has_timed_out = last_run.is_some_and(|run| run.stopped_for == Some(StopCause::TimeLimit));
+        let cause =
+            ordered.or(has_timed_out.then_some(EndCause::Crashed)).or(is_interrupted.then_some(EndCause::Interrupted));
         let cause = cause.or_else(|| super::pod::ends_with_its_pod(core, container).then_some(EndCause::Stopped));
         let cause = cause.unwrap_or(cause_of(code, details.was_oom_killed || shortage.is_some()));
         let has_lost_supervisor = details.has_lost_supervisor;
         let ending = self.note(
             core,
             container,
-            Ending { shortage, has_lost_supervisor, ..Ending::new(Epoch(0), cause, Some(code)) },
+            Ending { shortage, has_lost_supervisor, has_timed_out, ..Ending::new(Epoch(0), cause, Some(code)) },
         );
         if let Some(ending) = ending.filter(|_| details.origin != ExitOrigin::Elsewhere) {
             count(core, container, &ending);

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_containers::State;
+use godwit_containers::containers::job::StopCause;
 use godwit_containers::traits::StateOps;
 use godwit_protocol::record::register::Retire;
 use godwit_protocol::{ContainerId, Message};
@@ -28,11 +29,18 @@ impl Lifecycle {
     }
 
     pub async fn stop(&self, container: ContainerId) -> Result<(), ApiProblem> {
+        self.stop_for(container, StopCause::Operator).await
+    }
+
+    /// Stops a container until its next start. The cause decides whether a job repeats its run then.
+    pub async fn stop_for(&self, container: ContainerId, cause: StopCause) -> Result<(), ApiProblem> {
         self.context.sleepers().dismiss_loss(container);
-        self.claim_then(container, Request::Stop, |host, core, claim| Ok(host.handle.begin_stop(core, claim)))
-            .await?
-            .wait()
-            .await
+        self.claim_then(container, Request::Stop, move |host, core, claim| {
+            Ok(host.handle.begin_stop(core, claim, cause))
+        })
+        .await?
+        .wait()
+        .await
     }
 
     /// Retires a container and removes it from the engine. Without `force` it must be stopped.
@@ -62,7 +70,7 @@ impl Lifecycle {
     /// A container that is arriving bypasses the queue, which is blocked until post-copy completes, possibly forever.
     /// The stop ends the handoff, and the source deletes its copy. So it is refused if the container has already exited
     /// here, as for missing pages, while the source is reachable and could resume it.
-    fn begin_stop(&self, core: &mut LoopCore, claim: Claim) -> Completion<()> {
+    fn begin_stop(&self, core: &mut LoopCore, claim: Claim, cause: StopCause) -> Completion<()> {
         let (state, container, held) = (core.ledger.state(), claim.container, claim.clone());
         let open = state.container(&container).and_then(|known| state.offer(&known.open?));
         let source = open.filter(|auction| auction.receiver() == Some(core.context.me)).map(|auction| auction.source);
@@ -72,7 +80,7 @@ impl Lifecycle {
             warn!(%container, %error, "cannot mark the container as stopped: a reboot will start it again");
         }
         let (runtime, marks) = (Arc::clone(&core.context.runtime), core.context.stopped());
-        let inspection = self.inspection(core, container);
+        let (this, inspection) = (self.clone(), self.inspection(core, container));
         let stop = async move {
             if has_source && matches!(runtime.state(container).await, Ok(State::Ended { .. })) {
                 let fault = ApiProblem::new(
@@ -81,6 +89,7 @@ impl Lifecycle {
                 );
                 return Err(fault.remedy("`godwit health` shows how to resume it at the source"));
             }
+            this.note_stop(container, cause).await;
             let stopped = held.stop().await;
             if stopped.as_ref().is_err_and(|error| !error.cause.is_unclear()) {
                 // The container still runs, so it must also be started after a reboot.

@@ -209,6 +209,7 @@ impl Snapshot {
             .chain(evicted(&parts.context.config.data_dir))
             .chain(filling)
             .chain(self.judge_archives())
+            .chain(self.judge_jobs(&parts.context))
             .chain(self.judge_reboots(now()))
             .chain(guests)
             .chain(clocks)

@@ -10,6 +10,7 @@ mod endings;
 mod ephemeral;
 mod handle;
 mod health;
+mod jobs;
 mod ledger;
 mod overview;
 mod search;

@@ -15,6 +15,7 @@ use godwit_protocol::{ContainerId, SiteId};
 use tokio::sync::Semaphore;
 use tracing::warn;
 
+use super::work::CpuUse;
 use crate::activity::{Activity, Request};
 use crate::jobs::is_job;
 use crate::keeper::{Backoffs, Next, Outcome, Retry, Tasks, changes};
@@ -44,6 +45,10 @@ struct Idleness {
     since: Instant,
     packets: Vec<Option<u64>>,
     counted: Instant,
+    /// The CPU use of each running member.
+    cpu: BTreeMap<ContainerId, CpuUse>,
+    /// The member that keeps the group awake although its time without a packet has passed, and that member's work.
+    work: Option<(ContainerId, String)>,
 }
 
 /// A keeper's memory. `K` names a sleep or a group, and each task returns whether it has failed.
@@ -189,15 +194,24 @@ impl Lifecycle {
         backoffs.retain(|leader| spans.contains_key(leader));
         for (leader, span) in spans {
             let now = Instant::now();
-            let group = groups.entry(leader).or_insert(Idleness { since: now, packets: Vec::new(), counted: now });
+            let group = groups.entry(leader).or_insert(Idleness {
+                since: now,
+                packets: Vec::new(),
+                counted: now,
+                cpu: BTreeMap::new(),
+                work: None,
+            });
             let has_tried = tasks.is_busy(&leader) || backoffs.is_paused(&leader, now);
             let is_busy = has_tried || used.contains(&leader) || !self.context.allows(&leader, Request::IdleSleep);
             if is_busy || presence(&state, gateway, &leader).iter().any(Option::is_some) {
-                group.since = now;
+                (group.since, group.work) = (now, None);
             } else if self.is_idle(&state, leader, group, span).await {
                 tasks.start(leader, self.clone().sleep_and_report(leader, group.packets.clone(), Arc::clone(turns)));
             }
         }
+        let at_work = groups.values().filter_map(|group| group.work.as_ref());
+        *self.context.awake_because.lock() =
+            at_work.flat_map(|(worker, work)| explain(&state, *worker, work)).collect();
         Ok(next)
     }
 
@@ -214,18 +228,28 @@ impl Lifecycle {
     }
 
     async fn is_idle(&self, state: &State, leader: ContainerId, group: &mut Idleness, span: Duration) -> bool {
-        if group.packets.is_empty()
-            || group.since.elapsed() >= span
-            || group.counted.elapsed() >= COUNT_MAX.min(span / 8)
-        {
-            let (members, packets) = (state.group_members(&leader), self.count_packets(leader).await);
-            let runs_a_job = members.iter().zip(&packets).any(|(id, count)| count.is_some() && is_job(state, id));
-            if packets != group.packets || runs_a_job || packets.iter().all(Option::is_none) {
-                group.since = Instant::now();
-            }
-            (group.packets, group.counted) = (packets, Instant::now());
+        let is_time = group.since.elapsed() >= span && group.work.is_none();
+        if !(group.packets.is_empty() || is_time || group.counted.elapsed() >= COUNT_MAX.min(span / 8)) {
+            return false;
         }
-        group.counted.saturating_duration_since(group.since) >= span
+        let (members, packets) = (state.group_members(&leader), self.count_packets(leader).await);
+        let running: Vec<_> = members.iter().zip(&packets).filter_map(|(id, count)| count.map(|_| *id)).collect();
+        if packets != group.packets || running.is_empty() {
+            group.since = Instant::now();
+        }
+        (group.packets, group.counted, group.work) = (packets, Instant::now(), None);
+        group.cpu.retain(|id, _| running.contains(id));
+        let is_quiet = group.since.elapsed() >= span;
+        for id in running {
+            let cpu = group.cpu.entry(id).or_default();
+            if let Ok(Some(used)) = self.context.runtime.own_cpu_time(id).await {
+                cpu.record(Instant::now(), used, span);
+            }
+            if is_quiet && group.work.is_none() {
+                group.work = self.work_of(state, id, cpu).await.map(|work| (id, work));
+            }
+        }
+        is_quiet && group.work.is_none()
     }
 
     async fn count_packets(&self, leader: ContainerId) -> Vec<Option<u64>> {
@@ -272,6 +296,13 @@ impl Lifecycle {
             self.context.sleep_troubles.lock().retain(|id, _| is_concerned(id));
         }
     }
+}
+
+/// The reason for each member of a group to stay awake, while one of them has this work.
+fn explain(state: &State, worker: ContainerId, work: &str) -> Vec<(ContainerId, String)> {
+    let name = state.container(&worker).map(|known| known.register.name.as_str()).unwrap_or_default();
+    let reason = |id| (id, if id == worker { format!("it {work}") } else { format!("{name} of its group {work}") });
+    state.group_members(&worker).into_iter().map(reason).collect()
 }
 
 /// The serving site of each client of a group; none for one that is away.

@@ -4,6 +4,7 @@
 
 mod keeper;
 mod shutdown;
+mod work;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -194,6 +194,7 @@ impl Snapshot {
             _ if is_current && is_job => SlotState::Ready,
             _ if is_current => condition,
             _ if fleet.rollout.is_paused => SlotState::Behind,
+            _ if condition != SlotState::Stopped && super::jobs::awaits_restart(&self.state, &id) => SlotState::Behind,
             _ => return self.hindrance(fleet, site).unwrap_or((SlotState::Waiting, None)),
         };
         (state, None)

@@ -3,6 +3,7 @@
 mod constraints;
 mod endings;
 mod fleets;
+pub(crate) mod jobs;
 mod ports;
 mod protection;
 mod publish;
@@ -71,6 +72,7 @@ pub struct Observed {
     /// The measured resource use of this site's running containers.
     pub usage: BTreeMap<ContainerId, Use>,
     pub clients: BTreeMap<ClientId, Sighting>,
+    pub awake_because: BTreeMap<ContainerId, String>,
 }
 
 /// This site's view of one member.

@@ -105,7 +105,15 @@ impl Publisher {
         };
         let sites = members().map(peer).collect();
         let (usage, clients) = (core.load.containers.clone(), core.site.sightings(now).collect());
-        self.observed = Some(Arc::new(Observed { at: now, sites, neighbours: core.site.neighbours(), usage, clients }));
+        let awake_because = core.context.awake_because.lock().clone();
+        self.observed = Some(Arc::new(Observed {
+            at: now,
+            sites,
+            neighbours: core.site.neighbours(),
+            usage,
+            clients,
+            awake_because,
+        }));
     }
 
     fn snapshot(&self, core: &LoopCore, forecasts: Arc<Forecasts>, activating: Vec<ContainerId>) -> Snapshot {

@@ -162,6 +162,7 @@ impl Snapshot {
             schedule: self.state.container_attributes(id).get(),
             asleep: state == ContainerState::Running && states.is_asleep(known),
             paused: states.is_paused(known, state),
+            awake_because: self.observed.awake_because.get(id).cloned(),
             sleep_after_ms: self.state.container_attributes(id).get(),
             fleet: fleet.map(|fleet| fleet.name.to_string()),
             every_site: fleet.is_some_and(|fleet| fleet.terms.rule == godwit_protocol::fleet::Rule::EverySite),

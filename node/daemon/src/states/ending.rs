@@ -27,6 +27,9 @@ pub struct Ending {
     /// Whether the supervisor of its baseline has died, which kills the container.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_lost_supervisor: bool,
+    /// Whether its site has stopped a job's run at its time limit.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_timed_out: bool,
     /// Failures in a row.
     pub failures: u32,
     /// Whether the restart policy starts the container after this end.
@@ -58,6 +61,7 @@ impl Ending {
             limit: Bytes(0),
             shortage,
             has_lost_supervisor: false,
+            has_timed_out: false,
             failures: 0,
             restarts: false,
             is_loop: false,
@@ -108,6 +112,7 @@ impl Ending {
             (EndCause::Crashed, _) if self.has_lost_supervisor => {
                 "was killed because the supervisor of its baseline died".to_owned()
             }
+            (EndCause::Crashed, _) if self.has_timed_out => "was stopped at the time limit of its run".to_owned(),
             (EndCause::Crashed, Some(signal)) => format!("crashed with exit code {code} ({signal})"),
             (EndCause::Crashed, None) => format!("crashed with exit code {code}"),
             (EndCause::OutOfMemory, _) if code == KILLED => format!("was killed for {}", self.lack()),

@@ -49,6 +49,7 @@ pub(crate) fn derive(core: &LoopCore, mut attributes: Attributes, deploy: &Deplo
     let calendar = deploy.options.host.backup.as_ref().map(|schedule| schedule.calendar.clone());
     attributes = replaced(attributes, calendar.filter(|calendar| !calendar.is_unset()))?;
     attributes = replaced(attributes, deploy.options.host.schedule.clone())?;
+    attributes = replaced(attributes, deploy.options.host.run_timeout_ms)?;
     attributes = replaced(attributes, deploy.options.host.sleep_after_ms)?;
     // Under older rules only a Pod can ask for a reservation, and gets none.
     let reserves = reservation != Reservation::default() && state.rules() >= RECOVERY_RULES;

@@ -108,6 +108,7 @@ export function updateOf(view: View, spec: Spec, draft: Draft): Schemas["Revise"
 /** The message for an update that has succeeded. Throws for one that was rolled back. */
 export function outcomeOf(name: string, { outcome, revision, restarts, reason, log }: Schemas["Revised"]): string {
   if (outcome === "unchanged") return `${name} is unchanged`;
+  if (outcome === "waiting") return `${name} is updated after its run`;
   if (outcome !== "rolled-back") return `${name} is at revision ${revision}${restarts ? "" : ", without a restart"}`;
   const error = new ApiError(`The update has failed, and ${name} is back at revision ${revision}`, reason);
   error.output = log;

@@ -178,6 +178,9 @@ fn note_absentees(fleet: &FleetView, out: Out) {
             out.remark(&format!("note: {count} sleeping member(s) take revision {} when they wake", fleet.revision))
         }
     }
+    for slot in fleet.slots.iter().filter(|slot| slot.state == SlotState::Behind && fleet.state != FleetState::Paused) {
+        out.remark(&format!("note: {} takes revision {} after its run", slot.name, fleet.revision));
+    }
     for slot in fleet.slots.iter().filter(|slot| matches!(slot.state, SlotState::Silent | SlotState::Drained)) {
         let site = slot.site_name.as_deref().unwrap_or_default();
         out.remark(&format!("note: {} catches up when {site} is no longer {}", slot.name, word(&slot.state)));

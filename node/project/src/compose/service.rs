@@ -190,6 +190,7 @@ impl Service {
         deploy.max_downtime_ms = own.parse("max_downtime", input::duration).unwrap_or_default();
         deploy.max_dependency_ms = own.parse("max_dependency", input::duration).unwrap_or_default();
         deploy.options.host.schedule = own.parse("schedule", str::parse);
+        deploy.options.host.run_timeout_ms = own.parse("run_timeout", input::run_timeout);
         deploy.options.host.sleep_after_ms = own.parse("sleep_after", input::sleep_after);
         deploy.options.host.baseline = own.parse("baseline", BaselineChoice::parse);
         let backup = ScheduleArgs {

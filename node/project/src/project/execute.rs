@@ -10,7 +10,7 @@ use reqwest::Method;
 use super::conflicts::{group_of, joins};
 use super::containers::{containers_of, joiners_first, remove, spec_of};
 use super::plan::{Plan, Step, changes_constraints};
-use super::{Action, ApplyFlags, addresses, of_service, restore, summary};
+use super::{Action, ApplyFlags, addresses, jobs, of_service, restore, summary};
 use crate::client::{ApiClient, containers, volumes};
 use crate::compose::Condition;
 use crate::terminal::error::CliError;
@@ -33,6 +33,7 @@ pub(super) async fn execute(
             volumes::supersede_others(api, &step.wanted, flags.leave_volumes, out).await?;
         }
     }
+    jobs::put_recreated_last(&mut plan.steps);
     fill_all(api, &mut plan.steps, out).await?;
     let changed = change_all(api, project, plan, flags, out).await;
     restore::bring_back_all(api, &mut plan.steps, out).await;
@@ -168,10 +169,12 @@ async fn create(api: &ApiClient, steps: &mut [Step<'_>], out: Out) -> Result<(),
         volumes::follow_volumes(api, wanted, |_| true, out).await?;
     }
     fill.copy(api, wanted, out).await?;
+    let created = api.answered_at();
     let container = containers::deploy(api, wanted, out).await?;
     addresses::note_change(steps, &container);
     containers::warn_if_too_large(api, &container, out).await;
     steps[0].wanted.site = Some(container.owner_name.clone());
+    steps[0].handover.make_up(api, &container, created).await;
     steps[0].successor = Some(container);
     Ok(())
 }
@@ -191,6 +194,8 @@ async fn change_in_place(api: &ApiClient, step: &mut Step<'_>, flags: &ApplyFlag
     if step.action == Action::Revised {
         out.remark(&format!("revising {}: {}", step.service.container_name(), summary(&step.change())));
         step.has_passed = step.revise(api, flags, out).await?;
+    } else if let Some(old) = &step.old {
+        jobs::cancel_waiting_update(api, &old.view).await?;
     }
     let Step { wanted, old, action, restarts, has_passed, is_job, .. } = &*step;
     let Some(old) = old.as_ref().map(|old| &old.view).filter(|_| *action != Action::Unchanged) else { return Ok(()) };
@@ -237,11 +242,13 @@ async fn remove_old(api: &ApiClient, step: &mut Step<'_>, out: Out) -> Result<()
     end_unwanted_protection(api, step).await?;
     let Some(old) = &mut step.old else { return Ok(()) };
     let id = old.view.container.to_string();
+    step.handover.await_end_of_run(api, &old.view, out).await?;
     restore::save_files(api, old, out).await;
     // A stopped container moves no more, so its volumes stay at this site.
     api.act(Method::POST, &["v1", "containers", &id, "stop"], &[]).await?;
     let removal = async {
         let stopped: ContainerView = api.get(&["v1", "containers", &id], &[]).await?;
+        step.handover.note_stopped_run(api, &old.view).await?;
         volumes::follow_owner(api, &mut step.wanted, &stopped).await?;
         restore::reserve_image(api, &stopped, &step.wanted).await;
         api.act(Method::DELETE, &["v1", "containers", &id], &[("force", true.to_string())])
@@ -288,8 +295,15 @@ async fn await_condition(
             | (Condition::Completed, _, Some(0)) => break None,
             (Condition::Healthy, Some(Health::Unhealthy), _) => break Some("is unhealthy".to_owned()),
             (_, _, Some(code)) => break Some(format!("has exited with code {code}")),
-            // It has no health while it sleeps, and the first packet of its dependant wakes it.
-            (Condition::Healthy, ..) if found.asleep => break None,
+            // A sleeper has no health, and may have been starting or unhealthy when it fell asleep.
+            (Condition::Healthy, ..) if found.asleep => {
+                let path = ["v1", "containers", &found.container.to_string(), "wake"];
+                if let Err(error) = api.act(Method::POST, &path, &[]).await
+                    && Instant::now() > until
+                {
+                    break Some(format!("does not wake: {error}"));
+                }
+            }
             (Condition::Completed, ..) if found.asleep => {
                 break Some("has fallen asleep before it has completed".to_owned());
             }

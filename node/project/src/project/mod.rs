@@ -11,6 +11,7 @@ pub mod down;
 mod execute;
 mod fleets;
 mod images;
+mod jobs;
 mod lans;
 mod lasting;
 mod losses;

@@ -48,6 +48,7 @@ pub(super) struct Step<'a> {
     pub has_passed: bool,
     pub outcome: Option<ChangeOutcome>,
     pub is_job: bool,
+    pub handover: super::jobs::Handover,
     /// Whether this run has built its image.
     pub is_built: bool,
     /// The image that the command's site has under the service's name for it.
@@ -185,6 +186,7 @@ impl<'a> Plan<'a> {
                 has_passed: false,
                 outcome: None,
                 is_job: project.is_job(service),
+                handover: super::jobs::Handover::new(flags.timeout),
                 is_built: false,
                 fill: Fill::default(),
                 from_docker: Vec::new(),
@@ -226,6 +228,7 @@ impl<'a> Plan<'a> {
         for Step { service, wanted, old, has_settings, .. } in &mut plan.steps {
             let spec = old.as_ref().map(|old| &old.spec).filter(|_| !flags.force_recreate);
             *has_settings = request::complete(api, service, wanted, spec, &defaults).await?;
+            super::jobs::mark_one_shot(project, service, wanted);
         }
         plan.carry_lasting(api, &present).await?;
         Ok(plan)

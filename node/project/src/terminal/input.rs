@@ -6,7 +6,7 @@ use std::net::Ipv4Addr;
 
 use console::Term;
 use godwit_api::caller::UserRole;
-use godwit_options::SleepAfter;
+use godwit_options::{RunTimeout, SleepAfter};
 use godwit_protocol::record::membership::Role;
 use godwit_protocol::{Bytes, Dbm, MilliCpu, Millis};
 
@@ -81,6 +81,11 @@ pub fn duration(text: &str) -> Result<Millis, String> {
 /// The idle time before a sleep, such as `10m`, or `never`.
 pub fn sleep_after(text: &str) -> Result<SleepAfter, String> {
     if ["never", "0"].contains(&text) { Ok(SleepAfter::NEVER) } else { duration(text).map(|span| SleepAfter(span.0)) }
+}
+
+/// The time limit of a job's run, such as `1h`, or `never`.
+pub fn run_timeout(text: &str) -> Result<RunTimeout, String> {
+    if text == "never" { Ok(RunTimeout(0)) } else { duration(text).map(|span| RunTimeout(span.0)) }
 }
 
 pub fn variable(text: &str) -> Result<String, String> {

@@ -96,6 +96,9 @@ fn ending_line(container: &ContainerView) -> Option<String> {
             Some(format!("{name} {event}, and waits for {awaited}"))
         }
         ContainerView { name, waits_for: Some(awaited), .. } => Some(format!("{name} waits for {awaited}")),
+        ContainerView { name, awake_because: Some(why), ending: None, .. } => {
+            Some(format!("{name} stays awake because {why}"))
+        }
         ContainerView { name, ending: Some(ending), .. } => {
             let remedy = ending.remedy.as_ref().map(|remedy| format!(": {remedy}")).unwrap_or_default();
             ending.is_failure().then(|| format!("{name} {}{remedy}", ending.summary))

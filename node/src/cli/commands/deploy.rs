@@ -101,6 +101,9 @@ pub struct DeployArgs {
     /// Run it as a job at these times: a cron expression and a time zone, such as '30 2 * * * Europe/Berlin'; UTC without one
     #[arg(long, value_name = "CRON")]
     schedule: Option<godwit_options::JobSchedule>,
+    /// Stop a job's run after this long, such as 1h
+    #[arg(long, value_name = "DURATION", value_parser = godwit_project::terminal::input::run_timeout, requires = "schedule")]
+    run_timeout: Option<godwit_options::RunTimeout>,
     /// Sleep after this long without a packet for it, such as 10m, or `never`; a packet wakes it
     #[arg(long, value_name = "DURATION", value_parser = godwit_project::terminal::input::sleep_after)]
     sleep_after: Option<godwit_options::SleepAfter>,
@@ -328,6 +331,7 @@ fn request(
     let gpus = args.add_devices(&mut devices)?;
     let mut options = args.run.options()?;
     options.host.schedule.clone_from(&args.schedule);
+    options.host.run_timeout_ms = args.run_timeout;
     (options.host.sleep_after_ms, options.host.baseline) = (args.sleep_after, args.baseline);
     (options.host.hooks, options.host.may_restart) = (args.hooks.hooks(), args.may_restart);
     options.host.device_kinds = devices.device_kinds;

@@ -32,6 +32,21 @@ pub struct JobRun {
     pub due: Option<Time>,
     pub started: Time,
     pub end: Option<JobEnd>,
+    /// Written before the stop signal is sent, since a program may answer that with any exit code.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stopped_for: Option<StopCause>,
+}
+
+/// The reason for stopping a container, which decides what becomes of a job's run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum StopCause {
+    /// A user's command. The run is over.
+    Operator,
+    /// The site's own need, such as a drain. The run is due again.
+    System,
+    /// The run has reached its time limit, and has failed.
+    TimeLimit,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,7 +69,23 @@ impl JobLog {
 
     /// Whether the last run has no result yet.
     pub fn is_open(&self) -> bool {
-        self.runs.last().is_some_and(|run| run.end.is_none())
+        self.open_run().is_some()
+    }
+
+    pub fn open_run(&self) -> Option<&JobRun> {
+        self.runs.last().filter(|run| run.end.is_none())
+    }
+
+    /// The time for which the open run has kept the next one from starting.
+    pub fn blocked_for(&self, now: Time) -> Option<Millis> {
+        self.next.filter(|next| self.is_open() && *next < now).map(|next| now.since(next))
+    }
+
+    /// Records why the open run is being stopped. The first cause counts.
+    pub fn note_stop(&mut self, cause: StopCause) {
+        if let Some(run) = self.runs.last_mut().filter(|run| run.end.is_none()) {
+            run.stopped_for.get_or_insert(cause);
+        }
     }
 
     /// Whether the last run's start is unconfirmed.
@@ -80,7 +111,7 @@ impl JobLog {
             self.plan(self.schedule.clone(), now);
         }
         self.runs.drain(..self.runs.len().saturating_sub(RUNS_MAX - 1));
-        self.runs.push(JobRun { due, started: now, end: None });
+        self.runs.push(JobRun { due, started: now, end: None, stopped_for: None });
         self.start_before = Some(start_before);
     }
 
@@ -91,10 +122,12 @@ impl JobLog {
         }
     }
 
-    /// Gives the last run its result, unless it has one.
+    /// Gives the last run its result, unless it has one. A run that the system has stopped is due again.
     pub fn end(&mut self, end: JobEnd) {
-        if let Some(run) = self.runs.last_mut() {
-            run.end.get_or_insert(end);
+        let Some(run) = self.runs.last_mut().filter(|run| run.end.is_none()) else { return };
+        run.end = Some(end);
+        if run.stopped_for == Some(StopCause::System) {
+            self.next = run.due.or(Some(run.started));
         }
     }
 }
@@ -149,6 +182,18 @@ mod tests {
         run(&mut log, minute(600));
         assert!(!log.is_outdated(&log.schedule, minute(590)) && !log.is_due(minute(600)));
         assert!(log.is_outdated(&log.schedule, minute(20)));
+    }
+
+    #[test]
+    fn only_a_run_that_the_system_has_stopped_is_due_again() {
+        for (cause, next) in [(StopCause::Operator, 120), (StopCause::TimeLimit, 120), (StopCause::System, 60)] {
+            let mut log = hourly();
+            log.begin(minute(60), "before".to_owned());
+            assert_eq!([70, 121].map(|at| log.blocked_for(minute(at))), [None, Some(Millis(60_000))]);
+            log.note_stop(cause);
+            log.end(JobEnd::without_exit(minute(61), "stopped"));
+            assert_eq!((log.next, log.blocked_for(minute(121))), (Some(minute(next)), None));
+        }
     }
 
     #[test]

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use godwit_options::JobSchedule;
 use godwit_options::clock::now;
 use godwit_protocol::ContainerId;
-pub use log::{JobEnd, JobLog, JobRun};
+pub use log::{JobEnd, JobLog, JobRun, StopCause};
 use parking_lot::Mutex;
 
 use super::Containers;

@@ -12,6 +12,7 @@ mod network;
 mod wake;
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use godwit_checkpoint::inventory::Obstacle;
@@ -44,6 +45,12 @@ pub trait SleepOps: Send + Sync {
 
     /// A count that changes whenever a packet from outside arrives for a container; none unless it runs.
     fn received_packets(&self, container: ContainerId) -> Answer<'_, Option<u64>>;
+
+    /// The CPU time of a container's own processes, without that of health checks and other execs; none unless it runs.
+    fn own_cpu_time(&self, container: ContainerId) -> Answer<'_, Option<Duration>>;
+
+    /// The clients that wait for a container's answer on a TCP connection.
+    fn waiting_clients(&self, container: ContainerId) -> Answer<'_, Vec<SocketAddr>>;
 }
 
 impl<E: Engine> SleepOps for Containers<E> {
@@ -63,6 +70,14 @@ impl<E: Engine> SleepOps for Containers<E> {
     fn received_packets(&self, container: ContainerId) -> Answer<'_, Option<u64>> {
         let count = async move { Ok(self.expect(container).await?.pid.and_then(network::received_packets)) };
         Box::pin(within("measure", Some(container), QUICK, count))
+    }
+
+    fn own_cpu_time(&self, container: ContainerId) -> Answer<'_, Option<Duration>> {
+        self.measure_work(container, |pid| Ok(Some(super::work::cpu_time(pid))))
+    }
+
+    fn waiting_clients(&self, container: ContainerId) -> Answer<'_, Vec<SocketAddr>> {
+        self.measure_work(container, crate::network::unanswered::waiting_clients)
     }
 }
 

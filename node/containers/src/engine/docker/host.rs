@@ -46,6 +46,7 @@ fn grant(config: &mut HostConfig, access: &HostAccess) {
         hooks: _,
         may_restart: _,
         schedule: _,
+        run_timeout_ms: _,
         sleep_after_ms: _,
         baseline: _,
     } = access.fields();

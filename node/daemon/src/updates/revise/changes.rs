@@ -11,20 +11,13 @@ use godwit_protocol::bounded::Text;
 use godwit_protocol::{Address, ContainerId};
 use serde_json::Value;
 
+use crate::spec::LIVE_FIELDS;
+
 /// The prefix of the labels that `godwit apply` sets.
 const COMPOSE_LABELS: &str = "godwit.compose.";
 
 /// The label that counts the restarts of a fleet, each of which is a revision.
 pub(crate) const RESTARTS: &str = "godwit.fleet.restarts";
-
-/// The fields that change while the container runs. `image` is the reference here: another image needs a restart.
-#[rustfmt::skip]
-const LIVE: [&str; 24] = [
-    "image", "cpu_m", "memory_bytes", "reservation", "mode", "max_delay_ms", "max_downtime_ms", "max_dependency_ms",
-    "profile", "aliases", "options.restart", "options.volume_prefix", "entry_sites", "compose", "on_drain", "backup",
-    "networks", "hooks", "may_restart", "device_share", "schedule", "on_site_loss", "checkpoint_every_ms",
-    "sleep_after_ms",
-];
 
 /// The difference between two revisions.
 pub(crate) struct Changes {
@@ -39,7 +32,7 @@ impl Changes {
         let mut fields: BTreeSet<String> = before.keys().chain(after.keys()).filter(differs).cloned().collect();
         // The engine publishes the ports of a container without entry sites.
         let moves_ports = old.options.network.entry_sites.is_empty() != new.options.network.entry_sites.is_empty();
-        let restarts = has_new_image || moves_ports || fields.iter().any(|name| !LIVE.contains(&name.as_str()));
+        let restarts = has_new_image || moves_ports || fields.iter().any(|name| !LIVE_FIELDS.contains(&name.as_str()));
         if fields.len() > 1 {
             fields.remove("compose");
         }
@@ -70,6 +63,7 @@ fn fields_of(deploy: &Deploy) -> BTreeMap<String, Value> {
         "directories": std::mem::take(&mut options.host.directories),
         "hooks": std::mem::take(&mut options.host.hooks),
         "may_restart": std::mem::take(&mut options.host.may_restart),
+        "run_timeout_ms": options.host.run_timeout_ms.take(),
         "schedule": options.host.schedule.take(),
         "sleep_after_ms": options.host.sleep_after_ms.take(),
         "on_drain": options.labels.remove(OnDrain::LABEL),

@@ -14,6 +14,7 @@ pub(crate) mod image;
 mod member;
 mod owner;
 mod substitute;
+mod waiting;
 
 use std::env::consts::ARCH;
 use std::sync::Arc;
@@ -183,13 +184,19 @@ impl Commands {
         let claim = tenancy.admit_revision(&mut draft).await?;
         let (this, is_dry_run) = (Arc::clone(self), draft.is_dry_run);
         let work = async move {
-            let _claim = claim;
-            this.carry_out(draft, tenancy.caller).await
+            // A tenant's quota would not count a revision while it waits for a job's run.
+            let (may_wait, _claim) = (claim.is_none() && draft.deploy.options.host.schedule.is_some(), claim);
+            this.carry_out(draft, tenancy.caller, may_wait).await
         };
         if is_dry_run { work.await } else { Completion::spawn(work).wait().await }
     }
 
-    async fn carry_out(self: Arc<Self>, mut draft: RevisionDraft, caller: Caller) -> Result<Revised, ApiProblem> {
+    async fn carry_out(
+        self: Arc<Self>,
+        mut draft: RevisionDraft,
+        caller: Caller,
+        may_wait: bool,
+    ) -> Result<Revised, ApiProblem> {
         let (container, state) = (draft.container, self.context.ledger.borrow().clone());
         if state.group(&container).is_some() || state.protected(&container).is_some() {
             // Protection sets these two, and the members of a group have the same mode.
@@ -214,6 +221,9 @@ impl Commands {
         let mut revised = Revised::new(container, base, RevisionOutcome::Unchanged);
         (revised.changes, revised.restarts) = (changes.fields.clone(), changes.restarts);
         if changes.fields.is_empty() {
+            if may_wait && !draft.is_dry_run {
+                self.cancel_waiting(&mut revised, &caller).await?;
+            }
             return Ok(revised);
         }
         if draft.is_dry_run {
@@ -224,6 +234,9 @@ impl Commands {
             (revision.image.id, revision.attributes) = (id, revision.attributes.without::<ImageVariants>());
         }
         (revision.changed, revision.restarts) = (List::first(changes.public()), changes.restarts);
+        if may_wait && changes.restarts {
+            revision.expires = now().after(waiting::SIGNATURE_LIFE);
+        }
         self.progress(&container.to_string(), format!("try revision {}", revision.number), 0, 0);
         let signed =
             Signed::sign(&state.mesh(), &self.context.key, revision).map_err(|bad| ApiProblem::failed(&bad))?;

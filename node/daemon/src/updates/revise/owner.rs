@@ -105,7 +105,7 @@ impl Commands {
         self.event_loop.core(move |core| check_room(core, &has, &container, &present, &new, restarts)).await??;
         let substitute =
             order.trial.start_first.then(|| self.substitute_for(&state, container, &deploy)).transpose()?;
-        let Some(signed) = order.signed else {
+        let Some(signed) = order.signed.clone() else {
             let (ports, port_addresses) = (deploy.ports, deploy.options.network.port_addresses);
             return self.answer(Ok(Prepared { image, architecture: ARCH.to_owned(), ports, port_addresses }));
         };
@@ -122,6 +122,10 @@ impl Commands {
         self.archive(container, order.base, old.clone()).await?;
         let mut revised = Revised::new(container, body.number, RevisionOutcome::Updated);
         (revised.changes, revised.restarts) = (fields, restarts);
+        let body = body.clone();
+        if self.must_wait(&body).await {
+            return self.answer(self.defer(order, way, revised).await);
+        }
         let revision = AdmittedRevision { spec, admitted, signed, trial: order.trial };
         let (this, image, unchanged) =
             (std::sync::Arc::clone(self), revision.spec.image.id, Revised { revision: order.base, ..revised.clone() });
@@ -131,7 +135,13 @@ impl Commands {
             Box::pin(async move { this.make_revision(&lifecycle, revision, revised, order.base, old.deploy).await });
         self.answer(match substitute.filter(|_| restarts) {
             Some(deploy) => self.behind_substitute(&task, (deploy, way, image), order.trial, unchanged, update).await,
-            None => update.await,
+            None => match update.await {
+                // A job's run has begun since the check above.
+                Err(ApiProblem { kind: Kind::Conflict, .. }) if self.must_wait(&body).await => {
+                    self.defer(order, way, unchanged).await
+                }
+                updated => updated,
+            },
         })
     }
 
@@ -158,6 +168,8 @@ impl Commands {
         if let Some(failure) = lifecycle.revise(revision).await? {
             revised = rolled_back(Revised { revision: base, ..revised }, failure);
         } else if both[1].options.host.schedule.is_some() {
+            // After a failure the keeper drops it, as a revision of an outdated base.
+            drop(self.drop_waiting(&mut revised).await);
             revised.notes.push("a job has no trial: its next run has this revision".to_owned());
         } else if !starts
             && matches!(runtime.state(revised.container).await, Ok(godwit_containers::State::Ended { .. }))
@@ -214,11 +226,12 @@ impl Commands {
         let trial = self.context.ledger.borrow().trial(&container);
         self.lifecycle.cancel_update(container).await?;
         let revision = self.event_loop.core(move |core| core.ledger.state().revision(&container)).await?;
-        if trial.is_none_or(|trial| trial == revision) {
+        let mut revised = Revised::new(container, revision, RevisionOutcome::RolledBack);
+        if !self.drop_waiting(&mut revised).await? && trial.is_none_or(|trial| trial == revision) {
             return Err(ApiProblem::new(Kind::Conflict, "the update has ended before it could be cancelled")
                 .remedy("`godwit history` shows how; another `godwit rollback` returns to the revision before"));
         }
-        Ok(Revised::new(container, revision, RevisionOutcome::RolledBack))
+        Ok(revised)
     }
 
     /// As [`Self::fit_to_host`]. A container keeps a CPU limit with which it has arrived from a larger site.

@@ -54,6 +54,7 @@ function Details({ view }: { view: View }) {
           Fleet: view.fleet && <Link href="/fleets">{view.fleet}</Link>,
           Schedule: view.schedule,
           "Sleeps after": view.sleep_after_ms ? duration(view.sleep_after_ms) : null,
+          "Awake because": view.awake_because ?? null,
           Group: view.group?.name,
           Devices: view.devices && <DeviceNeeds needs={view.devices} />,
           Migration: `${view.kind}, ${view.mode}`,

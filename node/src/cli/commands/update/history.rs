@@ -83,6 +83,14 @@ async fn show_runs(api: &ApiClient, name: &str, out: Out) -> Result<(), CliError
         None => format!("the job is stopped until `godwit start {name}`"),
     };
     out.remark(&format!("schedule `{}`: {next}", job.schedule.as_str().escape_debug()));
+    if let Some(limit) = job.run_timeout_ms {
+        out.remark(&format!("a run is stopped after {}", span(godwit_protocol::Millis(limit.0))));
+    }
+    if !job.waiting_changes.is_empty() {
+        let state =
+            job.update_failure.map_or("waits for the end of the run".into(), |why| format!("has failed: {why}"));
+        out.remark(&format!("an update of {} {state}", job.waiting_changes.join(", ")).replace(char::is_control, " "));
+    }
     Ok(())
 }
 
@@ -91,7 +99,7 @@ fn run_row(run: &JobRunView) -> Vec<String> {
         or_dash(run.due_ms.map(moment)),
         moment(run.started_ms),
         or_dash(run.ended_ms.map(|ended| span(ended.since(run.started_ms)))),
-        run.result.map_or("running", |cause| cause.name()).replace('-', " "),
+        run.result.map_or("running", |cause| if run.timed_out { "timed out" } else { cause.name() }).replace('-', " "),
         or_dash(run.exit_code.map(|code| code.to_string())),
         or_dash(run.site_name.clone()),
     ]

@@ -183,6 +183,7 @@ fn report(name: &str, revised: &Revised, out: Out) -> Result<(), CliError> {
         RevisionOutcome::Unchanged => format!("{name} is unchanged, at revision {number}\n"),
         RevisionOutcome::Planned => format!("{name} would be updated {how}: {changes}\n"),
         RevisionOutcome::Updated => format!("{name} is at revision {number}, {how}: {changes}\n"),
+        RevisionOutcome::Waiting => format!("{name} is updated after its run: {changes}\n"),
         RevisionOutcome::RolledBack => format!("{name} is back at revision {number}\n"),
     })?;
     revised.notes.iter().for_each(|note| out.remark(&format!("note: {}", plain(note))));

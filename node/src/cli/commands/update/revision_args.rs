@@ -129,6 +129,9 @@ struct LiveArgs {
     /// The times at which a job runs: a cron expression and a time zone
     #[arg(long, value_name = "CRON", group = "change")]
     schedule: Option<godwit_options::JobSchedule>,
+    /// Stop a job's run after this long, such as 1h, or `never`
+    #[arg(long, value_name = "DURATION", value_parser = godwit_project::terminal::input::run_timeout, group = "change")]
+    run_timeout: Option<godwit_options::RunTimeout>,
     /// Sleep after this long without a packet for it, such as 10m, or `never`; a packet wakes it
     #[arg(long, value_name = "DURATION", value_parser = godwit_project::terminal::input::sleep_after, group = "change")]
     sleep_after: Option<godwit_options::SleepAfter>,
@@ -222,6 +225,7 @@ impl RevisionArgs {
             (&["may_restart"], live.may_restart.map(Value::from)),
             (&["baseline"], self.baseline.map(|choice| json!(choice))),
             (&["schedule"], live.schedule.as_ref().map(|schedule| json!(schedule))),
+            (&["run_timeout_ms"], live.run_timeout.map(|span| json!(span))),
             (&["sleep_after_ms"], live.sleep_after.map(|span| json!(span))),
             (&["device_share", "share_m"], live.gpu_share.map(Value::from)),
             (&["device_share", "memory_bytes"], live.gpu_memory.map(|size| size.0.into())),

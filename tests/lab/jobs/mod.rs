@@ -1,8 +1,10 @@
 //! Jobs run by their schedules, each time once. Every run appends a line to a volume, which must match the job's history.
 
+mod changes;
+
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use godwit_tests::genesis::Settings;
 use godwit_tests::lab::Lab;
 use godwit_tests::wait::LONG;
@@ -54,14 +56,17 @@ fn a_job_runs_once_for_each_time_across_a_move_a_cut_and_the_change_to_summer_ti
     apply(first, "30 2 * * * Europe/Berlin", COUNT)?;
     deploy(first, "often", OFTEN, WAIT, &[])?;
 
-    // One job moves between two runs, and the other during one.
+    // One job moves between two runs, and the other during one, with an update that waits for its end.
     until(&mesh, first, "often", |job| job.results() == ["running"])?;
+    first.say(&["update", "often", "-e", "VERSION=2"])?;
     for name in ["shop-nightly", "often"] {
         mesh.moves(name, "s1", "s2")?;
     }
     ensure!(job(first, "often")?.results() == ["running"], "its runs overlap");
+    mesh.until("the update has followed", LONG, |_| second.complains("the update of often waits"))?;
     release(&mesh, second, "often")?;
     until(&mesh, first, "often", |job| job.runs.len() > 1)?;
+    ensure!(second.line("often")?["revision"] == 2, "a run has come before the update");
     let nightly = job(first, "shop-nightly")?;
     ensure!(nightly.runs.is_empty() && nightly.next_ms == Some(SUMMER_S * 1000), "{nightly:?}");
 
@@ -111,8 +116,6 @@ fn a_reboot_repeats_only_an_interrupted_run_and_a_stop_follows_a_move() -> Resul
         for name in [&idle, &busy] {
             owner.say(&["start", name])?;
         }
-        let refused = owner.say(&["update", &busy, "-e", "VERSION=2"]).err().context("the update has ended a run")?;
-        ensure!(format!("{refused:#}").contains("the job is running"), "{refused:#}");
         counted(&mesh, owner, &idle)?;
         owner.power_cycle()?;
         release(&mesh, owner, &busy)?;

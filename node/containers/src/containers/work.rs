@@ -1,0 +1,41 @@
+//! Measures whether a running container is at work, for the decision to put it to sleep.
+
+use std::io;
+use std::time::Duration;
+
+use godwit_protocol::ContainerId;
+use procfs::process::Process;
+
+use super::Containers;
+use crate::blocking::{QUICK, on_thread, within};
+use crate::engine::Engine;
+use crate::{Answer, ErrorKind};
+
+impl<E: Engine> Containers<E> {
+    /// Calls `measure` with the container's init process. A container that does not run has the default.
+    pub(super) fn measure_work<T: Default + Send + 'static>(
+        &self,
+        container: ContainerId,
+        measure: fn(u32) -> io::Result<T>,
+    ) -> Answer<'_, T> {
+        let measured = async move {
+            let Some(pid) = self.expect(container).await?.pid else { return Ok(T::default()) };
+            let process = std::path::PathBuf::from(format!("/proc/{pid}"));
+            on_thread(move || measure(pid).map_err(ErrorKind::io("inspect", &process))).await
+        };
+        Box::pin(within("measure", Some(container), QUICK, measured))
+    }
+}
+
+/// The CPU time of a process and its descendants, also of those that were reaped. The cgroup's count would include health checks,
+/// which are children of the engine.
+pub(super) fn cpu_time(init: u32) -> Duration {
+    let (mut ticks, mut unvisited) = (0, vec![init]);
+    while let Some(pid) = unvisited.pop() {
+        let Ok(process) = Process::new(pid.cast_signed()) else { continue };
+        ticks += process.stat().map_or(0, |stat| stat.utime + stat.stime + (stat.cutime + stat.cstime).unsigned_abs());
+        let threads = process.tasks().into_iter().flatten().flatten();
+        unvisited.extend(threads.flat_map(|thread| thread.children().unwrap_or_default()));
+    }
+    Duration::from_millis(ticks * 1000 / procfs::ticks_per_second())
+}
