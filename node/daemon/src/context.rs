@@ -108,7 +108,6 @@ impl SiteContext {
             | Activity::PendingChange => false,
             // These are always claims.
             Activity::Restore
-            | Activity::EmptySlot
             | Activity::StartFirst
             | Activity::Registration
             | Activity::Exec

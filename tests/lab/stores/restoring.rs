@@ -215,7 +215,8 @@ fn cut_off(mesh: &Mesh) -> Result<()> {
     godwit(first, &format!("deploy --name till --every-site -v sales:/data {IDLE}"))?;
     let address = godwit(first, &format!("deploy --site s2 --name db -v db:/data {IDLE}"))?["address"].take();
     godwit(first, &format!("deploy --site s2 --name pinned --pin -v pinned:/data {IDLE}"))?;
-    let names = ["db", "till-s2", "pinned"];
+    godwit(first, &format!("deploy --site s2 --name guest --tenant acme -v guest:/data {IDLE}"))?;
+    let names = ["db", "till-s2", "pinned", "guest"];
     for name in names {
         write(shop, name, "good")?;
         back_up(shop, &format!("{name} --store disk"))?;
@@ -225,9 +226,10 @@ fn cut_off(mesh: &Mesh) -> Result<()> {
     mesh.until("the site has noticed the cut", LONG, |_| shop.complains("quorum"))?;
     ensure!(restore(shop, "db --store disk --replace")?["containers"][0]["address"] == address);
     restore(shop, "till-s2 --store disk --replace")?;
-    refused(restore(shop, "pinned --store disk --replace"), "--volume")?;
-    has(shop, "pinned", "bad")?;
-    restore(shop, "--volume pinned --store disk --replace")?;
+    restore(shop, "pinned --store disk --replace")?;
+    refused(restore(shop, "guest --tenant acme --store disk --replace"), "--volume")?;
+    has(shop, "guest", "bad")?;
+    restore(shop, "--volume guest --tenant acme --store disk --replace")?;
     names.iter().try_for_each(|name| has(shop, name, "good"))?;
     lab.heal()?;
     mesh.until("the mesh has the restored containers", LONG, |_| {

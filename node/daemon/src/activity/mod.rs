@@ -63,8 +63,6 @@ listed! {
         PendingChange,
         /// A restore from a store, for the containers that it replaces and for their successors.
         Restore,
-        /// A restore removes a fleet's member, and installs its volumes for the successor.
-        EmptySlot,
         /// An update or a restart, by its task or by the ledger's trial.
         Update,
         /// The part of an update in which the ledger has its revision on trial.

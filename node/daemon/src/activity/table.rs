@@ -142,14 +142,6 @@ pub fn decide(request: Request, activity: Activity, is_own: bool) -> Decision {
             | TendPod | JudgeExit | FleetUpdate | CopyToStandby | TrackPages | TendVolume | Refill | AutoStart
             | RecordExit => Go,
         },
-        Activity::EmptySlot => match request {
-            Refill => Wait,
-            Start | Stop | Remove | ForceRemove | Update | StartFirst | Migrate | Sleep | Wake | Exec | CopyFiles
-            | BackUp | Restore | Protect | Join | TerminatePod | Offer | MoveStopped | IdleSleep | ShutdownSleep
-            | Thaw | KeepAwake | PolicyStart | JobRun | Revive | Readdress | Reconcile | Access | Draft | ReportPod
-            | HealthCheck | TendJob | TendPod | JudgeExit | JudgeTrial | FleetUpdate | CopyToStandby | TrackPages
-            | TendVolume | AutoStart | RecordExit => Go,
-        },
         // Another member's rollback may need the volumes that a removal would leave.
         Activity::Update => match request {
             Start | Update | StartFirst => own(Refuse),

@@ -45,7 +45,7 @@ impl Activity {
                 "the ledger",
                 "try again once `godwit ps` no longer shows it as pending",
             ),
-            Self::Restore | Self::EmptySlot => ("is being restored from a backup", "the end of its restore", LATER),
+            Self::Restore => ("is being restored from a backup", "the end of its restore", LATER),
             Self::Update | Self::Trial => (
                 "is being updated or restarted",
                 "the end of its update",

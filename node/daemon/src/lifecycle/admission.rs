@@ -83,18 +83,21 @@ pub(crate) fn check_cut_off(
     let attributes = home.into_iter().fold(Attributes::default(), Attributes::with);
     let attributes = pod_home(core, deploy).iter().fold(attributes, Attributes::with);
     let leader = super::group::leader(&core.context, core.ledger.state(), deploy);
+    let obstacle =
+        if way.is_service() { Some("a service's container") } else { core.obstacle(&attributes, leader.as_ref()) };
+    obstacle.map_or(Ok(()), |what| core.check_ledger(what))
+}
+
+/// Refuses other constraints than the site's default ones, while this site is cut off.
+pub(super) fn check_new_constraints(core: &LoopCore, deploy: &Deploy) -> Result<(), ApiProblem> {
+    if !core.is_cut_off() {
+        return Ok(());
+    }
     let usual = constraints::with_defaults(&core.context, &Default::default())?;
     let mut wanted = constraints::with_defaults(&core.context, &deploy.constraints)?;
     // Access to the host pins a container by itself.
     wanted.pinned &= deploy.options.pinned_because().is_none();
-    let obstacle = if way.is_service() {
-        Some("a service's container")
-    } else if wanted != usual && !wanted.is_empty() {
-        Some("a container with constraints")
-    } else {
-        core.obstacle(&attributes, leader.as_ref())
-    };
-    obstacle.map_or(Ok(()), |what| core.check_ledger(what))
+    if wanted == usual || wanted.is_empty() { Ok(()) } else { core.check_ledger("a container with constraints") }
 }
 
 /// Checks that this site takes new containers of this kind now.

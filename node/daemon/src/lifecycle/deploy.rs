@@ -83,7 +83,15 @@ impl Lifecycle {
         let further = crate::lan::acquire(&self.context, &deploy, &way).await?.iter().fold(further, Attributes::with);
         let (scope, volumes) =
             (State::name_scope(Some(&self.context.home(deploy.tenant.clone()))), lasting_names(&deploy.options));
-        self.carry_out((scope, &volumes), origin, move |this, core| this.plan(core, deploy, &way, further)).await
+        // A restored container's constraints are not new, and its predecessor is removed by now.
+        let is_restored = matches!(origin, Origin::Stopped(_));
+        let plan = move |this: &Self, core: &LoopCore| {
+            if !is_restored {
+                admission::check_new_constraints(core, &deploy)?;
+            }
+            this.plan(core, deploy, &way, further)
+        };
+        self.carry_out((scope, &volumes), origin, plan).await
     }
 
     /// Deploys a fleet's member, whose attributes the ledger prescribes.
