@@ -7,6 +7,8 @@ mod lasting;
 mod postgresql;
 mod projects;
 mod restoring;
+mod schedules;
+mod shared_store;
 mod verify;
 
 use anyhow::{Context, Result, ensure};

@@ -144,11 +144,8 @@ impl Backups {
         progress: Progress<'_>,
     ) -> Result<CreatedBackup, Stopped> {
         let (restic, scratch) = (Restic::new(self, store)?, Scratch::new(&self.context)?);
-        if !writer.is_clean {
-            // This also spares the container a freeze while the store does not answer.
-            restic.sweep_locks().await?;
-            writer.is_clean = true;
-        }
+        // This also spares the container a freeze while the store does not answer.
+        writer.clean_up(&restic).await?;
         let (state, began) = (self.context.ledger.borrow().clone(), now());
         let of_sleep = self.sleep_of(&container).map(|nonce| state_digest(&state, &container, &nonce.to_le_bytes()));
         if let Some(confirmed) = of_sleep.and_then(|digest| occasion.confirm(&digest, began)) {

@@ -91,6 +91,17 @@ struct Writer {
     is_clean: bool,
 }
 
+impl Writer {
+    /// Removes the locks that a crash or a failed upload has left.
+    async fn clean_up(&mut self, restic: &restic::Restic<'_>) -> Result<(), restic::Failure> {
+        if !self.is_clean {
+            restic.sweep_locks().await?;
+        }
+        self.is_clean = true;
+        Ok(())
+    }
+}
+
 /// The kind of a failure, which decides when the work is tried again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Setback {

@@ -120,7 +120,9 @@ impl Backups {
     }
 
     async fn expire(&self, store: &str, its: &mut StoreRetention) -> Result<(), Stopped> {
-        let (_writer, store) = (self.writer(store).await, self.store(Some(store))?);
+        let (mut writer, store) = (self.writer(store).await, self.store(Some(store))?);
+        let restic = Restic::new(self, &store)?;
+        writer.clean_up(&restic).await?;
         let (mut all, _) = self.snapshots(&store).await?;
         all.sort_by_key(|one| Reverse(one.view.taken_ms));
         // A schedule may have been changed during the listing, to save those very backups.
@@ -132,7 +134,6 @@ impl Backups {
             ids.extend(expired.filter(|id| !id.starts_with(newest)));
         }
         let pinned = ids.extract_if(.., |id| pins.get(*id).is_some_and(|at| now().since(*at) < PIN)).count();
-        let restic = Restic::new(self, &store)?;
         if !ids.is_empty() {
             forget(&restic, &ids, false, Duration::ZERO).await?;
             its.owes_prune = true;
