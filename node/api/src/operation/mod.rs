@@ -120,7 +120,7 @@ pub enum Operation {
     /// Send a volume that no container uses to this site.
     MoveVolume(VolumeScope, String, SiteId),
     /// Note that a volume which the sender has yielded was left at this time by a client that is no longer enrolled.
-    ExpireVolume(VolumeEntry, godwit_protocol::ClientId, godwit_protocol::Time),
+    ExpireVolume(VolumeEntry, ClientId, godwit_protocol::Time),
     /// Pull a volume that the sender has yielded to the addressee.
     FetchVolume {
         /// The sender's entry in the ledger.

@@ -77,8 +77,6 @@ listed! {
         JudgeTrial,
         /// A fleet's claim of the turn to update its member.
         FleetUpdate,
-        /// The creation of a fleet's member at this site, which may be for the slot that the container has left.
-        Refill,
         /// A copy for a later takeover: a standby's checkpoint, or the specification at the container's home.
         CopyToStandby,
         /// Tracking the container's dirty pages between its standby's checkpoints.
@@ -119,7 +117,6 @@ impl Request {
             | Self::JudgeExit
             | Self::JudgeTrial
             | Self::FleetUpdate
-            | Self::Refill
             | Self::CopyToStandby
             | Self::TrackPages
             | Self::TendVolume

@@ -54,8 +54,8 @@ pub fn decide(request: Request, activity: Activity, is_own: bool) -> Decision {
             | Restore | Protect | IdleSleep => Refuse,
             Stop | Join | TerminatePod | Offer | MoveStopped | ShutdownSleep | Thaw | KeepAwake | PolicyStart
             | JobRun | Revive | Readdress | Reconcile | Access | Draft | ReportPod | HealthCheck | TendJob
-            | TendPod | JudgeExit | JudgeTrial | FleetUpdate | Refill | CopyToStandby | TrackPages | TendVolume
-            | AutoStart | RecordExit => Go,
+            | TendPod | JudgeExit | JudgeTrial | FleetUpdate | CopyToStandby | TrackPages | TendVolume | AutoStart
+            | RecordExit => Go,
         },
         Activity::Startup => match request {
             Start | Remove | ForceRemove | Update | StartFirst | Migrate | Sleep | Exec | CopyFiles | BackUp
@@ -63,7 +63,7 @@ pub fn decide(request: Request, activity: Activity, is_own: bool) -> Decision {
             Wake | IdleSleep | PolicyStart | JobRun | JudgeExit | RecordExit => Wait,
             Stop | Join | TerminatePod | Offer | MoveStopped | ShutdownSleep | Thaw | KeepAwake | Revive
             | Readdress | Reconcile | Access | Draft | ReportPod | HealthCheck | TendJob | TendPod | JudgeTrial
-            | FleetUpdate | Refill | CopyToStandby | TrackPages | TendVolume | AutoStart => Go,
+            | FleetUpdate | CopyToStandby | TrackPages | TendVolume | AutoStart => Go,
         },
         Activity::Elsewhere => match request {
             Start | Stop | Remove | ForceRemove | Update | StartFirst | Migrate | Sleep | Wake | Exec | CopyFiles
@@ -71,8 +71,8 @@ pub fn decide(request: Request, activity: Activity, is_own: bool) -> Decision {
             | PolicyStart | JobRun | Revive | Access | HealthCheck | TendJob | TendPod | JudgeExit | JudgeTrial => {
                 Refuse
             }
-            MoveStopped | KeepAwake | Readdress | Reconcile | Draft | ReportPod | FleetUpdate | Refill
-            | CopyToStandby | TrackPages | TendVolume | AutoStart | RecordExit => Go,
+            MoveStopped | KeepAwake | Readdress | Reconcile | Draft | ReportPod | FleetUpdate | CopyToStandby
+            | TrackPages | TendVolume | AutoStart | RecordExit => Go,
         },
         Activity::EarlyOffer => match request {
             Stop | Remove | ForceRemove | Update | StartFirst | Migrate | Sleep | Restore | TerminatePod => {
@@ -80,7 +80,7 @@ pub fn decide(request: Request, activity: Activity, is_own: bool) -> Decision {
             }
             Start | Wake | Exec | CopyFiles | BackUp | Protect | Join | Offer | MoveStopped | IdleSleep
             | ShutdownSleep | Thaw | KeepAwake | PolicyStart | JobRun | Revive | Readdress | Reconcile | Access
-            | Draft | ReportPod | HealthCheck | TendJob | TendPod | JudgeExit | JudgeTrial | FleetUpdate | Refill
+            | Draft | ReportPod | HealthCheck | TendJob | TendPod | JudgeExit | JudgeTrial | FleetUpdate
             | CopyToStandby | TrackPages | TendVolume | AutoStart | RecordExit => Go,
         },
         Activity::Handoff => match request {
@@ -88,8 +88,8 @@ pub fn decide(request: Request, activity: Activity, is_own: bool) -> Decision {
             | Restore | Protect | Join | TerminatePod | ShutdownSleep | Access => Refuse,
             Wake | Offer | IdleSleep | Thaw | PolicyStart | JobRun | Revive | HealthCheck | TendJob | TendPod
             | JudgeExit | JudgeTrial | TrackPages => Wait,
-            MoveStopped | KeepAwake | Readdress | Reconcile | Draft | ReportPod | FleetUpdate | Refill
-            | CopyToStandby | TendVolume | AutoStart | RecordExit => Go,
+            MoveStopped | KeepAwake | Readdress | Reconcile | Draft | ReportPod | FleetUpdate | CopyToStandby
+            | TendVolume | AutoStart | RecordExit => Go,
         },
         // A stop ends a post-copy whose source is gone.
         Activity::Arrival => match request {
@@ -97,7 +97,7 @@ pub fn decide(request: Request, activity: Activity, is_own: bool) -> Decision {
             | Protect | Join | TerminatePod | ShutdownSleep | Access => Refuse,
             Migrate | Wake | Offer | IdleSleep | Thaw | PolicyStart | JobRun | Revive | HealthCheck | TendJob
             | TendPod | JudgeExit | JudgeTrial | TrackPages => Wait,
-            Stop | MoveStopped | KeepAwake | Readdress | Reconcile | Draft | ReportPod | FleetUpdate | Refill
+            Stop | MoveStopped | KeepAwake | Readdress | Reconcile | Draft | ReportPod | FleetUpdate
             | CopyToStandby | TendVolume | AutoStart | RecordExit => Go,
         },
         Activity::Frozen => match request {
@@ -105,8 +105,8 @@ pub fn decide(request: Request, activity: Activity, is_own: bool) -> Decision {
             | Protect | Join | TerminatePod | ShutdownSleep | Access => Refuse,
             Migrate | Wake | Offer | IdleSleep | Thaw | PolicyStart | JobRun | Revive | HealthCheck | TendJob
             | TendPod | JudgeExit | JudgeTrial => Wait,
-            MoveStopped | KeepAwake | Readdress | Reconcile | Draft | ReportPod | FleetUpdate | Refill
-            | CopyToStandby | TrackPages | TendVolume | AutoStart | RecordExit => Go,
+            MoveStopped | KeepAwake | Readdress | Reconcile | Draft | ReportPod | FleetUpdate | CopyToStandby
+            | TrackPages | TendVolume | AutoStart | RecordExit => Go,
         },
         // A container that does not come up may be removed or replaced.
         Activity::Takeover => match request {
@@ -115,15 +115,15 @@ pub fn decide(request: Request, activity: Activity, is_own: bool) -> Decision {
             Wake | Offer | IdleSleep | Thaw | PolicyStart | JobRun | Revive | ReportPod | HealthCheck | TendJob
             | TendPod | JudgeExit | JudgeTrial => Wait,
             Remove | ForceRemove | Restore | MoveStopped | KeepAwake | Readdress | Reconcile | Draft | FleetUpdate
-            | Refill | CopyToStandby | TrackPages | TendVolume | AutoStart | RecordExit => Go,
+            | CopyToStandby | TrackPages | TendVolume | AutoStart | RecordExit => Go,
         },
         Activity::HandoffEnd => match request {
             Migrate | Wake | Offer | JobRun => Wait,
             Start | Stop | Remove | ForceRemove | Update | StartFirst | Sleep | Exec | CopyFiles | BackUp | Restore
             | Protect | Join | TerminatePod | MoveStopped | IdleSleep | ShutdownSleep | Thaw | KeepAwake
             | PolicyStart | Revive | Readdress | Reconcile | Access | Draft | ReportPod | HealthCheck | TendJob
-            | TendPod | JudgeExit | JudgeTrial | FleetUpdate | Refill | CopyToStandby | TrackPages | TendVolume
-            | AutoStart | RecordExit => Go,
+            | TendPod | JudgeExit | JudgeTrial | FleetUpdate | CopyToStandby | TrackPages | TendVolume | AutoStart
+            | RecordExit => Go,
         },
         Activity::PendingChange => match request {
             Migrate => Refuse,
@@ -131,16 +131,17 @@ pub fn decide(request: Request, activity: Activity, is_own: bool) -> Decision {
             Start | Stop | Remove | ForceRemove | Update | StartFirst | Sleep | Wake | Exec | CopyFiles | BackUp
             | Restore | Protect | Join | TerminatePod | MoveStopped | IdleSleep | ShutdownSleep | Thaw | KeepAwake
             | PolicyStart | JobRun | Revive | Readdress | Reconcile | Access | Draft | ReportPod | HealthCheck
-            | TendJob | TendPod | JudgeExit | JudgeTrial | FleetUpdate | Refill | CopyToStandby | TrackPages
-            | TendVolume | AutoStart | RecordExit => Go,
+            | TendJob | TendPod | JudgeExit | JudgeTrial | FleetUpdate | CopyToStandby | TrackPages | TendVolume
+            | AutoStart | RecordExit => Go,
         },
         Activity::Restore => match request {
             Start | Stop | Remove | ForceRemove | Update | StartFirst | Migrate | Sleep | Exec | CopyFiles | BackUp
             | Restore | Protect | Join | TerminatePod | ShutdownSleep | Draft => Refuse,
             Offer | IdleSleep | PolicyStart | JobRun | Revive | Readdress | JudgeTrial => Wait,
             Wake | MoveStopped | Thaw | KeepAwake | Reconcile | Access | ReportPod | HealthCheck | TendJob
-            | TendPod | JudgeExit | FleetUpdate | CopyToStandby | TrackPages | TendVolume | Refill | AutoStart
-            | RecordExit => Go,
+            | TendPod | JudgeExit | FleetUpdate | CopyToStandby | TrackPages | TendVolume | AutoStart | RecordExit => {
+                Go
+            }
         },
         // Another member's rollback may need the volumes that a removal would leave.
         Activity::Update => match request {
@@ -158,8 +159,8 @@ pub fn decide(request: Request, activity: Activity, is_own: bool) -> Decision {
             Offer | IdleSleep => Wait,
             PolicyStart | JobRun | Revive | Readdress | TendJob | TendPod | JudgeExit | RecordExit => own(Wait),
             Wake | Exec | CopyFiles | Protect | Join | TerminatePod | MoveStopped | Thaw | KeepAwake | Reconcile
-            | Access | Draft | ReportPod | HealthCheck | JudgeTrial | FleetUpdate | Refill | CopyToStandby
-            | TrackPages | TendVolume | AutoStart => Go,
+            | Access | Draft | ReportPod | HealthCheck | JudgeTrial | FleetUpdate | CopyToStandby | TrackPages
+            | TendVolume | AutoStart => Go,
         },
         // A rollback may still replace the container's files and volumes. A trial is an update too, whose row decides the rest.
         Activity::Trial => match request {
@@ -168,8 +169,8 @@ pub fn decide(request: Request, activity: Activity, is_own: bool) -> Decision {
             Start | Stop | Remove | ForceRemove | Update | StartFirst | Migrate | Sleep | Wake | Exec | CopyFiles
             | BackUp | Restore | Protect | Join | TerminatePod | Offer | MoveStopped | IdleSleep | ShutdownSleep
             | Thaw | KeepAwake | PolicyStart | JobRun | Revive | Readdress | Reconcile | Access | Draft | ReportPod
-            | HealthCheck | TendJob | TendPod | JudgeExit | JudgeTrial | FleetUpdate | Refill | TrackPages
-            | AutoStart | RecordExit => Go,
+            | HealthCheck | TendJob | TendPod | JudgeExit | JudgeTrial | FleetUpdate | TrackPages | AutoStart
+            | RecordExit => Go,
         },
         Activity::StartFirst => match request {
             Remove | ForceRemove | Update | StartFirst | Migrate | Sleep | Restore | Protect | Join | ShutdownSleep
@@ -177,7 +178,7 @@ pub fn decide(request: Request, activity: Activity, is_own: bool) -> Decision {
             Offer | IdleSleep | Readdress => Wait,
             Start | Stop | Wake | Exec | CopyFiles | BackUp | TerminatePod | MoveStopped | Thaw | KeepAwake
             | PolicyStart | JobRun | Revive | Reconcile | Access | ReportPod | HealthCheck | TendJob | TendPod
-            | JudgeExit | JudgeTrial | FleetUpdate | Refill | CopyToStandby | TrackPages | TendVolume | AutoStart
+            | JudgeExit | JudgeTrial | FleetUpdate | CopyToStandby | TrackPages | TendVolume | AutoStart
             | RecordExit => Go,
         },
         Activity::Registration => match request {
@@ -186,8 +187,8 @@ pub fn decide(request: Request, activity: Activity, is_own: bool) -> Decision {
             Migrate | Sleep | IdleSleep => Wait,
             BackUp => Refuse,
             Protect | TerminatePod | Offer | MoveStopped | ShutdownSleep | Thaw | KeepAwake | Access | Draft
-            | ReportPod | HealthCheck | TendJob | TendPod | JudgeExit | JudgeTrial | FleetUpdate | Refill
-            | CopyToStandby | TrackPages | TendVolume | AutoStart | RecordExit => Go,
+            | ReportPod | HealthCheck | TendJob | TendPod | JudgeExit | JudgeTrial | FleetUpdate | CopyToStandby
+            | TrackPages | TendVolume | AutoStart | RecordExit => Go,
         },
         Activity::FallingAsleep | Activity::Waking => match request {
             Start | Stop | Remove | ForceRemove | Update | StartFirst | Exec | CopyFiles | Join | KeepAwake => {
@@ -196,8 +197,7 @@ pub fn decide(request: Request, activity: Activity, is_own: bool) -> Decision {
             PolicyStart | JobRun | HealthCheck | FleetUpdate => Wait,
             Migrate | Sleep | Wake | BackUp | Restore | Protect | TerminatePod | Offer | MoveStopped | IdleSleep
             | ShutdownSleep | Thaw | Revive | Readdress | Reconcile | Access | Draft | ReportPod | TendJob
-            | TendPod | JudgeExit | JudgeTrial | Refill | CopyToStandby | TrackPages | TendVolume | AutoStart
-            | RecordExit => Go,
+            | TendPod | JudgeExit | JudgeTrial | CopyToStandby | TrackPages | TendVolume | AutoStart | RecordExit => Go,
         },
         // A sleeper may save data at its stop signal. Before a removal, only the other members of its group need their memory.
         Activity::Asleep => match request {
@@ -212,8 +212,7 @@ pub fn decide(request: Request, activity: Activity, is_own: bool) -> Decision {
             PolicyStart | JobRun | HealthCheck | FleetUpdate => Wait,
             Migrate | Sleep | Wake | BackUp | Restore | Protect | TerminatePod | Offer | MoveStopped | IdleSleep
             | ShutdownSleep | Thaw | Revive | Readdress | Reconcile | Access | Draft | ReportPod | TendJob
-            | TendPod | JudgeExit | JudgeTrial | Refill | CopyToStandby | TrackPages | TendVolume | AutoStart
-            | RecordExit => Go,
+            | TendPod | JudgeExit | JudgeTrial | CopyToStandby | TrackPages | TendVolume | AutoStart | RecordExit => Go,
         },
         // A handoff ends the sessions itself, once it has a winner.
         Activity::Exec => match request {
@@ -222,8 +221,8 @@ pub fn decide(request: Request, activity: Activity, is_own: bool) -> Decision {
             Start | Stop | Remove | ForceRemove | Update | StartFirst | Migrate | Wake | Exec | CopyFiles | BackUp
             | Restore | Protect | Join | TerminatePod | Offer | MoveStopped | ShutdownSleep | Thaw | KeepAwake
             | PolicyStart | JobRun | Revive | Readdress | Reconcile | Access | Draft | ReportPod | HealthCheck
-            | TendJob | TendPod | JudgeExit | JudgeTrial | FleetUpdate | Refill | CopyToStandby | TrackPages
-            | TendVolume | AutoStart | RecordExit => Go,
+            | TendJob | TendPod | JudgeExit | JudgeTrial | FleetUpdate | CopyToStandby | TrackPages | TendVolume
+            | AutoStart | RecordExit => Go,
         },
         // A restore would lose what is written after it has copied the files aside.
         Activity::FileCopy => match request {
@@ -232,31 +231,31 @@ pub fn decide(request: Request, activity: Activity, is_own: bool) -> Decision {
             Start | Stop | Remove | ForceRemove | Update | StartFirst | Migrate | Wake | Exec | CopyFiles | BackUp
             | Protect | Join | TerminatePod | Offer | MoveStopped | ShutdownSleep | Thaw | KeepAwake | PolicyStart
             | JobRun | Revive | Readdress | Reconcile | Access | Draft | ReportPod | HealthCheck | TendJob
-            | TendPod | JudgeExit | JudgeTrial | FleetUpdate | Refill | CopyToStandby | TrackPages | TendVolume
-            | AutoStart | RecordExit => Go,
+            | TendPod | JudgeExit | JudgeTrial | FleetUpdate | CopyToStandby | TrackPages | TendVolume | AutoStart
+            | RecordExit => Go,
         },
         Activity::Command => match request {
             Sleep | IdleSleep => Wait,
             Start | Stop | Remove | ForceRemove | Update | StartFirst | Migrate | Wake | Exec | CopyFiles | BackUp
             | Restore | Protect | Join | TerminatePod | Offer | MoveStopped | ShutdownSleep | Thaw | KeepAwake
             | PolicyStart | JobRun | Revive | Readdress | Reconcile | Access | Draft | ReportPod | HealthCheck
-            | TendJob | TendPod | JudgeExit | JudgeTrial | FleetUpdate | Refill | CopyToStandby | TrackPages
-            | TendVolume | AutoStart | RecordExit => Go,
+            | TendJob | TendPod | JudgeExit | JudgeTrial | FleetUpdate | CopyToStandby | TrackPages | TendVolume
+            | AutoStart | RecordExit => Go,
         },
         Activity::Deadline => match request {
             Start | Update | StartFirst | Migrate | Wake | Restore | Thaw => Refuse,
             PolicyStart | JobRun | Revive | FleetUpdate => Wait,
             Stop | Remove | ForceRemove | Sleep | Exec | CopyFiles | BackUp | Protect | Join | TerminatePod | Offer
             | MoveStopped | IdleSleep | ShutdownSleep | KeepAwake | Readdress | Reconcile | Access | Draft
-            | ReportPod | HealthCheck | TendJob | TendPod | JudgeExit | JudgeTrial | Refill | CopyToStandby
-            | TrackPages | TendVolume | AutoStart | RecordExit => Go,
+            | ReportPod | HealthCheck | TendJob | TendPod | JudgeExit | JudgeTrial | CopyToStandby | TrackPages
+            | TendVolume | AutoStart | RecordExit => Go,
         },
         Activity::Stopped => match request {
             PolicyStart | JobRun | Revive | JudgeTrial | AutoStart => own(Refuse),
             Start | Stop | Remove | ForceRemove | Update | StartFirst | Migrate | Sleep | Wake | Exec | CopyFiles
             | BackUp | Restore | Protect | Join | TerminatePod | Offer | MoveStopped | IdleSleep | ShutdownSleep
             | Thaw | KeepAwake | Readdress | Reconcile | Access | Draft | ReportPod | HealthCheck | TendJob
-            | TendPod | JudgeExit | FleetUpdate | Refill | CopyToStandby | TrackPages | TendVolume | RecordExit => Go,
+            | TendPod | JudgeExit | FleetUpdate | CopyToStandby | TrackPages | TendVolume | RecordExit => Go,
         },
         Activity::Reboot => match request {
             MoveStopped => own(Refuse),
@@ -265,7 +264,7 @@ pub fn decide(request: Request, activity: Activity, is_own: bool) -> Decision {
             Start | Stop | Remove | ForceRemove | Update | StartFirst | Migrate | Sleep | Wake | Exec | CopyFiles
             | BackUp | Restore | Protect | Join | TerminatePod | Offer | IdleSleep | ShutdownSleep | Thaw
             | KeepAwake | Revive | Readdress | Reconcile | Access | Draft | ReportPod | HealthCheck | TendPod
-            | FleetUpdate | Refill | CopyToStandby | TrackPages | TendVolume | AutoStart | RecordExit => Go,
+            | FleetUpdate | CopyToStandby | TrackPages | TendVolume | AutoStart | RecordExit => Go,
         },
         // The target would never start the container.
         Activity::Revival => match request {
@@ -275,15 +274,15 @@ pub fn decide(request: Request, activity: Activity, is_own: bool) -> Decision {
             Start | Stop | Remove | ForceRemove | Update | StartFirst | Migrate | Sleep | Wake | Exec | CopyFiles
             | BackUp | Restore | Protect | Join | TerminatePod | Offer | IdleSleep | ShutdownSleep | Thaw
             | KeepAwake | Revive | Readdress | Reconcile | Access | Draft | ReportPod | HealthCheck | TendJob
-            | TendPod | FleetUpdate | Refill | CopyToStandby | TrackPages | TendVolume | AutoStart | RecordExit => Go,
+            | TendPod | FleetUpdate | CopyToStandby | TrackPages | TendVolume | AutoStart | RecordExit => Go,
         },
         Activity::FleetTurn => match request {
             IdleSleep => Wait,
             Start | Stop | Remove | ForceRemove | Update | StartFirst | Migrate | Sleep | Wake | Exec | CopyFiles
             | BackUp | Restore | Protect | Join | TerminatePod | Offer | MoveStopped | ShutdownSleep | Thaw
             | KeepAwake | PolicyStart | JobRun | Revive | Readdress | Reconcile | Access | Draft | ReportPod
-            | HealthCheck | TendJob | TendPod | JudgeExit | JudgeTrial | FleetUpdate | Refill | CopyToStandby
-            | TrackPages | TendVolume | AutoStart | RecordExit => Go,
+            | HealthCheck | TendJob | TendPod | JudgeExit | JudgeTrial | FleetUpdate | CopyToStandby | TrackPages
+            | TendVolume | AutoStart | RecordExit => Go,
         },
         // Such work runs in the group's queue of tasks, and fails harmlessly if the container is removed meanwhile.
         Activity::Upkeep => Go,

@@ -15,7 +15,6 @@ use godwit_protocol::version::OWN_SLOT_RULES;
 
 use super::spec::FleetSpec;
 use super::{Commands, Setback};
-use crate::activity::Request;
 use crate::admission::Way;
 use crate::problem::require_rules;
 use crate::snapshot::vacancies::SlotVolumes;
@@ -87,8 +86,8 @@ impl Commands {
         (slot, revision): (&Slot, u32),
         (spec, way, image): (FleetSpec, Way, ImageId),
     ) -> Result<(), Setback> {
-        // The ledger has forgotten the slots of removed members, so any of their claims counts.
-        while !self.context.claims.hindering(Request::Refill).is_empty() || self.is_slot_held(fleet.id, slot) {
+        // A restore may have begun since the claim.
+        while self.is_slot_held(fleet.id, slot) {
             tokio::time::sleep(REFILL_POLL).await;
         }
         self.room_for(fleet, &spec.deploy, false).await?;

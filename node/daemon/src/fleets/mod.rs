@@ -22,7 +22,6 @@ use godwit_ledger::fleet::{Fleet, FleetRevision};
 use godwit_protocol::{ContainerId, FleetId, Hash, ImageId};
 use parking_lot::Mutex;
 
-pub(crate) use self::holds::SlotHold;
 use crate::commands::Commands;
 
 /// What this process has learned about fleets. A restart finds it out again.
