@@ -12,6 +12,7 @@ use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::view::{Deploy, RestoreBackup, RestoredBackup, RestoredContainer};
 use godwit_config::storage::layout::REPLACED;
 use godwit_containers::Deployed;
+use godwit_containers::containers::job::StopCause;
 use godwit_containers::migration::saved::Unpacked;
 use godwit_containers::traits::{ProtectionOps, StateOps};
 use godwit_ledger::state::State;
@@ -234,7 +235,7 @@ impl Commands {
         let state = self.context.runtime.state(container).await.map_err(engine)?;
         let is_on_schedule = is_job(&self.context.ledger.borrow(), &container) && !self.context.is_stopped(&container);
         if state != godwit_containers::State::Absent {
-            task.stop(container).await?;
+            task.stop_for(container, StopCause::System).await?;
         }
         Ok(state == godwit_containers::State::Running || is_on_schedule)
     }
