@@ -130,7 +130,7 @@ fn an_unenrolled_vehicles_volume_is_deleted_after_a_drain() -> Result<()> {
 
 #[test]
 fn a_cut_off_site_applies_an_unchanged_file_and_gets_its_member_back() -> Result<()> {
-    let mesh = mesh_with(&[(&[], calm())])?;
+    let mesh = mesh_with(&[(&[], calm().with("deployer_privileges", "host-paths"))])?;
     let (office, shop) = (mesh.node(1), mesh.node(2));
     mesh.nodes.iter().try_for_each(|node| node.put("/tmp/compose.yaml", TILL.as_bytes()))?;
     // The office has an obstacle from before the cut.
@@ -178,7 +178,7 @@ fn directories_are_released(node: &Node) -> Result<()> {
     says(node, "! godwit exec shop-web-2 -- sh -c 'echo >/conf/new'", "Read-only")?;
     says(node, "touch -d yesterday conf/sub/page; godwit apply", "shop-web-2 unchanged")?;
     says(node, &format!("echo two >conf/sub/page; godwit apply; {read}"), "two secret two secret")?;
-    says(node, &format!("godwit migrate shop-web-2; {read}"), "two secret two secret")?;
+    says(node, &format!("godwit migrate --wait shop-web-2; {read}"), "two secret two secret")?;
     says(node, &format!("godwit rollback shop-web; {read}"), "one secret one secret")?;
     says(node, &format!("{grow}; ! godwit apply"), "put large ones into the image")
 }
