@@ -1,10 +1,10 @@
 //! Protection, clients, constraints and schedules of backups outlast `apply`, recreations, rollbacks and restores.
 
 use anyhow::{Result, ensure};
-use godwit_tests::genesis::Settings;
+use godwit_tests::genesis::{Settings, found_with};
 use godwit_tests::store::make_quick_repository;
 use godwit_tests::wait::LONG;
-use godwit_tests::{Mesh, Node};
+use godwit_tests::{Lab, Mesh, Node};
 use serde_json::{Value, json};
 
 use super::{IDLE, add_store, await_backup, backups, godwit, import_busybox, inside, refused, status};
@@ -199,4 +199,28 @@ fn a_schedule_takes_its_backup_at_a_time_of_day() -> Result<()> {
     let script =
         "godwit update shop-db --backup-every off; godwit update shop-db --backup-at 2:30; godwit rollback shop-db";
     says(node, script, "keeps its backup schedule, every 1d at 2:30 to disk").map(drop)
+}
+
+#[test]
+fn a_small_and_older_mesh_runs_a_protected_containers_backup_and_refuses_a_calendar() -> Result<()> {
+    let (lab, settings) = (Lab::up(4, &[])?, Settings::default());
+    let nodes = [1, 2, 3, 4].map(|number| Node::in_lab(&lab.site(number)));
+    let (_first_mesh, first, alone) = (Mesh::found(nodes[..3].to_vec(), &settings)?, &nodes[0], &nodes[3]);
+    import_busybox(first)?;
+    make_quick_repository(first, "/srv/disk")?;
+    add_store(first, "disk /srv/disk")?;
+    godwit(first, &format!("deploy --name db {BY_COMMAND} {IDLE}"))?;
+    godwit(first, "backup create db")?;
+
+    found_with(&nodes[3..], &[], &["--rules", "4"], &settings)?;
+    let mut mesh = Mesh { nodes: Vec::new() };
+    mesh.add(alone.clone())?;
+    alone.put("/tmp/store", first.site().shell("tar -cC /srv disk | base64")?.as_bytes())?;
+    alone.site().shell("mkdir -p /srv; base64 -d /tmp/store | tar -xC /srv")?;
+    add_store(alone, "copy /srv/disk")?;
+    let restored = godwit(alone, "backup restore db")?;
+    ensure!(restored["notes"].to_string().contains("no standby yet"), "{restored}");
+    inside(alone, "db", "true")?;
+    ensure!(get(alone, "db/spec")?["options"]["host"]["backup"]["store"] == "copy");
+    refused(godwit(alone, "update db --backup-keep-monthly 12"), "godwit upgrade")
 }
