@@ -155,7 +155,7 @@ fn a_cut_off_site_applies_an_unchanged_file_and_gets_its_member_back() -> Result
 
 #[test]
 fn a_fleet_carries_a_read_only_directory_and_its_constraints_ignore_case() -> Result<()> {
-    let mesh = mesh_with(&[(&[], calm().with("labels", r#"["region=eu"]"#))])?;
+    let mesh = mesh_with(&[(&[], calm().with("engine", "runc").with("labels", r#"["region=eu"]"#))])?;
     let first = mesh.node(1);
     let deploy = format!("godwit deploy --name abroad --every-site --require 'region!=EU' -v ./conf:/conf:ro {IDLE}");
     says(first, "mkdir -p conf/sub; echo one >conf/sub/page; ln -s sub/page conf/link; echo secret >key", "")?;
@@ -169,6 +169,7 @@ fn a_fleet_carries_a_read_only_directory_and_its_constraints_ignore_case() -> Re
 fn directories_are_released(node: &Node) -> Result<()> {
     let read = "for one in shop-web shop-web-2; do godwit exec $one cat /conf/link /conf/keys/key; done";
     let grow = "head -c 600000 /dev/urandom >conf/large";
+    says(node, &MAKE_IMAGE.replace("import -", "import -c 'VOLUME /conf' -"), "sha256")?;
     node.put("/tmp/compose.yaml", WEB.as_bytes())?;
     // Single containers stay what they are, also once the service could be a fleet.
     says(node, &format!("{grow}; godwit apply"), "web is no fleet")?;

@@ -102,6 +102,9 @@ impl Runc {
             fs::create_dir_all(&path).map_err(ErrorKind::io("create", &path))?;
         }
         let declared = image.run.volumes.iter().flat_map(|volumes| volumes.keys());
+        // Docker makes no volume at a bind's path, and a checkpoint must find the same volumes with either engine.
+        let directories = &spec.deploy.options.host.directories;
+        let declared = declared.filter(|at| directories.iter().all(|one| one.path != at.trim_end_matches('/')));
         let named: BTreeSet<&String> = declared.chain(spec.deploy.volume_paths()).collect();
         if !named.is_empty() {
             mount::mount(&directory, &self.images.layer_dirs(&image))?;
