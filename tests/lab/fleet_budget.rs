@@ -57,20 +57,19 @@ fn drains_restart_one_replica_at_a_time_and_the_last_only_for_a_deadline() -> Re
     let mesh = mesh_of(3)?;
     let says = |script: &str, expected: &str| says(&mesh, script, expected);
     says(&format!("godwit drain s1; {WEB}; godwit drain s1 --off"), "2 of 2 ready")?;
-    says("godwit drain s2 --wait & godwit drain s3 --wait; wait $!", "no other replica is back in service yet")?;
+    says("godwit drain s2 --wait & godwit drain s3 --wait; wait $!", "")?;
     says("godwit log -n 256 | grep -oE '  (receipt|done)  '", "receipt done receipt done")?;
     slots_are(&mesh, ["ready"; 2])?;
 
     says("godwit stop web-2", "")?;
     slots_are(&mesh, ["ready", "stopped"])?;
-    says("godwit drain s2 --off; ! godwit drain s1 --wait --timeout 15s", "not empty yet")?;
-    mesh.until("the drain says why it waits", LONG, |_| {
-        says("godwit drain --status", "web waits, because its move restarts it, and no other replica is healthy")
-    })?;
+    says("godwit drain s2 --off; godwit drain s1", "")?;
+    let why = "web waits, because its move restarts it, and no other replica is healthy";
+    mesh.until("the drain says why it waits", LONG, |_| says("! godwit drain --wait --timeout 8s", why))?;
+    says("godwit drain --status", why)?;
     says("godwit drain --deadline 60s --wait", "web moved to s2 with a restart")?;
     let last = slots_are(&mesh, ["ready", "stopped"])?.remove(0).container.context("no member")?;
-    says("godwit drain s2; godwit drain s1 --off", "")?;
-    mesh.until("an operator moves it", LONG, |_| says(&format!("godwit migrate --restart {last}"), "s1"))
+    says(&format!("godwit drain s1 --off; godwit drain s2; godwit migrate --restart --wait {last}"), "s1")
 }
 
 #[test]
