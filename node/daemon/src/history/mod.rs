@@ -344,6 +344,11 @@ impl History {
         self.last_move(container).is_some_and(|entry| entry.tags.restarts)
     }
 
+    /// The time of a handoff's latest step.
+    pub(crate) fn last_step_at(&self, offer: &OfferId) -> Option<Time> {
+        Some(self.offers.get(offer)?.steps.last()?.at)
+    }
+
     fn last_move(&self, container: &ContainerId) -> Option<&Entry> {
         let moved = |entry: &&Entry| {
             entry.body.container == *container && matches!(entry.state, OfferState::Received | OfferState::Done)

@@ -5,10 +5,13 @@ use godwit_api::view::{ContainerState, Health, Problem};
 use godwit_ledger::fleet::{Condition, Shortage};
 use godwit_options::JobSchedule;
 use godwit_options::clock::now;
-use godwit_protocol::ContainerId;
+use godwit_protocol::{ContainerId, Millis};
 
 use super::LoopCore;
 use crate::drain_book::{Cause, Plan};
+
+/// The time after a move in which a member without reported health counts as starting. Its new site has yet to begin its checks.
+const ARRIVING: Millis = Millis(5_000);
 
 impl LoopCore {
     /// The health of a fleet's member at any site.
@@ -17,6 +20,7 @@ impl LoopCore {
         let Some(known) = state.container(id) else { return Condition::Unknown };
         let is_heard = known.owner == self.context.me
             || self.site.is_heard(now(), &known.owner) && !self.context.net.is_silent(&known.owner);
+        let arrived = known.last_done.and_then(|offer| self.history.last_step_at(&offer));
         match (reports.state(id, known, is_heard).0, reports.supervision(id, known).0) {
             (ContainerState::Unknown, _) => Condition::Unknown,
             // A job answers no requests.
@@ -28,6 +32,7 @@ impl LoopCore {
             (_, Some(Health::Healthy)) => Condition::Healthy,
             _ if reports.ending(id, known).is_some_and(|ending| ending.is_loop) => Condition::Sick,
             (_, Some(Health::Starting)) => Condition::Starting,
+            _ if arrived.is_some_and(|at| now().0.abs_diff(at.0) < ARRIVING.0) => Condition::Starting,
             _ => Condition::Healthy,
         }
     }
