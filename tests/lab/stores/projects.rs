@@ -213,6 +213,15 @@ fn a_project_and_a_fleet_are_backed_up_and_restored_by_their_names() -> Result<(
 }
 
 #[test]
+fn a_command_in_a_container_waits_for_the_freeze_of_a_backup() -> Result<()> {
+    let mesh = one_site()?;
+    let script = "godwit deploy --name db registry.invalid/shop:1 sleep 100000
+        (trap 'touch ended' EXIT; for round in $(seq 15); do godwit backup create db; done) &
+        until test -e ended; do godwit exec db true; done; wait $!";
+    says(mesh.node(1), script, "").map(drop)
+}
+
+#[test]
 fn the_backups_of_the_last_release_are_restored_and_verified() -> Result<()> {
     let lab = Lab::up(1, &[])?;
     let node = Node::in_lab(&lab.site(1));
@@ -223,7 +232,8 @@ fn the_backups_of_the_last_release_are_restored_and_verified() -> Result<()> {
     import_busybox(node)?;
     make_quick_repository(node, "/srv/disk")?;
     add_store(node, "disk /srv/disk")?;
-    godwit(node, &format!("deploy --name db -v data:/data -v /unnamed --backup-every 1h {IDLE}"))?;
+    // The release finds no patched CRIU beside itself, and BusyBox's `sleep` would exit at the checkpoint.
+    godwit(node, "deploy --name db -v data:/data -v /unnamed --backup-every 1h busybox -- httpd -f")?;
     godwit(node, &format!("deploy --name till --every-site -v sales:/data {IDLE}"))?;
     inside(node, "db", "echo good | tee /data/f /unnamed/f /f")?;
     inside(node, "till-s1", "echo monday >/data/f")?;

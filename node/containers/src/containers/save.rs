@@ -356,7 +356,13 @@ impl<E: Engine> SaveJob<E> {
         if is_paused { Err(ErrorKind::NoLease) } else { Ok(turn) }
     }
 
+    /// Makes new exec sessions wait until the result is dropped. runc refuses to start one in a paused container.
+    fn pause_sessions(&self) -> Vec<tokio::sync::OwnedRwLockWriteGuard<()>> {
+        Handle::current().block_on(self.sessions.pause(self.members.iter().map(|one| one.container).collect()))
+    }
+
     fn capture_files(&self, saver: &mut SaverState) -> Result<Captured, ErrorKind> {
+        let _paused = self.pause_sessions();
         let (_turn, running, tokio) = (self.turn()?, self.running(), Handle::current());
         let Self { engine, fences, .. } = self;
         saver.sender.defer();
@@ -369,8 +375,7 @@ impl<E: Engine> SaveJob<E> {
     }
 
     fn capture_all(&self, saver: &mut SaverState, released: &[Released]) -> Result<Captured, ErrorKind> {
-        let _paused =
-            Handle::current().block_on(self.sessions.pause(self.members.iter().map(|one| one.container).collect()));
+        let _paused = self.pause_sessions();
         let checked = self.running().into_iter().zip(released).map(|((member, init), released)| {
             preflight::refuse(device_obstacles(&Tree::of(init.pid)?, released.has_gpu_state))?;
             self.preflight(member, init)
