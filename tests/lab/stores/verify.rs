@@ -31,7 +31,7 @@ fn a_backup_is_verified_in_a_copy_that_disturbs_nothing_and_is_removed_even_afte
     let check = "--health-cmd 'pidof httpd && grep good /data/f' --health-interval 1s";
     let options = format!("-v data:/data -v /srv/host:/host -p 8080:80 --restart always {check}");
     says(node, &format!("mkdir /srv/host; godwit deploy --name db {options} busybox -- sh -c '{program}'"), "")?;
-    inside(node, "db", "echo good >/data/f")?;
+    inside(node, "db", "ln -s usr/bin /bin; echo good >/data/f")?;
     says(node, "godwit backup create db; godwit backup verify db", "verified")?;
     has_no_copy(node)?;
     let traces = "godwit exec db cat /data/starts /host/starts | wc -l; godwit logs peer 2>&1 | grep -c url:/start";
