@@ -13,7 +13,6 @@ use godwit_api::view::{Deploy, RestoreBackup, RestoredBackup, RestoredContainer}
 use godwit_config::storage::layout::REPLACED;
 use godwit_containers::Deployed;
 use godwit_containers::containers::job::StopCause;
-use godwit_containers::containers::job::StopCause;
 use godwit_containers::migration::saved::Unpacked;
 use godwit_containers::traits::{ProtectionOps, StateOps};
 use godwit_ledger::state::State;
