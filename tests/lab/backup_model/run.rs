@@ -188,7 +188,9 @@ impl<'a> Run<'a> {
     fn named_in(&self, output: &str, list: &str) -> Result<String> {
         let report: Value = serde_json::from_str(output)?;
         let mut backups = report[list].as_array().into_iter().flatten().chain([&report]).map(|one| &one["backup"]);
-        let found = backups.find(|backup| backup["containers"][0] == self.subject.member);
+        // One replica's backup stands for all.
+        let Subject { kind, member, .. } = &self.subject;
+        let found = backups.find(|backup| *kind == Kind::Replicas || backup["containers"][0] == *member);
         found
             .and_then(|backup| backup["backup"].as_str())
             .map(str::to_owned)
