@@ -215,6 +215,7 @@ fn cut_off(mesh: &Mesh) -> Result<()> {
     godwit(first, &format!("deploy --name till --every-site -v sales:/data {IDLE}"))?;
     let address = godwit(first, &format!("deploy --site s2 --name db -v db:/data {IDLE}"))?["address"].take();
     godwit(first, &format!("deploy --site s2 --name pinned --pin -v pinned:/data {IDLE}"))?;
+    mesh.nodes.iter().try_for_each(|node| node.say(&["tenant", "add", "acme"]).map(drop))?;
     godwit(first, &format!("deploy --site s2 --name guest --tenant acme -v guest:/data {IDLE}"))?;
     let names = ["db", "till-s2", "pinned", "guest"];
     for name in names {
