@@ -225,7 +225,7 @@ impl<'a> Run<'a> {
         // A member's backup alone makes no fleet.
         let is_whole = self.subject.is_fleet() && (!self.exists || self.subject.volume.is_none());
         let what = match (by_name, is_whole) {
-            (true, true) => self.subject.name.clone(),
+            (true, true) => format!("{} --all", self.subject.name),
             (true, false) => self.some_name(),
             (false, true) => format!("{} --until {wanted}", self.subject.name),
             (false, false) => wanted.clone(),
