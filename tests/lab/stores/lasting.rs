@@ -205,7 +205,10 @@ fn a_schedule_takes_its_backup_at_a_time_of_day() -> Result<()> {
 fn a_small_and_older_mesh_runs_a_protected_containers_backup_and_refuses_a_calendar() -> Result<()> {
     let (lab, settings) = (Lab::up(4, &[])?, Settings::default());
     let nodes = [1, 2, 3, 4].map(|number| Node::in_lab(&lab.site(number)));
-    let (_first_mesh, first, alone) = (Mesh::found(nodes[..3].to_vec(), &settings)?, &nodes[0], &nodes[3]);
+    let (first, alone) = (&nodes[0], &nodes[3]);
+    let mut large = Mesh::up(first.clone(), &settings)?;
+    nodes[1..3].iter().try_for_each(|node| large.join(node.clone(), &[], &settings))?;
+    large.has_validators(3)?;
     import_busybox(first)?;
     make_quick_repository(first, "/srv/disk")?;
     add_store(first, "disk /srv/disk")?;
