@@ -28,6 +28,7 @@ mod resume;
 mod retention;
 mod schedule;
 mod selection;
+mod setback;
 mod sharing;
 mod status;
 mod stores;
@@ -53,6 +54,7 @@ use godwit_options::error::chain;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedMutexGuard, watch};
 
+use self::setback::{Setback, Stopped};
 use super::context::SiteContext;
 use super::failover::Protector;
 use super::loop_core::LoopHandle;
@@ -99,42 +101,6 @@ impl Writer {
         }
         self.is_clean = true;
         Ok(())
-    }
-}
-
-/// The kind of a failure, which decides when the work is tried again.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Setback {
-    /// A conflict that passes by itself, such as a handoff or another site's lock.
-    Busy,
-    /// The store is full.
-    Full,
-    /// The memory cannot be saved.
-    Memory,
-    Other,
-}
-
-/// A failed attempt.
-struct Stopped {
-    setback: Setback,
-    problem: ApiProblem,
-}
-
-impl From<ApiProblem> for Stopped {
-    fn from(problem: ApiProblem) -> Self {
-        let is_busy = matches!(problem.kind, Kind::Conflict | Kind::Unavailable);
-        Self { setback: if is_busy { Setback::Busy } else { Setback::Other }, problem }
-    }
-}
-
-impl From<restic::Failure> for Stopped {
-    fn from(failure: restic::Failure) -> Self {
-        let setback = match failure.cause {
-            restic::Cause::Locked => Setback::Busy,
-            restic::Cause::Full => Setback::Full,
-            _ => Setback::Other,
-        };
-        Self { setback, problem: failure.into() }
     }
 }
 

@@ -43,16 +43,18 @@ struct StoreRetention {
 }
 
 /// The indexes of the backups to delete, among those with these times and digests of their data, the newest first.
-/// A backup with the data of its successor takes no place from an older one.
+/// A backup with the data of its successor takes no place from an older one, but keeps its own: it may have other settings, or
+/// be the last of its month.
 fn expired(schedule: &BackupSchedule, backups: &[(Time, Option<&str>)]) -> Vec<usize> {
-    if schedule.expired(&Vec::from_iter(backups.iter().map(|(taken, _)| *taken))).is_empty() {
-        return Vec::new();
-    }
-    let is_repeated = |at: &usize| *at > 0 && backups[*at].1.is_some() && backups[*at].1 == backups[at - 1].1;
-    let (mut expired, distinct): (Vec<_>, Vec<_>) = (0..backups.len()).partition(is_repeated);
-    let times = Vec::from_iter(distinct.iter().map(|at| backups[*at].0));
-    expired.extend(schedule.expired(&times).into_iter().map(|at| distinct[at]));
-    expired
+    let kept_among = |indexes: Vec<usize>| {
+        let expired = schedule.expired(&Vec::from_iter(indexes.iter().map(|at| backups[*at].0)));
+        indexes.into_iter().enumerate().filter(move |(place, _)| !expired.contains(place)).map(|(_, at)| at)
+    };
+    let is_distinct = |at: &usize| *at == 0 || backups[*at].1.is_none() || backups[*at].1 != backups[at - 1].1;
+    let all = 0..backups.len();
+    let kept: Vec<_> =
+        kept_among(all.clone().collect()).chain(kept_among(all.clone().filter(is_distinct).collect())).collect();
+    all.filter(|at| !kept.contains(at)).collect()
 }
 
 impl Backups {
@@ -157,7 +159,8 @@ mod tests {
         let check = |data: &[Option<&str>]| expired(&schedule, &Vec::from_iter(data.iter().map(|it| (Time(0), *it))));
         let [bad, good, old] = ["bad", "good", "old"].map(Some);
         assert!(check(&[bad, bad]).is_empty());
-        assert_eq!(check(&[bad, bad, bad, good, old]), [1, 2, 4]);
+        assert_eq!(check(&[bad, bad, bad, good, old]), [2, 4]);
+        assert_eq!(check(&[good, good, good]), [2], "the settings before the last change stay");
         assert_eq!(check(&[None, None, None]), [2]);
     }
 }

@@ -17,7 +17,7 @@ use tracing::warn;
 
 use super::account::fastest_growing;
 use super::measure::{POLL, Sizes, growth};
-use super::stop::StopCause;
+use super::stop::DiskStop;
 use super::{DiskKeeper, FULL_REMEDY};
 use crate::keeper::{Keepers, Next, Outcome, notifications};
 
@@ -116,7 +116,7 @@ impl DiskKeeper {
             };
             let stopped: Vec<_> =
                 all.iter().filter(|files| growing.contains(&files.container) || is_suspect(files)).collect();
-            self.stop(&stopped, &StopCause::Reserve).await;
+            self.stop(&stopped, &DiskStop::Reserve).await;
             *baseline = Some(sizes);
         }
         if self.parts.reserve.is_needed() {

@@ -30,7 +30,7 @@ const EXIT_WAIT: Duration = Duration::from_secs(5);
 /// The interval at which a container that is being stopped is looked at.
 const EXIT_POLL: Duration = Duration::from_millis(20);
 
-pub(super) enum StopCause {
+pub(super) enum DiskStop {
     /// Its account is beyond the limit, as the text says.
     Limit(String),
     /// It took space that was released for the ledger.
@@ -94,16 +94,16 @@ impl DiskKeeper {
         Ok(Arc::clone(shared.starting.entry(container).or_default()))
     }
 
-    pub(super) async fn stop(self: &Arc<Self>, containers: &[&ContainerFiles], cause: &StopCause) -> Arc<Stopping> {
+    pub(super) async fn stop(self: &Arc<Self>, containers: &[&ContainerFiles], cause: &DiskStop) -> Arc<Stopping> {
         let stopping = Arc::new(Stopping(Arc::clone(self), containers.iter().map(|files| files.container).collect()));
         let (kind, why, advice, remedy) = match cause {
-            StopCause::Limit(why) => (
+            DiskStop::Limit(why) => (
                 "limit",
                 why.as_str(),
                 "`godwit start` it and delete some, or remove containers, volumes or images",
                 LIMIT_REMEDY,
             ),
-            StopCause::Reserve => {
+            DiskStop::Reserve => {
                 ("reserve", "the site's disk is full", "`godwit start` it when there is room", FULL_REMEDY)
             }
         };

@@ -13,8 +13,8 @@ use godwit_containers::State;
 use godwit_containers::containers::job::{JobEnd, JobLog, JobLogs, JobRun, StopCause};
 use godwit_containers::traits::{LifecycleOps, StateOps};
 use godwit_ledger::state::State as Ledger;
+use godwit_options::JobSchedule;
 use godwit_options::clock::now;
-use godwit_options::{JobSchedule, RunOptions};
 use godwit_protocol::bounded::Text;
 use godwit_protocol::{ContainerId, Time};
 use tracing::{info, warn};
@@ -26,35 +26,13 @@ use crate::lifecycle::autostart::is_certainly_ours;
 use crate::lifecycle::{Lifecycle, LifecycleHost};
 use crate::loop_core::{Completion, LoopCore};
 use crate::metrics::jobs::JobSeries;
-use crate::problem::{engine, require_rules};
+use crate::problem::engine;
 
 /// The interval between two looks at a job. The mesh's time may step, so no longer timer would do.
 const TICK_MS: u64 = 1_000;
 
 /// The pause after a failure, such as a full disk.
 const RETRY: Retry = Retry::every(Duration::from_secs(10));
-
-/// The rules from which every site knows time limits, and steps such as `0/15`.
-const TIME_LIMIT_RULES: u16 = 5;
-
-fn until_next_tick() -> Duration {
-    Duration::from_millis(TICK_MS - now().0 % TICK_MS)
-}
-
-pub(crate) fn is_job(ledger: &Ledger, container: &ContainerId) -> bool {
-    ledger.container_attributes(container).has::<JobSchedule>()
-}
-
-/// Refuses the options of a job that some site of the mesh may not know.
-pub(crate) fn check_rules(ledger: &Ledger, RunOptions { host, .. }: &RunOptions) -> Result<(), ApiProblem> {
-    if host.run_timeout_ms.is_some() {
-        require_rules(ledger, TIME_LIMIT_RULES, "a time limit for runs")?;
-    }
-    if host.schedule.as_ref().is_some_and(JobSchedule::has_open_step) {
-        require_rules(ledger, TIME_LIMIT_RULES, "a step without a range, such as `0/15`,")?;
-    }
-    Ok(())
-}
 
 impl LifecycleHost {
     /// Queues the work that a job with this log needs now, if any.

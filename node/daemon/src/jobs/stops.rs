@@ -35,6 +35,14 @@ impl Lifecycle {
         }
     }
 
+    /// Takes that record back after a stop that has failed, so that a run which completes is not repeated.
+    pub(crate) async fn forget_stop(&self, container: ContainerId) {
+        let Some(log) = self.job_logs().get(container).filter(JobLog::is_open) else { return };
+        if let Err(error) = self.job_logs().update(container, &log.schedule, JobLog::forget_stop).await {
+            warn!(%container, %error, "cannot record that a job's run goes on: it may be repeated");
+        }
+    }
+
     /// Stops a run, and leaves the job on its schedule.
     pub(super) fn stop_at_limit(self, core: &mut LoopCore, claim: Claim) -> Completion<()> {
         let (container, inspection) = (claim.container, self.inspection(core, claim.container));

@@ -9,6 +9,7 @@ use godwit_protocol::attributes::Attributes;
 use godwit_protocol::bounded::Text;
 use godwit_protocol::cluster::PodHome;
 use godwit_protocol::device::{DEVICE_RULES, Portion};
+use godwit_protocol::lan::LAN_RULES;
 use godwit_protocol::operator::Home;
 use godwit_protocol::profile::{Urgency, profile_id};
 use godwit_protocol::record::membership::Role;
@@ -18,7 +19,7 @@ use godwit_protocol::{ContainerId, SiteId};
 use crate::admission::Way;
 use crate::failover::protection_for;
 use crate::loop_core::LoopCore;
-use crate::problem::unknown_profile;
+use crate::problem::{require_rules, unknown_profile};
 use crate::spec::{Assigned, naming, split};
 use crate::{constraints, volume_names};
 
@@ -33,6 +34,9 @@ const BASELINE_RULES: u16 = 5;
 
 /// The first rules whose sites all know a calendar of backups. An older site would delete the backups that it keeps.
 const CALENDAR_RULES: u16 = 5;
+
+/// The rules from which every site knows a job's time limit, and steps such as `0/15`.
+const TIME_LIMIT_RULES: u16 = 5;
 
 /// Checks that this site takes a deployment, before any image is pulled. Returns the container's name and home.
 pub(crate) fn admit_deploy(
@@ -174,27 +178,24 @@ pub(crate) fn urgency(core: &LoopCore, deploy: &Deploy, home: Option<&Home>) -> 
 
 /// Checks that the mesh's rules allow a deployment's options.
 pub(crate) fn check_rules(core: &LoopCore, deploy: &Deploy) -> Result<(), ApiProblem> {
-    let has_schedule = deploy.options.host.backup.is_some() || deploy.options.host.schedule.is_some();
-    if has_schedule && core.ledger.state().rules() < SCHEDULE_RULES {
-        let error = format!("a schedule of runs or of backups needs rules {SCHEDULE_RULES}");
-        return Err(ApiProblem::new(Kind::Conflict, error).remedy("run `godwit upgrade` first"));
+    let host = &deploy.options.host;
+    let has_calendar = host.backup.as_ref().is_some_and(|schedule| !schedule.calendar.is_unset());
+    let options = [
+        (host.backup.is_some() || host.schedule.is_some(), SCHEDULE_RULES, "a schedule of runs or of backups"),
+        (host.baseline.is_some(), BASELINE_RULES, "a baseline"),
+        (has_calendar, CALENDAR_RULES, "a backup's time of day, or keeping daily, weekly or monthly backups,"),
+        (deploy.options.network.lan_address.is_some(), LAN_RULES, "a LAN address"),
+        (!host.directories.is_empty(), godwit_options::DIRECTORY_RULES, "a directory in a specification"),
+        (host.run_timeout_ms.is_some(), TIME_LIMIT_RULES, "a time limit for runs"),
+        (
+            host.schedule.as_ref().is_some_and(|its| its.has_open_step()),
+            TIME_LIMIT_RULES,
+            "a step without a range, such as `0/15`,",
+        ),
+    ];
+    for (_, rules, what) in options.into_iter().filter(|(is_used, ..)| *is_used) {
+        require_rules(core.ledger.state(), rules, what)?;
     }
-    if deploy.options.host.baseline.is_some() && core.ledger.state().rules() < BASELINE_RULES {
-        let error = format!("a baseline needs rules {BASELINE_RULES}");
-        return Err(ApiProblem::new(Kind::Conflict, error).remedy("run `godwit upgrade` first"));
-    }
-    let has_calendar = deploy.options.host.backup.as_ref().is_some_and(|schedule| !schedule.calendar.is_unset());
-    if has_calendar && core.ledger.state().rules() < CALENDAR_RULES {
-        let error =
-            format!("a backup's time of day, and daily, weekly and monthly backups need rules {CALENDAR_RULES}");
-        return Err(ApiProblem::new(Kind::Conflict, error).remedy("run `godwit upgrade` first"));
-    }
-    crate::lan::check_rules(core.ledger.state(), deploy)?;
-    if !deploy.options.host.directories.is_empty() {
-        let what = "a directory in a specification";
-        crate::problem::require_rules(core.ledger.state(), godwit_options::DIRECTORY_RULES, what)?;
-    }
-    crate::jobs::check_rules(core.ledger.state(), &deploy.options)?;
     crate::sleep::check_options(core, deploy)?;
     crate::routing::networks::check(core.ledger.state(), deploy, home_for(core, deploy)?.as_ref())?;
     let has_domain = deploy.hostname.as_ref().is_some_and(|name| name.contains(['.', '_']));

@@ -94,6 +94,7 @@ impl Lifecycle {
             if stopped.as_ref().is_err_and(|error| !error.cause.is_unclear()) {
                 // The container still runs, so it must also be started after a reboot.
                 marks.clear(&container);
+                this.forget_stop(container).await;
             }
             inspection.await;
             stopped.map_err(engine)

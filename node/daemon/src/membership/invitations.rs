@@ -146,10 +146,8 @@ fn check_terms(state: &State, issued: &Issued, lifetime: Millis) -> Result<(), A
     if issued.ephemeral && issued.role == Role::Observer {
         return Err(invalid("an observer cannot be ephemeral").remedy("leave `--role` or `--ephemeral` out"));
     }
-    if issued.ephemeral && state.rules() < ephemeral::RULES {
-        return Err(
-            conflict(format!("ephemeral sites need rules {}", ephemeral::RULES)).remedy("run `godwit upgrade` first")
-        );
+    if issued.ephemeral {
+        crate::problem::require_rules(state, ephemeral::RULES, "an ephemeral site")?;
     }
     Ok(())
 }

@@ -94,6 +94,9 @@ pub(super) fn former(old: Deployed, successor: &Deploy) -> Option<Deploy> {
     for file in options.files.iter_mut().filter(|file| file.content.is_empty()) {
         file.content.clone_from(&successor.options.files.iter().find(|new| new.path == file.path)?.content);
     }
+    for directory in options.host.directories.iter_mut().filter(|directory| directory.content.is_empty()) {
+        directory.content.clone_from(successor.options.carried().find(|(path, _)| **path == directory.path)?.1);
+    }
     let has_same_limits = (view.cpu_m, view.memory_bytes) == (successor.cpu_m, successor.memory_bytes);
     let mut former = Deploy {
         image: Text::clipped(&format!("sha256:{}", view.image_id)),

@@ -88,6 +88,13 @@ impl JobLog {
         }
     }
 
+    /// Records that the open run goes on after all.
+    pub fn forget_stop(&mut self) {
+        if let Some(run) = self.runs.last_mut().filter(|run| run.end.is_none()) {
+            run.stopped_for = None;
+        }
+    }
+
     /// Whether the last run's start is unconfirmed.
     pub const fn is_starting(&self) -> bool {
         self.start_before.is_some()
@@ -194,6 +201,16 @@ mod tests {
             log.end(JobEnd::without_exit(minute(61), "stopped"));
             assert_eq!((log.next, log.blocked_for(minute(121))), (Some(minute(next)), None));
         }
+    }
+
+    #[test]
+    fn a_run_that_outlives_a_failed_stop_is_not_due_again() {
+        let mut log = hourly();
+        log.begin(minute(60), "before".to_owned());
+        log.note_stop(StopCause::System);
+        log.forget_stop();
+        log.end(JobEnd::without_exit(minute(61), "completed"));
+        assert_eq!(log.next, Some(minute(120)));
     }
 
     #[test]
