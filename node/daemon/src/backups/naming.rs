@@ -25,27 +25,46 @@ impl Backups {
         }
         let own = found.iter().filter(|one| one.view.tenant == tenant);
         if let Some(volume) = request.volume.as_ref().filter(|_| name.is_empty()) {
-            let holding = own.filter(|one| one.view.volumes.contains_key(volume)).collect();
-            return newest(holding, volume, |one, other| one.volumes.get(volume) == other.volumes.get(volume)).cloned();
+            return newest_with_volume(&Vec::from_iter(own), volume).cloned();
         }
         let named = own.filter(|one| one.view.containers.contains(&escaped(name))).collect();
         newest(named, name, BackupView::has_lineage_of).cloned()
     }
 }
 
+impl Found {
+    /// Whether 0.3.0 took it, whose tags name no project, fleet or volume.
+    pub(super) fn is_untagged(&self) -> bool {
+        self.data_digest.is_none() && !self.view.containers.is_empty()
+    }
+}
+
+/// Whether two backups have a container of the same name.
+pub(super) fn overlap(one: &BackupView, other: &BackupView) -> bool {
+    one.containers.iter().any(|name| other.containers.contains(name))
+}
+
+/// The newest backup with a volume. An untagged backup is taken to hold it if another backup of its container does.
+fn newest_with_volume<'a>(all: &[&'a Found], volume: &str) -> Result<&'a Found, ApiProblem> {
+    let lists = |one: &Found| one.view.volumes.contains_key(volume);
+    let may_hold = |one: &Found| one.is_untagged() && all.iter().any(|its| lists(its) && overlap(&its.view, &one.view));
+    let lineage = |view: &BackupView| view.volumes.get(volume).cloned().flatten();
+    let holding = all.iter().copied().filter(|one| lists(one) || may_hold(one)).collect();
+    newest(holding, volume, |one, other| lineage(one) == lineage(other))
+}
+
 /// The newest of a name's backups, which are given oldest first, if they are of one lineage. This mesh's own come first.
-pub(super) fn newest<'a>(
+fn newest<'a>(
     named: Vec<&'a Found>,
     name: &str,
     is_same: impl Fn(&BackupView, &BackupView) -> bool,
 ) -> Result<&'a Found, ApiProblem> {
     let heads = newest_of_each(named.iter().rev().map(|one| &one.view), is_same);
     if heads.len() > 1 {
-        let listed: Vec<_> = heads.iter().take(LISTED_MAX).map(|view| summary(view)).collect();
         let error = format!(
             "`{name:.64}` has backups of {} lineages, because it was created anew. The newest of each: {}",
             heads.len(),
-            listed.join("; ")
+            summaries(&heads)
         );
         return Err(ApiProblem::new(Kind::Conflict, error)
             .remedy("restore the one with the wanted data by its id; `godwit backup list` shows all backups"));
@@ -53,7 +72,8 @@ pub(super) fn newest<'a>(
     named.into_iter().max_by_key(|one| !one.view.other_mesh).ok_or_else(|| not_found(name))
 }
 
-fn newest_of_each<'a>(
+/// The newest backup of each lineage.
+pub(super) fn newest_of_each<'a>(
     newest_first: impl Iterator<Item = &'a BackupView>,
     is_same: impl Fn(&BackupView, &BackupView) -> bool,
 ) -> Vec<&'a BackupView> {
@@ -64,6 +84,10 @@ fn newest_of_each<'a>(
         }
     }
     heads
+}
+
+pub(super) fn summaries(views: &[&BackupView]) -> String {
+    Vec::from_iter(views.iter().copied().take(LISTED_MAX).map(summary)).join("; ")
 }
 
 fn summary(view: &BackupView) -> String {
@@ -106,6 +130,25 @@ mod tests {
             let views = backups.map(view);
             assert_eq!(newest_of_each(views.iter(), BackupView::has_lineage_of).len(), lineages, "{backups:?}");
             assert_eq!(newest_of_each(views.iter().rev(), BackupView::has_lineage_of).len(), lineages, "{backups:?}");
+        }
+    }
+
+    #[test]
+    fn a_volumes_name_counts_the_untagged_backups_of_its_containers() {
+        let found = |(container, tags): (&str, &str)| Found {
+            id: tags.to_owned(),
+            view: BackupView { containers: vec![container.to_owned()], ..view(tags) },
+            schedule: None,
+            data_digest: (!tags.is_empty()).then(String::new),
+            state_digest: None,
+        };
+        for (backups, chosen) in [
+            ([("db", ""), ("db", "volume=a:1")], None),
+            ([("db", "volume=a:"), ("db", "")], Some("")),
+            ([("db", "volume=a:1"), ("web", "")], Some("volume=a:1")),
+        ] {
+            let all = backups.map(found);
+            assert_eq!(newest_with_volume(&all.each_ref(), "a").ok().map(|one| one.id.as_str()), chosen);
         }
     }
 }

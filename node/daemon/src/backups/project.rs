@@ -24,8 +24,10 @@ use tokio::time::{Instant, sleep};
 
 use super::Found;
 use super::catalog::{escaped, not_found};
-use super::manifest::Member;
-use super::selection::Selection;
+use super::manifest::{Manifest, Member};
+use super::naming::overlap;
+use super::selection::{Candidates, Selection, is_named_after};
+use super::surroundings::MemberRevision;
 use crate::commands::Commands;
 use crate::loop_core::Completion;
 use crate::problem::engine;
@@ -40,6 +42,40 @@ const FUTILE_ROUNDS_MAX: usize = 3;
 const FLEET_WAIT: Duration = Duration::from_secs(120);
 
 const POLL: Duration = Duration::from_millis(300);
+
+/// The interval at which the chosen backups are pinned again.
+const REPIN: Duration = Duration::from_secs(60);
+
+/// The note on a restored member whose fleet does not exist. The restore of a whole fleet withdraws it.
+pub(super) fn awaits_fleet(member: &str, fleet: &str) -> String {
+    format!(
+        "{member} runs once its fleet is defined again, by `godwit apply`, `deploy` or `backup restore {fleet} --replace`"
+    )
+}
+
+/// Runs `renew` before `work`, and at an interval until that ends.
+async fn renewing<T, F: Future<Output = ()>>(
+    interval: Duration,
+    renew: impl Fn() -> F,
+    work: impl Future<Output = T>,
+) -> T {
+    renew().await;
+    let renewals = async {
+        loop {
+            sleep(interval).await;
+            renew().await;
+        }
+    };
+    tokio::select! {
+        outcome = work => outcome,
+        never = renewals => never,
+    }
+}
+
+/// The site for the volumes of an absent member: the requested one, unless its slot is that of one of `sites`.
+fn site_of_slot(backup: &BackupView, sites: &[String], requested: Option<String>) -> Option<String> {
+    requested.filter(|_| backup.slot.as_ref().is_none_or(|slot| !sites.contains(slot)))
+}
 
 struct ProjectRestore {
     site: Arc<Commands>,
@@ -63,41 +99,52 @@ impl Commands {
 
 impl ProjectRestore {
     async fn run(mut self) -> Result<RestoredProject, ApiProblem> {
-        let (backups, services) = self.candidates().await?;
+        let (backups, timely, services) = self.candidates().await?;
         let views = Vec::from_iter(backups.iter().map(|found| &found.view));
-        let selection = Selection::newest(&views, &services);
-        if self.request.until.is_none() {
-            selection.check_lineages(&views)?;
-        }
-        for index in selection.indexes() {
-            self.site.backups.pin(&backups[index]).await;
-        }
-        self.report.notes = selection.notes;
-        for index in selection.singles {
-            self.restore(&backups[index], self.site_for(views[index])).await;
-        }
-        for (name, members) in selection.fleets {
-            let members = Vec::from_iter(members.into_iter().map(|index| &backups[index]));
-            if let Err(problem) = self.restore_fleet(&name, &members).await {
-                self.fail(&name, &problem);
+        let clients = BTreeSet::from_iter(self.site.context.ledger.borrow().clients().map(|(id, _)| *id));
+        let mut selection =
+            Selection::newest(&Candidates { backups: &views, timely, services: &services, clients: &clients });
+        selection.check_lineages(&views[..timely], self.request.until.is_some())?;
+        let (stores, chosen) = (Arc::clone(&self.site.backups), selection.indexes());
+        let pin = || async {
+            for index in &chosen {
+                stores.pin(&backups[*index]).await;
             }
-        }
-        self.restart_exited().await?;
-        if let Some(last) = views.last().filter(|_| !self.report.failed.is_empty() && !self.report.restored.is_empty())
+        };
+        renewing(REPIN, pin, Box::pin(self.restore_all(&backups, selection))).await?;
+        if let Some(last) =
+            views[..timely].last().filter(|_| !self.report.failed.is_empty() && !self.report.restored.is_empty())
         {
             self.report.notes.push(format!("to try again with the same backups, add `--until {}`", last.backup));
         }
         Ok(self.report)
     }
 
-    /// The backups of the project or the fleet, the oldest first, and the services that it had at the last of them.
-    async fn candidates(&self) -> Result<(Vec<Found>, BTreeSet<String>), ApiProblem> {
+    async fn restore_all(&mut self, backups: &[Found], selection: Selection) -> Result<(), ApiProblem> {
+        let Selection { singles, fleets, unenrolled, failed, notes } = selection;
+        (self.report.failed, self.report.notes) = (failed, notes);
+        for index in singles {
+            self.restore(&backups[index]).await;
+        }
+        for (name, all) in fleets {
+            let members =
+                Vec::from_iter(all.iter().filter(|index| !unenrolled.contains(*index)).map(|index| &backups[*index]));
+            if let Err(problem) = self.restore_fleet(&name, &members, &backups[all[0]]).await {
+                self.fail(&name, &problem);
+            }
+        }
+        self.restart_exited().await
+    }
+
+    /// The backups of [`Candidates`], the number of the timely ones, and the services at the last of those.
+    async fn candidates(&self) -> Result<(Vec<Found>, usize, BTreeSet<String>), ApiProblem> {
         let RestoreProject { name, until, store, tenant, .. } = &self.request;
         let (mut all, mut failed) =
             self.site.backups.survey(store.as_deref(), self.tenancy.caller.tenant.as_deref()).await?;
+        let mut later: Vec<Found> = Vec::new();
         if let Some(id) = until {
             let last = all.iter().position(|one| one.has_id(id));
-            all.truncate(1 + last.ok_or_else(|| failed.pop().unwrap_or_else(|| not_found(id)))?);
+            later = all.split_off(1 + last.ok_or_else(|| failed.pop().unwrap_or_else(|| not_found(id)))?);
         } else if let Some(problem) = failed.pop() {
             return Err(problem.remedy("the newest backups may be missing, so give `--store`, or an id with `--until`"));
         }
@@ -105,29 +152,48 @@ impl ProjectRestore {
         let prefers_other = until.is_some() && all.last().is_some_and(|one| one.view.other_mesh);
         all.sort_by_key(|one| one.view.other_mesh == prefers_other);
         let (tag, tenant) = (Some(escaped(name)), tenant.as_deref().map(escaped));
-        all.retain(|one| one.view.tenant == tenant && !one.view.containers.is_empty());
-        let is_project = all.iter().any(|one| one.view.project == tag);
-        all.retain(|one| tag == *if is_project { &one.view.project } else { &one.view.fleet });
-        let last = all.last().ok_or_else(|| not_found(name))?;
-        let services = if is_project {
+        later.retain(|one| one.view.other_mesh == prefers_other);
+        for part in [&mut all, &mut later] {
+            part.retain(|one| one.view.tenant == tenant && !one.view.containers.is_empty());
+        }
+        let is_project = all.iter().chain(&later).any(|one| one.view.project == tag);
+        let is_own = |one: &Found| tag == *if is_project { &one.view.project } else { &one.view.fleet };
+        let own = Vec::from_iter(all.iter().rev().chain(&later).filter(|one| is_own(one)).cloned());
+        let last = own.first().ok_or_else(|| not_found(name))?;
+        let services: BTreeSet<String> = if is_project {
             self.site.backups.manifest(last).await?.surroundings.services.iter().map(|name| escaped(name)).collect()
         } else {
-            tag.into_iter().collect()
+            tag.iter().cloned().collect()
         };
-        Ok((all, services))
+        let may_be_own =
+            |view: &BackupView| is_named_after(view, &services) || own.iter().any(|its| overlap(&its.view, view));
+        for part in [&mut all, &mut later] {
+            part.retain(|one| is_own(one) || one.is_untagged() && may_be_own(&one.view));
+        }
+        if all.is_empty() {
+            return Err(not_found(name));
+        }
+        let timely = all.len();
+        all.append(&mut later);
+        Ok((all, timely, services))
     }
 
     fn home(&self) -> Home {
         self.site.context.home(self.request.tenant.as_deref().map(Text::clipped))
     }
 
-    /// The site for a backup's containers. None leaves them at that of their namesakes, or else at this one.
+    /// The site for a backup's containers. None leaves them at that of their namesakes or their slot, or else at this one.
     fn site_for(&self, backup: &BackupView) -> Option<String> {
         let (state, scope) = (self.site.context.ledger.borrow().clone(), State::name_scope(Some(&self.home())));
         let is_present = state.containers().any(|(id, known)| {
             backup.containers.contains(&escaped(known.register.name.as_str()))
                 && State::name_scope(state.home(id).as_ref()) == scope
         });
+        if backup.fleet.is_some() {
+            let sites = state.members().filter(|member| state.is_eligible(&member.site));
+            let sites = Vec::from_iter(sites.map(|member| escaped(member.name.as_str())));
+            return site_of_slot(backup, &sites, self.request.site.clone()).filter(|_| !is_present);
+        }
         let former = self.site.site_named(&backup.site_name).ok();
         let former =
             former.filter(|site| self.site.backups.shares_with(site) && self.site.context.net.is_reachable(site));
@@ -135,7 +201,8 @@ impl ProjectRestore {
     }
 
     /// Restores one backup, and returns whether that has succeeded.
-    async fn restore(&mut self, found: &Found, site: Option<String>) -> bool {
+    async fn restore(&mut self, found: &Found) -> bool {
+        let site = self.site_for(&found.view);
         let RestoreProject { name, tenant, replace, files_only, default_constraints, .. } = self.request.clone();
         let (backup, store, names) =
             (found.id.clone(), Some(found.view.store.clone()), found.view.containers.join(", "));
@@ -150,16 +217,41 @@ impl ProjectRestore {
         self.report.failed.push(format!("{name}: {}{remedy}", problem.error));
     }
 
-    /// Installs the members' volumes, and defines the fleet as in the first of these backups if the mesh lacks it.
-    async fn restore_fleet(&mut self, name: &str, members: &[&Found]) -> Result<(), ApiProblem> {
-        let (manifest, home) = (self.site.backups.manifest(members[0]).await?, self.home());
+    /// The backup that defines a lost fleet, with its manifest. It is `newest` if no member has a readable definition.
+    async fn definition<'a>(
+        &mut self,
+        members: &[&'a Found],
+        newest: &'a Found,
+    ) -> Result<(&'a Found, Manifest), ApiProblem> {
+        let mut revisions = Vec::new();
+        for member in members {
+            let surroundings = self.site.backups.manifest(member).await.map(|its| its.surroundings);
+            match surroundings {
+                Ok(its) => revisions.push(its.fleet.and(its.revision)),
+                Err(problem) if !member.view.volumes.is_empty() => return Err(problem),
+                Err(_) => revisions.push(None),
+            }
+        }
+        let found = MemberRevision::leading(&revisions).map_or(newest, |index| members[index]);
+        if BTreeSet::from_iter(revisions.iter().flatten().map(|its| its.number)).len() > 1 {
+            let (id, member) = (&found.view.backup, found.view.containers.join(", "));
+            self.report
+                .notes
+                .push(format!("the fleet of {member} has backups of several revisions, and gets that of {id}"));
+        }
+        Ok((found, self.site.backups.manifest(found).await?))
+    }
+
+    /// Installs the members' volumes, and defines the fleet if the mesh lacks it.
+    async fn restore_fleet(&mut self, name: &str, members: &[&Found], newest: &Found) -> Result<(), ApiProblem> {
+        let home = self.home();
         let mut is_complete = true;
         let with_volumes = Vec::from_iter(members.iter().filter(|member| !member.view.volumes.is_empty()));
         for member in &with_volumes {
-            is_complete &= self.restore(member, None).await;
+            is_complete &= self.restore(member).await;
         }
         if self.site.context.ledger.borrow().fleet_named(&home, name).is_some_and(|fleet| !fleet.is_removed) {
-            let note = || format!("the fleet {name} exists and has no volumes, so it stays as it is");
+            let note = || format!("the fleet {name} exists and has no volumes to restore, so it stays as it is");
             self.report.notes.extend(with_volumes.is_empty().then(note));
             return Ok(());
         }
@@ -169,6 +261,7 @@ impl ProjectRestore {
                 "the fleet is not created, because a member would lack its data",
             ));
         }
+        let (defining, manifest) = self.definition(members, newest).await?;
         let mut request = manifest.surroundings.fleet.ok_or_else(|| {
             ApiProblem::new(Kind::NotFound, "its backup lacks the fleet's definition")
                 .remedy("deploy or apply the fleet, whose members then find their volumes")
@@ -177,11 +270,11 @@ impl ProjectRestore {
             request.constraints = Default::default();
         }
         if let Some(deploy) = request.revise.as_mut().and_then(|revise| revise.deploy.as_mut()) {
-            self.site.backups.adopt_store(deploy, &members[0].view);
+            self.site.backups.adopt_store(deploy, &defining.view);
         }
         let _images = self.site.context.runtime.image_book.hold_arrivals();
         let image = match manifest.containers.first().filter(|_| manifest.architecture == ARCH) {
-            Some(member) => Some(self.fetch_image(members[0], member).await?),
+            Some(member) => Some(self.fetch_image(defining, member).await?),
             None => None,
         };
         self.site.progress(&self.request.name, format!("create the fleet {name}"), 0, 0);
@@ -189,9 +282,17 @@ impl ProjectRestore {
             Box::pin(Arc::clone(&self.site).define_fleet(None, *request, self.tenancy.clone(), image)).await?;
         self.report.fleets.push(name.to_owned());
         self.report.notes.extend(created.notes);
-        for one in self.report.restored.iter_mut().rev().take(with_volumes.len()) {
-            // The last note of each member's restore asks the user to define the fleet.
-            one.notes.pop();
+        for slot in &created.fleet.slots {
+            if !defining.view.volumes.is_empty() && !members.iter().any(|one| one.view.containers.contains(&slot.name))
+            {
+                self.report
+                    .notes
+                    .push(format!("{} gets no backup, and starts empty unless a site keeps its volumes", slot.name));
+            }
+        }
+        for one in self.report.restored.iter_mut().filter(|one| one.backup.fleet.as_deref() == Some(name)) {
+            let outdated = awaits_fleet(&one.backup.containers.concat(), name);
+            one.notes.retain(|note| *note != outdated);
             let has_slot = created.fleet.slots.iter().any(|slot| one.backup.containers.contains(&slot.name));
             one.notes.extend((!has_slot).then(|| {
                 format!(
@@ -256,5 +357,27 @@ impl ProjectRestore {
             }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::sync::Semaphore;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn pins_are_set_before_a_restore_and_renewed_during_it() {
+        let pins = Semaphore::new(0);
+        let restore = async { pins.available_permits() > 0 && pins.acquire_many(3).await.is_ok() };
+        assert!(renewing(Duration::from_millis(1), || async { pins.add_permits(1) }, restore).await);
+    }
+
+    #[test]
+    fn only_a_slot_without_a_site_goes_to_the_requested_one() {
+        for (slot, site) in [("faro", None), ("lost", Some("porto")), ("2", Some("porto"))] {
+            let backup = BackupView { slot: Some(slot.to_owned()), ..BackupView::default() };
+            assert_eq!(site_of_slot(&backup, &["faro".to_owned()], Some("porto".to_owned())).as_deref(), site);
+        }
     }
 }

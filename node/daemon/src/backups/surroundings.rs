@@ -7,9 +7,9 @@ use godwit_api::view::{ChangeFleet, ConstraintsView, Deploy, Revise};
 use godwit_ledger::fleet::Fleet;
 use godwit_ledger::state::State;
 use godwit_options::build;
-use godwit_protocol::ContainerId;
 use godwit_protocol::application::Naming;
 use godwit_protocol::attributes::Attributes;
+use godwit_protocol::{ContainerId, FleetId};
 use serde::{Deserialize, Serialize};
 
 use super::Backups;
@@ -24,6 +24,34 @@ pub struct Surroundings {
     pub services: BTreeSet<String>,
     /// The request that creates the container's fleet, at the container's revision.
     pub fleet: Option<Box<ChangeFleet>>,
+    pub revision: Option<MemberRevision>,
+}
+
+/// The fleet's revision that a member ran, and the one that the fleet wanted as far as the member's site knew.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct MemberRevision {
+    fleet: FleetId,
+    pub number: u32,
+    target: u32,
+    /// The height of the site's ledger.
+    height: u64,
+}
+
+impl MemberRevision {
+    fn of(state: &State, member: &ContainerId) -> Option<Self> {
+        let (fleet, number) = (state.fleet_of(member)?, state.fleet_revision(member)?);
+        Some(Self { fleet: fleet.id, number, target: fleet.rollout.target, height: state.height().0 })
+    }
+
+    /// The index of the member whose backup defines the fleet; `members` has the newest first. It is at the last known target,
+    /// which a rollback lowers, or else at the highest revision. The numbers of an earlier fleet of that name do not count.
+    pub fn leading(members: &[Option<Self>]) -> Option<usize> {
+        let fleet = members.iter().flatten().next()?.fleet;
+        let own = members.iter().enumerate().rev().filter_map(|(index, its)| Some((index, (*its)?)));
+        let own = Vec::from_iter(own.filter(|(_, its)| its.fleet == fleet));
+        let target = own.iter().max_by_key(|(_, its)| its.height)?.1.target;
+        own.iter().max_by_key(|(_, its)| (its.number == target, its.number)).map(|(index, _)| *index)
+    }
 }
 
 /// The names of the fleets and the single containers of a container's project.
@@ -43,7 +71,7 @@ pub(super) fn services(state: &State, container: &ContainerId) -> BTreeSet<Strin
 impl Backups {
     pub(super) async fn surroundings(&self, state: &State, container: &ContainerId) -> Surroundings {
         let fleet = self.fleet_request(state, container).await;
-        Surroundings { services: services(state, container), fleet }
+        Surroundings { services: services(state, container), fleet, revision: MemberRevision::of(state, container) }
     }
 
     async fn fleet_request(&self, state: &State, member: &ContainerId) -> Option<Box<ChangeFleet>> {
@@ -62,5 +90,27 @@ impl Backups {
             stopped: Some(fleet.terms.is_stopped),
             ..ChangeFleet::default()
         }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_member_that_lags_does_not_define_its_fleet() {
+        for (case, members, leading) in [
+            ("alike", [(1, 2, 2, 9), (1, 2, 2, 5)], 0),
+            ("asleep", [(1, 1, 2, 9), (1, 2, 2, 5)], 1),
+            ("cut off", [(1, 1, 1, 3), (1, 2, 2, 5)], 1),
+            ("none at the target", [(1, 1, 3, 9), (1, 2, 2, 5)], 1),
+            ("rolled back", [(1, 1, 1, 9), (1, 2, 2, 5)], 0),
+            ("defined anew", [(2, 1, 1, 3), (1, 2, 2, 5)], 0),
+        ] {
+            let members = members.map(|(id, number, target, height)| {
+                Some(MemberRevision { fleet: FleetId([id; 16]), number, target, height })
+            });
+            assert_eq!(MemberRevision::leading(&members), Some(leading), "{case}");
+        }
     }
 }

@@ -223,10 +223,7 @@ impl Commands {
     async fn await_member(&self, volumes: &VolumePlan) -> Option<String> {
         let (place, state) = (volumes.place.as_ref()?, self.context.ledger.borrow().clone());
         let Some((fleet, slot)) = volumes.slot(&state) else {
-            let (fleet, member) = (&place.fleet, place.member());
-            return Some(format!(
-                "{member} runs once its fleet is defined again, by `godwit apply`, `deploy` or `backup restore {fleet} --replace`"
-            ));
+            return Some(super::project::awaits_fleet(&place.member(), &place.fleet));
         };
         let is_due = match slot {
             Slot::Site(_) => fleet.slot_of(&state, &self.context.me).as_ref() == Some(slot),
