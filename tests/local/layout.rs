@@ -98,6 +98,8 @@ const PARTS: &[(&[&str], &str)] = &[
     (&["daemon", "backups", "project"], "commands"),
     (&["daemon", "backups", "verify"], "commands"),
     (&["daemon", "backups", "restore"], "commands"),
+    (&["daemon", "backups", "restore_checks"], "commands"),
+    (&["daemon", "backups", "restore_plan"], "commands"),
     (&["daemon", "backups", "volume_backup"], "commands"),
     (&["daemon", "backups", "volume_plan"], "commands"),
     (&["daemon", "backups", "volume_restore"], "commands"),

@@ -14,8 +14,8 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use godwit_containers::containers::KEPT;
+use godwit_containers::copy::volume::aside_name;
 use godwit_containers::tree_move::{rename_synced, sync_name};
-use godwit_options::clock::now;
 use godwit_protocol::record::volume::VolumeEntry;
 use godwit_protocol::volume::{VolumeId, is_kept_name};
 use godwit_protocol::{Hash, SiteId, encode};
@@ -29,11 +29,6 @@ pub struct VolumeStore(pub PathBuf);
 /// Identifies one move, by the entry that was yielded.
 pub fn token(yielded: &VolumeEntry) -> Hash {
     Hash::of(&encode(yielded).expect("an entry is small"))
-}
-
-/// The name under which a volume that is replaced now is kept.
-pub fn aside_name(name: &str) -> String {
-    format!("{name:.110}.{}", now().0)
 }
 
 fn names(directory: &Path) -> impl Iterator<Item = String> + use<> {

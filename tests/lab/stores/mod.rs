@@ -10,6 +10,7 @@ mod restoring;
 mod schedules;
 mod shared_store;
 mod verify;
+mod volume_data;
 
 use anyhow::{Context, Result, ensure};
 use godwit_tests::genesis::Settings;

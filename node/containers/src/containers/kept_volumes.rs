@@ -11,7 +11,6 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use godwit_oci::remount::CONTENT;
-use godwit_options::clock::now;
 use godwit_protocol::{ContainerId, Hash};
 use tokio::sync::Mutex;
 
@@ -19,6 +18,7 @@ use super::Containers;
 use super::volume_dirs::VolumeDirs;
 use crate::blocking::on_thread;
 use crate::copy::scratch;
+use crate::copy::volume::aside_name;
 use crate::engine::{Container, Engine};
 use crate::tree_move::{delete_tree, rename_synced};
 use crate::{Deploy, ErrorKind, State};
@@ -58,7 +58,7 @@ pub fn merge_kept_volumes(state: &Path, from: Hash, to: Hash) -> Result<(), Erro
         .filter(|entry| !scratch::is_scratch(&entry.file_name().to_string_lossy()))
     {
         let kept = to.join(entry.file_name());
-        let kept = if kept.exists() { format!("{}.{}", kept.display(), now().0).into() } else { kept };
+        let kept = if kept.exists() { to.join(aside_name(&entry.file_name().to_string_lossy())) } else { kept };
         let created = DirBuilder::new().recursive(true).mode(0o700).create(&to);
         match created.and_then(|()| rename_synced(&entry.path(), &kept)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}

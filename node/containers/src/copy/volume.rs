@@ -117,6 +117,11 @@ fn plain_header(entry: &mut Entry<'_, impl Read>) -> io::Result<Header> {
     Ok(header)
 }
 
+/// The name under which a volume that is replaced now is kept.
+pub fn aside_name(name: &str) -> String {
+    format!("{name:.110}.{}", godwit_options::clock::now().0)
+}
+
 /// The directory in which an import is unpacked, beside the kept volumes. Dropping it deletes what is left in it.
 pub struct StagedVolume {
     directory: PathBuf,
@@ -146,7 +151,7 @@ impl StagedVolume {
         super::lineage::begin(&new);
         if replaces && kept.exists() {
             // The name has a whole volume at every instant.
-            let aside = kept.with_file_name(format!("{}.{}", self.name, godwit_options::clock::now().0));
+            let aside = kept.with_file_name(aside_name(&self.name));
             rename(&new, &aside)?;
             renameat_with(CWD, &aside, CWD, &kept, RenameFlags::EXCHANGE)?;
         } else {

@@ -51,7 +51,7 @@ const TABLE: &[Row] = &[
     ("API, Compose, command, restore from a store", "Deploy", &["commands/execute", "backups/restore"], "ADG LDG G GG", |it| it.deploy(&Way::Deploy(it.principal()))),
     ("for a tenant", "Deploy", &[], "GGG GGG G GG", |it| it.for_tenant().deploy(&Way::Deploy(it.principal()))),
     ("MobilePod", "Deploy", &[], "DDX DDX G GG", |it| it.as_pod().deploy(&Way::Deploy(it.principal()))),
-    ("Compose's check", "Check", &["commands/execute", "backups/restore", "backups/volume_restore"], "ADG LDG G GG", |it| it.judge().check_new(&Way::Check(it.principal()), &it.deploy)),
+    ("Compose's check", "Check", &["commands/execute", "backups/restore", "backups/restore_checks"], "ADG LDG G GG", |it| it.judge().check_new(&Way::Check(it.principal()), &it.deploy)),
     ("backup", "Backup", &["commands/deploy", "lifecycle/admission"], "ADG --- - --", |it| it.deploy(&Way::Backup(it.caller.clone()))),
     ("service", "Service", &["services/hosting"], "DD- DD- G G-", |it| it.deploy(&it.service("app:1", false))),
     ("exec", "Exec", &["commands/exec", "commands/execute", "backups/restore"], "ADG LDG G GG", |it| it.enter(Way::Exec)),

@@ -17,6 +17,7 @@ use godwit_api::lasting::LastingSettings;
 use godwit_api::view::Deploy;
 use godwit_containers::containers::kept_name;
 use godwit_options::is_name;
+use godwit_protocol::attributes::Attributes;
 use godwit_protocol::bounded::Text;
 use godwit_protocol::operator::TenantName;
 use godwit_protocol::volume::{is_kept_name, is_read_only_copy};
@@ -51,6 +52,8 @@ pub struct Manifest {
 pub struct LoneVolume {
     pub name: String,
     pub tenant: Option<TenantName>,
+    /// The capabilities, privileges and constraints of each container in the group that used it.
+    pub guards: Vec<Attributes>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -24,6 +24,8 @@ mod naming;
 mod project;
 mod restic;
 mod restore;
+mod restore_checks;
+mod restore_plan;
 mod resume;
 mod retention;
 mod schedule;

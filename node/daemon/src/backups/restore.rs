@@ -24,14 +24,14 @@ use godwit_protocol::{Address, ContainerId, SiteId};
 use tokio::sync::{mpsc, oneshot};
 use tracing::{info, warn};
 
-use super::caller::{RestorePlan, progress_to};
+use super::caller::progress_to;
+use super::restore_plan::RestorePlan;
 use crate::activity::{Activity, Claim, Request};
 use crate::admission::{Principal, Way};
 use crate::backups::manifest::{Manifest, Member, STATE, VOLUMES, incomplete};
 use crate::backups::{Progress, blocking};
 use crate::commands::Commands;
 use crate::commands::execute::privileged;
-use crate::constraints;
 use crate::jobs::is_job;
 use crate::lifecycle::admission::{check_cut_off, check_rules};
 use crate::lifecycle::{Lifecycle, Origin};
@@ -97,7 +97,11 @@ impl Commands {
             }
         }
         // The download may have taken hours.
-        self.admit_restore(&plan, by, request.replace, size).await?;
+        let mut guards = self.admit_restore(&plan, by, request.replace, size).await?;
+        // A scratch copy is registered with the privileges that it has lost, so that no more users can enter it than its original.
+        if request.verify_ms.is_none() {
+            guards.fill(Attributes::default());
+        }
 
         let (mut report, protection) = (self.blank_report(&plan), plan.protection);
         let (task, mut claims) = (&self.lifecycle.for_one_task(), Vec::new());
@@ -111,14 +115,14 @@ impl Commands {
             for (name, tree) in plan.manifest.lasting_volumes() {
                 self.install_volume(&home, (&name, &files.0.join(VOLUMES).join(tree)), &mut report).await?;
             }
-            let mut members: Vec<_> = plan.manifest.containers.iter().zip(saved).collect();
+            let mut members: Vec<_> = plan.manifest.containers.iter().zip(saved.into_iter().zip(guards)).collect();
             // A member needs the one whose network it joins.
             members.sort_by_key(|(one, _)| {
                 one.deploy.options.group.as_ref().map(|it| (it.network.is_some(), it.ipc.is_some()))
             });
             let mut created = Vec::new();
-            for (member, saved) in members {
-                let (claim, one) = self.create_restored(task, (member, saved), &files.0, by, protection).await?;
+            for (member, (saved, guard)) in members {
+                let (claim, one) = self.create_restored(task, (member, saved, guard), &files.0, by, protection).await?;
                 claims.push(claim);
                 created.push(one);
             }
@@ -147,14 +151,14 @@ impl Commands {
         RestoredBackup { backup, site_name, containers, volumes, resumed, kept_aside, notes }
     }
 
-    /// Makes all checks that are possible while the replaced containers exist.
+    /// Makes all checks that are possible while the replaced containers exist. Returns the result of [`Self::admit_data`].
     async fn admit_restore(
         &self,
         plan: &RestorePlan,
         by: &Principal,
         may_replace: bool,
         size_bytes: u64,
-    ) -> Result<(), ApiProblem> {
+    ) -> Result<Vec<Attributes>, ApiProblem> {
         if plan.manifest.architecture != ARCH {
             return Err(ApiProblem::new(
                 Kind::Conflict,
@@ -164,35 +168,29 @@ impl Commands {
         }
         let alone =
             |problem: ApiProblem| problem.remedy("wait for the other sites, or restore its volumes with `--volume`");
+        self.check_allowed_here(&plan.manifest)?;
+        let mut volumes = Vec::new();
+        for member in &plan.manifest.containers {
+            self.check_no_bystander(&member.deploy, &plan.replaced)?;
+            for name in member.trees().filter_map(|(_, name, _)| name) {
+                let is_anonymous = !member.deploy.options.named_volumes.contains_key(&name);
+                volumes.push((name, may_replace || is_anonymous));
+            }
+        }
+        let guards = self.admit_data(plan, by, (plan.replaced.as_slice(), volumes), size_bytes).await?;
         for &container in &plan.replaced {
-            self.check_may_stop(container, by).await?;
             self.event_loop.core(move |core| core.check_may_change(&container).map_err(alone)).await??;
         }
-        for member @ Member { deploy, .. } in &plan.manifest.containers {
+        for Member { deploy, .. } in &plan.manifest.containers {
             let (home, way) = (self.context.home(deploy.tenant.clone()), Way::Check(by.clone()));
-            self.check_allowed_here(deploy)?;
-            self.check_no_bystander(deploy, &plan.replaced)?;
-            for name in Vec::from_iter(member.trees().filter_map(|(_, name, _)| name)) {
-                let is_anonymous = !deploy.options.named_volumes.contains_key(&name);
-                self.check_may_install(&home, &name, may_replace || is_anonymous).await?;
-            }
             self.admit_here(deploy, way.clone()).await?;
-            if let Some(guest) = self.context.disk.guest_at(Some(&home)) {
-                guest.admit(size_bytes).await?;
-            }
             let deploy = deploy.clone();
             let check = move |core: &mut LoopCore| {
                 check_rules(core, &deploy).and_then(|()| check_cut_off(core, &deploy, &way, Some(&home)).map_err(alone))
             };
             self.event_loop.core(check).await??;
         }
-        Ok(())
-    }
-
-    pub(super) fn check_allowed_here(&self, deploy: &Deploy) -> Result<(), ApiProblem> {
-        constraints::of_deployment(&self.context, deploy, &self.context.me)
-            .map(drop)
-            .map_err(|problem| problem.remedy("restore it at an allowed `--site`, or with `--default-constraints`"))
+        Ok(guards)
     }
 
     /// Checks that a user may read and replace a container's files.
@@ -285,7 +283,7 @@ impl Commands {
     async fn create_restored(
         &self,
         task: &Lifecycle,
-        (member, mut saved): (&Member, Unpacked),
+        (member, mut saved, guard): (&Member, Unpacked, Attributes),
         files: &Path,
         by: &Principal,
         protection: Option<Protection>,
@@ -313,8 +311,10 @@ impl Commands {
                 Ok(Deployed { engine_id: String::new(), image })
             })
         }));
-        let first = member.provenance.as_ref().filter(|_| self.context.ledger.borrow().rules() >= TAGGED_RULES);
-        let attributes = first.map_or_else(Attributes::default, |its| Attributes::default().with(&its.first));
+        let mut attributes = Attributes::default();
+        if self.context.ledger.borrow().rules() >= TAGGED_RULES {
+            attributes = member.provenance.iter().map(|its| &its.first).fold(guard, Attributes::with);
+        }
         task.deploy(member.deploy.clone(), Way::Deploy(by.clone()), origin, attributes).await?;
         created.await.map_err(|_| stopping())
     }

@@ -19,6 +19,7 @@ use tracing::info;
 
 use super::caller::progress_to;
 use super::manifest::{LoneVolume, Manifest, VOLUMES};
+use super::restore_checks::{guard_of, guard_of_kept};
 use super::{Progress, Scratch, blocking, local};
 use crate::admission::Principal;
 use crate::commands::Commands;
@@ -63,13 +64,14 @@ impl Commands {
         let mut writer = self.backups.writer(&store.name).await;
         let (id, files) = (VolumeId::new(of.scope, &name), scratch.0.join("files"));
         std::fs::create_dir_all(files.join(VOLUMES)).map_err(local)?;
-        let (tree, mut notes) = (files.join(VOLUMES).join(&name), Vec::new());
+        let (tree, mut notes, mut guards) = (files.join(VOLUMES).join(&name), Vec::new(), Vec::new());
         let users = Vec::from_iter(self.context.ledger.borrow().volume_users(&id));
         let (taken_ms, frozen_ms) = if let Some(&user) = users.first() {
             users.iter().try_for_each(|user| self.check_may_enter(user, by))?;
             let (pack, name) = (scratch.0.join("checkpoint"), name.clone());
             let captured = Box::pin(self.backups.capture(user, pack.clone(), false)).await?;
             blocking(move || in_background(|| extract(&pack, &name, tree))).await?;
+            guards.extend(captured.state.group_members(&user).iter().map(|member| guard_of(&captured.state, member)));
             let unflushed = "the volume's container is asleep, and only its own backup has what it has yet to write";
             notes.extend(captured.sleep.map(|_| unflushed.to_owned()));
             (captured.saved.taken, Millis(captured.saved.frozen.as_millis().try_into().unwrap_or(u64::MAX)))
@@ -80,9 +82,11 @@ impl Commands {
                 return Err(not_kept(&name));
             }
             blocking(move || in_background(|| copy_whole(&kept, &tree).map_err(local))).await?;
+            guards.extend(guard_of_kept(&self.context.ledger.borrow(), &id, &self.context.me));
             (now(), Millis(0))
         };
-        let manifest = Manifest { volume: Some(LoneVolume { name, tenant: of.tenant }), ..Manifest::new(Vec::new()) };
+        let manifest =
+            Manifest { volume: Some(LoneVolume { name, tenant: of.tenant, guards }), ..Manifest::new(Vec::new()) };
         let (view, directory) = (BackupView { taken_ms, ..manifest.describe(&files) }, files.clone());
         blocking(move || manifest.write(&directory).map_err(local)).await?;
         let (backup, added_bytes) =

@@ -14,9 +14,9 @@ use godwit_protocol::operator::Home;
 use godwit_protocol::volume::names_in;
 use godwit_protocol::{ContainerId, SiteId};
 
-use super::caller::conflict;
 use super::lineage::FleetPlace;
 use super::manifest::{Manifest, Member};
+use super::restore_plan::conflict;
 
 /// The volumes that a restore installs.
 pub(crate) struct VolumePlan {

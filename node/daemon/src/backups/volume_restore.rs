@@ -1,7 +1,7 @@
 //! Installs a backup's volumes at this site. An unused one becomes a kept volume, and one in use is exchanged in its container.
 //!
 //! Invariant: a name has a whole volume at every instant of an exchange, and the replaced volume is kept.
-//! Invariant: the users of the volumes are marked as stopped until all are exchanged, so a crash starts none on mixed data.
+//! Invariant: the users of the volumes are marked as stopped until all are exchanged, so a crash or an error starts none on mixed data.
 
 use std::env::consts::ARCH;
 use std::path::Path;
@@ -9,6 +9,8 @@ use std::time::Duration;
 
 use godwit_api::error::ApiProblem;
 use godwit_api::view::{RestoreBackup, RestoredBackup, RestoredContainer};
+use godwit_containers::copy::volume::aside_name;
+use godwit_containers::traits::StateOps;
 use godwit_deadline::scaled;
 use godwit_ledger::state::State;
 use godwit_protocol::ContainerId;
@@ -20,15 +22,15 @@ use godwit_protocol::volume::VolumeId;
 use tokio::time::timeout;
 use tracing::info;
 
-use super::caller::{RestorePlan, conflict};
 use super::manifest::VOLUMES;
+use super::restore_plan::{RestorePlan, conflict};
 use super::volume_plan::VolumePlan;
 use super::{Progress, blocking};
-use crate::activity::{Claim, Request};
-use crate::admission::{Principal, Way};
+use crate::activity::{Activity, Claim, Request};
+use crate::admission::Principal;
 use crate::commands::Commands;
 use crate::problem::{engine, unsaved};
-use crate::volume_store::{aside_name, create};
+use crate::volume_store::create;
 
 /// The longest wait for a fleet to create a member on its restored volumes.
 const REFILL: Duration = Duration::from_secs(30);
@@ -67,6 +69,13 @@ impl Commands {
             problem.remedy(remedy.join("; "))
         })?;
         drop(hold);
+        if plan.found.view.memory {
+            report.notes.push(format!(
+                "the backup's memory is not restored, so data that was not yet written is missing; \
+                 `godwit backup restore {} --name NAME` resumes it in a copy",
+                plan.found.view.backup
+            ));
+        }
         report.notes.extend(self.await_member(volumes).await);
         let state = self.context.ledger.borrow().clone();
         report.containers.extend(volumes.users(&state).into_iter().filter_map(|container| {
@@ -93,25 +102,42 @@ impl Commands {
             if state.container_attributes(&user).has::<PodHome>() {
                 return Err(conflict("a Pod uses the volume".to_owned(), "delete the Pod first, or use `--name`"));
             }
-            self.check_may_stop(user, by).await?;
         }
-        for member in &plan.manifest.containers {
-            // A container's data is only for those who may have its privileges.
-            self.context.admission().check_new(&Way::Check(by.clone()), &member.deploy)?;
-            if users.is_empty() && volumes.place.is_none() && !request.default_constraints {
-                self.check_allowed_here(&member.deploy)?;
-            }
+        let names = volumes.trees.keys().map(|name| (name.clone(), request.replace)).collect();
+        self.admit_data(plan, by, (users.as_slice(), names), size_bytes).await?;
+        self.members_to_recreate(volumes, &users).await?;
+        if users.is_empty() && volumes.place.is_none() && !request.default_constraints {
+            self.check_allowed_here(&plan.manifest)?;
         }
         if users.is_empty() && volumes.slot(&state).is_some_and(|(fleet, _)| !fleet.allows(&state, &self.context.me)) {
             return Err(conflict("the fleet's constraints exclude this site".to_owned(), "choose another `--site`"));
         }
-        for name in volumes.trees.keys() {
-            self.check_may_install(&volumes.home, name, request.replace).await?;
-        }
-        if let Some(guest) = self.context.disk.guest_at(Some(&volumes.home)) {
-            guest.admit(size_bytes).await?;
-        }
         Ok(users)
+    }
+
+    /// The users that have not come up at this site, and so have no volumes to exchange. Fails unless their fleet replaces them.
+    async fn members_to_recreate(
+        &self,
+        volumes: &VolumePlan,
+        users: &[ContainerId],
+    ) -> Result<Vec<ContainerId>, ApiProblem> {
+        let (state, mut down) = (self.context.ledger.borrow().clone(), Vec::new());
+        // Another site could fill a replica's slot during the restore.
+        let bound = volumes.slot(&state).filter(|(_, slot)| !matches!(slot, Slot::Replica(_)));
+        for &user in users {
+            let is_absent = self.context.runtime.state(user).await.map_err(engine)? == godwit_containers::State::Absent;
+            if !is_absent && !self.event_loop.core(move |core| core.has(&user, Activity::Takeover)).await? {
+                continue;
+            }
+            if bound.is_none_or(|(fleet, _)| !fleet.members.contains_key(&user)) {
+                let name = state.container(&user).map_or_else(|| user.short(), |known| known.register.name.to_string());
+                let remedy =
+                    format!("run `godwit rm --force {name}`, which keeps its named volumes, and restore again");
+                return Err(conflict(format!("{name} uses the volume, and has not come up at its site"), remedy));
+            }
+            down.push(user);
+        }
+        Ok(down)
     }
 
     /// Stops the users, exchanges or installs each volume, and starts the users that ran.
@@ -126,21 +152,33 @@ impl Commands {
         for user in users {
             claims.push(task.claim(*user, Request::Restore).await?);
         }
-        let put = async {
+        let down = self.members_to_recreate(volumes, users).await?;
+        self.remove_replaced(task, &down).await?;
+        claims.retain(|claim| !down.contains(&claim.container));
+        report
+            .notes
+            .extend(down.first().map(|_| "the member had not come up, so its fleet creates it anew".to_owned()));
+        let users = &Vec::from_iter(claims.iter().map(|claim| claim.container));
+        let stopping = async {
             for &user in users.iter().rev() {
                 ran.extend(self.stop_for_restore(task, user).await?.then_some(user));
             }
+            Ok(())
+        };
+        let mut outcome: Result<(), ApiProblem> = stopping.await;
+        if outcome.is_ok() {
+            // An exchange can fail after its swap, or swap after its timeout. So no user is started after an error here.
             for (name, tree) in &volumes.trees {
                 let tree = files.join(VOLUMES).join(tree);
                 if !self.exchange_volume(&claims, &volumes.home, (name, &tree), report).await? {
                     self.install_volume(&volumes.home, (name, &tree), report).await?;
+                    report.notes.extend(users.first().map(|_| {
+                        format!(
+                            "the member does not mount `{name}`, so it lacks that data: `godwit cp --volume` reads it"
+                        )
+                    }));
                 }
             }
-            Ok(())
-        };
-        let mut outcome: Result<(), ApiProblem> = put.await;
-        if outcome.is_err() && !report.volumes.is_empty() {
-            return outcome;
         }
         let (state, is_whole) = (self.context.ledger.borrow().clone(), outcome.is_ok());
         for user in users {
@@ -170,7 +208,11 @@ impl Commands {
             // A standby's session has the replaced directory open.
             let leader = self.context.ledger.borrow().leader(&claim.container);
             let standby = self.protector.pause_copies(leader).await;
-            if claim.exchange_volume(name.clone(), tree.to_owned(), kept.clone()).await.map_err(engine)? {
+            let exchanged = claim.exchange_volume(name.clone(), tree.to_owned(), kept.clone()).await;
+            if exchanged.is_err() && kept.exists() {
+                report.notes.push(format!("`{aside}` has either the replaced or the restored data of `{name}`"));
+            }
+            if exchanged.map_err(engine)? {
                 drop((lock, standby));
                 report_volume(report, name, Some(aside));
                 self.volumes.settle().await;

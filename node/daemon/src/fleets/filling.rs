@@ -1,4 +1,4 @@
-//! Fills the empty slot of a site or a client: fetches its volumes before the turn, or does without a turn while cut off.
+//! Fills the empty slot of a fleet: fetches its volumes first, and does without a turn while cut off.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -60,6 +60,25 @@ impl Commands {
         Ok(())
     }
 
+    /// A replica's site is known only in its turn. It does not wait for volumes that this site cannot fetch.
+    async fn fetch_replicas_volumes(
+        self: &Arc<Self>,
+        fleet: &Fleet,
+        slot: &Slot,
+        revision: u32,
+    ) -> Result<(), Setback> {
+        let (context, state) = (&self.context, self.context.ledger.borrow().clone());
+        let obstacle = SlotVolumes::of(&state, fleet, slot, revision)
+            .to_fetch(&context.me, |keeper| context.net.is_reachable(keeper))
+            .err();
+        let Some(problem) = obstacle else { return self.fetch_slot_volumes(fleet, slot, revision).await };
+        context.alert(
+            format!("{} starts without its earlier data: {}", slot.name(fleet.name.as_str()), problem.error),
+            "if it needs that data, restore its backup with `--replace`".to_owned(),
+        );
+        Ok(())
+    }
+
     /// Creates this site's own member as a pending change. A site that lacks the wanted revision takes the last one that it has.
     async fn fill_alone(self: &Arc<Self>, fleet: &Fleet, slot: &Slot, wanted: u32) -> Result<(), Setback> {
         require_rules(&self.context.ledger.borrow(), OWN_SLOT_RULES, "creating a member without the ledger")
@@ -91,6 +110,9 @@ impl Commands {
             tokio::time::sleep(REFILL_POLL).await;
         }
         self.room_for(fleet, &spec.deploy, false).await?;
+        if matches!(slot, Slot::Replica(_)) {
+            self.fetch_replicas_volumes(fleet, slot, revision).await?;
+        }
         let created = async {
             let deploy = self.fit_to_host(spec.member(slot)).await?;
             self.lifecycle.deploy_member(deploy, way, image, self.slot_attributes(fleet, slot, revision)?).await

@@ -77,6 +77,8 @@ pub(crate) fn prepare(context: &SiteContext, home: Option<&Home>, deploy: &Deplo
     }
     // The ledger does not know which volumes without a name a container takes.
     let prefix = deploy.options.unnamed_prefix(&deploy.name, deploy.container);
+    let here = state.volumes_kept_at(&context.me).filter(|kept| scopes.contains(&kept.entry.id.scope));
+    here.filter(|kept| is_unnamed_of(&prefix, kept.name())).try_for_each(|kept| place_arrival(context, kept))?;
     let kept = scopes.into_iter().flat_map(|scope| store.in_scope(scope));
     kept.filter(|id| is_unnamed_of(&prefix, id.name.as_str()))
         .try_for_each(|id| store.set_tombstone(&id))

@@ -7,6 +7,7 @@ use godwit_api::view::Deploy;
 use godwit_containers::admission::Admitted;
 use godwit_ledger::pending::with_suffix;
 use godwit_ledger::state::State;
+use godwit_protocol::application::AddedCapabilities;
 use godwit_protocol::attributes::Attributes;
 use godwit_protocol::bounded::Text;
 use godwit_protocol::constraints::Constraints;
@@ -141,7 +142,10 @@ impl Lifecycle {
         let (admitted, recorded) = core.context.admission_at(core.ledger.state()).admit_new(way, &deploy, &wanted)?;
         let further = group.iter().fold(further.merged(&recorded), Attributes::with);
         let allowed = constraints::of_deployment(&self.context, &deploy, &self.context.me)?;
+        // A backup's scratch copy is registered with its original's capabilities, which its deployment lacks.
+        let inherited = further.get::<AddedCapabilities>();
         let attributes = first_attributes(core, &deploy, home.iter().fold(further, Attributes::with), &allowed)?;
+        let attributes = attributes.merged(&inherited.iter().fold(Attributes::default(), Attributes::with));
         let may_cross = deploy.kind == ContainerKind::Stateless && group.is_none()
             || core.ledger.state().rules() >= FILE_RULES && deploy.options.pod.is_none() && !allowed.pinned;
         let may_pull = !deploy.options.labels.contains_key(godwit_options::NEVER_PULL);

@@ -1,12 +1,13 @@
 //! The empty slots of fleets: which clients wait for a member, and where a slot's volumes are. The keeper acts on the same
 //! answers that the views show.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_ledger::fleet::Fleet;
 use godwit_ledger::refusal::VolumeObstacle;
 use godwit_ledger::state::{KeptVolume, State, VolumeOrigin};
+use godwit_options::is_unnamed_of;
 use godwit_protocol::attributes::Tag;
 use godwit_protocol::bounded::List;
 use godwit_protocol::fleet::{Rule, Slot};
@@ -66,17 +67,26 @@ pub fn waiting_clients(
     named.filter(|(client, _)| lacks_member(state, fleet, client)).collect()
 }
 
-/// The named volumes of a slot's member at one revision.
+/// The named volumes of a slot's member at one revision, and the anonymous ones that wait for an empty slot's.
 pub struct SlotVolumes<'a> {
     state: &'a State,
     fleet: &'a Fleet,
     pub names: Vec<String>,
+    anonymous: BTreeSet<String>,
 }
 
 impl<'a> SlotVolumes<'a> {
     pub fn of(state: &'a State, fleet: &'a Fleet, slot: &Slot, revision: u32) -> Self {
         let common = fleet.revision(revision).map(|its| names_in(&its.release.attributes)).unwrap_or_default();
-        Self { state, fleet, names: common.iter().map(|name| slot.name(name)).collect() }
+        let (prefix, mut anonymous) = (slot.name(fleet.name.as_str()), BTreeSet::new());
+        if fleet.members_in(slot).next().is_none() {
+            // A further suffix marks a volume that is set aside.
+            let is_slots = |name: &str| is_unnamed_of(&prefix, name) && name[prefix.len()..].matches('.').count() == 1;
+            let kept = state.volumes_kept_in(&state.volume_scopes(Some(fleet.home())), None).into_iter();
+            anonymous.extend(kept.filter(|one| one.is_live() && is_slots(one.name())).map(|one| one.name().to_owned()));
+        }
+        let names = common.iter().map(|name| slot.name(name)).chain(anonymous.iter().cloned()).collect();
+        Self { state, fleet, names, anonymous }
     }
 
     /// The entries of those that no container uses.
@@ -97,6 +107,8 @@ impl<'a> SlotVolumes<'a> {
             let entries: Vec<&KeptVolume> = all.iter().copied().filter(|kept| kept.name() == name).collect();
             match (state.check_volume(site, Some(self.fleet.home()), None, name), &entries[..]) {
                 (Ok(()), _) => {}
+                // Earlier members may have left one at each of their sites.
+                (Err(VolumeObstacle::AlsoAt(_)), _) if self.anonymous.contains(name) => {}
                 (Err(VolumeObstacle::UsedBy(user)), _) if self.fleet.members.contains_key(&user) => {}
                 (Err(VolumeObstacle::KeptAt(keeper)), _) if !is_heard(&keeper) => {
                     return Err(silent(state, name, &keeper));

@@ -1,0 +1,153 @@
+//! The plan of a restore, which the caller's site and the restoring site both make.
+
+use godwit_api::error::{ApiProblem, Kind};
+use godwit_api::view::{Deploy, RestoreBackup};
+use godwit_ledger::state::State;
+use godwit_protocol::application::Naming;
+use godwit_protocol::protection::Protection;
+use godwit_protocol::{ContainerId, SiteId};
+
+use crate::backups::Found;
+use crate::backups::manifest::{Manifest, Member};
+use crate::backups::volume_plan::VolumePlan;
+use crate::commands::Commands;
+
+/// The containers that a restore creates, and those that it replaces.
+pub(crate) struct RestorePlan {
+    pub found: Found,
+    pub manifest: Manifest,
+    /// The deployments of the manifest's containers as the backup has them, before a copy loses its privileges.
+    pub originals: Vec<Deploy>,
+    pub replaced: Vec<ContainerId>,
+    /// The site of the replaced containers or volumes.
+    pub site: Option<SiteId>,
+    /// Present if the restore installs only volumes, and so creates and replaces no container.
+    pub volumes: Option<VolumePlan>,
+    pub protection: Option<Protection>,
+    pub notes: Vec<String>,
+}
+
+pub(super) fn conflict(error: String, remedy: impl Into<String>) -> ApiProblem {
+    ApiProblem::new(Kind::Conflict, error).remedy(remedy)
+}
+
+impl Commands {
+    /// Finds a backup that a user of the tenant `viewer` sees, and fits its containers into this mesh. Changes nothing.
+    pub(crate) async fn plan_restore(
+        &self,
+        request: &RestoreBackup,
+        viewer: Option<&str>,
+    ) -> Result<RestorePlan, ApiProblem> {
+        let found = self.backups.find(request, viewer).await?;
+        let manifest = self.backups.manifest(&found).await?;
+        let state = self.context.ledger.borrow().clone();
+        let volumes = VolumePlan::of(&state, self.context.home(manifest.tenant()), (&manifest, &found.view), request)?;
+        let mut plan = RestorePlan {
+            found,
+            originals: manifest.containers.iter().map(|member| member.deploy.clone()).collect(),
+            manifest,
+            replaced: Vec::new(),
+            site: None,
+            volumes,
+            protection: None,
+            notes: Vec::new(),
+        };
+        if let Some(volumes) = &plan.volumes {
+            plan.site = self.site_of_users(&state, &volumes.users(&state), request).await?;
+            for site in volumes.sites(&state) {
+                if plan.site.is_none() && self.backups.check_shares_with(&site).is_ok() && !self.is_silent(site).await?
+                {
+                    plan.site = Some(site);
+                }
+            }
+            return Ok(plan);
+        }
+        if request.verify_ms.is_some() {
+            plan.manifest.containers.iter_mut().for_each(|member| super::verify::isolate(&mut member.deploy));
+        }
+        request.name.iter().try_for_each(|name| plan.manifest.separate(name))?;
+        for member in &mut plan.manifest.containers {
+            if member.deploy.options.pod.is_some() {
+                return Err(conflict(
+                    "the backup is of a Pod, which only Kubernetes can create".to_owned(),
+                    "get its files with `restic restore`, and copy them in with `godwit cp`",
+                ));
+            }
+            let namesake = self.succeed_namesake(&state, member);
+            let (lasting, id) = (member.lasting.as_ref(), namesake.map(|(id, _)| id));
+            let carried = self.backups.carry_lasting(&state, &mut member.deploy, lasting, id, &plan.found.view).await;
+            plan.protection = plan.protection.or(carried.protection);
+            plan.notes.extend(carried.notes);
+            if let Some((container, site)) = namesake {
+                if let Some(fleet) = state.fleet_of(&container) {
+                    let error = format!("{} is a member of the fleet {}, which creates it", member.name(), fleet.name);
+                    return Err(conflict(
+                        error,
+                        "choose another `--name`, or restore its data with `--slot` or `--volume`",
+                    ));
+                }
+                let project = state.container_attributes(&container).get::<Naming>().and_then(|its| its.project);
+                if let Some(project) = project.filter(|_| request.name.is_some()) {
+                    let error = format!("{} is a service of the project {project}, and no copy", member.name());
+                    return Err(conflict(error, "choose another `--name`, or leave it out to restore in place"));
+                }
+                self.check_replaceable(member.name(), site, request).await?;
+                plan.replaced.push(container);
+                plan.site = Some(site);
+            }
+            if request.default_constraints {
+                member.deploy.constraints = Default::default();
+            }
+            // Only this site knows that it has to remove a scratch copy.
+            member.deploy.constraints.pin = request.verify_ms.map(|_| true).or(member.deploy.constraints.pin);
+        }
+        Ok(plan)
+    }
+
+    /// Finds the container that has a member's name, and gives the member its address.
+    fn succeed_namesake(&self, state: &State, Member { deploy, .. }: &mut Member) -> Option<(ContainerId, SiteId)> {
+        let scope = State::name_scope(Some(&self.context.home(deploy.tenant.clone())));
+        let (id, known) = state.containers().find(|(id, known)| {
+            Some(&known.register.name) == deploy.name.as_ref()
+                && state.home(id).is_none_or(|home| State::name_scope(Some(&home)) == scope)
+        })?;
+        let may_choose = state.rules() >= godwit_protocol::version::CONSTRAINT_RULES
+            && deploy.options.group.as_ref().is_none_or(|group| group.network.is_none());
+        deploy.options.network.former_address = may_choose.then_some(known.register.address.0);
+        Some((*id, known.owner))
+    }
+
+    /// The site of the containers that use a restore's volumes. Fails unless the request may replace their data.
+    pub(super) async fn site_of_users(
+        &self,
+        state: &State,
+        users: &[ContainerId],
+        request: &RestoreBackup,
+    ) -> Result<Option<SiteId>, ApiProblem> {
+        let Some(known) = users.first().and_then(|user| state.container(user)) else { return Ok(None) };
+        self.check_replaceable(known.register.name.as_str(), known.owner, request).await.map(|()| Some(known.owner))
+    }
+
+    async fn is_silent(&self, site: SiteId) -> Result<bool, ApiProblem> {
+        Ok(site != self.context.me
+            && (!self.context.net.is_reachable(&site) || self.event_loop.core(move |core| core.is_away(&site)).await?))
+    }
+
+    async fn check_replaceable(&self, name: &str, site: SiteId, request: &RestoreBackup) -> Result<(), ApiProblem> {
+        let at = self.context.name_of(&site);
+        if self.is_silent(site).await? {
+            let remedy = format!(
+                "if that site is lost for good, run `godwit abandon {}` and restore again; `--name` restores a copy",
+                if godwit_options::is_name(&at) { at.clone() } else { site.short() }
+            );
+            Err(conflict(format!("{name} is still registered at {at}, which does not answer"), remedy))
+        } else if !request.replace {
+            Err(conflict(
+                format!("the container {name} exists, at {at}"),
+                "`--replace` replaces its data and keeps the present files aside; `--name` restores a copy",
+            ))
+        } else {
+            Ok(())
+        }
+    }
+}
