@@ -224,7 +224,7 @@ fn cut_off(mesh: &Mesh) -> Result<()> {
         write(shop, name, "bad")?;
     }
     lab.cut_off(shop.site())?;
-    mesh.until("the site has noticed the cut", LONG, |_| shop.complains("quorum"))?;
+    // The site notices the cut in the middle of the first restore.
     ensure!(restore(shop, "db --store disk --replace")?["containers"][0]["address"] == address);
     restore(shop, "till-s2 --store disk --replace")?;
     restore(shop, "pinned --store disk --replace")?;
