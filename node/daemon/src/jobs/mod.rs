@@ -13,8 +13,8 @@ use godwit_containers::State;
 use godwit_containers::containers::job::{JobEnd, JobLog, JobLogs, JobRun, StopCause};
 use godwit_containers::traits::{LifecycleOps, StateOps};
 use godwit_ledger::state::State as Ledger;
-use godwit_options::JobSchedule;
 use godwit_options::clock::now;
+use godwit_options::JobSchedule;
 use godwit_protocol::bounded::Text;
 use godwit_protocol::{ContainerId, Time};
 use tracing::{info, warn};
@@ -33,6 +33,14 @@ const TICK_MS: u64 = 1_000;
 
 /// The pause after a failure, such as a full disk.
 const RETRY: Retry = Retry::every(Duration::from_secs(10));
+
+fn until_next_tick() -> Duration {
+    Duration::from_millis(TICK_MS - now().0 % TICK_MS)
+}
+
+pub(crate) fn is_job(ledger: &Ledger, container: &ContainerId) -> bool {
+    ledger.container_attributes(container).has::<JobSchedule>()
+}
 
 impl LifecycleHost {
     /// Queues the work that a job with this log needs now, if any.

@@ -9,7 +9,6 @@ use godwit_protocol::attributes::Attributes;
 use godwit_protocol::bounded::Text;
 use godwit_protocol::cluster::PodHome;
 use godwit_protocol::device::{DEVICE_RULES, Portion};
-use godwit_protocol::lan::LAN_RULES;
 use godwit_protocol::operator::Home;
 use godwit_protocol::profile::{Urgency, profile_id};
 use godwit_protocol::record::membership::Role;
@@ -184,7 +183,6 @@ pub(crate) fn check_rules(core: &LoopCore, deploy: &Deploy) -> Result<(), ApiPro
         (host.backup.is_some() || host.schedule.is_some(), SCHEDULE_RULES, "a schedule of runs or of backups"),
         (host.baseline.is_some(), BASELINE_RULES, "a baseline"),
         (has_calendar, CALENDAR_RULES, "a backup's time of day, or keeping daily, weekly or monthly backups,"),
-        (deploy.options.network.lan_address.is_some(), LAN_RULES, "a LAN address"),
         (!host.directories.is_empty(), godwit_options::DIRECTORY_RULES, "a directory in a specification"),
         (host.run_timeout_ms.is_some(), TIME_LIMIT_RULES, "a time limit for runs"),
         (
@@ -196,6 +194,7 @@ pub(crate) fn check_rules(core: &LoopCore, deploy: &Deploy) -> Result<(), ApiPro
     for (_, rules, what) in options.into_iter().filter(|(is_used, ..)| *is_used) {
         require_rules(core.ledger.state(), rules, what)?;
     }
+    crate::lan::check_rules(core.ledger.state(), deploy)?;
     crate::sleep::check_options(core, deploy)?;
     crate::routing::networks::check(core.ledger.state(), deploy, home_for(core, deploy)?.as_ref())?;
     let has_domain = deploy.hostname.as_ref().is_some_and(|name| name.contains(['.', '_']));
