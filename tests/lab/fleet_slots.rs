@@ -9,6 +9,7 @@ use godwit_tests::wait::{LONG, until};
 use godwit_tests::{Mesh, Node, setup};
 
 use crate::applying::MAKE_IMAGE;
+use crate::shared::all_pass;
 
 const IDLE: &str = "--stop-timeout 0 shell sleep infinity";
 
@@ -58,13 +59,6 @@ fn says(node: &Node, script: &str, expected: &str) -> Result<()> {
 
 fn comes_to_say(node: &Node, script: &str, expected: &str) -> Result<()> {
     until(&format!("{} says `{expected}`", node.name), LONG, || says(node, script, expected))
-}
-
-/// Reports the failures of all scenarios that have shared a lab.
-fn all_pass<const N: usize>(results: [Result<()>; N]) -> Result<()> {
-    let failures: Vec<_> = results.into_iter().filter_map(Result::err).map(|error| format!("{error:#}")).collect();
-    ensure!(failures.is_empty(), "{}", failures.join("\n"));
-    Ok(())
 }
 
 #[test]

@@ -57,6 +57,14 @@ fn a_single_site_restores_checkpoints_and_checks_compose_files() -> Result<()> {
     play(ONE_SITE, || Mesh::joined_in_lab(&[], &[Settings::default()]))
 }
 
+/// Reports the failure of each case that has shared a lab, and not only the first.
+pub fn all_pass(cases: impl IntoIterator<Item = Result<()>>) -> Result<()> {
+    let failures = (1..).zip(cases).filter_map(|(number, case)| Some(format!("case {number}: {:#}", case.err()?)));
+    let failures = Vec::from_iter(failures);
+    ensure!(failures.is_empty(), "{}", failures.join("\n"));
+    Ok(())
+}
+
 fn play(scenarios: &[Scenario], start: fn() -> Result<Mesh>) -> Result<()> {
     let only = std::env::var("GODWIT_SCENARIO").ok();
     let is_chosen = |(name, _): &&Scenario| only.as_ref().is_none_or(|only| only == name);

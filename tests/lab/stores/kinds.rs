@@ -11,6 +11,7 @@ use super::{
     IDLE, PASSWORD, add_sftp_store, add_store, await_backup, backups, godwit, import_busybox, inside, refused, restic,
     serve_sftp, status, text,
 };
+use crate::shared::all_pass;
 
 #[test]
 fn groups_memory_and_containers_that_cannot_move_are_restored_with_docker() -> Result<()> {
@@ -34,10 +35,7 @@ fn each_kind(options: &[&str], settings: Settings) -> Result<()> {
     node.site().shell("docker save busybox -o /root/busybox.tar; godwit load /root/busybox.tar")?;
     add_store(node, "disk /srv/disk")?;
     let parts = [group, stateless_and_stopped, refused_by_criu, project];
-    let failures: Vec<_> =
-        parts.iter().filter_map(|part| part(&mesh, node).err()).map(|why| format!("{why:#}")).collect();
-    ensure!(failures.is_empty(), "{}\n{}", failures.join("\n"), mesh.explain());
-    Ok(())
+    all_pass(parts.map(|part| part(&mesh, node))).map_err(|why| mesh.explained(why))
 }
 
 /// Each member appends to its own volume and then to a shared one, so at any one instant the two differ by at most a line.

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use super::{IDLE, add_store, await_backup, backups, godwit, import_busybox, inside, refused, status};
 use crate::alone::says;
+use crate::shared::all_pass;
 
 const BY_COMMAND: &str = "--on-site-loss restart --backup-every 6h";
 const BY_FILE: &str = "x-godwit: { on_site_loss: restart, backup_every: 6h }";
@@ -33,13 +34,10 @@ fn no_setting_ends_unasked_or_without_a_note() -> Result<()> {
         ("restore", restore),
         ("apply after a restore", apply_after_restore),
     ];
-    let mut failures = Vec::new();
-    for (name, scenario) in scenarios {
-        failures.extend(scenario(&mesh, node).err().map(|why| format!("{name}: {why:#}")));
-        says(node, "godwit down --volumes", "")?;
-    }
-    ensure!(failures.is_empty(), "{}", failures.join("\n"));
-    Ok(())
+    all_pass(scenarios.map(|(name, scenario)| {
+        let outcome = scenario(&mesh, node).map_err(|why| why.context(name));
+        outcome.and(says(node, "godwit down --volumes", "").map(drop))
+    }))
 }
 
 /// Applies a project whose services have these further keys, and returns the output.
@@ -131,7 +129,11 @@ fn fleet(mesh: &Mesh, node: &Node) -> Result<()> {
     apply(node, &[("web", &format!("{REPLICAS}, {BY_FILE}"))], "")?;
     ends_both(&apply(node, &[("web", REPLICAS)], "")?, "shop-web")?;
     has_both(mesh, "shop-web-2", false)?;
-    says(node, "godwit update shop-web-2 --on-site-loss restart; godwit update shop-web --backup-every 1h", "")?;
+    says(
+        node,
+        "godwit update shop-web-2 --on-site-loss restart; godwit update shop-web --backup-every 1h",
+        "protects the whole fleet",
+    )?;
     has_both(mesh, "shop-web-2", true)
 }
 

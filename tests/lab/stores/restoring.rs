@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 
 use super::{IDLE, add_sftp_store, add_store, godwit, import_busybox, inside, refused, serve_sftp, text};
 use crate::alone::says;
+use crate::shared::all_pass;
 
 /// Runs scenarios in one lab whose store is at the first site, and reports the failure of each.
 fn check(sites: usize, scenarios: &[fn(&Mesh) -> Result<()>]) -> Result<()> {
@@ -22,10 +23,7 @@ fn check(sites: usize, scenarios: &[fn(&Mesh) -> Result<()>]) -> Result<()> {
     } else {
         serve_sftp(first).and_then(|()| add_sftp_store(first, first))?;
     }
-    let failed = (1..).zip(scenarios).filter_map(|(number, run)| Some(format!("{number}: {:#}", run(&mesh).err()?)));
-    let failed: Vec<_> = failed.collect();
-    ensure!(failed.is_empty(), "{}\n{}", failed.join("\n"), mesh.explain());
-    Ok(())
+    all_pass(scenarios.iter().map(|run| run(&mesh))).map_err(|why| mesh.explained(why))
 }
 
 fn write(node: &Node, container: &str, word: &str) -> Result<()> {

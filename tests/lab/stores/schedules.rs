@@ -13,23 +13,22 @@ use super::{
     IDLE, PASSWORD, add_sftp_store, add_store, await_backup, backups, godwit, import_busybox, inside, refused, restic,
     serve_sftp, status, text,
 };
+use crate::shared::all_pass;
 
 type Scenario = fn(&Mesh, &Node) -> Result<()>;
 
 /// Runs each scenario with a new container `db` and an empty store `disk`, and reports all that fail.
 fn check(options: &[&str], scenarios: &[Scenario]) -> Result<()> {
     let mesh = Mesh::joined_in_lab(options, &[Settings::default()])?;
-    let (node, mut failures) = (mesh.node(1), Vec::new());
+    let node = mesh.node(1);
     import_busybox(node)?;
     make_quick_repository(node, "/srv/disk")?;
     add_store(node, "disk /srv/disk")?;
-    for (number, scenario) in scenarios.iter().enumerate() {
+    all_pass(scenarios.iter().enumerate().map(|(number, scenario)| {
         godwit(node, &format!("deploy --name db -v data{number}:/data {IDLE}"))?;
-        failures.extend(scenario(&mesh, node).err().map(|why| format!("scenario {number}: {why:#}")));
-        node.site().shell("godwit rm --force db; rm -f /srv/disk/snapshots/* /srv/disk/locks/*")?;
-    }
-    ensure!(failures.is_empty(), "{}", failures.join("\n"));
-    Ok(())
+        let outcome = scenario(&mesh, node);
+        outcome.and(node.site().shell("godwit rm --force db; rm -f /srv/disk/snapshots/* /srv/disk/locks/*").map(drop))
+    }))
 }
 
 /// Starts a restic that holds its lock until [`release_lock`], because its command waits for the pipe `/root/hold`.

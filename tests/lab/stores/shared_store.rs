@@ -63,9 +63,7 @@ fn restore_and_compare(node: &Node, backup: &str, copy: &str, checksum: &str) ->
 #[test]
 fn only_a_crashed_sites_lock_is_removed_and_retention_spares_a_restore() -> Result<()> {
     let mesh = two_sites()?;
-    let failures = [live_lock, crash, slow_restore].map(|scenario| scenario(&mesh).err().map(|why| format!("{why:#}")));
-    ensure!(failures.iter().all(Option::is_none), "{failures:#?}");
-    Ok(())
+    crate::shared::all_pass([live_lock, crash, slow_restore].map(|scenario| scenario(&mesh)))
 }
 
 fn live_lock(mesh: &Mesh) -> Result<()> {

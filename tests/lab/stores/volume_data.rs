@@ -1,6 +1,6 @@
 //! A restored volume reaches the users, sites and members that are to have it, and no others.
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use godwit_tests::genesis::Settings;
 use godwit_tests::store::make_quick_repository;
 use godwit_tests::wait::LONG;
@@ -8,6 +8,7 @@ use godwit_tests::{Mesh, Node};
 
 use super::{IDLE, add_sftp_store, add_store, godwit, import_busybox, inside, refused, serve_sftp, text};
 use crate::alone::says;
+use crate::shared::all_pass;
 
 const TILL: &str = "
 name: shop
@@ -36,16 +37,13 @@ fn a_restore_keeps_to_privileges_and_constraints_and_names_lost_memory() -> Resu
         mesh.until("an admin enters the copy", LONG, |_| says(node, &format!("godwit exec {name} true"), ""))?;
         is_refused(&format!("exec {name} true"))
     };
-    let results = [
+    all_pass([
         is_refused("backup verify vault --timeout 5s").context("a deployer's verification"),
         is_refused("backup restore --volume keys --name mine").context("a deployer's copy of a volume"),
         sleeper(node).context("a sleeper's volume"),
         enter_copy().context("an admin's verification"),
         excluded_site(&mesh).context("an excluded site"),
-    ];
-    let failed = Vec::from_iter(results.into_iter().filter_map(Result::err).map(|error| format!("{error:#}")));
-    ensure!(failed.is_empty(), "{}", failed.join("\n"));
-    Ok(())
+    ])
 }
 
 fn sleeper(node: &Node) -> Result<()> {

@@ -147,8 +147,13 @@ async fn update_placement(
     if update.on_site_loss.is_some_and(|action| action.is_wait()) {
         eprintln!("note: {}", godwit_api::lasting::protection_ends(name, "the update turns it off"));
     }
+    let container: ContainerView = api.get(&["v1", "containers", &updated.container.to_string()], &[]).await?;
+    if let Some(fleet) = container.fleet.as_ref().filter(|_| update.on_site_loss.is_some_and(|its| !its.is_wait())) {
+        eprintln!(
+            "note: a member that replaces {name} is not protected; `godwit update {fleet}` protects the whole fleet"
+        );
+    }
     let summary = if !update.constraints.is_empty() {
-        let container: ContainerView = api.get(&["v1", "containers", &updated.container.to_string()], &[]).await?;
         warn_if_excluded(&container, out);
         format!(
             "{name} updated; its constraints: {}",
