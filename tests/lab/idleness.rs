@@ -11,9 +11,10 @@ use serde_json::json;
 
 use crate::endings::IMPORT;
 
-/// Echoes one client's lines at port 80, and the line `slow` only once the file `/go` exists.
+/// Echoes one client's lines at port 80, and a line with `slow` only once the file `/go` exists. For `notice` it first sends an
+/// empty line.
 const ECHO: &str = "socket(L, 2, 1, 0); bind(L, pack('Snx12', 2, 80)); listen(L, 1); accept(C, L); \
-                    while (<C>) { sleep 1 while /slow/ && !-e '/go'; syswrite(C, $_) }";
+                    while (<C>) { syswrite(C, $/) if /notice/; sleep 1 while /slow/ && !unlink('/go'); syswrite(C, $_) }";
 
 fn lone_site() -> Result<Mesh> {
     let mesh = Mesh::joined_in_lab(&[], &[Settings::usual()])?;
@@ -46,11 +47,15 @@ fn a_container_that_owes_an_answer_stays_awake() -> Result<()> {
         godwit_tests::vehicle::open_in(network.as_ref(), || TcpStream::connect((address, 80)))
     })?;
     stream.set_read_timeout(Some(LONG))?;
-    let mut answers = BufReader::new(stream.try_clone()?).lines().map_while(Result::ok);
+    let mut answers = BufReader::new(stream.try_clone()?).lines().map_while(Result::ok).filter(|line| !line.is_empty());
     // The slow request follows an answer at once, as a query follows a login.
-    for (request, then_sleeps) in [("one", true), ("two", false), ("three", false), ("slow", true)] {
+    for (request, then_sleeps) in
+        [("one", true), ("two", false), ("three", false), ("slow", true), ("slow notice", true)]
+    {
         stream.write_all(format!("{request}\n").as_bytes())?;
-        if request == "slow" {
+        if request.contains("slow") {
+            // A command ends only after the waking.
+            node.show(&["exec", "db", "sh", "-c", ":"])?;
             stays_awake(&mesh, "db", "owes an answer")?;
         }
         ensure!(answers.next().as_deref() == Some(request));

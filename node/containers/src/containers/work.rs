@@ -1,6 +1,7 @@
 //! Measures whether a running container is at work, for the decision to put it to sleep.
 
 use std::io;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use godwit_protocol::ContainerId;
@@ -9,6 +10,7 @@ use procfs::process::Process;
 use super::Containers;
 use crate::blocking::{QUICK, on_thread, within};
 use crate::engine::Engine;
+use crate::network::{unanswered, unwatched};
 use crate::{Answer, ErrorKind};
 
 impl<E: Engine> Containers<E> {
@@ -27,15 +29,26 @@ impl<E: Engine> Containers<E> {
     }
 }
 
+/// A process and its descendants.
+fn family(init: u32) -> impl Iterator<Item = Process> {
+    let mut unvisited = vec![init];
+    std::iter::from_fn(move || {
+        let process = std::iter::from_fn(|| unvisited.pop()).find_map(|pid| Process::new(pid.cast_signed()).ok())?;
+        let threads = process.tasks().into_iter().flatten().flatten();
+        unvisited.extend(threads.flat_map(|thread| thread.children().unwrap_or_default()));
+        Some(process)
+    })
+}
+
 /// The CPU time of a process and its descendants, also of those that were reaped. The cgroup's count would include health checks,
 /// which are children of the engine.
 pub(super) fn cpu_time(init: u32) -> Duration {
-    let (mut ticks, mut unvisited) = (0, vec![init]);
-    while let Some(pid) = unvisited.pop() {
-        let Ok(process) = Process::new(pid.cast_signed()) else { continue };
-        ticks += process.stat().map_or(0, |stat| stat.utime + stat.stime + (stat.cutime + stat.cstime).unsigned_abs());
-        let threads = process.tasks().into_iter().flatten().flatten();
-        unvisited.extend(threads.flat_map(|thread| thread.children().unwrap_or_default()));
-    }
+    let stats = family(init).filter_map(|process| process.stat().ok());
+    let ticks: u64 = stats.map(|stat| stat.utime + stat.stime + (stat.cutime + stat.cstime).unsigned_abs()).sum();
     Duration::from_millis(ticks * 1000 / procfs::ticks_per_second())
+}
+
+/// The clients that wait for an answer from a process or its descendants.
+pub(super) fn waiting_clients(init: u32) -> io::Result<Vec<SocketAddr>> {
+    unanswered::waiting_clients(init, || unwatched::sockets(family(init)))
 }

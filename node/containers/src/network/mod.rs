@@ -54,6 +54,7 @@ pub(super) mod syn_hold;
 pub(super) mod sysctl;
 pub mod tunnel;
 pub(super) mod unanswered;
+pub(super) mod unwatched;
 pub mod zone;
 
 use std::collections::BTreeMap;

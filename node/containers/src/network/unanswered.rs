@@ -1,6 +1,6 @@
-//! Finds the accepted TCP connections of a container on which the client has sent data last, by sock_diag(7).
+//! Finds the accepted TCP connections of a container on which the client waits for an answer, by sock_diag(7).
 //!
-//! Non-goal: knowing a protocol. A message that needs no answer looks like a request, and a partial answer like a whole one.
+//! Non-goal: knowing a protocol. A message that needs no answer looks like a request.
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::{fs, io};
 
 use netlink_packet_sock_diag::SockDiagMessage;
-use netlink_packet_sock_diag::constants::{AF_INET, AF_INET6, IPPROTO_TCP, TCP_LISTEN};
+use netlink_packet_sock_diag::constants::{AF_INET, AF_INET6, IPPROTO_TCP, TCP_ESTABLISHED, TCP_LISTEN};
 use netlink_packet_sock_diag::inet::nlas::Nla;
 use netlink_packet_sock_diag::inet::{ExtensionFlags, InetRequest, InetResponse, SocketId, StateFlags};
 
@@ -48,9 +48,11 @@ impl Exchange {
         })
     }
 
+    /// A socket is neglected if it has unread data, or no thread waits on it.
+    ///
     /// The kernel's times are in ticks of up to 10 ms, and on a LAN a request often shares one with the answer before or after it.
     /// Then TCP's ping-pong mode decides: a prompt answer enters it, and a delayed ACK that no answer has carried leaves it.
-    fn is_unanswered(&self, has_unread: bool, is_ping_pong: bool) -> bool {
+    fn is_unanswered(&self, is_neglected: bool, is_ping_pong: bool) -> bool {
         let has_spoken_last = match self.received_ago_ms.cmp(&self.sent_ago_ms) {
             Ordering::Less => true,
             Ordering::Greater => false,
@@ -61,12 +63,13 @@ impl Exchange {
         };
         self.segments_received > 0
             && self.received_ago_ms < ANSWER_MAX_MS
-            && (has_unread || self.segments_sent == 0 || has_spoken_last)
+            && (is_neglected || self.segments_sent == 0 || has_spoken_last)
     }
 }
 
-/// The clients outside a process's network namespace that wait for an answer from it.
-pub(crate) fn waiting_clients(pid: u32) -> io::Result<Vec<SocketAddr>> {
+/// The clients outside a process's network namespace that wait for an answer from it. `unwatched` lists the sockets on which no
+/// thread waits.
+pub(crate) fn waiting_clients(pid: u32, unwatched: impl FnOnce() -> BTreeSet<u64>) -> io::Result<Vec<SocketAddr>> {
     let (listeners, mut connections): (Vec<_>, Vec<_>) =
         list(pid)?.into_iter().partition(|one| one.header.state == TCP_LISTEN);
     let ports: BTreeSet<u16> = listeners.iter().map(|one| one.header.socket_id.source_port).collect();
@@ -77,11 +80,15 @@ pub(crate) fn waiting_clients(pid: u32) -> io::Result<Vec<SocketAddr>> {
             && source_address != destination_address
             && !destination_address.to_canonical().is_loopback()
     });
-    let ping_pong = if connections.is_empty() { BTreeSet::new() } else { in_ping_pong_mode(pid) };
-    // A FIN counts as one unread byte.
+    if connections.is_empty() {
+        return Ok(Vec::new());
+    }
+    let (ping_pong, unwatched) = (in_ping_pong_mode(pid), unwatched());
     connections.retain(|one| {
-        Exchange::of(one)
-            .is_some_and(|its| its.is_unanswered(one.header.recv_queue > 1, ping_pong.contains(&one.header.inode)))
+        let is_unwatched = one.header.state == TCP_ESTABLISHED && unwatched.contains(&u64::from(one.header.inode));
+        // A FIN counts as one unread byte.
+        let is_neglected = is_unwatched || one.header.recv_queue > 1;
+        Exchange::of(one).is_some_and(|its| its.is_unanswered(is_neglected, ping_pong.contains(&one.header.inode)))
     });
     let ends = connections.into_iter().map(|one| one.header.socket_id);
     Ok(ends.map(|id| SocketAddr::new(id.destination_address.to_canonical(), id.destination_port)).collect())

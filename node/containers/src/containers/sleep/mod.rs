@@ -77,7 +77,7 @@ impl<E: Engine> SleepOps for Containers<E> {
     }
 
     fn waiting_clients(&self, container: ContainerId) -> Answer<'_, Vec<SocketAddr>> {
-        self.measure_work(container, crate::network::unanswered::waiting_clients)
+        self.measure_work(container, super::work::waiting_clients)
     }
 }
 
