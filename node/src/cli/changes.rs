@@ -72,6 +72,7 @@ mod tests {
                 site: None,
                 changes: Vec::new(),
                 restarts: false,
+                after_run: false,
                 outcome,
                 reason,
                 losses: Vec::new(),

@@ -55,6 +55,10 @@ fn a_release_waits_for_a_run_and_holds_nothing_else_up() -> Result<()> {
     logs(&mesh, "shop-report", "begin 1")?;
     apply(node, &shop(2, OFTEN), &[])?;
     web_has(node, "2")?;
+    for flags in ["--dry-run", ""] {
+        let said = node.site().shell(&format!("godwit apply --json --file /tmp/compose.yaml {flags}"))?;
+        ensure!(said.replace(' ', "").matches(r#""after_run":true"#).count() == 1, "apply {flags}: {said}");
+    }
     node.kill().and_then(|()| node.start())?;
     release(&mesh, node, "shop-report")?;
     logs(&mesh, "shop-report", "begin 1, end 1, begin 2")?;

@@ -136,5 +136,11 @@ fn a_restored_service_stays_its_projects_and_its_former_volume_outlasts_down() -
     says("! godwit backup restore shop-db --name shop-db --replace", "is a service of the project")?;
     says("godwit backup restore shop-db --replace", "keeps the replaced volume")?;
     says("godwit update shop-db --backup-every 1h; godwit apply", "unchanged")?;
-    says("godwit down; godwit volume list", "CONTAINER shop-db.")
+    says("godwit down; godwit volume list", "CONTAINER shop-db.")?;
+
+    let service = service.replace("/unnamed", "'./conf:/conf:ro'");
+    node.put("/tmp/compose.yaml", format!("name: cafe\nservices: {{ web: {service} }}").as_bytes())?;
+    says("mkdir conf; touch conf/f; godwit apply; godwit backup create cafe-web", "")?;
+    says("godwit backup restore cafe-web --replace; godwit apply; godwit down --volumes", "")?;
+    says("godwit volume list", "cafe.web+conf.")
 }

@@ -125,6 +125,9 @@ pub struct ProjectChange {
     pub changes: Vec<String>,
     /// Whether its process is replaced.
     pub restarts: bool,
+    /// Whether the container is a job in a run, so that its site stores the revision and installs it after that run.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub after_run: bool,
     /// The result of the action; absent in a plan.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outcome: Option<ChangeOutcome>,

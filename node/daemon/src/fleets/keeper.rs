@@ -119,7 +119,19 @@ impl Commands {
             Duty::Record(FleetChange::Claim(slot, revision)) if is_bound_vacancy(&fleet, &slot) => {
                 Box::pin(self.claim_vacancy(&fleet, slot, revision)).await?;
             }
-            Duty::Record(change) => drop(self.event_loop.append(change.of(fleet.id)).await?),
+            Duty::Record(change) => {
+                let has_failed = fleet
+                    .rollout
+                    .cause
+                    .iter()
+                    .chain(fleet.rollout.failures.values())
+                    .any(|its| its.site == self.context.me);
+                // The budget's obstacle has no log, and that of an earlier rollout must not pass for one.
+                if matches!(change, FleetChange::Obstacle(..)) && !has_failed {
+                    self.fleets.failures.lock().remove(&fleet.id);
+                }
+                self.event_loop.append(change.of(fleet.id)).await.map(drop)?;
+            }
             Duty::Prepare(revision) => drop(self.prepare_fleet(&fleet, revision).await?),
             Duty::Bid { revision, is_open } => self.bid(&fleet, revision, is_open).await?,
             Duty::Fill(slot, revision) => {

@@ -115,7 +115,14 @@ pub async fn follow(api: &ApiClient, asked: &FleetView, wait: Wait, out: Out) ->
         print_failures(api, &fleet, out).await;
     }
     let back = if fleet.state == FleetState::Paused { ", or run `godwit rollback`" } else { "" };
-    let remedy = format!("`godwit fleets {}` shows each slot; correct it by `update` or `apply`{back}", fleet.name);
+    let has = |state: SlotState| fleet.slots.iter().any(|slot| slot.state == state);
+    let start = if has(SlotState::Blocked) && has(SlotState::Stopped) {
+        format!("start its stopped members with `godwit start {}`, or ", fleet.name)
+    } else {
+        String::new()
+    };
+    let remedy =
+        format!("`godwit fleets {}` shows each slot; {start}correct it by `update` or `apply`{back}", fleet.name);
     Ok(Followed {
         failure: reason.map(|reason| CliError::Input { what: format!("the fleet {}", fleet.name), reason, remedy }),
         fleet,

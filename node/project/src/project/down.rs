@@ -116,13 +116,18 @@ fn incomplete(project: &str, left: &[ProjectChange]) -> CliError {
     }
 }
 
+/// Whether a volume is named `NAME.TIME`, with the time in milliseconds. Only `godwit volume rm` deletes such a one.
+fn is_kept_aside(name: &str) -> bool {
+    name.rsplit_once('.').is_some_and(|(_, time)| time.len() >= 13 && time.bytes().all(|byte| byte.is_ascii_digit()))
+}
+
 /// Deletes a project's read-only copies, and names the volumes with its containers' writes. Docker deletes no bound path either.
 async fn remove_copies(api: &ApiClient, project: &str, tenant: Option<&str>, out: Out) -> Result<(), CliError> {
     let all = volumes::list(api, tenant, out).await?.volumes;
     let is_unused = |name: &&str| all.iter().all(|one| one.name != *name || one.container.is_none());
     let mut kept: Vec<&str> = all.iter().map(|one| one.name.as_str()).filter(is_unused).collect();
     kept.dedup();
-    for name in kept.iter().filter(|name| is_private_copy(project, name)) {
+    for name in kept.iter().filter(|name| is_private_copy(project, name) && !is_kept_aside(name)) {
         volumes::remove(api, tenant, name).await?;
     }
     kept.retain(|name| is_written_by(project, name));

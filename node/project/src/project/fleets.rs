@@ -224,7 +224,7 @@ pub(super) fn removals(slots: &[SlotView], outcome: Option<ChangeOutcome>) -> im
 fn row(slot: &SlotView, action: Action) -> ProjectChange {
     let (container, site, (changes, restarts, outcome, reason, losses)) =
         (slot.name.clone(), slot.site_name.clone(), Default::default());
-    ProjectChange { container, action, site, changes, restarts, outcome, reason, losses }
+    ProjectChange { container, action, site, changes, restarts, after_run: false, outcome, reason, losses }
 }
 
 impl FleetStep {

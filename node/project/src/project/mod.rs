@@ -25,7 +25,7 @@ use std::collections::BTreeSet;
 
 pub use containers::tenants_containers;
 pub use down::down;
-use godwit_api::view::{ChangeOutcome, ContainerView, ProjectAction as Action, ProjectChange};
+use godwit_api::view::{ChangeOutcome, ContainerView, ProjectAction as Action, ProjectChange, SiteView};
 use godwit_protocol::Millis;
 pub use lans::load;
 use plan::{Plan, Step};
@@ -74,6 +74,7 @@ fn removal(container: &ContainerView, outcome: Option<ChangeOutcome>) -> Project
         site,
         changes: Vec::new(),
         restarts: false,
+        after_run: false,
         outcome,
         reason: None,
         losses: Vec::new(),
@@ -106,7 +107,20 @@ pub async fn apply(api: &ApiClient, project: &Project, flags: &ApplyFlags, out: 
     if !flags.dry_run {
         note_pending(api, &project.name, &changes, flags).await;
     }
+    if failure.is_some() {
+        name_sites(api, &mut changes).await;
+    }
     Ok(Report { changes, failure })
+}
+
+/// Replaces site ids by names. A step that has filled a volume, and has created no container, knows only its site's id.
+async fn name_sites(api: &ApiClient, changes: &mut [ProjectChange]) {
+    let sites = api.get::<Vec<SiteView>>(&["v1", "sites"], &[]).await.unwrap_or_default();
+    for change in changes {
+        if let Some(found) = sites.iter().find(|one| change.site == Some(one.site.to_string())) {
+            change.site = Some(found.name.clone());
+        }
+    }
 }
 
 /// Prints one note for all containers whose changes of this run the ledger does not have yet.
@@ -133,7 +147,12 @@ fn of_service(service: &Service, error: CliError) -> CliError {
 
 /// The changed settings of a revision, and whether it restarts the container.
 pub fn summary(change: &ProjectChange) -> String {
-    let restart = if change.restarts { "(restarts)" } else { "(no restart)" };
+    let restart = match change.restarts {
+        true if change.after_run => "(after its run)",
+        true => "(restarts)",
+        false if change.changes.is_empty() => "Godwit's own labels (no restart)",
+        false => "(no restart)",
+    };
     format!("{} {restart}", change.changes.join(", ")).trim_start().to_owned()
 }
 

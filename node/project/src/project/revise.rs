@@ -1,6 +1,6 @@
 //! Changes a service's container in place, and decides when that cannot work.
 
-use godwit_api::view::{ChangeOutcome, Deploy, NOT_REVISABLE, Revise, Revised, RevisionOutcome};
+use godwit_api::view::{ChangeOutcome, ContainerState, Deploy, NOT_REVISABLE, Revise, Revised, RevisionOutcome};
 use godwit_options::build;
 use godwit_protocol::Millis;
 use godwit_protocol::bounded::List;
@@ -106,6 +106,7 @@ impl Step<'_> {
             self.changes.insert(0, "image".to_owned());
             self.restarts = true;
         }
+        self.after_run = self.restarts && old.view.schedule.is_some() && old.view.state == ContainerState::Running;
         self.changes.extend(old.clients_update(&self.wanted).map(|_| "clients".to_owned()));
         self.changes.extend(changes_constraints(api, &self.wanted, &old.view).await?.then(|| "constraints".to_owned()));
         if old.protection_update(&self.wanted).is_some() {
@@ -132,7 +133,9 @@ impl Step<'_> {
             }
             containers::revise(api, &id, "revisions", &revision, out).await
         };
-        let error = match revised.await {
+        let revised = revised.await;
+        self.after_run = matches!(revised, Ok(Revised { outcome: RevisionOutcome::Waiting, .. }));
+        let error = match revised {
             Ok(revised) if revised.outcome == RevisionOutcome::RolledBack => {
                 self.outcome = Some(ChangeOutcome::RolledBack);
                 rolled_back(name, &revised)
