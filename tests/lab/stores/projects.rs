@@ -191,6 +191,8 @@ fn a_project_and_a_fleet_are_backed_up_and_restored_by_their_names() -> Result<(
     let created = godwit(node, "backup create shop")?["backups"].take();
     ensure!(created.as_array().map(Vec::len) == Some(3), "{created}");
     refused(godwit(node, "backup restore shop"), "--replace")?;
+    refused(godwit(node, "backup verify shop"), "is a project")?;
+    refused(godwit(node, "backup restore shop_data --replace"), "`--volume shop_data`")?;
 
     says(node, "godwit down --volumes; godwit apply; godwit backup create shop", "")?;
     let until = format!("--until {}", text(&created[2]["backup"]["backup"]));

@@ -46,7 +46,7 @@ fn restore(node: &Node, arguments: &str) -> Result<Value> {
 
 #[test]
 fn a_restore_gives_the_data_that_is_meant() -> Result<()> {
-    check(1, &[empty_successor, without_volumes, jobs, one_volume, removed_fleet, vehicles])
+    check(1, &[empty_successor, without_volumes, jobs, running_job, one_volume, removed_fleet, vehicles])
 }
 
 #[test]
@@ -99,6 +99,19 @@ fn jobs(mesh: &Mesh) -> Result<()> {
         ensure!(job["next_ms"].is_null() == is_suspended && job["runs"] == json!([]), "after `{before}`: {job}");
     }
     Ok(())
+}
+
+fn running_job(mesh: &Mesh) -> Result<()> {
+    let node = mesh.node(1);
+    godwit(node, &format!("deploy --name report --schedule '0 3 29 2 *' -e V=one {IDLE}"))?;
+    back_up(node, "report")?;
+    says(node, "godwit update report -e V=two; godwit start report; godwit update report -e W=1", "after its run")?;
+    let notes = restore(node, "report --replace")?["notes"].to_string();
+    for expected in ["in: env.V. `godwit apply`", "--volume", "is dropped: env.W", "history of report", "begins again"]
+    {
+        ensure!(notes.contains(expected), "`{expected}` is not in {notes}");
+    }
+    mesh.until("the run is repeated", LONG, |_| inside(node, "report", "env | grep V=one").map(drop))
 }
 
 fn one_volume(mesh: &Mesh) -> Result<()> {

@@ -27,7 +27,10 @@ impl Backups {
         if let Some(volume) = request.volume.as_ref().filter(|_| name.is_empty()) {
             return newest_with_volume(&Vec::from_iter(own), volume).cloned();
         }
-        let named = own.filter(|one| one.view.containers.contains(&escaped(name))).collect();
+        let named = Vec::from_iter(own.clone().filter(|one| one.view.containers.contains(&escaped(name))));
+        if named.is_empty() {
+            return Err(own.rev().find_map(|one| other_meaning(&one.view, name)).unwrap_or_else(|| not_found(name)));
+        }
         newest(named, name, BackupView::has_lineage_of).cloned()
     }
 }
@@ -37,6 +40,21 @@ impl Found {
     pub(super) fn is_untagged(&self) -> bool {
         self.data_digest.is_none() && !self.view.containers.is_empty()
     }
+}
+
+/// The refusal of a name that is a backup's project, fleet or volume. Its kind lets the CLI go on to restore a project.
+fn other_meaning(view: &BackupView, name: &str) -> Option<ApiProblem> {
+    let tag = Some(escaped(name));
+    let (meaning, remedy) = if view.project == tag || view.fleet == tag {
+        let remedy = format!("name one of its containers, such as {}", view.containers.first()?);
+        (if view.project == tag { "project" } else { "fleet" }, remedy)
+    } else if view.volumes.contains_key(name) {
+        ("volume", format!("restore it with `--volume {name}`, or name a container that uses it"))
+    } else {
+        return None;
+    };
+    let error = format!("`{name:.64}` is a {meaning}, and there is no backup of a container with that name");
+    Some(ApiProblem::new(Kind::NotFound, error).remedy(remedy))
 }
 
 /// Whether two backups have a container of the same name.
@@ -67,7 +85,7 @@ fn newest<'a>(
             summaries(&heads)
         );
         return Err(ApiProblem::new(Kind::Conflict, error)
-            .remedy("restore the one with the wanted data by its id; `godwit backup list` shows all backups"));
+            .remedy("restore the one with the wanted data by its id, and keep any `--volume`; `godwit backup list` shows all backups"));
     }
     named.into_iter().max_by_key(|one| !one.view.other_mesh).ok_or_else(|| not_found(name))
 }

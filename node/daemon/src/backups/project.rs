@@ -144,7 +144,8 @@ impl ProjectRestore {
         let mut later: Vec<Found> = Vec::new();
         if let Some(id) = until {
             let last = all.iter().position(|one| one.has_id(id));
-            later = all.split_off(1 + last.ok_or_else(|| failed.pop().unwrap_or_else(|| not_found(id)))?);
+            let unknown = || not_found(id).remedy("`--until` takes an id from `godwit backup list`, not a time");
+            later = all.split_off(1 + last.ok_or_else(|| failed.pop().unwrap_or_else(unknown))?);
         } else if let Some(problem) = failed.pop() {
             return Err(problem.remedy("the newest backups may be missing, so give `--store`, or an id with `--until`"));
         }

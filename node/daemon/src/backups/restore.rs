@@ -4,6 +4,7 @@
 //! Invariant: it is removed only once all its files are kept. A restore that is cut short can be repeated.
 //! Invariant: the restore has a claim on each replaced container before it stops any, and on each successor from its creation.
 
+use std::collections::BTreeMap;
 use std::env::consts::ARCH;
 use std::path::Path;
 use std::sync::Arc;
@@ -12,15 +13,15 @@ use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::view::{Deploy, RestoreBackup, RestoredBackup, RestoredContainer};
 use godwit_config::storage::layout::REPLACED;
 use godwit_containers::Deployed;
-use godwit_containers::containers::job::StopCause;
+use godwit_containers::containers::job::{JobLog, StopCause};
 use godwit_containers::migration::saved::Unpacked;
-use godwit_containers::traits::{ProtectionOps, StateOps};
+use godwit_containers::traits::{LifecycleOps, ProtectionOps, StateOps};
 use godwit_ledger::state::State;
 use godwit_options::clock::now;
 use godwit_protocol::attributes::Attributes;
 use godwit_protocol::protection::Protection;
 use godwit_protocol::version::TAGGED_RULES;
-use godwit_protocol::{Address, ContainerId, SiteId};
+use godwit_protocol::{Address, ContainerId, SiteId, Time};
 use tokio::sync::{mpsc, oneshot};
 use tracing::{info, warn};
 
@@ -38,6 +39,8 @@ use crate::lifecycle::{Lifecycle, Origin};
 use crate::loop_core::{Completion, LoopCore};
 use crate::problem::{engine, stopping};
 use crate::remote::wire::Frame;
+use crate::spec::{Registered, request_of};
+use crate::updates::revise::changes::Changes;
 
 /// A container that exists, stopped, with the address that it had in the backup.
 type Created = (Arc<Unpacked>, Address);
@@ -109,8 +112,10 @@ impl Commands {
             claims.push(task.claim(*container, Request::Restore).await?);
         }
         self.stop_and_copy_aside(task, &plan.replaced, &mut report).await?;
+        let (losses, stopped_runs) = Box::pin(self.losses(&plan)).await;
         let exchanged = async {
             self.remove_replaced(task, &plan.replaced).await?;
+            report.notes.extend(losses);
             let home = self.context.home(plan.manifest.tenant());
             for (name, tree) in plan.manifest.lasting_volumes() {
                 self.install_volume(&home, (&name, &files.0.join(VOLUMES).join(tree)), &mut report).await?;
@@ -134,6 +139,7 @@ impl Commands {
             let remedy = problem.remedy.clone().unwrap_or_else(|| "see `godwit health`".to_owned());
             return Err(problem.remedy([vec![remedy, again], report.notes].concat().join("; ")));
         }
+        self.repeat_runs(&stopped_runs, &mut report).await;
         report.notes.extend(plan.notes);
         if let Some(&RestoredContainer { container, .. }) = report.containers.first().filter(|_| protection.is_some())
             && let Err(problem) = self.protector.record_protection(container, protection).await
@@ -142,6 +148,61 @@ impl Commands {
         }
         info!(backup = report.backup.backup, notes = ?report.notes, "restored a backup");
         Ok(report)
+    }
+
+    /// Notes on what ends with the stopped, replaced containers, and by job name the time of each run that was interrupted.
+    async fn losses(&self, plan: &RestorePlan) -> (Vec<String>, BTreeMap<String, Time>) {
+        let state = self.context.ledger.borrow().clone();
+        let (mut notes, mut stopped_runs) = (Vec::new(), BTreeMap::new());
+        for &id in &plan.replaced {
+            let name = state.container(&id).map(|known| known.register.name.to_string()).unwrap_or_default();
+            let Some(member) = plan.manifest.containers.iter().find(|one| one.name() == name) else { continue };
+            let fields = self.reverted_fields(&state, id, member).await.unwrap_or_default().join(", ");
+            if !fields.is_empty() {
+                notes.push(format!(
+                    "{name} goes back to the backup's specification in: {fields}. `godwit apply` or `update` changes it \
+                     again, and a restore with `--volume` replaces only data"
+                ));
+            }
+            if let Some(waiting) = self.context.waiting_revisions.get(id) {
+                notes.push(format!("the waiting update of {name} is dropped: {}", waiting.changes.join(", ")));
+            }
+            let last_run = self.lifecycle.job_logs().get(id).and_then(|mut log| log.runs.pop());
+            if last_run.is_some() || state.previous_revision(&id).is_some() {
+                notes.push(format!("the history of {name} begins anew, without its earlier revisions and runs"));
+            }
+            if let Some(run) = last_run.filter(|run| run.stopped_for == Some(StopCause::System)) {
+                stopped_runs.insert(name, run.due.unwrap_or(run.started));
+            }
+        }
+        (notes, stopped_runs)
+    }
+
+    /// The fields in which a container differs from its successor. None if its specification cannot be read.
+    async fn reverted_fields(&self, state: &State, id: ContainerId, successor: &Member) -> Option<Vec<String>> {
+        let spec = self.context.runtime.inspect(id).await.ok()?;
+        let (hostname, has_new_image) = (spec.deploy.hostname.clone(), spec.image.id != successor.image);
+        let mut present = Deploy { hostname, ..request_of(spec.deploy, Registered::of(state, &id)?) };
+        // The successor has taken these over.
+        let next = &successor.deploy;
+        present.clients.clone_from(&next.clients);
+        present.options.host.backup.clone_from(&next.options.host.backup);
+        present.options.network.former_address = next.options.network.former_address;
+        Some(Changes::between(&present, next, has_new_image).fields)
+    }
+
+    /// Makes the interrupted runs due again. A job that was backed up during a run is running already.
+    async fn repeat_runs(&self, stopped_runs: &BTreeMap<String, Time>, report: &mut RestoredBackup) {
+        for RestoredContainer { container, name, started, .. } in &report.containers {
+            let Some(&due) = stopped_runs.get(name) else { continue };
+            let mut repeats = *started;
+            if !repeats && let Some(log) = self.lifecycle.job_logs().get(*container) {
+                let repeat = move |log: &mut JobLog| log.next = Some(due);
+                repeats = self.lifecycle.job_logs().update(*container, &log.schedule, repeat).await.is_ok();
+            }
+            let outcome = if repeats { "begins again once the job may run" } else { "is not repeated" };
+            report.notes.push(format!("the run of {name} was stopped, and {outcome}"));
+        }
     }
 
     /// The report of a restore that has changed nothing yet.

@@ -144,7 +144,8 @@ impl Commands {
         } else if !request.replace {
             Err(conflict(
                 format!("the container {name} exists, at {at}"),
-                "`--replace` replaces its data and keeps the present files aside; `--name` restores a copy",
+                "`--replace` replaces its data and keeps the present files aside. It also reverts the specification, \
+                 except with `--volume` or for a fleet's member; `--name` restores a copy of one container",
             ))
         } else {
             Ok(())

@@ -122,9 +122,9 @@ impl Commands {
         let options = self.context.runtime.inspect(*container).await.map_err(engine)?.deploy.options;
         let has_check = options.health.and_then(|check| check.command).is_some_and(|words| !words.is_empty());
         if options.labels.contains_key(WAS_JOB) || !started && !has_check {
-            return Ok(Some(format!(
-                "{name} is a job, or was stopped and has no health check: only its files were read"
-            )));
+            let is_job = options.labels.contains_key(WAS_JOB);
+            let reason = if is_job { "is a job" } else { "was stopped at its backup, and has no health check" };
+            return Ok(Some(format!("the original of {name} {reason}: only its files were read")));
         }
         if !started {
             self.lifecycle.start(*container).await?;

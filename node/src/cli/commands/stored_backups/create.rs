@@ -139,7 +139,7 @@ async fn parts_of(
     if containers.is_empty() {
         let problem =
             ApiProblem::new(Kind::NotFound, format!("no container, project or fleet with members matches `{name}`"));
-        return Err(ApiError::Refused(problem.remedy("`godwit ps` lists them")).into());
+        return Err(ApiError::Refused(problem.remedy("`godwit ps` lists them; for a volume, add `--volume`")).into());
     }
     containers.sort_by(|one, other| one.name.cmp(&other.name));
     Ok((containers, fleets))

@@ -124,6 +124,9 @@ pub async fn run(api: &ApiClient, command: BackupCommand, out: Out) -> Result<()
             let mut list = listed?;
             list.backups.retain(|one| container.as_ref().is_none_or(|name| is_of(one, name)));
             out.show(&list, |list| listing(&list.backups, api.answered_at()))?;
+            if let Some(name) = container.filter(|_| list.backups.is_empty() && list.failed.is_empty()) {
+                out.remark(&format!("note: no backup matches `{name}`"));
+            }
             if list.failed.is_empty() { Ok(()) } else { Err(CliError::Verdict(list.failed.join("; "))) }
         }
         BackupCommand::Restore(args) => restore::run(api, args, out).await,

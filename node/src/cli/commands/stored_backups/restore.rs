@@ -148,6 +148,9 @@ async fn restore_project(
         remark(&Vec::from_iter(one.notes.iter().map(|note| format!("{}: {note}", subject(&one.backup, ", ")))), out);
     }
     remark(&report.notes, out);
+    if report.restored.is_empty() && report.fleets.is_empty() {
+        out.remark("note: no service was restored");
+    }
     check_complete(&report.failed, &format!("the restore of {}", request.name))
 }
 
