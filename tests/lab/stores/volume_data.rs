@@ -18,7 +18,8 @@ services:
 
 #[test]
 fn a_restore_keeps_to_privileges_and_constraints_and_names_lost_memory() -> Result<()> {
-    let mesh = Mesh::joined_in_lab(&[], &[Settings::default().with("labels", r#"["region=eu"]"#)])?;
+    let settings = Settings::default().with("labels", r#"["region=eu"]"#).with("api_listen", "127.0.0.1:4180");
+    let mesh = Mesh::joined_in_lab(&[], &[settings])?;
     let node = mesh.node(1);
     import_busybox(node)?;
     make_quick_repository(node, "/srv/disk")?;

@@ -26,8 +26,8 @@ use super::Found;
 use super::catalog::{escaped, not_found};
 use super::manifest::{Manifest, Member};
 use super::naming::overlap;
-use super::selection::{Candidates, Selection, is_named_after};
-use super::surroundings::MemberRevision;
+use super::selection::{Candidates, Selection, is_named_after, services_of};
+use super::surroundings::{MemberRevision, services_in};
 use crate::commands::Commands;
 use crate::loop_core::Completion;
 use crate::problem::engine;
@@ -136,7 +136,7 @@ impl ProjectRestore {
         self.restart_exited().await
     }
 
-    /// The backups of [`Candidates`], the number of the timely ones, and the services at the last of those.
+    /// The backups of [`Candidates`], the number of the timely ones, and the services at the last of those or now.
     async fn candidates(&self) -> Result<(Vec<Found>, usize, BTreeSet<String>), ApiProblem> {
         let RestoreProject { name, until, store, tenant, .. } = &self.request;
         let (mut all, mut failed) =
@@ -162,7 +162,14 @@ impl ProjectRestore {
         let own = Vec::from_iter(all.iter().rev().chain(&later).filter(|one| is_own(one)).cloned());
         let last = own.first().ok_or_else(|| not_found(name))?;
         let services: BTreeSet<String> = if is_project {
-            self.site.backups.manifest(last).await?.surroundings.services.iter().map(|name| escaped(name)).collect()
+            let (listed, home) = (self.site.backups.manifest(last).await?.surroundings.services, self.home());
+            let present = services_in(&self.site.context.ledger.borrow(), name, Some(&home));
+            let has_backup = |name: &String| all.iter().any(|one| is_own(one) && services_of(&one.view).contains(name));
+            listed
+                .iter()
+                .map(|name| escaped(name))
+                .chain(present.iter().map(|name| escaped(name)).filter(has_backup))
+                .collect()
         } else {
             tag.iter().cloned().collect()
         };

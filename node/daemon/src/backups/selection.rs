@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::view::BackupView;
 use godwit_protocol::ClientId;
+use godwit_protocol::volume::is_read_only_copy;
 
 use super::naming::{newest_of_each, overlap, summaries};
 
@@ -33,7 +34,7 @@ pub(super) struct Selection {
 }
 
 /// The names by which a project lists a backup's containers.
-fn services_of(backup: &BackupView) -> &[String] {
+pub(super) fn services_of(backup: &BackupView) -> &[String] {
     if backup.fleet.is_some() { backup.fleet.as_slice() } else { &backup.containers }
 }
 
@@ -51,6 +52,22 @@ pub(super) fn is_named_after(backup: &BackupView, services: &BTreeSet<String>) -
 }
 
 impl Candidates<'_> {
+    /// The services that are not listed, and whose volumes no later service has taken over. A list cannot tell a retired service
+    /// from one that was lost with its site, or was just being replaced.
+    fn absent_with_data(&self) -> BTreeSet<String> {
+        let is_listed = |one: &&&BackupView| services_of(one).iter().any(|name| self.services.contains(name));
+        let mut taken = BTreeSet::from_iter(self.backups.iter().filter(is_listed).flat_map(|one| one.volumes.keys()));
+        let mut absent = BTreeSet::new();
+        for one in self.backups[..self.timely].iter().rev().filter(|one| !is_listed(one)) {
+            let data = Vec::from_iter(one.volumes.keys().filter(|name| !is_read_only_copy(name)));
+            if !data.is_empty() && data.iter().all(|name| !taken.contains(name)) {
+                absent.extend(services_of(one).iter().cloned());
+            }
+            taken.extend(data);
+        }
+        absent
+    }
+
     /// A note if `--until` seems to divide the backups of one `backup create`, which takes them in the order of their names.
     fn divided_run(&self) -> Option<String> {
         let until = self.backups[..self.timely].last().filter(|one| !one.scheduled)?;
@@ -73,6 +90,8 @@ impl Selection {
     /// Takes the newest timely backup of each container of the services, or else its first later one.
     pub fn newest(candidates: &Candidates<'_>) -> Self {
         let Candidates { backups, timely, services, clients } = *candidates;
+        let absent = candidates.absent_with_data();
+        let services = services | &absent;
         let (mut this, mut seen, mut missing) = (Self::default(), BTreeSet::<String>::new(), services.clone());
         let mut former = BTreeSet::new();
         for index in (0..timely).rev().chain(timely..backups.len()) {
@@ -130,8 +149,11 @@ impl Selection {
         this.notes.extend(missing.iter().map(|name| {
             format!("{name} is not restored: the project has no backup of it, and `godwit apply` creates it anew")
         }));
+        this.notes.extend(absent.iter().map(|name| {
+            format!("{name} is restored for its volumes, although the project lacked it at its last backup; remove it if it is retired")
+        }));
         this.notes.extend(former.iter().map(|name| {
-            format!("{name} is not restored: the project no longer had it. `godwit backup restore {name}` restores it")
+            format!("{name} is not restored: the project lacked it at its last backup. `godwit backup restore {name}` restores it")
         }));
         this.notes.extend(candidates.divided_run());
         this
@@ -222,6 +244,12 @@ mod tests {
         let (Selection { singles, fleets, notes, .. }, checked) = select(backups, "app db dump till new");
         assert_eq!((singles, fleets, checked), (vec![4, 8], [("till".to_owned(), vec![7, 6])].into(), Ok(())));
         assert_eq!(Vec::from_iter(notes.iter().map(|note| &note[..3])), ["new", "old"]);
+    }
+
+    #[test]
+    fn a_service_that_was_absent_at_the_last_backup_is_restored_unless_another_has_its_volume() {
+        assert_eq!(select("first//a lost//a web", "web").0.singles, [1, 2]);
+        assert_eq!(select("renamed//a db//a", "db").0.singles, [1]);
     }
 
     #[test]
