@@ -57,6 +57,7 @@ const TABLE: &[Row] = &[
     ("exec", "Exec", &["commands/exec", "commands/execute", "backups/restore"], "ADG LDG G GG", |it| it.enter(Way::Exec)),
     ("update", "Update", &["commands/execute", "commands/trust", "updates/revise/mod"], "ADG LDG G GG", |it| it.enter(Way::Update)),
     ("revision", "Update", &["commands/execute", "updates/revise/mod", "updates/mod"], "ADG LDG G GG", |it| it.deploy(&Way::Update(it.principal()))),
+    ("revision after a job's run", "Update", &["updates/revise/waiting", "updates/revise/waiting"], "ADG LDG G GG", |it| it.deploy(&Way::Update(it.principal()))),
     ("fleet's definition", "Update", &["fleets/define"], "ADG --- - --", |it| it.deploy(&Way::Update(it.principal()))),
     ("fleet's member", "Deploy", &["fleets/supply"], "ADG LDG - GG", |it| it.deploy(&Way::Deploy(it.definer()))),
     ("handoff", "Handoff", &["handoff/target"], "ADG LDG G GG", |it| it.arrive(Way::Handoff)),

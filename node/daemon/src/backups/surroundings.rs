@@ -21,7 +21,41 @@ pub type FleetSpecs = Box<dyn Fn(Fleet, u32) -> BoxFuture<'static, Option<Deploy
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Surroundings {
-    fn project_of(attributes: &Attributes) -> Option<String> {
+    /// The names of the fleets and the single containers that the project had.
+    pub services: BTreeSet<String>,
+    /// The request that creates the container's fleet, at the container's revision.
+    pub fleet: Option<Box<ChangeFleet>>,
+    pub revision: Option<MemberRevision>,
+}
+
+/// The fleet's revision that a member ran, and the one that the fleet wanted as far as the member's site knew.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct MemberRevision {
+    fleet: FleetId,
+    pub number: u32,
+    target: u32,
+    /// The height of the site's ledger.
+    height: u64,
+}
+
+impl MemberRevision {
+    fn of(state: &State, member: &ContainerId) -> Option<Self> {
+        let (fleet, number) = (state.fleet_of(member)?, state.fleet_revision(member)?);
+        Some(Self { fleet: fleet.id, number, target: fleet.rollout.target, height: state.height().0 })
+    }
+
+    /// The index of the member whose backup defines the fleet; `members` has the newest first. It is at the last known target,
+    /// which a rollback lowers, or else at the highest revision. The numbers of an earlier fleet of that name do not count.
+    pub fn leading(members: &[Option<Self>]) -> Option<usize> {
+        let fleet = members.iter().flatten().next()?.fleet;
+        let own = members.iter().enumerate().rev().filter_map(|(index, its)| Some((index, (*its)?)));
+        let own = Vec::from_iter(own.filter(|(_, its)| its.fleet == fleet));
+        let target = own.iter().max_by_key(|(_, its)| its.height)?.1.target;
+        own.iter().max_by_key(|(_, its)| (its.number == target, its.number)).map(|(index, _)| *index)
+    }
+}
+
+fn project_of(attributes: &Attributes) -> Option<String> {
     attributes.get::<Naming>()?.project.map(|name| name.to_string())
 }
 
@@ -36,7 +70,9 @@ pub(super) fn services_in(state: &State, project: &str, home: Option<&Home>) -> 
     let is_own = |attributes: &Attributes, its_home: Option<&Home>| {
         project_of(attributes).as_deref() == Some(project) && State::name_scope(its_home) == State::name_scope(home)
     };
-    let singles = state.containers().filter(|(id, _)| is_own(state.container_attributes(id), state.home(id).as_ref()) && state.fleet_of(id).is_none());
+    let singles = state.containers().filter(|(id, _)| {
+        is_own(state.container_attributes(id), state.home(id).as_ref()) && state.fleet_of(id).is_none()
+    });
     let fleets = state.fleets().filter(|fleet| is_own(&fleet.target().release.attributes, Some(fleet.home())));
     singles.map(|(_, known)| known.register.name.to_string()).chain(fleets.map(|its| its.name.to_string())).collect()
 }
