@@ -63,13 +63,11 @@ const DAEMON: Layers = &[
     &["loop_core"],
     &["constraints", "handoff", "remote", "replica", "states", "images"],
     &["ports", "identity", "lan"],
-    &["context", "routing", "history", "clients"],
+    &["context", "history", "clients"],
     &["disk", "mesh_clock"],
     &["activity", "keeper"],
     &[
         "admission",
-        "balancing",
-        "chunks",
         "drain_book",
         "waiting_revisions",
         "problem",
@@ -81,7 +79,6 @@ const DAEMON: Layers = &[
         "volume_names",
         "volume_store",
         "retention",
-        "registry_index",
     ],
 ];
 

@@ -24,12 +24,8 @@ const AMBIGUOUS: [&str; 5] = ["Ask", "Query", "Reader", "Reply", "channel"];
 /// The types by which a variant would carry the channel of its answer.
 const ANSWERS: [&str; 3] = ["Reply", "Pending", "oneshot"];
 
-/// Enums that no route sends: the messages between sites about proposals and chunks, and the event loop's own queue.
-const EXEMPT: [(&str, &str); 3] = [
-    ("daemon/membership/wire.rs", "Request"),
-    ("daemon/chunks/wire.rs", "Request"),
-    ("daemon/loop_core/mod.rs", "Step"),
-];
+/// Enums that no route sends: the messages between sites about proposals, and the event loop's own queue.
+const EXEMPT: [(&str, &str); 2] = [("daemon/membership/wire.rs", "Request"), ("daemon/loop_core/mod.rs", "Step")];
 
 /// The code that can name the API's types, other than the re-exports of the crate `godwit`.
 const SCANNED: [&str; 6] = ["api/", "cli/", "config/", "daemon/", "project/", "reference/"];
@@ -58,7 +54,7 @@ fn a_second_way_is_found_however_it_is_written() {
         ("api/query.rs", "pub use crate::compat::requests::{Query, TrustRequest};", 0),
         ("api/body.rs", "use axum::extract::Query; use tokio::sync::mpsc::channel; enum Operation { Stop }", 0),
         ("daemon/fleet.rs", "use godwit_api::query::Reader;", 1),
-        ("daemon/chunks/wire.rs", "enum Request { Manifest }", 0),
+        ("daemon/membership/wire.rs", "enum Request { Manifest }", 0),
     ] {
         assert_eq!(violations(file, text).len(), expected, "{file}: {text}");
     }

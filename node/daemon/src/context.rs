@@ -66,7 +66,7 @@ pub(super) struct SiteContext {
     pub disk: Arc<DiskKeeper>,
     pub drain: super::drain_book::DrainBook,
     pub claims: Claims,
-    pub balancing: Arc<super::balancing::Balancing>,
+    pub balancing: Arc<godwit_daemon_routing::balancing::Balancing>,
     /// Cancelled when the site stops.
     pub stopping: CancellationToken,
     /// The last failure of each container to sleep or wake by itself, with its remedy.

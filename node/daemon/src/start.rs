@@ -28,6 +28,11 @@ use godwit_containers::migration::warm::WarmStore;
 use godwit_containers::monitor::machine::ThisMachine;
 use godwit_containers::network::tunnel::Tunnel;
 use godwit_containers::{Range, monitor};
+use godwit_daemon_routing::names::NameService;
+use godwit_daemon_routing::overlay::Packets;
+use godwit_daemon_routing::port_owners::LedgerPortOwners;
+use godwit_daemon_routing::tenants::Tenants;
+use godwit_daemon_routing::{DirectRoutes, Routes};
 use godwit_ledger::author::Author;
 use godwit_ledger::genesis::VersionedGenesis;
 use godwit_ledger::recover::Accepted;
@@ -71,18 +76,12 @@ use super::reads::{self, Reads};
 use super::remote::Remote;
 use super::replica::Ledger;
 use super::requests::{Backlog, Requests};
-use super::routing::names::NameService;
-use super::routing::overlay::Packets;
-use super::routing::port_owners::LedgerPortOwners;
-use super::routing::tenants::Tenants;
-use super::routing::{DirectRoutes, Routes};
 use super::services::Services;
 use super::snapshot::Publisher;
 use super::states::{States, Subscriptions};
 use super::volumes::Volumes;
 use super::{checkpoint_space, kubernetes, load};
 use crate::activity::Claims;
-use crate::chunks;
 use crate::keeper::Keepers;
 
 /// A peer's gossip is stale after this many intervals: this site's own interval, or the default if that is longer.
@@ -171,7 +170,7 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
         unsettled: context.unsettled(),
         access_port: context.config.access.listen.map(|listen| listen.port()),
     });
-    let (server, states) = (chunks::Server::start(&context.net), States::default());
+    let (server, states) = (godwit_chunks::Server::start(&context.net), States::default());
     let subscriptions = Subscriptions::start(&context.net, &states);
     let failures = Failures::start(&context.config.data_dir, me, site_config.stale);
     let site = site_machine(&context, site_config, node.as_ref(), *measured.borrow())
@@ -269,7 +268,7 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
     commands.lifecycle.keep_drain_deadline();
     commands.lifecycle.keep_sleepers(&access.gateway);
     tokio::spawn(context.stopping.clone().run_until_cancelled_owned(Arc::clone(&commands).serve_joins()));
-    let notices = super::routing::notices::serve(range, context.ledger.clone());
+    let notices = godwit_daemon_routing::notices::serve(range, context.ledger.clone());
     tokio::spawn(context.stopping.clone().run_until_cancelled_owned(notices));
     let requests = Requests { commands, images, validator, backlog: Backlog::new(calls.core()) };
     let api_handle = requests.into_handle(Arc::clone(&governance));
@@ -440,7 +439,7 @@ fn recover_routes(context: &SiteContext, packets: Packets, history: &History) ->
 /// Starts the workers of handoffs. Also returns the channels of their results and of their progress.
 fn start_tasks(
     context: &SiteContext,
-    server: chunks::Server,
+    server: godwit_chunks::Server,
 ) -> anyhow::Result<(Tasks, mpsc::UnboundedReceiver<Finished>, mpsc::UnboundedReceiver<Advance>)> {
     let SiteContext { config, runtime, net, .. } = context;
     let ((finished, results), (advances, progress)) = (mpsc::unbounded_channel(), mpsc::unbounded_channel());

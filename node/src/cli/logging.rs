@@ -6,14 +6,15 @@ use godwit_config::{Log, LogFormat};
 use tracing_subscriber::EnvFilter;
 
 /// The modules that a released filter may name, each with its log target. The first match holds.
-const TARGETS: [(&str, &str); 12] = [
+const TARGETS: [(&str, &str); 13] = [
     ("godwit::daemon::commands::fleets", "godwit_daemon::fleets"),
     ("godwit::daemon::commands::revise", "godwit_daemon::updates::revise"),
     ("godwit::daemon::lifecycle::update", "godwit_daemon::updates"),
     ("godwit::daemon::lifecycle::sleep", "godwit_daemon::sleep"),
     ("godwit::daemon::lifecycle::job", "godwit_daemon::jobs"),
+    ("godwit::daemon::routing", "godwit_daemon_routing"),
     ("godwit::daemon", "godwit_daemon"),
-    ("godwit::chunks", "godwit_daemon::chunks"),
+    ("godwit::chunks", "godwit_chunks"),
     ("godwit::api", "godwit_api"),
     ("godwit::runtime", "godwit_containers"),
     ("godwit::monitor", "godwit_containers::monitor"),

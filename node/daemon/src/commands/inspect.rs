@@ -11,6 +11,7 @@ use godwit_containers::Movability;
 use godwit_containers::containers::LEFT_TO_HOOK;
 use godwit_containers::network::zone::Reach;
 use godwit_containers::traits::LifecycleOps;
+use godwit_daemon_routing::zones::zone;
 use godwit_options::clock::now;
 use godwit_protocol::cluster::PodHome;
 use godwit_protocol::container::Kind;
@@ -24,7 +25,6 @@ use crate::activity::{Activity, Request};
 use crate::admission::DefinedBy;
 use crate::passages;
 use crate::problem::{engine, unknown};
-use crate::routing::zones::zone;
 
 impl Commands {
     /// Combines a container's resource use, as its owner reports it, with its name and limits from the ledger.

@@ -6,13 +6,13 @@ use std::time::Instant;
 
 use godwit_containers::network::detour::{Detour, Detours};
 use godwit_containers::network::entry::{EntryPort, Pool};
+use godwit_daemon_routing::balancing::Round;
 use godwit_ledger::state::State;
 use godwit_protocol::{ContainerId, FleetId};
 use tracing::warn;
 
 use super::heartbeats::Heartbeats;
 use super::members::{Candidate, Candidates};
-use crate::balancing::Round;
 use crate::context::SiteContext;
 use crate::ports::PublishedPorts;
 use crate::remote::Remote;

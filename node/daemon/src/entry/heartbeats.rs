@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use godwit_api::caller::Caller;
 use godwit_api::operation::{FleetQuestion, Operation, Target};
+use godwit_daemon_routing::balancing::Balancing;
 use godwit_deadline::scaled;
 use godwit_protocol::SiteId;
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::balancing::Balancing;
 use crate::remote::Remote;
 
 /// The silence after which a site gets no new connections: three heartbeats.

@@ -12,13 +12,13 @@ use std::time::Duration;
 use godwit_api::view::Problem;
 use godwit_containers::network::is_neighbour;
 use godwit_containers::network::zone::OperatorNetwork;
+use godwit_daemon_routing::registry_index::RegistryIndex;
 use godwit_dns::{Names, Server};
 use godwit_ledger::state::{Container, State};
 use godwit_protocol::ContainerId;
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::context::SiteContext;
-use crate::registry_index::RegistryIndex;
 use crate::snapshot::Snapshots;
 use crate::states::States;
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use godwit_containers::traits::ProtectionOps;
 use godwit_containers::{Error, ErrorKind, State};
+use godwit_daemon_routing::tenants::Tenants;
 use godwit_deadline::scaled;
 use godwit_oci::fence::Deadline;
 use godwit_protocol::handoff::{Action, Task};
@@ -15,7 +16,6 @@ use super::{FailoverHost, FenceJob, Protector, clocks};
 use crate::activity::StartCause;
 use crate::handoff::{self, Permit};
 use crate::loop_core::LoopCore;
-use crate::routing::tenants::Tenants;
 
 /// How long the start of a protected container waits for a lease.
 const STARTING: Duration = Duration::from_secs(8);

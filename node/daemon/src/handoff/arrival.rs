@@ -2,6 +2,7 @@
 
 use godwit_containers::Spec;
 use godwit_containers::admission::{Admitted, Refusal};
+use godwit_daemon_routing::tenants::Tenants;
 use godwit_ledger::state::State;
 use godwit_protocol::application::AddedCapabilities;
 use godwit_protocol::container::{Kind, Mode, Profile};
@@ -10,7 +11,6 @@ use godwit_protocol::group::GroupMember;
 use godwit_protocol::{Address, Bytes, ContainerId, Hash, ImageId, MilliCpu, Millis};
 
 use crate::admission::{Admission, Way};
-use crate::routing::tenants::Tenants;
 use crate::volume_names;
 
 /// The inputs for creating a container here from a specification that another site wrote.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use godwit_checkpoint::inventory::{NEEDS_PATCHES, NEEDS_REPAIRS};
+use godwit_chunks::{ManifestError, Part, PartKey, Progress, PublishError, Pull, PullError, Pulled};
 use godwit_containers::ErrorKind;
 use godwit_containers::traits::MigrationOps;
 use godwit_deadline::scaled;
@@ -26,7 +27,6 @@ use tracing::warn;
 use super::dirs::HandoffDirs;
 use super::image_store::Images;
 use super::{Advance, Finished, streams};
-use crate::chunks::{self, ManifestError, Part, PartKey, Progress, PublishError, Pull, PullError, Pulled};
 
 /// How long a pull waits for the source to publish a part. An engine takes minutes to export an image of several gigabytes.
 const PUBLICATION: Duration = Duration::from_secs(600);
@@ -34,7 +34,7 @@ const PUBLICATION: Duration = Duration::from_secs(600);
 /// The state that the workers of all containers share.
 pub(super) struct Context {
     pub(super) runtime: Arc<dyn MigrationOps>,
-    pub(super) server: chunks::Server,
+    pub(super) server: godwit_chunks::Server,
     pub(super) images: Arc<Images>,
     pub(super) net: Endpoint,
     pub(super) dirs: HandoffDirs,
@@ -154,7 +154,7 @@ impl Context {
         dir: PathBuf,
         target: SiteId,
     ) -> Result<(Hash, Bytes), Failure> {
-        let manifest = chunks::manifest_of(&dir).await?;
+        let manifest = godwit_chunks::manifest_of(&dir).await?;
         let bytes = manifest.bytes();
         let root = self.server.publish(PartKey { offer, part }, &dir, manifest, target)?;
         Ok((root, bytes))

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use godwit_checkpoint::inventory::Terms;
+use godwit_chunks::Part;
 use godwit_containers::containers::FilePlan;
 use godwit_containers::traits::{GroupStep, MemberPaths};
 use godwit_containers::{Frozen, Spec};
@@ -21,7 +22,6 @@ use super::context::{Context, Failure, make};
 use super::streams::{Sending, Which};
 use super::target::RESUME_TRIES;
 use super::{Order, Preparation, Step};
-use crate::chunks::Part;
 
 /// The file of a handoff's members. The ledger's may have changed when a site that was offline cleans up.
 const MEMBERS: &str = "members.json";

@@ -5,6 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use godwit_chunks::manifest_of;
 use godwit_containers::image::book::ImageBook;
 use godwit_containers::traits::ImageOps;
 use godwit_containers::{ErrorKind, image};
@@ -18,7 +19,6 @@ use tracing::{debug, warn};
 
 use super::context::{Failure, make, remove};
 use super::layer_cache::LayerCache;
-use crate::chunks::manifest_of;
 use crate::disk::ImageCache;
 
 /// The number of interrupted image transfers whose data is kept for a retry.

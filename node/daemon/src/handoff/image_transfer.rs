@@ -16,6 +16,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
+use godwit_chunks::{Part, PartKey, PullError};
 use godwit_containers::image::book::Room;
 use godwit_containers::{Layered, image};
 use godwit_ledger::state::State;
@@ -28,7 +29,6 @@ use tracing::warn;
 
 use super::context::{Context, Failure, remove};
 use super::image_store::{BROKEN_MAX, check, refused};
-use crate::chunks::{Part, PartKey, PullError};
 use crate::disk::ImageCache;
 
 /// The most members that are asked for an image's layers. Asking more would gain little.

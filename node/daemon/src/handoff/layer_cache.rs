@@ -151,7 +151,7 @@ impl LayerCache {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::chunks::manifest_of;
+    use godwit_chunks::manifest_of;
 
     const IMAGE: ImageId = ImageId([1; 32]);
 

@@ -30,6 +30,7 @@ use context::{Context, Failure};
 pub use deployment::ImageTransfers;
 pub use dirs::HandoffDirs;
 use futures::future::BoxFuture;
+use godwit_chunks::{Part, Progress};
 use godwit_containers::traits::MigrationOps;
 use godwit_net::Endpoint;
 use godwit_options::error::chain;
@@ -42,8 +43,6 @@ pub(super) use order::{Guard, Incoming, Order, Permit, Preparation, Step};
 pub(super) use streams::Sending;
 use tokio::sync::mpsc;
 use tracing::{info, warn};
-
-use crate::chunks::{self, Part, Progress};
 
 /// A finished handoff task with its outcome.
 #[derive(Debug)]
@@ -95,7 +94,7 @@ impl Tasks {
     #[must_use]
     pub fn new(
         runtime: Arc<dyn MigrationOps>,
-        server: chunks::Server,
+        server: godwit_chunks::Server,
         images: Images,
         net: Endpoint,
         dirs: HandoffDirs,
@@ -158,7 +157,7 @@ impl Tasks {
     /// Lets a group's target pull the image of the member with this transfer id. Ignores other ids and sites.
     pub fn serve_member_image(&mut self, transfer: OfferId, target: SiteId) {
         let Some(member) = self.context.transfers.lock().get(&transfer).copied() else { return };
-        if self.context.server.offers(&chunks::PartKey { offer: member.offer, part: Part::Spec }, target) {
+        if self.context.server.offers(&godwit_chunks::PartKey { offer: member.offer, part: Part::Spec }, target) {
             self.serve_image(member.leader, transfer, member.image, target);
         }
     }
@@ -172,7 +171,7 @@ impl Tasks {
     pub(super) fn sent(&self, offer: OfferId) -> (Progress, u64, u64) {
         let (mut images, mut all_files, mut all_memory) = (Progress::default(), 0, 0);
         for (id, [files, memory]) in self.context.leaving.sent(offer) {
-            let image = self.context.server.progress(&chunks::PartKey { offer: id, part: Part::Image });
+            let image = self.context.server.progress(&godwit_chunks::PartKey { offer: id, part: Part::Image });
             let Progress { done, total } = image.unwrap_or_default();
             images.done += done;
             // The files follow the image, of which the target may have had some layers.

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use godwit_checkpoint::inventory::Terms;
+use godwit_chunks::{Part, PartKey};
 use godwit_containers::ErrorKind;
 use godwit_containers::containers::{FilePlan, write_terms};
 use godwit_protocol::container::Mode;
@@ -13,7 +14,6 @@ use godwit_protocol::{ContainerId, Millis, OfferId, SiteId};
 
 use super::context::{Context, Failure, make, remove};
 use super::streams::Sending;
-use crate::chunks::{Part, PartKey};
 
 /// The approximate time to send, commit and restore a checkpoint, as a multiple of the time to dump it.
 pub(super) const RESTORE_IN_DUMPS: u32 = 3;

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use godwit_chunks::{Part, PartKey};
 use godwit_containers::traits::MigrationOps;
 use godwit_deadline::scaled;
 use godwit_net::{Endpoint, OnCut, Protocol, Refusal, Refusals, Transfer};
@@ -30,7 +31,6 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
 use super::freeze_turns::FreezeTurns;
-use crate::chunks::{self, Part, PartKey};
 
 /// Size in bytes of the copy buffers between socket and stream: more than one batch of pages.
 const BUFFER: usize = 256 * 1024;
@@ -126,7 +126,7 @@ impl Leaving {
 /// Serves the memory and files of leaving containers to their targets. Call it once for each endpoint.
 pub fn serve(
     net: &Endpoint,
-    parts: &chunks::Server,
+    parts: &godwit_chunks::Server,
     leaving: &Leaving,
     turns: &FreezeTurns,
     runtime: &Arc<dyn MigrationOps>,
@@ -145,7 +145,7 @@ pub fn serve(
 async fn serve_one(
     site: SiteId,
     mut stream: Transfer,
-    parts: &chunks::Server,
+    parts: &godwit_chunks::Server,
     leaving: &Leaving,
     turns: &FreezeTurns,
     runtime: &dyn MigrationOps,

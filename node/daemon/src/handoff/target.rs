@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures::future::join_all;
+use godwit_chunks::Part;
 use godwit_containers::admission::Admitted;
 use godwit_containers::containers::FilePlan;
 use godwit_containers::{ErrorKind, Spec, State};
@@ -21,7 +22,6 @@ use tracing::{info, warn};
 use super::context::{Context, Failure, make, remove};
 use super::{Expected, Incoming, Preparation, streams};
 use crate::admission::Way;
-use crate::chunks::Part;
 use crate::disk::GuestDisk;
 
 /// How long after the `Yield` to wait for the checkpoint pull that was started ahead, before starting a new pull.

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use futures::FutureExt;
 use godwit_checkpoint::inventory::Terms;
+use godwit_chunks::PartKey;
 use godwit_containers::traits::{ImageOps, StateOps};
 use godwit_containers::{Answer, Description, ErrorKind, Filled, Frozen, Layered, Resumed, Spec, State};
 use godwit_net::testing::{Site, TCP, pair, soon};
@@ -18,7 +19,6 @@ use tokio_util::sync::CancellationToken;
 
 use super::streams::Which;
 use super::*;
-use crate::chunks::PartKey;
 
 const CONTAINER: ContainerId = ContainerId([1; 16]);
 const OFFER: OfferId = OfferId([2; 32]);
@@ -119,7 +119,7 @@ fn tasks_of(site: &Site, root: &Path) -> (Tasks, Arc<Notify>, UnixStream) {
     let runtime: Arc<dyn MigrationOps> = Arc::new(Silent { asked: Arc::clone(&asked), writes: Notify::new(), files });
     let images = Images::open(runtime.clone(), root.join("images")).unwrap();
     let dirs = HandoffDirs { disk: root.join("disk"), memory: root.join("memory") };
-    let (server, net) = (chunks::Server::start(&site.net), site.net.clone());
+    let (server, net) = (godwit_chunks::Server::start(&site.net), site.net.clone());
     let (finished, advances) = (mpsc::unbounded_channel().0, mpsc::unbounded_channel().0);
     (Tasks::new(runtime, server, images, net, dirs, finished, advances), asked, container)
 }

@@ -14,6 +14,7 @@ use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::view::{Deploy, Problem};
 use godwit_containers::containers::Sleepers;
 use godwit_containers::network::lan::{self, Segment};
+use godwit_daemon_routing::networks::NamedNetworks;
 use godwit_deadline::scaled;
 use godwit_ledger::failover::Exemptions;
 use godwit_ledger::state::State;
@@ -27,7 +28,6 @@ use tokio::time::timeout;
 
 use crate::admission::Way;
 use crate::context::SiteContext;
-use crate::routing::networks::NamedNetworks;
 
 /// The longest wait of a deployment for the sites on a new LAN to agree on its id.
 const AGREEMENT_WAIT: Duration = Duration::from_secs(10);
@@ -58,7 +58,10 @@ pub(crate) fn check_networks(attributes: &Attributes, deploy: &Deploy) -> Result
 pub(crate) async fn check(context: &SiteContext, deploy: &Deploy) -> Result<(), ApiProblem> {
     let Some(address) = deploy.options.network.lan_address else { return Ok(()) };
     let (state, home) = (context.ledger.borrow().clone(), context.home(deploy.tenant.clone()));
-    check_networks(&crate::routing::networks::attach(&state, Attributes::default().with(&home), deploy)?, deploy)?;
+    check_networks(
+        &godwit_daemon_routing::networks::attach(&state, Attributes::default().with(&home), deploy)?,
+        deploy,
+    )?;
     let is_replaced = |id: &ContainerId| {
         let project = state.container_attributes(id).get().and_then(|naming: Naming| naming.project);
         let is_namesake = state.container(id).is_some_and(|known| Some(&known.register.name) == deploy.name.as_ref());

@@ -196,7 +196,7 @@ pub(crate) fn check_rules(core: &LoopCore, deploy: &Deploy) -> Result<(), ApiPro
     }
     crate::lan::check_rules(core.ledger.state(), deploy)?;
     crate::sleep::check_options(core, deploy)?;
-    crate::routing::networks::check(core.ledger.state(), deploy, home_for(core, deploy)?.as_ref())?;
+    godwit_daemon_routing::networks::check(core.ledger.state(), deploy, home_for(core, deploy)?.as_ref())?;
     let has_domain = deploy.hostname.as_ref().is_some_and(|name| name.contains(['.', '_']));
     if (has_domain || deploy.options.shapes_surroundings()) && core.ledger.state().rules() < CONSTRAINT_RULES {
         let error = format!(

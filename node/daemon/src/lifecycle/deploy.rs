@@ -5,6 +5,8 @@ use godwit_api::acting;
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::view::Deploy;
 use godwit_containers::admission::Admitted;
+use godwit_daemon_routing::tenants::{self, Tenants};
+use godwit_daemon_routing::zones;
 use godwit_ledger::pending::with_suffix;
 use godwit_ledger::state::State;
 use godwit_protocol::application::AddedCapabilities;
@@ -29,8 +31,6 @@ use crate::backups::checkpoint_file::Restoration;
 use crate::failover::{protection_for, remember_home};
 use crate::loop_core::LoopCore;
 use crate::problem::{engine, stopping};
-use crate::routing::tenants::{self, Tenants};
-use crate::routing::zones;
 use crate::updates::attributes::{derive, with_mode};
 use crate::{constraints, spec};
 

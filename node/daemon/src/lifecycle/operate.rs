@@ -6,6 +6,7 @@ use godwit_api::error::{ApiProblem, Kind};
 use godwit_containers::State;
 use godwit_containers::containers::job::StopCause;
 use godwit_containers::traits::StateOps;
+use godwit_daemon_routing::tenants;
 use godwit_protocol::record::register::Retire;
 use godwit_protocol::{ContainerId, Message};
 use tracing::warn;
@@ -15,7 +16,6 @@ use crate::activity::{Activity, Claim, Request};
 use crate::jobs::is_job;
 use crate::loop_core::{Completion, LoopCore};
 use crate::problem::{engine, unsaved};
-use crate::routing::tenants;
 
 impl Lifecycle {
     pub async fn start(&self, container: ContainerId) -> Result<(), ApiProblem> {

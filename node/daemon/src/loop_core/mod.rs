@@ -20,6 +20,8 @@ pub(super) use contact::Contact;
 use godwit_api::acting;
 use godwit_api::error::ApiProblem;
 use godwit_config::storage::journal;
+use godwit_daemon_routing::Routes;
+use godwit_daemon_routing::tenants::Tenants;
 use godwit_ledger::{failover, replica};
 use godwit_protocol::actor::Actor;
 use godwit_protocol::effect::Effect;
@@ -34,8 +36,6 @@ use super::context::SiteContext;
 use super::handoff::{Arrival, Expected, Tasks};
 use super::history::History;
 use super::replica::Ledger;
-use super::routing::Routes;
-use super::routing::tenants::Tenants;
 use super::states::States;
 use crate::activity::Claim;
 

@@ -28,6 +28,7 @@ use godwit_api::error::ApiProblem;
 use godwit_api::pending::Pending;
 use godwit_api::view::{ContainerState, ContainerView, EndingView, StatusView};
 use godwit_containers::migration::warm::WarmStore;
+use godwit_daemon_routing::names::NameService;
 use godwit_ledger::store::Archive;
 use godwit_options::clock::now;
 use godwit_protocol::ContainerId;
@@ -40,7 +41,6 @@ pub(super) use vehicles::Reception;
 use super::context::SiteContext;
 use super::problem::stopping;
 use super::remote::Remote;
-use super::routing::names::NameService;
 use super::snapshot::{Publisher, Snapshot, Snapshots};
 use super::states::States;
 

@@ -3,6 +3,7 @@
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::revision::RevisionDraft;
 use godwit_api::view::Deploy;
+use godwit_daemon_routing::networks;
 use godwit_ledger::refusal::Refusal;
 use godwit_ledger::state::State;
 use godwit_protocol::ContainerId;
@@ -18,7 +19,6 @@ use crate::admission::Way;
 use crate::context::SiteContext;
 use crate::lifecycle::admission;
 use crate::loop_core::LoopCore;
-use crate::routing::networks;
 use crate::{ports, spec, volume_names};
 
 /// Checks a draft against the mesh, and returns its container's attributes after the update.

@@ -23,7 +23,7 @@ use super::zones;
 
 /// A container's named networks. Without this attribute it is on the default network, and on its project's.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct NamedNetworks {
+pub struct NamedNetworks {
     pub networks: Vec<Attachment>,
     /// The ports in the container that it publishes, each with whether it is UDP. They stay open on internal networks.
     pub served: Vec<(u16, bool)>,
@@ -43,7 +43,7 @@ impl Tag for NamedNetworks {
 
 /// A container's place on one network.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Attachment {
+pub struct Attachment {
     name: String,
     /// Whether the container leaves it to others to say if the network is internal.
     is_external: bool,
@@ -53,7 +53,7 @@ pub(crate) struct Attachment {
 }
 
 /// Refuses named networks that a site of an earlier release would ignore, or about which projects would disagree.
-pub(crate) fn check(state: &State, deploy: &Deploy, home: Option<&Home>) -> Result<(), ApiProblem> {
+pub fn check(state: &State, deploy: &Deploy, home: Option<&Home>) -> Result<(), ApiProblem> {
     let wanted = &deploy.options.network.networks;
     if wanted.is_empty() {
         return Ok(());
@@ -84,7 +84,7 @@ pub(crate) fn check(state: &State, deploy: &Deploy, home: Option<&Home>) -> Resu
 }
 
 /// Sets or removes the attribute of a new or revised container. `attributes` have its home.
-pub(crate) fn attach(state: &State, attributes: Attributes, deploy: &Deploy) -> Result<Attributes, ApiProblem> {
+pub fn attach(state: &State, attributes: Attributes, deploy: &Deploy) -> Result<Attributes, ApiProblem> {
     let wanted = &deploy.options.network.networks;
     if wanted.is_empty() {
         return Ok(attributes.without::<NamedNetworks>());
@@ -104,7 +104,7 @@ pub(crate) fn attach(state: &State, attributes: Attributes, deploy: &Deploy) -> 
 }
 
 /// Whether a deployment has exactly the networks and aliases of these attributes.
-pub(crate) fn are_recorded(attributes: &Attributes, deploy: &Deploy) -> bool {
+pub fn are_recorded(attributes: &Attributes, deploy: &Deploy) -> bool {
     let networks = attributes.get().map(|its: NamedNetworks| its.networks).unwrap_or_default();
     let recorded = networks.iter().map(|its| (&its.name, (!its.is_external).then_some(its.is_internal), &its.aliases));
     recorded.eq(deploy.options.network.networks.iter().map(|(name, its)| (name, its.internal, &its.aliases)))
@@ -248,7 +248,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::routing::zones::tests::homed;
+    use crate::zones::tests::homed;
 
     fn on(state: &State, tenant: Option<&str>, project: &str, networks: Value) -> Attributes {
         let mut deploy = Deploy::new(Text::clipped("image"), MilliCpu(0), Bytes(0), Millis(100));

@@ -1,15 +1,20 @@
-//! Routes each container's address to the site that owns it: by a kernel route if that site can be a [next hop](direct), and
+//! Routes each container's address to the site that owns it: by a kernel route if that site can be a next hop, and
 //! otherwise through the [tunnel](overlay). Clients' addresses are always routed into the tunnel.
+//!
+//! This crate is internal. Its name begins with the daemon's, so that a log filter on the daemon covers it.
+#![allow(missing_docs)] // Many items are public only for the daemon.
 
+pub mod balancing;
 mod direct;
-pub(crate) mod names;
-pub(crate) mod networks;
-pub(super) mod notices;
-pub(crate) mod overlay;
-pub(crate) mod port_owners;
+pub mod names;
+pub mod networks;
+pub mod notices;
+pub mod overlay;
+pub mod port_owners;
 mod queue;
-pub(crate) mod tenants;
-pub(crate) mod zones;
+pub mod registry_index;
+pub mod tenants;
+pub mod zones;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -18,7 +23,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-pub(crate) use direct::DirectRoutes;
+pub use direct::DirectRoutes;
 use godwit_api::view::RouteView;
 use godwit_containers::NextHop;
 use godwit_containers::network::LocalNetworks;

@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use super::{tenants, zones};
 
 /// Answers from the ledger, and for a container that is being deployed or removed from its marker.
-pub(crate) struct LedgerPortOwners {
+pub struct LedgerPortOwners {
     pub me: SiteId,
     pub ledger: watch::Receiver<State>,
     pub unsettled: Markers,

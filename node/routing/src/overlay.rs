@@ -36,7 +36,7 @@ use godwit_containers::network::tunnel::Tunnel;
 use godwit_net::metrics::Channel;
 use godwit_net::{Endpoint, PACKET_BYTES_MAX, PeerStream, Protocol, Refusal, Refusals, framing, greet};
 use godwit_protocol::{Address, SiteId};
-pub(crate) use notice::return_path_notice;
+pub use notice::return_path_notice;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, mpsc};
 use tokio_util::codec::FramedRead;
@@ -389,7 +389,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::routing::tests::RANGE;
+    use crate::tests::RANGE;
 
     const ME: SiteId = SiteId([1; 32]);
     const OTHER: SiteId = SiteId([2; 32]);

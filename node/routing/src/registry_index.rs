@@ -5,7 +5,7 @@ use parking_lot::Mutex;
 
 /// An index, with the state that it is of. It is rebuilt at the first use after a block that may have changed it.
 #[derive(Default)]
-pub(super) struct RegistryIndex<T>(Mutex<Option<(State, T)>>);
+pub struct RegistryIndex<T>(Mutex<Option<(State, T)>>);
 
 impl<T> RegistryIndex<T> {
     pub fn read<R>(&self, state: &State, build: impl FnOnce(&State) -> T, read: impl FnOnce(&T) -> R) -> R {

@@ -25,6 +25,8 @@
 //!
 //! Non-goals: empty directories, links, owners and permissions are not transferred; a caller that needs them packs them
 //! into a file.
+//!
+//! This crate is internal. Programs use the module `chunks` of the crate `godwit`.
 
 mod dir;
 mod error;

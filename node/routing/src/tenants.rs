@@ -46,7 +46,7 @@ type Waiting = oneshot::Sender<Result<(), String>>;
 
 /// A handle to the task that maintains the firewall rules between tenants.
 #[derive(Clone, Debug)]
-pub(crate) struct Tenants {
+pub struct Tenants {
     waiting: mpsc::Sender<Waiting>,
     changed: Arc<Notify>,
 }
@@ -81,7 +81,7 @@ impl Tenants {
 }
 
 /// The note for a container's marker file: its address and zone, and in a second line its attributes.
-pub(crate) fn note(state: &State, address: Address, attributes: &Attributes) -> String {
+pub fn note(state: &State, address: Address, attributes: &Attributes) -> String {
     format!("{address} {}\n{}", zone(state, attributes), serde_json::json!(attributes))
 }
 
@@ -206,8 +206,8 @@ mod tests {
     use godwit_protocol::Message;
 
     use super::*;
-    use crate::routing::zones::tests::homed;
-    use crate::routing::zones::with_network;
+    use crate::zones::tests::homed;
+    use crate::zones::with_network;
 
     #[test]
     fn a_tenant_is_its_realm_and_name_and_a_note_counts_only_for_an_unregistered_address() {

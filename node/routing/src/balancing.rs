@@ -12,7 +12,7 @@ use tokio::sync::{Notify, watch};
 
 /// The result of one round of the keeper of entry ports, which the kernel has.
 #[derive(Default)]
-pub(super) struct Round {
+pub struct Round {
     /// The height of the state, and the time before that was read.
     pub basis: Option<(u64, Instant)>,
     /// The addresses of the members that get each fleet's new connections.
@@ -21,7 +21,7 @@ pub(super) struct Round {
 
 /// The state that the keeper of entry ports shares.
 #[derive(Default)]
-pub(super) struct Balancing {
+pub struct Balancing {
     pub last: watch::Sender<Round>,
     /// Asks for a round.
     pub changed: Arc<Notify>,

@@ -21,7 +21,7 @@ use super::{Packets, Places, TCP};
 const SOON: Duration = Duration::from_millis(250);
 
 /// The notice for a client's TCP connection to a container.
-pub(crate) fn return_path_notice(client: SocketAddrV4, server: SocketAddrV4) -> Vec<u8> {
+pub fn return_path_notice(client: SocketAddrV4, server: SocketAddrV4) -> Vec<u8> {
     encode(Lease { flow: Flow { protocol: TCP, container: server, peer: client }, seconds: 0 })
 }
 

@@ -9,7 +9,7 @@ use godwit_protocol::profile::Instance;
 use godwit_protocol::version::RECOVERY_RULES;
 
 /// Completes a new container's attributes. Below rules 3 some sites may not know the attribute, so none gets it.
-pub(crate) fn with_network(state: &State, attributes: Attributes, shared: bool) -> Attributes {
+pub fn with_network(state: &State, attributes: Attributes, shared: bool) -> Attributes {
     let home = attributes.get::<Home>().filter(|home| home.tenant.is_none());
     if home.is_none() || state.rules() < RECOVERY_RULES {
         return attributes;
@@ -26,7 +26,7 @@ pub(super) fn scope(state: &State, attributes: &Attributes) -> Hash {
     }
 }
 
-pub(crate) fn zone(state: &State, attributes: &Attributes) -> Zone {
+pub fn zone(state: &State, attributes: &Attributes) -> Zone {
     let Some(home) = attributes.get::<Home>() else { return Zone::Homeless };
     match attributes.get() {
         _ if home.tenant.is_some() => Zone::Tenant(State::name_scope(Some(&home))),

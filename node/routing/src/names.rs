@@ -36,7 +36,7 @@ const REGISTERING: Duration = Duration::from_secs(3);
 
 /// A handle to the DNS server's task, which holds its last bind error.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct NameService(Arc<Mutex<Option<String>>>);
+pub struct NameService(Arc<Mutex<Option<String>>>);
 
 impl NameService {
     pub fn start(range: Range, ledger: watch::Receiver<State>, unsettled: Markers, balancing: Arc<Balancing>) -> Self {
