@@ -103,7 +103,7 @@ fn jobs(mesh: &Mesh) -> Result<()> {
 
 fn running_job(mesh: &Mesh) -> Result<()> {
     let node = mesh.node(1);
-    godwit(node, &format!("deploy --name report --schedule '0 3 29 2 *' -e V=one {IDLE}"))?;
+    says(node, &format!("godwit deploy --name report --schedule '0 3 29 2 *' -e V=one {IDLE}"), "")?;
     back_up(node, "report")?;
     says(node, "godwit update report -e V=two; godwit start report; godwit update report -e W=1", "after its run")?;
     let notes = restore(node, "report --replace")?["notes"].to_string();
