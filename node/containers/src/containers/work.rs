@@ -10,7 +10,7 @@ use procfs::process::Process;
 use super::Containers;
 use crate::blocking::{QUICK, on_thread, within};
 use crate::engine::Engine;
-use crate::network::{unanswered, unwatched};
+use crate::network::{unanswered, watchers};
 use crate::{Answer, ErrorKind};
 
 impl<E: Engine> Containers<E> {
@@ -50,5 +50,5 @@ pub(super) fn cpu_time(init: u32) -> Duration {
 
 /// The clients that wait for an answer from a process or its descendants.
 pub(super) fn waiting_clients(init: u32) -> io::Result<Vec<SocketAddr>> {
-    unanswered::waiting_clients(init, || unwatched::sockets(family(init)))
+    unanswered::waiting_clients(init, || watchers::of_sockets(family(init)))
 }

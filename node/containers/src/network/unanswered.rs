@@ -3,7 +3,7 @@
 //! Non-goal: knowing a protocol. A message that needs no answer looks like a request.
 
 use std::cmp::Ordering;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::{fs, io};
 
@@ -14,6 +14,7 @@ use netlink_packet_sock_diag::inet::{ExtensionFlags, InetRequest, InetResponse, 
 
 use super::netlink;
 use super::syn_hold::sockets_of;
+use super::watchers::Watcher;
 
 /// A client's message that is older than this is taken to need no answer.
 const ANSWER_MAX_MS: u32 = 3_600_000;
@@ -48,14 +49,14 @@ impl Exchange {
         })
     }
 
-    /// A socket is neglected if it has unread data, or no thread waits on it.
-    ///
     /// The kernel's times are in ticks of up to 10 ms, and on a LAN a request often shares one with the answer before or after it.
     /// Then TCP's ping-pong mode decides: a prompt answer enters it, and a delayed ACK that no answer has carried leaves it.
-    fn is_unanswered(&self, is_neglected: bool, is_ping_pong: bool) -> bool {
+    /// A duplicate of the request leaves it too, and a waking delivers the client's retransmissions. So a socket's own thread overrules it.
+    fn is_unanswered(&self, watcher: Watcher, is_ping_pong: bool) -> bool {
         let has_spoken_last = match self.received_ago_ms.cmp(&self.sent_ago_ms) {
             Ordering::Less => true,
             Ordering::Greater => false,
+            Ordering::Equal if watcher == Watcher::OwnThread => false,
             // A request of several segments is acknowledged at once. So only a later ACK from the client proves an answer to it.
             Ordering::Equal => {
                 !is_ping_pong || self.largest_received >= FULL_SEGMENT && self.acknowledged_ago_ms == self.sent_ago_ms
@@ -63,13 +64,15 @@ impl Exchange {
         };
         self.segments_received > 0
             && self.received_ago_ms < ANSWER_MAX_MS
-            && (is_neglected || self.segments_sent == 0 || has_spoken_last)
+            && (watcher == Watcher::Nobody || self.segments_sent == 0 || has_spoken_last)
     }
 }
 
-/// The clients outside a process's network namespace that wait for an answer from it. `unwatched` lists the sockets on which no
-/// thread waits.
-pub(crate) fn waiting_clients(pid: u32, unwatched: impl FnOnce() -> BTreeSet<u64>) -> io::Result<Vec<SocketAddr>> {
+/// The clients outside a process's network namespace that wait for an answer from it.
+pub(crate) fn waiting_clients(
+    pid: u32,
+    watchers: impl FnOnce() -> BTreeMap<u64, Watcher>,
+) -> io::Result<Vec<SocketAddr>> {
     let (listeners, mut connections): (Vec<_>, Vec<_>) =
         list(pid)?.into_iter().partition(|one| one.header.state == TCP_LISTEN);
     let ports: BTreeSet<u16> = listeners.iter().map(|one| one.header.socket_id.source_port).collect();
@@ -83,12 +86,15 @@ pub(crate) fn waiting_clients(pid: u32, unwatched: impl FnOnce() -> BTreeSet<u64
     if connections.is_empty() {
         return Ok(Vec::new());
     }
-    let (ping_pong, unwatched) = (in_ping_pong_mode(pid), unwatched());
+    let (ping_pong, watchers) = (in_ping_pong_mode(pid), watchers());
     connections.retain(|one| {
-        let is_unwatched = one.header.state == TCP_ESTABLISHED && unwatched.contains(&u64::from(one.header.inode));
-        // A FIN counts as one unread byte.
-        let is_neglected = is_unwatched || one.header.recv_queue > 1;
-        Exchange::of(one).is_some_and(|its| its.is_unanswered(is_neglected, ping_pong.contains(&one.header.inode)))
+        let watcher = match watchers.get(&u64::from(one.header.inode)) {
+            // A FIN counts as one unread byte.
+            _ if one.header.recv_queue > 1 => Watcher::Nobody,
+            Some(watcher) if one.header.state == TCP_ESTABLISHED => *watcher,
+            _ => Watcher::Unclear,
+        };
+        Exchange::of(one).is_some_and(|its| its.is_unanswered(watcher, ping_pong.contains(&one.header.inode)))
     });
     let ends = connections.into_iter().map(|one| one.header.socket_id);
     Ok(ends.map(|id| SocketAddr::new(id.destination_address.to_canonical(), id.destination_port)).collect())
@@ -146,7 +152,9 @@ mod tests {
                 segments_received,
                 segments_sent,
             };
-            assert_eq!(exchange.is_unanswered(false, is_ping_pong), is_unanswered, "{case}");
+            assert_eq!(exchange.is_unanswered(Watcher::Unclear, is_ping_pong), is_unanswered, "{case}");
+            // A prompt answer has the same numbers once a duplicate of its request has arrived.
+            assert!(case != "a prompt request" || !exchange.is_unanswered(Watcher::OwnThread, is_ping_pong));
         }
     }
 }
