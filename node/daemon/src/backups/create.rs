@@ -65,7 +65,7 @@ impl Occasion<'_> {
     }
 }
 
-/// A digest of a group's settings in the ledger, and of a checkpoint's root or a sleep's nonce. A release that prints the settings
+/// A digest of a group's settings in the ledger, and of a checkpoint's root or a sleep's nonce. A release that encodes the settings
 /// differently only takes one more backup.
 fn state_digest(state: &State, container: &ContainerId, content: &[u8]) -> String {
     let settings = Vec::from_iter(state.group_members(container).into_iter().map(|id| {
@@ -73,7 +73,9 @@ fn state_digest(state: &State, container: &ContainerId, content: &[u8]) -> Strin
         (register, state.container_attributes(&id), state.protected(&id).map(|its| its.protection))
     }));
     let settings = (settings, services(state, container), state.fleet_of(container).map(|fleet| &fleet.terms));
-    format!("{:.32}", Hash::of_parts("godwit/backup", &[format!("{settings:?}").as_bytes(), content]).to_string())
+    // Settings that are too large to encode count as changed.
+    let encoded = godwit_protocol::codec::encode(&settings).unwrap_or_else(|_| rand::random::<[u8; 16]>().to_vec());
+    format!("{:.32}", Hash::of_parts("godwit/backup", &[&encoded[..], content]).to_string())
 }
 
 impl Backups {
