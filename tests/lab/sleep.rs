@@ -133,10 +133,12 @@ fn a_site_without_room_offers_the_sleeper_that_it_should_wake() -> Result<()> {
         &[],
         &[Settings::usual().with("memory_threshold", 2).with("hysteresis", 1), Settings::for_tests()],
     )?;
-    let (_, workload) = mesh.deploy(mesh.node(1), mesh.node(1), &Load::new("big", 64))?;
+    let (container, workload) = mesh.deploy(mesh.node(1), mesh.node(1), &Load::new("big", 64))?;
     let before = workload.remember()?;
     mesh.node(1).say(&["sleep", "big"])?;
-    workload.check(&before).map_err(|why| mesh.explained(why))?;
+    // This connection waits for the whole move, which can outlast the timeout of the workload's client.
+    mesh.node(1).keep_connection(&container.address).map_err(|why| mesh.explained(why))?;
+    workload.check(&before)?;
     ensure!(mesh.one_copy("big")?.owner_name == "s2");
     Ok(())
 }
