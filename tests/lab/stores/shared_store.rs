@@ -86,11 +86,12 @@ fn crash(mesh: &Mesh) -> Result<()> {
     until("the upload has its lock", LONG, || (locks(server)? == 1).then_some(()).context("there is none"))?;
     node.kill()?;
     ensure!(upload.join().is_ok_and(|created| created.is_err()) && locks(server)? == 1);
+    let keys = node.site().shell("ls /run/godwit/restic-*/key")?;
     node.start()?;
     mesh.until("the site is back", LONG, |_| inside(node, "db", "rm -f /data/large"))?;
     create(node, "db")?;
     ensure!(locks(server)? == 0, "the crashed restic's lock is still there");
-    Ok(())
+    keys.lines().try_for_each(|key| node.site().shell(&format!("test ! -e {key}")).map(drop))
 }
 
 /// The schedule of `cam` expires its only backup while s1 reads that.

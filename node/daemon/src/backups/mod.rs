@@ -126,6 +126,7 @@ impl Backups {
         protector: &Arc<Protector>,
         states: States,
     ) -> Arc<Self> {
+        restic::remove_stale_keys(&context.config.run_dir);
         let (file, book) = sharing::BookFile::open(context);
         let this = Arc::new(Self {
             context: Arc::clone(context),

@@ -153,6 +153,20 @@ struct Status {
     total_bytes: u64,
 }
 
+/// The beginning of the name of each directory with a store's keys.
+const FILES_PREFIX: &str = "restic-";
+
+/// Removes the keys that an earlier daemon has left in the run directory, because it ended during a run of restic.
+pub(super) fn remove_stale_keys(run_dir: &Path) {
+    for entry in fs::read_dir(run_dir).into_iter().flatten().flatten() {
+        if entry.file_name().to_string_lossy().starts_with(FILES_PREFIX)
+            && let Err(error) = godwit_disk::remove_tree(&entry.path())
+        {
+            tracing::warn!(path = %entry.path().display(), %error, "cannot remove a store's keys");
+        }
+    }
+}
+
 /// restic, set up for one store.
 pub struct Restic<'a> {
     context: &'a SiteContext,
@@ -169,7 +183,7 @@ impl<'a> Restic<'a> {
             (&*backups.context, Arc::clone(backups.locks.lock().entry(store.name.clone()).or_default()));
         let mut builder = tempfile::Builder::new();
         let files =
-            builder.prefix("restic-").permissions(Permissions::from_mode(0o700)).tempdir_in(&context.config.run_dir);
+            builder.prefix(FILES_PREFIX).permissions(Permissions::from_mode(0o700)).tempdir_in(&context.config.run_dir);
         let (files, mut options) = (files.map_err(local)?, Vec::new());
         let put = |name: &str, content: &str| {
             let path = files.path().join(name);
