@@ -160,7 +160,7 @@ const FILES_PREFIX: &str = "restic-";
 pub(super) fn remove_stale_keys(run_dir: &Path) {
     for entry in fs::read_dir(run_dir).into_iter().flatten().flatten() {
         if entry.file_name().to_string_lossy().starts_with(FILES_PREFIX)
-            && let Err(error) = godwit_disk::remove_tree(&entry.path())
+            && let Err(error) = godwit_disk::remove_tree(entry.path())
         {
             tracing::warn!(path = %entry.path().display(), %error, "cannot remove a store's keys");
         }
