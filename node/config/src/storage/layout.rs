@@ -6,6 +6,12 @@ pub const LEDGER: &str = "ledger";
 /// The file in [`LEDGER`] which says that it has blocks whose signatures this site has not all verified.
 pub const UNVERIFIED: &str = "UNVERIFIED";
 
+/// Exists while the site is an archive.
+pub const ARCHIVE: &str = "archive";
+
+/// The other archives, and this one's blocks that are in a backup store or were given up.
+pub const ARCHIVE_BOOK: &str = "archives.json";
+
 /// The consensus write-ahead log.
 pub const WAL: &str = "wal";
 

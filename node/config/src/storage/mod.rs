@@ -1,5 +1,6 @@
 //! The files that a site keeps beside its ledger: key, genesis, handoff journal and marker files.
 
+pub mod archive;
 pub mod genesis;
 pub mod journal;
 pub mod json;
