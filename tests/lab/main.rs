@@ -41,6 +41,7 @@ mod guests;
 mod guide;
 mod host;
 mod identity;
+mod idle;
 mod idleness;
 mod image_stores;
 mod images;

@@ -9,7 +9,7 @@ use godwit_tests::genesis::Settings;
 use godwit_tests::wait::LONG;
 use godwit_tests::{Mesh, inspect};
 
-use crate::{backup, cleanup, compose, compose_keys, endings, failures, host, modes, moves, sleep};
+use crate::{backup, cleanup, compose, compose_keys, endings, failures, host, idle, modes, moves, sleep};
 
 /// A test with its name, for a mesh without containers. One that injects a fault is the last of its list, because failed
 /// dumps and restores are excused from then on.
@@ -37,6 +37,7 @@ const BOTH_ENGINES: &[Scenario] = &[
 
 /// For a single site with default settings.
 const ONE_SITE: &[Scenario] = &[
+    ("idle", idle::an_idle_site_starts_no_program_and_still_notices_a_flush_and_an_exit),
     ("backup", backup::a_backup_restores_memory_and_files_as_a_new_container_and_a_damaged_one_is_refused),
     ("compose", compose::a_dry_run_refuses_what_the_real_run_does_and_neither_changes_a_container),
     ("compose_keys", compose_keys::a_key_is_honoured_or_refused_until_its_loss_is_accepted),

@@ -17,8 +17,9 @@ use crate::blocking::{QUICK, within};
 use crate::disk::{read_json, write_json_synced};
 use crate::engine::Engine;
 use crate::network::bridge_ports::enable_hairpin;
-use crate::network::entry::{EntryPort, EntryRules, forget_stale_flows};
+use crate::network::entry::{EntryPort, EntryRules, TABLE, forget_stale_flows};
 use crate::network::reservation::PortReservation;
+use crate::network::upkeep::{Checked, Installed};
 use crate::{Answer, Deploy, ErrorKind, ListedContainer, Port, Protocol};
 
 /// The file of the open ports, in the state directory. After a restart these come before any rival.
@@ -30,7 +31,7 @@ const HOST_RESTART: Duration = Duration::from_secs(10);
 /// The interval between tries of another container's port. Each lists the engine's containers, while none can be created.
 const RETRY: Duration = Duration::from_secs(5);
 
-/// The interval at which unchanged rules are installed again, because a reload of the host's firewall removes them.
+/// The interval at which unchanged rules are checked, because a reload of the host's firewall removes them.
 const REINSTALL: Duration = Duration::from_secs(30);
 
 /// The entry ports that are closed.
@@ -57,6 +58,8 @@ struct LastRound {
     installed: Option<(EntryRules, Instant)>,
     /// The refusals, each with the time at which its port was last seen taken.
     refused: HashMap<EntryPort, (PortRefusal, Instant)>,
+    /// The last check of the installed rules.
+    upkeep: (Checked, Installed),
 }
 
 impl EntryPorts {
@@ -123,7 +126,14 @@ impl<E: Engine> Containers<E> {
                 // A full disk must not keep a removed container's port open.
                 tracing::warn!(%cause, "after a restart, a contested entry port may pass to another container");
             }
-            rules.install(self.config.range).await?;
+            let install = rules.install(self.config.range);
+            if is_changed || rules.ports.is_empty() {
+                last.upkeep = Default::default();
+                install.await?;
+            } else {
+                let (checked, installed) = &mut last.upkeep;
+                checked.after_change(installed.restore(&format!("ip {TABLE}"), install)).await?;
+            }
             if rules.ports.is_empty() {
                 std::fs::remove_file(&file).map_err(ErrorKind::io("remove", &file))?;
             }

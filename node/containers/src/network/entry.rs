@@ -20,7 +20,7 @@ use super::reply_routing::MARK;
 use super::{Range, dialled, nft, tunnel};
 use crate::{ErrorKind, Port, Protocol};
 
-const TABLE: &str = "godwit-entries";
+pub(crate) const TABLE: &str = "godwit-entries";
 
 /// The most connections with a translated source that are remembered.
 const CONNECTIONS_MAX: usize = 1 << 16;

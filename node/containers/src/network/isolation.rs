@@ -20,6 +20,7 @@ use super::interface::{BRIDGE, mac};
 use super::internal::{self, ServedPorts};
 use super::nft::{self, list, set};
 use super::range::Range;
+use super::upkeep::Checked;
 use super::zone::{Networks, Reach, Zone};
 use crate::ErrorKind;
 
@@ -60,12 +61,14 @@ pub struct Isolation {
     tenancy: Tenancy,
     /// The scripts that were applied last; empty if that is unknown.
     applied: [String; 2],
+    checked: Checked,
 }
 
 impl Isolation {
     pub fn new(range: Range) -> Self {
         let tenancy = Tenancy::default();
-        Self { range, addresses: address_rules(range, &tenancy), tenancy, applied: Default::default() }
+        let (applied, checked) = Default::default();
+        Self { range, addresses: address_rules(range, &tenancy), tenancy, applied, checked }
     }
 
     /// Whether the mesh has containers to keep apart.
@@ -84,7 +87,8 @@ impl Isolation {
     pub async fn check(&mut self) {
         let expected = self.applied.iter().filter(|script| script.contains("chain")).count();
         let is_whole = |tables: String| tables.lines().filter(|line| line.ends_with(TABLE)).count() == expected;
-        if expected > 0 && !nft::run(&["list", "tables"], "").await.is_ok_and(is_whole) {
+        let check = async { nft::run(&["list", "tables"], "").await.is_ok_and(is_whole).then_some(()).ok_or(()) };
+        if expected > 0 && self.checked.after_change(check).await.is_err() {
             self.applied = Default::default();
         }
     }

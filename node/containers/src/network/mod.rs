@@ -54,6 +54,7 @@ pub(super) mod syn_hold;
 pub(super) mod sysctl;
 pub mod tunnel;
 pub(super) mod unanswered;
+pub(super) mod upkeep;
 pub(super) mod watchers;
 pub mod zone;
 

@@ -16,6 +16,7 @@ mod host;
 mod image;
 mod inspect;
 mod layer;
+mod listing;
 mod load;
 mod login;
 mod named_volume;
@@ -48,6 +49,7 @@ use futures::{StreamExt, TryStreamExt};
 use godwit_deadline::scaled;
 use godwit_options::HealthCheck;
 use godwit_protocol::{Bytes, ContainerId, ImageId};
+use listing::Listing;
 pub use login::has_login;
 pub use named_volume::NamedVolume;
 use parking_lot::Mutex;
@@ -81,6 +83,7 @@ pub struct DockerRuntime {
     store_root: PathBuf,
     /// The running containers' cgroups, by the engine's ids.
     cgroups: Arc<Mutex<HashMap<String, usage::ContainerCgroup>>>,
+    listing: Arc<Listing>,
     /// When the engine last listed our OCI runtime.
     runtime_seen: Arc<Mutex<Option<Instant>>>,
 }
@@ -102,8 +105,8 @@ impl DockerRuntime {
         let store = Store::of(&info);
         let store_root = store.root(&info);
         let root = info.docker_root_dir.unwrap_or_else(|| "/var/lib/docker".into()).into();
-        let runtime =
-            Self { docker, config, root, store, store_root, cgroups: Arc::default(), runtime_seen: Arc::default() };
+        let (listing, (cgroups, runtime_seen)) = (Arc::new(Listing::new(socket.clone())), Default::default());
+        let runtime = Self { docker, config, root, store, store_root, cgroups, listing, runtime_seen };
         runtime.ensure_network().await?;
         // Not awaited: Docker answers nothing about a container that is arriving.
         tokio::spawn(runtime.clone().redirect_all());
@@ -112,7 +115,9 @@ impl DockerRuntime {
 
     async fn launch(&self, found: &Container) -> Result<(), ErrorKind> {
         self.link_handoff(found)?;
-        self.docker.start_container(&found.id, None::<StartContainerOptions>).await?;
+        let started = self.docker.start_container(&found.id, None::<StartContainerOptions>).await;
+        self.listing.invalidate();
+        started?;
         if let Ok(spec) = found.spec()
             && let Err(cause) = bridge_ports::delete_stale(spec.deploy.address.0).await
         {

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use bollard::{API_DEFAULT_VERSION, Docker};
 use godwit_protocol::MeshId;
 
-use super::{DockerRuntime, Store};
+use super::{DockerRuntime, Listing, Store};
 use crate::blocking::TRANSFER;
 use crate::config::Config;
 use crate::network::tunnel::Tunnel;
@@ -23,5 +23,6 @@ pub fn engine(socket: &Path) -> DockerRuntime {
     };
     let docker = Docker::connect_with_unix(&socket.to_string_lossy(), TRANSFER.as_secs(), API_DEFAULT_VERSION).unwrap();
     let (root, store_root, cgroups, runtime_seen) = Default::default();
-    DockerRuntime { docker, config, root, store: Store::Engine, store_root, cgroups, runtime_seen }
+    let listing = Listing::new(socket.to_owned()).into();
+    DockerRuntime { docker, config, root, store: Store::Engine, store_root, cgroups, listing, runtime_seen }
 }

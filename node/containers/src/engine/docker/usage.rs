@@ -2,7 +2,6 @@
 //!
 //! The site samples every second, and each request for statistics passes through dockerd, containerd and the container's shim.
 
-use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -15,6 +14,7 @@ use godwit_oci::external::ContainerView;
 use godwit_protocol::{Bytes, ContainerId};
 use tokio::time::timeout;
 
+use super::listing::Running;
 use super::{DockerRuntime, LABEL_CONTAINER};
 use crate::ErrorKind;
 use crate::blocking::on_thread;
@@ -57,16 +57,15 @@ fn named_after(id: &str, dir: &Path) -> Option<PathBuf> {
 
 impl DockerRuntime {
     pub(super) async fn usage_of_all(&self) -> Result<Vec<UsageCounters>, ErrorKind> {
-        let options = ListContainersOptionsBuilder::new().filters(&self.labels(None)).build();
-        let running = self.docker.list_containers(Some(options)).await?.into_iter().filter_map(|summary| {
-            let container: ContainerId = summary.labels?.get(LABEL_CONTAINER)?.parse().ok()?;
-            Some((summary.id?, container))
-        });
-        let running: HashMap<String, ContainerId> = running.collect();
+        if let Some(running) = self.listing.current() {
+            let all: Option<Vec<_>> = self.read_cgroups(running).await?.into_iter().map(|(usage, ..)| usage).collect();
+            if let Some(all) = all {
+                return Ok(all);
+            }
+        }
+        let running = self.listing.renew(self.list_running()).await?;
         self.cgroups.lock().retain(|id, _| running.contains_key(id));
-        let known = self.cgroups.lock().clone();
-        let read = move |(id, container)| (known.get(&id).and_then(|cgroup| cgroup.read(container)), id, container);
-        let all: Vec<_> = on_thread(move || Ok(running.into_iter().map(read).collect())).await?;
+        let all = self.read_cgroups(running).await?;
         let asked = all.into_iter().map(|(usage, id, container)| async move {
             match usage {
                 // One that hangs must not keep back the figures of others.
@@ -75,6 +74,28 @@ impl DockerRuntime {
             }
         });
         Ok(join_all(asked).await.into_iter().flatten().collect())
+    }
+
+    async fn list_running(&self) -> Result<Running, ErrorKind> {
+        let options = ListContainersOptionsBuilder::new().filters(&self.labels(None)).build();
+        let running = self.docker.list_containers(Some(options)).await?.into_iter().filter_map(|summary| {
+            let container: ContainerId = summary.labels?.get(LABEL_CONTAINER)?.parse().ok()?;
+            Some((summary.id?, container))
+        });
+        Ok(running.collect())
+    }
+
+    /// Each container's figures, if its cgroup is known and its first process runs.
+    async fn read_cgroups(
+        &self,
+        running: Running,
+    ) -> Result<Vec<(Option<UsageCounters>, String, ContainerId)>, ErrorKind> {
+        if running.is_empty() {
+            return Ok(Vec::new());
+        }
+        let known = self.cgroups.lock().clone();
+        let read = move |(id, container)| (known.get(&id).and_then(|cgroup| cgroup.read(container)), id, container);
+        on_thread(move || Ok(running.into_iter().map(read).collect())).await
     }
 
     /// Asks Docker for a container's figures, and finds its cgroup for the next sample. None if it has ended meanwhile.

@@ -22,7 +22,7 @@ use crate::disk::read_json;
 use crate::{ErrorKind, State};
 
 /// Where containerd keeps what a container is started from: the engine's own containerd, or the machine's.
-const BUNDLES: [&str; 2] = [
+pub(super) const BUNDLES: [&str; 2] = [
     "/run/docker/containerd/daemon/io.containerd.runtime.v2.task/moby",
     "/run/containerd/io.containerd.runtime.v2.task/moby",
 ];

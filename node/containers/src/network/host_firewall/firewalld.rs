@@ -15,6 +15,7 @@ use godwit_file::WriteOptions;
 
 use crate::ErrorKind;
 use crate::monitor::platform::output_of;
+use crate::network::upkeep::Checked;
 use crate::network::{BRIDGE, Range, nft};
 
 const PROGRAM: &str = "firewall-cmd";
@@ -41,11 +42,13 @@ pub(super) struct Policies {
     next_attempt: Option<Instant>,
     has_own_chains: bool,
     has_checked_zone: bool,
+    checked: Checked,
 }
 
 impl Policies {
     pub fn new(range: Range) -> Self {
-        Self { range, next_attempt: Some(Instant::now()), has_own_chains: false, has_checked_zone: false }
+        let (next_attempt, checked) = (Some(Instant::now()), Checked::default());
+        Self { range, next_attempt, has_own_chains: false, has_checked_zone: false, checked }
     }
 
     /// Writes the policies if firewalld is installed, and activates them if it filters without them.
@@ -97,8 +100,13 @@ impl Policies {
         reload().await
     }
 
-    async fn are_lacking(&self) -> bool {
-        table().await.is_some_and(|table| !has_policies(&table) || !table.contains(&self.range.six.to_string()))
+    async fn are_lacking(&mut self) -> bool {
+        let six = self.range.six.to_string();
+        let check = async {
+            let are_lacking = table().await.is_some_and(|table| !has_policies(&table) || !table.contains(&six));
+            if are_lacking { Err(()) } else { Ok(()) }
+        };
+        self.checked.after_change(check).await.is_err()
     }
 }
 

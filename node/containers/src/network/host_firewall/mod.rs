@@ -12,6 +12,7 @@ use std::time::Duration;
 use tracing::warn;
 
 use super::iptables::{self, DOCKER_CHAIN};
+use super::upkeep::Checked;
 use super::{Range, ipv6, tunnel};
 use crate::ErrorKind;
 
@@ -26,16 +27,21 @@ const WATCHED: [[&str; 2]; 4] =
 pub(crate) async fn keep_open(range: Range, has_docker: bool) {
     let routes_directly = listing(["raw", "PREROUTING"]).await.contains(&range.to_string());
     let (mut policies, mut complete, mut last_failure) = (firewalld::Policies::new(range), None, None);
+    let mut checked = Checked::default();
     loop {
-        let (found, mut reopened) = (watched_rules().await, Ok(()));
-        if complete.as_ref() != Some(&found) {
-            if routes_directly {
-                iptables::allow_direct_routing(range).await;
+        let reopen = async {
+            let (found, mut reopened) = (watched_rules().await, Ok(()));
+            if complete.as_ref() != Some(&found) {
+                if routes_directly {
+                    iptables::allow_direct_routing(range).await;
+                }
+                reopened = open_iptables(range, has_docker).await;
+                // The rules are known to be complete only if nothing was added, and nobody has changed them meanwhile.
+                complete = (reopened.is_ok() && watched_rules().await == found).then_some(found);
             }
-            reopened = open_iptables(range, has_docker).await;
-            // The rules are known to be complete only if nothing was added, and nobody has changed them meanwhile.
-            complete = (reopened.is_ok() && watched_rules().await == found).then_some(found);
-        }
+            reopened
+        };
+        let reopened = checked.after_change(reopen).await;
         let failure = reopened.and(policies.keep().await).err().map(|error| error.to_string());
         if let Some(error) = failure.as_ref().filter(|_| failure != last_failure) {
             warn!(%error, "cannot open the host's firewall for containers");

@@ -6,6 +6,7 @@ use super::segment::Segment;
 use crate::ErrorKind;
 use crate::network::host_firewall::firewalld;
 use crate::network::iptables::{self, LAN_MARK};
+use crate::network::upkeep::{Checked, Installed};
 use crate::network::{BRIDGE, Range, nft, outgoing, syn_hold, sysctl, tunnel};
 
 fn table(address: Ipv4Addr) -> String {
@@ -13,13 +14,43 @@ fn table(address: Ipv4Addr) -> String {
 }
 
 /// Lets the host forward an address's packets. Idempotent.
+pub(super) async fn open(range: Range, segment: &Segment, address: Ipv4Addr) -> Result<(), ErrorKind> {
+    set_parameters(segment)?;
+    install(range, segment, address).await?;
+    pass_host_firewall(address).await
+}
+
+/// Repeats those steps of [`open`] that a change of the firewall has undone. It serves one address on one segment.
+#[derive(Default)]
+pub(super) struct Upkeep {
+    checked: Checked,
+    installed: Installed,
+}
+
+impl Upkeep {
+    pub async fn reopen(&mut self, range: Range, segment: &Segment, address: Ipv4Addr) -> Result<(), ErrorKind> {
+        set_parameters(segment)?;
+        let Self { checked, installed } = self;
+        let check = async {
+            installed.restore(&table(address), install(range, segment, address)).await?;
+            pass_host_firewall(address).await
+        };
+        checked.after_change(check).await
+    }
+}
+
+fn set_parameters(Segment { interface, own, .. }: &Segment) -> Result<(), ErrorKind> {
+    sysctl::set(&format!("net/ipv4/neigh/{interface}/proxy_delay"), "0")?;
+    sysctl::disable_redirects(*own);
+    Ok(())
+}
+
+/// Replaces the address's table.
 ///
 /// A local container's connections to the address get the host's source address, as they do when the address is at another site.
 /// Conntrack calls a packet invalid if it sees only one direction, or remembers an earlier stay, and firewalld would drop that.
-pub(super) async fn open(range: Range, segment: &Segment, address: Ipv4Addr) -> Result<(), ErrorKind> {
-    let Segment { interface, index, own, .. } = segment;
-    sysctl::set(&format!("net/ipv4/neigh/{interface}/proxy_delay"), "0")?;
-    sysctl::disable_redirects(*own);
+async fn install(range: Range, segment: &Segment, address: Ipv4Addr) -> Result<(), ErrorKind> {
+    let Segment { index, own, .. } = segment;
     let (table, accept) = (table(address), format!("meta mark set meta mark | {LAN_MARK}"));
     let sent = format!("ip saddr {address} iifname {{ {BRIDGE}, {} }}", outgoing::DEVICE);
     let (tunnel, knock) = (tunnel::DEVICE, syn_hold::rule("ip", &address.to_string()));
@@ -34,7 +65,10 @@ pub(super) async fn open(range: Range, segment: &Segment, address: Ipv4Addr) -> 
          chain neighbours {{\ntype nat hook postrouting priority srcnat - 3;\n\
          ip saddr {range} ip daddr {address} oifname != {tunnel} snat to {own}\n}}\n}}\n"
     ))
-    .await?;
+    .await
+}
+
+async fn pass_host_firewall(address: Ipv4Addr) -> Result<(), ErrorKind> {
     iptables::accept_lan_packets().await?;
     firewalld::pass_address(address, true).await
 }

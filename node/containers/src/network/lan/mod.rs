@@ -37,7 +37,7 @@ use crate::blocking::on_thread;
 use crate::disk::read_json;
 use crate::{Deploy, ErrorKind};
 
-/// The interval at which an address's rules and routes are set again. A link that goes down or a reloaded firewall removes them.
+/// The interval at which an address's rules and routes are checked. A link that goes down or a reloaded firewall removes them.
 const UPKEEP: Duration = Duration::from_secs(5);
 
 /// Held while an entry is added or deleted, or its firewall rules change. It is taken before the lock of the routes.
@@ -206,9 +206,9 @@ impl Routes {
 
     /// Keeps an address in working order, and deletes its entry some time after its container's removal.
     async fn keep_lan_address(self, address: Ipv4Addr) {
-        let (mut defender, mut has_failed) = (None, false);
+        let (mut defender, mut rules, mut has_failed) = (None, firewall::Upkeep::default(), false);
         loop {
-            match self.renew_lan_address(address, &mut defender).await {
+            match self.renew_lan_address(address, &mut defender, &mut rules).await {
                 Ok(false) => return,
                 Ok(true) => has_failed = false,
                 Err(_) if std::mem::replace(&mut has_failed, true) => {}
@@ -223,6 +223,7 @@ impl Routes {
         &self,
         address: Ipv4Addr,
         defender: &mut Option<(Segment, AbortOnDropHandle<()>)>,
+        rules: &mut firewall::Upkeep,
     ) -> Result<bool, ErrorKind> {
         let (turn, segment) = (CHANGING.lock().await, Segment::of(address));
         let Some(entry) = table::get(address) else { return Ok(false) };
@@ -243,8 +244,9 @@ impl Routes {
             let socket = segment.open(arp::ETHERTYPE).map_err(failed("listen to ARP on the LAN"))?;
             let task = tokio::spawn(defence::defend(socket, segment.clone(), address));
             *defender = Some((segment.clone(), AbortOnDropHandle::new(task)));
+            *rules = firewall::Upkeep::default();
         }
-        let opened = firewall::open(self.range, &segment, address).await;
+        let opened = rules.reopen(self.range, &segment, address).await;
         drop(turn);
         let probed = match entry.claim {
             Claim::Probing => Some(probe(&segment, address).await.map_err(failed("probe the LAN"))?),
