@@ -8,7 +8,8 @@
 #   tests/bench.sh dashboard [--only page|idle] [--runs N] [--quick] [--serve]
 #   tests/bench.sh failover [--runs N]
 #   tests/bench.sh group [--runs N] | userfaultfd [--runs N] | fleet | baseline [--runs N] [--only ROW]...
-#   tests/bench.sh scale [--only PART]... [--sites N,N] [--containers N,N] [--city-sites N] [--baseline PROGRAM]
+#   tests/bench.sh scale [--only PART]... [--sites N,N] [--idle-sites N] [--blocks N] [--containers N,N] [--city-sites N]
+#                  [--baseline PROGRAM]
 #
 # handoff: downtime, stalls, throughput, total time and bytes: a base (256 MB, idle, 1 Gbit/s; a hundred times) and one
 #          factor at a time around it; beside it docker checkpoint + scp, runc + rsync, docker + post-copy, podman, and CRIU
@@ -37,8 +38,8 @@
 # failover: a container of 256 MB that writes 5 MB/s, with --on-site-loss resume: the freeze and bytes of its checkpoints, and
 #          the outage and lost state when its site loses power. Under ten minutes
 #
-# scale:   what a site pays for the size of its mesh and of the state, on loopback. Its parts are sites, containers, following,
-#          throughput and city. About 18 minutes, 8 without the last
+# scale:   what a site pays for the size of its mesh and of the state, on loopback. Its parts are sites, idle, start, containers,
+#          following, throughput and city. About half an hour, 20 minutes without the last
 set -euo pipefail
 lab=yes
 for argument in "$@"; do

@@ -19,20 +19,32 @@ pub fn measure(mesh: &Mesh, quick: bool) -> Result<Idle> {
     eprintln!("bench: idle sites, {} s", span.as_secs());
     std::thread::sleep(PROBING);
     let start = Instant::now();
-    let all = |count: fn(&Node) -> Result<f64>| mesh.nodes.iter().map(count).collect::<Result<Vec<_>>>();
-    let before = [all(ticks)?, all(wire_bytes)?];
+    let before = mesh.nodes.iter().map(counters).collect::<Result<Vec<_>>>()?;
     until("idleness", span + LONG, || (start.elapsed() >= span).then_some(()).context("not yet"))?;
-    let (after, seconds) = ([all(ticks)?, all(wire_bytes)?], start.elapsed().as_secs_f64());
-    let [ticks, wire_bytes] = [0, 1].map(|kind| {
-        after[kind].iter().zip(&before[kind]).map(|(after, before)| (after - before) / seconds).fold(0.0, f64::max)
-    });
+    let seconds = start.elapsed().as_secs_f64();
+    let after = mesh.nodes.iter().map(counters).collect::<Result<Vec<_>>>()?;
+    let rates: Vec<[f64; 4]> = (after.iter().zip(&before))
+        .map(|(after, before)| std::array::from_fn(|kind| (after[kind] - before[kind]) / seconds))
+        .collect();
+    let ticks = |rates: &&[f64; 4]| rates[..3].iter().sum::<f64>();
+    let busiest = rates.iter().max_by(|a, b| ticks(a).total_cmp(&ticks(b))).context("no sites")?;
+    let [own, children, docker] = [0, 1, 2].map(|kind| busiest[kind] / TICKS_PER_S * 100.0);
     let rss = mesh.nodes.iter().map(rss_mb).collect::<Result<Vec<_>>>()?;
-    Ok(Idle { rss_mb: rss.into_iter().fold(0.0, f64::max), cpu_percent: ticks / TICKS_PER_S * 100.0, wire_bytes })
+    Ok(Idle {
+        rss_mb: rss.into_iter().fold(0.0, f64::max),
+        cpu_percent: own,
+        children_percent: Some(children),
+        docker_percent: Some(docker),
+        wire_bytes: rates.iter().map(|rates| rates[3]).fold(0.0, f64::max),
+    })
 }
 
-/// User and system time so far.
-fn ticks(node: &Node) -> Result<f64> {
-    number(node, "sed 's/.*) //' /proc/$pid/stat | awk '{ print $12 + $13 }'")
+/// The user and system time so far of the daemon, of its ended children, and of dockerd with its own; and [`wire_bytes`].
+fn counters(node: &Node) -> Result<[f64; 4]> {
+    let ticks =
+        |pid: &str, sum: &str| number(node, &format!("sed 's/.*) //' /proc/{pid}/stat | awk '{{ print {sum} }}'"));
+    let docker = ticks("$(cat /run/docker.pid)", "$12 + $13 + $14 + $15")?;
+    Ok([ticks("$pid", "$12 + $13")?, ticks("$pid", "$14 + $15")?, docker, wire_bytes(node)?])
 }
 
 /// The bytes that the site's interface has received and sent so far.

@@ -15,10 +15,33 @@ pub struct Session {
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Idle {
     pub rss_mb: f64,
+    /// In the daemon itself.
     pub cpu_percent: f64,
+    /// In the programs that it has started.
+    #[serde(default)]
+    pub children_percent: Option<f64>,
+    /// In dockerd, which answers its requests.
+    #[serde(default)]
+    pub docker_percent: Option<f64>,
     /// The bytes a second that its interface sends and receives.
     #[serde(default)]
     pub wire_bytes: f64,
+}
+
+impl Idle {
+    /// The CPU time of the daemon, its children and dockerd, in % of a core.
+    pub fn total_percent(&self) -> f64 {
+        self.cpu_percent + self.children_percent.unwrap_or(0.0) + self.docker_percent.unwrap_or(0.0)
+    }
+
+    /// For people.
+    pub fn line(&self) -> String {
+        let others = match self.children_percent.zip(self.docker_percent) {
+            Some((children, docker)) => format!(", of which {children:.2} in its children and {docker:.2} in dockerd"),
+            None => " without its children and dockerd".to_owned(),
+        };
+        format!("{:.1} MB resident, {:.2} % of a core{others}", self.rss_mb, self.total_percent())
+    }
 }
 
 /// The CPU time of one record with four validators at saturation, in microseconds.

@@ -150,7 +150,7 @@ fn idle_sites(quick: bool) -> Result<()> {
     println!("\n| an idle site | resident, MB | CPU, % of a core |\n| --- | --- | --- |");
     let row = |what: &str| {
         let idle = idle::measure(&mesh, quick)?;
-        println!("| {what} | {:.1} | {:.2} |", idle.rss_mb, idle.cpu_percent);
+        println!("| {what} | {:.1} | {:.2} |", idle.rss_mb, idle.total_percent());
         anyhow::Ok(())
     };
     row("with users and the dashboard")?;

@@ -193,7 +193,7 @@ fn drains(rows: &[(&Cell, Vec<&Run>)], text: &mut String) {
 /// What is no table, and what could not be measured.
 fn rest(cells: &[Cell], journal: &Journal, text: &mut String) {
     if let Some(idle) = journal.idle() {
-        let _ = writeln!(text, "\nAn idle site: {:.1} MB resident, {:.2} % of a core.", idle.rss_mb, idle.cpu_percent);
+        let _ = writeln!(text, "\nAn idle site: {}.", idle.line());
     }
     let mut why: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for cell in cells {

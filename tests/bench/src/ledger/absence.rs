@@ -81,7 +81,7 @@ fn resident_without_blocks(nodes: &[Node]) -> Result<f64> {
 }
 
 /// Writes a forged ledger to where a node has its own; what it takes on disk, and how many signatures it holds.
-fn forge_into(node: &Node, forge: &mut Forge, blocks: u64) -> Result<(u64, usize)> {
+pub fn forge_into(node: &Node, forge: &mut Forge, blocks: u64) -> Result<(u64, usize)> {
     let data = founding::data(node)?;
     let ledger = data.join(LEDGER);
     godwit_disk::remove_tree(&ledger).context("drop an empty ledger")?;

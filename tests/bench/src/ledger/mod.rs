@@ -4,10 +4,10 @@
 //! Each figure is shown with its limit, measured in the same run: the replicas alone ([`core`]), and disk, loopback and
 //! signatures ([`limits`]).
 
-mod absence;
+pub mod absence;
 mod auction;
 mod core;
-mod forge;
+pub mod forge;
 pub mod founding;
 mod limits;
 pub mod load;

@@ -1,6 +1,7 @@
 //! Measures what a site pays for the size of its mesh and of the state: real daemons without engines, on loopback.
 
 mod meter;
+mod start;
 mod stream;
 
 use std::path::{Path, PathBuf};
@@ -28,6 +29,9 @@ const WARM_UP: Duration = Duration::from_secs(40);
 const IDLE: Duration = Duration::from_secs(60);
 /// Until the summaries of an idle mesh have become rare, and its links are measured.
 const SETTLING: Duration = Duration::from_secs(120);
+/// For the part `idle`: until the summaries have their longest period, and that period.
+const LONG_IDLE: (Duration, Duration) = (Duration::from_secs(240), Duration::from_secs(120));
+const MONTH_S: f64 = 30.0 * 24.0 * 3600.0;
 const STREAM: Duration = Duration::from_secs(10);
 
 /// Handoffs a second: what two cores can carry to 64 sites, and the rate of a city.
@@ -43,6 +47,12 @@ pub struct ScaleArgs {
     /// The sizes of the meshes
     #[arg(long, value_delimiter = ',', default_values_t = [8, 32, 64], value_parser = clap::value_parser!(u8).range(5..=200))]
     sites: Vec<u8>,
+    /// The size of the idle mesh
+    #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u8).range(5..=200))]
+    idle_sites: u8,
+    /// The length of the ledger whose start is timed
+    #[arg(long, default_value_t = 1_000_000)]
+    blocks: u64,
     /// The sizes of the state
     #[arg(long, value_delimiter = ',', default_values_t = [1_000, 10_000, 50_000], value_parser = clap::value_parser!(u32).range(100..=60_000))]
     containers: Vec<u32>,
@@ -57,6 +67,8 @@ pub struct ScaleArgs {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Part {
     Sites,
+    Idle,
+    Start,
     Containers,
     Following,
     Throughput,
@@ -71,6 +83,8 @@ pub fn run(args: &ScaleArgs) -> Result<()> {
         println!();
         match part {
             Part::Sites => runtime.block_on(sites(&dir, &args.sites))?,
+            Part::Idle => idle(&dir.join("idle"), args.idle_sites)?,
+            Part::Start => start::measure(&dir.join("start"), args.blocks)?,
             Part::Containers => runtime.block_on(containers(&dir.join("containers"), &args.containers))?,
             Part::Following => runtime.block_on(following(&dir.join("following")))?,
             Part::Throughput => runtime.block_on(throughput(&dir, args.baseline.as_deref()))?,
@@ -185,6 +199,22 @@ async fn sites(dir: &Path, sizes: &[u8]) -> Result<()> {
         }
     }
     Ok(())
+}
+
+/// A mesh in which all members run, and nothing happens.
+fn idle(dir: &Path, size: u8) -> Result<()> {
+    let Started { mesh, .. } = Started::new(dir, VALIDATORS, size.into(), 0, None)?;
+    let members = &mesh.nodes[VALIDATORS..];
+    std::thread::sleep(LONG_IDLE.0);
+    let (before, wire) = (Reading::of(members)?, wire_bytes()?);
+    std::thread::sleep(LONG_IDLE.1);
+    // Each byte on the interface is sent by one site, and received by another.
+    let wire = 2.0 * (wire_bytes()? - wire) as f64 / f64::from(size);
+    let used = before.since(members)?;
+    let rate = wire / used.seconds;
+    print_header(&["idle sites", "sent and received, KB/s", "GB a month", "connections"]);
+    println!("| {size} | {:.1} | {:.1} | {:.0} |", rate / 1e3, rate * MONTH_S / 1e9, used.connections);
+    mesh.nodes.iter().try_for_each(Node::kill)
 }
 
 async fn containers(dir: &Path, sizes: &[u32]) -> Result<()> {
