@@ -252,3 +252,22 @@ fn the_backups_of_the_last_release_are_restored_and_verified() -> Result<()> {
         Ok(())
     })
 }
+
+#[test]
+fn a_site_of_the_last_release_makes_no_plain_container_of_an_empty_slots_backup() -> Result<()> {
+    let (lab, settings) = (Lab::up(2, &[])?, Settings::default());
+    let nodes = [1, 2].map(|number| Node::in_lab(&lab.site(number)));
+    install_release(&nodes, LAST_RELEASE)?;
+    let [node, released] = nodes;
+    let mut mesh = Mesh::up(node.clone(), &settings)?;
+    mesh.join(released, &[], &settings)?;
+    install_this_release(&mesh, &node)?;
+    import_busybox(&node)?;
+    make_quick_repository(&node, "/srv/nas")?;
+    serve_sftp(&node).and_then(|()| add_sftp_store(&node, &node))?;
+    godwit(&node, &format!("deploy --name till --every-site -v sales:/data {IDLE}"))?;
+    says(&node, "godwit backup create till-s1; godwit rm --force till", "")?;
+    refused(godwit(&node, "backup restore till-s1 --site s2 --replace"), "upgrade")?;
+    ensure!(node.container("till-s1").is_err(), "it is outside its fleet");
+    Ok(())
+}

@@ -50,6 +50,11 @@ fn a_restore_gives_the_data_that_is_meant() -> Result<()> {
 }
 
 #[test]
+fn a_restore_loses_no_data_or_setting_silently() -> Result<()> {
+    check(1, &[crash_loop, changed_during_the_download, anonymous_volumes])
+}
+
+#[test]
 fn a_lineage_moves_and_a_member_is_restored_after_the_loss_of_its_site() -> Result<()> {
     check(3, &[moves, lost_site])
 }
@@ -88,6 +93,51 @@ fn without_volumes(mesh: &Mesh) -> Result<()> {
     }
     says(node, &format!("godwit rm --force notes; godwit deploy --name notes {IDLE}; godwit backup create notes"), "")?;
     refused(restore(node, "notes --replace"), "2 lineages")
+}
+
+fn crash_loop(mesh: &Mesh) -> Result<()> {
+    let node = mesh.node(1);
+    let script = "godwit deploy --name db --restart always --stop-timeout 0 -v rows:/data busybox -- \
+        sh -c 'while test ! -e /data/bad; do sleep 0.1; done; exit 1'
+        godwit backup create db; godwit exec db touch /data/bad || true";
+    says(node, script, "")?;
+    // By then the pauses between two runs last for seconds.
+    mesh.until("it crashes again and again", LONG, |_| {
+        ensure!(node.line("db")?["restarts"].as_u64() >= Some(3));
+        Ok(())
+    })?;
+    restore(node, "--volume rows --replace")?;
+    inside(node, "db", "test ! -e /data/bad").map(drop)
+}
+
+/// A wrapper of restic gives the container a schedule while the restore reads the store.
+fn changed_during_the_download(mesh: &Mesh) -> Result<()> {
+    let node = mesh.node(1);
+    says(node, &format!("godwit deploy --name kv {IDLE}; godwit backup create kv"), "")?;
+    let wrapper = r#"#!/bin/sh
+        case " $* " in *" restore "*) /usr/local/bin/godwit update kv --backup-every 7h >/dev/null 2>&1 ;; esac
+        exec /usr/bin/restic "$@""#;
+    node.put("/usr/local/sbin/restic", wrapper.as_bytes())?;
+    says(node, "chmod 755 /usr/local/sbin/restic; godwit backup restore kv --replace; rm /usr/local/sbin/restic", "")?;
+    mesh.until("the schedule has lasted", LONG, |_| {
+        ensure!(super::status(node, "kv")?["schedule"]["every_ms"] == 7 * 3_600_000);
+        Ok(())
+    })?;
+    says(node, "godwit rm --force kv; godwit backup restore kv", "the settings of the backup's time").map(drop)
+}
+
+fn anonymous_volumes(mesh: &Mesh) -> Result<()> {
+    let node = mesh.node(1);
+    says(node, &format!("godwit deploy --name till --every-site -v /data {IDLE}; godwit backup create till"), "")?;
+    godwit(node, "rm --force till")?;
+    refused(restore(node, "till"), "anonymous volume at /data is not restored")?;
+    let web = "image: busybox, command: [sleep, '100000'], stop_signal: SIGKILL, volumes: [/data]";
+    let file = format!("name: shop\nservices: {{ web: {{ {web}, deploy: {{ replicas: 2 }} }} }}");
+    node.put("/tmp/compose.yaml", file.as_bytes())?;
+    says(node, "godwit apply", "")?;
+    let created = godwit(node, "backup create shop")?["backups"].take();
+    ensure!(created.as_array().map(Vec::len) == Some(2), "a replica's volume is left out: {created}");
+    Ok(())
 }
 
 fn jobs(mesh: &Mesh) -> Result<()> {

@@ -13,6 +13,8 @@ use godwit_protocol::bounded::Text;
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
 
+use super::lineage::FleetPlace;
+use super::volume_plan::VolumePlan;
 use crate::commands::Commands;
 use crate::loop_core::Completion;
 use crate::remote::wire::Frame;
@@ -66,8 +68,12 @@ impl Commands {
                 claims.push(tenancy.admit_restored(&mut member.deploy, &plan.replaced).await?);
             }
         }
-        let order =
-            build!(RestoreBackup { backup: plan.found.id, store: Some(plan.found.view.store), ..request.clone() });
+        // A site of 0.3.0 would create a plain container for an empty slot. It refuses an order that names one.
+        let is_empty = |volumes: &&VolumePlan| volumes.users(&self.context.ledger.borrow()).is_empty();
+        let empty_slot = plan.volumes.as_ref().filter(is_empty).and_then(|its| its.place.as_ref());
+        let slot = request.slot.clone().or(empty_slot.map(FleetPlace::label));
+        let (backup, store) = (plan.found.id, Some(plan.found.view.store));
+        let order = build!(RestoreBackup { backup, store, slot, ..request.clone() });
         let operation = Operation::RestoreBackup(viewer.as_deref().map(Text::clipped), Box::new(order));
         let restore = async move {
             let (_claims, task) = (claims, (request.backup.as_str(), "read from the store"));

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use futures::future::join_all;
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::view::{BackupList, BackupStore, BackupView};
-use godwit_protocol::{ContainerId, Time};
+use godwit_protocol::{ContainerId, Millis, Time};
 use serde::Deserialize;
 
 use super::Backups;
@@ -16,6 +16,9 @@ const OURS: &str = "godwit";
 
 /// The length of restic's short ids.
 pub(super) const SHORT_ID: usize = 8;
+
+/// The most by which the clocks of two healthy meshes differ.
+const CLOCK_SKEW_MAX: Millis = Millis(600_000);
 
 pub(super) const LISTING: [&str; 4] = ["snapshots", "--json", "--tag", OURS];
 
@@ -33,6 +36,8 @@ pub(crate) struct Found {
     /// The snapshot's whole id.
     pub id: String,
     pub view: BackupView,
+    /// The tag of the mesh that took it.
+    pub(super) mesh: String,
     /// The container whose schedule took it.
     pub(super) schedule: Option<ContainerId>,
     /// The digests of its files and memory, and of all that it holds. A backup of 0.3.0 has none.
@@ -67,6 +72,7 @@ impl Snapshot {
 
     fn read(&self, store: &str, mesh: &str) -> Option<Found> {
         let schedule = self.values("schedule").find_map(|id| id.parse().ok());
+        let origin = self.values("mesh").next().unwrap_or_default();
         let view = BackupView {
             backup: self.id.get(..SHORT_ID)?.to_owned(),
             store: store.to_owned(),
@@ -77,11 +83,11 @@ impl Snapshot {
             size_bytes: self.values("bytes").next()?.parse().ok()?,
             memory: self.tags.iter().any(|tag| tag == "memory"),
             scheduled: schedule.is_some(),
-            other_mesh: self.values("mesh").all(|its| its != mesh),
+            other_mesh: origin != mesh,
             ..super::lineage::from_tags(|key| self.values(key).collect())
         };
         let [data_digest, state_digest] = ["data", "state"].map(|key| self.values(key).next());
-        Some(Found { id: self.id.clone(), view, schedule, data_digest, state_digest })
+        Some(Found { id: self.id.clone(), view, mesh: origin, schedule, data_digest, state_digest })
     }
 }
 
@@ -89,6 +95,11 @@ impl Found {
     /// Whether a user who is confined to `viewer` may know of it. Another mesh's tenant of the same name is a stranger.
     fn is_shown_to(&self, viewer: Option<&str>) -> bool {
         viewer.is_none() || self.view.tenant == viewer.map(escaped) && !self.view.other_mesh
+    }
+
+    /// Whether a clock that was ahead has dated it, so that its time does not give its place among the others.
+    pub(super) fn is_postdated(&self, now: Time) -> bool {
+        self.view.taken_ms.since(now) > CLOCK_SKEW_MAX
     }
 
     pub(super) fn has_id(&self, prefix: &str) -> bool {

@@ -74,6 +74,8 @@ impl Backups {
             if recorded.is_none() {
                 notes
                     .push(format!("{name} gets neither clients nor protection: `godwit apply` or `update` sets those"));
+            } else if !backup.other_mesh {
+                notes.push(format!("{name} has the settings of the backup's time, without any later `godwit update`"));
             }
         }
         let (action, every) = (std::mem::take(&mut deploy.on_site_loss), deploy.checkpoint_every_ms.take());

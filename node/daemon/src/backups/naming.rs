@@ -1,9 +1,12 @@
 //! Finds the backup that an id, a container's name or a volume's name means.
 //!
 //! Invariant: a name never chooses between lineages, because the newer one may be the empty successor of what was lost.
+//! Nor does it choose where the backups' times do not say which has the latest data.
 
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::view::{BackupView, RestoreBackup};
+use godwit_options::clock::now;
+use godwit_protocol::Time;
 use time::UtcDateTime;
 
 use super::catalog::{escaped, not_found};
@@ -39,6 +42,25 @@ impl Found {
     /// Whether 0.3.0 took it, whose tags name no project, fleet or volume.
     pub(super) fn is_untagged(&self) -> bool {
         self.data_digest.is_none() && !self.view.containers.is_empty()
+    }
+
+    /// Another of a name's backups, which are given oldest first, that may be meant instead of this newest one, and the reason.
+    pub(super) fn rival<'a>(&self, named: &[&'a Self], now: Time) -> Option<(&'a Self, &'static str)> {
+        let last = |wanted: &dyn Fn(&Self) -> bool| named.iter().copied().rfind(|one| wanted(one));
+        let timely = last(&|one| !one.is_postdated(now)).filter(|_| self.is_postdated(now));
+        // A mesh that has succeeded another began after that one's last backup. A drill's copy ran beside the original.
+        let began = named.iter().find(|one| one.mesh == self.mesh).map_or(self.view.taken_ms, |one| one.view.taken_ms);
+        let parallel = last(&|one| one.mesh != self.mesh && one.view.taken_ms > began).filter(|_| self.view.other_mesh);
+        // A schedule of 0.3.0 names its container, whose id is the lineage of the files outside named volumes.
+        let lineages = &self.view.container_lineages;
+        let predecessor = last(&|one| one.schedule.is_some() && one.is_untagged()).filter(|one| {
+            let (Some(id), [name]) = (one.schedule, &one.view.containers[..]) else { return false };
+            !self.view.volumes.values().any(Option::is_none)
+                && lineages.get(name).is_some_and(|lineage| !id.to_string().starts_with(lineage))
+        });
+        (timely.map(|one| (one, "its newest backup is dated in the future")))
+            .or(parallel.map(|one| (one, "two other meshes have backed it up side by side")))
+            .or(predecessor.map(|one| (one, "it was created anew since its backups by 0.3.0")))
     }
 }
 
@@ -78,16 +100,21 @@ fn newest<'a>(
     is_same: impl Fn(&BackupView, &BackupView) -> bool,
 ) -> Result<&'a Found, ApiProblem> {
     let heads = newest_of_each(named.iter().rev().map(|one| &one.view), is_same);
-    if heads.len() > 1 {
-        let error = format!(
+    let chosen = named.iter().copied().max_by_key(|one| !one.view.other_mesh).ok_or_else(|| not_found(name))?;
+    let error = if heads.len() > 1 {
+        format!(
             "`{name:.64}` has backups of {} lineages, because it was created anew. The newest of each: {}",
             heads.len(),
             summaries(&heads)
-        );
-        return Err(ApiProblem::new(Kind::Conflict, error)
-            .remedy("restore the one with the wanted data by its id, and keep any `--volume`; `godwit backup list` shows all backups"));
-    }
-    named.into_iter().max_by_key(|one| !one.view.other_mesh).ok_or_else(|| not_found(name))
+        )
+    } else if let Some((rival, why)) = chosen.rival(&named, now()) {
+        format!("`{name:.64}` could mean two backups, because {why}: {}", summaries(&[&chosen.view, &rival.view]))
+    } else {
+        return Ok(chosen);
+    };
+    Err(ApiProblem::new(Kind::Conflict, error).remedy(
+        "restore the one with the wanted data by its id, and keep any `--volume`; `godwit backup list` shows all backups",
+    ))
 }
 
 /// The newest backup of each lineage.
@@ -151,15 +178,51 @@ mod tests {
         }
     }
 
-    #[test]
-    fn a_volumes_name_counts_the_untagged_backups_of_its_containers() {
-        let found = |(container, tags): (&str, &str)| Found {
+    fn found((container, tags): (&str, &str)) -> Found {
+        Found {
             id: tags.to_owned(),
             view: BackupView { containers: vec![container.to_owned()], ..view(tags) },
+            mesh: String::new(),
             schedule: None,
             data_digest: (!tags.is_empty()).then(String::new),
             state_digest: None,
-        };
+        }
+    }
+
+    fn is_chosen(backups: &[Found]) -> bool {
+        newest(backups.iter().collect(), "db", BackupView::has_lineage_of).is_ok()
+    }
+
+    #[test]
+    fn a_name_does_not_choose_between_other_meshes_that_ran_side_by_side() {
+        // Each letter is the mesh of one backup, and `h` is this mesh.
+        for (meshes, expected) in [("aabb", true), ("abab", false), ("abba", false), ("hahb", true), ("abc", true)] {
+            let backups = (1..).zip(meshes.chars()).map(|(at, mesh)| {
+                let mut one = Found { mesh: mesh.to_string(), ..found(("db", "volume=a:1")) };
+                (one.view.taken_ms, one.view.other_mesh) = (Time(at), mesh != 'h');
+                one
+            });
+            assert_eq!(is_chosen(&Vec::from_iter(backups)), expected, "{meshes}");
+        }
+    }
+
+    #[test]
+    fn a_name_does_not_take_a_backup_of_the_future_for_the_newest() {
+        let mut backups = [("db", "volume=a:1"); 2].map(found);
+        backups[1].view.taken_ms = Time(now().0 + 86_400_000);
+        assert!(!is_chosen(&backups) && is_chosen(&backups[1..]));
+    }
+
+    #[test]
+    fn a_schedule_of_the_last_release_names_the_lineage_of_its_container() {
+        for (tags, expected) in [("lineage=db:0101010101010101", true), ("lineage=db:0202020202020202", false)] {
+            let released = Found { schedule: Some(godwit_protocol::ContainerId([1; 16])), ..found(("db", "")) };
+            assert_eq!(is_chosen(&[released, found(("db", tags))]), expected);
+        }
+    }
+
+    #[test]
+    fn a_volumes_name_counts_the_untagged_backups_of_its_containers() {
         for (backups, chosen) in [
             ([("db", ""), ("db", "volume=a:1")], None),
             ([("db", "volume=a:"), ("db", "")], Some("")),

@@ -17,7 +17,9 @@ use godwit_containers::traits::ImageOps;
 use godwit_deadline::scaled;
 use godwit_ledger::state::State;
 use godwit_options::build;
+use godwit_options::clock::now;
 use godwit_protocol::bounded::Text;
+use godwit_protocol::container::Kind::Stateful;
 use godwit_protocol::operator::Home;
 use godwit_protocol::{FleetId, ImageId};
 use tokio::time::{Instant, sleep};
@@ -25,7 +27,7 @@ use tokio::time::{Instant, sleep};
 use super::Found;
 use super::catalog::{escaped, not_found};
 use super::manifest::{Manifest, Member};
-use super::naming::overlap;
+use super::naming::{overlap, summaries};
 use super::selection::{Candidates, Selection, is_named_after, services_of};
 use super::surroundings::{MemberRevision, services_in};
 use crate::commands::Commands;
@@ -53,6 +55,11 @@ pub(super) fn awaits_fleet(member: &str, fleet: &str) -> String {
     )
 }
 
+/// The advice for the data of a member that its slot does not get back.
+pub(super) fn restores_copy(member: &BackupView) -> String {
+    format!("`godwit backup restore {} --name NAME` restores a copy with all of its files", member.backup)
+}
+
 /// Runs `renew` before `work`, and at an interval until that ends.
 async fn renewing<T, F: Future<Output = ()>>(
     interval: Duration,
@@ -75,6 +82,16 @@ async fn renewing<T, F: Future<Output = ()>>(
 /// The site for the volumes of an absent member: the requested one, unless its slot is that of one of `sites`.
 fn site_of_slot(backup: &BackupView, sites: &[String], requested: Option<String>) -> Option<String> {
     requested.filter(|_| backup.slot.as_ref().is_none_or(|slot| !sites.contains(slot)))
+}
+
+/// Refuses a backup whose containers have another one that may be meant.
+fn check_unrivalled(chosen: &Found, all: &[Found]) -> Result<(), ApiProblem> {
+    let mut named = Vec::from_iter(all.iter().filter(|one| overlap(&one.view, &chosen.view)));
+    named.sort_by_key(|one| one.view.taken_ms);
+    let Some((rival, why)) = chosen.rival(&named, now()) else { return Ok(()) };
+    let (names, both) = (chosen.view.containers.join(", "), summaries(&[&chosen.view, &rival.view]));
+    Err(ApiProblem::new(Kind::Conflict, format!("{names} could get two backups, because {why}: {both}"))
+        .remedy("give `--until` with the last wanted backup of the project; `godwit backup list` shows all"))
 }
 
 struct ProjectRestore {
@@ -106,6 +123,9 @@ impl ProjectRestore {
             Selection::newest(&Candidates { backups: &views, timely, services: &services, clients: &clients });
         selection.check_lineages(&views[..timely], self.request.until.is_some())?;
         let (stores, chosen) = (Arc::clone(&self.site.backups), selection.indexes());
+        if self.request.until.is_none() {
+            chosen.iter().try_for_each(|index| check_unrivalled(&backups[*index], &backups))?;
+        }
         let pin = || async {
             for index in &chosen {
                 stores.pin(&backups[*index]).await;
@@ -150,10 +170,11 @@ impl ProjectRestore {
             return Err(problem.remedy("the newest backups may be missing, so give `--store`, or an id with `--until`"));
         }
         // Two meshes may share a store. The backups of this one, or of the one that `until` names, count as the newer.
-        let prefers_other = until.is_some() && all.last().is_some_and(|one| one.view.other_mesh);
-        all.sort_by_key(|one| one.view.other_mesh == prefers_other);
+        let named = all.last().filter(|_| until.is_some());
+        let preferred = named.map_or_else(|| self.site.backups.mesh_tag(), |one| one.mesh.clone());
+        all.sort_by_key(|one| one.mesh == preferred);
         let (tag, tenant) = (Some(escaped(name)), tenant.as_deref().map(escaped));
-        later.retain(|one| one.view.other_mesh == prefers_other);
+        later.retain(|one| one.mesh == preferred);
         for part in [&mut all, &mut later] {
             part.retain(|one| one.view.tenant == tenant && !one.view.containers.is_empty());
         }
@@ -225,16 +246,28 @@ impl ProjectRestore {
         self.report.failed.push(format!("{name}: {}{remedy}", problem.error));
     }
 
+    /// Reports the data in a member's backup that ends with the member, and so reaches no successor.
+    fn report_left_out(&mut self, member: &BackupView, manifest: &Manifest) {
+        let (name, copy) = (member.containers.concat(), restores_copy(member));
+        let unnamed = manifest.containers.iter().flat_map(Member::trees).filter(|(_, name, _)| name.is_none());
+        let paths = Vec::from_iter(unnamed.map(|(at, ..)| at.as_str())).join(", ");
+        if !paths.is_empty() {
+            self.report.failed.push(format!("{name}: its anonymous volume at {paths} is not restored; {copy}"));
+        } else if member.volumes.is_empty() && manifest.containers.iter().any(|one| one.deploy.kind == Stateful) {
+            self.report.notes.push(format!("{name} has no named volume, so it gets none of its files back; {copy}"));
+        }
+    }
+
     /// The backup that defines a lost fleet, with its manifest. It is `newest` if no member has a readable definition.
     async fn definition<'a>(
         &mut self,
         members: &[&'a Found],
+        manifests: Vec<Result<Manifest, ApiProblem>>,
         newest: &'a Found,
     ) -> Result<(&'a Found, Manifest), ApiProblem> {
         let mut revisions = Vec::new();
-        for member in members {
-            let surroundings = self.site.backups.manifest(member).await.map(|its| its.surroundings);
-            match surroundings {
+        for (member, manifest) in members.iter().zip(manifests) {
+            match manifest.map(|its| its.surroundings) {
                 Ok(its) => revisions.push(its.fleet.and(its.revision)),
                 Err(problem) if !member.view.volumes.is_empty() => return Err(problem),
                 Err(_) => revisions.push(None),
@@ -258,6 +291,11 @@ impl ProjectRestore {
         for member in &with_volumes {
             is_complete &= self.restore(member).await;
         }
+        let mut manifests = Vec::new();
+        for member in members {
+            let manifest = self.site.backups.manifest(member).await;
+            manifests.push(manifest.inspect(|its| self.report_left_out(&member.view, its)));
+        }
         if self.site.context.ledger.borrow().fleet_named(&home, name).is_some_and(|fleet| !fleet.is_removed) {
             let note = || format!("the fleet {name} exists and has no volumes to restore, so it stays as it is");
             self.report.notes.extend(with_volumes.is_empty().then(note));
@@ -269,7 +307,7 @@ impl ProjectRestore {
                 "the fleet is not created, because a member would lack its data",
             ));
         }
-        let (defining, manifest) = self.definition(members, newest).await?;
+        let (defining, manifest) = self.definition(members, manifests, newest).await?;
         let mut request = manifest.surroundings.fleet.ok_or_else(|| {
             ApiProblem::new(Kind::NotFound, "its backup lacks the fleet's definition")
                 .remedy("deploy or apply the fleet, whose members then find their volumes")

@@ -26,7 +26,7 @@ use tokio::sync::{mpsc, oneshot};
 use tracing::{info, warn};
 
 use super::caller::progress_to;
-use super::restore_plan::RestorePlan;
+use super::restore_plan::{RestorePlan, conflict};
 use crate::activity::{Activity, Claim, Request};
 use crate::admission::{Principal, Way};
 use crate::backups::manifest::{Manifest, Member, STATE, VOLUMES, incomplete};
@@ -99,7 +99,11 @@ impl Commands {
                 self.backups.name_image(member).await?;
             }
         }
-        // The download may have taken hours.
+        // The download may have taken hours, in which the replaced containers have got other settings.
+        let plan = self.fit_restore(plan.found, plan.original, request).await?;
+        if plan.volumes.is_some() {
+            return Err(conflict("the container's fleet was defined meanwhile".to_owned(), "restore again"));
+        }
         let mut guards = self.admit_restore(&plan, by, request.replace, size).await?;
         // A scratch copy is registered with the privileges that it has lost, so that no more users can enter it than its original.
         if request.verify_ms.is_none() {
@@ -289,14 +293,19 @@ impl Commands {
         })
     }
 
-    /// Stops a container. Returns whether it ran, or was a job on its schedule.
+    /// Stops a container. Returns whether it ran, was between two restarts, or was a job on its schedule.
     pub(super) async fn stop_for_restore(&self, task: &Lifecycle, container: ContainerId) -> Result<bool, ApiProblem> {
         let state = self.context.runtime.state(container).await.map_err(engine)?;
-        let is_on_schedule = is_job(&self.context.ledger.borrow(), &container) && !self.context.is_stopped(&container);
+        let mut starts_again = is_job(&self.context.ledger.borrow(), &container);
+        if let godwit_containers::State::Ended { code } = state {
+            let spec = self.context.runtime.inspect(container).await;
+            starts_again |= spec.is_ok_and(|spec| spec.deploy.options.restart.applies(code, 0));
+        }
+        starts_again &= !self.context.is_stopped(&container);
         if state != godwit_containers::State::Absent {
             task.stop_for(container, StopCause::System).await?;
         }
-        Ok(state == godwit_containers::State::Running || is_on_schedule)
+        Ok(state == godwit_containers::State::Running || starts_again)
     }
 
     /// Stops the containers, and copies the files that their removal would delete. After a failure they run again.

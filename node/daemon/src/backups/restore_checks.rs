@@ -57,7 +57,7 @@ impl Commands {
 
     fn check_may_read(&self, plan: &RestorePlan, by: &Principal) -> Result<Vec<Attributes>, ApiProblem> {
         let (admission, way, mut guards) = (self.context.admission(), Way::Check(by.clone()), Vec::new());
-        for deploy in &plan.originals {
+        for deploy in plan.original.containers.iter().map(|member| &member.deploy) {
             let guard = Attributes::default().with(&admission.revised_as(&way, deploy)?);
             let added = Some(deploy.options.added_capabilities()).filter(|added| added.0 != 0);
             guards.push(added.iter().fold(guard, Attributes::with));

@@ -1,13 +1,14 @@
 //! The plan of a restore, which the caller's site and the restoring site both make.
 
 use godwit_api::error::{ApiProblem, Kind};
-use godwit_api::view::{Deploy, RestoreBackup};
+use godwit_api::view::RestoreBackup;
 use godwit_ledger::state::State;
 use godwit_protocol::application::Naming;
 use godwit_protocol::protection::Protection;
 use godwit_protocol::{ContainerId, SiteId};
 
 use crate::backups::Found;
+use crate::backups::lineage::{FirstContainer, Provenance};
 use crate::backups::manifest::{Manifest, Member};
 use crate::backups::volume_plan::VolumePlan;
 use crate::commands::Commands;
@@ -16,8 +17,8 @@ use crate::commands::Commands;
 pub(crate) struct RestorePlan {
     pub found: Found,
     pub manifest: Manifest,
-    /// The deployments of the manifest's containers as the backup has them, before a copy loses its privileges.
-    pub originals: Vec<Deploy>,
+    /// The manifest as the backup has it, before a copy loses its privileges.
+    pub original: Manifest,
     pub replaced: Vec<ContainerId>,
     /// The site of the replaced containers or volumes.
     pub site: Option<SiteId>,
@@ -40,11 +41,21 @@ impl Commands {
     ) -> Result<RestorePlan, ApiProblem> {
         let found = self.backups.find(request, viewer).await?;
         let manifest = self.backups.manifest(&found).await?;
+        self.fit_restore(found, manifest, request).await
+    }
+
+    /// Fits a backup's containers into the mesh as it is now.
+    pub(super) async fn fit_restore(
+        &self,
+        found: Found,
+        manifest: Manifest,
+        request: &RestoreBackup,
+    ) -> Result<RestorePlan, ApiProblem> {
         let state = self.context.ledger.borrow().clone();
         let volumes = VolumePlan::of(&state, self.context.home(manifest.tenant()), (&manifest, &found.view), request)?;
         let mut plan = RestorePlan {
             found,
-            originals: manifest.containers.iter().map(|member| member.deploy.clone()).collect(),
+            original: manifest.clone(),
             manifest,
             replaced: Vec::new(),
             site: None,
@@ -61,6 +72,10 @@ impl Commands {
                 }
             }
             return Ok(plan);
+        }
+        // A schedule of 0.3.0 names the container whose lineage the restored one continues.
+        if let (Some(id), [member]) = (plan.found.schedule, &mut plan.manifest.containers[..]) {
+            member.provenance.get_or_insert(Provenance { first: FirstContainer(id), place: None, is_stopped: false });
         }
         if request.verify_ms.is_some() {
             plan.manifest.containers.iter_mut().for_each(|member| super::verify::isolate(&mut member.deploy));

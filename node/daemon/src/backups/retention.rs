@@ -126,6 +126,8 @@ impl Backups {
         let restic = Restic::new(self, &store)?;
         writer.clean_up(&restic).await?;
         let (mut all, _) = self.snapshots(&store).await?;
+        // They would take the places of all later backups.
+        all.retain(|one| !one.is_postdated(now()));
         all.sort_by_key(|one| Reverse(one.view.taken_ms));
         // A schedule may have been changed during the listing, to save those very backups.
         let (users, pins, mut ids) = (self.users_of(&store.name), self.book.lock().pins.clone(), Vec::new());

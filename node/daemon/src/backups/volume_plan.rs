@@ -50,7 +50,8 @@ impl VolumePlan {
         if volumes.is_empty() && request.slot.is_none() {
             if fleet.is_some() {
                 let error = "of a fleet's member only named volumes of its own are restored in place";
-                return Err(conflict(error.to_owned(), "restore a copy with `--name`, or remove the fleet first"));
+                let without_fleet = if view.project.is_none() { ", or remove the fleet first" } else { "" };
+                return Err(conflict(error.to_owned(), format!("restore a copy with `--name`{without_fleet}")));
             } else if view.project.is_none() {
                 return Ok(None);
             }

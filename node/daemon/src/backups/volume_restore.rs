@@ -76,6 +76,10 @@ impl Commands {
                 plan.found.view.backup
             ));
         }
+        if volumes.trees.is_empty() {
+            let copy = super::project::restores_copy(&plan.found.view);
+            report.notes.push(format!("the member has no named volume, so no data is restored; {copy}"));
+        }
         report.notes.extend(self.await_member(volumes).await);
         let state = self.context.ledger.borrow().clone();
         report.containers.extend(volumes.users(&state).into_iter().filter_map(|container| {

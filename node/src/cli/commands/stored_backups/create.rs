@@ -88,7 +88,7 @@ async fn take(
     until_interrupted(answer, "the backup", "`godwit backup list` shows it once it is complete").await
 }
 
-/// Backs up each container or group of a project or a fleet. One replica stands for all, since replicas have no named volumes.
+/// Backs up each container or group of a project or a fleet. A replica without lasting volumes stands for all.
 async fn take_all(
     api: &ApiClient,
     name: &str,
@@ -106,7 +106,8 @@ async fn take_all(
             Ok(created) => {
                 let replicas =
                     fleets.iter().filter(|its| its.options.replicas.is_some() && Some(&its.name) == one.fleet.as_ref());
-                covered.extend(replicas.flat_map(|its| &its.slots).map(|slot| slot.name.clone()));
+                let alike = replicas.filter(|_| created.backup.volumes.is_empty());
+                covered.extend(alike.flat_map(|its| &its.slots).map(|slot| slot.name.clone()));
                 covered.extend(created.backup.containers.iter().cloned());
                 remark(&created.notes, out);
                 report.backups.push(created);
