@@ -18,6 +18,8 @@ pub use archive::Archive;
 pub use error::{Damage, StoreError};
 pub use memory::Memory;
 pub use prune::MIN_RETAINED;
+#[doc(hidden)]
+pub use prune::{FEWEST_RETAINED, Pruner};
 pub use schema::NEWEST_SCHEMA;
 pub use snapshots::OFFERED_EVERY;
 
@@ -30,8 +32,8 @@ use std::sync::Arc;
 use godwit_protocol::bounded::List;
 use godwit_protocol::{Event, Hash, RecordId, encode};
 use rocksdb::{
-    BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompressionType, Options, WriteBatch,
-    WriteOptions,
+    BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompressionType, LogLevel, Options,
+    WriteBatch, WriteOptions,
 };
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -206,10 +208,8 @@ pub struct Disk {
     db: Arc<DB>,
     path: PathBuf,
     tip: Tip,
-    base: Height,
+    base: Arc<prune::Base>,
     pace: Pace,
-    /// The height of the newest offered snapshot, once pruning has read it.
-    offered: Option<Height>,
 }
 
 impl std::fmt::Debug for Disk {
@@ -235,7 +235,7 @@ impl Disk {
         let db = Arc::new(open(path)?);
         let founding = State::founded(genesis);
         let tip = tip_of(&founding);
-        let mut store = Self { db, path: path.to_owned(), tip, base: Height(1), pace: Pace::default(), offered: None };
+        let mut store = Self { db, path: path.to_owned(), tip, base: prune::Base::first(), pace: Pace::default() };
         match store.tables().mesh(store.tables().schema()?)? {
             None => {
                 store.found(&founding)?;
@@ -248,7 +248,7 @@ impl Disk {
         }
         let Some(tip) = store.read::<Tip>(META, TIP, "its last height")? else { return Ok((store, founding)) };
         store.tip = tip;
-        store.base = store.read(META, BASE, "its first height")?.unwrap_or(Height(1));
+        store.base.set(store.read(META, BASE, "its first height")?.unwrap_or(Height(1)));
         let (state, pace) = store.restore(&genesis.body, founding)?;
         store.pace = pace;
         Ok((store, state))
@@ -366,7 +366,6 @@ impl Disk {
 
     fn advance(&mut self, state: &State, pace: Pace) {
         (self.tip, self.pace) = (tip_of(state), pace);
-        self.offered.take_if(|_| snapshots::is_offered(state));
     }
 
     /// Brings what was followed to disk.
@@ -432,7 +431,7 @@ impl Store for Disk {
     }
 
     fn base(&self) -> Height {
-        self.base
+        self.base.get()
     }
 
     fn commit(&mut self, commit: &Commit) -> Result<(), StoreError> {
@@ -474,12 +473,27 @@ fn canonical<T: Serialize>(value: &T) -> Vec<u8> {
 /// Sized for a site with little memory: what is written is read rarely.
 fn open(path: &Path) -> Result<DB, StoreError> {
     let mut blocks = BlockBasedOptions::default();
-    blocks.set_block_cache(&Cache::new_lru_cache(4 * 1024 * 1024));
+    blocks.set_block_cache(&Cache::new_lru_cache(1 << 20));
     let mut options = Options::default();
     options.create_if_missing(true);
     options.create_missing_column_families(true);
     options.set_paranoid_checks(true);
-    options.set_write_buffer_size(4 * 1024 * 1024);
+    options.set_write_buffer_size(2 << 20);
+    options.set_arena_block_size(64 << 10);
+    // A start replays the write-ahead log and the manifest, and reads no table that it does not need.
+    options.set_max_total_wal_size(8 << 20);
+    options.set_max_manifest_file_size(2 << 20);
+    options.set_manifest_preallocation_size(64 << 10);
+    options.set_skip_stats_update_on_db_open(true);
+    options.set_max_file_opening_threads(1);
+    // Small tables and levels bound the disk space that a compaction needs.
+    options.set_target_file_size_base(4 << 20);
+    options.set_max_bytes_for_level_base(8 << 20);
+    // An idle store writes nothing to its `LOG`.
+    options.set_log_level(LogLevel::Warn);
+    options.set_stats_dump_period_sec(0);
+    options.set_stats_persist_period_sec(0);
+    options.set_max_log_file_size(256 << 10);
     options.set_max_open_files(64);
     options.set_keep_log_file_num(2);
     options.set_compression_type(DBCompressionType::Lz4);

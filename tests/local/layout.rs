@@ -78,7 +78,6 @@ const DAEMON: Layers = &[
         "checkpoint_space",
         "volume_names",
         "volume_store",
-        "retention",
     ],
 ];
 

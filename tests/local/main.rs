@@ -1,6 +1,7 @@
 //! Tests with real sites as local processes, without engines. They are one binary, because each would link the whole
 //! node.
 
+mod archives;
 mod audit;
 mod campaign;
 mod clients;

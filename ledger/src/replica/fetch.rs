@@ -36,6 +36,12 @@ impl Replica {
         self.archives = false;
     }
 
+    /// Makes this site fetch and verify every block from now on.
+    #[doc(hidden)]
+    pub const fn become_archive(&mut self) {
+        self.archives = true;
+    }
+
     /// Requests missing blocks, or a snapshot and its chunks.
     pub(super) fn ask(&mut self) {
         self.begin_download();

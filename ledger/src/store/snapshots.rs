@@ -2,7 +2,7 @@
 
 use godwit_protocol::bounded::List;
 use godwit_protocol::{Hash, encode};
-use rocksdb::{IteratorMode, WriteBatch};
+use rocksdb::WriteBatch;
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -43,7 +43,7 @@ impl Disk {
     /// # Errors
     /// [`StoreError`] if it cannot be read.
     pub fn offer(&self, trusted: Height) -> Result<Option<Offer>, StoreError> {
-        let height = self.newest_offered()?;
+        let height = self.tables().newest_offered()?;
         if height <= trusted {
             return Ok(None);
         }
@@ -54,13 +54,6 @@ impl Disk {
         let offer = links.map(|links| Offer { header, certificate, lineage: ValidatorChain { links }, chunks });
         // More changes than a message holds: then there is nothing that its asker could believe.
         Ok(offer.filter(|offer| encode(offer).is_ok_and(|bytes| bytes.len() <= MAX_CHUNK)))
-    }
-
-    /// The height of the newest offered snapshot; 0 without one.
-    pub(super) fn newest_offered(&self) -> Result<Height, StoreError> {
-        let newest = self.db.iterator_cf(self.column(SNAPSHOTS), IteratorMode::End).next();
-        let newest = newest.transpose().map_err(|source| self.failed("read", source))?;
-        Ok(Height(newest.and_then(|(key, _)| key.first_chunk().copied()).map_or(0, u64::from_be_bytes)))
     }
 
     /// A chunk of a snapshot; none if it is not kept any more.
@@ -97,8 +90,10 @@ impl Disk {
         batch.put_cf(self.column(META), TIP, canonical(&tip_of(state)));
         self.tables().put_schema(&mut batch, state);
         self.clear_download(&mut batch);
+        let _turn = self.base.lock();
         self.write("write a fetched snapshot to", batch)?;
-        (self.tip, self.base, self.pace, self.offered) = (tip_of(state), base, pace, None);
+        self.base.set(base);
+        (self.tip, self.pace) = (tip_of(state), pace);
         tracing::info!(%height, "the ledger continues from a fetched snapshot");
         Ok(())
     }
@@ -110,7 +105,11 @@ impl Disk {
         committed: &Committed,
         chunks: &[Vec<u8>],
     ) -> Result<(), StoreError> {
-        batch.delete_range_cf(self.column(SNAPSHOTS), 0_u64.to_be_bytes(), self.newest_offered()?.0.to_be_bytes());
+        batch.delete_range_cf(
+            self.column(SNAPSHOTS),
+            0_u64.to_be_bytes(),
+            self.tables().newest_offered()?.0.to_be_bytes(),
+        );
         self.put_chunks(batch, &committed.block.header, &committed.certificate, chunks);
         Ok(())
     }

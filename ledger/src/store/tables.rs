@@ -8,7 +8,7 @@ use rocksdb::{ColumnFamily, DB, Direction, IteratorMode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::{BLOCKS, Damage, EVENTS, LINKS, MAX_SERVED, Place, RECORDS, StoreError};
+use super::{BLOCKS, Damage, EVENTS, LINKS, MAX_SERVED, Place, RECORDS, SNAPSHOTS, StoreError};
 use crate::block::{Committed, Height};
 use crate::genesis::Genesis;
 use crate::light::bundle::Bundle;
@@ -61,6 +61,13 @@ impl<'a> Tables<'a> {
     pub fn events(self, height: Height) -> Result<Vec<Event>, StoreError> {
         let events = self.read(EVENTS, &height.0.to_be_bytes(), &format!("the events of block {height}"))?;
         Ok(events.unwrap_or_default())
+    }
+
+    /// The height of the newest offered snapshot; 0 without one.
+    pub fn newest_offered(self) -> Result<Height, StoreError> {
+        let newest = self.db.iterator_cf(self.column(SNAPSHOTS), IteratorMode::End).next();
+        let newest = newest.transpose().map_err(|source| self.failed("read", source))?;
+        Ok(Height(newest.and_then(|(key, _)| key.first_chunk().copied()).map_or(0, u64::from_be_bytes)))
     }
 
     /// The bytes of at most `most` blocks: at least one if there is one, and no more than a message holds.

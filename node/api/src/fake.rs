@@ -64,6 +64,7 @@ pub fn status() -> StatusView {
         operator: None,
         dashboard: None,
         base: 1,
+        archives: vec!["faro".to_owned()],
         address: Address([192, 0, 2, 7].into()),
         listening: vec!["/ip4/192.0.2.7/tcp/4101".to_owned()],
         reachable: Some(false),

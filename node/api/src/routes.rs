@@ -496,7 +496,8 @@ fn default_most() -> u16 {
 /// Download committed blocks in their stored encoding.
 ///
 /// Blocks come in order of height, from 1 if `from` is absent. Each is a four-byte little-endian length followed by its
-/// canonical bytes. Fewer than `most` are returned if they are large; an empty body marks the end of the chain.
+/// canonical bytes. Fewer than `most` are returned if they are large; an empty body marks the end of the chain. An archive
+/// fetches its old blocks from its backup store.
 #[utoipa::path(get, path = "/v1/blocks/raw", params(Range),
     responses((status = OK, body = Vec<u8>, content_type = "application/octet-stream"), (status = "default", body = ApiProblem)))]
 async fn raw_blocks(
@@ -505,7 +506,7 @@ async fn raw_blocks(
 ) -> Result<Response, ApiProblem> {
     check_most(most)?;
     let from = Height(from.unwrap_or(1).max(1));
-    let blocks = api.site.reads.raw_blocks(from, most).await?;
+    let blocks = api.site.reads.raw_blocks(from, most).within(crate::pending::DEPLOY_WAIT).await?;
     Ok(octets(raw::join(&blocks)))
 }
 

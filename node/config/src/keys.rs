@@ -276,11 +276,18 @@ pub const KEYS: &[Key] = &[
     key(
         "retain",
         r#""all""#,
-        "Number of newest blocks to keep, at least 4096, or \"all\". A site that keeps all is an archive: it can be \
-         audited from genesis, and fetches every block that it missed. Any other site holds only its newest blocks, \
-         verifies fewer signatures, and catches up sooner after a long absence. \"auto\" is \"all\" for a validator and for \
-         `godwit follow`, and otherwise 100000.",
+        "Number of newest blocks to keep, at least 64, or \"all\". A site that keeps all is an archive: it can be \
+         audited from genesis, and fetches every block that it missed. Any other site verifies fewer signatures, and \
+         catches up sooner after a long absence. \"auto\" is 100000, but `godwit follow`, and a validator that has all \
+         blocks, become archives for good.",
     ),
+    key(
+        "ledger_limit_mb",
+        "0",
+        "Size of the ledger at which its oldest blocks go, in MiB. An archive puts them into a backup store, and without \
+         one gives them up. \"auto\" is a quarter of the disk, and half at an archive. 0 is no limit.",
+    ),
+    key("expect_archive", "true", "Whether `godwit health` fails when the mesh has no archive."),
     key(
         "engine",
         r#""docker""#,

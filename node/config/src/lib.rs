@@ -44,6 +44,15 @@ pub use recommended::RECOMMENDED;
 /// Where the configuration is looked for unless `--config` names another file.
 pub const DEFAULT_FILE: &str = "/etc/godwit/godwit.toml";
 
+/// The bound of the ledger's store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LedgerLimit {
+    None,
+    /// A share of the disk.
+    Auto,
+    Bytes(u64),
+}
+
 /// The validated settings of a site.
 #[derive(Clone, Debug)]
 pub struct Config {
@@ -112,8 +121,14 @@ pub struct Config {
     pub backup_check_mb: u64,
     /// How many of the newest blocks are kept; none: all.
     pub retain: Option<u64>,
-    /// Whether the site keeps all blocks while it is a validator, whatever `retain` is.
+    /// Whether a seat makes the site an archive, which keeps all blocks whatever `retain` is.
     pub validators_retain_all: bool,
+    /// The bound of the ledger's store.
+    #[doc(hidden)]
+    pub ledger_limit: LedgerLimit,
+    /// Whether `godwit health` fails in a mesh without an archive.
+    #[doc(hidden)]
+    pub expect_archive: bool,
     /// The container engine.
     pub engine: EngineKind,
     /// The CRIU program: a path, or a name to look up in `PATH`.
@@ -329,6 +344,8 @@ impl Config {
             upload_limit: layers.get("upload_limit_mb", parse::integer(0_u64, 1 << 20))? << 20,
             retain: layers.get("retain", parse::retain)?,
             validators_retain_all: layers.get("retain", |value| Ok(value.as_str() == Some("auto")))?,
+            ledger_limit: layers.get("ledger_limit_mb", parse::ledger_limit)?,
+            expect_archive: layers.get("expect_archive", parse::boolean)?,
             engine: match layers.get("engine", parse::engine)? {
                 Engine::Docker => EngineKind::Docker(layers.get("docker", parse::unix_socket)?),
                 Engine::Runc => EngineKind::Runc,

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use godwit_api::view::Registration;
 use godwit_containers::migration::work_dir::WorkDir;
 use godwit_kube::template::SENSITIVE;
-use godwit_ledger::store::MIN_RETAINED;
+use godwit_ledger::store::FEWEST_RETAINED;
 use godwit_protocol::application::AddedCapabilities;
 use godwit_protocol::bounded::{List, Text};
 use godwit_protocol::constraints::{
@@ -53,9 +53,18 @@ pub(super) fn retain(value: &Value) -> Result<Option<u64>, String> {
         Some("auto") => return Ok(Some(AUTO)),
         _ => {}
     }
-    integer(MIN_RETAINED, u64::MAX)(value)
+    integer(FEWEST_RETAINED, u64::MAX)(value)
         .map(Some)
-        .map_err(|_| format!("\"all\", \"auto\", or a number of blocks of at least {MIN_RETAINED}"))
+        .map_err(|_| format!("\"all\", \"auto\", or a number of blocks of at least {FEWEST_RETAINED}"))
+}
+
+pub(super) fn ledger_limit(value: &Value) -> Result<crate::LedgerLimit, String> {
+    match integer(0_u64, 1 << 30)(value) {
+        Ok(0) => Ok(crate::LedgerLimit::None),
+        Ok(mb) => Ok(crate::LedgerLimit::Bytes(mb << 20)),
+        Err(_) if text(value) == Some("auto") => Ok(crate::LedgerLimit::Auto),
+        Err(expected) => Err(format!("\"auto\", or {expected}")),
+    }
 }
 
 pub(super) fn boolean(value: &Value) -> Result<bool, String> {

@@ -54,7 +54,6 @@ mod reboot;
 mod remote;
 mod replica;
 mod requests;
-mod retention;
 mod services;
 mod sleep;
 mod snapshot;

@@ -7,8 +7,8 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use godwit_config::Config;
 use godwit_config::storage::genesis;
+use godwit_config::{Config, LedgerLimit};
 use godwit_ledger::recover::Accepted;
 use godwit_ledger::replica::{Input, LedgerMessage, Unfollowed};
 use godwit_net::{Endpoint, NetConfig, NetEvent};
@@ -71,10 +71,14 @@ pub async fn follow_accepting(
     let mut interrupted = signal(SignalKind::interrupt()).context("listen for SIGINT")?;
     let mut terminated = signal(SignalKind::terminate()).context("listen for SIGTERM")?;
     let founding = genesis::load(&config.genesis)?;
-    // A follower exists to be audited, so `retain = "auto"` keeps all blocks.
+    // A follower exists to be audited, so "auto" keeps all blocks, whatever their size.
     config.retain.take_if(|_| config.validators_retain_all);
+    if config.retain.is_none() && config.ledger_limit == LedgerLimit::Auto {
+        config.ledger_limit = LedgerLimit::None;
+    }
     let (mut ledger, key) = Ledger::open(&config, &founding)?;
     ledger.accept(accepted);
+    ledger.retention.lack_store();
     let (net, mut heard) = Endpoint::start(NetConfig {
         key: key.clone(),
         mesh: founding.mesh(),
@@ -106,6 +110,9 @@ pub async fn follow_accepting(
                 if announced.is_none_or(|at: Instant| at.elapsed() >= follower.announcement_period()) {
                     (sequence, announced) = (sequence + 1, Some(Instant::now()));
                     announce(&follower.net, &key, Announcement { sequence, attributes: follower.attributes() })?;
+                }
+                if let Err(error) = tokio::task::block_in_place(|| follower.ledger.retention.prune()) {
+                    warn!(?error, "cannot delete old blocks");
                 }
                 None
             }

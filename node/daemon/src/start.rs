@@ -146,6 +146,7 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
         keepers: Keepers::new(metrics.keepers.clone(), stopping.clone(), &config.data_dir),
         drain: crate::drain_book::DrainBook::open(&config),
         disk: DiskKeeper::open(&config, disk_parts(context.clone())),
+        retention: Arc::clone(&ledger.retention),
         me,
         key,
         operator,
@@ -252,6 +253,7 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
         next_head: tokio::time::Instant::now().into(),
     });
     commands.lend_fleet_specs();
+    commands.reads.backups.get_or_init(|| Arc::downgrade(&commands.backups));
     let provider = commands.adopt_provider().await;
     Arc::clone(&commands).follow_provider(provider);
     Arc::clone(&commands).keep_log_committed();

@@ -63,7 +63,11 @@ impl LedgerSource {
             None => {
                 let api = api()?;
                 let status: StatusView = api.get(&["v1", "status"], &[]).await?;
-                Ok(Self::Live { base: Height(status.base), pages: pages(api, from.max(status.base)) })
+                // An archive also serves the blocks that it has put into a backup store.
+                let oldest = if from < status.base { page(&api, from, 1).await? } else { Vec::new() };
+                let oldest = oldest.first().and_then(|block| decode::<Committed>(block).ok());
+                let base = oldest.map_or(Height(status.base), |oldest| oldest.block.header.height);
+                Ok(Self::Live { base, pages: pages(api, from.max(base.0)) })
             }
         }
     }
@@ -87,7 +91,8 @@ impl LedgerSource {
         Err(CliError::Input {
             what: "the copy".to_owned(),
             reason: format!("it begins at block {base}: older blocks were pruned, or it started from a snapshot"),
-            remedy: "audit the copy of a site with `retain = \"all\"`, or one made by `godwit follow`".to_owned(),
+            remedy: "use `--live` at an archive, which also reads its backup store, or a copy made by `godwit follow`"
+                .to_owned(),
         })
     }
 
@@ -131,7 +136,7 @@ fn pages(api: ApiClient, from: u64) -> mpsc::Receiver<Result<Vec<Vec<u8>>, ApiEr
     tokio::spawn(async move {
         let mut next = from.max(1);
         loop {
-            let page = page(&api, next).await;
+            let page = page(&api, next, BLOCKS_MAX).await;
             let onward = page.as_ref().map_or(next, |blocks| after(next, blocks));
             // The end of the chain is no page; a failure is the last one.
             if page.as_ref().is_ok_and(Vec::is_empty) || pages.send(page).await.is_err() || onward == next {
@@ -151,8 +156,8 @@ fn after(next: u64, page: &[Vec<u8>]) -> u64 {
     claimed.max(next.saturating_add(page.len() as u64))
 }
 
-async fn page(api: &ApiClient, from: u64) -> Result<Vec<Vec<u8>>, ApiError> {
-    let query = [("from", from.to_string()), ("most", BLOCKS_MAX.to_string())];
+async fn page(api: &ApiClient, from: u64, most: u16) -> Result<Vec<Vec<u8>>, ApiError> {
+    let query = [("from", from.to_string()), ("most", most.to_string())];
     let body = api.bytes(&["v1", "blocks", "raw"], &query).await?;
     raw::split(&body).ok_or_else(|| ApiError::Stream { what: "blocks", reason: "the response is truncated".to_owned() })
 }

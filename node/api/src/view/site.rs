@@ -73,6 +73,9 @@ pub struct StatusView {
     /// Height of the oldest block that the site keeps.
     #[serde(default = "first_height")]
     pub base: u64,
+    /// The names of the archives that the site knows, also of those that are off.
+    #[serde(default)]
+    pub archives: Vec<String>,
     /// The IPv4 address to which other sites route this site's containers.
     #[schema(value_type = String)]
     pub address: Address,

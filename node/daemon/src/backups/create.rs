@@ -33,7 +33,7 @@ pub(super) const WITHOUT_LAYER: &str = "only the volumes are in the backup: the 
 
 /// The last line of `restic backup --json`.
 #[derive(Deserialize)]
-struct Summary {
+pub(super) struct Summary {
     snapshot_id: String,
     data_added: u64,
 }
@@ -246,7 +246,7 @@ fn export(
     Ok((manifest, checkpoint.is_resumable(), checkpoint.data_digest(), notes))
 }
 
-async fn upload(
+pub(super) async fn upload(
     restic: &Restic<'_>,
     files: &Path,
     site: &str,

@@ -7,6 +7,7 @@
 //! Invariant: neither a freeze nor a handoff waits for a store.
 //! Invariant: a store's location and secrets are in no record and on no command line.
 
+mod blocks;
 mod caller;
 mod capture;
 mod catalog;
@@ -86,6 +87,7 @@ pub(super) struct Backups {
     locks: Mutex<BTreeMap<String, Arc<Mutex<locks::SeenLocks>>>>,
     /// The time of the last `godwit backup rm`, which may have made room.
     removed: Mutex<Option<Instant>>,
+    fetched: tokio::sync::Mutex<blocks::Fetched>,
 }
 
 /// The right to write into a store. A site takes one backup at a time for each, which bounds the copies on its disk.
@@ -142,9 +144,11 @@ impl Backups {
             writers: Mutex::default(),
             locks: Mutex::default(),
             removed: Mutex::default(),
+            fetched: Default::default(),
         });
         Arc::clone(&this).keep_shared();
         Arc::clone(&this).keep_retention();
+        Arc::clone(&this).keep_blocks();
         Arc::clone(&this).keep_checked(states.clone());
         Arc::clone(&this).follow_schedules(states);
         this

@@ -141,7 +141,10 @@ impl ReadApi for Reads {
     }
 
     fn raw_blocks(&self, from: Height, most: u16) -> Pending<Vec<Vec<u8>>> {
-        self.stored(move |ledger| ledger.raw(from, most))
+        match self.parts.context.retention.store_of(from).zip(self.backups.get().and_then(std::sync::Weak::upgrade)) {
+            Some((store, backups)) => Pending::spawn(async move { backups.stored_blocks(&store, from.0, most).await }),
+            None => self.stored(move |ledger| ledger.raw(from, most)),
+        }
     }
 
     fn find_records(&self, prefix: String) -> Pending<Vec<RecordId>> {

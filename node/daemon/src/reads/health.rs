@@ -7,13 +7,12 @@ use std::sync::Arc;
 use godwit_api::caller::Caller;
 use godwit_api::error::ApiProblem;
 use godwit_api::view::{DrainReport, HealthView, Problem, ProblemSeverity, ProblemView, ValidatorsView};
-use godwit_containers::disk::free_bytes;
 use godwit_containers::{Check, State};
 use godwit_ledger::state::Auction;
 use godwit_net::{ALONE_PROBLEM, ALONE_REMEDY};
 use godwit_options::clock::now;
 use godwit_protocol::record::membership::Role;
-use godwit_protocol::version::{BoundedHistory, NEWEST_RULES, SiteStatus};
+use godwit_protocol::version::{NEWEST_RULES, SiteStatus};
 use godwit_protocol::{ContainerId, Millis, SiteId};
 use tokio::task::spawn_blocking;
 
@@ -26,7 +25,6 @@ use crate::jobs::is_job;
 use crate::membership::ENOUGH_VALIDATORS;
 use crate::problem::{UNAWARE, UNAWARE_REMEDY, in_time};
 use crate::replica::ABSTAINS;
-use crate::retention::{Retention, too_few_archives};
 use crate::snapshot::Snapshot;
 use crate::states::StateTable;
 use godwit_containers::traits::LifecycleOps;
@@ -41,16 +39,13 @@ impl Reads {
     /// Builds the health report. The snapshot is taken again after the engine has answered, because the ledger may have advanced.
     /// `lists_endings` adds the containers that are stopped or have failed.
     pub(super) async fn health(self, lists_endings: bool) -> Result<HealthView, ApiProblem> {
-        let (before, config) = (self.snapshots.latest().await?, &self.parts.context.config);
-        let archive = Retention::of(config)
-            .blocks(&before.state, &before.me)
-            .is_none()
-            .then(|| config.data_dir.join(godwit_config::storage::layout::LEDGER));
+        let before = self.snapshots.latest().await?;
+        let retention = Arc::clone(&self.parts.context.retention);
         let (checked, listed) = (Arc::clone(&self.parts.context.runtime), Arc::clone(&self.parts.context.runtime));
         let (checks, found, room) = tokio::join!(
             in_time(async move { checked.checks().await }),
             in_time(async move { listed.list().await }),
-            in_time(spawn_blocking(move || room(&archive?)))
+            in_time(spawn_blocking(move || retention.notes()))
         );
         let mut states = BTreeMap::new();
         if let Some(Ok(found)) = found {
@@ -60,7 +55,7 @@ impl Reads {
             states.extend(at_rest.map(|(id, _)| (*id, State::Absent)));
             states.extend(found.into_iter().map(|found| (found.spec.deploy.container, found.state)));
         }
-        let filling = room.and_then(Result::ok).flatten().and_then(|(ledger, free)| filling(ledger, free));
+        let filling = room.and_then(Result::ok).unwrap_or_default();
         let snapshot = self.snapshots.latest().await?;
         let mut health = snapshot.diagnose(&self.parts, checks, &states, filling);
         if snapshot.draining
@@ -94,13 +89,13 @@ impl Reads {
 
 impl Snapshot {
     /// Collects the site's problems and notes. `checks` are the host checks, or `None` if they timed out; `states` are
-    /// the engine's container states; `filling` is the warning about the ledger's disk.
+    /// the engine's container states; `filling` has an archive's notes.
     fn diagnose(
         &self,
         parts: &Parts,
         checks: Option<Vec<Check>>,
         states: &BTreeMap<ContainerId, State>,
-        filling: Option<Problem>,
+        filling: Vec<Problem>,
     ) -> HealthView {
         let state = &self.state;
         let is_away = |site: &SiteId| now().since(parts.context.started) > SETTLED && !self.is_heard(site);
@@ -168,6 +163,8 @@ impl Snapshot {
             let is_own = self.home(&container).is_none_or(|home| home.tenant.is_none() && !self.is_foreign(&home));
             if is_own { &mut problems } else { &mut guests }.push(Problem { problem, remedy });
         }
+        let (no_archive, few_archives) = parts.context.retention.judge_mesh(state, self.is_archive);
+        problems.extend(no_archive.filter(|_| self.is_awake && now().since(parts.context.started) > SETTLED));
         let (disputed, clocks) = self.judge_clocks(&parts.context.mesh_clock.differences());
         problems.extend(disputed);
         let (standing, pending) = self.judge_standing(now());
@@ -208,7 +205,7 @@ impl Snapshot {
             .chain(self.judge_ephemeral_sites(is_away))
             .chain(evicted(&parts.context.config.data_dir))
             .chain(filling)
-            .chain(self.judge_archives())
+            .chain(few_archives)
             .chain(self.judge_jobs(&parts.context))
             .chain(self.judge_reboots(now()))
             .chain(guests)
@@ -276,12 +273,6 @@ impl Snapshot {
             list.push(Problem { problem: format!("{name} {exit}"), remedy: Some(remedy) });
         }
         (problems, notes)
-    }
-
-    fn judge_archives(&self) -> Option<Problem> {
-        let others = self.observed.sites.iter().filter(|(site, peer)| **site != self.me && peer.announces);
-        let others = others.map(|(_, peer)| peer.attributes.as_ref().and_then(|attributes| attributes.get()));
-        too_few_archives(&self.state, others.chain([(!self.is_archive).then_some(BoundedHistory)]))
     }
 
     /// Whether this site owns a container that is neither offered nor frozen.
@@ -399,20 +390,6 @@ fn evicted(data: &Path) -> Option<Problem> {
     })
 }
 
-/// Returns the ledger's size and the free space on its disk, in bytes.
-fn room(ledger: &Path) -> Option<(u64, u64)> {
-    let files = std::fs::read_dir(ledger).ok()?.flatten().filter_map(|file| file.metadata().ok());
-    Some((files.map(|file| file.len()).sum(), free_bytes(ledger).ok()?))
-}
-
-/// Warns when the ledger exceeds the free disk space. An unpruned ledger fills the disks of all sites at about the same time.
-fn filling(ledger: u64, free: u64) -> Option<Problem> {
-    (free < ledger).then(|| Problem {
-        problem: format!("the ledger uses {} MB of its disk, and {} MB are free", ledger >> 20, free >> 20),
-        remedy: Some("keep fewer blocks (`retain`, docs/catching-up.md), or use a larger disk".to_owned()),
-    })
-}
-
 /// Builds one problem for several containers, with one command that names them all; `None` if there are no names.
 fn common(problem: &str, names: &[String], remedy: &str) -> Option<Problem> {
     (!names.is_empty()).then(|| Problem {
@@ -456,13 +433,6 @@ mod tests {
         assert!(remedy(1, true, Some(0)).contains("godwit stop"), "its source may be gone for good");
         assert!(remedy(0, true, Some(1)).contains("godwit reclaim propose"));
         assert!([remedy(1, false, None), remedy(0, true, None)].iter().all(String::is_empty), "all is well");
-    }
-
-    #[test]
-    fn whoever_keeps_all_blocks_is_told_to_keep_fewer_before_the_disk_is_full() {
-        let told = filling(30 << 30, 20 << 30).unwrap();
-        assert!(told.remedy.is_some_and(|remedy| remedy.contains("`retain`")));
-        assert_eq!(filling(10 << 30, 40 << 30), None);
     }
 
     #[test]

@@ -22,7 +22,7 @@ mod vehicles;
 mod volumes;
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
 use godwit_api::error::ApiProblem;
 use godwit_api::pending::Pending;
@@ -38,6 +38,7 @@ use tokio::task::spawn_blocking;
 use usage::UsageLog;
 pub(super) use vehicles::Reception;
 
+use super::backups::Backups;
 use super::context::SiteContext;
 use super::problem::stopping;
 use super::remote::Remote;
@@ -57,6 +58,8 @@ const WATCHERS_MAX: usize = godwit_api::shares::DASHBOARDS.size;
 pub(super) struct Reads {
     pub snapshots: Snapshots,
     pub usage: UsageLog,
+    /// The reader of blocks that are in a backup store.
+    pub backups: Arc<OnceLock<Weak<Backups>>>,
     /// The block store. The reference is weak, so that the store closes when the site stops.
     archive: Weak<Archive>,
     parts: Arc<Parts>,
@@ -83,6 +86,7 @@ impl Reads {
         let reads = Self {
             snapshots: publisher.subscribe(),
             usage: UsageLog::default(),
+            backups: Arc::default(),
             archive: Arc::downgrade(&publisher.archive),
             parts: Arc::new(parts),
             from_memory: Arc::new(Semaphore::new(FROM_MEMORY_MAX)),
@@ -158,6 +162,7 @@ impl Parts {
         let (state, me) = (&snapshot.state, snapshot.me);
         let (member, reach, warm) = (state.member(&me), self.context.net.reach(), self.warm.usage());
         let count = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
+        let archives = self.context.retention.others().into_iter().chain(snapshot.is_archive.then_some(me));
         StatusView {
             site: me,
             name: member.map(|member| member.name.to_string()).unwrap_or_default(),
@@ -183,6 +188,7 @@ impl Parts {
             draining: snapshot.draining,
             abstains: snapshot.abstains,
             base: snapshot.base.0,
+            archives: archives.map(|site| snapshot.history.site(&site)).collect::<BTreeSet<_>>().into_iter().collect(),
             address: self.context.config.net.address,
             operator: if let Realm::Operator(operator) = snapshot.realm { Some(operator) } else { None },
             dashboard: self.url.clone(),

@@ -6,8 +6,9 @@ mod recovering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::task;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use ed25519_dalek::SigningKey;
@@ -37,6 +38,7 @@ use godwit_protocol::record::evidence::Evidence;
 use godwit_protocol::record::membership::Role;
 use godwit_protocol::record::register::Register;
 use godwit_protocol::{ClientId, ContainerId, Malformed, Millis, RecordId, SiteId, Time};
+use godwit_retention::Retention;
 use libp2p::Multiaddr;
 use libp2p::multiaddr::Protocol;
 pub use provisional::{Clash, Outcome, Provisional};
@@ -47,14 +49,16 @@ use tracing::{debug, error, info, warn};
 
 use super::clients::Clients;
 use super::history::History;
-use super::retention::Retention;
 
 /// The most blocks that are replayed at startup to rebuild the history: more than its offers span.
-const PAST_MAX: u64 = 10_000;
+const PAST_MAX: u64 = 4_096;
 
 /// The grace period in which a site may still connect under a retired key. It must suffice for the site to learn of the change,
 /// even across a reboot.
 const FAREWELL: Millis = Millis(600_000);
+
+/// The most other archives to which an archive in a large mesh stays connected.
+const ARCHIVES_KEPT: usize = 3;
 
 /// The most members that [`UsedMark`] names.
 const MARKED_MAX: usize = 16;
@@ -100,7 +104,7 @@ pub struct Ledger {
     replica: Replica,
     wal: Wal,
     store: Disk,
-    retention: Retention,
+    pub retention: Arc<Retention>,
     /// The path of [`UNVERIFIED`], until that file exists.
     unverified: Option<PathBuf>,
     timers: DelayQueue<TimerToken>,
@@ -120,8 +124,8 @@ pub struct Ledger {
     used: UsedMark,
     /// The ledger has just been rebuilt, so the introducers are to be dismissed.
     has_caught_up: bool,
-    /// Whether this site keeps all blocks only because it votes, and so may fetch a snapshot if nobody has them.
-    may_give_up_archive: bool,
+    /// Since when this archive has waited for blocks that no connected site has.
+    lacks_since: Option<Instant>,
 }
 
 impl Ledger {
@@ -143,10 +147,9 @@ impl Ledger {
         if log.torn > 0 {
             info!(bytes = log.torn, "truncated an entry that a crash tore at the end of the write-ahead log");
         }
-        let retention = Retention::of(config);
+        let retention = Arc::new(Retention::open(config, store.pruner(state.mesh())));
         let unverified = Some(ledger.join(UNVERIFIED)).filter(|path| !path.exists());
-        let archives =
-            config.retain.is_none() || retention.is_archive(&state, &key.verifying_key().into(), store.base());
+        let archives = retention.has_duty();
         let kept = if archives { None } else { store.fetched()? };
         let trusts = replica::Config { key: key.clone(), forgot: rebuild::forgot(data)?, archives, kept };
         let replica = Replica::new(trusts, state, &log.entries)?;
@@ -156,7 +159,8 @@ impl Ledger {
             Protocol::P2p(peer) => site_of(&peer).ok(),
             _ => None,
         };
-        let former_members = used.members().filter(|_| forgot.is_some()).unwrap_or_default();
+        let former_members =
+            used.members().into_iter().flatten().chain(retention.others()).filter(|_| forgot.is_some());
         let introducers = config.net.peers.iter().filter_map(named).chain(former_members).collect();
         let guests = BTreeSet::new();
         let mut this = Self {
@@ -176,8 +180,9 @@ impl Ledger {
             forgot,
             used,
             has_caught_up: false,
-            may_give_up_archive: config.retain.is_some(),
+            lacks_since: None,
         };
+        this.keep_duty();
         this.resume_recoveries(&config.key)?;
         if this.forgot.is_none() {
             this.begin_projecting();
@@ -207,18 +212,23 @@ impl Ledger {
         }
         self.store.commit(commit)?;
         self.wal.reset()?;
-        self.prune()
+        self.keep_duty();
+        Ok(())
     }
 
     /// Stores a block during catch-up. A later `sync` makes the batch durable.
     fn follow(&mut self, commit: &Commit) -> Result<(), Error> {
         self.store.follow(commit)?;
-        self.prune()
+        self.keep_duty();
+        Ok(())
     }
 
-    fn prune(&mut self) -> Result<(), Error> {
-        let Some(retain) = self.retention.blocks(self.state(), &self.replica.site()) else { return Ok(()) };
-        Ok(self.store.prune(self.replica.state().mesh(), retain)?)
+    /// Makes a validator that has all blocks an archive. An archive that has taken a snapshot fetches every later block.
+    fn keep_duty(&mut self) {
+        let is_fit = self.unverified.is_some() && self.committed().validators().contains(&self.replica.site());
+        if self.retention.has_duty() || is_fit && self.retention.take_seat(self.replica.has_forgotten()) {
+            self.replica.become_archive();
+        }
     }
 
     fn sync(&mut self) -> Result<(), Error> {
@@ -227,7 +237,8 @@ impl Ledger {
     }
 
     fn adopt(&mut self, adopted: &Adopted) -> Result<(), Error> {
-        self.store.adopt(adopted)?;
+        self.retention.skip_to(adopted.state.height(), || self.store.adopt(adopted))?;
+        self.keep_duty();
         Ok(self.wal.reset()?)
     }
 
@@ -247,12 +258,13 @@ impl Ledger {
 
     /// Whether this site has all blocks, has verified them, and keeps them.
     pub fn is_archive(&self) -> bool {
-        self.unverified.is_some() && self.retention.is_archive(self.state(), &self.replica.site(), self.base())
+        self.unverified.is_some() && self.retention.is_whole() && !self.replica.has_forgotten()
     }
 
     pub fn step(&mut self, now: Time, input: Input) -> Vec<Effect> {
-        if self.may_give_up_archive && self.replica.lacks_archive() {
-            info!("no connected site has the old blocks: fetching a snapshot, so this site is no archive");
+        self.lacks_since = self.replica.lacks_archive().then(|| self.lacks_since.unwrap_or_else(Instant::now));
+        if self.lacks_since.is_some_and(|since| self.retention.patience().is_some_and(|wait| since.elapsed() > wait)) {
+            info!("no connected site has the old blocks: fetching a snapshot");
             self.replica.give_up_archive();
         }
         let height = self.committed().height();
@@ -325,6 +337,12 @@ impl Ledger {
     pub fn keep(&self, net: &Endpoint, mut sites: Option<BTreeSet<SiteId>>) {
         if let Some(sites) = sites.as_mut().filter(|_| self.needs_introducers()) {
             sites.extend(&self.introducers);
+        }
+        // An archive without a seat need not be a neighbour, and only archives have old blocks.
+        if let Some(sites) = sites.as_mut().filter(|_| self.retention.has_duty() && self.retention.patience().is_some())
+        {
+            let serves = |site: &SiteId| self.state().member(site).is_some_and(|it| it.role != Role::Observer);
+            sites.extend(self.retention.others().into_iter().filter(serves).take(ARCHIVES_KEPT));
         }
         net.keep(sites);
     }

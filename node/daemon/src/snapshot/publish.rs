@@ -7,7 +7,9 @@ use godwit_api::error::ApiProblem;
 use godwit_ledger::state::State;
 use godwit_ledger::store::Archive;
 use godwit_options::clock::now;
+use godwit_protocol::version::BoundedHistory;
 use godwit_protocol::{ContainerId, Millis, SiteId};
+use godwit_retention::Heard;
 use tokio::sync::watch;
 
 use super::{Observed, Peer, Resources, Snapshot};
@@ -87,6 +89,13 @@ impl Publisher {
         let is_up = |site: &SiteId| resources.contains_key(site) || announced.contains_key(site);
         let is_stopping = |site: &SiteId| core.site.traits(site).is_some_and(|traits| traits.stopping);
         core.context.net.set_heard(members().filter(|site| is_up(site) && !is_stopping(site)));
+        let heard = |site: &SiteId| match announced.get(site).map(|attributes| attributes.get()) {
+            None => Heard::Nothing,
+            Some(Some(BoundedHistory)) => Heard::NoArchive,
+            Some(None) => Heard::Archive(resources.get(site).map(|has| has.height)),
+        };
+        let others = members().filter(|site| *site != core.context.me).map(|site| (site, heard(&site)));
+        core.context.retention.hear(others, !core.ledger.replica().has_forgotten());
         let before = self.observed.take().unwrap_or_default();
         let peer = |site: SiteId| {
             let announced = announced.remove(&site).map(Arc::new);

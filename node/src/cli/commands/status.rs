@@ -37,6 +37,7 @@ pub(in crate::cli) fn status_table(status: &StatusView) -> String {
         ("rules", status.rules.to_string()),
         ("height", format!("{}, {} UTC", status.height, moment(status.block_time))),
         ("blocks", format!("from {} on", status.base)),
+        ("archives", archives(&status.archives)),
         ("tip", status.tip.to_string()),
         ("state root", status.state_root.to_string()),
         ("peers", peers(status)),
@@ -50,6 +51,11 @@ pub(in crate::cli) fn status_table(status: &StatusView) -> String {
         ("dashboard", or_dash(status.dashboard.clone())),
         ("operator", or_dash(status.operator.map(|key| key.to_string()))),
     ])
+}
+
+/// In a mesh that `godwit init` has made, every site is an archive.
+fn archives(names: &[String]) -> String {
+    if names.len() > 8 { format!("{} sites", names.len()) } else { or_dash(Some(names.join(", "))) }
 }
 
 fn peers(status: &StatusView) -> String {

@@ -1,0 +1,84 @@
+//! Decides by the ledger's size and the disk's free space how many bytes of old blocks go.
+//!
+//! Invariant: no IO.
+
+/// The free space below which a disk is short. Standby copies are refused there too.
+const SPARE: u64 = 256 << 20;
+
+/// The free space below which a disk is full.
+const FULL: u64 = SPARE / 4;
+
+/// The growth on a short disk from which the ledger counts as a cause. A container that fills the disk must not cost the history.
+const OWN_GROWTH: u64 = 32 << 20;
+
+/// The ledger's store and its disk, in bytes.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Room {
+    pub size: u64,
+    pub free: u64,
+    pub limit: Option<u64>,
+}
+
+impl Room {
+    pub const fn is_short(self) -> bool {
+        self.free < SPARE
+    }
+
+    /// The bytes that should go if no history is lost by that. It is more than necessary, so that pruning is rare.
+    pub fn excess(self) -> u64 {
+        let over = self.limit.filter(|limit| self.size > limit / 8 * 7).map_or(0, |limit| self.size - limit / 4 * 3);
+        over.max(if self.is_short() { 2 * SPARE - self.free } else { 0 })
+    }
+
+    /// The bytes that an archive gives up, and the reason. `short_from` was its size when the disk became short.
+    pub fn sacrifice(self, has_store: bool, short_from: Option<u64>) -> Option<(u64, &'static str)> {
+        let limit = self.limit?;
+        if self.free < FULL && short_from.is_some_and(|before| self.size >= before + OWN_GROWTH) {
+            return Some(((self.size / 8).max(FULL), "its disk was full"));
+        }
+        (self.size > limit && !has_store).then(|| {
+            (self.size - limit / 8 * 7, "its ledger had reached `ledger_limit_mb`, and it had no backup store")
+        })
+    }
+
+    /// Whether the ledger has used up half of its room.
+    pub fn is_filling(self) -> bool {
+        self.free < self.size || self.limit.is_some_and(|limit| self.size > limit / 2)
+    }
+
+    /// The number of blocks that take `bytes`, if the store has `kept`.
+    pub fn blocks_in(self, bytes: u64, kept: u64) -> u64 {
+        bytes.div_ceil((self.size / kept.max(1)).max(1))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const fn room(size_mb: u64, free_mb: u64) -> Room {
+        Room { size: size_mb << 20, free: free_mb << 20, limit: Some(800 << 20) }
+    }
+
+    #[test]
+    fn blocks_go_before_the_limit_is_reached_and_when_the_disk_is_short() {
+        let excess = [room(700, 9000), room(701, 9000), room(100, 200)].map(|room| room.excess() >> 20);
+        assert_eq!(excess, [0, 101, 312]);
+        assert_eq!(Room { limit: None, ..room(5000, 9000) }.excess(), 0);
+    }
+
+    #[test]
+    fn an_archive_warns_at_half_of_its_room_and_gives_blocks_up_only_at_the_end_without_a_store() {
+        assert_eq!([room(400, 9000), room(401, 9000), room(300, 299)].map(Room::is_filling), [false, true, true]);
+        let given_up = |room: Room, has_store| room.sacrifice(has_store, None).map(|(bytes, _)| bytes >> 20);
+        assert_eq!([room(800, 9000), room(801, 9000)].map(|room| given_up(room, false)), [None, Some(101)]);
+        assert_eq!(given_up(room(2000, 9000), true), None, "the store may come back");
+    }
+
+    #[test]
+    fn a_full_disk_costs_history_only_if_the_ledger_has_a_limit_and_has_itself_grown() {
+        let gives_up = |room: Room| room.sacrifice(true, Some(300 << 20)).is_some();
+        assert_eq!([room(301, 1), room(332, 100), room(332, 1)].map(gives_up), [false, false, true]);
+        assert!(!gives_up(Room { limit: None, ..room(332, 1) }));
+    }
+}
