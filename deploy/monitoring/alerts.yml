@@ -50,6 +50,24 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its memory"
           description: "`godwit offers` shows why no other site takes its containers."
+      - alert: GodwitDiskLow
+        expr: godwit_disk_free_bytes < 1024 * 1024 * 1024 and godwit_disk_free_bytes / godwit_disk_size_bytes < 0.1
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The {{ $labels.disk }} disk of {{ $labels.instance }} has {{ $value | humanize1024 }}B free"
+          description: "A full disk stops containers. `godwit df` shows what takes it, and `godwit aside list` what was set aside."
+      - alert: GodwitDiskFilling
+        expr: >-
+          predict_linear(godwit_disk_free_bytes[1d], 7 * 86400) < 0
+          and godwit_disk_free_bytes / godwit_disk_size_bytes < 0.3
+        for: 6h
+        labels:
+          severity: warning
+        annotations:
+          summary: "The {{ $labels.disk }} disk of {{ $labels.instance }} will be full within a week"
+          description: "`godwit df` shows what takes it, and the metric of its parts what grows."
       - alert: GodwitEquivocation
         expr: increase(godwit_misbehaviour_total{kind="equivocation"}[15m]) > 0
         labels:

@@ -6,6 +6,7 @@ mod audit;
 mod campaign;
 mod clients;
 mod compose;
+mod disk;
 mod docs;
 mod history;
 mod invitations;

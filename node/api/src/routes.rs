@@ -7,6 +7,7 @@ mod auth;
 mod backup;
 mod client_tokens;
 mod clients;
+mod disk;
 mod docker_volumes;
 mod drain;
 mod export;
@@ -143,6 +144,7 @@ fn described() -> OpenApiRouter<Api> {
         .merge(records::described())
         .merge(export::described())
         .merge(files::described())
+        .merge(disk::described())
         .merge(docker_volumes::described())
         .merge(images::described())
         .merge(stored_images::described())

@@ -29,6 +29,7 @@ pub const RECOMMENDED: &[Recommended] = &[
     better("guest_disk_mb", "10240", "a guest can fill this host's disk"),
     better("ledger_reserve_mb", "256", "the ledger stops when containers fill its disk"),
     better("image_min_free_mb", "2048", "images that nothing needs fill this host's disk"),
+    better("set_aside_keep_s", "1209600", "each takeover leaves a copy on this host's disk for ever"),
     better("prefix_guest_labels", "true", "a guest's Pod can join this cluster's Services"),
     better("shutdown_drain_s", "90", "a shutdown stops containers that could move to other sites"),
     better("retain", r#""auto""#, "this site's ledger grows without a bound although it does not vote"),

@@ -62,6 +62,7 @@ pub struct Metrics {
     pub ledger_reserve_bytes: Gauge,
     guest_disk_bytes: Family<GuestLabels, Gauge>,
     disk_stops: Family<Kind, Counter>,
+    pub(crate) disk: godwit_space::DiskMetrics,
     pub backups: backups::BackupMetrics,
     pub(crate) keepers: KeeperMetrics,
     pub(crate) jobs: jobs::JobMetrics,
@@ -138,6 +139,7 @@ impl Metrics {
         self.jobs.register(registry);
         self.keepers.register(registry);
         self.register_disk(registry);
+        self.disk.register(registry);
         self.register_endings(registry);
         registry.register("cpu_millicores", "This site's CPU, by kind: used or total", self.cpu_m.clone());
         registry.register("memory_bytes", "This site's memory, by kind: used or total", self.memory_bytes.clone());
@@ -379,6 +381,7 @@ impl Metrics {
     pub fn create_sample_series(&self) {
         self.set_guest_disk("tenant".to_owned(), 0, 0);
         self.count_disk_stop("limit");
+        self.disk.create_sample();
         self.jobs.create_sample();
         self.keepers.of("sample");
         self.backups.set(&[(ContainerId([0; 16]), Some(Millis(0)), false)]);
@@ -390,6 +393,7 @@ impl Metrics {
             ledger_reserve_bytes: _,
             guest_disk_bytes: _,
             disk_stops: _,
+            disk: _,
             backups: _,
             keepers: _,
             jobs: _,

@@ -23,7 +23,7 @@ pub fn groups() -> Vec<CommandGroup> {
         ("First steps", "up invite join sites deploy ps logs exec migrate rm"),
         ("Manage containers", manage.as_str()),
         ("Move and place containers", "check rebalance offers timeline explain availability profile client"),
-        ("Operate a site", "status health doctor events drain reboot leave teardown"),
+        ("Operate a site", "status health df aside doctor events drain reboot leave teardown"),
         ("Manage the mesh", "member operator mesh upgrade clusters"),
         ("Recover from a failure", "recover reclaim abandon rebuild disk-moved"),
         ("Control access", "login logout whoami user token tenant oidc"),
@@ -132,6 +132,12 @@ pub enum Command {
     /// List this site's problems and their remedies
     #[command(after_help = status::HEALTH_EXAMPLES)]
     Health,
+    /// Show what takes a site's disk
+    #[command(after_help = super::commands::disk::DF_EXAMPLES)]
+    Df(super::commands::disk::OfSite),
+    /// List, fetch and remove the files that a site has set aside
+    #[command(subcommand)]
+    Aside(super::commands::disk::AsideCommand),
     /// List the sites of the mesh with their capacity
     Sites(status::SitesArgs),
     /// List the Kubernetes clusters of the mesh with their summed capacity

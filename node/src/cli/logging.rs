@@ -1,9 +1,17 @@
-//! Sets up `tracing` output to standard error.
+//! Sets up `tracing` output to standard error, and rotates that while it is the data directory's `godwit.log`.
 
-use std::io::IsTerminal;
+use std::fs::{self, File};
+use std::io::{self, IsTerminal};
+use std::os::fd::AsFd;
+use std::path::Path;
+use std::sync::Mutex;
 
+use godwit_config::storage::layout::DETACHED_LOG;
 use godwit_config::{Log, LogFormat};
 use tracing_subscriber::EnvFilter;
+
+/// The size from which `godwit.log` becomes `godwit.log.1`. A busy site logs about 3 MB a day.
+const LOG_BYTES_MAX: u64 = 8 << 20;
 
 /// The modules that a released filter may name, each with its log target. The first match holds.
 const TARGETS: [(&str, &str); 13] = [
@@ -27,18 +35,47 @@ fn with_targets(filter: &str) -> String {
 }
 
 /// Starts logging. A second call changes nothing: the first one's subscriber stays.
-pub fn start(log: &Log) {
+pub fn start(log: &Log, data_dir: &Path) {
     // The library warns of each message that it sees again after 15 s, as it does when a site repeats a record.
     let directives = format!("libp2p_gossipsub::peer_score=error,{}", with_targets(&log.filter));
     let filter = EnvFilter::try_new(directives).unwrap_or_else(|_| EnvFilter::new("info"));
-    let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
+    let file = Some(data_dir.join(DETACHED_LOG)).filter(|file| size_if_open_as(file, io::stderr()).is_some());
+    let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(move || {
+        // After a failure, as on a full disk, the next line tries again.
+        drop(file.as_deref().map(rotate_if_full));
+        io::stderr()
+    });
     // The subscriber would report a failed write by `eprintln!`, which panics when standard error is on a full disk.
     let builder = builder.log_internal_errors(false);
     let started = match log.format {
-        LogFormat::Text => builder.with_ansi(std::io::stderr().is_terminal()).try_init(),
+        LogFormat::Text => builder.with_ansi(io::stderr().is_terminal()).try_init(),
         LogFormat::Json => builder.json().flatten_event(true).try_init(),
     };
     drop(started);
+}
+
+/// The size of a file, if a stream writes to it.
+fn size_if_open_as(file: &Path, stream: impl AsFd) -> Option<u64> {
+    let (named, open) = (rustix::fs::stat(file).ok()?, rustix::fs::fstat(stream).ok()?);
+    ((named.st_dev, named.st_ino) == (open.st_dev, open.st_ino)).then_some(open.st_size.unsigned_abs())
+}
+
+/// Renames a full log, and turns the standard streams to a new one. No line is lost.
+fn rotate_if_full(file: &Path) -> io::Result<()> {
+    static TURN: Mutex<()> = Mutex::new(());
+    let _turn = TURN.lock();
+    if size_if_open_as(file, io::stderr()).is_none_or(|bytes| bytes < LOG_BYTES_MAX) {
+        return Ok(());
+    }
+    let (has_stdout, next) = (size_if_open_as(file, io::stdout()).is_some(), file.with_extension("log.new"));
+    let new = File::options().create(true).append(true).open(&next)?;
+    new.set_permissions(fs::metadata(file)?.permissions())?;
+    fs::rename(file, file.with_extension("log.1"))?;
+    fs::rename(next, file)?;
+    if has_stdout {
+        nix::unistd::dup2_stdout(&new)?;
+    }
+    Ok(nix::unistd::dup2_stderr(&new)?)
 }
 
 #[cfg(test)]

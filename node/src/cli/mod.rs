@@ -11,6 +11,7 @@
 mod actions;
 mod amendments;
 mod approvals;
+mod archive_file;
 pub(crate) mod args;
 mod blocking;
 mod changes;
@@ -166,6 +167,8 @@ pub async fn run(cli: Cli) -> Result<(), CliError> {
         | Command::TakeConnections { .. } => Ok(()),
         Command::Status => status::status(&api()?, out).await,
         Command::Health => status::health(&api()?, out).await,
+        Command::Df(at) => commands::disk::df(&api()?, &at, out).await,
+        Command::Aside(command) => commands::disk::aside(&api()?, command, out).await,
         Command::Clusters => commands::clusters::clusters(&api()?, out).await,
         Command::Sites(args) => status::sites(&api()?, &args, out).await,
         Command::Deploy(args) => deploy::deploy(&api()?, *args, out).await,

@@ -9,6 +9,7 @@ mod fleet;
 mod images;
 mod local;
 pub mod revision;
+mod set_aside;
 
 pub use backup_book::BackupBook;
 pub use backup_book::{BackupRecord, StoreCheck};
@@ -23,6 +24,7 @@ pub use images::{ImageAction, ImageSites};
 pub use local::Local;
 pub use revision::RevisionOrder;
 use serde::{Deserialize, Serialize};
+pub use set_aside::SetAsideAction;
 
 use super::application::StagedBackup;
 use super::error::{ApiProblem, Kind};
@@ -149,6 +151,10 @@ pub enum Operation {
     CopyKept(VolumeScope, String, FileAction),
     /// List or remove the site's images, as a user of this tenant may.
     Images(Option<TenantName>, ImageAction),
+    /// Measure what takes the site's disk.
+    DiskUse,
+    /// List, send or delete the site's set-aside data.
+    SetAside(SetAsideAction),
     /// Send the serving site, position and signals of one of the container's clients.
     Vehicle(ClientId),
     /// Stop the container if it runs, and start it.
@@ -295,6 +301,8 @@ impl Operation {
             Self::Resolve(_) => ("pull", Scope::Site),
             Self::Images(_, ImageAction::List) => ("image list", Scope::Site),
             Self::Images(..) => ("image rm", Scope::Site),
+            Self::DiskUse => ("df", Scope::Site),
+            Self::SetAside(_) => ("aside", Scope::Member),
             Self::Serve(_) => ("serve", Scope::Member),
             Self::Check { .. } => ("check", Scope::Container),
             Self::Copy(..) => ("cp", Scope::Container),

@@ -142,6 +142,9 @@ pub const BACKUP_CACHE: &str = "backup-cache";
 /// The writable layers and unnamed volumes of the containers that restores have replaced.
 pub const REPLACED: &str = "replaced";
 
+/// The age of each item of set-aside data, and the record of those that were removed.
+pub const SET_ASIDE_BOOK: &str = "set-aside.json";
+
 /// A file for each copy that `backup verify` has yet to remove, with the name of its tenant.
 pub const SCRATCH_COPIES: &str = "scratch-copies";
 

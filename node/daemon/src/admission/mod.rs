@@ -74,6 +74,14 @@ impl Principal {
             Self::Remote(sender, _) => sender.tenant.is_some(),
         }
     }
+
+    /// Whether the user is an admin at the own site.
+    pub fn is_admin(&self) -> bool {
+        match self {
+            Self::Local(caller) => caller.role == UserRole::Admin,
+            Self::Remote(_, user) => user.as_str().starts_with(ADMIN_MARK),
+        }
+    }
 }
 
 /// The `user` of a command that this site sends.

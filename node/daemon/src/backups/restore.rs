@@ -315,6 +315,7 @@ impl Commands {
         replaced: &[ContainerId],
         report: &mut RestoredBackup,
     ) -> Result<(), ApiProblem> {
+        let _writing = self.context.disk.set_aside.writing();
         let (aside, mut ran) = (self.context.config.data_dir.join(REPLACED).join(now().0.to_string()), Vec::new());
         let copied = async {
             for &container in replaced.iter().rev() {

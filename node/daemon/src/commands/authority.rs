@@ -3,11 +3,12 @@
 use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::operation::{ImageAction, Operation, Scope};
 use godwit_ledger::state::{State, VolumeUser};
-use godwit_protocol::operator::{Home, Realm};
+use godwit_protocol::operator::{Home, Mandate, Realm, TenantName};
 use godwit_protocol::record::trust::KeyReplacement;
-use godwit_protocol::{ContainerId, OperatorId, SiteId, Verified};
+use godwit_protocol::{ContainerId, OperatorId, Signed, SiteId, Verified};
 use tracing::{debug, info, warn};
 
+use crate::admission::Principal;
 use crate::context::SiteContext;
 use crate::problem::unknown;
 use crate::remote::wire::Command;
@@ -27,13 +28,7 @@ pub(super) fn admit(
     }
     let container = known.flatten().map_or("", |known| known.register.name.as_str());
     let ((name, scope), user) = (operation.scope(), command.user.as_str());
-    let authority = Authority {
-        state: &state,
-        operators: &context.config.operators,
-        realm: context.operator.realm(me),
-        replaced: &context.operator.replaced,
-    };
-    if let Err(why) = authority.check(sender, command, operation) {
+    if let Err(why) = Authority::of(context, &state).check(sender, command, operation) {
         warn!(%from, user, command = name, container, %why, "refused a command");
         return Err(why);
     }
@@ -47,6 +42,7 @@ pub(super) fn admit(
                 | Operation::Runs
                 | Operation::RemainingVolumes
                 | Operation::DrainReport
+                | Operation::DiskUse
                 | Operation::Vehicle(_)
                 | Operation::Images(_, ImageAction::List)
         )
@@ -56,6 +52,23 @@ pub(super) fn admit(
         info!(%from, user, command = name, container, "a command from another site");
     }
     Ok(true)
+}
+
+/// Whether a user may give commands for a container of this site with this home. Without a home that takes one of its operators.
+pub(super) fn commands(context: &SiteContext, by: &Principal, home: Option<&Home>) -> bool {
+    match by {
+        Principal::Local(caller) => caller.tenant.as_deref().is_none_or(|own| {
+            home.is_some_and(|it| {
+                it.tenant.as_ref().map(TenantName::as_str) == Some(own) && context.has_operator_of(it)
+            })
+        }),
+        Principal::Remote(claimed, _) => {
+            let state = context.ledger.borrow().clone();
+            let authority = Authority::of(context, &state);
+            let (sender, _) = authority.sender(claimed.site, claimed.mandate.clone());
+            sender.sees(claimed.tenant.as_ref(), home) && authority.serves(&sender, home)
+        }
+    }
 }
 
 /// The state and settings by which the receiving site authorises a command.
@@ -77,14 +90,24 @@ struct Sender {
     speaks_for: Option<OperatorId>,
 }
 
-impl Authority<'_> {
-    /// Checks a command that `site` has signed.
-    fn check(&self, site: SiteId, command: &Command, operation: &Operation) -> Result<(), ApiProblem> {
-        // A site that has left the mesh may still be connected, to finish a handoff.
-        if self.state.member(&site).is_none() || self.state.is_suspended(&site) {
-            return Err(ApiProblem::new(Kind::Conflict, "the sending site is not a member, or is suspended"));
-        }
-        let mandate = command.mandate.clone().and_then(|mandate| mandate.verify(&self.state.mesh()).ok());
+impl Sender {
+    /// Whether a user with this tenant sees the containers of a home. A tenant's name has a meaning only in its sender's realm.
+    fn sees(&self, tenant: Option<&TenantName>, home: Option<&Home>) -> bool {
+        let is_tenants =
+            |home: &Home| home.tenant.as_ref() == tenant && (home.site == self.site || home.realm() == self.realm);
+        tenant.is_none() || home.is_some_and(is_tenants)
+    }
+}
+
+impl<'a> Authority<'a> {
+    fn of(context: &'a SiteContext, state: &'a State) -> Self {
+        let (operators, replaced) = (&context.config.operators, &context.operator.replaced);
+        Self { state, operators, realm: context.operator.realm(context.me), replaced }
+    }
+
+    /// A sending site, with the mandate that it has shown if that is valid.
+    fn sender(&self, site: SiteId, shown: Option<Signed<Mandate>>) -> (Sender, Option<Verified<Mandate>>) {
+        let mandate = shown.and_then(|mandate| mandate.verify(&self.state.mesh()).ok());
         let mandate = mandate.filter(|mandate| {
             let is_void = self.state.is_void(mandate) || self.replaced.iter().any(|one| one.old == mandate.author);
             mandate.body.site == site && self.state.is_eligible(&site) && !is_void
@@ -94,6 +117,23 @@ impl Authority<'_> {
             realm: mandate.as_ref().map_or(Realm::Site(site), |mandate| Realm::Operator(mandate.author)),
             speaks_for: mandate.as_ref().filter(|mandate| mandate.body.commands).map(|mandate| mandate.author),
         };
+        (sender, mandate)
+    }
+
+    /// Whether a sender may give commands for the containers of a home.
+    fn serves(&self, sender: &Sender, home: Option<&Home>) -> bool {
+        let is_homes =
+            |home: &Home| home.site == sender.site || sender.speaks_for.map(Realm::Operator) == Some(home.realm());
+        home.is_some_and(is_homes) || self.obeys(sender)
+    }
+
+    /// Checks a command that `site` has signed.
+    fn check(&self, site: SiteId, command: &Command, operation: &Operation) -> Result<(), ApiProblem> {
+        // A site that has left the mesh may still be connected, to finish a handoff.
+        if self.state.member(&site).is_none() || self.state.is_suspended(&site) {
+            return Err(ApiProblem::new(Kind::Conflict, "the sending site is not a member, or is suspended"));
+        }
+        let (sender, mandate) = self.sender(site, command.mandate.clone());
         if let Operation::Volumes(wanted)
         | Operation::RemoveVolume(wanted, _)
         | Operation::MoveVolume(wanted, ..)
@@ -119,15 +159,10 @@ impl Authority<'_> {
 
     fn check_container(&self, sender: &Sender, command: &Command, container: &ContainerId) -> Result<(), ApiProblem> {
         let home = self.state.home(container);
-        // A tenant's name has a meaning only in its sender's realm.
-        let is_tenants =
-            |home: &Home| home.tenant == command.tenant && (home.site == sender.site || home.realm() == sender.realm);
-        if command.tenant.is_some() && !home.as_ref().is_some_and(is_tenants) {
+        if !sender.sees(command.tenant.as_ref(), home.as_ref()) {
             return Err(unknown(container));
         }
-        let is_homes =
-            |home: &Home| home.site == sender.site || sender.speaks_for.map(Realm::Operator) == Some(home.realm());
-        if home.as_ref().is_some_and(is_homes) || self.obeys(sender) {
+        if self.serves(sender, home.as_ref()) {
             return Ok(());
         }
         let mut allowed = Vec::new();
@@ -142,6 +177,7 @@ impl Authority<'_> {
         if !self.obeys(sender) {
             let why = match operation {
                 Operation::Images(..) => "only this site's own operators may list or remove its images",
+                Operation::DiskUse => "only this site's own operators may measure its disk",
                 _ => "only this site's own operators may deploy here or drain it",
             };
             return Err(self.refusal(why, Vec::new()));
@@ -192,8 +228,7 @@ mod tests {
     use godwit_ledger::testing::{Mesh, container, key, register, site};
     use godwit_protocol::attributes::Attributes;
     use godwit_protocol::bounded::{List, Text};
-    use godwit_protocol::operator::Mandate;
-    use godwit_protocol::{Hash, Message, Signed};
+    use godwit_protocol::{Hash, Message};
 
     use super::*;
 

@@ -5,7 +5,7 @@ use std::ffi::OsStr;
 use std::fs::{DirBuilder, File};
 use std::io::{self, BufRead, BufWriter, Write};
 use std::os::unix::fs::DirBuilderExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -190,6 +190,19 @@ impl Commands {
         }
         let root = FileRoot::open(&directory, is_path_volume(&name)).map_err(failed)?;
         let job = CopyJob { root, path: path_of(&action), action, home: Some(home), ticket: None, _lock };
+        self.run_copy(job, inputs, out).await
+    }
+
+    /// Sends a path in a directory that nothing changes.
+    pub(super) async fn send_files(
+        &self,
+        directory: &Path,
+        path: String,
+        inputs: mpsc::Receiver<ExecInput>,
+        out: &mpsc::Sender<Frame>,
+    ) -> Result<Frame, ApiProblem> {
+        let (root, action) = (FileRoot::open(directory, false).map_err(|it| problem(&it))?, FileAction::Read { path });
+        let job = CopyJob { root, path: path_of(&action), action, home: None, ticket: None, _lock: None };
         self.run_copy(job, inputs, out).await
     }
 

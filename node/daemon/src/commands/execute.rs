@@ -139,6 +139,10 @@ impl Commands {
                 let (tenant, is_local) = (tenant.as_ref().map(|name| name.as_str()), sender == self.context.me);
                 self.answer(StoredImages { context: &self.context, tenant, is_local }.act(action).await)
             }
+            Operation::DiskUse => {
+                self.answer(Ok(self.context.disk.usage(self.context.name_of(&self.context.me)).await))
+            }
+            Operation::SetAside(action) => Box::pin(self.act_on_set_aside((action, principal), inputs, &out)).await,
             Operation::Serve(serve) => self.answer(Arc::clone(&self.services).host_request(serve).await),
             Operation::Volumes(of) => self.answer(self.volumes.names_here(&of).await),
             Operation::RemoveVolume(of, name) => self.answer(self.volumes.remove(&of, &name).await),
@@ -256,6 +260,8 @@ fn way_into(operation: &Operation, by: &Principal) -> Option<Way> {
         | Operation::Usage(_)
         | Operation::Resolve(_)
         | Operation::Images(..)
+        | Operation::DiskUse
+        | Operation::SetAside(_)
         | Operation::Serve(_)
         | Operation::Volumes(_)
         | Operation::MoveVolume(..)

@@ -23,6 +23,7 @@ mod logs;
 mod moving;
 mod provider;
 mod pull_policy;
+mod set_aside;
 mod trust;
 mod volumes;
 

@@ -1,7 +1,7 @@
 //! Bounds the disk use of guests and of images, and keeps a reserve of the disk for the ledger. `docs/limits.md` and
 //! `docs/images.md` describe the behaviour.
 //!
-//! Invariant: no file of a container, and no image that has an upload's name, is deleted to make room.
+//! Invariant: no file of a container, no set-aside data before its time, and no image with an upload's name is deleted to make room.
 //! Invariant: never waits for the event loop, which may itself be waiting for room.
 
 mod account;
@@ -10,6 +10,7 @@ mod images;
 mod measure;
 mod needs;
 mod reserve;
+mod space;
 mod stop;
 mod survey;
 mod temporary;
@@ -17,6 +18,7 @@ mod temporary;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 pub use account::Account;
 use account::{Balance, Books};
@@ -34,6 +36,7 @@ use godwit_disk::{DiskUsage, Project, Reserve};
 use godwit_ledger::state::State;
 use godwit_protocol::operator::Home;
 use godwit_protocol::{ContainerId, SiteId};
+use godwit_space::SetAside;
 use measure::Sizes;
 pub use needs::Need;
 use parking_lot::{Mutex, MutexGuard};
@@ -77,6 +80,9 @@ pub struct DiskKeeper {
     limit: u64,
     reserve_bytes: u64,
     collector: Collector,
+    pub set_aside: SetAside,
+    /// Admits one measurement of all parts at a time.
+    measuring: tokio::sync::Mutex<()>,
     shared: Mutex<Shared>,
     /// The last size of each guest. Its lock admits one measurement at a time.
     sizes: tokio::sync::Mutex<Sizes>,
@@ -127,6 +133,8 @@ impl DiskKeeper {
             limit: config.guest_disk,
             reserve_bytes: config.ledger_reserve,
             collector: Collector::new(config),
+            set_aside: SetAside::open(&config.data_dir, config.set_aside_keep.map(|it| Duration::from_millis(it.0))),
+            measuring: tokio::sync::Mutex::default(),
             saved: Mutex::new(serde_json::to_vec(&books).unwrap_or_default()),
             shared: Mutex::new(Shared { books, ..Shared::default() }),
             sizes: tokio::sync::Mutex::default(),
@@ -147,6 +155,7 @@ impl DiskKeeper {
         self.watch_guests(keepers);
         self.watch_reserve(keepers);
         self.watch_images(keepers);
+        self.watch_space(keepers);
     }
 
     /// The handle of an account; none if guests have no limit.

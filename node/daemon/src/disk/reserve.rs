@@ -95,8 +95,10 @@ impl DiskKeeper {
         Ok(Next::After(if self.shared().is_drawn || reserve.is_needed() { POLL } else { REFILL }))
     }
 
-    /// Stops the containers that fill the disk, and then releases a slice. `baseline` has their sizes at the last release.
+    /// Collects the site's leftovers. If that is not enough, stops the containers that fill the disk, and then releases a slice.
+    /// `baseline` has their sizes at the last release.
     async fn make_room(self: &Arc<Self>, baseline: &mut Option<Sizes>) {
+        self.collect_leftovers().await;
         self.measure_guests(None).await;
         if !self.parts.reserve.is_needed() {
             return;

@@ -14,6 +14,7 @@ use godwit_ledger::failover::Input;
 use godwit_ledger::state::{KeptVolume, State};
 use godwit_protocol::ContainerId;
 use godwit_protocol::volume::VolumeId;
+use godwit_space::Owner;
 use tokio::task::spawn_blocking;
 use tracing::warn;
 
@@ -53,12 +54,22 @@ impl Protector {
 
     /// Kills a container that the ledger does not have here, and returns the directory in which its files are set aside.
     pub(crate) async fn set_aside(&self, container: ContainerId) -> Result<Option<std::path::PathBuf>, Error> {
+        let _writing = self.context.disk.set_aside.writing();
         let spec = self.context.runtime.stored_spec(container).await;
         let evicted = self.context.runtime.evict(container).await?;
         if let (Ok(spec), Some(directory)) = (spec, &evicted) {
             self.keep_evicted_volumes(&spec.deploy, directory).await;
         }
+        if let Some(directory) = &evicted {
+            self.mark_owner(container, directory.clone()).await;
+        }
         Ok(evicted)
+    }
+
+    /// Lets the users of a container reach its files in a directory of `evicted/`.
+    async fn mark_owner(&self, container: ContainerId, directory: std::path::PathBuf) {
+        let owner = self.context.ledger.borrow().home(&container).map(|home| Owner { container, home });
+        drop(spawn_blocking(move || owner.map(|owner| owner.mark(&directory))).await);
     }
 
     /// Keeps those volumes of an evicted container that the ledger still puts here, as after an abandoned site's return.
@@ -85,10 +96,8 @@ impl Protector {
         if let Some(kept) = self.set_aside(container).await? {
             self.event_loop.tell(move |_, core| {
                 let problem = format!("{} continues from another copy", core.history.container(&container));
-                core.context.alert(
-                    problem,
-                    format!("its last files here are in {}: delete them when they are not needed", kept.display()),
-                );
+                core.context
+                    .alert(problem, format!("its last files here are in {}: see `godwit aside list`", kept.display()));
             });
         }
         Ok(())
@@ -135,12 +144,15 @@ impl Protector {
         };
         let is_last = is_abandoned(&self.context.ledger.borrow());
         if is_last {
-            let _turn = self.stores.seize(container).await;
+            let _turn = (self.stores.seize(container).await, self.context.disk.set_aside.writing());
             match spawn_blocking(move || set_aside_checkpoint(&store, &state)).await {
-                Ok(Ok(kept)) => self.event_loop.tell(move |_, core| {
-                    let problem = format!("the site of {} was given up", core.history.container(&container));
-                    core.context.alert(problem, format!("its files, as last copied, are in {}", kept.display()));
-                }),
+                Ok(Ok(kept)) => {
+                    self.mark_owner(container, kept.clone()).await;
+                    self.event_loop.tell(move |_, core| {
+                        let problem = format!("the site of {} was given up", core.history.container(&container));
+                        core.context.alert(problem, format!("its files, as last copied, are in {}", kept.display()));
+                    });
+                }
                 failed => return warn!(%container, ?failed, "cannot set a checkpoint's files aside: its store stays"),
             }
         }

@@ -9,8 +9,10 @@ use super::History;
 impl History {
     /// Notes a fleet's name. The ledger gives no container a fleet's id.
     pub(super) fn name_fleet(&mut self, record: &FleetRecord) {
-        if let FleetChange::Define(new) = &record.change {
-            self.name_container(ContainerId(record.fleet.0), new.name.as_str());
+        match &record.change {
+            FleetChange::Define(new) => self.name_container(ContainerId(record.fleet.0), new.name.as_str()),
+            FleetChange::Remove => self.retire_name(ContainerId(record.fleet.0)),
+            _ => {}
         }
     }
 

@@ -42,6 +42,9 @@ use shared_map::SharedMap;
 /// The number of offers in the history, about 8 KB each. Beyond it, the oldest offer that has ended is dropped.
 const OFFERS_MAX: usize = 512;
 
+/// The number of removed containers and fleets whose names are kept, about 100 bytes each.
+const RETIRED_MAX: usize = 4096;
+
 /// The most steps in one timeline. A handoff has about twenty.
 const STEPS_MAX: usize = 256;
 
@@ -52,8 +55,10 @@ pub struct History {
     order: Arc<VecDeque<OfferId>>,
     /// Names of the members, past ones too.
     sites: SharedMap<SiteId, String>,
-    /// Names of the containers, past ones too while an offer of theirs is remembered.
+    /// Names of the containers, and of those in `retired`.
     containers: SharedMap<ContainerId, String>,
+    /// The last containers that were removed, oldest first.
+    retired: Arc<VecDeque<ContainerId>>,
     /// An entry's `tags` and the words for its devices, held from `OfferTagged` until the `Opened` that follows.
     opening: (Tags, String),
     /// The attributes of the bids in the present block, which its events lack.
@@ -135,6 +140,20 @@ impl History {
     /// Records a container's name.
     pub fn name_container(&mut self, container: ContainerId, name: &str) {
         self.containers.insert(container, name.to_owned());
+        if self.retired.contains(&container) {
+            Arc::make_mut(&mut self.retired).retain(|id| *id != container);
+        }
+    }
+
+    /// Lets a name be forgotten once enough later containers are removed.
+    fn retire_name(&mut self, container: ContainerId) {
+        let retired = Arc::make_mut(&mut self.retired);
+        retired.push_back(container);
+        if retired.len() > RETIRED_MAX
+            && let Some(oldest) = retired.pop_front()
+        {
+            self.containers.remove(&oldest);
+        }
     }
 
     /// A container's name, or its short id if the name is unknown.
@@ -286,8 +305,8 @@ impl History {
             | Event::PassedOn { .. }
             | Event::Recovered { .. }
             | Event::MemoryLost { .. } => self.follow_takeovers(time, event),
-            Event::Retired { .. }
-            | Event::Protected { .. }
+            Event::Retired { container, .. } => self.retire_name(*container),
+            Event::Protected { .. }
             | Event::StandbyAppointed { .. }
             | Event::MembershipChanged { .. }
             | Event::Punished { .. }
@@ -571,6 +590,17 @@ mod tests {
         let offers = history.offers();
         assert_eq!(offers.iter().map(|offer| offer.offer).collect::<Vec<_>>(), [OPEN, taken], "the newest first");
         assert_eq!((offers[1].state, offers[1].winner, offers[1].bids.len()), (OfferState::Received, Some(site(1)), 3));
+    }
+
+    #[test]
+    fn only_the_names_of_the_last_removed_containers_are_kept() {
+        let (mut history, id) = (History::default(), |n: usize| ContainerId((n as u128).to_be_bytes()));
+        for n in 0..RETIRED_MAX + 2 {
+            history.name_container(id(n), "gone");
+            history.committed(Time(1), &Event::Retired { owner: site(0), container: id(n) });
+            history.name_container(id(0), "back");
+        }
+        assert_eq!([0, 1, 2].map(|n| history.container(&id(n))), ["back".to_owned(), id(1).short(), "gone".to_owned()]);
     }
 
     #[test]

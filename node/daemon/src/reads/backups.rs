@@ -1,9 +1,6 @@
 //! The part of a site's health that concerns backups.
 
-use std::path::Path;
-
 use godwit_api::view::{BackupAge, Problem};
-use godwit_config::storage::layout::REPLACED;
 use godwit_options::clock::now;
 
 use crate::snapshot::Snapshot;
@@ -11,7 +8,7 @@ use crate::states::StateTable;
 
 impl Snapshot {
     /// Returns problems for the failing schedules of this site's own containers and for its checks, and notes for all other failures.
-    pub(super) fn judge_backups(&self, table: &StateTable, data: &Path) -> (Vec<Problem>, Vec<Problem>) {
+    pub(super) fn judge_backups(&self, table: &StateTable) -> (Vec<Problem>, Vec<Problem>) {
         let (mut problems, mut notes) = (Vec::new(), Vec::new());
         for (id, status) in table.backups() {
             let Some((known, why)) = self.state.container(id).zip(status.problem.as_ref()) else { continue };
@@ -24,11 +21,6 @@ impl Snapshot {
             let list = if finding.is_own { &mut problems } else { &mut notes };
             list.push(finding.problem.clone());
         }
-        let replaced = data.join(REPLACED);
-        notes.extend(std::fs::read_dir(&replaced).into_iter().flatten().next().map(|_| Problem {
-            problem: format!("{} has the files of containers that a restore has replaced", replaced.display()),
-            remedy: Some("delete them when they are not needed".to_owned()),
-        }));
         (problems, notes)
     }
 

@@ -1,7 +1,6 @@
 //! Diagnoses a site's problems for `godwit health`, each with a remedy.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::sync::Arc;
 
 use godwit_api::caller::Caller;
@@ -146,7 +145,7 @@ impl Snapshot {
         let (unfilled, elsewhere) = self.judge_fleets(&parts.states.table());
         problems.extend(unfilled);
         guests.extend(elsewhere);
-        let (failing, backups) = self.judge_backups(&parts.states.table(), &parts.context.config.data_dir);
+        let (failing, backups) = self.judge_backups(&parts.states.table());
         problems.extend(failing);
         let name = |container: &ContainerId| self.history.container(container);
         let hooks = parts.context.runtime.failing_hooks().into_iter().map(|(id, why)| {
@@ -203,7 +202,7 @@ impl Snapshot {
             .chain(parts.context.keepers.failing())
             .chain(leftovers)
             .chain(self.judge_ephemeral_sites(is_away))
-            .chain(evicted(&parts.context.config.data_dir))
+            .chain(godwit_space::health_note(&parts.context.config.data_dir))
             .chain(filling)
             .chain(few_archives)
             .chain(self.judge_jobs(&parts.context))
@@ -379,15 +378,6 @@ fn stranded(
         return None;
     };
     Some(Problem { problem, remedy: Some(remedy) })
-}
-
-/// Returns a note if this site still keeps files of containers that were taken over from it.
-fn evicted(data: &Path) -> Option<Problem> {
-    let directory = data.join(godwit_config::storage::layout::ENGINE).join(godwit_containers::containers::EVICTED);
-    std::fs::read_dir(&directory).ok()?.next().map(|_| Problem {
-        problem: format!("{} has the last files of containers that were taken from this site", directory.display()),
-        remedy: Some("delete them when they are not needed".to_owned()),
-    })
 }
 
 /// Builds one problem for several containers, with one command that names them all; `None` if there are no names.

@@ -37,6 +37,11 @@ impl RemoteFiles {
         Self { collection: "volumes", name: name.to_owned(), query: volumes::query_at(tenant, site) }
     }
 
+    /// An item of set-aside data, at the site that the query names.
+    pub fn of_set_aside(item: &str, query: Vec<(&'static str, String)>) -> Self {
+        Self { collection: "set-aside", name: item.to_owned(), query }
+    }
+
     /// Runs an action at the site, and meanwhile `work` on a thread, with the action's output and input.
     pub async fn exchange<T: Send + 'static>(
         &self,

@@ -39,7 +39,7 @@ pub struct FollowArgs {
 /// `godwit follow`.
 pub async fn follow(args: &FollowArgs, config: Option<&Path>, out: Out) -> Result<(), CliError> {
     let config = load(config, &args.settings)?;
-    logging::start(&config.log);
+    logging::start(&config.log, &config.data_dir);
     let bar = out.progress("follow");
     let shown = bar.clone();
     let mut on_progress = |at: &Followed| shown.set_message(progress_text(at));

@@ -12,6 +12,7 @@ pub mod containers;
 pub mod cp;
 pub mod custody;
 pub mod deploy;
+pub mod disk;
 pub mod disk_moved;
 pub mod doctor;
 pub mod down;

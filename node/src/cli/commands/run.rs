@@ -19,7 +19,7 @@ Examples:
 /// `godwit run`.
 pub async fn run(config: Option<&Path>, settings: &SettingArgs) -> Result<(), CliError> {
     let config = load(config, settings)?;
-    logging::start(&config.log);
+    logging::start(&config.log, &config.data_dir);
     for warning in &config.warnings {
         tracing::warn!("{warning}");
     }

@@ -1,12 +1,10 @@
 //! `godwit volume export` and `import`: a named volume as a tar archive.
 
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, BufWriter, IsTerminal, Read, Write};
-use std::path::{Path, PathBuf};
+use std::io::{self, BufRead, BufReader, IsTerminal, Read, Write};
+use std::path::PathBuf;
 
 use clap::Args;
-use flate2::Compression;
-use flate2::write::GzEncoder;
 use godwit_api::view::{FileAction, VolumeList, VolumeView};
 use godwit_containers::copy::volume;
 use godwit_project::client::{ApiClient, volumes};
@@ -15,6 +13,7 @@ use godwit_project::terminal::error::CliError;
 use godwit_project::terminal::output::Out;
 
 use super::Tenant;
+use crate::cli::archive_file::{ArchiveFile, refusal};
 
 /// Arguments of `godwit volume export`.
 #[derive(Args, Debug)]
@@ -22,12 +21,8 @@ use super::Tenant;
 pub struct VolumeExportArgs {
     /// The volume's name
     volume: String,
-    /// The archive, compressed if it ends in .gz or .tgz; - is standard output
-    #[arg(long, short, value_name = "FILE", default_value = "-")]
-    output: PathBuf,
-    /// Overwrite the file if it exists
-    #[arg(long)]
-    force: bool,
+    #[command(flatten)]
+    file: ArchiveFile,
     /// The site that keeps the volume [default: the only one of your operator that does]
     #[arg(long)]
     site: Option<String>,
@@ -54,70 +49,17 @@ pub struct VolumeImportArgs {
     tenant: Tenant,
 }
 
-fn refusal(what: impl ToString, reason: &str, remedy: &str) -> CliError {
-    CliError::Input { what: what.to_string(), reason: reason.to_owned(), remedy: remedy.to_owned() }
-}
-
 pub(super) async fn export(api: &ApiClient, args: &VolumeExportArgs, out: Out) -> Result<(), CliError> {
-    let (name, path, tenant) = (&args.volume, &args.output, args.tenant.tenant.as_deref());
-    let partial = (path != Path::new("-")).then(|| args.partial_file()).transpose()?;
-    let sink: Box<dyn Write + Send> = match &partial {
-        Some(partial) => Box::new(partial.reopen().map_err(CliError::file("write", path))?),
-        None if io::stdout().is_terminal() => {
-            return Err(refusal("standard output", "it is a terminal", "name a file with `-o`, or redirect it"));
-        }
-        None => Box::new(io::stdout()),
-    };
+    let (name, archive, tenant) = (&args.volume, args.file.create()?, args.tenant.tenant.as_deref());
     let found = volumes::find(api, tenant, name, args.site.as_deref(), out).await?;
     if let Some(user) = &found.container {
         out.remark(&format!("note: {user} uses the volume; unless it is stopped, the files may not be of one instant"));
     }
-    let compresses = path.extension().is_some_and(|its| its == "gz" || its == "tgz");
-    // A reader that leaves early has no whole archive, so a broken pipe must not pass for success.
-    let work = move |input: &mut dyn BufRead, _: &mut dyn Write| {
-        write_archive(input, BufWriter::new(sink), compresses).map_err(io::Error::other)
+    let files = RemoteFiles::of_volume(name, tenant, found.site);
+    let Some(path) = archive.fill(api, &files, "/".to_owned(), &format!("export {name}"), out).await? else {
+        return Ok(());
     };
-    let (files, action) = (RemoteFiles::of_volume(name, tenant, found.site), FileAction::Read { path: "/".to_owned() });
-    files.exchange(api, &action, &format!("export {name}"), work, out).await?;
-    let Some(partial) = partial else { return Ok(()) };
-    partial.as_file().sync_all().map_err(CliError::file("write", path))?;
-    let named = if args.force { partial.persist(path) } else { partial.persist_noclobber(path) };
-    named.map_err(|failed| CliError::file("write", path)(failed.error))?;
     out.done(&format!("exported {name} from {} to {}", found.site_name, path.display()))
-}
-
-fn write_archive(input: &mut dyn Read, mut sink: impl Write, compresses: bool) -> io::Result<()> {
-    if !compresses {
-        return volume::to_user(input, &mut sink).and_then(|()| sink.flush());
-    }
-    let mut encoder = GzEncoder::new(sink, Compression::default());
-    volume::to_user(input, &mut encoder)?;
-    encoder.finish()?.flush()
-}
-
-impl VolumeExportArgs {
-    /// The file that gets the archive's name once it is whole.
-    fn partial_file(&self) -> Result<tempfile::NamedTempFile, CliError> {
-        let path = &self.output;
-        if path.extension().is_some_and(|its| ["bz2", "xz", "zip", "zst"].iter().any(|other| its == *other)) {
-            return Err(refusal(
-                path.display(),
-                "only gzip is built in",
-                "name a .tar.gz, or pipe standard output to a compressor",
-            ));
-        }
-        match path.symlink_metadata() {
-            Ok(found) if !found.is_file() => {
-                Err(refusal(path.display(), "it is no regular file", "name a file, or redirect standard output"))
-            }
-            Ok(_) if !self.force => Err(refusal(path.display(), "it exists", "name another file, or pass `--force`")),
-            _ => tempfile::Builder::new()
-                .prefix("godwit-export-")
-                .suffix(".partial")
-                .tempfile_in(path.parent().unwrap_or(Path::new(".")))
-                .map_err(CliError::file("write", path)),
-        }
-    }
 }
 
 pub(super) async fn import(api: &ApiClient, args: &VolumeImportArgs, out: Out) -> Result<(), CliError> {

@@ -1,0 +1,100 @@
+//! Measures what takes the disk, for `godwit df` and the metrics, and collects the site's own leftovers.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use godwit_api::view::{DiskSpace, DiskView};
+use godwit_config::storage::layout::BACKUP_CACHE;
+use godwit_containers::image::book::Room;
+use godwit_containers::traits::ProtectionOps;
+use godwit_deadline::scaled;
+use godwit_options::build;
+use godwit_space::{EngineFiles, space_of};
+
+use super::DiskKeeper;
+use crate::keeper::{Keepers, Next, Outcome};
+
+/// The interval at which the metrics get the free space, which takes one system call for each disk.
+const SPACE_EVERY: Duration = Duration::from_secs(60);
+
+/// The metrics get the parts again once free space has changed by this share of a disk, or after [`PARTS_EVERY`].
+const CHANGE_SHARE: u64 = 200;
+const PARTS_EVERY: Duration = Duration::from_secs(6 * 3600);
+
+/// The least pause after such a measurement, as a multiple of its duration.
+const PAUSE_FACTOR: u32 = 2000;
+
+/// The time for which a full disk waits for the collection of leftovers, which then goes on beside the stops.
+const LEFTOVERS_WAIT: Duration = Duration::from_secs(5);
+
+/// The last measurement of the parts for the metrics.
+struct Measured {
+    disks: [Option<DiskSpace>; 2],
+    at: Instant,
+    cost: Duration,
+}
+
+impl DiskKeeper {
+    pub(super) fn watch_space(self: &Arc<Self>, keepers: &Keepers) {
+        keepers.define("set-aside", "collect set-aside data").spawn(Arc::clone(self), |this| Box::pin(this.age()));
+        // The first measurement leaves the disk to the containers that are starting.
+        let first = Measured { disks: [None; 2], at: Instant::now(), cost: SPACE_EVERY / PAUSE_FACTOR / 2 };
+        let keeper = keepers.define("disk-use", "measure the disk");
+        keeper.spawn((Arc::clone(self), first), |(this, last)| Box::pin(this.update_metrics(last)));
+    }
+
+    async fn age(self: &Arc<Self>) -> Outcome {
+        let pause = self.blocking(|keeper| keeper.set_aside.collect(Instant::now()).transpose()).await;
+        Ok(pause.transpose()?.map_or(Next::Idle, Next::After))
+    }
+
+    async fn update_metrics(self: &Arc<Self>, last: &mut Measured) -> Outcome {
+        let disks = self.disks().await;
+        let has_changed = last.disks.iter().zip(disks).any(|pair| match pair {
+            (Some(before), Some(now)) => before.free_bytes.abs_diff(now.free_bytes) > now.size_bytes / CHANGE_SHARE,
+            (before, now) => before.is_some() != now.is_some(),
+        });
+        if last.at.elapsed() >= last.cost * PAUSE_FACTOR && (has_changed || last.at.elapsed() >= PARTS_EVERY) {
+            let at = Instant::now();
+            self.usage(String::new()).await;
+            *last = Measured { disks, at, cost: at.elapsed() };
+        }
+        Ok(Next::After(SPACE_EVERY))
+    }
+
+    /// Reads the disk of the data directory and the engine's fullest one, also for the metrics.
+    async fn disks(&self) -> [Option<DiskSpace>; 2] {
+        let paths = self.parts.runtime.storage().await.unwrap_or_default();
+        let engine = paths.iter().filter_map(|path| space_of(path)).min_by_key(|space| space.free_bytes);
+        [("data", space_of(&self.data_dir)), ("engine", engine)]
+            .map(|(disk, space)| space.inspect(|space| self.parts.metrics.disk.set_space(disk, *space)))
+    }
+
+    /// Measures all parts now, also for the metrics.
+    pub async fn usage(self: &Arc<Self>, site_name: String) -> DiskView {
+        let _turn = self.measuring.lock().await;
+        let containers = self.containers().await;
+        let note = containers.is_none().then(|| "the engine does not answer, so its containers are missing".to_owned());
+        let brought: u64 = self.parts.runtime.image_book.images().values().map(|one| one.bytes).sum();
+        let image_bytes = if self.collector.shares_engine { brought } else { 0 };
+        let files = EngineFiles { containers: containers.unwrap_or_default(), image_bytes };
+        let parts = self.blocking(move |it| godwit_space::measure(&it.data_dir, &it.set_aside, &files)).await;
+        self.parts.metrics.disk.set_parts(&parts);
+        let ([data, engine], used_bytes) = (self.disks().await, parts.values().sum::<u64>());
+        build!(DiskView { site_name, data, engine, used_bytes, parts, note })
+    }
+
+    /// Frees what the site can spare on a full disk: set-aside data that is due, its caches, and images that nothing needs.
+    pub(super) async fn collect_leftovers(self: &Arc<Self>) {
+        let this = Arc::clone(self);
+        let collection = tokio::spawn(async move {
+            drop(this.age().await);
+            if this.parts.reserve.is_needed() {
+                this.clear_image_cache(true).await;
+                drop(godwit_containers::disk::remove_tree(this.data_dir.join(BACKUP_CACHE)).await);
+                this.collect_images(Room::free(this.reserve_bytes)).await;
+            }
+        });
+        drop(tokio::time::timeout(scaled(LEFTOVERS_WAIT), collection).await);
+    }
+}

@@ -1,0 +1,114 @@
+//! Set-aside data is listed, fetched and removed from any site of its operator, and collected only by its setting. `godwit df`
+//! and the metrics show it, and the log of a site without systemd is rotated.
+
+use std::fs::{self, File};
+use std::path::Path;
+use std::time::UNIX_EPOCH;
+
+use anyhow::{Context, Result, ensure};
+use godwit_tests::artifacts::{self, run};
+use godwit_tests::wait::{LONG, until};
+use godwit_tests::{Mesh, Node};
+use serde_json::Value;
+
+const EVICTED: &str = "evicted-db.0123456789ab.1";
+
+/// Leaves what a takeover, a restore and a damaged file leave, with dates that are decades old.
+fn set_aside(data: &Path) -> Result<()> {
+    for (item, file) in [
+        ("engine/evicted/db.0123456789ab.1", "1-volume-data/rows"),
+        ("replaced/2", "ab/layer/f"),
+        ("aside/3", "api.pem"),
+    ] {
+        let path = data.join(item).join(file);
+        fs::create_dir_all(path.parent().context("no parent")?)?;
+        fs::write(path, vec![7; 1 << 20])?;
+        File::open(data.join(item))?.set_modified(UNIX_EPOCH)?;
+    }
+    Ok(())
+}
+
+fn is_refused(answer: Result<String>, reason: &str) -> Result<()> {
+    let said = format!("{:#}", answer.err().with_context(|| format!("it was not refused with `{reason}`"))?);
+    ensure!(said.contains(reason), "{said}");
+    Ok(())
+}
+
+fn items(at: &Node) -> Result<Vec<Value>> {
+    at.ask::<Value>(&["aside", "list", "--site", "n2"])?["items"].as_array().cloned().context("no items")
+}
+
+#[test]
+fn set_aside_data_is_fetched_and_removed_from_any_site_and_collected_only_after_its_time() -> Result<()> {
+    let mesh = crate::operators::mesh("set-aside", &[&["--no-vote"], &["--independent", "--no-vote"]])?;
+    let [admin, keeper, stranger] = [1, 2, 3].map(|number| mesh.node(number));
+    let data = Path::new(&keeper.data()).to_owned();
+    set_aside(&data)?;
+    keeper.complains("godwit aside list")?;
+    let listed = items(admin)?;
+    ensure!(listed.len() == 3 && listed.iter().all(|item| item["collected_in_ms"].as_u64() > Some(1_200_000_000)));
+    ensure!(admin.show(&["aside", "list", "--site", "n2"])?.contains(EVICTED));
+
+    let usage: Value = admin.ask(&["df", "--site", "n2"])?;
+    let mb = |part: &str| usage["parts"][part].as_u64().map(|bytes| bytes >> 20);
+    ensure!(mb("set_aside") == Some(3) && mb("reserve") == Some(8) && usage["parts"]["ledger"] != 0, "{usage}");
+    ensure!(usage["data"]["free_bytes"].as_u64() > Some(0) && keeper.show(&["df"])?.contains("set aside"), "{usage}");
+    let metrics = keeper.get("/metrics")?;
+    ensure!(metrics.contains("godwit_disk_used_bytes{part=\"set_aside\"} 31"), "{metrics}");
+    ensure!(metrics.contains("godwit_disk_free_bytes{disk=\"data\"}"), "{metrics}");
+
+    let archive = admin.path("fetched.tar");
+    let fetch = |at: &Node, what: &[&str]| {
+        at.say(&[&["aside", "fetch", "--site", "n2", "--force", "-o", archive.as_str()], what].concat())
+    };
+    fetch(admin, &[EVICTED, "1-volume-data"])?;
+    ensure!(run(admin.command("tar").args(["-xOf", &archive, "./rows"]))?.len() == 1 << 20);
+    is_refused(fetch(admin, &[EVICTED, "../../../../ledger"]), "No such file")?;
+    is_refused(fetch(admin, &["damaged-3"]), "passwords or keys")?;
+    fetch(keeper, &["damaged-3"])?;
+
+    ensure!(items(stranger)?.is_empty(), "another operator sees the site's data");
+    is_refused(fetch(stranger, &[EVICTED]), "no set-aside data")?;
+    is_refused(stranger.say(&["aside", "rm", "--site", "n2", EVICTED]), "no set-aside data")?;
+    is_refused(stranger.say(&["df", "--site", "n2"]), "own operators")?;
+
+    is_refused(admin.say(&["aside", "rm", "--site", "n2", "absent", "replaced-2"]), "`absent`")?;
+    ensure!(!data.join("replaced/2").exists());
+    let restart = |keep_s: u32| {
+        keeper.stop()?;
+        keeper.run_with(vec!["--set".to_owned(), format!("set_aside_keep_s={keep_s}")]);
+        keeper.start()
+    };
+    restart(0)?;
+    let kept = mesh.until("the site answers", LONG, |_| items(admin))?;
+    ensure!(kept.len() == 2 && kept.iter().all(|item| item["collected_in_ms"].is_null()), "{kept:?}");
+    restart(2)?;
+    mesh.until("the data is collected", LONG, |_| {
+        ensure!(items(admin)?.is_empty() && fs::read_dir(data.join("engine/evicted"))?.next().is_none());
+        Ok(())
+    })?;
+    let record: Vec<Value> = admin.ask(&["aside", "log", "--site", "n2"])?;
+    let by_user: Vec<_> = record.iter().map(|one| one["user"].is_string()).collect();
+    ensure!(by_user == [true, false, false] && record[0]["id"] == "replaced-2", "{record:?}");
+    rotates_its_log(&mesh, keeper, &data)
+}
+
+/// Runs a site as `godwit up` does without systemd, with a full log.
+fn rotates_its_log(mesh: &Mesh, node: &Node, data: &Path) -> Result<()> {
+    node.stop()?;
+    let (log, full) = (data.join("godwit.log"), 9 << 20);
+    let file = File::options().create(true).append(true).open(&log)?;
+    file.set_len(full)?;
+    let mut command = node.godwit()?;
+    command.args(["--config", &node.config(), "run"]);
+    let mut site = command.stdout(file.try_clone()?).stderr(file).spawn()?;
+    let rotated = until("the site logs to a new file", LONG, || {
+        ensure!(
+            fs::metadata(data.join("godwit.log.1"))?.len() == full && (1..full).contains(&fs::metadata(&log)?.len())
+        );
+        Ok(())
+    });
+    site.kill()?;
+    site.wait()?;
+    rotated.map_err(|why| mesh.explained(why))
+}
