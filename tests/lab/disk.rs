@@ -210,6 +210,79 @@ fn the_ledger_commits_on_a_disk_that_the_operators_own_container_has_filled() ->
 }
 
 #[test]
+fn a_full_disk_loses_the_sites_caches_before_a_container_and_never_set_aside_data_that_is_not_due() -> Result<()> {
+    let mesh = mesh_with(Settings::usual().with("ledger_reserve_mb", 128).with("set_aside_keep_s", 3600))?;
+    for node in &mesh.nodes {
+        let (staff, hog, data) = (User::of(None, &mesh, node)?, format!("hog-{}", node.name), node.data());
+        staff.deploy(&hog, "tools")?;
+        staff.exec(&hog, WRITE)?;
+        node.site().shell(&format!(
+            "cd {data}; mkdir -p backup-cache replaced/1; fallocate -l 100M backup-cache/f; fallocate -l 50M replaced/1/f"
+        ))?;
+        let mb = |part: &str| -> Result<u64> {
+            Ok(node.ask::<Value>(&["df"])?["parts"][part].as_u64().context("no such part")? >> 20)
+        };
+        ensure!([mb("containers")?, mb("caches")?, mb("set_aside")?] == [32, 100, 50] && mb("images")? > 0);
+
+        // This takes the blocks that the file system keeps for root too.
+        node.site().shell(&format!("fallocate -l 2G {data}/filler 2>/dev/null || true"))?;
+        mesh.until("the cache is gone", LONG, |_| node.site().shell(&format!("test ! -e {data}/backup-cache")))?;
+        ensure!(mb("reserve")? == 128 && node.container(&hog)?.state == "running");
+
+        staff.is_stopped_for(&hog, GRAB, "the site's disk is full")?;
+        ensure!(mb("set_aside")? == 50);
+        node.say(&["aside", "rm", "replaced-1"])?;
+        ensure!(node.ask::<Vec<Value>>(&["aside", "log"])?.len() == 1);
+        node.site().shell(&format!("rm {data}/filler"))?;
+    }
+    Ok(())
+}
+
+#[test]
+fn a_tenant_fetches_the_files_that_a_takeover_has_set_aside_and_no_other_tenant_does() -> Result<()> {
+    let settings = Settings::usual().with("api_listen", "127.0.0.1:4180");
+    let mesh = Mesh::joined_in_lab(&[], &vec![settings; 3])?;
+    let (owner, away) = (mesh.node(1), mesh.node(2));
+    owner.say(&["load", &make_image(owner, "tools", 0)?])?;
+    let at_home = User::of(Some("acme"), &mesh, owner)?;
+    let deploy = "deploy tools --name db --cpus 0.3 --memory 128m --on-site-loss restart -v db:/data -- sleep 9999";
+    at_home.say(&deploy.split(' ').collect::<Vec<_>>())?;
+    at_home.exec("db", "echo rows >/data/table")?;
+    let standby = mesh.fresh_standby(away, "db")?;
+    owner.power_off()?;
+    mesh.taken_over(&standby, "db")?;
+    owner.power_on()?;
+
+    let items = |user: &User<'_>| -> Result<Vec<Value>> {
+        let list: Value = serde_json::from_str(&user.say(&["--json", "aside", "list", "--site", "s1"])?)?;
+        list["items"].as_array().cloned().context("no items")
+    };
+    let acme = User::of(Some("acme"), &mesh, away)?;
+    let item = mesh.until("the files are set aside", LONG, |_| items(&acme)?.pop().context("none are"))?;
+    ensure!(item["tenant"] == "acme" && items(&at_home)?.len() == 1, "{item}");
+    let id = item["id"].as_str().context("no id")?;
+    let mut contents = item["contents"].as_array().into_iter().flatten().filter_map(Value::as_str);
+    let volume = contents.find(|name| name.ends_with("volume-data")).context("no volume")?;
+    let fetch = ["aside", "fetch", "--site", "s1", id, volume, "-o", "/tmp/rescued.tar.gz"];
+    for node in [owner, away] {
+        let other = User::of(Some("other"), &mesh, node)?;
+        ensure!(items(&other)?.is_empty());
+        is_refused(other.say(&fetch), "no set-aside data")?;
+        is_refused(other.say(&["aside", "rm", "--site", "s1", id]), "no set-aside data")?;
+    }
+    acme.say(&fetch)?;
+    ensure!(away.site().shell("tar -xzOf /tmp/rescued.tar.gz ./table")?.trim() == "rows");
+    acme.say(&["volume", "import", "rescued", "/tmp/rescued.tar.gz"])?;
+
+    acme.say(&["rm", "--force", "db"])?;
+    mesh.until("only admins see the files of a removed container", LONG, |_| {
+        ensure!(items(&acme)?.is_empty());
+        Ok(())
+    })?;
+    away.say(&["aside", "rm", "--site", "s1", id]).map(drop)
+}
+
+#[test]
 fn uploads_and_images_that_arrive_by_handoff_count() -> Result<()> {
     let mesh = limited_mesh()?;
     for (tenant, home, away) in [("acme", mesh.node(1), mesh.node(2)), ("other", mesh.node(2), mesh.node(1))] {

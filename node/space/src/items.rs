@@ -61,7 +61,7 @@ impl Item {
 
     /// Whether the item may have password hashes, tokens or keys of the site, which no route of the API gives out.
     pub fn may_have_secrets(&self) -> bool {
-        let is_public = |name: &String| [LEDGER, WAL].contains(&name.as_str());
+        let is_public = |name: &String| [LEDGER, WAL, "DAMAGE"].contains(&name.as_str());
         self.kind == SetAsideKind::Damaged && !(self.path.is_dir() && self.contents().iter().all(is_public))
     }
 }

@@ -17,6 +17,7 @@ use godwit_api::error::{ApiProblem, Kind};
 use godwit_api::operation::{BackupBook, BackupRecord, Operation, Target};
 use godwit_config::storage::json;
 use godwit_config::storage::layout::BACKUP_BOOK;
+use godwit_config::storage::rebuild::ASIDE;
 use godwit_file::WriteOptions;
 use godwit_options::clock::now;
 use godwit_protocol::record::trust::KeyReplacement;
@@ -66,9 +67,9 @@ impl BookFile {
                 .is_none_or(|(its, own)| KeyReplacement::follow(&context.operator.replaced, its) == own)
         };
         let stored = json::read(&path).ok().map(Option::unwrap_or_default).filter(is_ours).unwrap_or_else(|| {
-            let aside = path.with_extension(now().0.to_string());
-            warn!(file = %aside.display(), "the list of backup stores is damaged or another operator's, and is set aside");
-            let _ = std::fs::rename(&path, aside);
+            let aside = context.config.data_dir.join(ASIDE).join(now().0.to_string());
+            warn!(directory = %aside.display(), "the list of backup stores is damaged or another operator's, and is set aside");
+            let _ = std::fs::create_dir_all(&aside).and_then(|()| std::fs::rename(&path, aside.join(BACKUP_BOOK)));
             Stored::default()
         });
         (Self { path, operator: own.or(stored.operator) }, stored.book)
