@@ -135,6 +135,7 @@ pub(super) async fn start(mut config: Config) -> anyhow::Result<(Host, Sources, 
         notices: notices.clone(),
         metrics: metrics.clone(),
         reserve,
+        retention: Arc::clone(&ledger.retention),
         is_own: Box::new(move |home| context.upgrade().map(|context| context.has_operator_of(home))),
     };
     let context = Arc::new_cyclic(|context| SiteContext {

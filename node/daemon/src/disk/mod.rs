@@ -68,6 +68,7 @@ pub struct DiskParts {
     pub notices: broadcast::Sender<Notice>,
     pub metrics: Metrics,
     pub reserve: Reserve,
+    pub retention: Arc<godwit_retention::Retention>,
     /// Whether a home is of this site's operator; none while the site starts or stops.
     pub is_own: Box<OperatorTest>,
 }

@@ -123,6 +123,8 @@ impl DiskKeeper {
         }
         if self.parts.reserve.is_needed() {
             self.blocking(Self::draw).await;
+            // Pruning the ledger needs the room of a slice.
+            self.collect_leftovers().await;
         }
         self.save().await;
     }

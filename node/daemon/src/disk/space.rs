@@ -84,7 +84,7 @@ impl DiskKeeper {
         build!(DiskView { site_name, data, engine, used_bytes, parts, note })
     }
 
-    /// Frees what the site can spare on a full disk: set-aside data that is due, its caches, and images that nothing needs.
+    /// Frees what the site can spare on a full disk: set-aside data that is due, its caches, unneeded images, and prunable blocks.
     pub(super) async fn collect_leftovers(self: &Arc<Self>) {
         let this = Arc::clone(self);
         let collection = tokio::spawn(async move {
@@ -93,6 +93,9 @@ impl DiskKeeper {
                 this.clear_image_cache(true).await;
                 drop(godwit_containers::disk::remove_tree(this.data_dir.join(BACKUP_CACHE)).await);
                 this.collect_images(Room::free(this.reserve_bytes)).await;
+            }
+            if let Some(error) = this.blocking(|keeper| keeper.parts.retention.prune().err()).await {
+                tracing::warn!(%error, "cannot prune the ledger on a full disk");
             }
         });
         drop(tokio::time::timeout(scaled(LEFTOVERS_WAIT), collection).await);
